@@ -10,26 +10,30 @@
 //!
 //! A lease ends no earlier than its TTL after its owner has sent the last renewal that was confirmed, and with the same leader no
 //! later than half a second and a commit after that. Each change of the leader can add one TTL and a tenth: so not all leases that
-//! no client renews end at once.
+//! no client renews end at once. The leader goes on counting while it waits for a commit.
+//!
+//! With `RUST_LOG=server.leases=trace` the leader logs each count and each renewal. The fault suite replays these lines.
 
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, HashMap};
+use std::collections::{BinaryHeap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tokio::task::spawn_blocking;
-use tokio::time::{MissedTickBehavior, interval};
-use tracing::Span;
 use vaylix_engine::state::{Reader, StateView};
 
-use crate::error::ProposeError;
+use crate::BoxFuture;
+use crate::clock::{self, millis};
 use crate::leadership::{LeaderId, LeadershipState};
 use crate::proposal::Change;
-use crate::queue::{NODE_ITSELF, Queue};
+use crate::queue::{Answer, Queue};
+use crate::view::current_state;
 
-/// How often the leader looks for leases that have ended.
-const TICK: Duration = Duration::from_millis(250);
+/// How often the leader counts. It finds a new lease one tick late and its end one tick late, and each tick counts twice at most:
+/// half a second.
+const TICK: Duration = Duration::from_millis(125);
+
+const LOG_TARGET: &str = "server.leases";
 
 /// Leases that one log entry ends, and about how many keys at most: a lease can have 1,024.
 const LEASES_AT_ONCE_MAX: usize = 256;
@@ -49,12 +53,17 @@ pub(crate) struct LeaseKeeper {
 pub(crate) struct Table {
     leadership: Option<LeaderId>,
     observed: Duration,
+    begun: Instant,
     ticked: Instant,
     /// Leases from this id on are not known yet.
     next: u64,
     ends: HashMap<u64, Duration>,
     /// The same, each perhaps earlier than it is by now.
     order: BinaryHeap<Reverse<(Duration, u64)>>,
+    /// Leases that have ended here and not in the log yet.
+    ended: VecDeque<u64>,
+    /// How many of them, from the front, the entry in flight ends.
+    in_flight: usize,
 }
 
 impl Default for Table {
@@ -62,10 +71,13 @@ impl Default for Table {
         Self {
             leadership: None,
             observed: Duration::ZERO,
+            begun: Instant::now(),
             ticked: Instant::now(),
             next: 0,
             ends: HashMap::new(),
             order: BinaryHeap::new(),
+            ended: VecDeque::new(),
+            in_flight: 0,
         }
     }
 }
@@ -77,8 +89,46 @@ impl Table {
     }
 
     fn advance(&mut self) {
-        self.observed = self.now();
-        self.ticked = Instant::now();
+        let before = std::mem::replace(&mut self.ticked, Instant::now());
+        self.observed += (self.ticked - before).min(2 * TICK);
+    }
+
+    /// Gives the leases that are new to this leader their full TTL.
+    fn add_new(&mut self, state: &StateView) {
+        let is_first = self.next == 0;
+        for (id, lease) in state.leases_from(self.next) {
+            let ttl = Duration::from_millis(lease.ttl_ms);
+            let spread =
+                if is_first { ttl / SPREAD_PART * (scattered(id) % 1000) / 1000 } else { Duration::ZERO };
+            if !self.ends.contains_key(&id) {
+                self.set(id, self.observed + ttl + spread);
+            }
+            self.next = id + 1;
+        }
+        self.next = self.next.max(1);
+    }
+
+    /// The leases that the next log entry ends.
+    fn begin_commit(&mut self, state: &StateView) -> Vec<u64> {
+        let mut keys = 0;
+        let fits = |lease: &u64| {
+            let is_first = keys == 0;
+            keys += state.keys_of_lease(*lease).count();
+            is_first || keys <= KEYS_AT_ONCE_MAX
+        };
+        let leases: Vec<u64> = self.ended.iter().copied().take(LEASES_AT_ONCE_MAX).take_while(fits).collect();
+        self.in_flight = leases.len();
+        leases
+    }
+
+    /// Forgets the leases of the entry in flight, or leaves them to the next one.
+    fn end_commit(&mut self, is_committed: bool) {
+        let count = std::mem::take(&mut self.in_flight);
+        if is_committed {
+            for lease in self.ended.drain(..count) {
+                self.ends.remove(&lease);
+            }
+        }
     }
 
     fn set(&mut self, lease: u64, end: Duration) {
@@ -123,100 +173,61 @@ impl Table {
 impl LeaseKeeper {
     /// Ends leases while this node leads. Runs until the node stops.
     pub(crate) async fn run(self: Arc<Self>) {
-        let mut ticks = interval(TICK);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = clock::ticks(TICK);
+        let mut commit: Option<BoxFuture<'_, Answer>> = None;
         loop {
-            ticks.tick().await;
-            if self.follow_leadership() {
-                self.find_new().await;
-                self.end_leases().await;
-            }
-        }
-    }
-
-    /// Begins a new table with a new leadership. Returns whether this node leads.
-    fn follow_leadership(&self) -> bool {
-        let leadership = self.leadership_state.may_write();
-        let mut table = self.table.lock();
-        if table.leadership == leadership {
-            table.advance();
-        } else {
-            *table = Table { leadership, ..Table::default() };
-        }
-        leadership.is_some()
-    }
-
-    /// The state; none while the node stops.
-    async fn view(&self) -> Option<StateView> {
-        let reader = self.reader.clone();
-        match reader.try_root() {
-            Some(view) => Some(view),
-            // Waiting for a long batch must not block the threads that serve clients.
-            None => spawn_blocking(move || reader.root()).await.ok(),
-        }
-    }
-
-    async fn find_new(&self) {
-        let Some(view) = self.view().await else { return };
-        let mut table = self.table.lock();
-        let is_first = table.next == 0;
-        let (now, first) = (table.now(), table.next);
-        for (id, lease) in view.leases_from(first) {
-            let ttl = Duration::from_millis(lease.ttl_ms);
-            let spread =
-                if is_first { ttl / SPREAD_PART * (scattered(id) % 1000) / 1000 } else { Duration::ZERO };
-            if !table.ends.contains_key(&id) {
-                table.set(id, now + ttl + spread);
-            }
-            table.next = id + 1;
-        }
-        table.next = table.next.max(1);
-    }
-
-    async fn end_leases(&self) {
-        let mut ended = self.table.lock().take_ended();
-        if ended.is_empty() {
-            return;
-        }
-        let Some(view) = self.view().await else { return };
-        {
-            // Their owners have ended the others already.
-            let mut table = self.table.lock();
-            ended.retain(|lease| {
-                let exists = self.reader.lease(*lease).is_some();
-                if !exists {
-                    table.ends.remove(lease);
-                }
-                exists
-            });
-        }
-        let mut rest = ended.as_slice();
-        while !rest.is_empty() {
-            let mut keys = 0;
-            let mut fits = |lease: &&u64| {
-                keys += view.keys_of_lease(**lease).count();
-                keys <= KEYS_AT_ONCE_MAX
-            };
-            let count = rest.iter().take(LEASES_AT_ONCE_MAX).take_while(&mut fits).count().max(1);
-            let leases;
-            (leases, rest) = rest.split_at(count);
-            let change = Change::EndLeases(leases.to_vec());
-            let result = self.queue.enqueue(&Span::none(), NODE_ITSELF, None, change).await.await;
-            let mut table = self.table.lock();
-            match result {
-                Ok(_) => {
-                    for lease in leases {
-                        table.ends.remove(lease);
+            tokio::select! {
+                _ = ticks.tick() => {}
+                Some(answer) = async { Some(commit.as_mut()?.await) } => {
+                    commit = None;
+                    self.table.lock().end_commit(answer.is_ok());
+                    if let Err(error) = answer {
+                        tracing::debug!(target: LOG_TARGET, %error, "ending leases rejected; will retry");
+                        continue;
                     }
                 }
-                Err(ProposeError::Closed) => return,
-                Err(error) => {
-                    tracing::debug!(%error, "ending leases rejected; will retry");
-                    let now = table.observed;
-                    table.order.extend(leases.iter().map(|lease| Reverse((now, *lease))));
-                }
+            }
+            let Some(leadership) = self.leadership_state.may_write() else {
+                *self.table.lock() = Table::default();
+                continue;
+            };
+            let Some(state) = current_state(&self.reader).await else { return };
+            let leases = self.count(leadership, &state);
+            if !leases.is_empty() {
+                commit = Some(Box::pin(self.queue.commit(Change::EndLeases(leases, leadership))));
             }
         }
+    }
+
+    /// Advances the observed time. Returns the leases whose end is to be proposed now.
+    fn count(&self, leadership: LeaderId, state: &StateView) -> Vec<u64> {
+        let mut table = self.table.lock();
+        if table.leadership != Some(leadership) {
+            *table = Table { leadership: Some(leadership), ..Table::default() };
+        }
+        table.advance();
+        table.add_new(state);
+        for lease in table.take_ended() {
+            if self.reader.lease(lease).is_some() {
+                table.ended.push_back(lease);
+            } else {
+                // Its owner has ended it already.
+                table.ends.remove(&lease);
+            }
+        }
+        let is_committing = table.in_flight > 0;
+        let ending = if is_committing { Vec::new() } else { table.begin_commit(state) };
+        tracing::trace!(
+            target: LOG_TARGET,
+            term = leadership.term,
+            elapsed_ms = millis(table.ticked - table.begun),
+            observed_ms = millis(table.observed),
+            oldest = ?state.leases_from(0).take(LEASES_AT_ONCE_MAX).map(|(id, _)| id).collect::<Vec<_>>(),
+            is_committing,
+            ?ending,
+            "leases counted"
+        );
+        ending
     }
 
     /// The time at which a renewal arrives; none if this node does not lead.
@@ -240,7 +251,11 @@ impl LeaseKeeper {
             // The tick to come gives it its full TTL.
             return Some(true);
         }
-        Some(table.renew(lease, asked, Duration::from_millis(ttl_ms)))
+        let is_renewed = table.renew(lease, asked, Duration::from_millis(ttl_ms));
+        if is_renewed {
+            tracing::trace!(target: LOG_TARGET, lease, observed_ms = millis(asked), "lease renewed");
+        }
+        Some(is_renewed)
     }
 
     /// How long a lease lives if it is not renewed; none on other nodes than the leader.

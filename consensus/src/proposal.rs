@@ -10,6 +10,7 @@ use vaylix_engine::state::{ApplyError, Mark};
 use vaylix_proto::{Command, WriteId};
 
 use crate::error::ProposeError;
+use crate::leadership::LeaderId;
 use crate::limits::RESTORE_PART_BYTES_MAX;
 
 /// A change to be made durable and applied.
@@ -96,8 +97,8 @@ pub(crate) enum Change {
     Check(Mark),
     /// See [`Op::Activate`].
     Activate(FeatureLevel),
-    /// See [`Op::EndLeases`].
-    EndLeases(Vec<u64>),
+    /// See [`Op::EndLeases`]. Valid only under the leadership that has counted their time: a later leader may renew them.
+    EndLeases(Vec<u64>, LeaderId),
 }
 
 impl Change {
@@ -135,38 +136,22 @@ impl Change {
             Self::Mark => Op::Mark,
             Self::Check(mark) => Op::Check { at: mark.at.get(), digest: mark.digest.as_bytes() },
             Self::Activate(level) => Op::Activate { level: level.get() },
-            Self::EndLeases(leases) => Op::EndLeases { leases: leases.clone() },
+            Self::EndLeases(leases, _) => Op::EndLeases { leases: leases.clone() },
         }
     }
 
-    /// The feature level from which on it may be in the log. The same as that of its operation, but cheaper.
-    pub(crate) fn feature_level(&self) -> FeatureLevel {
-        let of_command = |command: &Command| match command {
-            Command::SetLease { .. }
-            | Command::Lock { .. }
-            | Command::Unlock { .. }
-            | Command::DropLease { .. } => FeatureLevel::LEASES,
-            Command::Txn { .. } => step(command).feature_level(),
-            Command::DelRange { .. } => FeatureLevel::TRANSACTIONS,
-            Command::SetIf { .. } | Command::DelIf { .. } => FeatureLevel::REVISIONS,
-            _ => FeatureLevel::BASE,
-        };
+    /// Whether it may enter the log at this feature level and under this leadership.
+    pub(crate) fn check(&self, current: FeatureLevel, leadership: LeaderId) -> Result<(), ProposeError> {
         match self {
-            Self::Proposed(payload, write) => {
-                let level = match payload {
-                    Payload::Command(command) | Payload::Txn { command, .. } => of_command(command),
-                    Payload::Transaction { commands, .. } => {
-                        commands.iter().map(of_command).max().unwrap_or_default()
-                    }
-                    Payload::RegisterWriter { .. } => FeatureLevel::REVISIONS,
-                    Payload::GrantLease { .. } => FeatureLevel::LEASES,
-                    Payload::Restore(_) | Payload::System { .. } => FeatureLevel::BASE,
-                };
-                if write.is_some() { level.max(FeatureLevel::REVISIONS) } else { level }
+            Self::EndLeases(_, counted_by) if *counted_by != leadership => {
+                Err(ProposeError::NotLeader { leader: None })
             }
-            Self::Activate(_) => FeatureLevel::REVISIONS,
-            Self::EndLeases(_) => FeatureLevel::LEASES,
-            _ => FeatureLevel::BASE,
+            Self::Activate(_) => Ok(()),
+            _ if current >= FeatureLevel::LATEST => Ok(()),
+            _ => match self.op().feature_level() {
+                needed if needed > current => Err(ProposeError::FeatureNotActive { needed, current }),
+                _ => Ok(()),
+            },
         }
     }
 
@@ -180,7 +165,7 @@ impl Change {
             Self::Proposed(Payload::System { changes, .. }, _) => {
                 changes.iter().all(|change| matches!(change, SystemChange::Delete { .. }))
             }
-            Self::Sweep { .. } | Self::EndLeases(_) => true,
+            Self::Sweep { .. } | Self::EndLeases(..) => true,
             Self::Proposed(
                 Payload::Restore(_) | Payload::RegisterWriter { .. } | Payload::GrantLease { .. },
                 _,

@@ -160,6 +160,11 @@ impl Queue {
         RestoreSession { queue: Arc::clone(self), restore, parts: 0, _guard: guard }
     }
 
+    /// Commits a change of the node itself.
+    pub(crate) async fn commit(&self, change: Change) -> Answer {
+        self.enqueue(&Span::none(), NODE_ITSELF, None, change).await.await
+    }
+
     /// Enqueues a change that belongs to the span `within`.
     pub(crate) async fn enqueue(
         &self,

@@ -1,6 +1,6 @@
 //! What a read sees.
 
-use vaylix_engine::state::Reader;
+use vaylix_engine::state::{Reader, StateView};
 
 use crate::log_time::LogTime;
 
@@ -26,4 +26,14 @@ impl View {
     pub(crate) fn decided(reader: &Reader, log_time: &LogTime) -> Self {
         Self { now_ms: reader.decided_now(log_time.now_ms()), reader: reader.clone() }
     }
+}
+
+/// The state between two log entries; `None` while the runtime stops.
+pub(crate) async fn current_state(reader: &Reader) -> Option<StateView> {
+    if let Some(state) = reader.try_root() {
+        return Some(state);
+    }
+    // Waiting for a long batch must not block the threads that serve clients.
+    let reader = reader.clone();
+    tokio::task::spawn_blocking(move || reader.root()).await.ok()
 }

@@ -32,9 +32,8 @@ use vaylix_engine::wal::{Purpose, Wal, single_record_bytes};
 use crate::config::{Acknowledge, ClusterConfig};
 use crate::error::ProposeError;
 use crate::fair_queue::FairQueue;
-use crate::leadership::LeadershipState;
+use crate::leadership::{LeaderId, LeadershipState};
 use crate::limits::{BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, ENTRY_BYTES_MAX};
-use crate::proposal::Change;
 use crate::queue::{Answer, Committed, Job, Jobs};
 use crate::raft::applied_state::AppliedState;
 use crate::raft::cluster::Cluster;
@@ -159,7 +158,9 @@ impl Worker {
             return CommitResult::Answered;
         };
         let activated = self.initial_level().await;
-        let Some(jobs) = self.refuse_inactive(jobs, activated) else { return CommitResult::Answered };
+        let Some(jobs) = self.refuse_invalid(jobs, activated, leadership) else {
+            return CommitResult::Answered;
+        };
         let time_ms = self.reader.now(self.leadership_state.log_time.next_stamp_ms());
         let bytes = encode(&jobs, activated, time_ms, revision);
         if bytes.len() > ENTRY_BYTES_MAX {
@@ -273,18 +274,17 @@ impl Worker {
         Some(level).filter(|level| *level > FeatureLevel::BASE)
     }
 
-    /// Rejects the commands that need a higher feature level. `None`: there are no others.
-    fn refuse_inactive(&self, jobs: Vec<Job>, activated: Option<FeatureLevel>) -> Option<Vec<Job>> {
+    /// Rejects the commands that need a higher feature level or an earlier leadership. `None`: there are no others.
+    fn refuse_invalid(
+        &self,
+        mut jobs: Vec<Job>,
+        activated: Option<FeatureLevel>,
+        leadership: LeaderId,
+    ) -> Option<Vec<Job>> {
         let current = activated.unwrap_or_else(|| self.reader.feature_level());
-        let is_active =
-            |job: &Job| job.change.feature_level() <= current || matches!(job.change, Change::Activate(_));
-        if jobs.iter().all(is_active) {
-            return Some(jobs);
-        }
-        let (jobs, refused): (Vec<Job>, Vec<Job>) = jobs.into_iter().partition(is_active);
-        for job in refused {
-            let needed = job.change.feature_level();
-            self.fail(vec![job], &ProposeError::FeatureNotActive { needed, current });
+        let refusal = |job: &Job| job.change.check(current, leadership).err();
+        for job in jobs.extract_if(.., |job| refusal(job).is_some()) {
+            self.answer(refusal(&job).map(|error| (job, Err(error))).into_iter());
         }
         Some(jobs).filter(|jobs| !jobs.is_empty())
     }
@@ -461,7 +461,7 @@ mod tests {
     use vaylix_proto::Command;
 
     use super::*;
-    use crate::proposal::Payload;
+    use crate::proposal::{Change, Payload};
     use crate::queue::NODE_ITSELF;
 
     #[tokio::test]

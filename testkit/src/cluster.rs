@@ -169,6 +169,13 @@ impl Cluster {
         self.nodes[node].server.as_ref()
     }
 
+    /// Everything that a node has logged so far, in all its processes. Lines that begin with `---` are those of the test.
+    pub fn log(&mut self, node: usize) -> &[String] {
+        let this = &mut self.nodes[node];
+        this.log.extend(this.server.iter().flat_map(Server::take_log));
+        &this.log
+    }
+
     /// Whether it was started and not stopped since.
     #[must_use]
     pub fn is_running(&self, node: usize) -> bool {
@@ -208,6 +215,8 @@ impl Cluster {
     pub fn kill(&mut self, node: usize) -> Result<()> {
         let mut server = self.take(node)?;
         server.kill()?;
+        // Until its last lines are read.
+        server.wait()?;
         self.nodes[node].log.extend(server.take_log());
         self.nodes[node].log.push("--- killed".to_owned());
         Ok(())

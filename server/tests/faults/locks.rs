@@ -2,7 +2,7 @@
 //!
 //! Clients take one lock in turn, write under it, and give it back, or freeze until their lease is over and then try to write all the same. The
 //! history is judged by the tokens: those of successful writes never go back, and a write that was answered within the TTL of the last
-//! renewal has succeeded.
+//! renewal has succeeded. [`lease_times`] judges when the leaders have ended the leases.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,10 +14,12 @@ use vaylix_proto::{Command, Compare, Operand, Relation, Reply};
 use vaylix_testkit::wire::{DEFAULT_LOGIN, set_command};
 use vaylix_testkit::{Clocks, Cluster, Link, wait};
 
-use crate::trial::{TIMEOUT, assert_same_state, lock_cluster, rounds};
+use crate::lease_times::{self, Violation};
+use crate::trial::{TIMEOUT, assert_same_state, call, lock_cluster, rounds};
 
 const CLIENTS: u64 = 4;
-const TTL: Duration = Duration::from_secs(3);
+const TTL_MS: u64 = 3_000;
+const TTL: Duration = Duration::from_millis(TTL_MS);
 const LOCK: &str = "job";
 const TURNS_BETWEEN: u64 = 4;
 
@@ -101,8 +103,7 @@ impl Client {
                 break;
             }
             self.renewed = Instant::now();
-            let ttl_ms = u64::try_from(TTL.as_millis()).unwrap();
-            let Some(Reply::Count(lease)) = self.call(&Command::GrantLease { ttl_ms }).await else {
+            let Some(Reply::Count(lease)) = self.call(&Command::GrantLease { ttl_ms: TTL_MS }).await else {
                 panic!("no lease")
             };
             let Some(token) = self.lock(lease).await else { continue };
@@ -132,7 +133,8 @@ fn a_lock_stays_with_its_holder_and_a_late_one_writes_nothing() {
     let _lock = lock_cluster();
     let clocks = Clocks::new(3);
     let variables = |node| clocks.as_ref().map_or_else(Vec::new, |clocks| clocks.variables(node));
-    let mut cluster = Cluster::start_each(3, &variables).unwrap();
+    let flags = |node| [variables(node), lease_times::FLAGS.map(String::from).to_vec()].concat();
+    let mut cluster = Cluster::start_each(3, &flags).unwrap();
     cluster.await_leader(TIMEOUT).unwrap();
     let credentials = Some(Credentials::new(DEFAULT_LOGIN.0, DEFAULT_LOGIN.1));
     let seeds = cluster.addresses().iter().copied().map(Endpoint::from).collect();
@@ -156,19 +158,24 @@ fn a_lock_stays_with_its_holder_and_a_late_one_writes_nothing() {
         let is_done = || (has_failed() || shared.turns.load(Ordering::Relaxed) >= goal).then_some(());
         wait::within("more turns", TIMEOUT, is_done).unwrap();
     };
+    // Before each fault, a lease whose client dies at once.
+    let mut abandoned = Vec::new();
     for _ in 0..rounds() {
         await_more();
+        abandoned.push(grant(&cluster));
         let leader = cluster.await_leader(TIMEOUT).unwrap();
         cluster.kill(leader).unwrap();
         await_more();
         cluster.start_node(leader).unwrap();
         cluster.await_caught_up(TIMEOUT).unwrap();
+        abandoned.push(grant(&cluster));
         let leader = cluster.await_leader(TIMEOUT).unwrap();
         cluster.freeze(leader).unwrap();
         cluster.await_other_leader(leader, TIMEOUT).unwrap();
         await_more();
         cluster.thaw(leader).unwrap();
         cluster.await_caught_up(TIMEOUT).unwrap();
+        abandoned.push(grant(&cluster));
         let leader = cluster.await_leader(TIMEOUT).unwrap();
         cluster.network().isolate(leader, Link::Drop);
         cluster.await_other_leader(leader, TIMEOUT).unwrap();
@@ -178,6 +185,7 @@ fn a_lock_stays_with_its_holder_and_a_late_one_writes_nothing() {
         if let Some(clocks) = &clocks {
             let leader = cluster.await_leader(TIMEOUT).unwrap();
             for (nodes, offset) in [(vec![leader], "+8h"), (vec![0, 1, 2], "-8h"), (vec![0, 1, 2], "+0")] {
+                abandoned.push(grant(&cluster));
                 nodes.into_iter().for_each(|node| clocks.set(node, offset));
                 await_more();
             }
@@ -193,7 +201,39 @@ fn a_lock_stays_with_its_holder_and_a_late_one_writes_nothing() {
     let refused = writes.len() - done;
     println!("{done} writes under a lock, {refused} of late holders refused");
     assert!(refused > 0 && done > 20);
+    check_lease_times(&mut cluster, abandoned);
     assert_same_state(&cluster);
+}
+
+fn grant(cluster: &Cluster) -> u64 {
+    let Reply::Count(lease) = call(cluster, &Command::GrantLease { ttl_ms: TTL_MS }) else {
+        panic!("no lease")
+    };
+    lease
+}
+
+/// Waits until all leases have ended, and judges their times.
+fn check_lease_times(cluster: &mut Cluster, mut abandoned: Vec<u64>) {
+    let mut leader = crate::trial::Client::default();
+    let mut await_no_leases = || {
+        let is_empty = |reply| matches!(reply, Reply::Entries(leases) if leases.is_empty());
+        wait::until("all leases have ended", || {
+            is_empty(leader.call(cluster, &Command::ShowLeases)).then_some(())
+        });
+    };
+    await_no_leases();
+    // No commit of another end excuses a delay of this one.
+    abandoned.push(grant(cluster));
+    await_no_leases();
+    let (records, ended) = wait::until("the logs have the end of each abandoned lease", || {
+        let records: Vec<_> = (0..cluster.len()).map(|node| lease_times::parse(cluster.log(node))).collect();
+        let ended = lease_times::judge(&records, TTL_MS).unwrap();
+        abandoned.iter().all(|lease| ended.all.contains(lease)).then_some((records, ended))
+    });
+    println!("{} leases ended in time, {} of them under a later leader", ended.all.len(), ended.inherited);
+    // The same records are those of leaders that keep leases twice and half as long as they should.
+    assert!(matches!(lease_times::judge(&records, TTL_MS / 2), Err(Violation::Late { .. })));
+    assert!(matches!(lease_times::judge(&records, TTL_MS * 2), Err(Violation::Early { .. })));
 }
 
 /// Replays the writes in the order of their revisions. The error says what a lock must never allow.

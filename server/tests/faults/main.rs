@@ -30,6 +30,7 @@
 //! | Every change has a revision that fits what clients saw, also of several keys at once | [`revisions`] |
 //! | Watchers get every change in order, or are told to begin again | [`watching`] |
 //! | A lock stays with its holder, and a late holder writes nothing | [`locks`] |
+//! | A lease ends neither before its TTL nor later than documented | [`locks`], judged by [`lease_times`] |
 //! | Nodes are upgraded one by one, and can go back until the upgrade is finalized | [`upgrade`] |
 //! | Five nodes survive the loss of two | [`members`]`::five_nodes_tolerate_the_loss_of_two` |
 //!
@@ -53,6 +54,7 @@ mod content;
 mod cost;
 mod damage;
 mod leader;
+mod lease_times;
 mod locks;
 mod long;
 mod members;

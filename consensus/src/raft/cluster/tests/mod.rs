@@ -4,6 +4,7 @@
 mod injected_faults;
 mod lagging_follower;
 mod leader_loss;
+mod leases;
 mod membership_change;
 mod parallel_append;
 mod restarts;
