@@ -15,7 +15,7 @@ use vaylix_testkit::wire::{DEFAULT_LOGIN, set_command};
 use vaylix_testkit::{Clocks, Cluster, Link, wait};
 
 use crate::lease_times::{self, Violation};
-use crate::trial::{TIMEOUT, assert_same_state, call, lock_cluster, rounds};
+use crate::trial::{TIMEOUT, assert_same_state, lock_cluster, rounds};
 
 const CLIENTS: u64 = 4;
 const TTL_MS: u64 = 3_000;
@@ -158,24 +158,27 @@ fn a_lock_stays_with_its_holder_and_a_late_one_writes_nothing() {
         let is_done = || (has_failed() || shared.turns.load(Ordering::Relaxed) >= goal).then_some(());
         wait::within("more turns", TIMEOUT, is_done).unwrap();
     };
+    let mut operator = runtime.block_on(client::Cluster::connect(config)).unwrap();
+    runtime.block_on(operator.log_in()).unwrap().unwrap();
+    let mut call = |command| runtime.block_on(operator.call(&command)).unwrap().unwrap();
     // Before each fault, a lease whose client dies at once.
     let mut abandoned = Vec::new();
     for _ in 0..rounds() {
         await_more();
-        abandoned.push(grant(&cluster));
+        abandoned.push(grant(&mut call));
         let leader = cluster.await_leader(TIMEOUT).unwrap();
         cluster.kill(leader).unwrap();
         await_more();
         cluster.start_node(leader).unwrap();
         cluster.await_caught_up(TIMEOUT).unwrap();
-        abandoned.push(grant(&cluster));
+        abandoned.push(grant(&mut call));
         let leader = cluster.await_leader(TIMEOUT).unwrap();
         cluster.freeze(leader).unwrap();
         cluster.await_other_leader(leader, TIMEOUT).unwrap();
         await_more();
         cluster.thaw(leader).unwrap();
         cluster.await_caught_up(TIMEOUT).unwrap();
-        abandoned.push(grant(&cluster));
+        abandoned.push(grant(&mut call));
         let leader = cluster.await_leader(TIMEOUT).unwrap();
         cluster.network().isolate(leader, Link::Drop);
         cluster.await_other_leader(leader, TIMEOUT).unwrap();
@@ -185,7 +188,7 @@ fn a_lock_stays_with_its_holder_and_a_late_one_writes_nothing() {
         if let Some(clocks) = &clocks {
             let leader = cluster.await_leader(TIMEOUT).unwrap();
             for (nodes, offset) in [(vec![leader], "+8h"), (vec![0, 1, 2], "-8h"), (vec![0, 1, 2], "+0")] {
-                abandoned.push(grant(&cluster));
+                abandoned.push(grant(&mut call));
                 nodes.into_iter().for_each(|node| clocks.set(node, offset));
                 await_more();
             }
@@ -201,30 +204,31 @@ fn a_lock_stays_with_its_holder_and_a_late_one_writes_nothing() {
     let refused = writes.len() - done;
     println!("{done} writes under a lock, {refused} of late holders refused");
     assert!(refused > 0 && done > 20);
-    check_lease_times(&mut cluster, abandoned);
+    check_lease_times(&mut cluster, &mut call, abandoned);
     assert_same_state(&cluster);
 }
 
-fn grant(cluster: &Cluster) -> u64 {
-    let Reply::Count(lease) = call(cluster, &Command::GrantLease { ttl_ms: TTL_MS }) else {
-        panic!("no lease")
-    };
+fn grant(call: &mut impl FnMut(Command) -> Reply) -> u64 {
+    let Reply::Count(lease) = call(Command::GrantLease { ttl_ms: TTL_MS }) else { panic!("no lease") };
     lease
 }
 
+fn await_no_leases(call: &mut impl FnMut(Command) -> Reply) {
+    wait::until("all leases have ended", || {
+        matches!(call(Command::ShowLeases), Reply::Entries(leases) if leases.is_empty()).then_some(())
+    });
+}
+
 /// Waits until all leases have ended, and judges their times.
-fn check_lease_times(cluster: &mut Cluster, mut abandoned: Vec<u64>) {
-    let mut leader = crate::trial::Client::default();
-    let mut await_no_leases = || {
-        let is_empty = |reply| matches!(reply, Reply::Entries(leases) if leases.is_empty());
-        wait::until("all leases have ended", || {
-            is_empty(leader.call(cluster, &Command::ShowLeases)).then_some(())
-        });
-    };
-    await_no_leases();
+fn check_lease_times(
+    cluster: &mut Cluster,
+    call: &mut impl FnMut(Command) -> Reply,
+    mut abandoned: Vec<u64>,
+) {
+    await_no_leases(call);
     // No commit of another end excuses a delay of this one.
-    abandoned.push(grant(cluster));
-    await_no_leases();
+    abandoned.push(grant(call));
+    await_no_leases(call);
     let (records, ended) = wait::until("the logs have the end of each abandoned lease", || {
         let records: Vec<_> = (0..cluster.len()).map(|node| lease_times::parse(cluster.log(node))).collect();
         let ended = lease_times::judge(&records, TTL_MS).unwrap();
