@@ -10,16 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Mutex;
-use tokio::time::{MissedTickBehavior, interval};
 use vaylix_engine::error::StorageError;
-use vaylix_engine::keyring::Keyring;
-use vaylix_engine::layout::DataDir;
-use vaylix_engine::wal::Wal;
 
 use crate::clock;
 use crate::error::{RotationError, SnapshotError};
 use crate::limits::KEY_AGE_CHECK_MAX;
-use crate::raft::log_store::LogStore;
+use crate::parts::Parts;
 use crate::snapshots::Snapshots;
 
 /// The age of a key is checked this many times over its life, so a rotation is late by that part of it at most.
@@ -27,10 +23,7 @@ const CHECKS_PER_AGE: u32 = 10;
 const CHECK_MIN: Duration = Duration::from_millis(10);
 
 pub(crate) struct KeyRotator {
-    pub(crate) dir: DataDir,
-    pub(crate) keyring: Arc<Keyring>,
-    pub(crate) wal: Wal,
-    pub(crate) log_store: LogStore,
+    pub(crate) node: Arc<Parts>,
     pub(crate) snapshots: Arc<Snapshots>,
     pub(crate) age_max: Option<Duration>,
     /// Allows one rotation at a time.
@@ -41,8 +34,7 @@ impl KeyRotator {
     /// Rotates the key whenever it is too old. Runs until the node stops.
     pub(crate) async fn run(self: Arc<Self>) {
         let Some(age_max) = self.age_max else { return };
-        let mut checks = interval((age_max / CHECKS_PER_AGE).clamp(CHECK_MIN, KEY_AGE_CHECK_MAX));
-        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut checks = clock::ticks((age_max / CHECKS_PER_AGE).clamp(CHECK_MIN, KEY_AGE_CHECK_MAX));
         loop {
             checks.tick().await;
             if self.age() < age_max {
@@ -59,7 +51,7 @@ impl KeyRotator {
     }
 
     fn age(&self) -> Duration {
-        Duration::from_millis(clock::now_ms().saturating_sub(self.keyring.active().created_ms()))
+        Duration::from_millis(clock::now_ms().saturating_sub(self.node.keyring.active().created_ms()))
     }
 
     /// Returns the id of the new key when everything that is written from now on is encrypted under it. A snapshot that
@@ -74,21 +66,21 @@ impl KeyRotator {
             Err(SnapshotError::Closed) => return Err(RotationError::Closed),
             Err(SnapshotError::Storage(error)) => {
                 tracing::error!(%error, "snapshot after key rotation failed; will retry");
-                self.snapshots.applied_state.snapshot_due.notify_one();
+                self.node.applied_state.snapshot_due.notify_one();
             }
         }
         Ok(id)
     }
 
     fn replace_active(&self) -> Result<String, StorageError> {
-        let old = self.keyring.active().id();
-        let new = self.keyring.rotate(&self.dir, clock::now_ms())?.id();
+        let old = self.node.keyring.active().id();
+        let new = self.node.keyring.rotate(&self.node.dir, clock::now_ms())?.id();
         tracing::info!(
             %old, %new,
             "storage key rotated: back up keyring.bin again, older copies cannot decrypt new data"
         );
-        self.wal.renew()?;
-        self.log_store.reencrypt_vote()?;
+        self.node.wal.renew()?;
+        self.node.log_store.reencrypt_vote()?;
         Ok(new.to_string())
     }
 }

@@ -27,9 +27,9 @@ pub(crate) struct LeaderContact {
     pub(crate) loss: watch::Sender<Loss>,
 }
 
-impl LeaderContact {
+impl Default for LeaderContact {
     /// Takes the current time as that of the last contact, so that a full election timeout passes first.
-    pub(crate) fn new() -> Self {
+    fn default() -> Self {
         let now = Instant::now();
         Self {
             last: Mutex::new(now),
@@ -38,7 +38,9 @@ impl LeaderContact {
             loss: watch::Sender::default(),
         }
     }
+}
 
+impl LeaderContact {
     /// A message of a leader that this node accepts has arrived.
     pub(crate) fn record(&self) {
         let now = Instant::now();

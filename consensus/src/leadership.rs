@@ -24,11 +24,12 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::entry_trace::EntryTraces;
+use crate::incoming_snapshot::IncomingSnapshot;
 use crate::leader_contact::LeaderContact;
 use crate::log_time::LogTime;
 
 /// The leadership an entry or a vote belongs to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct LeaderId {
     pub(crate) term: u64,
     pub(crate) node: u64,
@@ -84,6 +85,7 @@ pub(crate) struct RaftView {
 }
 
 /// What this node knows of its own leadership, and of the leader that it follows.
+#[derive(Default)]
 pub(crate) struct LeadershipState {
     node: u64,
     are_reads_open: AtomicBool,
@@ -128,6 +130,7 @@ impl Drop for WritePause<'_> {
     }
 }
 
+#[derive(Default)]
 struct LeadershipFacts {
     voted: Option<LeaderId>,
     applied: Option<LeaderId>,
@@ -140,35 +143,7 @@ struct LeadershipFacts {
 
 impl LeadershipState {
     pub(crate) fn new(node: u64) -> Self {
-        Self {
-            node,
-            are_reads_open: AtomicBool::new(false),
-            holds_leadership: AtomicBool::new(false),
-            serving: AtomicBool::new(false),
-            facts: Mutex::new(LeadershipFacts {
-                voted: None,
-                applied: None,
-                membership: None,
-                closed: false,
-                quarantined: false,
-            }),
-            reads_open: watch::Sender::new(false),
-            leadership: watch::Sender::new(None),
-            stale_since: watch::Sender::new(None),
-            is_stale_after_step_down: AtomicBool::new(false),
-            is_quarantined: AtomicBool::new(false),
-            is_removed: AtomicBool::new(false),
-            applied_index: AtomicU64::new(0),
-            first_commit_index: OnceLock::new(),
-            raft_view: OnceLock::new(),
-            contact: LeaderContact::new(),
-            write_pauses: watch::Sender::new(0),
-            incoming_snapshot: IncomingSnapshot::default(),
-            log_time: LogTime::default(),
-            entry_traces: EntryTraces::default(),
-            #[cfg(test)]
-            injected_fault: crate::fault_injection::InjectedFault::default(),
-        }
+        Self { node, ..Self::default() }
     }
 
     /// The leadership under which this node may write now.
@@ -181,7 +156,9 @@ impl LeadershipState {
         if self.are_reads_open.load(Ordering::Acquire) {
             return MayRead::Now;
         }
-        let Some(raft) = self.raft_view.get() else { return MayRead::No(NoRead::Closed) };
+        if self.raft_view.get().is_none() {
+            return MayRead::No(NoRead::Closed);
+        }
         if self.is_quarantined() {
             return MayRead::No(NoRead::Quarantined);
         }
@@ -189,12 +166,7 @@ impl LeadershipState {
         match (self.holds_leadership(), consistency) {
             (true, Consistency::Local) => return MayRead::Now,
             (true, _) => return MayRead::AfterQuorum,
-            // While this node votes for another one, openraft calls it leader until the vote is on disk.
-            (false, _)
-                if (raft.is_elected)() && self.last_vote().is_some_and(|vote| vote.node == self.node) =>
-            {
-                return MayRead::AfterQuorum;
-            }
+            (false, _) if self.is_taking_over() => return MayRead::AfterQuorum,
             (false, _) => {}
         }
         if self.is_removed() {
@@ -215,6 +187,17 @@ impl LeadershipState {
         let raft = self.raft_view.get()?;
         let leader = (raft.followed_leader)()?;
         (leader == self.node || self.contact.is_recent(raft.quorum_timeout)).then_some(leader)
+    }
+
+    /// Whether a majority has elected this cluster member. It may still lack what was acknowledged before.
+    pub(crate) fn is_elected(&self) -> bool {
+        self.raft_view.get().is_some_and(|raft| (raft.is_elected)())
+    }
+
+    /// Whether this node may write as soon as it has applied its first entry.
+    pub(crate) fn is_taking_over(&self) -> bool {
+        // While this node votes for another one, openraft calls it leader until the vote is on disk.
+        self.is_elected() && self.last_vote().is_some_and(|vote| vote.node == self.node)
     }
 
     /// Makes this node a cluster member.
@@ -316,6 +299,15 @@ impl LeadershipState {
         self.leadership.subscribe()
     }
 
+    /// Returns when this node may not write under `leadership` any more.
+    pub(crate) async fn wait_until_lost(&self, leadership: LeaderId) {
+        let mut current = self.leadership.subscribe();
+        current
+            .wait_for(|current| *current != Some(leadership))
+            .await
+            .expect("the sender lives as long as `self`");
+    }
+
     /// Pauses writes for a leadership transfer. Until the result is dropped no new entry enters the log here, and this
     /// node does not become a candidate.
     pub(crate) fn pause_writes(&self) -> WritePause<'_> {
@@ -395,50 +387,6 @@ impl LeadershipState {
         self.are_reads_open.store(reads_open, Ordering::Release);
         self.leadership.send_if_modified(|was| std::mem::replace(was, leadership) != leadership);
         self.reads_open.send_if_modified(|was| std::mem::replace(was, reads_open) != reads_open);
-    }
-}
-
-/// A snapshot from the leader that is being made durable. openraft purges the log that it covers at the same time; the
-/// log must not go first.
-#[derive(Default)]
-pub(crate) struct IncomingSnapshot {
-    /// The last record of the expected snapshot.
-    expected: AtomicU64,
-    outcome: watch::Sender<StorageOutcome>,
-}
-
-/// What has become of the snapshots to be stored.
-#[derive(Clone, Copy, Default)]
-struct StorageOutcome {
-    /// The last record of the newest snapshot on disk.
-    stored: u64,
-    failed: bool,
-}
-
-impl IncomingSnapshot {
-    /// A snapshot that ends with this record is about to be passed to openraft.
-    pub(crate) fn expect(&self, record_index: u64) {
-        self.expected.fetch_max(record_index, Ordering::AcqRel);
-    }
-
-    /// The snapshot is on disk.
-    pub(crate) fn record_stored(&self, record_index: u64) {
-        self.outcome.send_modify(|outcome| outcome.stored = outcome.stored.max(record_index));
-    }
-
-    /// The snapshot could not be stored.
-    pub(crate) fn record_failure(&self) {
-        self.outcome.send_modify(|outcome| outcome.failed = true);
-    }
-
-    /// Waits until the expected snapshot is on disk, if it covers this record. `false` when it never will be.
-    pub(crate) async fn wait_until_stored(&self, record_index: u64) -> bool {
-        if self.expected.load(Ordering::Acquire) < record_index {
-            return true;
-        }
-        let mut outcome = self.outcome.subscribe();
-        let outcome = outcome.wait_for(|outcome| outcome.failed || outcome.stored >= record_index).await;
-        outcome.is_ok_and(|outcome| outcome.stored >= record_index)
     }
 }
 
@@ -598,23 +546,6 @@ mod tests {
         assert_eq!(state.may_write(), None, "given up");
         state.record_applied(MINE);
         assert_eq!(state.may_write(), None);
-    }
-
-    #[tokio::test]
-    async fn the_log_waits_for_the_snapshot_that_covers_it_and_for_no_other() {
-        let snapshot = IncomingSnapshot::default();
-        assert!(snapshot.wait_until_stored(5).await, "none is expected");
-        snapshot.expect(10);
-        assert!(snapshot.wait_until_stored(11).await, "that is not what it covers");
-        let waits = snapshot.wait_until_stored(9);
-        let mut waits = std::pin::pin!(waits);
-        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
-        assert!(std::future::Future::poll(waits.as_mut(), &mut context).is_pending());
-        snapshot.record_stored(10);
-        assert!(waits.await);
-        snapshot.expect(20);
-        snapshot.record_failure();
-        assert!(!snapshot.wait_until_stored(15).await, "and never will");
     }
 
     #[test]

@@ -20,13 +20,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use vaylix_engine::state::{Reader, StateView};
+use vaylix_engine::state::StateView;
 
 use crate::BoxFuture;
 use crate::clock::{self, millis};
-use crate::leadership::{LeaderId, LeadershipState};
+use crate::leadership::LeaderId;
+use crate::parts::Parts;
 use crate::proposal::Change;
-use crate::queue::{Answer, Queue};
+use crate::queue::Answer;
 use crate::view::current_state;
 
 /// How often the leader counts. It finds a new lease one tick late and its end one tick late, and each tick counts twice at most:
@@ -43,9 +44,7 @@ const KEYS_AT_ONCE_MAX: usize = 4096;
 const SPREAD_PART: u32 = 10;
 
 pub(crate) struct LeaseKeeper {
-    pub(crate) queue: Arc<Queue>,
-    pub(crate) reader: Reader,
-    pub(crate) leadership_state: Arc<LeadershipState>,
+    pub(crate) node: Arc<Parts>,
     pub(crate) table: Mutex<Table>,
 }
 
@@ -187,14 +186,14 @@ impl LeaseKeeper {
                     }
                 }
             }
-            let Some(leadership) = self.leadership_state.may_write() else {
+            let Some(leadership) = self.node.leadership_state.may_write() else {
                 *self.table.lock() = Table::default();
                 continue;
             };
-            let Some(state) = current_state(&self.reader).await else { return };
+            let Some(state) = current_state(&self.node.reader).await else { return };
             let leases = self.count(leadership, &state);
             if !leases.is_empty() {
-                commit = Some(Box::pin(self.queue.commit(Change::EndLeases(leases, leadership))));
+                commit = Some(Box::pin(self.node.queue.commit(Change::EndLeases(leases, leadership))));
             }
         }
     }
@@ -208,7 +207,7 @@ impl LeaseKeeper {
         table.advance();
         table.add_new(state);
         for lease in table.take_ended() {
-            if self.reader.lease(lease).is_some() {
+            if self.node.reader.lease(lease).is_some() {
                 table.ended.push_back(lease);
             } else {
                 // Its owner has ended it already.
@@ -232,7 +231,7 @@ impl LeaseKeeper {
 
     /// The time at which a renewal arrives; none if this node does not lead.
     pub(crate) fn arrival(&self) -> Option<(LeaderId, Duration)> {
-        let leadership = self.leadership_state.may_write()?;
+        let leadership = self.node.leadership_state.may_write()?;
         let table = self.table.lock();
         // A table of an earlier leadership is replaced with the next tick. Until then all leases have their full TTL.
         Some((leadership, if table.leadership == Some(leadership) { table.now() } else { Duration::ZERO }))
@@ -241,12 +240,14 @@ impl LeaseKeeper {
     /// Renews a lease, after the leadership was confirmed. `None`: this node does not lead any more; `false`: the lease has ended.
     pub(crate) fn renew(&self, lease: u64, arrival: (LeaderId, Duration)) -> Option<bool> {
         let (leadership, asked) = arrival;
-        if self.leadership_state.may_write() != Some(leadership) {
+        if self.node.leadership_state.may_write() != Some(leadership) {
             return None;
         }
         let mut table = self.table.lock();
         // Under the lock of the table, which forgets a lease only after the state has.
-        let Some(ttl_ms) = self.reader.lease(lease).map(|lease| lease.ttl_ms) else { return Some(false) };
+        let Some(ttl_ms) = self.node.reader.lease(lease).map(|lease| lease.ttl_ms) else {
+            return Some(false);
+        };
         if table.leadership != Some(leadership) {
             // The tick to come gives it its full TTL.
             return Some(true);

@@ -23,6 +23,7 @@ mod fatal;
 #[cfg(test)]
 mod fault_injection;
 mod identity;
+mod incoming_snapshot;
 mod keys;
 mod leader_contact;
 mod leadership;
@@ -31,6 +32,7 @@ pub mod limits;
 mod log_time;
 mod node;
 pub mod offline;
+mod parts;
 mod proposal;
 mod queue;
 mod raft;

@@ -25,7 +25,6 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
-use tokio::time::{MissedTickBehavior, interval};
 
 use crate::clock;
 use crate::leadership::LeadershipState;
@@ -146,8 +145,7 @@ impl LogTime {
 pub(crate) async fn watch_clock(leadership_state: Arc<LeadershipState>) {
     let log_time = &leadership_state.log_time;
     log_time.wait_until_known().await;
-    let mut ticks = interval(CLOCK_CHECK_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = clock::ticks(CLOCK_CHECK_INTERVAL);
     let mut was_off = false;
     loop {
         ticks.tick().await;

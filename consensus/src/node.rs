@@ -8,15 +8,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinHandle};
-use tracing::Span;
 use vaylix_engine::FeatureLevel;
 use vaylix_engine::layout::DataDir;
 use vaylix_engine::scrub::{Scrubbed, Watch, scrub};
-use vaylix_engine::state::Reader;
-use vaylix_engine::wal::Wal;
 use vaylix_proto::Reply;
 
 use crate::BoxFuture;
+use crate::clock;
 use crate::config::Config;
 use crate::error::{
     LeaderHint, MembershipError, ProposeError, ReadError, RotationError, SnapshotError, StartError,
@@ -24,21 +22,20 @@ use crate::error::{
 use crate::fatal::{end_process, no_panic_in_task};
 use crate::identity::Identity;
 use crate::keys::KeyRotator;
-use crate::leadership::{Consistency, LeadershipState, MayRead, NoRead};
+use crate::leadership::{Consistency, MayRead, NoRead};
 use crate::lease_keeper::LeaseKeeper;
 use crate::limits::LEASE_TTL_MIN;
 use crate::log_time::watch_clock;
+use crate::parts::Parts;
 use crate::proposal::{Change, Proposal};
-use crate::queue::{self, NODE_ITSELF, Pending, Queue, RestoreSession};
-use crate::raft::applied_state::AppliedState;
-use crate::raft::cluster::{Cluster, ClusterError, ClusterParts, RpcHandler};
-use crate::raft::log_store::LogStore;
+use crate::queue::{self, Pending, RestoreSession};
+use crate::raft::cluster::{Cluster, ClusterError, RpcHandler};
 use crate::raft::offline::RaftContent;
-use crate::raft::start::{Started, start};
+use crate::raft::start::start;
 use crate::raft::{self, Raft};
 use crate::snapshots::Snapshots;
-use crate::status::{Counters, LeaderReport, MemberRelease, Recovery, SnapshotStatus, Status};
-use crate::sweeper::Sweeper;
+use crate::status::{LeaderReport, MemberRelease, SnapshotStatus, Status};
+use crate::sweeper;
 use crate::transport::{ForwardHandler, NoPeers, Peer, PeerTransport, Unreachable};
 use crate::view::View;
 use crate::worker::Worker;
@@ -57,19 +54,8 @@ const READ_ATTEMPTS_MAX: usize = 3;
 pub struct Node(Arc<Inner>);
 
 struct Inner {
-    queue: Arc<Queue>,
-    reader: Reader,
-    leadership_state: Arc<LeadershipState>,
-    raft: Raft,
-    applied_state: Arc<AppliedState>,
-    wal: Wal,
-    dir: DataDir,
-    log_store: LogStore,
+    node: Arc<Parts>,
     cluster: Option<Cluster>,
-    recovery: Recovery,
-    /// See [`Node::has_current_access_rules`].
-    newer_access: Option<u64>,
-    counters: Arc<Counters>,
     snapshots: Arc<Snapshots>,
     keys: Arc<KeyRotator>,
     leases: Arc<LeaseKeeper>,
@@ -82,9 +68,9 @@ struct Inner {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        self.leadership_state.close();
-        self.applied_state.apply_pause.end("the node is stopping");
-        self.queue.close();
+        self.node.leadership_state.close();
+        self.node.applied_state.apply_pause.end("the node is stopping");
+        self.node.queue.close();
         for task in &self.background {
             task.abort();
         }
@@ -114,84 +100,39 @@ impl Node {
     }
 
     async fn open(config: Config, transport: Arc<dyn PeerTransport>) -> Result<Self, StartError> {
-        let started = start(&config, transport.clone()).await?;
-        let Started { raft, applied_state, leadership_state, wal, dir, keyring, log_store, recovery, .. } =
-            started;
-        let Started { newer_access, appends, commit_notifier, votes, .. } = started;
-        let reader = applied_state.reader().clone();
-        let counters = Arc::new(Counters::default());
         let (queue, jobs) = queue::channel();
-        let queue = Arc::new(queue);
-        let (stop, stopping) = oneshot::channel();
-        let (cluster, mut background) = match &config.cluster {
-            Some(settings) => {
-                let (cluster, tasks) = Cluster::start(ClusterParts {
-                    config: settings.clone(),
-                    timing: config.timing,
-                    raft: raft.clone(),
-                    applied_state: applied_state.clone(),
-                    leadership_state: leadership_state.clone(),
-                    log_store: log_store.clone(),
-                    transport,
-                    queue: queue.clone(),
-                    appends,
-                    commit_notifier,
-                    votes,
-                });
-                (Some(cluster), tasks)
-            }
-            None => (None, Vec::new()),
-        };
+        let node = Arc::new(start(&config, transport, queue).await?);
+        let (cluster, tasks) =
+            config.cluster.clone().map(|own| Cluster::start(&node, own, config.timing)).unzip();
+        let mut background = tasks.unwrap_or_default();
         let snapshots = Arc::new(Snapshots {
-            applied_state: applied_state.clone(),
-            raft: raft.clone(),
-            wal: wal.clone(),
-            dir: dir.clone(),
+            node: node.clone(),
             retained_segments: config.retained_segments,
             pitr: config.pitr,
             interval: config.snapshot_interval,
             lock: tokio::sync::Mutex::default(),
         });
         let worker = Worker {
-            leadership_state: leadership_state.clone(),
-            cluster: config.cluster.clone(),
+            node: node.clone(),
+            cluster: config.cluster,
             member: cluster.clone(),
             jobs,
-            raft: raft.clone(),
-            reader: reader.clone(),
-            wal: wal.clone(),
-            applied_state: applied_state.clone(),
             snapshots: snapshots.clone(),
-            counters: counters.clone(),
             gather_yields: config.gather_yields,
             stuck_timeout: config.stuck_timeout,
         };
+        let (stop, stopping) = oneshot::channel();
         let worker = tokio::spawn(no_panic_in_task("engine worker", worker.run(stopping)));
         let keys = Arc::new(KeyRotator {
-            dir: dir.clone(),
-            keyring,
-            wal: wal.clone(),
-            log_store: log_store.clone(),
+            node: node.clone(),
             snapshots: snapshots.clone(),
             age_max: config.key_age_max,
             lock: tokio::sync::Mutex::default(),
         });
-        let sweeper = Sweeper {
-            queue: queue.clone(),
-            reader: reader.clone(),
-            leadership_state: leadership_state.clone(),
-            counters: counters.clone(),
-            interval: config.sweep_interval,
-            in_cluster: config.cluster.is_some(),
-        };
-        let leases = Arc::new(LeaseKeeper {
-            queue: queue.clone(),
-            reader: reader.clone(),
-            leadership_state: leadership_state.clone(),
-            table: Mutex::default(),
-        });
+        let leases = Arc::new(LeaseKeeper { node: node.clone(), table: Mutex::default() });
         // Its owner must be able to find the next leader in that time.
-        let lease_ttl_min = if cluster.is_some() { 2 * config.timing.election_max } else { LEASE_TTL_MIN };
+        let failover = if cluster.is_some() { 2 * config.timing.election_max } else { Duration::ZERO };
+        let lease_ttl_min = failover.max(LEASE_TTL_MIN);
         background.extend([
             worker.abort_handle(),
             spawn(Box::pin(leases.clone().run())),
@@ -199,39 +140,21 @@ impl Node {
             spawn(Box::pin(snapshots.clone().skip_damaged_log())),
             spawn(Box::pin(snapshots.clone().watch_pause())),
             spawn(Box::pin(keys.clone().run())),
-            spawn(Box::pin(sweeper.run())),
-            spawn(Box::pin(watch_clock(leadership_state.clone()))),
-            spawn(Box::pin(end_process_on_failure(raft.clone()))),
+            spawn(Box::pin(sweeper::run(node.clone(), config.sweep_interval, cluster.is_some()))),
+            spawn(Box::pin(watch_clock(node.leadership_state.clone()))),
+            spawn(Box::pin(end_process_on_failure(node.raft.clone()))),
         ]);
-        let inner = Inner {
-            queue,
-            reader,
-            leadership_state,
-            raft,
-            applied_state,
-            wal,
-            dir,
-            log_store,
-            cluster,
-            recovery,
-            newer_access,
-            counters,
-            snapshots,
-            keys,
-            leases,
-            lease_ttl_min: lease_ttl_min.max(LEASE_TTL_MIN),
-            worker: Mutex::new(Some((stop, worker))),
-            background,
-        };
+        let worker = Mutex::new(Some((stop, worker)));
+        let inner = Inner { node, cluster, snapshots, keys, leases, lease_ttl_min, worker, background };
         if let Some(cluster) = &inner.cluster {
             cluster.check_foreign_cluster().await?;
         }
-        inner.leadership_state.serve();
+        inner.node.leadership_state.serve();
         tracing::info!(
-            node = %inner.log_store.identity().node,
-            snapshot_index = inner.recovery.snapshot_index,
-            replayed_entries = inner.recovery.replayed_entries,
-            duration_ms = u64::try_from(inner.recovery.duration.as_millis()).unwrap_or(u64::MAX),
+            node = %inner.node.log_store.identity().node,
+            snapshot_index = inner.node.recovery.snapshot_index,
+            replayed_entries = inner.node.recovery.replayed_entries,
+            duration_ms = clock::millis(inner.node.recovery.duration),
             "node ready"
         );
         Ok(Self(Arc::new(inner)))
@@ -240,13 +163,13 @@ impl Node {
     /// Reads and checks everything that this node has on disk, while the node runs. Blocks; stops early when `watch`
     /// says so.
     pub fn scrub(&self, watch: &mut dyn Watch) -> ControlFlow<(), Scrubbed> {
-        scrub(&self.0.dir, &self.0.keys.keyring, &self.0.wal, &RaftContent, watch)
+        scrub(&self.0.node.dir, &self.0.node.keyring, &self.0.node.wal, &RaftContent, watch)
     }
 
     /// Injects a fault into this node.
     #[cfg(test)]
     pub(crate) fn inject(&self, fault: crate::fault_injection::Fault) {
-        self.0.leadership_state.injected_fault.inject(fault);
+        self.0.node.leadership_state.injected_fault.inject(fault);
     }
 
     /// Makes a change durable, applies it, and returns its result.
@@ -265,18 +188,18 @@ impl Node {
     /// one after the other take effect in that order. Cancel-safe: dropped before it returns, nothing has happened
     /// to any key.
     pub fn submit(&self, proposal: Proposal) -> BoxFuture<'_, Pending> {
-        Box::pin(self.0.queue.submit(proposal))
+        Box::pin(self.0.node.queue.submit(proposal))
     }
 
     /// The same as [`submit`](Self::submit), if it need not wait. `None`: nothing has happened.
     pub fn try_submit(&self, proposal: Proposal) -> Option<Pending> {
-        self.0.queue.try_submit(proposal)
+        self.0.node.queue.try_submit(proposal)
     }
 
     /// Begins a restore that replaces all keys by entries passed in parts, for data that is too large to be held in
     /// memory twice. Waits until no other such restore is being prepared.
     pub fn begin_restore(&self) -> BoxFuture<'_, RestoreSession> {
-        Box::pin(async move { self.0.queue.begin_restore().await })
+        Box::pin(async move { self.0.node.queue.begin_restore().await })
     }
 
     /// A view for a read that begins now.
@@ -285,20 +208,20 @@ impl Node {
     /// [`ReadError`]; never a view that lacks what `consistency` promises.
     pub fn read(&self, consistency: Consistency) -> BoxFuture<'_, Result<View, ReadError>> {
         Box::pin(async move {
-            let leadership_state = &self.0.leadership_state;
+            let leadership_state = &self.0.node.leadership_state;
             // The answer may change while this node waits. Then it asks again, with a bound.
             for _ in 0..READ_ATTEMPTS_MAX {
                 let cluster = self.0.cluster.as_ref().ok_or(ReadError::Closed);
                 match leadership_state.may_read(consistency) {
                     MayRead::Now => return Ok(self.local()),
                     MayRead::AfterQuorum => match cluster?.confirm_leadership().await {
-                        Ok(()) => return Ok(View::decided(&self.0.reader, &leadership_state.log_time)),
+                        Ok(()) => return Ok(View::decided(&self.0.node.reader, &leadership_state.log_time)),
                         Err(ReadError::NotLeader { .. }) => {}
                         Err(error) => return Err(error),
                     },
                     MayRead::AfterLeader => {
                         cluster?.catch_up_with_leader().await?;
-                        return Ok(View::decided(&self.0.reader, &leadership_state.log_time));
+                        return Ok(View::decided(&self.0.node.reader, &leadership_state.log_time));
                     }
                     MayRead::AfterStepDown => cluster?.wait_until_caught_up_after_step_down().await,
                     MayRead::No(NoRead::Closed) => return Err(ReadError::Closed),
@@ -340,27 +263,27 @@ impl Node {
     /// The same, if that needs no waiting.
     #[must_use]
     pub fn try_read(&self, consistency: Consistency) -> Option<View> {
-        (self.0.leadership_state.may_read(consistency) == MayRead::Now).then(|| self.local())
+        (self.0.node.leadership_state.may_read(consistency) == MayRead::Now).then(|| self.local())
     }
 
     /// Whether this node takes writes.
     #[must_use]
     pub fn is_leader(&self) -> bool {
-        self.0.leadership_state.holds_leadership()
+        self.0.node.leadership_state.holds_leadership()
     }
 
     /// Whether this node has applied everything acknowledged before its start; always so for a standalone node.
     #[must_use]
     pub fn is_caught_up(&self) -> bool {
-        self.0.cluster.is_none() || self.0.leadership_state.is_caught_up()
+        self.0.cluster.is_none() || self.0.node.leadership_state.is_caught_up()
     }
 
     /// Whether the passwords and permissions of users that this node knows are current, as far as it can tell. It
     /// cannot tell while its log has changes of them and no leader has reported whether those are committed.
     #[must_use]
     pub fn has_current_access_rules(&self) -> bool {
-        let leadership_state = &self.0.leadership_state;
-        self.0.newer_access.is_none_or(|index| leadership_state.applied_index() >= index)
+        let leadership_state = &self.0.node.leadership_state;
+        self.0.node.newer_access.is_none_or(|index| leadership_state.applied_index() >= index)
             || self.0.cluster.is_none()
             || leadership_state.has_applied_first_commit_index()
     }
@@ -368,20 +291,20 @@ impl Node {
     /// Whether this node was removed from its cluster. It serves no client until it is a member again.
     #[must_use]
     pub fn is_removed(&self) -> bool {
-        self.0.leadership_state.is_removed()
+        self.0.node.leadership_state.is_removed()
     }
 
     /// Whether the state of this node is known to differ from that of its cluster. It answers no reads and takes no
     /// writes until its state is repaired, which happens automatically.
     #[must_use]
     pub fn is_quarantined(&self) -> bool {
-        self.0.leadership_state.is_quarantined()
+        self.0.node.leadership_state.is_quarantined()
     }
 
     /// Returns when [`Node::is_quarantined`] is not `imposed`; never when the node has ended.
     pub fn quarantine_changed(&self, imposed: bool) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let mut watch = self.0.applied_state.quarantine.watch();
+            let mut watch = self.0.node.applied_state.quarantine.watch();
             if watch.wait_for(|since| since.is_some() != imposed).await.is_err() {
                 std::future::pending::<()>().await;
             }
@@ -399,7 +322,7 @@ impl Node {
     pub fn leader(&self) -> Option<LeaderHint> {
         match &self.0.cluster {
             Some(cluster) => cluster.leader_hint(),
-            None => raft::raft_status::leader_hint_of(&self.0.raft),
+            None => raft::raft_status::leader_hint_of(&self.0.node.raft),
         }
     }
 
@@ -442,7 +365,7 @@ impl Node {
     /// Returns when this node is leader.
     pub fn wait_until_leader(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let mut leadership = self.0.leadership_state.watch_leadership();
+            let mut leadership = self.0.node.leadership_state.watch_leadership();
             // The sender lives as long as the node.
             drop(leadership.wait_for(Option::is_some).await);
         })
@@ -490,10 +413,7 @@ impl Node {
     /// # Errors
     /// [`MembershipError`].
     pub fn request_leadership(&self) -> BoxFuture<'_, Result<(), MembershipError>> {
-        Box::pin(async move {
-            let cluster = self.0.cluster.as_ref().ok_or(MembershipError::Alone)?;
-            cluster.request_leadership().await.map_err(refused)
-        })
+        Box::pin(async move { self.cluster()?.request_leadership().await.map_err(refused) })
     }
 
     /// Transfers leadership, if this node has it, to another voter.
@@ -501,10 +421,7 @@ impl Node {
     /// # Errors
     /// [`MembershipError`].
     pub fn transfer_leadership(&self) -> BoxFuture<'_, Result<(), MembershipError>> {
-        Box::pin(async move {
-            let cluster = self.0.cluster.as_ref().ok_or(MembershipError::Alone)?;
-            cluster.transfer_leadership().await.map(drop).map_err(refused)
-        })
+        Box::pin(async move { self.cluster()?.transfer_leadership().await.map(drop).map_err(refused) })
     }
 
     /// Transfers leadership, which this node must have, to the member called `name`, or to the best prepared one.
@@ -537,20 +454,20 @@ impl Node {
     /// # Errors
     /// [`MembershipError`] on a leader and on a standalone node.
     pub fn pause_replication(&self) -> Result<(), MembershipError> {
-        let cluster = self.0.cluster.as_ref().ok_or(MembershipError::Alone)?;
+        let cluster = self.cluster()?;
         if cluster.is_elected() {
             return Err(MembershipError::Refused(
                 "the leader cannot pause: transfer leadership first".to_owned(),
             ));
         }
-        self.0.applied_state.apply_pause.begin();
+        self.0.node.applied_state.apply_pause.begin();
         Ok(())
     }
 
     /// Whether this follower stores the log without applying it.
     #[must_use]
     pub fn is_paused(&self) -> bool {
-        self.0.applied_state.apply_pause.is_active()
+        self.0.node.applied_state.apply_pause.is_active()
     }
 
     /// Applies what has been stored since [`Node::pause_replication`], and continues.
@@ -558,80 +475,81 @@ impl Node {
     /// # Errors
     /// [`MembershipError`] on a standalone node.
     pub fn resume_replication(&self) -> Result<(), MembershipError> {
-        self.0.cluster.as_ref().ok_or(MembershipError::Alone)?;
-        self.0.applied_state.apply_pause.end("the operator has asked for it");
+        self.cluster()?;
+        self.0.node.applied_state.apply_pause.end("the operator has asked for it");
         Ok(())
     }
 
+    fn cluster(&self) -> Result<&Cluster, MembershipError> {
+        self.0.cluster.as_ref().ok_or(MembershipError::Alone)
+    }
+
     fn cluster_if_leader(&self) -> Result<&Cluster, MembershipError> {
-        let cluster = self.0.cluster.as_ref().ok_or(MembershipError::Alone)?;
+        let cluster = self.cluster()?;
         if self.is_leader() { Ok(cluster) } else { Err(MembershipError::NotLeader { leader: self.leader() }) }
     }
 
     /// The state as this node has it, which may be behind.
     #[must_use]
     pub fn local(&self) -> View {
-        View::now(&self.0.reader, &self.0.leadership_state.log_time)
+        View::now(&self.0.node.reader, &self.0.node.leadership_state.log_time)
     }
 
     /// The identity of this node.
     #[must_use]
     pub fn identity(&self) -> Identity {
-        self.0.log_store.identity()
+        self.0.node.log_store.identity()
     }
 
     /// The data directory of this node.
     #[must_use]
     pub fn data_dir(&self) -> &DataDir {
-        &self.0.dir
+        &self.0.node.dir
     }
 
     /// The status of this node.
     #[must_use]
     pub fn status(&self) -> Status {
         let inner = &*self.0;
-        let mut status = raft::current_status(&inner.raft);
+        let mut status = raft::current_status(&inner.node.raft);
         if self.is_removed() {
             status = status.without_removed(self.identity().node);
         }
-        let applied_index = inner.applied_state.applied_record_index();
-        let mut wal = inner.wal.stats();
-        wal.is_disk_full |= inner.applied_state.lacks_snapshot_space();
+        let applied_index = inner.node.applied_state.applied_record_index();
+        let mut wal = inner.node.wal.stats();
+        wal.is_disk_full |= inner.node.applied_state.lacks_snapshot_space();
         let commit_index = inner.cluster.as_ref().map_or(0, Cluster::commit_index);
         Status {
             identity: self.identity(),
             voted_for: status.voted_for,
-            cluster: inner
-                .cluster
-                .as_ref()
-                .map(|cluster| cluster.status(&status, inner.leadership_state.may_write().is_some())),
+            cluster: inner.cluster.as_ref().map(|cluster| cluster.status(&status)),
             role: status.role,
             term: status.term,
             leader: inner.cluster.as_ref().map_or(status.leader, Cluster::leader_id),
             voters: status.voters,
             membership_index: status.membership_index,
-            reads_open: inner.leadership_state.are_reads_open(),
+            reads_open: inner.node.leadership_state.are_reads_open(),
             last_index: status.last_index,
-            durable_index: inner.wal.durable_index().unwrap_or(0),
+            durable_index: inner.node.wal.durable_index().unwrap_or(0),
             commit_index: status.applied_index.max(applied_index).max(commit_index),
             applied_index,
-            access_revision: inner.reader.access_revision(),
-            feature_level: inner.reader.feature_level(),
-            revision: inner.reader.revision(),
-            time_ms: inner.reader.now(0),
-            clock_offset_ms: inner.leadership_state.log_time.clock_offset_ms(),
+            access_revision: inner.node.reader.access_revision(),
+            feature_level: inner.node.reader.feature_level(),
+            revision: inner.node.reader.revision(),
+            time_ms: inner.node.reader.now(0),
+            clock_offset_ms: inner.node.leadership_state.log_time.clock_offset_ms(),
             wal,
-            snapshot: inner.applied_state.stored().map(|stored| SnapshotStatus {
+            snapshot: inner.node.applied_state.stored().map(|stored| SnapshotStatus {
                 index: stored.record_index(),
                 size_bytes: stored.info.size_bytes,
                 taken_ms: stored.info.time_ms,
             }),
-            snapshots: inner.applied_state.snapshot_counts(),
-            log_bytes_since_snapshot: inner.applied_state.log_bytes_since_snapshot(),
-            batches: inner.counters.batches(),
-            sweeps: inner.counters.sweeps(),
-            recovery: inner.recovery.clone(),
-            keys: inner.applied_state.keys(),
+            snapshots: inner.node.applied_state.snapshot_counts(),
+            log_bytes_since_snapshot: inner.node.applied_state.log_bytes_since_snapshot(),
+            batches: *inner.node.batches.lock(),
+            sweeps: *inner.node.sweeps.lock(),
+            recovery: inner.node.recovery.clone(),
+            keys: inner.node.applied_state.keys(),
         }
     }
 
@@ -657,17 +575,16 @@ impl Node {
     /// [`MembershipError`], as when a member does not support that level. Nothing has changed then.
     pub fn finalize_upgrade(&self) -> BoxFuture<'_, Result<FeatureLevel, MembershipError>> {
         Box::pin(async move {
-            if let Some(cluster) = &self.0.cluster {
-                return match cluster.finalize_upgrade().await {
-                    Ok(level) => Ok(level),
-                    Err(ClusterError::NotLeader) => {
-                        Err(MembershipError::NotLeader { leader: cluster.leader_hint() })
-                    }
-                    Err(error) => Err(refused(error)),
-                };
-            }
-            let change = Change::Activate(FeatureLevel::LATEST);
-            let activated = self.0.queue.enqueue(&Span::none(), NODE_ITSELF, None, change).await.await;
+            let _membership_lock = match self.0.cluster {
+                Some(_) => {
+                    Some(self.cluster_if_leader()?.prepare_upgrade().await.map_err(|error| match error {
+                        ClusterError::NotLeader => MembershipError::NotLeader { leader: self.leader() },
+                        error => refused(error),
+                    })?)
+                }
+                None => None,
+            };
+            let activated = self.0.node.queue.commit(Change::Activate(FeatureLevel::LATEST)).await;
             activated.map_err(|error| refused(ClusterError::NotActivated(error)))?;
             Ok(FeatureLevel::LATEST)
         })
@@ -705,28 +622,28 @@ impl Node {
 
     async fn close(self) -> Result<(), SnapshotError> {
         let Some((stop, worker)) = self.0.worker.lock().take() else { return Ok(()) };
-        self.0.applied_state.apply_pause.end("the node is stopping");
+        self.0.node.applied_state.apply_pause.end("the node is stopping");
         if stop.send(()).is_err() {
             tracing::error!("engine worker stopped unexpectedly");
         }
         if let Err(error) = worker.await {
             tracing::error!(%error, "engine worker failed");
         }
-        if self.0.wal.is_stuck() {
+        if self.0.node.wal.is_stuck() {
             end_process(
                 "stop requested while the disk rejects a pending write that was not acknowledged: no acknowledged \
                  write is lost",
             );
         }
         let snapshot = self.0.snapshots.take_at_shutdown().await;
-        self.0.leadership_state.close();
+        self.0.node.leadership_state.close();
         for task in &self.0.background {
             task.abort();
         }
-        if let Err(error) = self.0.raft.shutdown().await {
+        if let Err(error) = self.0.node.raft.shutdown().await {
             tracing::error!(%error, "raft shutdown failed");
         }
-        let wal = self.0.wal.clone();
+        let wal = self.0.node.wal.clone();
         match tokio::task::spawn_blocking(move || wal.close()).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::error!(%error, "WAL close failed"),

@@ -166,7 +166,7 @@ impl Queue {
     }
 
     /// Enqueues a change that belongs to the span `within`.
-    pub(crate) async fn enqueue(
+    async fn enqueue(
         &self,
         within: &Span,
         caller: u64,
@@ -194,7 +194,7 @@ impl Queue {
         match self.jobs.send(Job { caller, access_revision, change, bytes, span, answer }) {
             // The worker releases it when it has answered.
             Ok(()) => permits.forget(),
-            Err(rejected) => return refused_with(rejected.0.answer, pending),
+            Err(_closed) => return refused(ProposeError::Closed),
         }
         Pending(pending)
     }
@@ -226,7 +226,7 @@ impl RestoreSession {
             loop {
                 let (restore, part) = (self.restore, self.parts);
                 let change = Change::RestorePart { restore, part, entries: Arc::clone(&entries) };
-                match self.queue.enqueue(&Span::none(), NODE_ITSELF, None, change).await.await {
+                match self.queue.commit(change).await {
                     // Access rules changed in the same log entry. A part changes no key, so it needs no new authorization.
                     Err(ProposeError::Stale) => {}
                     Err(error) => return Err(error),
@@ -269,7 +269,7 @@ impl RestoreSession {
             // The first part of another restore replaces everything that is set aside, and this one is empty.
             let restore = self.queue.next_restore.fetch_add(1, Ordering::Relaxed);
             let change = Change::RestorePart { restore, part: 0, entries: Arc::default() };
-            self.queue.enqueue(&Span::none(), NODE_ITSELF, None, change).await.await.map(|_| ())
+            self.queue.commit(change).await.map(|_| ())
         })
     }
 }
@@ -294,11 +294,6 @@ fn proposal_span(within: &Span) -> Span {
 fn refused(error: ProposeError) -> Pending {
     let (answer, pending) = oneshot::channel();
     drop(answer.send(Err(error)));
-    Pending(pending)
-}
-
-fn refused_with(answer: oneshot::Sender<Answer>, pending: oneshot::Receiver<Answer>) -> Pending {
-    drop(answer.send(Err(ProposeError::Closed)));
     Pending(pending)
 }
 

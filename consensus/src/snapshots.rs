@@ -9,14 +9,14 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use vaylix_engine::error::{DiskErrorKind, StorageError};
-use vaylix_engine::layout::DataDir;
 use vaylix_engine::snapshot::{self, Retention};
 use vaylix_engine::wal::Wal;
 
 use crate::clock;
 use crate::error::SnapshotError;
-use crate::raft::applied_state::{AppliedState, Stored, View};
-use crate::raft::{self, Raft, codec};
+use crate::parts::Parts;
+use crate::raft::applied_state::{Stored, View};
+use crate::raft::{self, codec};
 use crate::throttle::{self, Throttle};
 
 /// How long the background waits after a failed attempt.
@@ -48,10 +48,7 @@ enum PitrHistory {
 }
 
 pub(crate) struct Snapshots {
-    pub(crate) applied_state: Arc<AppliedState>,
-    pub(crate) raft: Raft,
-    pub(crate) wal: Wal,
-    pub(crate) dir: DataDir,
+    pub(crate) node: Arc<Parts>,
     pub(crate) retained_segments: usize,
     pub(crate) pitr: Retention,
     /// The time between periodic snapshots.
@@ -73,10 +70,10 @@ impl Snapshots {
             None => std::future::pending().await,
         };
         // An earlier process may have stopped before it took one that was due.
-        self.applied_state.snapshot_due.notify_one();
+        self.node.applied_state.snapshot_due.notify_one();
         loop {
             let was_asked = tokio::select! {
-                () = self.applied_state.snapshot_due.notified() => true,
+                () = self.node.applied_state.snapshot_due.notified() => true,
                 // The last snapshot did not free enough space.
                 () = tokio::time::sleep(SPACE_RETRY_AFTER), if self.is_log_space_low() => true,
                 _ = tick() => false,
@@ -98,33 +95,35 @@ impl Snapshots {
 
     fn is_due(&self) -> bool {
         if self.is_log_space_low() {
-            self.applied_state.apply_pause.end("the disk is full");
+            self.node.applied_state.apply_pause.end("the disk is full");
         }
-        self.applied_state.is_snapshot_due()
-            || self.applied_state.is_snapshot_under_older_key()
+        self.node.applied_state.is_snapshot_due()
+            || self.node.applied_state.is_snapshot_under_older_key()
             || self.is_log_space_low() && self.can_free_space()
     }
 
     /// Whether a snapshot would let the log purge something.
     fn can_free_space(&self) -> bool {
-        self.applied_state.log_bytes_since_snapshot() >= LOG_BYTES_MIN || self.wal.stats().segment_count > 1
+        self.node.applied_state.log_bytes_since_snapshot() >= LOG_BYTES_MIN
+            || self.node.wal.stats().segment_count > 1
     }
 
     /// Whether the log is short of disk space.
     fn is_log_space_low(&self) -> bool {
-        self.wal.stats().is_disk_full
+        self.node.wal.stats().is_disk_full
     }
 
     /// Ends the pause of a follower while its disk still has room for what it has not applied. Runs until the node stops.
     pub(crate) async fn watch_pause(self: Arc<Self>) {
-        let pause = &self.applied_state.apply_pause;
+        let pause = &self.node.applied_state.apply_pause;
         loop {
             pause.wait_until_active().await;
-            let (dir, snapshot) = (self.dir.clone(), self.applied_state.stored());
+            let (dir, snapshot) = (self.node.dir.clone(), self.node.applied_state.stored());
             // The file system may hang.
             let free = tokio::task::spawn_blocking(move || dir.space().map(|space| space.free_bytes)).await;
             // At most, the next snapshot holds the last one and the whole log.
-            let needed = snapshot.map_or(0, |stored| stored.info.size_bytes) + self.wal.stats().size_bytes;
+            let needed =
+                snapshot.map_or(0, |stored| stored.info.size_bytes) + self.node.wal.stats().size_bytes;
             match free {
                 Ok(Ok(free)) if free < needed => pause.end("the disk runs short"),
                 Ok(Ok(_)) => {}
@@ -139,7 +138,7 @@ impl Snapshots {
     /// Runs until the node stops.
     pub(crate) async fn skip_damaged_log(self: Arc<Self>) {
         loop {
-            let damaged = self.applied_state.damaged_log.wait_for_report().await;
+            let damaged = self.node.applied_state.damaged_log.wait_for_report().await;
             if let Err(error) = self.skip_damage(damaged).await {
                 tracing::warn!(%error, "a follower that lags behind cannot get a snapshot yet; will retry");
                 tokio::time::sleep(SPACE_RETRY_AFTER).await;
@@ -148,40 +147,35 @@ impl Snapshots {
     }
 
     async fn skip_damage(&self, damaged: u64) -> Result<(), SnapshotError> {
-        let covered = || self.applied_state.stored().map_or(0, |stored| stored.record_index());
+        let covered = || self.node.applied_state.stored().map_or(0, |stored| stored.record_index());
         // openraft purges only what a snapshot covers.
         if covered() < damaged {
             self.take().await?;
         }
-        let (wal, covered) = (self.wal.clone(), covered());
-        let end = tokio::task::spawn_blocking(move || find_end_of_damage(&wal, damaged, covered)).await;
-        let end = end.map_err(|_cancelled| SnapshotError::Closed)?;
-        self.applied_state.damaged_log.extend_to(end);
-        if raft::report_snapshot(&self.raft, covered).await && raft::purge(&self.raft, end).await {
-            Ok(())
-        } else {
-            Err(SnapshotError::Closed)
-        }
+        let (wal, covered) = (self.node.wal.clone(), covered());
+        let end = blocking(move || find_end_of_damage(&wal, damaged, covered)).await?;
+        self.node.applied_state.damaged_log.extend_to(end);
+        raft::report_snapshot(&self.node.raft, covered).await?;
+        raft::purge(&self.node.raft, end).await
     }
 
     /// Returns when a snapshot of everything applied before the call is on disk, and the log that it covers is purged
     /// as far as it need not be retained.
     pub(crate) async fn take(&self) -> Result<(), SnapshotError> {
         let _guard = self.lock.lock().await;
-        if self.applied_state.quarantine.is_imposed() {
+        if self.node.applied_state.quarantine.is_imposed() {
             // The state is known to be wrong. The log keeps everything until it is repaired.
             return Ok(());
         }
         // `view` waits for the entry that is being applied, which must not block the threads that serve clients.
-        let applied_state = self.applied_state.clone();
-        let view = tokio::task::spawn_blocking(move || applied_state.view()).await;
-        let Some(view) = view.map_err(|_cancelled| SnapshotError::Closed)? else { return Ok(()) };
-        if self.applied_state.quarantine.is_imposed() {
+        let applied_state = self.node.applied_state.clone();
+        let Some(view) = blocking(move || applied_state.view()).await? else { return Ok(()) };
+        if self.node.applied_state.quarantine.is_imposed() {
             // A check that the view covers may have failed meanwhile, and no later start would apply that check again.
             return Ok(());
         }
         let last = view.record_index();
-        if self.applied_state.is_stored(last) {
+        if self.node.applied_state.is_stored(last) {
             return if self.is_log_space_low() {
                 self.purge(last, PitrHistory::Dropped).await
             } else {
@@ -216,20 +210,20 @@ impl Snapshots {
     }
 
     async fn store(&self, view: &Arc<View>) -> Result<Stored, StorageError> {
-        let (applied_state, view) = (self.applied_state.clone(), view.clone());
+        let (applied_state, view) = (self.node.applied_state.clone(), view.clone());
         let work = move |throttle: &Throttle| {
             applied_state.store_throttled(&view, || throttle.pause_if_busy(applied_state.throttle_factor()))
         };
         throttle::run("vaylix-snapshot", work).await.map_err(|error| {
             // The thread did not start, or panicked, and has not counted this failure.
-            self.applied_state.count_failed_snapshot();
+            self.node.applied_state.count_failed_snapshot();
             StorageError::from(error)
         })?
     }
 
     /// Frees the space of everything that the snapshot on disk makes unnecessary: the next snapshot may need it.
     async fn drop_pitr_history(&self) -> Result<(), SnapshotError> {
-        match self.applied_state.stored() {
+        match self.node.applied_state.stored() {
             Some(stored) => self.purge(stored.record_index(), PitrHistory::Dropped).await,
             None => Ok(()),
         }
@@ -243,9 +237,9 @@ impl Snapshots {
     /// Takes the snapshot of a clean stop, but only if the next start gains more by it than the stop loses. Replaying
     /// log is much slower than loading a snapshot, but a snapshot is written whole, however little has changed.
     pub(crate) async fn take_at_shutdown(&self) -> Result<(), SnapshotError> {
-        let log_bytes = self.applied_state.log_bytes_since_snapshot();
+        let log_bytes = self.node.applied_state.log_bytes_since_snapshot();
         let is_replay_short = |stored: Stored| log_bytes <= stored.info.size_bytes / REPLAYED_PART;
-        if self.applied_state.stored().is_some_and(is_replay_short) {
+        if self.node.applied_state.stored().is_some_and(is_replay_short) {
             return Ok(());
         }
         self.take().await
@@ -266,10 +260,7 @@ impl Snapshots {
             }
         }
         // openraft has to know what was purged without it before this node can lead and read those entries.
-        match self.wal.purged() {
-            Some(purged) if !raft::purge(&self.raft, purged.index).await => Err(SnapshotError::Closed),
-            _ => Ok(()),
-        }
+        raft::purge(&self.node.raft, self.node.wal.purged().map_or(0, |purged| purged.index)).await
     }
 
     async fn purge_with_openraft(&self, last: u64, pitr_history: PitrHistory) -> Result<(), SnapshotError> {
@@ -282,46 +273,40 @@ impl Snapshots {
         };
         // First, because openraft may be waiting for the space that this frees.
         let needed_after = self.retain(retention).await?;
-        if !raft::report_snapshot(&self.raft, last).await {
-            return Err(SnapshotError::Closed);
-        }
+        raft::report_snapshot(&self.node.raft, last).await?;
         let Some(needed_after) = needed_after else { return Ok(()) };
         let up_to = match segments {
             0 => Some(last),
-            kept => self.wal.last_before_newest(kept).map(|retained| retained.min(last)),
+            kept => self.node.wal.last_before_newest(kept).map(|retained| retained.min(last)),
         };
-        match up_to.map(|up_to| up_to.min(needed_after)).filter(|up_to| *up_to > 0) {
-            Some(up_to) if !raft::purge(&self.raft, up_to).await => Err(SnapshotError::Closed),
-            _ => Ok(()),
-        }
+        raft::purge(&self.node.raft, up_to.unwrap_or(0).min(needed_after)).await
     }
 
     /// Purges the log where openraft cannot: a follower has to write the entries of the leader, and openraft does
     /// nothing else until they are written.
     async fn purge_without_openraft(&self) -> Result<(), SnapshotError> {
-        if !self.is_log_space_low() || !self.wal.is_stuck() || raft::is_leader(&self.raft) {
+        if !self.is_log_space_low() || !self.node.wal.is_stuck() || raft::is_leader(&self.node.raft) {
             return Ok(());
         }
-        let stored = self.applied_state.stored().and_then(|stored| stored.meta.last_log_id);
+        let stored = self.node.applied_state.stored().and_then(|stored| stored.meta.last_log_id);
         let Some(covered) = stored.map(|id| codec::record_id(&id)) else { return Ok(()) };
         // If the stuck write is not after the snapshot, only openraft may purge here.
-        if self.wal.last_id().is_none_or(|last| last.index <= covered.index) {
+        if self.node.wal.last_id().is_none_or(|last| last.index <= covered.index) {
             return Ok(());
         }
         if self.retain(Retention::NONE).await?.is_none() {
             return Ok(());
         }
-        let wal = self.wal.clone();
-        let purged = tokio::task::spawn_blocking(move || wal.purge_to(covered)).await;
-        Ok(purged.map_err(|_cancelled| SnapshotError::Closed)??)
+        let wal = self.node.wal.clone();
+        Ok(blocking(move || wal.purge_to(covered)).await??)
     }
 
     /// Deletes older snapshots that are not to be kept. Returns the record after which the others need the log; `None`
     /// when that is not known, so that nothing of the log may be purged.
     async fn retain(&self, retention: Retention) -> Result<Option<u64>, SnapshotError> {
-        let (dir, wal) = (self.dir.clone(), self.wal.clone());
+        let (dir, wal) = (self.node.dir.clone(), self.node.wal.clone());
         let now_ms = clock::now_ms();
-        let retained = tokio::task::spawn_blocking(move || {
+        let retained = blocking(move || {
             let listing = snapshot::list(&dir)?;
             for error in &listing.unreadable {
                 tracing::warn!(%error, "cannot read older snapshot");
@@ -333,7 +318,7 @@ impl Snapshots {
             snapshot::remove_older(&dir, &kept.removable)?;
             Ok::<_, StorageError>(Some(kept.log_after))
         });
-        match retained.await.map_err(|_cancelled| SnapshotError::Closed)? {
+        match retained.await? {
             Ok(log_after) => Ok(log_after),
             Err(error) => {
                 // The new snapshot is safe. What should have been deleted is deleted after the next one.
@@ -357,4 +342,9 @@ fn find_end_of_damage(wal: &Wal, damaged: u64, covered: u64) -> u64 {
         }
     }
     unreadable
+}
+
+/// Runs work that waits for the disk on a thread that may block.
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, SnapshotError> {
+    tokio::task::spawn_blocking(work).await.map_err(|_cancelled| SnapshotError::Closed)
 }

@@ -1,11 +1,9 @@
 //! The status of a node, as numbers.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use vaylix_engine::FeatureLevel;
-use vaylix_engine::histogram::{DurationHistogram, SharedDurationHistogram};
-use vaylix_engine::histogram::{SharedSizeHistogram, SizeHistogram};
+use vaylix_engine::histogram::{DurationHistogram, SizeHistogram};
 use vaylix_engine::wal;
 
 use crate::identity::{Identity, NodeId};
@@ -292,6 +290,16 @@ pub struct BatchStatus {
     pub stale: u64,
 }
 
+impl BatchStatus {
+    pub(crate) fn count(&mut self, commands: u64, bytes: u64) {
+        self.batches += 1;
+        self.commands += commands;
+        self.bytes += bytes;
+        self.commands_max = self.commands_max.max(commands);
+        self.sizes.count(commands);
+    }
+}
+
 /// Counters of the sweeper since the start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SweepStatus {
@@ -314,58 +322,4 @@ pub struct Recovery {
     pub replayed_bytes: u64,
     /// What was found in the log.
     pub wal: wal::Recovery,
-}
-
-/// Counts up from 0.
-#[derive(Debug, Default)]
-pub(crate) struct Counter(AtomicU64);
-
-impl Counter {
-    pub(crate) fn add(&self, n: u64) {
-        self.0.fetch_add(n, Ordering::Relaxed);
-    }
-
-    pub(crate) fn get(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
-    }
-}
-
-/// The counters of a running node.
-#[derive(Debug, Default)]
-pub(crate) struct Counters {
-    batches: Counter,
-    commands: Counter,
-    bytes: Counter,
-    commands_max: AtomicU64,
-    sizes: SharedSizeHistogram,
-    pub(crate) commit_latency: SharedDurationHistogram,
-    pub(crate) stale: Counter,
-    pub(crate) sweeps: Counter,
-    pub(crate) swept_keys: Counter,
-}
-
-impl Counters {
-    pub(crate) fn count_batch(&self, commands: usize, bytes: usize) {
-        self.batches.add(1);
-        self.commands.add(commands as u64);
-        self.bytes.add(bytes as u64);
-        self.commands_max.fetch_max(commands as u64, Ordering::Relaxed);
-        self.sizes.count(commands as u64);
-    }
-
-    pub(crate) fn batches(&self) -> BatchStatus {
-        BatchStatus {
-            batches: self.batches.get(),
-            commands: self.commands.get(),
-            bytes: self.bytes.get(),
-            commands_max: self.commands_max.load(Ordering::Relaxed),
-            sizes: self.sizes.get(),
-            commit_latency: self.commit_latency.get(),
-            stale: self.stale.get(),
-        }
-    }
-
-    pub(crate) fn sweeps(&self) -> SweepStatus {
-        SweepStatus { sweeps: self.sweeps.get(), keys: self.swept_keys.get() }
-    }
 }

@@ -26,32 +26,26 @@ use tokio::time::{sleep, timeout};
 use tracing::Span;
 use vaylix_engine::FeatureLevel;
 use vaylix_engine::op::{Batch, Op};
-use vaylix_engine::state::{Outcome, Reader};
-use vaylix_engine::wal::{Purpose, Wal, single_record_bytes};
+use vaylix_engine::state::Outcome;
+use vaylix_engine::wal::{Purpose, single_record_bytes};
 
 use crate::config::{Acknowledge, ClusterConfig};
 use crate::error::ProposeError;
 use crate::fair_queue::FairQueue;
 use crate::leadership::{LeaderId, LeadershipState};
 use crate::limits::{BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, ENTRY_BYTES_MAX};
+use crate::parts::Parts;
 use crate::queue::{Answer, Committed, Job, Jobs};
-use crate::raft::applied_state::AppliedState;
 use crate::raft::cluster::Cluster;
 use crate::raft::codec::KIND_BATCH;
 use crate::raft::raft_status::wait_until_replicated_to_all;
-use crate::raft::{self, EntryBody, Raft};
+use crate::raft::{self, EntryBody};
 use crate::snapshots::Snapshots;
-use crate::status::Counters;
 
 pub(crate) struct Worker {
     pub(crate) jobs: Jobs,
-    pub(crate) raft: Raft,
-    pub(crate) reader: Reader,
-    pub(crate) wal: Wal,
-    pub(crate) applied_state: Arc<AppliedState>,
+    pub(crate) node: Arc<Parts>,
     pub(crate) snapshots: Arc<Snapshots>,
-    pub(crate) counters: Arc<Counters>,
-    pub(crate) leadership_state: Arc<LeadershipState>,
     /// What a write waits for in a cluster; `None` for a standalone node.
     pub(crate) cluster: Option<ClusterConfig>,
     /// This node as a cluster member; `None` for a standalone node.
@@ -88,7 +82,7 @@ impl Worker {
                 }
             }
             self.gather(&mut waiting, expected).await;
-            let revision = self.reader.access_revision();
+            let revision = self.node.reader.access_revision();
             let batch = self.take_batch(&mut waiting, revision);
             answered = batch.len();
             if answered > 0 {
@@ -103,11 +97,11 @@ impl Worker {
 
     /// A new leader may have to learn the time of the log from the other nodes.
     async fn wait_for_log_time(&self) {
-        let log_time = &self.leadership_state.log_time;
+        let log_time = &self.node.leadership_state.log_time;
         if log_time.is_known() {
             return;
         }
-        let mut leadership = self.leadership_state.watch_leadership();
+        let mut leadership = self.node.leadership_state.watch_leadership();
         tokio::select! {
             () = log_time.wait_until_known() => {}
             _ = leadership.wait_for(Option::is_none) => {}
@@ -149,77 +143,66 @@ impl Worker {
         batch
     }
 
-    /// Makes the batch durable and applied, and answers it.
-    async fn commit(&mut self, jobs: Vec<Job>, revision: u64, stop: &mut StopSignal) -> CommitResult {
+    /// Encodes the entry and makes sure that it can be proposed. Answers the jobs that cannot be part of it, and leaves the
+    /// others in `jobs`; an error is the answer to those.
+    async fn prepare(&self, jobs: &mut Vec<Job>, revision: u64) -> Result<Prepared, ProposeError> {
+        let Parts { leadership_state, reader, .. } = &*self.node;
         // Before this node serves as leader its state may be too old to judge timestamps and access revisions.
-        let Some(leadership) = self.leadership_state.may_write() else {
-            let error = self.not_leader();
-            self.fail(jobs, &error);
-            return CommitResult::Answered;
-        };
+        let leadership = leadership_state.may_write().ok_or_else(|| self.not_leader())?;
         let activated = self.initial_level().await;
-        let Some(jobs) = self.refuse_invalid(jobs, activated, leadership) else {
-            return CommitResult::Answered;
-        };
-        let time_ms = self.reader.now(self.leadership_state.log_time.next_stamp_ms());
-        let bytes = encode(&jobs, activated, time_ms, revision);
+        let level = activated.unwrap_or_else(|| reader.feature_level());
+        self.refuse(jobs, |job| job.change.check(level, leadership).err())?;
+        let time_ms = reader.now(leadership_state.log_time.next_stamp_ms());
+        let mut bytes = encode(jobs, activated, time_ms, revision);
         if bytes.len() > ENTRY_BYTES_MAX {
-            let error = ProposeError::TooLarge { bytes: bytes.len(), bytes_max: ENTRY_BYTES_MAX };
-            self.fail(jobs, &error);
-            return CommitResult::Answered;
+            return Err(ProposeError::TooLarge { bytes: bytes.len(), bytes_max: ENTRY_BYTES_MAX });
         }
-        let (jobs, bytes) = match self.reserve_log_space(bytes.len(), Purpose::Write).await {
-            Ok(()) => (jobs, bytes),
+        if let Err(error) = self.reserve_log_space(bytes.len(), Purpose::Write).await {
+            // A snapshot may free space.
+            self.node.applied_state.snapshot_due.notify_one();
+            self.refuse(jobs, |job| (!job.change.frees_space()).then(|| error.clone()))?;
+            bytes = encode(jobs, activated, time_ms, revision);
+            self.reserve_log_space_for_deletes(bytes.len()).await?;
+        }
+        // Commands that come during a leadership transfer are for the new leader.
+        leadership_state.wait_until_writable().await;
+        if leadership_state.may_write() != Some(leadership) {
+            return Err(self.not_leader());
+        }
+        Ok(Prepared { leadership, activated, body: EntryBody { time_ms, bytes } })
+    }
+
+    /// Makes the batch durable and applied, and answers it.
+    async fn commit(&mut self, mut jobs: Vec<Job>, revision: u64, stop: &mut StopSignal) -> CommitResult {
+        let Prepared { leadership, activated, body } = match self.prepare(&mut jobs, revision).await {
+            Ok(prepared) => prepared,
             Err(error) => {
-                // A snapshot may free space.
-                self.applied_state.snapshot_due.notify_one();
-                let (freeing, others) = jobs.into_iter().partition(|job: &Job| job.change.frees_space());
-                self.fail(others, &error);
-                if freeing.is_empty() {
-                    return CommitResult::Answered;
-                }
-                let bytes = encode(&freeing, activated, time_ms, revision);
-                if let Err(error) = self.reserve_log_space_for_deletes(bytes.len()).await {
-                    self.fail(freeing, &error);
-                    return CommitResult::Answered;
-                }
-                (freeing, bytes)
+                self.fail(jobs, &error);
+                return CommitResult::Answered;
             }
         };
-        // Commands that come during a leadership transfer are for the new leader.
-        self.leadership_state.wait_until_writable().await;
-        if self.leadership_state.may_write() != Some(leadership) {
-            let error = self.not_leader();
-            self.fail(jobs, &error);
-            return CommitResult::Answered;
-        }
-        self.counters.count_batch(jobs.len(), bytes.len());
+        self.node.batches.lock().count(jobs.len() as u64, body.bytes.len() as u64);
         let span = batch_span(&jobs);
-        self.leadership_state.entry_traces.begin(&bytes, &span);
-        let _trace_guard = EntryTraceGuard(&self.leadership_state);
+        self.node.leadership_state.entry_traces.begin(&body.bytes, &span);
+        let _trace_guard = EntryTraceGuard(&self.node.leadership_state);
         let proposed_at = Instant::now();
-        let raft = self.raft.clone();
-        let mut proposed = std::pin::pin!(raft::propose(&raft, EntryBody { time_ms, bytes }));
+        let mut proposed = std::pin::pin!(raft::propose(&self.node.raft, body));
         let mut jobs = Some(jobs);
         let write_timeout = self.write_timeout();
-        let mut current = self.leadership_state.watch_leadership();
-        let mut deposed = std::pin::pin!(async {
-            // The sender lives as long as the worker.
-            drop(current.wait_for(|current| *current != Some(leadership)).await);
-        });
+        let mut deposed = std::pin::pin!(self.node.leadership_state.wait_until_lost(leadership));
         loop {
             tokio::select! {
                 biased;
                 outcome = &mut proposed => {
                     let jobs = jobs.unwrap_or_default();
                     if outcome.is_ok() {
-                        self.counters.commit_latency.count(proposed_at.elapsed());
+                        self.node.batches.lock().commit_latency.count(proposed_at.elapsed());
                     }
                     match outcome {
                         // All callers were answered before.
                         _ if jobs.is_empty() => {}
                         // The results on this node differ from those on the other nodes.
-                        Ok(_) if self.applied_state.quarantine.is_imposed() => {
+                        Ok(_) if self.node.applied_state.quarantine.is_imposed() => {
                             self.fail(jobs, &ProposeError::OutcomeUnknown);
                         }
                         Ok((sequence, _)) if !self.is_replicated_to_all(sequence).await => {
@@ -243,7 +226,7 @@ impl Worker {
                 }
                 // While an entry is stuck, new commands are rejected: they did not happen.
                 Some(job) = self.jobs.next(), if jobs.is_none() => {
-                    if self.cluster.is_some() && !self.wal.is_stuck() {
+                    if self.cluster.is_some() && !self.node.wal.is_stuck() {
                         self.fail(vec![job], &ProposeError::NoQuorum);
                         continue;
                     }
@@ -255,7 +238,7 @@ impl Worker {
                 }
                 () = stop.wait(), if jobs.is_none() => return CommitResult::Abandoned,
                 () = sleep(write_timeout) => {
-                    if (self.wal.is_stuck() || self.cluster.is_some()) && let Some(jobs) = jobs.take() {
+                    if (self.node.wal.is_stuck() || self.cluster.is_some()) && let Some(jobs) = jobs.take() {
                         self.fail(jobs, &ProposeError::OutcomeUnknown);
                     }
                 }
@@ -265,7 +248,7 @@ impl Worker {
 
     /// The feature level that the first batch of a new cluster activates.
     async fn initial_level(&self) -> Option<FeatureLevel> {
-        let is_new = self.reader.now(0) == 0 && self.reader.feature_level() == FeatureLevel::BASE;
+        let is_new = self.node.reader.now(0) == 0 && self.node.reader.feature_level() == FeatureLevel::BASE;
         let level = match &self.member {
             _ if !is_new => return None,
             Some(member) => member.initial_level().await,
@@ -274,19 +257,18 @@ impl Worker {
         Some(level).filter(|level| *level > FeatureLevel::BASE)
     }
 
-    /// Rejects the commands that need a higher feature level or an earlier leadership. `None`: there are no others.
-    fn refuse_invalid(
+    /// Answers and removes the jobs that have a refusal. Fails if none is left.
+    fn refuse(
         &self,
-        mut jobs: Vec<Job>,
-        activated: Option<FeatureLevel>,
-        leadership: LeaderId,
-    ) -> Option<Vec<Job>> {
-        let current = activated.unwrap_or_else(|| self.reader.feature_level());
-        let refusal = |job: &Job| job.change.check(current, leadership).err();
+        jobs: &mut Vec<Job>,
+        refusal: impl Fn(&Job) -> Option<ProposeError>,
+    ) -> Result<(), ProposeError> {
+        let mut last = None;
         for job in jobs.extract_if(.., |job| refusal(job).is_some()) {
-            self.answer(refusal(&job).map(|error| (job, Err(error))).into_iter());
+            last = refusal(&job);
+            self.answer(last.clone().map(|error| (job, Err(error))).into_iter());
         }
-        Some(jobs).filter(|jobs| !jobs.is_empty())
+        last.filter(|_| jobs.is_empty()).map_or(Ok(()), Err)
     }
 
     fn not_leader(&self) -> ProposeError {
@@ -303,10 +285,10 @@ impl Worker {
     async fn is_replicated_to_all(&self, sequence: u64) -> bool {
         match &self.cluster {
             Some(ClusterConfig { acknowledge: Acknowledge::All, acknowledge_timeout, .. }) => {
-                timeout(*acknowledge_timeout, wait_until_replicated_to_all(&self.raft, sequence))
+                timeout(*acknowledge_timeout, wait_until_replicated_to_all(&self.node.raft, sequence))
                     .await
                     .is_ok()
-                    && self.leadership_state.may_write().is_some()
+                    && self.node.leadership_state.may_write().is_some()
             }
             _ => true,
         }
@@ -315,12 +297,12 @@ impl Worker {
     /// Makes sure that the log has space for an entry of this size.
     async fn reserve_log_space(&self, body_len: usize, purpose: Purpose) -> Result<(), ProposeError> {
         let bytes = single_record_bytes(body_len);
-        if self.wal.has_space(bytes, purpose) {
+        if self.node.wal.has_space(bytes, purpose) {
             return Ok(());
         }
         let (sender, receiver) = oneshot::channel();
         // Without a receiver the worker was torn down.
-        self.wal.request_space(bytes, purpose, Box::new(move |found| drop(sender.send(found))));
+        self.node.wal.request_space(bytes, purpose, Box::new(move |found| drop(sender.send(found))));
         match timeout(self.write_timeout(), receiver).await {
             Ok(Ok(Ok(()))) => Ok(()),
             Ok(Ok(Err(error))) => Err(ProposeError::NoSpace(error.to_string())),
@@ -345,10 +327,7 @@ impl Worker {
     /// Rejects the commands that were not proposed.
     fn refuse_rest(&mut self, mut waiting: FairQueue) {
         self.jobs.close();
-        while let Some(job) = waiting.pop_if(|_| true) {
-            self.fail(vec![job], &ProposeError::Closed);
-        }
-        while let Some(job) = self.jobs.take() {
+        while let Some(job) = waiting.pop_if(|_| true).or_else(|| self.jobs.take()) {
             self.fail(vec![job], &ProposeError::Closed);
         }
     }
@@ -360,7 +339,7 @@ impl Worker {
     fn answer(&self, answers: impl Iterator<Item = (Job, Answer)>) {
         self.jobs.release_capacity(answers.map(|(job, answer)| {
             if answer == Err(ProposeError::Stale) {
-                self.counters.stale.add(1);
+                self.node.batches.lock().stale += 1;
             }
             if !job.span.is_disabled() {
                 finish(&job.span, &answer);
@@ -426,6 +405,14 @@ impl StopSignal {
             self.is_received = true;
         }
     }
+}
+
+/// An entry that may be proposed.
+struct Prepared {
+    leadership: LeaderId,
+    /// The feature level that its first operation activates.
+    activated: Option<FeatureLevel>,
+    body: EntryBody,
 }
 
 /// The result of [`Worker::commit`].

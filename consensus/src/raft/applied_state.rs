@@ -126,7 +126,7 @@ impl AppliedState {
         if let Some(at) = membership.log_id() {
             leadership_state.record_membership(at.index, is_sole_voter(membership.membership(), node));
         }
-        leadership_state.set_applied_index(last_applied.map_or(0, |id| codec::record_id(&id).index));
+        leadership_state.set_applied_index(codec::record_index(last_applied));
         let quarantine = Quarantine::default();
         quarantine.set_mark(state.root().mark());
         Ok(Self {
@@ -252,8 +252,7 @@ impl AppliedState {
         if self.is_snapshot_due() {
             self.snapshot_due.notify_one();
         }
-        self.leadership_state
-            .record_applied(LeaderId { term: log_id.leader_id.term, node: log_id.leader_id.node_id });
+        self.leadership_state.record_applied(LeaderId::from(log_id.leader_id));
         Applied(outcomes)
     }
 
@@ -306,7 +305,7 @@ impl AppliedState {
         loop {
             catch_up(&mut state, self.applied_record_index(), &log)?;
             let mut core = self.core.lock();
-            let applied = core.last_applied.map_or(0, |id| codec::record_id(&id).index);
+            let applied = codec::record_index(core.last_applied);
             let last = state.applied().map_or(0, Sequence::get);
             // Nothing else is applied while the lock is held, so only a few entries may be left.
             if applied.saturating_sub(last) <= LOCKED_CATCH_UP_ENTRIES_MAX {
@@ -326,19 +325,7 @@ impl AppliedState {
     /// Makes a view the only snapshot on disk, whatever is there.
     fn replace_snapshots(&self, view: &View) -> Result<(), StorageError> {
         let _storing = self.storing.lock();
-        let begun = Instant::now();
-        let written = snapshot_file::write(
-            &self.dir,
-            &self.keyring,
-            &view.meta,
-            &view.root,
-            PreviousSnapshot::Replaced,
-        );
-        let info = written.inspect_err(|_| self.count_failed_snapshot())?;
-        self.count_snapshot(begun.elapsed(), &info);
-        self.log_bytes_stored.store(view.log_bytes, Ordering::Release);
-        *self.stored.lock() = Some(Stored { meta: view.meta.clone(), info });
-        self.leadership_state.incoming_snapshot.record_stored(view.record_index());
+        self.write_snapshot(view, PreviousSnapshot::Replaced, &|| ())?;
         let doubtful: Vec<_> =
             snapshot::list(&self.dir)?.older.into_iter().map(|listed| listed.path).collect();
         snapshot::remove_older(&self.dir, &doubtful)
@@ -479,17 +466,19 @@ impl AppliedState {
             self.leadership_state.incoming_snapshot.record_stored(stored.record_index());
             return Ok(stored);
         }
+        self.write_snapshot(view, self.previous_snapshot, &throttle)
+    }
+
+    /// The caller holds the lock `storing`.
+    fn write_snapshot(
+        &self,
+        view: &View,
+        previous: PreviousSnapshot,
+        throttle: &dyn Fn(),
+    ) -> Result<Stored, StorageError> {
         let begun = Instant::now();
-        let (meta, root) = (&view.meta, &view.root);
-        let info = snapshot_file::write_throttled(
-            &self.dir,
-            &self.keyring,
-            meta,
-            root,
-            self.previous_snapshot,
-            throttle,
-        )
-        .inspect_err(|_| self.count_failed_snapshot())?;
+        let info = snapshot_file::write(&self.dir, &self.keyring, &view.meta, &view.root, previous, throttle)
+            .inspect_err(|_| self.count_failed_snapshot())?;
         self.count_snapshot(begun.elapsed(), &info);
         self.log_bytes_stored.store(view.log_bytes, Ordering::Release);
         let stored = Stored { meta: view.meta.clone(), info };
@@ -621,7 +610,7 @@ impl View {
 }
 
 fn record_index(meta: &Meta) -> u64 {
-    meta.last_log_id.map_or(0, |id| codec::record_id(&id).index)
+    codec::record_index(meta.last_log_id)
 }
 
 /// See [`AppliedState::throttle_factor`].

@@ -14,13 +14,14 @@
 //! | 2 | membership | openraft's `Membership` in MessagePack, structs as maps |
 
 use bytes::Bytes;
-use openraft::{CommittedLeaderId, EntryPayload, LogId, StoredMembership};
+use openraft::{CommittedLeaderId, EntryPayload, LogId, StoredMembership, Vote};
 use vaylix_engine::op::{Batch, DecodeError};
 use vaylix_engine::sequence::Sequence;
 use vaylix_engine::wal::{Record, RecordId};
 
 use super::applied_state::Meta;
 use super::{EntryBody, Member, TypeConfig};
+use crate::leadership::LeaderId;
 
 pub(crate) type Entry = openraft::Entry<TypeConfig>;
 
@@ -50,6 +51,24 @@ pub(crate) fn sequence(index: u64) -> Sequence {
 /// openraft's index of a log position of the engine.
 pub(crate) fn raft_index(record_index: u64) -> u64 {
     record_index.checked_sub(1).expect("records are numbered from 1")
+}
+
+/// The engine's index of an entry; 0 for none.
+pub(crate) fn record_index(id: Option<LogId<u64>>) -> u64 {
+    id.map_or(0, |id| record_id(&id).index)
+}
+
+impl From<CommittedLeaderId<u64>> for LeaderId {
+    fn from(id: CommittedLeaderId<u64>) -> Self {
+        Self { term: id.term, node: id.node_id }
+    }
+}
+
+impl LeaderId {
+    /// The vote under which this leader sends its messages.
+    pub(crate) fn vote(self) -> Vote<u64> {
+        Vote::new_committed(self.term, self.node)
+    }
 }
 
 pub(crate) fn record_id(id: &LogId<u64>) -> RecordId {

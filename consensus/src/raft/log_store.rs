@@ -101,9 +101,7 @@ impl LogStore {
         let replicators = self.shared.replicators.get()?;
         let leadership = self.shared.leadership_state.may_write()?;
         let is_own = |entry: &Entry| {
-            let leader = entry.log_id.leader_id;
-            let LeaderId { term, node } = leadership;
-            matches!(entry.payload, EntryPayload::Normal(_)) && (leader.term, leader.node_id) == (term, node)
+            matches!(entry.payload, EntryPayload::Normal(_)) && leadership == entry.log_id.leader_id.into()
         };
         if entries.iter().map(codec::body_len).sum::<usize>() > PARALLEL_APPEND_BYTES_MAX {
             return None;
@@ -341,9 +339,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<()> {
         let vote = *vote;
         // First: from here on another leader may be elected with the vote of this node.
-        self.shared
-            .leadership_state
-            .record_vote(LeaderId { term: vote.leader_id.term, node: vote.leader_id.node_id });
+        self.shared.leadership_state.record_vote(LeaderId::from(vote.leader_id));
         self.blocking(move |store| {
             let mut hard_state = store.shared.hard_state.lock();
             let next = HardState { vote: Some(vote), ..*hard_state };
@@ -391,26 +387,21 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
         let parallel = self.parallel_append(&entries).map(|append| (append, entries.clone()));
-        let now_ms = self.shared.leadership_state.log_time.now_ms();
-        let node = self.node();
-        let entry_traces = &self.shared.leadership_state.entry_traces;
+        let state = &self.shared.leadership_state;
+        let now_ms = state.log_time.now_ms();
         let mut span = Span::none();
-        let records = entries
-            .into_iter()
-            .map(|entry| {
-                if let EntryPayload::Normal(body) = &entry.payload
-                    && let Some(found) = entry_traces.appended(&body.bytes, entry.log_id.index)
-                {
-                    span = found;
+        for Entry { log_id, payload } in &entries {
+            match payload {
+                EntryPayload::Normal(body) => {
+                    span = state.entry_traces.appended(&body.bytes, log_id.index).unwrap_or(span)
                 }
-                if let EntryPayload::Membership(membership) = &entry.payload {
-                    self.shared
-                        .leadership_state
-                        .record_membership(entry.log_id.index, is_sole_voter(membership, node));
+                EntryPayload::Membership(membership) => {
+                    state.record_membership(log_id.index, is_sole_voter(membership, self.node()))
                 }
-                codec::to_record(entry, now_ms)
-            })
-            .collect();
+                EntryPayload::Blank => {}
+            }
+        }
+        let records = entries.into_iter().map(|entry| codec::to_record(entry, now_ms)).collect();
         let done = Box::new(move |result: io::Result<()>| flushed.log_io_completed(result));
         self.wal.append_in_span(span, records, done);
         if let Some(((replicators, leadership, previous), entries)) = parallel {

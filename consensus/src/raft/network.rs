@@ -17,7 +17,6 @@ use openraft::raft::{
 };
 use openraft::{LogId, OptionalSend, RaftNetwork, RaftNetworkFactory, Snapshot, Vote};
 use parking_lot::Mutex;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinHandle;
 use tracing::Span;
@@ -26,12 +25,14 @@ use vaylix_engine::histogram::SharedDurationHistogram;
 use vaylix_proto::Code;
 
 use super::applied_state::AppliedState;
-use super::cluster::{CommitNotifier, PeerCommitIndex, RaftResponse, VoteResponses, VoteRpc, send_snapshot};
+use super::cluster::{
+    CommitNotifier, PeerCommitIndex, RaftResponse, VoteResponses, VoteRpc, encode, send_snapshot,
+};
 use super::{Member, TypeConfig, codec};
 use crate::identity::NodeId;
 use crate::leadership::LeaderId;
 use crate::limits::{APPEND_TIME_MAX, PARALLEL_APPEND_BYTES_MAX};
-use crate::transport::{self, Peer, PeerCall, PeerTransport};
+use crate::transport::{Peer, PeerCall, PeerTransport};
 
 /// Pauses before a peer that could not be reached is tried again: they double from the first to the second.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
@@ -68,10 +69,10 @@ impl AppendCounts {
 pub(crate) struct PeerReplicators {
     pub(crate) transport: Arc<dyn PeerTransport>,
     pub(crate) appends: Arc<AppendCounts>,
-    pub(crate) commit_notifier: Arc<CommitNotifier>,
+    pub(crate) commit_notifier: CommitNotifier,
     pub(crate) applied_state: Arc<AppliedState>,
     pub(crate) votes: Arc<VoteResponses>,
-    pub(crate) replicators: Mutex<HashMap<Peer, Arc<PeerReplicator>>>,
+    replicators: Mutex<HashMap<Peer, Arc<PeerReplicator>>>,
 }
 
 /// Replicates the log to one peer.
@@ -166,6 +167,11 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 }
 
 impl PeerReplicators {
+    pub(crate) fn new(transport: Arc<dyn PeerTransport>, applied_state: Arc<AppliedState>) -> Self {
+        let (appends, commit_notifier, votes, replicators) = Default::default();
+        Self { transport, appends, commit_notifier, applied_state, votes, replicators }
+    }
+
     fn replicator_for(&self, node: u64, member: &Member) -> Arc<PeerReplicator> {
         let id = NodeId::new(node).expect("no node is ever given the id 0");
         let peer = Peer { node: Some(id), address: member.addr.clone() };
@@ -200,7 +206,7 @@ impl PeerReplicators {
         previous: LogId<u64>,
         entries: Vec<codec::Entry>,
     ) {
-        let vote = Vote::new_committed(leadership.term, leadership.node);
+        let vote = leadership.vote();
         let is_ready =
             |replicator: &&Arc<PeerReplicator>| replicator.append_state.lock().accepts_next(vote, previous);
         let ready: Vec<_> = self.replicators.lock().values().filter(is_ready).cloned().collect();
@@ -209,9 +215,8 @@ impl PeerReplicators {
         }
         let leader_commit = self.applied_state.last_applied();
         let request = AppendEntriesRequest { vote, prev_log_id: Some(previous), entries, leader_commit };
-        // openraft cannot encode such a request either, and reports the error.
-        let Ok(body) = encode(&request) else { return };
-        let committed = committed_index(&request);
+        let body = encode(&request);
+        let committed = codec::record_index(request.leader_commit);
         let (key, count) = (AppendKey::of(&request), request.entries.len());
         for replicator in ready {
             replicator.commit_index.mark_sent(committed);
@@ -303,27 +308,25 @@ impl PeerReplicator {
         request: AppendEntriesRequest<TypeConfig>,
         time_max: Duration,
     ) -> Result<AppendEntriesResponse<u64>, CallError> {
-        let committed = committed_index(&request);
+        let committed = codec::record_index(request.leader_commit);
         if request.entries.is_empty() {
             // openraft has found no entries to send. The error makes it look again whether the log begins later now.
             let next = request.prev_log_id.map_or(1, |id| codec::sequence(id.index).next().get());
             if next <= self.applied_state.damaged_log.up_to() {
-                return Err(
-                    Unreachable::new(&io::Error::other("the log of this leader is damaged there")).into()
-                );
+                return Err(unreachable("the log of this leader is damaged there").into());
             }
             if self.append_state.lock().has_just_answered(&request) {
                 self.commit_index.set_commit_index(committed);
                 return Ok(AppendEntriesResponse::Success);
             }
-            return self.call(PeerCall::Append, encode(&request)?, time_max).await;
+            return self.call(PeerCall::Append, encode(&request), time_max).await;
         }
         // After a loss of leadership openraft continues to send for a while, and reads the entries from the log at that
         // time. They may be those of the next leader by then, and must not be sent under this leader's vote. This node
         // votes for the next leader before it takes its entries.
-        let leadership = LeaderId { term: request.vote.leader_id.term, node: request.vote.leader_id.node_id };
+        let leadership = LeaderId::from(request.vote.leader_id);
         if self.applied_state.leadership_state().last_vote() != Some(leadership) {
-            return Err(Unreachable::new(&io::Error::other("leadership ended")).into());
+            return Err(unreachable("leadership ended").into());
         }
         let _guard = self.delivery_lock.lock().await;
         self.commit_index.mark_sent(committed);
@@ -338,23 +341,18 @@ impl PeerReplicator {
         let count = request.entries.len();
         let len = request.entries.iter().map(codec::body_len).sum::<usize>();
         if len <= PARALLEL_APPEND_BYTES_MAX {
-            return self.append(key, count, encode(&request)?, time_max).await;
+            return self.append(key, count, encode(&request), time_max).await;
         }
         let time_max = time_max + Duration::from_secs((len / LINK_BYTES_PER_SECOND_MIN) as u64);
         let sender = Arc::clone(self);
         let answer = tokio::spawn(async move {
             // Encoding takes a while and must not block the threads that serve connections.
             let encoded = tokio::task::spawn_blocking(move || encode(&request)).await;
-            let body = encoded.map_err(|error| NetworkError::new(&error))??;
+            let body = encoded.map_err(|error| NetworkError::new(&error))?;
             sender.append(key, count, body, time_max).await
         });
-        let answer = PendingResponse { replicator: self, in_flight: Some(InFlightAppend { key, answer }) }
-            .answer()
-            .await;
-        answer.map_or_else(
-            || Err(NetworkError::new(&io::Error::other("sending failed")).into()),
-            |(_, answer)| answer,
-        )
+        let pending = PendingResponse { replicator: self, in_flight: Some(InFlightAppend { key, answer }) };
+        pending.answer().await.ok_or_else(|| NetworkError::new(&io::Error::other("sending failed")))?.1
     }
 
     async fn call<A: DeserializeOwned>(
@@ -363,24 +361,16 @@ impl PeerReplicator {
         body: Bytes,
         time_max: Duration,
     ) -> Result<A, CallError> {
-        let answer = self
-            .transport
-            .call(&self.peer, call, body, time_max)
-            .await
-            .map_err(|error: transport::Unreachable| Unreachable::new(&error))?;
+        let answer = self.transport.call(&self.peer, call, body, time_max).await;
+        let answer = answer.map_err(|error| Unreachable::new(&error))?;
         let answer: RaftResponse<A> =
             rmp_serde::from_slice(&answer).map_err(|error| NetworkError::new(&error))?;
         answer.into_result().map_err(|error| NetworkError::new(&error).into())
     }
 }
 
-fn encode(request: &impl Serialize) -> Result<Bytes, NetworkError> {
-    rmp_serde::to_vec_named(request).map(Bytes::from).map_err(|error| NetworkError::new(&error))
-}
-
-/// The commit index of a message, as the log counts (from 1); 0 for none.
-fn committed_index(request: &AppendEntriesRequest<TypeConfig>) -> u64 {
-    request.leader_commit.map_or(0, |id| codec::sequence(id.index).get())
+fn unreachable(why: &str) -> Unreachable {
+    Unreachable::new(&io::Error::other(why))
 }
 
 impl RaftNetwork<TypeConfig> for RaftPeer {
@@ -411,10 +401,9 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
             return Ok(answer);
         }
         let answer =
-            self.0.call(PeerCall::Vote, encode(&VoteRpc::Vote(request.clone()))?, option.hard_ttl()).await;
+            self.0.call(PeerCall::Vote, encode(&VoteRpc::Vote(request.clone())), option.hard_ttl()).await;
         if self.0.votes.is_outdated(&request) {
-            let outdated = io::Error::other("this node has asked for votes in a later term since");
-            return Err(Unreachable::new(&outdated).into());
+            return Err(unreachable("this node has asked for votes in a later term since").into());
         }
         answer
     }
@@ -427,10 +416,7 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
         _: RPCOption,
     ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
         let PeerReplicator { transport, peer, applied_state, append_state, .. } = &*self.0;
-        let refuse = || {
-            let error = io::Error::other("this node is quarantined: its snapshot is not sent");
-            Err(StreamingError::Unreachable(Unreachable::new(&error)))
-        };
+        let refuse = || Err(unreachable("this node is quarantined: its snapshot is not sent").into());
         if applied_state.quarantine.is_imposed() {
             return refuse();
         }
@@ -438,7 +424,8 @@ impl RaftNetwork<TypeConfig> for RaftPeer {
         let last = snapshot.meta.last_log_id;
         let mut quarantine = applied_state.quarantine.watch();
         let sent = tokio::select! {
-            sent = send_snapshot(transport, peer, vote, snapshot, cancel) => sent,
+            sent = send_snapshot(&**transport, peer, vote, snapshot, false) => sent,
+            closed = cancel => Err(StreamingError::Closed(closed)),
             _ = quarantine.wait_for(Option::is_some) => refuse(),
         };
         if let Ok(answer) = &sent {

@@ -5,8 +5,6 @@
 //! it continues to store entries and to vote. But it answers no reads, does not serve as leader, and takes no snapshot
 //! of its state. See `cluster::state_repair` for the repair.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use vaylix_engine::state::Mark;
@@ -14,30 +12,13 @@ use vaylix_engine::state::Mark;
 use crate::status::StateCheckCounts;
 
 /// Quarantine of this node, and the results of its state checks.
+#[derive(Default)]
 pub(crate) struct Quarantine {
     /// The entry of the check that found the divergence; `None` if the state is right.
     since: watch::Sender<Option<u64>>,
     /// The last digest checkpoint that was applied.
     mark: Mutex<Option<Mark>>,
-    agreed: AtomicU64,
-    agreed_index: AtomicU64,
-    diverged: AtomicU64,
-    undecided: AtomicU64,
-    repaired: AtomicU64,
-}
-
-impl Default for Quarantine {
-    fn default() -> Self {
-        Self {
-            since: watch::Sender::new(None),
-            mark: Mutex::default(),
-            agreed: AtomicU64::default(),
-            agreed_index: AtomicU64::default(),
-            diverged: AtomicU64::default(),
-            undecided: AtomicU64::default(),
-            repaired: AtomicU64::default(),
-        }
-    }
+    counts: Mutex<StateCheckCounts>,
 }
 
 impl Quarantine {
@@ -62,44 +43,38 @@ impl Quarantine {
 
     /// A check matched the state of this node.
     pub(crate) fn record_agreement(&self, check_index: u64) {
-        self.agreed.fetch_add(1, Ordering::Relaxed);
-        self.agreed_index.fetch_max(check_index, Ordering::Relaxed);
+        let mut counts = self.counts.lock();
+        counts.agreed += 1;
+        counts.agreed_index = counts.agreed_index.max(check_index);
     }
 
     /// A check did not match. Returns whether the quarantine is new.
     pub(crate) fn impose(&self, check_index: u64) -> bool {
-        self.diverged.fetch_add(1, Ordering::Relaxed);
+        self.counts.lock().diverged += 1;
         self.since.send_if_modified(|since| since.is_none() && since.replace(check_index).is_none())
     }
 
     /// A check did not match on a node that no other node can repair.
     pub(crate) fn record_divergence(&self) {
-        self.diverged.fetch_add(1, Ordering::Relaxed);
+        self.counts.lock().diverged += 1;
     }
 
     /// This leader has compared the states, and no majority agreed.
     pub(crate) fn record_no_majority(&self) {
-        self.undecided.fetch_add(1, Ordering::Relaxed);
+        self.counts.lock().undecided += 1;
     }
 
     /// The state was replaced. Returns whether this node was in quarantine.
     pub(crate) fn lift(&self) -> bool {
         let was_imposed = self.since.send_if_modified(|since| since.take().is_some());
         if was_imposed {
-            self.repaired.fetch_add(1, Ordering::Relaxed);
+            self.counts.lock().repaired += 1;
         }
         was_imposed
     }
 
     pub(crate) fn counts(&self) -> StateCheckCounts {
-        let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        StateCheckCounts {
-            agreed: count(&self.agreed),
-            agreed_index: count(&self.agreed_index),
-            diverged: count(&self.diverged),
-            undecided: count(&self.undecided),
-            repaired: count(&self.repaired),
-        }
+        *self.counts.lock()
     }
 }
 

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use openraft::ServerState;
 #[cfg(test)]
 use openraft::error::ForwardToLeader;
 use openraft::error::{ClientWriteError, Fatal};
+use openraft::{LogId, RaftMetrics, ServerState};
 use tokio::time::timeout;
 use vaylix_engine::state::Outcome;
 
 use super::{EntryBody, Member, Raft, codec};
-use crate::error::{LeaderHint, ProposeError};
+use crate::error::{LeaderHint, ProposeError, SnapshotError};
 use crate::identity::NodeId;
 use crate::status::Role;
 
@@ -67,7 +67,7 @@ pub(crate) fn current_status(raft: &Raft) -> RaftStatus {
         term: metrics.current_term,
         leader: metrics.current_leader.and_then(NodeId::new),
         last_index: metrics.last_log_index.map_or(0, |index| codec::sequence(index).get()),
-        applied_index: metrics.last_applied.map_or(0, |id| codec::sequence(id.index).get()),
+        applied_index: codec::record_index(metrics.last_applied),
         voters: metrics.membership_config.membership().voter_ids().count(),
         membership_index: metrics.membership_config.log_id().map_or(0, |id| codec::sequence(id.index).get()),
         members: members(&metrics),
@@ -75,20 +75,21 @@ pub(crate) fn current_status(raft: &Raft) -> RaftStatus {
     }
 }
 
-fn members(metrics: &openraft::RaftMetrics<u64, Member>) -> Vec<MemberProgress> {
+fn members(metrics: &RaftMetrics<u64, Member>) -> Vec<MemberProgress> {
     let membership = metrics.membership_config.membership();
     let voters: std::collections::BTreeSet<u64> = membership.voter_ids().collect();
-    let matched = |node: &u64| {
-        let id = metrics.replication.as_ref()?.get(node).copied().flatten()?;
-        Some(codec::sequence(id.index).get())
-    };
     let member = |(node, member): (&u64, &Member)| MemberProgress {
         node: *node,
         member: member.clone(),
         voter: voters.contains(node),
-        matched_index: matched(node),
+        matched_index: matched(metrics, *node).map(|id| codec::record_id(&id).index),
     };
     membership.nodes().map(member).collect()
+}
+
+/// On a leader, the last entry that a member is known to have on disk.
+pub(crate) fn matched(metrics: &RaftMetrics<u64, Member>, node: u64) -> Option<LogId<u64>> {
+    *metrics.replication.as_ref()?.get(&node)?
 }
 
 /// Whether openraft says that this node leads.
@@ -157,43 +158,41 @@ pub(crate) fn leader_hint_of(raft: &Raft) -> Option<LeaderHint> {
 
 fn hint(leader: u64, member: Option<Member>) -> Option<LeaderHint> {
     let node = NodeId::new(leader)?;
-    let Member { addr, name } = member.unwrap_or_default();
-    let name = if name.is_empty() { node.to_string() } else { name };
-    Some(LeaderHint { node, name, address: addr })
+    let member = member.unwrap_or_default();
+    Some(LeaderHint { node, name: member.name_or_id(leader), address: member.addr })
 }
 
-/// Tells openraft of a snapshot that has been stored, and waits until openraft knows it. `false` when it has stopped.
-pub(crate) async fn report_snapshot(raft: &Raft, record_index: u64) -> bool {
+/// Tells openraft of a snapshot that has been stored, and waits until openraft knows it.
+pub(crate) async fn report_snapshot(raft: &Raft, record_index: u64) -> Result<(), SnapshotError> {
     let index = codec::raft_index(record_index);
     let mut metrics = raft.metrics();
     // openraft need not know of a snapshot that replaced one at the same position.
     if metrics.borrow().snapshot.is_some_and(|id| id.index >= index) {
-        return true;
+        return Ok(());
     }
     loop {
-        if raft.trigger().snapshot().await.is_err() {
-            return false;
-        }
+        raft.trigger().snapshot().await.map_err(|_stopped| SnapshotError::Closed)?;
         let known = metrics.wait_for(|metrics| metrics.snapshot.is_some_and(|id| id.index >= index));
         // openraft ignores the trigger while it is busy with an earlier one, which may know less.
         if let Ok(known) = timeout(REPORT_RETRY_AFTER, known).await {
-            return known.is_ok();
+            return known.map(drop).map_err(|_stopped| SnapshotError::Closed);
         }
     }
 }
 
 /// Purges the log up to `record_index` as far as a snapshot covers it, and waits until that is done, unless a peer
-/// still needs the entries. `false` when openraft has stopped.
-pub(crate) async fn purge(raft: &Raft, record_index: u64) -> bool {
-    let index = codec::raft_index(record_index);
-    if raft.trigger().purge_log(index).await.is_err() {
-        return false;
+/// still needs the entries.
+pub(crate) async fn purge(raft: &Raft, record_index: u64) -> Result<(), SnapshotError> {
+    if record_index == 0 {
+        return Ok(());
     }
+    let index = codec::raft_index(record_index);
+    raft.trigger().purge_log(index).await.map_err(|_stopped| SnapshotError::Closed)?;
     let mut metrics = raft.metrics();
     let purged = metrics.wait_for(|metrics| metrics.purged.is_some_and(|id| id.index >= index));
     match timeout(PURGE_TIME_MAX, purged).await {
-        Ok(purged) => purged.is_ok(),
-        Err(_elapsed) => true,
+        Ok(purged) => purged.map(drop).map_err(|_stopped| SnapshotError::Closed),
+        Err(_elapsed) => Ok(()),
     }
 }
 

@@ -25,25 +25,14 @@ struct SnapshotPosition {
     membership: StoredMembership<u64, Member>,
 }
 
-/// Replaces the snapshot of the directory. Durable on return.
+/// Replaces the snapshot of the directory. Durable on return. Calls `throttle` regularly, which may block.
 pub(crate) fn write(
     dir: &DataDir,
     keyring: &Keyring,
     meta: &Meta,
     root: &StateView,
     previous: PreviousSnapshot,
-) -> Result<Info, StorageError> {
-    write_throttled(dir, keyring, meta, root, previous, || ())
-}
-
-/// The same; calls `throttle` regularly, which may block.
-pub(crate) fn write_throttled(
-    dir: &DataDir,
-    keyring: &Keyring,
-    meta: &Meta,
-    root: &StateView,
-    previous: PreviousSnapshot,
-    throttle: impl Fn(),
+    throttle: &dyn Fn(),
 ) -> Result<Info, StorageError> {
     let last_log = meta.last_log_id.expect("a snapshot has an applied entry");
     let position = SnapshotPosition { last_log, membership: meta.last_membership.clone() };

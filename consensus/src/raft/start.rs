@@ -17,41 +17,25 @@ use vaylix_proto::Code;
 
 use super::applied_state::AppliedState;
 use super::cluster::time_sync::log_jump;
-use super::cluster::{CommitNotifier, VoteResponses};
 use super::codec;
 use super::hard_state::HardState;
 use super::log_store::LogStore;
 use super::membership::is_sole_voter;
-use super::network::{AppendCounts, Network, PeerReplicators};
+use super::network::{Network, PeerReplicators};
 use super::raft_status::wait_until_stopped;
 use super::snapshot_file::PreviousSnapshot;
 use super::state_machine::StateMachine;
 use super::{Member, Raft};
-use crate::clock;
+use crate::clock::{self, millis};
 use crate::config::{Config, Timing};
 use crate::error::StartError;
 use crate::identity::{ClusterId, Identity};
 use crate::leadership::{LeaderId, LeadershipState};
 use crate::limits::{APPEND_TIME_MAX, LOG_READ_BYTES_MAX, REPLICATED_ENTRIES_MAX};
+use crate::parts::Parts;
+use crate::queue::Queue;
 use crate::status::Recovery;
 use crate::transport::PeerTransport;
-
-/// The components of a started node.
-pub(crate) struct Started {
-    pub(crate) raft: Raft,
-    pub(crate) applied_state: Arc<AppliedState>,
-    pub(crate) leadership_state: Arc<LeadershipState>,
-    pub(crate) wal: Wal,
-    pub(crate) dir: DataDir,
-    pub(crate) keyring: Arc<Keyring>,
-    pub(crate) log_store: LogStore,
-    pub(crate) recovery: Recovery,
-    /// Users, passwords and permissions are current only when the log is applied up to this entry; `None` if they are.
-    pub(crate) newer_access: Option<u64>,
-    pub(crate) appends: Arc<AppendCounts>,
-    pub(crate) commit_notifier: Arc<CommitNotifier>,
-    pub(crate) votes: Arc<VoteResponses>,
-}
 
 /// What is on disk, recovered.
 struct Opened {
@@ -67,7 +51,11 @@ struct Opened {
 
 /// Recovers the directory and starts openraft on it. A node that is its cluster's only voter is elected, and
 /// has applied everything, when this returns.
-pub(crate) async fn start(config: &Config, transport: Arc<dyn PeerTransport>) -> Result<Started, StartError> {
+pub(crate) async fn start(
+    config: &Config,
+    transport: Arc<dyn PeerTransport>,
+    queue: Queue,
+) -> Result<Parts, StartError> {
     let started_at = Instant::now();
     let settings = config.clone();
     let opened = tokio::task::spawn_blocking(move || open(settings))
@@ -84,21 +72,11 @@ pub(crate) async fn start(config: &Config, transport: Arc<dyn PeerTransport>) ->
         Some(_) => member_config(config.timing),
         None => raft_config(config.timing),
     });
-    let appends = Arc::<AppendCounts>::default();
-    let commit_notifier = Arc::<CommitNotifier>::default();
-    let votes = Arc::<VoteResponses>::default();
-    let replicators = Arc::new(PeerReplicators {
-        transport,
-        appends: appends.clone(),
-        commit_notifier: commit_notifier.clone(),
-        votes: votes.clone(),
-        applied_state: applied_state.clone(),
-        replicators: Mutex::default(),
-    });
+    let peers = Arc::new(PeerReplicators::new(transport, applied_state.clone()));
     if config.cluster.is_some() {
-        log_store.set_replicators(replicators.clone());
+        log_store.set_replicators(peers.clone());
     }
-    let network = Network(replicators);
+    let network = Network(peers.clone());
     let raft =
         Raft::new(node, raft_config, network, log_store.clone(), state_machine).await.map_err(consensus)?;
     log_store.return_full_entries();
@@ -109,7 +87,9 @@ pub(crate) async fn start(config: &Config, transport: Arc<dyn PeerTransport>) ->
     // Until here a failed sync is a failed start.
     dir.on_failed_sync(config.wal.on_fatal.clone());
     recovery.duration = started_at.elapsed();
-    Ok(Started {
+    Ok(Parts {
+        queue: Arc::new(queue),
+        reader: applied_state.reader().clone(),
         raft,
         applied_state,
         leadership_state,
@@ -119,9 +99,9 @@ pub(crate) async fn start(config: &Config, transport: Arc<dyn PeerTransport>) ->
         log_store,
         recovery,
         newer_access,
-        appends,
-        commit_notifier,
-        votes,
+        peers,
+        batches: Mutex::default(),
+        sweeps: Mutex::default(),
     })
 }
 
@@ -136,11 +116,7 @@ async fn elect_single_node(
     in_cluster: bool,
 ) -> Result<(), StartError> {
     let is_new = !raft.is_initialized().await.map_err(consensus)?;
-    let is_alone = {
-        let metrics = raft.metrics();
-        let metrics = metrics.borrow();
-        is_sole_voter(metrics.membership_config.membership(), node)
-    };
+    let is_alone = is_sole_voter(raft.metrics().borrow().membership_config.membership(), node);
     if in_cluster && (is_new || !is_alone) {
         return Ok(());
     }
@@ -165,7 +141,6 @@ fn consensus(error: impl std::fmt::Display) -> StartError {
 }
 
 fn raft_config(timing: Timing) -> openraft::Config {
-    let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     openraft::Config {
         cluster_name: "vaylix".to_owned(),
         heartbeat_interval: millis(timing.heartbeat),
@@ -186,7 +161,6 @@ fn raft_config(timing: Timing) -> openraft::Config {
 /// openraft's heartbeat interval bounds how long it waits for an append here, and how often it runs its own timers. Its
 /// election timeout is its [lease](Timing::raft_lease).
 fn member_config(timing: Timing) -> openraft::Config {
-    let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let lease = millis(timing.raft_lease());
     openraft::Config {
         heartbeat_interval: millis(APPEND_TIME_MAX),
@@ -230,7 +204,7 @@ fn open(config: Config) -> Result<Opened, StartError> {
     let leadership_state = Arc::new(LeadershipState::new(node));
     // A vote for another node still holds. A vote for this node does not make it leader: see `LogStore::read_vote`.
     if let Some(vote) = hard_state.vote.filter(|vote| vote.leader_id.node_id != node) {
-        leadership_state.record_vote(LeaderId { term: vote.leader_id.term, node: vote.leader_id.node_id });
+        leadership_state.record_vote(LeaderId::from(vote.leader_id));
     }
     let log_bytes_max = config.snapshot_log_bytes.unwrap_or(u64::MAX);
     let previous_snapshot =
@@ -275,16 +249,8 @@ fn open(config: Config) -> Result<Opened, StartError> {
         replayed_bytes: applied_state.log_bytes_since_snapshot(),
         wal: found,
     };
-    Ok(Opened {
-        dir,
-        keyring,
-        wal,
-        hard_state,
-        leadership_state,
-        applied_state: Arc::new(applied_state),
-        recovery,
-        newer_access,
-    })
+    let applied_state = Arc::new(applied_state);
+    Ok(Opened { dir, keyring, wal, hard_state, leadership_state, applied_state, recovery, newer_access })
 }
 
 /// Refuses a directory that has lost its identity: under a new id this node could vote a second time.
@@ -426,14 +392,7 @@ mod tests {
         let state_machine = StateMachine::new(applied_state.clone(), wal.clone());
         let log_store = LogStore::new(dir, keyring, wal, hard_state, leadership_state.clone(), &recovery.wal);
         let raft_config = openraft::Config { enable_elect: false, ..raft_config(config.timing) };
-        let network = Network(Arc::new(PeerReplicators {
-            transport: Arc::new(NoPeers),
-            appends: Arc::default(),
-            commit_notifier: Arc::default(),
-            votes: Arc::default(),
-            applied_state: applied_state.clone(),
-            replicators: Mutex::default(),
-        }));
+        let network = Network(Arc::new(PeerReplicators::new(Arc::new(NoPeers), applied_state.clone())));
         let raft = Raft::new(node, Arc::new(raft_config), network, log_store, state_machine).await.unwrap();
         assert_eq!(confirm_leadership(&raft).await, Err(ReadError::NotLeader { leader: None }));
         assert_eq!(raft.metrics().borrow().state, ServerState::Follower);

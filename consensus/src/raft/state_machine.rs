@@ -9,9 +9,7 @@ use std::io;
 use std::sync::Arc;
 
 use openraft::storage::RaftStateMachine;
-use openraft::{
-    EntryPayload, LogId, OptionalSend, RaftSnapshotBuilder, Snapshot, StorageError, StoredMembership,
-};
+use openraft::{LogId, OptionalSend, RaftSnapshotBuilder, Snapshot, StorageError, StoredMembership};
 use parking_lot::Mutex;
 use tracing::Span;
 use vaylix_engine::wal::Wal;
@@ -35,9 +33,7 @@ impl StateMachine {
         let reported = applied_state.stored().and_then(|stored| stored.meta.last_log_id);
         Self { applied_state, wal, reported: Arc::new(Mutex::new(reported)) }
     }
-}
 
-impl StateMachine {
     /// A span within that of the entry's proposal, if that is traced.
     fn apply_span(&self, entry: &Entry) -> Span {
         let index = entry.log_id.index;
@@ -98,8 +94,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let entry = if codec::lacks_content(&entry) { content.load(&entry).await? } else { entry };
             // The span ends when the entry is applied.
             let _span = self.apply_span(&entry);
-            let is_large = matches!(&entry.payload,
-                EntryPayload::Normal(body) if body.bytes.len() > APPLY_INLINE_BYTES_MAX);
+            let is_large = codec::body_len(&entry) > APPLY_INLINE_BYTES_MAX;
             let applied_inline = if is_large {
                 None
             } else {

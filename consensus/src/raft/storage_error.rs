@@ -3,32 +3,24 @@
 
 use std::error::Error;
 
-use openraft::{AnyError, ErrorSubject, ErrorVerb, StorageError, StorageIOError};
-
-fn storage_error(
-    subject: ErrorSubject<u64>,
-    verb: ErrorVerb,
-    error: &(impl Error + 'static),
-) -> StorageError<u64> {
-    StorageIOError::new(subject, verb, AnyError::new(error)).into()
-}
+use openraft::{StorageError, StorageIOError};
 
 pub(crate) fn read_logs(error: impl Error + 'static) -> StorageError<u64> {
-    storage_error(ErrorSubject::Logs, ErrorVerb::Read, &error)
+    StorageIOError::read_logs(&error).into()
 }
 
 pub(crate) fn write_logs(error: impl Error + 'static) -> StorageError<u64> {
-    storage_error(ErrorSubject::Logs, ErrorVerb::Write, &error)
+    StorageIOError::write_logs(&error).into()
 }
 
 pub(crate) fn write_vote(error: impl Error + 'static) -> StorageError<u64> {
-    storage_error(ErrorSubject::Vote, ErrorVerb::Write, &error)
+    StorageIOError::write_vote(&error).into()
 }
 
 pub(crate) fn apply(error: impl Error + 'static) -> StorageError<u64> {
-    storage_error(ErrorSubject::StateMachine, ErrorVerb::Write, &error)
+    StorageIOError::write_state_machine(&error).into()
 }
 
 pub(crate) fn write_snapshot(error: impl Error + 'static) -> StorageError<u64> {
-    storage_error(ErrorSubject::Snapshot(None), ErrorVerb::Write, &error)
+    StorageIOError::write_snapshot(None, &error).into()
 }

@@ -24,6 +24,12 @@ pub(crate) struct Member {
     pub(crate) name: String,
 }
 
+impl Member {
+    pub(crate) fn name_or_id(&self, node: u64) -> String {
+        if self.name.is_empty() { node.to_string() } else { self.name.clone() }
+    }
+}
+
 /// The content of a log entry: a batch, encoded once by the worker, as it is written to the log and sent to the peers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EntryBody {

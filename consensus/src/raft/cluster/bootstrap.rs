@@ -14,10 +14,12 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::super::Member;
-use super::rpc::{ClusterRequest, ClusterResponse, NodeInfo};
-use super::{Cluster, ClusterError, RpcError, peer};
+use super::rpc::{ClusterRequest, NodeInfo};
+use super::{Cluster, ClusterError, RpcError};
 use crate::config::Seed;
-use crate::identity::{ClusterId, NodeId};
+use crate::error::StartError;
+use crate::identity::ClusterId;
+use crate::limits::PEER_REQUEST_TIME_MAX;
 use crate::transport::Peer;
 
 /// How often the seeds are asked.
@@ -52,39 +54,61 @@ pub(super) async fn run(cluster: Cluster) {
     }
 }
 
-/// Makes sure that a node that is the only member according to its data, but has seeds, does not use the data directory
-/// of another cluster. It would serve the data there, and accept writes that its own cluster never gets.
-///
-/// # Errors
-/// What a seed of another cluster answers. Seeds that do not respond are ignored.
-pub(super) async fn check_foreign_cluster(cluster: &Cluster) -> Result<(), ClusterError> {
-    let is_alone = matches!(&cluster.members()[..], [only] if only.node == cluster.id());
-    if !is_alone {
-        return Ok(());
-    }
-    let mut responses = query_seeds(cluster);
-    while let Some(response) = responses.join_next().await {
-        match response {
-            Ok((_, Err(error))) if error.is_of_another_cluster() => {
-                return Err(error.into());
-            }
-            Ok(_) => {}
-            Err(error) => return Err(ClusterError::failed(error)),
+impl Cluster {
+    /// Makes sure that a node that is the only member according to its data, but has seeds, does not use the data directory
+    /// of another cluster. It would serve the data there, and accept writes that its own cluster never gets.
+    ///
+    /// # Errors
+    /// What a seed of another cluster answers. Seeds that do not respond are ignored.
+    pub(crate) async fn check_foreign_cluster(&self) -> Result<(), StartError> {
+        let is_alone = matches!(&self.members()[..], [only] if only.node == self.id());
+        if !is_alone {
+            return Ok(());
         }
+        let mut responses = query_seeds(self);
+        while let Some(response) = responses.join_next().await {
+            match response {
+                Ok((_, Err(error))) if error.is_of_another_cluster() => {
+                    return Err(StartError::ForeignCluster(error.to_string()));
+                }
+                Ok(_) => {}
+                Err(error) => return Err(StartError::ForeignCluster(error.to_string())),
+            }
+        }
+        Ok(())
     }
-    Ok(())
+
+    /// Checks that the node at `address` has this name, and belongs to no other cluster.
+    pub(super) fn check_identity(
+        &self,
+        name: &str,
+        address: &str,
+        info: &NodeInfo,
+    ) -> Result<(), ClusterError> {
+        let (address, cluster) = (address.to_owned(), ClusterId::from_bytes(info.cluster));
+        if info.name != name {
+            return Err(ClusterError::OtherName {
+                address,
+                found: info.name.clone(),
+                expected: name.to_owned(),
+            });
+        }
+        if cluster != ClusterId::NONE && cluster != self.0.log_store.identity().cluster {
+            return Err(ClusterError::OtherCluster { address, cluster });
+        }
+        Ok(())
+    }
 }
 
 /// Asks all other seeds for their identity.
-fn query_seeds(cluster: &Cluster) -> JoinSet<(Seed, Result<ClusterResponse, RpcError>)> {
+fn query_seeds(cluster: &Cluster) -> JoinSet<(Seed, Result<NodeInfo, RpcError>)> {
     let mut responses = JoinSet::new();
     let others = cluster.0.config.seeds.iter().filter(|seed| seed.name != cluster.0.config.name);
     for seed in others {
         let (cluster, seed) = (cluster.clone(), seed.clone());
         responses.spawn(async move {
             let peer = Peer { node: None, address: seed.address.clone() };
-            let answer = cluster.request(&peer, &ClusterRequest::NodeInfo).await;
-            (seed, answer)
+            (seed, cluster.query(&peer, PEER_REQUEST_TIME_MAX).await)
         });
     }
     responses
@@ -119,19 +143,13 @@ async fn check_removed(cluster: &Cluster) {
 /// Whether the current leader lists this node as a member; `None` if no leader is found.
 async fn is_member(cluster: &Cluster) -> Option<bool> {
     let own = cluster.id();
-    let query = async |node: u64, member: &Member| match cluster
-        .request(&peer(node, member), &ClusterRequest::NodeInfo)
-        .await
-    {
-        Ok(ClusterResponse::NodeInfo(found)) if found.node == node => Some(found),
-        _ => None,
-    };
+    let query = async |peer: Peer| cluster.query(&peer, PEER_REQUEST_TIME_MAX).await.ok();
     for known in cluster.members().into_iter().filter(|listed| listed.node != own) {
-        let Some(found) = query(known.node, &known.member).await else { continue };
+        let Some(found) = query(known.peer()).await else { continue };
         let Some(leader) = found.leader else { continue };
         let Some(listed) = found.members.iter().find(|listed| listed.node == leader) else { continue };
         // Only the leader itself is sure to have the newest membership.
-        let Some(leader) = query(listed.node, &listed.member).await else { continue };
+        let Some(leader) = query(listed.peer()).await else { continue };
         if leader.leader == Some(leader.node) {
             return Some(leader.members.iter().any(|listed| listed.node == own));
         }
@@ -167,11 +185,9 @@ async fn discover(cluster: &Cluster) -> Result<(), ClusterError> {
     let mut present = Vec::new();
     let mut absent = Vec::new();
     while let Some(response) = responses.join_next().await {
-        match response {
-            Ok((seed, Ok(ClusterResponse::NodeInfo(info)))) => present.push((seed, info)),
-            Ok((seed, Ok(_))) => absent.push((seed, RpcError::UnexpectedResponse)),
-            Ok((seed, Err(error))) => absent.push((seed, error)),
-            Err(error) => return Err(ClusterError::failed(error)),
+        match response.map_err(ClusterError::failed)? {
+            (seed, Ok(info)) => present.push((seed, info)),
+            (seed, Err(error)) => absent.push((seed, error)),
         }
     }
     if cluster.is_initialized() {
@@ -201,23 +217,12 @@ async fn discover(cluster: &Cluster) -> Result<(), ClusterError> {
 
 /// Checks that a seed without a log agrees with this node on the cluster to bootstrap.
 fn check_seed(cluster: &Cluster, seed: &Seed, info: &NodeInfo) -> Result<(), ClusterError> {
-    if info.name != seed.name {
-        return Err(ClusterError::OtherName {
-            address: seed.address.clone(),
-            found: info.name.clone(),
-            expected: seed.name.clone(),
-        });
-    }
+    cluster.check_identity(&seed.name, &seed.address, info)?;
     let own: Vec<_> = cluster.0.config.seeds.iter().map(|seed| (&seed.name, &seed.address)).collect();
     let theirs: Vec<_> = info.seeds.iter().map(|(name, address)| (name, address)).collect();
     if own != theirs {
         let (theirs, own) = (format!("{theirs:?}"), format!("{own:?}"));
         return Err(ClusterError::OtherSeeds { name: seed.name.clone(), theirs, own });
-    }
-    let own_cluster = cluster.0.log_store.identity().cluster;
-    let theirs = ClusterId::from_bytes(info.cluster);
-    if theirs != ClusterId::NONE && theirs != own_cluster {
-        return Err(ClusterError::OtherCluster { address: seed.address.clone(), cluster: theirs });
     }
     Ok(())
 }
@@ -274,10 +279,7 @@ async fn rejoin(cluster: &Cluster, present: &[(Seed, NodeInfo)]) -> Result<(), C
 
 /// Asks the node at `address` for its identity.
 pub(super) async fn query_node_info(cluster: &Cluster, address: &str) -> Result<NodeInfo, ClusterError> {
-    let peer = Peer { node: None::<NodeId>, address: address.to_owned() };
-    match cluster.request(&peer, &ClusterRequest::NodeInfo).await {
-        Ok(ClusterResponse::NodeInfo(info)) => Ok(info),
-        Ok(_) => Err(RpcError::UnexpectedResponse.into()),
-        Err(error) => Err(ClusterError::NoAnswer { address: address.to_owned(), error }),
-    }
+    let peer = Peer { node: None, address: address.to_owned() };
+    let answer = cluster.query(&peer, PEER_REQUEST_TIME_MAX).await;
+    answer.map_err(|error| ClusterError::NoAnswer { address: peer.address, error })
 }

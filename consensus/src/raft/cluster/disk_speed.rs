@@ -7,9 +7,10 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::Instant;
 
 use super::Cluster;
+use crate::clock;
 use crate::status::SlowDisk;
 
 const SYNCS_PER_TIMEOUT: u32 = 4;
@@ -37,8 +38,7 @@ impl DiskSpeed {
 /// Measures the syncs of the log. Runs until the node stops.
 pub(super) async fn run(cluster: Cluster) {
     let inner = &*cluster.0;
-    let mut ticks = interval(CHECK_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = clock::ticks(CHECK_INTERVAL);
     let mut warned_at = None::<Instant>;
     let mut before = inner.log_store.sync_times();
     loop {
@@ -57,7 +57,7 @@ pub(super) async fn run(cluster: Cluster) {
                 if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
                     warned_at = Some(Instant::now());
                     tracing::warn!(
-                        sync_ms = u64::try_from(sync_time.as_millis()).unwrap_or(u64::MAX),
+                        sync_ms = clock::millis(sync_time),
                         "disk syncs are nearly too slow to elect a leader: set \
                          --replication-election-timeout-min-ms to {} on all nodes, and the maximum to twice as much",
                         election_timeout_min.as_millis()
@@ -71,7 +71,7 @@ pub(super) async fn run(cluster: Cluster) {
 
 fn find_slow_disk(sync_time: Duration, election_timeout_min: Duration) -> Option<SlowDisk> {
     (sync_time * SYNCS_PER_TIMEOUT > election_timeout_min).then(|| {
-        let wanted = u64::try_from((sync_time * SYNCS_PER_TIMEOUT * MARGIN).as_millis()).unwrap_or(u64::MAX);
+        let wanted = clock::millis(sync_time * SYNCS_PER_TIMEOUT * MARGIN);
         let election_timeout_min = Duration::from_millis(wanted.div_ceil(STEP_MS) * STEP_MS);
         SlowDisk { sync_time, election_timeout_min }
     })

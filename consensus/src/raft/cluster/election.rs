@@ -16,6 +16,7 @@ use openraft::ServerState;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::super::membership::is_quorum;
 use super::rpc::{MemberEntry, VoteRpc};
 use super::vote_round::run_election;
 use super::{Cluster, heartbeat, peer};
@@ -149,10 +150,7 @@ async fn run_pre_vote(cluster: &Cluster) -> bool {
     }
     let mut granted = std::collections::BTreeSet::from([own]);
     loop {
-        let is_majority = |config: &std::collections::BTreeSet<u64>| {
-            config.intersection(&granted).count() > config.len() / 2
-        };
-        if membership.get_joint_config().iter().all(is_majority) {
+        if is_quorum(&membership, &granted) {
             return true;
         }
         match responses.join_next().await {

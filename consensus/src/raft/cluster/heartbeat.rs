@@ -9,7 +9,7 @@
 //! asks a follower to take over. It steps down after 1.5 election timeouts without a quorum: it moves to the next term
 //! and votes for no node there.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
@@ -18,33 +18,30 @@ use openraft::{CommittedLeaderId, LogId, ServerState, Vote};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::super::{Member, TypeConfig, codec};
+use super::super::raft_status;
+use super::super::{TypeConfig, codec};
 use super::{Cluster, peer};
+use crate::clock;
 use crate::error::ReadError;
 use crate::leadership::LeaderId;
-use crate::transport::PeerCall;
+use crate::transport::{Peer, PeerCall};
 
 /// A leader may go without a majority for this part of the maximum election timeout: 3/2.
 const QUORUM_TIMEOUT_NUMERATOR: u32 = 3;
 const QUORUM_TIMEOUT_DENOMINATOR: u32 = 2;
 
 /// The heartbeats of this node while it leads.
+#[derive(Default)]
 pub(crate) struct Heartbeats {
     state: Mutex<HeartbeatState>,
     /// The newest read id.
     newest_read_id: watch::Sender<u64>,
     /// The newest read id for which a majority has confirmed the leadership.
     confirmed: watch::Sender<ReadConfirmation>,
-    pub(crate) counts: HeartbeatCounts,
-}
-
-/// Counters since the start.
-#[derive(Debug, Default)]
-pub(crate) struct HeartbeatCounts {
-    /// Heartbeats that were not answered.
-    pub(crate) heartbeats_failed: AtomicU64,
+    /// Heartbeats that were not answered, since the start.
+    pub(crate) failed: AtomicU64,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -60,7 +57,8 @@ struct HeartbeatState {
     leader_since: Option<Instant>,
     voters: Vec<BTreeSet<u64>>,
     peers: BTreeMap<u64, PeerHeartbeat>,
-    disk_liveness: Option<DiskLiveness>,
+    /// The last sign that the disk works: openraft responded, or the disk has finished a part of what openraft waits for.
+    disk_liveness: Option<Instant>,
     /// When the last heartbeat was sent, to any peer.
     last_sent: Option<Instant>,
 }
@@ -71,23 +69,6 @@ struct PeerHeartbeat {
     read_id: u64,
     /// When the last heartbeat that the peer has acknowledged was sent.
     last_ack: Instant,
-}
-
-/// The last sign that the disk works: openraft responded, or the disk has finished a part of what openraft waits for.
-#[derive(Clone, Copy)]
-struct DiskLiveness {
-    at: Instant,
-}
-
-impl Default for Heartbeats {
-    fn default() -> Self {
-        Self {
-            state: Mutex::default(),
-            newest_read_id: watch::Sender::new(0),
-            confirmed: watch::Sender::new(ReadConfirmation::default()),
-            counts: HeartbeatCounts::default(),
-        }
-    }
 }
 
 impl Heartbeats {
@@ -131,7 +112,7 @@ impl Heartbeats {
             *state = HeartbeatState {
                 leadership,
                 leader_since: leadership.map(|_| now),
-                disk_liveness: leadership.map(|_| DiskLiveness { at: now }),
+                disk_liveness: leadership.map(|_| now),
                 ..HeartbeatState::default()
             };
         }
@@ -145,8 +126,7 @@ impl Heartbeats {
     fn record_disk_liveness(&self, leadership: LeaderId, at: Instant) {
         let mut state = self.state.lock();
         if state.leadership == Some(leadership) {
-            let newer = state.disk_liveness.map_or(at, |disk_liveness| disk_liveness.at.max(at));
-            state.disk_liveness = Some(DiskLiveness { at: newer });
+            state.disk_liveness = state.disk_liveness.max(Some(at));
         }
     }
 
@@ -180,8 +160,7 @@ impl Heartbeats {
 
 impl HeartbeatState {
     fn is_disk_live(&self, leadership: LeaderId, within: Duration) -> bool {
-        self.leadership == Some(leadership)
-            && self.disk_liveness.is_some_and(|disk_liveness| disk_liveness.at.elapsed() < within)
+        self.leadership == Some(leadership) && self.disk_liveness.is_some_and(|at| at.elapsed() < within)
     }
 
     /// When the last heartbeats that a majority has acknowledged were sent; `None` if this node does not lead.
@@ -223,14 +202,13 @@ impl Cluster {
         let is_confirmed = |confirmed: &ReadConfirmation| {
             confirmed.leadership == Some(leadership) && confirmed.read_id >= read_id
         };
-        let mut current = inner.leadership_state.watch_leadership();
         tokio::select! {
             done = timeout(self.quorum_timeout(), confirmed.wait_for(is_confirmed)) => {
                 if done.is_err() {
                     return Err(ReadError::Unconfirmed);
                 }
             }
-            _ = current.wait_for(|current| *current != Some(leadership)) => {}
+            () = inner.leadership_state.wait_until_lost(leadership) => {}
         }
         if inner.leadership_state.may_write() == Some(leadership) { Ok(()) } else { Err(self.not_leader()) }
     }
@@ -238,11 +216,7 @@ impl Cluster {
     /// The leadership of this node. A new leader first waits until it has applied an entry of its own term.
     async fn wait_for_leadership(&self) -> Option<LeaderId> {
         let inner = &*self.0;
-        // While this node votes for another one, openraft calls it leader until the vote is on disk.
-        let is_elected = || {
-            self.is_elected() && inner.leadership_state.last_vote().is_some_and(|vote| vote.node == self.id())
-        };
-        if inner.leadership_state.may_write().is_none() && is_elected() {
+        if inner.leadership_state.may_write().is_none() && inner.leadership_state.is_taking_over() {
             let mut leadership = inner.leadership_state.watch_leadership();
             let mut metrics = inner.raft.server_metrics();
             let known = async {
@@ -289,30 +263,31 @@ pub(super) async fn run(cluster: Cluster) {
     let inner = &*cluster.0;
     let own = cluster.id();
     let mut metrics = inner.raft.server_metrics();
-    let mut tasks = Tasks::default();
+    let mut tasks = HashMap::new();
     let mut logged = None;
     // Since when this node has been leader with a diverged state.
     let mut quarantined_since = None;
-    let mut ticks = interval(inner.timing.heartbeat);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = clock::ticks(inner.timing.heartbeat);
     loop {
         let current = metrics.borrow_and_update().clone();
-        let leadership = leads(current.state, &current.vote)
-            .then_some(LeaderId { term: current.vote.leader_id.term, node: current.vote.leader_id.node_id });
+        let leadership =
+            leads(current.state, &current.vote).then_some(LeaderId::from(current.vote.leader_id));
         if logged != Some((current.current_leader, current.vote.leader_id.term)) {
             logged = Some((current.current_leader, current.vote.leader_id.term));
             log_leader_change(&cluster, current.current_leader, current.vote.leader_id.term);
         }
         let membership = current.membership_config.membership();
-        let members: BTreeMap<u64, Member> = match leadership {
-            Some(_) => {
-                membership.nodes().filter(|(id, _)| **id != own).map(|(id, m)| (*id, m.clone())).collect()
-            }
-            None => BTreeMap::new(),
-        };
-        let peers = members.keys().copied().collect();
+        let others = || membership.nodes().filter(|(node, _)| leadership.is_some() && **node != own);
+        let peers = others().map(|(node, _)| *node).collect();
         inner.heartbeats.update(leadership, membership.get_joint_config().clone(), &peers);
-        tasks.sync_with_members(&cluster, leadership, members);
+        // The task of another leadership or another address ends.
+        let wanted = || others().filter_map(|(node, member)| Some((leadership?, *node, peer(*node, member))));
+        tasks.retain(|key, _| wanted().any(|wanted| wanted == *key));
+        for key in wanted() {
+            tasks.entry(key).or_insert_with_key(|(leadership, node, peer)| {
+                AbortOnDrop(tokio::spawn(heartbeat_loop(cluster.clone(), *leadership, *node, peer.clone())))
+            });
+        }
         if leadership.is_none() {
             quarantined_since = None;
         }
@@ -374,7 +349,7 @@ pub(super) fn leads(state: ServerState, vote: &Vote<u64>) -> bool {
 
 /// Logs a change of leader.
 fn log_leader_change(cluster: &Cluster, leader: Option<u64>, term: u64) {
-    let member = leader.and_then(|id| cluster.members().into_iter().find(|listed| listed.node == id));
+    let member = leader.and_then(|id| cluster.member(id));
     match (leader, member) {
         (Some(leader), _) if leader == cluster.id() => tracing::info!(term, "became leader"),
         (Some(_), Some(listed)) => tracing::info!(term, leader = %listed.member.name, "following leader"),
@@ -396,51 +371,12 @@ fn check_disk_liveness(cluster: &Cluster, leadership: LeaderId) {
     });
 }
 
-/// The running tasks, one per peer. Dropping this aborts them.
-#[derive(Default)]
-struct Tasks {
-    running: BTreeMap<u64, (LeaderId, Member, JoinHandle<()>)>,
-}
-
-impl Tasks {
-    fn sync_with_members(
-        &mut self,
-        cluster: &Cluster,
-        leadership: Option<LeaderId>,
-        members: BTreeMap<u64, Member>,
-    ) {
-        self.running.retain(|node, (task_leadership, member, task)| {
-            let stays = Some(*task_leadership) == leadership && members.get(node) == Some(&*member);
-            if !stays {
-                task.abort();
-            }
-            stays
-        });
-        let Some(leadership) = leadership else { return };
-        for (node, member) in members {
-            self.running.entry(node).or_insert_with(|| {
-                let task = tokio::spawn(heartbeat_loop(cluster.clone(), leadership, node, member.clone()));
-                (leadership, member, task)
-            });
-        }
-    }
-}
-
-impl Drop for Tasks {
-    fn drop(&mut self) {
-        for (_, _, task) in self.running.values() {
-            task.abort();
-        }
-    }
-}
-
 /// Sends heartbeats to one peer until the task is aborted.
-async fn heartbeat_loop(cluster: Cluster, leadership: LeaderId, node: u64, member: Member) {
+async fn heartbeat_loop(cluster: Cluster, leadership: LeaderId, node: u64, peer: Peer) {
     use std::sync::atomic::Ordering::Relaxed;
     let inner = &*cluster.0;
-    let peer = peer(node, &member);
     let mut newest_read_id = inner.heartbeats.newest_read_id.subscribe();
-    let peer_commit = inner.commit_notifier.of(node);
+    let peer_commit = inner.peers.commit_notifier.of(node);
     loop {
         let read_id = *newest_read_id.borrow_and_update();
         let sent = Instant::now();
@@ -448,33 +384,24 @@ async fn heartbeat_loop(cluster: Cluster, leadership: LeaderId, node: u64, membe
             let (matched, committed) = {
                 let metrics = inner.raft.metrics();
                 let metrics = metrics.borrow();
-                let replication = metrics.replication.as_ref().filter(|_| {
-                    metrics.vote.leader_id.term == leadership.term && leads(metrics.state, &metrics.vote)
-                });
-                let matched = replication.and_then(|replication| replication.get(&node).copied().flatten());
+                let is_current =
+                    metrics.vote.leader_id.term == leadership.term && leads(metrics.state, &metrics.vote);
+                let matched = raft_status::matched(&metrics, node).filter(|_| is_current);
                 // A restarted node takes this for the end of everything acknowledged before. The leader knows that end
                 // only with the first entry of its own term; until then it may have applied no more than its last
                 // snapshot.
                 let is_own = |id: &LogId<u64>| id.leader_id.term == leadership.term;
                 (matched, metrics.last_applied.filter(is_own))
             };
-            peer_commit.mark_sent(committed.map_or(0, |id| codec::sequence(id.index).get()));
+            peer_commit.mark_sent(codec::record_index(committed));
             let request = AppendEntriesRequest::<TypeConfig> {
-                vote: Vote::new_committed(leadership.term, leadership.node),
+                vote: leadership.vote(),
                 prev_log_id: matched,
                 entries: Vec::new(),
                 leader_commit: committed,
             };
-            let answer = cluster
-                .call_raft::<AppendEntriesResponse<u64>>(
-                    &peer,
-                    PeerCall::Heartbeat,
-                    &request,
-                    inner.timing.election_max,
-                )
-                .await;
-            match answer {
-                Ok(AppendEntriesResponse::HigherVote(_)) => {
+            match cluster.call_raft(&peer, PeerCall::Heartbeat, &request, inner.timing.election_max).await {
+                Ok(AppendEntriesResponse::<u64>::HigherVote(_)) => {
                     // openraft has to know too: its own heartbeat gets the same response.
                     if inner.raft.trigger().heartbeat().await.is_err() {
                         return;
@@ -483,7 +410,7 @@ async fn heartbeat_loop(cluster: Cluster, leadership: LeaderId, node: u64, membe
                 Ok(_) => inner.heartbeats.record_ack(leadership, leadership.node, node, read_id, sent),
                 Err(error) => {
                     tracing::debug!(node, %error, "heartbeat failed");
-                    inner.heartbeats.counts.heartbeats_failed.fetch_add(1, Relaxed);
+                    inner.heartbeats.failed.fetch_add(1, Relaxed);
                     // A read that waits must not make this task spin.
                     sleep_until(sent + inner.timing.heartbeat).await;
                     continue;

@@ -11,7 +11,7 @@
 
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::{Cluster, peer};
+use super::Cluster;
 use crate::leader_contact::Loss;
 
 /// A process that ends closes its sockets one after the other: its address may still accept a connection.
@@ -65,13 +65,13 @@ pub(super) async fn run(cluster: Cluster) {
 async fn check(cluster: &Cluster) -> bool {
     let inner = &*cluster.0;
     let leader = cluster.current_leader().filter(|leader| *leader != cluster.id());
-    let Some(listed) = cluster.members().into_iter().find(|listed| Some(listed.node) == leader) else {
+    let Some(listed) = leader.and_then(|leader| cluster.member(leader)) else {
         return false;
     };
-    let peer = peer(listed.node, &listed.member);
+    let peer = listed.peer();
     let mut connects = 0;
     for _ in 0..REFUSALS_MAX {
-        while !inner.transport.is_refused(&peer).await {
+        while !inner.peers.transport.is_refused(&peer).await {
             connects += 1;
             if connects == CONNECTS_MAX {
                 return false;

@@ -10,11 +10,11 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use openraft::{LogId, Vote};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::rpc::{ClusterRequest, ClusterResponse};
-use super::{Cluster, ClusterError, RpcError, peer};
+use super::super::raft_status::matched;
+use super::rpc::{ClusterRequest, ClusterResponse, MemberEntry};
+use super::{Cluster, ClusterError, RpcError};
 use crate::leadership::LeaderId;
 use crate::transport::PeerCall;
 
@@ -39,30 +39,23 @@ impl Cluster {
     /// Transfers leadership, if this node has it, to the best prepared voter, or else to the next one. Returns the name
     /// of the new leader; empty if it is unknown.
     pub(crate) async fn transfer_leadership(&self) -> Result<String, ClusterError> {
-        let name = |node| {
-            let listed = self.members().into_iter().find(|listed| Some(listed.node) == node);
-            listed.map_or_else(String::new, |listed| listed.member.name)
-        };
+        let name = |node| self.member(node).map(|listed| listed.member.name).unwrap_or_default();
         let mut why = ClusterError::NoOtherVoter;
         for target in self.transfer_targets() {
             if !self.is_elected() {
                 break;
             }
             match transfer_leadership_to(self, target).await {
-                Ok(()) => return Ok(name(Some(target))),
+                Ok(()) => return Ok(name(target)),
                 Err(error) => why = error,
             }
         }
-        if self.is_elected() { Err(why) } else { Ok(name(self.leader())) }
+        if self.is_elected() { Err(why) } else { Ok(self.leader().map(name).unwrap_or_default()) }
     }
 
     /// Transfers leadership to the voter called `name`.
     pub(crate) async fn transfer_leadership_to(&self, name: &str) -> Result<(), ClusterError> {
-        let listed = self.members().into_iter().find(|listed| listed.member.name == name);
-        match listed {
-            Some(listed) => transfer_leadership_to(self, listed.node).await,
-            None => Err(ClusterError::UnknownMember(name.to_owned())),
-        }
+        transfer_leadership_to(self, self.member_named(name)?.node).await
     }
 
     /// Sets whether this node is drained: a drained node leaves leadership to the others.
@@ -80,13 +73,11 @@ impl Cluster {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow();
         let own = self.id();
-        let matched =
-            |node: &u64| metrics.replication.as_ref().and_then(|all| all.get(node).copied().flatten());
         let response_timeout = self.0.timing.heartbeat * HEARTBEATS_MISSED;
         let voters = metrics.membership_config.membership().voter_ids().filter(|node| *node != own);
         let mut targets: Vec<_> = voters.collect();
         targets.sort_by_key(|node| {
-            (self.is_unresponsive(*node, response_timeout), std::cmp::Reverse(matched(node)))
+            (self.is_unresponsive(*node, response_timeout), std::cmp::Reverse(matched(&metrics, *node)))
         });
         targets
     }
@@ -116,24 +107,21 @@ impl Cluster {
         while let Some(due) = due().filter(|due| *due > Instant::now()) {
             sleep_until(due).await;
         }
-        let request =
-            ClusterRequest::TimeoutNow { vote: Vote::new_committed(leadership.term, leadership.node) };
+        let request = ClusterRequest::TimeoutNow { vote: leadership.vote() };
         // Not always the same node: the best one by these numbers may be unable too.
         let mut tried = Vec::new();
         loop {
-            let members = self.members();
-            let voters = members.iter().filter(|listed| listed.voter && listed.node != leadership.node);
+            let is_next =
+                |listed: &MemberEntry| listed.node != leadership.node && !tried.contains(&listed.node);
             let target = match tried.len() {
-                0 => self.transfer_targets().first().copied(),
-                _ => voters.clone().map(|listed| listed.node).find(|node| !tried.contains(node)),
+                0 => self.transfer_targets().first().and_then(|node| self.member(*node)),
+                _ => self.voters().into_iter().find(is_next),
             };
-            match target.and_then(|target| members.iter().find(|listed| listed.node == target)) {
+            match target {
                 Some(target) => {
                     tried.push(target.node);
-                    match self.request(&peer(target.node, &target.member), &request).await {
-                        Ok(answer) => tracing::debug!(to = %target.member.name, ?answer, "sent TimeoutNow"),
-                        Err(error) => tracing::debug!(to = %target.member.name, %error, "TimeoutNow failed"),
-                    }
+                    let answer = self.delegate(&target, &request).await;
+                    tracing::debug!(to = %target.member.name, ?answer, "sent TimeoutNow");
                 }
                 None => tried.clear(),
             }
@@ -150,13 +138,8 @@ impl Cluster {
 pub(super) async fn transfer_leadership_to(cluster: &Cluster, target: u64) -> Result<(), ClusterError> {
     let inner = &*cluster.0;
     let own = cluster.id();
-    let Some(leadership) = inner.leadership_state.may_write() else {
-        return Err(ClusterError::NotLeader);
-    };
-    let Some(listed) = cluster.members().into_iter().find(|listed| listed.node == target && listed.voter)
-    else {
-        return Err(ClusterError::NotVoter);
-    };
+    let leadership = cluster.leadership()?;
+    let listed = cluster.member(target).filter(|listed| listed.voter).ok_or(ClusterError::NotVoter)?;
     if target == own {
         return Ok(());
     }
@@ -176,8 +159,8 @@ pub(super) async fn transfer_leadership_to(cluster: &Cluster, target: u64) -> Re
     if timeout(FINAL_CATCH_UP_TIME_MAX, wait_until_caught_up(cluster, target)).await.is_err() {
         return Err(ClusterError::FallingBehind(listed.member.name));
     }
-    let request = ClusterRequest::TimeoutNow { vote: Vote::new_committed(leadership.term, leadership.node) };
-    let at = peer(target, &listed.member);
+    let request = ClusterRequest::TimeoutNow { vote: leadership.vote() };
+    let at = listed.peer();
     let begun = Instant::now();
     let mut metrics = inner.raft.server_metrics();
     while begun.elapsed() < TRANSFER_TIME_MAX {
@@ -239,21 +222,19 @@ async fn wait_until_caught_up(cluster: &Cluster, target: u64) {
 }
 
 /// Log positions, as openraft counts them (from 0).
-struct LogPositions {
-    last: Option<u64>,
+pub(super) struct LogPositions {
+    pub(super) last: Option<u64>,
     applied: Option<u64>,
-    /// The last entry that the transfer target has.
-    matched: Option<u64>,
+    /// The last entry that the member has.
+    pub(super) matched: Option<u64>,
 }
 
-fn log_positions(cluster: &Cluster, target: u64) -> LogPositions {
+pub(super) fn log_positions(cluster: &Cluster, target: u64) -> LogPositions {
     let metrics = cluster.0.raft.metrics();
     let metrics = metrics.borrow();
-    let matched: Option<LogId<u64>> =
-        metrics.replication.as_ref().and_then(|replication| replication.get(&target).copied().flatten());
     LogPositions {
         last: metrics.last_log_index,
         applied: metrics.last_applied.map(|id| id.index),
-        matched: matched.map(|id| id.index),
+        matched: matched(&metrics, target).map(|id| id.index),
     }
 }

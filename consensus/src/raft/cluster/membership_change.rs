@@ -18,9 +18,10 @@ use openraft::{ChangeMembers, RaftMetrics};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::super::Member;
+use super::super::raft_status::matched;
+use super::leadership_transfer::{LogPositions, log_positions};
 use super::rpc::ClusterRequest;
 use super::{Cluster, ClusterError, bootstrap};
-use crate::identity::ClusterId;
 use crate::limits::CATCH_UP_TIME_MAX;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -41,18 +42,7 @@ impl Cluster {
     /// Why it cannot, or that no node answers there.
     pub(crate) async fn check_new_member(&self, name: &str, address: &str) -> Result<u64, ClusterError> {
         let found = bootstrap::query_node_info(self, address).await?;
-        if found.name != name {
-            return Err(ClusterError::OtherName {
-                address: address.to_owned(),
-                found: found.name,
-                expected: name.to_owned(),
-            });
-        }
-        let own = self.0.log_store.identity().cluster;
-        let theirs = ClusterId::from_bytes(found.cluster);
-        if theirs != ClusterId::NONE && theirs != own {
-            return Err(ClusterError::OtherCluster { address: address.to_owned(), cluster: theirs });
-        }
+        self.check_identity(name, address, &found)?;
         self.check_release(address, &found)?;
         Ok(found.node)
     }
@@ -65,12 +55,11 @@ impl Cluster {
     pub(crate) async fn join(&self, name: &str, address: &str) -> Result<(), ClusterError> {
         let node = self.check_new_member(name, address).await?;
         let member = Member { addr: address.to_owned(), name: name.to_owned() };
-        let same_name = self.members().into_iter().find(|listed| listed.member.name == name);
-        match same_name {
-            Some(listed) if listed.node != node => replace(self, node, member).await,
+        match self.member_named(name) {
+            Ok(listed) if listed.node != node => replace(self, node, member).await,
             _ => {
                 let _guard = self.lock_membership().await?;
-                self.promote_to_voter(node, member, &BTreeSet::new()).await
+                self.promote_to_voter(node, member, None).await
             }
         }
     }
@@ -80,8 +69,7 @@ impl Cluster {
     /// # Errors
     /// Why it is still a member.
     pub(crate) async fn remove(&self, name: &str) -> Result<(), ClusterError> {
-        let listed = self.members().into_iter().find(|listed| listed.member.name == name);
-        let listed = listed.ok_or_else(|| ClusterError::UnknownMember(name.to_owned()))?;
+        let listed = self.member_named(name)?;
         if listed.node != self.id() {
             return remove_node(self, listed.node).await;
         }
@@ -141,20 +129,15 @@ impl Cluster {
     }
 
     async fn finish_joint_config(&self) -> Result<(), ClusterError> {
-        let wanted = {
-            let metrics = self.0.raft.server_metrics();
-            let metrics = metrics.borrow();
-            match &metrics.membership_config.membership().get_joint_config()[..] {
-                [_, .., wanted] => wanted.clone(),
-                _ => return Ok(()),
-            }
-        };
+        let configs =
+            self.0.raft.server_metrics().borrow().membership_config.membership().get_joint_config().clone();
+        let [_, .., wanted] = &configs[..] else { return Ok(()) };
         if !wanted.contains(&self.id()) {
             self.transfer_leadership().await?;
             return Err(ClusterError::InterruptedChange);
         }
         tracing::info!("finishing interrupted membership change");
-        self.commit_membership(ChangeMembers::ReplaceAllVoters(wanted), false).await
+        self.commit_membership(ChangeMembers::ReplaceAllVoters(wanted.clone()), false).await
     }
 
     /// Locks the membership for one change, after finishing an interrupted one.
@@ -165,14 +148,14 @@ impl Cluster {
         Ok(guard)
     }
 
-    /// Waits until `node` has caught up as a learner, then makes it a voter in place of the voters `replaced`.
+    /// Waits until `node` has caught up as a learner, then makes it a voter in place of the voter `replaced`.
     async fn promote_to_voter(
         &self,
         node: u64,
         member: Member,
-        replaced: &BTreeSet<u64>,
+        replaced: Option<u64>,
     ) -> Result<(), ClusterError> {
-        let listed = self.members().into_iter().find(|listed| listed.node == node);
+        let listed = self.member(node);
         if listed.as_ref().is_none_or(|listed| listed.member != member) {
             self.commit_membership(ChangeMembers::SetNodes(BTreeMap::from([(node, member.clone())])), true)
                 .await?;
@@ -181,26 +164,20 @@ impl Cluster {
             return Ok(());
         }
         self.wait_until_caught_up(node, &member).await?;
-        let mut voters: BTreeSet<u64> =
-            self.members().into_iter().filter(|listed| listed.voter).map(|listed| listed.node).collect();
+        let mut voters = self.voters_without(replaced);
         voters.insert(node);
-        voters.retain(|voter| !replaced.contains(voter));
         self.commit_membership(ChangeMembers::ReplaceAllVoters(voters), false).await
+    }
+
+    fn voters_without(&self, node: Option<u64>) -> BTreeSet<u64> {
+        self.voters().iter().map(|listed| listed.node).filter(|voter| Some(*voter) != node).collect()
     }
 
     async fn wait_until_caught_up(&self, node: u64, member: &Member) -> Result<(), ClusterError> {
         let deadline = Instant::now() + CATCH_UP_TIME_MAX;
         loop {
-            let (last, matched) = {
-                let metrics = self.0.raft.metrics();
-                let metrics = metrics.borrow();
-                let matched = metrics
-                    .replication
-                    .as_ref()
-                    .and_then(|all| all.get(&node).copied().flatten())
-                    .map(|id| id.index);
-                (metrics.last_log_index.unwrap_or(0), matched)
-            };
+            let LogPositions { last, matched, .. } = log_positions(self, node);
+            let last = last.unwrap_or(0);
             if matched.is_some_and(|matched| matched + CAUGHT_UP_ENTRIES >= last) {
                 return Ok(());
             }
@@ -221,17 +198,11 @@ impl Cluster {
         change: ChangeMembers<u64, Member>,
         retain: bool,
     ) -> Result<(), ClusterError> {
-        let mut current = self.0.leadership_state.watch_leadership();
-        let leadership = *current.borrow_and_update();
-        if leadership.is_none() {
-            return Err(ClusterError::NotLeader);
-        }
+        let leadership = self.leadership()?;
         let written = tokio::select! {
             written = self.0.raft.change_membership(change, retain) => written,
             // After a loss of leadership openraft may never report the outcome.
-            _ = current.wait_for(|current| *current != leadership) => {
-                return Err(ClusterError::LeadershipLost);
-            }
+            () = self.0.leadership_state.wait_until_lost(leadership) => return Err(ClusterError::LeadershipLost),
         };
         match written {
             Ok(_) => Ok(()),
@@ -243,19 +214,14 @@ impl Cluster {
     /// Checks that a majority of the voters without `node` can write a new entry. Asking them is not enough: a voter
     /// whose disk hangs answers, yet no entry could be committed with it.
     async fn ensure_quorum_without(&self, node: u64) -> Result<(), ClusterError> {
-        let voters = self.members().into_iter().filter(|listed| listed.voter && listed.node != node);
-        let remaining: Vec<_> = voters.map(|listed| listed.node).collect();
+        let remaining = self.voters_without(Some(node));
         if remaining.is_empty() {
             return Err(ClusterError::OnlyVoter);
         }
         let mut metrics = self.0.raft.metrics();
         let before = metrics.borrow().last_log_index;
-        let has_written = |metrics: &RaftMetrics<u64, Member>, voter: &u64| {
-            let matched = metrics.replication.as_ref().and_then(|all| all.get(voter).copied().flatten());
-            matched.map(|id| id.index) > before
-        };
         let written_count = |metrics: &RaftMetrics<u64, Member>| {
-            remaining.iter().filter(|voter| has_written(metrics, voter)).count()
+            remaining.iter().filter(|voter| matched(metrics, **voter).map(|id| id.index) > before).count()
         };
         let written = async {
             let majority = metrics.wait_for(|metrics| written_count(metrics) > remaining.len() / 2).await;
@@ -278,32 +244,23 @@ pub(super) async fn remove_node(cluster: &Cluster, node: u64) -> Result<(), Clus
     if node == cluster.id() {
         return Err(ClusterError::RemovesItself);
     }
-    if cluster.0.leadership_state.may_write().is_none() {
-        return Err(ClusterError::NotLeader);
-    }
+    cluster.leadership()?;
     let _guard = cluster.lock_membership().await?;
-    let Some(listed) = cluster.members().into_iter().find(|listed| listed.node == node) else {
+    let Some(listed) = cluster.member(node) else {
         return Ok(());
     };
-    if listed.voter {
+    let change = if listed.voter {
         cluster.ensure_quorum_without(node).await?;
-        let voters = cluster.members().into_iter().filter(|other| other.voter && other.node != node);
-        cluster
-            .commit_membership(
-                ChangeMembers::ReplaceAllVoters(voters.map(|listed| listed.node).collect()),
-                false,
-            )
-            .await
+        ChangeMembers::ReplaceAllVoters(cluster.voters_without(Some(node)))
     } else {
-        cluster.commit_membership(ChangeMembers::RemoveNodes(BTreeSet::from([node])), false).await
-    }
+        ChangeMembers::RemoveNodes(BTreeSet::from([node]))
+    };
+    cluster.commit_membership(change, false).await
 }
 
 /// Replaces the member of the same name, whose disk is lost, with `node`.
 pub(super) async fn replace(cluster: &Cluster, node: u64, member: Member) -> Result<(), ClusterError> {
-    if cluster.0.leadership_state.may_write().is_none() {
-        return Err(ClusterError::NotLeader);
-    }
+    cluster.leadership()?;
     let _guard = cluster.lock_membership().await?;
     if cluster.members().iter().any(|listed| listed.node == node && listed.voter && listed.member == member) {
         return Ok(());
@@ -324,5 +281,5 @@ pub(super) async fn replace(cluster: &Cluster, node: u64, member: Member) -> Res
         name = %member.name, former = former.node, new = node,
         "member rejoins without data: adding it under a new id"
     );
-    cluster.promote_to_voter(node, member, &BTreeSet::from([former.node])).await
+    cluster.promote_to_voter(node, member, Some(former.node)).await
 }

@@ -81,14 +81,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::AbortHandle;
 
 pub(crate) use commit_notifier::{CommitNotifier, PeerCommitIndex};
 pub(crate) use error::ClusterError;
-pub(crate) use rpc::{RaftResponse, VoteRpc};
+pub(crate) use rpc::{RaftResponse, VoteRpc, encode};
 pub use rpc_handler::RpcHandler;
 pub(crate) use snapshot_transfer::send as send_snapshot;
 pub(crate) use vote_round::VoteResponses;
@@ -99,18 +98,19 @@ use self::rpc::{MemberEntry, NodeInfo};
 use self::voter_contact::VoterContacts;
 use super::applied_state::AppliedState;
 use super::log_store::LogStore;
-use super::network::AppendCounts;
+use super::network::PeerReplicators;
 use super::raft_status::{MemberProgress, RaftStatus};
 use super::{Member, Raft, codec};
 use crate::clock;
 use crate::config::{ClusterConfig, Timing};
-use crate::error::{LeaderHint, ReadError, StartError};
+use crate::error::{LeaderHint, ReadError};
 use crate::fatal::no_panic_in_task;
 use crate::identity::NodeId;
 use crate::leader_contact::LeaderContact;
-use crate::leadership::{LeadershipState, RaftView};
+use crate::leadership::{LeaderId, LeadershipState, RaftView};
 use crate::limits::PEER_REQUEST_TIME_MAX;
 use crate::log_time::LogTime;
+use crate::parts::Parts;
 use crate::queue::Queue;
 use crate::status::{ClusterStatus, MemberStatus, PeerCounts, Phase, Role};
 use crate::transport::{ForwardHandler, NodeIdentity, Peer, PeerCall, PeerTransport, Unreachable};
@@ -129,13 +129,11 @@ pub(crate) struct Inner {
     pub(crate) applied_state: Arc<AppliedState>,
     pub(crate) leadership_state: Arc<LeadershipState>,
     log_store: LogStore,
-    transport: Arc<dyn PeerTransport>,
+    peers: Arc<PeerReplicators>,
     /// Notified when a connection from the leader has ended.
     leader_disconnected: tokio::sync::Notify,
     disk_speed: DiskSpeed,
     voter_contacts: VoterContacts,
-    /// The answers of the voters for openraft.
-    votes: Arc<VoteResponses>,
     /// Allows one election at a time.
     election_lock: tokio::sync::Mutex<()>,
     pub(crate) heartbeats: Heartbeats,
@@ -143,8 +141,6 @@ pub(crate) struct Inner {
     /// Held while this leader sends its state to a diverged member.
     repair_lock: Arc<tokio::sync::Mutex<()>>,
     queue: Arc<Queue>,
-    appends: Arc<AppendCounts>,
-    commit_notifier: Arc<CommitNotifier>,
     /// The highest commit index that any leader has reported since the start. No node without that entry can become
     /// leader.
     commit_index: AtomicU64,
@@ -157,21 +153,6 @@ pub(crate) struct Inner {
     acked_heartbeats: tokio::sync::mpsc::Sender<rpc_handler::Heartbeat>,
     /// Permits for messages of leaders that wait for openraft, which waits for the disk.
     pending_permits: tokio::sync::Semaphore,
-}
-
-/// What [`Cluster::start`] needs.
-pub(crate) struct ClusterParts {
-    pub(crate) config: ClusterConfig,
-    pub(crate) timing: Timing,
-    pub(crate) raft: Raft,
-    pub(crate) applied_state: Arc<AppliedState>,
-    pub(crate) leadership_state: Arc<LeadershipState>,
-    pub(crate) log_store: LogStore,
-    pub(crate) transport: Arc<dyn PeerTransport>,
-    pub(crate) queue: Arc<Queue>,
-    pub(crate) appends: Arc<AppendCounts>,
-    pub(crate) commit_notifier: Arc<CommitNotifier>,
-    pub(crate) votes: Arc<VoteResponses>,
 }
 
 /// A request to another node failed.
@@ -193,40 +174,24 @@ impl RpcError {
 
 impl Cluster {
     /// Starts the background tasks of a cluster member. They run until the returned handles abort them.
-    pub(crate) fn start(parts: ClusterParts) -> (Self, Vec<AbortHandle>) {
-        let ClusterParts {
-            config,
-            timing,
-            raft,
-            applied_state,
-            leadership_state,
-            log_store,
-            transport,
-            queue,
-            appends,
-            commit_notifier,
-            votes,
-        } = parts;
+    pub(crate) fn start(node: &Parts, config: ClusterConfig, timing: Timing) -> (Self, Vec<AbortHandle>) {
         let (acked_heartbeats, acked_receiver) = tokio::sync::mpsc::channel(1);
         let cluster = Self(Arc::new(Inner {
             config,
             timing,
-            raft,
-            applied_state,
-            leadership_state,
-            log_store,
-            transport,
+            raft: node.raft.clone(),
+            applied_state: node.applied_state.clone(),
+            leadership_state: node.leadership_state.clone(),
+            log_store: node.log_store.clone(),
+            peers: node.peers.clone(),
+            queue: node.queue.clone(),
             leader_disconnected: tokio::sync::Notify::new(),
             disk_speed: DiskSpeed::default(),
             voter_contacts: VoterContacts::default(),
-            votes,
             election_lock: tokio::sync::Mutex::default(),
             heartbeats: Heartbeats::default(),
             snapshot_receiver: snapshot_transfer::SnapshotReceiver::default(),
             repair_lock: Arc::default(),
-            queue,
-            appends,
-            commit_notifier,
             commit_index: AtomicU64::new(0),
             drained: AtomicBool::new(false),
             forward_handler: OnceLock::new(),
@@ -235,7 +200,7 @@ impl Cluster {
             pending_permits: tokio::sync::Semaphore::new(rpc_handler::PENDING_MAX),
         }));
         cluster.0.leadership_state.set_raft_view(cluster.raft_view());
-        cluster.0.transport.set_handler(RpcHandler::new(cluster.clone()));
+        cluster.0.peers.transport.set_handler(cluster.rpc_handler());
         let spawn = |name: &'static str, task: std::pin::Pin<Box<dyn Future<Output = ()> + Send>>| {
             tokio::spawn(no_panic_in_task(name, task)).abort_handle()
         };
@@ -258,34 +223,26 @@ impl Cluster {
         (cluster, tasks)
     }
 
-    /// Makes sure that this node does not serve data of another cluster than that of its seeds.
-    pub(crate) async fn check_foreign_cluster(&self) -> Result<(), StartError> {
-        bootstrap::check_foreign_cluster(self)
-            .await
-            .map_err(|error| StartError::ForeignCluster(error.to_string()))
-    }
-
     /// The handler for requests of other nodes.
     pub(crate) fn rpc_handler(&self) -> RpcHandler {
-        RpcHandler::new(self.clone())
+        RpcHandler(self.clone())
     }
 
     /// The status of this node as a cluster member.
-    pub(crate) fn status(&self, status: &RaftStatus, is_leader: bool) -> ClusterStatus {
+    pub(crate) fn status(&self, status: &RaftStatus) -> ClusterStatus {
         let inner = &*self.0;
-        let is_leader = is_leader || status.role == Role::Leader;
+        let is_leader = inner.leadership_state.holds_leadership() || status.role == Role::Leader;
         let since_leader_contact = self.contact().since_last_contact().filter(|_| !is_leader);
         let is_stale = status.leader.is_none()
             || since_leader_contact.is_some_and(|elapsed| elapsed > self.quorum_timeout());
-        let known = self.last_index().max(self.commit_index());
+        let known = status.last_index.max(self.commit_index());
         let phase = if !self.is_initialized() {
             Phase::Bootstrap
         } else if is_leader {
             Phase::Streaming
         } else if is_stale {
             Phase::Stale
-        } else if self.is_quarantined()
-            || !inner.leadership_state.is_caught_up()
+        } else if !inner.leadership_state.is_caught_up()
             || known > inner.applied_state.applied_record_index() + PHASE_LAG_ENTRIES
         {
             Phase::CatchingUp
@@ -294,10 +251,7 @@ impl Cluster {
         };
         let member = |listed: &MemberProgress| MemberStatus {
             node: NodeId::new(listed.node).unwrap_or(inner.log_store.identity().node),
-            name: match &*listed.member.name {
-                "" => listed.node.to_string(),
-                name => name.to_owned(),
-            },
+            name: listed.member.name_or_id(listed.node),
             address: listed.member.addr.clone(),
             voter: listed.voter,
             matched_index: listed.matched_index,
@@ -314,10 +268,10 @@ impl Cluster {
             since_leader_contact,
             is_leader_silent: self.current_leader().is_some() && self.leader().is_none(),
             calls: PeerCounts {
-                heartbeats_failed: inner.heartbeats.counts.heartbeats_failed.load(Ordering::Relaxed),
-                appends_failed: inner.appends.failed.load(Ordering::Relaxed),
-                append_times: inner.appends.answered.get(),
-                connections: inner.transport.connections(),
+                heartbeats_failed: inner.heartbeats.failed.load(Ordering::Relaxed),
+                appends_failed: inner.peers.appends.failed.load(Ordering::Relaxed),
+                append_times: inner.peers.appends.answered.get(),
+                connections: inner.peers.transport.connections(),
             },
             incoming_bytes: inner.snapshot_receiver.bytes(),
             is_quarantined: self.is_quarantined(),
@@ -328,17 +282,12 @@ impl Cluster {
         }
     }
 
-    /// The last entry of the log, as the log counts (from 1).
-    fn last_index(&self) -> u64 {
-        self.0.raft.metrics().borrow().last_log_index.map_or(0, |index| codec::sequence(index).get())
-    }
-
     /// Asks the leader for its read index. A state applied up to there has everything acknowledged before the call.
     async fn read_index(&self) -> Result<u64, ReadError> {
         let leader = self.leader().filter(|id| *id != self.id());
-        let leader = leader.and_then(|id| self.members().into_iter().find(|listed| listed.node == id));
+        let leader = leader.and_then(|id| self.member(id));
         let Some(leader) = leader else { return Err(self.not_leader()) };
-        let at = peer(leader.node, &leader.member);
+        let at = leader.peer();
         match self.call(&at, PeerCall::Ask, &rpc::ClusterRequest::ReadIndex, self.quorum_timeout()).await {
             Ok(rpc::ClusterResponse::ReadIndex(index)) => Ok(index),
             _ => Err(ReadError::Unconfirmed),
@@ -353,9 +302,7 @@ impl Cluster {
             return Err(ReadError::Paused);
         }
         let mut metrics = self.0.raft.metrics();
-        let applied = metrics.wait_for(|metrics| {
-            metrics.last_applied.is_some_and(|id| codec::sequence(id.index).get() >= index)
-        });
+        let applied = metrics.wait_for(|metrics| codec::record_index(metrics.last_applied) >= index);
         match tokio::time::timeout(self.quorum_timeout(), applied).await {
             Ok(Ok(_)) if self.is_quarantined() => Err(ReadError::Quarantined),
             Ok(Ok(_)) => Ok(()),
@@ -390,6 +337,19 @@ impl Cluster {
             voter: voters.contains(node),
         };
         membership.nodes().map(listed).collect()
+    }
+
+    fn member(&self, node: u64) -> Option<MemberEntry> {
+        self.members().into_iter().find(|listed| listed.node == node)
+    }
+
+    fn member_named(&self, name: &str) -> Result<MemberEntry, ClusterError> {
+        let listed = self.members().into_iter().find(|listed| listed.member.name == name);
+        listed.ok_or_else(|| ClusterError::UnknownMember(name.to_owned()))
+    }
+
+    fn voters(&self) -> Vec<MemberEntry> {
+        self.members().into_iter().filter(|listed| listed.voter).collect()
     }
 
     /// The leader that this node follows, even if it may be gone.
@@ -432,9 +392,12 @@ impl Cluster {
     /// Whether a majority has elected this node. It may still lack what was acknowledged before, see
     /// [`LeadershipState::may_write`].
     pub(crate) fn is_elected(&self) -> bool {
-        let metrics = self.0.raft.server_metrics();
-        let metrics = metrics.borrow();
-        heartbeat::leads(metrics.state, &metrics.vote)
+        self.0.leadership_state.is_elected()
+    }
+
+    /// The leadership under which this node may write.
+    fn leadership(&self) -> Result<LeaderId, ClusterError> {
+        self.0.leadership_state.may_write().ok_or(ClusterError::NotLeader)
     }
 
     fn is_quarantined(&self) -> bool {
@@ -471,9 +434,7 @@ impl Cluster {
                 continue;
             };
             let mut applied = self.0.raft.data_metrics();
-            let has_applied = applied.wait_for(|metrics| {
-                metrics.last_applied.is_some_and(|id| codec::sequence(id.index).get() >= index)
-            });
+            let has_applied = applied.wait_for(|metrics| codec::record_index(metrics.last_applied) >= index);
             tokio::select! {
                 applied = has_applied => match applied {
                     Ok(_) => self.0.leadership_state.record_catch_up(since),
@@ -512,8 +473,7 @@ impl Cluster {
     /// check keeps a node with an old copy of its data from helping to lose acknowledged entries, as long as one voter
     /// remembers the commit index.
     fn lacks_committed_entries(&self, last_log: Option<openraft::LogId<u64>>) -> bool {
-        let last = last_log.map_or(0, |last| codec::sequence(last.index).get());
-        last < self.commit_index()
+        codec::record_index(last_log) < self.commit_index()
     }
 
     /// The progress and last contact of all members; empty unless this node leads.
@@ -528,8 +488,7 @@ impl Cluster {
             rpc::MemberContact {
                 node: member.node,
                 matched: if is_self { Some(status.last_index) } else { member.matched_index },
-                since_last_contact_ms: since_last_contact
-                    .map(|elapsed| u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)),
+                since_last_contact_ms: since_last_contact.map(clock::millis),
             }
         };
         status.members.iter().map(contact).collect()
@@ -571,8 +530,8 @@ impl Cluster {
         request: &impl Serialize,
         timeout: Duration,
     ) -> Result<A, RpcError> {
-        let body = rpc::encode(request);
-        self.send(peer, call, body, timeout).await
+        let answer = self.0.peers.transport.call(peer, call, encode(request), timeout).await;
+        rpc::decode(&answer.map_err(RpcError::Unreachable)?).map_err(|_| RpcError::UnexpectedResponse)
     }
 
     /// The same for a request that openraft answers.
@@ -587,21 +546,9 @@ impl Cluster {
         Ok(response.into_result()?)
     }
 
-    async fn send<A: DeserializeOwned>(
-        &self,
-        peer: &Peer,
-        call: PeerCall,
-        body: Bytes,
-        timeout: Duration,
-    ) -> Result<A, RpcError> {
-        let answer = self.0.transport.call(peer, call, body, timeout).await;
-        let answer = answer.map_err(RpcError::Unreachable)?;
-        rpc::decode(&answer).map_err(|_| RpcError::UnexpectedResponse)
-    }
-
     /// Has another member carry out a request.
     async fn delegate(&self, to: &MemberEntry, request: &rpc::ClusterRequest) -> Result<(), ClusterError> {
-        match self.request(&peer(to.node, &to.member), request).await? {
+        match self.call(&to.peer(), PeerCall::Ask, request, PEER_REQUEST_TIME_MAX).await? {
             rpc::ClusterResponse::Done => Ok(()),
             rpc::ClusterResponse::Rejected(reason) => Err(ClusterError::Rejected(reason)),
             _ => Err(RpcError::UnexpectedResponse.into()),
@@ -610,17 +557,25 @@ impl Cluster {
 
     /// The leader in the membership of this node.
     fn listed_leader(&self) -> Result<MemberEntry, ClusterError> {
-        let leader = self.leader().ok_or(ClusterError::NoLeader)?;
-        let listed = self.members().into_iter().find(|listed| listed.node == leader);
-        listed.ok_or(ClusterError::LeaderNotMember)
+        self.member(self.leader().ok_or(ClusterError::NoLeader)?).ok_or(ClusterError::LeaderNotMember)
     }
 
-    async fn request(
-        &self,
-        peer: &Peer,
-        request: &rpc::ClusterRequest,
-    ) -> Result<rpc::ClusterResponse, RpcError> {
-        self.call(peer, PeerCall::Ask, request, PEER_REQUEST_TIME_MAX).await
+    /// Asks a node for its identity and what it knows of the cluster.
+    async fn query(&self, peer: &Peer, timeout: Duration) -> Result<NodeInfo, RpcError> {
+        match self.call(peer, PeerCall::Ask, &rpc::ClusterRequest::NodeInfo, timeout).await? {
+            rpc::ClusterResponse::NodeInfo(info) if peer.node.is_none_or(|node| node.get() == info.node) => {
+                Ok(info)
+            }
+            _ => Err(RpcError::UnexpectedResponse),
+        }
+    }
+
+    /// The same for a member, which may be this node; `None` if it does not answer soon.
+    async fn query_member(&self, node: u64) -> Option<NodeInfo> {
+        if node == self.id() {
+            return Some(self.node_info());
+        }
+        self.query(&self.member(node)?.peer(), self.quorum_timeout()).await.ok()
     }
 }
 

@@ -5,39 +5,29 @@
 
 use std::collections::HashMap;
 
-use tokio::time::{MissedTickBehavior, interval};
-
+use super::Cluster;
 use super::heartbeat::AbortOnDrop;
-use super::{Cluster, peer};
-use crate::transport::Peer;
+use crate::clock;
 
 /// Opens missing connections. Runs until the node stops.
 pub(super) async fn run(cluster: Cluster) {
     let inner = &*cluster.0;
-    let mut ticks = interval(inner.timing.election_min);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = clock::ticks(inner.timing.election_min);
     let mut opening = HashMap::new();
     loop {
         ticks.tick().await;
-        let peers: Vec<Peer> = {
-            let metrics = inner.raft.server_metrics();
-            let metrics = metrics.borrow();
-            let membership = metrics.membership_config.membership();
-            let own = cluster.id();
-            let voters: Vec<u64> = membership.voter_ids().collect();
-            // A node without a vote needs no connections of its own: the leader connects to it.
-            if !voters.contains(&own) {
-                continue;
-            }
-            let others = membership.nodes().filter(|(node, _)| **node != own && voters.contains(node));
-            others.map(|(node, member)| peer(*node, member)).collect()
-        };
+        let (own, others): (Vec<_>, Vec<_>) =
+            cluster.voters().into_iter().partition(|listed| listed.node == cluster.id());
+        // A node without a vote needs no connections of its own: the leader connects to it.
+        if own.is_empty() {
+            continue;
+        }
         // One task per peer: a peer that does not answer delays no other.
         opening.retain(|_, task: &mut AbortOnDrop| !task.0.is_finished());
-        for peer in peers {
-            opening.entry(peer).or_insert_with_key(|peer| {
+        for listed in others {
+            opening.entry(listed.peer()).or_insert_with_key(|peer| {
                 let (cluster, peer) = (cluster.clone(), peer.clone());
-                AbortOnDrop(tokio::spawn(async move { cluster.0.transport.preconnect(&peer).await }))
+                AbortOnDrop(tokio::spawn(async move { cluster.0.peers.transport.preconnect(&peer).await }))
             });
         }
     }

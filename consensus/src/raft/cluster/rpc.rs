@@ -13,7 +13,7 @@ use super::super::Member;
 use super::super::applied_state::Meta;
 use crate::identity::NodeId;
 use crate::status::{LeaderReport, MemberReport};
-use crate::transport::refused;
+use crate::transport::{Peer, refused};
 
 /// A request outside of the Raft protocol.
 #[derive(Debug, Serialize, Deserialize)]
@@ -138,6 +138,12 @@ pub(super) struct MemberEntry {
     pub(super) voter: bool,
 }
 
+impl MemberEntry {
+    pub(super) fn peer(&self) -> Peer {
+        super::peer(self.node, &self.member)
+    }
+}
+
 /// A request for a vote or a pre-vote.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum VoteRpc {
@@ -215,7 +221,7 @@ impl<A> RaftResponse<A> {
     }
 }
 
-pub(super) fn encode(message: &impl Serialize) -> Bytes {
+pub(crate) fn encode(message: &impl Serialize) -> Bytes {
     let bytes = rmp_serde::to_vec_named(message);
     Bytes::from(bytes.expect("encoding into memory succeeds"))
 }

@@ -32,10 +32,6 @@ pub(super) type Heartbeat = AppendEntriesRequest<TypeConfig>;
 pub struct RpcHandler(pub(super) Cluster);
 
 impl RpcHandler {
-    pub(super) fn new(cluster: Cluster) -> Self {
-        Self(cluster)
-    }
-
     /// The identity of this node, for the other side of a connection.
     #[must_use]
     pub fn identity(&self) -> NodeIdentity {
@@ -228,7 +224,7 @@ impl RpcHandler {
     /// the sender acknowledges it at once, without waiting for the disk.
     async fn heartbeat(&self, heartbeat: Heartbeat) -> Result<Bytes, ErrorReply> {
         let inner = &self.0.0;
-        let leader = LeaderId { term: heartbeat.vote.leader_id.term, node: heartbeat.vote.leader_id.node_id };
+        let leader = LeaderId::from(heartbeat.vote.leader_id);
         if inner.leadership_state.last_vote() == Some(leader) {
             self.0.contact().record();
             self.0.update_commit_index(heartbeat.leader_commit);

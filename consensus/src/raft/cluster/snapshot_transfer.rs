@@ -9,17 +9,16 @@
 //! length that the leader reports. openraft then has it stored durably, in one step, before the log that it covers is
 //! purged.
 
-use std::future::Future;
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Read, Write};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::error::{Fatal, NetworkError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::error::{Fatal, NetworkError, StreamingError, Unreachable};
 use openraft::raft::SnapshotResponse;
-use openraft::{OptionalSend, Snapshot, Vote};
+use openraft::{Snapshot, Vote};
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 use vaylix_engine::state::StateView;
@@ -91,7 +90,7 @@ struct PartialSnapshot {
     meta: super::super::applied_state::Meta,
     offset: u64,
     chunks: mpsc::Sender<Vec<u8>>,
-    decoding: tokio::task::JoinHandle<io::Result<Result<StateView, String>>>,
+    decoding: tokio::task::JoinHandle<io::Result<io::Result<StateView>>>,
 }
 
 impl PartialSnapshot {
@@ -163,13 +162,9 @@ fn begin(id: u64, meta: super::super::applied_state::Meta, is_repair: bool) -> P
     let (chunks, received) = mpsc::channel(SNAPSHOT_CHUNKS_WAITING_MAX);
     let decoding = tokio::spawn(throttle::run("vaylix-receive", move |_| {
         let source = ChunkReader { chunks: received, current: io::Cursor::default() };
-        let mut source = zstd::stream::read::Decoder::new(source).map_err(|error| error.to_string())?;
-        let root = StateView::decode(&mut source).map_err(|error| error.to_string())?;
-        match source.read(&mut [0]) {
-            Ok(0) => Ok(root),
-            Ok(_) => Err("trailing bytes".to_owned()),
-            Err(error) => Err(error.to_string()),
-        }
+        let mut source = zstd::stream::read::Decoder::new(source)?;
+        let root = StateView::decode(&mut source).map_err(io::Error::other)?;
+        if source.read(&mut [0])? == 0 { Ok(root) } else { Err(io::Error::other("trailing bytes")) }
     }));
     PartialSnapshot { id, is_repair, meta, offset: 0, chunks, decoding }
 }
@@ -186,13 +181,9 @@ async fn install(
     let PartialSnapshot { meta, chunks, decoding, is_repair, .. } = partial;
     drop(chunks);
     let unreadable = |detail: String| refused(format!("cannot decode the snapshot: {detail}"));
-    let root = match decoding.await {
-        Ok(Ok(Ok(root))) => root,
-        Ok(Ok(Err(detail))) => return Err(unreadable(detail)),
-        Ok(Err(error)) => return Err(unreadable(error.to_string())),
-        Err(error) => return Err(unreadable(error.to_string())),
-    };
-    let last = meta.last_log_id.map_or(0, |id| codec::record_id(&id).index);
+    let decoded = decoding.await.map_err(refuse_stopping)?.flatten();
+    let root = decoded.map_err(|error| unreadable(error.to_string()))?;
+    let last = codec::record_index(meta.last_log_id);
     if root.applied().map_or(0, vaylix_engine::sequence::Sequence::get) != last || last == 0 {
         return Err(unreadable("metadata and content end with different entries".to_owned()));
     }
@@ -269,39 +260,16 @@ impl Write for ChunkWriter {
 
 type SendError = StreamingError<TypeConfig, Fatal<u64>>;
 
-/// Sends a snapshot and returns when it is installed.
+/// Sends a snapshot and returns when it is installed. With `is_repair`, the peer replaces its diverged state with it.
 pub(crate) async fn send(
-    transport: &Arc<dyn PeerTransport>,
-    peer: &Peer,
-    vote: Vote<u64>,
-    snapshot: Snapshot<TypeConfig>,
-    cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
-) -> Result<SnapshotResponse<u64>, SendError> {
-    tokio::select! {
-        closed = cancel => Err(StreamingError::Closed(closed)),
-        sent = transfer(transport, peer, vote, snapshot, false) => sent,
-    }
-}
-
-/// Sends the state to a node that replaces its diverged one with it. Returns when that is done.
-pub(super) async fn send_state(
-    transport: &Arc<dyn PeerTransport>,
-    peer: &Peer,
-    vote: Vote<u64>,
-    snapshot: Snapshot<TypeConfig>,
-) -> Result<(), SendError> {
-    transfer(transport, peer, vote, snapshot, true).await.map(drop)
-}
-
-async fn transfer(
-    transport: &Arc<dyn PeerTransport>,
+    transport: &dyn PeerTransport,
     peer: &Peer,
     vote: Vote<u64>,
     snapshot: Snapshot<TypeConfig>,
     is_repair: bool,
 ) -> Result<SnapshotResponse<u64>, SendError> {
     let Snapshot { meta, snapshot } = snapshot;
-    let Some(root) = snapshot.0 else { return Err(broken(&io::Error::other("the snapshot is empty"))) };
+    let Some(root) = snapshot.0 else { return Err(broken("the snapshot is empty")) };
     let id = transfer_id(&meta, is_repair);
     let last = meta.last_log_id.map_or(0, |last| last.index);
     let sender = SnapshotSender { transport, peer };
@@ -313,7 +281,7 @@ async fn transfer(
             tracing::info!(to = %peer.address, last, offset, "resuming snapshot transfer");
             acked = offset;
         }
-        _ => return Err(broken(&io::Error::other("the peer did not accept the snapshot"))),
+        _ => return Err(broken("the peer did not accept the snapshot")),
     }
     let (chunks, mut ready) = mpsc::channel(SNAPSHOT_CHUNKS_WAITING_MAX);
     let encoding = tokio::spawn(throttle::run("vaylix-send", move |_| {
@@ -332,18 +300,14 @@ async fn transfer(
         match sender.send(&InstallSnapshotRequest::Part { id, vote, offset, bytes }).await? {
             InstallSnapshotResponse::Next(expected) if expected == next => offset = next,
             InstallSnapshotResponse::HigherVote(vote) => return Ok(SnapshotResponse::new(vote)),
-            _ => return Err(broken(&io::Error::other("the peer expects another snapshot"))),
+            _ => return Err(broken("the peer expects another snapshot")),
         }
     }
-    match encoding.await {
-        Ok(Ok(Ok(()))) => {}
-        Ok(Ok(Err(error)) | Err(error)) => return Err(broken(&error)),
-        Err(error) => return Err(broken(&io::Error::other(error.to_string()))),
-    }
+    encoding.await.map_err(broken)?.flatten().map_err(broken)?;
     match sender.send(&InstallSnapshotRequest::End { id, vote, len: offset }).await? {
         InstallSnapshotResponse::Installed => Ok(SnapshotResponse::new(vote)),
         InstallSnapshotResponse::HigherVote(vote) => Ok(SnapshotResponse::new(vote)),
-        _ => Err(broken(&io::Error::other("the peer did not install the snapshot"))),
+        _ => Err(broken("the peer did not install the snapshot")),
     }
 }
 
@@ -355,7 +319,7 @@ fn transfer_id(meta: &super::super::applied_state::Meta, is_repair: bool) -> u64
 
 /// Sends the messages of a transfer to one peer.
 struct SnapshotSender<'a> {
-    transport: &'a Arc<dyn PeerTransport>,
+    transport: &'a dyn PeerTransport,
     peer: &'a Peer,
 }
 
@@ -374,11 +338,7 @@ impl SnapshotSender<'_> {
         loop {
             let call = self.transport.call(self.peer, PeerCall::Snapshot, body.clone(), wait);
             match timeout(wait, call).await {
-                Ok(Ok(answer)) => {
-                    let response: InstallSnapshotResponse =
-                        decode(&answer).map_err(|error| broken(&error))?;
-                    return Ok(response);
-                }
+                Ok(Ok(answer)) => return decode(&answer).map_err(broken),
                 Ok(Err(error)) if Instant::now() >= deadline => return Err(unreachable(&error)),
                 Err(_elapsed) if Instant::now() >= deadline => {
                     return Err(unreachable(&transport::Unreachable::new("no answer in time")));
@@ -389,8 +349,8 @@ impl SnapshotSender<'_> {
     }
 }
 
-fn broken(error: &(impl std::error::Error + 'static)) -> SendError {
-    StreamingError::Network(NetworkError::new(error))
+fn broken(why: impl ToString) -> SendError {
+    StreamingError::Network(NetworkError::new(&io::Error::other(why.to_string())))
 }
 
 fn unreachable(error: &transport::Unreachable) -> SendError {

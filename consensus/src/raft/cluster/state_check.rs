@@ -11,7 +11,6 @@
 
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tracing::Span;
 
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -19,11 +18,10 @@ use vaylix_engine::sequence::Sequence;
 use vaylix_engine::state::{Mark, StateDigest};
 
 use super::rpc::{ClusterRequest, ClusterResponse};
-use super::{Cluster, MemberEntry, peer};
+use super::{Cluster, MemberEntry};
 use crate::error::ProposeError;
 use crate::limits::{DIGEST_RESPONSE_TIME_MAX, STATE_CHECK_INTERVAL_MAX};
 use crate::proposal::Change;
-use crate::queue::NODE_ITSELF;
 use crate::transport::PeerCall;
 
 /// How often the leader checks whether a comparison is due.
@@ -48,7 +46,7 @@ pub(super) async fn run(cluster: Cluster) {
         let is_due = behind >= inner.config.state_check_entries
             || behind > 0 && compared_index > 0 && compared_at.elapsed() >= STATE_CHECK_INTERVAL_MAX
             || behind > 0 && compared_index == 0;
-        if is_due && voters(&cluster).len() > 1 {
+        if is_due && cluster.voters().len() > 1 {
             match compare(&cluster).await {
                 Ok(()) => {}
                 Err(ProposeError::Closed) => return,
@@ -64,23 +62,17 @@ pub(super) async fn run(cluster: Cluster) {
 /// One comparison.
 async fn compare(cluster: &Cluster) -> Result<(), ProposeError> {
     let inner = &*cluster.0;
-    inner.queue.enqueue(&Span::none(), NODE_ITSELF, None, Change::Mark).await.await?;
+    inner.queue.commit(Change::Mark).await?;
     let Some(mark) = inner.applied_state.quarantine.mark() else { return Ok(()) };
     match majority_digest(cluster, mark).await {
-        Some(agreed) => {
-            inner.queue.enqueue(&Span::none(), NODE_ITSELF, None, Change::Check(agreed)).await.await.map(drop)
-        }
+        Some(agreed) => inner.queue.commit(Change::Check(agreed)).await.map(drop),
         None => Ok(()),
     }
 }
 
-fn voters(cluster: &Cluster) -> Vec<MemberEntry> {
-    cluster.members().into_iter().filter(|listed| listed.voter).collect()
-}
-
 /// The digest that a majority of the voters has recorded at the entry of `own`, as soon as it is known.
 async fn majority_digest(cluster: &Cluster, own: Mark) -> Option<Mark> {
-    let voters = voters(cluster);
+    let voters = cluster.voters();
     let majority = voters.len() / 2 + 1;
     let mut responses = JoinSet::new();
     for listed in voters.iter().filter(|listed| listed.node != cluster.id()) {
@@ -113,18 +105,13 @@ async fn majority_digest(cluster: &Cluster, own: Mark) -> Option<Mark> {
 /// The digest that a voter has recorded at an entry; `None` if it does not answer in time or does not have it.
 async fn fetch_digest(cluster: Cluster, listed: MemberEntry, at: Sequence) -> Option<StateDigest> {
     let deadline = Instant::now() + DIGEST_RESPONSE_TIME_MAX;
-    let peer = peer(listed.node, &listed.member);
+    let peer = listed.peer();
     loop {
-        let request = ClusterRequest::Mark;
-        let response = cluster
-            .call::<ClusterResponse>(&peer, PeerCall::Ask, &request, DIGEST_RESPONSE_TIME_MAX)
-            .await
-            .ok();
-        match response {
-            Some(ClusterResponse::Mark { at: marked, digest }) if marked == at.get() => {
+        match cluster.call(&peer, PeerCall::Ask, &ClusterRequest::Mark, DIGEST_RESPONSE_TIME_MAX).await {
+            Ok(ClusterResponse::Mark { at: marked, digest }) if marked == at.get() => {
                 return StateDigest::from_bytes(&digest);
             }
-            Some(ClusterResponse::Mark { at: marked, .. }) if marked > at.get() => return None,
+            Ok(ClusterResponse::Mark { at: marked, .. }) if marked > at.get() => return None,
             _ if Instant::now() >= deadline => return None,
             _ => sleep(RETRY_INTERVAL).await,
         }

@@ -10,13 +10,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::Vote;
 use tokio::time::{Instant, sleep, timeout};
 use vaylix_engine::sequence::Sequence;
 use vaylix_engine::state::StateView;
 
 use super::rpc::ClusterRequest;
-use super::{Cluster, ClusterError, peer, snapshot_transfer};
+use super::{Cluster, ClusterError, snapshot_transfer};
 use crate::limits::{PEER_REQUEST_TIME_MAX, REPAIR_IDLE_MAX};
 
 /// The pause before the leader is asked again.
@@ -57,20 +56,16 @@ async fn request_state(cluster: &Cluster) -> Result<(), ClusterError> {
 /// Starts to send the state of this node, the leader, to a member that asked for it. Does not wait for the end.
 pub(super) fn send_state(cluster: &Cluster, node: u64) -> Result<(), ClusterError> {
     let inner = &*cluster.0;
-    let Some(leadership) = inner.leadership_state.may_write() else {
-        return Err(ClusterError::NotLeader);
-    };
-    let listed = cluster.members().into_iter().find(|listed| listed.node == node);
-    let listed = listed.ok_or(ClusterError::RepairOfStranger)?;
+    let vote = cluster.leadership()?.vote();
+    let listed = cluster.member(node).ok_or(ClusterError::RepairOfStranger)?;
     let guard = Arc::clone(&inner.repair_lock).try_lock_owned();
     let guard = guard.map_err(|_taken| ClusterError::RepairInProgress)?;
     let snapshot = inner.applied_state.view().ok_or(ClusterError::NoState)?.into_snapshot();
-    let (transport, peer) = (Arc::clone(&inner.transport), peer(node, &listed.member));
-    let vote = Vote::new_committed(leadership.term, leadership.node);
+    let (transport, peer) = (Arc::clone(&inner.peers.transport), listed.peer());
     tracing::warn!(name = %listed.member.name, "sending state to a diverged member");
     tokio::spawn(async move {
         let _guard = guard;
-        if let Err(error) = snapshot_transfer::send_state(&transport, &peer, vote, snapshot).await {
+        if let Err(error) = snapshot_transfer::send(&*transport, &peer, vote, snapshot, true).await {
             tracing::warn!(to = %peer.address, %error, "state transfer failed");
         }
     });
@@ -94,9 +89,5 @@ pub(super) async fn install_state(cluster: &Cluster, root: StateView) -> Result<
     let repaired = tokio::task::spawn_blocking(move || {
         applied_state.repair_state(root, |from, to| log_store.entries(from, to))
     });
-    match repaired.await {
-        Ok(Ok(())) => Ok(()),
-        Ok(Err(error)) => Err(ClusterError::failed(error)),
-        Err(error) => Err(ClusterError::failed(error)),
-    }
+    repaired.await.map_err(ClusterError::failed)?.map_err(ClusterError::failed)
 }

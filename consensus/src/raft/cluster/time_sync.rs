@@ -6,10 +6,8 @@
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::rpc::{ClusterRequest, ClusterResponse, NodeInfo};
-use super::{Cluster, peer};
+use super::Cluster;
 use crate::clock;
-use crate::transport::PeerCall;
 
 /// A larger difference between the time and the last stamp is logged.
 const LOGGED_JUMP_MS: u64 = 60 * 60 * 1000;
@@ -54,9 +52,8 @@ pub(in crate::raft) fn log_jump(reader: &vaylix_engine::state::Reader, time_ms: 
 
 /// The time of the log, if the leader knows it. A leader of an earlier release takes its clock.
 async fn ask_leader(cluster: &Cluster) -> Option<u64> {
-    let leader = cluster.leader()?;
-    let listed = cluster.members().into_iter().find(|listed| listed.node == leader)?;
-    let info = ask(cluster, listed.node, &listed.member).await?;
+    let leader = cluster.listed_leader().ok()?.peer();
+    let info = cluster.query(&leader, cluster.0.timing.election_min).await.ok()?;
     match (info.log_time_ms, info.clock_ms) {
         (Some(time_ms), _) => Some(time_ms),
         (None, Some(_)) => None,
@@ -71,7 +68,7 @@ async fn ask_members(cluster: &Cluster) -> u64 {
     let mut calls = JoinSet::new();
     for listed in members.into_iter().filter(|listed| listed.voter && listed.node != own) {
         let cluster = cluster.clone();
-        calls.spawn(async move { ask(&cluster, listed.node, &listed.member).await });
+        calls.spawn(async move { cluster.query(&listed.peer(), cluster.0.timing.election_min).await });
     }
     let deadline = Instant::now() + cluster.0.timing.election_min;
     let mut clocks = vec![clock::now_ms()];
@@ -79,20 +76,11 @@ async fn ask_members(cluster: &Cluster) -> u64 {
     while clocks.len() <= voters / 2
         && let Ok(Some(answer)) = timeout_at(deadline, calls.join_next()).await
     {
-        if let Ok(Some(info)) = answer {
+        if let Ok(Ok(info)) = answer {
             known = known.max(info.log_time_ms);
             clocks.extend(info.clock_ms);
         }
     }
     clocks.sort_unstable();
     known.unwrap_or(clocks[(clocks.len() - 1) / 2])
-}
-
-async fn ask(cluster: &Cluster, node: u64, member: &super::Member) -> Option<NodeInfo> {
-    let wait = cluster.0.timing.election_min;
-    let answer = cluster.call(&peer(node, member), PeerCall::Ask, &ClusterRequest::NodeInfo, wait).await;
-    match answer {
-        Ok(ClusterResponse::NodeInfo(info)) => Some(info),
-        _ => None,
-    }
 }

@@ -7,16 +7,12 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use tracing::Span;
 use vaylix_engine::FeatureLevel;
 
-use super::rpc::{ClusterRequest, ClusterResponse, NodeInfo};
-use super::{Cluster, ClusterError, MemberEntry, peer};
+use super::rpc::NodeInfo;
+use super::{Cluster, ClusterError, MemberEntry};
 use crate::identity::NodeId;
-use crate::proposal::Change;
-use crate::queue::NODE_ITSELF;
 use crate::status::MemberRelease;
-use crate::transport::PeerCall;
 
 /// How long the first write of a new cluster waits for the answers of all members.
 const NEW_CLUSTER_TIME_MAX: Duration = Duration::from_secs(5);
@@ -51,17 +47,9 @@ impl Cluster {
 
     async fn release_of(&self, listed: MemberEntry) -> MemberRelease {
         let MemberEntry { node, member, .. } = listed;
-        let info = if node == self.id() {
-            Some(self.node_info())
-        } else {
-            let (at, request) = (peer(node, &member), ClusterRequest::NodeInfo);
-            match self.call(&at, PeerCall::Ask, &request, self.quorum_timeout()).await {
-                Ok(ClusterResponse::NodeInfo(info)) if info.node == node => Some(info),
-                _ => None,
-            }
-        };
+        let info = self.query_member(node).await;
         MemberRelease {
-            name: if member.name.is_empty() { node.to_string() } else { member.name },
+            name: member.name_or_id(node),
             node: NodeId::new(node),
             supported: info.as_ref().map(|info| FeatureLevel::new(info.level)),
             release: info.map(|info| info.release.unwrap_or_else(|| FIRST_RELEASE.to_owned())),
@@ -84,15 +72,12 @@ impl Cluster {
         }
     }
 
-    /// Raises the feature level to the highest that this release supports, if all members do, and returns it.
+    /// Checks that all members support the highest feature level of this release. No member is added while the result lives.
     ///
     /// # Errors
-    /// Which member does not, or why the entry was not written.
-    pub(crate) async fn finalize_upgrade(&self) -> Result<FeatureLevel, ClusterError> {
-        if self.0.leadership_state.may_write().is_none() {
-            return Err(ClusterError::NotLeader);
-        }
-        let _guard = self.lock_membership().await?;
+    /// Which member does not.
+    pub(crate) async fn prepare_upgrade(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, ClusterError> {
+        let guard = self.lock_membership().await?;
         for MemberRelease { name, supported, release, .. } in self.releases().await {
             match (supported, release) {
                 (Some(supported), _) if supported >= FeatureLevel::LATEST => {}
@@ -102,11 +87,7 @@ impl Cluster {
                 _ => return Err(ClusterError::UnknownRelease(name)),
             }
         }
-        let level = FeatureLevel::LATEST;
-        let change = Change::Activate(level);
-        let activated = self.0.queue.enqueue(&Span::none(), NODE_ITSELF, None, change).await.await;
-        activated.map_err(ClusterError::NotActivated)?;
-        Ok(level)
+        Ok(guard)
     }
 
     /// Refuses a node that could not apply the entries of this cluster.

@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::super::membership::is_quorum;
 use super::rpc::VoteRpc;
 use super::{Cluster, peer};
 use crate::leadership::LeaderId;
@@ -69,19 +70,14 @@ pub(super) async fn run_election(cluster: &Cluster) -> Result<(), Fatal<u64>> {
     let (last_vote, membership) = state?;
     let vote = Vote::new(last_vote.leader_id.term + 1, own);
     let request = VoteRequest::new(vote, cluster.last_log());
-    inner.votes.term.store(vote.leader_id.term, Ordering::Release);
+    inner.peers.votes.term.store(vote.leader_id.term, Ordering::Release);
     let voters: BTreeSet<u64> = membership.voter_ids().filter(|node| *node != own).collect();
     let mut calls = JoinSet::new();
     for (node, member) in membership.nodes().filter(|(node, _)| voters.contains(node)) {
         let (cluster, peer, node, request) = (cluster.clone(), peer(*node, member), *node, request.clone());
         calls.spawn(async move {
-            let wait = cluster.0.timing.election_max;
-            (
-                node,
-                cluster
-                    .call_raft::<VoteResponse<u64>>(&peer, PeerCall::Vote, &VoteRpc::Vote(request), wait)
-                    .await,
-            )
+            let (request, wait) = (VoteRpc::Vote(request), cluster.0.timing.election_max);
+            (node, cluster.call_raft::<VoteResponse<u64>>(&peer, PeerCall::Vote, &request, wait).await)
         });
     }
     let collect = async {
@@ -89,9 +85,7 @@ pub(super) async fn run_election(cluster: &Cluster) -> Result<(), Fatal<u64>> {
         let mut responses = BTreeMap::new();
         let mut deadline = begun + inner.timing.election_max;
         loop {
-            let is_majority =
-                |config: &BTreeSet<u64>| config.intersection(&granted).count() > config.len() / 2;
-            if membership.get_joint_config().iter().all(is_majority) {
+            if is_quorum(&membership, &granted) {
                 return Some(responses);
             }
             match timeout_at(deadline, calls.join_next()).await.ok()?? {
@@ -120,7 +114,7 @@ pub(super) async fn run_election(cluster: &Cluster) -> Result<(), Fatal<u64>> {
         // Another node leads by now.
         return Ok(());
     }
-    *inner.votes.round.lock() = Some(VoteRound { request, responses });
+    *inner.peers.votes.round.lock() = Some(VoteRound { request, responses });
     inner.raft.trigger().elect().await?;
     // openraft ignores this while it leads, which can have begun since the votes were asked for.
     if inner.raft.with_raft_state(move |state| *state.vote_ref() < vote).await? {

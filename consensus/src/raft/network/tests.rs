@@ -40,7 +40,7 @@ impl PeerTransport for Slow {
         Box::pin(async {
             self.called.fetch_add(1, Ordering::Relaxed);
             self.proceed.notified().await;
-            Ok(encode(&Ok::<_, RaftError<u64>>(AppendEntriesResponse::<u64>::Success)).unwrap())
+            Ok(encode(&Ok::<_, RaftError<u64>>(AppendEntriesResponse::<u64>::Success)))
         })
     }
 }
@@ -62,14 +62,7 @@ impl Fixture {
             AppliedState::recover(ME, leadership_state, dir, keyring, PreviousSnapshot::Kept, u64::MAX)
                 .unwrap();
         let peer = Arc::new(Slow::default());
-        let replicators = PeerReplicators {
-            transport: peer.clone(),
-            appends: Arc::default(),
-            commit_notifier: Arc::default(),
-            votes: Arc::default(),
-            applied_state: Arc::new(applied_state),
-            replicators: Mutex::default(),
-        };
+        let replicators = PeerReplicators::new(peer.clone(), Arc::new(applied_state));
         Self { peer, replicator: replicators.replicator_for(2, &Member::default()), _temp: temp }
     }
 
