@@ -1,4 +1,4 @@
-//! What to do about a refusal, where the server does not say it. Servers of other releases know less.
+//! What to do about a refusal. The advice follows from its code and the command, never from its message.
 
 use vaylix_proto::table::Needs;
 use vaylix_proto::{Code, Command, ErrorReply, Permission};
@@ -9,18 +9,12 @@ const PERMISSIONS: &str =
 
 /// The end of the message about `refusal`, which is the answer to `command`.
 pub(super) fn about(command: &Command, refusal: &ErrorReply) -> String {
-    let says = |word: &str| refusal.message.contains(word);
-    match refusal.known_code() {
-        Some(Code::PermissionDenied) if !says("user_admin") => match permission(command) {
-            Some(permission) if !says(permission) => {
-                format!("; this takes the permission {permission}, and show grants lists yours")
-            }
-            _ => String::new(),
-        },
-        Some(Code::InvalidPermission) if !says("user_admin") => format!("; there are {PERMISSIONS}"),
-        Some(Code::AuthenticationRequired) if !says("auth <") => {
-            "; log in with auth <username> <password>".to_owned()
+    match (refusal.known_code(), permission(command)) {
+        (Some(Code::PermissionDenied), Some(permission)) => {
+            format!("; this takes the permission {permission}, and show grants lists yours")
         }
+        (Some(Code::InvalidPermission), _) => format!("; there are {PERMISSIONS}"),
+        (Some(Code::AuthenticationRequired), _) => "; log in with auth <username> <password>".to_owned(),
         _ => String::new(),
     }
 }
@@ -59,7 +53,8 @@ mod tests {
         denied("mget a b", "read");
         denied("create user a password b", "user_admin");
         denied("snapshot", "snapshot");
-        check("set a 1", Code::PermissionDenied, "permission denied: write on a", "");
+        let of_write = "; this takes the permission write, and show grants lists yours";
+        check("set a 1", Code::PermissionDenied, "permission denied: write on a", of_write);
         denied("show cluster", "admin");
         check("getdel a", Code::PermissionDenied, "permission denied", "");
         let unknown = "unknown permission: read,write";
@@ -69,6 +64,8 @@ mod tests {
             unknown,
             &format!("; there are {PERMISSIONS}"),
         );
+        let (grant, unknown) = ("grant permission user_admins to a", "unknown permission: user_admins");
+        check(grant, Code::InvalidPermission, unknown, &format!("; there are {PERMISSIONS}"));
         check("get a", Code::AuthenticationRequired, "x", "; log in with auth <username> <password>");
         check("get a", Code::RateLimitExceeded, "x", "");
     }
