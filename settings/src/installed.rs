@@ -1,6 +1,5 @@
 //! The login to the server that is installed on this machine as a package.
 
-use std::io::ErrorKind;
 use std::path::Path;
 
 use crate::address::Address;
@@ -27,13 +26,8 @@ pub fn installed_password(
         return Ok(None);
     }
     match Secret::read(Path::new(PASSWORD_FILE)) {
-        Ok(password) => Ok(Some(password)),
-        Err(FileError::Io { source, .. })
-            if matches!(source.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) =>
-        {
-            Ok(None)
-        }
-        Err(error) => Err(error),
+        Err(error) if error.is_absent() => Ok(None),
+        password => password.map(Some),
     }
 }
 

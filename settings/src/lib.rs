@@ -38,7 +38,7 @@ pub use installed::installed_password;
 pub use lookalike::Lookalike;
 pub use number::{NumberError, Unit, number};
 pub use secret::Secret;
-pub use text::{FileError, TextError, decode, may_be_secret, read_text};
+pub use text::{FileError, TextError, decode, line_of, may_be_secret, read_text};
 #[cfg(feature = "files")]
-pub use toml_file::{parse_toml, read_toml};
+pub use toml_file::{parse_toml, read_toml, user_file};
 pub use value::{Remark, ValueError, boolean, clean, is_set, list, name, path, remark, shown};

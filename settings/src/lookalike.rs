@@ -2,9 +2,14 @@
 
 use std::fmt;
 
+use crate::text::line_of;
+
 /// A character that looks like another one, and is not taken for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lookalike(char);
+
+/// The name of the characters that show nothing.
+const INVISIBLE: &str = "an invisible character";
 
 impl Lookalike {
     /// The first one in `text`.
@@ -17,19 +22,13 @@ impl Lookalike {
     /// that they expect and not the one that is there.
     #[must_use]
     pub fn on_line(text: &str, at: usize) -> Option<Self> {
-        let mut start = 0;
-        text.split('\n')
-            .find(|line| {
-                start += line.len() + 1;
-                at < start
-            })
-            .and_then(Self::find)
+        text.split('\n').nth(line_of(text.as_bytes(), at) - 1).and_then(Self::find)
     }
 
     /// The error of a parser at the byte `at` of `text`, with its line, and with the lookalike on it as the cause.
     #[must_use]
     pub fn explain(text: &str, at: usize, error: &str) -> String {
-        let line = text.as_bytes().iter().take(at).filter(|byte| **byte == b'\n').count() + 1;
+        let line = line_of(text.as_bytes(), at);
         match Self::on_line(text, at) {
             Some(found) => format!("line {line} has {found}"),
             None => format!("line {line}: {}", error.replace('\n', " ")),
@@ -53,7 +52,7 @@ impl Lookalike {
             }
             '\u{a0}' | '\u{2007}' | '\u{202f}' | '\u{3000}' => ("a no-break space", "a plain one"),
             '\u{200b}' | '\u{200c}' | '\u{200d}' | '\u{2060}' | '\u{feff}' => {
-                ("an invisible character", "nothing in its place")
+                (INVISIBLE, "nothing in its place")
             }
             '\u{2010}'..='\u{2015}' | '\u{2212}' => ("a dash", "a hyphen, -"),
             _ => return None,
@@ -65,7 +64,7 @@ impl fmt::Display for Lookalike {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (name, instead) = self.words().unwrap_or(("a character", "another one"));
         let code = u32::from(self.0);
-        if self.0.is_whitespace() || name == "an invisible character" {
+        if self.0.is_whitespace() || name == INVISIBLE {
             write!(f, "{name} (U+{code:04X}): type {instead}")
         } else {
             write!(f, "{name} ({}): type {instead}", self.0)

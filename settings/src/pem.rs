@@ -112,16 +112,11 @@ pub enum PemError {
 }
 
 /// A block in messages.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("BEGIN {label} on line {line}")]
 pub struct BlockName {
     label: String,
     line: usize,
-}
-
-impl fmt::Display for BlockName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "BEGIN {} on line {}", self.label, self.line)
-    }
 }
 
 fn found(label: Option<&str>) -> String {
@@ -313,32 +308,22 @@ impl Block<'_> {
 fn without_trust(block: Block<'_>) -> Result<Vec<u8>, PemError> {
     let name = block.name.clone();
     let der = block.decode()?;
-    let Some((certificate, rest)) = element(&der) else { return Err(PemError::Damaged(name)) };
-    let limits = element(rest).and_then(|(all, _)| all.get(header_len(all)?..)?.first().copied());
-    match limits {
-        Some(0x30 | 0xa0) => Err(PemError::TrustSettings(name)),
-        _ => Ok(certificate.to_vec()),
+    let Some((_, rest)) = element(&der) else { return Err(PemError::Damaged(name)) };
+    match element(rest) {
+        Some(([0x30 | 0xa0, ..], _)) => Err(PemError::TrustSettings(name)),
+        _ => Ok(der[..der.len() - rest.len()].to_vec()),
     }
 }
 
-/// The first element of DER, and what follows it.
+/// The content of the first element of DER, and what follows it.
 fn element(der: &[u8]) -> Option<(&[u8], &[u8])> {
-    let header = header_len(der)?;
-    let len = match *der.get(1)? {
-        short @ 0..=0x7f => usize::from(short),
-        _ => der
-            .get(2..header)?
-            .iter()
-            .try_fold(0_usize, |len, byte| len.checked_mul(256)?.checked_add((*byte).into()))?,
-    };
-    der.split_at_checked(header.checked_add(len)?)
-}
-
-fn header_len(der: &[u8]) -> Option<usize> {
-    match *der.get(1)? {
-        0..=0x7f => Some(2),
-        long => Some(2 + usize::from(long & 0x7f)),
+    let [_tag, len, rest @ ..] = der else { return None };
+    if *len < 0x80 {
+        return rest.split_at_checked((*len).into());
     }
+    let (len, rest) = rest.split_at_checked((len & 0x7f).into())?;
+    let len = len.iter().try_fold(0_usize, |len, byte| len.checked_mul(256)?.checked_add((*byte).into()))?;
+    rest.split_at_checked(len)
 }
 
 #[cfg(test)]

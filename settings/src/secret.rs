@@ -54,6 +54,12 @@ impl Secret {
         &self.0
     }
 
+    /// The password in a password file of a client: what follows the first line is a remark. None if that line is empty.
+    #[must_use]
+    pub fn first_line(&self) -> Option<String> {
+        self.0.lines().next().filter(|line| !line.is_empty()).map(str::to_owned)
+    }
+
     /// What is probably not meant to belong to it, to complete "the password …". Tells nothing of the rest.
     #[must_use]
     pub fn remark(&self) -> Option<&'static str> {

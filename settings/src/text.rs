@@ -66,6 +66,15 @@ pub enum FileError {
     },
 }
 
+impl FileError {
+    /// Whether the file is missing, or belongs to another user. A file that was not asked for counts as absent then.
+    #[must_use]
+    pub fn is_absent(&self) -> bool {
+        use io::ErrorKind::{NotFound, PermissionDenied};
+        matches!(self, Self::Io { source, .. } if matches!(source.kind(), NotFound | PermissionDenied))
+    }
+}
+
 /// The text in `bytes`: UTF-8, or UTF-16 with its mark. Byte-order marks at the beginning are left out, and line ends of
 /// Windows become `\n`.
 ///
@@ -78,16 +87,19 @@ pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
         // Every other byte of Latin text in UTF-16 is zero, and settings have no zeros.
         [0, _, 0, _, ..] | [_, 0, _, 0, ..] => return Err(TextError::UnmarkedUtf16),
         _ => std::str::from_utf8(bytes)
-            .map_err(|error| {
-                let before = bytes.iter().take(error.valid_up_to());
-                TextError::NotUtf8 { line: before.filter(|byte| **byte == b'\n').count() + 1 }
-            })?
+            .map_err(|error| TextError::NotUtf8 { line: line_of(bytes, error.valid_up_to()) })?
             .to_owned(),
     };
     let text = Zeroizing::new(text);
     let text = text.trim_start_matches('\u{feff}');
     // Some programs for the Mac end lines with a carriage return alone.
     if text.contains('\n') { Ok(text.replace("\r\n", "\n")) } else { Ok(text.replace('\r', "\n")) }
+}
+
+/// The line of `text` that contains the byte `at`, from 1.
+#[must_use]
+pub fn line_of(text: &[u8], at: usize) -> usize {
+    text.iter().take(at).filter(|byte| **byte == b'\n').count() + 1
 }
 
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, TextError> {

@@ -1,11 +1,19 @@
 //! Settings files in TOML.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde::de::DeserializeOwned;
 
 use crate::lookalike::Lookalike;
 use crate::text::{FileError, read_text};
+
+/// Where the user keeps the settings file of this name; none without a home directory. `variable` returns the value of
+/// an environment variable.
+pub fn user_file(variable: impl Fn(&str) -> Option<String>, name: &str) -> Option<PathBuf> {
+    let absolute = |name: &str| variable(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    let folder = absolute("XDG_CONFIG_HOME").or_else(|| Some(absolute("HOME")?.join(".config")))?;
+    Some(folder.join("vaylix").join(name))
+}
 
 /// Reads a settings file.
 ///

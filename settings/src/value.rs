@@ -1,7 +1,6 @@
 //! Names, paths, lists and switches, as they come from files, variables and command lines.
 
 use std::ffi::OsStr;
-use std::fmt;
 use std::path::{Path, PathBuf};
 
 use crate::lookalike::Lookalike;
@@ -67,18 +66,11 @@ fn unquoted(value: &str) -> Option<&str> {
 }
 
 /// What was left out of a value, as the end of a sentence that begins with the name of the setting.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Remark {
     /// Quotes around it.
+    #[error("is in quotes, and is taken without them: remove them")]
     Quotes,
-}
-
-impl fmt::Display for Remark {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Quotes => f.write_str("is in quotes, and is taken without them: remove them"),
-        }
-    }
 }
 
 /// What [`clean`] leaves out of `value` that an operator should know of.
