@@ -91,15 +91,12 @@ pub(crate) async fn dial(
         .keep_alive_timeout(PING_TIME_MAX);
     let connected =
         tokio::time::timeout(CONNECT_TIME_MAX * 2, endpoint.connect_with_connector(connector)).await;
-    let reason = match connected {
+    let failure = match connected {
         Ok(Ok(channel)) => return Ok((channel, errors)),
-        Ok(Err(error)) => root_cause(&error),
-        Err(_) => "connection timed out".to_owned(),
+        Ok(Err(error)) => unreachable(root_cause(&error)).caused_by(&error),
+        Err(_) => unreachable("connection timed out".to_owned()),
     };
-    Err(match errors.tls_error() {
-        Some(reason) => FailedEndpoint::tls_error(address, reason),
-        None => unreachable(reason),
-    })
+    Err(errors.tls_error().map_or(failure, |reason| FailedEndpoint::tls_error(address, reason)))
 }
 
 async fn open(
@@ -205,17 +202,25 @@ impl TlsErrorStream {
         Poll::Ready(read)
     }
 
-    /// Fails after reading everything that the server has sent: it may contain the reason.
-    fn fail<T>(&mut self, context: &mut Context<'_>) -> Poll<io::Result<T>> {
+    /// Writes or flushes. It fails only after reading everything that the server has sent: that may contain the reason.
+    fn send<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        operation: impl FnOnce(Pin<&mut Box<dyn Stream>>, &mut Context<'_>) -> Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        if self.broken.is_none() {
+            match ready!(operation(Pin::new(&mut self.stream), context)) {
+                Ok(done) => return Poll::Ready(Ok(done)),
+                Err(error) => self.broken = Some(error),
+            }
+        }
         loop {
             let mut bytes = [0; 1024];
             let mut rest = ReadBuf::new(&mut bytes);
             let read = ready!(self.read(context, &mut rest));
             if read.is_err() || rest.filled().is_empty() {
-                return Poll::Ready(Err(self
-                    .broken
-                    .take()
-                    .unwrap_or_else(|| io::ErrorKind::BrokenPipe.into())));
+                let error = self.broken.take().unwrap_or_else(|| io::ErrorKind::BrokenPipe.into());
+                return Poll::Ready(Err(error));
             }
         }
     }
@@ -233,25 +238,11 @@ impl AsyncRead for TlsErrorStream {
 
 impl AsyncWrite for TlsErrorStream {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let this = self.get_mut();
-        if this.broken.is_none() {
-            match ready!(Pin::new(&mut this.stream).poll_write(context, bytes)) {
-                Ok(count) => return Poll::Ready(Ok(count)),
-                Err(error) => this.broken = Some(error),
-            }
-        }
-        this.fail(context)
+        self.get_mut().send(context, |stream, context| stream.poll_write(context, bytes))
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let this = self.get_mut();
-        if this.broken.is_none() {
-            match ready!(Pin::new(&mut this.stream).poll_flush(context)) {
-                Ok(()) => return Poll::Ready(Ok(())),
-                Err(error) => this.broken = Some(error),
-            }
-        }
-        this.fail(context)
+        self.get_mut().send(context, AsyncWrite::poll_flush)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

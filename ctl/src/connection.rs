@@ -23,6 +23,7 @@ use vaylix_admin_proto::health::health_check_response::ServingStatus;
 use vaylix_admin_proto::health::health_client::HealthClient;
 use vaylix_admin_proto::v1::PageRequest;
 use vaylix_admin_proto::{ServerStreaming, Unary};
+use vaylix_proto::Code as Stable;
 use vaylix_tls::ClientFiles;
 
 use crate::connect::{ConnectionErrors, HTTP_2, dial};
@@ -78,16 +79,38 @@ pub(crate) struct ConnectedNode {
 }
 
 impl ConnectedNode {
-    /// Interprets the error of a request or of an upload to this node.
+    /// Interprets the error of a request to this node, or of a stream.
     pub(crate) fn interpret_error(&self, status: &Status, effect: Effect) -> Error {
-        match self.errors.tls_error() {
-            Some(reason) => Error::Unreachable(vec![FailedEndpoint::tls_error(&self.address, reason)]),
-            None => Client::interpret_error(&self.address, status, effect),
+        if let Some(reason) = self.errors.tls_error() {
+            return Error::Unreachable(vec![FailedEndpoint::tls_error(&self.address, reason)]);
+        }
+        let reason = match ErrorKind::of(status, effect) {
+            ErrorKind::Refused(refusal) => return Error::Refused(Box::new(refusal)),
+            ErrorKind::Lost(reason) => self.errors.explain(reason),
+        };
+        let failure = FailedEndpoint::unreachable(&self.address, reason).caused_by(status);
+        match effect {
+            Effect::Change => Error::OutcomeUnknown(failure),
+            Effect::Read => Error::Unreachable(vec![failure]),
         }
     }
 }
 
+/// A stream of responses, and the node that sends it.
+pub(crate) struct Responses<T> {
+    stream: Streaming<T>,
+    pub(crate) node: ConnectedNode,
+}
+
+impl<T> Responses<T> {
+    /// The next one; none if the server ended the stream.
+    pub(crate) async fn next(&mut self) -> Result<Option<T>, Error> {
+        self.stream.message().await.map_err(|status| self.node.interpret_error(&status, Effect::Read))
+    }
+}
+
 /// The client of the control planes.
+#[derive(Clone)]
 pub(crate) struct Client {
     endpoints: Vec<String>,
     tls: Option<Arc<ClientConfig>>,
@@ -110,19 +133,14 @@ impl Client {
 
     /// Authenticates all further requests with a password.
     pub(crate) fn log_in(&mut self, login: &Login) -> Result<(), Error> {
-        self.authorization = Some(basic(login)?);
+        let encoded = STANDARD.encode(format!("{}:{}", login.user, login.password));
+        self.authorization = Some(sensitive(&format!("Basic {encoded}"))?);
         Ok(())
     }
 
     /// A client for only one of the endpoints.
     pub(crate) fn for_endpoint(&self, endpoint: &str) -> Self {
-        Self {
-            endpoints: vec![endpoint.to_owned()],
-            tls: self.tls.clone(),
-            authorization: self.authorization.clone(),
-            timeout: self.timeout,
-            node: None,
-        }
+        Self { endpoints: vec![endpoint.to_owned()], node: None, ..self.clone() }
     }
 
     pub(crate) fn endpoints(&self) -> &[String] {
@@ -169,12 +187,12 @@ impl Client {
     pub(crate) async fn open<M: ServerStreaming>(
         &mut self,
         message: M,
-    ) -> Result<Streaming<M::Response>, Error> {
+    ) -> Result<Responses<M::Response>, Error> {
         let path = PathAndQuery::from_static(M::PATH);
-        self.send(Kind::READ, message, async |mut grpc, request| {
+        let stream = self.send(Kind::READ, message, async |mut grpc, request| {
             grpc.server_streaming(request, path.clone(), ProstCodec::default()).await
-        })
-        .await
+        });
+        Ok(Responses { stream: stream.await?, node: self.connected_node().await? })
     }
 
     /// All pages of a list in one response. `request` makes the request for a page, and `next_token` is that of its
@@ -244,42 +262,28 @@ impl Client {
                 Ok(Err(status)) => status,
                 Err(_) => Status::deadline_exceeded("request timed out"),
             };
-            if let Some(reason) = node.errors.tls_error() {
-                failures.push(FailedEndpoint::tls_error(&address, reason));
-                continue;
-            }
-            match ErrorKind::of(&status, kind.effect) {
-                ErrorKind::Refused(refusal)
-                    if refusal.is_not_leader() && !was_redirected && !kind.is_pinned =>
-                {
-                    match refusal.leader.clone() {
-                        Some(leader) => {
-                            was_redirected = true;
-                            candidates = VecDeque::from([leader]);
-                        }
-                        // Another endpoint may be the leader, or know it.
-                        None if !candidates.is_empty() => refused = Some(refusal),
-                        None => return Err(Error::Refused(Box::new(refusal))),
-                    }
+            let refusal = match node.interpret_error(&status, kind.effect) {
+                Error::Refused(refusal) => refusal,
+                Error::Unreachable(more) => {
+                    failures.extend(more);
+                    continue;
                 }
-                // A server that is starting or stopping counts as unreachable.
-                ErrorKind::Refused(refusal)
-                    if refusal.is_starting_or_stopping() && !candidates.is_empty() =>
-                {
-                    refused = Some(refusal);
-                }
-                ErrorKind::Refused(refusal) => return Err(Error::Refused(Box::new(refusal))),
-                ErrorKind::Lost(reason) => {
-                    let failure = FailedEndpoint::unreachable(&address, node.errors.explain(reason));
-                    match kind.effect {
-                        Effect::Change => return Err(Error::OutcomeUnknown(failure)),
-                        Effect::Read => failures.push(failure),
-                    }
-                }
+                error => return Err(error),
+            };
+            let seeks_leader =
+                refusal.is(Stable::FollowerWriteRejected) && !was_redirected && !kind.is_pinned;
+            if seeks_leader && let Some(leader) = &refusal.leader {
+                was_redirected = true;
+                candidates = VecDeque::from([leader.clone()]);
+            } else if seeks_leader || refusal.is(Stable::EngineWorkerClosed) {
+                // Another endpoint may be the leader, or know it. A server that is starting or stopping has executed nothing.
+                refused = Some(refusal);
+            } else {
+                return Err(Error::Refused(refusal));
             }
         }
         // The error of a server that answered says more than those of unreachable ones.
-        Err(refused.map_or(Error::Unreachable(failures), |refusal| Error::Refused(Box::new(refusal))))
+        Err(refused.map_or(Error::Unreachable(failures), Error::Refused))
     }
 
     /// A request with the credentials of the login.
@@ -297,12 +301,9 @@ impl Client {
             return Ok(node.clone());
         }
         let mut failures = Vec::new();
-        for address in self.endpoints.clone() {
-            match self.connect(&address).await {
-                Ok(node) => {
-                    self.node = Some(node.clone());
-                    return Ok(node);
-                }
+        for address in &self.endpoints {
+            match self.connect(address).await {
+                Ok(node) => return Ok(self.node.insert(node).clone()),
                 Err(failure) => failures.push(failure),
             }
         }
@@ -333,20 +334,6 @@ impl Client {
         Err(Error::Local(message.to_owned()))
     }
 
-    /// Interprets the error of a stream from `address`.
-    pub(crate) fn interpret_error(address: &str, status: &Status, effect: Effect) -> Error {
-        match ErrorKind::of(status, effect) {
-            ErrorKind::Refused(refusal) => Error::Refused(Box::new(refusal)),
-            ErrorKind::Lost(reason) => {
-                let failure = FailedEndpoint::unreachable(address, reason);
-                match effect {
-                    Effect::Change => Error::OutcomeUnknown(failure),
-                    Effect::Read => Error::Unreachable(vec![failure]),
-                }
-            }
-        }
-    }
-
     /// The timeout for a request of this kind.
     fn timeout(&self, kind: Kind) -> Duration {
         let default = if kind.is_long { LONG_ANSWER_TIME_MAX } else { ANSWER_TIME_MAX };
@@ -374,16 +361,11 @@ impl Client {
             Ok(Err(status)) => status,
             Err(_) => return unreachable("it accepts connections but does not answer".to_owned()),
         };
-        if let Some(reason) = node.errors.tls_error() {
-            return Err(FailedEndpoint::tls_error(&node.address, reason));
-        }
-        match ErrorKind::of(&status, Effect::Read) {
-            ErrorKind::Lost(reason) => unreachable(node.errors.explain(reason)),
+        match node.interpret_error(&status, Effect::Read) {
+            Error::Unreachable(mut failures) => failures.pop().map_or(Ok(()), Err),
             // Every control plane supports this request.
-            ErrorKind::Refused(_) if status.code() == Code::Unimplemented => {
-                unreachable(NO_CONTROL_PLANE.to_owned())
-            }
-            ErrorKind::Refused(_) => Ok(()),
+            _ if status.code() == Code::Unimplemented => unreachable(NO_CONTROL_PLANE.to_owned()),
+            _ => Ok(()),
         }
     }
 }
@@ -400,20 +382,15 @@ async fn with_waiting_time<T>(answer: impl Future<Output = T>) -> T {
     }
 }
 
-/// The `authorization` header for a password.
-fn basic(login: &Login) -> Result<MetadataValue<Ascii>, Error> {
-    sensitive(&format!("Basic {}", STANDARD.encode(format!("{}:{}", login.user, login.password))))
-}
-
 fn sensitive(text: &str) -> Result<MetadataValue<Ascii>, Error> {
     let mut value: MetadataValue<Ascii> =
-        text.parse().map_err(|_| Error::Usage("the login cannot be sent in a header".to_owned()))?;
+        text.parse().map_err(|_| Error::usage("the login cannot be sent in a header"))?;
     value.set_sensitive(true);
     Ok(value)
 }
 
 fn tls(files: &ClientFiles) -> Result<Arc<ClientConfig>, Error> {
-    let mut config = files.config(time::now_ms()).map_err(|error| Error::Usage(error.to_string()))?;
+    let mut config = files.config(time::now_ms()).map_err(Error::usage)?;
     config.alpn_protocols = vec![HTTP_2.to_vec()];
     Ok(Arc::new(config))
 }

@@ -47,9 +47,7 @@ impl Contexts {
         match vaylix_settings::read_toml(path) {
             Err(FileError::Io { source, .. }) if source.kind() == ErrorKind::NotFound => Ok(Self::default()),
             Err(FileError::Io { source, .. }) => Err(Error::file(path, source)),
-            Err(FileError::Toml { what, .. }) => Err(Error::Usage(format!("{}: {what}", path.display()))),
-            Err(error) => Err(Error::Usage(error.to_string())),
-            Ok(contexts) => Ok(contexts),
+            read => read.map_err(Error::usage),
         }
     }
 

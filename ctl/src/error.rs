@@ -2,23 +2,11 @@
 
 use std::fmt;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
-
-/// The code of an operation that only the leader executes.
-const NOT_LEADER: &str = "SRV-037";
-/// The code of a server that is starting or stopping.
-const CLOSED: &str = "SRV-005";
-/// The code of a node that hears from no leader, so that it learns of no changes.
-const NOT_FOLLOWING: &str = "SRV-036";
-/// The code of a wrong password or a disabled user: retrying only leads to a lockout.
-const LOGIN_REFUSED: &str = "SRV-008";
-/// The code of a request without a valid login.
-const LOGIN_REQUIRED: &str = "SRV-007";
-/// The code of a request that timed out; its operation may continue.
-const DEADLINE_EXCEEDED: &str = "TRN-016";
+use vaylix_proto::Code as Stable;
 
 /// Whether a request changes something. This determines what a lost response means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,6 +44,11 @@ pub(crate) enum Error {
 }
 
 impl Error {
+    /// Wrong usage.
+    pub(crate) fn usage(problem: impl fmt::Display) -> Self {
+        Self::Usage(problem.to_string())
+    }
+
     /// An unusable local file.
     pub(crate) fn file(path: &Path, problem: impl fmt::Display) -> Self {
         Self::Local(format!("{}: {problem}", path.display()))
@@ -71,23 +64,17 @@ impl Error {
         }
     }
 
-    /// Whether retrying the same login can only cause a lockout.
-    pub(crate) fn is_login_refused(&self) -> bool {
-        matches!(self, Self::Refused(refusal) if refusal.code == LOGIN_REFUSED)
+    /// Whether a server has refused the request with this code.
+    pub(crate) fn is(&self, code: Stable) -> bool {
+        matches!(self, Self::Refused(refusal) if refusal.is(code))
     }
 
-    /// Whether logging in again may help.
-    pub(crate) fn needs_login(&self) -> bool {
-        matches!(self, Self::Refused(refusal) if refusal.code == LOGIN_REQUIRED)
-    }
-
-    /// Whether it is about the node that was asked, so that another one may answer.
+    /// Whether it is about the node that was asked, so that another one may answer: the node is starting or stopping, or
+    /// hears from no leader.
     pub(crate) fn is_of_node(&self) -> bool {
-        match self {
-            Self::Unreachable(_) => true,
-            Self::Refused(refusal) => [CLOSED, NOT_FOLLOWING].contains(&refusal.code.as_str()),
-            _ => false,
-        }
+        matches!(self, Self::Unreachable(_))
+            || self.is(Stable::EngineWorkerClosed)
+            || self.is(Stable::ReplicationAcknowledgementUnavailable)
     }
 
     /// Whether the reader of the output has gone, which is not reported as an error.
@@ -104,12 +91,20 @@ pub(crate) struct FailedEndpoint {
     pub(crate) reason: String,
     /// Whether a server answered, but the TLS connection failed.
     pub(crate) is_tls_error: bool,
+    /// Whether the system refused the connection: no server listens there.
+    is_refused: bool,
 }
 
 impl FailedEndpoint {
     /// The endpoint did not answer.
     pub(crate) fn unreachable(address: &str, reason: String) -> Self {
-        Self { address: address.to_owned(), reason, is_tls_error: false }
+        Self { address: address.to_owned(), reason, is_tls_error: false, is_refused: false }
+    }
+
+    /// The same with the error of the connection, which decides on the advice.
+    pub(crate) fn caused_by(self, error: &(dyn std::error::Error + 'static)) -> Self {
+        let kind = deepest(error).downcast_ref().map(io::Error::kind);
+        Self { is_refused: kind == Some(io::ErrorKind::ConnectionRefused), ..self }
     }
 
     /// A server answered, but the TLS connection failed.
@@ -123,7 +118,7 @@ fn unreachable_message(failures: &[FailedEndpoint]) -> String {
         true => "TLS failed with every endpoint",
         false => "cannot reach any endpoint",
     };
-    let is_refused = failures.iter().all(|failure| failure.reason.starts_with("Connection refused"));
+    let is_refused = failures.iter().all(|failure| failure.is_refused);
     let advice = match is_refused && !failures.is_empty() {
         true => "; no server listens there: start one, or name another with --endpoint",
         false => "",
@@ -140,60 +135,51 @@ pub(crate) struct ServerError {
     message: String,
     /// The address of the leader's control plane.
     pub(crate) leader: Option<String>,
-    /// What has been changed concurrently, if the request depended on it.
-    conflict: Option<ConflictKind>,
-}
-
-/// What another client has changed first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ConflictKind {
-    Membership,
-    Key,
+    /// The code of gRPC, which tells missing objects and conflicts from other errors with the same stable code.
+    status: Code,
+    /// The invalid field of the request, if the error names one.
+    field: Option<String>,
 }
 
 impl ServerError {
-    /// Whether only the leader executes the operation.
-    pub(crate) fn is_not_leader(&self) -> bool {
-        self.code == NOT_LEADER
+    /// Whether it has this stable code.
+    pub(crate) fn is(&self, code: Stable) -> bool {
+        self.code == code.code()
     }
 
-    /// Whether the server is starting or stopping, and has not executed the request.
-    pub(crate) fn is_starting_or_stopping(&self) -> bool {
-        self.code == CLOSED
-    }
-
-    /// Advice for the user, if there is an obvious one.
+    /// Advice for the user, if there is an obvious one. It never depends on the message.
     fn advice(&self) -> Option<&'static str> {
-        match self.conflict {
-            Some(ConflictKind::Membership) => {
-                return Some("membership changed concurrently; review the new plan");
-            }
-            Some(ConflictKind::Key) => return Some("the key changed concurrently; read it again first"),
-            None => {}
+        if self.status == Code::Aborted && !self.code.is_empty() {
+            return Some(match self.field.as_deref() {
+                Some("expected_version") => "the key changed concurrently; read it again first",
+                _ => "membership changed concurrently; review the new plan",
+            });
         }
-        Some(match self.code.as_str() {
-            LOGIN_REQUIRED => {
+        Some(match Stable::from_code(&self.code)? {
+            Stable::AuthenticationRequired => {
                 "log in with --user and --password (VAYLIX_USER, VAYLIX_PASSWORD), or with a certificate that names a user \
                  (--tls-cert)"
             }
-            "SRV-004" if self.message.contains("No such file") => {
+            Stable::ServerFilesystemIoFailure if self.status == Code::NotFound => {
                 "each node has its own backups, and a restore uses one of the leader's: see `vaylixctl backup upload`, and \
                  --file of `vaylixctl backup restore`"
             }
-            "SRV-008" => {
+            Stable::AuthenticationFailed => {
                 "check --user and the password (quotes in VAYLIX_PASSWORD belong to it), or have it asked for: --ask-password"
             }
-            "SRV-016" => "the server or the leader runs an earlier release than vaylixctl",
-            "SRV-017" => "`vaylixctl whoami` shows your permissions",
-            "SRV-031" => {
+            Stable::UnsupportedRemoteCommand => {
+                "the server or the leader runs an earlier release than vaylixctl"
+            }
+            Stable::PermissionDenied => "`vaylixctl whoami` shows your permissions",
+            Stable::AuthenticationLocked => {
                 "wait until the lockout expires, or have an administrator give the user a new password: `vaylixctl user password`"
             }
-            CLOSED if !self.message.contains("try again") => "the server is starting or stopping; try again",
-            NOT_LEADER if self.leader.is_none() => {
+            Stable::EngineWorkerClosed => "this is temporary, and another endpoint may answer",
+            Stable::FollowerWriteRejected if self.leader.is_none() => {
                 "no control plane of a leader is known: name it with --endpoint, or there is no leader because a majority is missing"
             }
-            NOT_LEADER => "the leader has changed; try again",
-            "SRV-033" => "see `vaylixctl maintenance status`",
+            Stable::FollowerWriteRejected => "the leader has changed; try again",
+            Stable::MaintenanceModeEnabled => "see `vaylixctl maintenance status`",
             _ => return None,
         })
     }
@@ -224,42 +210,27 @@ pub(crate) enum ErrorKind {
 impl ErrorKind {
     /// Interprets the error of a request with this effect.
     pub(crate) fn of(status: &Status, effect: Effect) -> Self {
-        let Some(info) = status.get_details_error_info() else {
+        let refused = |code, message, leader| {
+            Self::Refused(ServerError { code, message, leader, status: status.code(), field: field(status) })
+        };
+        let Some(mut info) = status.get_details_error_info() else {
             return match status.code() {
                 Code::Unavailable
                 | Code::Unknown
                 | Code::Cancelled
                 | Code::DeadlineExceeded
                 | Code::Internal => Self::Lost(root_cause(status)),
-                _ => Self::Refused(ServerError::plain(status)),
+                code => refused(String::new(), format!("{code}: {}", status.message()), None),
             };
         };
-        let mut metadata = info.metadata;
-        let retry = metadata.remove("retry").unwrap_or_default();
+        let retry = info.metadata.remove("retry").unwrap_or_default();
         let message = without_code(status.message(), &info.reason);
-        if effect == Effect::Change && (retry == "outcome_unknown" || info.reason == DEADLINE_EXCEEDED) {
+        // The operation of a request that timed out may continue.
+        let is_unknown = retry == "outcome_unknown" || info.reason == Stable::RequestDeadlineExceeded.code();
+        if effect == Effect::Change && is_unknown {
             return Self::Lost(format!("{} {message}", info.reason));
         }
-        Self::Refused(ServerError {
-            code: info.reason,
-            message,
-            leader: metadata.remove("leader_admin_address"),
-            conflict: (status.code() == Code::Aborted).then(|| match field(status).as_deref() {
-                Some("expected_version") => ConflictKind::Key,
-                _ => ConflictKind::Membership,
-            }),
-        })
-    }
-}
-
-impl ServerError {
-    fn plain(status: &Status) -> Self {
-        Self {
-            code: String::new(),
-            message: format!("{}: {}", status.code(), status.message()),
-            leader: None,
-            conflict: None,
-        }
+        refused(info.reason, message, info.metadata.remove("leader_admin_address"))
     }
 }
 
@@ -268,25 +239,24 @@ fn field(status: &Status) -> Option<String> {
     status.get_details_bad_request()?.field_violations.into_iter().next().map(|violation| violation.field)
 }
 
-/// The message in one line, without the leading code and a remark that only fits the command line of the server.
+/// The message in one line, without the leading code.
 fn without_code(message: &str, code: &str) -> String {
     let rest = message.trim_start().strip_prefix(&format!("[{code}]")).unwrap_or(message);
-    rest.trim().replace(['\n', '\r'], " ").replacen("invalid command-line arguments: ", "", 1)
+    rest.trim().replace(['\n', '\r'], " ")
 }
 
 /// The root cause of an error.
 pub(crate) fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
-    let mut deepest = error;
-    while let Some(source) = deepest.source() {
-        deepest = source;
-    }
-    deepest.to_string().replace(['\n', '\r'], " ")
+    deepest(error).to_string().replace(['\n', '\r'], " ")
+}
+
+fn deepest<'a>(error: &'a (dyn std::error::Error + 'static)) -> &'a (dyn std::error::Error + 'static) {
+    error.source().map_or(error, deepest)
 }
 
 /// Adds the path of a file to its error.
 pub(crate) fn file_error(path: &Path) -> impl FnOnce(io::Error) -> Error {
-    let path = PathBuf::from(path);
-    move |error| Error::file(&path, error)
+    move |error| Error::file(path, error)
 }
 
 #[cfg(test)]
@@ -314,8 +284,8 @@ mod tests {
     #[test]
     fn advice_does_not_repeat_the_message() {
         for (message, expected) in [
-            ("closed", "SRV-005 closed (the server is starting or stopping; try again)"),
-            ("x; try again", "SRV-005 x; try again"),
+            ("closed", "SRV-005 closed (this is temporary, and another endpoint may answer)"),
+            ("x; try again", "SRV-005 x; try again (this is temporary, and another endpoint may answer)"),
         ] {
             let status = refused(Code::Unavailable, "SRV-005", message, &[]);
             let ErrorKind::Refused(refusal) = ErrorKind::of(&status, Effect::Read) else {
@@ -342,7 +312,8 @@ mod tests {
 
     #[test]
     fn a_request_has_no_command_line() {
-        let message = "[SRV-030] Invalid Arguments: invalid command-line arguments: n9 does not answer";
+        // The control plane has left it out, in every release.
+        let message = "[SRV-030] Invalid Arguments: n9 does not answer";
         let status = refused(Code::InvalidArgument, "SRV-030", message, &[]);
         let ErrorKind::Refused(refusal) = ErrorKind::of(&status, Effect::Change) else { panic!("{status}") };
         assert_eq!(refusal.to_string(), "SRV-030 Invalid Arguments: n9 does not answer");
@@ -353,7 +324,7 @@ mod tests {
         let metadata = [("retry", "at_leader"), ("leader_admin_address", "b:2")];
         let status = refused(Code::FailedPrecondition, "SRV-037", "follower", &metadata);
         let ErrorKind::Refused(refusal) = ErrorKind::of(&status, Effect::Change) else { panic!("{status}") };
-        assert!(refusal.is_not_leader());
+        assert!(refusal.is(Stable::FollowerWriteRejected));
         assert_eq!(refusal.leader.as_deref(), Some("b:2"));
     }
 
@@ -400,7 +371,7 @@ mod tests {
     #[test]
     fn a_server_that_does_not_run_is_the_cause() {
         let failure = |reason: &str| FailedEndpoint::unreachable("a:1", reason.to_owned());
-        let refused = || failure("Connection refused (os error 111)");
+        let refused = || failure("any words").caused_by(&io::Error::from(io::ErrorKind::ConnectionRefused));
         let message = |failures| Error::Unreachable(failures).to_string();
         assert!(message(vec![refused(), refused()]).ends_with("start one, or name another with --endpoint"));
         assert!(

@@ -228,7 +228,7 @@ pub(crate) enum MaintenanceAction {
 }
 
 /// The commands that change the membership.
-#[derive(Debug, Subcommand)]
+#[derive(Clone, Debug, Subcommand)]
 pub(crate) enum MemberVerb {
     /// Add a running node as voter
     Add {

@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::error::Error;
 use crate::flags::Output;
 use crate::password;
-use crate::render::yaml;
+use crate::render::{table, yaml};
 
 /// Prints results in the chosen format, and asks for confirmations.
 #[derive(Clone, Copy, Debug)]
@@ -24,30 +24,27 @@ impl Ui {
         Self { output, yes }
     }
 
-    /// Prints a response; `table` is its form for people.
-    pub(crate) fn show<T: Serialize>(
-        self,
-        answer: &T,
-        table: impl FnOnce(&T) -> String,
-    ) -> Result<(), Error> {
+    /// Prints a response; `text` is its form for people.
+    pub(crate) fn show(self, answer: &impl Serialize, text: &str) -> Result<(), Error> {
         match self.output {
-            Output::Table => print(&table(answer)),
+            Output::Table => print(text),
             Output::Json => print(&serde_json::to_string_pretty(answer).map_err(io::Error::from)?),
             Output::Yaml => print(yaml::document(&value(answer)?).trim_end()),
         }
     }
 
     /// Prints one of several responses: a line for people, a JSON document on one line or a YAML document for programs.
-    pub(crate) fn show_next<T: Serialize>(
-        self,
-        answer: &T,
-        line: impl FnOnce(&T) -> String,
-    ) -> Result<(), Error> {
+    pub(crate) fn show_next(self, answer: &impl Serialize, line: &str) -> Result<(), Error> {
         match self.output {
-            Output::Table => print(&line(answer)),
+            Output::Table => print(line),
             Output::Json => print(&serde_json::to_string(answer).map_err(io::Error::from)?),
             Output::Yaml => print(&format!("---\n{}", yaml::document(&value(answer)?).trim_end())),
         }
+    }
+
+    /// Prints the headings above such lines, if the output is for people.
+    pub(crate) fn show_heads(self, widths: &[usize], heads: &[&str]) -> Result<(), Error> {
+        if self.is_table() { print(&table::line(widths, heads)) } else { Ok(()) }
     }
 
     /// Whether the output is a table, which needs headings.
@@ -68,8 +65,9 @@ impl Ui {
         Err(Error::Usage(format!("{what} needs a confirmation, and there is no terminal: use --yes")))
     }
 
-    /// Asks for a confirmation. Connections are kept alive meanwhile.
-    pub(crate) async fn confirm(self, question: &str) -> Result<(), Error> {
+    /// Tells the effect of an operation, and asks for a confirmation. Connections are kept alive meanwhile.
+    pub(crate) async fn confirm(self, effect: &str, question: &str) -> Result<(), Error> {
+        print_status(effect)?;
         self.check_can_confirm(question)?;
         if self.yes {
             return Ok(());
@@ -97,15 +95,10 @@ pub(crate) fn print(text: &str) -> Result<(), Error> {
     Ok(writeln!(io::stdout().lock(), "{text}")?)
 }
 
-/// Writes text to standard output without a line feed, and flushes it.
-pub(crate) fn write_text(text: &str) -> Result<(), Error> {
-    write(text.as_bytes())
-}
-
-/// The same for bytes.
-pub(crate) fn write(bytes: &[u8]) -> Result<(), Error> {
+/// Writes to standard output without a line feed, and flushes it.
+pub(crate) fn write(bytes: impl AsRef<[u8]>) -> Result<(), Error> {
     let mut stdout = io::stdout().lock();
-    stdout.write_all(bytes)?;
+    stdout.write_all(bytes.as_ref())?;
     Ok(stdout.flush()?)
 }
 
@@ -193,10 +186,8 @@ fn bar(percent: u64) -> String {
 
 impl Drop for Progress {
     fn drop(&mut self) {
-        if self.shown_percent.is_some() {
-            // The next output must start on a new line. If standard error is gone, there is none.
-            drop(writeln!(io::stderr().lock()));
-        }
+        // The next output must start on a new line. If standard error is gone, there is none.
+        drop(self.interrupt());
     }
 }
 

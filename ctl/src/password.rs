@@ -32,6 +32,12 @@ impl PromptMode {
         })
     }
 
+    /// Displays the question only now that the mode is set: the user may start typing at once.
+    fn ask(self, question: &str) -> Result<String, Error> {
+        write!(io::stderr(), "{question}")?;
+        read_line(io::stdin().lock().bytes())
+    }
+
     fn begin(change: impl FnOnce(&mut Termios)) -> Result<Self, Error> {
         let before = tcgetattr(io::stdin()).map_err(io::Error::from)?;
         let mut mode = before.clone();
@@ -50,16 +56,10 @@ impl Drop for PromptMode {
 
 /// Asks a yes-or-no question at the terminal.
 pub(crate) fn confirm(question: &str) -> Result<bool, Error> {
-    let mut stderr = io::stderr().lock();
-    let prompt_mode = PromptMode::with_echo()?;
-    write!(stderr, "{question}? [y/N] ")?;
-    stderr.flush()?;
-    let line = read_line(io::stdin().lock().bytes());
-    drop(prompt_mode);
-    match line {
+    match PromptMode::with_echo()?.ask(&format!("{question}? [y/N] ")) {
         Ok(line) => Ok(matches!(line.trim(), "y" | "Y" | "yes")),
         Err(Error::Local(_)) => {
-            writeln!(stderr)?;
+            writeln!(io::stderr())?;
             Ok(false)
         }
         Err(error) => Err(error),
@@ -68,14 +68,8 @@ pub(crate) fn confirm(question: &str) -> Result<bool, Error> {
 
 /// Asks for a password at the terminal.
 pub(crate) fn ask(question: &str) -> Result<String, Error> {
-    let mut stderr = io::stderr().lock();
-    // Before the question is displayed: the user may start typing at once.
-    let prompt_mode = PromptMode::without_echo()?;
-    write!(stderr, "{question}")?;
-    stderr.flush()?;
-    let line = read_line(io::stdin().lock().bytes());
-    drop(prompt_mode);
-    writeln!(stderr)?;
+    let line = PromptMode::without_echo()?.ask(question);
+    writeln!(io::stderr())?;
     line
 }
 
@@ -110,7 +104,7 @@ fn first_line(bytes: &[u8]) -> Result<String, Error> {
     let secret = vaylix_settings::Secret::decode(bytes)
         .map_err(|error| Error::Usage(format!("the password on standard input cannot be read: {error}")))?;
     match secret.expose() {
-        "" => Err(Error::Usage("no password on standard input".to_owned())),
+        "" => Err(Error::usage("no password on standard input")),
         password => Ok(password.to_owned()),
     }
 }
@@ -125,7 +119,7 @@ pub(crate) fn new_password(given: &NewPassword, user: &str) -> Result<String, Er
     }
     if !io::stdin().is_terminal() {
         let message = "a new password is needed: use --new-password-stdin where there is no terminal";
-        return Err(Error::Usage(message.to_owned()));
+        return Err(Error::usage(message));
     }
     let password = ask(&format!("New password of {user}: "))?;
     if ask("Repeat the password: ")? == password {

@@ -51,6 +51,13 @@ enum Password {
     Unset,
 }
 
+impl Password {
+    /// Within one source, a password wins over a file.
+    fn of(given: Option<String>, file: Option<PathBuf>) -> Option<Self> {
+        given.map(Self::Given).or(file.map(Self::File))
+    }
+}
+
 impl std::fmt::Debug for Password {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Password")
@@ -72,45 +79,32 @@ impl Settings {
             let path = raw(name).map(|value| vaylix_settings::path(OsStr::new(&value)));
             path.transpose().map_err(|error| Error::Usage(format!("{name}: {error}")))
         };
-        let named = match &flags.context {
-            Some(name) => Some(name.clone()),
-            None if flags.endpoint.is_empty() && flags.url.is_none() => text("VAYLIX_CONTEXT"),
-            None => None,
-        };
-        let selected = match &named {
-            Some(name) => Some(Contexts::read(&config_path(flags, &variable)?)?.named(name)?.clone()),
-            None => None,
-        };
+        let is_elsewhere = !flags.endpoint.is_empty() || flags.url.is_some();
         // The current context has the lowest precedence, and is ignored if another one was selected.
-        let current = match &selected {
-            Some(_) => Context::default(),
-            None => current(flags, &variable)?,
-        };
-        let selected = selected.unwrap_or_default();
+        let (selected, current) =
+            match flags.context.clone().or(text("VAYLIX_CONTEXT").filter(|_| !is_elsewhere)) {
+                Some(name) => {
+                    let contexts = Contexts::read(&config_path(flags, &variable)?)?;
+                    (contexts.named(&name)?.clone(), Context::default())
+                }
+                None => (Context::default(), current(flags, &variable)?),
+            };
 
         let Target { given, url, is_from_context } = Target::find(flags, &selected, &current, &text)?;
         let endpoints = given.iter().map(|endpoint| parse_endpoint(endpoint)).collect::<Result<_, _>>()?;
 
         let user = flags.user.clone().or(url.user).or(selected.user).or(text("VAYLIX_USER")).or(current.user);
-        let password = match (&flags.password, &flags.password_file) {
-            (Some(password), _) => Password::Given(password.clone()),
-            (None, Some(file)) => Password::File(file.clone()),
-            _ if flags.password_stdin => Password::Input,
-            _ if flags.ask_password => Password::Asked,
-            (None, None) => match (url.password, selected.password_file) {
-                (Some(password), _) => Password::Given(password),
-                (None, Some(file)) => Password::File(file),
-                (None, None) => {
-                    let password =
-                        variable("VAYLIX_PASSWORD").map(|value| Secret::new(&value).expose().to_owned());
-                    let file = path("VAYLIX_PASSWORD_FILE")?.or(current.password_file);
-                    match (password.filter(|password| !password.is_empty()), file) {
-                        (Some(password), _) => Password::Given(password),
-                        (None, Some(file)) => Password::File(file),
-                        (None, None) => Password::Unset,
-                    }
-                }
-            },
+        let password = Password::of(flags.password.clone(), flags.password_file.clone())
+            .or(flags.password_stdin.then_some(Password::Input))
+            .or(flags.ask_password.then_some(Password::Asked))
+            .or(Password::of(url.password, selected.password_file));
+        let password = match password {
+            Some(password) => password,
+            None => {
+                let given = variable("VAYLIX_PASSWORD").map(|value| Secret::new(&value).expose().to_owned());
+                let file = path("VAYLIX_PASSWORD_FILE")?.or(current.password_file);
+                Password::of(given.filter(|given| !given.is_empty()), file).unwrap_or(Password::Unset)
+            }
         };
 
         let has_credentials = user.is_some() || password != Password::Unset;
@@ -125,15 +119,12 @@ impl Settings {
             ssl = vaylix_settings::boolean(&value)
                 .map_err(|error| Error::Usage(format!("VAYLIX_SSL: {error}")))?;
         }
-        let ssl = match flags.ssl {
-            Some(false) if asks_for_tls => {
-                let message =
-                    "the endpoint asks for TLS, and --ssl=false for a connection without it: leave one out";
-                return Err(Error::Usage(message.to_owned()));
-            }
-            Some(ssl) => ssl,
-            None => ssl,
-        };
+        if flags.ssl == Some(false) && asks_for_tls {
+            let message =
+                "the endpoint asks for TLS, and --ssl=false for a connection without it: leave one out";
+            return Err(Error::usage(message));
+        }
+        let ssl = flags.ssl.unwrap_or(ssl);
         let file = |option: &Option<PathBuf>, url: Option<String>, selected, current| {
             option.clone().or(url.map(PathBuf::from)).or(selected).or(current)
         };
@@ -188,10 +179,9 @@ impl Settings {
     /// The password of the server that is installed on this machine, if that is the endpoint and the user may read it.
     fn installed_password(&self) -> Result<Option<String>, Error> {
         let servers = self.endpoints.iter().map(|endpoint| Address::parse(endpoint));
-        let servers: Vec<_> =
-            servers.collect::<Result<_, _>>().map_err(|error| Error::Usage(error.to_string()))?;
-        let password = vaylix_settings::installed_password(&self.user, &servers, DEFAULT_PORT)
-            .map_err(|error| Error::Usage(error.to_string()))?;
+        let servers: Vec<_> = servers.collect::<Result<_, _>>().map_err(Error::usage)?;
+        let password =
+            vaylix_settings::installed_password(&self.user, &servers, DEFAULT_PORT).map_err(Error::usage)?;
         Ok(password.map(|password| password.expose().to_owned()))
     }
 
@@ -200,7 +190,7 @@ impl Settings {
             return password::ask(&format!("Password of {}: ", self.user));
         }
         let message = "a password is needed: set VAYLIX_PASSWORD, or name a file with --password-file";
-        Err(Error::Usage(message.to_owned()))
+        Err(Error::usage(message))
     }
 }
 
@@ -228,7 +218,7 @@ impl Target {
             let url = parse_url("--url", text)?;
             let given = endpoints_of(&url);
             if given.is_empty() {
-                return Err(Error::Usage("--url names no host".to_owned()));
+                return Err(Error::usage("--url names no host"));
             }
             return Ok(Self { given, url, is_from_context: false });
         }
@@ -271,14 +261,11 @@ pub(crate) fn config_path(
     flags: &Global,
     variable: &impl Fn(&str) -> Option<String>,
 ) -> Result<PathBuf, Error> {
-    if let Some(path) = &flags.config {
-        return Ok(path.clone());
-    }
-    let absolute = |name: &str| variable(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    let folder = absolute("XDG_CONFIG_HOME").or_else(|| Some(absolute("HOME")?.join(".config")));
-    folder.map(|folder| folder.join("vaylix/ctl.toml")).ok_or_else(|| {
-        Error::Usage("there is no home directory; name the contexts file with --config".to_owned())
-    })
+    flags
+        .config
+        .clone()
+        .or_else(|| vaylix_settings::user_file(variable, "ctl.toml"))
+        .ok_or_else(|| Error::usage("there is no home directory; name the contexts file with --config"))
 }
 
 /// The current context; an empty one if there is none.
@@ -307,7 +294,7 @@ pub(crate) fn parse_endpoint(endpoint: &str) -> Result<String, Error> {
             text = rest.strip_suffix('/').unwrap_or(rest);
         } else if scheme.to_ascii_lowercase().starts_with("vaylix") {
             let message = "an endpoint is the address of a control plane, and vaylix:// begins that of a data plane: give it as --url";
-            return Err(Error::Usage(message.to_owned()));
+            return Err(Error::usage(message));
         }
     }
     let wrong = |error: &dyn std::fmt::Display| {
@@ -315,9 +302,8 @@ pub(crate) fn parse_endpoint(endpoint: &str) -> Result<String, Error> {
     };
     let Address { host, port } = Address::parse(text).map_err(|error| match error {
         // What stands before the @ may be a password with anything in it.
-        AddressError::Login | AddressError::Path if text.contains('@') => Error::Usage(
-            "an endpoint holds no login: write HOST:PORT, and the login as --user and --password-file"
-                .to_owned(),
+        AddressError::Login | AddressError::Path if text.contains('@') => Error::usage(
+            "an endpoint holds no login: write HOST:PORT, and the login as --user and --password-file",
         ),
         error => wrong(&error),
     })?;
@@ -357,7 +343,7 @@ fn tls(
     cert: Option<PathBuf>,
     key: Option<PathBuf>,
 ) -> Result<Option<ClientFiles>, Error> {
-    let wrong = |message: &str| Err(Error::Usage(message.to_owned()));
+    let wrong = |message: &str| Err(Error::usage(message));
     if !ssl {
         return match (ca_cert, cert, key) {
             (None, None, None) => Ok(None),
@@ -373,11 +359,9 @@ fn tls(
 }
 
 fn first_line(path: &Path) -> Result<String, Error> {
-    let secret = Secret::read(path).map_err(|error| Error::Usage(error.to_string()))?;
-    match secret.expose().lines().next() {
-        Some(line) if !line.is_empty() => Ok(line.to_owned()),
-        _ => Err(Error::Usage(format!("{}: no password on the first line", path.display()))),
-    }
+    let secret = Secret::read(path).map_err(Error::usage)?;
+    let empty = || Error::Usage(format!("{}: no password on the first line", path.display()));
+    secret.first_line().ok_or_else(empty)
 }
 
 #[cfg(test)]

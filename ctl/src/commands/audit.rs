@@ -5,11 +5,10 @@ use std::collections::VecDeque;
 use vaylix_admin_proto::v1::*;
 
 use super::Session;
-use super::cluster::next;
-use crate::connection::{Client, Kind, PAGE_SIZE};
+use crate::connection::{Kind, PAGE_SIZE};
 use crate::error::Error;
 use crate::flags::{AuditVerb, EventFilter};
-use crate::output::{print, print_status};
+use crate::output::print_status;
 use crate::render::table::{fields, line};
 use crate::render::{or_none, time};
 
@@ -71,12 +70,8 @@ pub(super) async fn run(session: Session, verb: &AuditVerb) -> Result<(), Error>
         AuditVerb::Tail { lines, follow: true, filter } => follow(session, *lines, to_proto(filter)).await,
         AuditVerb::Tail { lines, follow: false, filter } => tail(session, *lines, to_proto(filter)).await,
         AuditVerb::List { after, limit, since, until, filter } => {
-            let filter = AuditFilter {
-                since_ms: since.unwrap_or(0),
-                until_ms: until.unwrap_or(0),
-                ..to_proto(filter)
-            };
-            list(session, *after, *limit, filter).await
+            let (since_ms, until_ms) = (since.unwrap_or(0), until.unwrap_or(0));
+            list(session, *after, *limit, AuditFilter { since_ms, until_ms, ..to_proto(filter) }).await
         }
         AuditVerb::Verify => verify(session).await,
     }
@@ -93,24 +88,18 @@ fn to_proto(filter: &EventFilter) -> AuditFilter {
     }
 }
 
-fn print_heads(session: &Session) -> Result<(), Error> {
-    if session.ui.is_table() { print(&line(&WIDTHS, HEADS.into_iter())) } else { Ok(()) }
-}
-
 fn show(session: &Session, event: &AuditEvent) -> Result<(), Error> {
-    session.ui.show_next(event, |event| {
-        let cells = [
-            time::timestamp_millis(event.timestamp_ms),
-            event.sequence.to_string(),
-            event.event_type.clone(),
-            or_none(&event.user),
-            event.status.clone(),
-            or_none(&event.error_code),
-            or_none(&event.opcode),
-            or_none(&event.peer),
-        ];
-        line(&WIDTHS, cells.iter().map(String::as_str))
-    })
+    let cells = [
+        time::timestamp_millis(event.timestamp_ms),
+        event.sequence.to_string(),
+        event.event_type.clone(),
+        or_none(&event.user),
+        event.status.clone(),
+        or_none(&event.error_code),
+        or_none(&event.opcode),
+        or_none(&event.peer),
+    ];
+    session.ui.show_next(event, &line(&WIDTHS, &cells))
 }
 
 /// The last events, and then each new one.
@@ -118,10 +107,10 @@ async fn follow(mut session: Session, last: u32, filter: AuditFilter) -> Result<
     if let Err(unknown) = check_type(&filter, true) {
         print_status(&unknown.to_string())?;
     }
-    let mut stream = open_stream(&mut session.client, last, filter).await?;
-    let node = session.client.connected_node().await?;
-    print_heads(&session)?;
-    while let Some(response) = next(&mut stream, &node.address).await? {
+    let message = TailEventsRequest { last, filter: Some(filter), after_sequence: 0 };
+    let mut stream = session.client.open(message).await?;
+    session.ui.show_heads(&WIDTHS, &HEADS)?;
+    while let Some(response) = stream.next().await? {
         if let Some(event) = &response.event {
             show(&session, event)?;
         }
@@ -129,20 +118,12 @@ async fn follow(mut session: Session, last: u32, filter: AuditFilter) -> Result<
     Ok(())
 }
 
-async fn open_stream(
-    client: &mut Client,
-    last: u32,
-    filter: AuditFilter,
-) -> Result<tonic::Streaming<TailEventsResponse>, Error> {
-    client.open(TailEventsRequest { last, filter: Some(filter), after_sequence: 0 }).await
-}
-
 /// Prints the last events. The server has only an endless stream for them, so this function gets the newest event from
 /// it, and then searches backwards in growing steps.
 async fn tail(mut session: Session, lines: u32, filter: AuditFilter) -> Result<(), Error> {
-    let mut stream = open_stream(&mut session.client, 1, AuditFilter::default()).await?;
-    let node = session.client.connected_node().await?;
-    let newest = next(&mut stream, &node.address).await?.and_then(|response| response.event);
+    let message = TailEventsRequest { last: 1, filter: Some(AuditFilter::default()), after_sequence: 0 };
+    let mut stream = session.client.open(message).await?;
+    let newest = stream.next().await?.and_then(|response| response.event);
     drop(stream);
     let newest = newest.map_or(0, |event| event.sequence);
     let count = usize::try_from(lines).unwrap_or(usize::MAX);
@@ -152,13 +133,11 @@ async fn tail(mut session: Session, lines: u32, filter: AuditFilter) -> Result<(
         let mut found = VecDeque::new();
         let mut after = start;
         loop {
-            let page = read(&mut session.client, after, PAGE_SIZE, filter.clone()).await?;
-            for event in page.events.into_iter().filter(|event| event.sequence <= newest) {
-                found.push_back(event);
-                if found.len() > count {
-                    found.pop_front();
-                }
-            }
+            let message =
+                ReadEventsRequest { after_sequence: after, size: PAGE_SIZE, filter: Some(filter.clone()) };
+            let page = session.client.call(Kind::READ, message).await?;
+            found.extend(page.events.into_iter().filter(|event| event.sequence <= newest));
+            found.drain(..found.len().saturating_sub(count));
             after = page.next_sequence;
             if !page.more || after >= newest {
                 break;
@@ -170,7 +149,7 @@ async fn tail(mut session: Session, lines: u32, filter: AuditFilter) -> Result<(
         distance = distance.saturating_mul(SEARCH_GROWTH);
     };
     check_type(&filter, found.is_empty())?;
-    print_heads(&session)?;
+    session.ui.show_heads(&WIDTHS, &HEADS)?;
     found.iter().try_for_each(|event| show(&session, event))
 }
 
@@ -187,30 +166,21 @@ fn check_type(filter: &AuditFilter, is_empty: bool) -> Result<(), Error> {
     Err(Error::Usage(message))
 }
 
-async fn read(
-    client: &mut Client,
-    after_sequence: u64,
-    size: u32,
-    filter: AuditFilter,
-) -> Result<ReadEventsResponse, Error> {
-    let message = ReadEventsRequest { after_sequence, size, filter: Some(filter) };
-    client.call(Kind::READ, message).await
-}
-
 async fn list(mut session: Session, after: u64, limit: u64, filter: AuditFilter) -> Result<(), Error> {
     let (mut after, mut left) = (after, limit);
     let mut has_printed_heads = false;
     let mut is_empty = true;
     while left > 0 {
         let size = u32::try_from(left).unwrap_or(PAGE_SIZE).min(PAGE_SIZE);
-        let page = read(&mut session.client, after, size, filter.clone()).await?;
+        let message = ReadEventsRequest { after_sequence: after, size, filter: Some(filter.clone()) };
+        let page = session.client.call(Kind::READ, message).await?;
         is_empty &= page.events.is_empty();
         if !page.more {
             check_type(&filter, is_empty)?;
         }
         // An error response has no events, and so needs no headings.
         if !std::mem::replace(&mut has_printed_heads, true) {
-            print_heads(&session)?;
+            session.ui.show_heads(&WIDTHS, &HEADS)?;
         }
         for event in &page.events {
             show(&session, event)?;
@@ -227,15 +197,14 @@ async fn list(mut session: Session, after: u64, limit: u64, filter: AuditFilter)
 
 async fn verify(mut session: Session) -> Result<(), Error> {
     let answer = session.client.call(Kind::LONG_READ, VerifyAuditRequest {}).await?;
-    session.ui.show(&answer, |answer| {
-        fields(&[
-            ("Files", answer.file_count.to_string()),
-            ("Events", answer.event_count.to_string()),
-            ("First", answer.first_sequence.to_string()),
-            ("Last", answer.last_sequence.to_string()),
-            ("Last hash", answer.last_hash.clone()),
-        ])
-    })
+    let text = fields(&[
+        ("Files", answer.file_count.to_string()),
+        ("Events", answer.event_count.to_string()),
+        ("First", answer.first_sequence.to_string()),
+        ("Last", answer.last_sequence.to_string()),
+        ("Last hash", answer.last_hash.clone()),
+    ]);
+    session.ui.show(&answer, &text)
 }
 
 #[cfg(test)]

@@ -10,11 +10,10 @@ use vaylix_admin_proto::v1::backup_service_client::BackupServiceClient;
 use vaylix_admin_proto::v1::*;
 
 use super::Session;
-use super::cluster::next;
 use crate::connection::{Client, Kind};
 use crate::error::{Effect, Error, file_error};
 use crate::flags::BackupVerb;
-use crate::output::{Progress, print_status};
+use crate::output::Progress;
 use crate::render::table::{fields, table};
 use crate::render::{bytes, time, yes_or_no};
 
@@ -28,28 +27,26 @@ pub(super) async fn run(mut session: Session, verb: &BackupVerb) -> Result<(), E
         BackupVerb::Create { name } => {
             let answer =
                 session.client.call(Kind::LONG_CHANGE, CreateBackupRequest { name: name.clone() }).await?;
-            session.ui.show(&answer, |answer| summary(name, answer.backup.as_ref()))
+            session.ui.show(&answer, &summary(name, answer.backup.as_ref()))
         }
         BackupVerb::Verify { name } => {
             let answer =
                 session.client.call(Kind::LONG_READ, VerifyBackupRequest { name: name.clone() }).await?;
-            session.ui.show(&answer, |answer| summary(name, answer.backup.as_ref()))
+            session.ui.show(&answer, &summary(name, answer.backup.as_ref()))
         }
         BackupVerb::Restore { name: Some(name), file: None } => restore(session, name).await,
         BackupVerb::Restore { file: Some(file), .. } => restore_file(session, file).await,
-        BackupVerb::Restore { name: None, file: None } => {
-            Err(Error::Usage("name the backup to restore".to_owned()))
-        }
+        BackupVerb::Restore { name: None, file: None } => Err(Error::usage("name the backup to restore")),
         BackupVerb::Delete { name } => {
-            print_status(&format!("backup {name} of this node is deleted"))?;
-            session.ui.confirm(&format!("Delete {name}")).await?;
-            let answer = delete(&mut session.client, name).await?;
-            session.ui.show(&answer, |_| format!("backup {name} deleted"))
+            let effect = format!("backup {name} of this node is deleted");
+            session.ui.confirm(&effect, &format!("Delete {name}")).await?;
+            let message = DeleteBackupRequest { name: name.clone() };
+            session.change(message, &format!("backup {name} deleted")).await
         }
         BackupVerb::Download { name, file } => download(session, name, file).await,
         BackupVerb::Upload { file, name } => {
             let answer = upload(&mut session.client, file, name).await?;
-            session.ui.show(&answer, |answer| summary(name, answer.backup.as_ref()))
+            session.ui.show(&answer, &summary(name, answer.backup.as_ref()))
         }
     }
 }
@@ -68,29 +65,22 @@ fn summary(name: &str, backup: Option<&BackupSummary>) -> String {
 
 async fn list(mut session: Session) -> Result<(), Error> {
     let all = session.client.list(|page| ListBackupsRequest { page }, |all| &mut all.next_token).await?;
-    session.ui.show(&all, |all| {
-        let row = |backup: &Backup| {
-            vec![
-                backup.name.clone(),
-                bytes(backup.size_bytes),
-                time::timestamp(backup.modified_at_ms),
-                yes_or_no(backup.has_manifest),
-            ]
-        };
-        table(&["NAME", "SIZE", "WRITTEN", "MANIFEST"], &all.backups.iter().map(row).collect::<Vec<_>>())
-    })
-}
-
-async fn delete(client: &mut Client, name: &str) -> Result<DeleteBackupResponse, Error> {
-    let message = DeleteBackupRequest { name: name.to_owned() };
-    client.call(Kind::CHANGE, message).await
+    let row = |backup: &Backup| {
+        vec![
+            backup.name.clone(),
+            bytes(backup.size_bytes),
+            time::timestamp(backup.modified_at_ms),
+            yes_or_no(backup.has_manifest),
+        ]
+    };
+    session.ui.show(&all, &table(&["NAME", "SIZE", "WRITTEN", "MANIFEST"], all.backups.iter().map(row)))
 }
 
 /// Restores a backup of the leader: on another node, the same name may mean a different backup.
 async fn restore(mut session: Session, name: &str) -> Result<(), Error> {
     session.client.switch_to_leader().await?;
     let answer = restore_with_confirmation(&mut session, name, name).await?;
-    session.ui.show(&answer, |answer| format!("{} restored from {name}", entries(answer.entry_count)))
+    session.ui.show(&answer, &format!("{} restored from {name}", entries(answer.entry_count)))
 }
 
 async fn restore_file(mut session: Session, file: &Path) -> Result<(), Error> {
@@ -101,12 +91,10 @@ async fn restore_file(mut session: Session, file: &Path) -> Result<(), Error> {
     // The uploaded file is deleted, unless the outcome is unknown. An error of the restore is reported first.
     let deleted = match &restored {
         Err(Error::OutcomeUnknown(_)) => Ok(()),
-        Ok(_) | Err(_) => delete(&mut session.client, &name).await.map(drop),
+        _ => session.client.call(Kind::CHANGE, DeleteBackupRequest { name: name.clone() }).await.map(drop),
     };
     let answer = restored?;
-    session.ui.show(&answer, |answer| {
-        format!("{} restored from {}", entries(answer.entry_count), file.display())
-    })?;
+    session.ui.show(&answer, &format!("{} restored from {}", entries(answer.entry_count), file.display()))?;
     deleted.map_err(|error| {
         Error::Local(format!("restored, but the uploaded backup {name} could not be deleted: {error}"))
     })
@@ -124,11 +112,9 @@ async fn restore_with_confirmation(
 ) -> Result<RestoreBackupResponse, Error> {
     let mut message = RestoreBackupRequest { name: name.to_owned(), validate_only: true };
     let plan = session.client.call(Kind::LONG_READ, message.clone()).await?;
-    print_status(&format!(
-        "all keys of the cluster are replaced by the {} of {label}",
-        entries(plan.entry_count)
-    ))?;
-    session.ui.confirm("Continue").await?;
+    let effect =
+        format!("all keys of the cluster are replaced by the {} of {label}", entries(plan.entry_count));
+    session.ui.confirm(&effect, "Continue").await?;
     message.validate_only = false;
     // If another node leads by now, a backup of this name there is not the one that was checked.
     session.client.call(Kind::LONG_CHANGE_HERE, message).await
@@ -141,8 +127,7 @@ async fn download(mut session: Session, name: &str, file: &Path) -> Result<(), E
     }
     let file_name = file.file_name().ok_or_else(|| Error::file(file, "is not a file name"))?;
     let mut stream = session.client.open(DownloadBackupRequest { name: name.to_owned() }).await?;
-    let address = session.client.connected_node().await?.address;
-    let mut first = next(&mut stream, &address).await?.unwrap_or_default();
+    let mut first = stream.next().await?.unwrap_or_default();
     let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut draft = tempfile::Builder::new()
         .prefix(file_name)
@@ -151,7 +136,7 @@ async fn download(mut session: Session, name: &str, file: &Path) -> Result<(), E
         .map_err(file_error(directory))?;
     let mut progress = Progress::new(name.to_owned(), first.size_bytes);
     let mut count = 0;
-    while let Some(response) = next(&mut stream, &address).await? {
+    while let Some(response) = stream.next().await? {
         draft.write_all(&response.chunk).map_err(file_error(file))?;
         count += response.chunk.len() as u64;
         progress.add(response.chunk.len() as u64)?;
@@ -164,7 +149,7 @@ async fn download(mut session: Session, name: &str, file: &Path) -> Result<(), E
     // A file that has been created meanwhile is not replaced.
     draft.persist_noclobber(file).map_err(|failed| file_error(file)(failed.error))?;
     first.chunk.clear();
-    session.ui.show(&first, |first| format!("{} in {}", bytes(first.size_bytes), file.display()))
+    session.ui.show(&first, &format!("{} in {}", bytes(first.size_bytes), file.display()))
 }
 
 async fn upload(client: &mut Client, file: &Path, name: &str) -> Result<UploadBackupResponse, Error> {
@@ -176,23 +161,20 @@ async fn upload(client: &mut Client, file: &Path, name: &str) -> Result<UploadBa
     let mut service = BackupServiceClient::new(node.channel.clone());
     let sending = async {
         let mut progress = Progress::new(file.display().to_string(), total);
-        let first = UploadBackupRequest { name: name.to_owned(), chunk: Vec::new() };
+        let mut message = UploadBackupRequest { name: name.to_owned(), chunk: Vec::new() };
+        let mut count = 0;
         // A server that refuses the upload stops reading; its response contains the reason.
-        if sender.send(first).await.is_err() {
-            return Ok(());
-        }
-        loop {
+        while sender.send(message).await.is_ok() {
+            if count > 0 {
+                progress.add(count as u64)?;
+            }
             let mut chunk = vec![0; CHUNK_BYTES];
-            let count = input.read(&mut chunk).map_err(file_error(file))?;
-            chunk.truncate(count);
+            count = input.read(&mut chunk).map_err(file_error(file))?;
             if count == 0 {
                 break;
             }
-            let message = UploadBackupRequest { name: String::new(), chunk };
-            if sender.send(message).await.is_err() {
-                return Ok(());
-            }
-            progress.add(count as u64)?;
+            chunk.truncate(count);
+            message = UploadBackupRequest { name: String::new(), chunk };
         }
         // Closing the channel marks the end of the file.
         drop(sender);

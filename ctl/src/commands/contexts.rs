@@ -21,7 +21,7 @@ struct Done<'a> {
 pub(super) fn run(verb: &ContextVerb, flags: &Global, path: &Path, ui: Ui) -> Result<(), Error> {
     let mut contexts = Contexts::read(path)?;
     let (name, message) = match verb {
-        ContextVerb::List => return ui.show(&contexts, contexts_table),
+        ContextVerb::List => return ui.show(&contexts, &contexts_table(&contexts)),
         ContextVerb::Use { name } => {
             contexts.named(name)?;
             contexts.current = Some(name.clone());
@@ -44,19 +44,19 @@ pub(super) fn run(verb: &ContextVerb, flags: &Global, path: &Path, ui: Ui) -> Re
         }
     };
     contexts.write(path)?;
-    ui.show(&Done { context: name }, |_| message)
+    ui.show(&Done { context: name }, &message)
 }
 
 /// The context that results from the options.
 fn context_from(flags: &Global) -> Result<Context, Error> {
     if flags.password.is_some() {
         let message = "a context stores no password, only the path of a password file: --password-file";
-        return Err(Error::Usage(message.to_owned()));
+        return Err(Error::usage(message));
     }
     let endpoints: Vec<_> =
         flags.endpoint.iter().map(|endpoint| parse_endpoint(endpoint)).collect::<Result<_, _>>()?;
     if endpoints.is_empty() {
-        return Err(Error::Usage("a context needs --endpoint".to_owned()));
+        return Err(Error::usage("a context needs --endpoint"));
     }
     // A context may be used in other directories than the one where it was created.
     let absolute = |path: &Option<std::path::PathBuf>| path.as_ref().map(std::path::absolute).transpose();
@@ -72,20 +72,16 @@ fn context_from(flags: &Global) -> Result<Context, Error> {
 }
 
 fn contexts_table(contexts: &Contexts) -> String {
-    let rows: Vec<_> = contexts
-        .contexts
-        .iter()
-        .map(|(name, context)| {
-            let star = if contexts.current.as_ref() == Some(name) { "*" } else { "" };
-            let user = context.user.as_deref().unwrap_or_default();
-            vec![
-                star.to_owned(),
-                name.clone(),
-                context.endpoints.join(","),
-                or_none(user),
-                yes_or_no(context.ssl),
-            ]
-        })
-        .collect();
-    table(&["", "NAME", "ENDPOINTS", "USER", "TLS"], &rows)
+    let rows = contexts.contexts.iter().map(|(name, context)| {
+        let star = if contexts.current.as_ref() == Some(name) { "*" } else { "" };
+        let user = context.user.as_deref().unwrap_or_default();
+        vec![
+            star.to_owned(),
+            name.clone(),
+            context.endpoints.join(","),
+            or_none(user),
+            yes_or_no(context.ssl),
+        ]
+    });
+    table(&["", "NAME", "ENDPOINTS", "USER", "TLS"], rows)
 }

@@ -6,10 +6,10 @@ use std::io::{self, Read as _};
 
 use vaylix_admin_proto::v1::*;
 
-use super::Session;
+use super::{Session, maintenance, txn};
 use crate::connection::{Kind, PAGE_SIZE};
 use crate::error::{Error, file_error};
-use crate::flags::{KeyChange, KeyChoice, NewValue};
+use crate::flags::{KeyChange, KeyChoice, KeyVerb, NewValue};
 use crate::output::{print_status, write};
 use crate::render::table::{fields, table};
 use crate::render::{bytes, quoted, time};
@@ -17,7 +17,44 @@ use crate::render::{bytes, quoted, time};
 /// The longest value that the control plane accepts in a message.
 const VALUE_BYTES_MAX: u64 = 1024 * 1024;
 
-pub(super) async fn list(mut session: Session, choice: &KeyChoice) -> Result<(), Error> {
+pub(super) async fn run(mut session: Session, verb: &KeyVerb) -> Result<(), Error> {
+    match verb {
+        KeyVerb::List(choice) => list(session, choice).await,
+        KeyVerb::Get { key, raw } => {
+            let answer = session.client.call(Kind::READ, GetKeyRequest { key: key.clone() }).await?;
+            let entry = answer.entry.clone().unwrap_or_default();
+            if *raw { write(entry.value) } else { session.ui.show(&answer, &entry_text(&entry)) }
+        }
+        KeyVerb::Put(change) => put(session, change).await,
+        KeyVerb::Delete { prefix: Some(prefix), plan, .. } => delete_prefix(session, prefix, *plan).await,
+        KeyVerb::Delete { key, expected_version, .. } => {
+            let key = key.clone().unwrap_or_default();
+            if expected_version.is_none() {
+                let effect = format!("key {key} is deleted, even if its value has changed");
+                session.ui.confirm(&effect, &format!("Delete {key}")).await?;
+            }
+            let done = format!("key {key} deleted");
+            session.change(DeleteKeyRequest { key, expected_version: *expected_version }, &done).await
+        }
+        KeyVerb::Txn { file } => txn::execute(session, file).await,
+        KeyVerb::Expire { key, seconds } => {
+            let message = SetExpiryRequest { key: key.clone(), ttl_ms: millis(*seconds) };
+            session.change(message, &format!("key {key} expires in {seconds} s")).await
+        }
+        KeyVerb::Persist { key } => {
+            let message = SetExpiryRequest { key: key.clone(), ttl_ms: 0 };
+            let answer = session.client.call(Kind::CHANGE, message).await?;
+            let text = match answer.changed {
+                true => format!("key {key} does not expire"),
+                false => format!("nothing to do: key {key} has no TTL or does not exist"),
+            };
+            session.ui.show(&answer, &text)
+        }
+        KeyVerb::Rotate => maintenance::rotate_key(session).await,
+    }
+}
+
+async fn list(mut session: Session, choice: &KeyChoice) -> Result<(), Error> {
     let mut all = ListKeysResponse { next_token: choice.after.clone(), ..Default::default() };
     let mut left = choice.limit;
     let mut revisions = BTreeSet::new();
@@ -52,10 +89,13 @@ pub(super) async fn list(mut session: Session, choice: &KeyChoice) -> Result<(),
         // The keys changed meanwhile: no revision has had all of these.
         all.revision = 0;
     }
-    session.ui.show(&all, |all| match all.count {
+    let text = match all.count {
         Some(count) => count.to_string(),
+        // A table of many values takes long.
+        None if !session.ui.is_table() => String::new(),
         None => key_table(&all.keys, choice.values),
-    })?;
+    };
+    session.ui.show(&all, &text)?;
     if all.next_token.is_empty() {
         return Ok(());
     }
@@ -76,19 +116,14 @@ fn is_incomplete(page: &ListKeysResponse, choice: &KeyChoice) -> bool {
 fn key_table(keys: &[KeySummary], has_values: bool) -> String {
     let columns = ["KEY", "VERSION", "SIZE", "ENDS", "VALUE"];
     let row = |key: &KeySummary| {
-        let mut row = vec![
-            key.key.clone(),
-            key.version.to_string(),
-            bytes(key.size_bytes),
-            time::timestamp(key.expires_at_ms),
-        ];
+        let ends = time::timestamp(key.expires_at_ms);
+        let mut row = vec![key.key.clone(), key.version.to_string(), bytes(key.size_bytes), ends];
         if has_values {
             row.push(key.value.as_deref().map_or("(too long: use the data plane)".to_owned(), value_cell));
         }
         row
     };
-    let rows: Vec<_> = keys.iter().map(row).collect();
-    table(&columns[..4 + usize::from(has_values)], &rows)
+    table(&columns[..4 + usize::from(has_values)], keys.iter().map(row))
 }
 
 /// A value on one line: control characters are escaped.
@@ -96,15 +131,6 @@ pub(super) fn value_cell(value: &[u8]) -> String {
     let Ok(text) = std::str::from_utf8(value) else { return "(not text: use --output json)".to_owned() };
     let escaped = |c: char| if c.is_control() { c.escape_debug().to_string() } else { c.to_string() };
     text.chars().map(escaped).collect()
-}
-
-pub(super) async fn get(mut session: Session, key: &str, raw: bool) -> Result<(), Error> {
-    let message = GetKeyRequest { key: key.to_owned() };
-    let answer = session.client.call(Kind::READ, message).await?;
-    if raw {
-        return write(&answer.entry.unwrap_or_default().value);
-    }
-    session.ui.show(&answer, |answer| entry_text(&answer.entry.clone().unwrap_or_default()))
 }
 
 /// The details of a key and its value: next to its name if it is one line, below the details otherwise.
@@ -135,25 +161,21 @@ fn printable(value: &[u8]) -> Option<&str> {
     text.chars().all(|c| !c.is_control() || matches!(c, '\n' | '\t')).then_some(text)
 }
 
-pub(super) async fn put(mut session: Session, change: &KeyChange) -> Result<(), Error> {
-    let answer = session
-        .client
-        .call(
-            Kind::CHANGE,
-            PutKeyRequest {
-                key: change.key.clone(),
-                value: Some(read_value(&change.value)?),
-                expected_version: change.expected_version,
-                ttl_ms: change.ttl.map_or(0, millis),
-                keep_ttl: change.keep_ttl,
-                ..Default::default()
-            },
-        )
-        .await?;
-    session.ui.show(&answer, |answer| match answer.version {
+async fn put(mut session: Session, change: &KeyChange) -> Result<(), Error> {
+    let message = PutKeyRequest {
+        key: change.key.clone(),
+        value: Some(read_value(&change.value)?),
+        expected_version: change.expected_version,
+        ttl_ms: change.ttl.map_or(0, millis),
+        keep_ttl: change.keep_ttl,
+        ..Default::default()
+    };
+    let answer = session.client.call(Kind::CHANGE, message).await?;
+    let text = match answer.version {
         0 => format!("key {} is written", change.key),
         version => format!("key {} is written and has version {version}", change.key),
-    })
+    };
+    session.ui.show(&answer, &text)
 }
 
 fn read_value(value: &NewValue) -> Result<Vec<u8>, Error> {
@@ -175,64 +197,24 @@ fn read_value(value: &NewValue) -> Result<Vec<u8>, Error> {
     Ok(bytes)
 }
 
-pub(super) async fn delete(
-    mut session: Session,
-    key: &str,
-    expected_version: Option<u64>,
-) -> Result<(), Error> {
-    if expected_version.is_none() {
-        print_status(&format!("key {key} is deleted, even if its value has changed"))?;
-        session.ui.confirm(&format!("Delete {key}")).await?;
-    }
-    let answer =
-        session.client.call(Kind::CHANGE, DeleteKeyRequest { key: key.to_owned(), expected_version }).await?;
-    session.ui.show(&answer, |_| format!("key {key} deleted"))
-}
-
-pub(super) async fn delete_prefix(mut session: Session, prefix: &str, only_plan: bool) -> Result<(), Error> {
+async fn delete_prefix(mut session: Session, prefix: &str, only_plan: bool) -> Result<(), Error> {
     let mut message =
         DeleteKeysRequest { prefix: prefix.to_owned(), validate_only: true, ..Default::default() };
     let planning = session.client.call(Kind::READ, message.clone()).await?;
     let what = format!("{} keys begin with {prefix}", planning.count());
     if only_plan || planning.count() == 0 {
-        return session.ui.show(&planning, |_| what);
+        return session.ui.show(&planning, &what);
     }
-    print_status(&what)?;
-    session.ui.confirm("Delete them").await?;
+    session.ui.confirm(&what, "Delete them").await?;
     message.validate_only = false;
     let mut all = DeleteKeysResponse::default();
     loop {
         let answer = session.client.call(Kind::CHANGE, message.clone()).await?;
         all = DeleteKeysResponse { count: Some(all.count() + answer.count()), ..answer };
         if !all.more {
-            return session.ui.show(&all, |all| format!("{} keys deleted", all.count()));
+            return session.ui.show(&all, &format!("{} keys deleted", all.count()));
         }
     }
-}
-
-pub(super) async fn expire(session: Session, key: &str, seconds: u64) -> Result<(), Error> {
-    set_expiry(session, key, millis(seconds), |_| format!("key {key} expires in {seconds} s")).await
-}
-
-pub(super) async fn persist(session: Session, key: &str) -> Result<(), Error> {
-    set_expiry(session, key, 0, |changed| {
-        if changed {
-            format!("key {key} does not expire")
-        } else {
-            format!("nothing to do: key {key} has no TTL or does not exist")
-        }
-    })
-    .await
-}
-
-async fn set_expiry(
-    mut session: Session,
-    key: &str,
-    ttl_ms: u64,
-    describe: impl FnOnce(bool) -> String,
-) -> Result<(), Error> {
-    let answer = session.client.call(Kind::CHANGE, SetExpiryRequest { key: key.to_owned(), ttl_ms }).await?;
-    session.ui.show(&answer, |answer| describe(answer.changed))
 }
 
 fn millis(seconds: u64) -> u64 {

@@ -6,44 +6,39 @@ use super::Session;
 use super::keys::value_cell;
 use crate::connection::Kind;
 use crate::error::Error;
-use crate::output::print_status;
 use crate::render::or_none;
 use crate::render::table::{fields, table};
 
 pub(super) async fn list(mut session: Session) -> Result<(), Error> {
     let all = session.client.list(|page| ListLocksRequest { page }, |all| &mut all.next_token).await?;
-    session.ui.show(&all, |all| {
-        let row = |lock: &Lock| {
-            let lease = lock.lease.clone().unwrap_or_default();
-            vec![
-                lock.key.clone(),
-                lock.token.to_string(),
-                lease.id.to_string(),
-                or_none(&lease.owner),
-                time_left(&lease),
-                lock.waiting_count.to_string(),
-                lock.value.as_deref().map_or_else(|| "(too long: use key get)".to_owned(), value_cell),
-            ]
-        };
-        let heads = ["KEY", "TOKEN", "LEASE", "OWNER", "LEFT", "WAITING", "VALUE"];
-        table(&heads, &all.locks.iter().map(row).collect::<Vec<_>>())
-    })
+    let row = |lock: &Lock| {
+        let lease = lock.lease.clone().unwrap_or_default();
+        vec![
+            lock.key.clone(),
+            lock.token.to_string(),
+            lease.id.to_string(),
+            or_none(&lease.owner),
+            time_left(&lease),
+            lock.waiting_count.to_string(),
+            lock.value.as_deref().map_or_else(|| "(too long: use key get)".to_owned(), value_cell),
+        ]
+    };
+    let heads = ["KEY", "TOKEN", "LEASE", "OWNER", "LEFT", "WAITING", "VALUE"];
+    session.ui.show(&all, &table(&heads, all.locks.iter().map(row)))
 }
 
 pub(super) async fn leases(mut session: Session) -> Result<(), Error> {
     let all = session.client.list(|page| ListLeasesRequest { page }, |all| &mut all.next_token).await?;
-    session.ui.show(&all, |all| {
-        let row = |lease: &Lease| {
-            vec![
-                lease.id.to_string(),
-                or_none(&lease.owner),
-                seconds(lease.ttl_ms),
-                time_left(lease),
-                lease.key_count.to_string(),
-            ]
-        };
-        table(&["ID", "OWNER", "TTL", "LEFT", "KEYS"], &all.leases.iter().map(row).collect::<Vec<_>>())
-    })
+    let row = |lease: &Lease| {
+        vec![
+            lease.id.to_string(),
+            or_none(&lease.owner),
+            seconds(lease.ttl_ms),
+            time_left(lease),
+            lease.key_count.to_string(),
+        ]
+    };
+    session.ui.show(&all, &table(&["ID", "OWNER", "TTL", "LEFT", "KEYS"], all.leases.iter().map(row)))
 }
 
 /// Breaks a lock, if the lease that has it is still the one that was shown.
@@ -53,14 +48,12 @@ pub(super) async fn break_lock(mut session: Session, key: &str, only_plan: bool)
     let lock = planning.lock.clone().unwrap_or_default();
     let what = lock_text(&lock);
     if only_plan {
-        return session.ui.show(&planning, |_| what);
+        return session.ui.show(&planning, &what);
     }
-    print_status(&what)?;
-    session.ui.confirm(&format!("Break the lock {key}")).await?;
+    session.ui.confirm(&what, &format!("Break the lock {key}")).await?;
     message.validate_only = false;
     message.expected_token = Some(lock.token);
-    let answer = session.client.call(Kind::CHANGE, message).await?;
-    session.ui.show(&answer, |_| format!("lock {key} broken"))
+    session.change(message, &format!("lock {key} broken")).await
 }
 
 fn lock_text(lock: &Lock) -> String {
@@ -84,12 +77,10 @@ pub(super) async fn end_lease(mut session: Session, id: u64, only_plan: bool) ->
     let what =
         format!("lease {id} of {} has {} keys, which are deleted", or_none(&lease.owner), lease.key_count);
     if only_plan {
-        return session.ui.show(&planning, |_| what);
+        return session.ui.show(&planning, &what);
     }
-    print_status(&what)?;
-    session.ui.confirm(&format!("End lease {id}")).await?;
-    let answer = session.client.call(Kind::CHANGE, EndLeaseRequest { id, validate_only: false }).await?;
-    session.ui.show(&answer, |_| format!("lease {id} ended"))
+    session.ui.confirm(&what, &format!("End lease {id}")).await?;
+    session.change(EndLeaseRequest { id, validate_only: false }, &format!("lease {id} ended")).await
 }
 
 fn time_left(lease: &Lease) -> String {

@@ -6,7 +6,6 @@ use super::Session;
 use crate::connection::Kind;
 use crate::error::Error;
 use crate::flags::{MaintenanceAction, Switch};
-use crate::output::print_status;
 use crate::render::or_none;
 use crate::render::table::table;
 
@@ -14,24 +13,20 @@ pub(super) async fn mode(mut session: Session, action: MaintenanceAction) -> Res
     let mode_text = |enabled: bool| format!("maintenance mode is {}", if enabled { "on" } else { "off" });
     if action == MaintenanceAction::Status {
         let answer = session.client.call(Kind::READ, GetMaintenanceModeRequest {}).await?;
-        return session.ui.show(&answer, |answer| mode_text(answer.enabled));
+        return session.ui.show(&answer, &mode_text(answer.enabled));
     }
     if action == MaintenanceAction::On {
-        print_status(
-            "all nodes reject writes until `vaylixctl maintenance off`; to service one machine, see `vaylixctl drain`",
-        )?;
-        session.ui.confirm("Turn maintenance mode on").await?;
+        let effect = "all nodes reject writes until `vaylixctl maintenance off`; to service one machine, see `vaylixctl drain`";
+        session.ui.confirm(effect, "Turn maintenance mode on").await?;
     }
-    let answer = session
-        .client
-        .call(Kind::CHANGE, SetMaintenanceModeRequest { enabled: Some(action == MaintenanceAction::On) })
-        .await?;
-    session.ui.show(&answer, |answer| mode_text(answer.enabled))
+    let enabled = Some(action == MaintenanceAction::On);
+    let answer = session.client.call(Kind::CHANGE, SetMaintenanceModeRequest { enabled }).await?;
+    session.ui.show(&answer, &mode_text(answer.enabled))
 }
 
 pub(super) async fn snapshot(mut session: Session) -> Result<(), Error> {
     let answer = session.client.call(Kind::LONG_CHANGE, TakeSnapshotRequest {}).await?;
-    session.ui.show(&answer, |answer| format!("{} has taken a snapshot", node(answer.header.as_ref())))
+    session.ui.show(&answer, &format!("{} has taken a snapshot", node(answer.header.as_ref())))
 }
 
 pub(super) async fn drain(mut session: Session, state: Switch) -> Result<(), Error> {
@@ -39,23 +34,19 @@ pub(super) async fn drain(mut session: Session, state: Switch) -> Result<(), Err
     if state == Switch::On {
         let status = super::cluster::get_status(&mut session.client).await?;
         let name = node(status.header.as_ref());
-        print_status(&format!(
-            "{name} fails readiness, transfers leadership, and does not become leader again"
-        ))?;
-        session.ui.confirm(&format!("Drain {name}")).await?;
+        let effect =
+            format!("{name} fails readiness, transfers leadership, and does not become leader again");
+        session.ui.confirm(&effect, &format!("Drain {name}")).await?;
     }
     let answer = session.client.call(Kind::CHANGE, message).await?;
-    session.ui.show(&answer, |answer| {
-        let state = if answer.draining { "is draining" } else { "is not draining" };
-        format!("{} {state}", node(answer.header.as_ref()))
-    })
+    let state = if answer.draining { "is draining" } else { "is not draining" };
+    session.ui.show(&answer, &format!("{} {state}", node(answer.header.as_ref())))
 }
 
 pub(super) async fn rotate_key(mut session: Session) -> Result<(), Error> {
     let answer = session.client.call(Kind::CHANGE, RotateStorageKeyRequest {}).await?;
-    session.ui.show(&answer, |answer| {
-        format!("{} writes under the key {}", node(answer.header.as_ref()), answer.key_id)
-    })
+    let text = format!("{} writes under the key {}", node(answer.header.as_ref()), answer.key_id);
+    session.ui.show(&answer, &text)
 }
 
 pub(super) async fn settings(mut session: Session, only_chosen: bool) -> Result<(), Error> {
@@ -63,18 +54,12 @@ pub(super) async fn settings(mut session: Session, only_chosen: bool) -> Result<
     if only_chosen {
         answer.settings.retain(|setting| setting.source() != SettingSource::Default);
     }
-    session.ui.show(&answer, |answer| {
-        let row = |setting: &Setting| {
-            vec![
-                setting.name.clone(),
-                or_none(&setting.value),
-                source(setting.source()).to_owned(),
-                or_none(&setting.origin),
-            ]
-        };
-        let rows: Vec<_> = answer.settings.iter().map(row).collect();
-        table(&["OPTION", "VALUE", "SOURCE", "ORIGIN"], &rows)
-    })
+    let row = |setting: &Setting| {
+        let source = source(setting.source()).to_owned();
+        vec![setting.name.clone(), or_none(&setting.value), source, or_none(&setting.origin)]
+    };
+    let text = table(&["OPTION", "VALUE", "SOURCE", "ORIGIN"], answer.settings.iter().map(row));
+    session.ui.show(&answer, &text)
 }
 
 fn source(source: SettingSource) -> &'static str {

@@ -1,4 +1,4 @@
-//! The commands, one function for each.
+//! The commands, in a module for each group.
 
 mod access;
 mod audit;
@@ -17,17 +17,29 @@ mod watch;
 
 use std::path::Path;
 
-use crate::connection::Client;
+use serde::Serialize;
+use vaylix_admin_proto::Unary;
+
+use crate::connection::{Client, Kind};
 use crate::error::Error;
-use crate::flags::{Command, Flags};
+use crate::flags::{
+    BackupVerb, Command, Flags, KeyVerb, LeaderVerb, LeaseVerb, LockVerb, MaintenanceAction, MemberVerb,
+    RoleVerb, SessionVerb, StorageVerb, Switch, UpgradeVerb, UserVerb,
+};
 use crate::output::Ui;
-use crate::password;
 use crate::settings::{self, Settings};
 
 /// The state that all commands need.
 struct Session {
     client: Client,
     ui: Ui,
+}
+
+impl Session {
+    /// Requests a change and prints the response; `done` is its form for people.
+    async fn change(&mut self, message: impl Unary<Response: Serialize>, done: &str) -> Result<(), Error> {
+        self.ui.show(&self.client.call(Kind::CHANGE, message).await?, done)
+    }
 }
 
 /// Runs the command.
@@ -58,13 +70,9 @@ pub(crate) fn run(flags: &Flags) -> Result<(), Error> {
 
 /// Refuses commands that could not be completed, before asking for a password.
 fn check_preconditions(command: &Command, ui: Ui) -> Result<(), Error> {
-    use crate::flags::{
-        BackupVerb, KeyVerb, LeaderVerb, LeaseVerb, LockVerb, MaintenanceAction, MemberVerb, RoleVerb,
-        SessionVerb, Switch, UpgradeVerb, UserVerb,
-    };
     match command {
         Command::Key(KeyVerb::Get { raw: true, .. }) if !ui.is_table() => {
-            Err(Error::Usage("--raw and --output exclude each other".to_owned()))
+            Err(Error::usage("--raw and --output exclude each other"))
         }
         Command::Key(KeyVerb::Put(change)) => change.value.file.as_deref().map_or(Ok(()), check_readable),
         Command::Key(KeyVerb::Txn { file }) => txn::check(file),
@@ -102,18 +110,12 @@ async fn dispatch(
     user: &str,
     login: Option<&settings::Login>,
 ) -> Result<(), Error> {
-    use crate::flags::{
-        KeyVerb, LeaderVerb, LeaseVerb, LockVerb, MemberVerb, StorageVerb, UpgradeVerb, UserVerb,
-    };
     match command {
         Command::Status { watch: false } => cluster::status(session).await,
         Command::Status { watch: true } => cluster::watch(session).await,
         Command::Health => cluster::health(session).await,
         Command::Members => cluster::members(session).await,
-        Command::Member(MemberVerb::Add { name, address, plan }) => {
-            cluster::add(session, name, address, *plan).await
-        }
-        Command::Member(MemberVerb::Remove { name, plan }) => cluster::remove(session, name, *plan).await,
+        Command::Member(verb) => cluster::member(session, verb).await,
         Command::Leader(LeaderVerb::Transfer { name }) => cluster::transfer(session, name.as_deref()).await,
         Command::Upgrade(UpgradeVerb::Status) => upgrade::status(session).await,
         Command::Upgrade(UpgradeVerb::Finalize { plan }) => upgrade::finalize(session, *plan).await,
@@ -122,41 +124,15 @@ async fn dispatch(
         Command::Drain { state } => maintenance::drain(session, *state).await,
         Command::Settings { chosen } => maintenance::settings(session, *chosen).await,
         Command::Storage(StorageVerb::Verify) => storage::verify(session).await,
-        Command::Storage(StorageVerb::RotateKey) | Command::Key(KeyVerb::Rotate) => {
-            maintenance::rotate_key(session).await
-        }
-        Command::Key(KeyVerb::List(choice)) => keys::list(session, choice).await,
-        Command::Key(KeyVerb::Get { key, raw }) => keys::get(session, key, *raw).await,
-        Command::Key(KeyVerb::Put(change)) => keys::put(session, change).await,
-        Command::Key(KeyVerb::Delete { prefix: Some(prefix), plan, .. }) => {
-            keys::delete_prefix(session, prefix, *plan).await
-        }
-        Command::Key(KeyVerb::Delete { key, expected_version, .. }) => {
-            keys::delete(session, key.as_deref().unwrap_or_default(), *expected_version).await
-        }
-        Command::Key(KeyVerb::Txn { file }) => txn::execute(session, file).await,
-        Command::Key(KeyVerb::Expire { key, seconds }) => keys::expire(session, key, *seconds).await,
-        Command::Key(KeyVerb::Persist { key }) => keys::persist(session, key).await,
+        Command::Storage(StorageVerb::RotateKey) => maintenance::rotate_key(session).await,
+        Command::Key(verb) => keys::run(session, verb).await,
         Command::Watch(choice) => watch::run(session, choice).await,
         Command::Lock(LockVerb::List) => locks::list(session).await,
         Command::Lock(LockVerb::Break { key, plan }) => locks::break_lock(session, key, *plan).await,
         Command::Lease(LeaseVerb::List) => locks::leases(session).await,
         Command::Lease(LeaseVerb::End { id, plan }) => locks::end_lease(session, *id, *plan).await,
         Command::Backup(verb) => backup::run(session, verb).await,
-        Command::User(UserVerb::Create { name, new_password }) => {
-            let password = password::new_password(new_password, name)?;
-            access::create_user(session, name, password).await
-        }
-        Command::User(UserVerb::Password { name, new_password }) => {
-            let name = name.as_deref().unwrap_or(user);
-            let password = password::new_password(new_password, name)?;
-            access::set_password(session, name, password).await
-        }
-        Command::User(UserVerb::List) => access::users(session).await,
-        Command::User(UserVerb::Drop { name }) => access::drop_user(session, name).await,
-        Command::User(UserVerb::Rights { name, permission, key }) => {
-            access::rights(session, name, permission.as_deref(), key.as_deref()).await
-        }
+        Command::User(verb) => access::user(session, verb, user).await,
         Command::Role(verb) => access::role(session, verb).await,
         Command::Grant(verb) => access::grant(session, verb).await,
         Command::Whoami => access::whoami(session).await,

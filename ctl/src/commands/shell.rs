@@ -7,7 +7,7 @@ use clap_complete::Shell;
 
 use crate::error::{Error, file_error};
 use crate::flags::Flags;
-use crate::output::write_text;
+use crate::output::write;
 
 /// The completions of clap for bash always offer all options; this replaces them.
 const BASH_COMPLETION: &str = include_str!("offer.bash");
@@ -18,7 +18,7 @@ pub(super) fn completions(shell: Shell) -> Result<(), Error> {
     if shell == Shell::Bash {
         script.extend_from_slice(BASH_COMPLETION.as_bytes());
     }
-    write_text(&String::from_utf8_lossy(&script))
+    write(script)
 }
 
 pub(super) fn man(dir: &Path) -> Result<(), Error> {

@@ -4,7 +4,6 @@ use vaylix_admin_proto::v1::verify_storage_response::Event;
 use vaylix_admin_proto::v1::*;
 
 use super::Session;
-use super::cluster::next;
 use super::maintenance::node;
 use crate::error::{Error, FailedEndpoint};
 use crate::output::{Progress, print_status};
@@ -14,27 +13,24 @@ use crate::render::{bytes, or_none, time};
 /// Prints each finding as it arrives, and then a summary. Findings cause a failure.
 pub(super) async fn verify(mut session: Session) -> Result<(), Error> {
     let mut stream = session.client.open(VerifyStorageRequest {}).await?;
-    let address = session.client.connected_node().await?.address;
     let mut progress = Progress::new("verifying".to_owned(), 0);
-    while let Some(response) = next(&mut stream, &address).await? {
+    while let Some(response) = stream.next().await? {
         match &response.event {
             Some(Event::Waiting(_)) => {
-                print_status(&format!(
-                    "another verification is running on {}; waiting for it",
-                    node(response.header.as_ref())
-                ))?;
+                let node = node(response.header.as_ref());
+                print_status(&format!("another verification is running on {node}; waiting for it"))?;
             }
             Some(Event::Progress(StorageProgress { done_bytes, total_bytes })) => {
                 progress.set(*done_bytes, *total_bytes)?;
             }
             Some(Event::Finding(finding)) => {
                 progress.interrupt()?;
-                session.ui.show_next(&response, |_| line(finding))?;
+                session.ui.show_next(&response, &line(finding))?;
             }
             Some(Event::Done(done)) => {
                 progress.set(done.byte_count, done.byte_count)?;
                 drop(progress);
-                session.ui.show_next(&response, |_| summary(done))?;
+                session.ui.show_next(&response, &summary(done))?;
                 return if done.finding_count == 0 { Ok(()) } else { Err(Error::Negative) };
             }
             // An event of a later release.
@@ -42,7 +38,7 @@ pub(super) async fn verify(mut session: Session) -> Result<(), Error> {
         }
     }
     let reason = "the verification stream ended early".to_owned();
-    Err(Error::Unreachable(vec![FailedEndpoint::unreachable(&address, reason)]))
+    Err(Error::Unreachable(vec![FailedEndpoint::unreachable(&stream.node.address, reason)]))
 }
 
 fn line(finding: &StorageFinding) -> String {

@@ -8,12 +8,13 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::sync::Notify;
 use vaylix_admin_proto::v1::*;
+use vaylix_proto::Code;
 
 use super::Session;
 use super::cluster::{get_status, leader, role};
 use crate::connection::{Client, Kind};
 use crate::error::{Error, FailedEndpoint};
-use crate::output::{Ui, write_text};
+use crate::output::{Ui, write};
 use crate::render::table::table;
 use crate::render::{bytes, time, yes_or_no};
 use crate::settings::Login;
@@ -40,7 +41,7 @@ struct MonitoredEndpoint {
 }
 
 /// The last result of an endpoint.
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct EndpointStatus {
     endpoint: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -53,6 +54,10 @@ struct EndpointStatus {
 }
 
 impl EndpointStatus {
+    fn pending(endpoint: String) -> Self {
+        Self { endpoint, ..Self::default() }
+    }
+
     fn is_pending(&self) -> bool {
         self.answer.is_none() && self.problem.is_none()
     }
@@ -77,14 +82,8 @@ pub(super) async fn run(session: Session, login: Option<&Login>, once: bool) -> 
         has_token: false,
     };
     let mut monitored: Vec<_> = session.client.endpoints().iter().map(monitor).collect();
-    let pending = |endpoint: &MonitoredEndpoint| EndpointStatus {
-        endpoint: endpoint.address.clone(),
-        answer: None,
-        problem: None,
-        failure: None,
-    };
-    let dashboard = Dashboard { endpoints: monitored.iter().map(pending).collect() };
-    let shared = SharedDashboard { dashboard: RefCell::new(dashboard), changed: Notify::new() };
+    let endpoints = session.client.endpoints().iter().cloned().map(EndpointStatus::pending).collect();
+    let shared = SharedDashboard { dashboard: RefCell::new(Dashboard { endpoints }), changed: Notify::new() };
     let can_redraw = session.ui.can_redraw() && !once;
     let result = tokio::select! {
         // If all endpoints refuse the login, that is a failure, even if all results have been shown.
@@ -93,7 +92,7 @@ pub(super) async fn run(session: Session, login: Option<&Login>, once: bool) -> 
         result = show(&shared, session.ui, once) => result,
         stopped = tokio::signal::ctrl_c() => match stopped {
             // On the line after the `^C` of the terminal.
-            Ok(()) if can_redraw => write_text("\n"),
+            Ok(()) if can_redraw => write("\n"),
             stopped => stopped.map_err(Error::from),
         },
     };
@@ -122,25 +121,26 @@ async fn show(shared: &SharedDashboard, ui: Ui, once: bool) -> Result<(), Error>
     if once {
         all_answered.await;
         let dashboard = shared.dashboard.borrow();
-        ui.show(&*dashboard, dashboard_table)?;
+        ui.show(&*dashboard, &dashboard_table(&dashboard))?;
         return check_any_answered(&dashboard.endpoints);
     }
     // A slow endpoint does not delay the display of the others.
     let _ = tokio::time::timeout(REFRESH_INTERVAL, all_answered).await;
     if ui.can_redraw() {
-        write_text(CLEAR_ALL)?;
+        write(CLEAR_ALL)?;
     }
     loop {
+        let table = dashboard_table(&shared.dashboard.borrow());
         if ui.can_redraw() {
             let mut text = HOME.to_owned();
             let now = time::timestamp(time::now_ms());
-            for line in [&*now, ""].into_iter().chain(dashboard_table(&shared.dashboard.borrow()).lines()) {
+            for line in [&*now, ""].into_iter().chain(table.lines()) {
                 text.extend([line, CLEAR_LINE, "\n"]);
             }
             text.push_str(CLEAR_REST);
-            write_text(&text)?;
+            write(&text)?;
         } else {
-            ui.show_next(&*shared.dashboard.borrow(), dashboard_table)?;
+            ui.show_next(&*shared.dashboard.borrow(), &table)?;
         }
         tokio::time::sleep(REFRESH_INTERVAL).await;
     }
@@ -179,30 +179,28 @@ impl MonitoredEndpoint {
     async fn watch(&mut self, login: Option<&Login>, index: usize, shared: &SharedDashboard) -> Error {
         loop {
             let result = tokio::time::timeout(ANSWER_TIME_MAX, self.status(login)).await;
-            let (mut answer, mut problem, mut refusal) = (None, None, None);
-            let mut failure = None;
+            let (mut status, mut refusal) = (EndpointStatus::pending(self.address.clone()), None);
             match result {
-                Ok(Ok(status)) => answer = Some(status),
+                Ok(Ok(answer)) => status.answer = Some(answer),
                 // There is only one endpoint, and the row contains its name already.
                 Ok(Err(Error::Unreachable(mut failures))) => {
-                    failure = failures.pop();
-                    problem = failure.as_ref().map(failure_text);
+                    status.failure = failures.pop();
+                    status.problem = status.failure.as_ref().map(failure_text);
                 }
                 Ok(Err(error)) => {
-                    problem = Some(error.to_string());
-                    refusal = Some(error).filter(Error::is_login_refused);
+                    status.problem = Some(error.to_string());
+                    refusal = Some(error).filter(|error| error.is(Code::AuthenticationFailed));
                 }
                 Err(_) => {
                     let reason = "request timed out";
-                    failure = Some(FailedEndpoint::unreachable(&self.address, reason.to_owned()));
-                    problem = Some(reason.to_owned());
+                    status.failure = Some(FailedEndpoint::unreachable(&self.address, reason.to_owned()));
+                    status.problem = Some(reason.to_owned());
                 }
             }
-            if answer.is_none() {
+            if status.answer.is_none() {
                 self.client.disconnect();
             }
-            shared.dashboard.borrow_mut().endpoints[index] =
-                EndpointStatus { endpoint: self.address.clone(), answer, problem, failure };
+            shared.dashboard.borrow_mut().endpoints[index] = status;
             shared.changed.notify_one();
             if let Some(refusal) = refusal {
                 return refusal;
@@ -226,7 +224,7 @@ impl MonitoredEndpoint {
         if self.has_token {
             match get_status(&mut self.client).await {
                 // The token has expired, or the server has been restarted.
-                Err(error) if error.needs_login() => self.has_token = false,
+                Err(error) if error.is(Code::AuthenticationRequired) => self.has_token = false,
                 answer => return answer,
             }
         }
@@ -248,31 +246,24 @@ fn failure_text(failure: &FailedEndpoint) -> String {
 }
 
 fn dashboard_table(dashboard: &Dashboard) -> String {
-    table(&HEADS, &dashboard.endpoints.iter().map(row).collect::<Vec<_>>())
+    table(&HEADS, dashboard.endpoints.iter().map(row))
 }
 
 fn row(entry: &EndpointStatus) -> Vec<String> {
-    let unknown = || "-".to_owned();
     let Some(answer) = &entry.answer else {
-        let mut row = vec![entry.endpoint.clone()];
-        row.extend(std::iter::repeat_with(unknown).take(HEADS.len() - 2));
-        row.push(entry.problem.clone().unwrap_or_default());
-        return row;
+        let (unknown, problem) = (vec!["-".to_owned(); HEADS.len() - 2], entry.problem.clone());
+        return [vec![entry.endpoint.clone()], unknown, vec![problem.unwrap_or_default()]].concat();
     };
     let header = answer.header.clone().unwrap_or_default();
     let status = answer.status.clone().unwrap_or_default();
     let wal = status.wal.clone().unwrap_or_default();
     let lag = status.last_index.max(status.committed_index).saturating_sub(status.applied_index);
-    let mut notes = Vec::new();
-    if !status.ready {
-        notes.push(status.reason.clone());
-    }
-    if status.draining {
-        notes.push("draining".to_owned());
-    }
-    if status.maintenance_mode {
-        notes.push("maintenance".to_owned());
-    }
+    let notes = [
+        (!status.ready, &*status.reason),
+        (status.draining, "draining"),
+        (status.maintenance_mode, "maintenance"),
+    ];
+    let notes: Vec<_> = notes.into_iter().filter_map(|(applies, note)| applies.then_some(note)).collect();
     vec![
         entry.endpoint.clone(),
         header.node_name,

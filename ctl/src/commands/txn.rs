@@ -23,34 +23,28 @@ const STDIN: &str = "-";
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 pub(super) async fn execute(mut session: Session, file: &Path) -> Result<(), Error> {
-    let request = parse(&read(file)?).map_err(|problem| Error::file(file, problem))?;
+    let request = read(file)?;
     let steps = |branch: &[TxnStep]| branch.iter().map(describe).collect::<Vec<_>>();
     let (then, otherwise) = (steps(&request.then), steps(&request.otherwise));
     let answer = session.client.call(Kind::CHANGE, request).await?;
     let succeeded = answer.succeeded();
-    session.ui.show(&answer, |answer| {
-        let (hold, steps) = if succeeded { ("hold", then) } else { ("do not hold", otherwise) };
-        let mut text = format!("the conditions {hold}; revision {}", answer.revision);
-        if !steps.is_empty() {
-            let rows = steps.into_iter().zip(&answer.results).map(|(step, result)| vec![step, shown(result)]);
-            text.push('\n');
-            text.push_str(&table(&["STEP", "RESULT"], &rows.collect::<Vec<_>>()));
-        }
-        text
-    })?;
+    let (hold, steps) = if succeeded { ("hold", then) } else { ("do not hold", otherwise) };
+    let mut text = format!("the conditions {hold}; revision {}", answer.revision);
+    if !steps.is_empty() {
+        let rows = steps.into_iter().zip(&answer.results).map(|(step, result)| vec![step, shown(result)]);
+        text = format!("{text}\n{}", table(&["STEP", "RESULT"], rows));
+    }
+    session.ui.show(&answer, &text)?;
     if succeeded { Ok(()) } else { Err(Error::Negative) }
 }
 
 /// Checks a transaction before anything else is done for it.
 pub(super) fn check(file: &Path) -> Result<(), Error> {
     // What is read from standard input is gone.
-    if file == Path::new(STDIN) {
-        return Ok(());
-    }
-    parse(&read(file)?).map(drop).map_err(|problem| Error::file(file, problem))
+    if file == Path::new(STDIN) { Ok(()) } else { read(file).map(drop) }
 }
 
-fn read(file: &Path) -> Result<String, Error> {
+fn read(file: &Path) -> Result<TxnRequest, Error> {
     let mut text = String::new();
     let limit = FILE_BYTES_MAX + 1;
     if file == Path::new(STDIN) {
@@ -62,7 +56,7 @@ fn read(file: &Path) -> Result<String, Error> {
     if text.len() as u64 > FILE_BYTES_MAX {
         return Err(Error::file(file, "it is longer than 1 MiB, the maximum of the control plane"));
     }
-    Ok(text)
+    parse(&text).map_err(|problem| Error::file(file, problem))
 }
 
 /// The transaction in a file, or what is wrong with it. `txn` and `commit` around the lines may be missing.

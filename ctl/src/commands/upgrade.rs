@@ -5,46 +5,39 @@ use vaylix_admin_proto::v1::*;
 use super::Session;
 use crate::connection::Kind;
 use crate::error::Error;
-use crate::output::print_status;
 use crate::render::or_none;
 use crate::render::table::table;
 
 pub(super) async fn status(mut session: Session) -> Result<(), Error> {
     let answer = session.client.call(Kind::READ, GetUpgradeRequest {}).await?;
-    session.ui.show(&answer, |answer| text(&answer.upgrade.clone().unwrap_or_default()))
+    session.ui.show(&answer, &text(&answer.upgrade.clone().unwrap_or_default()))
 }
 
 pub(super) async fn finalize(mut session: Session, only_plan: bool) -> Result<(), Error> {
     let planning = session.client.call(Kind::READ, FinalizeUpgradeRequest { validate_only: true }).await?;
     let upgrade = planning.upgrade.clone().unwrap_or_default();
     if only_plan || upgrade.feature_level == upgrade.next_feature_level {
-        return session.ui.show(&planning, |_| text(&upgrade));
+        return session.ui.show(&planning, &text(&upgrade));
     }
-    print_status(&text(&upgrade))?;
-    session.ui.confirm("No node can go back to an earlier release afterwards. Finalize the upgrade").await?;
+    let question = "No node can go back to an earlier release afterwards. Finalize the upgrade";
+    session.ui.confirm(&text(&upgrade), question).await?;
     let answer =
         session.client.call(Kind::LONG_CHANGE, FinalizeUpgradeRequest { validate_only: false }).await?;
-    session.ui.show(&answer, |answer| text(&answer.upgrade.clone().unwrap_or_default()))
+    session.ui.show(&answer, &text(&answer.upgrade.clone().unwrap_or_default()))
 }
 
 fn text(upgrade: &UpgradeStatus) -> String {
     let UpgradeStatus { feature_level, next_feature_level, members, obstacle } = upgrade;
-    let rows: Vec<_> = members
-        .iter()
-        .map(|member| {
-            vec![or_none(&member.name), or_none(&member.version), member.supported_feature_level.to_string()]
-        })
-        .collect();
-    let summary = if feature_level == next_feature_level {
-        format!("The cluster has feature level {feature_level}: there is nothing to finalize.")
+    let rows = members.iter().map(|member| {
+        vec![or_none(&member.name), or_none(&member.version), member.supported_feature_level.to_string()]
+    });
+    let next = if feature_level == next_feature_level {
+        ": there is nothing to finalize".to_owned()
     } else if obstacle.is_empty() {
-        format!(
-            "The cluster has feature level {feature_level}. All nodes support {next_feature_level}: run vaylixctl upgrade finalize."
-        )
+        format!(". All nodes support {next_feature_level}: run vaylixctl upgrade finalize")
     } else {
-        format!(
-            "The cluster has feature level {feature_level}. It cannot get {next_feature_level} yet: {obstacle}."
-        )
+        format!(". It cannot get {next_feature_level} yet: {obstacle}")
     };
-    format!("{}\n\n{summary}", table(&["NAME", "RELEASE", "SUPPORTS"], &rows))
+    let members = table(&["NAME", "RELEASE", "SUPPORTS"], rows);
+    format!("{members}\n\nThe cluster has feature level {feature_level}{next}.")
 }

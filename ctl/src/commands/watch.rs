@@ -6,7 +6,6 @@ use tokio::time::{Instant, sleep, timeout};
 use vaylix_admin_proto::v1::*;
 
 use super::Session;
-use super::cluster::next;
 use super::keys::value_cell;
 use crate::error::Error;
 use crate::flags::WatchChoice;
@@ -65,12 +64,11 @@ impl Watch {
     /// Prints what one endpoint sends. Returns why it sends nothing more.
     async fn follow(&mut self, session: &mut Session) -> Result<&'static str, Error> {
         let mut stream = session.client.open(self.request.clone()).await?;
-        let node = session.client.connected_node().await?;
-        if !std::mem::replace(&mut self.has_begun, true) && session.ui.is_table() {
-            print(&line(&WIDTHS, HEADS.into_iter()))?;
+        if !std::mem::replace(&mut self.has_begun, true) {
+            session.ui.show_heads(&WIDTHS, &HEADS)?;
         }
         loop {
-            let response = match timeout(SILENCE_TIME_MAX, next(&mut stream, &node.address)).await {
+            let response = match timeout(SILENCE_TIME_MAX, stream.next()).await {
                 Ok(Ok(Some(response))) => response,
                 Ok(Ok(None)) => return Ok("the stream has ended"),
                 Ok(Err(error)) => return Err(error),
@@ -87,12 +85,12 @@ impl Watch {
 
 fn show(session: &Session, response: &WatchResponse) -> Result<(), Error> {
     if !session.ui.is_table() {
-        return session.ui.show_next(response, |_| String::new());
+        return session.ui.show_next(response, "");
     }
     if response.kind == "resync" {
         print_status(&format!("changes are missing ({}): the present keys follow", response.reason))?;
     }
-    rows(response).iter().try_for_each(|row| print(&line(&WIDTHS, row.iter().map(String::as_str))))
+    rows(response).iter().try_for_each(|row| print(&line(&WIDTHS, row)))
 }
 
 /// One row for each present key, and for each change.

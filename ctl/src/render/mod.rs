@@ -25,18 +25,9 @@ pub(crate) fn bytes(count: u64) -> String {
     if count < 1024 {
         return format!("{count} B");
     }
-    let mut whole = count;
-    let mut rest = 0;
-    let mut unit = "B";
-    for next in UNITS {
-        if whole < 1024 {
-            break;
-        }
-        rest = whole % 1024;
-        whole /= 1024;
-        unit = next;
-    }
-    format!("{whole}.{} {unit}", rest * 10 / 1024)
+    let power = (count.ilog(1024) as usize).min(UNITS.len());
+    let in_smaller_unit = count >> (10 * (power - 1));
+    format!("{}.{} {}", in_smaller_unit / 1024, in_smaller_unit % 1024 * 10 / 1024, UNITS[power - 1])
 }
 
 #[cfg(test)]

@@ -6,23 +6,24 @@ use unicode_width::UnicodeWidthStr as _;
 const GAP: usize = 2;
 
 /// Headings and rows; each column is as wide as its widest cell. No line feed at the end.
-pub(crate) fn table(heads: &[&str], rows: &[Vec<String>]) -> String {
+pub(crate) fn table(heads: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
+    let rows: Vec<_> = rows.into_iter().collect();
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column)).map(|cell| visible(cell).width());
         cells.chain([heads[column].width()]).max().unwrap_or_default()
     };
     let widths: Vec<_> = (0..heads.len()).map(width).collect();
-    let mut lines = vec![line(&widths, heads.iter().copied())];
-    lines.extend(rows.iter().map(|row| line(&widths, row.iter().map(String::as_str))));
+    let mut lines = vec![line(&widths, heads)];
+    lines.extend(rows.iter().map(|row| line(&widths, row)));
     lines.join("\n")
 }
 
 /// One row in columns of at least these widths; the last cell is not padded.
-pub(crate) fn line<'a>(widths: &[usize], cells: impl Iterator<Item = &'a str>) -> String {
+pub(crate) fn line(widths: &[usize], cells: &[impl AsRef<str>]) -> String {
     let mut line = String::new();
     let mut padding = 0;
-    for (cell, width) in cells.zip(widths) {
-        let cell = visible(cell);
+    for (cell, width) in cells.iter().zip(widths) {
+        let cell = visible(cell.as_ref());
         line.extend(std::iter::repeat_n(' ', padding));
         line.push_str(&cell);
         padding = width.saturating_sub(cell.width()) + GAP;
@@ -34,8 +35,7 @@ pub(crate) fn line<'a>(widths: &[usize], cells: impl Iterator<Item = &'a str>) -
 /// Named values, one per line.
 pub(crate) fn fields(fields: &[(&str, String)]) -> String {
     let widest = fields.iter().map(|(name, _)| name.width()).max().unwrap_or_default() + 1;
-    let lines =
-        fields.iter().map(|(name, value)| line(&[widest, 0], [&*format!("{name}:"), value].into_iter()));
+    let lines = fields.iter().map(|(name, value)| line(&[widest, 0], &[&format!("{name}:"), value]));
     lines.collect::<Vec<_>>().join("\n")
 }
 
@@ -51,12 +51,12 @@ mod tests {
     #[test]
     fn columns_line_up_without_blanks_at_the_end() {
         let rows = [vec!["n1".to_owned(), "日本".to_owned(), "x".to_owned()], vec!["longer".to_owned()]];
-        assert_eq!(table(&["NAME", "B", "C"], &rows), "NAME    B     C\nn1      日本  x\nlonger");
+        assert_eq!(table(&["NAME", "B", "C"], rows), "NAME    B     C\nn1      日本  x\nlonger");
     }
 
     #[test]
     fn an_empty_table_is_its_heads() {
-        assert_eq!(table(&["A", "B"], &[]), "A  B");
+        assert_eq!(table(&["A", "B"], []), "A  B");
     }
 
     #[test]
@@ -69,6 +69,6 @@ mod tests {
 
     #[test]
     fn control_characters_are_replaced() {
-        assert_eq!(table(&["A"], &[vec!["\u{1b}[2J\n".to_owned()]]), "A\n\u{fffd}[2J\u{fffd}");
+        assert_eq!(table(&["A"], [vec!["\u{1b}[2J\n".to_owned()]]), "A\n\u{fffd}[2J\u{fffd}");
     }
 }

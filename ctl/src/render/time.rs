@@ -1,7 +1,6 @@
 //! Times as the tables show them, and as options take them: RFC 3339 in UTC.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
+pub(crate) use vaylix_settings::timestamp::now_ms;
 use vaylix_settings::timestamp::{parse_rfc3339, rfc3339, rfc3339_seconds};
 
 /// A time in seconds; `-` for 0, which means never.
@@ -12,12 +11,6 @@ pub(crate) fn timestamp(ms: u64) -> String {
 /// A time in milliseconds.
 pub(crate) fn timestamp_millis(ms: u64) -> String {
     rfc3339(ms).unwrap_or_else(|| ms.to_string())
-}
-
-/// The current time, in milliseconds since 1970.
-pub(crate) fn now_ms() -> u64 {
-    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// The milliseconds since 1970 of a time.

@@ -5,70 +5,29 @@ use serde_json::Value;
 
 /// A document, with a line feed at its end.
 pub(crate) fn document(value: &Value) -> String {
-    let mut text = String::new();
-    match scalar(value) {
-        Some(scalar) => {
-            text.push_str(&scalar);
-            text.push('\n');
-        }
-        None => block(value, 0, false, &mut text),
-    }
-    text
+    block(value) + "\n"
 }
 
-/// A value that fits on one line; none for lists and maps with content.
-fn scalar(value: &Value) -> Option<String> {
-    match value {
-        Value::Array(items) if items.is_empty() => Some("[]".to_owned()),
-        Value::Object(fields) if fields.is_empty() => Some("{}".to_owned()),
-        Value::Array(_) | Value::Object(_) => None,
-        Value::String(text) => Some(quoted(text)),
-        Value::Null | Value::Bool(_) | Value::Number(_) => Some(value.to_string()),
-    }
-}
-
-/// The lines of a list or a map. With `follows_dash` the first line is not indented: the dash of a list item is before
-/// it.
-fn block(value: &Value, depth: usize, follows_dash: bool, text: &mut String) {
-    let begin = |text: &mut String, first: bool| {
-        if !(first && follows_dash) {
-            text.extend(std::iter::repeat_n("  ", depth));
-        }
+/// The lines of a value. Strings have none of their own: their line feeds are escaped.
+fn block(value: &Value) -> String {
+    let indented = |value| block(value).replace('\n', "\n  ");
+    let field = |(name, value): (&String, _)| {
+        let gap = if has_content(value) { "\n  " } else { " " };
+        format!("{}:{gap}{}", quoted(name), indented(value))
     };
+    let item = |value| format!("- {}", indented(value));
     match value {
-        Value::Array(items) => {
-            for (index, item) in items.iter().enumerate() {
-                begin(text, index == 0);
-                text.push_str("- ");
-                match scalar(item) {
-                    Some(scalar) => {
-                        text.push_str(&scalar);
-                        text.push('\n');
-                    }
-                    None => block(item, depth + 1, true, text),
-                }
-            }
-        }
-        Value::Object(fields) => {
-            for (index, (name, field)) in fields.iter().enumerate() {
-                begin(text, index == 0);
-                text.push_str(&quoted(name));
-                text.push(':');
-                match scalar(field) {
-                    Some(scalar) => {
-                        text.push(' ');
-                        text.push_str(&scalar);
-                        text.push('\n');
-                    }
-                    None => {
-                        text.push('\n');
-                        block(field, depth + 1, false, text);
-                    }
-                }
-            }
-        }
-        _ => {}
+        Value::Array(items) if !items.is_empty() => items.iter().map(item).collect::<Vec<_>>().join("\n"),
+        Value::Object(map) if !map.is_empty() => map.iter().map(field).collect::<Vec<_>>().join("\n"),
+        Value::String(text) => quoted(text),
+        _ => value.to_string(),
     }
+}
+
+/// Whether it is a list or a map that is not empty.
+fn has_content(value: &Value) -> bool {
+    value.as_array().is_some_and(|items| !items.is_empty())
+        || value.as_object().is_some_and(|map| !map.is_empty())
 }
 
 /// Words that YAML 1.1 interprets as another type than a string.
