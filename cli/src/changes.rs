@@ -5,9 +5,11 @@
 
 use std::collections::{HashMap, HashSet};
 
-use vaylix_client::{Cause, Client, Entry, Error, Event, ResyncReason, Value, Watch};
+use vaylix_client::{Cause, Entry, Error, Event, Options, ResyncReason, Value, Watch};
 use vaylix_proto::Text;
-use vaylix_proto::watch::{Causes, WatchOptions};
+use vaylix_proto::watch::Causes;
+
+use crate::watching::Subject;
 
 /// The cause of a key that was there when the watch began.
 pub(crate) const EXISTING: &str = "existing";
@@ -51,15 +53,10 @@ pub(crate) struct Changes {
 }
 
 impl Changes {
-    /// Watches the keys that match. `shows_state`: the keys that exist at the beginning are changes too.
-    pub(crate) fn new(
-        client: &Client,
-        pattern: &str,
-        after: Option<&Text>,
-        options: WatchOptions,
-        shows_state: bool,
-    ) -> Self {
-        let mut watch = client.watch_matching(pattern).only(asked_for(options.causes));
+    /// Connects, and watches the keys that match. `shows_state`: the keys that exist at the beginning are changes too.
+    pub(crate) async fn open(client: Options, subject: &Subject, shows_state: bool) -> Result<Self, Error> {
+        let Subject { pattern, after, options } = subject;
+        let mut watch = client.connect().await?.watch_matching(pattern).only(asked_for(options.causes));
         if options.latest {
             watch = watch.latest();
         }
@@ -72,7 +69,7 @@ impl Changes {
         // After a token the client does not know the state. If it comes all the same, each key of it may be news.
         let shows_state = shows_state || after.is_some();
         let known = Known { causes: options.causes, shows_state, ..Known::default() };
-        Self { watch, known, token: after.map(Text::to_string) }
+        Ok(Self { watch, known, token: after.as_ref().map(Text::to_string) })
     }
 
     /// Waits for the next notices. Dropping the future loses none.

@@ -6,8 +6,6 @@ use std::path::PathBuf;
 use serde::Deserialize;
 use vaylix_client::protocol::{DEFAULT_PORT, Endpoint, Error};
 
-use crate::settings_file::default_path;
-
 /// The port of a control plane whose data plane has [`DEFAULT_PORT`].
 const CONTROL_PORT: u16 = 9174;
 
@@ -38,7 +36,7 @@ impl Context {
     /// # Errors
     /// When there is none, or its file cannot be read.
     pub(crate) fn read(name: &str, get: impl Fn(&str) -> Option<String>) -> Result<Self, Error> {
-        let path = default_path(get, "ctl.toml")
+        let path = vaylix_settings::user_file(get, "ctl.toml")
             .ok_or_else(|| Error::Configuration("there is no home directory with contexts".to_owned()))?;
         if !path.exists() {
             return Err(unknown(name, &BTreeMap::new()));

@@ -41,10 +41,8 @@ impl Environment {
         let text = |name: &str| get(name).filter(|value| vaylix_settings::is_set(OsStr::new(value)));
         let clean = |name| text(name).map(|value| vaylix_settings::clean(&value).to_owned());
         let path = |name| parsed(name, text(name), |value| vaylix_settings::path(OsStr::new(value)));
-        let port = |value: &str| match vaylix_settings::clean(value).parse() {
-            Ok(port) => Ok(port),
-            Err(_) => Err("expected a number from 0 to 65535"),
-        };
+        let port =
+            |value: &str| vaylix_settings::clean(value).parse().or(Err("expected a number from 0 to 65535"));
         Ok(Self {
             url: clean("VAYLIX_URL"),
             host: clean("VAYLIX_HOST"),

@@ -71,3 +71,14 @@ impl Error {
         }
     }
 }
+
+/// Why a watch or a program under a lock has ended early.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TaskError {
+    /// The client library has given up. The client reports this like a refused command.
+    #[error(transparent)]
+    Library(#[from] vaylix_client::Error),
+    /// The output failed, or the system refuses to tell about signals and children.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}

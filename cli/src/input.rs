@@ -12,8 +12,8 @@ const LINE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// An event of the input.
 #[derive(Debug)]
 pub(crate) enum Event {
-    /// A line, without its line feed. `history_error`: why it was not recorded in the history.
-    Line { line: String, history_error: Option<Error> },
+    /// A line, without its line feed.
+    Line(String),
     /// A line that is not valid text; the next one may be valid.
     Unreadable(Error),
     /// The interrupt key.
@@ -32,14 +32,14 @@ pub(crate) fn next_line(input: &mut impl BufRead) -> Result<Event, Error> {
         return Ok(Event::End);
     }
     let complete = bytes.last() == Some(&b'\n');
-    if !complete && bytes.len() as u64 == LINE_BYTES_MAX && skip_line(input)? {
+    if !complete && bytes.len() as u64 == LINE_BYTES_MAX && input.skip_until(b'\n')? > 0 {
         return Ok(unreadable(format!("line is longer than {LINE_BYTES_MAX} bytes")));
     }
     if complete {
         bytes.pop();
     }
     Ok(match String::from_utf8(bytes) {
-        Ok(line) => Event::Line { line, history_error: None },
+        Ok(line) => Event::Line(line),
         Err(_) => unreadable("the line is not UTF-8: save the script as UTF-8".to_owned()),
     })
 }
@@ -53,21 +53,6 @@ fn unreadable(message: String) -> Event {
     Event::Unreadable(ReadlineError::Io(io::Error::new(io::ErrorKind::InvalidData, message)).into())
 }
 
-/// Skips the rest of a line; returns whether there was any.
-fn skip_line(input: &mut impl BufRead) -> Result<bool, Error> {
-    let mut skipped = false;
-    loop {
-        let buffer = input.fill_buf()?;
-        let end = buffer.iter().position(|&byte| byte == b'\n');
-        let length = end.map_or(buffer.len(), |end| end + 1);
-        input.consume(length);
-        skipped |= length > 0;
-        if end.is_some() || length == 0 {
-            return Ok(skipped);
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -76,7 +61,7 @@ mod tests {
         let mut lines = Vec::new();
         loop {
             match next_line(&mut input).unwrap() {
-                Event::Line { line, .. } => lines.push(line),
+                Event::Line(line) => lines.push(line),
                 Event::Unreadable(error) => lines.push(error.line()),
                 Event::End => return lines,
                 Event::Interrupted => unreachable!("scripts have no interrupt key"),

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
-use vaylix_client::{Error, ErrorKind, Lock, Options};
+use vaylix_client::{ErrorKind, Lock, Options};
 
-use crate::output::print_error;
+use crate::error::TaskError;
+use crate::output::{print_error, warn};
 use crate::program::{Program, Signals, status_after, status_of, status_of_failed_start};
 
 /// The time that the program has to end by itself when the lock may be lost: this part of the TTL, half of what is left by then. The other half is for
@@ -32,17 +33,11 @@ pub(crate) struct Job<'a> {
 
 impl Job<'_> {
     /// Waits for the lock, runs the program, and gives the lock back. Returns the exit status: that of the program, if it was started.
-    ///
-    /// # Errors
-    /// When the system refuses to tell about signals and children, or standard error fails. The inner error is why there is no lock.
-    pub(crate) async fn run(self, options: Options) -> io::Result<Result<u8, Error>> {
+    pub(crate) async fn run(self, options: Options) -> Result<u8, TaskError> {
         let mut signals = Signals::catch()?;
         let lock = tokio::select! {
-            lock = self.wait(options) => match lock? {
-                Ok(lock) => lock,
-                Err(error) => return Ok(Err(error)),
-            },
-            signal = signals.next_ending() => return Ok(Ok(status_after(signal))),
+            lock = self.wait(options) => lock?,
+            signal = signals.next_ending() => return Ok(status_after(signal)),
         };
         let (status, is_lost) = match self.start(&lock) {
             Ok(program) => self.guard(program, &lock, &mut signals).await?,
@@ -52,27 +47,21 @@ impl Job<'_> {
             }
         };
         if !is_lost && let Err(error) = lock.release().await {
-            print_error(&format!(
-                "[WARN] [client.lock] {} stays locked until its TTL is over: {error}",
-                self.name
-            ))?;
+            warn("client.lock", &format!("{} stays locked until its TTL is over: {error}", self.name))?;
         }
-        Ok(Ok(status))
+        Ok(status)
     }
 
     /// Waits for the lock, also while no server can be reached.
-    async fn wait(&self, options: Options) -> io::Result<Result<Lock, Error>> {
-        let client = match options.connect().await {
-            Ok(client) => client,
-            Err(error) => return Ok(Err(error)),
-        };
+    async fn wait(&self, options: Options) -> Result<Lock, TaskError> {
+        let client = options.connect().await?;
         loop {
             match client.lock(self.name).value(self.value).ttl(self.ttl).await {
                 Err(error) if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::OutcomeUnknown) => {
-                    print_error(&format!("[WARN] [client.lock] still waiting for {}: {error}", self.name))?;
+                    warn("client.lock", &format!("still waiting for {}: {error}", self.name))?;
                     sleep(PAUSE).await;
                 }
-                lock => return Ok(lock),
+                lock => return Ok(lock?),
             }
         }
     }
@@ -102,10 +91,7 @@ impl Job<'_> {
         }
         program.stop(self.ttl / GRACE_PART).await;
         let status = status_of(program.finish()?);
-        print_error(&format!(
-            "[WARN] [client.lock] the program was stopped: {} may pass to another client",
-            self.name
-        ))?;
+        warn("client.lock", &format!("the program was stopped: {} may pass to another client", self.name))?;
         // The work is not complete, whatever the program says.
         Ok((status.max(1), true))
     }

@@ -32,7 +32,7 @@ use error::Error;
 use flags::{Flags, Output};
 use input::Event;
 use oneshot::Invocation;
-use output::{Log, print, print_error};
+use output::{Log, print_error, warn};
 use render::Renderer;
 use repl::Prompt;
 use session::{Outcome, Session};
@@ -40,14 +40,7 @@ use settings::Settings;
 use settings_file::SettingsFile;
 
 fn main() -> ExitCode {
-    let arguments: Vec<_> = std::env::args_os().collect();
-    let flags = Flags::read(arguments.clone()).unwrap_or_else(|error| error.exit());
-    let variable = |name: &str| std::env::var(name).ok();
-    let environment = Environment::read(variable).unwrap_or_else(|error| exit_with_usage_error(error));
-    let file = SettingsFile::read(flags.config.as_deref(), variable)
-        .unwrap_or_else(|error| exit_with_usage_error(error));
-    let has_separator = flags.has_separator(&arguments);
-    run(&flags, has_separator, &environment, &file).unwrap_or_else(|error| {
+    run().unwrap_or_else(|error| {
         if !error.is_broken_pipe() {
             // If standard error is gone too, the error cannot be reported.
             drop(print_error(&error.line()));
@@ -61,17 +54,18 @@ fn exit_with_usage_error(error: impl std::fmt::Display) -> ! {
     Flags::command().error(clap::error::ErrorKind::InvalidValue, error).exit()
 }
 
-fn run(
-    flags: &Flags,
-    has_separator: bool,
-    environment: &Environment,
-    file: &SettingsFile,
-) -> Result<ExitCode, Error> {
-    let mut settings =
-        Settings::resolve(flags, environment, context(flags, environment)?, file, password(flags)?)?;
+fn run() -> Result<ExitCode, Error> {
+    let arguments: Vec<_> = std::env::args_os().collect();
+    let flags = &Flags::read(arguments.clone()).unwrap_or_else(|error| error.exit());
+    let variable = |name: &str| std::env::var(name).ok();
+    let environment = Environment::read(variable).unwrap_or_else(|error| exit_with_usage_error(error));
+    let file = SettingsFile::read(flags.config.as_deref(), variable)
+        .unwrap_or_else(|error| exit_with_usage_error(error));
+    let context = context(flags, &environment)?;
+    let mut settings = Settings::resolve(flags, &environment, context, &file, password(flags)?)?;
     settings.use_installed_password()?;
     for warning in &settings.warnings {
-        print_error(&format!("[WARN] [client.config] {warning}"))?;
+        warn("client.config", warning)?;
     }
     let terminal = io::stdout().is_terminal();
     let renderer = Renderer {
@@ -81,8 +75,8 @@ fn run(
         gives_advice: terminal || !flags.command.is_empty(),
     };
     if !flags.command.is_empty() {
-        let invocation = Invocation { words: &flags.command, has_separator, yes: flags.yes };
-        return invocation.run(settings, renderer);
+        let has_separator = flags.has_separator(&arguments);
+        return Invocation { words: &flags.command, has_separator, yes: flags.yes, renderer }.run(settings);
     }
 
     let log = if flags.json_replies || settings.output == Output::Json { Log::Stderr } else { Log::Stdout };
@@ -91,9 +85,9 @@ fn run(
         return Ok(ExitCode::FAILURE);
     }
     if terminal && io::stdin().is_terminal() {
-        run_prompt(&mut session, renderer, log, flags)
+        run_prompt(&mut session, flags)
     } else {
-        read_script(&mut session, renderer, log, flags.exit_on_error)
+        read_script(&mut session, flags.exit_on_error)
     }
 }
 
@@ -111,7 +105,7 @@ fn password(flags: &Flags) -> Result<Option<String>, Error> {
     }
     if flags.password_stdin {
         return match input::next_line(&mut io::stdin().lock())? {
-            Event::Line { line, .. } => Ok(Some(vaylix_settings::Secret::new(&line).expose().to_owned())),
+            Event::Line(line) => Ok(Some(vaylix_settings::Secret::new(&line).expose().to_owned())),
             Event::Unreadable(error) => Err(error),
             Event::Interrupted | Event::End => {
                 Err(client::Error::Configuration("no password on standard input".to_owned()).into())
@@ -129,20 +123,12 @@ fn password(flags: &Flags) -> Result<Option<String>, Error> {
 }
 
 /// Runs the interactive prompt.
-fn run_prompt(session: &mut Session, renderer: Renderer, log: Log, flags: &Flags) -> Result<ExitCode, Error> {
-    let (mut prompt, history_error) = Prompt::open()?;
-    if let Some(error) = history_error {
-        print_error(&error.line())?;
-    }
+fn run_prompt(session: &mut Session, flags: &Flags) -> Result<ExitCode, Error> {
+    let mut prompt = Prompt::open()?;
     loop {
-        let line = match prompt.next() {
-            Event::Line { line, history_error } => {
-                if let Some(error) = history_error {
-                    print_error(&error.line())?;
-                }
-                line
-            }
-            other => match handle_other_event(other, renderer, log)? {
+        let line = match prompt.next()? {
+            Event::Line(line) => line,
+            other => match handle_other_event(other, session)? {
                 Some(status) => return Ok(status),
                 None => continue,
             },
@@ -156,7 +142,7 @@ fn run_prompt(session: &mut Session, renderer: Renderer, log: Log, flags: &Flags
         }
         let in_transaction = session.in_transaction();
         match session.run(&line) {
-            Ok(Outcome::Exit) => return leave(log),
+            Ok(Outcome::Exit) => return leave(session.log),
             Ok(Outcome::Refused) if flags.exit_on_error => return Ok(ExitCode::FAILURE),
             Ok(_) => {}
             Err(Error::Client(error)) if !session.is_usable() && !in_transaction => {
@@ -182,22 +168,17 @@ fn reconnect(session: &mut Session, prompt: &mut Prompt) -> Result<bool, Error> 
 }
 
 /// Executes lines from a pipe or a file.
-fn read_script(
-    session: &mut Session,
-    renderer: Renderer,
-    log: Log,
-    exit_on_error: bool,
-) -> Result<ExitCode, Error> {
+fn read_script(session: &mut Session, exit_on_error: bool) -> Result<ExitCode, Error> {
     let mut input = io::stdin().lock();
     let mut is_first = true;
     loop {
         let is_first = std::mem::take(&mut is_first);
         let outcome = match input::next_line(&mut input)? {
-            Event::Line { line, .. } if is_first => session.run_in_script(input::without_mark(&line))?,
-            Event::Line { line, .. } => session.run_in_script(&line)?,
+            Event::Line(line) if is_first => session.run_in_script(input::without_mark(&line))?,
+            Event::Line(line) => session.run_in_script(&line)?,
             other => {
                 let is_cut_short = matches!(other, Event::End) && session.report_unfinished_txn()?;
-                match handle_other_event(other, renderer, log)? {
+                match handle_other_event(other, session)? {
                     Some(_) if is_cut_short && exit_on_error => return Ok(ExitCode::FAILURE),
                     Some(status) => return Ok(status),
                     None => Outcome::Refused,
@@ -205,7 +186,7 @@ fn read_script(
             }
         };
         match outcome {
-            Outcome::Exit => return leave(log),
+            Outcome::Exit => return leave(session.log),
             Outcome::Refused if exit_on_error => return Ok(ExitCode::FAILURE),
             Outcome::Refused | Outcome::Done => {}
         }
@@ -213,17 +194,17 @@ fn read_script(
 }
 
 /// Handles an input event that is not a line: returns the exit status, or `None` to continue.
-fn handle_other_event(event: Event, renderer: Renderer, log: Log) -> Result<Option<ExitCode>, Error> {
+fn handle_other_event(event: Event, session: &Session) -> Result<Option<ExitCode>, Error> {
     let reason = match event {
         Event::Unreadable(error) => {
-            print(&renderer.failure(error.code(), &error.to_string()))?;
+            session.refuse(error.code(), &error.to_string())?;
             return Ok(None);
         }
         Event::Interrupted => "readline interrupted",
-        Event::End | Event::Line { .. } => "reached end of input",
+        Event::End | Event::Line(_) => "reached end of input",
     };
-    log.info("client.session", reason)?;
-    log.line("Exiting...")?;
+    session.log.info("client.session", reason)?;
+    session.log.line("Exiting...")?;
     Ok(Some(ExitCode::SUCCESS))
 }
 

@@ -15,11 +15,10 @@ use vaylix_client::protocol::is_retryable;
 use vaylix_proto::text::{Line, TextError, USAGES, parse_line, parse_words};
 use vaylix_proto::{Command, Reply, Retry};
 
-use crate::error::Error;
+use crate::error::{Error, TaskError};
 use crate::help;
 use crate::locking::{Job, settle};
 use crate::output::{Log, print, print_error};
-use crate::program::status_after;
 use crate::render::Renderer;
 use crate::repl;
 use crate::session::{Answer, Outcome, Session};
@@ -41,6 +40,7 @@ pub(crate) struct Invocation<'a> {
     pub has_separator: bool,
     /// Whether to delete everything without a question.
     pub yes: bool,
+    pub renderer: Renderer,
 }
 
 impl Invocation<'_> {
@@ -49,11 +49,17 @@ impl Invocation<'_> {
         if self.has_separator { ExitCode::FAILURE } else { ExitCode::from(status) }
     }
 
+    /// Prints why the command has failed, and returns the status of that.
+    fn refuse(&self, text: &str, status: u8) -> Result<ExitCode, Error> {
+        if self.renderer.json_replies { print(text) } else { print_error(text) }?;
+        Ok(self.failure(status))
+    }
+
     /// Parses and executes the words of one command.
-    pub(crate) fn run(&self, settings: Settings, renderer: Renderer) -> Result<ExitCode, Error> {
+    pub(crate) fn run(self, settings: Settings) -> Result<ExitCode, Error> {
         if !self.has_separator {
             match Task::read(self.words) {
-                Ok(Some(task)) => return self.work(task, settings, renderer),
+                Ok(Some(task)) => return self.work(task, settings),
                 Ok(None) => {}
                 Err(error) => {
                     error.print()?;
@@ -62,15 +68,9 @@ impl Invocation<'_> {
             }
         }
         let words: Vec<_> = self.words.iter().map(String::as_str).collect();
-        match help::about(&words, renderer) {
-            Some(Ok(text)) => {
-                print(&text)?;
-                return Ok(ExitCode::SUCCESS);
-            }
-            Some(Err(text)) => {
-                print_failure(&text, renderer)?;
-                return Ok(self.failure(USAGE));
-            }
+        match help::about(&words, self.renderer) {
+            Some(Ok(text)) => return succeed(&text),
+            Some(Err(text)) => return self.refuse(&text, USAGE),
             None => {}
         }
         match parse(self.words) {
@@ -78,26 +78,22 @@ impl Invocation<'_> {
                 Some(subject) => {
                     let task =
                         Task::Watch { subject, json_replies: false, for_state: false, program: Vec::new() };
-                    self.work(task, settings, renderer)
+                    self.work(task, settings)
                 }
-                None => self.execute(&command, settings, renderer),
+                None => self.execute(&command, settings),
             },
-            Ok(Line::Help) => {
-                print(&renderer.help(&USAGES))?;
-                Ok(ExitCode::SUCCESS)
-            }
+            Ok(Line::Help) => succeed(&self.renderer.help(&USAGES)),
             Ok(Line::Exit) => Ok(ExitCode::SUCCESS),
             Err(error) => {
                 let message = format!("{error}{}", self.advice(&error));
-                print_failure(&renderer.failure(error.code(), &message), renderer)?;
-                Ok(self.failure(USAGE))
+                self.refuse(&self.renderer.failure(error.code(), &message), USAGE)
             }
         }
     }
 
     /// Watches, or runs a program under a lock.
-    fn work(&self, task: Task, settings: Settings, mut renderer: Renderer) -> Result<ExitCode, Error> {
-        let session = match self.open(settings, renderer)? {
+    fn work(mut self, task: Task, settings: Settings) -> Result<ExitCode, Error> {
+        let session = match self.open(settings)? {
             Ok(session) => session,
             Err(status) => return Ok(status),
         };
@@ -105,12 +101,11 @@ impl Invocation<'_> {
         let end = runtime.block_on(async {
             let end = match task {
                 Task::Watch { subject, json_replies, program, .. } if program.is_empty() => {
-                    renderer.json_replies |= json_replies;
-                    subject.print(options, renderer).await.map(Err)
+                    self.renderer.json_replies |= json_replies;
+                    subject.print(options, self.renderer).await
                 }
                 Task::Watch { subject, for_state, program, .. } => {
-                    let end = subject.run_programs(options, &program, for_state).await;
-                    end.map(|end| end.map(status_after))
+                    subject.run_programs(options, &program, for_state).await
                 }
                 Task::Lock { name, value, ttl, program } => {
                     Job { name: &name, value: &value, ttl, program: &program }.run(options).await
@@ -118,30 +113,27 @@ impl Invocation<'_> {
             };
             settle().await;
             end
-        })?;
+        });
         match end {
             Ok(status) => Ok(ExitCode::from(status)),
-            Err(error) => {
-                print_failure(&renderer.library_error(&error), renderer)?;
-                Ok(match error.kind() {
-                    ErrorKind::Invalid | ErrorKind::Denied => ExitCode::FAILURE,
-                    ErrorKind::Unavailable | ErrorKind::OutcomeUnknown => self.failure(UNREACHABLE),
-                })
+            Err(TaskError::Io(error)) => Err(error.into()),
+            Err(TaskError::Library(error)) => {
+                let is_lost = matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::OutcomeUnknown);
+                self.refuse(&self.renderer.library_error(&error), if is_lost { UNREACHABLE } else { 1 })
             }
         }
     }
 
     /// Connects and logs in. The inner error is the exit status if that fails.
-    fn open(&self, settings: Settings, renderer: Renderer) -> Result<Result<Session, ExitCode>, Error> {
-        match Session::open(settings, renderer, Log::Off) {
+    fn open(&self, settings: Settings) -> Result<Result<Session, ExitCode>, Error> {
+        match Session::open(settings, self.renderer, Log::Off) {
             Err(error) if !error.is_broken_pipe() => {
                 print_error(&error.line())?;
                 Ok(Err(self.failure(UNREACHABLE)))
             }
-            opened => {
-                let (session, login) = opened?;
-                Ok(if login == Outcome::Refused { Err(ExitCode::FAILURE) } else { Ok(session) })
-            }
+            Err(error) => Err(error),
+            Ok((_, Outcome::Refused)) => Ok(Err(ExitCode::FAILURE)),
+            Ok((session, _)) => Ok(Ok(session)),
         }
     }
 
@@ -159,9 +151,9 @@ impl Invocation<'_> {
         }
     }
 
-    fn execute(&self, command: &Command, settings: Settings, renderer: Renderer) -> Result<ExitCode, Error> {
+    fn execute(&self, command: &Command, settings: Settings) -> Result<ExitCode, Error> {
         let is_terminal = io::stdin().is_terminal() && io::stdout().is_terminal();
-        let mut session = match self.open(settings, renderer)? {
+        let mut session = match self.open(settings)? {
             Ok(session) => session,
             Err(status) => return Ok(status),
         };
@@ -180,22 +172,25 @@ impl Invocation<'_> {
             }
             answer => answer?,
         };
-        let text = renderer.show(command, &answer);
+        let text = self.renderer.show(command, &answer);
         if answer.outcome() == Outcome::Refused {
-            print_failure(&text, renderer)?;
             let is_unknown = answer.refusal().is_some_and(|code| code.retry() == Retry::OutcomeUnknown);
             let status = if is_unknown && !is_retryable(command) { OUTCOME_UNKNOWN } else { 1 };
-            return Ok(self.failure(status));
+            return self.refuse(&text, status);
         }
         if !self.has_separator && is_missing_key(command, &answer) {
-            if renderer.json_replies {
+            if self.renderer.json_replies {
                 print(&text)?;
             }
             return Ok(ExitCode::FAILURE);
         }
-        print(&text)?;
-        Ok(ExitCode::SUCCESS)
+        succeed(&text)
     }
+}
+
+fn succeed(text: &str) -> Result<ExitCode, Error> {
+    print(text)?;
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Parses the words of a command. `set … if lock` is a transaction in one line, and only the parser of lines accepts transactions.
@@ -214,15 +209,6 @@ fn parse(words: &[String]) -> Result<Line, TextError> {
 fn is_missing_key(command: &Command, answer: &Answer) -> bool {
     matches!(command, Command::Get { .. } | Command::GetDel { .. } | Command::GetEx { .. })
         && matches!(answer, Answer::Received { reply: Ok(Reply::NotFound), .. })
-}
-
-fn print_failure(text: &str, renderer: Renderer) -> Result<(), Error> {
-    if renderer.json_replies {
-        print(text)?;
-    } else {
-        print_error(text)?;
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -38,3 +38,8 @@ pub(crate) fn print(text: &str) -> io::Result<()> {
 pub(crate) fn print_error(text: &str) -> io::Result<()> {
     writeln!(io::stderr().lock(), "{text}")
 }
+
+/// Writes `[WARN] [target] message` to standard error.
+pub(crate) fn warn(target: &str, message: &str) -> io::Result<()> {
+    print_error(&format!("[WARN] [{target}] {message}"))
+}

@@ -9,7 +9,7 @@ use vaylix_proto::reply::QUEUED;
 use vaylix_proto::text::{self, Line, TxnLine, USAGES};
 use vaylix_proto::{Code, Command, Compare, ErrorReply, Reply};
 
-use crate::error::Error;
+use crate::error::{Error, TaskError};
 use crate::help;
 use crate::locking::settle;
 use crate::output::{Log, print, print_error};
@@ -26,7 +26,7 @@ pub(crate) struct Session {
     runtime: Runtime,
     config: ClusterConfig,
     renderer: Renderer,
-    log: Log,
+    pub log: Log,
     cluster: Cluster,
     /// Whether the password was given by the user.
     has_password: bool,
@@ -118,8 +118,7 @@ impl Session {
             && let Ok(Line::Command(Command::Watch { .. })) = text::parse_line(line.trim())
         {
             let message = "a watch does not end, and the lines after it would never run: vaylix-client watch <pattern> is a command of the shell";
-            print(&self.renderer.failure(Code::InvalidArguments, message))?;
-            return Ok(Outcome::Refused);
+            return self.refuse(Code::InvalidArguments, message);
         }
         if self.skips_transaction
             && let Ok(Line::Command(command)) = text::parse_line(line.trim())
@@ -128,8 +127,7 @@ impl Session {
             self.skips_transaction = !matches!(command, Command::Exec | Command::Discard | Command::Multi);
             if self.skips_transaction {
                 let message = "transaction aborted: it has expired, and this command of it was not sent";
-                print(&self.renderer.failure(Code::TransactionAborted, message))?;
-                return Ok(Outcome::Refused);
+                return self.refuse(Code::TransactionAborted, message);
             }
         }
         let in_transaction = self.in_transaction();
@@ -150,12 +148,9 @@ impl Session {
         let is_help = line.get(..4).is_some_and(|start| start.eq_ignore_ascii_case("help"));
         let words: Vec<_> = if is_help { line.split_whitespace().collect() } else { Vec::new() };
         if let Some(help) = help::about(&words, self.renderer) {
-            let (text, outcome) = match help {
-                Ok(text) => (text, Outcome::Done),
-                Err(text) => (text, Outcome::Refused),
-            };
-            print(&text)?;
-            return Ok(outcome);
+            let (Ok(text) | Err(text)) = &help;
+            print(text)?;
+            return Ok(if help.is_ok() { Outcome::Done } else { Outcome::Refused });
         }
         if let Some(draft) = self.draft.take() {
             return self.continue_txn(draft, line);
@@ -177,11 +172,14 @@ impl Session {
                 Ok(Outcome::Done)
             }
             Ok(Line::Exit) => Ok(Outcome::Exit),
-            Err(error) => {
-                print(&self.renderer.failure(error.code(), &error.to_string()))?;
-                Ok(Outcome::Refused)
-            }
+            Err(error) => self.refuse(error.code(), &error.to_string()),
         }
+    }
+
+    /// Prints why the client refuses a line.
+    pub(crate) fn refuse(&self, code: Code, message: &str) -> Result<Outcome, Error> {
+        print(&self.renderer.failure(code, message))?;
+        Ok(Outcome::Refused)
     }
 
     fn execute(&mut self, command: &Command) -> Result<Outcome, Error> {
@@ -193,20 +191,17 @@ impl Session {
 
     /// Prints keys and their changes until the user presses Ctrl-C.
     fn follow(&mut self, subject: Subject) -> Result<Outcome, Error> {
-        let (options, renderer) = (self.options(), self.renderer);
         self.handles_interrupts = true;
-        let end = self.runtime.block_on(async {
-            let mut interrupt = signal(SignalKind::interrupt())?;
-            let end = tokio::select! {
-                error = subject.print(options, renderer) => error.map(Some),
-                _ = interrupt.recv() => Ok(None),
-            };
-            settle().await;
-            end
-        })?;
-        // The terminal has shown ^C.
-        print(&end.as_ref().map_or_else(String::new, |error| renderer.library_error(error)))?;
-        Ok(if end.is_some() { Outcome::Refused } else { Outcome::Done })
+        let end = self.runtime.block_on(until_interrupt(subject.print(self.options(), self.renderer)))?;
+        self.runtime.block_on(settle());
+        let (text, outcome) = match end {
+            Some(Err(TaskError::Io(error))) => return Err(error.into()),
+            Some(Err(TaskError::Library(error))) => (self.renderer.library_error(&error), Outcome::Refused),
+            // The terminal has shown ^C.
+            Some(Ok(_)) | None => (String::new(), Outcome::Done),
+        };
+        print(&text)?;
+        Ok(outcome)
     }
 
     /// The client library with the settings of this session, and the last successful login.
@@ -233,8 +228,7 @@ impl Session {
             Ok(TxnLine::Discard) => return Ok(Outcome::Done),
             Ok(TxnLine::Commit) if draft.is_aborted => {
                 let message = "transaction aborted: a line of it was refused";
-                print(&self.renderer.failure(Code::TransactionAborted, message))?;
-                return Ok(Outcome::Refused);
+                return self.refuse(Code::TransactionAborted, message);
             }
             Ok(TxnLine::Commit) => {
                 let TxnDraft { compares, then, otherwise, .. } = draft;
@@ -242,10 +236,8 @@ impl Session {
                 return self.execute(&Command::Txn { compares, then, otherwise });
             }
             Err(error) => {
-                print(&self.renderer.failure(error.code(), &error.to_string()))?;
-                draft.is_aborted = true;
-                self.draft = Some(draft);
-                return Ok(Outcome::Refused);
+                self.draft = Some(TxnDraft { is_aborted: true, ..draft });
+                return self.refuse(error.code(), &error.to_string());
             }
         }
         self.draft = Some(draft);
@@ -256,8 +248,7 @@ impl Session {
     pub(crate) fn report_unfinished_txn(&mut self) -> Result<bool, Error> {
         let is_unfinished = self.draft.take().is_some();
         if is_unfinished {
-            let message = "transaction aborted: the input ended before `commit`";
-            print(&self.renderer.failure(Code::TransactionAborted, message))?;
+            self.refuse(Code::TransactionAborted, "transaction aborted: the input ended before `commit`")?;
         }
         Ok(is_unfinished)
     }
@@ -290,18 +281,10 @@ impl Session {
         let in_transaction = self.in_transaction();
         let before = self.cluster.at().clone();
         let answer = if self.handles_interrupts {
-            let answer = self.runtime.block_on(async {
-                let mut interrupt = signal(SignalKind::interrupt())?;
-                tokio::select! {
-                    answer = self.cluster.call(command) => Ok::<_, std::io::Error>(Some(answer)),
-                    _ = interrupt.recv() => Ok(None),
-                }
-            })?;
-            match answer {
-                Some(answer) => answer,
-                // As it was before the watch.
-                None => std::process::exit(status_after(Signal::INT).into()),
-            }
+            let answer = self.runtime.block_on(until_interrupt(self.cluster.call(command)))?;
+            // Ctrl-C ends the client, as it did before the watch.
+            let Some(answer) = answer else { std::process::exit(status_after(Signal::INT).into()) };
+            answer
         } else {
             self.runtime.block_on(self.cluster.call(command))
         };
@@ -356,6 +339,15 @@ impl Answer {
             Self::Received { reply: Err(refusal), .. } => refusal.known_code(),
             _ => None,
         }
+    }
+}
+
+/// The result of `work`; none if the user presses Ctrl-C first.
+async fn until_interrupt<T>(work: impl Future<Output = T>) -> std::io::Result<Option<T>> {
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    tokio::select! {
+        result = work => Ok(Some(result)),
+        _ = interrupt.recv() => Ok(None),
     }
 }
 

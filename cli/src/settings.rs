@@ -5,6 +5,7 @@
 
 use std::path::PathBuf;
 
+use clap::ValueEnum as _;
 use vaylix_client::protocol::{
     ClientIdentity, ClusterConfig, Config, Credentials, DEFAULT_HOST, DEFAULT_PORT, Endpoint, Error,
     TlsOptions, Url,
@@ -58,29 +59,20 @@ impl Settings {
             };
             file = file.without_tls();
         }
-        let url = match url(flags, &environment)? {
-            Some(text) => Url::parse(text)?,
-            None => Url::default(),
-        };
+        let url = url(flags, &environment)?.map(|text| Url::parse(text)).transpose()?.unwrap_or_default();
 
         let ssl = flags.ssl.or(url.ssl).or(environment.ssl).or(file.ssl).unwrap_or(false);
         let file = if ssl { file } else { file.without_tls() };
-        let first = |flag: &Option<PathBuf>, url: Option<PathBuf>, environment, file| {
-            flag.clone().or(url).or(environment).or(file)
-        };
-        let ca_cert = first(&flags.tls_ca_cert, url.ca_cert, environment.tls_ca_cert, file.tls_ca_cert);
-        let cert =
-            first(&flags.tls_client_cert, url.client_cert, environment.tls_client_cert, file.tls_client_cert);
-        let key =
-            first(&flags.tls_client_key, url.client_key, environment.tls_client_key, file.tls_client_key);
+        let ca_cert = flags.tls_ca_cert.clone().or(url.ca_cert).or(environment.tls_ca_cert);
+        let cert = flags.tls_client_cert.clone().or(url.client_cert).or(environment.tls_client_cert);
+        let key = flags.tls_client_key.clone().or(url.client_key).or(environment.tls_client_key);
+        let (ca_cert, cert, key) =
+            (ca_cert.or(file.tls_ca_cert), cert.or(file.tls_client_cert), key.or(file.tls_client_key));
 
-        let mut password = password.or_else(|| flags.password.clone()).or(url.password);
-        if password.is_none() {
-            password = match (environment.password, &environment.password_file) {
-                (None, Some(path)) => Some(password_of(path)?),
-                (password, _) => password,
-            };
-        }
+        let password = match password.or(flags.password.clone()).or(url.password).or(environment.password) {
+            None => environment.password_file.as_deref().map(password_of).transpose()?,
+            password => password,
+        };
         let has_password = password.is_some();
         let mut warnings = url.warnings;
         let remark = password.as_deref().and_then(|password| Secret::new(password).remark());
@@ -93,12 +85,7 @@ impl Settings {
             Credentials::new(user, password.unwrap_or_else(default))
         });
 
-        let url_output = match url.output.as_deref() {
-            Some("plain") => Some(Output::Plain),
-            Some("table") => Some(Output::Table),
-            Some("json") => Some(Output::Json),
-            _ => None,
-        };
+        let url_output = url.output.and_then(|name| Output::from_str(&name, false).ok());
 
         if !url.further.is_empty() && (flags.host.is_some() || flags.port.is_some()) {
             let message = "--host and --port name one server, the URL names several";
@@ -135,21 +122,15 @@ impl Settings {
         let consistency =
             flags.consistency.or(environment.consistency).or(file.consistency).unwrap_or_default();
 
-        Ok(Self {
-            cluster: ClusterConfig::new(
-                seeds,
-                Config {
-                    linearizable_reads: consistency == Consistency::Linearizable,
-                    tls: tls(ssl, ca_cert, cert, key)?,
-                    credentials,
-                    compression: !flags.disable_compression && url.compression.unwrap_or(true),
-                    ..Config::default()
-                },
-            ),
-            output: flags.output.or(url_output).or(environment.output).or(file.output).unwrap_or_default(),
-            has_password,
-            warnings,
-        })
+        let config = Config {
+            linearizable_reads: consistency == Consistency::Linearizable,
+            tls: tls(ssl, ca_cert, cert, key)?,
+            credentials,
+            compression: !flags.disable_compression && url.compression.unwrap_or(true),
+            ..Config::default()
+        };
+        let output = flags.output.or(url_output).or(environment.output).or(file.output).unwrap_or_default();
+        Ok(Self { cluster: ClusterConfig::new(seeds, config), output, has_password, warnings })
     }
 
     /// Without a password, logs in with that of the server that is installed on this machine, if the user may read it.
@@ -201,11 +182,8 @@ fn address(name: &str, text: Option<&String>) -> Result<Option<Address>, Error> 
 pub(crate) fn password_of(path: &std::path::Path) -> Result<String, Error> {
     let secret =
         Secret::read(path).map_err(|error| Error::Configuration(format!("the password file {error}")))?;
-    // As vaylixctl has it: what follows the first line is a remark.
-    match secret.expose().lines().next() {
-        Some(line) if !line.is_empty() => Ok(line.to_owned()),
-        _ => Err(Error::Configuration(format!("the first line of {} has no password", path.display()))),
-    }
+    let empty = || Error::Configuration(format!("the first line of {} has no password", path.display()));
+    secret.first_line().ok_or_else(empty)
 }
 
 fn tls(

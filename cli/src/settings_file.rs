@@ -1,10 +1,9 @@
 //! The settings file of the client, with defaults for all calls. It never contains a password.
 
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
-use vaylix_settings::FileError;
+use vaylix_settings::{FileError, user_file};
 
 use crate::flags::{Consistency, Output};
 
@@ -41,17 +40,12 @@ impl SettingsFile {
         named: Option<&Path>,
         get: impl Fn(&str) -> Option<String>,
     ) -> Result<Self, InvalidFile> {
-        let Some(path) = named.map(Path::to_owned).or_else(|| default_path(get, "client.toml")) else {
+        let Some(path) = named.map(Path::to_owned).or_else(|| user_file(get, "client.toml")) else {
             return Ok(Self::default());
         };
         let read = match vaylix_settings::read_toml::<Self>(&path) {
             Ok(file) => file.check(),
-            Err(FileError::Io { source, .. })
-                if matches!(source.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied)
-                    && named.is_none() =>
-            {
-                Ok(Self::default())
-            }
+            Err(error) if error.is_absent() && named.is_none() => Ok(Self::default()),
             Err(FileError::Io { source, .. }) => Err(source.to_string()),
             Err(FileError::Text { source, .. }) => Err(source.to_string()),
             Err(FileError::Toml { what, .. }) => Err(what),
@@ -72,13 +66,6 @@ impl SettingsFile {
     pub(crate) fn without_tls(self) -> Self {
         Self { tls_ca_cert: None, tls_client_cert: None, tls_client_key: None, ..self }
     }
-}
-
-/// The default path of the file of this name; none without a home directory.
-pub(crate) fn default_path(get: impl Fn(&str) -> Option<String>, name: &str) -> Option<PathBuf> {
-    let absolute = |name: &str| get(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    let folder = absolute("XDG_CONFIG_HOME").or_else(|| Some(absolute("HOME")?.join(".config")))?;
-    Some(folder.join("vaylix").join(name))
 }
 
 #[cfg(test)]

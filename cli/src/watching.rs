@@ -4,14 +4,14 @@ use std::collections::VecDeque;
 use std::io;
 use std::process::Command as Process;
 
-use rustix::process::Signal;
 use vaylix_client::{Error, Options};
 use vaylix_proto::watch::WatchOptions;
 use vaylix_proto::{Command, Text};
 
 use crate::changes::{Change, Changes, Notice, Told};
-use crate::output::{print, print_error};
-use crate::program::{Program, Signals, is_ending, status_of};
+use crate::error::TaskError;
+use crate::output::{print, warn};
+use crate::program::{Program, Signals, is_ending, status_after, status_of};
 use crate::render::{Renderer, notice_for_program};
 
 /// The bytes of changes that may wait for the program. Above that the client reads no more, and the history of the servers keeps them.
@@ -32,70 +32,47 @@ impl Subject {
         Some(Self { pattern: pattern.clone(), after: after.clone(), options: *options })
     }
 
-    async fn begin(&self, options: Options, shows_state: bool) -> Result<Changes, Error> {
-        let client = options.connect().await?;
-        Ok(Changes::new(&client, &self.pattern, self.after.as_ref(), self.options, shows_state))
-    }
-
-    /// Prints the state, and then each change. Returns why the watch has ended.
-    ///
-    /// # Errors
-    /// When standard output fails.
-    pub(crate) async fn print(self, options: Options, renderer: Renderer) -> io::Result<Error> {
-        let mut changes = match self.begin(options, !self.options.skip_state).await {
-            Ok(changes) => changes,
-            Err(error) => return Ok(error),
-        };
+    /// Prints the state, and then each change, until that fails.
+    pub(crate) async fn print(self, options: Options, renderer: Renderer) -> Result<u8, TaskError> {
+        let mut changes = Changes::open(options, &self, !self.options.skip_state).await?;
         loop {
-            match changes.next().await {
-                Ok(told) => {
-                    for (notice, token) in told {
-                        print(&renderer.notice(&notice, token.as_deref(), !self.options.keys_only))?;
-                    }
-                }
-                Err(error) => return Ok(error),
+            for (notice, token) in changes.next().await? {
+                print(&renderer.notice(&notice, token.as_deref(), !self.options.keys_only))?;
             }
         }
     }
 
-    /// Runs a program for each change, one at a time and in order; `for_state`: also for each key that exists at the beginning. Returns the signal that
-    /// has ended the client, or why the watch has ended.
-    ///
-    /// # Errors
-    /// When the system refuses to tell about signals and children, or standard error fails.
+    /// Runs a program for each change, one at a time and in order; `for_state`: also for each key that exists at the beginning. Returns the exit status
+    /// after the signal that has ended the client.
     pub(crate) async fn run_programs(
         self,
         options: Options,
         words: &[String],
         for_state: bool,
-    ) -> io::Result<Result<Signal, Error>> {
+    ) -> Result<u8, TaskError> {
         let mut signals = Signals::catch()?;
-        let beginning = self.begin(options, for_state);
         let mut changes = tokio::select! {
-            changes = beginning => match changes {
-                Ok(changes) => changes,
-                Err(error) => return Ok(Err(error)),
-            },
-            signal = signals.next_ending() => return Ok(Ok(signal)),
+            changes = Changes::open(options, &self, for_state) => changes?,
+            signal = signals.next_ending() => return Ok(status_after(signal)),
         };
         let mut queue = Queue { calls: VecDeque::new(), bytes: 0, has_values: !self.options.keys_only };
         let mut end = None;
         loop {
             let Some(call) = queue.pop() else {
                 if let Some(error) = end {
-                    return Ok(Err(error));
+                    return Err(TaskError::Library(error));
                 }
                 tokio::select! {
                     told = changes.next() => end = queue.push(told)?,
-                    signal = signals.next_ending() => return Ok(Ok(signal)),
+                    signal = signals.next_ending() => return Ok(status_after(signal)),
                 }
                 continue;
             };
-            let what = call.to_string();
+            let what = format!("{:?} {}", call.key, call.cause);
             let mut program = match call.start(words) {
                 Ok(program) => program,
                 Err(error) => {
-                    print_error(&format!("[WARN] [client.watch] {what}: cannot start the program: {error}"))?;
+                    warn("client.watch", &format!("{what}: cannot start the program: {error}"))?;
                     continue;
                 }
             };
@@ -113,12 +90,10 @@ impl Subject {
             let status = program.finish()?;
             if !status.success() {
                 let status = status_of(status);
-                print_error(&format!(
-                    "[WARN] [client.watch] {what}: the program ended with status {status}"
-                ))?;
+                warn("client.watch", &format!("{what}: the program ended with status {status}"))?;
             }
             if let Some(signal) = ending {
-                return Ok(Ok(signal));
+                return Ok(status_after(signal));
             }
         }
     }
@@ -145,15 +120,16 @@ impl Queue {
         for (notice, token) in told {
             let document = notice_for_program(&notice, token.as_deref(), self.has_values);
             match notice {
-                Notice::Change(change) => {
+                Notice::Change(Change { cause, key, revision, .. }) => {
                     self.bytes += document.len();
-                    self.calls.push_back(Call { change: Summary::of(change), token, document });
+                    self.calls.push_back(Call { cause, key, revision, token, document });
                 }
                 Notice::Gap(reason) => {
                     let reason = reason.name();
-                    print_error(&format!(
-                        "[WARN] [client.watch] changes are missing ({reason}); what is different now follows"
-                    ))?;
+                    warn(
+                        "client.watch",
+                        &format!("changes are missing ({reason}); what is different now follows"),
+                    )?;
                 }
                 Notice::Synced { .. } => {}
             }
@@ -170,41 +146,23 @@ impl Queue {
 
 /// A change for which the program has to run.
 struct Call {
-    change: Summary,
+    // The environment of the program has these. Values can be too large for it.
+    cause: &'static str,
+    key: String,
+    revision: Option<u64>,
     token: Option<String>,
     /// What the program gets on its standard input.
     document: String,
 }
 
-/// What the environment of the program has of a change. Values can be too large for it.
-struct Summary {
-    cause: &'static str,
-    key: String,
-    revision: Option<u64>,
-}
-
-impl Summary {
-    fn of(change: Change) -> Self {
-        Self { cause: change.cause, key: change.key, revision: change.revision }
-    }
-}
-
-impl std::fmt::Display for Call {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{:?} {}", self.change.key, self.change.cause)
-    }
-}
-
 impl Call {
     fn start(self, words: &[String]) -> io::Result<Program> {
         let [program, arguments @ ..] = words else { return Err(io::ErrorKind::NotFound.into()) };
-        let Summary { cause, key, revision } = self.change;
-        let revision = revision.map(|revision| revision.to_string());
         let mut process = Process::new(program);
-        process.args(arguments).env("VAYLIX_WATCH_CAUSE", cause);
+        process.args(arguments).env("VAYLIX_WATCH_CAUSE", self.cause);
         let variables = [
-            ("VAYLIX_WATCH_KEY", Some(key)),
-            ("VAYLIX_WATCH_REVISION", revision),
+            ("VAYLIX_WATCH_KEY", Some(self.key)),
+            ("VAYLIX_WATCH_REVISION", self.revision.map(|revision| revision.to_string())),
             ("VAYLIX_WATCH_TOKEN", self.token),
         ];
         for (name, value) in variables {

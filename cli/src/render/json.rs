@@ -23,7 +23,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde::ser::{Serialize, SerializeMap, Serializer};
+use serde::ser::{Serialize, Serializer};
 use vaylix_proto::text::Usage;
 use vaylix_proto::{ErrorReply, NamedValue, Reply};
 
@@ -34,25 +34,23 @@ use super::text;
 #[derive(serde::Serialize)]
 #[serde(tag = "status", rename_all = "snake_case")]
 pub(super) enum Document<'a> {
-    Ok(Success<'a>),
+    Ok(Content<'a>),
+    #[serde(rename = "ok")]
+    Done {},
     NotFound {},
     Queued {},
-    Error { code: &'a str, name: &'a str, message: &'a str },
-}
-
-#[derive(Default, serde::Serialize)]
-pub(super) struct Success<'a> {
-    #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
-    kind: Option<&'static str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value: Option<Content<'a>>,
+    Error {
+        code: &'a str,
+        name: &'a str,
+        message: &'a str,
+    },
 }
 
 #[derive(serde::Serialize)]
-#[serde(untagged)]
-enum Content<'a> {
+#[serde(tag = "type", content = "value", rename_all = "snake_case")]
+pub(super) enum Content<'a> {
     Value(Value<'a>),
-    Bool(bool),
+    Boolean(bool),
     Count(u64),
     Integer(i64),
     List(Vec<Option<Value<'a>>>),
@@ -63,13 +61,13 @@ enum Content<'a> {
 }
 
 #[derive(serde::Serialize)]
-struct Entry<'a, V> {
+pub(super) struct Entry<'a, V> {
     key: &'a str,
     value: V,
 }
 
 #[derive(serde::Serialize)]
-struct HelpRow {
+pub(super) struct HelpRow {
     command: &'static str,
     usage: &'static str,
 }
@@ -80,42 +78,32 @@ impl Serialize for Value<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match std::str::from_utf8(self.0) {
             Ok(text) => serializer.serialize_str(text),
-            Err(_) => {
-                let mut map = serializer.serialize_map(Some(1))?;
-                map.serialize_entry("base64", &STANDARD.encode(self.0))?;
-                map.end()
-            }
+            Err(_) => serializer.collect_map([("base64", STANDARD.encode(self.0))]),
         }
     }
 }
 
 impl<'a> Document<'a> {
     pub(super) fn reply(reply: &'a Reply) -> Self {
-        let (kind, value) = match reply {
-            Reply::Ok => return Self::Ok(Success::default()),
+        Self::Ok(match reply {
+            Reply::Ok => return Self::Done {},
             Reply::NotFound => return Self::NotFound {},
-            Reply::Value(bytes) => ("value", Content::Value(Value(bytes))),
-            Reply::Bool(happened) => ("boolean", Content::Bool(*happened)),
-            Reply::Count(count) => ("count", Content::Count(*count)),
-            Reply::Integer(integer) => ("integer", Content::Integer(*integer)),
+            Reply::Value(bytes) => Content::Value(Value(bytes)),
+            Reply::Bool(happened) => Content::Boolean(*happened),
+            Reply::Count(count) => Content::Count(*count),
+            Reply::Integer(integer) => Content::Integer(*integer),
             Reply::Strings(slots) => {
-                let slots = slots.iter().map(|slot| slot.as_deref().map(Value)).collect();
-                ("list", Content::List(slots))
+                Content::List(slots.iter().map(|slot| slot.as_deref().map(Value)).collect())
             }
             Reply::Entries(entries) => {
-                let entries = super::sorted(entries)
-                    .into_iter()
-                    .map(|entry| Entry { key: &entry.name, value: Value(&entry.value) })
-                    .collect();
-                ("entries", Content::Entries(entries))
+                let entry = |entry: &'a NamedValue| Entry { key: &entry.name, value: Value(&entry.value) };
+                Content::Entries(super::sorted(entries).into_iter().map(entry).collect())
             }
             Reply::Scan(page) => {
-                let keys = page.keys.iter().map(|key| &**key).collect();
-                ("scan", Content::Scan { cursor: page.next_cursor, keys })
+                Content::Scan { cursor: page.next_cursor, keys: page.keys.iter().map(|key| &**key).collect() }
             }
-            Reply::Exec(results) => ("exec", Content::Exec(results.iter().map(Self::reply).collect())),
-        };
-        Self::Ok(Success { kind: Some(kind), value: Some(value) })
+            Reply::Exec(results) => Content::Exec(results.iter().map(Self::reply).collect()),
+        })
     }
 
     pub(super) fn error(error: &'a ErrorReply) -> Self {
@@ -124,7 +112,7 @@ impl<'a> Document<'a> {
 
     pub(super) fn help(rows: &[Usage]) -> Self {
         let rows = rows.iter().map(|row| HelpRow { command: row.phrase, usage: row.usage }).collect();
-        Self::Ok(Success { kind: Some("help"), value: Some(Content::Help(rows)) })
+        Self::Ok(Content::Help(rows))
     }
 
     /// The document on one line.

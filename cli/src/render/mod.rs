@@ -53,7 +53,8 @@ impl Renderer {
         answer: &Result<Reply, ErrorReply>,
         queued: bool,
     ) -> String {
-        let escape = self.escape(command);
+        let has_lines = self.terminal && matches!(command, Command::MetricsProm);
+        let escape = if has_lines { Escape::KeepLines } else { self.escape() };
         if self.json_replies {
             let document = match answer {
                 Ok(_) if queued => Document::Queued {},
@@ -72,19 +73,16 @@ impl Renderer {
             Err(error) => {
                 // It is about the command line of the server, and this is a request.
                 let error_text = error.to_string().replacen("invalid command-line arguments: ", "", 1);
-                escape.apply(&format!("ERROR {error_text}{}", self.advice(command, error))).into_owned()
+                let advice = if self.gives_advice { advice::about(command, error) } else { String::new() };
+                escape.apply(&format!("ERROR {error_text}{advice}")).into_owned()
             }
         }
-    }
-
-    fn advice(&self, command: &Command, refusal: &ErrorReply) -> String {
-        if self.gives_advice { advice::about(command, refusal) } else { String::new() }
     }
 
     /// An error of the client, without a final line feed.
     pub(crate) fn failure(&self, code: Code, message: &str) -> String {
         let error = ErrorReply::new(code, message);
-        let escape = self.default_escape();
+        let escape = self.escape();
         if self.json_replies {
             return Document::error(&error).line(escape);
         }
@@ -94,9 +92,9 @@ impl Renderer {
     /// What a watch tells. `token`: where another watch can resume.
     pub(crate) fn notice(&self, notice: &Notice, token: Option<&str>, has_values: bool) -> String {
         if self.json_replies {
-            notice::json(notice, token, has_values, self.default_escape())
+            notice::json(notice, token, has_values, self.escape())
         } else {
-            notice::line(notice, has_values, self.default_escape())
+            notice::line(notice, has_values, self.escape())
         }
     }
 
@@ -104,19 +102,19 @@ impl Renderer {
     pub(crate) fn library_error(&self, error: &vaylix_client::Error) -> String {
         let text = error.to_string();
         if !self.json_replies {
-            return self.default_escape().apply(&text).into_owned();
+            return self.escape().apply(&text).into_owned();
         }
         // `[CODE] Name: message`
         let text = text.split_once("] ").map_or(&*text, |(_, text)| text);
         let (name, message) = text.split_once(": ").unwrap_or(("", text));
         let error = ErrorReply { code: error.code().into(), name: name.into(), message: message.into() };
-        Document::error(&error).line(self.default_escape())
+        Document::error(&error).line(self.escape())
     }
 
     /// The command table.
     pub(crate) fn help(&self, rows: &[Usage]) -> String {
         if self.json_replies {
-            return Document::help(rows).line(self.default_escape());
+            return Document::help(rows).line(self.escape());
         }
         let rows: Vec<_> = rows.iter().map(|row| [row.phrase.into(), row.usage.into()]).collect();
         format!("Vaylix command help\n\n{}", table::two_columns(["command", "usage"], &rows))
@@ -136,14 +134,7 @@ impl Renderer {
         }
     }
 
-    fn escape(&self, command: &Command) -> Escape {
-        match command {
-            Command::MetricsProm if self.terminal => Escape::KeepLines,
-            _ => self.default_escape(),
-        }
-    }
-
-    fn default_escape(&self) -> Escape {
+    fn escape(&self) -> Escape {
         if self.terminal { Escape::All } else { Escape::Off }
     }
 }

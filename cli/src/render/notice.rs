@@ -6,8 +6,6 @@
 //! | `synced` | `token` |
 //! | `gap` | `reason` |
 
-use std::fmt::Write;
-
 use vaylix_client::{Entry, ResyncReason};
 
 use super::escape::Escape;
@@ -90,22 +88,19 @@ pub(super) fn line(notice: &Notice, has_values: bool, escape: Escape) -> String 
 fn about(change: &Change, has_values: bool, escape: Escape) -> String {
     let mut line = format!("{:CAUSE_WIDTH$} {}", change.cause, escape.apply(&change.key));
     let entry = change.entry.as_ref();
-    let mut add = |part: std::fmt::Arguments<'_>| {
-        line.write_fmt(part).expect("writing to a string cannot fail");
-    };
     if let Some(entry) = entry.filter(|_| has_values) {
-        add(format_args!(" = {}", shown(entry.value(), escape)));
+        line += &format!(" = {}", shown(entry.value(), escape));
     }
     // The same value twice says nothing.
     let previous = change.previous.as_ref();
     if let Some(previous) = previous.filter(|previous| entry.is_none_or(|entry| entry.value() != *previous)) {
-        add(format_args!(" (was {})", shown(previous, escape)));
+        line += &format!(" (was {})", shown(previous, escape));
     }
     if let Some(ttl) = entry.and_then(Entry::ttl) {
-        add(format_args!(", expires in {} s", ttl.as_millis().div_ceil(1000)));
+        line += &format!(", expires in {} s", ttl.as_millis().div_ceil(1000));
     }
     if let Some(lease) = entry.and_then(Entry::lease) {
-        add(format_args!(", lease {lease}"));
+        line += &format!(", lease {lease}");
     }
     line
 }

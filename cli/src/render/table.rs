@@ -11,14 +11,10 @@ pub(crate) fn two_columns<'a>(header: [&'a str; 2], rows: &[[Cow<'a, str>; 2]]) 
         cells.chain([header[column].width()]).max().unwrap_or_default()
     };
     let widths = [width(0), width(1)];
-    let mut table = line(&header, widths);
-    table.push('\n');
-    table.push_str(&format!("{}-+-{}", "-".repeat(widths[0]), "-".repeat(widths[1])));
-    for [left, right] in rows {
-        table.push('\n');
-        table.push_str(&line(&[left, right], widths));
-    }
-    table
+    let rule = format!("{}-+-{}", "-".repeat(widths[0]), "-".repeat(widths[1]));
+    let mut lines = vec![line(&header, widths), rule];
+    lines.extend(rows.iter().map(|[left, right]| line(&[left, right], widths)));
+    lines.join("\n")
 }
 
 fn line(cells: &[&str; 2], widths: [usize; 2]) -> String {

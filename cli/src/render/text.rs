@@ -68,11 +68,8 @@ pub(super) fn scan(page: &ScanPage, empty: &str, escape: Escape) -> String {
 
 /// `key=value, …` in the given order.
 pub(super) fn pairs<'a>(entries: impl IntoIterator<Item = &'a NamedValue>, escape: Escape) -> String {
-    joined(
-        entries
-            .into_iter()
-            .map(|entry| format!("{}={}", escape.apply(&entry.name), value(&entry.value, escape))),
-    )
+    let pair = |entry: &NamedValue| format!("{}={}", escape.apply(&entry.name), value(&entry.value, escape));
+    joined(entries.into_iter().map(pair))
 }
 
 /// Text unchanged, other bytes as `0x…`.

@@ -16,22 +16,15 @@ const BOLD_CYAN: &str = "\x1b[1;36m";
 const DIMMED: &str = "\x1b[2m";
 const NORMAL: &str = "\x1b[0m";
 
-/// The kind of input.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Kind {
+/// The line editor's support for each kind of input.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Helper {
     /// A command.
-    #[default]
     Command,
     /// The answer to a question.
     Answer,
     /// A password, which is not displayed.
     Password,
-}
-
-/// The line editor's support for the command language.
-#[derive(Debug, Default)]
-pub(super) struct Helper {
-    pub(super) kind: Kind,
 }
 
 impl rustyline::Helper for Helper {}
@@ -40,9 +33,9 @@ impl Completer for Helper {
     type Candidate = String;
 
     fn complete(&self, line: &str, pos: usize, _: &Context<'_>) -> Result<(usize, Vec<String>)> {
-        match self.kind {
-            Kind::Command => Ok(completion::completions(&line[..pos])),
-            Kind::Answer | Kind::Password => Ok((pos, Vec::new())),
+        match self {
+            Self::Command => Ok(completion::completions(&line[..pos])),
+            Self::Answer | Self::Password => Ok((pos, Vec::new())),
         }
     }
 }
@@ -51,7 +44,7 @@ impl Hinter for Helper {
     type Hint = Hint;
 
     fn hint(&self, line: &str, pos: usize, _: &Context<'_>) -> Option<Hint> {
-        if self.kind != Kind::Command || pos != line.len() {
+        if *self != Self::Command || pos != line.len() {
             return None;
         }
         completion::missing_arguments(line).map(Hint)
@@ -73,10 +66,10 @@ impl rustyline::hint::Hint for Hint {
 
 impl Highlighter for Helper {
     fn highlight<'l>(&self, line: &'l str, _: usize) -> Cow<'l, str> {
-        match self.kind {
-            Kind::Password => Cow::Owned(" ".repeat(line.width())),
-            Kind::Answer => Cow::Borrowed(line),
-            Kind::Command => match completion::phrase_length(line) {
+        match self {
+            Self::Password => Cow::Owned(" ".repeat(line.width())),
+            Self::Answer => Cow::Borrowed(line),
+            Self::Command => match completion::phrase_length(line) {
                 Some(end) => Cow::Owned(format!("{BOLD_CYAN}{}{NORMAL}{}", &line[..end], &line[end..])),
                 None => Cow::Borrowed(line),
             },
@@ -94,9 +87,9 @@ impl Highlighter for Helper {
 
 impl Validator for Helper {
     fn validate(&self, context: &mut ValidationContext<'_>) -> Result<ValidationResult> {
-        let unknown = match self.kind {
-            Kind::Command => completion::unknown_word(context.input()),
-            Kind::Answer | Kind::Password => None,
+        let unknown = match self {
+            Self::Command => completion::unknown_word(context.input()),
+            Self::Answer | Self::Password => None,
         };
         Ok(match unknown {
             // The editor shows the message dimmed, like a hint.

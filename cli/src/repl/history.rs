@@ -3,8 +3,9 @@
 //! The file is `history.txt` in the user's data directory for Vaylix (`$XDG_DATA_HOME/vaylix`, else
 //! `~/.local/share/vaylix`), readable by its owner only. Lines with passwords are not recorded.
 
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
-use std::{fs, io};
 
 use crate::error::Error;
 
@@ -19,16 +20,8 @@ pub(super) fn file(variable: impl Fn(&str) -> Option<PathBuf>) -> Result<PathBuf
         .or_else(|| Some(absolute("HOME")?.join(".local/share")))
         .ok_or(Error::NoDataDirectory)?
         .join("vaylix");
-    create_private(&directory)?;
+    DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
     Ok(directory.join("history.txt"))
-}
-
-fn create_private(directory: &std::path::Path) -> io::Result<()> {
-    let mut builder = fs::DirBuilder::new();
-    builder.recursive(true);
-    #[cfg(unix)]
-    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-    builder.create(directory)
 }
 
 /// Whether a line may be recorded. Not if it starts with `auth`, `create user` or `alter user` in any spelling, or

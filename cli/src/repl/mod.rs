@@ -9,13 +9,14 @@ use std::path::PathBuf;
 
 use rustyline::config::Configurer;
 use rustyline::error::ReadlineError;
-use rustyline::history::{FileHistory, History, SearchDirection};
+use rustyline::history::FileHistory;
 use rustyline::{ColorMode, CompletionType, Config, EditMode, Editor};
 use vaylix_proto::Command;
 
 use crate::error::Error;
 use crate::input::Event;
-use helper::{Helper, Kind};
+use crate::output::print_error;
+use helper::Helper;
 
 /// A line editor with history.
 pub(crate) struct Prompt {
@@ -26,32 +27,34 @@ pub(crate) struct Prompt {
 }
 
 impl Prompt {
-    /// Opens the prompt. It also works without a history: the second value is the error of an unusable one.
-    pub(crate) fn open() -> Result<(Self, Option<Error>), Error> {
-        let mut prompt = Self { editor: editor()?, history: None, pasted: VecDeque::new() };
-        let history_error = prompt.load_history().err();
-        Ok((prompt, history_error))
+    /// Opens the prompt. It reports an unusable history, and works without it.
+    pub(crate) fn open() -> Result<Self, Error> {
+        let mut prompt = Self { editor: editor(Helper::Command)?, history: None, pasted: VecDeque::new() };
+        if let Err(error) = prompt.load_history() {
+            print_error(&error.line())?;
+        }
+        Ok(prompt)
     }
 
     /// Waits for the next line.
-    pub(crate) fn next(&mut self) -> Event {
+    pub(crate) fn next(&mut self) -> Result<Event, Error> {
         let line = match self.pasted.pop_front() {
             Some(line) => Ok(line),
             None => self.editor.readline("vaylix> ").map(|text| self.first_line(&text)),
         };
-        match line {
+        Ok(match line {
             Ok(line) => {
                 if let Err(error) = self.record(&line) {
                     // The error is reported only once: from here on nothing is recorded.
                     self.history = None;
-                    return Event::Line { line, history_error: Some(error) };
+                    print_error(&error.line())?;
                 }
-                Event::Line { line, history_error: None }
+                Event::Line(line)
             }
             Err(ReadlineError::Eof) => Event::End,
             Err(ReadlineError::Interrupted) => Event::Interrupted,
             Err(error) => Event::Unreadable(error.into()),
-        }
+        })
     }
 
     /// The first of several pasted lines; `next` returns the others. Executed as one command they would have a
@@ -65,16 +68,10 @@ impl Prompt {
 
     /// Asks a yes-or-no question. Enter means `default`.
     pub(crate) fn confirm(&mut self, question: &str, default: bool) -> bool {
-        self.set_kind(Kind::Answer);
+        self.editor.set_helper(Some(Helper::Answer));
         let answer = ask(&mut self.editor, question, default);
-        self.set_kind(Kind::Command);
+        self.editor.set_helper(Some(Helper::Command));
         answer
-    }
-
-    fn set_kind(&mut self, kind: Kind) {
-        if let Some(helper) = self.editor.helper_mut() {
-            helper.kind = kind;
-        }
     }
 
     fn load_history(&mut self) -> Result<(), Error> {
@@ -90,12 +87,7 @@ impl Prompt {
 
     /// Removes lines with passwords that older clients have recorded.
     fn forget_passwords(&mut self, file: &std::path::Path) -> Result<(), Error> {
-        let mut lines = Vec::new();
-        for index in 0..self.editor.history().len() {
-            if let Some(found) = self.editor.history().get(index, SearchDirection::Forward)? {
-                lines.push(found.entry.into_owned());
-            }
-        }
+        let lines: Vec<String> = self.editor.history().iter().cloned().collect();
         if lines.iter().all(|line| history::may_record(line)) {
             return Ok(());
         }
@@ -130,11 +122,7 @@ pub(crate) fn question_before(command: &Command, address: &str) -> Option<String
 
 /// Asks a question to which Enter means no.
 pub(crate) fn confirm(question: &str) -> bool {
-    let Ok(mut editor) = editor() else { return false };
-    if let Some(helper) = editor.helper_mut() {
-        helper.kind = Kind::Answer;
-    }
-    ask(&mut editor, question, false)
+    editor(Helper::Answer).is_ok_and(|mut editor| ask(&mut editor, question, false))
 }
 
 fn ask(editor: &mut Editor<Helper, FileHistory>, question: &str, default: bool) -> bool {
@@ -148,19 +136,16 @@ fn ask(editor: &mut Editor<Helper, FileHistory>, question: &str, default: bool) 
 
 /// Asks for a password, which is not displayed.
 pub(crate) fn ask_password(question: &str) -> Result<String, Error> {
-    let mut editor = editor()?;
+    let mut editor = editor(Helper::Password)?;
     // rustyline masks the input by highlighting it, so that must not depend on the terminal's colours.
     editor.set_color_mode(ColorMode::Forced);
-    if let Some(helper) = editor.helper_mut() {
-        helper.kind = Kind::Password;
-    }
     let cursor = editor.set_cursor_visibility(false)?;
     let password = editor.readline(question);
     drop(cursor);
     Ok(password?)
 }
 
-fn editor() -> Result<Editor<Helper, FileHistory>, Error> {
+fn editor(helper: Helper) -> Result<Editor<Helper, FileHistory>, Error> {
     let config = Config::builder()
         .max_history_size(history::LINES_MAX)?
         .auto_add_history(false)
@@ -168,6 +153,6 @@ fn editor() -> Result<Editor<Helper, FileHistory>, Error> {
         .edit_mode(EditMode::Emacs)
         .build();
     let mut editor = Editor::with_config(config)?;
-    editor.set_helper(Some(Helper::default()));
+    editor.set_helper(Some(helper));
     Ok(editor)
 }
