@@ -9,7 +9,7 @@ use vaylix_settings::{Address, FileError, Secret, may_be_secret, shown};
 use zeroize::Zeroizing;
 
 use crate::control_plane::BoundListeners;
-use crate::error::ServerError;
+use crate::error::{ServerError, refuse};
 use crate::flags::{AckMode, Flags, Role};
 
 /// The environment variable that holds the secret itself.
@@ -18,12 +18,7 @@ const SECRET_VARIABLE: &str = "VAYLIX_CLUSTER_SECRET";
 /// Checked settings of a cluster.
 pub(crate) struct Cluster {
     seeds: Vec<Seed>,
-    name: Option<String>,
     pub(crate) secret: ClusterSecret,
-}
-
-fn refuse<T>(detail: impl Into<String>) -> Result<T, ServerError> {
-    Err(ServerError::Arguments(detail.into()))
 }
 
 fn refuse_secret<T>(detail: String) -> Result<T, ServerError> {
@@ -73,13 +68,10 @@ impl Cluster {
         }
         seeds.sort();
         seeds.dedup();
-        if let Some(pair) = seeds.windows(2).find(|pair| matches!(pair, [a, b] if a.name == b.name)) {
-            return refuse(format!(
-                "--cluster-peers names {} twice",
-                pair.first().map_or("", |seed| &seed.name)
-            ));
+        if let Some([seed, _]) = seeds.array_windows().find(|[a, b]| a.name == b.name) {
+            return refuse(format!("--cluster-peers names {} twice", seed.name));
         }
-        Ok(Some(Self { seeds, name: flags.node_id.clone(), secret: secret(flags, warnings)? }))
+        Ok(Some(Self { seeds, secret: secret(flags, warnings)? }))
     }
 
     /// The cluster configuration of the node; `address` is the one it listens on.
@@ -92,40 +84,29 @@ impl Cluster {
         address: SocketAddr,
         control: &BoundListeners,
     ) -> Result<ClusterConfig, ServerError> {
-        let advertised = match &flags.replication_advertise_addr {
-            Some(given) => Some(
-                parse_address(given)
-                    .or_else(|reason| refuse(format!("--replication-advertise-addr: {reason}")))?,
-            ),
-            None => None,
-        };
+        let advertised = flags.replication_advertise_addr.as_deref().map(parse_address).transpose();
+        let advertised =
+            advertised.or_else(|reason| refuse(format!("--replication-advertise-addr: {reason}")))?;
         let advertised = advertised.as_deref();
         let bound = (!address.ip().is_unspecified()).then(|| address.to_string());
         let by_address = || {
             let wanted = advertised.or(bound.as_deref())?;
             self.seeds.iter().find(|seed| seed.address == wanted).map(|seed| seed.name.clone())
         };
-        let Some(name) = self.name.clone().or_else(by_address) else {
+        let Some(name) = flags.node_id.clone().or_else(by_address) else {
             return refuse("--cluster-peers needs --node-id: which of the nodes is this?");
         };
         check_name(&name).or_else(|reason| refuse(format!("--node-id: {reason}")))?;
         let listed = self.seeds.iter().find(|seed| seed.name == name).map(|seed| seed.address.clone());
-        let own_address = match (listed, advertised) {
-            (Some(listed), Some(advertised)) if listed != advertised => {
-                return refuse(format!(
-                    "--cluster-peers says that {name} is at {listed}, --replication-advertise-addr says {advertised}"
-                ));
-            }
-            (Some(listed), _) => listed,
-            (None, Some(advertised)) => advertised.to_owned(),
-            (None, None) => match bound {
-                Some(bound) => bound,
-                None => {
-                    return refuse(
-                        "--replication-advertise-addr is required: other nodes cannot connect to the listen address",
-                    );
-                }
-            },
+        if let Some((listed, advertised)) = listed.as_deref().zip(advertised).filter(|(a, b)| a != b) {
+            return refuse(format!(
+                "--cluster-peers says that {name} is at {listed}, --replication-advertise-addr says {advertised}"
+            ));
+        }
+        let Some(own_address) = listed.or(advertised.map(str::to_owned)).or(bound) else {
+            return refuse(
+                "--replication-advertise-addr is required: other nodes cannot connect to the listen address",
+            );
         };
         let mut seeds = self.seeds.clone();
         let bootstraps = !seeds.is_empty() || flags.replication_role == Role::Leader;

@@ -12,9 +12,9 @@ use tracing::{error, info, warn};
 use vaylix_controlplane::{Lifecycle, Scope, Server, Settings, Socket, StartupProgress};
 use vaylix_engine::progress::ProgressTracker;
 use vaylix_settings::{Address, AddressError};
-use vaylix_tls::{SharedTlsConfig, UserRule};
+use vaylix_tls::SharedTlsConfig;
 
-use crate::error::ServerError;
+use crate::error::{ServerError, refuse};
 use crate::flags::Flags;
 
 const ADVICE: &str = "choose another --admin-port, or disable the control plane with --disable-admin";
@@ -24,8 +24,6 @@ const METRICS_ADVICE: &str = "choose another --metrics-bind";
 pub(crate) struct BoundListeners {
     admin: Option<Socket>,
     metrics: Option<Socket>,
-    /// Whether the listener for probes and metrics has no TLS.
-    metrics_without_tls: bool,
 }
 
 impl BoundListeners {
@@ -45,7 +43,7 @@ impl BoundListeners {
             }
             None => None,
         };
-        Ok(Self { admin, metrics, metrics_without_tls: flags.metrics_without_tls })
+        Ok(Self { admin, metrics })
     }
 
     /// The advertised address of this node's control plane: the configured one, or else its port on the host in
@@ -66,16 +64,16 @@ impl BoundListeners {
         runtime: &Handle,
         lifecycle: &Lifecycle,
         tls: Option<&SharedTlsConfig>,
-        user_rule: Option<UserRule>,
-        console: bool,
+        flags: &Flags,
     ) -> RunningListeners {
+        let (user_rule, console) = (flags.admin_cert_user.map(Into::into), !flags.disable_console);
         let (stop, _) = watch::channel(false);
         let mut tasks = Vec::new();
         for (socket, scope) in
             [(self.admin, Scope::Everything { console }), (self.metrics, Scope::MetricsOnly)]
         {
             let Some(socket) = socket else { continue };
-            let tls = tls.filter(|_| scope != Scope::MetricsOnly || !self.metrics_without_tls);
+            let tls = tls.filter(|_| scope != Scope::MetricsOnly || !flags.metrics_without_tls);
             announce(socket.local_addr(), scope, tls.is_some());
             let server =
                 Server::new(socket, Settings { scope, tls: tls.cloned(), user_rule }, lifecycle.clone());
@@ -140,7 +138,8 @@ pub(crate) fn is_local(flags: &Flags) -> bool {
     is_loopback(&flags.bind) && (flags.disable_admin || is_loopback(&flags.admin_bind))
 }
 
-fn is_loopback(host: &str) -> bool {
+/// Whether only this machine reaches the host.
+pub(crate) fn is_loopback(host: &str) -> bool {
     host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback())
 }
 
@@ -155,10 +154,10 @@ fn host_and_port(option: &str, address: &str) -> Result<(String, u16), ServerErr
 pub(crate) fn host(option: &str, port_option: &str, text: &str) -> Result<String, ServerError> {
     match Address::parse(text) {
         Ok(Address { host, port: None }) => Ok(host),
-        Ok(Address { host, port: Some(port) }) => Err(ServerError::Arguments(format!(
-            "{option} takes no port: write {option} {host} {port_option} {port}"
-        ))),
-        Err(error) => Err(ServerError::Arguments(format!("{option}: {error}"))),
+        Ok(Address { host, port: Some(port) }) => {
+            refuse(format!("{option} takes no port: write {option} {host} {port_option} {port}"))
+        }
+        Err(error) => refuse(format!("{option}: {error}")),
     }
 }
 
@@ -178,7 +177,7 @@ pub(crate) fn check(flags: &Flags) -> Result<(), ServerError> {
     if let Some(address) = &flags.replication_advertise_addr
         && let Err(error @ (AddressError::Login | AddressError::Scheme { .. })) = Address::parse(address)
     {
-        return Err(ServerError::Arguments(format!("--replication-advertise-addr: {error}")));
+        return refuse(format!("--replication-advertise-addr: {error}"));
     }
     Ok(())
 }

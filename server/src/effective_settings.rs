@@ -1,6 +1,6 @@
 //! The effective settings and their sources: as data, and as a settings file.
 
-use std::fmt::Write as _;
+use std::any::TypeId;
 use std::path::PathBuf;
 
 use clap::builder::PossibleValue;
@@ -20,31 +20,12 @@ const EFFECTIVE_WHEN_SET: [&str; 2] = ["user", "replication-role"];
 /// Stands for the value of a secret.
 const HIDDEN: &str = "(hidden)";
 
-/// An effective setting.
+/// An effective setting, without secrets.
 pub(crate) struct EffectiveSetting {
-    long: String,
-    heading: String,
-    help: String,
-    source: SettingSource,
-    /// The variable or the file that contains the value.
-    origin: String,
-    value: Value,
-}
-
-/// The value of a setting, without secrets.
-enum Value {
-    Unset,
-    /// It is set; the value is not shown.
-    Secret,
-    Flag(bool),
-    One(Text),
-    Many(Vec<Text>),
-}
-
-/// A value as it was given, and as TOML.
-struct Text {
-    raw: String,
-    quoted: String,
+    /// As the control plane shows it.
+    pub(crate) setting: Setting,
+    /// Its line in a settings file.
+    line: String,
 }
 
 /// Every option of `command` with its value, in the order of the help.
@@ -54,46 +35,41 @@ pub(crate) fn settings(
     file: &SettingsFile,
 ) -> Vec<EffectiveSetting> {
     let options = command.get_arguments().filter(|option| !option.is_hide_set());
-    let in_files = options.filter_map(|option| {
-        let long = option.get_long().filter(|long| !NOT_IN_A_FILE.contains(long))?;
-        Some((option, long))
-    });
-    in_files.map(|(option, long)| effective_setting(option, long, matches, file)).collect()
+    options.filter_map(|option| effective_setting(option, matches, file)).collect()
 }
 
-fn effective_setting(
-    option: &Arg,
-    long: &str,
-    matches: &ArgMatches,
-    file: &SettingsFile,
-) -> EffectiveSetting {
+/// None for an option that a file cannot have.
+fn effective_setting(option: &Arg, matches: &ArgMatches, file: &SettingsFile) -> Option<EffectiveSetting> {
+    let long = option.get_long().filter(|long| !NOT_IN_A_FILE.contains(long))?;
     let id = option.get_id().as_str();
     let (source, origin) = source(option, long, matches, file);
-    let texts = matches.get_raw(id).into_iter().flatten().map(|raw| {
-        let raw = in_force(option, matches, &raw.to_string_lossy());
-        Text { quoted: quoted(option, &raw), raw }
-    });
-    let mut texts: Vec<Text> = texts.collect();
-    let value = if SECRET.contains(&long) {
-        if source == SettingSource::Default { Value::Unset } else { Value::Secret }
-    } else if matches!(option.get_action(), ArgAction::SetTrue) {
-        Value::Flag(matches.get_flag(id))
-    } else if texts.is_empty() {
-        Value::Unset
-    } else if matches!(option.get_action(), ArgAction::Append) {
-        Value::Many(texts)
-    } else {
-        Value::One(texts.swap_remove(0))
+    let by = match source {
+        SettingSource::Flag => "the command line",
+        SettingSource::Default => "default",
+        SettingSource::Environment | SettingSource::File => &origin,
     };
-    let text = |text: Option<&clap::builder::StyledStr>| text.map(ToString::to_string).unwrap_or_default();
-    EffectiveSetting {
-        long: long.to_owned(),
-        heading: option.get_help_heading().unwrap_or_default().to_owned(),
-        help: text(option.get_long_help().or(option.get_help())),
-        source,
-        origin,
-        value,
-    }
+    let (is_default, is_secret) = (source == SettingSource::Default, SECRET.contains(&long));
+    let given = matches.get_raw(id).into_iter().flatten();
+    let texts: Vec<_> = given.map(|raw| in_force(option, matches, &raw.to_string_lossy())).collect();
+    let toml = texts.iter().map(|text| quoted(option, text)).collect::<Vec<_>>().join(", ");
+    let mark = if is_default && EFFECTIVE_WHEN_SET.contains(&long) { "# " } else { "" };
+    let (value, line) = match option.get_action() {
+        _ if is_secret && !is_default => {
+            (HIDDEN.to_owned(), format!("# {long} is set by {by}, and not shown"))
+        }
+        ArgAction::SetTrue => {
+            let is_set = matches.get_flag(id);
+            (is_set.to_string(), format!("{long} = {is_set} # {by}"))
+        }
+        _ if is_secret || texts.is_empty() => (String::new(), format!("# {long} is not set")),
+        ArgAction::Append => (texts.join(","), format!("{long} = [{toml}] # {by}")),
+        _ => (texts.concat(), format!("{mark}{long} = {toml} # {by}")),
+    };
+    let description =
+        option.get_long_help().or(option.get_help()).map(ToString::to_string).unwrap_or_default();
+    let group = option.get_help_heading().unwrap_or_default().to_owned();
+    let setting = Setting { name: format!("--{long}"), value, source, origin, description, group };
+    Some(EffectiveSetting { setting, line })
 }
 
 /// Where a value comes from, and the variable or file of that.
@@ -115,7 +91,7 @@ fn in_force(option: &Arg, matches: &ArgMatches, raw: &str) -> String {
         return path.display().to_string();
     }
     let clean = clean(raw);
-    let is_switch = option.get_value_parser().type_id() == std::any::TypeId::of::<bool>();
+    let is_switch = option.get_value_parser().type_id() == TypeId::of::<bool>();
     match boolean(clean) {
         Ok(is_on) if is_switch => is_on.to_string(),
         _ => clean.to_owned(),
@@ -138,19 +114,14 @@ pub(crate) fn warnings(command: &Command, matches: &ArgMatches, file: &SettingsF
             matches.get_raw(id).into_iter().flatten().map(|raw| raw.to_string_lossy()).collect();
         if let Ok(Some(secret)) = matches.try_get_one::<Secret>(id) {
             warnings.extend(secret.remark().map(|remark| format!("the password in {name} {remark}")));
-        } else if let Ok(Some(path)) = matches.try_get_one::<PathBuf>(id) {
+        } else if let (Ok(Some(path)), Some(raw)) = (matches.try_get_one::<PathBuf>(id), raw.first())
+            && path.as_os_str() == &**raw
+            && (remark(raw).is_some() || raw.starts_with('~'))
+        {
             // Data of an earlier release, which took every path literally.
-            let is_literal = raw.first().is_some_and(|raw| path.as_os_str() == &**raw);
-            let looks_odd = raw.first().is_some_and(|raw| remark(raw).is_some() || raw.starts_with('~'));
-            if is_literal && looks_odd {
-                let path = path.display();
-                warnings.push(format!(
-                    "{name} is taken literally, as {path} exists: move it, and write its path in full"
-                ));
-            } else {
-                warnings
-                    .extend(raw.first().and_then(|raw| remark(raw)).map(|remark| format!("{name} {remark}")));
-            }
+            warnings.push(format!(
+                "{name} is taken literally, as {raw} exists: move it, and write its path in full"
+            ));
         } else {
             warnings.extend(raw.iter().find_map(|raw| remark(raw)).map(|remark| format!("{name} {remark}")));
         }
@@ -163,53 +134,13 @@ pub(crate) fn as_file(settings: &[EffectiveSetting]) -> String {
     let mut out =
         String::from("# The settings in force. This is a settings file itself: vaylix --config FILE\n");
     let mut heading = None;
-    for setting in settings {
-        if heading != Some(&setting.heading) {
-            heading = Some(&setting.heading);
-            _ = writeln!(out, "\n# {}", setting.heading);
+    for EffectiveSetting { setting, line } in settings {
+        if heading.replace(&setting.group) != Some(&setting.group) {
+            out.extend(["\n# ", &setting.group, "\n"]);
         }
-        let long = &setting.long;
-        let origin = match setting.source {
-            SettingSource::Flag => "the command line",
-            SettingSource::Default => "default",
-            SettingSource::Environment | SettingSource::File => &setting.origin,
-        };
-        let _ = match &setting.value {
-            Value::Secret => writeln!(out, "# {long} is set by {origin}, and not shown"),
-            Value::Unset => writeln!(out, "# {long} is not set"),
-            Value::Flag(is_set) => writeln!(out, "{long} = {is_set} # {origin}"),
-            Value::Many(texts) => {
-                let texts: Vec<&str> = texts.iter().map(|text| &*text.quoted).collect();
-                writeln!(out, "{long} = [{}] # {origin}", texts.join(", "))
-            }
-            Value::One(text) => {
-                let is_comment =
-                    setting.source == SettingSource::Default && EFFECTIVE_WHEN_SET.contains(&long.as_str());
-                let mark = if is_comment { "# " } else { "" };
-                writeln!(out, "{mark}{long} = {} # {origin}", text.quoted)
-            }
-        };
+        out.extend([line, "\n"]);
     }
     out
-}
-
-/// The settings for the control plane.
-pub(crate) fn for_control_plane(settings: &[EffectiveSetting]) -> Vec<Setting> {
-    let to_setting = |setting: &EffectiveSetting| Setting {
-        name: format!("--{}", setting.long),
-        value: match &setting.value {
-            Value::Unset => String::new(),
-            Value::Secret => HIDDEN.to_owned(),
-            Value::Flag(is_set) => is_set.to_string(),
-            Value::One(text) => text.raw.clone(),
-            Value::Many(texts) => texts.iter().map(|text| &*text.raw).collect::<Vec<_>>().join(","),
-        },
-        source: setting.source,
-        origin: setting.origin.clone(),
-        description: setting.help.clone(),
-        group: setting.heading.clone(),
-    };
-    settings.iter().map(to_setting).collect()
 }
 
 /// A value as TOML: numbers and booleans as such, everything else as a string.
@@ -226,12 +157,6 @@ fn quoted(option: &Arg, value: &str) -> String {
 
 /// Whether values of this option are numbers: a string that looks like one stays a string.
 fn is_number(option: &Arg) -> bool {
-    let kind = option.get_value_parser().type_id();
-    let is = |numbers: &[std::any::TypeId]| numbers.iter().any(|number| kind == *number);
-    is(&[
-        std::any::TypeId::of::<u16>(),
-        std::any::TypeId::of::<u32>(),
-        std::any::TypeId::of::<u64>(),
-        std::any::TypeId::of::<usize>(),
-    ])
+    let numbers = [TypeId::of::<u16>(), TypeId::of::<u32>(), TypeId::of::<u64>(), TypeId::of::<usize>()];
+    numbers.into_iter().any(|number| option.get_value_parser().type_id() == number)
 }

@@ -110,6 +110,11 @@ impl ServerError {
     }
 }
 
+/// Refuses an invalid setting.
+pub(crate) fn refuse<T>(detail: impl Into<String>) -> Result<T, ServerError> {
+    Err(ServerError::Arguments(detail.into()))
+}
+
 fn open_message(error: &OpenError) -> String {
     match error {
         OpenError::Refused(refusal) => refusal.message.to_string(),

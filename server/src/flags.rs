@@ -3,6 +3,7 @@
 //!
 //! The names are those of the public release, so that its unit files and container definitions keep working.
 
+use std::env::var_os;
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 
@@ -13,13 +14,14 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use vaylix_consensus::limits::{
     KEY_AGE_MAX_DEFAULT, SNAPSHOT_LOG_BYTES_DEFAULT, STATE_CHECK_ENTRIES_DEFAULT, WATCH_HISTORY_BYTES_DEFAULT,
 };
-use vaylix_settings::{Secret, Unit};
+use vaylix_settings::Unit::{Bytes, Count, Days, Milliseconds, Seconds};
+use vaylix_settings::{Secret, boolean, name};
 use vaylix_tls::UserRule;
 
 use crate::effective_settings::{self, EffectiveSetting};
 use crate::error::ServerError;
 use crate::settings_file::SettingsFile;
-use crate::value_parser;
+use crate::value_parser::{any, between, password, path, port, positive, shared_password, text, word};
 
 /// The settings from the command line and the environment, before they are checked.
 #[derive(Parser)]
@@ -37,376 +39,330 @@ use crate::value_parser;
                   Exit status: 0 stopped cleanly or done, 1 could not start or be done, 2 wrong options.\n\
                   Documentation: docs/server.md, docs/operations.md and the other pages of docs/ in the source tree."
 )]
+#[command(mut_args = with_variable("VAYLIX_"))]
 pub(crate) struct Flags {
     /// Address to listen on, for example 127.0.0.1, ::1 or 0.0.0.0.
-    #[arg(long, env = "VAYLIX_BIND", default_value = "127.0.0.1", help_heading = NETWORK,
-          value_parser = value_parser::text)]
+    #[arg(long, default_value = "127.0.0.1", help_heading = NETWORK, value_parser = text)]
     pub(crate) bind: String,
 
     /// Port to listen on; 0 picks a free one.
-    #[arg(long, env = "VAYLIX_PORT", default_value_t = 9173, help_heading = NETWORK,
-          value_parser = value_parser::port)]
+    #[arg(long, default_value_t = 9173, help_heading = NETWORK, value_parser = port)]
     pub(crate) port: u16,
 
     /// Sessions served at once; further clients are refused with TRN-014.
-    #[arg(long, env = "VAYLIX_MAX_CONNECTIONS", default_value_t = 256, help_heading = NETWORK,
-          value_parser = value_parser::positive::<usize>(Unit::Count))]
+    #[arg(long, default_value_t = 256, help_heading = NETWORK, value_parser = positive::<usize>(Count))]
     pub(crate) max_connections: usize,
 
     /// Close a connection that has not finished its hello after this many milliseconds.
-    #[arg(long, env = "VAYLIX_HANDSHAKE_TIMEOUT_MS", default_value_t = 5_000, help_heading = NETWORK,
-          value_parser = value_parser::positive::<u64>(Unit::Milliseconds))]
+    #[arg(long, default_value_t = 5_000, help_heading = NETWORK,
+          value_parser = positive::<u64>(Milliseconds))]
     pub(crate) handshake_timeout_ms: u64,
 
     /// Close a session that has sent no request for this many seconds [default: never].
-    #[arg(long, env = "VAYLIX_IDLE_TIMEOUT_SECONDS", help_heading = NETWORK,
-          value_parser = value_parser::positive::<u64>(Unit::Seconds))]
+    #[arg(long, help_heading = NETWORK, value_parser = positive::<u64>(Seconds))]
     pub(crate) idle_timeout_seconds: Option<u64>,
 
     /// Log one line per request.
-    #[arg(long, env = "VAYLIX_LOG_REQUESTS", help_heading = NETWORK, value_parser = vaylix_settings::boolean)]
+    #[arg(long, help_heading = NETWORK, value_parser = boolean)]
     pub(crate) log_requests: bool,
 
     /// Log format: text, or one JSON object per line.
-    #[arg(long, env = "VAYLIX_LOG_FORMAT", default_value = "text", help_heading = NETWORK,
-          value_parser = value_parser::word::<LogFormat>())]
+    #[arg(long, default_value = "text", help_heading = NETWORK, value_parser = word::<LogFormat>())]
     pub(crate) log_format: LogFormat,
 
     /// Never negotiate zstd compression.
-    #[arg(long, env = "VAYLIX_DISABLE_COMPRESSION", help_heading = NETWORK,
-          value_parser = vaylix_settings::boolean)]
+    #[arg(long, help_heading = NETWORK, value_parser = boolean)]
     pub(crate) disable_compression: bool,
 
     /// Serve TLS only; needs --tls-cert and --tls-key. Bare --ssl means true.
-    #[arg(long, env = "VAYLIX_SSL", num_args = 0..=1, default_missing_value = "true", help_heading = TLS,
-          value_parser = vaylix_settings::boolean)]
+    #[arg(long, num_args = 0..=1, default_missing_value = "true", help_heading = TLS, value_parser = boolean)]
     pub(crate) ssl: Option<bool>,
 
     /// PEM file with the server's certificate chain. The TLS files are reloaded on SIGHUP and when they change.
-    #[arg(long, env = "VAYLIX_TLS_CERT", help_heading = TLS, value_parser = value_parser::Path)]
+    #[arg(long, help_heading = TLS, value_parser = path())]
     pub(crate) tls_cert: Option<PathBuf>,
 
     /// PEM file with the server's private key (PKCS#8, RSA or EC), not encrypted.
-    #[arg(long, env = "VAYLIX_TLS_KEY", help_heading = TLS, value_parser = value_parser::Path)]
+    #[arg(long, help_heading = TLS, value_parser = path())]
     pub(crate) tls_key: Option<PathBuf>,
 
     /// PEM file with certificate authorities. Every client must then present a certificate of one of them, and still
     /// log in.
-    #[arg(long, env = "VAYLIX_TLS_CLIENT_CA", help_heading = TLS, value_parser = value_parser::Path)]
+    #[arg(long, help_heading = TLS, value_parser = path())]
     pub(crate) tls_client_ca: Option<PathBuf>,
 
     /// Part of a client certificate that names its user on the control plane. Needs --tls-client-ca, with an authority
     /// that issues certificates to users only [default: none].
-    #[arg(long, env = "VAYLIX_ADMIN_CERT_USER", value_name = "PART", help_heading = CONTROL,
-          value_parser = value_parser::word::<CertUser>())]
+    #[arg(long, value_name = "PART", help_heading = CONTROL, value_parser = word::<CertUser>())]
     pub(crate) admin_cert_user: Option<CertUser>,
 
     /// Address of the control plane (gRPC and HTTP).
-    #[arg(long, env = "VAYLIX_ADMIN_BIND", default_value = "127.0.0.1", help_heading = CONTROL,
-          value_parser = value_parser::text)]
+    #[arg(long, default_value = "127.0.0.1", help_heading = CONTROL, value_parser = text)]
     pub(crate) admin_bind: String,
 
     /// Control plane port (0: any free port); uses the server's TLS settings.
-    #[arg(long, env = "VAYLIX_ADMIN_PORT", default_value_t = 9174, help_heading = CONTROL,
-          value_parser = value_parser::port)]
+    #[arg(long, default_value_t = 9174, help_heading = CONTROL, value_parser = port)]
     pub(crate) admin_port: u16,
 
     /// Disable the control plane (--metrics-bind stays active).
-    #[arg(long, env = "VAYLIX_DISABLE_ADMIN", help_heading = CONTROL, value_parser = vaylix_settings::boolean)]
+    #[arg(long, help_heading = CONTROL, value_parser = boolean)]
     pub(crate) disable_admin: bool,
 
     /// Disable the web console.
-    #[arg(long, env = "VAYLIX_DISABLE_CONSOLE", help_heading = CONTROL,
-          value_parser = vaylix_settings::boolean)]
+    #[arg(long, help_heading = CONTROL, value_parser = boolean)]
     pub(crate) disable_console: bool,
 
     /// Advertised `host:port` of this node's control plane [default: --admin-port on the node's advertised host, unless
     /// --admin-bind is a loopback address].
-    #[arg(long, env = "VAYLIX_ADMIN_ADVERTISE_ADDR", help_heading = CONTROL, value_parser = value_parser::text)]
+    #[arg(long, help_heading = CONTROL, value_parser = text)]
     pub(crate) admin_advertise_addr: Option<String>,
 
     /// `host:port` of an extra listener for probes and /metrics without authentication: restrict access to it (port 0:
     /// any free port) [default: none].
-    #[arg(long, env = "VAYLIX_METRICS_BIND", help_heading = CONTROL, value_parser = value_parser::text)]
+    #[arg(long, help_heading = CONTROL, value_parser = text)]
     pub(crate) metrics_bind: Option<String>,
 
     /// Disable TLS on --metrics-bind.
-    #[arg(long, env = "VAYLIX_METRICS_WITHOUT_TLS", help_heading = CONTROL,
-          value_parser = vaylix_settings::boolean)]
+    #[arg(long, help_heading = CONTROL, value_parser = boolean)]
     pub(crate) metrics_without_tls: bool,
 
     /// Data directory; created if missing.
-    #[arg(long, env = "VAYLIX_DATA_DIR", default_value = "./default.vaylix", help_heading = STORAGE,
-          value_parser = value_parser::Path)]
+    #[arg(long, default_value = "./default.vaylix", help_heading = STORAGE, value_parser = path())]
     pub(crate) data_dir: PathBuf,
 
     /// Directory of backup files; created if missing [default: `backups` in the data directory].
-    #[arg(long, env = "VAYLIX_BACKUP_DIR", help_heading = STORAGE, value_parser = value_parser::Path)]
+    #[arg(long, help_heading = STORAGE, value_parser = path())]
     pub(crate) backup_dir: Option<PathBuf>,
 
     /// Durability of acknowledged writes: `sync` (fsync), `flush` or `buffered` (both UNSAFE: a power failure loses
     /// writes).
-    #[arg(long, env = "VAYLIX_WAL_SYNC", default_value = "sync", help_heading = STORAGE,
-          value_parser = value_parser::word::<WalSync>())]
+    #[arg(long, default_value = "sync", help_heading = STORAGE, value_parser = word::<WalSync>())]
     pub(crate) wal_sync: WalSync,
 
     /// Size of a log segment in bytes.
-    #[arg(long, env = "VAYLIX_WAL_SEGMENT_SIZE_BYTES", default_value_t = 64 * 1024 * 1024,
-          help_heading = STORAGE, value_parser = value_parser::any::<u64>(Unit::Bytes))]
+    #[arg(long, default_value_t = 64 * 1024 * 1024, help_heading = STORAGE, value_parser = any::<u64>(Bytes))]
     pub(crate) wal_segment_size_bytes: u64,
 
     /// Closed log segments to keep after a snapshot, in addition to those for point-in-time recovery.
-    #[arg(long, env = "VAYLIX_WAL_RETAIN_SEGMENTS", default_value_t = 128, help_heading = STORAGE,
-          value_parser = value_parser::any::<usize>(Unit::Count))]
+    #[arg(long, default_value_t = 128, help_heading = STORAGE, value_parser = any::<usize>(Count))]
     pub(crate) wal_retain_segments: usize,
 
     /// Point-in-time recovery window in seconds (0: off).
-    #[arg(long, env = "VAYLIX_PITR_RETAIN_SECONDS", default_value_t = 24 * 60 * 60, help_heading = STORAGE,
-          value_parser = value_parser::any::<u64>(Unit::Seconds))]
+    #[arg(long, default_value_t = 24 * 60 * 60, help_heading = STORAGE, value_parser = any::<u64>(Seconds))]
     pub(crate) pitr_retain_seconds: u64,
 
     /// Maximum disk space for point-in-time recovery in bytes; the oldest history is deleted first (0: off).
-    #[arg(long, env = "VAYLIX_PITR_RETAIN_BYTES", default_value_t = 8 * 1024 * 1024 * 1024,
-          help_heading = STORAGE, value_parser = value_parser::any::<u64>(Unit::Bytes))]
+    #[arg(long, default_value_t = 8 * 1024 * 1024 * 1024, help_heading = STORAGE,
+          value_parser = any::<u64>(Bytes))]
     pub(crate) pitr_retain_bytes: u64,
 
     /// Snapshot after this many bytes of log (0: never).
-    #[arg(long, env = "VAYLIX_SNAPSHOT_LOG_BYTES", default_value_t = SNAPSHOT_LOG_BYTES_DEFAULT,
-          help_heading = STORAGE, value_parser = value_parser::any::<u64>(Unit::Bytes))]
+    #[arg(long, default_value_t = SNAPSHOT_LOG_BYTES_DEFAULT, help_heading = STORAGE,
+          value_parser = any::<u64>(Bytes))]
     pub(crate) snapshot_log_bytes: u64,
 
     /// Memory for the latest changes, from which watches are served, in bytes (0: no watches).
-    #[arg(long, env = "VAYLIX_WATCH_HISTORY_BYTES", default_value_t = WATCH_HISTORY_BYTES_DEFAULT,
-          help_heading = STORAGE, value_parser = value_parser::any::<usize>(Unit::Bytes))]
+    #[arg(long, default_value_t = WATCH_HISTORY_BYTES_DEFAULT, help_heading = STORAGE,
+          value_parser = any::<usize>(Bytes))]
     pub(crate) watch_history_bytes: usize,
 
     /// Snapshot after this many seconds, if anything has changed (0: never).
-    #[arg(long, env = "VAYLIX_SNAPSHOT_INTERVAL_SECONDS", default_value_t = 0, help_heading = STORAGE,
-          value_parser = value_parser::any::<u64>(Unit::Seconds))]
+    #[arg(long, default_value_t = 0, help_heading = STORAGE, value_parser = any::<u64>(Seconds))]
     pub(crate) snapshot_interval_seconds: u64,
 
     /// File with the key-encryption key of the keyring: 32 random bytes, or their text in hexadecimal or base64;
     /// VAYLIX_KEK can contain the text instead. An existing directory needs `vaylix storage rewrap-keys` first.
-    #[arg(long, env = "VAYLIX_KEK_FILE", help_heading = STORAGE, value_parser = value_parser::Path)]
+    #[arg(long, help_heading = STORAGE, value_parser = path())]
     pub(crate) kek_file: Option<PathBuf>,
 
     /// Age in days at which the storage key is rotated (0: never).
-    #[arg(long, env = "VAYLIX_KEY_ROTATION_DAYS", default_value_t = DEFAULT_KEY_ROTATION_DAYS,
-          help_heading = STORAGE,
-          value_parser = value_parser::between::<u64>(Unit::Days, 0, KEY_ROTATION_DAYS_MAX))]
+    #[arg(long, default_value_t = DEFAULT_KEY_ROTATION_DAYS, help_heading = STORAGE,
+          value_parser = between::<u64>(Days, 0, KEY_ROTATION_DAYS_MAX))]
     pub(crate) key_rotation_days: u64,
 
     /// Interval of the expiry sweep in seconds.
-    #[arg(long, env = "VAYLIX_EXPIRATION_SWEEP_INTERVAL_SECONDS", default_value_t = 1, help_heading = STORAGE,
-          value_parser = value_parser::positive::<u64>(Unit::Seconds))]
+    #[arg(long, default_value_t = 1, help_heading = STORAGE, value_parser = positive::<u64>(Seconds))]
     pub(crate) expiration_sweep_interval_seconds: u64,
 
     /// Administrator name. The first start creates the user, and so does a later one with another name or password;
     /// existing administrators stay.
-    #[arg(long, env = "VAYLIX_USER", default_value = DEFAULT_USER, help_heading = ACCESS,
-          value_parser = vaylix_settings::name)]
+    #[arg(long, default_value = DEFAULT_USER, help_heading = ACCESS, value_parser = name)]
     pub(crate) user: String,
 
     /// Administrator password (prefer the environment variable).
-    #[arg(long, env = "VAYLIX_PASSWORD", default_value = DEFAULT_PASSWORD, hide_env_values = true,
-          help_heading = ACCESS, value_parser = value_parser::password)]
+    #[arg(long, default_value = DEFAULT_PASSWORD, hide_env_values = true, help_heading = ACCESS,
+          value_parser = password)]
     pub(crate) password: Secret,
 
     /// File with the administrator password, used without --password.
-    #[arg(long, env = "VAYLIX_PASSWORD_FILE", help_heading = ACCESS, value_parser = value_parser::Path)]
+    #[arg(long, help_heading = ACCESS, value_parser = path())]
     pub(crate) password_file: Option<PathBuf>,
 
     /// Disable authentication: every client has full access (tests only).
-    #[arg(long, env = "VAYLIX_DISABLE_AUTH", help_heading = ACCESS, value_parser = vaylix_settings::boolean)]
+    #[arg(long, help_heading = ACCESS, value_parser = boolean)]
     pub(crate) disable_auth: bool,
 
     /// Seconds within which failed logins count towards the lockout.
-    #[arg(long, env = "VAYLIX_AUTH_FAILURE_WINDOW_SECONDS", default_value_t = 300, help_heading = ACCESS,
-          value_parser = value_parser::positive::<u64>(Unit::Seconds))]
+    #[arg(long, default_value_t = 300, help_heading = ACCESS, value_parser = positive::<u64>(Seconds))]
     pub(crate) auth_failure_window_seconds: u64,
 
     /// Failed logins per user and address before lockout (SRV-031).
-    #[arg(long, env = "VAYLIX_AUTH_FAILURE_LIMIT", default_value_t = 5, help_heading = ACCESS,
-          value_parser = value_parser::positive::<u32>(Unit::Count))]
+    #[arg(long, default_value_t = 5, help_heading = ACCESS, value_parser = positive::<u32>(Count))]
     pub(crate) auth_failure_limit: u32,
 
     /// Duration of a lockout in seconds; a restart ends it.
-    #[arg(long, env = "VAYLIX_AUTH_LOCKOUT_SECONDS", default_value_t = 900, help_heading = ACCESS,
-          value_parser = value_parser::positive::<u64>(Unit::Seconds))]
+    #[arg(long, default_value_t = 900, help_heading = ACCESS, value_parser = positive::<u64>(Seconds))]
     pub(crate) auth_lockout_seconds: u64,
 
     /// File of the audit log [default: audit.log in the data directory].
-    #[arg(long, env = "VAYLIX_AUDIT_LOG_PATH", help_heading = AUDIT, value_parser = value_parser::Path)]
+    #[arg(long, help_heading = AUDIT, value_parser = path())]
     pub(crate) audit_log_path: Option<PathBuf>,
 
     /// Write all commands to the audit log, not only those that matter for security.
-    #[arg(long, env = "VAYLIX_AUDIT_COMMANDS", help_heading = AUDIT, value_parser = vaylix_settings::boolean)]
+    #[arg(long, help_heading = AUDIT, value_parser = boolean)]
     pub(crate) audit_commands: bool,
 
     /// Slow-command threshold in milliseconds (0: off).
-    #[arg(long, env = "VAYLIX_SLOW_COMMAND_THRESHOLD_MS", default_value_t = 100, help_heading = AUDIT,
-          value_parser = value_parser::any::<u64>(Unit::Milliseconds))]
+    #[arg(long, default_value_t = 100, help_heading = AUDIT, value_parser = any::<u64>(Milliseconds))]
     pub(crate) slow_command_threshold_ms: u64,
 
     /// Milliseconds after which an audit event is on disk at the latest.
-    #[arg(long, env = "VAYLIX_AUDIT_SYNC_INTERVAL_MS", default_value_t = 100, help_heading = AUDIT,
-          value_parser = value_parser::between::<u64>(Unit::Milliseconds, 0, 60_000))]
+    #[arg(long, default_value_t = 100, help_heading = AUDIT,
+          value_parser = between::<u64>(Milliseconds, 0, 60_000))]
     pub(crate) audit_sync_interval_ms: u64,
 
     /// Maximum size of an audit log file in bytes.
-    #[arg(long, env = "VAYLIX_AUDIT_MAX_BYTES", default_value_t = 32 * 1024 * 1024, help_heading = AUDIT,
-          value_parser = value_parser::positive::<u64>(Unit::Bytes))]
+    #[arg(long, default_value_t = 32 * 1024 * 1024, help_heading = AUDIT,
+          value_parser = positive::<u64>(Bytes))]
     pub(crate) audit_max_bytes: u64,
 
     /// Closed audit log files to keep; all of them are verified at each start.
-    #[arg(long, env = "VAYLIX_AUDIT_RETAIN_FILES", default_value_t = 16, help_heading = AUDIT,
-          value_parser = value_parser::positive::<usize>(Unit::Count))]
+    #[arg(long, default_value_t = 16, help_heading = AUDIT, value_parser = positive::<usize>(Count))]
     pub(crate) audit_retain_files: usize,
 
     /// Rate limit per connection (requests/s).
-    #[arg(long, env = "VAYLIX_REQUESTS_PER_SECOND", default_value_t = 250_000, help_heading = LIMITS,
-          value_parser = value_parser::positive::<u32>(Unit::Count))]
+    #[arg(long, default_value_t = 250_000, help_heading = LIMITS, value_parser = positive::<u32>(Count))]
     pub(crate) requests_per_second: u32,
 
     /// Burst size of the rate limit, in requests.
-    #[arg(long, env = "VAYLIX_REQUEST_BURST", default_value_t = 500_000, help_heading = LIMITS,
-          value_parser = value_parser::positive::<u32>(Unit::Count))]
+    #[arg(long, default_value_t = 500_000, help_heading = LIMITS, value_parser = positive::<u32>(Count))]
     pub(crate) request_burst: u32,
 
     /// Largest request payload, uncompressed, in bytes.
-    #[arg(long, env = "VAYLIX_MAX_REQUEST_PAYLOAD_BYTES", default_value_t = 1_048_576, help_heading = LIMITS,
-          value_parser = value_parser::positive::<usize>(Unit::Bytes))]
+    #[arg(long, default_value_t = 1_048_576, help_heading = LIMITS, value_parser = positive::<usize>(Bytes))]
     pub(crate) max_request_payload_bytes: usize,
 
     /// Longest key, user, role, permission, pattern or node id, in bytes.
-    #[arg(long, env = "VAYLIX_MAX_KEY_BYTES", default_value_t = 1_024, help_heading = LIMITS,
-          value_parser = value_parser::positive::<usize>(Unit::Bytes))]
+    #[arg(long, default_value_t = 1_024, help_heading = LIMITS, value_parser = positive::<usize>(Bytes))]
     pub(crate) max_key_bytes: usize,
 
     /// Longest value, password or path, in bytes.
-    #[arg(long, env = "VAYLIX_MAX_VALUE_BYTES", default_value_t = 262_144, help_heading = LIMITS,
-          value_parser = value_parser::positive::<usize>(Unit::Bytes))]
+    #[arg(long, default_value_t = 262_144, help_heading = LIMITS, value_parser = positive::<usize>(Bytes))]
     pub(crate) max_value_bytes: usize,
 
     /// Most keys in one MGET, MSET or DEL.
-    #[arg(long, env = "VAYLIX_MAX_KEYS_PER_BATCH", default_value_t = 256, help_heading = LIMITS,
-          value_parser = value_parser::positive::<usize>(Unit::Count))]
+    #[arg(long, default_value_t = 256, help_heading = LIMITS, value_parser = positive::<usize>(Count))]
     pub(crate) max_keys_per_batch: usize,
 
     /// Maximum commands per transaction, including MULTI.
-    #[arg(long, env = "VAYLIX_MAX_TRANSACTION_QUEUE_LEN", default_value_t = 128, help_heading = LIMITS,
-          value_parser = value_parser::positive::<usize>(Unit::Count))]
+    #[arg(long, default_value_t = 128, help_heading = LIMITS, value_parser = positive::<usize>(Count))]
     pub(crate) max_transaction_queue_len: usize,
 
     /// Transaction timeout in seconds.
-    #[arg(long, env = "VAYLIX_TRANSACTION_MAX_SECONDS", default_value_t = 30, help_heading = LIMITS,
-          value_parser = value_parser::positive::<u64>(Unit::Seconds))]
+    #[arg(long, default_value_t = 30, help_heading = LIMITS, value_parser = positive::<u64>(Seconds))]
     pub(crate) transaction_max_seconds: u64,
 
     /// Size of the process in bytes, or with a unit, such as 2GiB, at which writes that add data are refused (0: no limit)
     /// [default: 90 % of the memory of the machine or container].
-    #[arg(long, env = "VAYLIX_MEMORY_LIMIT_BYTES", help_heading = LIMITS,
-          value_parser = value_parser::any::<u64>(Unit::Bytes))]
+    #[arg(long, help_heading = LIMITS, value_parser = any::<u64>(Bytes))]
     pub(crate) memory_limit_bytes: Option<u64>,
 
     /// Role: `leader` bootstraps a one-node cluster, `follower` waits for CLUSTER JOIN. With --cluster-peers they mean
     /// the same.
-    #[arg(long, env = "VAYLIX_REPLICATION_ROLE", default_value = "standalone",
-          help_heading = CLUSTER, value_parser = value_parser::word::<Role>())]
+    #[arg(long, default_value = "standalone", help_heading = CLUSTER, value_parser = word::<Role>())]
     pub(crate) replication_role: Role,
 
     /// Name of this node in --cluster-peers and in status reports [default: generated at the first start].
-    #[arg(long, env = "VAYLIX_NODE_ID", help_heading = CLUSTER, value_parser = value_parser::text)]
+    #[arg(long, help_heading = CLUSTER, value_parser = text)]
     pub(crate) node_id: Option<String>,
 
     /// Name of the cluster in status reports.
-    #[arg(long, env = "VAYLIX_REPLICATION_GROUP_ID", default_value = "default", help_heading = CLUSTER,
-          value_parser = value_parser::text)]
+    #[arg(long, default_value = "default", help_heading = CLUSTER, value_parser = text)]
     pub(crate) replication_group_id: String,
 
     /// Write acknowledgement: `local`, `replica` (a majority of the nodes) or `all`.
-    #[arg(long, env = "VAYLIX_WRITE_ACK_MODE", default_value = "replica",
-          help_heading = CLUSTER, value_parser = value_parser::word::<AckMode>())]
+    #[arg(long, default_value = "replica", help_heading = CLUSTER, value_parser = word::<AckMode>())]
     pub(crate) write_ack_mode: AckMode,
 
     /// Initial cluster members including this node, the same on every node: `node_id@host:port`, separated by commas
     /// or blanks; later used as seeds.
-    #[arg(long, env = "VAYLIX_CLUSTER_PEERS", value_delimiter = ',', help_heading = CLUSTER)]
+    #[arg(long, value_delimiter = ',', help_heading = CLUSTER)]
     pub(crate) cluster_peers: Vec<String>,
 
     /// File with the shared cluster secret (16+ bytes); VAYLIX_CLUSTER_SECRET can contain the secret instead.
-    #[arg(long, env = "VAYLIX_CLUSTER_SECRET_FILE", help_heading = CLUSTER, value_parser = value_parser::Path)]
+    #[arg(long, help_heading = CLUSTER, value_parser = path())]
     pub(crate) cluster_secret_file: Option<PathBuf>,
 
     /// Advertised `host:port` of this node, for other nodes and clients [default: the one in --cluster-peers].
-    #[arg(long, env = "VAYLIX_REPLICATION_ADVERTISE_ADDR", help_heading = CLUSTER,
-          value_parser = value_parser::text)]
+    #[arg(long, help_heading = CLUSTER, value_parser = text)]
     pub(crate) replication_advertise_addr: Option<String>,
 
     /// Default read consistency: `linearizable`, or `local` (the leader may return stale data).
-    #[arg(long, env = "VAYLIX_READ_CONSISTENCY", default_value = "linearizable",
-          help_heading = CLUSTER, value_parser = value_parser::word::<ReadConsistency>())]
+    #[arg(long, default_value = "linearizable", help_heading = CLUSTER,
+          value_parser = word::<ReadConsistency>())]
     pub(crate) read_consistency: ReadConsistency,
 
     /// Replication timeout in milliseconds; after it, the outcome of a write is unknown.
-    #[arg(long, env = "VAYLIX_REPLICATION_ACK_TIMEOUT_MS", default_value_t = 5_000, help_heading = CLUSTER,
-          value_parser = value_parser::positive::<u64>(Unit::Milliseconds))]
+    #[arg(long, default_value_t = 5_000, help_heading = CLUSTER,
+          value_parser = positive::<u64>(Milliseconds))]
     pub(crate) replication_ack_timeout_ms: u64,
 
     /// Heartbeat interval in milliseconds.
-    #[arg(long, env = "VAYLIX_REPLICATION_HEARTBEAT_INTERVAL_MS", default_value_t = 100, help_heading = CLUSTER,
-          value_parser = value_parser::positive::<u64>(Unit::Milliseconds))]
+    #[arg(long, default_value_t = 100, help_heading = CLUSTER, value_parser = positive::<u64>(Milliseconds))]
     pub(crate) replication_heartbeat_interval_ms: u64,
 
     /// Minimum election timeout in milliseconds.
-    #[arg(long, env = "VAYLIX_REPLICATION_ELECTION_TIMEOUT_MIN_MS", default_value_t = 500,
-          help_heading = CLUSTER,
-          value_parser = value_parser::between::<u64>(Unit::Milliseconds, 10, u64::MAX))]
+    #[arg(long, default_value_t = 500, help_heading = CLUSTER,
+          value_parser = between::<u64>(Milliseconds, 10, u64::MAX))]
     pub(crate) replication_election_timeout_min_ms: u64,
 
     /// Maximum election timeout in milliseconds.
-    #[arg(long, env = "VAYLIX_REPLICATION_ELECTION_TIMEOUT_MAX_MS", default_value_t = 1_000,
-          help_heading = CLUSTER,
-          value_parser = value_parser::between::<u64>(Unit::Milliseconds, 10, u64::MAX))]
+    #[arg(long, default_value_t = 1_000, help_heading = CLUSTER,
+          value_parser = between::<u64>(Milliseconds, 10, u64::MAX))]
     pub(crate) replication_election_timeout_max_ms: u64,
 
     /// Interval of state digest checks, in log entries.
-    #[arg(long, env = "VAYLIX_REPLICATION_STATE_CHECK_ENTRIES", default_value_t = STATE_CHECK_ENTRIES_DEFAULT,
-          help_heading = CLUSTER, value_parser = value_parser::positive::<u64>(Unit::Count))]
+    #[arg(long, default_value_t = STATE_CHECK_ENTRIES_DEFAULT, help_heading = CLUSTER,
+          value_parser = positive::<u64>(Count))]
     pub(crate) replication_state_check_entries: u64,
 
     /// Seconds without contact after which SHOW REPLICATION reports a follower as stale.
-    #[arg(long, env = "VAYLIX_REPLICATION_STALE_AFTER_SECONDS", default_value_t = 15, help_heading = CLUSTER,
-          value_parser = value_parser::any::<u64>(Unit::Seconds))]
+    #[arg(long, default_value_t = 15, help_heading = CLUSTER, value_parser = any::<u64>(Seconds))]
     pub(crate) replication_stale_after_seconds: u64,
 
     /// User name from which the cluster secret is derived, with --replication-password; no such user is needed
     /// [default: the value of --user].
-    #[arg(long, env = "VAYLIX_REPLICATION_USER", help_heading = CLUSTER)]
+    #[arg(long, help_heading = CLUSTER)]
     pub(crate) replication_user: Option<String>,
 
     /// Password from which the cluster secret is derived, the same on every node; prefer --cluster-secret-file.
-    #[arg(long, env = "VAYLIX_REPLICATION_PASSWORD", hide_env_values = true, help_heading = CLUSTER,
-          value_parser = value_parser::shared_password)]
+    #[arg(long, hide_env_values = true, help_heading = CLUSTER, value_parser = shared_password)]
     pub(crate) replication_password: Option<Secret>,
 
     /// Deprecated, ignored: nodes find their leader themselves.
-    #[arg(long, env = "VAYLIX_REPLICATION_UPSTREAM", help_heading = CLUSTER, hide = true,
-          value_parser = value_parser::text)]
+    #[arg(long, help_heading = CLUSTER, hide = true, value_parser = text)]
     pub(crate) replication_upstream: Option<String>,
 
     /// Deprecated, ignored: the leader sends entries immediately.
-    #[arg(long, env = "VAYLIX_REPLICATION_POLL_INTERVAL_MS", help_heading = CLUSTER, hide = true,
-          value_parser = value_parser::any::<u64>(Unit::Milliseconds))]
+    #[arg(long, help_heading = CLUSTER, hide = true, value_parser = any::<u64>(Milliseconds))]
     pub(crate) replication_poll_interval_ms: Option<u64>,
 
     /// Deprecated, ignored: messages between nodes are limited by bytes.
-    #[arg(long, env = "VAYLIX_REPLICATION_FETCH_BATCH_SIZE", help_heading = CLUSTER, hide = true,
-          value_parser = value_parser::any::<usize>(Unit::Count))]
+    #[arg(long, help_heading = CLUSTER, hide = true, value_parser = any::<usize>(Count))]
     pub(crate) replication_fetch_batch_size: Option<usize>,
 
     /// TOML file with settings, named as the options here without `--`.
-    #[arg(long, env = "VAYLIX_CONFIG", value_name = "FILE", value_parser = value_parser::Path)]
+    #[arg(long, value_name = "FILE", value_parser = path())]
     pub(crate) config: Option<PathBuf>,
 
     /// Print the effective settings and their sources as a settings file, without secrets, and exit.
@@ -415,6 +371,14 @@ pub(crate) struct Flags {
 
     #[command(subcommand)]
     pub(crate) command: Option<Command>,
+}
+
+/// Gives each setting its environment variable: the prefix, and its name in capitals.
+fn with_variable(prefix: &'static str) -> impl Fn(clap::Arg) -> clap::Arg {
+    move |option| {
+        let variable = format!("{prefix}{}", option.get_id().as_str().to_ascii_uppercase());
+        if option.get_id() == "print_config" { option } else { option.env(variable) }
+    }
 }
 
 /// The subcommands.
@@ -439,7 +403,7 @@ pub(crate) enum Command {
 #[derive(clap::Args)]
 pub(crate) struct Provision {
     /// Directory to write to; created if missing.
-    #[arg(long, value_parser = value_parser::Path)]
+    #[arg(long, value_parser = path())]
     pub(crate) dir: PathBuf,
 
     /// Host name or address of a node; repeat it for every node. Each gets a certificate of a new authority, whose key
@@ -453,7 +417,7 @@ pub(crate) struct Provision {
 
     /// Also write settings for each node (HOST.toml, for `vaylix --config`) and for the clients (with XDG_CONFIG_HOME
     /// set to the directory). They refer to the files in the directory by its path.
-    #[arg(long, requires = "tls_hosts", value_parser = value_parser::word::<ProvisionSettings>())]
+    #[arg(long, requires = "tls_hosts", value_parser = word::<ProvisionSettings>())]
     pub(crate) settings: Option<ProvisionSettings>,
 }
 
@@ -498,15 +462,15 @@ pub(crate) enum StorageCommand {
 #[derive(clap::Args)]
 pub(crate) struct RewrapKeys {
     /// Data directory; must exist, with no server running on it.
-    #[arg(long, env = "VAYLIX_DATA_DIR", value_parser = value_parser::Path)]
+    #[arg(long, env = "VAYLIX_DATA_DIR", value_parser = path())]
     pub(crate) data_dir: PathBuf,
 
     /// File with the current key-encryption key; VAYLIX_KEK can contain the key instead.
-    #[arg(long, env = "VAYLIX_KEK_FILE", value_parser = value_parser::Path)]
+    #[arg(long, env = "VAYLIX_KEK_FILE", value_parser = path())]
     pub(crate) kek_file: Option<PathBuf>,
 
     /// File with the new key-encryption key; VAYLIX_NEW_KEK can contain the key instead.
-    #[arg(long, env = "VAYLIX_NEW_KEK_FILE", conflicts_with = "remove_kek", value_parser = value_parser::Path)]
+    #[arg(long, env = "VAYLIX_NEW_KEK_FILE", conflicts_with = "remove_kek", value_parser = path())]
     pub(crate) new_kek_file: Option<PathBuf>,
 
     /// Store the keyring unencrypted: anyone with the data directory can then read the data.
@@ -544,11 +508,11 @@ pub(crate) enum AuditCommand {
 #[derive(clap::Args)]
 pub(crate) struct AuditLogArgs {
     /// Audit log file [default: audit.log in the data directory].
-    #[arg(env = "VAYLIX_AUDIT_LOG_PATH", value_parser = value_parser::Path)]
+    #[arg(env = "VAYLIX_AUDIT_LOG_PATH", value_parser = path())]
     pub(crate) path: Option<PathBuf>,
 
     /// Data directory of the server.
-    #[arg(long, env = "VAYLIX_DATA_DIR", default_value = "./default.vaylix", value_parser = value_parser::Path)]
+    #[arg(long, env = "VAYLIX_DATA_DIR", default_value = "./default.vaylix", value_parser = path())]
     pub(crate) data_dir: PathBuf,
 }
 
@@ -556,11 +520,11 @@ pub(crate) struct AuditLogArgs {
 #[derive(clap::Args)]
 pub(crate) struct Directory {
     /// Data directory; must exist, with no server running on it.
-    #[arg(long, env = "VAYLIX_DATA_DIR", value_parser = value_parser::Path)]
+    #[arg(long, env = "VAYLIX_DATA_DIR", value_parser = path())]
     pub(crate) data_dir: PathBuf,
 
     /// File with the key-encryption key of the keyring; VAYLIX_KEK can contain the key instead.
-    #[arg(long, env = "VAYLIX_KEK_FILE", value_parser = value_parser::Path)]
+    #[arg(long, env = "VAYLIX_KEK_FILE", value_parser = path())]
     pub(crate) kek_file: Option<PathBuf>,
 }
 
@@ -568,16 +532,16 @@ pub(crate) struct Directory {
 #[derive(clap::Args)]
 pub(crate) struct Restore {
     /// Data directory to restore from, with no server running on it.
-    #[arg(long, value_parser = value_parser::Path)]
+    #[arg(long, value_parser = path())]
     pub(crate) source_dir: PathBuf,
 
     /// Data directory to create; must be missing or empty.
-    #[arg(long, value_parser = value_parser::Path)]
+    #[arg(long, value_parser = path())]
     pub(crate) target_dir: PathBuf,
 
     /// File with the key-encryption key of the source, which the target gets too; VAYLIX_KEK can contain the key
     /// instead.
-    #[arg(long, env = "VAYLIX_KEK_FILE", value_parser = value_parser::Path)]
+    #[arg(long, env = "VAYLIX_KEK_FILE", value_parser = path())]
     pub(crate) kek_file: Option<PathBuf>,
 
     /// Restore up to this log entry.
@@ -591,54 +555,48 @@ pub(crate) struct Restore {
 
 /// The settings of a health check.
 #[derive(clap::Args)]
+#[command(mut_args = with_variable("VAYLIX_HEALTHCHECK_"))]
 pub(crate) struct Healthcheck {
     /// `liveness`: the server answers; `readiness`: it is ready (needs a login, unless authentication is disabled).
-    #[arg(long, env = "VAYLIX_HEALTHCHECK_KIND", default_value = "liveness",
-          value_parser = value_parser::word::<HealthcheckKind>())]
+    #[arg(long, default_value = "liveness", value_parser = word::<HealthcheckKind>())]
     pub(crate) kind: HealthcheckKind,
 
     /// Address of the server.
-    #[arg(long, env = "VAYLIX_HEALTHCHECK_HOST", default_value = "127.0.0.1",
-          value_parser = value_parser::text)]
+    #[arg(long, default_value = "127.0.0.1", value_parser = text)]
     pub(crate) host: String,
 
     /// Port of the server [default: VAYLIX_PORT, else 9173].
-    #[arg(long, env = "VAYLIX_HEALTHCHECK_PORT", value_parser = value_parser::port)]
+    #[arg(long, value_parser = port)]
     pub(crate) port: Option<u16>,
 
     /// User for `readiness` [default: VAYLIX_USER].
-    #[arg(long, env = "VAYLIX_HEALTHCHECK_USER", value_parser = vaylix_settings::name)]
+    #[arg(long, value_parser = name)]
     pub(crate) user: Option<String>,
 
     /// Password of the user [default: VAYLIX_PASSWORD].
-    #[arg(long, env = "VAYLIX_HEALTHCHECK_PASSWORD", hide_env_values = true,
-          value_parser = value_parser::password)]
+    #[arg(long, hide_env_values = true, value_parser = password)]
     pub(crate) password: Option<Secret>,
 
     /// Use TLS [default: VAYLIX_SSL, else false]. On loopback, the server's certificate is only verified with
     /// --tls-ca-cert.
-    #[arg(long, env = "VAYLIX_HEALTHCHECK_SSL", num_args = 0..=1, default_missing_value = "true",
-          value_parser = vaylix_settings::boolean)]
+    #[arg(long, num_args = 0..=1, default_missing_value = "true", value_parser = boolean)]
     pub(crate) ssl: Option<bool>,
 
     /// PEM file with certificate authorities to trust instead of the system's.
-    #[arg(long, env = "VAYLIX_HEALTHCHECK_TLS_CA_CERT", value_parser = value_parser::Path)]
+    #[arg(long, value_parser = path())]
     pub(crate) tls_ca_cert: Option<PathBuf>,
 
     /// PEM client certificate [default: VAYLIX_TLS_CERT, if VAYLIX_TLS_CLIENT_CA is set; it must then be valid for clients
     /// too].
-    #[arg(long, env = "VAYLIX_HEALTHCHECK_TLS_CLIENT_CERT", requires = "tls_client_key",
-          value_parser = value_parser::Path)]
+    #[arg(long, requires = "tls_client_key", value_parser = path())]
     pub(crate) tls_client_cert: Option<PathBuf>,
 
     /// PEM key of the client certificate.
-    #[arg(long, env = "VAYLIX_HEALTHCHECK_TLS_CLIENT_KEY", requires = "tls_client_cert",
-          value_parser = value_parser::Path)]
+    #[arg(long, requires = "tls_client_cert", value_parser = path())]
     pub(crate) tls_client_key: Option<PathBuf>,
 
     /// Timeout of the whole check in milliseconds.
-    #[arg(long, env = "VAYLIX_HEALTHCHECK_TIMEOUT_MS", default_value_t = 2_000,
-          value_parser = value_parser::positive::<u64>(Unit::Milliseconds))]
+    #[arg(long, default_value_t = 2_000, value_parser = positive::<u64>(Milliseconds))]
     pub(crate) timeout_ms: u64,
 }
 
@@ -684,14 +642,6 @@ impl WalSync {
             Self::Buffered => "buffered",
             Self::Flush => "flush",
             Self::Sync => "sync",
-        }
-    }
-
-    /// The durability in words, to complete "acknowledged writes are …".
-    pub(crate) fn durability_text(self) -> &'static str {
-        match self {
-            Self::Buffered | Self::Flush => "handed to the operating system, not yet on disk",
-            Self::Sync => "on disk",
         }
     }
 }
@@ -797,16 +747,8 @@ impl ParsedSettings {
     }
 }
 
-/// Reads the settings. For `--help`, `--version` and usage errors it prints the text and ends the process (exit status
-/// 0 or 2).
-pub(crate) fn read(arguments: impl IntoIterator<Item = OsString>) -> ParsedSettings {
-    match try_read(arguments) {
-        Ok(parsed) => parsed,
-        Err(error) => error.exit(),
-    }
-}
-
-fn try_read(arguments: impl IntoIterator<Item = OsString>) -> Result<ParsedSettings, clap::Error> {
+/// Reads the settings. `--help` and `--version` are errors too, with the exit status 0.
+pub(crate) fn read(arguments: impl IntoIterator<Item = OsString>) -> Result<ParsedSettings, clap::Error> {
     let mut command = without_empty_variables(Flags::command());
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     let file = match config_path(&arguments) {
@@ -829,18 +771,14 @@ fn try_read(arguments: impl IntoIterator<Item = OsString>) -> Result<ParsedSetti
             return Err(Flags::command().error(ErrorKind::MissingRequiredArgument, message));
         }
     }
-    let (user_configured, password_configured) = (is_configured("user"), is_configured("password"));
-    let flags = Flags::from_arg_matches(&matches)?;
-    let role_configured = is_configured("replication_role");
-    let effective_settings = effective_settings::settings(&command, &matches, &file);
     let mut warnings = effective_settings::warnings(&command, &matches, &file);
     warnings.extend(unknown_variables(&command, std::env::vars_os().map(|(name, _)| name)));
     Ok(ParsedSettings {
-        flags,
-        user_configured,
-        password_configured,
-        role_configured,
-        effective_settings,
+        flags: Flags::from_arg_matches(&matches)?,
+        user_configured: is_configured("user"),
+        password_configured: is_configured("password"),
+        role_configured: is_configured("replication_role"),
+        effective_settings: effective_settings::settings(&command, &matches, &file),
         warnings,
     })
 }
@@ -860,14 +798,10 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
         let is_link = name == "VAYLIX_PORT" && value.to_str().is_some_and(|text| text.contains("://"));
         is_link || !vaylix_settings::is_set(value)
     };
-    let without = |option: clap::Arg| match option.get_env() {
-        Some(name) if std::env::var_os(name).is_some_and(|value| is_unset(name, &value)) => {
-            option.env(Resettable::Reset)
-        }
+    let without = |option: clap::Arg| match option.get_env().and_then(|name| Some((name, var_os(name)?))) {
+        Some((name, value)) if is_unset(name, &value) => option.env(Resettable::Reset),
         // `--help` shows the others.
-        Some(name) if std::env::var_os(name).is_some_and(|value| holds_secret(&option, &value)) => {
-            option.hide_env_values(true)
-        }
+        Some((_, value)) if holds_secret(&option, &value) => option.hide_env_values(true),
         _ => option,
     };
     command.mut_args(without).mut_subcommands(without_empty_variables)
@@ -988,7 +922,7 @@ fn variable(command: &clap::Command, long: &str) -> Option<String> {
         .get_arguments()
         .filter(|argument| argument.get_long() == Some(long))
         .filter_map(|argument| argument.get_env())
-        .find(|name| std::env::var_os(name).is_some())
+        .find(|name| var_os(name).is_some())
         .map(|name| name.display().to_string());
     own.or_else(|| command.get_subcommands().find_map(|inner| variable(inner, long)))
 }
@@ -1010,7 +944,7 @@ mod tests {
     use super::*;
 
     fn parse(arguments: &[&str]) -> Result<ParsedSettings, clap::Error> {
-        try_read(std::iter::once("vaylix").chain(arguments.iter().copied()).map(OsString::from))
+        read(std::iter::once("vaylix").chain(arguments.iter().copied()).map(OsString::from))
     }
 
     #[test]
@@ -1030,6 +964,19 @@ mod tests {
             (parsed.flags.pitr_retain_seconds, parsed.flags.pitr_retain_bytes),
             (86_400, 8_589_934_592)
         );
+    }
+
+    #[test]
+    fn variables_have_the_names_of_their_options() {
+        let variable = |command: &clap::Command, long| {
+            let option = command.get_arguments().find(|option| option.get_long() == Some(long)).unwrap();
+            option.get_env().map(|name| name.display().to_string())
+        };
+        let server = Flags::command();
+        assert_eq!(variable(&server, "data-dir").unwrap(), "VAYLIX_DATA_DIR");
+        assert_eq!(variable(&server, "print-config"), None);
+        let check = server.find_subcommand("healthcheck").unwrap();
+        assert_eq!(variable(check, "timeout-ms").unwrap(), "VAYLIX_HEALTHCHECK_TIMEOUT_MS");
     }
 
     #[test]

@@ -8,7 +8,7 @@ use vaylix_engine::kek::{InvalidKek, KekFileError};
 use vaylix_settings::{FileError, Secret, clean, is_set, may_be_secret};
 use zeroize::Zeroizing;
 
-use crate::error::ServerError;
+use crate::error::{ServerError, refuse};
 
 /// The possible sources of a key-encryption key.
 pub(crate) struct KekSource<'a> {
@@ -44,13 +44,10 @@ impl<'a> KekSource<'a> {
         // Beside a file, an empty variable counts as not set. Alone it would make a directory that is not protected.
         let text = std::env::var_os(variable).filter(|text| file.is_none() || is_set(text));
         match (file, text) {
-            (Some(file), None) if may_be_secret(file) => Err(ServerError::Arguments(format!(
-                "{option}: {}, or put the key into {variable}",
-                FileError::NoSecretFile
-            ))),
-            (Some(_), Some(_)) => {
-                Err(ServerError::Arguments(format!("give {option} or {variable}, not both")))
+            (Some(file), None) if may_be_secret(file) => {
+                refuse(format!("{option}: {}, or put the key into {variable}", FileError::NoSecretFile))
             }
+            (Some(_), Some(_)) => refuse(format!("give {option} or {variable}, not both")),
             (Some(file), None) => match Kek::from_file(file) {
                 Ok(kek) => Ok(Some(kek)),
                 // The text of a key, as editors save it: with a byte-order mark, in UTF-16, or in quotes.

@@ -20,13 +20,14 @@ mod value_parser;
 
 use std::process::ExitCode;
 
+use tokio::runtime::Builder;
 use vaylix_telemetry::Telemetry;
 
 use crate::error::ServerError;
 use crate::startup::Ended;
 
 fn main() -> ExitCode {
-    let mut parsed = flags::read(std::env::args_os());
+    let mut parsed = flags::read(std::env::args_os()).unwrap_or_else(|error| error.exit());
     let serves = parsed.flags.command.is_none();
     let result = match parsed.flags.command.take() {
         Some(command) => offline::run(command, &parsed),
@@ -65,19 +66,11 @@ fn telemetry() -> Result<Option<Telemetry>, ServerError> {
 fn run(parsed: flags::ParsedSettings) -> Result<(), ServerError> {
     let config = startup::Config::check(parsed)?;
     let telemetry = telemetry()?;
-    logging::start(config.log_format(), telemetry.as_ref());
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(async_threads())
-        .enable_all()
-        .build()
-        .map_err(ServerError::Runtime)?;
+    logging::start(config.flags.log_format, telemetry.as_ref());
+    let start = |builder: &mut Builder| builder.enable_all().build().map_err(ServerError::Runtime);
+    let runtime = start(Builder::new_multi_thread().worker_threads(async_threads()))?;
     // A separate thread: probes are answered while the others are busy, and administration does not delay clients.
-    let control = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(1)
-        .thread_name("control-plane")
-        .enable_all()
-        .build()
-        .map_err(ServerError::Runtime)?;
+    let control = start(Builder::new_multi_thread().worker_threads(1).thread_name("control-plane"))?;
     let ended = runtime.block_on(startup::serve(config, control.handle(), telemetry.as_ref()));
     if let Some(telemetry) = telemetry {
         telemetry.stop();

@@ -8,9 +8,9 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use clap::builder::OsStr;
-use clap::{Arg, ArgAction, Command};
+use clap::{ArgAction, Command};
 use toml::de::{DeTable, DeValue};
-use vaylix_settings::Lookalike;
+use vaylix_settings::{Lookalike, line_of};
 
 /// Options that are not allowed in a file.
 pub(crate) const NOT_IN_A_FILE: [&str; 4] = ["config", "print-config", "help", "version"];
@@ -44,15 +44,12 @@ impl SettingsFile {
     /// # Errors
     /// When it cannot be read, is not valid TOML, contains an unknown option, or an invalid value.
     pub(crate) fn read(path: &Path, command: &Command) -> Result<Self, FileError> {
-        let path = path.to_owned();
-        let text = vaylix_settings::read_text(&path)?;
-        Self::parse(path, &text, command)
+        Self::parse(path.to_owned(), &vaylix_settings::read_text(path)?, command)
     }
 
     fn parse(path: PathBuf, text: &str, command: &Command) -> Result<Self, FileError> {
-        let line_of = |at: usize| text.as_bytes().iter().take(at).filter(|byte| **byte == b'\n').count() + 1;
         let refuse =
-            |at: usize, what: String| FileError::Content { path: path.clone(), line: line_of(at), what };
+            |at, what| FileError::Content { path: path.clone(), line: line_of(text.as_bytes(), at), what };
         let table = DeTable::parse(text).map_err(|error| {
             let at = error.span().map_or(0, |span| span.start);
             let what = match Lookalike::on_line(text, at) {
@@ -71,7 +68,7 @@ impl SettingsFile {
             let Some(option) = option.filter(|_| !NOT_IN_A_FILE.contains(&name)) else {
                 return Err(refuse(at, unknown(name, command)));
             };
-            let texts = texts(value.into_inner(), takes_many(option))
+            let texts = texts(value.into_inner(), matches!(option.get_action(), ArgAction::Append))
                 .map_err(|what| refuse(at, format!("{name}: {what}")))?;
             values.insert(name.to_owned(), texts);
         }
@@ -95,10 +92,6 @@ impl SettingsFile {
             None => option,
         })
     }
-}
-
-fn takes_many(option: &Arg) -> bool {
-    matches!(option.get_action(), ArgAction::Append)
 }
 
 fn unknown(name: &str, command: &Command) -> String {
@@ -135,6 +128,8 @@ fn texts(value: DeValue<'_>, many: bool) -> Result<Vec<String>, String> {
 
 #[cfg(test)]
 mod tests {
+    use clap::Arg;
+
     use super::*;
 
     fn command() -> Command {

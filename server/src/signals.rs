@@ -17,22 +17,17 @@ pub(crate) struct Signals {
 }
 
 impl Signals {
-    /// Registers them.
+    /// Registers them. Each SIGHUP notifies `reload`.
     ///
     /// # Errors
     /// When the operating system does not allow it.
-    pub(crate) fn register() -> io::Result<Self> {
+    pub(crate) fn register(reload: Option<Arc<Notify>>) -> io::Result<Self> {
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
             hangup: signal(SignalKind::hangup())?,
-            reload: None,
+            reload,
         })
-    }
-
-    /// Notifies `reload` of each SIGHUP from now on.
-    pub(crate) fn reload_with(&mut self, reload: Arc<Notify>) {
-        self.reload = Some(reload);
     }
 
     /// Returns when the server must stop; SIGINT and SIGTERM mean the same. SIGHUP makes another task reload the

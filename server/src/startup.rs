@@ -30,11 +30,9 @@ use vaylix_tls as tls;
 use crate::administrator;
 use crate::cluster::{self, Cluster};
 use crate::control_plane::{self, BoundListeners};
-use crate::effective_settings;
-use crate::error::ServerError;
+use crate::error::{ServerError, refuse};
 use crate::flags::{
-    DEFAULT_PASSWORD, DEFAULT_USER, Flags, LogFormat, ParsedSettings, ReadConsistency, SECONDS_PER_DAY,
-    WalSync,
+    DEFAULT_PASSWORD, DEFAULT_USER, Flags, ParsedSettings, ReadConsistency, SECONDS_PER_DAY, WalSync,
 };
 use crate::kek::KekSource;
 use crate::logging::ALWAYS_LOGGED;
@@ -51,16 +49,12 @@ const GENERATED_PASSWORD_BYTES: usize = 18;
 
 /// Checked settings.
 pub(crate) struct Config {
-    flags: Flags,
+    pub(crate) flags: Flags,
     credentials: Credentials,
     /// The TLS files of the listeners, if TLS is enabled.
     tls: Option<tls::Files>,
-    /// Whether the listeners are bound to loopback addresses only.
-    loopback: bool,
     /// `None` for a node without a cluster.
     cluster: Option<Cluster>,
-    /// Size of the process at which writes that add data are refused: 0 for no limit, `None` for the default.
-    pub(crate) memory_limit_bytes: Option<u64>,
     /// What the operator should know of the given values.
     warnings: Vec<String>,
     /// All settings, for the control plane.
@@ -80,11 +74,6 @@ enum Credentials {
 }
 
 impl Config {
-    /// The format of the log.
-    pub(crate) fn log_format(&self) -> LogFormat {
-        self.flags.log_format
-    }
-
     /// Checks the settings against each other. This has no side effects.
     ///
     /// # Errors
@@ -106,42 +95,32 @@ impl Config {
             parsed.password_configured = true;
         }
         let tls = tls_files(&parsed.flags)?;
-        check_cert_user(&parsed.flags)?;
+        if parsed.flags.admin_cert_user.is_some() && parsed.flags.tls_client_ca.is_none() {
+            return Err(ServerError::TlsSettings("--admin-cert-user needs --tls-client-ca"));
+        }
         let cluster = Cluster::check(&parsed.flags, parsed.role_configured, &mut parsed.warnings)?;
         control_plane::check(&parsed.flags)?;
-        let loopback = control_plane::is_local(&parsed.flags);
         let credentials = if parsed.flags.disable_auth {
             Credentials::None
         } else if parsed.password_configured {
             Credentials::Configured
         } else if parsed.user_configured {
             // With the documented default password, every client could log in as this administrator.
-            return Err(ServerError::Arguments(
-                "--user (VAYLIX_USER) needs --password (VAYLIX_PASSWORD) or --password-file (VAYLIX_PASSWORD_FILE)"
-                    .to_owned(),
-            ));
-        } else if loopback {
+            return refuse(
+                "--user (VAYLIX_USER) needs --password (VAYLIX_PASSWORD) or --password-file (VAYLIX_PASSWORD_FILE)",
+            );
+        } else if control_plane::is_local(&parsed.flags) {
             Credentials::Default
         } else if cluster.is_some() {
             // Every node would generate a different one.
-            return Err(ServerError::Arguments(
-                "a cluster on a listener beyond loopback needs --user and --password, the same on every node"
-                    .to_owned(),
-            ));
+            return refuse(
+                "a cluster on a listener beyond loopback needs --user and --password, the same on every node",
+            );
         } else {
             Credentials::Generated(generate_password()?)
         };
-        let all_settings = effective_settings::for_control_plane(&parsed.effective_settings);
-        Ok(Self {
-            memory_limit_bytes: parsed.flags.memory_limit_bytes,
-            flags: parsed.flags,
-            credentials,
-            tls,
-            loopback,
-            cluster,
-            warnings: parsed.warnings,
-            all_settings,
-        })
+        let all_settings = parsed.effective_settings.into_iter().map(|found| found.setting).collect();
+        Ok(Self { flags: parsed.flags, credentials, tls, cluster, warnings: parsed.warnings, all_settings })
     }
 
     fn authentication(&self) -> Authentication {
@@ -154,7 +133,8 @@ impl Config {
         let administrator = Administrator { user: Text::from(self.flags.user.as_str()), password, explicit };
         // On a listener that others reach, the documented default credentials are accepted only if they were configured
         // explicitly, even if an earlier start on loopback has created that user.
-        let accepts_well_known = self.loopback || (explicit && administrator.is_default());
+        let accepts_well_known =
+            control_plane::is_local(&self.flags) || (explicit && administrator.is_default());
         Authentication::Required { administrator, accepts_well_known }
     }
 
@@ -181,10 +161,6 @@ impl Config {
         config.cluster = cluster;
         config.sweep_interval = Duration::from_secs(flags.expiration_sweep_interval_seconds);
         config
-    }
-
-    fn peer_compression(&self) -> Compression {
-        if self.flags.disable_compression { Compression::None } else { Compression::Zstd }
     }
 
     fn key_age_max(&self) -> Option<Duration> {
@@ -279,14 +255,6 @@ impl Config {
     }
 }
 
-/// Refuses to map certificates to users when the server requests no client certificates.
-fn check_cert_user(flags: &Flags) -> Result<(), ServerError> {
-    match (flags.admin_cert_user, &flags.tls_client_ca) {
-        (Some(_), None) => Err(ServerError::TlsSettings("--admin-cert-user needs --tls-client-ca")),
-        _ => Ok(()),
-    }
-}
-
 /// The TLS files, if TLS is enabled. Refuses a setting for a TLS file without TLS, instead of starting unencrypted.
 fn tls_files(flags: &Flags) -> Result<Option<tls::Files>, ServerError> {
     match (flags.ssl.unwrap_or(false), &flags.tls_cert, &flags.tls_key, &flags.tls_client_ca) {
@@ -324,41 +292,35 @@ pub(crate) async fn serve(
         warn!("{warning}");
     }
     raise_file_limit();
-    let mut signals = Signals::register().map_err(ServerError::Runtime)?;
+    let reload = Arc::new(Notify::new());
+    let mut signals =
+        Signals::register(config.tls.is_some().then(|| Arc::clone(&reload))).map_err(ServerError::Runtime)?;
     let kek = KekSource::current(config.flags.kek_file.as_deref()).read()?;
     let reloader = match config.tls.clone() {
         Some(files) => Some(tls::CertReloader::open(files).await.map_err(ServerError::Tls)?),
         None => None,
     };
-    let reload = Arc::new(Notify::new());
-    if reloader.is_some() {
-        signals.reload_with(Arc::clone(&reload));
-    }
     // The port is bound before any file is created, so that an accidental second start changes nothing. Connections are
     // accepted only after recovery.
     let socket = bind(&config.flags.bind, config.flags.port).await?;
     let address = socket.local_addr().map_err(|source| BindError::new(&config.flags.bind, source))?;
     let bound = BoundListeners::bind(&config.flags)?;
 
-    let cluster_config = match &config.cluster {
-        Some(cluster) => Some(cluster.config(&config.flags, address, &bound)?),
-        None => None,
-    };
-    let transport: Arc<dyn PeerTransport> = match &config.cluster {
+    let tls = reloader.as_ref().map(tls::CertReloader::current);
+    let (cluster_config, transport): (_, Arc<dyn PeerTransport>) = match &config.cluster {
         Some(cluster) => {
-            let tls = reloader.as_ref().map(tls::CertReloader::current);
-            Arc::new(Transport::new(cluster.secret.clone(), config.peer_compression(), tls))
+            let cluster_config = cluster.config(&config.flags, address, &bound)?;
+            let compression =
+                if config.flags.disable_compression { Compression::None } else { Compression::Zstd };
+            (Some(cluster_config), Arc::new(Transport::new(cluster.secret.clone(), compression, tls.clone())))
         }
-        None => Arc::new(NoPeers),
+        None => (None, Arc::new(NoPeers)),
     };
     let mut settings = config.node(kek, cluster_config.clone());
     let progress = settings.progress.clone();
     let all_settings = std::mem::take(&mut config.all_settings);
     let lifecycle = Lifecycle::starting(all_settings, move || control_plane::startup_progress(&progress));
-    let user_rule = config.flags.admin_cert_user.map(Into::into);
-    let console = !config.flags.disable_console;
-    let current = reloader.as_ref().map(tls::CertReloader::current);
-    let control = bound.serve(control, &lifecycle, current.as_ref(), user_rule, console);
+    let control = bound.serve(control, &lifecycle, tls.as_ref(), &config.flags);
     // A stop signal does not wait for the end of a long recovery.
     let start = async {
         let (dir, audit) = open_for_start(&config).await?;
@@ -387,7 +349,7 @@ pub(crate) async fn serve(
         backups,
         audit,
         report: server_info,
-        memory_limit_bytes: config.memory_limit_bytes,
+        memory_limit_bytes: config.flags.memory_limit_bytes,
     };
     let limited_user = match &config.credentials {
         Credentials::Configured => administrator::limited_user(&node, &config.flags.user),
@@ -397,9 +359,7 @@ pub(crate) async fn serve(
         Ok(gateway) => gateway,
         Err(refusal) => {
             // Without a shutdown, openraft would log its end as an error.
-            if let Err(error) = node.shutdown().await {
-                warn!(%error, "final snapshot failed; the log is complete");
-            }
+            shut_down(node).await;
             return Err(ServerError::Open(refusal));
         }
     };
@@ -411,7 +371,6 @@ pub(crate) async fn serve(
     }
     let accepts_default_credentials =
         gateway.accepts_default_credentials().await.map_err(|e| ServerError::Open(e.into()))?;
-    let tls = reloader.as_ref().map(tls::CertReloader::current);
     let certificate = tls.as_ref().map(|tls| tls.borrow().certificate().clone());
     if let Some(tls) = &tls {
         check_certificate_name(&tls.borrow(), &advertised);
@@ -431,10 +390,7 @@ pub(crate) async fn serve(
         compression: !config.flags.disable_compression,
         log_requests: config.flags.log_requests,
         tls,
-        peers: config
-            .cluster
-            .as_ref()
-            .and_then(|cluster| Some((cluster.secret.clone(), node.rpc_handler()?))),
+        peers: config.cluster.map(|cluster| cluster.secret).zip(node.rpc_handler()),
         ..ListenerSettings::default()
     };
     let stopping_node = node.clone();
@@ -454,12 +410,16 @@ pub(crate) async fn serve(
     }
     control.stop().await;
     gateway.close().await;
-    // The log is complete even without the last snapshot; the next start only takes longer.
+    shut_down(node).await;
+    info!("stopped");
+    Ok(Ended::Cleanly)
+}
+
+/// The log is complete even without the last snapshot; the next start only takes longer.
+async fn shut_down(node: Node) {
     if let Err(error) = node.shutdown().await {
         warn!(%error, "final snapshot failed; the log is complete");
     }
-    info!("stopped");
-    Ok(Ended::Cleanly)
 }
 
 /// Opens the data directory, and checks the backup directory and the audit log, before anything in them is changed: if
@@ -543,11 +503,11 @@ fn announce(
     certificate: Option<&Certificate>,
 ) {
     let flags = &config.flags;
-    info!(
-        "data in {}, acknowledged writes are {}",
-        flags.data_dir.display(),
-        flags.wal_sync.durability_text()
-    );
+    let durability = match flags.wal_sync {
+        WalSync::Buffered | WalSync::Flush => "handed to the operating system, not yet on disk",
+        WalSync::Sync => "on disk",
+    };
+    info!("data in {}, acknowledged writes are {durability}", flags.data_dir.display());
     match &config.credentials {
         Credentials::None => {
             warn!("authentication is disabled: every client that can reach {address} has full access");
@@ -586,13 +546,9 @@ fn announce(
         warn!("--wal-sync {} is unsafe: a power failure can lose acknowledged writes", flags.wal_sync.name());
     }
     if let Some(certificate) = certificate {
-        let clients = if config.tls.as_ref().is_some_and(|files| files.client_ca.is_some()) {
-            "clients must present a certificate"
-        } else {
-            "clients need no certificate"
-        };
+        let clients = if flags.tls_client_ca.is_some() { "must present a" } else { "need no" };
         let (subject, fingerprint) = (&certificate.subject, &certificate.fingerprint);
-        info!("TLS with the certificate of {subject} (SHA-256 {fingerprint}); {clients}");
+        info!("TLS with the certificate of {subject} (SHA-256 {fingerprint}); clients {clients} certificate");
     }
     // Clients cannot connect to an unspecified address.
     let host = if address.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { address.ip() };

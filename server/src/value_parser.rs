@@ -1,12 +1,11 @@
 //! How clap reads the values of options and variables: by the rules of `vaylix_settings`.
 
 use std::ffi::OsStr;
-use std::fmt::Display;
 use std::path::PathBuf;
 
-use clap::builder::{EnumValueParser, PossibleValue, TypedValueParser};
+use clap::builder::{EnumValueParser, OsStringValueParser, PossibleValue, TypedValueParser};
 use clap::{Arg, Command, Error, ValueEnum};
-use vaylix_settings::{NumberError, Secret, Unit, ValueError, clean, number};
+use vaylix_settings::{Secret, Unit, ValueError, clean, number};
 
 /// A parser for words, which gets them without what surrounds them.
 #[derive(Clone)]
@@ -30,55 +29,31 @@ impl<T: ValueEnum + Clone + Send + Sync + 'static> TypedValueParser for Words<T>
     }
 }
 
-/// A parser for paths, which need not be UTF-8.
-#[derive(Clone)]
-pub(crate) struct Path;
-
-impl TypedValueParser for Path {
-    type Value = PathBuf;
-
-    fn parse_ref(&self, command: &Command, option: Option<&Arg>, value: &OsStr) -> Result<PathBuf, Error> {
-        if value.to_str().is_none() {
-            return Ok(value.into());
-        }
-        // Clap makes the message of a function's error.
-        (|text: &str| vaylix_settings::path(OsStr::new(text))).parse_ref(command, option, value)
-    }
+/// A path, which need not be UTF-8.
+pub(crate) fn path() -> impl TypedValueParser<Value = PathBuf> {
+    OsStringValueParser::new().try_map(|value| vaylix_settings::path(&value))
 }
 
 /// A number in `unit`, which is that of a plain number, between `min` and `max`.
-pub(crate) fn between<T>(
+pub(crate) fn between<T: TryFrom<u64>>(
     unit: Unit,
     min: u64,
     max: u64,
-) -> impl Fn(&str) -> Result<T, String> + Clone + Send + Sync + 'static
-where
-    T: TryFrom<u64>,
-{
-    move |text| {
-        let found = number(text, unit).map_err(|error: NumberError| error.to_string())?;
-        if found < min {
-            return Err(format!("expected at least {min}"));
-        }
-        let too_large = |limit: &dyn Display| format!("expected at most {limit}");
-        if found > max {
-            return Err(too_large(&max));
-        }
-        T::try_from(found).map_err(|_| too_large(&"what this machine can count"))
+) -> impl Fn(&str) -> Result<T, String> + Clone {
+    move |text| match number(text, unit).map_err(|error| error.to_string())? {
+        found if found < min => Err(format!("expected at least {min}")),
+        found if found > max => Err(format!("expected at most {max}")),
+        found => T::try_from(found).map_err(|_| "expected at most what this machine can count".to_owned()),
     }
 }
 
 /// A number of any size.
-pub(crate) fn any<T: TryFrom<u64>>(
-    unit: Unit,
-) -> impl Fn(&str) -> Result<T, String> + Clone + Send + Sync + 'static {
+pub(crate) fn any<T: TryFrom<u64>>(unit: Unit) -> impl Fn(&str) -> Result<T, String> + Clone {
     between(unit, 0, u64::MAX)
 }
 
 /// A number that is not 0.
-pub(crate) fn positive<T: TryFrom<u64>>(
-    unit: Unit,
-) -> impl Fn(&str) -> Result<T, String> + Clone + Send + Sync + 'static {
+pub(crate) fn positive<T: TryFrom<u64>>(unit: Unit) -> impl Fn(&str) -> Result<T, String> + Clone {
     between(unit, 1, u64::MAX)
 }
 

@@ -1,10 +1,8 @@
 //! `vaylix audit verify`: verifies the hash chain of the audit log.
 
-use std::fmt::Write as _;
-
 use vaylix_access::audit::{VerifyError, verify};
 
-use super::or_none;
+use super::{line, or_none};
 use crate::error::ServerError;
 use crate::flags::AuditLogArgs;
 
@@ -24,17 +22,13 @@ pub(super) fn run(arguments: &AuditLogArgs) -> Result<String, ServerError> {
             "line {line} is incomplete ({bytes} bytes): the next start of the server truncates it"
         );
     }
-    let mut lines = String::new();
-    write!(
-        lines,
-        "status=ok\nfiles={}\nevents={}\nfirst_sequence={}\nlast_sequence={}\nlast_hash={}\nunfinished_line={}\n",
-        summary.files,
-        summary.events,
-        or_none(summary.first_sequence),
-        summary.last_sequence,
-        summary.last_hash,
-        or_none(summary.torn.map(|torn| torn.line)),
-    )
-    .expect("writing to a string does not fail");
-    Ok(lines)
+    let mut out = String::new();
+    line(&mut out, "status", "ok");
+    line(&mut out, "files", summary.files);
+    line(&mut out, "events", summary.events);
+    line(&mut out, "first_sequence", or_none(summary.first_sequence));
+    line(&mut out, "last_sequence", summary.last_sequence);
+    line(&mut out, "last_hash", summary.last_hash);
+    line(&mut out, "unfinished_line", or_none(summary.torn.map(|torn| torn.line)));
+    Ok(out)
 }

@@ -3,14 +3,13 @@
 //! Liveness is a `PING`, which needs no login. Readiness is the result of `HEALTH`, which needs one unless
 //! authentication is disabled.
 
-use std::net::IpAddr;
 use std::time::Duration;
 
 use vaylix_client::protocol::{ClientIdentity, Config, Connection, Credentials, Error, TlsOptions};
 use vaylix_proto::{Code, Command, Reply};
 
 use crate::control_plane;
-use crate::error::ServerError;
+use crate::error::{ServerError, refuse};
 use crate::flags::{Flags, Healthcheck, HealthcheckKind, ParsedSettings};
 
 /// The client name by which the server recognizes a health check.
@@ -18,18 +17,11 @@ const CLIENT_NAME: &str = "vaylix-healthcheck";
 
 pub(crate) fn run(arguments: &Healthcheck, parsed: &ParsedSettings) -> Result<(), ServerError> {
     let config = config(arguments, parsed)?;
-    let timeout = Duration::from_millis(arguments.timeout_ms);
-    let kind = arguments.kind;
-    tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(ServerError::Runtime)?
-        .block_on(async move {
-            tokio::time::timeout(timeout, probe(kind, &config)).await.unwrap_or_else(|_| {
-                let address = config.address();
-                Err(failed(format!("no answer from {address} within {} ms", timeout.as_millis())))
-            })
-        })
+    let (kind, ms) = (arguments.kind, arguments.timeout_ms);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let check = async { tokio::time::timeout(Duration::from_millis(ms), probe(kind, &config)).await };
+    let answer = runtime.map_err(ServerError::Runtime)?.block_on(check);
+    answer.unwrap_or_else(|_| Err(failed(format!("no answer from {} within {ms} ms", config.address()))))
 }
 
 fn config(arguments: &Healthcheck, parsed: &ParsedSettings) -> Result<Config, ServerError> {
@@ -47,8 +39,7 @@ fn config(arguments: &Healthcheck, parsed: &ParsedSettings) -> Result<Config, Se
             Some(Credentials::new(user, password.expose()))
         }
         (HealthcheckKind::Readiness, ..) => {
-            let message = "healthcheck authentication requires both username and password";
-            return Err(ServerError::Arguments(message.to_owned()));
+            return refuse("healthcheck authentication requires both username and password");
         }
     };
     Ok(Config {
@@ -75,11 +66,10 @@ fn tls(arguments: &Healthcheck, flags: &Flags, host: &str) -> Option<TlsOptions>
         flags.tls_client_ca.as_ref().and_then(|_| flags.tls_cert.as_ref().zip(flags.tls_key.as_ref()));
     let identity =
         arguments.tls_client_cert.as_ref().zip(arguments.tls_client_key.as_ref()).or(server_identity);
-    let is_local = host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
     Some(TlsOptions {
         ca_cert: arguments.tls_ca_cert.clone(),
         identity: identity.map(|(cert, key)| ClientIdentity { cert: cert.clone(), key: key.clone() }),
-        trusts_anybody: is_local && arguments.tls_ca_cert.is_none(),
+        trusts_anybody: control_plane::is_loopback(host) && arguments.tls_ca_cert.is_none(),
     })
 }
 

@@ -10,6 +10,7 @@ mod rewrap;
 mod rotate;
 mod storage;
 
+use std::fmt::Display;
 use std::io::Write;
 
 use vaylix_consensus::offline;
@@ -57,6 +58,11 @@ pub(crate) fn print(lines: &str) -> Result<(), ServerError> {
 }
 
 /// A value that may be missing.
-fn or_none(value: Option<u64>) -> String {
+fn or_none(value: Option<impl Display>) -> String {
     value.map_or_else(|| "none".to_owned(), |value| value.to_string())
+}
+
+/// Adds `key=value` to a result.
+fn line(out: &mut String, key: &str, value: impl Display) {
+    *out += &format!("{key}={value}\n");
 }

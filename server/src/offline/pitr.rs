@@ -5,9 +5,8 @@ use vaylix_engine::pitr::{RecoveryTarget, RecoveryWindow};
 use vaylix_engine::verify::Inspection;
 use vaylix_settings::timestamp::rfc3339;
 
-use super::or_none;
-use super::storage::{self, line};
-use crate::error::ServerError;
+use super::{line, or_none, storage};
+use crate::error::{ServerError, refuse};
 use crate::flags::Restore;
 use crate::kek::KekSource;
 
@@ -21,19 +20,18 @@ pub(crate) fn inspection_report(found: &Inspection) -> String {
     }
     let mut out = storage::inspection_report(found);
     let RecoveryWindow { oldest, oldest_ms, newest, newest_term, newest_ms } = found.window;
-    line(&mut out, "oldest_restorable_sequence", &or_none(oldest));
-    line(&mut out, "newest_restorable_sequence", &or_none(newest));
-    line(&mut out, "newest_restorable_term", &or_none(newest_term));
+    line(&mut out, "oldest_restorable_sequence", or_none(oldest));
+    line(&mut out, "newest_restorable_sequence", or_none(newest));
+    line(&mut out, "newest_restorable_term", or_none(newest_term));
     for (key, ms) in [("oldest_restorable", oldest_ms), ("newest_restorable", newest_ms)] {
-        line(&mut out, &format!("{key}_at_ms"), &or_none(ms));
-        let date = ms.and_then(rfc3339).unwrap_or_else(|| "none".to_owned());
-        line(&mut out, &format!("{key}_at"), &date);
+        line(&mut out, &format!("{key}_at_ms"), or_none(ms));
+        line(&mut out, &format!("{key}_at"), or_none(ms.and_then(rfc3339)));
     }
-    line(&mut out, "older_snapshot_count", &found.older_snapshots.len().to_string());
+    line(&mut out, "older_snapshot_count", found.older_snapshots.len());
     for older in &found.older_snapshots {
         let sequence = older.last.map_or(0, |last| last.index);
-        line(&mut out, &format!("older_snapshot.{sequence}.at_ms"), &older.time_ms.to_string());
-        line(&mut out, &format!("older_snapshot.{sequence}.size_bytes"), &older.size_bytes.to_string());
+        line(&mut out, &format!("older_snapshot.{sequence}.at_ms"), older.time_ms);
+        line(&mut out, &format!("older_snapshot.{sequence}.size_bytes"), older.size_bytes);
     }
     out
 }
@@ -43,10 +41,7 @@ pub(crate) fn restore(arguments: &Restore) -> Result<String, ServerError> {
     let target = match (arguments.to_sequence, arguments.to_timestamp_ms) {
         (Some(sequence), _) => RecoveryTarget::Sequence(sequence),
         (None, Some(timestamp_ms)) => RecoveryTarget::TimestampMs(timestamp_ms),
-        (None, None) => {
-            let message = "pitr restore requires --to-sequence or --to-timestamp-ms";
-            return Err(ServerError::Arguments(message.to_owned()));
-        }
+        (None, None) => return refuse("pitr restore requires --to-sequence or --to-timestamp-ms"),
     };
     let kek = KekSource::current(arguments.kek_file.as_deref()).read()?;
     let restored = offline::restore(&arguments.source_dir, &arguments.target_dir, kek, target);
@@ -55,9 +50,9 @@ pub(crate) fn restore(arguments: &Restore) -> Result<String, ServerError> {
         error => ServerError::Start(error),
     })?;
     let mut out = String::new();
-    line(&mut out, "restored_sequence", &restored.sequence.to_string());
-    line(&mut out, "restored_at_ms", &or_none(Some(restored.time_ms).filter(|time| *time > 0)));
-    line(&mut out, "base_snapshot_sequence", &or_none(Some(restored.base_sequence).filter(|base| *base > 0)));
-    line(&mut out, "replayed_entries", &restored.replayed_entries.to_string());
+    line(&mut out, "restored_sequence", restored.sequence);
+    line(&mut out, "restored_at_ms", or_none(Some(restored.time_ms).filter(|time| *time > 0)));
+    line(&mut out, "base_snapshot_sequence", or_none(Some(restored.base_sequence).filter(|base| *base > 0)));
+    line(&mut out, "replayed_entries", restored.replayed_entries);
     Ok(out)
 }

@@ -17,8 +17,8 @@ use rcgen::{
 };
 use vaylix_settings::FileError;
 
-use super::storage::line;
-use crate::error::ServerError;
+use super::line;
+use crate::error::{ServerError, refuse};
 use crate::flags::{Provision, ProvisionSettings};
 
 /// The lock file of the directory.
@@ -51,7 +51,7 @@ pub(super) fn run(arguments: &Provision) -> Result<String, ServerError> {
     if !exists(&secret)? {
         write(&secret, &new_secret()?)?;
     }
-    line(&mut out, "cluster_secret", &secret.display().to_string());
+    line(&mut out, "cluster_secret", secret.display());
     if !arguments.tls_hosts.is_empty() {
         let authority = dir.join("ca.pem");
         if exists(&authority)? {
@@ -59,17 +59,17 @@ pub(super) fn run(arguments: &Provision) -> Result<String, ServerError> {
         } else {
             issue(dir, &authority, &arguments.tls_hosts, &arguments.tls_names)?;
         }
-        line(&mut out, "certificate_authority", &authority.display().to_string());
+        line(&mut out, "certificate_authority", authority.display());
         for host in &arguments.tls_hosts {
             let (certificate, key) = pair(dir, host);
-            line(&mut out, &format!("certificate.{host}"), &certificate.display().to_string());
-            line(&mut out, &format!("key.{host}"), &key.display().to_string());
+            line(&mut out, &format!("certificate.{host}"), certificate.display());
+            line(&mut out, &format!("key.{host}"), key.display());
         }
     }
     if let Some(wanted) = arguments.settings {
         let with_tls = write_settings(dir, &arguments.tls_hosts, wanted)?;
         for host in &arguments.tls_hosts {
-            line(&mut out, &format!("settings.{host}"), &settings_of(dir, host).display().to_string());
+            line(&mut out, &format!("settings.{host}"), settings_of(dir, host).display());
         }
         line(&mut out, "tls", if with_tls { "on" } else { "off" });
     }
@@ -138,12 +138,12 @@ fn check_complete(dir: &Path, hosts: &[String]) -> Result<(), ServerError> {
         let (certificate, key) = pair(dir, host);
         for file in [certificate, key] {
             if !exists(&file)? {
-                return Err(ServerError::Arguments(format!(
+                return refuse(format!(
                     "{} is missing, and the key of its authority was not kept: to create all certificates again, for \
                      all hosts at once, delete {}",
                     file.display(),
                     dir.join("ca.pem").display()
-                )));
+                ));
             }
         }
     }
@@ -161,30 +161,24 @@ fn write_settings(dir: &Path, hosts: &[String], wanted: ProvisionSettings) -> Re
     let dir = std::path::absolute(dir).map_err(failed(dir))?;
     let value = |path: &Path| toml::Value::from(path.display().to_string());
     let authority = value(&dir.join("ca.pem"));
-    let client_settings_dir = dir.join(CLIENT_SETTINGS_DIR);
-    create(&client_settings_dir)?;
+    let clients = dir.join(CLIENT_SETTINGS_DIR);
+    create(&clients)?;
+    let context = "current = \"cluster\"\n\n[contexts.cluster]\n";
+    // Each file, what it always has, and what it has with TLS.
     let mut files = vec![
-        (
-            client_settings_dir.join("client.toml"),
-            HEADER.to_owned(),
-            format!("{WITH_TLS}\ntls-ca-cert = {authority}\n"),
-        ),
-        (
-            client_settings_dir.join("ctl.toml"),
-            format!("{HEADER}current = \"cluster\"\n\n[contexts.cluster]\n"),
-            format!("{WITH_TLS}\ntls_ca_cert = {authority}\n"),
-        ),
+        (clients.join("client.toml"), "", format!("{WITH_TLS}\ntls-ca-cert = {authority}\n")),
+        (clients.join("ctl.toml"), context, format!("{WITH_TLS}\ntls_ca_cert = {authority}\n")),
     ];
     for host in hosts {
         let (certificate, key) = pair(&dir, host);
         let lines = format!("{WITH_TLS}\ntls-cert = {}\ntls-key = {}\n", value(&certificate), value(&key));
-        files.push((settings_of(&dir, host), HEADER.to_owned(), lines));
+        files.push((settings_of(&dir, host), "", lines));
     }
     let found = files.iter().map(|(path, ..)| has_tls(path)).collect::<Result<Vec<_>, _>>()?;
     let with_tls = wanted == ProvisionSettings::Tls || found.contains(&Some(true));
     for ((path, always, lines), found) in files.iter().zip(found) {
         if found != Some(with_tls) {
-            write(path, &if with_tls { format!("{always}{lines}") } else { always.clone() })?;
+            write(path, &format!("{HEADER}{always}{}", if with_tls { lines } else { "" }))?;
         }
     }
     Ok(with_tls)
@@ -198,7 +192,7 @@ fn has_tls(path: &Path) -> Result<Option<bool>, ServerError> {
         Ok(text) => Ok(Some(text.lines().any(|line| plain(line) == plain(WITH_TLS)))),
         Err(FileError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(FileError::Io { source, .. }) => Err(failed(path)(source)),
-        Err(error) => Err(ServerError::Arguments(error.to_string())),
+        Err(error) => refuse(error.to_string()),
     }
 }
 
@@ -214,16 +208,9 @@ fn exists(path: &Path) -> Result<bool, ServerError> {
 
 /// Writes a file that only its owner can read, atomically.
 fn write(path: &Path, text: &str) -> Result<(), ServerError> {
-    let mut next = path.as_os_str().to_owned();
-    next.push(".tmp");
-    let next = PathBuf::from(next);
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&next)
-        .map_err(failed(&next))?;
+    let next = path.with_added_extension("tmp");
+    let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&next);
+    let mut file = file.map_err(failed(&next))?;
     file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(failed(&next))?;
     std::fs::rename(&next, path).map_err(failed(path))
 }

@@ -6,8 +6,8 @@
 use tracing::warn;
 use vaylix_engine::{DataDir, Keyring};
 
-use super::storage::line;
-use crate::error::ServerError;
+use super::{line, or_none};
+use crate::error::{ServerError, refuse};
 use crate::flags::RewrapKeys;
 use crate::kek::KekSource;
 
@@ -36,13 +36,9 @@ pub(super) fn run(arguments: &RewrapKeys) -> Result<String, ServerError> {
         );
     }
     let mut out = String::new();
-    line(&mut out, "keyring", &dir.keyring().display().to_string());
-    line(&mut out, "storage_key_id", &keyring.active().id().to_string());
-    line(&mut out, "storage_key_count", &keyring.count().to_string());
-    line(&mut out, "kek_id", &keyring.kek_id().map_or_else(|| "none".to_owned(), |kek| kek.to_string()));
+    line(&mut out, "keyring", dir.keyring().display());
+    line(&mut out, "storage_key_id", keyring.active().id());
+    line(&mut out, "storage_key_count", keyring.count());
+    line(&mut out, "kek_id", or_none(keyring.kek_id()));
     Ok(out)
-}
-
-fn refuse(message: &str) -> Result<String, ServerError> {
-    Err(ServerError::Arguments(message.to_owned()))
 }

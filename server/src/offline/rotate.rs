@@ -3,11 +3,9 @@
 //! Only the keyring changes. The next start writes a new segment and the vote under the new key, and takes a snapshot
 //! because the existing one is encrypted with an older key.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use vaylix_engine::{DataDir, Keyring};
 
-use super::storage::line;
+use super::line;
 use crate::error::ServerError;
 use crate::flags::Directory;
 use crate::kek::KekSource;
@@ -18,12 +16,11 @@ pub(super) fn run(arguments: &Directory) -> Result<String, ServerError> {
     let keyring = Keyring::open(&dir, kek)?;
     let previous = keyring.active().id();
     // With a clock before 1970, the key is due for its next rotation immediately.
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let active = keyring.rotate(&dir, u64::try_from(now.as_millis()).unwrap_or(u64::MAX))?;
+    let active = keyring.rotate(&dir, vaylix_settings::timestamp::now_ms())?;
     let mut out = String::new();
-    line(&mut out, "keyring", &dir.keyring().display().to_string());
-    line(&mut out, "storage_key_id", &active.id().to_string());
-    line(&mut out, "previous_storage_key_id", &previous.to_string());
-    line(&mut out, "storage_key_count", &keyring.count().to_string());
+    line(&mut out, "keyring", dir.keyring().display());
+    line(&mut out, "storage_key_id", active.id());
+    line(&mut out, "previous_storage_key_id", previous);
+    line(&mut out, "storage_key_count", keyring.count());
     Ok(out)
 }
