@@ -4,7 +4,9 @@ use std::collections::HashSet;
 use std::fmt;
 use std::fs;
 use std::io;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -23,6 +25,7 @@ use opentelemetry_sdk::trace::{
     SpanExporter as _,
 };
 use parking_lot::Mutex;
+use percent_encoding::percent_decode_str;
 use tokio::runtime::{Handle, Runtime};
 use tracing::{Metadata, Subscriber};
 use tracing_subscriber::Layer;
@@ -70,7 +73,7 @@ impl fmt::Debug for Settings {
 #[derive(Debug, thiserror::Error)]
 #[error("{variable}={value}: {advice}")]
 pub struct SettingsError {
-    variable: &'static str,
+    variable: String,
     /// In quotes, and without a login.
     value: String,
     advice: &'static str,
@@ -112,72 +115,39 @@ impl Settings {
         let read = |name: &str| {
             variable(name).map(|value| clean(&value).to_owned()).filter(|value| !value.is_empty())
         };
-        let either = |traces: &'static str, all: &'static str| {
-            read(traces).map(|value| (traces, value)).or_else(|| read(all).map(|value| (all, value)))
+        let single = |name: &str| Variable { name: name.to_owned(), value: read(name) };
+        // The variable for traces wins over that for all signals.
+        let otlp = |name: &str| match single(&format!("OTEL_EXPORTER_OTLP_TRACES_{name}")) {
+            Variable { value: None, .. } => single(&format!("OTEL_EXPORTER_OTLP_{name}")),
+            of_traces => of_traces,
         };
-        let endpoint = either("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT");
+        let (endpoint, exporter) = (otlp("ENDPOINT"), single("OTEL_TRACES_EXPORTER"));
         let is_off = read("OTEL_SDK_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true"));
-        let Some(endpoint) = endpoint.filter(|_| !is_off) else { return Ok(None) };
-        match read("OTEL_TRACES_EXPORTER").as_deref() {
-            None | Some("otlp") => {}
-            Some("none") => return Ok(None),
-            Some(other) => {
-                return Err(SettingsError {
-                    variable: "OTEL_TRACES_EXPORTER",
-                    value: shown(other),
-                    advice: "expected otlp or none",
-                });
-            }
+        if endpoint.value.is_none() || is_off || exporter.value.as_deref() == Some("none") {
+            return Ok(None);
         }
-        let protocol = either("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "OTEL_EXPORTER_OTLP_PROTOCOL");
-        if let Some((variable, value)) = protocol.filter(|(_, value)| value != "grpc") {
-            let advice = "only grpc is supported; collectors listen for it on port 4317";
-            return Err(SettingsError { variable, value: shown(&value), advice });
-        }
-        check(Some(&endpoint), "expected http://HOST:PORT or https://HOST:PORT", is_endpoint)?;
-        let headers = either("OTEL_EXPORTER_OTLP_TRACES_HEADERS", "OTEL_EXPORTER_OTLP_HEADERS");
-        // They may hold a password, which must not get into a log.
-        check(headers.as_ref(), "expected NAME=VALUE, separated by commas", are_headers)
-            .map_err(|error| SettingsError { value: shown("…"), ..error })?;
-        let timeout = either("OTEL_EXPORTER_OTLP_TRACES_TIMEOUT", "OTEL_EXPORTER_OTLP_TIMEOUT");
-        let is_time = |text: &str| text.parse().is_ok_and(|millis| (1..=MILLIS_MAX).contains(&millis));
-        check(timeout.as_ref(), "expected milliseconds from 1 to 3600000", is_time)?;
-        let single = |name: &'static str| read(name).map(|value| (name, value));
-        let delay = single("OTEL_BSP_SCHEDULE_DELAY");
-        check(delay.as_ref(), "expected milliseconds from 1 to 3600000", is_time)?;
-        let is_count = |text: &str| text.parse().is_ok_and(|spans| (1..=SPANS_MAX).contains(&spans));
-        let sizes = ["OTEL_BSP_MAX_QUEUE_SIZE", "OTEL_BSP_MAX_EXPORT_BATCH_SIZE"].map(single);
-        for size in &sizes {
-            check(size.as_ref(), "expected a number of spans from 1 to 1000000", is_count)?;
-        }
-        let sampler = single("OTEL_TRACES_SAMPLER");
-        check(sampler.as_ref(), SAMPLERS_ADVICE, |name| SAMPLERS.contains(&name))?;
-        let ratio = single("OTEL_TRACES_SAMPLER_ARG");
-        if sampler.as_ref().is_some_and(|(_, name)| name.ends_with("traceidratio")) {
-            let is_ratio = |text: &str| text.parse().is_ok_and(|ratio: f64| (0.0..=1.0).contains(&ratio));
-            check(ratio.as_ref(), "expected a ratio from 0 to 1", is_ratio)?;
-        }
-        let ratio = ratio.and_then(|(_, text)| text.parse().ok()).unwrap_or(1.0);
-        let [queue_size, batch_size] = sizes.map(|size| size.and_then(|(_, text)| text.parse().ok()));
-        let millis = |given: Option<(&str, String)>| {
-            given.and_then(|(_, text)| text.parse().ok()).map(Duration::from_millis)
-        };
-        let compression = either("OTEL_EXPORTER_OTLP_TRACES_COMPRESSION", "OTEL_EXPORTER_OTLP_COMPRESSION");
-        let warning = compression.filter(|(_, name)| name != "none").map(|(variable, name)| {
-            format!("{variable}={}: spans are sent without compression", shown(&name))
-        });
-        let authorities = either("OTEL_EXPORTER_OTLP_TRACES_CERTIFICATE", "OTEL_EXPORTER_OTLP_CERTIFICATE");
+        exporter.parse("expected otlp or none", |name| (name == "otlp").then_some(()))?;
+        let advice = "only grpc is supported; collectors listen for it on port 4317";
+        otlp("PROTOCOL").parse(advice, |name| (name == "grpc").then_some(()))?;
+        let endpoint = endpoint.parse("expected http://HOST:PORT or https://HOST:PORT", parse_endpoint)?;
+        let headers = otlp("HEADERS").parse("expected NAME=VALUE, separated by commas", parse_headers);
+        let Variable { name, value: compression } = otlp("COMPRESSION");
+        let uncompressed =
+            |value: String| format!("{name}={}: spans are sent without compression", shown(&value));
         Ok(Some(Self {
-            endpoint: without_userinfo(&endpoint.1),
-            timeout: millis(timeout),
-            headers: headers.map(|(_, text)| parse_headers(&text)).unwrap_or_default(),
-            sampler: sampler.map(|(_, name)| parse_sampler(&name, ratio)),
-            delay: millis(delay),
-            queue_size,
-            batch_size,
+            endpoint: endpoint.unwrap_or_default(),
+            // They may hold a password, which must not get into a log.
+            headers: headers
+                .map_err(|error| SettingsError { value: shown("…"), ..error })?
+                .unwrap_or_default(),
+            timeout: otlp("TIMEOUT").time()?,
+            delay: single("OTEL_BSP_SCHEDULE_DELAY").time()?,
+            queue_size: single("OTEL_BSP_MAX_QUEUE_SIZE").spans()?,
+            batch_size: single("OTEL_BSP_MAX_EXPORT_BATCH_SIZE").spans()?,
+            sampler: sampler(single("OTEL_TRACES_SAMPLER"), single("OTEL_TRACES_SAMPLER_ARG"))?,
             service_name: read("OTEL_SERVICE_NAME"),
-            authorities: authorities.map(|(_, path)| path.into()),
-            warning,
+            authorities: otlp("CERTIFICATE").value.map(PathBuf::from),
+            warning: compression.filter(|value| value != "none").map(uncompressed),
         }))
     }
 
@@ -223,93 +193,74 @@ impl Settings {
 /// The longest time that makes sense here, in milliseconds.
 const MILLIS_MAX: u64 = 3_600_000;
 /// Most spans that may be queued: the library allocates memory for all of them.
-const SPANS_MAX: u64 = 1_000_000;
+const SPANS_MAX: usize = 1_000_000;
 
-/// The samplers that the library knows.
-const SAMPLERS: [&str; 6] = [
-    "always_on",
-    "always_off",
-    "traceidratio",
-    "parentbased_always_on",
-    "parentbased_always_off",
-    "parentbased_traceidratio",
-];
-const SAMPLERS_ADVICE: &str =
-    "expected always_on, always_off or traceidratio, optionally with the prefix parentbased_";
+/// An environment variable, and its value if it is set.
+struct Variable {
+    name: String,
+    value: Option<String>,
+}
 
-/// Rejects a variable with an invalid value.
-fn check(
-    given: Option<&(&'static str, String)>,
-    advice: &'static str,
-    is_good: impl FnOnce(&str) -> bool,
-) -> Result<(), SettingsError> {
-    match given {
-        Some((variable, value)) if !is_good(value) => {
-            Err(SettingsError { variable, value: shown(value), advice })
-        }
-        _ => Ok(()),
+/// The setting in a variable; none if that is not set.
+type Parsed<T> = Result<Option<T>, SettingsError>;
+
+impl Variable {
+    /// Rejects a value for which `parse` returns nothing.
+    fn parse<T>(self, advice: &'static str, parse: impl FnOnce(&str) -> Option<T>) -> Parsed<T> {
+        let Self { name: variable, value: Some(value) } = self else { return Ok(None) };
+        parse(&value).map(Some).ok_or_else(|| SettingsError { variable, value: shown(&value), advice })
+    }
+
+    fn number<T: FromStr + PartialOrd>(self, advice: &'static str, range: RangeInclusive<T>) -> Parsed<T> {
+        self.parse(advice, |text| text.parse().ok().filter(|number| range.contains(number)))
+    }
+
+    fn time(self) -> Parsed<Duration> {
+        Ok(self.number("expected milliseconds from 1 to 3600000", 1..=MILLIS_MAX)?.map(Duration::from_millis))
+    }
+
+    fn spans(self) -> Parsed<usize> {
+        self.number("expected a number of spans from 1 to 1000000", 1..=SPANS_MAX)
     }
 }
 
-fn is_endpoint(text: &str) -> bool {
-    let uri = text.parse::<http::Uri>();
-    uri.is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")) && uri.host().is_some())
-}
-
-/// The same address without `user:password@`, which gRPC has no use for, and which the library would log.
-fn without_userinfo(endpoint: &str) -> String {
-    let Some((scheme, rest)) = endpoint.split_once("://") else { return endpoint.to_owned() };
-    let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
-    let (authority, path) = rest.split_at(end);
+/// The address without `user:password@`, which gRPC has no use for, and which the library would log.
+fn parse_endpoint(text: &str) -> Option<String> {
+    let uri: http::Uri = text.parse().ok()?;
+    let (Some("http" | "https"), Some(_)) = (uri.scheme_str(), uri.host()) else { return None };
+    let (scheme, rest) = text.split_once("://")?;
+    let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
     let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
-    format!("{scheme}://{host}{path}")
+    Some(format!("{scheme}://{host}{path}"))
 }
 
-fn are_headers(text: &str) -> bool {
-    text.split(',').filter(|pair| !pair.trim().is_empty()).all(|pair| {
-        pair.split_once('=').is_some_and(|(name, _)| name.trim().parse::<http::HeaderName>().is_ok())
-    })
-}
-
-/// The headers of a valid list. Their values are percent-encoded.
-fn parse_headers(text: &str) -> HeaderMap {
-    let pairs = text.split(',').filter_map(|pair| pair.split_once('='));
-    let header = |(name, value): (&str, &str)| {
-        let value = HeaderValue::from_bytes(&percent_decoded(value.trim())).ok()?;
-        Some((name.trim().parse::<HeaderName>().ok()?, value))
-    };
-    pairs.filter_map(header).collect()
-}
-
-fn percent_decoded(text: &str) -> Vec<u8> {
-    let (mut decoded, mut rest) = (Vec::new(), text.as_bytes());
-    while let Some((&first, after)) = rest.split_first() {
-        let digits = after.get(..2).and_then(|digits| std::str::from_utf8(digits).ok());
-        let digits =
-            digits.filter(|digits| first == b'%' && digits.bytes().all(|digit| digit.is_ascii_hexdigit()));
-        match digits.and_then(|digits| u8::from_str_radix(digits, 16).ok()) {
-            Some(byte) => {
-                decoded.push(byte);
-                rest = after.get(2..).unwrap_or_default();
-            }
-            None => {
-                decoded.push(first);
-                rest = after;
-            }
+/// A list of headers. Their values are percent-encoded; one that HTTP cannot carry is left out.
+fn parse_headers(text: &str) -> Option<HeaderMap> {
+    let mut headers = HeaderMap::new();
+    for pair in text.split(',').filter(|pair| !pair.trim().is_empty()) {
+        let (name, value) = pair.split_once('=')?;
+        let name: HeaderName = name.trim().parse().ok()?;
+        if let Ok(value) = HeaderValue::try_from(percent_decode_str(value.trim()).collect::<Vec<u8>>()) {
+            headers.append(name, value);
         }
     }
-    decoded
+    Some(headers)
 }
 
-/// One of [`SAMPLERS`].
-fn parse_sampler(name: &str, ratio: f64) -> Sampler {
-    let (is_by_parent, name) = name.strip_prefix("parentbased_").map_or((false, name), |name| (true, name));
-    let sampler = match name {
-        "always_off" => Sampler::AlwaysOff,
-        "traceidratio" => Sampler::TraceIdRatioBased(ratio),
-        _ => Sampler::AlwaysOn,
-    };
-    if is_by_parent { Sampler::ParentBased(Box::new(sampler)) } else { sampler }
+/// One of the samplers that the library knows. Only a sampler that has a ratio reads it.
+fn sampler(name: Variable, ratio: Variable) -> Parsed<Sampler> {
+    let advice = "expected always_on, always_off or traceidratio, optionally with the prefix parentbased_";
+    let is_by_parent = name.value.as_ref().is_some_and(|name| name.starts_with("parentbased_"));
+    let mut sampler = name.parse(advice, |name| match name.strip_prefix("parentbased_").unwrap_or(name) {
+        "always_on" => Some(Sampler::AlwaysOn),
+        "always_off" => Some(Sampler::AlwaysOff),
+        "traceidratio" => Some(Sampler::TraceIdRatioBased(1.0)),
+        _ => None,
+    })?;
+    if let Some(Sampler::TraceIdRatioBased(share)) = &mut sampler {
+        *share = ratio.number("expected a ratio from 0 to 1", 0.0..=1.0)?.unwrap_or(*share);
+    }
+    Ok(sampler.map(|sampler| if is_by_parent { Sampler::ParentBased(Box::new(sampler)) } else { sampler }))
 }
 
 /// Without any certificate the library would continue, and trust no collector. It would also drop some that are not
@@ -330,12 +281,6 @@ pub struct Telemetry {
     connection: Arc<CollectorConnection>,
     /// The runtime of the connection to the collector.
     runtime: Runtime,
-}
-
-impl fmt::Debug for Telemetry {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Telemetry").field("settings", &self.settings).finish_non_exhaustive()
-    }
 }
 
 impl Telemetry {
