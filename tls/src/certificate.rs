@@ -59,7 +59,7 @@ impl CertInfo {
         let (not_before, not_after) = (tbs.validity().not_before, tbs.validity().not_after);
         let certificate = Certificate {
             subject: tbs.subject().to_string(),
-            fingerprint: hexadecimal(&Sha256::digest(der)),
+            fingerprint: fingerprint(der),
             not_before_ms: millis(not_before.to_unix_duration()),
             not_after_ms: millis(not_after.to_unix_duration()),
         };
@@ -142,6 +142,8 @@ fn millis(since_epoch: Duration) -> u64 {
     u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }
 
-pub(crate) fn hexadecimal(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+/// SHA-256 of a certificate, in hexadecimal digits, as tools show it.
+#[must_use]
+pub fn fingerprint(der: &[u8]) -> String {
+    Sha256::digest(der).iter().map(|byte| format!("{byte:02x}")).collect()
 }

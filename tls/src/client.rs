@@ -7,7 +7,7 @@ use rustls::ClientConfig;
 use rustls::sign::SingleCertAndKey;
 use vaylix_client::protocol::certificates;
 
-use crate::config::provider;
+use crate::config::trusting;
 use crate::error::Error;
 use crate::pem_files::Pair;
 
@@ -27,14 +27,10 @@ impl ClientFiles {
     /// # Errors
     /// The first reason why they cannot be used.
     pub fn config(&self, now_ms: u64) -> Result<ClientConfig, Error> {
-        let provider = provider();
-        let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
-            .with_safe_default_protocol_versions()
-            .map_err(|error| Error::Refused(error.to_string()))?
-            .with_root_certificates(certificates::authorities(self.ca.as_deref())?);
+        let builder = trusting(certificates::authorities(self.ca.as_deref())?.into())?;
         let Some((cert, key)) = &self.identity else { return Ok(builder.with_no_client_auth()) };
         let Pair { key: pair, leaf, .. } =
-            Pair::read(cert, &certificates::read(cert)?, key, &certificates::read(key)?, &provider)?;
+            Pair::read(cert, &certificates::read(cert)?, key, &certificates::read(key)?)?;
         if !leaf.is_for_clients {
             return Err(Error::NotForClients { path: cert.clone() });
         }

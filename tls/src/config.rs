@@ -4,13 +4,13 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
-use rustls::client::verify_server_name;
+use rustls::client::{WantsClientCert, verify_server_name};
 use rustls::crypto::CryptoProvider;
 use rustls::server::ParsedCertificate;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::{ClientConfig, ConfigBuilder, RootCertStore, ServerConfig};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use vaylix_access::Certificate;
 use vaylix_client::protocol::certificates::{self, FileError};
@@ -47,9 +47,8 @@ impl TlsConfig {
     /// The first reason why they cannot be used.
     pub(crate) fn check(files: &Files, contents: FileContents, now_ms: u64) -> Result<Self, Error> {
         let digest = contents.digest();
-        let provider = provider();
         let Pair { key: pair, leaf, others } =
-            Pair::read(&files.cert, &contents.cert, &files.key, &contents.key, &provider)?;
+            Pair::read(&files.cert, &contents.cert, &files.key, &contents.key)?;
         if !leaf.is_for_servers {
             return Err(Error::WrongPurpose { path: files.cert.clone() });
         }
@@ -65,21 +64,12 @@ impl TlsConfig {
             (Some(path), Some(bytes)) => Some(Arc::new(authorities(path, bytes, now_ms, &mut warnings)?)),
             _ => None,
         };
-        let verifier =
-            authorities.as_ref().map(|authorities| verifier(authorities, &provider)).transpose()?;
-        let server = Arc::new(server_config(&pair, verifier.as_ref(), Arc::clone(&provider))?);
-        let mut http = server_config(&pair, verifier.as_ref(), provider)?;
+        let verifier = authorities.as_ref().map(verifier).transpose()?;
+        let server = Arc::new(server_config(&pair, verifier.as_ref())?);
+        let mut http = server_config(&pair, verifier.as_ref())?;
         http.alpn_protocols = HTTP_PROTOCOLS.iter().map(|name| name.to_vec()).collect();
-        Ok(Self {
-            server,
-            http: Arc::new(http),
-            pair,
-            authorities,
-            verifier,
-            certificate: leaf.certificate,
-            warnings,
-            digest,
-        })
+        let (http, certificate) = (Arc::new(http), leaf.certificate);
+        Ok(Self { server, http, pair, authorities, verifier, certificate, warnings, digest })
     }
 
     /// For accepting connections.
@@ -101,24 +91,16 @@ impl TlsConfig {
     /// # Errors
     /// The error of the TLS library.
     pub fn client_config(&self, trusted: Arc<RootCertStore>) -> Result<ClientConfig, Error> {
-        let config = ClientConfig::builder_with_provider(provider())
-            .with_safe_default_protocol_versions()
-            .map_err(|error| Error::Refused(error.to_string()))?
-            .with_root_certificates(trusted)
-            .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&self.pair))));
-        Ok(config)
+        Ok(trusting(trusted)?
+            .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&self.pair)))))
     }
 
     /// Whether a client with this certificate chain, its own certificate first, would be accepted now: an authority in
     /// force has issued it, and none of the certificates has expired. Always false without client authorities.
     #[must_use]
     pub fn verifies(&self, chain: &[CertificateDer<'_>]) -> bool {
-        match (&self.verifier, chain.split_first()) {
-            (Some(verifier), Some((own, others))) => {
-                verifier.verify_client_cert(own, others, UnixTime::now()).is_ok()
-            }
-            _ => false,
-        }
+        let (Some(verifier), [own, others @ ..]) = (&self.verifier, chain) else { return false };
+        verifier.verify_client_cert(own, others, UnixTime::now()).is_ok()
     }
 
     /// The authorities that client certificates are verified against, when clients must have one.
@@ -153,24 +135,25 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-fn verifier(
-    authorities: &Arc<RootCertStore>,
-    provider: &Arc<CryptoProvider>,
-) -> Result<Arc<dyn ClientCertVerifier>, Error> {
-    WebPkiClientVerifier::builder_with_provider(Arc::clone(authorities), Arc::clone(provider))
-        .build()
-        .map_err(|error| Error::Refused(error.to_string()))
+/// The beginning of a configuration for connections to servers that one of `trusted` certifies.
+pub(crate) fn trusting(
+    trusted: Arc<RootCertStore>,
+) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, Error> {
+    let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+    Ok(builder.map_err(Error::refused)?.with_root_certificates(trusted))
+}
+
+fn verifier(authorities: &Arc<RootCertStore>) -> Result<Arc<dyn ClientCertVerifier>, Error> {
+    let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(authorities), provider());
+    builder.build().map_err(Error::refused)
 }
 
 fn server_config(
     pair: &Arc<CertifiedKey>,
     verifier: Option<&Arc<dyn ClientCertVerifier>>,
-    provider: Arc<CryptoProvider>,
 ) -> Result<ServerConfig, Error> {
-    let tls_error = |error: &dyn fmt::Display| Error::Refused(error.to_string());
-    let builder = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error| tls_error(&error))?;
+    let builder = ServerConfig::builder_with_provider(provider());
+    let builder = builder.with_safe_default_protocol_versions().map_err(Error::refused)?;
     let resolver = Arc::new(SingleCertAndKey::from(Arc::clone(pair)));
     let Some(verifier) = verifier else {
         return Ok(builder.with_no_client_auth().with_cert_resolver(resolver));

@@ -118,6 +118,10 @@ pub enum Error {
 }
 
 impl Error {
+    pub(crate) fn refused(error: impl std::fmt::Display) -> Self {
+        Self::Refused(error.to_string())
+    }
+
     /// The stable code: one for all of them.
     #[must_use]
     pub fn code(&self) -> Code {

@@ -37,10 +37,7 @@ impl ChangeDetector {
 
     /// Records a check.
     pub(crate) fn record(&mut self, found: CheckResult, now: Instant) -> Action {
-        let is_stable = found == self.last;
-        if !is_stable {
-            self.last.clone_from(&found);
-        }
+        let is_stable = std::mem::replace(&mut self.last, found.clone()) == found;
         if found == self.in_force {
             self.failed = None;
             return Action::Wait;
@@ -48,11 +45,8 @@ impl ChangeDetector {
         match &self.failed {
             _ if !is_stable => Action::Wait,
             Some((failed, at)) if *failed == found => {
-                if now.saturating_duration_since(*at) >= RETRY_INTERVAL {
-                    Action::Retry
-                } else {
-                    Action::Wait
-                }
+                let is_due = now.saturating_duration_since(*at) >= RETRY_INTERVAL;
+                if is_due { Action::Retry } else { Action::Wait }
             }
             _ => Action::Load,
         }

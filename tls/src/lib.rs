@@ -41,12 +41,13 @@ mod pem_files;
 mod reloader;
 mod user;
 
+pub use certificate::fingerprint;
 pub use client::ClientFiles;
 pub use config::TlsConfig;
 pub use error::Error;
 pub use files::Files;
 pub use reloader::{CertReloader, SharedTlsConfig};
-pub use user::{UserRule, fingerprint};
+pub use user::UserRule;
 pub use vaylix_client::protocol::{handshake_error, library_error};
 
 #[cfg(test)]

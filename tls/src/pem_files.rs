@@ -4,16 +4,17 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rustls::InconsistentKeys;
-use rustls::crypto::CryptoProvider;
 use rustls::sign::CertifiedKey;
-use rustls_pki_types::{
-    CertificateDer, PrivateKeyDer, PrivatePkcs1KeyDer, PrivatePkcs8KeyDer, PrivateSec1KeyDer,
-};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use vaylix_client::protocol::certificates::{self, FileError};
 use vaylix_settings::pem::{self, KeyForm, PrivateKey};
 
 use crate::certificate::CertInfo;
+use crate::config::provider;
 use crate::error::Error;
+
+/// Certificates, parsed and as they are sent.
+type Chain = Vec<(CertInfo, CertificateDer<'static>)>;
 
 /// A certificate chain with its key.
 pub(crate) struct Pair {
@@ -27,13 +28,7 @@ pub(crate) struct Pair {
 impl Pair {
     /// Finds the key in the one file, its certificate in the other, and the order in which the rest of the chain leads to
     /// the authority.
-    pub(crate) fn read(
-        cert_path: &Path,
-        cert: &[u8],
-        key_path: &Path,
-        key: &[u8],
-        provider: &CryptoProvider,
-    ) -> Result<Self, Error> {
+    pub(crate) fn read(cert_path: &Path, cert: &[u8], key_path: &Path, key: &[u8]) -> Result<Self, Error> {
         let mut chain = Vec::new();
         for certificate in certificates::parse(cert_path, cert)? {
             chain.push((CertInfo::read(&certificate, cert_path)?, certificate.der));
@@ -44,7 +39,7 @@ impl Pair {
         for key in keys {
             let line = key.line;
             let found = key.algorithm().unwrap_or("of an unknown kind, or damaged");
-            let Ok(key) = provider.key_provider.load_private_key(to_der(&key)) else {
+            let Ok(key) = provider().key_provider.load_private_key(to_der(&key)) else {
                 refused = refused.or(Some(Error::BadKey { path: key_path.to_owned(), line, found }));
                 continue;
             };
@@ -57,11 +52,8 @@ impl Pair {
             });
             let Some(own) = own else { continue };
             let (leaf, own) = chain.remove(own);
-            let (mut others, mut sent) = (Vec::new(), vec![own]);
-            for (info, der) in by_issuer(&leaf, chain) {
-                others.push(info);
-                sent.push(der);
-            }
+            let (others, mut sent): (_, Vec<_>) = by_issuer(&leaf, chain).into_iter().unzip();
+            sent.insert(0, own);
             return Ok(Self { key: Arc::new(CertifiedKey::new(sent, key)), leaf, others });
         }
         // The TLS library does not read the keys of such certificates.
@@ -75,11 +67,8 @@ impl Pair {
 
 /// The rest of a chain, each certificate behind the one that it has issued. Clients look for them in that order. Those that
 /// do not belong to the chain are last, in the order of the file.
-fn by_issuer(
-    leaf: &CertInfo,
-    mut rest: Vec<(CertInfo, CertificateDer<'static>)>,
-) -> Vec<(CertInfo, CertificateDer<'static>)> {
-    let mut ordered: Vec<(CertInfo, CertificateDer<'static>)> = Vec::new();
+fn by_issuer(leaf: &CertInfo, mut rest: Chain) -> Chain {
+    let mut ordered: Chain = Vec::new();
     loop {
         let last = ordered.last().map_or(leaf, |(info, _)| info);
         let Some(next) = rest.iter().position(|(info, _)| info.certificate.subject == last.issuer) else {
@@ -95,8 +84,8 @@ fn by_issuer(
 fn to_der(key: &PrivateKey) -> PrivateKeyDer<'static> {
     let der = key.der.to_vec();
     match key.form {
-        KeyForm::Pkcs8 => PrivatePkcs8KeyDer::from(der).into(),
-        KeyForm::Pkcs1 => PrivatePkcs1KeyDer::from(der).into(),
-        KeyForm::Sec1 => PrivateSec1KeyDer::from(der).into(),
+        KeyForm::Pkcs8 => PrivateKeyDer::Pkcs8(der.into()),
+        KeyForm::Pkcs1 => PrivateKeyDer::Pkcs1(der.into()),
+        KeyForm::Sec1 => PrivateKeyDer::Sec1(der.into()),
     }
 }

@@ -1,17 +1,19 @@
 //! Reloads the TLS files of a node.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use tokio::sync::{Notify, watch};
+use tokio::task::spawn_blocking;
 use tokio::time::MissedTickBehavior;
 use vaylix_access::{BoxFuture, Gateway};
+use vaylix_settings::timestamp::now_ms;
 
 use crate::config::TlsConfig;
 use crate::error::Error;
 use crate::expiry::{Expiry, ExpiryWarning};
 use crate::file_watch::{Action, ChangeDetector, CheckResult};
-use crate::files::{Digest, FileContents, Files};
+use crate::files::Files;
 
 /// How often the files are checked for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -23,15 +25,6 @@ pub type SharedTlsConfig = watch::Receiver<Arc<TlsConfig>>;
 pub struct CertReloader {
     files: Files,
     current: watch::Sender<Arc<TlsConfig>>,
-}
-
-/// Why the files were read again.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Cause {
-    Requested,
-    Changed,
-    /// They failed before, and the failure has been reported.
-    Retry,
 }
 
 /// The result of an attempt. The contents are known unless reading failed.
@@ -47,7 +40,7 @@ impl CertReloader {
     /// Why they cannot be used.
     pub fn open(files: Files) -> BoxFuture<'static, Result<Self, Error>> {
         Box::pin(async move {
-            let config = attempt(files.clone(), Files::read_stable).await.result?;
+            let config = attempt(files.clone()).await.result?;
             log_warnings(&config);
             let (current, _) = watch::channel(Arc::new(config));
             Ok(Self { files, current })
@@ -69,26 +62,20 @@ impl CertReloader {
             let mut clock = tokio::time::interval(CHECK_INTERVAL);
             clock.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
-                let cause = tokio::select! {
-                    () = reload.notified() => Some(Cause::Requested),
-                    _ = clock.tick() => {
-                        match detector.record(digest_files(self.files.clone()).await, Instant::now()) {
-                            Action::Wait => None,
-                            Action::Load => Some(Cause::Changed),
-                            Action::Retry => Some(Cause::Retry),
-                        }
-                    }
+                let action = tokio::select! {
+                    () = reload.notified() => Action::Load,
+                    _ = clock.tick() => detector.record(digest_files(self.files.clone()).await, Instant::now()),
                 };
-                if let Some(cause) = cause {
-                    let attempt = attempt(self.files.clone(), Files::read_stable).await;
-                    self.apply(attempt, cause, &mut detector, &gateway);
+                if action != Action::Wait {
+                    let attempt = attempt(self.files.clone()).await;
+                    self.apply(attempt, action, &mut detector, &gateway);
                 }
                 log_expiry_warning(&mut expiry, &self.current.borrow());
             }
         })
     }
 
-    fn apply(&self, attempt: Attempt, cause: Cause, detector: &mut ChangeDetector, gateway: &Gateway) {
+    fn apply(&self, attempt: Attempt, action: Action, detector: &mut ChangeDetector, gateway: &Gateway) {
         let Attempt { found, result } = attempt;
         match result {
             Ok(config) => {
@@ -107,7 +94,7 @@ impl CertReloader {
             Err(error) => {
                 detector.failed(found, Instant::now());
                 let code = error.code();
-                if cause == Cause::Retry {
+                if action == Action::Retry {
                     tracing::debug!(target: "server.tls", %code, %error, "TLS files still invalid");
                     return;
                 }
@@ -143,34 +130,15 @@ fn log_expiry_warning(expiry: &mut Expiry, config: &TlsConfig) {
 
 /// The digest of the files, for comparison.
 async fn digest_files(files: Files) -> CheckResult {
-    blocking(move || match files.read() {
-        Ok(contents) => Ok(contents.digest()),
-        Err(error) => Err(error.to_string()),
-    })
-    .await
-    .unwrap_or_else(Err)
+    let work = move || files.read().map(|contents| contents.digest()).map_err(|error| error.to_string());
+    spawn_blocking(work).await.map_err(|error| error.to_string())?
 }
 
-async fn attempt(files: Files, read: fn(&Files) -> Result<FileContents, Error>) -> Attempt {
-    let work = move || match read(&files) {
-        Ok(contents) => {
-            let digest: Digest = contents.digest();
-            Attempt { found: Ok(digest), result: TlsConfig::check(&files, contents, now_ms()) }
-        }
-        Err(error) => Attempt { found: Err(error.to_string()), result: Err(error) },
+async fn attempt(files: Files) -> Attempt {
+    let work = move || {
+        let contents = files.read_stable()?;
+        Ok(Attempt { found: Ok(contents.digest()), result: TlsConfig::check(&files, contents, now_ms()) })
     };
-    blocking(work)
-        .await
-        .unwrap_or_else(|error| Attempt { found: Err(error.clone()), result: Err(Error::Refused(error)) })
-}
-
-/// Runs blocking disk work on a thread that may block.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, String> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| error.to_string())
-}
-
-/// Unix time in milliseconds.
-fn now_ms() -> u64 {
-    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
+    let attempt = spawn_blocking(work).await.unwrap_or_else(|error| Err(Error::refused(error)));
+    attempt.unwrap_or_else(|error| Attempt { found: Err(error.to_string()), result: Err(error) })
 }

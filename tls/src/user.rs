@@ -1,13 +1,10 @@
 //! The user that a client's certificate stands for, by a rule that the operator has chosen.
 
-use sha2::{Digest as _, Sha256};
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
 use x509_cert::der::asn1::ObjectIdentifier;
 use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::{DirectoryString, GeneralName};
-
-use crate::certificate::hexadecimal;
 
 const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 /// What a URI that names a user begins with.
@@ -22,12 +19,6 @@ pub enum UserRule {
     Dns,
     /// The common name of the subject.
     CommonName,
-}
-
-/// SHA-256 of a certificate, in hexadecimal digits, as tools show it.
-#[must_use]
-pub fn fingerprint(der: &[u8]) -> String {
-    hexadecimal(&Sha256::digest(der))
 }
 
 impl UserRule {
