@@ -446,6 +446,17 @@ impl<'a> WriteSet<'a> {
     }
 }
 
+/// Whether [`WriteSet::run`] can fail for this step of a transaction. `has_leases`: whether the state has any lease.
+pub(super) fn may_fail(step: &Op<'_>, has_leases: bool) -> bool {
+    match step {
+        Op::Incr { .. } | Op::Decr { .. } | Op::SetLeased { .. } => true,
+        // A key with a lease can neither expire nor be renamed.
+        Op::Set { ttl_ms, .. } | Op::GetEx { ttl_ms, .. } => has_leases && ttl_ms.is_some(),
+        Op::Expire { .. } | Op::Rename { .. } | Op::RenameNx { .. } => has_leases,
+        _ => !step.is_step(),
+    }
+}
+
 /// The answer to a client that has the lock.
 fn held_lock(token: u64) -> Reply {
     Reply::Entries(vec![NamedValue { name: "token".into(), value: token.to_string().into() }])

@@ -443,8 +443,8 @@ impl OpContext<'_> {
         self.view.set_base_revision();
     }
 
-    /// Executes all steps or none. Only counters and answers that are too large can fail half way, so only transactions
-    /// with counters or with values in their answer keep a clone of the keys for a rollback.
+    /// Executes all steps or none. Only transactions that can fail half way keep a clone of the keys for a rollback:
+    /// while a clone exists, each write copies its path in the tree.
     fn exec(&mut self, steps: &[Op<'_>], answer_bytes_max: u64) -> Outcome {
         let bytes_max = usize::try_from(answer_bytes_max).unwrap_or(usize::MAX);
         let too_large = |_| ApplyError::AnswerTooLarge { bytes_max: answer_bytes_max };
@@ -452,13 +452,8 @@ impl OpContext<'_> {
         if let Err(exceeded) = budget.take_bytes(EXEC_ANSWER_BYTES) {
             return Outcome::Failed(too_large(exceeded));
         }
-        // With leases, more operations can.
         let has_leases = !self.view.keys.leases.is_empty();
-        let may_fail = |step: &Op<'_>| {
-            has_leases
-                || matches!(step, Op::Incr { .. } | Op::Decr { .. } | Op::SetLeased { .. })
-                || !step.is_step()
-        };
+        let may_fail = |step: &Op<'_>| execute::may_fail(step, has_leases);
         let may_be_too_large = EXEC_ANSWER_BYTES + steps.len() * PLAIN_RESULT_BYTES_MAX > bytes_max
             || answer_bytes_max != u64::MAX && steps.iter().any(Op::returns_values);
         let before = (may_be_too_large || steps.iter().any(may_fail)).then(|| self.view.keys.clone());

@@ -239,3 +239,42 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_transaction_that_cannot_fail_changes_the_tree_in_place() {
+    let mut fixture = Fixture::latest();
+    let lease = fixture.grant("ann");
+    fixture.run(&set_leased("job", "v", lease));
+    // A copy of its leaf has the entry at another address.
+    let address = |fixture: &Fixture| fixture.state.root().keys.get("job").map(std::ptr::from_ref);
+    let before = address(&fixture);
+    let keep_ttl = SetOptions { keep_ttl: true, ..SetOptions::default() };
+    let steps = [
+        set("job", "w"),
+        set_with("job", "x", keep_ttl),
+        persist("job"),
+        mset(&[("other", "v")]),
+        del(&["other"]),
+    ];
+    assert!(matches!(fixture.exec(&steps), Outcome::Reply(_)));
+    assert_eq!(address(&fixture), before);
+}
+
+#[test]
+fn a_step_that_conflicts_with_a_lease_undoes_its_transaction() {
+    let mut fixture = Fixture::latest();
+    let lease = fixture.grant("ann");
+    fixture.run(&set_leased("job", "v", lease));
+    for step in [
+        set_px("job", "w", 5),
+        get_ex("job", Some(Expiration::Millis(5)), false),
+        expire("job", 5),
+        rename("job", "other"),
+        rename_nx("other", "job"),
+    ] {
+        let error = Box::new(ApplyError::Leased { key: "job".to_owned() });
+        let failed = Outcome::Failed(ApplyError::Step { position: 2, error });
+        assert_eq!(fixture.exec(&[set("other", "v"), step]), failed);
+        assert_eq!(fixture.run(&get("other")), Reply::NotFound);
+    }
+}
