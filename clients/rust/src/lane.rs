@@ -31,7 +31,7 @@ use vaylix_proto::{Code, Command, ErrorReply, Reply};
 use crate::error::{Error, ErrorKind};
 use crate::protocol::cluster::{NextStep, SEED_CONNECT_MAX, is_final, next_step};
 use crate::protocol::numbering::{NumberedWrite, Numbering, OutcomeUnknown, Preparation};
-use crate::protocol::{self, Config, Connection, Endpoint, IN_FLIGHT_MAX, is_retryable, library_error};
+use crate::protocol::{self, Config, Connection, Endpoint, IN_FLIGHT_MAX, is_retryable};
 
 pub(crate) use route::Route;
 use route::Whereabouts;
@@ -188,7 +188,7 @@ impl Lane {
                     self.trouble = Some(error);
                 }
                 Err(error) => {
-                    self.route.fail(&server, is_unusable(&error));
+                    self.route.fail(&server, error.is_unusable_address());
                     let is_final = is_final(&error) || self.route.is_hopeless();
                     let error = Error::connection(error);
                     tracing::warn!(%server, %error, "cannot connect");
@@ -559,18 +559,6 @@ pub(crate) async fn open(
     let (login, health) = timeout(silence_max, greeting).await.unwrap_or_else(|_| Err(late().into()))?;
     let whereabouts = health.map(|reply| Whereabouts::read(&reply)).unwrap_or_default();
     Ok(Opened { connection, login, whereabouts })
-}
-
-/// Whether no server is at the address, or one that these settings do not fit.
-fn is_unusable(error: &protocol::Error) -> bool {
-    match error {
-        protocol::Error::Connect { source, .. } => source.kind() != io::ErrorKind::TimedOut,
-        protocol::Error::TlsHandshake { source } => {
-            matches!(library_error(source), Some(rustls::Error::InvalidCertificate(_)))
-        }
-        protocol::Error::NeedsTls | protocol::Error::ClientCertificate(_) => true,
-        _ => false,
-    }
 }
 
 #[cfg(test)]

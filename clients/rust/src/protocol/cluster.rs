@@ -115,7 +115,8 @@ impl Cluster {
     /// # Errors
     /// With one seed as [`Connection::connect`]. With several, the last error when the deadline passed;
     /// [`Error::Configuration`] when there is no seed; and at once an error that a retry would not change, such as
-    /// certificates that cannot be read.
+    /// certificates that cannot be read. TLS settings that fit none of the running servers are reported after one attempt
+    /// at each seed.
     pub async fn connect(config: ClusterConfig) -> Result<Self, Error> {
         let Some(first) = config.seeds.first().cloned() else {
             return Err(Error::Configuration("no server is given".to_owned()));
@@ -130,15 +131,25 @@ impl Cluster {
             numbering: Numbering::default(),
         };
         let mut backoff = RetryBackoff::default();
+        let servers = cluster.config.seeds.len();
+        let (mut has_found_any, mut tls_mismatch) = (false, None);
         loop {
             let seed = cluster.next_seed();
-            match cluster.open(&seed, deadline).await {
-                Ok(()) => return Ok(cluster),
-                Err(error) if !cluster.has_choice() || is_final(&error) => return Err(error),
-                Err(error) if !wait(backoff.after_failure(cluster.config.seeds.len()), deadline).await => {
-                    return Err(error);
-                }
-                Err(_) => {}
+            let Err(error) = cluster.open(&seed, deadline).await else { return Ok(cluster) };
+            if !cluster.has_choice()
+                || is_final(&error)
+                || !wait(backoff.after_failure(servers), deadline).await
+            {
+                return Err(error);
+            }
+            has_found_any |= !error.is_unusable_address();
+            if error.is_tls_mismatch() {
+                tls_mismatch = Some(error);
+            }
+            if let Some(error) =
+                tls_mismatch.take_if(|_| !has_found_any && backoff.attempts().is_multiple_of(servers))
+            {
+                return Err(error);
             }
         }
     }

@@ -94,6 +94,26 @@ impl Error {
             Self::PipelineFull | Self::NothingInFlight | Self::Unusable => Code::ProtocolStateViolation,
         }
     }
+
+    /// Whether a server is there, and the TLS settings of this client do not fit it.
+    pub(crate) fn is_tls_mismatch(&self) -> bool {
+        match self {
+            Self::TlsHandshake { source } => {
+                matches!(library_error(source), Some(rustls::Error::InvalidCertificate(_)))
+            }
+            Self::Refused(refused) => {
+                refused.rejection.code.as_deref() == Some(Code::TlsHandshakeFailure.code())
+            }
+            Self::NeedsTls | Self::ClientCertificate(_) => true,
+            _ => false,
+        }
+    }
+
+    /// Whether no server is at the address, or one that the settings do not fit.
+    pub(crate) fn is_unusable_address(&self) -> bool {
+        matches!(self, Self::Connect { source, .. } if source.kind() != ErrorKind::TimedOut)
+            || self.is_tls_mismatch()
+    }
 }
 
 impl From<io::Error> for Error {

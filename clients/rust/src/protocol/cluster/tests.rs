@@ -4,8 +4,8 @@ use std::future::Future;
 use std::net::SocketAddr;
 
 use tokio::net::TcpListener;
-use vaylix_proto::SetOptions;
-use vaylix_proto::hello::Capabilities;
+use vaylix_proto::hello::{Capabilities, ServerHello};
+use vaylix_proto::{Compression, FrameEncoder, SetOptions, WireError};
 
 use super::*;
 use crate::protocol::mock_server::{ERROR, HELLO_NONE, OK, PATIENCE, Peer, Refusing, error, unhex, value};
@@ -403,4 +403,39 @@ async fn a_server_without_linearizable_reads_is_refused() {
 fn calls_can_move_between_threads() {
     fn send<T: Send>(_: fn(&'static mut Cluster, &'static Command) -> T) {}
     send(|cluster, command| cluster.call(command));
+}
+
+/// A server that tells its first client to use TLS, and accepts every later one.
+async fn demanding_tls_once() -> SocketAddr {
+    let server = MockServer::bind().await;
+    let address = server.address;
+    let mut hello = ServerHello::rejected(WireError::NegotiationFailed("TLS is required"));
+    hello.rejection.code = Some("SRV-011".into());
+    let mut frame = bytes::BytesMut::new();
+    FrameEncoder::new(Compression::None, 0, 1024).encode(&mut frame, |out| hello.encode(out)).unwrap();
+    tokio::spawn(async move {
+        let mut peer = Peer::new(server.listener.accept().await.unwrap().0);
+        peer.body().await;
+        assert!(peer.try_send(&frame).await);
+        server.answering(|_| (OK, vec![]));
+    });
+    address
+}
+
+#[tokio::test]
+async fn a_tls_mistake_is_reported_after_one_attempt_at_each_seed() {
+    let gone = Refusing::start();
+    let seeds = [demanding_tls_once().await, demanding_tls_once().await, gone.address()];
+    // A second attempt at a seed would succeed.
+    let error = within(Cluster::connect(config(&seeds))).await.unwrap_err();
+    assert!(error.to_string().contains("TLS is required"), "{error}");
+}
+
+#[tokio::test]
+async fn a_seed_with_other_tls_settings_is_skipped() {
+    let fitting = MockServer::bind().await;
+    let seeds = [demanding_tls_once().await, fitting.address];
+    fitting.answering(|_| (OK, vec![]));
+    let cluster = within(Cluster::connect(config(&seeds))).await.unwrap();
+    assert_eq!(cluster.at(), &Endpoint::from(seeds[1]));
 }
