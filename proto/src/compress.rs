@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use zstd::zstd_safe::{self, CCtx, CParameter, DCtx, DParameter, InBuffer, OutBuffer, ResetDirective};
 
-use crate::error::WireError;
+use crate::error::{Result, WireError};
 
 /// Fastest level of the format: frames are short-lived, and the network is seldom the bottleneck.
 const LEVEL: i32 = 1;
@@ -66,7 +66,7 @@ pub(crate) struct Decompressor {
 impl Decompressor {
     /// The content of `payload`, which is one or more whole zstd frames and nothing else. At most `limit` + 1 bytes are
     /// ever produced, and memory grows with the bytes produced, not with the announced size.
-    pub(crate) fn decompress(&mut self, payload: &[u8], limit: usize) -> Result<Bytes, WireError> {
+    pub(crate) fn decompress(&mut self, payload: &[u8], limit: usize) -> Result<Bytes> {
         if payload.is_empty() {
             return Err(WireError::CompressionFailure);
         }
@@ -99,7 +99,7 @@ fn append_frame(
     input: &[u8],
     output: &mut Vec<u8>,
     limit: usize,
-) -> Result<usize, WireError> {
+) -> Result<usize> {
     let failed = |_| WireError::CompressionFailure;
     let too_large = |size: u64| WireError::DecompressedTooLarge { size, max: limit };
     let remaining = limit.saturating_sub(output.len());

@@ -4,6 +4,8 @@
 use crate::code::Code;
 use crate::reply::ErrorReply;
 
+pub(crate) type Result<T, E = WireError> = std::result::Result<T, E>;
+
 /// A failure of the codec. Displays as the message that belongs to its [`Code`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {

@@ -15,7 +15,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::compress::{Compressor, Decompressor};
-use crate::error::WireError;
+use crate::error::{Result, WireError};
 
 /// Bytes of a frame before its payload.
 pub const HEADER_LEN: usize = 14;
@@ -49,7 +49,7 @@ struct Header {
 
 impl Header {
     /// Reads the header that `input` starts with; `None` when it is not complete.
-    fn parse(input: &[u8], max_frame_len: u32) -> Result<Option<Self>, WireError> {
+    fn parse(input: &[u8], max_frame_len: u32) -> Result<Option<Self>> {
         let Some((header, _)) = input.split_first_chunk::<HEADER_LEN>() else { return Ok(None) };
         let [m0, m1, m2, m3, version, flags, l0, l1, l2, l3, c0, c1, c2, c3] = *header;
         if [m0, m1, m2, m3] != MAGIC {
@@ -71,7 +71,7 @@ impl Header {
         }))
     }
 
-    fn check(&self, payload: &[u8]) -> Result<(), WireError> {
+    fn check(&self, payload: &[u8]) -> Result<()> {
         let found = crc32fast::hash(payload);
         if found == self.checksum {
             Ok(())
@@ -85,7 +85,7 @@ fn size(length: u32) -> usize {
     usize::try_from(length).unwrap_or(usize::MAX)
 }
 
-fn check_size(bytes: usize, max: u32) -> Result<(), WireError> {
+fn check_size(bytes: usize, max: u32) -> Result<()> {
     if bytes > size(max) { Err(WireError::FrameTooLarge { size: bytes, max: size(max) }) } else { Ok(()) }
 }
 
@@ -101,10 +101,7 @@ impl FrameEncoder {
     /// rejects bodies above `max_frame_len` bytes.
     #[must_use]
     pub fn new(compression: Compression, threshold_bytes: usize, max_frame_len: u32) -> Self {
-        let compressor = match compression {
-            Compression::None => None,
-            Compression::Zstd => Some(Compressor::default()),
-        };
+        let compressor = (compression == Compression::Zstd).then(Compressor::default);
         Self { compressor, threshold_bytes, max_frame_len: max_frame_len.min(FRAME_LEN_MAX) }
     }
 
@@ -116,25 +113,16 @@ impl FrameEncoder {
     pub fn encode(
         &mut self,
         out: &mut BytesMut,
-        body: impl FnOnce(&mut BytesMut) -> Result<(), WireError>,
-    ) -> Result<(), WireError> {
+        body: impl FnOnce(&mut BytesMut) -> Result<()>,
+    ) -> Result<()> {
         let start = out.len();
-        let result = self.append(out, start, body);
-        if result.is_err() {
-            out.truncate(start);
-        }
-        result
+        out.put_bytes(0, HEADER_LEN);
+        body(out).and_then(|()| self.finish(out, start)).inspect_err(|_| out.truncate(start))
     }
 
-    fn append(
-        &mut self,
-        out: &mut BytesMut,
-        start: usize,
-        body: impl FnOnce(&mut BytesMut) -> Result<(), WireError>,
-    ) -> Result<(), WireError> {
-        out.put_bytes(0, HEADER_LEN);
-        let body_start = out.len();
-        body(out)?;
+    /// Compresses the body of the frame that begins at `start`, and fills in its header.
+    fn finish(&mut self, out: &mut BytesMut, start: usize) -> Result<()> {
+        let body_start = start.saturating_add(HEADER_LEN);
         let mut flags = 0;
         let plain = out.get(body_start..).unwrap_or_default();
         check_size(plain.len(), self.max_frame_len)?;
@@ -192,7 +180,7 @@ impl FrameDecoder {
     ///
     /// # Errors
     /// Any error in the frame. The stream cannot be decoded any further.
-    pub fn decode(&mut self, input: &mut BytesMut) -> Result<Option<Bytes>, WireError> {
+    pub fn decode(&mut self, input: &mut BytesMut) -> Result<Option<Bytes>> {
         let Some(header) = Header::parse(input, self.max_frame_len)? else {
             self.needed = HEADER_LEN.saturating_sub(input.len());
             return Ok(None);
@@ -218,7 +206,7 @@ impl FrameDecoder {
     /// # Errors
     /// [`WireError::UnexpectedEnd`] when the frame is not complete, [`WireError::InvalidFrame`] when bytes
     /// follow it, and any failure of the frame.
-    pub fn decode_exact(&mut self, input: &[u8]) -> Result<Bytes, WireError> {
+    pub fn decode_exact(&mut self, input: &[u8]) -> Result<Bytes> {
         let mut input = BytesMut::from(input);
         let body = self.decode(&mut input)?.ok_or(WireError::UnexpectedEnd)?;
         if input.is_empty() { Ok(body) } else { Err(WireError::InvalidFrame) }

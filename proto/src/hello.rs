@@ -22,7 +22,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::code::Code;
 use crate::command::Text;
-use crate::error::WireError;
+use crate::error::{Result, WireError};
 use crate::frame::{Compression, FRAME_LEN_MAX, VERSION};
 use crate::reader::Reader;
 use crate::response::Status;
@@ -130,7 +130,7 @@ impl ClientHello {
     ///
     /// # Errors
     /// [`WireError::StateViolation`] when the body is not a client hello, otherwise the error in it.
-    pub fn decode(body: &Bytes) -> Result<Self, WireError> {
+    pub fn decode(body: &Bytes) -> Result<Self> {
         let mut reader = Reader::new(body);
         let [marker, protocol_version] = reader.array()?;
         if marker != CLIENT_MARKER {
@@ -158,7 +158,7 @@ impl ClientHello {
     ///
     /// # Errors
     /// [`WireError::CorruptedPayload`] when name or version is longer than 65 535 bytes.
-    pub fn encode(&self, out: &mut BytesMut) -> Result<(), WireError> {
+    pub fn encode(&self, out: &mut BytesMut) -> Result<()> {
         out.put_u8(CLIENT_MARKER);
         out.put_u8(self.protocol_version);
         writer::str16(out, &self.client_name)?;
@@ -166,8 +166,7 @@ impl ClientHello {
         out.put_u64(self.supported_capabilities.0);
         out.put_u8(compression_byte(self.desired_compression));
         out.put_u32(self.max_frame_len);
-        writer::bool(out, self.auth_intent);
-        Ok(())
+        writer::bool(out, &self.auth_intent)
     }
 }
 
@@ -230,7 +229,7 @@ impl ServerHello {
     ///
     /// # Errors
     /// [`WireError::StateViolation`] when the body is not a server hello, otherwise the error in it.
-    pub fn decode(body: &Bytes) -> Result<Self, WireError> {
+    pub fn decode(body: &Bytes) -> Result<Self> {
         let mut reader = Reader::new(body);
         if reader.remaining() < SERVER_FIXED_LEN {
             return Err(WireError::UnexpectedEnd);
@@ -259,7 +258,7 @@ impl ServerHello {
     ///
     /// # Errors
     /// [`WireError::CorruptedPayload`] when a text of the rejection is longer than 65 535 bytes.
-    pub fn encode(&self, out: &mut BytesMut) -> Result<(), WireError> {
+    pub fn encode(&self, out: &mut BytesMut) -> Result<()> {
         out.put_u8(SERVER_MARKER);
         out.put_u8(self.protocol_version);
         out.put_u64(self.accepted_capabilities.0);
@@ -268,7 +267,7 @@ impl ServerHello {
         out.put_slice(&self.server_id);
         out.put_u8(self.status.as_u8());
         for text in [&self.rejection.code, &self.rejection.name, &self.rejection.message] {
-            writer::opt(out, text.as_ref(), |out, text| writer::str16(out, text))?;
+            writer::opt(out, text.as_deref(), writer::str16)?;
         }
         Ok(())
     }
@@ -379,7 +378,7 @@ pub fn negotiate(client: &ClientHello, policy: &ServerPolicy, server_id: ServerI
     }
 }
 
-fn read_compression(reader: &mut Reader<'_>) -> Result<Compression, WireError> {
+fn read_compression(reader: &mut Reader<'_>) -> Result<Compression> {
     match reader.u8()? {
         0 => Ok(Compression::None),
         1 => Ok(Compression::Zstd),

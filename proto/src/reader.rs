@@ -6,7 +6,8 @@
 use bytes::Bytes;
 
 use crate::command::Text;
-use crate::error::WireError;
+use crate::error::{Result, WireError};
+use crate::reply::ErrorReply;
 
 /// A position inside a buffer of untrusted bytes.
 ///
@@ -48,13 +49,8 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// [`WireError::CorruptedPayload`] when bytes are left over.
-    pub fn finish(&self) -> Result<(), WireError> {
+    pub fn finish(&self) -> Result<()> {
         if self.is_empty() { Ok(()) } else { Err(WireError::CorruptedPayload) }
-    }
-
-    /// Takes everything that is left.
-    pub(crate) fn skip_rest(&mut self) {
-        self.at = self.source.len();
     }
 
     /// The bytes that are left.
@@ -63,14 +59,14 @@ impl<'a> Reader<'a> {
         self.source.slice(self.at.min(self.source.len())..)
     }
 
-    pub fn array<const N: usize>(&mut self) -> Result<[u8; N], WireError> {
+    pub fn array<const N: usize>(&mut self) -> Result<[u8; N]> {
         let (head, _) =
             self.source.get(self.at..).and_then(<[u8]>::split_first_chunk).ok_or(WireError::UnexpectedEnd)?;
         self.at = self.at.saturating_add(N);
         Ok(*head)
     }
 
-    pub fn bytes(&mut self, len: usize) -> Result<Bytes, WireError> {
+    pub fn bytes(&mut self, len: usize) -> Result<Bytes> {
         if len > self.remaining() {
             return Err(WireError::UnexpectedEnd);
         }
@@ -80,33 +76,33 @@ impl<'a> Reader<'a> {
         Ok(bytes)
     }
 
-    pub fn u8(&mut self) -> Result<u8, WireError> {
+    pub fn u8(&mut self) -> Result<u8> {
         self.array().map(u8::from_be_bytes)
     }
 
-    pub fn u16(&mut self) -> Result<u16, WireError> {
+    pub fn u16(&mut self) -> Result<u16> {
         self.array().map(u16::from_be_bytes)
     }
 
-    pub fn u32(&mut self) -> Result<u32, WireError> {
+    pub fn u32(&mut self) -> Result<u32> {
         self.array().map(u32::from_be_bytes)
     }
 
-    pub fn u64(&mut self) -> Result<u64, WireError> {
+    pub fn u64(&mut self) -> Result<u64> {
         self.array().map(u64::from_be_bytes)
     }
 
-    pub fn i64(&mut self) -> Result<i64, WireError> {
+    pub fn i64(&mut self) -> Result<i64> {
         self.array().map(i64::from_be_bytes)
     }
 
     /// A count of items or bytes: a `u32` that is used as a size.
-    pub fn count32(&mut self) -> Result<usize, WireError> {
+    pub fn count32(&mut self) -> Result<usize> {
         usize::try_from(self.u32()?).map_err(|_| WireError::CorruptedPayload)
     }
 
     /// One byte, 0 or 1.
-    pub fn bool(&mut self) -> Result<bool, WireError> {
+    pub fn bool(&mut self) -> Result<bool> {
         match self.u8()? {
             0 => Ok(false),
             1 => Ok(true),
@@ -115,24 +111,59 @@ impl<'a> Reader<'a> {
     }
 
     /// A presence byte, then the value it announces.
-    pub fn opt<T>(
-        &mut self,
-        read: impl FnOnce(&mut Self) -> Result<T, WireError>,
-    ) -> Result<Option<T>, WireError> {
+    pub fn opt<T>(&mut self, read: impl FnOnce(&mut Self) -> Result<T>) -> Result<Option<T>> {
         if self.bool()? { read(self).map(Some) } else { Ok(None) }
     }
 
-    pub fn bytes32(&mut self) -> Result<Bytes, WireError> {
+    /// A 16-bit count, then that many items of at least `item_size_min` bytes each.
+    pub(crate) fn list16<T>(
+        &mut self,
+        item_size_min: usize,
+        read: impl Fn(&mut Self) -> Result<T>,
+    ) -> Result<Vec<T>> {
+        let count = usize::from(self.u16()?);
+        self.items(count, item_size_min, read)
+    }
+
+    /// A 32-bit count, then that many items. The count alone reserves no more memory than there are bytes left.
+    pub(crate) fn list32<T>(&mut self, read: impl Fn(&mut Self) -> Result<T>) -> Result<Vec<T>> {
+        let count = self.count32()?;
+        self.items(count, size_of::<T>(), read)
+    }
+
+    fn items<T>(
+        &mut self,
+        count: usize,
+        size: usize,
+        read: impl Fn(&mut Self) -> Result<T>,
+    ) -> Result<Vec<T>> {
+        let mut items = Vec::with_capacity(self.capacity(count, size));
+        for _ in 0..count {
+            items.push(read(self)?);
+        }
+        Ok(items)
+    }
+
+    /// One byte: a position in `choices`.
+    pub(crate) fn choice<T: Copy>(&mut self, choices: &[T]) -> Result<T> {
+        choices.get(usize::from(self.u8()?)).copied().ok_or(WireError::CorruptedPayload)
+    }
+
+    pub(crate) fn error_reply(&mut self) -> Result<ErrorReply> {
+        Ok(ErrorReply { code: self.str16()?, name: self.str16()?, message: self.str32()? })
+    }
+
+    pub fn bytes32(&mut self) -> Result<Bytes> {
         let len = self.count32()?;
         self.bytes(len)
     }
 
-    pub fn str16(&mut self) -> Result<Text, WireError> {
+    pub fn str16(&mut self) -> Result<Text> {
         let len = self.u16()?;
         text(self.bytes(usize::from(len))?)
     }
 
-    pub fn str32(&mut self) -> Result<Text, WireError> {
+    pub fn str32(&mut self) -> Result<Text> {
         text(self.bytes32()?)
     }
 }
@@ -141,6 +172,6 @@ impl<'a> Reader<'a> {
 ///
 /// # Errors
 /// [`WireError::InvalidUtf8`].
-pub fn text(bytes: Bytes) -> Result<Text, WireError> {
+pub fn text(bytes: Bytes) -> Result<Text> {
     Text::try_from(bytes).map_err(|_| WireError::InvalidUtf8)
 }

@@ -16,7 +16,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::command::Command;
-use crate::error::WireError;
+use crate::error::{Result, WireError};
 use crate::hello::Capabilities;
 use crate::opcode::Opcode;
 use crate::reader::Reader;
@@ -107,7 +107,7 @@ impl Request {
     ///
     /// # Errors
     /// [`WireError::UnsupportedCommand`] for internal opcodes, otherwise the error in the payload.
-    pub fn command(&self) -> Result<Command, WireError> {
+    pub fn command(&self) -> Result<Command> {
         Command::decode(self.opcode, &self.payload)
     }
 
@@ -115,12 +115,7 @@ impl Request {
     ///
     /// # Errors
     /// [`WireError::CorruptedPayload`] when an argument is too long for its field.
-    pub fn encode(
-        id: RequestId,
-        metadata: &Metadata,
-        command: &Command,
-        out: &mut BytesMut,
-    ) -> Result<(), WireError> {
+    pub fn encode(id: RequestId, metadata: &Metadata, command: &Command, out: &mut BytesMut) -> Result<()> {
         encode_prefix(id, metadata, None, command.opcode(), out);
         command.encode_payload(out)
     }
@@ -135,7 +130,7 @@ impl Request {
         write: WriteId,
         command: &Command,
         out: &mut BytesMut,
-    ) -> Result<(), WireError> {
+    ) -> Result<()> {
         encode_prefix(id, metadata, Some(write), command.opcode(), out);
         command.encode_payload(out)
     }
@@ -158,7 +153,7 @@ fn read_head(
     reader: &mut Reader<'_>,
     flags: u8,
     is_extended: bool,
-) -> Result<(Opcode, Metadata, Option<WriteId>), WireError> {
+) -> Result<(Opcode, Metadata, Option<WriteId>)> {
     let opcode = reader.u8()?;
     let own_flags = if is_extended { FLAG_WRITE_ID } else { 0 };
     if flags & !(FLAG_DEADLINE | FLAG_TRACE | FLAG_SEQUENCE | own_flags) != 0 {

@@ -15,7 +15,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::command::RangeOutput;
-use crate::error::WireError;
+use crate::error::{Result, WireError};
 use crate::reader::Reader;
 use crate::reply::{ErrorReply, NamedValue, Reply, ScanPage};
 use crate::request::RequestId;
@@ -48,7 +48,7 @@ impl Status {
     ///
     /// # Errors
     /// [`WireError::UnknownStatus`].
-    pub const fn from_u8(byte: u8) -> Result<Self, WireError> {
+    pub const fn from_u8(byte: u8) -> Result<Self> {
         match byte {
             0 => Ok(Self::Ok),
             1 => Ok(Self::Error),
@@ -126,14 +126,12 @@ impl Reply {
             Self::Exec(results) => sum([4, sum(results.iter().map(|result| sum([1, result.encoded_len()])))]),
         }
     }
-}
 
-impl Reply {
     /// Appends the reply with its type in front, so that it can be read without its request.
     ///
     /// # Errors
     /// [`WireError::CorruptedPayload`] when a text is too long for its field or a transaction is nested.
-    pub fn encode_tagged(&self, out: &mut BytesMut) -> Result<(), WireError> {
+    pub fn encode_tagged(&self, out: &mut BytesMut) -> Result<()> {
         out.put_u8(if matches!(self, Self::Exec(_)) { TAG_EXEC } else { result_tag(self)? });
         write_reply(out, self)
     }
@@ -142,7 +140,7 @@ impl Reply {
     ///
     /// # Errors
     /// The error in the bytes.
-    pub fn from_tagged(bytes: &Bytes) -> Result<Self, WireError> {
+    pub fn from_tagged(bytes: &Bytes) -> Result<Self> {
         let mut reader = Reader::new(bytes);
         let reply = if bytes.first() == Some(&TAG_EXEC) {
             reader.u8()?;
@@ -166,11 +164,7 @@ fn sum(lens: impl IntoIterator<Item = usize>) -> usize {
 ///
 /// # Errors
 /// [`WireError::CorruptedPayload`] when a text is too long for its field or a transaction is nested.
-pub fn encode_reply(
-    id: RequestId,
-    reply: &Result<Reply, ErrorReply>,
-    out: &mut BytesMut,
-) -> Result<(), WireError> {
+pub fn encode_reply(id: RequestId, reply: &Result<Reply, ErrorReply>, out: &mut BytesMut) -> Result<()> {
     encode_reply_at(id, None, reply, out)
 }
 
@@ -183,29 +177,20 @@ pub fn encode_reply_at(
     revision: Option<u64>,
     reply: &Result<Reply, ErrorReply>,
     out: &mut BytesMut,
-) -> Result<(), WireError> {
+) -> Result<()> {
     out.put_slice(&id);
-    let mut begin = |status: Status| {
-        out.put_u8(status.as_u8());
-        if let Some(revision) = revision {
-            out.put_u64(revision);
-        }
+    let status = match reply {
+        Ok(Reply::NotFound) => Status::NotFound,
+        Ok(_) => Status::Ok,
+        Err(_) => Status::Error,
     };
+    out.put_u8(status.as_u8());
+    if let Some(revision) = revision {
+        out.put_u64(revision);
+    }
     match reply {
-        Ok(Reply::NotFound) => {
-            begin(Status::NotFound);
-            Ok(())
-        }
-        Ok(reply) => {
-            begin(Status::Ok);
-            write_reply(out, reply)
-        }
-        Err(error) => {
-            begin(Status::Error);
-            writer::str16(out, &error.code)?;
-            writer::str16(out, &error.name)?;
-            writer::str32(out, &error.message)
-        }
+        Ok(reply) => write_reply(out, reply),
+        Err(error) => writer::error_reply(out, error),
     }
 }
 
@@ -225,7 +210,7 @@ impl Response {
     ///
     /// # Errors
     /// [`WireError::UnexpectedEnd`] or [`WireError::UnknownStatus`].
-    pub fn decode(body: Bytes) -> Result<Self, WireError> {
+    pub fn decode(body: Bytes) -> Result<Self> {
         let mut reader = Reader::new(&body);
         let id = reader.array()?;
         let status = Status::from_u8(reader.u8()?)?;
@@ -238,7 +223,7 @@ impl Response {
     ///
     /// # Errors
     /// As [`decode`](Self::decode).
-    pub fn decode_with_revision(body: Bytes) -> Result<(Self, u64), WireError> {
+    pub fn decode_with_revision(body: Bytes) -> Result<(Self, u64)> {
         let mut response = Self::decode(body)?;
         let mut reader = Reader::new(&response.payload);
         let revision = reader.u64()?;
@@ -252,25 +237,23 @@ impl Response {
     ///
     /// # Errors
     /// The error in the payload.
-    pub fn reply(&self, shape: Shape) -> Result<Result<Reply, ErrorReply>, WireError> {
+    pub fn reply(&self, shape: Shape) -> Result<Result<Reply, ErrorReply>> {
         let mut reader = Reader::new(&self.payload);
         let reply = match self.status {
             Status::Ok => Ok(read_reply(&mut reader, shape)?),
             Status::NotFound => Ok(Reply::NotFound),
-            Status::Error => {
-                Err(ErrorReply { code: reader.str16()?, name: reader.str16()?, message: reader.str32()? })
-            }
+            Status::Error => Err(reader.error_reply()?),
         };
         reader.finish()?;
         Ok(reply)
     }
 }
 
-fn write_reply(out: &mut BytesMut, reply: &Reply) -> Result<(), WireError> {
+fn write_reply(out: &mut BytesMut, reply: &Reply) -> Result<()> {
     match reply {
         Reply::Ok | Reply::NotFound => {}
         Reply::Value(value) => writer::bytes32(out, value)?,
-        Reply::Bool(value) => writer::bool(out, *value),
+        Reply::Bool(value) => writer::bool(out, value)?,
         Reply::Count(count) => out.put_u64(*count),
         Reply::Integer(number) => out.put_i64(*number),
         Reply::Entries(entries) => {
@@ -283,7 +266,7 @@ fn write_reply(out: &mut BytesMut, reply: &Reply) -> Result<(), WireError> {
         Reply::Strings(values) => {
             writer::count32(out, values.len())?;
             for value in values {
-                writer::opt(out, value.as_ref(), |out, value| writer::bytes32(out, value))?;
+                writer::opt(out, value.as_deref(), writer::bytes32)?;
             }
         }
         Reply::Scan(page) => {
@@ -304,7 +287,7 @@ fn write_reply(out: &mut BytesMut, reply: &Reply) -> Result<(), WireError> {
     Ok(())
 }
 
-fn result_tag(result: &Reply) -> Result<u8, WireError> {
+fn result_tag(result: &Reply) -> Result<u8> {
     match result {
         Reply::Ok => Ok(0),
         Reply::NotFound => Ok(1),
@@ -319,7 +302,7 @@ fn result_tag(result: &Reply) -> Result<u8, WireError> {
     }
 }
 
-fn read_reply(reader: &mut Reader<'_>, shape: Shape) -> Result<Reply, WireError> {
+fn read_reply(reader: &mut Reader<'_>, shape: Shape) -> Result<Reply> {
     match shape {
         Shape::Empty => Ok(Reply::Ok),
         Shape::Value => reader.bytes32().map(Reply::Value),
@@ -328,21 +311,18 @@ fn read_reply(reader: &mut Reader<'_>, shape: Shape) -> Result<Reply, WireError>
         Shape::Bool => reader.bool().map(Reply::Bool),
         Shape::Count => reader.u64().map(Reply::Count),
         Shape::Integer => reader.i64().map(Reply::Integer),
-        Shape::Entries => read_entries(reader),
-        Shape::Strings => read_strings(reader),
-        Shape::Scan => read_scan(reader),
-        Shape::Exec => {
-            let count = reader.count32()?;
-            let mut results = Vec::with_capacity(reader.capacity(count, size_of::<Reply>()));
-            for _ in 0..count {
-                results.push(read_result(reader)?);
-            }
-            Ok(Reply::Exec(results))
+        Shape::Entries => reader
+            .list32(|reader| Ok(NamedValue { name: reader.str16()?, value: reader.bytes32()? }))
+            .map(Reply::Entries),
+        Shape::Strings => reader.list32(|reader| reader.opt(Reader::bytes32)).map(Reply::Strings),
+        Shape::Scan => {
+            Ok(Reply::Scan(ScanPage { next_cursor: reader.u64()?, keys: reader.list32(Reader::str16)? }))
         }
+        Shape::Exec => reader.list32(read_result).map(Reply::Exec),
     }
 }
 
-fn read_result(reader: &mut Reader<'_>) -> Result<Reply, WireError> {
+fn read_result(reader: &mut Reader<'_>) -> Result<Reply> {
     match reader.u8()? {
         0 => Ok(Reply::Ok),
         1 => Ok(Reply::NotFound),
@@ -350,37 +330,9 @@ fn read_result(reader: &mut Reader<'_>) -> Result<Reply, WireError> {
         3 => reader.bool().map(Reply::Bool),
         4 => reader.u64().map(Reply::Count),
         5 => reader.i64().map(Reply::Integer),
-        6 => read_entries(reader),
-        7 => read_strings(reader),
-        8 => read_scan(reader),
+        6 => read_reply(reader, Shape::Entries),
+        7 => read_reply(reader, Shape::Strings),
+        8 => read_reply(reader, Shape::Scan),
         _ => Err(WireError::CorruptedPayload),
     }
-}
-
-fn read_entries(reader: &mut Reader<'_>) -> Result<Reply, WireError> {
-    let count = reader.count32()?;
-    let mut entries = Vec::with_capacity(reader.capacity(count, size_of::<NamedValue>()));
-    for _ in 0..count {
-        entries.push(NamedValue { name: reader.str16()?, value: reader.bytes32()? });
-    }
-    Ok(Reply::Entries(entries))
-}
-
-fn read_strings(reader: &mut Reader<'_>) -> Result<Reply, WireError> {
-    let count = reader.count32()?;
-    let mut values = Vec::with_capacity(reader.capacity(count, size_of::<Option<Bytes>>()));
-    for _ in 0..count {
-        values.push(reader.opt(Reader::bytes32)?);
-    }
-    Ok(Reply::Strings(values))
-}
-
-fn read_scan(reader: &mut Reader<'_>) -> Result<Reply, WireError> {
-    let next_cursor = reader.u64()?;
-    let count = reader.count32()?;
-    let mut keys = Vec::with_capacity(reader.capacity(count, size_of::<crate::Text>()));
-    for _ in 0..count {
-        keys.push(reader.str16()?);
-    }
-    Ok(Reply::Scan(ScanPage { next_cursor, keys }))
 }

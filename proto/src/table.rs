@@ -6,8 +6,8 @@
 use bytes::{Bytes, BytesMut};
 
 use crate::command::{Compare, Dump, Expiration, RangeOutput, SetOptions, Text};
-use crate::error::WireError;
-use crate::payload::{read, write};
+use crate::error::{Result, WireError};
+use crate::payload;
 use crate::permission::{Permission, Permissions};
 use crate::reader::Reader;
 use crate::request::RequestId;
@@ -292,7 +292,7 @@ macro_rules! commands {
             ///
             /// # Errors
             /// [`WireError::UnknownOpcode`].
-            pub const fn from_u8(byte: u8) -> Result<Self, WireError> {
+            pub const fn from_u8(byte: u8) -> Result<Self> {
                 match byte {
                     $($byte => Ok(Self::$opcode),)+
                     $($internal_byte => Ok(Self::$internal),)+
@@ -337,11 +337,11 @@ macro_rules! commands {
             ///
             /// # Errors
             /// [`WireError::UnsupportedCommand`] for internal opcodes, otherwise the error in the payload.
-            pub fn decode(opcode: Opcode, payload: &Bytes) -> Result<Self, WireError> {
+            pub fn decode(opcode: Opcode, payload: &Bytes) -> Result<Self> {
                 let mut reader = Reader::new(payload);
                 let command = match opcode {
                     $(Opcode::$opcode => {
-                        $(let $field = read::$codec(&mut reader)?;)*
+                        $(let $field = reader.$codec()?;)*
                         $($form)+
                     })+
                     $(Opcode::$internal)|+ => return Err(WireError::UnsupportedCommand(opcode.name())),
@@ -354,9 +354,9 @@ macro_rules! commands {
             ///
             /// # Errors
             /// [`WireError::CorruptedPayload`] when an argument is too long for its field.
-            pub fn encode_payload(&self, out: &mut BytesMut) -> Result<(), WireError> {
+            pub fn encode_payload(&self, out: &mut BytesMut) -> Result<()> {
                 match self {
-                    $($($form)+ => { $(write::$codec(out, $field)?;)* })+
+                    $($($form)+ => { $(payload::$codec(out, $field)?;)* })+
                 }
                 Ok(())
             }
@@ -583,7 +583,7 @@ commands! {
         { pattern: str16, after: opt_str16, options: watch_options } reads(Pattern(READ)).not_in_transaction()
         => Empty;
     // Only client libraries send it.
-    Unwatch 0x88 "UNWATCH" "" (C::Unwatch { watch }) { watch: request_id }
+    Unwatch 0x88 "UNWATCH" "" (C::Unwatch { watch }) { watch: array }
         reads(Login).session(InTransaction::Refused).stateless()
         => Bool;
 

@@ -29,7 +29,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::command::Text;
-use crate::error::WireError;
+use crate::error::{Result, WireError};
 use crate::reader::Reader;
 use crate::reply::ErrorReply;
 use crate::request::RequestId;
@@ -69,7 +69,7 @@ impl WatchOptions {
     ///
     /// # Errors
     /// [`WireError::CorruptedPayload`] when an unknown bit is set.
-    pub fn from_bits(bits: u16) -> Result<Self, WireError> {
+    pub fn from_bits(bits: u16) -> Result<Self> {
         let [causes, options] = bits.to_be_bytes();
         if options >= 1 << 4 || causes & !Causes::ALL.0 != 0 {
             return Err(WireError::CorruptedPayload);
@@ -103,7 +103,7 @@ pub enum Cause {
 }
 
 impl Cause {
-    /// All causes.
+    /// All causes, in the order of their bytes on the wire.
     pub const ALL: [Self; 6] =
         [Self::Created, Self::Updated, Self::ExpiryChanged, Self::Deleted, Self::Expired, Self::LeaseEnded];
 
@@ -124,10 +124,6 @@ impl Cause {
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|cause| cause.name() == name)
-    }
-
-    fn from_u8(byte: u8) -> Result<Self, WireError> {
-        Self::ALL.into_iter().find(|cause| *cause as u8 == byte).ok_or(WireError::CorruptedPayload)
     }
 }
 
@@ -282,16 +278,12 @@ impl PushFrame {
     ///
     /// # Errors
     /// [`WireError::CorruptedPayload`] when a text is too long for its field.
-    pub fn encode(&self, out: &mut BytesMut) -> Result<(), WireError> {
+    pub fn encode(&self, out: &mut BytesMut) -> Result<()> {
         out.put_slice(&self.id);
         out.put_u8(if self.content.is_ok() { STATUS_MORE } else { STATUS_ENDED });
         out.put_u64(self.revision);
         match &self.content {
-            Err(error) => {
-                writer::str16(out, &error.code)?;
-                writer::str16(out, &error.name)?;
-                writer::str32(out, &error.message)
-            }
+            Err(error) => writer::error_reply(out, error),
             Ok(Push::State(keys)) => {
                 out.put_u8(0);
                 writer::count32(out, keys.len())?;
@@ -300,32 +292,22 @@ impl PushFrame {
                     encode_entry(out, key)
                 })
             }
-            Ok(Push::Synced { token }) => {
-                out.put_u8(1);
-                writer::str16(out, token)
-            }
+            Ok(Push::Synced { token }) => writer::tagged(out, 1, &**token, writer::str16),
             Ok(Push::Changes { token, continued, changes }) => {
                 out.put_u8(2);
                 writer::str16(out, token)?;
-                writer::bool(out, *continued);
+                writer::bool(out, continued)?;
                 writer::count32(out, changes.len())?;
                 changes.iter().try_for_each(|change| {
                     out.put_u64(change.revision);
                     out.put_u8(change.cause as u8);
                     writer::str16(out, &change.key)?;
                     writer::opt(out, change.entry.as_ref(), encode_entry)?;
-                    writer::opt(out, change.previous.as_ref(), |out, value| writer::bytes32(out, value))
+                    writer::opt(out, change.previous.as_deref(), writer::bytes32)
                 })
             }
-            Ok(Push::Progress { token }) => {
-                out.put_u8(3);
-                writer::str16(out, token)
-            }
-            Ok(Push::Resync(reason)) => {
-                out.put_u8(4);
-                out.put_u8(*reason as u8);
-                Ok(())
-            }
+            Ok(Push::Progress { token }) => writer::tagged(out, 3, &**token, writer::str16),
+            Ok(Push::Resync(reason)) => writer::array(out, &[4, *reason as u8]),
         }
     }
 
@@ -333,16 +315,14 @@ impl PushFrame {
     ///
     /// # Errors
     /// The error in the bytes.
-    pub fn decode(body: &Bytes) -> Result<Self, WireError> {
+    pub fn decode(body: &Bytes) -> Result<Self> {
         let mut reader = Reader::new(body);
         let id = reader.array()?;
         let status = reader.u8()?;
         let revision = reader.u64()?;
         let content = match status {
             STATUS_MORE => Ok(decode_push(&mut reader)?),
-            STATUS_ENDED => {
-                Err(ErrorReply { code: reader.str16()?, name: reader.str16()?, message: reader.str32()? })
-            }
+            STATUS_ENDED => Err(reader.error_reply()?),
             other => return Err(WireError::UnknownStatus(other)),
         };
         reader.finish()?;
@@ -350,20 +330,16 @@ impl PushFrame {
     }
 }
 
-fn encode_entry(out: &mut BytesMut, key: &WatchedKey) -> Result<(), WireError> {
-    writer::opt(out, key.value.as_ref(), |out, value| writer::bytes32(out, value))?;
+fn encode_entry(out: &mut BytesMut, key: &WatchedKey) -> Result<()> {
+    writer::opt(out, key.value.as_deref(), writer::bytes32)?;
     out.put_u64(key.version);
     out.put_u64(key.created);
     out.put_u64(key.modified);
-    let number = |out: &mut BytesMut, number: u64| {
-        out.put_u64(number);
-        Ok(())
-    };
-    writer::opt(out, key.expires_in_ms, number)?;
-    writer::opt(out, key.lease, number)
+    writer::opt(out, key.expires_in_ms.as_ref(), writer::u64)?;
+    writer::opt(out, key.lease.as_ref(), writer::u64)
 }
 
-fn decode_entry(reader: &mut Reader<'_>, key: Text) -> Result<WatchedKey, WireError> {
+fn decode_entry(reader: &mut Reader<'_>, key: Text) -> Result<WatchedKey> {
     Ok(WatchedKey {
         key,
         value: reader.opt(Reader::bytes32)?,
@@ -375,38 +351,23 @@ fn decode_entry(reader: &mut Reader<'_>, key: Text) -> Result<WatchedKey, WireEr
     })
 }
 
-fn decode_push(reader: &mut Reader<'_>) -> Result<Push, WireError> {
+fn decode_change(reader: &mut Reader<'_>) -> Result<Change> {
+    let (revision, cause, key) = (reader.u64()?, reader.choice(&Cause::ALL)?, reader.str16()?);
+    let entry = reader.opt(|reader| decode_entry(reader, key.clone()))?;
+    Ok(Change { revision, cause, key, entry, previous: reader.opt(Reader::bytes32)? })
+}
+
+fn decode_push(reader: &mut Reader<'_>) -> Result<Push> {
     Ok(match reader.u8()? {
-        0 => {
-            let count = reader.count32()?;
-            let mut keys = Vec::with_capacity(reader.capacity(count, size_of::<WatchedKey>()));
-            for _ in 0..count {
-                let key = reader.str16()?;
-                keys.push(decode_entry(reader, key)?);
-            }
-            Push::State(keys)
-        }
+        0 => Push::State(reader.list32(|reader| reader.str16().and_then(|key| decode_entry(reader, key)))?),
         1 => Push::Synced { token: reader.str16()? },
-        2 => {
-            let token = reader.str16()?;
-            let continued = reader.bool()?;
-            let count = reader.count32()?;
-            let mut changes = Vec::with_capacity(reader.capacity(count, size_of::<Change>()));
-            for _ in 0..count {
-                let revision = reader.u64()?;
-                let cause = Cause::from_u8(reader.u8()?)?;
-                let key = reader.str16()?;
-                let entry = reader.opt(|reader| decode_entry(reader, key.clone()))?;
-                changes.push(Change { revision, cause, key, entry, previous: reader.opt(Reader::bytes32)? });
-            }
-            Push::Changes { token, continued, changes }
-        }
+        2 => Push::Changes {
+            token: reader.str16()?,
+            continued: reader.bool()?,
+            changes: reader.list32(decode_change)?,
+        },
         3 => Push::Progress { token: reader.str16()? },
-        4 => {
-            let byte = reader.u8()?;
-            let reason = ResyncReason::ALL.into_iter().find(|reason| *reason as u8 == byte);
-            Push::Resync(reason.ok_or(WireError::CorruptedPayload)?)
-        }
+        4 => Push::Resync(reader.choice(&ResyncReason::ALL)?),
         _ => return Err(WireError::CorruptedPayload),
     })
 }

@@ -3,6 +3,7 @@
 //! Command, sub-command and option words are compared without regard to ASCII case; all other words are data. The
 //! number of words is checked first, then the words from left to right, and the first error is returned.
 
+use std::slice;
 use std::str::FromStr;
 
 use bytes::Bytes;
@@ -14,255 +15,248 @@ use crate::command::{
 use crate::table::{Command, InTransaction, Opcode};
 use crate::watch::{Cause, WatchOptions};
 
-/// Parses the words of one line.
+/// Parses the words of one line. Each arm is one form: its keywords, and `_` for each argument.
 pub(super) fn parse(words: &[String]) -> Result<Line, TextError> {
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let [first, args @ ..] = words.as_slice() else { return Err(TextError::Empty) };
-    let name = first.to_ascii_lowercase();
-    let command = match name.as_str() {
-        "help" => return no_arguments(args, "help", Line::Help),
-        "exit" | "quit" => return no_arguments(args, "exit", Line::Exit),
-        "auth" => match args {
-            [user, password] => Command::Auth { user: text(user), password: text(password) },
-            _ => return Err(TextError::Arity(Opcode::Auth.usage())),
-        },
-        "ping" => match args {
-            [] => Command::Ping { message: None },
-            [message] => Command::Ping { message: Some(text(message)) },
-            _ => return Err(TextError::Arity(Opcode::Ping.usage())),
-        },
-        "get" => Command::Get { key: one(args, Opcode::Get.usage())? },
-        "exists" => Command::Exists { key: one(args, Opcode::Exists.usage())? },
-        "incr" => Command::Incr { key: one(args, Opcode::Incr.usage())? },
-        "decr" => Command::Decr { key: one(args, Opcode::Decr.usage())? },
-        "ttl" => Command::Ttl { key: one(args, Opcode::Ttl.usage())? },
-        "persist" => Command::Persist { key: one(args, Opcode::Persist.usage())? },
-        "getdel" => Command::GetDel { key: one(args, Opcode::GetDel.usage())? },
-        "set" => set(args)?,
-        "setnx" => {
-            let [key, value] = two(args, Opcode::SetNx.usage())?;
-            Command::SetNx { key: text(key), value: bytes(value) }
+    let lower_case: Vec<String> = words.iter().map(|word| word.to_ascii_lowercase()).collect();
+    let keywords: Vec<&str> = lower_case.iter().map(String::as_str).collect();
+    // Arguments are taken by their position in the line, as they were typed.
+    let word = |at: usize| words.get(at).copied().unwrap_or_default();
+    let from = |at: usize| words.get(at..).unwrap_or_default();
+    let text = |at| Text::from(word(at));
+    let keys = || from(1).iter().copied().map(Text::from).collect();
+    let lease = |at| integer("lease", word(at));
+    Ok(Line::Command(match keywords.as_slice() {
+        ["help"] => return Ok(Line::Help),
+        ["exit" | "quit"] => return Ok(Line::Exit),
+        ["auth", _, _] => Command::Auth { user: text(1), password: text(2) },
+        ["ping"] => Command::Ping { message: None },
+        ["ping", _] => Command::Ping { message: Some(text(1)) },
+        ["get", _] => Command::Get { key: text(1) },
+        ["exists", _] => Command::Exists { key: text(1) },
+        ["incr", _] => Command::Incr { key: text(1) },
+        ["decr", _] => Command::Decr { key: text(1) },
+        ["ttl", _] => Command::Ttl { key: text(1) },
+        ["persist", _] => Command::Persist { key: text(1) },
+        ["getdel", _] => Command::GetDel { key: text(1) },
+        ["set", _, _, ..] => set(text(1), bytes(word(2)), from(3))?,
+        ["setnx", _, _] => Command::SetNx { key: text(1), value: bytes(word(2)) },
+        ["getex", _] => Command::GetEx { key: text(1), expiration: None, persist: false },
+        ["getex", _, "persist"] => Command::GetEx { key: text(1), expiration: None, persist: true },
+        ["getex", _, unit @ ("ex" | "px"), _] => {
+            Command::GetEx { key: text(1), expiration: Some(expiration(unit, word(3))?), persist: false }
         }
-        "getex" => getex(args)?,
-        "mget" => Command::MGet { keys: one_or_more(args, Opcode::MGet.usage())? },
-        "del" | "delete" => Command::Del { keys: one_or_more(args, Opcode::Del.usage())? },
-        "delif" => match args {
-            [key, word, revision] if is(word, "revision") => {
-                Command::DelIf { key: text(key), revision: integer("revision", revision)? }
-            }
-            _ => return Err(TextError::Arity(Opcode::DelIf.usage())),
-        },
-        "range" => range(args)?,
-        "watch" => watch(args)?,
-        "lease" => {
-            let seconds: u64 = integer("seconds", &one(args, Opcode::GrantLease.usage())?)?;
-            Command::GrantLease { ttl_ms: seconds.saturating_mul(1000) }
+        ["mget", _, ..] => Command::MGet { keys: keys() },
+        ["mset", _, _, more @ ..] if more.len().is_multiple_of(2) => {
+            let (pairs, _) = from(1).as_chunks();
+            Command::MSet { pairs: pairs.iter().map(|&[key, value]| (key.into(), bytes(value))).collect() }
         }
-        "renew" => Command::RenewLease { lease: integer("lease", &one(args, Opcode::RenewLease.usage())?)? },
-        "lock" => match args {
-            [key, word, lease, rest @ ..] if is(word, "lease") => {
-                let value = match rest {
-                    [] => Bytes::new(),
-                    [word, value] if is(word, "value") => bytes(value),
-                    _ => return Err(TextError::Arity(Opcode::Lock.usage())),
-                };
-                Command::Lock { key: text(key), lease: integer("lease", lease)?, value }
-            }
-            _ => return Err(TextError::Arity(Opcode::Lock.usage())),
-        },
-        "unlock" => match args {
-            [key, word, lease] if is(word, "lease") => {
-                Command::Unlock { key: text(key), lease: integer("lease", lease)? }
-            }
-            _ => return Err(TextError::Arity(Opcode::Unlock.usage())),
-        },
-        "delrange" => {
-            let [pattern, rest @ ..] = args else { return Err(TextError::Arity(Opcode::DelRange.usage())) };
-            let limit = match rest {
-                [] => 0,
-                [word, number] if is(word, "limit") => integer("limit", number)?,
-                _ => return Err(TextError::Arity(Opcode::DelRange.usage())),
-            };
-            Command::DelRange { pattern: text(pattern), limit }
+        ["del" | "delete", _, ..] => Command::Del { keys: keys() },
+        ["delif", _, "revision", _] => {
+            Command::DelIf { key: text(1), revision: integer("revision", word(3))? }
         }
+        ["delrange", _] => Command::DelRange { pattern: text(1), limit: 0 },
+        ["delrange", _, "limit", _] => {
+            Command::DelRange { pattern: text(1), limit: integer("limit", word(3))? }
+        }
+        ["expire", _, _] => Command::Expire { key: text(1), seconds: integer("seconds", word(2))? },
+        ["rename", _, _] => Command::Rename { source: text(1), destination: text(2) },
+        ["renamenx", _, _] => Command::RenameNx { source: text(1), destination: text(2) },
+        ["scan", _, ..] => scan(integer("cursor", word(1))?, from(2))?,
+        ["range", _, ..] => range(text(1), from(2))?,
+        ["watch", _, ..] => watch(text(1), from(2))?,
+        ["dbsize"] => Command::DbSize,
+        ["count"] => Command::Count,
+        ["list"] => Command::List,
+        ["clear" | "flushdb"] => Command::Clear,
+
+        ["lease", _] => {
+            Command::GrantLease { ttl_ms: integer::<u64>("seconds", word(1))?.saturating_mul(1000) }
+        }
+        ["renew", _] => Command::RenewLease { lease: lease(1)? },
+        ["drop", "lease", _] => Command::DropLease { lease: lease(2)? },
+        ["lock", _, "lease", _] => Command::Lock { key: text(1), lease: lease(3)?, value: Bytes::new() },
+        ["lock", _, "lease", _, "value", _] => {
+            Command::Lock { key: text(1), lease: lease(3)?, value: bytes(word(5)) }
+        }
+        ["unlock", _, "lease", _] => Command::Unlock { key: text(1), lease: lease(3)? },
+
         // The lines between `txn` and `commit` make the command: see `txn_line`.
-        "txn" => no_arguments(
-            args,
-            Opcode::Txn.usage(),
-            Command::Txn { compares: Vec::new(), then: Vec::new(), otherwise: Vec::new() },
-        )?,
-        "mset" => mset(args)?,
-        "expire" => {
-            let [key, seconds] = two(args, Opcode::Expire.usage())?;
-            Command::Expire { key: text(key), seconds: integer("seconds", seconds)? }
+        ["txn"] => Command::Txn { compares: Vec::new(), then: Vec::new(), otherwise: Vec::new() },
+        ["multi"] => Command::Multi,
+        ["exec"] => Command::Exec,
+        ["discard"] => Command::Discard,
+
+        ["save"] => Command::Save,
+        ["snapshot"] => Command::Snapshot,
+        // These lack their argument: the last word is no document.
+        ["backup", "verify", "from"] | ["restore", "from" | "check"] | ["restore", "check", "from"] => {
+            return Err(mistake(&keywords));
         }
-        "rename" => {
-            let [source, destination] = two(args, Opcode::Rename.usage())?;
-            Command::Rename { source: text(source), destination: text(destination) }
+        ["backup"] => Command::Backup,
+        ["backup", "to", _] => Command::BackupTo { path: text(2) },
+        ["backup", "verify", _] => Command::BackupVerify(Dump::Inline(text(2))),
+        ["backup", "verify", "from", _] => Command::BackupVerify(Dump::File(text(3))),
+        ["restore", _] => Command::Restore(Dump::Inline(text(1))),
+        ["restore", "from", _] => Command::Restore(Dump::File(text(2))),
+        ["restore", "check", _] => Command::RestoreCheck(Dump::Inline(text(2))),
+        ["restore", "check", "from", _] => Command::RestoreCheck(Dump::File(text(3))),
+
+        ["create", "user", _, "password", _] => Command::CreateUser { user: text(2), password: text(4) },
+        ["alter", "user", _, "password", _] => {
+            Command::AlterUserPassword { user: text(2), password: text(4) }
         }
-        "renamenx" => {
-            let [source, destination] = two(args, Opcode::RenameNx.usage())?;
-            Command::RenameNx { source: text(source), destination: text(destination) }
+        ["drop", "user", _] => Command::DropUser { user: text(2) },
+        ["create", "role", _] => Command::CreateRole { role: text(2) },
+        ["drop", "role", _] => Command::DropRole { role: text(2) },
+        ["grant", "role", _, "to", _] => Command::GrantRole { role: text(2), user: text(4) },
+        ["revoke", "role", _, "from", _] => Command::RevokeRole { role: text(2), user: text(4) },
+        ["grant", "permission", _, "to", _] => {
+            Command::GrantPermission { permission: text(2), pattern: "*".into(), role: text(4) }
         }
-        "scan" => scan(args)?,
-        "dbsize" => no_arguments(args, "dbsize", Command::DbSize)?,
-        "count" => no_arguments(args, "count", Command::Count)?,
-        "info" => no_arguments(args, "info", Command::Info)?,
-        "list" => no_arguments(args, "list", Command::List)?,
-        "whoami" => no_arguments(args, "whoami", Command::WhoAmI)?,
-        "health" => no_arguments(args, "health", Command::Health)?,
-        "multi" => no_arguments(args, "multi", Command::Multi)?,
-        "exec" => no_arguments(args, "exec", Command::Exec)?,
-        "discard" => no_arguments(args, "discard", Command::Discard)?,
-        "clear" => no_arguments(args, "clear", Command::Clear)?,
-        "flushdb" => no_arguments(args, "flushdb", Command::Clear)?,
-        "save" => no_arguments(args, "save", Command::Save)?,
-        "snapshot" => no_arguments(args, "snapshot", Command::Snapshot)?,
-        "metrics" => match args {
-            [] => Command::Metrics,
-            [prom] if is(prom, "prom") => Command::MetricsProm,
-            _ => return Err(TextError::Arity(usage::METRICS)),
-        },
-        "backup" => backup(args)?,
-        "restore" => restore(args)?,
-        "create" => create(args)?,
-        "alter" => match args {
-            [user, name, password, secret] if is(user, "user") && is(password, "password") => {
-                Command::AlterUserPassword { user: text(name), password: text(secret) }
-            }
-            _ => return Err(TextError::Arity(Opcode::AlterUserPassword.usage())),
-        },
-        "drop" => drop_named(args)?,
-        "grant" => grant(args)?,
-        "revoke" => revoke(args)?,
-        "show" => show(args)?,
-        "maintenance" => match args {
-            [word] if is(word, "on") => Command::MaintenanceOn,
-            [word] if is(word, "off") => Command::MaintenanceOff,
-            [word] if is(word, "status") => Command::MaintenanceStatus,
-            _ => return Err(TextError::Arity(usage::MAINTENANCE)),
-        },
-        "cluster" => cluster(args)?,
-        "promote" => one_fixed(args, "follower", Opcode::PromoteFollower.usage(), Command::PromoteFollower)?,
-        "pause" => {
-            one_fixed(args, "replication", Opcode::PauseReplication.usage(), Command::PauseReplication)?
+        ["grant", "permission", _, "on", _, "to", _] => {
+            Command::GrantPermission { permission: text(2), pattern: text(4), role: text(6) }
         }
-        "resume" => {
-            one_fixed(args, "replication", Opcode::ResumeReplication.usage(), Command::ResumeReplication)?
+        ["revoke", "permission", _, "from", _] => {
+            Command::RevokePermission { permission: text(2), pattern: "*".into(), role: text(4) }
         }
-        _ => return Err(TextError::UnknownCommand(name)),
-    };
-    Ok(Line::Command(command))
+        ["revoke", "permission", _, "on", _, "from", _] => {
+            Command::RevokePermission { permission: text(2), pattern: text(4), role: text(6) }
+        }
+
+        ["show", "users"] => Command::ShowUsers,
+        ["show", "roles"] => Command::ShowRoles,
+        ["show", "grants"] => Command::ShowGrants,
+        ["show", "grants", "for", "user", _] => Command::ShowGrantsForUser { user: text(4) },
+        ["show", "grants", "for", "role", _] => Command::ShowGrantsForRole { role: text(4) },
+        ["show", "replication"] => Command::ShowReplication,
+        ["show", "cluster"] => Command::ShowCluster,
+        ["show", "leases"] => Command::ShowLeases,
+        ["show", "locks"] => Command::ShowLocks,
+        ["show", "key", _] => Command::ShowKey { key: text(2) },
+        ["info"] => Command::Info,
+        ["whoami"] => Command::WhoAmI,
+        ["health"] => Command::Health,
+        ["metrics"] => Command::Metrics,
+        ["metrics", "prom"] => Command::MetricsProm,
+
+        ["maintenance", "on"] => Command::MaintenanceOn,
+        ["maintenance", "off"] => Command::MaintenanceOff,
+        ["maintenance", "status"] => Command::MaintenanceStatus,
+        ["cluster", "join", _, _] => Command::ClusterJoin { node: text(2), address: text(3) },
+        ["cluster", "remove", _] => Command::ClusterRemove { node: text(2) },
+        ["promote", "follower"] => Command::PromoteFollower,
+        ["pause", "replication"] => Command::PauseReplication,
+        ["resume", "replication"] => Command::ResumeReplication,
+        _ => return Err(mistake(&keywords)),
+    }))
 }
 
-fn set(args: &[&str]) -> Result<Command, TextError> {
-    let [key, value, words @ ..] = args else { return Err(TextError::Arity(Opcode::Set.usage())) };
-    let conflict = |detail| Err(TextError::Conflict { command: "set", detail });
+/// What is wrong with a line, in lower case, that has none of the forms. For most commands it is their usage in the table.
+fn mistake(keywords: &[&str]) -> TextError {
+    let sub_command =
+        |command, word| usage_of(&[command, word]).unwrap_or_else(|| unknown_option(command, word));
+    let conflict = |detail| TextError::Conflict { command: "getex", detail };
+    match *keywords {
+        [] => TextError::Empty,
+        ["help", ..] => TextError::Arity("help"),
+        ["exit" | "quit", ..] => TextError::Arity("exit"),
+        ["flushdb", ..] => TextError::Arity("flushdb"),
+        ["delete", ..] => TextError::Arity(Opcode::Del.usage()),
+        ["getex", _, "ex" | "px"] => TextError::Arity(Opcode::GetEx.usage()),
+        ["getex", _, "persist", "persist"] => conflict("PERSIST can only be specified once"),
+        ["getex", _, "persist", "ex" | "px"] => conflict("PERSIST cannot be combined with EX or PX"),
+        ["getex", _, "persist", word] => unknown_option("getex", word),
+        ["getex", _, word] | ["getex", _, word, _] => unknown_option("getex", word),
+        ["metrics", ..] => TextError::Arity(usage::METRICS),
+        ["backup", ..] => TextError::Arity(usage::BACKUP),
+        ["restore", ..] => TextError::Arity(usage::RESTORE),
+        ["maintenance", ..] => TextError::Arity(usage::MAINTENANCE),
+        ["create", word, _, ..] => sub_command("create", word),
+        ["create", ..] => TextError::Arity(usage::CREATE),
+        ["drop", word, _, ..] => sub_command("drop", word),
+        ["drop", ..] => TextError::Arity(usage::DROP),
+        ["cluster", word, ..] => sub_command("cluster", word),
+        ["cluster"] => TextError::Arity(usage::CLUSTER),
+        ["grant", ..] => misplaced("grant", keywords, usage::GRANT),
+        ["revoke", ..] => misplaced("revoke", keywords, usage::REVOKE),
+        ["show", word] | ["show", word, _, _, _] => unknown_option("show", word),
+        ["show", ..] => TextError::Arity(usage::SHOW),
+        [name, ..] => usage_of(&[name]).unwrap_or_else(|| TextError::UnknownCommand(name.to_owned())),
+    }
+}
+
+/// The error with the first usage in the table that begins with these words.
+fn usage_of(start: &[&str]) -> Option<TextError> {
+    let begins = |usage: &&str| usage.split_whitespace().take(start.len()).eq(start.iter().copied());
+    Opcode::ALL.iter().map(|opcode| opcode.usage()).find(begins).map(TextError::Arity)
+}
+
+fn set(key: Text, value: Bytes, words: &[&str]) -> Result<Command, TextError> {
+    let conflict = |detail| TextError::Conflict { command: "set", detail };
+    let refuse_if = |conflicts: bool, detail| if conflicts { Err(conflict(detail)) } else { Ok(()) };
+    let usage = Opcode::Set.usage();
     let mut options = SetOptions::default();
-    let mut if_revision = None;
-    let (mut lease, mut lock) = (None, None);
-    let mut rest = words;
-    while let [word, after @ ..] = rest {
-        rest = after;
+    let (mut if_revision, mut lease, mut lock) = (None, None, None);
+    let mut words = words.iter();
+    while let Some(word) = words.next() {
+        let has_condition = options.condition != Condition::Always;
         match word.to_ascii_lowercase().as_str() {
             "lease" => {
-                let [id, after @ ..] = after else { return Err(TextError::Arity(Opcode::SetLease.usage())) };
-                rest = after;
-                if lease.replace(integer("lease", id)?).is_some() {
-                    return conflict("LEASE can only be specified once");
-                }
-            }
-            "if" if after.first().is_some_and(|fixed| is(fixed, "lock")) => {
-                let [_, key, token, after @ ..] = after else {
-                    return Err(TextError::Arity(TXN_CONDITION));
-                };
-                rest = after;
-                let operand = Operand::Lock(integer("token", token)?);
-                let condition = Compare { key: text(key), relation: Relation::Equal, operand };
-                if lock.replace(condition).is_some() {
-                    return conflict("IF LOCK can only be specified once");
-                }
+                let id = integer("lease", operand(&mut words, Opcode::SetLease.usage())?)?;
+                refuse_if(lease.replace(id).is_some(), "LEASE can only be specified once")?;
             }
             condition @ ("nx" | "xx") => {
-                if options.condition != Condition::Always {
-                    return conflict("only one of NX or XX may be specified");
-                }
-                if options.if_version.is_some() {
-                    return conflict("NX or XX cannot be combined with IF VERSION");
-                }
-                if if_revision.is_some() {
-                    return conflict("NX or XX cannot be combined with IF REVISION");
-                }
+                refuse_if(has_condition, "only one of NX or XX may be specified")?;
+                refuse_if(options.if_version.is_some(), "NX or XX cannot be combined with IF VERSION")?;
+                refuse_if(if_revision.is_some(), "NX or XX cannot be combined with IF REVISION")?;
                 options.condition =
                     if condition == "nx" { Condition::IfMissing } else { Condition::IfPresent };
             }
-            "if" if after.first().is_some_and(|fixed| is(fixed, "revision")) => {
-                let [_, revision, after @ ..] = after else {
-                    return Err(TextError::Arity(Opcode::Set.usage()));
-                };
-                rest = after;
-                if options.condition != Condition::Always || options.if_version.is_some() {
-                    return conflict("IF REVISION cannot be combined with NX, XX or IF VERSION");
+            "if" => match words.next().map(|what| what.to_ascii_lowercase()).as_deref() {
+                Some("lock") => {
+                    let key = operand(&mut words, TXN_CONDITION)?.into();
+                    let token = integer("token", operand(&mut words, TXN_CONDITION)?)?;
+                    refuse_if(lock.is_some(), "IF LOCK can only be specified once")?;
+                    lock = Some(Compare { key, relation: Relation::Equal, operand: Operand::Lock(token) });
                 }
-                let revision = integer("revision", revision)?;
-                if if_revision.replace(revision).is_some() {
-                    return conflict("IF REVISION can only be specified once");
+                Some("revision") => {
+                    let revision = operand(&mut words, usage)?;
+                    refuse_if(
+                        options.is_conditional(),
+                        "IF REVISION cannot be combined with NX, XX or IF VERSION",
+                    )?;
+                    let earlier = if_revision.replace(integer("revision", revision)?);
+                    refuse_if(earlier.is_some(), "IF REVISION can only be specified once")?;
                 }
-            }
-            "if" => {
-                let version = match after {
-                    [fixed, number, after @ ..] if is(fixed, "version") => {
-                        rest = after;
-                        number
-                    }
-                    [fixed] if is(fixed, "version") => return Err(TextError::Arity(Opcode::Set.usage())),
-                    _ => return Err(TextError::Option { command: "set", option: (*word).to_owned() }),
-                };
-                if options.condition != Condition::Always {
-                    return conflict("IF VERSION cannot be combined with NX or XX");
+                Some("version") => {
+                    let version = operand(&mut words, usage)?;
+                    refuse_if(has_condition, "IF VERSION cannot be combined with NX or XX")?;
+                    refuse_if(if_revision.is_some(), "IF VERSION cannot be combined with IF REVISION")?;
+                    let earlier = options.if_version.replace(integer("version", version)?);
+                    refuse_if(earlier.is_some(), "IF VERSION can only be specified once")?;
                 }
-                if if_revision.is_some() {
-                    return conflict("IF VERSION cannot be combined with IF REVISION");
-                }
-                let version = integer("version", version)?;
-                if options.if_version.replace(version).is_some() {
-                    return conflict("IF VERSION can only be specified once");
-                }
-            }
+                _ => return Err(TextError::Option { command: "set", option: (*word).to_owned() }),
+            },
             unit @ ("ex" | "px") => {
-                let [number, after @ ..] = after else { return Err(TextError::Arity(Opcode::Set.usage())) };
-                rest = after;
-                let expiration = expiration(unit, number)?;
-                if options.keep_ttl {
-                    return conflict("EX or PX cannot be combined with KEEPTTL");
-                }
-                if options.expiration.replace(expiration).is_some() {
-                    return conflict("only one of EX or PX may be specified");
-                }
+                let earlier = options.expiration.replace(expiration(unit, operand(&mut words, usage)?)?);
+                refuse_if(options.keep_ttl, "EX or PX cannot be combined with KEEPTTL")?;
+                refuse_if(earlier.is_some(), "only one of EX or PX may be specified")?;
             }
             "keepttl" => {
-                if options.expiration.is_some() {
-                    return conflict("KEEPTTL cannot be combined with EX or PX");
-                }
-                if std::mem::replace(&mut options.keep_ttl, true) {
-                    return conflict("KEEPTTL can only be specified once");
-                }
+                refuse_if(options.expiration.is_some(), "KEEPTTL cannot be combined with EX or PX")?;
+                refuse_if(options.keep_ttl, "KEEPTTL can only be specified once")?;
+                options.keep_ttl = true;
             }
-            "get" => {
-                if std::mem::replace(&mut options.return_previous, true) {
-                    return conflict("GET can only be specified once");
-                }
-            }
+            "get" if options.return_previous => return Err(conflict("GET can only be specified once")),
+            "get" => options.return_previous = true,
             _ => return Err(unknown_option("set", word)),
         }
     }
-    let (key, value) = (text(key), bytes(value));
+    refuse_if(lease.is_some() && if_revision.is_some(), "IF REVISION cannot be combined with LEASE")?;
+    refuse_if(lease.is_some() && options.expiration.is_some(), "EX or PX cannot be combined with LEASE")?;
     let command = match (if_revision, lease) {
-        (Some(_), Some(_)) => return conflict("IF REVISION cannot be combined with LEASE"),
-        (None, Some(_)) if options.expiration.is_some() => {
-            return conflict("EX or PX cannot be combined with LEASE");
-        }
-        (Some(revision), None) => Command::SetIf { key, revision, value, options },
+        (Some(revision), _) => Command::SetIf { key, revision, value, options },
         (None, Some(lease)) => Command::SetLease { key, lease, value, options },
         (None, None) => Command::Set { key, value, options },
     };
@@ -272,114 +266,58 @@ fn set(args: &[&str]) -> Result<Command, TextError> {
     })
 }
 
-fn getex(args: &[&str]) -> Result<Command, TextError> {
-    let conflict = |detail| Err(TextError::Conflict { command: "getex", detail });
-    let is_unit = |word: &str| is(word, "ex") || is(word, "px");
-    let (key, expiration, persist) = match args {
-        [key] => (key, None, false),
-        [key, word] if is(word, "persist") => (key, None, true),
-        [key, unit, number] if is_unit(unit) => (key, Some(expiration(unit, number)?), false),
-        [_, unit] if is_unit(unit) => return Err(TextError::Arity(Opcode::GetEx.usage())),
-        [_, first, second] if is(first, "persist") => {
-            return match *second {
-                word if is(word, "persist") => conflict("PERSIST can only be specified once"),
-                word if is_unit(word) => conflict("PERSIST cannot be combined with EX or PX"),
-                word => Err(unknown_option("getex", word)),
-            };
-        }
-        [_, word] | [_, word, _] => return Err(unknown_option("getex", word)),
-        _ => return Err(TextError::Arity(Opcode::GetEx.usage())),
-    };
-    Ok(Command::GetEx { key: text(key), expiration, persist })
-}
-
-fn mset(args: &[&str]) -> Result<Command, TextError> {
-    match args.as_chunks::<2>() {
-        ([], _) | (_, [_, ..]) => Err(TextError::Arity(Opcode::MSet.usage())),
-        (pairs, []) => {
-            let pairs = pairs.iter().map(|[key, value]| (text(key), bytes(value))).collect();
-            Ok(Command::MSet { pairs })
-        }
-    }
-}
-
-fn scan(args: &[&str]) -> Result<Command, TextError> {
-    let [cursor, words @ ..] = args else { return Err(TextError::Arity(Opcode::Scan.usage())) };
-    let conflict = |detail| Err(TextError::Conflict { command: "scan", detail });
-    let cursor = integer("cursor", cursor)?;
+fn scan(cursor: u64, words: &[&str]) -> Result<Command, TextError> {
     let (mut pattern, mut count) = (None, None);
-    let mut rest = words;
-    while let [word, after @ ..] = rest {
-        let (is_match, is_count) = (is(word, "match"), is(word, "count"));
-        if !is_match && !is_count {
-            return Err(unknown_option("scan", word));
-        }
-        let [operand, after @ ..] = after else { return Err(TextError::Arity(Opcode::Scan.usage())) };
-        rest = after;
-        if is_match && pattern.replace(text(operand)).is_some() {
-            return conflict("MATCH can only be specified once");
-        }
-        if is_count && count.replace(integer("count", operand)?).is_some() {
-            return conflict("COUNT can only be specified once");
+    let mut words = words.iter();
+    while let Some(word) = words.next() {
+        let operand = operand(&mut words, Opcode::Scan.usage());
+        let conflict = match word.to_ascii_lowercase().as_str() {
+            "match" => pattern.replace(Text::from(operand?)).map(|_| "MATCH can only be specified once"),
+            "count" => count.replace(integer("count", operand?)?).map(|_| "COUNT can only be specified once"),
+            _ => return Err(unknown_option("scan", word)),
+        };
+        if let Some(detail) = conflict {
+            return Err(TextError::Conflict { command: "scan", detail });
         }
     }
     Ok(Command::Scan { cursor, pattern, count })
 }
 
-fn range(args: &[&str]) -> Result<Command, TextError> {
-    let usage = || TextError::Arity(Opcode::Range.usage());
-    let [pattern, words @ ..] = args else { return Err(usage()) };
+fn range(pattern: Text, words: &[&str]) -> Result<Command, TextError> {
     let (mut output, mut after, mut limit) = (RangeOutput::Entries, None, 0);
-    let mut rest = words;
-    while let [word, next @ ..] = rest {
-        rest = next;
+    let mut words = words.iter();
+    while let Some(word) = words.next() {
         match word.to_ascii_lowercase().as_str() {
             "keys" => output = RangeOutput::Keys,
             "count" => output = RangeOutput::Count,
-            option @ ("after" | "limit") => {
-                let [operand, next @ ..] = rest else { return Err(usage()) };
-                rest = next;
-                if option == "after" {
-                    after = Some(text(operand));
-                } else {
-                    limit = integer("limit", operand)?;
-                }
-            }
+            "after" => after = Some(operand(&mut words, Opcode::Range.usage())?.into()),
+            "limit" => limit = integer("limit", operand(&mut words, Opcode::Range.usage())?)?,
             _ => return Err(unknown_option("range", word)),
         }
     }
-    Ok(Command::Range { pattern: text(pattern), output, after, limit })
+    Ok(Command::Range { pattern, output, after, limit })
 }
 
-fn watch(args: &[&str]) -> Result<Command, TextError> {
-    let usage = || TextError::Arity(Opcode::Watch.usage());
-    let [pattern, words @ ..] = args else { return Err(usage()) };
+fn watch(pattern: Text, words: &[&str]) -> Result<Command, TextError> {
     let (mut after, mut options) = (None, WatchOptions::default());
-    let mut rest = words;
-    while let [word, next @ ..] = rest {
-        rest = next;
+    let mut words = words.iter();
+    while let Some(word) = words.next() {
         match word.to_ascii_lowercase().as_str() {
             "latest" => options.latest = true,
             "previous" => options.previous = true,
             "keys" => options.keys_only = true,
             "new" => options.skip_state = true,
-            option @ ("after" | "only") => {
-                let [operand, next @ ..] = rest else { return Err(usage()) };
-                rest = next;
-                if option == "after" {
-                    after = Some(text(operand));
-                } else {
-                    for name in operand.split(',') {
-                        let cause = Cause::from_name(&name.to_ascii_lowercase());
-                        let cause = cause.ok_or_else(|| unknown_option("watch", name))?;
-                        options.causes = options.causes.with(cause);
-                    }
+            "after" => after = Some(operand(&mut words, Opcode::Watch.usage())?.into()),
+            "only" => {
+                for name in operand(&mut words, Opcode::Watch.usage())?.split(',') {
+                    let cause = Cause::from_name(&name.to_ascii_lowercase());
+                    options.causes = options.causes.with(cause.ok_or_else(|| unknown_option("watch", name))?);
                 }
             }
             _ => return Err(unknown_option("watch", word)),
         }
     }
-    Ok(Command::Watch { pattern: text(pattern), after, options })
+    Ok(Command::Watch { pattern, after, options })
 }
 
 /// Parses a line between `txn` and `commit`: a condition, a command, or a word about the transaction.
@@ -399,8 +337,10 @@ pub(super) fn txn_line(words: &[String]) -> Result<TxnLine, TextError> {
                 }
                 [what, key, rest @ ..] => {
                     let (relation, operand) = match rest {
-                        [operand] => (Relation::Equal, operand),
-                        [sign, operand] => (relation(sign).ok_or_else(usage)?, operand),
+                        [operand] | ["=", operand] => (Relation::Equal, operand),
+                        ["!=", operand] => (Relation::NotEqual, operand),
+                        ["<", operand] => (Relation::Less, operand),
+                        [">", operand] => (Relation::Greater, operand),
                         _ => return Err(usage()),
                     };
                     let operand = match what.to_ascii_lowercase().as_str() {
@@ -414,7 +354,7 @@ pub(super) fn txn_line(words: &[String]) -> Result<TxnLine, TextError> {
                 }
                 _ => return Err(usage()),
             };
-            Ok(TxnLine::Condition(Compare { key: text(key), relation, operand }))
+            Ok(TxnLine::Condition(Compare { key: Text::from(*key), relation, operand }))
         }
         _ => match parse(words)? {
             Line::Command(command) if command.rules().in_transaction == InTransaction::Queued => {
@@ -425,201 +365,22 @@ pub(super) fn txn_line(words: &[String]) -> Result<TxnLine, TextError> {
     }
 }
 
-fn relation(sign: &str) -> Option<Relation> {
-    Some(match sign {
-        "=" => Relation::Equal,
-        "!=" => Relation::NotEqual,
-        "<" => Relation::Less,
-        ">" => Relation::Greater,
-        _ => return None,
-    })
-}
-
 /// What a line between `txn` and `commit` may be.
 const TXN_CONDITION: &str = "if exists <key> | if missing <key> | if lock <key> <token> | if <value|version|created|modified> <key> [=|!=|<|>] <operand> | a command | else | commit | discard";
 
-fn backup(args: &[&str]) -> Result<Command, TextError> {
-    match args {
-        [] => Ok(Command::Backup),
-        [to, path] if is(to, "to") => Ok(Command::BackupTo { path: text(path) }),
-        [verify, from, path] if is(verify, "verify") && is(from, "from") => {
-            Ok(Command::BackupVerify(Dump::File(text(path))))
-        }
-        [verify, dump] if is(verify, "verify") && !is(dump, "from") => {
-            Ok(Command::BackupVerify(Dump::Inline(text(dump))))
-        }
-        _ => Err(TextError::Arity(usage::BACKUP)),
-    }
-}
-
-fn restore(args: &[&str]) -> Result<Command, TextError> {
-    match args {
-        [dump] if !is(dump, "from") && !is(dump, "check") => Ok(Command::Restore(Dump::Inline(text(dump)))),
-        [from, path] if is(from, "from") => Ok(Command::Restore(Dump::File(text(path)))),
-        [check, from, path] if is(check, "check") && is(from, "from") => {
-            Ok(Command::RestoreCheck(Dump::File(text(path))))
-        }
-        [check, dump] if is(check, "check") && !is(dump, "from") => {
-            Ok(Command::RestoreCheck(Dump::Inline(text(dump))))
-        }
-        _ => Err(TextError::Arity(usage::RESTORE)),
-    }
-}
-
-fn create(args: &[&str]) -> Result<Command, TextError> {
-    match args {
-        [] | [_] => Err(TextError::Arity(usage::CREATE)),
-        [user, words @ ..] if is(user, "user") => match words {
-            [name, password, secret] if is(password, "password") => {
-                Ok(Command::CreateUser { user: text(name), password: text(secret) })
-            }
-            _ => Err(TextError::Arity(Opcode::CreateUser.usage())),
-        },
-        [role, words @ ..] if is(role, "role") => {
-            Ok(Command::CreateRole { role: one(words, Opcode::CreateRole.usage())? })
-        }
-        [word, ..] => Err(unknown_option("create", word)),
-    }
-}
-
-fn drop_named(args: &[&str]) -> Result<Command, TextError> {
-    match args {
-        [] | [_] => Err(TextError::Arity(usage::DROP)),
-        [user, words @ ..] if is(user, "user") => {
-            Ok(Command::DropUser { user: one(words, Opcode::DropUser.usage())? })
-        }
-        [role, words @ ..] if is(role, "role") => {
-            Ok(Command::DropRole { role: one(words, Opcode::DropRole.usage())? })
-        }
-        [lease, words @ ..] if is(lease, "lease") => {
-            Ok(Command::DropLease { lease: integer("lease", &one(words, Opcode::DropLease.usage())?)? })
-        }
-        [word, ..] => Err(unknown_option("drop", word)),
-    }
-}
-
-fn grant(args: &[&str]) -> Result<Command, TextError> {
-    match args {
-        [what, role, to, user] if is(what, "role") && is(to, "to") => {
-            Ok(Command::GrantRole { role: text(role), user: text(user) })
-        }
-        [what, words @ ..] => match permission_on_role(what, words, "to") {
-            Some([permission, pattern, role]) => Ok(Command::GrantPermission { permission, pattern, role }),
-            None => Err(misplaced("grant", what, words, usage::GRANT)),
-        },
-        [] => Err(TextError::Arity(usage::GRANT)),
-    }
-}
-
-fn revoke(args: &[&str]) -> Result<Command, TextError> {
-    match args {
-        [what, role, from, user] if is(what, "role") && is(from, "from") => {
-            Ok(Command::RevokeRole { role: text(role), user: text(user) })
-        }
-        [what, words @ ..] => match permission_on_role(what, words, "from") {
-            Some([permission, pattern, role]) => Ok(Command::RevokePermission { permission, pattern, role }),
-            None => Err(misplaced("revoke", what, words, usage::REVOKE)),
-        },
-        [] => Err(TextError::Arity(usage::REVOKE)),
-    }
-}
-
-/// `permission P [on PATTERN] <link> ROLE` as permission, pattern and role.
-fn permission_on_role(what: &str, words: &[&str], link: &str) -> Option<[Text; 3]> {
-    let (permission, pattern, role) = match words {
-        [permission, to, role] if is(to, link) => (permission, "*", role),
-        [permission, on, pattern, to, role] if is(on, "on") && is(to, link) => (permission, *pattern, role),
-        _ => return None,
-    };
-    is(what, "permission").then(|| [text(permission), text(pattern), text(role)])
-}
-
 /// The error for a `grant` or `revoke` that matches no form: a wrong number of words, an unknown sub-command, or a
 /// known one with a wrong word after it.
-fn misplaced(command: &'static str, what: &str, words: &[&str], usage: &'static str) -> TextError {
-    match words.len() {
-        3 | 5 => match ["role", "permission"].into_iter().find(|known| is(what, known)) {
-            Some(option) => TextError::Form { command, option, usage },
-            None => unknown_option(command, what),
-        },
-        _ => TextError::Arity(usage),
+fn misplaced(command: &'static str, keywords: &[&str], usage: &'static str) -> TextError {
+    let ([_, what, _, _, _] | [_, what, _, _, _, _, _]) = keywords else { return TextError::Arity(usage) };
+    match ["role", "permission"].into_iter().find(|known| known == what) {
+        Some(option) => TextError::Form { command, option, usage },
+        None => unknown_option(command, what),
     }
 }
 
-fn show(args: &[&str]) -> Result<Command, TextError> {
-    match args {
-        [word] => match word.to_ascii_lowercase().as_str() {
-            "users" => Ok(Command::ShowUsers),
-            "roles" => Ok(Command::ShowRoles),
-            "grants" => Ok(Command::ShowGrants),
-            "replication" => Ok(Command::ShowReplication),
-            "cluster" => Ok(Command::ShowCluster),
-            "leases" => Ok(Command::ShowLeases),
-            "locks" => Ok(Command::ShowLocks),
-            _ => Err(unknown_option("show", word)),
-        },
-        [what, key] if is(what, "key") => Ok(Command::ShowKey { key: text(key) }),
-        [grants, words @ ..] => match words {
-            [link, user, name] if is(grants, "grants") && is(link, "for") && is(user, "user") => {
-                Ok(Command::ShowGrantsForUser { user: text(name) })
-            }
-            [link, role, name] if is(grants, "grants") && is(link, "for") && is(role, "role") => {
-                Ok(Command::ShowGrantsForRole { role: text(name) })
-            }
-            [_, _, _] => Err(unknown_option("show", grants)),
-            _ => Err(TextError::Arity(usage::SHOW)),
-        },
-        [] => Err(TextError::Arity(usage::SHOW)),
-    }
-}
-
-fn cluster(args: &[&str]) -> Result<Command, TextError> {
-    match args {
-        [] => Err(TextError::Arity(usage::CLUSTER)),
-        [join, words @ ..] if is(join, "join") => {
-            let [node, address] = two(words, Opcode::ClusterJoin.usage())?;
-            Ok(Command::ClusterJoin { node: text(node), address: text(address) })
-        }
-        [remove, words @ ..] if is(remove, "remove") => {
-            Ok(Command::ClusterRemove { node: one(words, Opcode::ClusterRemove.usage())? })
-        }
-        [word, ..] => Err(unknown_option("cluster", word)),
-    }
-}
-
-fn no_arguments<T>(args: &[&str], usage: &'static str, value: T) -> Result<T, TextError> {
-    if args.is_empty() { Ok(value) } else { Err(TextError::Arity(usage)) }
-}
-
-fn one(args: &[&str], usage: &'static str) -> Result<Text, TextError> {
-    match args {
-        [word] => Ok(text(word)),
-        _ => Err(TextError::Arity(usage)),
-    }
-}
-
-fn two<'a>(args: &[&'a str], usage: &'static str) -> Result<[&'a str; 2], TextError> {
-    <[&str; 2]>::try_from(args).map_err(|_| TextError::Arity(usage))
-}
-
-fn one_or_more(args: &[&str], usage: &'static str) -> Result<Vec<Text>, TextError> {
-    if args.is_empty() {
-        Err(TextError::Arity(usage))
-    } else {
-        Ok(args.iter().map(|arg| text(arg)).collect())
-    }
-}
-
-fn one_fixed(
-    args: &[&str],
-    fixed: &str,
-    usage: &'static str,
-    command: Command,
-) -> Result<Command, TextError> {
-    match args {
-        [word] if is(word, fixed) => Ok(command),
-        _ => Err(TextError::Arity(usage)),
-    }
+/// The word that must follow an option.
+fn operand<'a>(words: &mut slice::Iter<'_, &'a str>, usage: &'static str) -> Result<&'a str, TextError> {
+    words.next().copied().ok_or(TextError::Arity(usage))
 }
 
 fn is(word: &str, keyword: &str) -> bool {
@@ -641,10 +402,6 @@ fn expiration(unit: &str, number: &str) -> Result<Expiration, TextError> {
 /// Decimal digits with an optional `+`, within the range of `T`.
 fn integer<T: FromStr>(field: &'static str, text: &str) -> Result<T, TextError> {
     text.parse().map_err(|_| TextError::Integer { field, text: text.to_owned() })
-}
-
-fn text(word: &str) -> Text {
-    Text::from(word)
 }
 
 fn bytes(word: &str) -> Bytes {

@@ -53,7 +53,8 @@ impl fmt::Debug for ConnectionUrl {
 }
 
 /// Why a text is no connection URL.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.message())]
 pub enum UrlError {
     /// No `://`.
     NoScheme,
@@ -103,14 +104,6 @@ impl UrlError {
         }
     }
 }
-
-impl fmt::Display for UrlError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.message())
-    }
-}
-
-impl std::error::Error for UrlError {}
 
 impl ConnectionUrl {
     /// Parses a URL of any scheme.
