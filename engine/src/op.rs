@@ -21,7 +21,7 @@
 use std::borrow::Cow;
 
 use serde::{Deserialize, Serialize};
-use vaylix_proto::{Command, Condition, SetOptions, WriteId};
+use vaylix_proto::{Command, Condition, Expiration, SetOptions, WriteId};
 
 use crate::feature_level::FeatureLevel;
 
@@ -369,6 +369,32 @@ pub enum Op<'a> {
     },
 }
 
+/// How the log treats an operation.
+struct Rules {
+    /// The feature level from which on it may be in the log.
+    level: FeatureLevel,
+    nesting: Nesting,
+    reach: Reach,
+}
+
+/// What an operation may be a part of.
+#[derive(PartialEq, Eq)]
+enum Nesting {
+    /// A transaction or a numbered write.
+    Step,
+    /// A numbered write.
+    Numbered,
+    /// Nothing.
+    Alone,
+}
+
+/// How many keys an operation visits: see [`Op::visits_many_keys`].
+#[derive(PartialEq, Eq)]
+enum Reach {
+    Few,
+    Many,
+}
+
 /// A condition of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compare<'a> {
@@ -568,13 +594,10 @@ impl<'a> Batch<'a> {
         }
         for op in &batch.ops {
             match op {
-                Op::Numbered { op, .. } if !op.is_step() && !op.is_transaction() && !op.is_about_leases() => {
-                    return Err(DecodeError::Nested);
-                }
                 Op::Activate { level } if *level > FeatureLevel::LATEST.get() => {
                     return Err(DecodeError::Level(*level));
                 }
-                op if !op.steps().all(Op::is_step) => return Err(DecodeError::Nested),
+                op if !op.is_well_nested() => return Err(DecodeError::Nested),
                 _ => {}
             }
         }
@@ -593,29 +616,18 @@ impl<'a> Op<'a> {
     /// The operation that executes `command`; `None` for commands that are not about keys.
     #[must_use]
     pub fn from_command(command: &'a Command) -> Option<Self> {
-        let with_options =
-            |key: &'a str, value: &'a [u8], options: &SetOptions, if_revision: Option<u64>| Op::Set {
-                key,
-                value,
-                ttl_ms: options.expiration.map(|expiration| expiration.as_millis()),
-                when: When::from(options.condition),
-                keep_ttl: options.keep_ttl,
-                return_previous: options.return_previous,
-                if_version: options.if_version,
-                if_revision,
-            };
-        let set = |key, value, when| Op::Set {
+        let set = |key: &'a str, value: &'a [u8], options: &SetOptions, if_revision: Option<u64>| Op::Set {
             key,
             value,
-            ttl_ms: None,
-            when,
-            keep_ttl: false,
-            return_previous: false,
-            if_version: None,
-            if_revision: None,
+            ttl_ms: options.expiration.map(Expiration::as_millis),
+            when: When::from(options.condition),
+            keep_ttl: options.keep_ttl,
+            return_previous: options.return_previous,
+            if_version: options.if_version,
+            if_revision,
         };
         Some(match command {
-            Command::Set { key, value, options } => with_options(key, value, options, None),
+            Command::Set { key, value, options } => set(key, value, options, None),
             Command::SetLease { key, lease, value, options } => Op::SetLeased {
                 key,
                 value,
@@ -627,9 +639,7 @@ impl<'a> Op<'a> {
             Command::Lock { key, lease, value } => Op::Lock { key, lease: *lease, value },
             Command::Unlock { key, lease } => Op::Unlock { key, lease: *lease },
             Command::DropLease { lease } => Op::EndLeases { leases: vec![*lease] },
-            Command::SetIf { key, revision, value, options } => {
-                with_options(key, value, options, Some(*revision))
-            }
+            Command::SetIf { key, revision, value, options } => set(key, value, options, Some(*revision)),
             Command::DelIf { key, revision } => Op::DelIf { key, revision: *revision },
             Command::DelRange { pattern, limit } => Op::DelRange {
                 pattern,
@@ -645,13 +655,14 @@ impl<'a> Op<'a> {
                     answer_bytes_max: u64::MAX,
                 }
             }
-            Command::SetNx { key, value } => set(key, value, When::Missing),
+            Command::SetNx { key, value } => {
+                let options = SetOptions { condition: Condition::IfMissing, ..SetOptions::default() };
+                set(key, value, &options, None)
+            }
             Command::GetDel { key } => Op::GetDel { key },
-            Command::GetEx { key, expiration, persist } => Op::GetEx {
-                key,
-                ttl_ms: expiration.map(|expiration| expiration.as_millis()),
-                persist: *persist,
-            },
+            Command::GetEx { key, expiration, persist } => {
+                Op::GetEx { key, ttl_ms: expiration.map(Expiration::as_millis), persist: *persist }
+            }
             Command::Del { keys } => Op::Del { keys: keys.iter().map(|key| &**key).collect() },
             Command::MSet { pairs } => {
                 Op::MSet { pairs: pairs.iter().map(|(key, value)| Pair { key, value }).collect() }
@@ -677,52 +688,61 @@ impl<'a> Op<'a> {
         })
     }
 
-    /// The steps of a transaction; none for any other operation.
-    fn steps(&self) -> impl Iterator<Item = &Self> {
-        let op = if let Op::Numbered { op, .. } = self { op } else { self };
-        let (steps, otherwise): (&[Self], &[Self]) = match op {
+    /// The rules of this operation, without those of the operations in it.
+    fn rules(&self) -> Rules {
+        use FeatureLevel as Level;
+        use Nesting::{Alone, Numbered, Step};
+        use Reach::{Few, Many};
+        let is_lock = |compare: &Compare<'_>| matches!(compare.operand, Operand::Lock(_));
+        let (level, nesting, reach) = match self {
+            Op::Set { if_revision: Some(_), .. } | Op::DelIf { .. } => (Level::REVISIONS, Step, Few),
+            Op::Set { .. } | Op::MSet { .. } | Op::Incr { .. } | Op::Decr { .. } => (Level::BASE, Step, Few),
+            Op::Del { .. } | Op::GetDel { .. } => (Level::BASE, Step, Few),
+            Op::Expire { .. } | Op::Persist { .. } | Op::GetEx { .. } => (Level::BASE, Step, Few),
+            Op::Rename { .. } | Op::RenameNx { .. } => (Level::BASE, Step, Few),
+            Op::Get { .. } | Op::MGet { .. } | Op::Exists { .. } => (Level::BASE, Step, Few),
+            Op::Ttl { .. } | Op::Count | Op::Ping { .. } => (Level::BASE, Step, Few),
+            Op::List | Op::Scan { .. } | Op::Clear => (Level::BASE, Step, Many),
+            Op::DelRange { .. } => (Level::TRANSACTIONS, Step, Many),
+            Op::SetLeased { .. } => (Level::LEASES, Step, Few),
+            Op::Exec(_) | Op::ExecWithin { .. } => (Level::BASE, Numbered, Few),
+            Op::Txn { compares, .. } if compares.iter().any(is_lock) => (Level::LEASES, Numbered, Few),
+            Op::Txn { .. } => (Level::TRANSACTIONS, Numbered, Few),
+            Op::GrantLease { .. } | Op::Lock { .. } | Op::Unlock { .. } => (Level::LEASES, Numbered, Few),
+            Op::EndLeases { .. } => (Level::LEASES, Numbered, Many),
+            Op::Sweep { .. } | Op::System { .. } | Op::Mark | Op::Check { .. } => (Level::BASE, Alone, Few),
+            Op::Restore { .. } | Op::RestorePart { .. } | Op::RestoreCommit { .. } => {
+                (Level::BASE, Alone, Many)
+            }
+            Op::RegisterWriter { .. } | Op::Numbered { .. } => (Level::REVISIONS, Alone, Few),
+            Op::Activate { .. } => (Level::REVISIONS, Alone, Many),
+        };
+        Rules { level, nesting, reach }
+    }
+
+    /// The operations in it: the steps of a transaction, or what a numbered write does.
+    fn inner(&self) -> impl Iterator<Item = &Self> {
+        let (steps, otherwise): (&[Self], &[Self]) = match self {
             Op::Exec(steps) | Op::ExecWithin { steps, .. } => (steps, &[]),
             Op::Txn { then, otherwise, .. } => (then, otherwise),
+            Op::Numbered { op, .. } => (std::slice::from_ref(op), &[]),
             _ => (&[], &[]),
         };
         steps.iter().chain(otherwise)
     }
 
-    fn is_about_leases(&self) -> bool {
-        matches!(self, Op::GrantLease { .. } | Op::EndLeases { .. } | Op::Lock { .. } | Op::Unlock { .. })
-    }
-
-    fn is_transaction(&self) -> bool {
-        matches!(self, Op::Exec(_) | Op::ExecWithin { .. } | Op::Txn { .. })
+    /// Whether it holds only operations that it may hold.
+    fn is_well_nested(&self) -> bool {
+        match self {
+            Op::Numbered { op, .. } => op.rules().nesting != Nesting::Alone && op.is_well_nested(),
+            _ => self.inner().all(Op::is_step),
+        }
     }
 
     /// The feature level from which on it may be in the log.
     #[must_use]
     pub fn feature_level(&self) -> FeatureLevel {
-        match self {
-            Op::SetLeased { .. }
-            | Op::GrantLease { .. }
-            | Op::EndLeases { .. }
-            | Op::Lock { .. }
-            | Op::Unlock { .. } => FeatureLevel::LEASES,
-            Op::Txn { compares, .. }
-                if compares.iter().any(|compare| matches!(compare.operand, Operand::Lock(_))) =>
-            {
-                FeatureLevel::LEASES
-            }
-            Op::Set { if_revision: Some(_), .. }
-            | Op::DelIf { .. }
-            | Op::Activate { .. }
-            | Op::RegisterWriter { .. }
-            | Op::Numbered { .. } => FeatureLevel::REVISIONS.max(self.highest_of_steps()),
-            Op::Txn { .. } | Op::DelRange { .. } => FeatureLevel::TRANSACTIONS.max(self.highest_of_steps()),
-            _ => self.highest_of_steps(),
-        }
-    }
-
-    fn highest_of_steps(&self) -> FeatureLevel {
-        let inner = if let Op::Numbered { op, .. } = self { op.feature_level() } else { FeatureLevel::BASE };
-        self.steps().map(Op::feature_level).fold(inner, FeatureLevel::max)
+        self.inner().map(Op::feature_level).fold(self.rules().level, FeatureLevel::max)
     }
 
     /// Calls `visit` with each key that it may write.
@@ -744,7 +764,7 @@ impl<'a> Op<'a> {
                 visit(source);
                 visit(destination);
             }
-            _ => self.steps().for_each(|step| step.for_each_written_key(visit)),
+            _ => self.inner().for_each(|step| step.for_each_written_key(visit)),
         }
     }
 
@@ -767,44 +787,13 @@ impl<'a> Op<'a> {
     /// Whether the time to apply it grows with the number of keys, rather than with its own length.
     #[must_use]
     pub fn visits_many_keys(&self) -> bool {
-        matches!(
-            self,
-            Op::List
-                | Op::Scan { .. }
-                | Op::Clear
-                | Op::Restore { .. }
-                | Op::RestorePart { .. }
-                | Op::RestoreCommit { .. }
-                | Op::Activate { .. }
-                | Op::DelRange { .. }
-                | Op::EndLeases { .. }
-        ) || matches!(self, Op::Numbered { op, .. } if op.visits_many_keys())
-            || self.steps().any(Op::visits_many_keys)
+        self.rules().reach == Reach::Many || self.inner().any(Op::visits_many_keys)
     }
 
     /// Whether this may be a step of a transaction.
     #[must_use]
     pub fn is_step(&self) -> bool {
-        !matches!(
-            self,
-            Op::Exec(_)
-                | Op::ExecWithin { .. }
-                | Op::Sweep { .. }
-                | Op::Restore { .. }
-                | Op::RestorePart { .. }
-                | Op::RestoreCommit { .. }
-                | Op::System { .. }
-                | Op::Mark
-                | Op::Check { .. }
-                | Op::Activate { .. }
-                | Op::RegisterWriter { .. }
-                | Op::Numbered { .. }
-                | Op::Txn { .. }
-                | Op::GrantLease { .. }
-                | Op::EndLeases { .. }
-                | Op::Lock { .. }
-                | Op::Unlock { .. }
-        )
+        self.rules().nesting == Nesting::Step
     }
 
     /// An upper estimate of the bytes that this takes in an encoded batch.
@@ -814,7 +803,7 @@ impl<'a> Op<'a> {
             Op::Set { key, value, .. } | Op::SetLeased { key, value, .. } | Op::Lock { key, value, .. } => {
                 key.len() + value.len()
             }
-            Op::GrantLease { owner, .. } => owner.len(),
+            Op::GrantLease { owner, .. } | Op::RegisterWriter { owner, .. } => owner.len(),
             Op::EndLeases { leases } => leases.len() * OVERHEAD_BYTES,
             Op::GetDel { key }
             | Op::DelIf { key, .. }
@@ -836,22 +825,12 @@ impl<'a> Op<'a> {
             }
             Op::Scan { pattern, .. } => pattern.map_or(0, str::len),
             Op::Ping { message } => message.map_or(0, str::len),
-            Op::Clear
-            | Op::Count
-            | Op::List
-            | Op::Sweep { .. }
-            | Op::RestoreCommit { .. }
-            | Op::Mark
-            | Op::Activate { .. } => 0,
-            Op::RegisterWriter { owner, .. } => owner.len(),
-            Op::Numbered { op, .. } => op.size_estimate_bytes(),
-            Op::Txn { compares, then, otherwise, .. } => {
-                let compares = compares.iter().map(Compare::size_estimate_bytes);
-                compares.chain(then.iter().chain(otherwise).map(Op::size_estimate_bytes)).sum()
-            }
+            Op::Clear | Op::Count | Op::List | Op::Mark => 0,
+            Op::Sweep { .. } | Op::RestoreCommit { .. } | Op::Activate { .. } => 0,
+            Op::Exec(_) | Op::ExecWithin { .. } | Op::Numbered { .. } => 0,
+            Op::Txn { compares, .. } => compares.iter().map(Compare::size_estimate_bytes).sum(),
             Op::DelRange { pattern, .. } => pattern.len(),
             Op::Check { digest, .. } => digest.len(),
-            Op::Exec(steps) | Op::ExecWithin { steps, .. } => steps.iter().map(Op::size_estimate_bytes).sum(),
             Op::Restore { entries } | Op::RestorePart { entries, .. } => {
                 entries.iter().map(RestoreEntry::size_estimate_bytes).sum()
             }
@@ -863,7 +842,7 @@ impl<'a> Op<'a> {
                 })
                 .sum(),
         };
-        content + OVERHEAD_BYTES
+        content + OVERHEAD_BYTES + self.inner().map(Op::size_estimate_bytes).sum::<usize>()
     }
 }
 

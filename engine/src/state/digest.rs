@@ -106,64 +106,14 @@ pub struct Mark {
 pub(super) struct Sum(u128);
 
 impl Sum {
-    /// Adds an entry.
-    pub(super) fn add_entry(&mut self, entry: &Entry) {
-        self.0 = self.0.wrapping_add(hash_of_entry(entry));
+    /// Adds the hash of an element.
+    pub(super) fn add(&mut self, hash: u128) {
+        self.0 = self.0.wrapping_add(hash);
     }
 
-    /// Subtracts an entry that was added before.
-    pub(super) fn subtract_entry(&mut self, entry: &Entry) {
-        self.0 = self.0.wrapping_sub(hash_of_entry(entry));
-    }
-
-    /// Adds a record.
-    pub(super) fn add_record(&mut self, name: &str, content: &[u8]) {
-        self.0 = self.0.wrapping_add(hash_of_record(name, content));
-    }
-
-    /// Subtracts a record that was added before.
-    pub(super) fn subtract_record(&mut self, name: &str, content: &[u8]) {
-        self.0 = self.0.wrapping_sub(hash_of_record(name, content));
-    }
-
-    /// Adds a writer.
-    pub(super) fn add_writer(&mut self, id: u64, writer: &Writer) {
-        self.0 = self.0.wrapping_add(hash_of_writer(id, writer));
-    }
-
-    /// Subtracts a writer that was added before.
-    pub(super) fn subtract_writer(&mut self, id: u64, writer: &Writer) {
-        self.0 = self.0.wrapping_sub(hash_of_writer(id, writer));
-    }
-
-    /// Adds the answer to a write.
-    pub(super) fn add_answer(&mut self, id: u64, answer: &KeptAnswer) {
-        self.0 = self.0.wrapping_add(hash_of_answer(id, answer));
-    }
-
-    /// Subtracts an answer that was added before.
-    pub(super) fn subtract_answer(&mut self, id: u64, answer: &KeptAnswer) {
-        self.0 = self.0.wrapping_sub(hash_of_answer(id, answer));
-    }
-
-    /// Adds a lease.
-    pub(super) fn add_lease(&mut self, id: u64, lease: &Lease) {
-        self.0 = self.0.wrapping_add(hash_of_lease(id, lease));
-    }
-
-    /// Subtracts a lease that was added before.
-    pub(super) fn subtract_lease(&mut self, id: u64, lease: &Lease) {
-        self.0 = self.0.wrapping_sub(hash_of_lease(id, lease));
-    }
-
-    /// Adds a place in a queue.
-    pub(super) fn add_waiting(&mut self, key: &str, since: u64, waiting: &Waiting) {
-        self.0 = self.0.wrapping_add(hash_of_waiting(key, since, waiting));
-    }
-
-    /// Subtracts a place in a queue that was added before.
-    pub(super) fn subtract_waiting(&mut self, key: &str, since: u64, waiting: &Waiting) {
-        self.0 = self.0.wrapping_sub(hash_of_waiting(key, since, waiting));
+    /// Subtracts a hash that was added before.
+    pub(super) fn subtract(&mut self, hash: u128) {
+        self.0 = self.0.wrapping_sub(hash);
     }
 
     fn hash_into(self, hash: &mut Sha256) {
@@ -171,7 +121,7 @@ impl Sum {
     }
 }
 
-fn hash_of_entry(entry: &Entry) -> u128 {
+pub(super) fn hash_of_entry(entry: &Entry) -> u128 {
     let mut head = [0; 61];
     head[0] = b'k';
     head[1..5].copy_from_slice(&low_half(entry.key_bytes().len()));
@@ -190,16 +140,16 @@ fn hash_of_entry(entry: &Entry) -> u128 {
     XxHash3_128::oneshot(&head)
 }
 
-fn hash_of_lease(id: u64, lease: &Lease) -> u128 {
+pub(super) fn hash_of_lease(id: u64, lease: &Lease) -> u128 {
     hash_of_numbers(b'l', [id, lease.ttl_ms, 0], XxHash3_128::oneshot(lease.owner.as_bytes()))
 }
 
-fn hash_of_waiting(key: &str, since: u64, waiting: &Waiting) -> u128 {
+pub(super) fn hash_of_waiting(key: &str, since: u64, waiting: &Waiting) -> u128 {
     let content = XxHash3_128::oneshot(&[key.as_bytes(), &waiting.value].concat());
     hash_of_numbers(b'q', [waiting.lease, since, key.len() as u64], content)
 }
 
-fn hash_of_record(name: &str, content: &[u8]) -> u128 {
+pub(super) fn hash_of_record(name: &str, content: &[u8]) -> u128 {
     let mut head = [0; 21];
     head[0] = b'r';
     head[1..5].copy_from_slice(&low_half(name.len()));
@@ -208,12 +158,12 @@ fn hash_of_record(name: &str, content: &[u8]) -> u128 {
     XxHash3_128::oneshot(&head)
 }
 
-fn hash_of_writer(id: u64, writer: &Writer) -> u128 {
+pub(super) fn hash_of_writer(id: u64, writer: &Writer) -> u128 {
     let owner = XxHash3_128::oneshot(writer.owner.as_bytes());
     hash_of_numbers(b'w', [id, writer.used_ms, writer.confirmed_below], owner)
 }
 
-fn hash_of_answer(id: u64, answer: &KeptAnswer) -> u128 {
+pub(super) fn hash_of_answer(id: u64, answer: &KeptAnswer) -> u128 {
     let content = XxHash3_128::oneshot(&answer.content);
     hash_of_numbers(b'a', [id, answer.number, answer.revision], content)
 }
@@ -249,7 +199,7 @@ impl Counted {
     /// Adds an entry.
     pub(super) fn add(&mut self, entry: &Entry) {
         self.len += 1;
-        self.sum.add_entry(entry);
+        self.sum.add(hash_of_entry(entry));
     }
 
     fn hash_into(self, hash: &mut Sha256) {

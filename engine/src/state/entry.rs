@@ -159,6 +159,11 @@ impl Entry {
         }
     }
 
+    /// The revisions of the creation and of the last modification, in a keyspace with this base revision.
+    pub(super) fn revisions(&self, base_revision: u64) -> (u64, u64) {
+        (self.created().max(base_revision), self.modified().max(base_revision))
+    }
+
     /// The revision of the last modification; 0: see [`Attributes`].
     pub(super) fn modified(&self) -> u64 {
         self.0.header.header.modified
@@ -167,32 +172,25 @@ impl Entry {
     /// The revision of the creation; 0: see [`Attributes`].
     pub(super) fn created(&self) -> u64 {
         let head = &self.0.header.header;
-        if head.key_len & HAS_CREATED == 0 {
-            return head.modified - u64::from(head.age);
-        }
-        self.optional(self.optional_len() - OPTIONAL_BYTES)
+        self.optional(HAS_CREATED).unwrap_or_else(|| head.modified - u64::from(head.age))
     }
 
     pub(super) fn deadline(&self) -> Option<NonZeroU64> {
-        if self.0.header.header.key_len & HAS_DEADLINE == 0 {
-            return None;
-        }
-        NonZeroU64::new(self.optional(0))
+        self.optional(HAS_DEADLINE).and_then(NonZeroU64::new)
     }
 
     /// The lease with which the key ends.
     #[must_use]
     pub fn lease(&self) -> Option<NonZeroU64> {
-        if self.0.header.header.key_len & HAS_LEASE == 0 {
-            return None;
-        }
-        NonZeroU64::new(self.optional(0))
+        self.optional(HAS_LEASE).and_then(NonZeroU64::new)
     }
 
-    /// The optional attribute whose bytes begin here.
-    fn optional(&self, start: usize) -> u64 {
-        let bytes = &self.0.slice[start..start + OPTIONAL_BYTES];
-        u64::from_le_bytes(bytes.try_into().expect("eight bytes"))
+    /// The optional attribute with this flag. The deadline or the lease comes first, the revision of creation last.
+    fn optional(&self, flag: u32) -> Option<u64> {
+        (self.0.header.header.key_len & flag != 0).then(|| {
+            let start = if flag == HAS_CREATED { self.optional_len() - OPTIONAL_BYTES } else { 0 };
+            u64::from_le_bytes(*self.0.slice[start..].first_chunk().expect("eight bytes"))
+        })
     }
 
     /// The length of the optional attributes.
@@ -225,12 +223,6 @@ impl PartialEq for Entry {
 }
 
 impl Eq for Entry {}
-
-impl std::borrow::Borrow<[u8]> for Entry {
-    fn borrow(&self) -> &[u8] {
-        self.key_bytes()
-    }
-}
 
 impl fmt::Debug for Entry {
     /// Omits the value, which must not get into a log file.

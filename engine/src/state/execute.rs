@@ -14,12 +14,83 @@ use super::keyspace::Keyspace;
 use super::leases::Waiting;
 use super::outcome::ApplyError;
 use super::read_budget::{Exceeded, ReadBudget};
-use super::{read, scan};
+use super::scan;
 use crate::glob::Pattern;
 use crate::op::{Compare, Op, Operand, Pair, Relation, When};
 
 /// The version of a new key.
 pub(super) const FIRST_VERSION: u64 = 1;
+
+/// The answer to a read of one key, from the live entry of the key and the time.
+type PointAnswer = fn(Option<&Entry>, u64) -> Reply;
+
+/// The key of an operation that only reads one key, and how it is answered; `None` for any other operation.
+pub(super) fn point_read<'a>(op: &Op<'a>) -> Option<(&'a str, PointAnswer)> {
+    match *op {
+        Op::Get { key } | Op::GetEx { key, ttl_ms: None, persist: false } => {
+            Some((key, |entry, _| value_or_not_found(entry)))
+        }
+        Op::Exists { key } => Some((key, |entry, _| Reply::Bool(entry.is_some()))),
+        Op::Ttl { key } => Some((key, |entry, now_ms| Reply::Integer(ttl_seconds(entry, now_ms)))),
+        _ => None,
+    }
+}
+
+/// The answer to an operation that only reads keys; `None` for any other. Views and transactions both read here.
+///
+/// Answers that grow with the keys are built within the budget; lengths are those on the wire.
+pub(super) fn read(
+    op: &Op<'_>,
+    keys: &Keyspace,
+    now_ms: u64,
+    budget: &mut ReadBudget,
+) -> Result<Option<Reply>, Exceeded> {
+    Ok(Some(match *op {
+        Op::MGet { keys: ref names } => {
+            budget.take_keys(names.len())?;
+            budget.take_bytes(4)?;
+            let slots = names.iter().map(|key| slot(keys.live(key, now_ms), budget));
+            Reply::Strings(slots.collect::<Result<_, _>>()?)
+        }
+        Op::List => {
+            budget.take_keys(keys.len())?;
+            budget.take_bytes(4)?;
+            let named = keys.iter().filter(|entry| entry.is_live(now_ms)).map(|entry| {
+                budget.take_bytes(6 + entry.key_and_value().len())?;
+                Ok(NamedValue { name: entry.key().into(), value: entry.value_shared() })
+            });
+            Reply::Entries(named.collect::<Result<_, _>>()?)
+        }
+        Op::Scan { cursor, pattern, count } => {
+            let pattern = pattern.map_or(Pattern::ALL, Pattern::new);
+            Reply::Scan(scan::page(keys, cursor, None, pattern, count, now_ms, budget)?)
+        }
+        Op::Count => {
+            budget.take_keys(keys.deadlines_len())?;
+            budget.take_reply(Reply::Count(keys.live_len(now_ms) as u64))?
+        }
+        _ => {
+            let Some((key, answer)) = point_read(op) else { return Ok(None) };
+            budget.take_reply(answer(keys.live(key, now_ms), now_ms))?
+        }
+    }))
+}
+
+/// One slot of the answer to `MGET`: the value of an existing entry.
+pub(super) fn slot(entry: Option<&Entry>, budget: &mut ReadBudget) -> Result<Option<Bytes>, Exceeded> {
+    budget.take_bytes(entry.map_or(1, |entry| 5 + entry.value().len()))?;
+    Ok(entry.map(Entry::value_shared))
+}
+
+/// The answer to `TTL`: remaining seconds rounded up, -1 without deadline, -2 for a missing key.
+fn ttl_seconds(entry: Option<&Entry>, now_ms: u64) -> i64 {
+    match entry.map(Entry::expires_at_ms) {
+        None => -2,
+        Some(None) => -1,
+        Some(Some(at)) => i64::try_from(at.saturating_sub(now_ms).div_ceil(1000))
+            .expect("a 64-bit number of milliseconds has fewer than 2^63 seconds"),
+    }
+}
 
 /// The keys while operations are applied, with a record of the changes.
 pub(super) struct WriteSet<'a> {
@@ -32,17 +103,14 @@ pub(super) struct WriteSet<'a> {
     revision: u64,
 }
 
-/// The arguments of `SET`.
+/// The arguments of `SET` that decide whether it writes, and what it answers.
 struct Set<'a> {
     key: &'a str,
     value: &'a [u8],
-    ttl_ms: Option<u64>,
     when: When,
-    keep_ttl: bool,
     return_previous: bool,
     if_version: Option<u64>,
     if_revision: Option<u64>,
-    lease: Option<NonZeroU64>,
 }
 
 impl<'a> WriteSet<'a> {
@@ -70,41 +138,15 @@ impl<'a> WriteSet<'a> {
         budget: &mut ReadBudget,
     ) -> Result<Result<Reply, Exceeded>, ApplyError> {
         let reply = match *op {
-            Op::MGet { ref keys } => {
-                return Ok(read::values(keys.iter().map(|key| self.live(key)), budget));
-            }
-            Op::Scan { cursor, pattern, count } => {
-                let pattern = pattern.map_or(Pattern::ALL, Pattern::new);
-                let start = scan::Start::Offset(cursor);
-                let page = scan::page(self.keys, start, pattern, count, self.now_ms, budget);
-                return Ok(page.map(|page| Reply::Scan(page.into_scan_page(cursor))));
-            }
-            Op::List => return Ok(read::list(self.keys, self.now_ms, budget)),
             Op::Set { key, value, ttl_ms, when, keep_ttl, return_previous, if_version, if_revision } => {
-                let lease = None;
-                self.set(&Set {
-                    key,
-                    value,
-                    ttl_ms,
-                    when,
-                    keep_ttl,
-                    return_previous,
-                    if_version,
-                    if_revision,
-                    lease,
-                })?
+                let set = Set { key, value, when, return_previous, if_version, if_revision };
+                self.set(&set, ttl_ms, keep_ttl, None)?
             }
-            Op::SetLeased { key, value, lease, when, return_previous, if_version } => self.set(&Set {
-                key,
-                value,
-                ttl_ms: None,
-                when,
-                keep_ttl: false,
-                return_previous,
-                if_version,
-                if_revision: None,
-                lease: Some(NonZeroU64::new(lease).ok_or(ApplyError::UnknownLease { lease })?),
-            })?,
+            Op::SetLeased { key, value, lease, when, return_previous, if_version } => {
+                let lease = NonZeroU64::new(lease).ok_or(ApplyError::UnknownLease { lease })?;
+                let set = Set { key, value, when, return_previous, if_version, if_revision: None };
+                self.set(&set, None, false, Some(lease))?
+            }
             Op::DelIf { key, revision } => {
                 Reply::Bool(self.is_at_revision(self.live(key), revision) && self.remove(key))
             }
@@ -121,8 +163,13 @@ impl<'a> WriteSet<'a> {
                 reply
             }
             Op::GetEx { key, ttl_ms, persist } => {
-                self.check_unleased(key, ttl_ms)?;
-                self.get_ex(key, ttl_ms, persist)
+                let reply = value_or_not_found(self.live(key));
+                match ttl_ms {
+                    Some(ttl_ms) => _ = self.set_deadline(key, ttl_ms)?,
+                    None if persist => _ = self.persist(key),
+                    None => {}
+                }
+                reply
             }
             Op::Del { ref keys } => Reply::Count(keys.iter().map(|key| u64::from(self.remove(key))).sum()),
             Op::MSet { ref pairs } => {
@@ -134,17 +181,14 @@ impl<'a> WriteSet<'a> {
             }
             Op::Incr { key } => self.add(key, 1)?,
             Op::Decr { key } => self.add(key, -1)?,
-            Op::Expire { key, ttl_ms } => {
-                self.check_unleased(key, Some(ttl_ms))?;
-                Reply::Bool(self.set_deadline(key, ttl_ms))
-            }
+            Op::Expire { key, ttl_ms } => Reply::Bool(self.set_deadline(key, ttl_ms)?),
             Op::Persist { key } => Reply::Bool(self.persist(key)),
             Op::Rename { source, destination } => {
-                self.check_renamable(source, destination)?;
+                self.check_unleased([source, destination])?;
                 Reply::Bool(self.rename(source, destination))
             }
             Op::RenameNx { source, destination } => {
-                self.check_renamable(source, destination)?;
+                self.check_unleased([source, destination])?;
                 Reply::Bool(self.live(destination).is_none() && self.rename(source, destination))
             }
             Op::Clear => {
@@ -153,30 +197,12 @@ impl<'a> WriteSet<'a> {
                 }
                 Reply::Ok
             }
-            Op::Get { key } => value_or_not_found(self.live(key)),
-            Op::Exists { key } => Reply::Bool(self.live(key).is_some()),
-            Op::Ttl { key } => Reply::Integer(read::ttl_seconds(self.live(key), self.now_ms)),
-            Op::Count => Reply::Count(self.keys.live_len(self.now_ms) as u64),
-            Op::Ping { message } => Reply::Value(read::pong(message)),
-            Op::Exec(_)
-            | Op::ExecWithin { .. }
-            | Op::Sweep { .. }
-            | Op::Restore { .. }
-            | Op::RestorePart { .. }
-            | Op::RestoreCommit { .. }
-            | Op::System { .. }
-            | Op::Mark
-            | Op::Check { .. }
-            | Op::Activate { .. }
-            | Op::RegisterWriter { .. }
-            | Op::Numbered { .. }
-            | Op::Txn { .. }
-            | Op::GrantLease { .. }
-            | Op::EndLeases { .. }
-            | Op::Lock { .. }
-            | Op::Unlock { .. } => return Err(ApplyError::NotAStep),
+            Op::Ping { message } => {
+                Reply::Value(Bytes::copy_from_slice(message.unwrap_or("PONG").as_bytes()))
+            }
+            _ => return read(op, self.keys, self.now_ms, budget).transpose().ok_or(ApplyError::NotAStep),
         };
-        Ok(budget.take_bytes(reply.encoded_len()).map(|()| reply))
+        Ok(budget.take_reply(reply))
     }
 
     /// Removes at most `limit` expired keys and returns how many.
@@ -199,11 +225,11 @@ impl<'a> WriteSet<'a> {
         let held = self.live(key);
         let owner = held.map(|held| held.lease().map_or(0, NonZeroU64::get));
         if owner == Some(lease) {
-            return Ok(held_lock(self.created(held)));
+            return Ok(lock_reply("token", self.created(held)));
         }
         let name = ByteString::from(key);
         if let Some(place) = self.keys.leases.place(lease, &name) {
-            return Ok(waiting_for_lock(place));
+            return Ok(lock_reply("place", place));
         }
         self.keys.leases.check_room(lease)?;
         match owner {
@@ -211,11 +237,11 @@ impl<'a> WriteSet<'a> {
             Some(_) => {
                 let waiting = Waiting { lease, value: Bytes::copy_from_slice(value) };
                 self.keys.leases.enqueue(name.clone(), self.revision, waiting);
-                Ok(waiting_for_lock(self.keys.leases.place(lease, &name).unwrap_or(1)))
+                Ok(lock_reply("place", self.keys.leases.place(lease, &name).unwrap_or(1)))
             }
             None => {
                 self.take_lock(key, lease, value);
-                Ok(held_lock(self.revision))
+                Ok(lock_reply("token", self.revision))
             }
         }
     }
@@ -248,22 +274,10 @@ impl<'a> WriteSet<'a> {
         ended
     }
 
-    /// Refuses a deadline for a key with a lease.
-    fn check_unleased(&self, key: &str, ttl_ms: Option<u64>) -> Result<(), ApplyError> {
-        // A TTL of 0 removes the key.
-        let expires = ttl_ms.is_some_and(|ttl_ms| ttl_ms > 0);
-        if expires && self.live(key).is_some_and(|held| held.lease().is_some()) {
-            return Err(ApplyError::Leased { key: key.to_owned() });
-        }
-        Ok(())
-    }
-
-    fn check_renamable(&self, source: &str, destination: &str) -> Result<(), ApplyError> {
-        let is_leased = |key: &&str| self.live(key).is_some_and(|held| held.lease().is_some());
-        match [source, destination].into_iter().find(is_leased) {
-            Some(key) => Err(ApplyError::Leased { key: key.to_owned() }),
-            None => Ok(()),
-        }
+    /// Refuses keys with a lease, which can neither expire nor be renamed.
+    fn check_unleased<'k>(&self, keys: impl IntoIterator<Item = &'k str>) -> Result<(), ApplyError> {
+        let leased = keys.into_iter().find(|key| self.live(key).is_some_and(|held| held.lease().is_some()));
+        leased.map_or(Ok(()), |key| Err(ApplyError::Leased { key: key.to_owned() }))
     }
 
     /// Replaces every key. The leases remain.
@@ -272,7 +286,13 @@ impl<'a> WriteSet<'a> {
         self.changes.replace_all(std::mem::replace(self.keys, keys));
     }
 
-    fn set(&mut self, set: &Set<'_>) -> Result<Reply, ApplyError> {
+    fn set(
+        &mut self,
+        set: &Set<'_>,
+        ttl_ms: Option<u64>,
+        keep_ttl: bool,
+        lease: Option<NonZeroU64>,
+    ) -> Result<Reply, ApplyError> {
         let held = self.find_live(set.key);
         let held = held.as_ref();
         let presence_holds = match set.when {
@@ -293,13 +313,13 @@ impl<'a> WriteSet<'a> {
         } else {
             Reply::Bool(holds)
         };
-        if holds && set.ttl_ms == Some(0) {
+        if holds && ttl_ms == Some(0) {
             self.remove(set.key);
         } else if holds {
-            let kept = held.and_then(Entry::deadline).filter(|_| set.keep_ttl && set.lease.is_none());
-            let deadline = set.ttl_ms.map_or(kept, |ttl_ms| self.deadline_after(ttl_ms));
+            let kept = held.and_then(Entry::deadline).filter(|_| keep_ttl);
+            let deadline = ttl_ms.map_or(kept, |ttl_ms| self.deadline_after(ttl_ms));
             let mut attributes = self.next_value(held, deadline);
-            if let Some(lease) = set.lease.filter(|lease| attributes.lease != Some(*lease)) {
+            if let Some(lease) = lease.filter(|lease| attributes.lease != Some(*lease)) {
                 self.keys.leases.check_room(lease.get())?;
                 attributes.lease = Some(lease);
             }
@@ -309,16 +329,6 @@ impl<'a> WriteSet<'a> {
             self.put(Entry::new(set.key.as_bytes(), set.value, attributes));
         }
         Ok(reply)
-    }
-
-    fn get_ex(&mut self, key: &str, ttl_ms: Option<u64>, persist: bool) -> Reply {
-        let reply = value_or_not_found(self.live(key));
-        match ttl_ms {
-            Some(ttl_ms) => _ = self.set_deadline(key, ttl_ms),
-            None if persist => _ = self.persist(key),
-            None => {}
-        }
-        reply
     }
 
     fn add(&mut self, key: &str, by: i64) -> Result<Reply, ApplyError> {
@@ -337,16 +347,14 @@ impl<'a> WriteSet<'a> {
         Ok(Reply::Integer(number))
     }
 
-    fn set_deadline(&mut self, key: &str, ttl_ms: u64) -> bool {
-        match self.live(key) {
-            None => false,
-            Some(_) if ttl_ms == 0 => self.remove(key),
-            Some(entry) => {
-                let entry = self.with_deadline(entry, self.deadline_after(ttl_ms));
-                self.put(entry);
-                true
-            }
+    fn set_deadline(&mut self, key: &str, ttl_ms: u64) -> Result<bool, ApplyError> {
+        let Some(entry) = self.live(key) else { return Ok(false) };
+        if ttl_ms == 0 {
+            return Ok(self.remove(key));
         }
+        self.check_unleased([key])?;
+        self.put(self.with_deadline(entry, self.deadline_after(ttl_ms)));
+        Ok(true)
     }
 
     fn persist(&mut self, key: &str) -> bool {
@@ -409,7 +417,7 @@ impl<'a> WriteSet<'a> {
     /// The same, found by hash while the index is up to date: publishing a change accesses it anyway.
     fn find_live(&self, key: &str) -> Option<Entry> {
         if self.changes.is_empty() {
-            self.index.find(key, |entry| entry.is_live(self.now_ms).then(|| entry.clone()))
+            self.index.find(key, self.now_ms, |entry, _| entry.cloned())
         } else {
             self.live(key).cloned()
         }
@@ -457,14 +465,9 @@ pub(super) fn may_fail(step: &Op<'_>, has_leases: bool) -> bool {
     }
 }
 
-/// The answer to a client that has the lock.
-fn held_lock(token: u64) -> Reply {
-    Reply::Entries(vec![NamedValue { name: "token".into(), value: token.to_string().into() }])
-}
-
-/// The answer to a client that waits for the lock.
-fn waiting_for_lock(place: u64) -> Reply {
-    Reply::Entries(vec![NamedValue { name: "place".into(), value: place.to_string().into() }])
+/// The answer to `LOCK`: the `token` of a client that has the lock, or the `place` of one that waits.
+fn lock_reply(name: &str, number: u64) -> Reply {
+    Reply::Entries(vec![NamedValue { name: name.into(), value: number.to_string().into() }])
 }
 
 fn value_or_not_found(entry: Option<&Entry>) -> Reply {

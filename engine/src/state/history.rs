@@ -109,17 +109,17 @@ impl Recorder {
             previous: previous.cloned(),
         };
         if let [change] = changes {
-            self.events.push(event(change.previous(), change.current()));
+            self.events.push(event(change.previous.as_ref(), change.current.as_ref()));
             return;
         }
         // The first change of a key has its previous entry, and the last one its present one.
         let mut net: Vec<(Option<&Entry>, Option<&Entry>)> = Vec::with_capacity(changes.len());
         let mut places = HashMap::with_capacity(changes.len());
         for change in changes {
-            let place = *places.entry(change.entry().key_bytes()).or_insert(net.len());
+            let place = *places.entry(change.key()).or_insert(net.len());
             match net.get_mut(place) {
-                Some((_, current)) => *current = change.current(),
-                None => net.push((change.previous(), change.current())),
+                Some((_, current)) => *current = change.current.as_ref(),
+                None => net.push((change.previous.as_ref(), change.current.as_ref())),
             }
         }
         let has_effect =
@@ -335,13 +335,8 @@ impl History {
             return Err(events.missing(|gap| position <= gap.position));
         };
         let start = usize::try_from(start).unwrap_or(usize::MAX).min(events.kept.len());
-        let mut next = start;
-        for event in events.kept.range(start..).take(events_max) {
-            if !visit(event) {
-                break;
-            }
-            next += 1;
-        }
+        let next =
+            start + events.kept.range(start..).take(events_max).take_while(|event| visit(event)).count();
         let following = events.kept.get(next);
         let complete = following.map_or(events.revision, |event| event.revision - 1);
         Ok(Stretch { next: events.first + next as u64, complete, is_end: following.is_none() })

@@ -30,7 +30,7 @@ use std::num::NonZeroU64;
 use bytes::Bytes;
 use bytestring::ByteString;
 
-use super::digest::{self, Counted, Mark, StateDigest, Sum};
+use super::digest::{self, Counted, Mark, StateDigest, Sum, hash_of_entry};
 use super::entry::{Attributes, Entry, KEY_BYTES_MAX};
 use super::keyspace::Keyspace;
 use super::leases::{Lease, Leases, Waiting};
@@ -86,20 +86,14 @@ impl StateView {
             _ => FORMAT,
         };
         sink.write_all(&[format])?;
-        write_u64(sink, self.applied.map_or(0, Sequence::get))?;
-        write_u64(sink, self.time_ms())?;
-        write_u64(sink, self.access_revision)?;
-        write_u64(sink, self.system.len() as u64)?;
+        write_numbers(sink, [self.applied.map_or(0, Sequence::get), self.time_ms(), self.access_revision])?;
+        write_numbers(sink, [self.system.len() as u64])?;
         for (name, content) in &self.system {
-            write_len(sink, name.len())?;
-            write_len(sink, content.len())?;
-            sink.write_all(name.as_bytes())?;
-            sink.write_all(content)?;
+            write_parts(sink, [name.as_bytes(), content])?;
         }
         if format >= FORMAT_4 {
             sink.write_all(&[self.level.get()])?;
-            write_u64(sink, self.revision)?;
-            write_u64(sink, self.keys.base_revision())?;
+            write_numbers(sink, [self.revision, self.keys.base_revision()])?;
             write_writers(sink, &self.writers)?;
         }
         if format == FORMAT {
@@ -108,15 +102,14 @@ impl StateView {
         write_keys(sink, &self.keys, format)?;
         sink.write_all(&[u8::from(self.staged.is_some())])?;
         if let Some(staged) = &self.staged {
-            write_u64(sink, staged.restore)?;
+            write_numbers(sink, [staged.restore])?;
             sink.write_all(&staged.parts.to_le_bytes())?;
-            write_u64(sink, staged.counted)?;
-            write_u64(sink, staged.touched_ms)?;
+            write_numbers(sink, [staged.counted, staged.touched_ms])?;
             write_keys(sink, &staged.keys, format)?;
         }
         sink.write_all(&[u8::from(self.checkpoint.is_some())])?;
         if let Some(checkpoint) = &self.checkpoint {
-            write_u64(sink, checkpoint.at.get())?;
+            write_numbers(sink, [checkpoint.at.get()])?;
             sink.write_all(checkpoint.digest.as_bytes())?;
         }
         sink.write_all(self.digest().as_bytes())?;
@@ -158,12 +151,9 @@ impl StateView {
         view.access_revision = image.u64()?;
         for _ in 0..image.u64()? {
             let (name_len, content_len) = (image.u32()?, image.u32()?);
-            let name = std::str::from_utf8(image.bytes(name_len.into())?)
-                .map(ByteString::from)
-                .map_err(|_| DecodeError::Malformed("the name of a record is not UTF-8"))?;
-            if view.system.get_max().is_some_and(|(last, _)| *last >= name) {
-                return Err(DecodeError::Malformed("records are not in order"));
-            }
+            let name = image.text(name_len, "the name of a record is not UTF-8")?;
+            let last = view.system.get_max();
+            reject_if(last.is_some_and(|(last, _)| *last >= name), "records are not in order")?;
             view.put_record(name, Bytes::copy_from_slice(image.bytes(content_len.into())?));
         }
         let mut base_revision = 0;
@@ -186,30 +176,17 @@ impl StateView {
         let (keys, counted) = image.keys(view.keys.time_ms(), key_mode, leases)?;
         view.keys = keys;
         view.keys.set_base_revision(base_revision);
-        let mut staged_counted = Counted::default();
-        view.staged = match image.array()? {
-            [0] => None,
-            [1] => {
-                let (staged, counted) = image.staged(key_mode)?;
-                staged_counted = counted;
-                Some(staged)
-            }
-            _ => return Err(DecodeError::Malformed("invalid flag of the prepared restore")),
-        };
+        let has_staged = image.flag("invalid flag of the prepared restore")?;
+        let (staged, staged_counted) = has_staged.then(|| image.staged(key_mode)).transpose()?.unzip();
+        view.staged = staged;
         if format != FORMAT_1 {
-            let has_checkpoint = match image.array()? {
-                [0] => false,
-                [1] => true,
-                _ => return Err(DecodeError::Malformed("invalid flag of the digest checkpoint")),
-            };
+            let has_checkpoint = image.flag("invalid flag of the digest checkpoint")?;
             if format == FORMAT_2 {
                 image.bytes(if has_checkpoint { 8 + 32 + 32 } else { 32 })?;
             } else {
                 view.checkpoint = has_checkpoint.then(|| image.checkpoint()).transpose()?;
-                let digest = digest::of_counted(&view, counted, staged_counted);
-                if image.array()? != digest.0 {
-                    return Err(DecodeError::Malformed("state digest mismatch"));
-                }
+                let digest = digest::of_counted(&view, counted, staged_counted.unwrap_or_default());
+                reject_if(image.array()? != digest.0, "state digest mismatch")?;
             }
         }
         if image.array()? == *END { Ok(view) } else { Err(DecodeError::Malformed("end marker missing")) }
@@ -273,14 +250,12 @@ impl<R: Read> Image<R> {
     ) -> Result<(Keyspace, Counted), DecodeError> {
         let mut last: Option<Entry> = None;
         let count = self.u64()?;
-        let mut entries = (0..count).map(|_| {
+        let mut entries = (0..count).map(|_| -> Result<_, DecodeError> {
             let entry = self.entry()?;
-            if last.replace(entry.clone()).is_some_and(|last| last >= entry) {
-                return Err(DecodeError::Malformed("keys are not in order"));
-            }
-            if entry.lease().is_some_and(|lease| leases.get(lease.get()).is_none()) {
-                return Err(DecodeError::Malformed("a key has an unknown lease"));
-            }
+            let before = last.replace(entry.clone());
+            reject_if(before.is_some_and(|last| last >= entry), "keys are not in order")?;
+            let is_orphan = entry.lease().is_some_and(|lease| leases.get(lease.get()).is_none());
+            reject_if(is_orphan, "a key has an unknown lease")?;
             Ok(entry)
         });
         if key_mode == KeyMode::Keep {
@@ -301,23 +276,13 @@ impl<R: Read> Image<R> {
         let (version, expires_at_ms) = (self.u64()?, self.u64()?);
         let (created, modified) = if self.format >= FORMAT_4 { (self.u64()?, self.u64()?) } else { (0, 0) };
         let lease = if self.format == FORMAT { NonZeroU64::new(self.u64()?) } else { None };
-        if lease.is_some() && expires_at_ms > 0 {
-            return Err(DecodeError::Malformed("a key has a deadline and a lease"));
-        }
-        if key_len > KEY_BYTES_MAX {
-            return Err(DecodeError::Malformed("a key is too long"));
-        }
-        if created > modified {
-            return Err(DecodeError::Malformed("a key was modified before it was created"));
-        }
+        reject_if(lease.is_some() && expires_at_ms > 0, "a key has a deadline and a lease")?;
+        reject_if(key_len > KEY_BYTES_MAX, "a key is too long")?;
+        reject_if(created > modified, "a key was modified before it was created")?;
         let bytes = self.bytes(u64::from(key_len) + u64::from(value_len))?;
         let (key, value) = bytes.split_at(key_len as usize);
-        if std::str::from_utf8(key).is_err() {
-            return Err(DecodeError::Malformed("a key is not UTF-8"));
-        }
-        if version == 0 {
-            return Err(DecodeError::Malformed("a version is 0"));
-        }
+        reject_if(std::str::from_utf8(key).is_err(), "a key is not UTF-8")?;
+        reject_if(version == 0, "a version is 0")?;
         let deadline = NonZeroU64::new(expires_at_ms);
         Ok(Entry::new(key, value, Attributes { version, deadline, lease, created, modified }))
     }
@@ -326,19 +291,14 @@ impl<R: Read> Image<R> {
         let mut last = None;
         for _ in 0..self.u64()? {
             let id = self.u64()?;
-            if last.replace(id).is_some_and(|last| last >= id) {
-                return Err(DecodeError::Malformed("writers are not in order"));
-            }
+            reject_if(last.replace(id).is_some_and(|last| last >= id), "writers are not in order")?;
             let (used_ms, confirmed_below, owner_len) = (self.u64()?, self.u64()?, self.u32()?);
-            let owner = std::str::from_utf8(self.bytes(owner_len.into())?);
-            let owner =
-                owner.map_err(|_| DecodeError::Malformed("the owner of a writer is not UTF-8"))?.into();
+            let owner = self.text(owner_len, "the owner of a writer is not UTF-8")?;
             let mut writer = Writer { owner, used_ms, confirmed_below, ..Writer::default() };
             for _ in 0..self.u32()? {
                 let (number, revision, len) = (self.u64()?, self.u64()?, self.u32()?);
-                if writer.answers.back().is_some_and(|last| last.number >= number) {
-                    return Err(DecodeError::Malformed("answers are not in order"));
-                }
+                let last_answer = writer.answers.back();
+                reject_if(last_answer.is_some_and(|last| last.number >= number), "answers are not in order")?;
                 let content = Bytes::copy_from_slice(self.bytes(len.into())?);
                 writer.answers.push_back(KeptAnswer { number, revision, content });
             }
@@ -351,31 +311,35 @@ impl<R: Read> Image<R> {
         let mut last = None;
         for _ in 0..self.u64()? {
             let (id, ttl_ms, owner_len) = (self.u64()?, self.u64()?, self.u32()?);
-            if last.replace(id).is_some_and(|last| last >= id) {
-                return Err(DecodeError::Malformed("leases are not in order"));
-            }
-            let owner = self.text(owner_len.into())?;
+            reject_if(last.replace(id).is_some_and(|last| last >= id), "leases are not in order")?;
+            let owner = self.text(owner_len, "a name or key is not UTF-8")?;
             leases.insert(id, Lease { owner, ttl_ms });
         }
         let mut last = None;
         for _ in 0..self.u64()? {
             let (lease, since, key_len, value_len) = (self.u64()?, self.u64()?, self.u32()?, self.u32()?);
-            let key = self.text(key_len.into())?;
+            let key = self.text(key_len, "a name or key is not UTF-8")?;
             let value = Bytes::copy_from_slice(self.bytes(value_len.into())?);
-            if last.replace((key.clone(), since)).is_some_and(|last| last >= (key.clone(), since)) {
-                return Err(DecodeError::Malformed("queues are not in order"));
-            }
-            if leases.get(lease).is_none() || leases.place(lease, &key).is_some() {
-                return Err(DecodeError::Malformed("an unknown lease waits for a key, or one twice"));
-            }
+            let place = (key.clone(), since);
+            reject_if(
+                last.replace(place.clone()).is_some_and(|last| last >= place),
+                "queues are not in order",
+            )?;
+            let may_wait = leases.get(lease).is_some() && leases.place(lease, &key).is_none();
+            reject_if(!may_wait, "an unknown lease waits for a key, or one twice")?;
             leases.enqueue(key, since, Waiting { lease, value });
         }
         Ok(())
     }
 
-    fn text(&mut self, len: u64) -> Result<ByteString, DecodeError> {
-        let text = std::str::from_utf8(self.bytes(len)?);
-        text.map(ByteString::from).map_err(|_| DecodeError::Malformed("a name or key is not UTF-8"))
+    fn text(&mut self, len: u32, problem: &'static str) -> Result<ByteString, DecodeError> {
+        ByteString::try_from(self.bytes(len.into())?).map_err(|_| DecodeError::Malformed(problem))
+    }
+
+    /// One byte, 0 or 1.
+    fn flag(&mut self, problem: &'static str) -> Result<bool, DecodeError> {
+        let [flag] = self.array()?;
+        reject_if(flag > 1, problem).map(|()| flag == 1)
     }
 
     /// The next `len` bytes. Memory is allocated only as they arrive.
@@ -400,63 +364,54 @@ impl<R: Read> Image<R> {
     }
 }
 
+/// Fails if the image contradicts the format.
+fn reject_if(is_malformed: bool, problem: &'static str) -> Result<(), DecodeError> {
+    if is_malformed { Err(DecodeError::Malformed(problem)) } else { Ok(()) }
+}
+
 fn write_writers(sink: &mut impl Write, writers: &Writers) -> io::Result<()> {
-    write_u64(sink, writers.iter().len() as u64)?;
+    write_numbers(sink, [writers.iter().len() as u64])?;
     for (id, writer) in writers.iter() {
-        for number in [id, writer.used_ms, writer.confirmed_below] {
-            write_u64(sink, number)?;
-        }
-        write_len(sink, writer.owner.len())?;
-        sink.write_all(writer.owner.as_bytes())?;
+        write_numbers(sink, [id, writer.used_ms, writer.confirmed_below])?;
+        write_parts(sink, [writer.owner.as_bytes()])?;
         write_len(sink, writer.answers.len())?;
         for answer in &writer.answers {
-            write_u64(sink, answer.number)?;
-            write_u64(sink, answer.revision)?;
-            write_len(sink, answer.content.len())?;
-            sink.write_all(&answer.content)?;
+            write_numbers(sink, [answer.number, answer.revision])?;
+            write_parts(sink, [&answer.content])?;
         }
     }
     Ok(())
 }
 
 fn write_leases(sink: &mut impl Write, leases: &Leases) -> io::Result<()> {
-    write_u64(sink, leases.iter().len() as u64)?;
+    write_numbers(sink, [leases.iter().len() as u64])?;
     for (id, lease) in leases.iter() {
-        write_u64(sink, id)?;
-        write_u64(sink, lease.ttl_ms)?;
-        write_len(sink, lease.owner.len())?;
-        sink.write_all(lease.owner.as_bytes())?;
+        write_numbers(sink, [id, lease.ttl_ms])?;
+        write_parts(sink, [lease.owner.as_bytes()])?;
     }
-    write_u64(sink, leases.queue().len() as u64)?;
+    write_numbers(sink, [leases.queue().len() as u64])?;
     for (key, since, waiting) in leases.queue() {
-        write_u64(sink, waiting.lease)?;
-        write_u64(sink, since)?;
-        write_len(sink, key.len())?;
-        write_len(sink, waiting.value.len())?;
-        sink.write_all(key.as_bytes())?;
-        sink.write_all(&waiting.value)?;
+        write_numbers(sink, [waiting.lease, since])?;
+        write_parts(sink, [key.as_bytes(), &waiting.value])?;
     }
     Ok(())
 }
 
 fn write_keys(sink: &mut impl Write, keys: &Keyspace, format: u8) -> io::Result<()> {
-    write_u64(sink, keys.len() as u64)?;
+    write_numbers(sink, [keys.len() as u64])?;
     let mut sum = Sum::default();
     for entry in keys.iter() {
-        sum.add_entry(entry);
+        sum.add(hash_of_entry(entry));
         write_len(sink, entry.key_bytes().len())?;
         write_len(sink, entry.value().len())?;
-        write_u64(sink, entry.version())?;
-        write_u64(sink, entry.expires_at_ms().unwrap_or(0))?;
+        write_numbers(sink, [entry.version(), entry.expires_at_ms().unwrap_or(0)])?;
         if format >= FORMAT_4 {
-            write_u64(sink, entry.created())?;
-            write_u64(sink, entry.modified())?;
+            write_numbers(sink, [entry.created(), entry.modified()])?;
         }
         if format == FORMAT {
-            write_u64(sink, entry.lease().map_or(0, NonZeroU64::get))?;
+            write_numbers(sink, [entry.lease().map_or(0, NonZeroU64::get)])?;
         }
-        sink.write_all(entry.key_bytes())?;
-        sink.write_all(entry.value())?;
+        sink.write_all(entry.key_and_value())?;
     }
     if sum != keys.sum() {
         return Err(io::Error::new(
@@ -467,8 +422,14 @@ fn write_keys(sink: &mut impl Write, keys: &Keyspace, format: u8) -> io::Result<
     Ok(())
 }
 
-fn write_u64(sink: &mut impl Write, number: u64) -> io::Result<()> {
-    sink.write_all(&number.to_le_bytes())
+fn write_numbers<const N: usize>(sink: &mut impl Write, numbers: [u64; N]) -> io::Result<()> {
+    sink.write_all(numbers.map(u64::to_le_bytes).as_flattened())
+}
+
+/// The lengths of all parts, then their bytes.
+fn write_parts<const N: usize>(sink: &mut impl Write, parts: [&[u8]; N]) -> io::Result<()> {
+    parts.iter().try_for_each(|part| write_len(sink, part.len()))?;
+    parts.iter().try_for_each(|part| sink.write_all(part))
 }
 
 fn write_len(sink: &mut impl Write, len: usize) -> io::Result<()> {

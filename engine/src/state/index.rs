@@ -50,21 +50,21 @@ pub(super) struct Changes {
 }
 
 /// The change of one key.
-pub(super) enum Change {
-    /// It has this entry now, and had the other one before.
-    Put(Entry, Option<Entry>),
-    /// The key was removed; it had this entry.
-    Removed(Entry),
+pub(super) struct Change {
+    /// The entry before the change; none if the key was missing.
+    pub(super) previous: Option<Entry>,
+    /// The entry after the change; none if the key is gone.
+    pub(super) current: Option<Entry>,
 }
 
 impl Changes {
     /// A key has this entry now; `replaced` is the one before.
     pub(super) fn put(&mut self, entry: Entry, replaced: Option<Entry>) {
-        self.push(Change::Put(entry, replaced));
+        self.push(Change { previous: replaced, current: Some(entry) });
     }
 
     pub(super) fn removed(&mut self, entry: Entry) {
-        self.push(Change::Removed(entry));
+        self.push(Change { previous: Some(entry), current: None });
     }
 
     /// Every key may have changed; these were the keys before.
@@ -100,27 +100,9 @@ impl Changes {
 }
 
 impl Change {
-    /// The entry that has the key.
-    pub(super) fn entry(&self) -> &Entry {
-        match self {
-            Self::Put(entry, _) | Self::Removed(entry) => entry,
-        }
-    }
-
-    /// The entry before the change.
-    pub(super) fn previous(&self) -> Option<&Entry> {
-        match self {
-            Self::Put(_, replaced) => replaced.as_ref(),
-            Self::Removed(entry) => Some(entry),
-        }
-    }
-
-    /// The entry after the change.
-    pub(super) fn current(&self) -> Option<&Entry> {
-        match self {
-            Self::Put(entry, _) => Some(entry),
-            Self::Removed(_) => None,
-        }
+    pub(super) fn key(&self) -> &[u8] {
+        let entry = self.current.as_ref().or(self.previous.as_ref());
+        entry.expect("a key was there before or after its change").key_bytes()
     }
 }
 
@@ -135,21 +117,12 @@ impl Index {
         index
     }
 
-    /// What `select` returns for the entry of a key.
-    pub(super) fn find<R>(&self, key: &str, select: impl FnOnce(&Entry) -> Option<R>) -> Option<R> {
-        self.find_with_base(key, |entry, _| select(entry))
-    }
-
-    /// The same; `select` also gets the base revision of the keyspace.
-    pub(super) fn find_with_base<R>(
-        &self,
-        key: &str,
-        select: impl FnOnce(&Entry, u64) -> Option<R>,
-    ) -> Option<R> {
+    /// What `select` returns for the entry of a key, if it exists at `now_ms`, and the base revision of the keyspace.
+    pub(super) fn find<R>(&self, key: &str, now_ms: u64, select: impl FnOnce(Option<&Entry>, u64) -> R) -> R {
         let hash = self.hash(key.as_bytes());
         let table = self.shards[shard_of(hash)].0.read();
-        let entry = table.entries.find(hash, |entry| entry.key_bytes() == key.as_bytes())?;
-        select(entry, table.base_revision)
+        let entry = table.entries.find(hash, |entry| entry.key_bytes() == key.as_bytes());
+        select(entry.filter(|entry| entry.is_live(now_ms)), table.base_revision)
     }
 
     /// Changes the base revision of the keyspace.
@@ -178,7 +151,7 @@ impl Index {
         if let Some(replaced) = changes.replaced.take() {
             discard(replaced.len(), (self.rebuild(keys), replaced));
         } else if let [change] = changes.each.as_slice() {
-            let hash = self.hash(change.entry().key_bytes());
+            let hash = self.hash(change.key());
             self.change(&mut self.shards[shard_of(hash)].0.write().entries, hash, change);
         } else if !changes.each.is_empty() {
             self.publish_together(&changes.each);
@@ -187,7 +160,7 @@ impl Index {
     }
 
     fn publish_together(&self, changes: &[Change]) {
-        let hashes: Vec<u64> = changes.iter().map(|change| self.hash(change.entry().key_bytes())).collect();
+        let hashes: Vec<u64> = changes.iter().map(|change| self.hash(change.key())).collect();
         let shards = distinct_shards(hashes.iter().copied());
         let mut tables: Vec<_> = shards.iter().map(|&shard| self.shards[shard].0.write()).collect();
         for (change, &hash) in changes.iter().zip(&hashes) {
@@ -217,13 +190,13 @@ impl Index {
     }
 
     fn change(&self, table: &mut HashTable<Entry>, hash: u64, change: &Change) {
-        let key = change.entry().key_bytes();
+        let key = change.key();
         let slot = table.entry(hash, |held| held.key_bytes() == key, |held| self.hash(held.key_bytes()));
-        match (change, slot) {
-            (Change::Put(entry, _), Slot::Occupied(mut held)) => *held.get_mut() = entry.clone(),
-            (Change::Put(entry, _), Slot::Vacant(free)) => _ = free.insert(entry.clone()),
-            (Change::Removed(_), Slot::Occupied(held)) => _ = held.remove(),
-            (Change::Removed(_), Slot::Vacant(_)) => {}
+        match (&change.current, slot) {
+            (Some(entry), Slot::Occupied(mut held)) => *held.get_mut() = entry.clone(),
+            (Some(entry), Slot::Vacant(free)) => _ = free.insert(entry.clone()),
+            (None, Slot::Occupied(held)) => _ = held.remove(),
+            (None, Slot::Vacant(_)) => {}
         }
     }
 

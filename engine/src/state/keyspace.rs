@@ -6,7 +6,7 @@ use std::ops::Bound;
 use equivalent::{Comparable, Equivalent};
 use imbl::OrdSet;
 
-use super::digest::Sum;
+use super::digest::{Sum, hash_of_entry};
 use super::entry::Entry;
 use super::leases::Leases;
 use super::tree::{Builder, Tree};
@@ -40,7 +40,7 @@ impl Keyspace {
         let mut tree = Builder::default();
         for entry in entries {
             let entry = entry?;
-            keys.sum.add_entry(&entry);
+            keys.sum.add(hash_of_entry(&entry));
             keys.note_deadline(&entry);
             keys.leases.on_put(&entry);
             tree.push(entry);
@@ -88,10 +88,10 @@ impl Keyspace {
     /// Writes an entry, and returns the one of the same key that it replaces.
     pub(super) fn put(&mut self, entry: Entry) -> Option<Entry> {
         let noted = (entry.deadline().is_some() || entry.lease().is_some()).then(|| entry.clone());
-        self.sum.add_entry(&entry);
+        self.sum.add(hash_of_entry(&entry));
         let replaced = self.entries.insert(entry);
         if let Some(replaced) = &replaced {
-            self.sum.subtract_entry(replaced);
+            self.sum.subtract(hash_of_entry(replaced));
             self.forget_deadline(replaced);
             self.leases.on_replaced(replaced);
         }
@@ -105,7 +105,7 @@ impl Keyspace {
     /// Removes a key, whether or not it has expired.
     pub(super) fn remove(&mut self, key: &str) -> Option<Entry> {
         let removed = self.entries.remove(key.as_bytes())?;
-        self.sum.subtract_entry(&removed);
+        self.sum.subtract(hash_of_entry(&removed));
         self.forget_deadline(&removed);
         self.leases.on_removed(&removed);
         Some(removed)
@@ -115,11 +115,7 @@ impl Keyspace {
     pub(super) fn remove_overdue(&mut self) -> Option<Entry> {
         let Deadline(entry) =
             self.deadlines.get_min().filter(|first| !first.0.is_live(self.time_ms))?.clone();
-        self.entries.remove(entry.key_bytes());
-        self.sum.subtract_entry(&entry);
-        self.forget_deadline(&entry);
-        self.leases.on_removed(&entry);
-        Some(entry)
+        self.remove(entry.key())
     }
 
     /// Removes every key and returns the previous map. The leases remain.
@@ -152,11 +148,6 @@ impl Keyspace {
     /// proportional to the number of keys that expired since then.
     pub(super) fn live_len(&self, now_ms: u64) -> usize {
         self.entries.len() - self.overdue - self.expiring(self.time_ms, now_ms)
-    }
-
-    /// The number of expired entries that are not removed yet, counted as [`Self::live_len`] does.
-    pub(super) fn expired_len(&self, now_ms: u64) -> usize {
-        self.entries.len() - self.live_len(now_ms)
     }
 
     /// The earliest deadline of all.

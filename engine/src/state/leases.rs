@@ -6,13 +6,11 @@
 //! A *lock* is a key with a lease and a queue. The queue has the leases that want the key next. When the key goes, for whatever reason,
 //! the same log entry gives it to the first of them, at a revision of its own.
 
-use std::ops::Bound;
-
 use bytes::Bytes;
 use bytestring::ByteString;
 use imbl::{OrdMap, OrdSet};
 
-use super::digest::Sum;
+use super::digest::{Sum, hash_of_lease, hash_of_waiting};
 use super::entry::Entry;
 use super::outcome::ApplyError;
 
@@ -84,8 +82,7 @@ impl Leases {
 
     /// The leases that wait for a key, the next one first.
     pub(super) fn waiting<'l>(&'l self, key: &ByteString) -> impl Iterator<Item = &'l Waiting> + use<'l> {
-        let range = (Bound::Included((key.clone(), 0)), Bound::Included((key.clone(), u64::MAX)));
-        self.queue.range(range).map(|(_, waiting)| waiting)
+        self.queue.range((key.clone(), 0)..=(key.clone(), u64::MAX)).map(|(_, waiting)| waiting)
     }
 
     /// The keys of a lease.
@@ -102,14 +99,14 @@ impl Leases {
 
     /// Adds a lease.
     pub(super) fn insert(&mut self, id: u64, lease: Lease) {
-        self.sum.add_lease(id, &lease);
+        self.sum.add(hash_of_lease(id, &lease));
         self.each.insert(id, lease);
     }
 
     /// Removes a lease that has no more keys, and its places in queues. Returns whether it existed.
     pub(super) fn remove(&mut self, id: u64) -> bool {
         let Some(lease) = self.each.remove(&id) else { return false };
-        self.sum.subtract_lease(id, &lease);
+        self.sum.subtract(hash_of_lease(id, &lease));
         let places = self.places.range((id, ByteString::new())..).take_while(|((lease, _), _)| *lease == id);
         let places: Vec<_> = places.map(|((_, key), _)| key.clone()).collect();
         for key in places {
@@ -139,7 +136,7 @@ impl Leases {
 
     /// Queues a lease for a key at this revision.
     pub(super) fn enqueue(&mut self, key: ByteString, since: u64, waiting: Waiting) {
-        self.sum.add_waiting(&key, since, &waiting);
+        self.sum.add(hash_of_waiting(&key, since, &waiting));
         self.places.insert((waiting.lease, key.clone()), since);
         self.queue.insert((key, since), waiting);
     }
@@ -148,7 +145,7 @@ impl Leases {
     pub(super) fn leave(&mut self, id: u64, key: &ByteString) -> bool {
         let Some(since) = self.places.remove(&(id, key.clone())) else { return false };
         if let Some(waiting) = self.queue.remove(&(key.clone(), since)) {
-            self.sum.subtract_waiting(key, since, &waiting);
+            self.sum.subtract(hash_of_waiting(key, since, &waiting));
         }
         true
     }

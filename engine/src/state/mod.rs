@@ -36,12 +36,11 @@
 //!   two million keys, and the tree 2.0 to 2.3: most of that time goes into reading entries to compare them.
 //! - An image of a million keys (104 MB) is written at 435 MB/s and read at 796 MB/s.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use bytestring::ByteString;
-use parking_lot::{MutexGuard, RwLock};
+use parking_lot::MutexGuard;
 use vaylix_proto::watch::ResyncReason;
 use vaylix_proto::{Reply, WriteId};
 
@@ -59,7 +58,6 @@ mod keyspace;
 mod leases;
 mod outcome;
 mod range;
-mod read;
 mod read_budget;
 mod reader;
 mod restore;
@@ -83,7 +81,7 @@ pub use view::StateView;
 
 use execute::WriteSet;
 use history::{Origin, Recorder};
-use index::{Changes, Index};
+use index::Changes;
 use keyspace::Keyspace;
 use reader::Shared;
 use restore::StagedRestore;
@@ -141,13 +139,8 @@ impl State {
         self.revisions.clear();
         self.recorder.begin(&self.shared.history);
         for op in &batch.ops {
-            let mut context = OpContext {
-                view: &mut view,
-                changes: &mut self.changes,
-                recorder: &mut self.recorder,
-                index: &self.shared.index,
-                leases: &self.shared.leases,
-            };
+            let (shared, changes, recorder) = (&*self.shared, &mut self.changes, &mut self.recorder);
+            let mut context = OpContext { view: &mut view, changes, recorder, shared };
             let (outcome, revision) = context.apply(op, batch.access_revision);
             outcomes.push(outcome);
             self.revisions.push(revision);
@@ -233,10 +226,8 @@ struct OpContext<'a> {
     /// The changes so far. Empty at the start.
     changes: &'a mut Changes,
     recorder: &'a mut Recorder,
-    /// The keys without `changes`.
-    index: &'a Index,
-    /// The leases for readers.
-    leases: &'a RwLock<HashMap<u64, Lease>>,
+    /// What readers see: the keys without `changes`, and the leases.
+    shared: &'a Shared,
 }
 
 /// Bytes that a transaction's answer takes besides its results, and the maximum for a result without a value.
@@ -275,7 +266,7 @@ impl OpContext<'_> {
     fn execute(&mut self, op: &Op<'_>) -> (Outcome, u64) {
         self.remove_expired(op);
         let before = self.view.revision;
-        let outcome = self.run(op);
+        let outcome = self.run(op).map_or_else(Outcome::Failed, Outcome::Reply);
         if self.view.revision == before && !self.changes.is_empty() {
             self.view.revision = self.next_revision();
         }
@@ -292,7 +283,7 @@ impl OpContext<'_> {
                 continue;
             }
             let Some(next) = self.view.keys.leases.take_next(&key) else { continue };
-            self.index.publish(self.changes, &self.view.keys);
+            self.shared.index.publish(self.changes, &self.view.keys);
             self.write_set().take_lock(&key, next.lease, &next.value);
             self.view.revision = self.next_revision();
             self.record_changes(op);
@@ -306,12 +297,12 @@ impl OpContext<'_> {
             Op::GrantLease { ttl_ms, owner } => {
                 let id = self.next_revision();
                 let lease = Lease { owner: (*owner).into(), ttl_ms: *ttl_ms };
-                self.leases.write().insert(id, lease.clone());
+                self.shared.leases.write().insert(id, lease.clone());
                 self.view.keys.leases.insert(id, lease);
                 Reply::Count(id)
             }
             Op::EndLeases { leases } => {
-                let mut known = self.leases.write();
+                let mut known = self.shared.leases.write();
                 leases.iter().for_each(|lease| drop(known.remove(lease)));
                 drop(known);
                 Reply::Count(self.write_set().end_leases(leases))
@@ -367,28 +358,25 @@ impl OpContext<'_> {
         if !self.changes.is_empty() {
             self.view.revision = self.next_revision();
             self.record_changes(op);
-            self.index.publish(self.changes, &self.view.keys);
+            self.shared.index.publish(self.changes, &self.view.keys);
         }
     }
 
-    fn run(&mut self, op: &Op<'_>) -> Outcome {
+    fn run(&mut self, op: &Op<'_>) -> Result<Reply, ApplyError> {
         let now_ms = self.view.time_ms();
-        let result = match op {
-            Op::Exec(steps) => return self.exec(steps, u64::MAX),
-            Op::ExecWithin { steps, answer_bytes_max } => return self.exec(steps, *answer_bytes_max),
+        match op {
+            Op::Exec(steps) => self.exec(steps, u64::MAX).map(Reply::Exec),
+            Op::ExecWithin { steps, answer_bytes_max } => {
+                self.exec(steps, *answer_bytes_max).map(Reply::Exec)
+            }
             Op::Txn { compares, then, otherwise, answer_bytes_max } => {
                 let write_set = self.write_set();
                 let holds = compares.iter().all(|compare| write_set.holds(compare));
                 let branch = if holds { then } else { otherwise };
                 // The first result says which branch it was.
-                let outcome = self.exec(branch, answer_bytes_max.saturating_sub(1 + BOOL_BYTES));
-                return match outcome {
-                    Outcome::Reply(Reply::Exec(mut results)) => {
-                        results.insert(0, Reply::Bool(holds));
-                        Outcome::Reply(Reply::Exec(results))
-                    }
-                    other => other,
-                };
+                let mut results = self.exec(branch, answer_bytes_max.saturating_sub(1 + BOOL_BYTES))?;
+                results.insert(0, Reply::Bool(holds));
+                Ok(Reply::Exec(results))
             }
             Op::Sweep { limit } => Ok(self.write_set().sweep(*limit)),
             Op::Restore { entries } => {
@@ -413,8 +401,7 @@ impl OpContext<'_> {
                 self.change_leases(op)
             }
             single => self.write_set().run(single),
-        };
-        result.map_or_else(Outcome::Failed, Outcome::Reply)
+        }
     }
 
     /// Raises the feature level.
@@ -433,7 +420,7 @@ impl OpContext<'_> {
             self.view.skip_revisions(self.view.time_ms());
         }
         self.view.set_base_revision();
-        self.index.set_base_revision(self.view.revision);
+        self.shared.index.set_base_revision(self.view.revision);
     }
 
     /// Replaces every key.
@@ -445,13 +432,11 @@ impl OpContext<'_> {
 
     /// Executes all steps or none. Only transactions that can fail half way keep a clone of the keys for a rollback:
     /// while a clone exists, each write copies its path in the tree.
-    fn exec(&mut self, steps: &[Op<'_>], answer_bytes_max: u64) -> Outcome {
+    fn exec(&mut self, steps: &[Op<'_>], answer_bytes_max: u64) -> Result<Vec<Reply>, ApplyError> {
         let bytes_max = usize::try_from(answer_bytes_max).unwrap_or(usize::MAX);
         let too_large = |_| ApplyError::AnswerTooLarge { bytes_max: answer_bytes_max };
         let mut budget = ReadBudget::bytes(bytes_max);
-        if let Err(exceeded) = budget.take_bytes(EXEC_ANSWER_BYTES) {
-            return Outcome::Failed(too_large(exceeded));
-        }
+        budget.take_bytes(EXEC_ANSWER_BYTES).map_err(too_large)?;
         let has_leases = !self.view.keys.leases.is_empty();
         let may_fail = |step: &Op<'_>| execute::may_fail(step, has_leases);
         let may_be_too_large = EXEC_ANSWER_BYTES + steps.len() * PLAIN_RESULT_BYTES_MAX > bytes_max
@@ -467,11 +452,11 @@ impl OpContext<'_> {
                 Err(error) => {
                     self.view.keys = before.expect("a step that can fail has been foreseen");
                     self.changes.clear();
-                    return Outcome::Failed(ApplyError::Step { position, error: Box::new(error) });
+                    return Err(ApplyError::Step { position, error: Box::new(error) });
                 }
             }
         }
-        Outcome::Reply(Reply::Exec(replies))
+        Ok(replies)
     }
 
     fn commit_restore(&mut self, restore: u64, parts: u32) -> Result<Reply, ApplyError> {
@@ -505,7 +490,7 @@ impl OpContext<'_> {
 
     fn write_set(&mut self) -> WriteSet<'_> {
         let revision = self.next_revision();
-        WriteSet::new(&mut self.view.keys, self.changes, self.index, revision)
+        WriteSet::new(&mut self.view.keys, self.changes, &self.shared.index, revision)
     }
 }
 

@@ -28,12 +28,7 @@ impl StateView {
     /// An entry of this state with its revisions.
     #[must_use]
     pub fn record(&self, entry: &Entry) -> KeyRecord {
-        let base_revision = self.keys.base_revision();
-        KeyRecord {
-            entry: entry.clone(),
-            created: entry.created().max(base_revision),
-            modified: entry.modified().max(base_revision),
-        }
+        KeyRecord::new(entry, self.keys.base_revision())
     }
 
     /// The answer to `RANGE`.
@@ -64,21 +59,18 @@ impl StateView {
         budget.take_bytes(4 + bytes_of(&slots))?;
         for _ in 0..limit {
             let Some(entry) = entries.peek().copied() else { break };
-            let key = || Some(Bytes::copy_from_slice(entry.key_bytes()));
-            let about = match output {
-                RangeOutput::Keys => vec![key()],
-                RangeOutput::Entries | RangeOutput::Count => {
-                    let KeyRecord { created, modified, .. } = self.record(entry);
-                    vec![
-                        key(),
-                        Some(entry.value_shared()),
-                        text(entry.version()),
-                        text(created),
-                        text(modified),
-                        entry.expires_at_ms().and_then(|at| text(at.saturating_sub(self.now(now_ms)))),
-                    ]
-                }
-            };
+            let mut about = Vec::with_capacity(6);
+            about.push(Some(Bytes::copy_from_slice(entry.key_bytes())));
+            if output == RangeOutput::Entries {
+                let (created, modified) = self.revisions_of(entry);
+                about.extend([
+                    Some(entry.value_shared()),
+                    text(entry.version()),
+                    text(created),
+                    text(modified),
+                ]);
+                about.push(entry.expires_at_ms().and_then(|at| text(at.saturating_sub(self.now(now_ms)))));
+            }
             let mut left = *budget;
             if let Err(exceeded) = left.take_bytes(bytes_of(&about) + entry.key_bytes().len()) {
                 if last.is_none() {

@@ -1,5 +1,7 @@
 //! The read budget: limits what one answer may cost.
 
+use vaylix_proto::Reply;
+
 /// How many more bytes an answer may take, and how many more keys may be examined for it.
 ///
 /// The code that builds an answer takes from it before each step, so it never builds more than is allowed.
@@ -38,6 +40,11 @@ impl ReadBudget {
     pub fn take_bytes(&mut self, bytes: usize) -> Result<(), Exceeded> {
         self.bytes = self.bytes.checked_sub(bytes).ok_or(Exceeded::Bytes)?;
         Ok(())
+    }
+
+    /// Takes the bytes of an answer that is built already.
+    pub(super) fn take_reply(&mut self, reply: Reply) -> Result<Reply, Exceeded> {
+        self.take_bytes(reply.encoded_len()).map(|()| reply)
     }
 
     /// Takes keys to be examined.

@@ -9,13 +9,14 @@ use parking_lot::{Mutex, RwLock};
 use vaylix_proto::{Command, Reply};
 
 use super::entry::Entry;
+use super::execute;
 use super::history::History;
 use super::index::Index;
 use super::leases::Lease;
-use super::read;
 use super::read_budget::{Exceeded, ReadBudget};
 use super::view::StateView;
 use crate::feature_level::FeatureLevel;
+use crate::op::Op;
 
 /// The data that the writer and the readers share.
 pub(super) struct Shared {
@@ -76,6 +77,13 @@ pub struct KeyRecord {
     pub created: u64,
     /// The revision at which the key was last modified; 0 at feature level 0.
     pub modified: u64,
+}
+
+impl KeyRecord {
+    pub(super) fn new(entry: &Entry, base_revision: u64) -> Self {
+        let (created, modified) = entry.revisions(base_revision);
+        Self { entry: entry.clone(), created, modified }
+    }
 }
 
 /// Reads the current state. Cheap to clone and to share between threads.
@@ -140,26 +148,13 @@ impl Reader {
     /// The value of a key that exists at `now_ms`.
     #[must_use]
     pub fn get(&self, key: &str, now_ms: u64) -> Option<Bytes> {
-        self.live(key, now_ms, Entry::value_shared)
-    }
-
-    /// The entry of a key that exists at `now_ms`.
-    #[must_use]
-    pub fn entry(&self, key: &str, now_ms: u64) -> Option<Entry> {
-        self.live(key, now_ms, Entry::clone)
+        self.0.index.find(key, self.now(now_ms), |entry, _| entry.map(Entry::value_shared))
     }
 
     /// A key that exists at `now_ms`, with its revisions.
     #[must_use]
     pub fn record(&self, key: &str, now_ms: u64) -> Option<KeyRecord> {
-        let now_ms = self.now(now_ms);
-        self.0.index.find_with_base(key, |entry, base_revision| {
-            entry.is_live(now_ms).then(|| KeyRecord {
-                entry: entry.clone(),
-                created: entry.created().max(base_revision),
-                modified: entry.modified().max(base_revision),
-            })
-        })
+        self.0.index.find(key, self.now(now_ms), |entry, base| Some(KeyRecord::new(entry?, base)))
     }
 
     /// The same as [`root`](Self::root), but `None` instead of waiting while a batch is being applied.
@@ -185,30 +180,16 @@ impl Reader {
         now_ms: u64,
         budget: &mut ReadBudget,
     ) -> Result<Option<Reply>, Exceeded> {
-        Ok(Some(match command {
-            Command::Get { key } | Command::GetEx { key, expiration: None, persist: false } => {
-                self.get(key, now_ms).map_or(Reply::NotFound, Reply::Value)
-            }
-            Command::Exists { key } => Reply::Bool(self.live(key, now_ms, |_| ()).is_some()),
-            Command::Ttl { key } => {
-                let now_ms = self.now(now_ms);
-                let ttl = self.live(key, now_ms, |entry| read::ttl_seconds(Some(entry), now_ms));
-                Reply::Integer(ttl.unwrap_or_else(|| read::ttl_seconds(None, now_ms)))
-            }
-            Command::MGet { keys } => {
-                let now_ms = self.now(now_ms);
-                budget.take_bytes(4)?;
-                let slot =
-                    |entry: Option<&Entry>| read::slot(entry.filter(|entry| entry.is_live(now_ms)), budget);
-                Reply::Strings(self.0.index.find_all(keys, slot)?)
-            }
-            other => return self.root().query(other, now_ms, budget),
-        }))
-    }
-
-    /// What `select` returns for the entry of a key that exists.
-    fn live<R>(&self, key: &str, now_ms: u64, select: impl FnOnce(&Entry) -> R) -> Option<R> {
         let now_ms = self.now(now_ms);
-        self.0.index.find(key, |entry| entry.is_live(now_ms).then(|| select(entry)))
+        if let Command::MGet { keys } = command {
+            budget.take_bytes(4)?;
+            let slot =
+                |entry: Option<&Entry>| execute::slot(entry.filter(|entry| entry.is_live(now_ms)), budget);
+            return Ok(Some(Reply::Strings(self.0.index.find_all(keys, slot)?)));
+        }
+        match Op::from_command(command).as_ref().and_then(execute::point_read) {
+            Some((key, answer)) => Ok(Some(self.0.index.find(key, now_ms, |entry, _| answer(entry, now_ms)))),
+            None => self.root().query(command, now_ms, budget),
+        }
     }
 }

@@ -19,26 +19,9 @@ use crate::glob::Pattern;
 /// The number of keys in a page if the client does not give one.
 const COUNT_DEFAULT: u16 = 10;
 
-/// Where a page begins.
-pub(super) enum Start<'a> {
-    /// After this many matching keys.
-    Offset(u64),
-    /// After this key.
-    After(&'a str),
-}
-
-/// A page before its cursor is known.
-pub(super) struct Page {
-    keys: Vec<ByteString>,
-    has_more: bool,
-}
-
-impl Page {
-    /// The answer to a scan that began at `cursor`.
-    pub(super) fn into_scan_page(self, cursor: u64) -> ScanPage {
-        let next_cursor = if self.has_more { cursor.saturating_add(self.keys.len() as u64) } else { 0 };
-        ScanPage { next_cursor, keys: self.keys }
-    }
+/// Where the keys with a prefix begin that come after a key.
+fn start<'k>(prefix: &'k str, after: Option<&'k str>) -> Bound<&'k str> {
+    after.filter(|key| *key >= prefix).map_or(Bound::Included(prefix), Bound::Excluded)
 }
 
 /// The live entries whose keys match, in order, after a key. Only keys with the pattern's literal prefix are examined.
@@ -49,35 +32,29 @@ pub(super) fn matching<'k>(
     now_ms: u64,
 ) -> impl Iterator<Item = &'k Entry> {
     let prefix = pattern.literal_prefix();
-    let from = match after {
-        Some(key) if key >= prefix => Bound::Excluded(key),
-        _ => Bound::Included(prefix),
-    };
-    keys.iter_from(from)
+    keys.iter_from(start(prefix, after))
         .take_while(move |entry| entry.key().starts_with(prefix))
         .filter(move |entry| entry.is_live(now_ms) && pattern.matches(entry.key()))
 }
 
-/// The page of live matching keys that begins at `start`. Only keys with the pattern's literal prefix are examined, and
-/// each counts towards the budget, because the number of skipped ones is not known in advance.
+/// The page of live matching keys that begins after the key `after`, or else after `cursor` matching keys. Only keys with the
+/// pattern's literal prefix are examined, and each counts towards the budget, because the number of skipped ones is not
+/// known in advance.
 pub(super) fn page(
     keys: &Keyspace,
-    start: Start<'_>,
+    cursor: u64,
+    after: Option<&str>,
     pattern: Pattern<'_>,
     count: Option<u16>,
     now_ms: u64,
     budget: &mut ReadBudget,
-) -> Result<Page, Exceeded> {
+) -> Result<ScanPage, Exceeded> {
     let prefix = pattern.literal_prefix();
-    let (from, mut skip) = match start {
-        Start::After(key) if key >= prefix => (Bound::Excluded(key), 0),
-        Start::After(_) => (Bound::Included(prefix), 0),
-        Start::Offset(offset) => (Bound::Included(prefix), usize::try_from(offset).unwrap_or(usize::MAX)),
-    };
+    let mut skip = if after.is_some() { 0 } else { cursor };
     let size = usize::from(count.unwrap_or(COUNT_DEFAULT).max(1));
-    let mut page = Page { keys: Vec::new(), has_more: false };
+    let mut page = ScanPage::default();
     budget.take_bytes(12)?;
-    for entry in keys.iter_from(from) {
+    for entry in keys.iter_from(start(prefix, after)) {
         budget.take_keys(1)?;
         let key = entry.key();
         if !(if pattern.is_literal() { key == prefix } else { key.starts_with(prefix) }) {
@@ -89,7 +66,7 @@ pub(super) fn page(
         if skip > 0 {
             skip -= 1;
         } else if page.keys.len() == size {
-            page.has_more = true;
+            page.next_cursor = cursor.saturating_add(size as u64);
             break;
         } else {
             budget.take_bytes(2 + key.len())?;
@@ -108,12 +85,8 @@ pub struct ScanCursors {
     oldest_first: VecDeque<CursorKey>,
 }
 
-/// A cursor is valid only together with its pattern.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct CursorKey {
-    pattern: ByteString,
-    cursor: u64,
-}
+/// A pattern and a cursor, which is valid only together with it.
+type CursorKey = (ByteString, u64);
 
 impl ScanCursors {
     /// A memory of at most this many cursors, each with a pattern and a key.
@@ -124,13 +97,13 @@ impl ScanCursors {
 
     /// The last key before this cursor, when known.
     pub(super) fn last_key(&self, pattern: &ByteString, cursor: u64) -> Option<&ByteString> {
-        self.last_keys.get(&CursorKey { pattern: pattern.clone(), cursor })
+        self.last_keys.get(&(pattern.clone(), cursor))
     }
 
     /// Remembers where `page` ended.
     pub(super) fn remember(&mut self, pattern: &ByteString, page: &ScanPage) {
         let Some(last) = page.keys.last().filter(|_| page.next_cursor != 0) else { return };
-        let cursor_key = CursorKey { pattern: pattern.clone(), cursor: page.next_cursor };
+        let cursor_key = (pattern.clone(), page.next_cursor);
         if self.last_keys.insert(cursor_key.clone(), last.clone()).is_none() {
             self.oldest_first.push_back(cursor_key);
         }

@@ -397,15 +397,9 @@ impl Branch {
                 .is_some_and(|right| self.children[*left].fill() + right.fill() <= JOINED_MAX)
         };
         if let Some(left) = [at.checked_sub(1), Some(at)].into_iter().flatten().find(fits) {
-            self.merge_with_right(left);
+            let (fence, right) = (self.fences.remove(left), self.children.remove(left + 1));
+            self.children[left].join(fence, &right);
         }
-    }
-
-    /// Merges a child with its right neighbour.
-    fn merge_with_right(&mut self, left: usize) {
-        let right = self.children.remove(left + 1);
-        let fence = self.fences.remove(left);
-        self.children[left].join(fence, &right);
     }
 
     fn join(&mut self, fence: Fence, right: &Self) {

@@ -7,17 +7,18 @@ use bytestring::ByteString;
 use imbl::OrdMap;
 use vaylix_proto::{Command, Reply, ScanPage};
 
-use super::digest::{self, Mark, StateDigest, Sum};
+use super::digest::{self, Mark, StateDigest, Sum, hash_of_record};
 use super::entry::Entry;
+use super::execute;
 use super::keyspace::Keyspace;
 use super::leases::Lease;
-use super::read;
 use super::read_budget::{Exceeded, ReadBudget};
 use super::restore::StagedRestore;
-use super::scan::{self, ScanCursors, Start};
+use super::scan::{self, ScanCursors};
 use super::writers::Writers;
 use crate::feature_level::FeatureLevel;
 use crate::glob::Pattern;
+use crate::op::Op;
 use crate::sequence::Sequence;
 
 /// See [`StateView::skip_revisions`].
@@ -90,16 +91,16 @@ impl StateView {
 
     /// Writes a record, and replaces that of the same name.
     pub(super) fn put_record(&mut self, name: ByteString, content: Bytes) {
-        self.system_sum.add_record(&name, &content);
+        self.system_sum.add(hash_of_record(&name, &content));
         if let Some(replaced) = self.system.insert(name.clone(), content) {
-            self.system_sum.subtract_record(&name, &replaced);
+            self.system_sum.subtract(hash_of_record(&name, &replaced));
         }
     }
 
     /// Removes a record, if it exists.
     pub(super) fn remove_record(&mut self, name: &str) {
         if let Some(removed) = self.system.remove(name) {
-            self.system_sum.subtract_record(name, &removed);
+            self.system_sum.subtract(hash_of_record(name, &removed));
         }
     }
 
@@ -143,7 +144,7 @@ impl StateView {
     /// The number of expired entries that are not removed yet.
     #[must_use]
     pub fn expired_count(&self, now_ms: u64) -> usize {
-        self.keys.expired_len(self.now(now_ms))
+        self.len() - self.live_count(now_ms)
     }
 
     /// The earliest deadline of all entries, which decides when to remove expired keys.
@@ -161,8 +162,7 @@ impl StateView {
     /// The revisions at which the key of an entry of this state was created and last modified.
     #[must_use]
     pub fn revisions_of(&self, entry: &Entry) -> (u64, u64) {
-        let base = self.keys.base_revision();
-        (entry.created().max(base), entry.modified().max(base))
+        entry.revisions(self.keys.base_revision())
     }
 
     /// The leases with an id of at least `first`, in order.
@@ -205,9 +205,9 @@ impl StateView {
     ) -> Result<ScanPage, Exceeded> {
         let all = ByteString::from_static(Pattern::ALL.as_str());
         let pattern = pattern.unwrap_or(&all);
-        let start = cursors.last_key(pattern, cursor).map_or(Start::Offset(cursor), |key| Start::After(key));
-        let page = scan::page(&self.keys, start, Pattern::new(pattern), count, self.now(now_ms), budget)?;
-        let page = page.into_scan_page(cursor);
+        let after = cursors.last_key(pattern, cursor).map(|key| &**key);
+        let page =
+            scan::page(&self.keys, cursor, after, Pattern::new(pattern), count, self.now(now_ms), budget)?;
         cursors.remember(pattern, &page);
         Ok(page)
     }
@@ -222,35 +222,9 @@ impl StateView {
         now_ms: u64,
         budget: &mut ReadBudget,
     ) -> Result<Option<Reply>, Exceeded> {
-        let now_ms = self.now(now_ms);
-        let live = |key: &str| self.keys.live(key, now_ms);
-        let value = |key: &str| live(key).map(Entry::value_shared);
         budget.take_keys(1)?;
-        let reply = match command {
-            Command::Get { key } | Command::GetEx { key, expiration: None, persist: false } => {
-                value(key).map_or(Reply::NotFound, Reply::Value)
-            }
-            Command::MGet { keys } => {
-                budget.take_keys(keys.len())?;
-                return read::values(keys.iter().map(|key| live(key)), budget).map(Some);
-            }
-            Command::Exists { key } => Reply::Bool(live(key).is_some()),
-            Command::Ttl { key } => Reply::Integer(read::ttl_seconds(live(key), now_ms)),
-            Command::DbSize | Command::Count => {
-                budget.take_keys(self.keys.deadlines_len())?;
-                Reply::Count(self.keys.live_len(now_ms) as u64)
-            }
-            Command::List => return read::list(&self.keys, now_ms, budget).map(Some),
-            Command::Scan { cursor, pattern, count } => {
-                let pattern = pattern.as_deref().map_or(Pattern::ALL, Pattern::new);
-                let start = Start::Offset(*cursor);
-                let page = scan::page(&self.keys, start, pattern, *count, now_ms, budget)?;
-                return Ok(Some(Reply::Scan(page.into_scan_page(*cursor))));
-            }
-            _ => return Ok(None),
-        };
-        budget.take_bytes(reply.encoded_len())?;
-        Ok(Some(reply))
+        let Some(op) = Op::from_command(command) else { return Ok(None) };
+        execute::read(&op, &self.keys, self.now(now_ms), budget)
     }
 
     /// The content of a system record.

@@ -19,7 +19,7 @@ use bytestring::ByteString;
 use imbl::{OrdMap, OrdSet};
 use vaylix_proto::{Code, Reply, WriteId};
 
-use super::digest::Sum;
+use super::digest::{Sum, hash_of_answer, hash_of_writer};
 use super::outcome::{ApplyError, Outcome};
 
 /// A writer that has written nothing for this long has ended.
@@ -109,8 +109,8 @@ impl Writers {
     /// Adds a writer with its answers.
     pub(super) fn insert(&mut self, id: u64, mut writer: Writer) {
         writer.kept_bytes = writer.answers.iter().map(|answer| answer.content.len()).sum();
-        self.sum.add_writer(id, &writer);
-        writer.answers.iter().for_each(|answer| self.sum.add_answer(id, answer));
+        self.sum.add(hash_of_writer(id, &writer));
+        writer.answers.iter().for_each(|answer| self.sum.add(hash_of_answer(id, answer)));
         self.by_owner.entry(writer.owner.clone()).or_default().insert((writer.used_ms, id));
         self.each.insert(id, writer);
     }
@@ -121,11 +121,11 @@ impl Writers {
         let sum = &mut self.sum;
         let writer = self.each.get_mut(&id).filter(|writer| !writer.is_idle(now_ms));
         let writer = writer.ok_or(ApplyError::UnknownWriter)?;
-        sum.subtract_writer(id, writer);
+        sum.subtract(hash_of_writer(id, writer));
         writer.confirmed_below = writer.confirmed_below.max(confirmed_below);
         while let Some(answer) = writer.answers.pop_front_if(|answer| answer.number < writer.confirmed_below)
         {
-            sum.subtract_answer(id, &answer);
+            sum.subtract(hash_of_answer(id, &answer));
             writer.kept_bytes -= answer.content.len();
         }
         if now_ms >= writer.used_ms + USED_STEP_MS
@@ -135,7 +135,7 @@ impl Writers {
             writer.used_ms = now_ms;
             by_use.insert((writer.used_ms, id));
         }
-        sum.add_writer(id, writer);
+        sum.add(hash_of_writer(id, writer));
         if number < writer.confirmed_below {
             return Err(ApplyError::UnknownWriter);
         }
@@ -157,7 +157,7 @@ impl Writers {
         let content = content.unwrap_or(Bytes::from_static(&[NOT_KEPT]));
         writer.kept_bytes += content.len();
         let answer = KeptAnswer { number: write.number, revision, content };
-        self.sum.add_answer(write.writer, &answer);
+        self.sum.add(hash_of_answer(write.writer, &answer));
         let at = writer.answers.partition_point(|earlier| earlier.number < answer.number);
         writer.answers.insert(at, answer);
     }
@@ -186,8 +186,8 @@ impl Writers {
 
     fn end(&mut self, id: u64) {
         let Some(writer) = self.each.remove(&id) else { return };
-        self.sum.subtract_writer(id, &writer);
-        writer.answers.iter().for_each(|answer| self.sum.subtract_answer(id, answer));
+        self.sum.subtract(hash_of_writer(id, &writer));
+        writer.answers.iter().for_each(|answer| self.sum.subtract(hash_of_answer(id, answer)));
         if let Some(by_use) = self.by_owner.get_mut(&writer.owner) {
             by_use.remove(&(writer.used_ms, id));
             if by_use.is_empty() {
