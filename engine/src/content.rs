@@ -1,6 +1,6 @@
 //! Decodes what the caller of the engine has written. The engine itself stores it as opaque bytes.
 
-use crate::error::StorageError;
+use crate::error::Result;
 use crate::op::Batch;
 use crate::snapshot::Head;
 use crate::wal::Record;
@@ -11,17 +11,17 @@ pub trait Content {
     ///
     /// # Errors
     /// `ENG-014` for a malformed record.
-    fn batch<'r>(&self, record: &'r Record) -> Result<Option<Batch<'r>>, StorageError>;
+    fn batch<'r>(&self, record: &'r Record) -> Result<Option<Batch<'r>>>;
 
     /// Checks the head of a snapshot.
     ///
     /// # Errors
     /// `ENG-004` when it is malformed.
-    fn check_head(&self, head: &Head) -> Result<(), StorageError>;
+    fn check_head(&self, head: &Head) -> Result<()>;
 
     /// Checks the content of the vote.
     ///
     /// # Errors
     /// `ENG-009` when it is malformed.
-    fn check_vote(&self, vote: &[u8]) -> Result<(), StorageError>;
+    fn check_vote(&self, vote: &[u8]) -> Result<()>;
 }

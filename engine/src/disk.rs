@@ -59,7 +59,7 @@ use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 use rustix::io::Errno;
 use vaylix_proto::Code;
 
-use crate::error::{DiskErrorKind, StorageError, is_out_of_space};
+use crate::error::{DiskErrorKind, Result, StorageError, failed_to, is_out_of_space};
 
 /// The size of writes of zeros, on file systems that cannot preallocate space.
 const ZEROS_BYTES: usize = 256 << 10;
@@ -220,7 +220,7 @@ impl Disk {
         path: &Path,
         what: &str,
         action: impl Fn() -> io::Result<T>,
-    ) -> Result<T, StorageError> {
+    ) -> Result<T> {
         let is_sync = matches!(operation, Operation::Sync | Operation::SyncDirectory);
         let attempt = || self.attempt(operation, path, &action);
         let result = if self.essential && !is_sync { self.retry_when_full(attempt) } else { attempt() };
@@ -258,7 +258,7 @@ impl Disk {
     }
 
     /// Creates the directory and its missing parents, durably, readable by the owner only.
-    pub(crate) fn create_directory(&self, path: &Path) -> Result<(), StorageError> {
+    pub(crate) fn create_directory(&self, path: &Path) -> Result<()> {
         let parent = match path.parent() {
             None => Path::new("/"),
             Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
@@ -285,13 +285,13 @@ impl Disk {
     }
 
     /// Syncs a directory that may be outside of the data directory: it does not stay open.
-    fn sync_parent(&self, path: &Path) -> Result<(), StorageError> {
+    fn sync_parent(&self, path: &Path) -> Result<()> {
         let directory = open_directory(path)?;
         self.run(Operation::SyncDirectory, path, "sync the directory", || directory.sync_all())
     }
 
     /// Creates the file, or empties it when it exists.
-    pub(crate) fn create(&self, path: &Path) -> Result<DiskFile, StorageError> {
+    pub(crate) fn create(&self, path: &Path) -> Result<DiskFile> {
         let file = self.run(Operation::Create, path, "create the file", || {
             OpenOptions::new().read(true).write(true).create(true).truncate(true).mode(0o600).open(path)
         })?;
@@ -299,35 +299,29 @@ impl Disk {
     }
 
     /// Opens an existing file for changes.
-    pub(crate) fn open(&self, path: &Path) -> Result<DiskFile, StorageError> {
-        let file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .open(path)
-            .map_err(|source| StorageError::io("open the file", path, source))?;
+    pub(crate) fn open(&self, path: &Path) -> Result<DiskFile> {
+        let file =
+            File::options().read(true).write(true).open(path).map_err(failed_to("open the file", path))?;
         Ok(DiskFile { file, path: path.to_owned(), disk: self.clone() })
     }
 
-    pub(crate) fn rename(&self, from: &Path, to: &Path) -> Result<(), StorageError> {
+    pub(crate) fn rename(&self, from: &Path, to: &Path) -> Result<()> {
         self.run(Operation::Rename, to, "rename the file", || fs::rename(from, to))
     }
 
     /// Removes the file, if it exists.
-    pub(crate) fn remove(&self, path: &Path) -> Result<(), StorageError> {
-        self.run(Operation::Remove, path, "remove the file", || match fs::remove_file(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            result => result,
-        })
+    pub(crate) fn remove(&self, path: &Path) -> Result<()> {
+        self.run(Operation::Remove, path, "remove the file", || if_exists(fs::remove_file(path)).map(drop))
     }
 
     /// Makes creations, renames and removals in the directory durable.
-    pub(crate) fn sync_directory(&self, path: &Path) -> Result<(), StorageError> {
+    pub(crate) fn sync_directory(&self, path: &Path) -> Result<()> {
         let directory = self.keep_open(path)?;
         self.run(Operation::SyncDirectory, path, "sync the directory", || directory.sync_all())
     }
 
     /// Opens the directory, unless it is open: its syncs cannot fail for lack of a file descriptor from then on.
-    pub(crate) fn keep_open(&self, path: &Path) -> Result<Arc<File>, StorageError> {
+    pub(crate) fn keep_open(&self, path: &Path) -> Result<Arc<File>> {
         let mut directories = self.shared.directories.lock();
         if let Some(directory) = directories.get(path) {
             return Ok(Arc::clone(directory));
@@ -340,7 +334,7 @@ impl Disk {
     /// Replaces the content of `path` atomically: a crash leaves the old or the new content. Durable on return. Always
     /// an essential operation, since these small files hold the state of the node. After any error but that of a sync,
     /// the old content is in place.
-    pub(crate) fn replace(&self, path: &Path, content: &[u8]) -> Result<(), StorageError> {
+    pub(crate) fn replace(&self, path: &Path, content: &[u8]) -> Result<()> {
         let disk = self.essential();
         let temporary = temporary(path);
         let prepare = || {
@@ -367,7 +361,7 @@ impl Disk {
     }
 
     /// Moves a complete, synced temporary file into place, durably.
-    pub(crate) fn publish(&self, temporary: &Path, path: &Path) -> Result<(), StorageError> {
+    pub(crate) fn publish(&self, temporary: &Path, path: &Path) -> Result<()> {
         let directory = path.parent().expect("every file of the storage lies in a directory");
         self.sync_directory(directory)?;
         self.rename(temporary, path)?;
@@ -375,8 +369,8 @@ impl Disk {
     }
 }
 
-fn open_directory(path: &Path) -> Result<File, StorageError> {
-    File::open(path).map_err(|source| StorageError::io("open the directory", path, source))
+fn open_directory(path: &Path) -> Result<File> {
+    File::open(path).map_err(failed_to("open the directory", path))
 }
 
 /// Makes bytes of a file durable that an earlier process has written, and of which it is unknown whether a sync has
@@ -384,7 +378,7 @@ fn open_directory(path: &Path) -> Result<File, StorageError> {
 ///
 /// # Errors
 /// `ENG-002`: then nothing must be built on these bytes.
-pub fn rewrite(path: &Path, bytes: Range<u64>) -> Result<(), StorageError> {
+pub fn rewrite(path: &Path, bytes: Range<u64>) -> Result<()> {
     Disk::default().open(path)?.rewrite(bytes)
 }
 
@@ -408,7 +402,7 @@ impl DiskFile {
     }
 
     /// After an error, any part of the bytes may have been written.
-    pub(crate) fn write_at(&self, bytes: &[u8], offset: u64) -> Result<(), StorageError> {
+    pub(crate) fn write_at(&self, bytes: &[u8], offset: u64) -> Result<()> {
         self.disk.run(Operation::Write, &self.path, "write to the file", || {
             if let Some(probe) = &self.disk.probe {
                 probe.write(&self.path, bytes, offset)?;
@@ -417,13 +411,13 @@ impl DiskFile {
         })
     }
 
-    pub(crate) fn resize(&self, len: u64) -> Result<(), StorageError> {
+    pub(crate) fn resize(&self, len: u64) -> Result<()> {
         self.disk.run(Operation::Resize, &self.path, "resize the file", || self.file.set_len(len))
     }
 
     /// Returns the space after `offset` to the file system, if that is supported. The length stays, and the bytes read
     /// as zeros.
-    pub(crate) fn punch_hole(&self, offset: u64) -> Result<(), StorageError> {
+    pub(crate) fn punch_hole(&self, offset: u64) -> Result<()> {
         self.disk.run(Operation::Resize, &self.path, "release space of the file", || {
             let len = self.file.metadata()?.len().saturating_sub(offset);
             if len == 0 {
@@ -438,16 +432,16 @@ impl DiskFile {
 
     /// Preallocates space after what has been written, so that writes there do not fail for lack of it. The bytes read
     /// as zeros. After an error, part of the space may have been allocated.
-    pub(crate) fn allocate(&self, offset: u64, len: u64) -> Result<(), StorageError> {
+    pub(crate) fn allocate(&self, offset: u64, len: u64) -> Result<()> {
         self.allocate_with(&self.disk.ordinary(), offset, len)
     }
 
     /// The same, but releases the reserves when the disk is full.
-    pub(crate) fn allocate_essential(&self, offset: u64, len: u64) -> Result<(), StorageError> {
+    pub(crate) fn allocate_essential(&self, offset: u64, len: u64) -> Result<()> {
         self.allocate_with(&self.disk.essential(), offset, len)
     }
 
-    fn allocate_with(&self, disk: &Disk, offset: u64, len: u64) -> Result<(), StorageError> {
+    fn allocate_with(&self, disk: &Disk, offset: u64, len: u64) -> Result<()> {
         if self.run_allocation(disk, || self.try_fallocate(offset, len))? {
             return Ok(());
         }
@@ -466,11 +460,11 @@ impl DiskFile {
 
     /// The same for a file that is about to be filled anyway: does nothing where the file system cannot preallocate
     /// space.
-    pub(crate) fn allocate_if_cheap(&self, offset: u64, len: u64) -> Result<(), StorageError> {
+    pub(crate) fn allocate_if_cheap(&self, offset: u64, len: u64) -> Result<()> {
         self.run_allocation(&self.disk.ordinary(), || self.try_fallocate(offset, len).map(|_| ()))
     }
 
-    fn run_allocation<T>(&self, disk: &Disk, action: impl Fn() -> io::Result<T>) -> Result<T, StorageError> {
+    fn run_allocation<T>(&self, disk: &Disk, action: impl Fn() -> io::Result<T>) -> Result<T> {
         const WHAT: &str = "preallocate space for the file";
         let gate = (!disk.essential).then(|| disk.shared.gate.lock());
         if gate.as_ref().is_some_and(|gate| gate.has_found_disk_full) {
@@ -507,14 +501,14 @@ impl DiskFile {
     }
 
     /// Makes the content durable, and the metadata that is needed to read it.
-    pub(crate) fn sync(&self) -> Result<(), StorageError> {
+    pub(crate) fn sync(&self) -> Result<()> {
         self.disk.run(Operation::Sync, &self.path, "sync the file", || self.file.sync_data())
     }
 
     /// The same for bytes that nothing depends on yet, because the file is not in use or they are zeros after its
     /// content. A lack of space is an ordinary error here, after which the caller must give these bytes up: a further sync
     /// would succeed without them.
-    pub(crate) fn sync_unused(&self) -> Result<(), StorageError> {
+    pub(crate) fn sync_unused(&self) -> Result<()> {
         const WHAT: &str = "sync the file";
         let synced = self.disk.attempt(Operation::Sync, &self.path, || self.file.sync_data());
         synced.map_err(|source| match is_out_of_space(&source) {
@@ -524,8 +518,8 @@ impl DiskFile {
     }
 
     /// Makes bytes durable that an earlier process has written: see [`rewrite`].
-    pub(crate) fn rewrite(&self, bytes: Range<u64>) -> Result<(), StorageError> {
-        let failed = |source| StorageError::io("read the file", &self.path, source);
+    pub(crate) fn rewrite(&self, bytes: Range<u64>) -> Result<()> {
+        let failed = failed_to("read the file", &self.path);
         self.sync()?;
         let len = self.file.metadata().map_err(failed)?.len();
         let end = bytes.end.next_multiple_of(BLOCK_BYTES).min(len);
@@ -556,25 +550,47 @@ impl DiskFile {
     }
 
     /// Makes content and all metadata durable, in particular a reduced length.
-    pub(crate) fn sync_all(&self) -> Result<(), StorageError> {
+    pub(crate) fn sync_all(&self) -> Result<()> {
         self.disk.run(Operation::Sync, &self.path, "sync the file", || self.file.sync_all())
     }
 
     /// Gives the file another name in the same directory. Not durable until the directory is synced.
-    pub(crate) fn rename(&mut self, to: &Path) -> Result<(), StorageError> {
+    pub(crate) fn rename(&mut self, to: &Path) -> Result<()> {
         self.disk.rename(&self.path, to)?;
         to.clone_into(&mut self.path);
         Ok(())
     }
 }
 
+/// The result of an operation on a file; `None` when the file does not exist.
+pub(crate) fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// The paths of the files in a directory; none when it does not exist.
+pub(crate) fn list_directory(path: &Path) -> Result<Vec<PathBuf>> {
+    let failed = failed_to("list the directory", path);
+    let entries = if_exists(fs::read_dir(path)).map_err(failed)?;
+    entries.into_iter().flatten().map(|entry| Ok(entry.map_err(failed)?.path())).collect()
+}
+
+pub(crate) fn file_len(path: &Path) -> Result<u64> {
+    Ok(path.metadata().map_err(failed_to("stat the file", path))?.len())
+}
+
+/// Resolves the symbolic links of a path whose last components may not exist yet.
+pub(crate) fn resolve_path(path: &Path) -> PathBuf {
+    let resolve = |start| Some(fs::canonicalize(start).ok()?.join(path.strip_prefix(start).ok()?));
+    path.ancestors().find_map(resolve).unwrap_or_else(|| path.to_owned())
+}
+
 /// Reads a whole small file; `None` when it does not exist. A file of more than `len_max` bytes is damaged (`ENG-006`).
-pub(crate) fn read_small(path: &Path, len_max: u64) -> Result<Option<Vec<u8>>, StorageError> {
-    let failed = |source| StorageError::io("read the file", path, source);
-    let file = match File::open(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        result => result.map_err(failed)?,
-    };
+pub(crate) fn read_small(path: &Path, len_max: u64) -> Result<Option<Vec<u8>>> {
+    let failed = failed_to("read the file", path);
+    let Some(file) = if_exists(File::open(path)).map_err(failed)? else { return Ok(None) };
     let len = file.metadata().map_err(failed)?.len();
     if len > len_max {
         let message = format!("the file has {len} bytes, more than the maximum of {len_max}");

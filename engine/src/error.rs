@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use rustix::io::Errno;
 use vaylix_proto::Code;
 
+pub(crate) type Result<T, E = StorageError> = std::result::Result<T, E>;
+
 /// A failure of the storage: a stable code, what happened, where, and what to do about it.
 ///
 /// The `Display` form is one line with the message, the file, the byte offset and the advice; the code is
@@ -39,15 +41,9 @@ pub enum DiskErrorKind {
 impl StorageError {
     /// An error without a file and offset yet.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
-        Self(Box::new(Inner {
-            code,
-            message: message.into(),
-            file: None,
-            offset: None,
-            advice: None,
-            kind: None,
-            source: None,
-        }))
+        let message = message.into();
+        let inner = Inner { code, message, file: None, offset: None, advice: None, kind: None, source: None };
+        Self(Box::new(inner))
     }
 
     /// `what` failed on `file` with an error of the operating system (`ENG-002`). The advice follows from the error.
@@ -57,6 +53,16 @@ impl StorageError {
             .advise(advice(&source))
             .with_kind(if is_out_of_space(&source) { DiskErrorKind::NoSpace } else { DiskErrorKind::Other })
             .because(source)
+    }
+
+    /// The operation cannot be done with this file (`ENG-011`).
+    pub(crate) fn invalid(message: impl Into<String>, file: &Path) -> Self {
+        Self::new(Code::InvalidStorageOperation, message).in_file(file)
+    }
+
+    /// The log is malformed, or parts of it do not belong together (`ENG-014`).
+    pub(crate) fn malformed_log(message: impl Into<String>, file: &Path) -> Self {
+        Self::new(Code::WalDeserializationFailure, message).in_file(file)
     }
 
     /// Sets the kind of the disk error.
@@ -158,6 +164,17 @@ impl StorageError {
     pub fn advice(&self) -> Option<&str> {
         self.0.advice.as_deref()
     }
+}
+
+/// [`StorageError::io`] for `map_err`.
+pub(crate) fn failed_to(what: &str, file: &Path) -> impl Fn(io::Error) -> StorageError + Copy {
+    move |source| StorageError::io(what, file, source)
+}
+
+/// Refuses a file of another format version. The version follows the 8 magic bytes.
+pub(crate) fn check_version(name: &str, found: u32, supported: u32) -> Result<()> {
+    let message = || format!("{name} has format version {found}; this release supports version {supported}");
+    if found == supported { Ok(()) } else { Err(StorageError::newer_format(message()).at(8)) }
 }
 
 /// Whether the disk or a quota is full.

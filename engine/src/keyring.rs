@@ -49,7 +49,7 @@ use zeroize::Zeroizing;
 
 use crate::cursor::{Cursor, Truncated};
 use crate::disk::read_small;
-use crate::error::StorageError;
+use crate::error::{Result, StorageError, check_version};
 use crate::kek::{Kek, KekId};
 use crate::layout::DataDir;
 use crate::seal::{FileKey, SALT_BYTES, TAG_BYTES};
@@ -78,12 +78,10 @@ pub struct StorageKey {
 }
 
 impl StorageKey {
-    fn generate(now_ms: u64) -> Result<Self, StorageError> {
-        let mut tail = [0; 10];
+    fn generate(now_ms: u64) -> Result<Self> {
         let mut secret = Zeroizing::new([0; 32]);
-        fill_random(&mut tail)?;
         fill_random(&mut *secret)?;
-        let id = uuid::Builder::from_unix_timestamp_millis(now_ms, &tail).into_uuid();
+        let id = uuid::Builder::from_unix_timestamp_millis(now_ms, &random()?).into_uuid();
         Ok(Self { id, created_ms: now_ms, secret })
     }
 
@@ -122,7 +120,7 @@ impl Keyring {
     ///
     /// # Errors
     /// As there.
-    pub fn open_or_create(dir: &DataDir, now_ms: u64) -> Result<Self, StorageError> {
+    pub fn open_or_create(dir: &DataDir, now_ms: u64) -> Result<Self> {
         Self::open_or_create_with(dir, None, now_ms)
     }
 
@@ -131,7 +129,7 @@ impl Keyring {
     ///
     /// # Errors
     /// As [`open`](Self::open), and `ENG-009` for a keyring that is missing while encrypted files exist.
-    pub fn open_or_create_with(dir: &DataDir, kek: Option<Kek>, now_ms: u64) -> Result<Self, StorageError> {
+    pub fn open_or_create_with(dir: &DataDir, kek: Option<Kek>, now_ms: u64) -> Result<Self> {
         let path = dir.keyring();
         if let Some(keys) = read(dir, kek.as_ref())? {
             return Ok(Self { ring: RwLock::new(Ring { keys, kek }) });
@@ -141,12 +139,9 @@ impl Keyring {
             None => dir.find_log_file()?,
         };
         if let Some(sealed) = sealed {
-            return Err(StorageError::new(
-                Code::UnsupportedStorageFormat,
-                format!("the keyring is missing, but {} is encrypted with its keys", sealed.display()),
-            )
-            .in_file(&path)
-            .advise(
+            let message =
+                format!("the keyring is missing, but {} is encrypted with its keys", sealed.display());
+            return Err(StorageError::new(Code::UnsupportedStorageFormat, message).in_file(&path).advise(
                 "restore keyring.bin from a backup; to start without data, move the data directory away",
             ));
         }
@@ -162,20 +157,13 @@ impl Keyring {
     /// `ENG-008` when it is wrapped and `kek` is missing or another one, `ENG-011` when it is not wrapped and `kek` is
     /// given, `ENG-009` for an unknown format or version or a missing file, `ENG-007` for a damaged one, `ENG-006` for
     /// a malformed one, `ENG-002` for I/O.
-    pub fn open(dir: &DataDir, kek: Option<Kek>) -> Result<Self, StorageError> {
+    pub fn open(dir: &DataDir, kek: Option<Kek>) -> Result<Self> {
         let Some(keys) = read(dir, kek.as_ref())? else {
             return Err(StorageError::new(Code::UnsupportedStorageFormat, "the keyring is missing")
                 .in_file(&dir.keyring())
                 .advise(RESTORE));
         };
         Ok(Self { ring: RwLock::new(Ring { keys, kek }) })
-    }
-
-    /// A keyring with one given key that is not stored anywhere, to encrypt data that is sent between nodes.
-    #[must_use]
-    pub fn for_transfer(secret: [u8; 32]) -> Self {
-        let key = StorageKey { id: Uuid::nil(), created_ms: 0, secret: Zeroizing::new(secret) };
-        Self { ring: RwLock::new(Ring { keys: vec![Arc::new(key)], kek: None }) }
     }
 
     /// The key under which new files are encrypted.
@@ -213,12 +201,11 @@ impl Keyring {
     ///
     /// # Errors
     /// `ENG-011` when there are too many keys, `ENG-002` for I/O; the old key stays active then.
-    pub fn rotate(&self, dir: &DataDir, now_ms: u64) -> Result<Arc<StorageKey>, StorageError> {
+    pub fn rotate(&self, dir: &DataDir, now_ms: u64) -> Result<Arc<StorageKey>> {
         let mut ring = self.ring.write();
         if ring.keys.len() == KEYS_MAX {
             let message = format!("the keyring already holds {KEYS_MAX} keys");
-            return Err(StorageError::new(Code::InvalidStorageOperation, message)
-                .in_file(&dir.keyring())
+            return Err(StorageError::invalid(message, &dir.keyring())
                 .advise("keys are never deleted, because older files may need them: rotate less often"));
         }
         let key = Arc::new(StorageKey::generate(now_ms)?);
@@ -235,7 +222,7 @@ impl Keyring {
     ///
     /// # Errors
     /// `ENG-002` for I/O.
-    pub fn rewrap(&self, dir: &DataDir, kek: Option<Kek>) -> Result<(), StorageError> {
+    pub fn rewrap(&self, dir: &DataDir, kek: Option<Kek>) -> Result<()> {
         let mut ring = self.ring.write();
         let next = Ring { keys: ring.keys.clone(), kek };
         next.store(dir)?;
@@ -247,7 +234,7 @@ impl Keyring {
     ///
     /// # Errors
     /// As [`open`](Self::open).
-    pub(crate) fn check_file(&self, dir: &DataDir) -> Result<(), StorageError> {
+    pub(crate) fn check_file(&self, dir: &DataDir) -> Result<()> {
         let ring = self.ring.read();
         let refuse =
             |what| StorageError::new(Code::UnsupportedStorageFormat, what).in_file(&dir.keyring()).at(0);
@@ -261,12 +248,10 @@ impl Keyring {
     }
 
     /// The key of this id, or an error for `file`, which refers to it.
-    pub(crate) fn key_of(&self, id: Uuid, file: &Path) -> Result<Arc<StorageKey>, StorageError> {
+    pub(crate) fn key_of(&self, id: Uuid, file: &Path) -> Result<Arc<StorageKey>> {
         self.get(id).ok_or_else(|| {
-            StorageError::new(
-                Code::UnsupportedStorageFormat,
-                format!("encrypted with the unknown storage key {id}"),
-            )
+            let message = format!("encrypted with the unknown storage key {id}");
+            StorageError::new(Code::UnsupportedStorageFormat, message)
             .in_file(file)
             .advise(
                 "the file belongs to another data directory, or keyring.bin is older than the file: restore both from \
@@ -276,17 +261,21 @@ impl Keyring {
     }
 }
 
+/// Random bytes that are no secret.
+pub(crate) fn random<const N: usize>() -> Result<[u8; N]> {
+    let mut bytes = [0; N];
+    fill_random(&mut bytes).map(|()| bytes)
+}
+
 /// Fills the bytes from the operating system's source of randomness.
-pub(crate) fn fill_random(bytes: &mut [u8]) -> Result<(), StorageError> {
+fn fill_random(bytes: &mut [u8]) -> Result<()> {
     getrandom::fill(bytes).map_err(|error| {
-        StorageError::new(
-            Code::EncryptedStorageFailure,
-            format!("cannot read random bytes from the system: {error}"),
-        )
+        let message = format!("cannot read random bytes from the system: {error}");
+        StorageError::new(Code::EncryptedStorageFailure, message)
     })
 }
 
-fn read(dir: &DataDir, kek: Option<&Kek>) -> Result<Option<Vec<Arc<StorageKey>>>, StorageError> {
+fn read(dir: &DataDir, kek: Option<&Kek>) -> Result<Option<Vec<Arc<StorageKey>>>> {
     let path = dir.keyring();
     let advised = |error: StorageError| error.in_file(&path).or_advise(RESTORE);
     let Some(content) = read_small(&path, FILE_BYTES_MAX).map_err(advised)? else { return Ok(None) };
@@ -294,11 +283,11 @@ fn read(dir: &DataDir, kek: Option<&Kek>) -> Result<Option<Vec<Arc<StorageKey>>>
 }
 
 impl Ring {
-    fn store(&self, dir: &DataDir) -> Result<(), StorageError> {
+    fn store(&self, dir: &DataDir) -> Result<()> {
         dir.disk().replace(&dir.keyring(), &self.encode()?)
     }
 
-    fn encode(&self) -> Result<Zeroizing<Vec<u8>>, StorageError> {
+    fn encode(&self) -> Result<Zeroizing<Vec<u8>>> {
         let count = u32::try_from(self.keys.len()).expect("KEYS_MAX fits in 32 bits");
         // Allocated in full, so that no secret stays behind in a smaller buffer that was freed.
         let len = HEAD_BYTES + WRAPPING_BYTES + self.keys.len() * KEY_BYTES + 4;
@@ -315,8 +304,7 @@ impl Ring {
                 }
             }
             Some(kek) => {
-                let mut salt = [0; SALT_BYTES];
-                fill_random(&mut salt)?;
+                let salt: [u8; SALT_BYTES] = random()?;
                 out.extend_from_slice(&kek.id().0);
                 out.extend_from_slice(&salt);
                 for key in &self.keys {
@@ -345,10 +333,10 @@ impl StorageKey {
 }
 
 fn wrapping_key(kek: &Kek, salt: &[u8; SALT_BYTES]) -> FileKey {
-    FileKey::derive_from(kek.secret(), salt, PURPOSE, &[])
+    FileKey::derive(kek.secret(), salt, PURPOSE, &[])
 }
 
-fn decode(content: &mut [u8], kek: Option<&Kek>) -> Result<Vec<Arc<StorageKey>>, StorageError> {
+fn decode(content: &mut [u8], kek: Option<&Kek>) -> Result<Vec<Arc<StorageKey>>> {
     let total = content.len() as u64;
     let truncated =
         |_: Truncated| StorageError::new(Code::ManifestDeserializationFailure, "truncated keyring").at(total);
@@ -361,12 +349,7 @@ fn decode(content: &mut [u8], kek: Option<&Kek>) -> Result<Vec<Arc<StorageKey>>,
         return Err(StorageError::new(Code::ChecksumValidationFailure, message).at(body.len() as u64));
     }
     let mut cursor = Cursor::new(&body[MAGIC.len()..]);
-    let version = cursor.u32().map_err(truncated)?;
-    if version != VERSION {
-        let message =
-            format!("the keyring has format version {version}; this release supports version {VERSION}");
-        return Err(StorageError::newer_format(message).at(8));
-    }
+    check_version("the keyring", cursor.u32().map_err(truncated)?, VERSION)?;
     let protection: [u8; 16] = cursor.array().map_err(truncated)?;
     let count = cursor.u32().map_err(truncated)? as usize;
     let rest = cursor.rest().len();
@@ -388,8 +371,10 @@ fn decode(content: &mut [u8], kek: Option<&Kek>) -> Result<Vec<Arc<StorageKey>>,
              leave out --kek-file and VAYLIX_KEK",
         )),
         UNWRAPPED if rest != count * KEY_BYTES => Err(size_mismatch()),
-        UNWRAPPED => decode_keys(&body[HEAD_BYTES..], KEY_BYTES, &body[HEAD_BYTES + LABEL_BYTES..], KEY_BYTES)
-            .map_err(truncated),
+        UNWRAPPED => {
+            let keys = body[HEAD_BYTES..].chunks(KEY_BYTES).map(|key| key.split_at(LABEL_BYTES));
+            keys.map(|key| decode_key(key).map_err(truncated)).collect()
+        }
         WRAPPED if rest != WRAPPING_BYTES + count * KEY_BYTES => Err(size_mismatch()),
         WRAPPED => {
             let wrapped_under = KekId(cursor.array().map_err(truncated)?);
@@ -401,7 +386,8 @@ fn decode(content: &mut [u8], kek: Option<&Kek>) -> Result<Vec<Arc<StorageKey>>,
                 let message = "decryption failed: the keyring was modified";
                 StorageError::new(Code::EncryptedStorageFailure, message).at(associated.len() as u64)
             })?;
-            decode_keys(&associated[labels_at..], LABEL_BYTES, secrets, SECRET_BYTES).map_err(truncated)
+            let keys = associated[labels_at..].chunks(LABEL_BYTES).zip(secrets.chunks(SECRET_BYTES));
+            keys.map(|key| decode_key(key).map_err(truncated)).collect()
         }
         _ => {
             let message = "unsupported protection of the keyring";
@@ -411,47 +397,24 @@ fn decode(content: &mut [u8], kek: Option<&Kek>) -> Result<Vec<Arc<StorageKey>>,
 }
 
 /// The key-encryption key that was given, if it is the right one.
-fn unwrapping_kek(wrapped_under: KekId, given: Option<&Kek>) -> Result<&Kek, StorageError> {
-    let refuse = |message: String, advice: &str| {
-        Err(StorageError::new(Code::EncryptedStorageFailure, message).at(HEAD_BYTES as u64).advise(advice))
-    };
-    match given {
-        Some(given) if given.id() == wrapped_under => Ok(given),
-        Some(given) => refuse(
-            format!(
-                "the keyring is wrapped under the key-encryption key {wrapped_under}, but {} was given",
-                given.id()
-            ),
+fn unwrapping_kek(wrapped_under: KekId, given: Option<&Kek>) -> Result<&Kek> {
+    let (given, advice) = match given {
+        Some(given) if given.id() == wrapped_under => return Ok(given),
+        Some(given) => (
+            format!("but {}", given.id()),
             "give that key with --kek-file or VAYLIX_KEK; without it the data cannot be read",
         ),
-        None => refuse(
-            format!(
-                "the keyring is wrapped under the key-encryption key {wrapped_under}, and none was given"
-            ),
-            "give it with --kek-file or VAYLIX_KEK",
-        ),
-    }
+        None => ("and none".to_owned(), "give it with --kek-file or VAYLIX_KEK"),
+    };
+    let message =
+        format!("the keyring is wrapped under the key-encryption key {wrapped_under}, {given} was given");
+    Err(StorageError::new(Code::EncryptedStorageFailure, message).at(HEAD_BYTES as u64).advise(advice))
 }
 
-/// Decodes the keys. Labels and secrets are each at a fixed distance from the next.
-fn decode_keys(
-    labels: &[u8],
-    label_stride: usize,
-    secrets: &[u8],
-    secret_stride: usize,
-) -> Result<Vec<Arc<StorageKey>>, Truncated> {
-    labels
-        .chunks(label_stride)
-        .zip(secrets.chunks(secret_stride))
-        .map(|(label, secret)| {
-            let mut label = Cursor::new(label);
-            Ok(Arc::new(StorageKey {
-                id: Uuid::from_bytes(label.array()?),
-                created_ms: label.u64()?,
-                secret: Zeroizing::new(Cursor::new(secret).array()?),
-            }))
-        })
-        .collect()
+fn decode_key((label, secret): (&[u8], &[u8])) -> Result<Arc<StorageKey>, Truncated> {
+    let mut label = Cursor::new(label);
+    let (id, created_ms) = (Uuid::from_bytes(label.array()?), label.u64()?);
+    Ok(Arc::new(StorageKey { id, created_ms, secret: Zeroizing::new(Cursor::new(secret).array()?) }))
 }
 
 #[cfg(test)]

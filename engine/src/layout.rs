@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use vaylix_proto::Code;
 
-use crate::disk::{Disk, OnFailedSync, Operation, Probe, temporary};
-use crate::error::StorageError;
+use crate::disk::{Disk, OnFailedSync, Operation, Probe, list_directory, temporary};
+use crate::error::{Result, StorageError, failed_to};
 use crate::lock::{DirectoryLock, LockMode};
 
 /// A data directory that this process has locked: exclusively, unless it is opened read-only. Clones share the lock;
@@ -64,7 +64,7 @@ impl DataDir {
     /// # Errors
     /// `ENG-011` when another process has locked it, `ENG-010` when it contains the log of the public 0.9 release,
     /// `ENG-002` when it cannot be created.
-    pub fn open_or_create(root: impl Into<PathBuf>) -> Result<Self, StorageError> {
+    pub fn open_or_create(root: impl Into<PathBuf>) -> Result<Self> {
         Self::with_disk(root.into(), Disk::default())
     }
 
@@ -72,16 +72,13 @@ impl DataDir {
     ///
     /// # Errors
     /// `ENG-011` when another process has locked it or it has no keyring, `ENG-002` for I/O.
-    pub fn open_existing(root: impl Into<PathBuf>) -> Result<Self, StorageError> {
+    pub fn open_existing(root: impl Into<PathBuf>) -> Result<Self> {
         let root = root.into();
         let keyring = root.join("keyring.bin");
         if !keyring.exists() {
-            return Err(StorageError::new(
-                Code::InvalidStorageOperation,
-                "this is no data directory: there is no keyring in it",
-            )
-            .in_file(&keyring)
-            .advise("name the directory that a server was given as --data-dir"));
+            let message = "this is no data directory: there is no keyring in it";
+            return Err(StorageError::invalid(message, &keyring)
+                .advise("name the directory that a server was given as --data-dir"));
         }
         Self::open_or_create(root)
     }
@@ -91,7 +88,7 @@ impl DataDir {
     ///
     /// # Errors
     /// As [`open_or_create`](Self::open_or_create).
-    pub fn with_probe(root: impl Into<PathBuf>, probe: Arc<dyn Probe>) -> Result<Self, StorageError> {
+    pub fn with_probe(root: impl Into<PathBuf>, probe: Arc<dyn Probe>) -> Result<Self> {
         Self::with_disk(root.into(), Disk::with_probe(probe))
     }
 
@@ -101,13 +98,11 @@ impl DataDir {
     /// # Errors
     /// `ENG-011` when another process has locked it, or when it is not a data directory; `ENG-010` when it contains the
     /// log of the public 0.9 release; `ENG-002` when it does not exist or cannot be read.
-    pub fn read_only(root: impl Into<PathBuf>, mode: LockMode) -> Result<Self, StorageError> {
+    pub fn read_only(root: impl Into<PathBuf>, mode: LockMode) -> Result<Self> {
         let root = root.into();
-        let failed = |source: io::Error| StorageError::io("open the data directory", &root, source);
-        if !fs::metadata(&root)
-            .map_err(|source| failed(source).advise("name an existing data directory"))?
-            .is_dir()
-        {
+        let failed = failed_to("open the data directory", &root);
+        let metadata = fs::metadata(&root).map_err(failed);
+        if !metadata.map_err(|error| error.advise("name an existing data directory"))?.is_dir() {
             return Err(failed(io::ErrorKind::NotADirectory.into()));
         }
         refuse_legacy(&root)?;
@@ -116,14 +111,13 @@ impl DataDir {
         let dir = Self(Arc::new(Inner { root, disk, _lock: lock }));
         if !dir.keyring().exists() && dir.find_encrypted_file().is_none() && !dir.wal().exists() {
             let message = "invalid storage operation: there is no data in this directory";
-            return Err(StorageError::new(Code::InvalidStorageOperation, message)
-                .in_file(dir.root())
+            return Err(StorageError::invalid(message, dir.root())
                 .advise("name the directory that a server was given as --data-dir"));
         }
         Ok(dir)
     }
 
-    fn with_disk(root: PathBuf, disk: Disk) -> Result<Self, StorageError> {
+    fn with_disk(root: PathBuf, disk: Disk) -> Result<Self> {
         refuse_legacy(&root)?;
         disk.create_directory(&root)?;
         let lock = DirectoryLock::acquire(&root.join("LOCK"))?;
@@ -141,7 +135,7 @@ impl DataDir {
 
     /// Removes the temporary files of interrupted replacements: that of a snapshot can be large, and may be what fills
     /// the disk.
-    fn clear_leftovers(&self) -> Result<(), StorageError> {
+    fn clear_leftovers(&self) -> Result<()> {
         for path in [self.keyring(), self.vote(), self.snapshot(), self.manifest()] {
             let leftover = temporary(&path);
             if leftover.exists() {
@@ -225,20 +219,9 @@ impl DataDir {
     }
 
     /// A file of the log; `None` when there are only temporary ones.
-    pub(crate) fn find_log_file(&self) -> Result<Option<PathBuf>, StorageError> {
-        let wal = self.wal();
-        let failed = |source| StorageError::io("list the directory", &wal, source);
-        let entries = match fs::read_dir(&wal) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            entries => entries.map_err(failed)?,
-        };
-        for entry in entries {
-            let path = entry.map_err(failed)?.path();
-            if path.extension().is_some_and(|extension| extension == "wal" || extension == "bin") {
-                return Ok(Some(path));
-            }
-        }
-        Ok(None)
+    pub(crate) fn find_log_file(&self) -> Result<Option<PathBuf>> {
+        let is_of_log = |path: &PathBuf| path.extension().is_some_and(|end| end == "wal" || end == "bin");
+        Ok(list_directory(&self.wal())?.into_iter().find(is_of_log))
     }
 
     pub(crate) fn disk(&self) -> &Disk {
@@ -248,7 +231,7 @@ impl DataDir {
 
 /// Rejects a directory with the single-file log of the public 0.9 release: this release cannot read it, and a new log
 /// beside it would hide it.
-fn refuse_legacy(root: &Path) -> Result<(), StorageError> {
+fn refuse_legacy(root: &Path) -> Result<()> {
     let path = root.join("wal.log");
     if !path.exists() {
         return Ok(());

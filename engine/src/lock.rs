@@ -13,9 +13,9 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use rustix::io::Errno;
-use vaylix_proto::Code;
 
-use crate::error::StorageError;
+use crate::disk::if_exists;
+use crate::error::{Result, StorageError};
 
 /// The maximum number of bytes read from the lock file, which contains a process id.
 const HOLDER_BYTES_MAX: u64 = 64;
@@ -42,21 +42,12 @@ impl DirectoryLock {
     ///
     /// # Errors
     /// `ENG-011` when another process, or this one, has the lock; `ENG-002` when the file cannot be created.
-    pub fn acquire(path: &Path) -> Result<Self, StorageError> {
+    pub fn acquire(path: &Path) -> Result<Self> {
         let failed = |source| failed(path, source);
-        let mut file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .mode(0o600)
-            .open(path)
-            .map_err(failed)?;
-        match file.try_lock() {
-            Ok(()) => {}
-            Err(TryLockError::Error(source)) => return Err(failed(source)),
-            Err(TryLockError::WouldBlock) => return Err(in_use(&file, path)),
-        }
+        let opened =
+            OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path);
+        let mut file = opened.map_err(failed)?;
+        lock(&file, path, LockMode::Exclusive)?;
         // The old content is overwritten, not truncated first: on a full disk its block might not be available again.
         let holder = format!("process {}\n", std::process::id());
         let written = file.write_all(holder.as_bytes()).and_then(|()| file.set_len(holder.len() as u64));
@@ -69,27 +60,24 @@ impl DirectoryLock {
     ///
     /// # Errors
     /// `ENG-011` when another process has a lock that excludes this one, `ENG-002` when the file cannot be read.
-    pub fn acquire_existing(path: &Path, mode: LockMode) -> Result<Option<Self>, StorageError> {
+    pub fn acquire_existing(path: &Path, mode: LockMode) -> Result<Option<Self>> {
         let failed = |source| failed(path, source);
         // Over NFS, only a file that is open for writing can be locked exclusively.
         let writable = match mode {
             LockMode::Shared => None,
             LockMode::Exclusive => OpenOptions::new().read(true).write(true).open(path).ok(),
         };
-        let file = match writable.map_or_else(|| File::open(path), Ok) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            result => result.map_err(failed)?,
-        };
-        let taken = match mode {
-            LockMode::Shared => file.try_lock_shared(),
-            LockMode::Exclusive => file.try_lock(),
-        };
-        match taken {
-            Ok(()) => Ok(Some(Self { _file: file })),
-            Err(TryLockError::Error(source)) => Err(failed(source)),
-            Err(TryLockError::WouldBlock) => Err(in_use(&file, path)),
-        }
+        let opened = if_exists(writable.map_or_else(|| File::open(path), Ok)).map_err(failed)?;
+        opened.map(|file| lock(&file, path, mode).map(|()| Self { _file: file })).transpose()
     }
+}
+
+fn lock(file: &File, path: &Path, mode: LockMode) -> Result<()> {
+    let taken = if mode == LockMode::Shared { file.try_lock_shared() } else { file.try_lock() };
+    taken.map_err(|error| match error {
+        TryLockError::Error(source) => failed(path, source),
+        TryLockError::WouldBlock => in_use(file, path),
+    })
 }
 
 fn failed(path: &Path, source: io::Error) -> StorageError {
@@ -111,16 +99,16 @@ fn in_use(file: &File, path: &Path) -> StorageError {
     // The process id is only informative: without it the error is the same.
     let known = file.take(HOLDER_BYTES_MAX).read_to_string(&mut holder).is_ok() && !holder.is_empty();
     let holder = if known { holder.trim() } else { "process unknown" };
-    StorageError::new(
-        Code::InvalidStorageOperation,
-        format!("the data directory is in use by another running server ({holder}) or offline tool"),
-    )
-    .in_file(path)
-    .advise("stop that server or choose another data directory; the lock ends with its process")
+    let message =
+        format!("the data directory is in use by another running server ({holder}) or offline tool");
+    StorageError::invalid(message, path)
+        .advise("stop that server or choose another data directory; the lock ends with its process")
 }
 
 #[cfg(test)]
 mod tests {
+    use vaylix_proto::Code;
+
     use super::*;
 
     #[test]

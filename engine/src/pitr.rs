@@ -17,15 +17,15 @@ use std::path::{Component, Path, PathBuf};
 use vaylix_proto::Code;
 
 use crate::content::Content;
-use crate::disk::{Disk, read_small};
-use crate::error::StorageError;
+use crate::disk::{Disk, list_directory, read_small, resolve_path};
+use crate::error::{Result, StorageError, failed_to};
 use crate::keyring::Keyring;
 use crate::layout::DataDir;
 use crate::progress::Progress;
 use crate::sequence::Sequence;
 use crate::snapshot;
 use crate::state::{State, StateView};
-use crate::wal::{ReadOnlyLog, Record, RecordId};
+use crate::wal::{ReadOnlyLog, RecordId};
 pub(crate) use recovery_window::PitrSource;
 pub use recovery_window::RecoveryWindow;
 
@@ -68,14 +68,9 @@ pub fn rebuild(
     keyring: &Keyring,
     content: &impl Content,
     target: RecoveryTarget,
-) -> Result<RestoredState, StorageError> {
+) -> Result<RestoredState> {
     let log = ReadOnlyLog::open_up_to_damage(dir, keyring)?;
-    // To check the snapshot against the manifest.
-    snapshot::covered(dir, keyring)?;
-    let listing = snapshot::list(dir)?;
-    for error in &listing.unreadable {
-        tracing::warn!(%error, "cannot read older snapshot");
-    }
+    let listing = snapshot::list_checked(dir, keyring)?;
     let source = PitrSource { keyring, content, listing: &listing, log: &log };
     let base = source.base(target)?;
     let (mut state, mut last) = match &base {
@@ -113,9 +108,16 @@ pub fn rebuild(
             return Err(unavailable(message));
         }
         for record in &records {
-            if !apply(&mut state, content, target, record).map_err(|error| error.in_file(&dir.wal()))? {
-                later = Some(record.time_ms);
-                break 'log;
+            let at = Sequence::new(record.id.index).expect("records are numbered from 1");
+            match content.batch(record).map_err(|error| error.in_file(&dir.wal()))? {
+                // Records without operations have the time of one node's clock, which may differ from that of the batches.
+                Some(_) if matches!(target, RecoveryTarget::TimestampMs(wanted) if record.time_ms > wanted) =>
+                {
+                    later = Some(record.time_ms);
+                    break 'log;
+                }
+                Some(batch) => drop(state.apply(at, &batch)),
+                None => state.skip(at),
             }
             last = Some(record.id);
             next += 1;
@@ -136,7 +138,7 @@ pub fn rebuild(
             None => source.refuse_damage()?,
         }
     }
-    if let Some(damage) = log.damage() {
+    if let Some(damage) = &log.damage {
         tracing::warn!(
             error = %damage, last = end,
             "WAL is damaged after the restore point; the restored data is intact"
@@ -149,25 +151,6 @@ pub fn rebuild(
         }
         (None, RecoveryTarget::TimestampMs(_)) => Err(unavailable("the log is empty".to_owned())),
     }
-}
-
-/// Applies a record unless it is later than the target. Returns whether it did.
-fn apply(
-    state: &mut State,
-    content: &impl Content,
-    target: RecoveryTarget,
-    record: &Record,
-) -> Result<bool, StorageError> {
-    let at = Sequence::new(record.id.index).expect("records are numbered from 1");
-    match content.batch(record)? {
-        // Records without operations have the time of one node's clock, which may differ from that of the batches.
-        Some(_) if matches!(target, RecoveryTarget::TimestampMs(wanted) if record.time_ms > wanted) => {
-            return Ok(false);
-        }
-        Some(batch) => drop(state.apply(at, &batch)),
-        None => state.skip(at),
-    }
-    Ok(true)
 }
 
 fn unavailable(detail: String) -> StorageError {
@@ -193,12 +176,12 @@ impl Target {
     /// # Errors
     /// `ENG-011` when `path` is the source or inside of it, is not empty, or the temporary directory of an interrupted
     /// restore exists; `ENG-002` for I/O.
-    pub fn prepare(source: &DataDir, path: &Path) -> Result<Self, StorageError> {
-        let given = std::path::absolute(path).map_err(|source| StorageError::io("find", path, source))?;
+    pub fn prepare(source: &DataDir, path: &Path) -> Result<Self> {
+        let given = std::path::absolute(path).map_err(failed_to("find", path))?;
         let path = resolve_path(&given);
         let refuse = |what: &str, file: &Path, advice: &str| {
             let message = format!("invalid storage operation: {what}");
-            Err(StorageError::new(Code::InvalidStorageOperation, message).in_file(file).advise(advice))
+            Err(StorageError::invalid(message, file).advise(advice))
         };
         let Some(name) = path.file_name() else {
             return refuse("the target directory cannot be created", &path, "name a new directory");
@@ -219,10 +202,10 @@ impl Target {
         let mut hidden = std::ffi::OsString::from(".");
         hidden.push(name);
         hidden.push(".restoring");
-        let found = list(&path)?;
-        let path_exists = found.is_some();
+        let found = list_directory(&path)?;
+        let path_exists = path.exists();
         let temporary_path = if path_exists { path.join(&hidden) } else { parent.join(&hidden) };
-        if found.into_iter().flatten().any(|name| name != LOST_AND_FOUND && name != hidden) {
+        if found.iter().any(|file| !file.ends_with(LOST_AND_FOUND) && *file != temporary_path) {
             return refuse("the target directory is not empty", &path, "name a new directory");
         }
         if fs::symlink_metadata(&temporary_path).is_ok() {
@@ -249,7 +232,7 @@ impl Target {
     ///
     /// # Errors
     /// `ENG-002` for I/O: the directory is removed then.
-    pub fn publish(mut self) -> Result<(), StorageError> {
+    pub fn publish(mut self) -> Result<()> {
         let disk = Disk::default();
         if !self.path_exists {
             disk.rename(&self.temporary_path, &self.path)?;
@@ -257,39 +240,18 @@ impl Target {
             return disk.sync_directory(self.path.parent().expect("it was made in one"));
         }
         let keyring = self.dir.keyring();
-        let keyring = keyring.file_name().expect("it is a file");
-        for name in list(&self.temporary_path)?.into_iter().flatten().filter(|name| name != keyring) {
-            disk.rename(&self.temporary_path.join(&name), &self.path.join(&name))?;
+        let move_up =
+            |file: &Path| disk.rename(file, &self.path.join(file.file_name().expect("it is a file")));
+        for file in list_directory(&self.temporary_path)?.iter().filter(|file| **file != keyring) {
+            move_up(file)?;
         }
         disk.sync_directory(&self.path)?;
-        disk.rename(&self.temporary_path.join(keyring), &self.path.join(keyring))?;
+        move_up(&keyring)?;
         self.published = true;
         disk.sync_directory(&self.path)?;
         let removed = fs::remove_dir(&self.temporary_path);
-        removed.map_err(|source| StorageError::io("remove the directory", &self.temporary_path, source))
+        removed.map_err(failed_to("remove the directory", &self.temporary_path))
     }
-}
-
-/// The names in a directory, or `None` when it does not exist.
-fn list(path: &Path) -> Result<Option<Vec<std::ffi::OsString>>, StorageError> {
-    let failed = |source| StorageError::io("list the directory", path, source);
-    match fs::read_dir(path) {
-        Ok(entries) => {
-            entries.map(|entry| Ok(entry.map_err(failed)?.file_name())).collect::<Result<_, _>>().map(Some)
-        }
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(failed(error)),
-    }
-}
-
-/// Resolves the symbolic links of a path whose last components may not exist yet.
-fn resolve_path(path: &Path) -> PathBuf {
-    for existing in path.ancestors() {
-        if let (Ok(real), Ok(rest)) = (fs::canonicalize(existing), path.strip_prefix(existing)) {
-            return real.join(rest);
-        }
-    }
-    path.to_owned()
 }
 
 impl Drop for Target {

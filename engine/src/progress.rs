@@ -45,10 +45,7 @@ impl ProgressTracker {
 
 /// One long operation.
 pub struct Progress {
-    what: &'static str,
-    unit: &'static str,
-    done: u64,
-    total: u64,
+    step: Step,
     last_logged: Instant,
     tracker: Option<ProgressTracker>,
 }
@@ -67,7 +64,7 @@ impl Progress {
     }
 
     fn new(what: &'static str, unit: &'static str, total: u64) -> Self {
-        Self { what, unit, done: 0, total, last_logged: Instant::now(), tracker: None }
+        Self { step: Step { what, unit, done: 0, total }, last_logged: Instant::now(), tracker: None }
     }
 
     /// Also updates `tracker` from now on.
@@ -80,23 +77,23 @@ impl Progress {
 
     fn update_tracker(&self) {
         if let Some(tracker) = &self.tracker {
-            let Self { what, unit, done, total, .. } = *self;
-            *tracker.0.lock() = Some(Step { what, unit, done, total });
+            *tracker.0.lock() = Some(self.step);
         }
     }
 
     /// Adds to what is done.
     pub fn advance(&mut self, by: u64) {
-        self.reach(self.done + by);
+        self.reach(self.step.done + by);
     }
 
     /// Sets how much is done in total.
     pub fn reach(&mut self, done: u64) {
-        self.done = done;
+        self.step.done = done;
         self.update_tracker();
         if self.last_logged.elapsed() >= LOG_INTERVAL {
             self.last_logged = Instant::now();
-            tracing::info!(target: TARGET, "{}: {done} of {} {}", self.what, self.total, self.unit);
+            let Step { what, unit, total, .. } = self.step;
+            tracing::info!(target: TARGET, "{what}: {done} of {total} {unit}");
         }
     }
 }

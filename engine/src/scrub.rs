@@ -7,11 +7,11 @@
 //! are still checked.
 
 use std::ops::ControlFlow;
-
-use vaylix_proto::Code;
+use std::path::Path;
 
 use crate::content::Content;
-use crate::error::StorageError;
+use crate::disk::file_len;
+use crate::error::{Result, StorageError};
 use crate::keyring::Keyring;
 use crate::layout::DataDir;
 use crate::wal::Wal;
@@ -40,13 +40,23 @@ pub struct Scrubbed {
     pub records: u64,
 }
 
+impl dyn Watch + '_ {
+    /// The value of a check, or `None` after its finding has been reported.
+    pub(crate) fn report<T>(&mut self, checked: Result<T>) -> Option<T> {
+        checked.map_err(|finding| self.found(finding)).ok()
+    }
+
+    /// Advances by a file that has been read as a whole.
+    pub(crate) fn advance_by_file(&mut self, path: &Path) -> ControlFlow<()> {
+        self.advance(file_len(path).unwrap_or(0))
+    }
+}
+
 /// The approximate number of bytes to read.
 fn total_bytes(dir: &DataDir, wal: &Wal) -> u64 {
-    let small = [dir.keyring(), dir.vote(), dir.manifest(), dir.wal_origin()];
-    let len = |path: &std::path::Path| path.metadata().map_or(0, |metadata| metadata.len());
-    let small: u64 = small.iter().map(|path| len(path)).sum();
-    let snapshots: u64 = snapshot::files(dir).unwrap_or_default().iter().map(|path| len(path)).sum();
-    small + snapshots + wal.stats().size_bytes
+    let mut files = snapshot::files(dir).unwrap_or_default();
+    files.extend([dir.keyring(), dir.vote(), dir.manifest(), dir.wal_origin()]);
+    files.iter().map(|path| file_len(path).unwrap_or(0)).sum::<u64>() + wal.stats().size_bytes
 }
 
 /// Reads all files of the node: keyring, vote, manifest, all snapshots and all segments; of the active segment, what
@@ -61,47 +71,21 @@ pub fn scrub(
     observer: &mut dyn Watch,
 ) -> ControlFlow<(), Scrubbed> {
     observer.begin(total_bytes(dir, wal));
-    let has_vote = check_small_files(dir, keyring, content, observer)?;
+    observer.report(keyring.check_file(dir));
+    observer.advance_by_file(&dir.keyring())?;
+    let vote = observer.report(vote::load(dir, keyring));
+    if let Some(Some(vote)) = &vote {
+        observer.report(content.check_vote(vote).map_err(|error| error.in_file(&dir.vote()).at(0)));
+    }
+    let is_vote_missing = vote == Some(None);
+    observer.advance_by_file(&dir.vote())?;
     let snapshots = snapshot::scrub(dir, keyring, content, observer)?;
     let mut check = |record: &crate::wal::Record| content.batch(record).map(|_| ());
     let log = wal.scrub(dir, keyring, &mut check, observer)?;
-    if !has_vote && (snapshots > 0 || log.records > 0) {
-        let message = "checksum validation failed for the vote: it is missing, but log or snapshot are there";
-        observer.found(
-            StorageError::new(Code::ChecksumValidationFailure, message).in_file(&dir.vote()).at(0).advise(
-                "restore vote.bin, or rebuild this node from another one (move the directory away and start again: the node gets everything from its leader)",
-            ),
-        );
+    if is_vote_missing && (snapshots > 0 || log.records > 0) {
+        observer.found(vote::missing(dir).at(0));
     }
-    ControlFlow::Continue(Scrubbed { snapshots, segments: log.segments, records: log.records })
-}
-
-/// Checks the files that are always replaced as a whole. Returns whether there is a vote.
-fn check_small_files(
-    dir: &DataDir,
-    keyring: &Keyring,
-    content: &impl Content,
-    observer: &mut dyn Watch,
-) -> ControlFlow<(), bool> {
-    let len = |path: &std::path::Path| path.metadata().map_or(0, |metadata| metadata.len());
-    if let Err(finding) = keyring.check_file(dir) {
-        observer.found(finding);
-    }
-    observer.advance(len(&dir.keyring()))?;
-    let vote = vote::load(dir, keyring).and_then(|vote| {
-        let check =
-            |vote: &Vec<u8>| content.check_vote(vote).map_err(|error| error.in_file(&dir.vote()).at(0));
-        vote.as_ref().map(check).transpose()
-    });
-    let has_vote = match vote {
-        Ok(vote) => vote.is_some(),
-        Err(finding) => {
-            observer.found(finding);
-            true
-        }
-    };
-    observer.advance(len(&dir.vote()))?;
-    ControlFlow::Continue(has_vote)
+    ControlFlow::Continue(Scrubbed { snapshots, ..log })
 }
 
 #[cfg(test)]

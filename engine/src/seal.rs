@@ -13,8 +13,6 @@ use hkdf::Hkdf;
 use sha2::Sha256;
 use zeroize::Zeroizing;
 
-use crate::keyring::StorageKey;
-
 /// Bytes of salt in the header of a file.
 pub(crate) const SALT_BYTES: usize = 32;
 /// Bytes that encryption adds to the plaintext.
@@ -29,17 +27,7 @@ pub(crate) struct FileKey(Aes256Gcm);
 
 impl FileKey {
     /// Derives the key of the file with this salt and header; `purpose` is the kind of file.
-    pub(crate) fn derive(key: &StorageKey, salt: &[u8; SALT_BYTES], purpose: &[u8], header: &[u8]) -> Self {
-        Self::derive_from(key.secret(), salt, purpose, header)
-    }
-
-    /// The same from a secret that is not a storage key.
-    pub(crate) fn derive_from(
-        secret: &[u8; 32],
-        salt: &[u8; SALT_BYTES],
-        purpose: &[u8],
-        header: &[u8],
-    ) -> Self {
+    pub(crate) fn derive(secret: &[u8; 32], salt: &[u8; SALT_BYTES], purpose: &[u8], header: &[u8]) -> Self {
         let mut derived = Zeroizing::new([0; 32]);
         Hkdf::<Sha256>::new(Some(salt), secret)
             .expand_multi_info(&[purpose, header], &mut *derived)
@@ -64,13 +52,9 @@ impl FileKey {
         sealed: &'a mut [u8],
     ) -> Result<&'a mut [u8], NotAuthentic> {
         let (buffer, tag) = sealed.split_last_chunk_mut::<TAG_BYTES>().ok_or(NotAuthentic)?;
+        let (content, tag) = (InOutBuf::from(&mut *buffer), Tag::from(*tag));
         self.0
-            .decrypt_inout_detached(
-                &nonce(counter),
-                associated,
-                InOutBuf::from(&mut *buffer),
-                &Tag::from(*tag),
-            )
+            .decrypt_inout_detached(&nonce(counter), associated, content, &tag)
             .map_err(|_| NotAuthentic)?;
         Ok(buffer)
     }

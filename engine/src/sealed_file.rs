@@ -21,8 +21,8 @@ use vaylix_proto::Code;
 
 use crate::cursor::{Cursor, Truncated};
 use crate::disk::{Disk, read_small};
-use crate::error::StorageError;
-use crate::keyring::{Keyring, fill_random};
+use crate::error::{Result, StorageError, check_version};
+use crate::keyring::{Keyring, random};
 use crate::seal::{FileKey, SALT_BYTES, TAG_BYTES};
 
 const VERSION: u32 = 1;
@@ -41,32 +41,22 @@ pub(crate) struct Kind {
 
 impl Kind {
     /// Replaces the file, durably.
-    pub(crate) fn store(
-        &self,
-        disk: &Disk,
-        path: &Path,
-        keyring: &Keyring,
-        payload: &[u8],
-    ) -> Result<(), StorageError> {
+    pub(crate) fn store(&self, disk: &Disk, path: &Path, keyring: &Keyring, payload: &[u8]) -> Result<()> {
         let len = u32::try_from(payload.len()).ok().filter(|len| *len as usize <= PAYLOAD_BYTES_MAX);
         let len = len.ok_or_else(|| {
-            let message = format!(
-                "{} has {} bytes, more than the maximum of {PAYLOAD_BYTES_MAX}",
-                self.name,
-                payload.len()
-            );
-            StorageError::new(Code::InvalidStorageOperation, message).in_file(path)
+            let (name, len) = (self.name, payload.len());
+            let message = format!("{name} has {len} bytes, more than the maximum of {PAYLOAD_BYTES_MAX}");
+            StorageError::invalid(message, path)
         })?;
         let key = keyring.active();
-        let mut salt = [0; SALT_BYTES];
-        fill_random(&mut salt)?;
+        let salt: [u8; SALT_BYTES] = random()?;
         let mut out = Vec::with_capacity(HEADER_BYTES + payload.len() + TAG_BYTES + 4);
         out.extend_from_slice(self.magic);
         out.extend_from_slice(&VERSION.to_le_bytes());
         out.extend_from_slice(key.id().as_bytes());
         out.extend_from_slice(&salt);
         out.extend_from_slice(&len.to_le_bytes());
-        let file_key = FileKey::derive(&key, &salt, self.name.as_bytes(), &out);
+        let file_key = FileKey::derive(key.secret(), &salt, self.name.as_bytes(), &out);
         out.extend_from_slice(payload);
         file_key.seal(0, &[], &mut out, HEADER_BYTES);
         let checksum = crc32fast::hash(&out);
@@ -75,18 +65,15 @@ impl Kind {
     }
 
     /// Reads the file; `None` when it does not exist.
-    pub(crate) fn load(&self, path: &Path, keyring: &Keyring) -> Result<Option<Vec<u8>>, StorageError> {
+    pub(crate) fn load(&self, path: &Path, keyring: &Keyring) -> Result<Option<Vec<u8>>> {
         let payload = read_small(path, FILE_BYTES_MAX).and_then(|content| {
             content.map(|mut content| self.decode(&mut content, path, keyring)).transpose()
         });
-        payload.map_err(|error| match error.advice() {
-            Some(_) => error,
-            None => error.in_file(path).advise(self.advice),
-        })
+        payload.map_err(|error| error.in_file(path).or_advise(self.advice))
     }
 
     /// The storage key under which the file is encrypted, and the length of the file; `None` when it does not exist.
-    pub(crate) fn key_and_size(&self, path: &Path) -> Result<Option<(Uuid, u64)>, StorageError> {
+    pub(crate) fn key_and_size(&self, path: &Path) -> Result<Option<(Uuid, u64)>> {
         let Some(content) = read_small(path, FILE_BYTES_MAX)? else { return Ok(None) };
         let mut cursor = Cursor::new(content.get(self.magic.len() + 4..).unwrap_or_default());
         let key_id = cursor.array().map_err(|_| {
@@ -96,7 +83,7 @@ impl Kind {
         Ok(Some((Uuid::from_bytes(key_id), content.len() as u64)))
     }
 
-    fn decode(&self, content: &mut [u8], path: &Path, keyring: &Keyring) -> Result<Vec<u8>, StorageError> {
+    fn decode(&self, content: &mut [u8], path: &Path, keyring: &Keyring) -> Result<Vec<u8>> {
         let name = self.name;
         let total = content.len() as u64;
         let truncated = |_: Truncated| {
@@ -112,12 +99,7 @@ impl Kind {
         }
         let (header, sealed) = body.split_at_mut_checked(HEADER_BYTES).ok_or(Truncated).map_err(truncated)?;
         let mut cursor = Cursor::new(&header[self.magic.len()..]);
-        let version = cursor.u32().map_err(truncated)?;
-        if version != VERSION {
-            let message =
-                format!("{name} has format version {version}; this release supports version {VERSION}");
-            return Err(StorageError::newer_format(message).in_file(path).at(8));
-        }
+        check_version(name, cursor.u32().map_err(truncated)?, VERSION)?;
         let key_id = Uuid::from_bytes(cursor.array().map_err(truncated)?);
         let salt = cursor.array().map_err(truncated)?;
         let len = cursor.u32().map_err(truncated)? as usize;
@@ -126,8 +108,9 @@ impl Kind {
             return Err(StorageError::new(Code::ManifestDeserializationFailure, message).at(60));
         }
         let key = keyring.key_of(key_id, path)?;
-        let opened =
-            FileKey::derive(&key, &salt, name.as_bytes(), header).open(0, &[], sealed).map_err(|_| {
+        let opened = FileKey::derive(key.secret(), &salt, name.as_bytes(), header)
+            .open(0, &[], sealed)
+            .map_err(|_| {
                 let message = format!("decryption failed: {name} was modified");
                 StorageError::new(Code::EncryptedStorageFailure, message).at(HEADER_BYTES as u64)
             })?;

@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use uuid::Uuid;
-use vaylix_proto::Code;
 
 use crate::content::Content;
-use crate::error::StorageError;
+use crate::disk::file_len;
+use crate::error::{Result, StorageError};
 use crate::keyring::Keyring;
 use crate::layout::DataDir;
 use crate::pitr::{PitrSource, RecoveryWindow};
 use crate::progress::Progress;
 use crate::snapshot::{self, Listing, SnapshotFile};
+use crate::vote;
 use crate::wal::{self, ReadOnlyLog, Record, SegmentInfo, TornTail};
-use crate::{sealed_file, vote};
 
 /// The version of the layout and formats of a data directory as a whole.
 pub const STORAGE_FORMAT_VERSION: u32 = 1;
@@ -59,13 +59,8 @@ pub struct Verified {
 ///
 /// # Errors
 /// As for the start of a server, except for damage in what is not read.
-pub fn inspect(dir: &DataDir, keyring: &Keyring, content: &impl Content) -> Result<Inspection, StorageError> {
-    // To check the snapshot against the manifest.
-    snapshot::covered(dir, keyring)?;
-    let listing = snapshot::list(dir)?;
-    for error in &listing.unreadable {
-        tracing::warn!(%error, "cannot read older snapshot");
-    }
+pub fn inspect(dir: &DataDir, keyring: &Keyring, content: &impl Content) -> Result<Inspection> {
+    let listing = snapshot::list_checked(dir, keyring)?;
     let log = ReadOnlyLog::open_up_to_damage(dir, keyring)?;
     build_inspection(keyring, content, listing, log)
 }
@@ -78,21 +73,23 @@ const OLDER_ADVICE: &str = "only point-in-time recovery between this snapshot an
 ///
 /// # Errors
 /// The first damage that is found, with code, file and offset: anything that would stop a server or a restore.
-pub fn verify(dir: &DataDir, keyring: &Keyring, content: &impl Content) -> Result<Verified, StorageError> {
+pub fn verify(dir: &DataDir, keyring: &Keyring, content: &impl Content) -> Result<Verified> {
     // In the order of a start, so that damage is reported with the same code.
     let vote = vote::load(dir, keyring)?;
     snapshot::covered(dir, keyring)?;
-    wal::check_purge_marker(dir, keyring)?;
-    let mut sizes = Sizes::default();
-    sizes.by_key.extend(keyring.keys().iter().map(|key| (key.id(), 0)));
+    wal::load_purge_marker(dir, keyring)?;
+    let mut bytes_by_key: BTreeMap<_, _> = keyring.keys().iter().map(|key| (key.id(), 0)).collect();
+    let mut count = |key, bytes: u64| *bytes_by_key.entry(key).or_default() += bytes;
     for (kind, path) in [
         (&vote::KIND, dir.vote()),
         (&snapshot::MANIFEST, dir.manifest()),
         (&wal::PURGE_MARKER, dir.wal_origin()),
     ] {
-        sizes.small_file(kind, &path)?;
+        if let Some((key, bytes)) = kind.key_and_size(&path)? {
+            count(key, bytes);
+        }
     }
-    sizes.bytes += dir.keyring().metadata().map_err(|source| stat_error(dir, source))?.len();
+    let keyring_bytes = file_len(&dir.keyring())?;
     if let Some(vote) = &vote {
         content.check_vote(vote).map_err(|error| error.in_file(&dir.vote()).at(0))?;
     }
@@ -110,7 +107,7 @@ pub fn verify(dir: &DataDir, keyring: &Keyring, content: &impl Content) -> Resul
         let reader = snapshot::open_file(&listed.path, keyring).map_err(advise)?;
         content.check_head(&reader.head()).map_err(|error| advise(error.in_file(&listed.path).at(0)))?;
         snapshot::read_state(reader, &mut progress).map_err(advise)?;
-        sizes.add(listed.key_id, listed.size_bytes);
+        count(listed.key_id, listed.size_bytes);
     }
 
     let mut records = 0;
@@ -119,53 +116,24 @@ pub fn verify(dir: &DataDir, keyring: &Keyring, content: &impl Content) -> Resul
         content.batch(record).map(|_| ())
     };
     let log = ReadOnlyLog::open(dir, keyring, 0, &mut visit)?;
-    for segment in log.segments() {
-        sizes.add(segment.key_id, segment.size_bytes);
+    for segment in &log.segments {
+        count(segment.key_id, segment.size_bytes);
     }
     let last = listing.last.as_ref().and_then(|listed| listed.last);
     if vote.is_none() && (last.is_some() || log.last_id().is_some()) {
-        let message = "checksum validation failed for the vote: it is missing, but log or snapshot are there";
-        return Err(StorageError::new(Code::ChecksumValidationFailure, message).in_file(&dir.vote()).advise(
-            "restore vote.bin, or rebuild this node from another one (move the directory away and start again: the node gets everything from its leader)",
-        ));
+        return Err(vote::missing(dir));
     }
     let covered = last.map_or(0, |last| last.index);
     if let Some(purged) = log.purged().filter(|purged| purged.index > covered) {
         let message =
             format!("the log begins after entry {}, but the snapshot ends with {covered}", purged.index);
-        return Err(StorageError::new(Code::WalDeserializationFailure, message)
-            .in_file(&dir.snapshot())
-            .advise(
-                "the snapshot was lost or replaced by an older one: restore it, or the whole directory",
-            ));
+        return Err(StorageError::malformed_log(message, &dir.snapshot()).advise(
+            "the snapshot was lost or replaced by an older one: restore it, or the whole directory",
+        ));
     }
-    let Sizes { bytes, by_key } = sizes;
+    let bytes = keyring_bytes + bytes_by_key.values().sum::<u64>();
     let inspection = build_inspection(keyring, content, listing, log)?;
-    Ok(Verified { inspection, bytes, records, bytes_by_key: by_key })
-}
-
-fn stat_error(dir: &DataDir, source: std::io::Error) -> StorageError {
-    StorageError::io("stat the file", &dir.keyring(), source)
-}
-
-#[derive(Default)]
-struct Sizes {
-    bytes: u64,
-    by_key: BTreeMap<Uuid, u64>,
-}
-
-impl Sizes {
-    fn add(&mut self, key: Uuid, bytes: u64) {
-        self.bytes += bytes;
-        *self.by_key.entry(key).or_default() += bytes;
-    }
-
-    fn small_file(&mut self, kind: &sealed_file::Kind, path: &std::path::Path) -> Result<(), StorageError> {
-        if let Some((key, bytes)) = kind.key_and_size(path)? {
-            self.add(key, bytes);
-        }
-        Ok(())
-    }
+    Ok(Verified { inspection, bytes, records, bytes_by_key })
 }
 
 fn build_inspection(
@@ -173,16 +141,16 @@ fn build_inspection(
     content: &impl Content,
     listing: Listing,
     log: ReadOnlyLog,
-) -> Result<Inspection, StorageError> {
-    let window = PitrSource::new(keyring, content, &listing, &log).window()?;
+) -> Result<Inspection> {
+    let window = PitrSource { keyring, content, listing: &listing, log: &log }.window()?;
     let Listing { last: snapshot, older: older_snapshots, .. } = listing;
     Ok(Inspection {
-        oldest_record: log.first_index().or_else(|| log.segments().first().map(|first| first.start)),
+        oldest_record: log.first_index().or_else(|| log.segments.first().map(|first| first.start)),
         window,
-        segments: log.segments().to_vec(),
-        torn_tail: log.torn_tail().cloned(),
-        left_over_segments: log.left_over().to_vec(),
-        damage: log.into_damage(),
+        segments: log.segments,
+        torn_tail: log.torn_tail,
+        left_over_segments: log.left_over,
+        damage: log.damage,
         snapshot,
         older_snapshots,
     })

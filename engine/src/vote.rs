@@ -3,7 +3,9 @@
 //! The file is a small encrypted file (`sealed_file`) with magic `VXVOTE\0\0`. A node that lost its vote could vote
 //! twice in one term, so a damaged vote stops the node.
 
-use crate::error::StorageError;
+use vaylix_proto::Code;
+
+use crate::error::{Result, StorageError};
 use crate::keyring::Keyring;
 use crate::layout::DataDir;
 use crate::sealed_file::Kind;
@@ -19,7 +21,7 @@ pub(crate) const KIND: Kind = Kind {
 ///
 /// # Errors
 /// `ENG-006`, `ENG-007`, `ENG-008` or `ENG-009` when the file is damaged or of another directory, `ENG-002` for I/O.
-pub fn load(dir: &DataDir, keyring: &Keyring) -> Result<Option<Vec<u8>>, StorageError> {
+pub fn load(dir: &DataDir, keyring: &Keyring) -> Result<Option<Vec<u8>>> {
     KIND.load(&dir.vote(), keyring)
 }
 
@@ -27,6 +29,14 @@ pub fn load(dir: &DataDir, keyring: &Keyring) -> Result<Option<Vec<u8>>, Storage
 ///
 /// # Errors
 /// `ENG-002` for I/O: the outcome is then unknown, so the node must not vote again. `ENG-011` above 1 MiB.
-pub fn store(dir: &DataDir, keyring: &Keyring, vote: &[u8]) -> Result<(), StorageError> {
+pub fn store(dir: &DataDir, keyring: &Keyring, vote: &[u8]) -> Result<()> {
     KIND.store(dir.disk(), &dir.vote(), keyring, vote)
+}
+
+/// The error for a directory that has a log or a snapshot, and no vote.
+pub(crate) fn missing(dir: &DataDir) -> StorageError {
+    let message = "checksum validation failed for the vote: it is missing, but log or snapshot are there";
+    StorageError::new(Code::ChecksumValidationFailure, message).in_file(&dir.vote()).advise(
+        "restore vote.bin, or rebuild this node from another one (move the directory away and start again: the node gets everything from its leader)",
+    )
 }

@@ -45,6 +45,13 @@ impl Prepared {
         self.name(Kind::Manifest)
     }
 
+    /// Removes both files. The manifest first, and durably: alone it would mean that the document has its final name.
+    pub(super) fn remove(&self, directory: &Directory, probe: &OptionalProbe) -> io::Result<()> {
+        directory.remove(&self.manifest(), probe)?;
+        directory.sync(probe)?;
+        directory.remove(&self.document(), probe)
+    }
+
     fn name(&self, kind: Kind) -> String {
         format!(".{}.{}{}", self.target, self.id, kind.suffix())
     }
@@ -79,9 +86,7 @@ pub(super) fn recover_interrupted(directory: &Directory, probe: &OptionalProbe) 
         if may_be_locked(directory, &prepared.document()) {
             continue;
         }
-        directory.remove(&prepared.manifest(), probe)?;
-        directory.sync(probe)?;
-        directory.remove(&prepared.document(), probe)?;
+        prepared.remove(directory, probe)?;
         tracing::info!(file = prepared.target, "removed incomplete backup");
     }
     for prepared in of_kind(Kind::Manifest) {

@@ -38,15 +38,14 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 use rustix::io::Errno;
-use vaylix_proto::Code;
 
 pub use error::BackupError;
 pub use listing::BackupFile;
 pub use reader::BackupReader;
 
-use crate::disk::{Operation, Probe};
-use crate::dump::{Checked, Manifest, Summary};
-use crate::error::StorageError;
+use crate::disk::{Operation, Probe, if_exists, resolve_path};
+use crate::dump::{self, Checked, Summary};
+use crate::error::{Result, StorageError, failed_to};
 use crate::layout::DataDir;
 use crate::state::StateView;
 use path::{BackupPath, Directory};
@@ -72,8 +71,8 @@ impl BackupDir {
     /// # Errors
     /// `ENG-011` when `path` is the data directory, one of its parents, its log or its snapshots, where a backup could
     /// overwrite the files of the server; `ENG-002` when it cannot be used.
-    pub fn open_or_create(path: &Path, data_dir: &DataDir) -> Result<Self, StorageError> {
-        let failed = |source| StorageError::io("use the backup directory", path, source);
+    pub fn open_or_create(path: &Path, data_dir: &DataDir) -> Result<Self> {
+        let failed = failed_to("use the backup directory", path);
         let data = fs::canonicalize(data_dir.root()).map_err(failed)?;
         // Before anything is created, and again when the whole path exists and can be resolved.
         reject_data_directory(path, &real_path(path).map_err(failed)?, &data)?;
@@ -88,25 +87,22 @@ impl BackupDir {
     ///
     /// # Errors
     /// As for [`open_or_create`](Self::open_or_create).
-    pub fn check(path: &Path, data_dir: &DataDir) -> Result<(), StorageError> {
+    pub fn check(path: &Path, data_dir: &DataDir) -> Result<()> {
         let failed = |source| {
             StorageError::io("use the backup directory", path, source)
                 .advise("choose a directory that the server's user owns or can create")
         };
         let data = fs::canonicalize(data_dir.root()).map_err(failed)?;
         reject_data_directory(path, &real_path(path).map_err(failed)?, &data)?;
-        match Directory::open(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            opened => opened.map(drop).map_err(failed),
-        }
+        if_exists(Directory::open(path)).map(drop).map_err(failed)
     }
 
-    fn with_probe(path: &Path, probe: OptionalProbe) -> Result<Self, StorageError> {
-        let failed = |source| StorageError::io("use the backup directory", path, source);
+    fn with_probe(path: &Path, probe: OptionalProbe) -> Result<Self> {
+        let failed = failed_to("use the backup directory", path);
         let real_path = fs::canonicalize(path).map_err(failed)?;
         let path = std::path::absolute(path).map_err(failed)?;
         let dir = Self(Arc::new(Inner { path, real_path, probe, lock: Mutex::default() }));
-        dir.0.root().and_then(|root| dir.0.clean_up(&root)).map_err(failed)?;
+        dir.0.root().and_then(|root| dir.0.lock_and_clean_up(&root)).map_err(failed)?;
         Ok(dir)
     }
 
@@ -131,17 +127,11 @@ impl BackupDir {
         created_at_ms: u64,
         should_continue: ContinueCheck<'_>,
     ) -> Result<Summary, BackupError> {
-        let inner = &*self.0;
-        let location = inner.locate_output(path)?;
-        let mut writer = {
-            let guard = inner.lock_directory(&location.directory);
-            inner.clean_up_locked(&guard, &location.directory)?;
-            BackupWriter::begin(&location, &inner.probe)?
-        };
-        let summary = writer.write(view, created_at_ms, should_continue)?;
-        let manifest = Manifest::of(&summary).to_json();
-        let _guard = inner.lock_directory(&location.directory);
-        writer.publish(manifest.as_bytes())?;
+        let location = self.0.locate_output(path)?;
+        let mut writer = self.0.begin(&location)?;
+        let summary = writer.fill(should_continue, |sink| dump::write(view, created_at_ms, sink))?;
+        let _guard = self.0.lock_directory(&location.directory);
+        writer.publish(&summary)?;
         Ok(summary)
     }
 
@@ -159,18 +149,12 @@ impl BackupDir {
         now_ms: u64,
         should_continue: ContinueCheck<'_>,
     ) -> Result<Checked, BackupError> {
-        let inner = &*self.0;
-        let location = inner.locate_output(path)?;
-        let mut writer = {
-            let guard = inner.lock_directory(&location.directory);
-            inner.clean_up_locked(&guard, &location.directory)?;
-            BackupWriter::begin(&location, &inner.probe)?
-        };
-        writer.copy(source, should_continue)?;
+        let location = self.0.locate_output(path)?;
+        let mut writer = self.0.begin(&location)?;
+        writer.fill(should_continue, |sink| io::copy(source, sink))?;
         let checked = writer.open()?.check(now_ms, should_continue)?;
-        let manifest = Manifest::of(&checked.summary).to_json();
-        let _guard = inner.lock_directory(&location.directory);
-        writer.publish(manifest.as_bytes())?;
+        let _guard = self.0.lock_directory(&location.directory);
+        writer.publish(&checked.summary)?;
         Ok(checked)
     }
 
@@ -201,8 +185,8 @@ impl BackupDir {
     pub fn open(&self, path: &str) -> Result<BackupReader, BackupError> {
         let inner = &*self.0;
         let location = inner.locate_input(path)?;
-        let guard = inner.lock_directory(&location.directory);
-        if let Err(error) = inner.clean_up_locked(&guard, &location.directory) {
+        let _guard = inner.lock_directory(&location.directory);
+        if let Err(error) = cleanup::recover_interrupted(&location.directory, &inner.probe) {
             tracing::warn!(%error, "failed to remove incomplete backup; will retry");
         }
         BackupReader::open(&location, path)
@@ -249,36 +233,30 @@ impl Inner {
         DirectoryGuard { _lock: directory.lock(), _here: self.lock.lock() }
     }
 
-    fn clean_up(&self, directory: &Directory) -> io::Result<()> {
-        self.clean_up_locked(&self.lock_directory(directory), directory)
+    /// Takes that lock, and finishes or removes the interrupted backups in the directory.
+    fn lock_and_clean_up(&self, directory: &Directory) -> io::Result<DirectoryGuard<'_>> {
+        let guard = self.lock_directory(directory);
+        cleanup::recover_interrupted(directory, &self.probe).map(|()| guard)
     }
 
-    /// Finishes or removes interrupted backups in a directory.
-    fn clean_up_locked(&self, _: &DirectoryGuard<'_>, directory: &Directory) -> io::Result<()> {
-        cleanup::recover_interrupted(directory, &self.probe)
+    fn begin<'a>(&'a self, location: &'a BackupPath) -> io::Result<BackupWriter<'a>> {
+        let _guard = self.lock_and_clean_up(&location.directory)?;
+        BackupWriter::begin(location, &self.probe)
     }
 }
 
-/// Resolves the symbolic links of a path whose last components may not exist yet.
 fn real_path(path: &Path) -> io::Result<PathBuf> {
-    let path = std::path::absolute(path)?;
-    for existing in path.ancestors() {
-        if let (Ok(real), Ok(rest)) = (fs::canonicalize(existing), path.strip_prefix(existing)) {
-            return Ok(real.join(rest));
-        }
-    }
-    Ok(path)
+    Ok(resolve_path(&std::path::absolute(path)?))
 }
 
 /// Rejects a directory in which backups could overwrite the files of the server.
-fn reject_data_directory(path: &Path, real_path: &Path, data: &Path) -> Result<(), StorageError> {
+fn reject_data_directory(path: &Path, real_path: &Path, data: &Path) -> Result<()> {
     let mut ours = ["wal", "snapshots"].iter().map(|name| data.join(name));
     if !data.starts_with(real_path) && !ours.any(|ours| real_path.starts_with(ours)) {
         return Ok(());
     }
     let message = "invalid storage operation: the backup directory holds the files of the server";
-    Err(StorageError::new(Code::InvalidStorageOperation, message)
-        .in_file(path)
+    Err(StorageError::invalid(message, path)
         .advise("choose a separate directory, for example `backups` in the data directory"))
 }
 

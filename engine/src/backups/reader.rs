@@ -51,7 +51,7 @@ impl BackupReader {
 
     /// The bytes of the document, from its start.
     pub fn content<'a>(&'a self, should_continue: ContinueCheck<'a>) -> impl Read + 'a {
-        self.read(should_continue)
+        PositionedReader { file: &self.document, offset: 0, should_continue }
     }
 
     /// Whether there is a manifest.
@@ -67,13 +67,12 @@ impl BackupReader {
     /// All but [`BackupError::Rejected`] and [`BackupError::Changed`]; errors in the document come before those in the
     /// manifest.
     pub fn check(&self, now_ms: u64, should_continue: ContinueCheck<'_>) -> Result<Checked, BackupError> {
-        let checked = dump::check(self.read(should_continue), now_ms)
+        let checked = dump::check(self.content(should_continue), now_ms)
             .map_err(|error| backup_error(error, should_continue))?;
         if let Some(manifest) = &self.manifest {
             let mut bytes = Vec::new();
-            PositionedReader { file: manifest, offset: 0 }
-                .take(MANIFEST_BYTES_MAX)
-                .read_to_end(&mut bytes)?;
+            let reader = PositionedReader { file: manifest, offset: 0, should_continue: &|| true };
+            reader.take(MANIFEST_BYTES_MAX).read_to_end(&mut bytes)?;
             Manifest::parse(&bytes)?.verify(&checked.summary)?;
         }
         Ok(checked)
@@ -92,21 +91,17 @@ impl BackupReader {
         each: impl FnMut(RestoreEntry<'static>) -> bool,
     ) -> Result<bool, BackupError> {
         let summary = &checked.summary;
-        match dump::entries(self.read(should_continue), summary.header.version, each) {
+        match dump::entries(self.content(should_continue), summary.header.version, each) {
             Ok(None) => Ok(false),
-            Ok(Some((byte_len, sha256))) => {
-                let is_same = byte_len == summary.byte_len && sha256 == summary.sha256;
-                if is_same { Ok(true) } else { Err(BackupError::Changed) }
+            Ok(Some((byte_len, sha256))) if byte_len == summary.byte_len && sha256 == summary.sha256 => {
+                Ok(true)
             }
+            Ok(Some(_)) => Err(BackupError::Changed),
             Err(error) => Err(match backup_error(error, should_continue) {
                 BackupError::Document(_) => BackupError::Changed,
                 error => error,
             }),
         }
-    }
-
-    fn read<'a>(&'a self, should_continue: ContinueCheck<'a>) -> impl Read + 'a {
-        CancellableReader { inner: PositionedReader { file: &self.document, offset: 0 }, should_continue }
     }
 }
 
@@ -122,25 +117,15 @@ fn backup_error(error: DumpError, should_continue: ContinueCheck<'_>) -> BackupE
 struct PositionedReader<'a> {
     file: &'a File,
     offset: u64,
+    /// Reading fails once the operation is to stop.
+    should_continue: ContinueCheck<'a>,
 }
 
 impl Read for PositionedReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        check_cancelled(self.should_continue)?;
         let count = self.file.read_at(buffer, self.offset)?;
         self.offset += count as u64;
         Ok(count)
-    }
-}
-
-/// Fails once the operation is to stop.
-struct CancellableReader<'a, R> {
-    inner: R,
-    should_continue: ContinueCheck<'a>,
-}
-
-impl<R: Read> Read for CancellableReader<'_, R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        check_cancelled(self.should_continue)?;
-        self.inner.read(buffer)
     }
 }

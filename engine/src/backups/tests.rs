@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::fs::{CWD, Mode, RenameFlags};
 
+use vaylix_proto::Code;
+
 use super::*;
 use crate::crash_simulator::CrashSimulator;
 use crate::dump::Purpose;

@@ -75,15 +75,7 @@ impl DumpError {
             (Self::Io(_), _) => Code::ServerFilesystemIoFailure,
             (Self::Document(_) | Self::Version(_), Purpose::Verify) => Code::BackupVerificationFailure,
             (Self::Version(_), Purpose::Restore) => Code::UnsupportedStorageFormat,
-            (Self::Document(_), Purpose::Restore)
-            | (
-                Self::Entries(_)
-                | Self::Entry { .. }
-                | Self::Base64 { .. }
-                | Self::EntryTooLarge { .. }
-                | Self::DeadlineInSeconds { .. },
-                _,
-            ) => Code::SnapshotDeserializationFailure,
+            _ => Code::SnapshotDeserializationFailure,
         }
     }
 

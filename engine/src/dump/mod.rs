@@ -33,7 +33,9 @@ mod source;
 mod tests;
 mod write;
 
-use serde::Serialize;
+use std::borrow::Cow;
+
+use serde::{Deserialize, Serialize};
 
 pub use error::{DumpError, Purpose};
 pub use manifest::{Manifest, ManifestError};
@@ -62,6 +64,17 @@ pub struct Header {
     pub source_sequence: u64,
 }
 
+/// An entry in a document of version 2. The order of the fields is the order of the members.
+#[derive(Serialize, Deserialize)]
+struct EntryV2<'a> {
+    #[serde(borrow)]
+    key: Cow<'a, str>,
+    #[serde(borrow)]
+    value_base64: Cow<'a, str>,
+    expires_at_ms: Option<u64>,
+    version: u64,
+}
+
 /// The properties of a document that its manifest records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Summary {
@@ -77,9 +90,5 @@ pub struct Summary {
 
 /// Bytes in lower-case hexadecimal.
 fn hex(bytes: &[u8]) -> String {
-    use std::fmt::Write as _;
-    bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("a string takes every write");
-        text
-    })
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

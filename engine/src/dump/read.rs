@@ -5,7 +5,6 @@
 //! their order in the document: I/O errors, then those of the document, of its version and of its entries.
 
 use std::borrow::Cow;
-use std::cell::Cell;
 use std::fmt;
 use std::io::{BufReader, Read};
 use std::ops::Range;
@@ -17,7 +16,7 @@ use serde::de::{DeserializeSeed, Deserializer as _, Error as _, IgnoredAny, MapA
 use serde_json::value::RawValue;
 
 use super::source::{Budget, Source};
-use super::{DumpError, ENTRY_BYTES_MAX, Header, Summary};
+use super::{DumpError, ENTRY_BYTES_MAX, EntryV2, Header, Summary};
 use crate::op::RestoreEntry;
 
 /// Deadlines that are dates of our time in seconds, and of the year 1970 in milliseconds.
@@ -41,14 +40,22 @@ pub struct Checked {
 /// # Errors
 /// [`DumpError`], whose code depends on what the document was read for.
 pub fn check(source: impl Read, now_ms: u64) -> Result<Checked, DumpError> {
-    let mut checker =
-        EntryChecker { v1: VersionChecker::new(now_ms), v2: VersionChecker::new(now_ms), entry_count: 0 };
-    let (members, among_entries, (byte_len, sha256)) = read(source, &mut checker);
-    let members = members.map_err(|error| DumpError::from_json(error, among_entries))?;
+    let (mut v1, mut v2) = (Findings::default(), Findings::default());
+    let mut entry_count = 0;
+    let (members, (byte_len, sha256)) = read(source, &mut |json, known| {
+        entry_count += 1;
+        // By the rules of both versions, while the version is unknown.
+        for (version, findings) in [(1, &mut v1), (2, &mut v2)] {
+            if known.is_none_or(|known| known == version) && findings.error.is_none() {
+                findings.add(entry_count, entry(json, version, entry_count), now_ms);
+            }
+        }
+        true
+    })?;
     let version = members.version.ok_or_else(|| missing("version"))?;
     let count = match version {
-        1 => checker.v1,
-        2 => checker.v2,
+        1 => v1,
+        2 => v2,
         other => return Err(DumpError::Version(other)),
     };
     let header = Header {
@@ -70,7 +77,7 @@ pub fn check(source: impl Read, now_ms: u64) -> Result<Checked, DumpError> {
     {
         return Err(DumpError::DeadlineInSeconds { position, expires_at_ms });
     }
-    let summary = Summary { header, entry_count: checker.entry_count, byte_len, sha256 };
+    let summary = Summary { header, entry_count, byte_len, sha256 };
     Ok(Checked { summary, live_count: count.live })
 }
 
@@ -83,16 +90,15 @@ pub fn check(source: impl Read, now_ms: u64) -> Result<Checked, DumpError> {
 pub fn entries(
     source: impl Read,
     version: u64,
-    each: impl FnMut(RestoreEntry<'static>) -> bool,
+    mut each: impl FnMut(RestoreEntry<'static>) -> bool,
 ) -> Result<Option<(u64, String)>, DumpError> {
-    let mut forwarder = EntryForwarder { version, each, position: 0, error: None, is_cancelled: false };
-    let (members, among_entries, measured) = read(source, &mut forwarder);
-    match (forwarder.error, members) {
-        _ if forwarder.is_cancelled => Ok(None),
-        (Some(error), _) => Err(error),
-        (None, Err(error)) => Err(DumpError::from_json(error, among_entries)),
-        (None, Ok(_)) => Ok(Some(measured)),
-    }
+    let (mut position, mut continues) = (0, Ok(true));
+    let result = read(source, &mut |json, _| {
+        position += 1;
+        continues = entry(json, version, position).map(|entry| each(owned(entry)));
+        matches!(continues, Ok(true))
+    });
+    if continues? { result.map(|(_, measured)| Some(measured)) } else { Ok(None) }
 }
 
 /// A complete and checked logical backup in memory.
@@ -145,35 +151,24 @@ fn missing(member: &'static str) -> DumpError {
     DumpError::Document(serde_json::Error::missing_field(member))
 }
 
-/// Receives the entries while they are parsed.
-trait EntrySink {
-    /// Receives the JSON of the next entry; `version` is that of the document if it came before the entries. Returning
-    /// false ends the reading.
-    fn entry(&mut self, json: &str, version: Option<u64>) -> bool;
-}
+/// Receives the JSON of each entry while it is parsed, and the version of the document if that came before the entries.
+/// Returning false ends the reading.
+type EntrySink<'a> = &'a mut dyn FnMut(&str, Option<u64>) -> bool;
 
-/// Parses the whole document. Returns its other members, whether the parser stopped within the entries, and the length
-/// and SHA-256 of the document.
-fn read(
-    source: impl Read,
-    sink: &mut impl EntrySink,
-) -> (Result<DocumentHeader, serde_json::Error>, bool, (u64, String)) {
+/// Parses the whole document. Returns its other members, and its length and SHA-256.
+fn read(source: impl Read, sink: EntrySink<'_>) -> Result<(DocumentHeader, (u64, String)), DumpError> {
     let source = Source::new(source);
-    let among_entries = Cell::new(false);
-    let visitor = DocumentVisitor { sink, budget: source.budget(), among_entries: &among_entries };
+    let mut visitor = DocumentVisitor { sink, budget: source.budget(), among_entries: false };
     let mut reader = BufReader::with_capacity(BUFFER_BYTES, source);
     let mut parser = serde_json::Deserializer::from_reader(&mut reader);
-    let mut members = parser.deserialize_map(visitor);
-    if members.is_ok() {
-        members = parser.end().and(members);
-    }
+    let mut members = parser.deserialize_map(&mut visitor).and_then(|members| parser.end().map(|()| members));
     let mut source = reader.into_inner();
     if members.as_ref().is_err_and(|error| !error.is_io())
         && let Err(error) = source.drain()
     {
         members = Err(serde_json::Error::io(error));
     }
-    (members, among_entries.get(), source.finish())
+    Ok((members.map_err(|error| DumpError::from_json(error, visitor.among_entries))?, source.finish()))
 }
 
 /// The document without its entries.
@@ -198,13 +193,13 @@ enum Member {
     Unknown,
 }
 
-struct DocumentVisitor<'a, S> {
-    sink: &'a mut S,
+struct DocumentVisitor<'a> {
+    sink: EntrySink<'a>,
     budget: Budget,
-    among_entries: &'a Cell<bool>,
+    among_entries: bool,
 }
 
-impl<'de, S: EntrySink> Visitor<'de> for DocumentVisitor<'_, S> {
+impl<'de> Visitor<'de> for &mut DocumentVisitor<'_> {
     type Value = DocumentHeader;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -221,18 +216,13 @@ impl<'de, S: EntrySink> Visitor<'de> for DocumentVisitor<'_, S> {
                     once(&mut members.source_engine_version, "source_engine_version", &mut map)?;
                 }
                 Member::SourceSequence => once(&mut members.source_sequence, "source_sequence", &mut map)?,
-                Member::Entries if members.has_entries => {
-                    return Err(A::Error::duplicate_field("entries"));
-                }
+                Member::Entries if members.has_entries => return Err(A::Error::duplicate_field("entries")),
                 Member::Entries => {
                     members.has_entries = true;
-                    self.among_entries.set(true);
-                    map.next_value_seed(Entries {
-                        sink: &mut *self.sink,
-                        budget: &self.budget,
-                        version: members.version,
-                    })?;
-                    self.among_entries.set(false);
+                    self.among_entries = true;
+                    let entries = Entries { sink: self.sink, budget: &self.budget, version: members.version };
+                    map.next_value_seed(entries)?;
+                    self.among_entries = false;
                 }
                 Member::Unknown => {
                     map.next_value::<IgnoredAny>()?;
@@ -252,13 +242,13 @@ fn once<'de, T: Deserialize<'de>, A: MapAccess<'de>>(
 }
 
 /// The array of entries.
-struct Entries<'a, S> {
-    sink: &'a mut S,
+struct Entries<'a> {
+    sink: EntrySink<'a>,
     budget: &'a Budget,
     version: Option<u64>,
 }
 
-impl<'de, S: EntrySink> DeserializeSeed<'de> for Entries<'_, S> {
+impl<'de> DeserializeSeed<'de> for Entries<'_> {
     type Value = ();
 
     fn deserialize<D: serde::Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
@@ -266,7 +256,7 @@ impl<'de, S: EntrySink> DeserializeSeed<'de> for Entries<'_, S> {
     }
 }
 
-impl<'de, S: EntrySink> Visitor<'de> for Entries<'_, S> {
+impl<'de> Visitor<'de> for Entries<'_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -276,7 +266,7 @@ impl<'de, S: EntrySink> Visitor<'de> for Entries<'_, S> {
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<(), A::Error> {
         // The entries are read as raw JSON first: an invalid one must not hide an error in the document.
         while let Some(entry) = list.next_element::<Box<RawValue>>()? {
-            if !self.sink.entry(entry.get(), self.version) {
+            if !(self.sink)(entry.get(), self.version) {
                 return Err(A::Error::custom("reading stopped early"));
             }
             self.budget.renew();
@@ -285,9 +275,9 @@ impl<'de, S: EntrySink> Visitor<'de> for Entries<'_, S> {
     }
 }
 
-/// Checks the entries by the rules of one version.
-struct VersionChecker {
-    now_ms: u64,
+/// What checking the entries by the rules of one version has found.
+#[derive(Default)]
+struct Findings {
     live: u64,
     /// The error in the first invalid entry.
     error: Option<DumpError>,
@@ -295,68 +285,15 @@ struct VersionChecker {
     in_seconds: Option<(u64, u64)>,
 }
 
-impl VersionChecker {
-    fn new(now_ms: u64) -> Self {
-        Self { now_ms, live: 0, error: None, in_seconds: None }
-    }
-
-    fn add(&mut self, position: u64, entry: Result<RestoreEntry<'_>, DumpError>) {
+impl Findings {
+    fn add(&mut self, position: u64, entry: Result<RestoreEntry<'_>, DumpError>, now_ms: u64) {
         match entry {
             Ok(entry) => {
-                self.live += u64::from(is_live(entry.expires_at_ms, self.now_ms));
+                self.live += u64::from(is_live(entry.expires_at_ms, now_ms));
                 let in_seconds = entry.expires_at_ms.filter(|at| SECONDS.contains(at));
                 self.in_seconds = self.in_seconds.or(in_seconds.map(|at| (position, at)));
             }
             Err(error) => self.error = Some(error),
-        }
-    }
-}
-
-/// Checks the entries, by the rules of both versions while the version is unknown.
-struct EntryChecker {
-    v1: VersionChecker,
-    v2: VersionChecker,
-    entry_count: u64,
-}
-
-impl EntrySink for EntryChecker {
-    fn entry(&mut self, json: &str, version: Option<u64>) -> bool {
-        self.entry_count += 1;
-        if matches!(version, None | Some(1)) && self.v1.error.is_none() {
-            self.v1.add(self.entry_count, entry_v1(json, self.entry_count));
-        }
-        if matches!(version, None | Some(2)) && self.v2.error.is_none() {
-            self.v2.add(self.entry_count, entry_v2(json, self.entry_count));
-        }
-        true
-    }
-}
-
-/// Passes the entries to the caller.
-struct EntryForwarder<F> {
-    version: u64,
-    each: F,
-    position: u64,
-    error: Option<DumpError>,
-    is_cancelled: bool,
-}
-
-impl<F: FnMut(RestoreEntry<'static>) -> bool> EntrySink for EntryForwarder<F> {
-    fn entry(&mut self, json: &str, _: Option<u64>) -> bool {
-        self.position += 1;
-        let entry = match self.version {
-            1 => entry_v1(json, self.position),
-            _ => entry_v2(json, self.position),
-        };
-        match entry {
-            Ok(entry) => {
-                self.is_cancelled = !(self.each)(owned(entry));
-                !self.is_cancelled
-            }
-            Err(error) => {
-                self.error = Some(error);
-                false
-            }
         }
     }
 }
@@ -370,32 +307,21 @@ struct EntryV1<'a> {
     expires_at_ms: Option<u64>,
 }
 
-#[derive(Deserialize)]
-struct EntryV2<'a> {
-    #[serde(borrow)]
-    key: Cow<'a, str>,
-    #[serde(borrow)]
-    value_base64: Cow<'a, str>,
-    expires_at_ms: Option<u64>,
-    version: u64,
-}
-
-fn entry_v1(json: &str, position: u64) -> Result<RestoreEntry<'_>, DumpError> {
-    let EntryV1 { key, value, expires_at_ms } =
-        serde_json::from_str(json).map_err(|error| DumpError::Entry { position, error })?;
-    let value = match value {
-        Cow::Borrowed(text) => Cow::Borrowed(text.as_bytes()),
-        Cow::Owned(text) => Cow::Owned(text.into_bytes()),
+fn entry(json: &str, document_version: u64, position: u64) -> Result<RestoreEntry<'_>, DumpError> {
+    let malformed = |error| DumpError::Entry { position, error };
+    let entry = if document_version == 1 {
+        let EntryV1 { key, value, expires_at_ms } = serde_json::from_str(json).map_err(malformed)?;
+        let value = match value {
+            Cow::Borrowed(text) => Cow::Borrowed(text.as_bytes()),
+            Cow::Owned(text) => Cow::Owned(text.into_bytes()),
+        };
+        RestoreEntry { key, value, expires_at_ms, version: 1 }
+    } else {
+        let EntryV2 { key, value_base64, expires_at_ms, version } =
+            serde_json::from_str(json).map_err(malformed)?;
+        let value = STANDARD.decode(&*value_base64).map_err(|error| DumpError::Base64 { position, error })?;
+        RestoreEntry { key, value: value.into(), expires_at_ms, version: version.max(1) }
     };
-    check_size(RestoreEntry { key, value, expires_at_ms, version: 1 }, position)
-}
-
-fn entry_v2(json: &str, position: u64) -> Result<RestoreEntry<'_>, DumpError> {
-    let EntryV2 { key, value_base64, expires_at_ms, version } =
-        serde_json::from_str(json).map_err(|error| DumpError::Entry { position, error })?;
-    let value =
-        STANDARD.decode(value_base64.as_bytes()).map_err(|error| DumpError::Base64 { position, error })?;
-    let entry = RestoreEntry { key, value: Cow::Owned(value), expires_at_ms, version: version.max(1) };
     check_size(entry, position)
 }
 
@@ -405,10 +331,6 @@ pub(super) fn check_size(entry: RestoreEntry<'_>, position: u64) -> Result<Resto
 }
 
 fn owned(entry: RestoreEntry<'_>) -> RestoreEntry<'static> {
-    RestoreEntry {
-        key: Cow::Owned(entry.key.into_owned()),
-        value: Cow::Owned(entry.value.into_owned()),
-        expires_at_ms: entry.expires_at_ms,
-        version: entry.version,
-    }
+    let RestoreEntry { key, value, expires_at_ms, version } = entry;
+    RestoreEntry { key: key.into_owned().into(), value: value.into_owned().into(), expires_at_ms, version }
 }

@@ -4,21 +4,11 @@ use std::io::{self, BufWriter, Write};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 
-use super::{Header, SOURCE_ENGINE_VERSION, Summary, VERSION, hex};
+use super::{EntryV2, Header, SOURCE_ENGINE_VERSION, Summary, VERSION, hex};
 use crate::sequence::Sequence;
 use crate::state::StateView;
-
-/// An entry in the document. The order of the fields is the order of the members.
-#[derive(Serialize)]
-struct Entry<'a> {
-    key: &'a str,
-    value_base64: &'a str,
-    expires_at_ms: Option<u64>,
-    version: u64,
-}
 
 /// The size of writes to the sink.
 const BUFFER_BYTES: usize = 256 << 10;
@@ -50,9 +40,9 @@ pub fn write(view: &StateView, created_at_ms: u64, sink: &mut impl Write) -> io:
         }
         value_base64.clear();
         STANDARD.encode_string(entry.value(), &mut value_base64);
-        let entry = Entry {
-            key: entry.key(),
-            value_base64: &value_base64,
+        let entry = EntryV2 {
+            key: entry.key().into(),
+            value_base64: value_base64.as_str().into(),
             expires_at_ms: entry.expires_at_ms(),
             version: entry.version(),
         };

@@ -270,3 +270,11 @@ fn a_crash_anywhere_in_a_rotation_leaves_a_directory_that_opens() {
         append(&wal, recovery.last.unwrap().index + 1);
     }
 }
+
+impl Keyring {
+    /// A keyring with one given key that is not stored anywhere.
+    pub(crate) fn for_transfer(secret: [u8; 32]) -> Self {
+        let key = StorageKey { id: Uuid::nil(), created_ms: 0, secret: Zeroizing::new(secret) };
+        Self { ring: RwLock::new(Ring { keys: vec![Arc::new(key)], kek: None }) }
+    }
+}

@@ -4,7 +4,7 @@ use super::{READ_BYTES_MAX, RecoveryTarget, unavailable};
 use vaylix_settings::timestamp::rfc3339;
 
 use crate::content::Content;
-use crate::error::StorageError;
+use crate::error::{Result, StorageError};
 use crate::keyring::Keyring;
 use crate::sequence::Sequence;
 use crate::snapshot::{self, Listing, SnapshotFile};
@@ -12,10 +12,10 @@ use crate::wal::{ReadOnlyLog, Record};
 
 /// The snapshots and the log of a directory, from which states are restored.
 pub(crate) struct PitrSource<'a, C> {
-    pub(super) keyring: &'a Keyring,
-    pub(super) content: &'a C,
-    pub(super) listing: &'a Listing,
-    pub(super) log: &'a ReadOnlyLog,
+    pub(crate) keyring: &'a Keyring,
+    pub(crate) content: &'a C,
+    pub(crate) listing: &'a Listing,
+    pub(crate) log: &'a ReadOnlyLog,
 }
 
 /// The range of states that can be restored. Times are in ms since 1970, and `None` when there was no change.
@@ -36,22 +36,13 @@ pub struct RecoveryWindow {
     pub newest_ms: Option<u64>,
 }
 
-impl<'a, C: Content> PitrSource<'a, C> {
-    pub(crate) fn new(
-        keyring: &'a Keyring,
-        content: &'a C,
-        listing: &'a Listing,
-        log: &'a ReadOnlyLog,
-    ) -> Self {
-        Self { keyring, content, listing, log }
-    }
-
+impl<C: Content> PitrSource<'_, C> {
     fn is_complete(&self) -> bool {
         self.log.purged().is_none() && self.log.first_index() == Some(Sequence::FIRST.get())
     }
 
     /// The snapshot to begin with; `None` for the empty state.
-    pub(super) fn base(&self, target: RecoveryTarget) -> Result<Option<SnapshotFile>, StorageError> {
+    pub(super) fn base(&self, target: RecoveryTarget) -> Result<Option<SnapshotFile>> {
         let Listing { older, last, .. } = self.listing;
         let mut oldest = None;
         for listed in older.iter().chain(last).rev() {
@@ -85,13 +76,13 @@ impl<'a, C: Content> PitrSource<'a, C> {
 
     /// The time of the last change in a snapshot; 0 when there is none. Only its content has it: the header has the
     /// later time at which the snapshot was taken.
-    fn time_ms(&self, listed: &SnapshotFile) -> Result<u64, StorageError> {
+    fn time_ms(&self, listed: &SnapshotFile) -> Result<u64> {
         Ok(snapshot::read_position(snapshot::open_file(&listed.path, self.keyring)?)?.1)
     }
 
     /// Fails if the log is damaged, for restores that need more of it than is intact.
-    pub(super) fn refuse_damage(&self) -> Result<(), StorageError> {
-        let Some(damage) = self.log.damage() else { return Ok(()) };
+    pub(super) fn refuse_damage(&self) -> Result<()> {
+        let Some(damage) = &self.log.damage else { return Ok(()) };
         let advice = match self.log.last_id() {
             Some(last) => format!(
                 "the log is intact up to entry {}: choose an earlier target, or restore the directory from a copy",
@@ -136,7 +127,7 @@ impl<'a, C: Content> PitrSource<'a, C> {
     ///
     /// # Errors
     /// For damage at the beginning of a snapshot, and in the parts of the log that are read.
-    pub(crate) fn window(&self) -> Result<RecoveryWindow, StorageError> {
+    pub(crate) fn window(&self) -> Result<RecoveryWindow> {
         let Listing { older, last, .. } = self.listing;
         // The log continues the oldest snapshot that covers all purged records, or the empty state.
         let base = match self.log.purged() {
@@ -168,7 +159,7 @@ impl<'a, C: Content> PitrSource<'a, C> {
             }
         };
         // Damaged changes may have the same time as the last intact one, so the state at that time is incomplete.
-        let newest_ms = newest_ms.map(|last| last - u64::from(self.log.damage().is_some()));
+        let newest_ms = newest_ms.map(|last| last - u64::from(self.log.damage.is_some()));
         let ends = last.as_ref().and_then(|last| last.last).into_iter().chain(self.log.last_id());
         let newest = ends.max_by_key(|last| last.index);
         Ok(RecoveryWindow {
@@ -182,7 +173,7 @@ impl<'a, C: Content> PitrSource<'a, C> {
 
     /// The time of the first change at or after the record `from`. Reads no further than necessary: later records may
     /// be damaged.
-    fn first_change(&self, mut from: u64) -> Result<Option<u64>, StorageError> {
+    fn first_change(&self, mut from: u64) -> Result<Option<u64>> {
         loop {
             let records = self.log.read(from, u64::MAX, 1)?;
             let Some(last) = records.last() else { return Ok(None) };
@@ -196,9 +187,9 @@ impl<'a, C: Content> PitrSource<'a, C> {
     }
 
     /// The time of the last change after the record `after`. Segments are read from the newest one back.
-    fn last_change(&self, after: u64) -> Result<Option<u64>, StorageError> {
+    fn last_change(&self, after: u64) -> Result<Option<u64>> {
         let mut end = u64::MAX;
-        for segment in self.log.segments().iter().rev() {
+        for segment in self.log.segments.iter().rev() {
             let mut next = segment.start.max(after + 1);
             let mut found = None;
             while next < end {
@@ -219,7 +210,7 @@ impl<'a, C: Content> PitrSource<'a, C> {
         Ok(None)
     }
 
-    fn is_change(&self, record: &Record) -> Result<bool, StorageError> {
+    fn is_change(&self, record: &Record) -> Result<bool> {
         Ok(self.content.batch(record)?.is_some())
     }
 }

@@ -12,7 +12,7 @@ use crate::op::{Batch, Op, Pair, SystemChange};
 use crate::snapshot::{Head, Retention};
 use crate::testing::{Scratch, scratch};
 use crate::verify;
-use crate::wal::{Config, Wal};
+use crate::wal::{Config, Record, Wal};
 
 /// Bodies are batches; an empty one stands for a record without operations.
 struct Bodies;

@@ -8,6 +8,7 @@ use std::sync::mpsc::channel;
 use std::time::Instant;
 
 use parking_lot::Mutex;
+use vaylix_proto::Code;
 
 use super::*;
 use crate::op::{Batch, Op, Pair};

@@ -1,24 +1,21 @@
 //! The content of a snapshot: the [image of a state](crate::state::StateView::encode), and nothing else.
 
-use std::fs::File;
-use std::io::{self, BufReader, Read};
+use std::io::{self, Read};
 use std::ops::ControlFlow;
 
 use vaylix_proto::Code;
 
 use super::{Info, Reader};
-use crate::error::StorageError;
+use crate::error::{Result, StorageError};
 use crate::progress::Progress;
 use crate::sequence::Sequence;
 use crate::state::{DecodeError, StateView};
-
-type Source = Reader<BufReader<File>>;
 
 /// Reads the state in a snapshot, to its authenticated end. The memory it takes is that of the state.
 ///
 /// # Errors
 /// `ENG-004` when the content is malformed or ends with another record than the header says; otherwise as the reader.
-pub fn read_state(mut reader: Source, progress: &mut Progress) -> Result<(StateView, Info), StorageError> {
+pub fn read_state(mut reader: Reader, progress: &mut Progress) -> Result<(StateView, Info)> {
     let advance = &mut |bytes| {
         progress.advance(bytes);
         ControlFlow::Continue(())
@@ -30,17 +27,15 @@ pub fn read_state(mut reader: Source, progress: &mut Progress) -> Result<(StateV
 }
 
 /// Checks the end of a snapshot whose content has been read and ends with `applied`.
-fn check_end(reader: &mut Source, applied: Option<Sequence>) -> Result<Info, StorageError> {
+fn check_end(reader: &mut Reader, applied: Option<Sequence>) -> Result<Info> {
     if reader.read(&mut [0])? != 0 {
         return Err(deserialization_error(reader, "trailing bytes".to_owned()));
     }
     let info = reader.info().ok_or_else(|| deserialization_error(reader, "end marker missing".to_owned()))?;
     let applied = applied.map_or(0, Sequence::get);
     if info.last.map_or(0, |last| last.index) != applied {
-        return Err(deserialization_error(
-            reader,
-            format!("header and content end with different entries (content: {applied})"),
-        ));
+        let detail = format!("header and content end with different entries (content: {applied})");
+        return Err(deserialization_error(reader, detail));
     }
     Ok(info)
 }
@@ -52,9 +47,9 @@ fn check_end(reader: &mut Source, applied: Option<Sequence>) -> Result<Info, Sto
 /// # Errors
 /// As [`read_state`].
 pub(crate) fn check_state(
-    mut reader: Source,
+    mut reader: Reader,
     advance: &mut dyn FnMut(u64) -> ControlFlow<()>,
-) -> Result<Option<Info>, StorageError> {
+) -> Result<Option<Info>> {
     let mut cancellable =
         CancellableReader { seen: 0, stopped: false, reader: &mut reader, advance: &mut *advance };
     let applied = StateView::check(&mut cancellable);
@@ -65,7 +60,7 @@ pub(crate) fn check_state(
     let applied = applied.map_err(|error| decode_error(&reader, error))?;
     let info = check_end(&mut reader, applied)?;
     // The bytes after the content.
-    let more = reader.offset_bytes() - seen;
+    let more = reader.offset - seen;
     Ok(advance(more).is_continue().then_some(info))
 }
 
@@ -73,24 +68,20 @@ pub(crate) fn check_state(
 ///
 /// # Errors
 /// As [`read_state`].
-pub fn read_position(mut reader: Source) -> Result<(Option<Sequence>, u64), StorageError> {
+pub fn read_position(mut reader: Reader) -> Result<(Option<Sequence>, u64)> {
     StateView::decode_position(&mut reader).map_err(|error| decode_error(&reader, error))
 }
 
-fn decode_error(reader: &Source, error: DecodeError) -> StorageError {
+fn decode_error(reader: &Reader, error: DecodeError) -> StorageError {
     match error {
         DecodeError::Io(error) if error.kind() != io::ErrorKind::UnexpectedEof => StorageError::from(error),
         error => deserialization_error(reader, error.to_string()),
     }
 }
 
-fn deserialization_error(reader: &Source, detail: String) -> StorageError {
+fn deserialization_error(reader: &Reader, detail: String) -> StorageError {
     let message = format!("snapshot deserialization failed: {detail}");
-    let error = StorageError::new(Code::SnapshotDeserializationFailure, message);
-    let error = match reader.path() {
-        Some(path) => error.in_file(path),
-        None => error,
-    };
+    let error = StorageError::new(Code::SnapshotDeserializationFailure, message).in_file(&reader.path);
     error.advise(
         "start the release that wrote it, or restore snapshot.bin and manifest.bin together from a backup, or rebuild \
          this node from another one",
@@ -99,7 +90,7 @@ fn deserialization_error(reader: &Source, detail: String) -> StorageError {
 
 /// Reports how much of the file has been read, and fails once the check is to stop.
 struct CancellableReader<'a> {
-    reader: &'a mut Source,
+    reader: &'a mut Reader,
     advance: &'a mut dyn FnMut(u64) -> ControlFlow<()>,
     seen: u64,
     stopped: bool,
@@ -108,7 +99,7 @@ struct CancellableReader<'a> {
 impl Read for CancellableReader<'_> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         let read = self.reader.read(out)?;
-        let offset = self.reader.offset_bytes();
+        let offset = self.reader.offset;
         if offset > self.seen {
             let before = std::mem::replace(&mut self.seen, offset);
             self.stopped = (self.advance)(offset - before).is_break();

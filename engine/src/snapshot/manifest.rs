@@ -12,18 +12,14 @@ use vaylix_proto::Code;
 
 use super::stream::{Header, decode_last, encode_last};
 use crate::cursor::{Cursor, Truncated};
-use crate::error::StorageError;
+use crate::error::{Result, StorageError};
 use crate::keyring::Keyring;
 use crate::layout::DataDir;
 use crate::seal::SALT_BYTES;
 use crate::sealed_file::Kind;
 use crate::wal::RecordId;
 
-pub(crate) const KIND: Kind = Kind {
-    magic: b"VXMANIFE",
-    name: "the manifest",
-    advice: "restore snapshot.bin and manifest.bin together from a backup, or rebuild this node from another one (move the directory away and start again: the node gets everything from its leader)",
-};
+pub(crate) const KIND: Kind = Kind { magic: b"VXMANIFE", name: "the manifest", advice: super::RESTORE };
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Manifest {
@@ -40,7 +36,7 @@ impl Manifest {
         Self { number, last, time_ms, size_bytes, salt }
     }
 
-    pub(super) fn load(dir: &DataDir, keyring: &Keyring) -> Result<Option<Self>, StorageError> {
+    pub(super) fn load(dir: &DataDir, keyring: &Keyring) -> Result<Option<Self>> {
         let Some(payload) = KIND.load(&dir.manifest(), keyring)? else { return Ok(None) };
         let fields = |mut cursor: Cursor<'_>| -> Result<Self, Truncated> {
             let manifest = Self {
@@ -59,7 +55,7 @@ impl Manifest {
         })
     }
 
-    pub(super) fn store(&self, dir: &DataDir, keyring: &Keyring) -> Result<(), StorageError> {
+    pub(super) fn store(&self, dir: &DataDir, keyring: &Keyring) -> Result<()> {
         let mut payload = Vec::new();
         payload.extend_from_slice(&self.number.to_le_bytes());
         payload.extend_from_slice(&encode_last(self.last));

@@ -13,6 +13,7 @@ mod retention;
 mod scrub;
 mod stream;
 
+use std::cmp::Ordering;
 use std::fs::File;
 use std::io::{self, BufReader, Write};
 use std::path::Path;
@@ -23,19 +24,16 @@ pub use content::{read_position, read_state};
 pub(crate) use manifest::KIND as MANIFEST;
 pub use retention::{Listing, Retention, RetentionPlan, SnapshotFile, list, remove_older, retain};
 pub(crate) use scrub::{files, scrub};
-pub use stream::{Head, Info, Reader, Writer};
+pub use stream::{Head, Info, Reader};
 
-use crate::disk::{Disk, DiskFile, temporary};
-use crate::error::StorageError;
+use crate::disk::{Disk, temporary};
+use crate::error::{Result, StorageError, failed_to};
 use crate::keyring::Keyring;
 use crate::layout::DataDir;
 use crate::wal::RecordId;
 use manifest::Manifest;
-use stream::Header;
+use stream::{Header, Writer};
 
-/// A new snapshot is synced at this interval, so that a sync of the log, which waits for earlier writes to the disk,
-/// does not wait long.
-const SYNC_STRIDE_BYTES: u64 = 512 << 10;
 const READ_BYTES: usize = 256 << 10;
 const RESTORE: &str = "restore snapshot.bin and manifest.bin together from a backup, or rebuild this node from another one (move the directory away and start again: the node gets everything from its leader)";
 
@@ -59,21 +57,18 @@ pub fn write(
     head: &Head,
     previous: Previous,
     body: impl FnOnce(&mut dyn Write) -> io::Result<()>,
-) -> Result<Info, StorageError> {
+) -> Result<Info> {
     let path = dir.snapshot();
     let _announced = dir.disk().essential_work();
     let (last, number) = last_and_next_number(dir, keyring, head)?;
     let temporary = temporary(&path);
-    let (header, info) = match fill(&dir.disk().essential(), &temporary, keyring, head, number, body) {
-        Ok(filled) => filled,
-        Err(error) => {
-            // On a full disk the log needs the space more than an incomplete snapshot does.
-            if let Err(error) = dir.disk().remove(&temporary) {
-                tracing::warn!(%error, "failed to delete incomplete snapshot; will retry");
-            }
-            return Err(error);
+    let filled = fill(&dir.disk().essential(), &temporary, keyring, head, number, body);
+    let (header, info) = filled.inspect_err(|_| {
+        // On a full disk the log needs the space more than an incomplete snapshot does.
+        if let Err(error) = dir.disk().remove(&temporary) {
+            tracing::warn!(%error, "failed to delete incomplete snapshot; will retry");
         }
-    };
+    })?;
     if previous == Previous::Kept
         && let Some(last) = last.filter(|last| last.path == path)
     {
@@ -94,45 +89,45 @@ pub fn write(
 /// # Errors
 /// `ENG-004`, `ENG-006`, `ENG-007`, `ENG-008` or `ENG-009` when snapshot or manifest are damaged or do not belong
 /// together, `ENG-002` for I/O. Damage of the content is detected while it is read.
-pub fn load(dir: &DataDir, keyring: &Keyring) -> Result<Option<Reader<BufReader<File>>>, StorageError> {
+pub fn load(dir: &DataDir, keyring: &Keyring) -> Result<Option<Reader>> {
     let manifest = Manifest::load(dir, keyring)?;
-    let Some(last) = retention::find_last(dir)? else {
-        return match manifest {
-            None => Ok(None),
-            Some(_) => Err(missing_snapshot(dir)),
-        };
-    };
-    let path = &last.path;
-    let refuse = |code, message| Err(StorageError::new(code, message).in_file(path).advise(RESTORE));
-    let reader = open_file(path, keyring)?;
-    let header = reader.header();
-    match manifest {
-        Some(manifest) if manifest.number > header.number => {
-            if *path != dir.snapshot() {
-                return Err(missing_snapshot(dir));
-            }
-            refuse(Code::ManifestDeserializationFailure, "the manifest describes a newer snapshot")
-        }
-        Some(manifest) if manifest.number == header.number => {
-            let size_bytes =
-                path.metadata().map_err(|source| StorageError::io("stat the file", path, source))?.len();
-            if manifest != Manifest::of(header, size_bytes) {
-                return refuse(
-                    Code::ChecksumValidationFailure,
-                    "the snapshot is not the one that the manifest describes",
-                );
-            }
-            Ok(Some(reader))
-        }
-        older => {
-            let described = older.map(|manifest| manifest.number);
-            tracing::warn!(
-                file = %path.display(), number = header.number, ?described,
-                "the snapshot is newer than its manifest: its replacement was interrupted"
-            );
-            Ok(Some(reader))
-        }
+    let reader = open_last(dir, keyring)?;
+    check_manifest(dir, manifest.as_ref(), reader.as_ref(), |mismatch| mismatch)?;
+    let described = manifest.map(|manifest| manifest.number);
+    if let Some(reader) = reader.as_ref().filter(|reader| described != Some(reader.header.number)) {
+        tracing::warn!(
+            file = %reader.path.display(), number = reader.header.number, ?described,
+            "the snapshot is newer than its manifest: its replacement was interrupted"
+        );
     }
+    Ok(reader)
+}
+
+fn open_last(dir: &DataDir, keyring: &Keyring) -> Result<Option<Reader>> {
+    retention::find_last(dir)?.map(|last| open_file(&last.path, keyring)).transpose()
+}
+
+/// Checks that the last snapshot is the one that the manifest describes, or a newer one: the manifest is written second.
+/// `locate` completes the error for a snapshot that does not match.
+fn check_manifest(
+    dir: &DataDir,
+    manifest: Option<&Manifest>,
+    last: Option<&Reader>,
+    locate: fn(StorageError) -> StorageError,
+) -> Result<()> {
+    let Some(manifest) = manifest else { return Ok(()) };
+    let last = last.ok_or_else(|| missing_snapshot(dir))?;
+    let (code, what) = match manifest.number.cmp(&last.header.number) {
+        Ordering::Greater if last.path != dir.snapshot() => return Err(missing_snapshot(dir)),
+        Ordering::Greater => {
+            (Code::ManifestDeserializationFailure, "the manifest describes a newer snapshot")
+        }
+        Ordering::Equal if *manifest != Manifest::of(&last.header, last.file_len()?) => {
+            (Code::ChecksumValidationFailure, "the snapshot is not the one that the manifest describes")
+        }
+        Ordering::Equal | Ordering::Less => return Ok(()),
+    };
+    Err(locate(StorageError::new(code, what).in_file(&last.path).advise(RESTORE)))
 }
 
 fn missing_snapshot(dir: &DataDir) -> StorageError {
@@ -144,31 +139,28 @@ fn missing_snapshot(dir: &DataDir) -> StorageError {
 ///
 /// # Errors
 /// As [`load`].
-pub fn covered(dir: &DataDir, keyring: &Keyring) -> Result<Option<RecordId>, StorageError> {
-    Ok(load(dir, keyring)?.and_then(|reader| reader.header().last))
+pub fn covered(dir: &DataDir, keyring: &Keyring) -> Result<Option<RecordId>> {
+    Ok(load(dir, keyring)?.and_then(|reader| reader.header.last))
 }
 
-/// Writes a snapshot to a separate file at any path. Durable on return, except for the name of the file.
-///
-/// # Errors
-/// As [`write()`], except for those of an existing snapshot.
-pub fn write_file(
-    path: &Path,
-    keyring: &Keyring,
-    head: &Head,
-    body: impl FnOnce(&mut dyn Write) -> io::Result<()>,
-) -> Result<Info, StorageError> {
-    Ok(fill(&Disk::default(), path, keyring, head, 0, body)?.1)
+/// As [`list`], after the last snapshot has been checked against the manifest. Logs the older ones that cannot be read.
+pub(crate) fn list_checked(dir: &DataDir, keyring: &Keyring) -> Result<Listing> {
+    load(dir, keyring)?;
+    let listing = list(dir)?;
+    for error in &listing.unreadable {
+        tracing::warn!(%error, "cannot read older snapshot");
+    }
+    Ok(listing)
 }
 
 /// Opens the snapshot in a file.
 ///
 /// # Errors
-/// As [`Reader::new`], naming the file.
-pub fn open_file(path: &Path, keyring: &Keyring) -> Result<Reader<BufReader<File>>, StorageError> {
-    let file = File::open(path).map_err(|source| StorageError::io("open the snapshot", path, source))?;
-    Reader::new(BufReader::with_capacity(READ_BYTES, file), keyring)
-        .map(|reader| reader.of_file(path))
+/// `ENG-004`, `ENG-007`, `ENG-008` or `ENG-009` when it is damaged, belongs to another directory or is not a snapshot,
+/// `ENG-002` for I/O.
+pub fn open_file(path: &Path, keyring: &Keyring) -> Result<Reader> {
+    let file = File::open(path).map_err(failed_to("open the snapshot", path))?;
+    Reader::new(BufReader::with_capacity(READ_BYTES, file), path, keyring)
         .map_err(|error| error.in_file(path).or_advise(RESTORE))
 }
 
@@ -178,7 +170,7 @@ fn last_and_next_number(
     dir: &DataDir,
     keyring: &Keyring,
     head: &Head,
-) -> Result<(Option<retention::Found>, u64), StorageError> {
+) -> Result<(Option<retention::Found>, u64)> {
     // Nearly every snapshot covers at least one more record than the one before, so the index is above a lost number.
     let fallback_number = |error: &StorageError| {
         tracing::warn!(%error, "previous snapshot is damaged: replacing it");
@@ -212,37 +204,10 @@ fn fill(
     head: &Head,
     number: u64,
     body: impl FnOnce(&mut dyn Write) -> io::Result<()>,
-) -> Result<(Header, Info), StorageError> {
-    let sink = Sequential { file: disk.create(path)?, offset: 0, synced: 0 };
-    let mut writer = Writer::numbered(sink, keyring, head, number)?;
+) -> Result<(Header, Info)> {
+    let mut writer = Writer::new(disk.create(path)?, keyring, head, number)?;
     body(&mut writer)?;
-    let header = writer.header().clone();
-    let (sink, info) = writer.finish()?;
-    sink.file.sync_unused()?;
-    Ok((header, info))
-}
-
-/// Writes a file from its beginning on, and syncs it at intervals.
-struct Sequential {
-    file: DiskFile,
-    offset: u64,
-    synced: u64,
-}
-
-impl Write for Sequential {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.file.write_at(bytes, self.offset)?;
-        self.offset += bytes.len() as u64;
-        if self.offset - self.synced >= SYNC_STRIDE_BYTES {
-            self.file.sync_unused()?;
-            self.synced = self.offset;
-        }
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
+    writer.finish()
 }
 
 #[cfg(test)]

@@ -4,15 +4,15 @@
 //! They are in `snapshots/`, each named by the last record it covers: `<index>.bin`. A start does not need them: damage
 //! in them is detected only when they are read.
 
-use std::fs::{self, File};
-use std::io;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 use vaylix_proto::Code;
 
 use super::stream::Header;
-use crate::error::StorageError;
+use crate::disk::{file_len, if_exists, list_directory};
+use crate::error::{Result, StorageError, failed_to};
 use crate::layout::DataDir;
 use crate::wal::RecordId;
 
@@ -56,28 +56,22 @@ pub(super) struct Found {
 ///
 /// # Errors
 /// `ENG-002` for I/O; `ENG-004`, `ENG-007` or `ENG-009` when the header of the last one is damaged.
-pub fn list(dir: &DataDir) -> Result<Listing, StorageError> {
+pub fn list(dir: &DataDir) -> Result<Listing> {
     let last = find_last(dir)?;
     let (found, unreadable) = find_older(dir)?;
-    let mut older = Vec::new();
-    for found in found {
-        if last.as_ref().is_none_or(|last| last.header.last != found.header.last) {
-            older.push(listed(found)?);
-        }
-    }
+    let is_older = |found: &Found| last.as_ref().is_none_or(|last| last.header.last != found.header.last);
+    let mut older = found.into_iter().filter(is_older).map(listed).collect::<Result<Vec<_>>>()?;
     older.sort_by_key(|listed| listed.last.map(|last| last.index));
     Ok(Listing { last: last.map(listed).transpose()?, older, unreadable })
 }
 
-fn listed(found: Found) -> Result<SnapshotFile, StorageError> {
-    let Found { path, header } = found;
-    let size_bytes =
-        path.metadata().map_err(|source| StorageError::io("stat the file", &path, source))?.len();
+fn listed(Found { path, header }: Found) -> Result<SnapshotFile> {
+    let size_bytes = file_len(&path)?;
     Ok(SnapshotFile { path, last: header.last, time_ms: header.time_ms, size_bytes, key_id: header.key_id })
 }
 
 /// The last snapshot: the one in place, or, after a crash between two renames, the one with the highest number.
-pub(super) fn find_last(dir: &DataDir) -> Result<Option<Found>, StorageError> {
+pub(super) fn find_last(dir: &DataDir) -> Result<Option<Found>> {
     let path = dir.snapshot();
     if let Some(header) = read_header(&path)? {
         return Ok(Some(Found { path, header }));
@@ -86,25 +80,34 @@ pub(super) fn find_last(dir: &DataDir) -> Result<Option<Found>, StorageError> {
 }
 
 /// The highest number among the older ones, 0 when there are none.
-pub(super) fn highest_number(dir: &DataDir) -> Result<u64, StorageError> {
+pub(super) fn highest_number(dir: &DataDir) -> Result<u64> {
     Ok(find_older(dir)?.0.iter().map(|found| found.header.number).max().unwrap_or(0))
 }
 
 /// Moves the last snapshot to the older ones. Durable on return; it has at least one name at any time.
-pub(super) fn archive_current(dir: &DataDir, last: &Found) -> Result<(), StorageError> {
+pub(super) fn archive_current(dir: &DataDir, last: &Found) -> Result<()> {
     let Some(id) = last.header.last else { return Ok(()) };
     let directory = dir.older_snapshots();
     let disk = dir.disk().essential();
     disk.create_directory(&directory)?;
     // Once the snapshot has its new name, the sync of the directory must not fail for lack of a file descriptor.
     disk.keep_open(&directory)?;
-    disk.rename(&last.path, &path_of(&directory, id.index))?;
+    disk.rename(&last.path, &directory.join(file_name(id)))?;
     dir.disk().sync_directory(&directory)?;
     dir.disk().sync_directory(dir.root())
 }
 
-fn path_of(directory: &Path, index: u64) -> PathBuf {
-    directory.join(format!("{index}.bin"))
+fn file_name(last: RecordId) -> String {
+    format!("{}.bin", last.index)
+}
+
+/// Checks that an older snapshot is named after its last record.
+pub(super) fn check_name(path: &Path, header: &Header) -> Result<()> {
+    if header.last.is_some_and(|last| path.ends_with(file_name(last))) {
+        return Ok(());
+    }
+    let what = "the file name does not match the last entry of the snapshot";
+    Err(StorageError::new(Code::ManifestDeserializationFailure, what).in_file(path).at(0).advise(ADVICE))
 }
 
 /// Whether this is the name of an older snapshot. Files with other names are ignored.
@@ -114,33 +117,15 @@ fn is_snapshot_name(path: &Path) -> bool {
     is_binary && stem.is_some_and(|stem| stem.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
-fn find_older(dir: &DataDir) -> Result<(Vec<Found>, Vec<StorageError>), StorageError> {
-    let directory = dir.older_snapshots();
-    let failed = |source| StorageError::io("list the directory", &directory, source);
-    let entries = match fs::read_dir(&directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok((Vec::new(), Vec::new())),
-        result => result.map_err(failed)?,
-    };
+fn find_older(dir: &DataDir) -> Result<(Vec<Found>, Vec<StorageError>)> {
     let (mut found, mut unreadable) = (Vec::new(), Vec::new());
-    for entry in entries {
-        let path = entry.map_err(failed)?.path();
-        if !is_snapshot_name(&path) {
-            continue;
-        }
+    for path in list_directory(&dir.older_snapshots())?.into_iter().filter(|path| is_snapshot_name(path)) {
         match read_header(&path) {
-            Ok(Some(header)) if header.last.is_some_and(|last| path_of(&directory, last.index) == path) => {
-                found.push(Found { path, header });
-            }
+            Ok(Some(header)) => match check_name(&path, &header) {
+                Ok(()) => found.push(Found { path, header }),
+                Err(error) => unreadable.push(error),
+            },
             Ok(None) => {}
-            Ok(Some(_)) => unreadable.push(
-                StorageError::new(
-                    Code::ManifestDeserializationFailure,
-                    "the file name does not match the last entry of the snapshot",
-                )
-                .in_file(&path)
-                .at(0)
-                .advise(ADVICE),
-            ),
             Err(error) => unreadable.push(error.advise(ADVICE)),
         }
     }
@@ -150,15 +135,9 @@ fn find_older(dir: &DataDir) -> Result<(Vec<Found>, Vec<StorageError>), StorageE
 pub(super) const ADVICE: &str =
     "only point-in-time recovery needs this file: restore it from a backup, or delete it";
 
-fn read_header(path: &Path) -> Result<Option<Header>, StorageError> {
-    let mut file = match File::open(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        result => result.map_err(|source| StorageError::io("open the snapshot", path, source))?,
-    };
-    match Header::read(&mut file) {
-        Ok(header) => Ok(Some(header)),
-        Err(error) => Err(error.in_file(path).advise(super::RESTORE)),
-    }
+fn read_header(path: &Path) -> Result<Option<Header>> {
+    let mut file = if_exists(File::open(path)).map_err(failed_to("open the snapshot", path))?;
+    file.as_mut().map(Header::read).transpose().map_err(|error| error.in_file(path).advise(super::RESTORE))
 }
 
 /// How far back states stay restorable.
@@ -260,7 +239,7 @@ pub fn retain(
 ///
 /// # Errors
 /// `ENG-002` for I/O: some may then be left, which the next call removes.
-pub fn remove_older(dir: &DataDir, files: &[PathBuf]) -> Result<(), StorageError> {
+pub fn remove_older(dir: &DataDir, files: &[PathBuf]) -> Result<()> {
     let directory = dir.older_snapshots();
     for path in files {
         assert!(path.starts_with(&directory), "{} is not an older snapshot", path.display());

@@ -34,8 +34,9 @@ use uuid::Uuid;
 use vaylix_proto::Code;
 
 use crate::cursor::{Cursor, Truncated};
-use crate::error::StorageError;
-use crate::keyring::{Keyring, fill_random};
+use crate::disk::DiskFile;
+use crate::error::{Result, StorageError, check_version, failed_to};
+use crate::keyring::{Keyring, random};
 use crate::seal::{FileKey, SALT_BYTES, TAG_BYTES};
 use crate::wal::RecordId;
 
@@ -50,6 +51,9 @@ const CHUNK_BYTES: usize = 256 << 10;
 pub(super) const CHUNK_BYTES_MAX: usize = 1 << 20;
 /// The maximum size of `CHUNK_BYTES_MAX` bytes compressed by zstd.
 const CHUNK_STORED_MAX: usize = CHUNK_BYTES_MAX + CHUNK_BYTES_MAX / 128 + 1024;
+/// A new snapshot is synced at this interval, so that a sync of the log, which waits for earlier writes to the disk,
+/// does not wait long.
+const SYNC_STRIDE_BYTES: u64 = 512 << 10;
 /// Measured on snapshots: higher levels cost more time than they save bytes.
 const ZSTD_LEVEL: i32 = 1;
 const _: () = assert!(CHUNK_BYTES <= CHUNK_BYTES_MAX, "what is written must be readable");
@@ -109,13 +113,13 @@ impl Header {
     }
 
     /// Reads the header of a snapshot; no key is needed for it.
-    pub(super) fn read(source: &mut impl Read) -> Result<Self, StorageError> {
+    pub(super) fn read(source: &mut impl Read) -> Result<Self> {
         let mut encoded = [0; HEADER_BYTES];
         source.read_exact(&mut encoded).map_err(|error| read_error(error, 0))?;
         Self::decode(&encoded)
     }
 
-    fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Self, StorageError> {
+    fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Self> {
         let refuse = |code, message: String, at| Err(StorageError::new(code, message).at(at));
         let (body, checksum) = bytes.split_last_chunk::<4>().expect("the header is longer");
         if !body.starts_with(MAGIC) {
@@ -134,13 +138,7 @@ impl Header {
             Ok((version, Self { number, last, time_ms: cursor.u64()?, salt, key_id }))
         };
         match fields(Cursor::new(&body[MAGIC.len()..])) {
-            Ok((VERSION, header)) => Ok(header),
-            Ok((version, _)) => {
-                let message = format!(
-                    "the snapshot has format version {version}; this release supports version {VERSION}"
-                );
-                Err(StorageError::newer_format(message).at(8))
-            }
+            Ok((version, header)) => check_version("the snapshot", version, VERSION).map(|()| header),
             Err(Truncated) => {
                 refuse(Code::SnapshotDeserializationFailure, "malformed snapshot header".into(), 68)
             }
@@ -170,8 +168,8 @@ pub(super) fn decode_last(cursor: &mut Cursor<'_>) -> Result<Option<RecordId>, T
 
 /// Writes a snapshot in bounded memory: the caller writes the content through [`Write`] and then calls
 /// [`finish`](Self::finish).
-pub struct Writer<W> {
-    sink: W,
+pub(super) struct Writer {
+    file: DiskFile,
     key: FileKey,
     header: Header,
     compressor: zstd::bulk::Compressor<'static>,
@@ -181,37 +179,28 @@ pub struct Writer<W> {
     counter: u64,
     plain_bytes: u64,
     size_bytes: u64,
+    synced_bytes: u64,
 }
 
-impl<W: Write> Writer<W> {
+impl Writer {
     /// Begins a snapshot, encrypted under the active key.
     ///
     /// # Errors
     /// `ENG-003` when the meta bytes exceed 1 MiB or compression fails, `ENG-002` for I/O.
-    pub fn new(sink: W, keyring: &Keyring, head: &Head) -> Result<Self, StorageError> {
-        Self::numbered(sink, keyring, head, 0)
-    }
-
-    pub(super) fn numbered(
-        sink: W,
-        keyring: &Keyring,
-        head: &Head,
-        number: u64,
-    ) -> Result<Self, StorageError> {
+    pub(super) fn new(file: DiskFile, keyring: &Keyring, head: &Head, number: u64) -> Result<Self> {
         if head.meta.len() > CHUNK_BYTES_MAX {
             let message =
                 format!("{} bytes of metadata, more than the maximum of {CHUNK_BYTES_MAX}", head.meta.len());
             return Err(StorageError::new(Code::SnapshotSerializationFailure, message));
         }
         let storage_key = keyring.active();
-        let mut salt = [0; SALT_BYTES];
-        fill_random(&mut salt)?;
+        let salt = random()?;
         let header =
             Header { number, last: head.last, time_ms: head.time_ms, salt, key_id: storage_key.id() };
         let encoded = header.encode();
         let mut writer = Self {
-            sink,
-            key: FileKey::derive(&storage_key, &salt, PURPOSE, &encoded),
+            file,
+            key: FileKey::derive(storage_key.secret(), &salt, PURPOSE, &encoded),
             header,
             compressor: zstd::bulk::Compressor::new(ZSTD_LEVEL).map_err(compression_failed)?,
             plain: Vec::with_capacity(CHUNK_BYTES),
@@ -219,58 +208,51 @@ impl<W: Write> Writer<W> {
             counter: 0,
             plain_bytes: 0,
             size_bytes: HEADER_BYTES as u64,
+            synced_bytes: 0,
         };
-        writer.sink.write_all(&encoded)?;
+        writer.file.write_at(&encoded, 0)?;
         writer.plain.extend_from_slice(&head.meta);
         writer.write_compressed_chunk(META)?;
         Ok(writer)
     }
 
-    /// Ends the snapshot. Without its end, the file is not a snapshot.
+    /// Ends the snapshot and syncs it. Without its end, the file is not a snapshot.
     ///
     /// # Errors
     /// `ENG-003` when compression fails, `ENG-002` for I/O.
-    pub fn finish(mut self) -> Result<(W, Info), StorageError> {
+    pub(super) fn finish(mut self) -> Result<(Header, Info)> {
         if !self.plain.is_empty() {
             self.write_compressed_chunk(CONTENT)?;
         }
         let chunks = self.counter - 1;
-        self.begin_chunk();
-        self.stored.extend_from_slice(&chunks.to_le_bytes());
-        self.stored.extend_from_slice(&self.plain_bytes.to_le_bytes());
-        self.end_chunk(END)?;
-        self.sink.flush()?;
+        self.write_chunk(END, [chunks, self.plain_bytes].map(u64::to_le_bytes).as_flattened())?;
+        self.file.sync_unused()?;
         let Header { last, time_ms, key_id, .. } = self.header;
-        let Self { sink, size_bytes, plain_bytes, .. } = self;
-        Ok((sink, Info { last, time_ms, size_bytes, plain_bytes, key_id }))
+        let Self { header, size_bytes, plain_bytes, .. } = self;
+        Ok((header, Info { last, time_ms, size_bytes, plain_bytes, key_id }))
     }
 
-    pub(super) fn header(&self) -> &Header {
-        &self.header
-    }
-
-    fn write_compressed_chunk(&mut self, kind: u8) -> Result<(), StorageError> {
-        self.begin_chunk();
+    fn write_compressed_chunk(&mut self, kind: u8) -> Result<()> {
         let compressed = self.compressor.compress(&self.plain).map_err(compression_failed)?;
-        self.stored.extend_from_slice(&compressed);
         self.plain.clear();
-        self.end_chunk(kind)
+        self.write_chunk(kind, &compressed)
     }
 
-    fn begin_chunk(&mut self) {
+    fn write_chunk(&mut self, kind: u8, content: &[u8]) -> Result<()> {
+        let len = u32::try_from(content.len()).expect("a chunk is about a megabyte at most");
+        let mut head = [kind; CHUNK_HEAD_BYTES];
+        head[1..].copy_from_slice(&len.to_le_bytes());
         self.stored.clear();
-        self.stored.resize(CHUNK_HEAD_BYTES, 0);
-    }
-
-    fn end_chunk(&mut self, kind: u8) -> Result<(), StorageError> {
-        let len =
-            u32::try_from(self.stored.len() - CHUNK_HEAD_BYTES).expect("a chunk is about a megabyte at most");
-        let head = chunk_head(kind, len);
-        self.stored[..CHUNK_HEAD_BYTES].copy_from_slice(&head);
+        self.stored.extend_from_slice(&head);
+        self.stored.extend_from_slice(content);
         self.key.seal(self.counter, &head, &mut self.stored, CHUNK_HEAD_BYTES);
         self.counter += 1;
+        self.file.write_at(&self.stored, self.size_bytes)?;
         self.size_bytes += self.stored.len() as u64;
-        self.sink.write_all(&self.stored)?;
+        if self.size_bytes - self.synced_bytes >= SYNC_STRIDE_BYTES {
+            self.file.sync_unused()?;
+            self.synced_bytes = self.size_bytes;
+        }
         Ok(())
     }
 }
@@ -280,12 +262,7 @@ fn compression_failed(error: io::Error) -> StorageError {
     StorageError::new(Code::SnapshotSerializationFailure, message).because(error)
 }
 
-fn chunk_head(kind: u8, len: u32) -> [u8; CHUNK_HEAD_BYTES] {
-    let [a, b, c, d] = len.to_le_bytes();
-    [kind, a, b, c, d]
-}
-
-impl<W: Write> Write for Writer<W> {
+impl Write for Writer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let taken = bytes.len().min(CHUNK_BYTES - self.plain.len());
         self.plain.extend_from_slice(&bytes[..taken]);
@@ -306,10 +283,10 @@ impl<W: Write> Write for Writer<W> {
 ///
 /// Each chunk is authenticated before it is returned, but only the end of the content (a read of 0 bytes) shows that it
 /// is complete: callers must not use the content before that. Errors are [`StorageError`]s wrapped in `io::Error`s.
-pub struct Reader<R> {
-    source: R,
+pub struct Reader {
+    source: BufReader<File>,
     key: FileKey,
-    header: Header,
+    pub(super) header: Header,
     meta: Vec<u8>,
     decompressor: zstd::bulk::Decompressor<'static>,
     stored: Vec<u8>,
@@ -318,26 +295,21 @@ pub struct Reader<R> {
     taken: usize,
     counter: u64,
     plain_bytes: u64,
-    offset: u64,
+    /// How many bytes of the file have been read and authenticated.
+    pub(super) offset: u64,
     ended: bool,
     /// The file, for errors.
-    path: Option<PathBuf>,
+    pub(super) path: PathBuf,
 }
 
-impl Reader<BufReader<File>> {
+impl Reader {
     /// The length of the file.
-    pub(super) fn file_len(&self) -> io::Result<u64> {
-        Ok(self.source.get_ref().metadata()?.len())
+    pub(super) fn file_len(&self) -> Result<u64> {
+        Ok(self.source.get_ref().metadata().map_err(failed_to("stat the file", &self.path))?.len())
     }
-}
 
-impl<R: Read> Reader<R> {
     /// Reads the header and the meta bytes.
-    ///
-    /// # Errors
-    /// `ENG-004`, `ENG-007`, `ENG-008` or `ENG-009` when it is damaged, belongs to another directory or is not a
-    /// snapshot, `ENG-002` for I/O.
-    pub fn new(mut source: R, keyring: &Keyring) -> Result<Self, StorageError> {
+    pub(super) fn new(mut source: BufReader<File>, path: &Path, keyring: &Keyring) -> Result<Self> {
         let mut encoded = [0; HEADER_BYTES];
         source.read_exact(&mut encoded).map_err(|error| read_error(error, 0))?;
         let header = Header::decode(&encoded)?;
@@ -347,7 +319,7 @@ impl<R: Read> Reader<R> {
         })?;
         let mut reader = Self {
             source,
-            key: FileKey::derive(&storage_key, &header.salt, PURPOSE, &encoded),
+            key: FileKey::derive(storage_key.secret(), &header.salt, PURPOSE, &encoded),
             header,
             meta: Vec::new(),
             decompressor: zstd::bulk::Decompressor::new().map_err(|error| damaged(error.to_string(), 0))?,
@@ -358,7 +330,7 @@ impl<R: Read> Reader<R> {
             plain_bytes: 0,
             offset: HEADER_BYTES as u64,
             ended: false,
-            path: None,
+            path: path.to_owned(),
         };
         if reader.read_chunk()? != META {
             return Err(damaged("the first chunk is not metadata".into(), HEADER_BYTES as u64));
@@ -374,26 +346,6 @@ impl<R: Read> Reader<R> {
         Head { last: self.header.last, time_ms: self.header.time_ms, meta: self.meta.clone() }
     }
 
-    /// Sets the file that later errors name.
-    pub(super) fn of_file(self, path: &Path) -> Self {
-        Self { path: Some(path.to_owned()), ..self }
-    }
-
-    pub(super) fn header(&self) -> &Header {
-        &self.header
-    }
-
-    /// The file that is read.
-    pub(super) fn path(&self) -> Option<&Path> {
-        self.path.as_deref()
-    }
-
-    /// How many bytes of the file have been read and authenticated.
-    #[must_use]
-    pub fn offset_bytes(&self) -> u64 {
-        self.offset
-    }
-
     /// The properties of the snapshot; `None` before its end has been read.
     #[must_use]
     pub fn info(&self) -> Option<Info> {
@@ -403,7 +355,7 @@ impl<R: Read> Reader<R> {
     }
 
     /// Reads and decrypts the next chunk into `plain` and returns its kind.
-    fn read_chunk(&mut self) -> Result<u8, StorageError> {
+    fn read_chunk(&mut self) -> Result<u8> {
         let at = self.offset;
         let mut head = [0; CHUNK_HEAD_BYTES];
         self.source.read_exact(&mut head).map_err(|error| read_error(error, at))?;
@@ -437,7 +389,7 @@ impl<R: Read> Reader<R> {
     }
 
     /// Reads the next content into `plain`, or the end.
-    fn advance(&mut self) -> Result<(), StorageError> {
+    fn advance(&mut self) -> Result<()> {
         let at = self.offset;
         match self.read_chunk()? {
             CONTENT => {
@@ -463,13 +415,10 @@ impl<R: Read> Reader<R> {
     }
 }
 
-impl<R: Read> Read for Reader<R> {
+impl Read for Reader {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         while self.taken == self.plain.len() && !self.ended {
-            self.advance().map_err(|error| match &self.path {
-                Some(path) => error.in_file(path).advise(super::RESTORE),
-                None => error,
-            })?;
+            self.advance().map_err(|error| error.in_file(&self.path).advise(super::RESTORE))?;
         }
         let len = out.len().min(self.plain.len() - self.taken);
         out[..len].copy_from_slice(&self.plain[self.taken..self.taken + len]);

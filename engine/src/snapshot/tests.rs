@@ -57,7 +57,7 @@ fn a_snapshot_is_sent_to_another_node_under_a_separate_key() {
     let (_root, dir, keyring) = fresh();
     let transfer_keyring = Keyring::for_transfer([7; 32]);
     let path = dir.root().join("travel");
-    write_file(&path, &transfer_keyring, &head(4), |out| out.write_all(b"content")).unwrap();
+    fill(&Disk::default(), &path, &transfer_keyring, &head(4), 0, |out| out.write_all(b"content")).unwrap();
     assert!(open_file(&path, &keyring).is_err(), "the other node does not know our storage key");
     assert!(open_file(&path, &Keyring::for_transfer([8; 32])).is_err());
 

@@ -31,8 +31,8 @@ use vaylix_proto::Code;
 use super::record::{ID_BYTES, RecordId};
 use super::sector::SECTOR_BYTES;
 use crate::cursor::{Cursor, Truncated};
-use crate::error::StorageError;
-use crate::keyring::{Keyring, fill_random};
+use crate::error::{Result, StorageError, failed_to};
+use crate::keyring::{Keyring, random};
 use crate::seal::{FileKey, SALT_BYTES};
 
 const MAGIC: &[u8; 8] = b"VXWALSEG";
@@ -43,6 +43,7 @@ const HAS_LENGTH: u32 = 4;
 const FIELD_BYTES: usize = 112;
 const CHECKED_BYTES: usize = SECTOR_BYTES - 8;
 const END: [u8; 4] = [0xB5, b'E', b'N', b'D'];
+const RESTORE: &str = "restore the file from a backup, or rebuild this node from another one (move the directory away and start again: the node gets everything from its leader)";
 const PURPOSE: &[u8] = b"vaylix log segment";
 
 /// The fields of the header.
@@ -72,9 +73,8 @@ impl Header {
         previous: Option<RecordId>,
         supersedes: bool,
         keyring: &Keyring,
-    ) -> Result<Self, StorageError> {
-        let mut salt = [0; SALT_BYTES];
-        fill_random(&mut salt)?;
+    ) -> Result<Self> {
+        let salt = random()?;
         Ok(Self { number, start, previous, supersedes, key_id: keyring.active().id(), salt, length: None })
     }
 
@@ -107,23 +107,15 @@ impl Header {
     }
 
     /// Reads the header that a file begins with.
-    pub(super) fn read(file: &mut File, path: &Path) -> Result<Self, StorageError> {
+    pub(super) fn read(file: &mut File, path: &Path) -> Result<Self> {
         let mut bytes = Vec::with_capacity(SECTOR_BYTES);
         file.take(SECTOR_BYTES as u64)
             .read_to_end(&mut bytes)
-            .map_err(|source| StorageError::io("read the segment", path, source))?;
-        Self::decode(&bytes, path)
+            .map_err(failed_to("read the segment", path))?;
+        Self::decode(&bytes).map_err(|error| error.in_file(path).or_advise(RESTORE))
     }
 
-    pub(super) fn decode(bytes: &[u8], file: &Path) -> Result<Self, StorageError> {
-        Self::decode_fields(bytes).map_err(|error| {
-            error
-                .in_file(file)
-                .or_advise("restore the file from a backup, or rebuild this node from another one (move the directory away and start again: the node gets everything from its leader)")
-        })
-    }
-
-    fn decode_fields(bytes: &[u8]) -> Result<Self, StorageError> {
+    fn decode(bytes: &[u8]) -> Result<Self> {
         let truncated = |_: Truncated| {
             StorageError::new(Code::WalDeserializationFailure, "truncated segment header")
                 .at(bytes.len() as u64)
@@ -166,10 +158,10 @@ impl Header {
     }
 
     /// The key of this segment, bound to all fields of the header.
-    pub(super) fn key(&self, keyring: &Keyring, file: &Path) -> Result<SegmentKey, StorageError> {
+    pub(super) fn key(&self, keyring: &Keyring, file: &Path) -> Result<SegmentKey> {
         let key = keyring.key_of(self.key_id, file)?;
         Ok(SegmentKey {
-            file_key: FileKey::derive(&key, &self.salt, PURPOSE, &self.fields()),
+            file_key: FileKey::derive(key.secret(), &self.salt, PURPOSE, &self.fields()),
             seed: crc32fast::hash(&self.salt),
         })
     }

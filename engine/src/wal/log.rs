@@ -1,14 +1,13 @@
 //! The index of the log in memory: its segments, its first and last record, and the newest records.
 
 use std::collections::VecDeque;
-use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::header::SegmentKey;
 use super::record::{Record, RecordId};
-use super::scan::{self, FIRST_FRAME, FramePosition};
-use crate::error::StorageError;
+use super::scan::{self, FramePosition, SegmentReader};
+use crate::error::Result;
 
 /// A segment with live records, or the active one.
 pub(super) struct Segment {
@@ -45,16 +44,7 @@ pub(super) struct Log {
 /// Where to read records from.
 pub(super) enum Source {
     Memory(Vec<Record>),
-    Disk {
-        file: File,
-        path: PathBuf,
-        key: Arc<SegmentKey>,
-        from_frame: FramePosition,
-        /// Whether the segment was not read, so that the right frame has to be searched for from there.
-        is_unread: bool,
-        end: u64,
-        last: u64,
-    },
+    Disk(SegmentReader),
 }
 
 impl Log {
@@ -65,16 +55,8 @@ impl Log {
         tail_bytes_max: usize,
     ) -> Self {
         let index = last.map(|last| last.index);
-        Self {
-            purged,
-            last,
-            written: index,
-            durable: index,
-            segments,
-            tail: VecDeque::new(),
-            tail_bytes: 0,
-            tail_bytes_max,
-        }
+        let tail = VecDeque::new();
+        Self { purged, last, written: index, durable: index, segments, tail, tail_bytes: 0, tail_bytes_max }
     }
 
     /// The oldest record, if there is one.
@@ -132,12 +114,7 @@ impl Log {
     }
 
     /// Where to read the record `from`, and those after it before `to_exclusive`, up to about `bytes_max`.
-    pub(super) fn source(
-        &self,
-        from: u64,
-        to_exclusive: u64,
-        bytes_max: usize,
-    ) -> Result<Option<Source>, StorageError> {
+    pub(super) fn source(&self, from: u64, to_exclusive: u64, bytes_max: usize) -> Result<Option<Source>> {
         let is_held = self.first().is_some_and(|first| from >= first)
             && self.last.is_some_and(|last| from <= last.index);
         if !is_held {
@@ -148,22 +125,12 @@ impl Log {
         }
         let nth = self.segments.partition_point(|segment| segment.start <= from) - 1;
         let segment = &self.segments[nth];
-        let is_unread = segment.frame_positions.is_empty();
-        let from_frame = match segment.frame_positions.partition_point(|frame| frame.index <= from) {
-            0 => FramePosition { index: segment.start, ordinal: 1, offset: FIRST_FRAME },
-            next => segment.frame_positions[next - 1],
-        };
-        let file = File::open(&segment.path)
-            .map_err(|source| StorageError::io("open the segment", &segment.path, source))?;
-        Ok(Some(Source::Disk {
-            file,
-            path: segment.path.clone(),
-            key: Arc::clone(&segment.key),
-            from_frame,
-            is_unread,
-            end: segment.end,
-            last: segment.last.expect("a record was found in the segment"),
-        }))
+        let frames = &segment.frame_positions;
+        let from_frame = frames[..frames.partition_point(|frame| frame.index <= from)].last().copied();
+        let Segment { start, end, .. } = *segment;
+        let (file, path, key) = (scan::open(&segment.path)?, segment.path.clone(), Arc::clone(&segment.key));
+        let last = segment.last.expect("a record was found in the segment");
+        Ok(Some(Source::Disk(SegmentReader { file, path, key, start, last, from_frame, end })))
     }
 
     /// Reads the records from `from` to before `to_exclusive`, until their bodies exceed `bytes_max`, but at least one
@@ -173,7 +140,7 @@ impl Log {
         mut from: u64,
         to_exclusive: u64,
         bytes_max: usize,
-    ) -> Result<Vec<Record>, StorageError> {
+    ) -> Result<Vec<Record>> {
         let mut out: Vec<Record> = Vec::new();
         let mut bytes = 0;
         from = from.max(log().first().unwrap_or(u64::MAX));
@@ -250,22 +217,10 @@ impl Log {
 
 impl Source {
     /// Reads the records.
-    pub(super) fn read(
-        self,
-        from: u64,
-        to_exclusive: u64,
-        bytes_max: usize,
-    ) -> Result<Vec<Record>, StorageError> {
+    pub(super) fn read(self, from: u64, to_exclusive: u64, bytes_max: usize) -> Result<Vec<Record>> {
         match self {
             Self::Memory(records) => Ok(records),
-            Self::Disk { file, path, key, from_frame, is_unread, end, last } => {
-                let from_frame = if is_unread {
-                    scan::find_frame(&file, &path, key.seed, from_frame, end, from)?
-                } else {
-                    from_frame
-                };
-                scan::read(file, &path, &key, from_frame, end, from..to_exclusive.min(last + 1), bytes_max)
-            }
+            Self::Disk(segment) => scan::read(segment, from..to_exclusive, bytes_max),
         }
     }
 }
@@ -276,7 +231,7 @@ pub(super) fn remove_all<'a>(
     disk: &crate::disk::Disk,
     directory: &Path,
     files: impl IntoIterator<Item = (&'a Path, bool)>,
-) -> Result<(), StorageError> {
+) -> Result<()> {
     let mut removed = false;
     for (path, has_superseded) in files {
         disk.remove(path)?;

@@ -55,7 +55,7 @@ mod writer;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, sync_channel};
+use std::sync::mpsc::sync_channel;
 use std::thread::JoinHandle;
 use std::time::Instant;
 
@@ -65,7 +65,7 @@ use vaylix_proto::Code;
 
 pub use config::{Config, OnDiskFull, OnFatal, SyncPolicy};
 pub use frame::{BODY_BYTES_MAX, single_record_bytes};
-pub(crate) use purge_marker::KIND as PURGE_MARKER;
+pub(crate) use purge_marker::{KIND as PURGE_MARKER, load as load_purge_marker};
 pub use read_only::{ReadOnlyLog, SegmentInfo};
 pub use record::{Record, RecordId};
 pub use recovery::{Recovery, TornTail};
@@ -74,7 +74,7 @@ pub use shared::Completion;
 pub use stats::Stats;
 pub use term_index::TermIndex;
 
-use crate::error::StorageError;
+use crate::error::{Result, StorageError, failed_to};
 use crate::keyring::Keyring;
 use crate::layout::DataDir;
 use header::Header;
@@ -85,14 +85,6 @@ use recovery::Opened;
 use reserve::{PURGE_BYTES, ReserveFile};
 use shared::{Batch, Progress, QUEUE_BYTES_MAX, Reply, Shared, SpinWait, State, Work, size_bytes};
 use writer::{Active, Writer};
-
-/// Checks that the purge marker is intact.
-///
-/// # Errors
-/// `ENG-007`, `ENG-008` or `ENG-009` when it is not, `ENG-002` for I/O.
-pub(crate) fn check_purge_marker(dir: &DataDir, keyring: &Keyring) -> Result<(), StorageError> {
-    purge_marker::load(dir, keyring).map(drop)
-}
 
 /// The first index of a new log.
 const FIRST_INDEX: u64 = 1;
@@ -118,11 +110,7 @@ impl Wal {
     /// # Errors
     /// Opening fails, and changes nothing on disk, when the log is damaged (`ENG-007`, `ENG-008`), incomplete or
     /// inconsistent (`ENG-014`), of another directory or of an unknown format (`ENG-009`). `ENG-002` for I/O.
-    pub fn open(
-        dir: &DataDir,
-        config: Config,
-        keyring: Arc<Keyring>,
-    ) -> Result<(Self, Recovery), StorageError> {
+    pub fn open(dir: &DataDir, config: Config, keyring: Arc<Keyring>) -> Result<(Self, Recovery)> {
         Self::open_after_snapshot(dir, config, keyring, 0)
     }
 
@@ -136,7 +124,7 @@ impl Wal {
         config: Config,
         keyring: Arc<Keyring>,
         covered: u64,
-    ) -> Result<(Self, Recovery), StorageError> {
+    ) -> Result<(Self, Recovery)> {
         Self::open_if(dir, config, keyring, covered, |_| Ok(()))
     }
 
@@ -150,11 +138,11 @@ impl Wal {
         config: Config,
         keyring: Arc<Keyring>,
         covered: u64,
-        check: impl FnOnce(&Recovery) -> Result<(), StorageError>,
-    ) -> Result<(Self, Recovery), StorageError> {
+        check: impl FnOnce(&Recovery) -> Result<()>,
+    ) -> Result<(Self, Recovery)> {
         let Opened { mut log, next_number, marker_number, empty_segment, recovery } =
             recovery::open(dir, &config, &keyring, covered, check)?;
-        let supersedes = empty_segment.as_ref().is_some_and(|empty_segment| empty_segment.supersedes);
+        let supersedes = empty_segment.as_ref().is_some_and(|empty_segment| empty_segment.header.supersedes);
         let header =
             Header::new(next_number, log.next().unwrap_or(FIRST_INDEX), log.last, supersedes, &keyring)?;
         let empty_segment = empty_segment.as_ref().map(|empty_segment| empty_segment.path.as_path());
@@ -176,15 +164,9 @@ impl Wal {
         log.segments.push_back(active.segment());
         let mut newest_marker = NewestSegmentMarker::new(dir, marker_number);
         newest_marker.advance(next_number);
-        let preallocator = (config.prezero && config.segment_size_bytes > 0)
-            .then(|| {
-                SegmentPreallocator::start(
-                    dir.disk().clone(),
-                    dir.wal().join("spare.tmp"),
-                    config.segment_size_bytes,
-                )
-            })
-            .transpose()?;
+        let (spare_path, segment_bytes) = (dir.wal().join("spare.tmp"), config.segment_size_bytes);
+        let start = || SegmentPreallocator::start(dir.disk().clone(), spare_path, segment_bytes);
+        let preallocator = (config.prezero && segment_bytes > 0).then(start).transpose()?;
         if let Some(preallocator) = &preallocator {
             dir.disk().add_reserve(preallocator.release_fn(dir.disk().clone()));
         }
@@ -232,7 +214,7 @@ impl Wal {
         let thread = std::thread::Builder::new()
             .name("vaylix-wal".into())
             .spawn(move || writer.run())
-            .map_err(|source| StorageError::io("start the WAL thread", &dir.wal(), source))?;
+            .map_err(failed_to("start the WAL thread", &dir.wal()))?;
         Ok((Self(Arc::new(Handle { shared, reserve_bytes, thread: Mutex::new(Some(thread)) })), recovery))
     }
 
@@ -250,20 +232,9 @@ impl Wal {
 
     /// The same within a tracing span: the sync that makes the records durable becomes a part of it.
     pub fn append_in_span(&self, span: Span, records: Vec<Record>, done: Completion) {
-        if let Err((error, done)) = self.enqueue(span, records, done) {
-            done(Err(error));
-        }
-    }
-
-    fn enqueue(
-        &self,
-        span: Span,
-        records: Vec<Record>,
-        done: Completion,
-    ) -> Result<(), (io::Error, Completion)> {
         if records.iter().any(|record| record.body.len() > BODY_BYTES_MAX) {
             let message = format!("record larger than {BODY_BYTES_MAX} bytes");
-            return Err((io::Error::new(io::ErrorKind::InvalidInput, message), done));
+            return done(Err(io::Error::new(io::ErrorKind::InvalidInput, message)));
         }
         let shared = &self.0.shared;
         let mut state = shared.state.lock();
@@ -271,7 +242,8 @@ impl Wal {
             shared.queue_space.wait(&mut state);
         }
         if let Some(refusal) = state.refusal() {
-            return Err((refusal, done));
+            drop(state);
+            return done(Err(refusal));
         }
         let mut expected = state.log.next();
         for record in &records {
@@ -286,7 +258,6 @@ impl Wal {
         state.queued_bytes += size_bytes(&records);
         state.queue.push_back(Work::Append(Batch { records, span, done }));
         shared.work.notify_one();
-        Ok(())
     }
 
     /// Whether there is space for a record that takes this many bytes alone ([`single_record_bytes`]), for this purpose.
@@ -350,7 +321,7 @@ impl Wal {
     ///
     /// # Errors
     /// `ENG-007`, `ENG-008` or `ENG-014` when a segment has been damaged since it was verified, `ENG-002` for I/O.
-    pub fn read(&self, from: u64, to_exclusive: u64, bytes_max: usize) -> Result<Vec<Record>, StorageError> {
+    pub fn read(&self, from: u64, to_exclusive: u64, bytes_max: usize) -> Result<Vec<Record>> {
         let log = || MutexGuard::map(self.0.shared.state.lock(), |state| &mut state.log);
         Log::read_pieces(log, from, to_exclusive, bytes_max)
     }
@@ -359,21 +330,16 @@ impl Wal {
     ///
     /// # Errors
     /// `ENG-011` when `index` has been purged or the log is closed or has failed.
-    pub fn truncate_from(&self, index: u64) -> Result<(), StorageError> {
-        let receiver = {
-            let mut state = self.0.shared.state.lock();
-            if state.log.purged.is_some_and(|purged| index <= purged.index) {
-                return Err(invalid_operation(format!(
-                    "record {index} has been purged and cannot be truncated"
-                )));
-            }
-            let Some(first) = state.log.first() else { return Ok(()) };
-            if state.log.last.is_none_or(|last| index > last.index) {
-                return Ok(());
-            }
-            self.submit(&mut state, |reply| Work::Truncate(index.max(first), reply))?
-        };
-        wait_for_reply(&receiver)
+    pub fn truncate_from(&self, index: u64) -> Result<()> {
+        let state = self.0.shared.state.lock();
+        if state.log.purged.is_some_and(|purged| index <= purged.index) {
+            return Err(invalid_operation(format!("record {index} has been purged and cannot be truncated")));
+        }
+        let Some(first) = state.log.first() else { return Ok(()) };
+        if state.log.last.is_none_or(|last| index > last.index) {
+            return Ok(());
+        }
+        self.submit(state, |reply| Work::Truncate(index.max(first), reply))
     }
 
     /// Removes the records up to and including this one and stores its id as that of the last purged record. Durable on
@@ -385,16 +351,13 @@ impl Wal {
     ///
     /// # Panics
     /// When no index is left after the record.
-    pub fn purge_to(&self, up_to_inclusive: RecordId) -> Result<(), StorageError> {
+    pub fn purge_to(&self, up_to_inclusive: RecordId) -> Result<()> {
         assert!(up_to_inclusive.index < u64::MAX, "record indexes stay below u64::MAX");
-        let receiver = {
-            let mut state = self.0.shared.state.lock();
-            if state.log.purged.is_some_and(|purged| up_to_inclusive.index <= purged.index) {
-                return Ok(());
-            }
-            self.submit(&mut state, |reply| Work::Purge(up_to_inclusive, reply))?
-        };
-        wait_for_reply(&receiver)
+        let state = self.0.shared.state.lock();
+        if state.log.purged.is_some_and(|purged| up_to_inclusive.index <= purged.index) {
+            return Ok(());
+        }
+        self.submit(state, |reply| Work::Purge(up_to_inclusive, reply))
     }
 
     /// Continues in a new segment, encrypted under the key that is now active in the keyring. Durable on return.
@@ -402,23 +365,20 @@ impl Wal {
     ///
     /// # Errors
     /// `ENG-011` when the log is closed or has failed.
-    pub fn renew(&self) -> Result<(), StorageError> {
-        let receiver = self.submit(&mut self.0.shared.state.lock(), Work::Renew)?;
-        wait_for_reply(&receiver)
+    pub fn renew(&self) -> Result<()> {
+        self.submit(self.0.shared.state.lock(), Work::Renew)
     }
 
-    fn submit(
-        &self,
-        state: &mut State,
-        work: impl FnOnce(Reply) -> Work,
-    ) -> Result<Receiver<Result<(), StorageError>>, StorageError> {
+    /// Queues work for the thread, unlocks the state and waits for the result.
+    fn submit(&self, mut state: MutexGuard<'_, State>, work: impl FnOnce(Reply) -> Work) -> Result<()> {
         if let Some(refusal) = state.refusal() {
             return Err(invalid_operation(refusal.to_string()));
         }
         let (reply, receiver) = sync_channel(1);
         state.queue.push_back(work(reply));
         self.0.shared.work.notify_one();
-        Ok(receiver)
+        drop(state);
+        receiver.recv().unwrap_or_else(|_| Err(invalid_operation("WAL failed".into())))
     }
 
     /// The oldest record that can be read; `None` when there is none.
@@ -481,7 +441,7 @@ impl Wal {
     ///
     /// # Errors
     /// `ENG-011` when the log has failed.
-    pub fn close(self) -> Result<(), StorageError> {
+    pub fn close(self) -> Result<()> {
         self.0.stop();
         match &self.0.shared.state.lock().failed {
             Some(failed) => Err(invalid_operation(format!("WAL failed: {failed}"))),
@@ -515,10 +475,6 @@ impl Drop for Handle {
 
 fn invalid_operation(message: String) -> StorageError {
     StorageError::new(Code::InvalidStorageOperation, message)
-}
-
-fn wait_for_reply(receiver: &Receiver<Result<(), StorageError>>) -> Result<(), StorageError> {
-    receiver.recv().unwrap_or_else(|_| Err(invalid_operation("WAL failed".into())))
 }
 
 #[cfg(test)]

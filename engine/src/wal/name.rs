@@ -30,6 +30,16 @@ impl Name {
         (start <= end).then_some(Self::Closed { start, end })
     }
 
+    /// The same for the file at this path.
+    pub(super) fn of(path: &Path) -> Option<Self> {
+        Self::parse(path.file_name()?.to_str()?)
+    }
+
+    /// The index of the last record of a closed segment.
+    pub(super) fn end(self) -> Option<u64> {
+        if let Self::Closed { end, .. } = self { Some(end) } else { None }
+    }
+
     /// The index of the first record.
     pub(super) fn start(self) -> u64 {
         match self {
@@ -38,7 +48,7 @@ impl Name {
     }
 }
 
-fn number(text: &str) -> Option<u64> {
+pub(super) fn number(text: &str) -> Option<u64> {
     let number: u64 = text.parse().ok()?;
     (number.to_string() == text).then_some(number)
 }

@@ -16,8 +16,6 @@
 
 use std::path::{Path, PathBuf};
 
-use vaylix_proto::Code;
-
 use crate::disk::Disk;
 use crate::error::StorageError;
 use crate::layout::DataDir;
@@ -60,9 +58,7 @@ fn path(directory: &Path, number: u64) -> PathBuf {
 
 /// The number in the name of a marker; `None` for any other file.
 pub(super) fn parse(path: &Path) -> Option<u64> {
-    let text = path.file_name()?.to_str()?.strip_prefix("newest-")?;
-    let number: u64 = text.parse().ok()?;
-    (number.to_string() == text).then_some(number)
+    super::name::number(path.file_name()?.to_str()?.strip_prefix("newest-")?)
 }
 
 /// The error for a log whose newest segment had the number `number`, while the newest existing one is `found`.
@@ -72,7 +68,7 @@ pub(super) fn missing(dir: &DataDir, number: u64, found: Option<&Path>) -> Stora
         None => "none is found".to_owned(),
     };
     let message = format!("the newest segment of the log is missing: it has the number {number}, {found}");
-    StorageError::new(Code::WalDeserializationFailure, message).in_file(&path(&dir.wal(), number)).advise(
+    StorageError::malformed_log(message, &path(&dir.wal(), number)).advise(
         "put the missing segment back; if it is lost, `vaylix pitr restore` creates a new node from the rest",
     )
 }

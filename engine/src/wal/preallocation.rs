@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 
 use crate::disk::{Disk, DiskFile, ReleaseReserve};
-use crate::error::StorageError;
+use crate::error::{Result, failed_to};
 
 const PIECE_BYTES: usize = 512 << 10;
 const PAUSE: Duration = Duration::from_millis(4);
@@ -44,13 +44,13 @@ struct State {
 
 impl SegmentPreallocator {
     /// Starts the thread, which waits until a file is requested.
-    pub(super) fn start(disk: Disk, path: PathBuf, len: u64) -> Result<Self, StorageError> {
+    pub(super) fn start(disk: Disk, path: PathBuf, len: u64) -> Result<Self> {
         let shared = Arc::new(Shared::default());
         let worker = Worker { shared: Arc::clone(&shared), disk, path: path.clone(), len };
         let thread = std::thread::Builder::new()
             .name("vaylix-wal-spare".into())
             .spawn(move || worker.run())
-            .map_err(|source| StorageError::io("start the segment preallocation thread", &path, source))?;
+            .map_err(failed_to("start the segment preallocation thread", &path))?;
         Ok(Self { shared, thread: Some(thread) })
     }
 
@@ -153,7 +153,7 @@ pub(super) fn create_zeroed(
     path: &Path,
     len: u64,
     mut should_continue: impl FnMut() -> bool,
-) -> Result<Option<DiskFile>, StorageError> {
+) -> Result<Option<DiskFile>> {
     let file = disk.create(path)?;
     if len > 0 {
         // Fails before anything is written if there is not enough space.

@@ -4,11 +4,9 @@
 //! has been purged, else term, leader and index (8 bytes each, little-endian) of the last purged record. It is created
 //! before the first segment, so if it is missing beside segments, data has been lost.
 
-use vaylix_proto::Code;
-
 use super::record::RecordId;
 use crate::cursor::Cursor;
-use crate::error::StorageError;
+use crate::error::{Result, StorageError};
 use crate::keyring::Keyring;
 use crate::layout::DataDir;
 use crate::sealed_file::Kind;
@@ -20,7 +18,7 @@ pub(crate) const KIND: Kind = Kind {
 };
 
 /// The last purged record; the outer `None` when there is no log yet.
-pub(super) fn load(dir: &DataDir, keyring: &Keyring) -> Result<Option<Option<RecordId>>, StorageError> {
+pub(crate) fn load(dir: &DataDir, keyring: &Keyring) -> Result<Option<Option<RecordId>>> {
     let Some(payload) = KIND.load(&dir.wal_origin(), keyring)? else { return Ok(None) };
     if payload.is_empty() {
         return Ok(Some(None));
@@ -28,14 +26,15 @@ pub(super) fn load(dir: &DataDir, keyring: &Keyring) -> Result<Option<Option<Rec
     let mut cursor = Cursor::new(&payload);
     match RecordId::decode(&mut cursor) {
         Ok(id) if cursor.rest().is_empty() => Ok(Some(Some(id))),
-        _ => Err(StorageError::new(Code::WalDeserializationFailure, "malformed origin of the log")
-            .in_file(&dir.wal_origin())
-            .advise(KIND.advice)),
+        _ => {
+            Err(StorageError::malformed_log("malformed origin of the log", &dir.wal_origin())
+                .advise(KIND.advice))
+        }
     }
 }
 
 /// Replaces the purge marker, durably.
-pub(super) fn store(dir: &DataDir, keyring: &Keyring, purged: Option<RecordId>) -> Result<(), StorageError> {
+pub(super) fn store(dir: &DataDir, keyring: &Keyring, purged: Option<RecordId>) -> Result<()> {
     let payload = purged.map(RecordId::encode);
     KIND.store(dir.disk(), &dir.wal_origin(), keyring, payload.as_ref().map_or(&[][..], |id| id))
 }

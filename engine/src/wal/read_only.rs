@@ -5,22 +5,26 @@ use std::path::PathBuf;
 
 use uuid::Uuid;
 
-use super::log::{Log, Segment};
-use super::name::Name;
+use super::log::Log;
 use super::record::{Record, RecordId};
 use super::recovery::{self, LiveSegment, RecoveryMode, RecoveryPlan, TornTail};
 use super::scan;
-use crate::error::StorageError;
+use crate::disk::file_len;
+use crate::error::{Result, StorageError};
 use crate::keyring::Keyring;
 use crate::layout::DataDir;
 
 /// A read-only log. What recovery would repair is left unchanged and ignored.
 pub struct ReadOnlyLog {
     log: Log,
-    segments: Vec<SegmentInfo>,
-    left_over: Vec<PathBuf>,
-    torn_tail: Option<TornTail>,
-    damage: Option<StorageError>,
+    /// The segments in use, in the order of the log.
+    pub(crate) segments: Vec<SegmentInfo>,
+    /// Obsolete segments, which the next start removes: a purge or truncation was interrupted. They are not read.
+    pub(crate) left_over: Vec<PathBuf>,
+    /// The beginning of an incomplete write, which the next start cuts off.
+    pub(crate) torn_tail: Option<TornTail>,
+    /// The damage after the last record. There may have been more records.
+    pub(crate) damage: Option<StorageError>,
 }
 
 /// A segment of the log.
@@ -49,58 +53,40 @@ impl ReadOnlyLog {
         dir: &DataDir,
         keyring: &Keyring,
         covered: u64,
-        visit: &mut dyn FnMut(&Record) -> Result<(), StorageError>,
-    ) -> Result<Self, StorageError> {
-        Self::open_with_mode(dir, keyring, covered, RecoveryMode::Strict, visit)
+        visit: &mut dyn FnMut(&Record) -> Result<()>,
+    ) -> Result<Self> {
+        Self::of(recovery::examine(dir, keyring, covered, RecoveryMode::Strict, visit)?)
     }
 
     /// The same with only what is needed to find the end of the log, but when the newest segment is damaged or missing,
-    /// the log ends before that: [`damage`](Self::damage).
+    /// the log ends before that.
     ///
     /// # Errors
     /// As [`Wal::open`](super::Wal::open), for every other segment.
-    pub fn open_up_to_damage(dir: &DataDir, keyring: &Keyring) -> Result<Self, StorageError> {
-        Self::open_with_mode(dir, keyring, u64::MAX, RecoveryMode::UpToDamage, &mut |_| Ok(()))
+    pub fn open_up_to_damage(dir: &DataDir, keyring: &Keyring) -> Result<Self> {
+        Self::of(recovery::examine(dir, keyring, u64::MAX, RecoveryMode::UpToDamage, &mut |_| Ok(()))?)
     }
 
-    fn open_with_mode(
-        dir: &DataDir,
-        keyring: &Keyring,
-        covered: u64,
-        mode: RecoveryMode,
-        visit: &mut dyn FnMut(&Record) -> Result<(), StorageError>,
-    ) -> Result<Self, StorageError> {
-        let plan = recovery::examine(dir, keyring, covered, mode, visit)?;
+    fn of(plan: RecoveryPlan) -> Result<Self> {
         let RecoveryPlan { classified, recovery, damage, .. } = plan;
         let mut kept = VecDeque::new();
         let mut segments = Vec::new();
-        for LiveSegment { found, key, scanned } in classified.live {
+        for live in classified.live {
+            let LiveSegment { found, key, scanned } = &live;
             if let Some(last) = scanned.last.filter(|_| scanned.frame_positions.is_empty())
-                && let Err(error) = scan::check_end(&found.path, &key, last)
+                && let Err(error) = scan::check_end(&found.path, key, last)
             {
                 tracing::warn!(code = %error.code(), %error, "old WAL segment is damaged");
             }
-            let sealed_end = match found.name {
-                Name::Closed { end, .. } => Some(end),
-                Name::Active { .. } => None,
-            };
             segments.push(SegmentInfo {
-                size_bytes: scan::file_len(&found.path)?,
+                size_bytes: file_len(&found.path)?,
                 path: found.path.clone(),
                 start: found.header.start,
-                sealed_end,
+                sealed_end: found.name.end(),
                 key_id: found.header.key_id,
             });
             if scanned.last.is_some() {
-                kept.push_back(Segment {
-                    path: found.path,
-                    start: found.header.start,
-                    last: scanned.live_last.map(|last| last.index),
-                    has_superseded: scanned.live_last != scanned.last,
-                    end: scanned.end,
-                    key,
-                    frame_positions: scanned.frame_positions,
-                });
+                kept.push_back(live.into_segment());
             }
         }
         Ok(Self {
@@ -117,38 +103,8 @@ impl ReadOnlyLog {
     ///
     /// # Errors
     /// `ENG-007`, `ENG-008` or `ENG-014` when a segment is damaged, `ENG-002` for I/O.
-    pub fn read(&self, from: u64, to_exclusive: u64, bytes_max: usize) -> Result<Vec<Record>, StorageError> {
+    pub fn read(&self, from: u64, to_exclusive: u64, bytes_max: usize) -> Result<Vec<Record>> {
         Log::read_pieces(|| &self.log, from, to_exclusive, bytes_max)
-    }
-
-    /// The segments in use, in the order of the log.
-    #[must_use]
-    pub fn segments(&self) -> &[SegmentInfo] {
-        &self.segments
-    }
-
-    /// Obsolete segments, which the next start removes: a purge or truncation was interrupted. They are not read.
-    #[must_use]
-    pub fn left_over(&self) -> &[PathBuf] {
-        &self.left_over
-    }
-
-    /// The beginning of an incomplete write, which the next start cuts off.
-    #[must_use]
-    pub fn torn_tail(&self) -> Option<&TornTail> {
-        self.torn_tail.as_ref()
-    }
-
-    /// The damage after the last record. There may have been more records.
-    #[must_use]
-    pub fn damage(&self) -> Option<&StorageError> {
-        self.damage.as_ref()
-    }
-
-    /// The same by value.
-    #[must_use]
-    pub fn into_damage(self) -> Option<StorageError> {
-        self.damage
     }
 
     /// The oldest record that can be read; `None` when there is none.

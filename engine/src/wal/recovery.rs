@@ -26,11 +26,9 @@
 //! there is logged, but is no error.
 
 use std::collections::VecDeque;
-use std::fs::{self, File};
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-
-use vaylix_proto::Code;
 
 use super::header::{Header, SegmentKey};
 use super::log::{Log, Segment, remove_all};
@@ -39,7 +37,8 @@ use super::record::{Record, RecordId};
 use super::scan::{self, ScanCallbacks, Scanned};
 use super::term_index::{self, TermIndex};
 use super::{Config, newest_marker, purge_marker};
-use crate::error::StorageError;
+use crate::disk::{file_len, list_directory};
+use crate::error::{Result, StorageError, failed_to};
 use crate::keyring::Keyring;
 use crate::layout::DataDir;
 use crate::progress::Progress;
@@ -75,7 +74,7 @@ pub(super) struct FoundSegment {
     pub(super) name: Name,
     pub(super) header: Header,
     /// The first index that a segment of a higher number supersedes.
-    superseded_from: u64,
+    pub(super) superseded_from: u64,
 }
 
 impl FoundSegment {
@@ -103,8 +102,7 @@ impl FoundSegment {
     }
 
     fn inconsistency(&self, message: impl Into<String>) -> StorageError {
-        StorageError::new(Code::WalDeserializationFailure, message)
-            .in_file(&self.path)
+        StorageError::malformed_log(message, &self.path)
             .at(0)
             .advise("segments are missing, renamed or mixed with others: restore the directory from a backup, or rebuild this node from another one (move the directory away and start again: the node gets everything from its leader)")
     }
@@ -142,6 +140,15 @@ pub(super) struct LiveSegment {
     pub(super) scanned: Scanned,
 }
 
+impl LiveSegment {
+    pub(super) fn into_segment(self) -> Segment {
+        let Self { found, key, scanned: Scanned { last, live_last, end, frame_positions, .. } } = self;
+        let has_superseded = live_last != last;
+        let (start, last) = (found.header.start, live_last.map(|last| last.index));
+        Segment { path: found.path, start, last, has_superseded, end, key, frame_positions }
+    }
+}
+
 /// A log without an active segment yet.
 pub(super) struct Opened {
     pub(super) log: Log,
@@ -150,14 +157,8 @@ pub(super) struct Opened {
     /// The number in the marker of the newest segment.
     pub(super) marker_number: Option<u64>,
     /// The active segment that was found, when it has no records.
-    pub(super) empty_segment: Option<EmptySegment>,
+    pub(super) empty_segment: Option<FoundSegment>,
     pub(super) recovery: Recovery,
-}
-
-/// An active segment without records.
-pub(super) struct EmptySegment {
-    pub(super) path: PathBuf,
-    pub(super) supersedes: bool,
 }
 
 /// The state of the log before any repair.
@@ -182,8 +183,8 @@ pub(super) fn open(
     config: &Config,
     keyring: &Keyring,
     covered: u64,
-    check: impl FnOnce(&Recovery) -> Result<(), StorageError>,
-) -> Result<Opened, StorageError> {
+    check: impl FnOnce(&Recovery) -> Result<()>,
+) -> Result<Opened> {
     let plan = examine(dir, keyring, covered, RecoveryMode::Strict, &mut |_| Ok(()))?;
     let RecoveryPlan { is_new, classified, mut recovery, leftovers, marker_number, next_number, .. } = plan;
     let ClassifiedSegments { live, obsolete, .. } = classified;
@@ -220,9 +221,9 @@ pub(super) fn open(
     }
     let (mut kept, mut empty_segment) = (VecDeque::new(), None);
     for live in live {
-        match close_segment(dir, live)? {
-            Kept::Segment(segment) => kept.push_back(segment),
-            Kept::Empty(found) => empty_segment = Some(found),
+        match live.scanned.last {
+            Some(last) => kept.push_back(close_segment(dir, live, last)?),
+            None => empty_segment = Some(live.found),
         }
     }
     let log = Log::new(recovery.purged, recovery.last, kept, config.tail_bytes_max);
@@ -235,20 +236,17 @@ pub(super) fn examine(
     keyring: &Keyring,
     covered: u64,
     mode: RecoveryMode,
-    visit: &mut dyn FnMut(&Record) -> Result<(), StorageError>,
-) -> Result<RecoveryPlan, StorageError> {
+    visit: &mut dyn FnMut(&Record) -> Result<()>,
+) -> Result<RecoveryPlan> {
     let Listing { mut segments, leftovers, mut damage, marker_number } = list(&dir.wal(), mode)?;
     let marker = purge_marker::load(dir, keyring)?;
     if marker.is_none()
         && let Some(path) =
             segments.first().map(|found| found.path.clone()).or_else(|| dir.find_encrypted_file())
     {
-        return Err(StorageError::new(
-            Code::WalDeserializationFailure,
-            format!("the origin of the log is missing, but {} exists: the log was lost", path.display()),
-        )
-        .in_file(&dir.wal_origin())
-        .advise("restore the directory from a backup, or rebuild this node from another one (move the directory away and start again: the node gets everything from its leader)"));
+        let message =
+            format!("the origin of the log is missing, but {} exists: the log was lost", path.display());
+        return Err(StorageError::malformed_log(message, &dir.wal_origin()).advise(purge_marker::KIND.advice));
     }
     let is_new = marker.is_none();
     let purged = marker.flatten();
@@ -257,12 +255,8 @@ pub(super) fn examine(
         && purged.is_none()
         && let Some(path) = dir.find_encrypted_file()
     {
-        return Err(StorageError::new(
-            Code::WalDeserializationFailure,
-            format!("the log has no segment, but {} exists: the log was lost", path.display()),
-        )
-        .in_file(&dir.wal())
-        .advise("restore the directory from a backup, or rebuild this node from another one (move the directory away and start again: the node gets everything from its leader)"));
+        let message = format!("the log has no segment, but {} exists: the log was lost", path.display());
+        return Err(StorageError::malformed_log(message, &dir.wal()).advise(purge_marker::KIND.advice));
     }
     // An unknown key is reported before the inconsistencies that such a segment causes.
     for found in &segments {
@@ -281,7 +275,7 @@ pub(super) fn examine(
     }
     let mut total = 0;
     for found in segments.iter().filter(|found| !found.is_covered(covered)) {
-        total += scan::file_len(&found.path)?;
+        total += file_len(&found.path)?;
     }
     let mut callbacks = ScanCallbacks { progress: Progress::bytes("reading the log", total), visit };
     let mut classified = classify(segments, purged, keyring, covered, mode, &mut callbacks)?;
@@ -310,19 +304,13 @@ struct Listing {
     marker_number: Option<u64>,
 }
 
-fn list(directory: &Path, mode: RecoveryMode) -> Result<Listing, StorageError> {
-    let failed = |source| StorageError::io("list the directory", directory, source);
+fn list(directory: &Path, mode: RecoveryMode) -> Result<Listing> {
     let mut listing = Listing::default();
     let mut unreadable = Vec::new();
     let mut markers = Vec::new();
-    let entries = match fs::read_dir(directory) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(listing),
-        result => result.map_err(failed)?,
-    };
-    for entry in entries {
-        let path = entry.map_err(failed)?.path();
+    for path in list_directory(directory)? {
         let extension = path.extension().and_then(|extension| extension.to_str());
-        match (extension, path.file_name().and_then(|name| name.to_str()).and_then(Name::parse)) {
+        match (extension, Name::of(&path)) {
             (_, Some(name)) => match read_header(&path) {
                 Ok(header) => {
                     listing.segments.push(FoundSegment { path, name, header, superseded_from: u64::MAX })
@@ -331,12 +319,7 @@ fn list(directory: &Path, mode: RecoveryMode) -> Result<Listing, StorageError> {
                 Err(error) => return Err(error),
             },
             (Some("tmp"), None) => listing.leftovers.push(path),
-            (Some("wal"), None) => {
-                return Err(StorageError::new(Code::WalDeserializationFailure, "not the name of a segment")
-                    .in_file(&path)
-                    .advise("restore the name of the file, or move the file out of the directory if it is not part of \
-                             the log"));
-            }
+            (Some("wal"), None) => return Err(misnamed(&path)),
             _ => markers.extend(newest_marker::parse(&path).map(|number| (number, path))),
         }
     }
@@ -354,14 +337,21 @@ fn list(directory: &Path, mode: RecoveryMode) -> Result<Listing, StorageError> {
     Ok(listing)
 }
 
+/// The error for a file that has the extension of a segment, and not the name of one.
+pub(super) fn misnamed(path: &Path) -> StorageError {
+    StorageError::malformed_log("not the name of a segment", path).advise(
+        "restore the name of the file, or move the file out of the directory if it is not part of the log",
+    )
+}
+
 /// The header of the segment in this file.
-pub(super) fn read_header(path: &Path) -> Result<Header, StorageError> {
-    let mut file = File::open(path).map_err(|source| StorageError::io("read the segment", path, source))?;
+pub(super) fn read_header(path: &Path) -> Result<Header> {
+    let mut file = File::open(path).map_err(failed_to("read the segment", path))?;
     Header::read(&mut file, path)
 }
 
 /// Sorts the segments in the order of the log, and determines from which index each is superseded.
-fn sort_segments(segments: &mut [FoundSegment]) -> Result<(), StorageError> {
+fn sort_segments(segments: &mut [FoundSegment]) -> Result<()> {
     segments.sort_by_key(|found| found.header.number);
     for pair in segments.windows(2) {
         if pair[0].header.number == pair[1].header.number {
@@ -400,7 +390,7 @@ fn classify(
     covered: u64,
     mode: RecoveryMode,
     callbacks: &mut ScanCallbacks<'_>,
-) -> Result<ClassifiedSegments, StorageError> {
+) -> Result<ClassifiedSegments> {
     let is_purged = |index: u64| purged.is_some_and(|purged| index <= purged.index);
     let ClassifiedSegments { mut live, mut obsolete, mut damage } = ClassifiedSegments::default();
     // The last record so far; `None` while the beginning of the log is unknown.
@@ -420,8 +410,7 @@ fn classify(
         }
         if found.is_active() && segments.peek().is_some() {
             let key = found.header.key(keyring, &found.path)?;
-            let scanned = scan::read_active(&found.path, &found.header, &key, superseded_from, callbacks)?
-                .require_intact()?;
+            let scanned = scan::read_active(&found, &key, callbacks)?.require_intact()?;
             if scanned.last.is_some() || scanned.torn {
                 return Err(found.inconsistency("ambiguous log: found 2 active segments"));
             }
@@ -446,29 +435,15 @@ fn classify(
         }
         let key = Arc::new(found.header.key(keyring, &found.path)?);
         let mut scanned = match found.name {
-            Name::Active { .. } => {
-                scan::read_active(&found.path, &found.header, &key, superseded_from, callbacks)?
-            }
+            Name::Active { .. } => scan::read_active(&found, &key, callbacks)?,
             Name::Closed { end, .. } if segments.peek().is_none() => {
-                let read = scan::read_newest_closed(
-                    &found.path,
-                    &found.header,
-                    &key,
-                    superseded_from,
-                    end,
-                    callbacks,
-                )?;
-                found.check_end(end, read)
+                found.check_end(end, scan::read_newest_closed(&found, &key, end, callbacks)?)
             }
             Name::Closed { end, .. } => {
                 let confirmed = segments.peek().and_then(|next| next.header.previous);
                 match confirmed.filter(|last| last.index == end && found.is_covered(covered)) {
                     Some(last) => scan::skip_closed(&found.path, last)?,
-                    None => {
-                        let read =
-                            scan::read_closed(&found.path, &found.header, &key, superseded_from, callbacks)?;
-                        found.check_end(end, read)
-                    }
+                    None => found.check_end(end, scan::read_closed(&found, &key, callbacks)?),
                 }
             }
         };
@@ -489,45 +464,25 @@ fn classify(
     Ok(ClassifiedSegments { live, obsolete, damage })
 }
 
-fn repair(dir: &DataDir, leftovers: &[PathBuf], obsolete: &[ObsoleteSegment]) -> Result<(), StorageError> {
+fn repair(dir: &DataDir, leftovers: &[PathBuf], obsolete: &[ObsoleteSegment]) -> Result<()> {
     let leftovers = leftovers.iter().map(|path| (path.as_path(), false));
     let obsolete = obsolete.iter().map(|obsolete| (obsolete.path.as_path(), obsolete.has_superseded));
     remove_all(dir.disk(), &dir.wal(), leftovers.chain(obsolete))
 }
 
-enum Kept {
-    Segment(Segment),
-    Empty(EmptySegment),
-}
-
-/// Closes a verified segment, whose records are durable, unless it is an active one without records.
-fn close_segment(dir: &DataDir, live: LiveSegment) -> Result<Kept, StorageError> {
-    let LiveSegment { found, key, scanned } = live;
-    let Scanned { last, live_last, end, frame_positions, .. } = scanned;
-    let mut path = found.path;
-    let Some(last) = last else {
-        return Ok(Kept::Empty(EmptySegment { path, supersedes: found.header.supersedes }));
-    };
-    if let Name::Active { start } = found.name {
-        let mut file = dir.disk().open(&path)?;
-        path = Name::Closed { start, end: last.index }.path(&dir.wal());
-        file.rename(&path)?;
+/// Closes a verified segment, whose records are durable and end with `last`.
+fn close_segment(dir: &DataDir, mut live: LiveSegment, last: RecordId) -> Result<Segment> {
+    let path = &mut live.found.path;
+    if let Name::Active { start } = live.found.name {
+        let mut file = dir.disk().open(path)?;
+        *path = Name::Closed { start, end: last.index }.path(&dir.wal());
+        file.rename(path)?;
         dir.disk().sync_directory(&dir.wal())?;
     }
-    if scan::file_len(&path)? > end {
-        let file = dir.disk().open(&path)?;
-        file.resize(end)?;
+    if file_len(path)? > live.scanned.end {
+        let file = dir.disk().open(path)?;
+        file.resize(live.scanned.end)?;
         file.sync_all()?;
     }
-    let live_last = live_last.map(|last| last.index);
-    let has_superseded = live_last != Some(last.index);
-    Ok(Kept::Segment(Segment {
-        path,
-        start: found.header.start,
-        last: live_last,
-        has_superseded,
-        end,
-        key,
-        frame_positions,
-    }))
+    Ok(live.into_segment())
 }

@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::disk::{Disk, ReleaseReserve};
-use crate::error::StorageError;
+use crate::error::Result;
 
 /// What remains when everything else is rejected.
 const FLOOR_BYTES: u64 = 64 << 10;
@@ -59,7 +59,7 @@ impl Purpose {
 }
 
 /// Called with whether there is space.
-pub type ReserveCompletion = Box<dyn FnOnce(Result<(), StorageError>) + Send>;
+pub type ReserveCompletion = Box<dyn FnOnce(Result<()>) + Send>;
 
 /// The file that is deleted when an essential write finds the disk full.
 pub(super) struct ReserveFile {
@@ -82,7 +82,7 @@ impl ReserveFile {
     ///
     /// # Errors
     /// `ENG-002` when there is no space.
-    pub(super) fn create(&self) -> Result<(), StorageError> {
+    pub(super) fn create(&self) -> Result<()> {
         self.create_with_size(self.bytes)
     }
 
@@ -96,7 +96,7 @@ impl ReserveFile {
         }
     }
 
-    fn create_with_size(&self, bytes: u64) -> Result<(), StorageError> {
+    fn create_with_size(&self, bytes: u64) -> Result<()> {
         let result = self.disk.create(&self.path).and_then(|file| file.allocate(0, bytes));
         match &result {
             Ok(()) => self.exists.store(true, Ordering::Release),

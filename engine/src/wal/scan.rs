@@ -2,18 +2,20 @@
 
 use std::fs::File;
 use std::io::{BufReader, Read, Seek, SeekFrom};
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use vaylix_proto::Code;
 
 use super::frame;
 use super::header::{Header, SegmentKey};
 use super::record::{Record, RecordId};
+use super::recovery::FoundSegment;
 use super::sector::{self, SECTOR_BYTES, Sector};
-use crate::disk::Disk;
-use crate::error::StorageError;
+use crate::disk::{Disk, file_len};
+use crate::error::{Result, StorageError, failed_to};
 use crate::progress::Progress;
 
 const READ_BYTES: usize = 256 << 10;
@@ -21,7 +23,20 @@ const READ_BYTES: usize = 256 << 10;
 const POSITION_STRIDE_BYTES: u64 = 64 << 10;
 pub(super) const FIRST_FRAME: u64 = SECTOR_BYTES as u64;
 
-pub(super) const RESTORE: &str = "acknowledged records are damaged: restore the directory from a backup, or rebuild this node from another one (move the directory away and start again: the node gets everything from its leader)";
+const RESTORE: &str = "acknowledged records are damaged: restore the directory from a backup, or rebuild this node from another one (move the directory away and start again: the node gets everything from its leader)";
+
+const NO_RECORD_AT_END: &str = "closed segment does not end with a record";
+const BAD_CHECKSUM: &str = "checksum validation failed for a sector of the log";
+
+/// Damage of acknowledged records, at this offset of a segment.
+fn damage(code: Code, what: impl Into<String>, path: &Path, offset: u64) -> StorageError {
+    StorageError::new(code, what).in_file(path).at(offset).advise(RESTORE)
+}
+
+/// The same where bytes are intact, but missing or not in their place.
+pub(super) fn malformed(what: impl Into<String>, path: &Path, offset: u64) -> StorageError {
+    damage(Code::WalDeserializationFailure, what, path, offset)
+}
 
 /// The position of a frame.
 #[derive(Clone, Copy, Debug)]
@@ -42,7 +57,7 @@ pub(super) fn remember_frame(frame_positions: &mut Vec<FramePosition>, frame: Fr
 pub(super) struct ScanCallbacks<'a> {
     pub(super) progress: Progress,
     /// Called for every live record; an error ends the reading, and gets its file and offset.
-    pub(super) visit: &'a mut dyn FnMut(&Record) -> Result<(), StorageError>,
+    pub(super) visit: &'a mut dyn FnMut(&Record) -> Result<()>,
 }
 
 /// The result of reading a segment.
@@ -63,28 +78,24 @@ pub(super) struct Scanned {
 
 impl Scanned {
     /// The same, or the damage as an error if there is any.
-    pub(super) fn require_intact(mut self) -> Result<Self, StorageError> {
+    pub(super) fn require_intact(mut self) -> Result<Self> {
         self.damage.take().map_or(Ok(self), Err)
     }
 }
 
 /// The result for a closed segment that is not read: its last record is in its name, and confirmed by the header of the
 /// next segment.
-pub(super) fn skip_closed(path: &Path, last: RecordId) -> Result<Scanned, StorageError> {
+pub(super) fn skip_closed(path: &Path, last: RecordId) -> Result<Scanned> {
     let end = file_len(path)?;
     if end <= FIRST_FRAME || end % SECTOR_BYTES as u64 != 0 {
-        let message = "closed segment does not end with a record";
-        return Err(StorageError::new(Code::WalDeserializationFailure, message)
-            .in_file(path)
-            .at(end)
-            .advise(RESTORE));
+        return Err(malformed(NO_RECORD_AT_END, path, end));
     }
     Ok(Scanned { last: Some(last), live_last: Some(last), end, ..Scanned::default() })
 }
 
 /// Checks that a closed segment that is not read ends with its last record.
-pub(super) fn check_end(path: &Path, key: &SegmentKey, last: RecordId) -> Result<(), StorageError> {
-    let file = File::open(path).map_err(|source| StorageError::io("open the segment", path, source))?;
+pub(super) fn check_end(path: &Path, key: &SegmentKey, last: RecordId) -> Result<()> {
+    let file = open(path)?;
     let end = file_len(path)?;
     let (position, start) = frame_before(&file, path, key.seed, end)?;
     check_frames(file, path, key, (position.ordinal, start), end, last)
@@ -98,14 +109,11 @@ fn check_frames(
     (mut ordinal, start): (u32, u64),
     end: u64,
     last: RecordId,
-) -> Result<(), StorageError> {
+) -> Result<()> {
     let mut sectors = Sectors::new(file, path, start)?;
     let mut found = None;
     while sectors.offset < end {
-        let offset = sectors.offset;
-        let payload = sectors.read_frame(ordinal, key.seed)?.map_err(|broken| broken.to_error(path))?;
-        let records = frame::decode(payload, key, ordinal)
-            .map_err(|bad| StorageError::new(bad.code, bad.what).in_file(path).at(offset).advise(RESTORE))?;
+        let records = sectors.read_records(ordinal, key)??;
         found = records.last().map(|record| record.id);
         ordinal += 1;
     }
@@ -113,19 +121,12 @@ fn check_frames(
         return Ok(());
     }
     let found = found.map_or(0, |found| found.index);
-    let message = format!("segment end sequence mismatch: it ends with {found}");
-    Err(StorageError::new(Code::WalDeserializationFailure, message).in_file(path).at(end).advise(RESTORE))
+    Err(malformed(format!("segment end sequence mismatch: it ends with {found}"), path, end))
 }
 
 /// The frame that ends at this offset: the position of its last sector, and the offset of its first one.
-fn frame_before(
-    file: &File,
-    path: &Path,
-    seed: u32,
-    end: u64,
-) -> Result<(sector::SectorPosition, u64), StorageError> {
-    let fail = |code, what| Err(StorageError::new(code, what).in_file(path).at(end).advise(RESTORE));
-    let no_record = || fail(Code::WalDeserializationFailure, "closed segment does not end with a record");
+fn frame_before(file: &File, path: &Path, seed: u32, end: u64) -> Result<(sector::SectorPosition, u64)> {
+    let no_record = || Err(malformed(NO_RECORD_AT_END, path, end));
     let mut bytes = [0; SECTOR_BYTES];
     let Some(last_sector) = end.checked_sub(SECTOR_BYTES as u64) else { return no_record() };
     file.read_exact_at(&mut bytes, last_sector)
@@ -133,12 +134,7 @@ fn frame_before(
     let position = match sector::read(&bytes, seed) {
         Sector::Intact(position, _) => position,
         Sector::Zero => return no_record(),
-        Sector::Damaged => {
-            return fail(
-                Code::ChecksumValidationFailure,
-                "checksum validation failed for a sector of the log",
-            );
-        }
+        Sector::Damaged => return Err(damage(Code::ChecksumValidationFailure, BAD_CHECKSUM, path, end)),
     };
     let start = end.checked_sub(u64::from(position.parts) * SECTOR_BYTES as u64);
     match start.filter(|start| *start >= FIRST_FRAME && position.part + 1 == position.parts) {
@@ -156,9 +152,8 @@ pub(super) fn make_durable(
     key: &SegmentKey,
     end: u64,
     last: RecordId,
-) -> Result<(), StorageError> {
-    let open = || File::open(path).map_err(|source| StorageError::io("open the segment", path, source));
-    let file = open()?;
+) -> Result<()> {
+    let file = open(path)?;
     let (newest, mut start) = frame_before(&file, path, key.seed, end)?;
     let mut ordinal = newest.ordinal;
     while start > FIRST_FRAME && ordinal > newest.synced + 1 {
@@ -167,19 +162,17 @@ pub(super) fn make_durable(
     }
     disk.open(path)?.rewrite(start..end)?;
     // From the disk, where the system has dropped the pages.
-    check_frames(open()?, path, key, (ordinal, start), end, last)
+    check_frames(open(path)?, path, key, (ordinal, start), end, last)
 }
 
 /// Reads a closed segment: frames from the header to the last byte, nothing else. Stops at the first damage.
 pub(super) fn read_closed(
-    path: &Path,
-    header: &Header,
+    found: &FoundSegment,
     key: &SegmentKey,
-    superseded_from: u64,
     callbacks: &mut ScanCallbacks<'_>,
-) -> Result<Scanned, StorageError> {
-    let len = file_len(path)?;
-    let mut scan = Scan::new(path, header, key, superseded_from)?;
+) -> Result<Scanned> {
+    let (path, len) = (&found.path, file_len(&found.path)?);
+    let mut scan = Scan::new(open(path)?, path, &found.header, key, found.superseded_from)?;
     match scan.read_frames(|scan| scan.found.end < len, callbacks) {
         Ok(()) => Ok(scan.found),
         Err(error) => Ok(scan.damaged(error)),
@@ -189,15 +182,13 @@ pub(super) fn read_closed(
 /// Reads the newest closed segment, which ends with the record `end`. After that it may have what an active segment may
 /// have: zeros, and one frame that was not acknowledged.
 pub(super) fn read_newest_closed(
-    path: &Path,
-    header: &Header,
+    found: &FoundSegment,
     key: &SegmentKey,
-    superseded_from: u64,
     end: u64,
     callbacks: &mut ScanCallbacks<'_>,
-) -> Result<Scanned, StorageError> {
-    let len = file_len(path)?;
-    let mut scan = Scan::new(path, header, key, superseded_from)?;
+) -> Result<Scanned> {
+    let (path, len) = (&found.path, file_len(&found.path)?);
+    let mut scan = Scan::new(open(path)?, path, &found.header, key, found.superseded_from)?;
     if let Err(error) = scan.read_frames(|scan| scan.found.end < len && scan.index <= end, callbacks) {
         return Ok(scan.damaged(error));
     }
@@ -213,19 +204,17 @@ pub(super) fn read_newest_closed(
 
 /// Reads the active segment: frames, then zeros, between them at most one torn tail. Stops at the first damage.
 pub(super) fn read_active(
-    path: &Path,
-    header: &Header,
+    found: &FoundSegment,
     key: &SegmentKey,
-    superseded_from: u64,
     callbacks: &mut ScanCallbacks<'_>,
-) -> Result<Scanned, StorageError> {
-    let len = file_len(path)?;
-    let cut = header.length.filter(|length| len < *length).map(|length| {
+) -> Result<Scanned> {
+    let (path, len) = (&found.path, file_len(&found.path)?);
+    let cut = found.header.length.filter(|length| len < *length).map(|length| {
         let message =
             format!("the segment was truncated: it has {len} bytes, and had {length} when it was created");
-        StorageError::new(Code::WalDeserializationFailure, message).in_file(path).at(len).advise(RESTORE)
+        malformed(message, path, len)
     });
-    let mut scan = Scan::new(path, header, key, superseded_from)?;
+    let mut scan = Scan::new(open(path)?, path, &found.header, key, found.superseded_from)?;
     let mut at = scan.found.end;
     loop {
         match scan.read_frame(callbacks) {
@@ -253,11 +242,11 @@ pub(super) fn read_written(
     header: &Header,
     key: &SegmentKey,
     end: u64,
-    visit: &mut dyn FnMut(&Record) -> Result<(), StorageError>,
+    visit: &mut dyn FnMut(&Record) -> Result<()>,
     advance: &mut dyn FnMut(u64) -> ControlFlow<()>,
-) -> ControlFlow<(), Result<Option<RecordId>, StorageError>> {
+) -> ControlFlow<(), Result<Option<RecordId>>> {
     let mut callbacks = ScanCallbacks { progress: Progress::bytes("", 0), visit };
-    let mut scan = match Scan::of(file, path, header, key, u64::MAX) {
+    let mut scan = match Scan::new(file, path, header, key, u64::MAX) {
         Ok(scan) => scan,
         Err(error) => return ControlFlow::Continue(Err(error)),
     };
@@ -265,17 +254,14 @@ pub(super) fn read_written(
         let at = scan.found.end;
         match scan.read_frame(&mut callbacks) {
             Ok(Ok(())) => advance(scan.found.end - at)?,
-            Ok(Err(broken)) => return ControlFlow::Continue(Err(broken.to_error(path))),
-            Err(error) => return ControlFlow::Continue(Err(error)),
+            Ok(Err(error)) | Err(error) => return ControlFlow::Continue(Err(error)),
         }
     }
     ControlFlow::Continue(Ok(scan.found.last))
 }
 
-pub(super) fn file_len(path: &Path) -> Result<u64, StorageError> {
-    std::fs::metadata(path)
-        .map(|metadata| metadata.len())
-        .map_err(|source| StorageError::io("stat the file", path, source))
+pub(super) fn open(path: &Path) -> Result<File> {
+    File::open(path).map_err(failed_to("open the segment", path))
 }
 
 struct Scan<'a> {
@@ -293,22 +279,12 @@ struct Scan<'a> {
 
 impl<'a> Scan<'a> {
     fn new(
-        path: &'a Path,
-        header: &Header,
-        key: &'a SegmentKey,
-        superseded_from: u64,
-    ) -> Result<Self, StorageError> {
-        let file = File::open(path).map_err(|source| StorageError::io("open the segment", path, source))?;
-        Self::of(file, path, header, key, superseded_from)
-    }
-
-    fn of(
         file: File,
         path: &'a Path,
         header: &Header,
         key: &'a SegmentKey,
         superseded_from: u64,
-    ) -> Result<Self, StorageError> {
+    ) -> Result<Self> {
         let sectors = Sectors::new(file, path, FIRST_FRAME)?;
         let found = Scanned { end: FIRST_FRAME, ..Scanned::default() };
         Ok(Self { path, key, sectors, ordinal: 1, index: header.start, superseded_from, found })
@@ -319,10 +295,10 @@ impl<'a> Scan<'a> {
         &mut self,
         is_within: impl Fn(&Self) -> bool,
         callbacks: &mut ScanCallbacks<'_>,
-    ) -> Result<(), StorageError> {
+    ) -> Result<()> {
         while is_within(self) {
             let at = self.found.end;
-            self.read_frame(callbacks)?.map_err(|broken| broken.to_error(self.path))?;
+            self.read_frame(callbacks)??;
             callbacks.progress.advance(self.found.end - at);
         }
         Ok(())
@@ -335,39 +311,29 @@ impl<'a> Scan<'a> {
 
     /// Reads the next frame. The inner error means that some of its sectors are missing or incomplete; any other error
     /// is an outer one.
-    fn read_frame(
-        &mut self,
-        callbacks: &mut ScanCallbacks<'_>,
-    ) -> Result<Result<(), DamagedFrame>, StorageError> {
+    fn read_frame(&mut self, callbacks: &mut ScanCallbacks<'_>) -> Result<Result<()>> {
         let offset = self.sectors.offset;
-        let payload = match self.sectors.read_frame(self.ordinal, self.key.seed)? {
-            Ok(payload) => payload,
+        let records = match self.sectors.read_records(self.ordinal, self.key)? {
+            Ok(records) => records,
             Err(broken) => return Ok(Err(broken)),
         };
-        let to_error =
-            |code, what: &str| StorageError::new(code, what).in_file(self.path).at(offset).advise(RESTORE);
-        let records =
-            frame::decode(payload, self.key, self.ordinal).map_err(|bad| to_error(bad.code, bad.what))?;
         let (first, last) = (records[0].id, records[records.len() - 1].id);
         if first.index != self.index {
             let message = format!("non-contiguous records: expected {}, found {}", self.index, first.index);
-            return Err(to_error(Code::WalDeserializationFailure, &message));
+            return Err(malformed(message, self.path, offset));
         }
         for record in records.iter().filter(|record| record.id.index < self.superseded_from) {
             (callbacks.visit)(record).map_err(|error| error.in_file(self.path).at(offset))?;
         }
-        remember_frame(
-            &mut self.found.frame_positions,
-            FramePosition { index: first.index, ordinal: self.ordinal, offset },
-        );
+        let position = FramePosition { index: first.index, ordinal: self.ordinal, offset };
+        remember_frame(&mut self.found.frame_positions, position);
         if let Some(live) = records.iter().rev().find(|record| record.id.index < self.superseded_from) {
             self.found.live_last = Some(live.id);
         }
         self.found.last = Some(last);
         self.found.end = self.sectors.offset;
         let numbering = "record index out of range";
-        self.index =
-            last.index.checked_add(1).ok_or_else(|| to_error(Code::WalDeserializationFailure, numbering))?;
+        self.index = last.index.checked_add(1).ok_or_else(|| malformed(numbering, self.path, offset))?;
         self.ordinal += 1;
         Ok(Ok(()))
     }
@@ -380,8 +346,8 @@ impl<'a> Scan<'a> {
 /// one written may be cut short) while the others are complete and in their place. Only a frame that was not known to
 /// be durable can be torn: a sector written later would name it as synced. With the unsafe policies several frames can
 /// be in that state at once.
-fn check_tail(path: &Path, from: u64, ordinal: u32, seed: u32) -> Result<bool, StorageError> {
-    let file = File::open(path).map_err(|source| StorageError::io("open the segment", path, source))?;
+fn check_tail(path: &Path, from: u64, ordinal: u32, seed: u32) -> Result<bool> {
+    let file = open(path)?;
     let mut sectors = Sectors::new(file, path, from)?;
     let mut bytes = [0; SECTOR_BYTES];
     let (mut torn, mut cut) = (false, false);
@@ -392,13 +358,10 @@ fn check_tail(path: &Path, from: u64, ordinal: u32, seed: u32) -> Result<bool, S
             break;
         }
         let part = (offset - from) / SECTOR_BYTES as u64;
-        let fail =
-            |code, what: &str| Err(StorageError::new(code, what).in_file(path).at(offset).advise(RESTORE));
+        let fail = |code, what| Err(damage(code, what, path, offset));
         match sector::read(&bytes, seed) {
             Sector::Zero => {}
-            _ if cut => {
-                return fail(Code::WalDeserializationFailure, "data after a truncated record");
-            }
+            _ if cut => return fail(Code::WalDeserializationFailure, "data after a truncated record"),
             Sector::Intact(position, _) => {
                 torn = true;
                 if position.synced >= ordinal {
@@ -422,35 +385,16 @@ fn check_tail(path: &Path, from: u64, ordinal: u32, seed: u32) -> Result<bool, S
                 let begins =
                     u32::try_from(part).is_ok_and(|part| sector::is_beginning(&bytes, ordinal, part));
                 if !begins {
-                    return fail(
-                        Code::ChecksumValidationFailure,
-                        "checksum validation failed for a sector of the log",
-                    );
+                    return fail(Code::ChecksumValidationFailure, BAD_CHECKSUM);
                 }
                 (torn, cut) = (true, true);
             }
         }
     }
     if parts == Some(present) {
-        return Err(StorageError::new(Code::WalDeserializationFailure, "inconsistent sectors in a frame")
-            .in_file(path)
-            .at(from)
-            .advise(RESTORE));
+        return Err(malformed("inconsistent sectors in a frame", path, from));
     }
     Ok(torn)
-}
-
-/// Why the sectors of a frame are not all present and intact.
-pub(super) struct DamagedFrame {
-    offset: u64,
-    code: Code,
-    what: &'static str,
-}
-
-impl DamagedFrame {
-    pub(super) fn to_error(&self, path: &Path) -> StorageError {
-        StorageError::new(self.code, self.what).in_file(path).at(self.offset).advise(RESTORE)
-    }
 }
 
 /// The sectors of a file from an offset on.
@@ -461,14 +405,13 @@ pub(super) struct Sectors<'a> {
 }
 
 impl<'a> Sectors<'a> {
-    pub(super) fn new(mut file: File, path: &'a Path, offset: u64) -> Result<Self, StorageError> {
-        file.seek(SeekFrom::Start(offset))
-            .map_err(|source| StorageError::io("seek in the segment", path, source))?;
+    pub(super) fn new(mut file: File, path: &'a Path, offset: u64) -> Result<Self> {
+        file.seek(SeekFrom::Start(offset)).map_err(failed_to("seek in the segment", path))?;
         Ok(Self { reader: BufReader::with_capacity(READ_BYTES, file), path, offset })
     }
 
     /// Reads the next sector; what the file lacks of it is zero. Returns how many bytes the file had.
-    fn read_next(&mut self, sector: &mut [u8; SECTOR_BYTES]) -> Result<usize, StorageError> {
+    fn read_next(&mut self, sector: &mut [u8; SECTOR_BYTES]) -> Result<usize> {
         let mut filled = 0;
         while filled < SECTOR_BYTES {
             match self.reader.read(&mut sector[filled..]) {
@@ -485,33 +428,33 @@ impl<'a> Sectors<'a> {
         Ok(filled)
     }
 
-    /// Reads the payloads of frame `ordinal`, which must begin here.
-    pub(super) fn read_frame(
-        &mut self,
-        ordinal: u32,
-        seed: u32,
-    ) -> Result<Result<Vec<u8>, DamagedFrame>, StorageError> {
+    /// Reads and decodes frame `ordinal`, which must begin here. The inner error is that of [`Self::read_frame`].
+    fn read_records(&mut self, ordinal: u32, key: &SegmentKey) -> Result<Result<Vec<Record>>> {
+        let (path, offset) = (self.path, self.offset);
+        let payload = match self.read_frame(ordinal, key.seed)? {
+            Ok(payload) => payload,
+            Err(broken) => return Ok(Err(broken)),
+        };
+        frame::decode(payload, key, ordinal).map(Ok).map_err(|bad| damage(bad.code, bad.what, path, offset))
+    }
+
+    /// Reads the payloads of frame `ordinal`, which must begin here. The inner error says why its sectors are not all
+    /// present and intact.
+    fn read_frame(&mut self, ordinal: u32, seed: u32) -> Result<Result<Vec<u8>>> {
         let mut bytes = [0; SECTOR_BYTES];
         let mut payload = Vec::new();
         let mut expected: Option<sector::SectorPosition> = None;
         loop {
             let offset = self.offset;
             let filled = self.read_next(&mut bytes)?;
-            let broken = |code, what| Ok(Err(DamagedFrame { offset, code, what }));
+            let broken = |code, what| Ok(Err(damage(code, what, self.path, offset)));
             let (position, part) = match sector::read(&bytes, seed) {
                 Sector::Intact(position, part) => (position, part),
                 Sector::Zero if filled == 0 => {
                     return broken(Code::WalDeserializationFailure, "unexpected end of the segment");
                 }
-                Sector::Zero => {
-                    return broken(Code::WalDeserializationFailure, "zeros instead of records");
-                }
-                Sector::Damaged => {
-                    return broken(
-                        Code::ChecksumValidationFailure,
-                        "checksum validation failed for a sector of the log",
-                    );
-                }
+                Sector::Zero => return broken(Code::WalDeserializationFailure, "zeros instead of records"),
+                Sector::Damaged => return broken(Code::ChecksumValidationFailure, BAD_CHECKSUM),
             };
             let wanted = expected.unwrap_or(sector::SectorPosition { ordinal, part: 0, ..position });
             if position != wanted {
@@ -526,36 +469,27 @@ impl<'a> Sectors<'a> {
     }
 }
 
-/// Finds a frame at or before the record `index` in a closed segment that begins with `first`, by binary search: each
+/// Finds a frame at or before the record `index` in a closed segment, by binary search: each
 /// sector has its position in its frame, and each frame the index of its first record. These numbers are authenticated
 /// only when the frame is read; where they are inconsistent, the search ends and the reader finds the damage.
-pub(super) fn find_frame(
-    mut file: &File,
-    path: &Path,
-    seed: u32,
-    first: FramePosition,
-    end: u64,
-    index: u64,
-) -> Result<FramePosition, StorageError> {
+fn find_frame(segment: &SegmentReader, index: u64) -> Result<FramePosition> {
     const SECTOR: u64 = SECTOR_BYTES as u64;
-    let mut sector_at = |offset: u64| -> Result<Option<(sector::SectorPosition, Option<u64>)>, StorageError> {
+    let sector_at = |offset: u64| -> Result<Option<(sector::SectorPosition, Option<u64>)>> {
         let mut bytes = [0; SECTOR_BYTES];
-        let read = file.seek(SeekFrom::Start(offset)).and_then(|_| file.read_exact(&mut bytes));
-        match read {
+        match segment.file.read_exact_at(&mut bytes, offset) {
             Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => return Ok(None),
-            result => {
-                result.map_err(|source| StorageError::io("read the segment", path, source).at(offset))?;
-            }
+            Err(error) => return Err(StorageError::io("read the segment", &segment.path, error).at(offset)),
+            Ok(()) => {}
         }
-        Ok(match sector::read(&bytes, seed) {
+        Ok(match sector::read(&bytes, segment.key.seed) {
             Sector::Intact(position, payload) => {
                 Some((position, payload.first_chunk().map(|index| u64::from_le_bytes(*index))))
             }
             Sector::Zero | Sector::Damaged => None,
         })
     };
-    let mut low = first;
-    let mut high = end;
+    let mut low = FramePosition { index: segment.start, ordinal: 1, offset: FIRST_FRAME };
+    let mut high = segment.end;
     while high.saturating_sub(low.offset) > POSITION_STRIDE_BYTES {
         let middle = low.offset + (high - low.offset) / 2 / SECTOR * SECTOR;
         let Some((position, _)) = sector_at(middle)? else { break };
@@ -580,27 +514,32 @@ pub(super) fn find_frame(
     Ok(low)
 }
 
-/// Reads records from a segment, beginning with `from_frame`: those in `range`, until their bodies exceed `bytes_max`,
-/// but at least one. `end` is the offset at which the frames end.
-pub(super) fn read(
-    file: File,
-    path: &Path,
-    key: &SegmentKey,
-    from_frame: FramePosition,
-    end: u64,
-    range: std::ops::Range<u64>,
-    bytes_max: usize,
-) -> Result<Vec<Record>, StorageError> {
+/// An open segment to read records from.
+pub(super) struct SegmentReader {
+    pub(super) file: File,
+    pub(super) path: PathBuf,
+    pub(super) key: Arc<SegmentKey>,
+    /// Its first record, and its last live one.
+    pub(super) start: u64,
+    pub(super) last: u64,
+    /// A frame at or before the wanted records; `None` if it has to be searched for, because the segment was not read.
+    pub(super) from_frame: Option<FramePosition>,
+    /// The offset at which the frames end.
+    pub(super) end: u64,
+}
+
+/// Reads the records of a segment that are in `range`, until their bodies exceed `bytes_max`, but at least one.
+pub(super) fn read(segment: SegmentReader, range: Range<u64>, bytes_max: usize) -> Result<Vec<Record>> {
+    let from_frame = segment.from_frame.map_or_else(|| find_frame(&segment, range.start), Ok)?;
+    let SegmentReader { file, ref path, ref key, last, end, .. } = segment;
+    let range = range.start..range.end.min(last + 1);
     let mut sectors = Sectors::new(file, path, from_frame.offset)?;
     let mut ordinal = from_frame.ordinal;
     let mut out = Vec::new();
     let mut bytes = 0;
     let mut next = from_frame.index;
     while sectors.offset < end && next < range.end {
-        let offset = sectors.offset;
-        let payload = sectors.read_frame(ordinal, key.seed)?.map_err(|broken| broken.to_error(path))?;
-        let records = frame::decode(payload, key, ordinal)
-            .map_err(|bad| StorageError::new(bad.code, bad.what).in_file(path).at(offset).advise(RESTORE))?;
+        let records = sectors.read_records(ordinal, key)??;
         for record in records {
             next = record.id.index + 1;
             if record.id.index >= range.end || (bytes >= bytes_max && !out.is_empty()) {
@@ -614,11 +553,7 @@ pub(super) fn read(
         ordinal += 1;
     }
     if next < range.end {
-        let message = format!("the segment ends before its record {next}");
-        return Err(StorageError::new(Code::WalDeserializationFailure, message)
-            .in_file(path)
-            .at(sectors.offset)
-            .advise(RESTORE));
+        return Err(malformed(format!("the segment ends before its record {next}"), path, sectors.offset));
     }
     Ok(out)
 }

@@ -11,27 +11,18 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use vaylix_proto::Code;
-
 use super::header::{Header, SegmentKey};
 use super::name::Name;
 use super::record::{Record, RecordId};
-use super::recovery::read_header;
-use super::scan::{self, FIRST_FRAME, RESTORE};
+use super::recovery::{misnamed, read_header};
+use super::scan::{self, FIRST_FRAME, malformed};
 use super::{Wal, newest_marker, purge_marker};
-use crate::error::StorageError;
+use crate::error::{Result, StorageError, failed_to};
 use crate::keyring::Keyring;
 use crate::layout::DataDir;
-use crate::scrub::Watch;
+use crate::scrub::{Scrubbed, Watch};
 
 const DISORDER: &str = "segments are missing, renamed or mixed with others: rebuild this node from another one (move the directory away and start again: the node gets everything from its leader), or restore the directory from a backup";
-
-/// How much of the log was read.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Scrubbed {
-    pub(crate) segments: u64,
-    pub(crate) records: u64,
-}
 
 /// A segment, as the log describes it at one point in time.
 struct OpenSegment {
@@ -50,15 +41,11 @@ struct OpenSegment {
 impl OpenSegment {
     /// The last record by its name; `None` for the active one.
     fn closed_end(&self) -> Option<u64> {
-        let name = self.path.file_name().and_then(|name| name.to_str()).and_then(Name::parse);
-        name.and_then(|name| match name {
-            Name::Closed { end, .. } => Some(end),
-            Name::Active { .. } => None,
-        })
+        Name::of(&self.path)?.end()
     }
 
-    fn error(&self, code: Code, what: impl Into<String>, at: u64) -> StorageError {
-        StorageError::new(code, what).in_file(&self.path).at(at)
+    fn disorder(&self, what: impl Into<String>, at: u64) -> StorageError {
+        StorageError::malformed_log(what, &self.path).at(at).advise(DISORDER)
     }
 }
 
@@ -83,13 +70,11 @@ impl Wal {
         &self,
         dir: &DataDir,
         keyring: &Keyring,
-        check: &mut dyn FnMut(&Record) -> Result<(), StorageError>,
+        check: &mut dyn FnMut(&Record) -> Result<()>,
         observer: &mut dyn Watch,
     ) -> ControlFlow<(), Scrubbed> {
-        if let Err(finding) = self.scrub_purge_marker(dir, keyring) {
-            observer.found(finding);
-        }
-        observer.advance(dir.wal_origin().metadata().map_or(0, |metadata| metadata.len()))?;
+        observer.report(self.scrub_purge_marker(dir, keyring));
+        observer.advance_by_file(&dir.wal_origin())?;
         let until = self.0.shared.state.lock().log.written.unwrap_or(0);
         let mut scrubbed = Scrubbed::default();
         let mut order = Order::default();
@@ -109,28 +94,28 @@ impl Wal {
             scrubbed.segments += 1;
             order.before = Some((segment.start, segment.key, last));
         }
-        if let Err(finding) = self.scrub_names(dir, observer)? {
-            observer.found(finding);
+        let mut unconfirmed = UnconfirmedFinding::default();
+        loop {
+            let checked = self.check_names(dir, &mut unconfirmed, observer);
+            if observer.report(checked) != Some(false) {
+                break;
+            }
+            // A segment was renamed or removed while its header was to be read.
+            observer.advance(0)?;
         }
         ControlFlow::Continue(scrubbed)
     }
 
-    fn scrub_purge_marker(&self, dir: &DataDir, keyring: &Keyring) -> Result<(), StorageError> {
+    fn scrub_purge_marker(&self, dir: &DataDir, keyring: &Keyring) -> Result<()> {
         // The marker is written before the log in memory is purged, so it is never behind.
         let purged = self.purged().map_or(0, |purged| purged.index);
-        let refuse = |message: String| {
-            let error = StorageError::new(Code::WalDeserializationFailure, message);
-            Err(error.in_file(&dir.wal_origin()).at(0).advise(purge_marker::KIND.advice))
+        let marker = purge_marker::load(dir, keyring)?;
+        let message = match marker.map(|written| written.map_or(0, |written| written.index)) {
+            None => "the origin of the log is missing".to_owned(),
+            Some(written) if written >= purged => return Ok(()),
+            Some(written) => format!("the log begins after entry {purged}, but its origin names {written}"),
         };
-        match purge_marker::load(dir, keyring)? {
-            None => refuse("the origin of the log is missing".to_owned()),
-            Some(written) => match written.map_or(0, |written| written.index) {
-                written if written < purged => {
-                    refuse(format!("the log begins after entry {purged}, but its origin names {written}"))
-                }
-                _ => Ok(()),
-            },
-        }
+        Err(StorageError::malformed_log(message, &dir.wal_origin()).at(0).advise(purge_marker::KIND.advice))
     }
 
     /// The next segment in the order of the log, unless it begins after the record that follows `until`.
@@ -161,46 +146,25 @@ impl Wal {
 
     /// Checks that the segment continues the previous one, if that still exists. One that supersedes continues the log
     /// from where it was truncated.
-    fn check_continues(
-        &self,
-        order: &Order,
-        segment: &OpenSegment,
-        checked: &CheckedSegment,
-    ) -> Result<(), StorageError> {
+    fn check_continues(&self, order: &Order, segment: &OpenSegment, checked: &CheckedSegment) -> Result<()> {
         let Some((_, key, Some(last))) = &order.before else { return Ok(()) };
         if checked.header.supersedes || checked.header.previous == Some(*last) || !self.is_in_log(key) {
             return Ok(());
         }
         let what = "the segment does not continue the one before it";
-        Err(segment.error(Code::WalDeserializationFailure, what, 0).advise(DISORDER))
+        Err(segment.disorder(what, 0))
     }
 
     /// Checks the names in the directory of the log: a start reads all segments there, also unknown ones.
-    fn scrub_names(
-        &self,
-        dir: &DataDir,
-        observer: &mut dyn Watch,
-    ) -> ControlFlow<(), Result<(), StorageError>> {
-        let mut unconfirmed = UnconfirmedFinding::default();
-        loop {
-            match self.check_names_once(dir, &mut unconfirmed, observer) {
-                // A segment was renamed or removed while its header was to be read.
-                Ok(false) => observer.advance(0)?,
-                Ok(true) => return ControlFlow::Continue(Ok(())),
-                Err(finding) => return ControlFlow::Continue(Err(finding)),
-            }
-        }
-    }
-
-    /// The same once; `false` when it has to be repeated.
-    fn check_names_once(
+    /// `false` when it has to be repeated.
+    fn check_names(
         &self,
         dir: &DataDir,
         unconfirmed: &mut UnconfirmedFinding,
         observer: &mut dyn Watch,
-    ) -> Result<bool, StorageError> {
+    ) -> Result<bool> {
         let directory = dir.wal();
-        let failed = |source| StorageError::io("list the directory", &directory, source);
+        let failed = failed_to("list the directory", &directory);
         let (mut listed, mut marker_number) = (Vec::new(), None);
         for entry in fs::read_dir(&directory).map_err(failed)? {
             let path = entry.map_err(failed)?.path();
@@ -234,19 +198,13 @@ impl Wal {
                 if !unconfirmed.confirm(marker_number) {
                     return Ok(false);
                 }
-                observer.found(newest_marker::missing(
-                    dir,
-                    marker_number,
-                    known.last().map(PathBuf::as_path),
-                ));
+                let found = known.last().map(PathBuf::as_path);
+                observer.found(newest_marker::missing(dir, marker_number, found));
             }
         }
         for path in listed {
-            let Some(name) = path.file_name().and_then(|name| name.to_str()).and_then(Name::parse) else {
-                let error = StorageError::new(Code::WalDeserializationFailure, "not the name of a segment");
-                observer.found(error.in_file(&path).at(0).advise(
-                    "restore the name of the file, or move the file out of the directory if it is not part of the log",
-                ));
+            let Some(name) = Name::of(&path) else {
+                observer.found(misnamed(&path).at(0));
                 continue;
             };
             match read_header(&path) {
@@ -254,7 +212,7 @@ impl Wal {
                 _ if !exists(&path) => {}
                 Ok(_) => {
                     let what = "the segment is not part of the log: the next start will fail";
-                    let error = StorageError::new(Code::WalDeserializationFailure, what).in_file(&path);
+                    let error = StorageError::malformed_log(what, &path);
                     observer.found(error.at(0).advise("move the file out of the directory"));
                 }
                 Err(error) => observer.found(error),
@@ -314,9 +272,9 @@ fn read(
     segment: &mut OpenSegment,
     keyring: &Keyring,
     records: &mut u64,
-    check: &mut dyn FnMut(&Record) -> Result<(), StorageError>,
+    check: &mut dyn FnMut(&Record) -> Result<()>,
     observer: &mut dyn Watch,
-) -> ControlFlow<(), Result<CheckedSegment, StorageError>> {
+) -> ControlFlow<(), Result<CheckedSegment>> {
     let file = std::mem::replace(&mut segment.file, Err(io::ErrorKind::NotFound.into()));
     let (file, header) = match check_start(segment, file, keyring) {
         Ok(begun) => begun,
@@ -331,21 +289,16 @@ fn read(
         }
         check(record)
     };
-    let read = scan::read_written(
-        (file, &segment.path),
-        &header,
-        &segment.key,
-        segment.end,
-        &mut visit,
-        &mut |bytes| observer.advance(bytes),
-    )?;
+    let advance = &mut |bytes| observer.advance(bytes);
+    let read =
+        scan::read_written((file, &segment.path), &header, &segment.key, segment.end, &mut visit, advance)?;
     ControlFlow::Continue(read.and_then(|on_disk| {
         let on_disk = on_disk.map(|id| id.index);
         if let Some(end) = segment.closed_end()
             && on_disk != Some(end)
         {
             let what = format!("segment end sequence mismatch: it ends with {}", on_disk.unwrap_or(0));
-            return Err(segment.error(Code::WalDeserializationFailure, what, segment.end).advise(DISORDER));
+            return Err(segment.disorder(what, segment.end));
         }
         // The active one may have grown since, or have been closed.
         let last = last.filter(|_| segment.closed_end().is_some());
@@ -354,33 +307,25 @@ fn read(
 }
 
 /// Checks everything before the first frame.
-fn check_start(
-    segment: &OpenSegment,
-    file: io::Result<File>,
-    keyring: &Keyring,
-) -> Result<(File, Header), StorageError> {
+fn check_start(segment: &OpenSegment, file: io::Result<File>, keyring: &Keyring) -> Result<(File, Header)> {
     let mut file = match file {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let what = "a segment of the log is missing";
-            return Err(segment.error(Code::WalDeserializationFailure, what, 0).advise(RESTORE));
+            return Err(malformed("a segment of the log is missing", &segment.path, 0));
         }
-        file => file.map_err(|source| StorageError::io("open the segment", &segment.path, source))?,
+        file => file.map_err(failed_to("open the segment", &segment.path))?,
     };
     let header = Header::read(&mut file, &segment.path)?;
     let key = header.key(keyring, &segment.path)?;
     // One without records may just have been replaced by another of its name.
     if header.start != segment.start || (segment.end > FIRST_FRAME && key.seed != segment.key.seed) {
         let what = "the segment was replaced by another file";
-        return Err(segment.error(Code::WalDeserializationFailure, what, 0).advise(DISORDER));
+        return Err(segment.disorder(what, 0));
     }
-    let len =
-        file.metadata().map_err(|source| StorageError::io("stat the file", &segment.path, source))?.len();
+    let len = file.metadata().map_err(failed_to("stat the file", &segment.path))?.len();
     let is_uncut = segment.is_newest && len > segment.end;
     if segment.closed_end().is_some() && len != segment.end && !is_uncut {
         let what = format!("closed segment has {len} bytes, but its records end at byte {}", segment.end);
-        return Err(segment
-            .error(Code::WalDeserializationFailure, what, len.min(segment.end))
-            .advise(RESTORE));
+        return Err(malformed(what, &segment.path, len.min(segment.end)));
     }
     Ok((file, header))
 }

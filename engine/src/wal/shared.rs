@@ -12,7 +12,7 @@ use super::log::Log;
 use super::record::{Record, RecordId};
 use super::reserve::{Purpose, ReserveCompletion};
 use super::stats::Stats;
-use crate::error::StorageError;
+use crate::error::Result;
 
 /// Bytes of records that may wait for the thread before `append` blocks.
 pub(super) const QUEUE_BYTES_MAX: usize = 64 << 20;
@@ -27,7 +27,7 @@ const SKIPPED_SPINS_MAX: u32 = 64;
 /// Called with the outcome of an append.
 pub type Completion = Box<dyn FnOnce(io::Result<()>) + Send>;
 /// Returns the result to a waiting caller; dropped without one when the log fails.
-pub(super) type Reply = SyncSender<Result<(), StorageError>>;
+pub(super) type Reply = SyncSender<Result<()>>;
 
 /// One call of `append`.
 pub(super) struct Batch {

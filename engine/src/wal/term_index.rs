@@ -7,15 +7,12 @@
 //! Damage there does not prevent a start: a snapshot covers all of it. Terms after the damage are known; for records
 //! before it, callers have to read the log themselves.
 
-use std::fs::File;
 use std::sync::Arc;
 
-use super::log::Source;
 use super::record::RecordId;
 use super::recovery::LiveSegment;
-use super::scan::{self, FIRST_FRAME, FramePosition};
-use crate::error::StorageError;
-use vaylix_proto::Code;
+use super::scan::{self, SegmentReader};
+use crate::error::{Result, StorageError};
 
 /// The records at which terms begin in a part of the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,18 +49,9 @@ impl TermIndex {
                 break;
             };
             terms.end = last.index;
-            if let Err(error) = scan::check_end(&segment.found.path, &segment.key, last) {
-                terms.starts = vec![last];
-                damage = Some(Damage { up_to: last, error });
-                continue;
-            }
             let start = segment.found.header.start;
             let before = purged.filter(|purged| purged.index >= start).or(segment.found.header.previous);
-            if before.is_some_and(|before| is_of_one_term(before, last)) {
-                continue;
-            }
-            let from = before.map_or(start, |before| before.index + 1);
-            match starts_in(segment, before, from, last) {
+            match starts_in(segment, before, last) {
                 Ok(starts) => terms.starts.extend(starts),
                 Err(error) => {
                     terms.starts = vec![last];
@@ -79,15 +67,14 @@ fn is_of_one_term(one: RecordId, other: RecordId) -> bool {
     (one.term, one.leader) == (other.term, other.leader)
 }
 
-/// The first record of every term that begins among the records `from..=last`, which `before` precedes.
-fn starts_in(
-    segment: &LiveSegment,
-    before: Option<RecordId>,
-    from: u64,
-    last: RecordId,
-) -> Result<Vec<RecordId>, StorageError> {
+/// The first record of every term that begins in the segment after the record `before`. Checks that it ends with `last`.
+fn starts_in(segment: &LiveSegment, before: Option<RecordId>, last: RecordId) -> Result<Vec<RecordId>> {
+    scan::check_end(&segment.found.path, &segment.key, last)?;
     let mut starts = Vec::new();
-    let first = id_at(segment, from)?;
+    if before.is_some_and(|before| is_of_one_term(before, last)) {
+        return Ok(starts);
+    }
+    let first = id_at(segment, before.map_or(segment.found.header.start, |before| before.index + 1))?;
     if before.is_none_or(|before| !is_of_one_term(before, first)) {
         starts.push(first);
     }
@@ -108,25 +95,15 @@ fn starts_in(
 }
 
 /// Reads the id of a record.
-fn id_at(segment: &LiveSegment, index: u64) -> Result<RecordId, StorageError> {
+fn id_at(segment: &LiveSegment, index: u64) -> Result<RecordId> {
     let path = &segment.found.path;
-    let file = File::open(path).map_err(|source| StorageError::io("open the segment", path, source))?;
-    let start = segment.found.header.start;
-    let source = Source::Disk {
-        file,
-        path: path.clone(),
-        key: Arc::clone(&segment.key),
-        from_frame: FramePosition { index: start, ordinal: 1, offset: FIRST_FRAME },
-        is_unread: true,
-        end: segment.scanned.end,
-        last: segment.scanned.last.map_or(start, |last| last.index),
-    };
-    let record = source.read(index, index + 1, 1)?.into_iter().next();
-    record.map(|record| record.id).filter(|id| id.index == index).ok_or_else(|| {
-        StorageError::new(
-            Code::WalDeserializationFailure,
-            format!("record {index} is missing in the segment"),
-        )
-        .in_file(path)
-    })
+    let (file, key) = (scan::open(path)?, Arc::clone(&segment.key));
+    let (start, end) = (segment.found.header.start, segment.scanned.end);
+    let last = segment.scanned.last.map_or(start, |last| last.index);
+    let reader = SegmentReader { file, path: path.clone(), key, start, last, from_frame: None, end };
+    let record = scan::read(reader, index..index + 1, 1)?.into_iter().next();
+    record
+        .map(|record| record.id)
+        .filter(|id| id.index == index)
+        .ok_or_else(|| StorageError::malformed_log(format!("record {index} is missing in the segment"), path))
 }

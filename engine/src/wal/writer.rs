@@ -40,8 +40,8 @@ use super::scan::{self, FIRST_FRAME, FramePosition};
 use super::shared::{Batch, Next, Shared, Work};
 use vaylix_proto::Code;
 
-use crate::disk::{Disk, DiskFile};
-use crate::error::{DiskErrorKind, StorageError};
+use crate::disk::DiskFile;
+use crate::error::{DiskErrorKind, Result, StorageError};
 use crate::keyring::Keyring;
 use crate::layout::DataDir;
 
@@ -145,10 +145,7 @@ impl Writer {
             Instant::now() + 2 * SPACE_CHECK_INTERVAL
         };
         let space_check = (self.config.reserve_bytes > 0).then_some(space_check);
-        match (flush, space_check) {
-            (Some(flush), Some(space_check)) => Some(flush.min(space_check)),
-            (flush, space_check) => flush.or(space_check),
-        }
+        flush.into_iter().chain(space_check).min()
     }
 
     /// Whether the reserve or space for writes is missing, and may be allocated later.
@@ -156,7 +153,7 @@ impl Writer {
         self.reserve.is_missing() || self.purge_reserve.is_missing() || self.is_out_of_space()
     }
 
-    fn on_deadline(&mut self) -> Result<(), StorageError> {
+    fn on_deadline(&mut self) -> Result<()> {
         match self.unsynced_since {
             Some(since) if since.elapsed() >= FLUSH_INTERVAL => self.sync(),
             _ => Ok(()),
@@ -199,17 +196,14 @@ impl Writer {
     }
 
     /// Repeats an operation until it succeeds, or the log is closing.
-    fn retry_until_done<T>(
-        &mut self,
-        mut attempt: impl FnMut(&mut Self) -> Result<T, StorageError>,
-    ) -> Result<T, StorageError> {
+    fn retry_until_done<T>(&mut self, mut attempt: impl FnMut(&mut Self) -> Result<T>) -> Result<T> {
         let mut has_failed = false;
         let outcome = loop {
             match attempt(self) {
                 Err(error) if error.is_transient() => {
                     let mut state = self.shared.state.lock();
                     let was_stuck = state.stuck.replace(error.to_string()).is_some();
-                    let is_full = error.trouble() == Some(DiskErrorKind::NoSpace);
+                    let is_full = error.is_out_of_space();
                     let has_filled_up = is_full && state.out_of_space.replace(error.to_string()).is_none();
                     drop(state);
                     if !was_stuck {
@@ -242,7 +236,7 @@ impl Writer {
         outcome
     }
 
-    fn append(&mut self, batches: Vec<Batch>) -> Result<(), StorageError> {
+    fn append(&mut self, batches: Vec<Batch>) -> Result<()> {
         let (count, mut dones) = (batches.len() as u64, Vec::with_capacity(batches.len()));
         let mut records = Vec::new();
         for mut batch in batches {
@@ -272,7 +266,7 @@ impl Writer {
         written
     }
 
-    fn write(&mut self, mut records: &[Record]) -> Result<(), StorageError> {
+    fn write(&mut self, mut records: &[Record]) -> Result<()> {
         while !records.is_empty() {
             let (frame, rest) = records.split_at(frame::fitting_count(records));
             self.retry_until_done(|writer| writer.write_frame(frame))?;
@@ -282,7 +276,7 @@ impl Writer {
         Ok(())
     }
 
-    fn write_frame(&mut self, records: &[Record]) -> Result<(), StorageError> {
+    fn write_frame(&mut self, records: &[Record]) -> Result<()> {
         let (first, last) = (records[0].id, records[records.len() - 1].id);
         self.rotate_if_full(first, frame::encoded_bytes(records))?;
         let active = &mut self.active;
@@ -397,7 +391,7 @@ impl Writer {
     }
 
     /// Allocates space for a frame of this size and for what must remain after it, if the disk has enough.
-    fn reserve_space(&mut self, bytes: u64, purpose: Purpose) -> Result<(), StorageError> {
+    fn reserve_space(&mut self, bytes: u64, purpose: Purpose) -> Result<()> {
         let needed = bytes + purpose.reserved_bytes(self.config.reserve_bytes);
         let found = if self.active.available_bytes() >= needed {
             Ok(())
@@ -443,7 +437,7 @@ impl Writer {
     }
 
     /// Allocates space after the last frame: as much as there is, at least `needed`.
-    fn allocate_ahead(&mut self, bytes: u64, needed: u64, purpose: Purpose) -> Result<(), StorageError> {
+    fn allocate_ahead(&mut self, bytes: u64, needed: u64, purpose: Purpose) -> Result<()> {
         if purpose == Purpose::Write && self.reserve.is_missing() {
             self.reserve.create()?;
         }
@@ -474,7 +468,7 @@ impl Writer {
     }
 
     /// Makes sure that a frame of this size, beginning with this record, can be written to the active segment.
-    fn rotate_if_full(&mut self, first: RecordId, bytes: u64) -> Result<(), StorageError> {
+    fn rotate_if_full(&mut self, first: RecordId, bytes: u64) -> Result<()> {
         if self.active.ordinal == 0 && self.active.start != first.index {
             // Only a log that was always empty may begin anywhere.
             let next = NextSegment::Continue { start: first.index, previous: None, supersedes: false };
@@ -512,7 +506,7 @@ impl Writer {
     }
 
     /// Makes everything written durable.
-    fn sync(&mut self) -> Result<(), StorageError> {
+    fn sync(&mut self) -> Result<()> {
         let span = sync_span(&self.spans);
         sync(&self.shared, || self.active.file.sync())?;
         drop(span);
@@ -532,7 +526,7 @@ impl Writer {
     ///
     /// In this order, because a segment that is shorter than its initial length, and whose name does not contain its
     /// last record, has lost data.
-    fn close_active(&mut self) -> Result<(), StorageError> {
+    fn close_active(&mut self) -> Result<()> {
         if self.active.ordinal == 0 || self.active.cut {
             return Ok(());
         }
@@ -551,7 +545,7 @@ impl Writer {
     }
 
     /// Makes the active segment durable and gives it its final name, which is not durable yet.
-    fn rename_closed(&mut self) -> Result<(), StorageError> {
+    fn rename_closed(&mut self) -> Result<()> {
         if self.active.synced != self.active.ordinal || self.unsynced_since.is_some() {
             self.sync()?;
         }
@@ -572,7 +566,7 @@ impl Writer {
     /// afterwards when it is empty. `essential` allows using the reserves.
     ///
     /// After any error but that of a sync, the active segment is unchanged or closed.
-    fn replace_active(&mut self, next: NextSegment, bytes: u64, essential: bool) -> Result<(), StorageError> {
+    fn replace_active(&mut self, next: NextSegment, bytes: u64, essential: bool) -> Result<()> {
         let (start, previous, supersedes) = match next {
             NextSegment::Continue { start, previous, supersedes } => (start, previous, supersedes),
             NextSegment::Truncate { start, previous } => (start, previous, true),
@@ -620,7 +614,7 @@ impl Writer {
     }
 
     /// A file for the next segment, with space for a frame of this size and the reserve.
-    fn prepare_next_file(&self, bytes: u64, essential: bool) -> Result<PreallocatedFile, StorageError> {
+    fn prepare_next_file(&self, bytes: u64, essential: bool) -> Result<PreallocatedFile> {
         let disk = self.dir.disk();
         let disk = if essential { disk.essential() } else { disk.clone() };
         let preallocated = self.preallocator.as_ref().and_then(SegmentPreallocator::take);
@@ -650,7 +644,7 @@ impl Writer {
     }
 
     /// Removes obsolete files, durably. After an error, the rest is removed with the next ones.
-    fn delete_obsolete_files(&mut self) -> Result<(), StorageError> {
+    fn delete_obsolete_files(&mut self) -> Result<()> {
         let disk = self.dir.disk();
         let mut unsynced = false;
         while let Some((path, has_superseded)) = self.obsolete_files.front() {
@@ -668,7 +662,7 @@ impl Writer {
     }
 
     /// The id of the record before `index`.
-    fn previous(&self, index: u64) -> Result<Option<RecordId>, StorageError> {
+    fn previous(&self, index: u64) -> Result<Option<RecordId>> {
         let Some(wanted) = index.checked_sub(1) else { return Ok(None) };
         let source = {
             let log = &self.shared.state.lock().log;
@@ -682,7 +676,7 @@ impl Writer {
     }
 
     /// Ends the log before `index`, in one atomic step: the creation of a segment that supersedes the rest.
-    fn truncate(&mut self, index: u64) -> Result<(), StorageError> {
+    fn truncate(&mut self, index: u64) -> Result<()> {
         self.retry_until_done(|writer| {
             let previous = writer.previous(index)?;
             writer.replace_active(NextSegment::Truncate { start: index, previous }, 0, true)
@@ -690,7 +684,7 @@ impl Writer {
     }
 
     /// Continues in a new segment under the active storage key, and encrypts the purge marker under it too.
-    fn renew(&mut self) -> Result<(), StorageError> {
+    fn renew(&mut self) -> Result<()> {
         let next = if self.active.ordinal == 0 {
             // The new segment takes over the fields of the empty one. Records may be queued after this step: the log
             // has them in memory.
@@ -707,7 +701,7 @@ impl Writer {
     }
 
     /// Makes the log begin after `up_to`. If the purge marker cannot be written, nothing has changed.
-    fn purge(&mut self, up_to: RecordId) -> Result<(), StorageError> {
+    fn purge(&mut self, up_to: RecordId) -> Result<()> {
         let store = || purge_marker::store(&self.dir, &self.keyring, Some(up_to));
         match store() {
             Err(error) if error.is_out_of_space() && self.purge_reserve.release() => store()?,
@@ -759,7 +753,7 @@ fn sync_span(spans: &[Span]) -> Span {
 }
 
 /// Syncs a segment and counts the sync.
-fn sync(shared: &Shared, sync: impl FnOnce() -> Result<(), StorageError>) -> Result<(), StorageError> {
+fn sync(shared: &Shared, sync: impl FnOnce() -> Result<()>) -> Result<()> {
     let begun = Instant::now();
     sync()?;
     shared.progress.advance();
@@ -767,17 +761,14 @@ fn sync(shared: &Shared, sync: impl FnOnce() -> Result<(), StorageError>) -> Res
     Ok(())
 }
 
-fn send_reply(reply: &super::shared::Reply, outcome: Result<(), StorageError>) {
+fn send_reply(reply: &super::shared::Reply, outcome: Result<()>) {
     if reply.send(outcome).is_err() {
         tracing::debug!("the caller of a WAL request is gone");
     }
 }
 
 /// Returns the result to the caller. An error that may be temporary is only the caller's, and does not stop the log.
-fn reply_unless_fatal(
-    reply: &super::shared::Reply,
-    outcome: Result<(), StorageError>,
-) -> Result<(), StorageError> {
+fn reply_unless_fatal(reply: &super::shared::Reply, outcome: Result<()>) -> Result<()> {
     match outcome {
         Err(error) if error.is_transient() => {
             send_reply(reply, Err(error));
@@ -806,11 +797,7 @@ struct PreallocatedFile {
 impl PreallocatedFile {
     /// Allocates space up to the first of the targets that the disk has space for. For the last one it also releases
     /// the reserves, if `essential`.
-    fn preallocate(
-        &mut self,
-        targets: impl Iterator<Item = u64>,
-        essential: bool,
-    ) -> Result<(), StorageError> {
+    fn preallocate(&mut self, targets: impl Iterator<Item = u64>, essential: bool) -> Result<()> {
         let mut targets = targets.peekable();
         loop {
             let Some(target) = targets.next() else { return Ok(()) };
@@ -849,9 +836,9 @@ impl Active {
         keyring: &Keyring,
         header: &Header,
         empty_path: Option<&Path>,
-    ) -> Result<Self, StorageError> {
-        let next_file = match Self::prepare_first_file(dir.disk(), dir, config) {
-            Err(error) if error.trouble() == Some(DiskErrorKind::NoSpace) => {
+    ) -> Result<Self> {
+        let next_file = match Self::prepare_first_file(dir, config) {
+            Err(error) if error.is_out_of_space() => {
                 tracing::warn!(%error, "low disk space: starting with a smaller segment");
                 Self::prepare_small_file(dir, config, empty_path)?
             }
@@ -865,13 +852,9 @@ impl Active {
         Ok(active)
     }
 
-    fn prepare_first_file(
-        disk: &Disk,
-        dir: &DataDir,
-        config: &Config,
-    ) -> Result<PreallocatedFile, StorageError> {
+    fn prepare_first_file(dir: &DataDir, config: &Config) -> Result<PreallocatedFile> {
         let zeroed = if config.prezero { config.initial_size_bytes } else { 0 };
-        let file = preallocation::create_zeroed(disk, &next_path(dir), zeroed, || true)?
+        let file = preallocation::create_zeroed(dir.disk(), &next_path(dir), zeroed, || true)?
             .expect("the filling is not cancelled");
         let mut next_file = PreallocatedFile { file, zeroed, allocated: zeroed };
         if config.reserve_bytes > 0 {
@@ -885,7 +868,7 @@ impl Active {
         dir: &DataDir,
         config: &Config,
         empty_path: Option<&Path>,
-    ) -> Result<PreallocatedFile, StorageError> {
+    ) -> Result<PreallocatedFile> {
         let path = next_path(dir);
         dir.disk().remove(&path)?;
         if let Some(empty_path) = empty_path {
@@ -910,7 +893,7 @@ impl Active {
         header: &Header,
         next_file: PreallocatedFile,
         on_sync: impl Fn(),
-    ) -> Result<Self, StorageError> {
+    ) -> Result<Self> {
         let PreallocatedFile { mut file, zeroed, allocated } = next_file;
         let mut header = header.clone();
         header.length = Some(allocated).filter(|length| *length > FIRST_FRAME);

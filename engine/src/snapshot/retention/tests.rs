@@ -1,6 +1,8 @@
 use std::io::Read;
 use std::sync::Arc;
 
+use std::fs;
+
 use super::*;
 use crate::keyring::Keyring;
 use crate::snapshot::{Head, Previous, load, write};

@@ -190,9 +190,9 @@ fn a_read_only_log_reads_what_a_start_would_and_changes_nothing() {
     .unwrap();
     assert_eq!(visited, expected);
     assert_eq!(read_only.read(1, u64::MAX, usize::MAX).unwrap(), expected);
-    assert_eq!(read_only.torn_tail().map(|torn| torn.offset), Some(end as u64));
+    assert_eq!(read_only.torn_tail.as_ref().map(|torn| torn.offset), Some(end as u64));
     assert_eq!(
-        read_only.segments().last().map(|segment| (segment.start, segment.sealed_end)),
+        read_only.segments.last().map(|segment| (segment.start, segment.sealed_end)),
         Some((28, None))
     );
     assert_eq!(files(), before);
