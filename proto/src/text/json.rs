@@ -13,24 +13,14 @@ pub(super) fn document_len(text: &str) -> Option<usize> {
     loop {
         // A value begins here.
         rest = skip_blanks(rest);
-        rest = if let Some(inside) = rest.strip_prefix('{') {
-            match skip_blanks(inside).strip_prefix('}') {
-                Some(after) => after,
-                None => {
-                    due.push('}');
-                    rest = name(inside)?;
-                    continue;
-                }
-            }
-        } else if let Some(inside) = rest.strip_prefix('[') {
-            match skip_blanks(inside).strip_prefix(']') {
-                Some(after) => after,
-                None => {
-                    due.push(']');
-                    rest = inside;
-                    continue;
-                }
-            }
+        rest = if let Some(inside) = rest.strip_prefix(['{', '[']) {
+            let bracket = if rest.starts_with('{') { '}' } else { ']' };
+            let Some(after) = skip_blanks(inside).strip_prefix(bracket) else {
+                due.push(bracket);
+                rest = if bracket == '}' { name(inside)? } else { inside };
+                continue;
+            };
+            after
         } else {
             scalar(rest)?
         };
