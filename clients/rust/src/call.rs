@@ -3,7 +3,7 @@
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -27,8 +27,8 @@ type Answer = oneshot::Receiver<Result<Reply, Error>>;
 enum Stage {
     /// Nothing was done yet.
     New(Client, Result<Command, Error>),
-    /// The queue is full.
-    Queueing(Pin<Box<dyn Future<Output = bool> + Send>>, Answer, bool),
+    /// The queue is full: waits for a place in it, then for the answer.
+    Queueing(Pin<Box<dyn Future<Output = Result<Reply, Error>> + Send>>),
     /// The lane has it. Whether it is a write.
     Waiting(Answer, bool),
     Done,
@@ -49,36 +49,25 @@ impl<T> Future for Call<T> {
     type Output = Result<T, Error>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        loop {
-            self.stage = match std::mem::replace(&mut self.stage, Stage::Done) {
-                Stage::New(client, command) => match begin(&client, command) {
-                    Ok(stage) => stage,
-                    Err(error) => return Poll::Ready(Err(error)),
-                },
-                Stage::Queueing(mut sending, answer, is_write) => match sending.as_mut().poll(cx) {
-                    Poll::Ready(true) => Stage::Waiting(answer, is_write),
-                    Poll::Ready(false) => return Poll::Ready(Err(Error::stopped(false))),
-                    Poll::Pending => {
-                        self.stage = Stage::Queueing(sending, answer, is_write);
-                        return Poll::Pending;
-                    }
-                },
-                Stage::Waiting(mut answer, is_write) => {
-                    let Poll::Ready(result) = Pin::new(&mut answer).poll(cx) else {
-                        self.stage = Stage::Waiting(answer, is_write);
-                        return Poll::Pending;
-                    };
-                    let reply = result.unwrap_or_else(|_| Err(Error::stopped(is_write)))?;
-                    return Poll::Ready((self.read)(reply));
-                }
-                Stage::Done => panic!("a call was polled after it had ended"),
-            };
-        }
+        let result = match &mut self.stage {
+            Stage::Queueing(call) => ready!(call.as_mut().poll(cx)),
+            Stage::Waiting(answer, is_write) => {
+                ready!(Pin::new(answer).poll(cx)).unwrap_or_else(|_| Err(Error::stopped(*is_write)))
+            }
+            stage => {
+                let Stage::New(client, command) = std::mem::replace(stage, Stage::Done) else {
+                    panic!("a call was polled after it had ended")
+                };
+                *stage = begin(&client, command?)?;
+                return self.poll(cx);
+            }
+        };
+        self.stage = Stage::Done;
+        Poll::Ready(result.and_then(self.read))
     }
 }
 
-fn begin(client: &Client, command: Result<Command, Error>) -> Result<Stage, Error> {
-    let command = command?;
+fn begin(client: &Client, command: Command) -> Result<Stage, Error> {
     let is_write = command.rules().leader_only;
     let lane = client.lane(is_write);
     let (answer, receiver) = oneshot::channel();
@@ -87,8 +76,10 @@ fn begin(client: &Client, command: Result<Command, Error>) -> Result<Stage, Erro
         Ok(()) => Ok(Stage::Waiting(receiver, is_write)),
         Err(mpsc::error::TrySendError::Full(request)) => {
             let lane = lane.clone();
-            let sending = Box::pin(async move { lane.send(request).await.is_ok() });
-            Ok(Stage::Queueing(sending, receiver, is_write))
+            Ok(Stage::Queueing(Box::pin(async move {
+                lane.send(request).await.map_err(|_| Error::stopped(false))?;
+                receiver.await.map_err(|_| Error::stopped(is_write))?
+            })))
         }
         Err(mpsc::error::TrySendError::Closed(_)) => Err(Error::stopped(false)),
     }

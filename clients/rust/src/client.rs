@@ -277,15 +277,12 @@ impl Client {
     /// Logins, and the parts of a transaction that is sent in pieces (`MULTI`, `EXEC`, `DISCARD`), belong to one connection and
     /// are refused.
     pub fn call(&self, command: Command) -> Call<Reply> {
-        let is_of_connection =
-            matches!(command, Command::Auth { .. } | Command::Multi | Command::Exec | Command::Discard);
-        let command = if is_of_connection {
-            let name = command.opcode().name();
-            Err(Error::invalid(format!("{name} concerns one connection, and tasks share those of a client")))
-        } else {
-            Ok(command)
-        };
-        Call::new(self, command, Ok)
+        if !matches!(command, Command::Auth { .. } | Command::Multi | Command::Exec | Command::Discard) {
+            return self.command(command, Ok);
+        }
+        let name = command.opcode().name();
+        let message = format!("{name} concerns one connection, and tasks share those of a client");
+        Call::new(self, Err(Error::invalid(message)), Ok)
     }
 
     pub(crate) fn command<T>(&self, command: Command, read: fn(Reply) -> Result<T, Error>) -> Call<T> {
@@ -298,17 +295,11 @@ pub(crate) fn text(text: impl AsRef<str>) -> Text {
 }
 
 pub(crate) fn done(reply: Reply) -> Result<(), Error> {
-    match reply {
-        Reply::Ok => Ok(()),
-        _ => Err(Error::unexpected()),
-    }
+    if reply == Reply::Ok { Ok(()) } else { Err(Error::unexpected()) }
 }
 
 pub(crate) fn flag(reply: Reply) -> Result<bool, Error> {
-    match reply {
-        Reply::Bool(flag) => Ok(flag),
-        _ => Err(Error::unexpected()),
-    }
+    if let Reply::Bool(flag) = reply { Ok(flag) } else { Err(Error::unexpected()) }
 }
 
 pub(crate) fn value(reply: Reply) -> Result<Option<Value>, Error> {
@@ -320,15 +311,9 @@ pub(crate) fn value(reply: Reply) -> Result<Option<Value>, Error> {
 }
 
 pub(crate) fn count(reply: Reply) -> Result<u64, Error> {
-    match reply {
-        Reply::Count(count) => Ok(count),
-        _ => Err(Error::unexpected()),
-    }
+    if let Reply::Count(count) = reply { Ok(count) } else { Err(Error::unexpected()) }
 }
 
 fn integer(reply: Reply) -> Result<i64, Error> {
-    match reply {
-        Reply::Integer(number) => Ok(number),
-        _ => Err(Error::unexpected()),
-    }
+    if let Reply::Integer(number) = reply { Ok(number) } else { Err(Error::unexpected()) }
 }

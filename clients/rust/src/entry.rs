@@ -73,34 +73,20 @@ impl Entry {
     /// Reads the answer to `SHOW KEY`.
     pub(crate) fn from_fields(key: String, fields: &[NamedValue]) -> Result<Self, Error> {
         let field = |name: &str| fields.iter().find(|field| field.name == name).map(|field| &field.value);
-        let entry = Self::from_parts(
-            key,
-            field("value"),
-            [field("version"), field("created"), field("modified")],
-            field("ttl_ms"),
-        )?;
-        let lease = field("lease").and_then(|text| std::str::from_utf8(text).ok()?.parse().ok());
-        Ok(Self { lease, ..entry })
+        let entry = Self::from_parts(key, ["value", "version", "created", "modified", "ttl_ms"].map(field));
+        Ok(Self { lease: number(field("lease")), ..entry.ok_or_else(Error::unexpected)? })
     }
 
     /// Reads what a server says about a key: its value, then version and revisions, then the milliseconds left.
-    pub(crate) fn from_parts(
-        key: String,
-        value: Option<&Bytes>,
-        numbers: [Option<&Bytes>; 3],
-        ttl_ms: Option<&Bytes>,
-    ) -> Result<Self, Error> {
-        let number = |text: &Bytes| std::str::from_utf8(text).ok()?.parse().ok();
-        let [version, created, revision] =
-            numbers.map(|text| text.and_then(number).ok_or_else(Error::unexpected));
-        Ok(Self {
-            key,
-            value: Value::received(value.ok_or_else(Error::unexpected)?),
-            version: version?,
-            created: created?,
-            revision: revision?,
-            ttl: ttl_ms.and_then(number).map(Duration::from_millis),
-            lease: None,
-        })
+    pub(crate) fn from_parts(key: String, parts: [Option<&Bytes>; 5]) -> Option<Self> {
+        let [value, version, created, modified, ttl_ms] = parts;
+        let (version, created, revision) = (number(version)?, number(created)?, number(modified)?);
+        let ttl = number(ttl_ms).map(Duration::from_millis);
+        Some(Self { key, value: Value::received(value?), version, created, revision, ttl, lease: None })
     }
+}
+
+/// A number that an answer has as text.
+pub(crate) fn number(text: Option<&Bytes>) -> Option<u64> {
+    std::str::from_utf8(text?).ok()?.parse().ok()
 }

@@ -16,7 +16,6 @@ mod route;
 
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
-use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -29,9 +28,9 @@ use vaylix_proto::response::Shape;
 use vaylix_proto::{Code, Command, ErrorReply, Reply};
 
 use crate::error::{Error, ErrorKind};
-use crate::protocol::cluster::{NextStep, SEED_CONNECT_MAX, is_final, next_step};
+use crate::protocol::cluster::{NextStep, is_final, next_step};
 use crate::protocol::numbering::{NumberedWrite, Numbering, OutcomeUnknown, Preparation};
-use crate::protocol::{self, Config, Connection, Endpoint, IN_FLIGHT_MAX, is_retryable};
+use crate::protocol::{self, Answer, Config, Connection, Endpoint, IN_FLIGHT_MAX, is_retryable, late};
 
 pub(crate) use route::Route;
 use route::Whereabouts;
@@ -47,8 +46,6 @@ const SILENCE_MAX: Duration = Duration::from_secs(4);
 
 /// The pause before a request is sent again on the same connection.
 const PAUSE: Duration = Duration::from_millis(20);
-
-type Answer = Result<Reply, ErrorReply>;
 
 /// A command, and who waits for its answer.
 pub(crate) struct Request {
@@ -224,10 +221,7 @@ impl Lane {
             match poll_fn(|cx| self.poll_event(&mut connection, cx)).await {
                 Event::Answer(answer) => self.on_answer(answer),
                 Event::Received => self.gather().await,
-                Event::Alarm if self.is_silent(&connection) => {
-                    let late = io::Error::new(io::ErrorKind::TimedOut, "the server did not answer in time");
-                    return self.on_lost(late.into());
-                }
+                Event::Alarm if self.is_silent(&connection) => return self.on_lost(late().into()),
                 Event::Alarm => self.ask_for_leader(&mut connection),
                 Event::Lost(error) => return self.on_lost(error),
             }
@@ -543,21 +537,14 @@ pub(crate) async fn open(
     has_choice: bool,
     silence_max: Duration,
 ) -> Result<Opened, protocol::Error> {
-    let connect_timeout =
-        if has_choice { config.connect_timeout.min(SEED_CONNECT_MAX) } else { config.connect_timeout };
-    let config = Config { host: server.host, port: server.port, connect_timeout, ..(*config).clone() };
+    let config = config.for_server(&server, has_choice);
     let mut connection = Connection::connect_with_revisions(&config).await?;
     let greeting = async {
         let login = connection.log_in(&config).await?;
-        let health = match &login {
-            Ok(_) => connection.call(&Command::Health).await?,
-            Err(refusal) => Err(refusal.clone()),
-        };
-        Ok::<_, protocol::Error>((login, health))
+        let health = if login.is_ok() { connection.call(&Command::Health).await?.ok() } else { None };
+        Ok::<_, protocol::Error>((login, health.as_ref().map(Whereabouts::read).unwrap_or_default()))
     };
-    let late = || io::Error::new(io::ErrorKind::TimedOut, "the server did not answer in time");
-    let (login, health) = timeout(silence_max, greeting).await.unwrap_or_else(|_| Err(late().into()))?;
-    let whereabouts = health.map(|reply| Whereabouts::read(&reply)).unwrap_or_default();
+    let (login, whereabouts) = timeout(silence_max, greeting).await.map_err(|_| late())??;
     Ok(Opened { connection, login, whereabouts })
 }
 

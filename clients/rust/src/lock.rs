@@ -9,6 +9,7 @@ use tokio::time::timeout;
 use vaylix_proto::{Command, Compare, Operand, Relation, Reply, Text};
 
 use crate::client::Client;
+use crate::entry::number;
 use crate::error::Error;
 use crate::lease::Lease;
 use crate::txn::When;
@@ -124,9 +125,8 @@ async fn passes_to(watch: &mut Watch, lease: u64) -> Result<(), Error> {
 fn token(reply: Reply) -> Result<Option<u64>, Error> {
     let Reply::Entries(entries) = reply else { return Err(Error::unexpected()) };
     let [entry] = entries.as_slice() else { return Err(Error::unexpected()) };
-    let number = std::str::from_utf8(&entry.value).ok().and_then(|text| text.parse().ok());
     match &*entry.name {
-        "token" => number.map(Some).ok_or_else(Error::unexpected),
+        "token" => number(Some(&entry.value)).map(Some).ok_or_else(Error::unexpected),
         _ => Ok(None),
     }
 }

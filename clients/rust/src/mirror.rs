@@ -1,7 +1,7 @@
 //! A copy of some keys that is always current.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
@@ -35,7 +35,7 @@ type Entries = BTreeMap<String, Entry>;
 struct Shared {
     entries: RwLock<Entries>,
     /// Why the mirror is not kept up to date any more.
-    error: Mutex<Option<Error>>,
+    error: OnceLock<Error>,
 }
 
 impl Shared {
@@ -96,8 +96,7 @@ impl Mirror {
         if self.changes.changed().await.is_ok() {
             return Ok(());
         }
-        let error = self.shared.error.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        Err(error.unwrap_or_else(|| Error::stopped(false)))
+        Err(self.shared.error.get().cloned().unwrap_or_else(|| Error::stopped(false)))
     }
 }
 
@@ -118,7 +117,7 @@ async fn follow(mut watch: Watch, shared: Arc<Shared>, changes: watch::Sender<u6
             }
             Err(error) => {
                 tracing::warn!(%error, "a mirror has ended");
-                *shared.error.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
+                shared.error.get_or_init(|| error);
                 return;
             }
         }

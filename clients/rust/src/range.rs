@@ -6,7 +6,7 @@ use bytes::Bytes;
 use vaylix_proto::{Command, RangeOutput, Reply, Text};
 
 use crate::client::{Client, count, text};
-use crate::entry::Entry;
+use crate::entry::{Entry, number};
 use crate::error::Error;
 
 /// The maximum number of keys that one command deletes.
@@ -153,7 +153,7 @@ impl Range {
             return Err(Error::unexpected());
         }
         let entries = parts.split_off(PAGE_PARTS);
-        let revision = parts[0].as_deref().and_then(|text| std::str::from_utf8(text).ok()?.parse().ok());
+        let revision = number(parts[0].as_ref());
         let after = parts[1].as_ref().map(|key| key_of(Some(key))).transpose()?;
         Ok((revision.ok_or_else(Error::unexpected)?, after.map(Text::from), entries))
     }
@@ -170,6 +170,6 @@ fn key_of(part: Option<&Bytes>) -> Result<String, Error> {
 
 fn entry(parts: &[Option<Bytes>]) -> Result<Entry, Error> {
     let [key, value, version, created, modified, ttl_ms] = parts else { return Err(Error::unexpected()) };
-    let numbers = [version.as_ref(), created.as_ref(), modified.as_ref()];
-    Entry::from_parts(key_of(key.as_ref())?, value.as_ref(), numbers, ttl_ms.as_ref())
+    let parts = [value, version, created, modified, ttl_ms].map(Option::as_ref);
+    Entry::from_parts(key_of(key.as_ref())?, parts).ok_or_else(Error::unexpected)
 }

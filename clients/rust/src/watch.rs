@@ -196,13 +196,15 @@ impl Watch {
             }
             Ok(PushFrame { content: Err(refusal), .. }) => {
                 self.leave();
+                let code = refusal.known_code();
                 let error = Error::refused(refusal, false);
-                if error.code() == Code::EngineWorkerClosed.code() {
+                if code == Some(Code::EngineWorkerClosed) {
                     // The state of that server may have been wrong.
                     self.reset(ResyncReason::HistoryLost);
                 }
                 // A session that was ended may log in again.
-                let may_log_in = error.code() == "SRV-007" && self.settings.config.credentials.is_some();
+                let may_log_in =
+                    code == Some(Code::AuthenticationRequired) && self.settings.config.credentials.is_some();
                 if error.kind() == ErrorKind::Unavailable || may_log_in { Ok(()) } else { Err(error) }
             }
             Err(error) => {

@@ -94,12 +94,7 @@ impl Route {
         }
         let position = self.next % self.len();
         self.next = position + 1;
-        self.seeds
-            .iter()
-            .chain(&self.members)
-            .nth(position)
-            .expect("the position is below the length")
-            .clone()
+        self.seeds.get(position).unwrap_or_else(|| &self.members[position - self.seeds.len()]).clone()
     }
 
     /// The pause before that.
@@ -130,10 +125,7 @@ impl Route {
     /// A server has refused what only the leader does, and may have named it.
     pub(crate) fn redirect(&mut self, leader: Option<Endpoint>) {
         self.leader = leader.filter(|leader| self.unreachable.as_ref() != Some(leader));
-        self.pause = match self.leader {
-            Some(_) => self.backoff.after_redirect(),
-            None => self.backoff.after_failure(self.len()),
-        };
+        self.pause = self.backoff.next_pause(self.leader.is_some(), self.len());
     }
 
     /// There is no usable connection to `server`. `is_unusable`: no server is there, or one that the settings do not
@@ -141,17 +133,17 @@ impl Route {
     pub(crate) fn fail(&mut self, server: &Endpoint, is_unusable: bool) {
         self.has_found_any |= !is_unusable;
         self.unreachable = Some(server.clone());
-        self.pause = self.backoff.after_failure(self.len());
+        self.pause = self.backoff.next_pause(false, self.len());
     }
 
     /// Whether no usable server was found at any of the addresses: they or the settings are probably wrong.
     pub(crate) fn is_hopeless(&self) -> bool {
-        !self.has_found_any && self.backoff.attempts() >= self.len()
+        !self.has_found_any && self.backoff.attempts >= self.len()
     }
 
     /// A request was answered: the next trouble is a new one.
     pub(crate) fn succeed(&mut self) {
-        if self.backoff.attempts() > 0 {
+        if self.backoff.attempts > 0 {
             self.backoff = RetryBackoff::default();
             self.unreachable = None;
         }

@@ -16,23 +16,20 @@
 //!
 //! With one seed it does none of this: it is a connection to that server.
 
-use std::io;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until, timeout_at};
 use vaylix_proto::{Code, Command, ErrorReply, Reply, WriteId};
 
+use super::Answer;
 use super::config::{Config, Credentials};
 use super::connection::Connection;
 use super::endpoint::Endpoint;
-use super::error::Error;
+use super::error::{Error, late};
 use super::numbering::{NumberedWrite, Numbering, OutcomeUnknown, Preparation};
 use super::redirect::leader_address;
-use super::retry::is_retryable;
+use super::retry::{is_out_of_service, is_retryable};
 use super::transaction::Transaction;
-
-/// How long connecting to one of several seeds may take before the next is tried.
-pub(crate) const SEED_CONNECT_MAX: Duration = Duration::from_secs(2);
 
 /// The pause before the seeds are tried again; doubles from the first value to the second.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(320));
@@ -79,9 +76,6 @@ impl From<CallError> for Error {
     }
 }
 
-/// The answer of a server.
-type Answer = Result<Reply, ErrorReply>;
-
 /// A connection to one of several servers at a time.
 ///
 /// Dropping the future of a call closes the connection, because the next call would receive the answer that is still
@@ -121,34 +115,24 @@ impl Cluster {
         let Some(first) = config.seeds.first().cloned() else {
             return Err(Error::Configuration("no server is given".to_owned()));
         };
-        let deadline = Instant::now() + config.deadline;
-        let mut cluster = Self {
-            config,
-            connection: None,
-            at: first,
-            next: 0,
-            login: None,
-            numbering: Numbering::default(),
-        };
-        let mut backoff = RetryBackoff::default();
-        let servers = cluster.config.seeds.len();
+        let mut attempts = Attempts::new(&config);
+        let numbering = Numbering::default();
+        let mut cluster = Self { config, connection: None, at: first, next: 0, login: None, numbering };
         let (mut has_found_any, mut tls_mismatch) = (false, None);
         loop {
             let seed = cluster.next_seed();
-            let Err(error) = cluster.open(&seed, deadline).await else { return Ok(cluster) };
-            if !cluster.has_choice()
-                || is_final(&error)
-                || !wait(backoff.after_failure(servers), deadline).await
-            {
+            let error = match cluster.open(&seed, attempts.deadline).await {
+                Ok(connection) => return Ok(Self { connection: Some(connection), ..cluster }),
+                Err(error) => error,
+            };
+            if !cluster.has_choice() || is_final(&error) || !attempts.retry().await {
                 return Err(error);
             }
             has_found_any |= !error.is_unusable_address();
             if error.is_tls_mismatch() {
                 tls_mismatch = Some(error);
             }
-            if let Some(error) =
-                tls_mismatch.take_if(|_| !has_found_any && backoff.attempts().is_multiple_of(servers))
-            {
+            if let Some(error) = tls_mismatch.take_if(|_| !has_found_any && attempts.is_round_complete()) {
                 return Err(error);
             }
         }
@@ -160,8 +144,8 @@ impl Cluster {
     /// # Errors
     /// As [`Cluster::call`]. A refused login leaves the client anonymous.
     pub async fn log_in(&mut self) -> Result<Answer, CallError> {
-        let Some(credentials) = self.config.connection.credentials.clone() else { return Ok(Ok(Reply::Ok)) };
-        self.call(&Command::Auth { user: credentials.user, password: credentials.password }).await
+        let Some(credentials) = &self.config.connection.credentials else { return Ok(Ok(Reply::Ok)) };
+        self.call(&credentials.command()).await
     }
 
     /// Sends one command to where it can be executed, and waits for its answer.
@@ -231,9 +215,7 @@ impl Cluster {
     async fn call_here(&mut self, command: &Command) -> Result<Answer, CallError> {
         let limit = self.has_choice() && !command.rules().is_long;
         let deadline = limit.then(|| Instant::now() + self.config.deadline);
-        let Some(connection) = self.connection.take() else {
-            return Err(CallError::NotSent(Error::Unusable));
-        };
+        let connection = self.connection.take().ok_or(CallError::NotSent(Error::Unusable))?;
         self.attempt(connection, command, None, deadline).await
     }
 
@@ -250,9 +232,8 @@ impl Cluster {
         command: &Command,
         write: &mut NumberedWrite<Result<Answer, Error>>,
     ) -> Result<Answer, CallError> {
-        let deadline = Instant::now() + self.config.deadline;
-        let servers = self.config.seeds.len();
-        let mut backoff = RetryBackoff::default();
+        let mut attempts = Attempts::new(&self.config);
+        let deadline = attempts.deadline;
         let mut leader = None;
         // The error of a server says more than that others cannot be reached.
         let mut last_refusal = None;
@@ -271,17 +252,17 @@ impl Cluster {
                     is_first_login = matches!(command, Command::Auth { .. });
                     match self.open_logged_in(&target, deadline, command).await {
                         Ok(Ok(connection)) => connection,
-                        // That server does not know the users yet.
-                        Ok(Err(refusal)) if refusal.known_code() == Some(Code::EngineWorkerClosed) => {
-                            if !wait(backoff.after_failure(servers), deadline).await {
+                        Ok(Err(refusal)) => {
+                            // That server does not know the users yet.
+                            let is_starting = refusal.known_code() == Some(Code::EngineWorkerClosed);
+                            if !is_starting || !attempts.retry().await {
                                 return Ok(Err(refusal));
                             }
                             last_refusal = Some(refusal);
                             continue;
                         }
-                        Ok(Err(refusal)) => return Ok(Err(refusal)),
                         Err(error) if is_final(&error) => return Err(CallError::NotSent(error)),
-                        Err(error) if !wait(backoff.after_failure(servers), deadline).await => {
+                        Err(error) if !attempts.retry().await => {
                             return last_refusal
                                 .map_or(Err(CallError::NotSent(error)), |refusal| Ok(Err(refusal)));
                         }
@@ -301,11 +282,7 @@ impl Cluster {
             let command = registration.as_ref().unwrap_or(command);
             let id = write.id().filter(|_| registration.is_none());
             let repeatable = is_retryable(command) || id.is_some();
-            let until = if repeatable {
-                deadline.min(Instant::now() + self.config.attempt_timeout)
-            } else {
-                deadline
-            };
+            let until = if repeatable { self.attempt_deadline(deadline) } else { deadline };
             let limit = (!command.rules().is_long).then_some(until);
             match self.attempt(connection, command, id, limit).await {
                 Ok(answer) if registration.is_some() && self.numbering.is_registered(&answer) => {}
@@ -314,7 +291,7 @@ impl Cluster {
                     match next_step(command, repeatable, &answer) {
                         // It does not say whether an earlier attempt was executed; a later answer may.
                         NextStep::Deliver if !write.is_settled_by(&answer) => {
-                            if !wait(backoff.after_failure(servers), deadline).await {
+                            if !attempts.retry().await {
                                 return Ok(answer);
                             }
                             continue;
@@ -331,18 +308,14 @@ impl Cluster {
                         NextStep::AskAnother => {}
                     }
                     // The first redirect is followed at once; nodes that redirect to each other are given time.
-                    let pause = match leader {
-                        Some(_) => backoff.after_redirect(),
-                        None => backoff.after_failure(servers),
-                    };
-                    if !wait(pause, deadline).await {
+                    if !attempts.wait(leader.is_some()).await {
                         return Ok(answer);
                     }
                     last_refusal = answer.err();
                     self.connection = None;
                 }
                 Err(CallError::Unanswered(error)) if repeatable => {
-                    if !wait(backoff.after_failure(servers), deadline).await {
+                    if !attempts.retry().await {
                         return Err(CallError::Unanswered(error));
                     }
                     if id.is_some() {
@@ -364,40 +337,26 @@ impl Cluster {
     ) -> Result<Answer, CallError> {
         let call = connection.call_numbered(command, write);
         let answer = match deadline {
-            Some(deadline) => timeout_at(deadline, call).await.unwrap_or_else(|_| {
-                Err(io::Error::new(io::ErrorKind::TimedOut, "the server did not answer in time").into())
-            }),
+            Some(deadline) => timeout_at(deadline, call).await.unwrap_or_else(|_| Err(late().into())),
             None => call.await,
         };
-        match answer {
-            Ok(answer) => {
-                self.connection = Some(connection);
-                Ok(answer)
-            }
-            // The request could not be encoded or queued: the connection is still good.
-            Err(error @ (Error::Wire(_) | Error::PipelineFull | Error::Unusable))
-                if connection.is_usable() =>
-            {
-                self.connection = Some(connection);
-                Err(CallError::NotSent(error))
-            }
-            Err(error @ Error::Unusable) => Err(CallError::NotSent(error)),
-            Err(error) => Err(CallError::Unanswered(error)),
-        }
+        // The request could not be encoded or queued: the connection is still good.
+        let is_unsent = matches!(answer, Err(Error::Wire(_) | Error::PipelineFull)) && connection.is_usable();
+        self.connection = (answer.is_ok() || is_unsent).then_some(connection);
+        let is_sent = !is_unsent && !matches!(answer, Err(Error::Unusable));
+        answer.map_err(if is_sent { CallError::Unanswered } else { CallError::NotSent })
     }
 
-    /// Connects to `target`; the connection is kept, without a login.
-    async fn open(&mut self, target: &Endpoint, deadline: Instant) -> Result<(), Error> {
-        let mut config =
-            Config { host: target.host.clone(), port: target.port, ..self.config.connection.clone() };
+    /// Connects to `target`, without a login.
+    async fn open(&mut self, target: &Endpoint, deadline: Instant) -> Result<Connection, Error> {
+        let mut config = self.config.connection.for_server(target, self.has_choice());
         if self.has_choice() {
             let left = deadline.saturating_duration_since(Instant::now());
-            config.connect_timeout = config.connect_timeout.min(SEED_CONNECT_MAX).min(left);
+            config.connect_timeout = config.connect_timeout.min(left);
         }
         let connection = Connection::connect_with_revisions(&config).await?;
         self.at = target.clone();
-        self.connection = Some(connection);
-        Ok(())
+        Ok(connection)
     }
 
     /// Connects to `target` and logs in as on the connection before. The inner error is a rejected login.
@@ -407,18 +366,16 @@ impl Cluster {
         deadline: Instant,
         command: &Command,
     ) -> Result<Result<Connection, ErrorReply>, Error> {
-        let login = self.login.clone().filter(|_| !matches!(command, Command::Auth { .. }));
-        self.open(target, deadline).await?;
-        let Some(mut connection) = self.connection.take() else { return Err(Error::Unusable) };
-        if let Some(Credentials { user, password }) = login {
-            let until = deadline.min(Instant::now() + self.config.attempt_timeout);
-            let answer = timeout_at(until, connection.call(&Command::Auth { user, password })).await;
-            let late = || io::Error::new(io::ErrorKind::TimedOut, "the server did not answer in time");
-            if let Err(refusal) = answer.unwrap_or_else(|_| Err(late().into()))? {
-                return Ok(Err(refusal));
-            }
-        }
-        Ok(Ok(connection))
+        let mut connection = self.open(target, deadline).await?;
+        let login = self.login.as_ref().filter(|_| !matches!(command, Command::Auth { .. }));
+        let Some(login) = login else { return Ok(Ok(connection)) };
+        let answer = timeout_at(self.attempt_deadline(deadline), connection.call(&login.command())).await;
+        Ok(answer.map_err(|_| late())??.map(|_| connection))
+    }
+
+    /// When an attempt that begins now is given up.
+    fn attempt_deadline(&self, deadline: Instant) -> Instant {
+        deadline.min(Instant::now() + self.config.attempt_timeout)
     }
 
     fn next_seed(&mut self) -> Endpoint {
@@ -435,30 +392,18 @@ fn is_transaction_boundary(command: &Command) -> bool {
 
 /// Whether this is the answer of a node that has lost its leadership, or is about to.
 fn has_lost_leadership(answer: &Answer) -> bool {
-    matches!(
-        answer.as_ref().err().and_then(ErrorReply::known_code),
-        Some(
-            Code::FollowerWriteRejected
-                | Code::ReplicationAcknowledgementUnavailable
-                | Code::ReplicationAcknowledgementTimeout
-                | Code::EngineWorkerClosed
-        )
-    )
+    let code = answer.as_ref().err().and_then(ErrorReply::known_code);
+    code.is_some_and(|code| code == Code::FollowerWriteRejected || is_out_of_service(code))
 }
 
 /// What to do with `answer`: another server may give a better one.
 pub(crate) fn next_step(command: &Command, is_repeatable: bool, answer: &Answer) -> NextStep {
     let Err(refusal) = answer else { return NextStep::Deliver };
     match refusal.known_code() {
-        Some(Code::FollowerWriteRejected) if !command.rules().is_node_local => {
-            NextStep::AskLeader(leader_address(refusal))
-        }
-        // A node that has no leader or is about to stop cannot answer reads, another can.
-        Some(
-            Code::ReplicationAcknowledgementUnavailable
-            | Code::ReplicationAcknowledgementTimeout
-            | Code::EngineWorkerClosed,
-        ) if is_repeatable && !command.rules().is_node_local => NextStep::AskAnother,
+        _ if command.rules().is_node_local => NextStep::Deliver,
+        Some(Code::FollowerWriteRejected) => NextStep::AskLeader(leader_address(refusal)),
+        // Such a node cannot answer reads, another can.
+        Some(code) if is_repeatable && is_out_of_service(code) => NextStep::AskAnother,
         _ => NextStep::Deliver,
     }
 }
@@ -474,55 +419,59 @@ pub(crate) fn is_final(error: &Error) -> bool {
 }
 
 /// Counts failed attempts and spaces them out.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct RetryBackoff {
-    attempts: usize,
-    pause: Duration,
-}
-
-impl Default for RetryBackoff {
-    fn default() -> Self {
-        Self { attempts: 0, pause: BACKOFF.0 }
-    }
+    /// The number of attempts that have failed.
+    pub(crate) attempts: usize,
+    last_pause: Duration,
 }
 
 impl RetryBackoff {
-    /// The pause after a redirect: none if it follows the first attempt. Nodes that redirect to each other are given time.
-    pub(crate) fn after_redirect(&mut self) -> Duration {
-        self.count(self.attempts == 0)
-    }
-
-    /// The pause after a failed attempt at one of `servers`: none until all of them were tried.
-    pub(crate) fn after_failure(&mut self, servers: usize) -> Duration {
-        self.count(!(self.attempts + 1).is_multiple_of(servers))
-    }
-
-    /// The number of attempts that have failed.
-    pub(crate) fn attempts(&self) -> usize {
-        self.attempts
-    }
-
-    fn count(&mut self, at_once: bool) -> Duration {
+    /// The pause after a failed attempt at one of `servers`: none until all of them were tried. After a redirect there is
+    /// none only if it follows the first attempt: nodes that redirect to each other are given time.
+    pub(crate) fn next_pause(&mut self, is_redirect: bool, servers: usize) -> Duration {
         self.attempts += 1;
+        let at_once = if is_redirect { self.attempts == 1 } else { !self.attempts.is_multiple_of(servers) };
         if at_once {
             return Duration::ZERO;
         }
-        let pause = self.pause;
-        self.pause = (self.pause * 2).min(BACKOFF.1);
-        pause
+        self.last_pause = (self.last_pause * 2).clamp(BACKOFF.0, BACKOFF.1);
+        self.last_pause
     }
 }
 
-/// Waits before the next attempt. Returns whether there is time for one.
-async fn wait(pause: Duration, deadline: Instant) -> bool {
-    let until = Instant::now() + pause;
-    if until >= deadline {
-        return false;
+/// The attempts of one call.
+struct Attempts {
+    backoff: RetryBackoff,
+    servers: usize,
+    deadline: Instant,
+}
+
+impl Attempts {
+    fn new(config: &ClusterConfig) -> Self {
+        let deadline = Instant::now() + config.deadline;
+        Self { backoff: RetryBackoff::default(), servers: config.seeds.len(), deadline }
     }
-    if !pause.is_zero() {
-        sleep_until(until).await;
+
+    /// Whether each seed has had as many attempts as the others.
+    fn is_round_complete(&self) -> bool {
+        self.backoff.attempts.is_multiple_of(self.servers)
     }
-    Instant::now() < deadline
+
+    /// Waits after a failed attempt. Returns whether there is time for another one.
+    async fn retry(&mut self) -> bool {
+        self.wait(false).await
+    }
+
+    /// The same after an attempt that may have ended with the address of the leader.
+    async fn wait(&mut self, is_redirect: bool) -> bool {
+        let pause = self.backoff.next_pause(is_redirect, self.servers);
+        let until = Instant::now() + pause;
+        if until < self.deadline && !pause.is_zero() {
+            sleep_until(until).await;
+        }
+        until.max(Instant::now()) < self.deadline
+    }
 }
 
 #[cfg(test)]

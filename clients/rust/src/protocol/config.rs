@@ -3,8 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
-use vaylix_proto::Text;
 use vaylix_proto::frame::FRAME_LEN_MAX;
+use vaylix_proto::{Command, Text};
 
 use super::endpoint::Endpoint;
 use super::tls::TlsOptions;
@@ -14,6 +14,9 @@ pub const DEFAULT_HOST: &str = "127.0.0.1";
 
 /// The port of VTP2.
 pub const DEFAULT_PORT: u16 = 9173;
+
+/// How long connecting to one of several servers may take before the next is tried.
+const SEED_CONNECT_MAX: Duration = Duration::from_secs(2);
 
 /// Name and password for `AUTH`. Its `Debug` form hides the password.
 #[derive(Clone, PartialEq, Eq)]
@@ -29,6 +32,11 @@ impl Credentials {
     #[must_use]
     pub fn new(user: impl Into<Text>, password: impl Into<Text>) -> Self {
         Self { user: user.into(), password: password.into() }
+    }
+
+    /// The command that logs in with them.
+    pub(super) fn command(&self) -> Command {
+        Command::Auth { user: self.user.clone(), password: self.password.clone() }
     }
 }
 
@@ -81,6 +89,13 @@ impl Default for Config {
 }
 
 impl Config {
+    /// The same for another server. `has_choice`: there are others to try.
+    pub(crate) fn for_server(&self, server: &Endpoint, has_choice: bool) -> Self {
+        let connect_timeout =
+            self.connect_timeout.min(if has_choice { SEED_CONNECT_MAX } else { Duration::MAX });
+        Self { host: server.host.clone(), port: server.port, connect_timeout, ..self.clone() }
+    }
+
     /// The address for messages: `host:port`, with brackets around an IPv6 address.
     #[must_use]
     pub fn address(&self) -> String {

@@ -17,7 +17,7 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 use uuid::Uuid;
 use vaylix_proto::frame::{
     COMPRESSION_THRESHOLD_BYTES, Compression, FRAME_LEN_MAX, FrameDecoder, FrameEncoder,
@@ -27,10 +27,11 @@ use vaylix_proto::reply::QUEUED;
 use vaylix_proto::request::{Metadata, Request, RequestId, WriteId};
 use vaylix_proto::response::{Response, Shape};
 use vaylix_proto::watch::PushFrame;
-use vaylix_proto::{Command, ErrorReply, Reply, WireError};
+use vaylix_proto::{Command, Reply, WireError};
 
+use super::Answer;
 use super::config::Config;
-use super::error::Error;
+use super::error::{Error, late};
 use super::sockets;
 use super::stream::Stream;
 use super::tls;
@@ -78,7 +79,8 @@ impl fmt::Debug for Connection {
     }
 }
 
-const LINEARIZABLE_READS_MISSING: &str = "this server does not offer linearizable reads on followers";
+const LINEARIZABLE_READS_MISSING: WireError =
+    WireError::CapabilityMismatch("this server does not offer linearizable reads on followers");
 
 /// The first bytes of a TLS alert: the record type, and the first byte of every version.
 const TLS_ALERT: [u8; 2] = [21, 3];
@@ -109,37 +111,35 @@ impl Connection {
     /// [`Error::Connect`] when no TCP connection came about within [`Config::connect_timeout`]; any other kind
     /// when what follows fails.
     pub async fn connect(config: &Config) -> Result<Self, Error> {
-        let deadline = tokio::time::Instant::now() + config.connect_timeout;
-        Self::connect_until(config, offer(config), deadline).await
+        let deadline = Instant::now() + config.connect_timeout;
+        Ok(Self::connect_until(config, offer(config), deadline).await?.ok_or(LINEARIZABLE_READS_MISSING)?)
     }
 
     /// The same; the answers have revisions if the server offers that. Programs that take a connection apart read answers
     /// without them.
     pub(crate) async fn connect_with_revisions(config: &Config) -> Result<Self, Error> {
-        let deadline = tokio::time::Instant::now() + config.connect_timeout;
+        let deadline = Instant::now() + config.connect_timeout;
         let plain = offer(config);
         let supported_capabilities = plain.supported_capabilities.union(Capabilities::REVISIONS);
         let offer = ClientHello { supported_capabilities, ..plain.clone() };
-        match Self::connect_until(config, offer, deadline).await {
-            // Release 0.10.0 accepts none of our capabilities when it does not know one of them.
-            Err(Error::Wire(WireError::CapabilityMismatch(LINEARIZABLE_READS_MISSING))) => {
-                let missing = WireError::CapabilityMismatch(LINEARIZABLE_READS_MISSING);
-                Self::connect_until(config, plain, deadline).await.map_err(|_| missing.into())
-            }
-            result => result,
+        if let Some(connection) = Self::connect_until(config, offer, deadline).await? {
+            return Ok(connection);
         }
+        // Release 0.10.0 accepts none of our capabilities when it does not know one of them.
+        let connection =
+            Self::connect_until(config, plain, deadline).await.map_err(|_| LINEARIZABLE_READS_MISSING)?;
+        Ok(connection.ok_or(LINEARIZABLE_READS_MISSING)?)
     }
 
+    /// `None` when reads must be linearizable, and the server has not accepted that.
     async fn connect_until(
         config: &Config,
         offer: ClientHello,
-        deadline: tokio::time::Instant,
-    ) -> Result<Self, Error> {
-        let timed_out = || io::Error::new(io::ErrorKind::TimedOut, "the server did not answer in time");
-
-        let tcp = tokio::time::timeout_at(deadline, TcpStream::connect((config.host.as_str(), config.port)))
+        deadline: Instant,
+    ) -> Result<Option<Self>, Error> {
+        let tcp = timeout_at(deadline, TcpStream::connect((config.host.as_str(), config.port)))
             .await
-            .unwrap_or_else(|_| Err(timed_out()))
+            .unwrap_or_else(|_| Err(late()))
             .map_err(|source| Error::Connect { address: config.address(), source })?;
         let startup = async {
             sockets::prepare(&tcp)?;
@@ -147,12 +147,15 @@ impl Connection {
                 None => Stream::Tcp(tcp),
                 Some(options) => tls::handshake(options, &config.host, tcp).await?,
             };
-            Self::start(stream, config, offer).await
+            Self::start(stream, offer).await
         };
-        tokio::time::timeout_at(deadline, startup).await.unwrap_or_else(|_| Err(Error::Io(timed_out())))
+        let connection = timeout_at(deadline, startup).await.map_err(|_| late())??;
+        let is_linearizable =
+            connection.agreement.capabilities.contains(Capabilities::LINEARIZABLE_FOLLOWER_READS);
+        Ok((is_linearizable || !config.linearizable_reads).then_some(connection))
     }
 
-    async fn start(stream: Stream, config: &Config, offer: ClientHello) -> Result<Self, Error> {
+    async fn start(stream: Stream, offer: ClientHello) -> Result<Self, Error> {
         let mut connection = Self {
             stream,
             agreement: Agreement {
@@ -175,11 +178,6 @@ impl Connection {
         connection.flush().await?;
         let hello = connection.next_frame().await.map_err(|error| connection.or_needs_tls(error))?;
         let agreement = ServerHello::decode(&hello)?.accept(&offer)?;
-        if config.linearizable_reads
-            && !agreement.capabilities.contains(Capabilities::LINEARIZABLE_FOLLOWER_READS)
-        {
-            return Err(WireError::CapabilityMismatch(LINEARIZABLE_READS_MISSING).into());
-        }
         connection.encoder =
             FrameEncoder::new(agreement.compression, COMPRESSION_THRESHOLD_BYTES, agreement.max_frame_len);
         connection.decoder.set_max_frame_len(agreement.max_frame_len);
@@ -191,11 +189,9 @@ impl Connection {
     ///
     /// # Errors
     /// As [`Connection::call`]. A refused login leaves the connection usable and anonymous.
-    pub async fn log_in(&mut self, config: &Config) -> Result<Result<Reply, ErrorReply>, Error> {
+    pub async fn log_in(&mut self, config: &Config) -> Result<Answer, Error> {
         let Some(credentials) = &config.credentials else { return Ok(Ok(Reply::Ok)) };
-        let command =
-            Command::Auth { user: credentials.user.clone(), password: credentials.password.clone() };
-        self.call(&command).await
+        self.call(&credentials.command()).await
     }
 
     /// Sends one command and waits for its answer.
@@ -205,7 +201,7 @@ impl Connection {
     /// # Errors
     /// An [`Error`] when no answer could be had; whether the command was executed is then unknown unless the
     /// connection is still [usable](Self::is_usable).
-    pub async fn call(&mut self, command: &Command) -> Result<Result<Reply, ErrorReply>, Error> {
+    pub async fn call(&mut self, command: &Command) -> Result<Answer, Error> {
         self.call_numbered(command, None).await
     }
 
@@ -214,7 +210,7 @@ impl Connection {
         &mut self,
         command: &Command,
         write: Option<WriteId>,
-    ) -> Result<Result<Reply, ErrorReply>, Error> {
+    ) -> Result<Answer, Error> {
         while self.in_flight.len() >= IN_FLIGHT_MAX {
             drop(self.receive().await?);
         }
@@ -247,11 +243,8 @@ impl Connection {
             None => Request::encode(id, &metadata, command, out),
         })?;
         self.next_id = self.next_id.wrapping_add(1);
-        self.in_flight.push_back(InFlight {
-            id,
-            shape: command.reply_shape(false),
-            effect: Effect::of(command),
-        });
+        let (shape, effect) = (command.reply_shape(false), Effect::of(command));
+        self.in_flight.push_back(InFlight { id, shape, effect });
         Ok(())
     }
 
@@ -273,7 +266,7 @@ impl Connection {
     /// # Errors
     /// [`Error::NothingInFlight`] when everything sent has been answered. With any other error the connection is
     /// no longer usable: the stream ended, or what arrived is not the answer that was due.
-    pub async fn receive(&mut self) -> Result<Result<Reply, ErrorReply>, Error> {
+    pub async fn receive(&mut self) -> Result<Answer, Error> {
         if self.in_flight.is_empty() {
             return Err(Error::NothingInFlight);
         }
@@ -298,16 +291,13 @@ impl Connection {
     ///
     /// # Errors
     /// As [`receive`](Self::receive).
-    pub(crate) fn poll_answer(
-        &mut self,
-        cx: &mut Context<'_>,
-    ) -> Poll<Result<Result<Reply, ErrorReply>, Error>> {
+    pub(crate) fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<Result<Answer, Error>> {
         let answer = self.poll_next_answer(cx);
         self.usable &= !matches!(answer, Poll::Ready(Err(_)));
         answer
     }
 
-    fn poll_next_answer(&mut self, cx: &mut Context<'_>) -> Poll<Result<Result<Reply, ErrorReply>, Error>> {
+    fn poll_next_answer(&mut self, cx: &mut Context<'_>) -> Poll<Result<Answer, Error>> {
         self.check_usable()?;
         loop {
             if let Some(body) = self.decoder.decode(&mut self.input)? {
@@ -345,12 +335,8 @@ impl Connection {
         }
         // On a runtime of one thread the end is seen only after the runtime has polled its sockets.
         tokio::task::yield_now().await;
-        let filled = poll_fn(|cx| match pin!(self.fill()).poll(cx) {
-            Poll::Ready(filled) => Poll::Ready(filled),
-            Poll::Pending => Poll::Ready(Ok(())),
-        });
-        let filled = filled.await;
-        self.usable &= filled.is_ok();
+        let filled = poll_fn(|cx| Poll::Ready(pin!(self.fill()).poll(cx))).await;
+        self.usable &= !matches!(filled, Poll::Ready(Err(_)));
     }
 
     /// Whether a transaction is open, judged by the answers received so far.
@@ -425,13 +411,11 @@ impl Connection {
     /// Reads what has arrived, at least one byte.
     async fn fill(&mut self) -> Result<(), Error> {
         self.input.reserve(READ_CHUNK_BYTES);
-        match self.stream.read_buf(&mut self.input).await? {
-            0 => Err(Error::Closed),
-            _ => {
-                self.received_at = Instant::now();
-                Ok(())
-            }
+        if self.stream.read_buf(&mut self.input).await? == 0 {
+            return Err(Error::Closed);
         }
+        self.received_at = Instant::now();
+        Ok(())
     }
 
     async fn next_frame(&mut self) -> Result<Bytes, Error> {
@@ -453,7 +437,7 @@ impl Connection {
     }
 
     /// Decodes `body` as the answer to the oldest request.
-    fn answer(&mut self, body: Bytes) -> Result<Result<Reply, ErrorReply>, Error> {
+    fn answer(&mut self, body: Bytes) -> Result<Answer, Error> {
         let request = self.in_flight.pop_front().ok_or(Error::ResponseId)?;
         let (response, revision) = if self.has_revisions() {
             Response::decode_with_revision(body)?

@@ -3,8 +3,6 @@
 use std::fmt;
 use std::net::{Ipv6Addr, SocketAddr};
 
-use super::error::Error;
-
 /// The longest host name of DNS, in bytes.
 const HOST_LEN_MAX: usize = 253;
 
@@ -27,8 +25,11 @@ impl Endpoint {
     /// Reads `host:port` or `[IPv6]:port`. The port must be given and not be 0.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        let (host, port) = split(text).ok()?;
-        let port = port.filter(|port| port.bytes().all(|byte| byte.is_ascii_digit()))?.parse().ok()?;
+        let (host, port) = match text.strip_prefix('[') {
+            Some(rest) => rest.split_once("]:").filter(|(host, _)| host.parse::<Ipv6Addr>().is_ok())?,
+            None => text.split_once(':')?,
+        };
+        let port = port.parse().ok().filter(|_| port.bytes().all(|byte| byte.is_ascii_digit()))?;
         let plausible = !host.is_empty()
             && host.len() <= HOST_LEN_MAX
             && host.chars().all(|c| !c.is_control() && !c.is_whitespace());
@@ -49,26 +50,6 @@ impl fmt::Display for Endpoint {
         } else {
             write!(f, "{}:{}", self.host, self.port)
         }
-    }
-}
-
-/// Splits `host`, `host:port`, `[IPv6]` or `[IPv6]:port`; the port is not checked.
-///
-/// # Errors
-/// [`Error::MalformedUrl`] for brackets that hold no IPv6 address or are followed by something else than a port.
-pub(super) fn split(text: &str) -> Result<(&str, Option<&str>), Error> {
-    let Some(rest) = text.strip_prefix('[') else {
-        return Ok(match text.split_once(':') {
-            Some((host, port)) => (host, Some(port)),
-            None => (text, None),
-        });
-    };
-    let (host, after) = rest.split_once(']').ok_or(Error::MalformedUrl("invalid IPv6 address"))?;
-    host.parse::<Ipv6Addr>().map_err(|_| Error::MalformedUrl("invalid IPv6 address"))?;
-    match after.strip_prefix(':') {
-        Some(port) => Ok((host, Some(port))),
-        None if after.is_empty() => Ok((host, None)),
-        None => Err(Error::MalformedUrl("invalid port number")),
     }
 }
 

@@ -120,13 +120,22 @@ impl From<io::Error> for Error {
     /// With TLS 1.3 a client learns only when it reads that its certificate was rejected: the alert is inside the I/O
     /// error.
     fn from(error: io::Error) -> Self {
-        match error.kind() {
-            _ if is_about_client_certificate(&error) => Self::ClientCertificate(error),
-            // What the system says depends on whether the server had read everything.
-            ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => Self::Closed,
-            _ => Self::Io(error),
+        match error {
+            error if is_about_client_certificate(&error) => Self::ClientCertificate(error),
+            error if is_closed(&error) => Self::Closed,
+            error => Self::Io(error),
         }
     }
+}
+
+/// Whether the server has closed the connection. What the system says depends on whether the server had read everything.
+fn is_closed(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::BrokenPipe)
+}
+
+/// The error for a server that stays silent.
+pub(crate) fn late() -> io::Error {
+    io::Error::new(ErrorKind::TimedOut, "the server did not answer in time")
 }
 
 /// Advice for a TCP connection that failed with this error.
@@ -156,13 +165,7 @@ fn hint(error: &io::Error) -> &'static str {
     match library_error(error) {
         // A server without TLS closes the connection, or answers in its own protocol.
         Some(rustls::Error::InvalidMessage(_)) => NO_TLS_HINT,
-        None if matches!(
-            error.kind(),
-            io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe
-        ) =>
-        {
-            NO_TLS_HINT
-        }
+        None if is_closed(error) || error.kind() == ErrorKind::UnexpectedEof => NO_TLS_HINT,
         Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
             "; name the authority that issued the server's certificate (--tls-ca-cert)"
         }

@@ -49,6 +49,7 @@ pub use config::{Config, Credentials, DEFAULT_HOST, DEFAULT_PORT};
 pub use connection::{Connection, IN_FLIGHT_MAX, Parts};
 pub use endpoint::Endpoint;
 pub use error::Error;
+pub(crate) use error::late;
 pub use handshake_error::{handshake_error, library_error};
 pub use redirect::leader_address;
 pub use retry::is_retryable;
@@ -57,3 +58,6 @@ pub use tls::{ClientIdentity, TlsOptions};
 pub use transaction::Transaction;
 pub use url::Url;
 pub use vaylix_proto::{Command, ErrorReply, Reply};
+
+/// The answer of a server.
+pub(crate) type Answer = Result<Reply, ErrorReply>;

@@ -11,8 +11,9 @@ use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 use vaylix_proto::table::Class;
-use vaylix_proto::{Code, Command, ErrorReply, Reply, WriteId};
+use vaylix_proto::{Code, Command, ErrorReply, WriteId};
 
+use super::Answer;
 use super::cluster::CallError;
 use super::error::Error;
 
@@ -21,8 +22,6 @@ pub(crate) const OPEN_WRITES_MAX: usize = 1024;
 
 /// How long a client does not ask again whether a cluster takes numbered writes that has said no.
 const INACTIVE_TIME: Duration = Duration::from_secs(60);
-
-type Answer = Result<Reply, ErrorReply>;
 
 /// The numbering of a client's writes.
 #[derive(Debug, Default)]
@@ -222,6 +221,7 @@ fn random_id() -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::protocol::Reply;
 
     fn refused(code: Code) -> Answer {
         Err(ErrorReply::new(code, "why"))

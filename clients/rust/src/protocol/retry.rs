@@ -3,12 +3,22 @@
 //! A request whose answer was lost was executed, will be, or never was. Sending it again is harmless only if it changes
 //! nothing. No write qualifies: a `SET` repeated late overwrites a newer value, and every write increments the version.
 
-use vaylix_proto::Command;
+use vaylix_proto::{Code, Command};
 
 /// Whether a command changes nothing, or only the session, so that it can be repeated when its answer got lost.
 #[must_use]
 pub fn is_retryable(command: &Command) -> bool {
     command.rules().is_repeatable
+}
+
+/// Whether this is the error of a node that has no leader or no majority, or is about to stop.
+pub(super) fn is_out_of_service(code: Code) -> bool {
+    matches!(
+        code,
+        Code::ReplicationAcknowledgementUnavailable
+            | Code::ReplicationAcknowledgementTimeout
+            | Code::EngineWorkerClosed
+    )
 }
 
 #[cfg(test)]

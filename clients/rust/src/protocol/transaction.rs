@@ -79,13 +79,8 @@ impl Transaction {
                 | Code::AuthenticationRequired
                 | Code::RequestDeadlineExceeded,
             ) => self,
-            Some(
-                Code::ReplicationAcknowledgementUnavailable
-                | Code::ReplicationAcknowledgementTimeout
-                | Code::EngineWorkerClosed,
-            )
-            | None => Self::Uncertain,
-            Some(_) => Self::Closed,
+            _ if code.is_none_or(super::retry::is_out_of_service) => Self::Uncertain,
+            _ => Self::Closed,
         }
     }
 }

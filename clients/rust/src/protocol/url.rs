@@ -93,69 +93,33 @@ impl Url {
             ..Self::default()
         };
         for (name, value) in parts.others {
-            url.read_parameter(&name, &value);
+            if let Err(warning) = url.read_parameter(&name, &value) {
+                url.warnings.push(warning);
+            }
         }
         Ok(url)
     }
 
-    fn read_parameter(&mut self, name: &str, value: &str) {
-        let lower = value.to_ascii_lowercase();
-        let result = match name {
-            "auth" => set_once(
-                &mut self.auth,
-                match lower.as_str() {
-                    "true" | "yes" | "on" | "1" => Some(true),
-                    "false" | "no" | "off" | "0" => Some(false),
-                    _ => None,
-                },
-            ),
-            "compression" => set_once(
-                &mut self.compression,
-                match lower.as_str() {
-                    "none" => Some(false),
-                    "zstd" => Some(true),
-                    _ => None,
-                },
-            ),
-            "output" => {
-                let known = matches!(value, "plain" | "table" | "json");
-                set_once(&mut self.output, known.then(|| value.to_owned()))
-            }
+    /// The first valid occurrence of a parameter counts. The error says why this one is ignored.
+    fn read_parameter(&mut self, name: &str, value: &str) -> Result<(), String> {
+        let is_repeated = match name {
+            "auth" => self.auth.is_some(),
+            "compression" => self.compression.is_some(),
+            "output" => self.output.is_some(),
             // What is left of the files is empty, or given again.
-            "ca_cert" | "client_cert" | "client_key" if value.is_empty() => ParameterResult::BadValue,
-            "ca_cert" | "client_cert" | "client_key" => ParameterResult::Repeated,
-            _ => {
-                self.warnings.push(format!("unknown URL parameter: {name}"));
-                return;
-            }
+            "ca_cert" | "client_cert" | "client_key" => !value.is_empty(),
+            _ => return Err(format!("unknown URL parameter: {name}")),
         };
-        match result {
-            ParameterResult::Accepted => {}
-            ParameterResult::BadValue => {
-                self.warnings.push(format!("invalid value for URL parameter {name}: {value}"))
-            }
-            ParameterResult::Repeated => {
-                self.warnings.push(format!("URL parameter given more than once: {name}"))
-            }
+        match (name, value.to_ascii_lowercase().as_str()) {
+            _ if is_repeated => return Err(format!("URL parameter given more than once: {name}")),
+            ("auth", "true" | "yes" | "on" | "1") => self.auth = Some(true),
+            ("auth", "false" | "no" | "off" | "0") => self.auth = Some(false),
+            ("compression", "zstd") => self.compression = Some(true),
+            ("compression", "none") => self.compression = Some(false),
+            ("output", _) if matches!(value, "plain" | "table" | "json") => self.output = Some(value.into()),
+            _ => return Err(format!("invalid value for URL parameter {name}: {value}")),
         }
-    }
-}
-
-enum ParameterResult {
-    Accepted,
-    BadValue,
-    Repeated,
-}
-
-/// The first occurrence of a parameter counts.
-fn set_once<T>(slot: &mut Option<T>, value: Option<T>) -> ParameterResult {
-    match (slot.is_some(), value) {
-        (true, _) => ParameterResult::Repeated,
-        (false, None) => ParameterResult::BadValue,
-        (false, value) => {
-            *slot = value;
-            ParameterResult::Accepted
-        }
+        Ok(())
     }
 }
 

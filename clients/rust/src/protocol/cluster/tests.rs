@@ -1,6 +1,7 @@
 //! Several scripted servers, one client.
 
 use std::future::Future;
+use std::io;
 use std::net::SocketAddr;
 
 use tokio::net::TcpListener;
