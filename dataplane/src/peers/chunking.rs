@@ -30,14 +30,9 @@ pub(super) fn encoder(compression: Compression) -> FrameEncoder {
 
 /// Splits a message into chunks.
 pub(super) fn split(mut message: Bytes) -> impl Iterator<Item = (u8, Bytes)> {
-    let mut is_done = false;
-    std::iter::from_fn(move || {
-        if is_done {
-            return None;
-        }
+    (0..message.len().div_ceil(CHUNK_BYTES).max(1)).map(move |_| {
         let chunk = message.split_to(message.len().min(CHUNK_BYTES));
-        is_done = message.is_empty();
-        Some((if is_done { LAST } else { MORE }, chunk))
+        (if message.is_empty() { LAST } else { MORE }, chunk)
     })
 }
 
@@ -56,31 +51,24 @@ pub(super) fn put_request(
     })
 }
 
-/// Appends a chunk of a response as a frame.
+/// Appends the frames of a response: the chunks of its message, or its error.
 pub(super) fn put_answer(
     encoder: &mut FrameEncoder,
     out: &mut BytesMut,
     id: RequestId,
-    (flag, chunk): &(u8, Bytes),
+    answer: Result<Bytes, ErrorReply>,
 ) -> Result<(), WireError> {
-    encoder.encode(out, |body| {
-        body.put_slice(&id);
-        body.put_u8(Status::Ok.as_u8());
-        body.put_u8(*flag);
-        body.put_slice(chunk);
-        Ok(())
-    })
-}
-
-/// Appends an error response as a frame.
-pub(super) fn put_refusal(
-    encoder: &mut FrameEncoder,
-    out: &mut BytesMut,
-    id: RequestId,
-    refusal: ErrorReply,
-) -> Result<(), WireError> {
-    let refusal = Err(refusal);
-    encoder.encode(out, |body| response::encode_reply(id, &refusal, body))
+    match answer {
+        Ok(message) => split(message).try_for_each(|(flag, chunk)| {
+            encoder.encode(out, |body| {
+                body.put_slice(&id);
+                body.put_slice(&[Status::Ok.as_u8(), flag]);
+                body.put_slice(&chunk);
+                Ok(())
+            })
+        }),
+        Err(refusal) => encoder.encode(out, |body| response::encode_reply(id, &Err(refusal), body)),
+    }
 }
 
 /// Joins chunks to messages again.
@@ -105,18 +93,16 @@ impl Reassembler {
     pub(super) fn add(&mut self, id: RequestId, mut payload: Bytes) -> Result<Option<Bytes>, ChunkError> {
         let flag = *payload.first().ok_or(ChunkError::Flag)?;
         drop(payload.split_to(1));
-        let message = match self.partial.take() {
+        let mut message = match self.partial.take() {
             None if flag == LAST => return Ok(Some(payload)),
-            None => BytesMut::from(&*payload),
+            None => BytesMut::new(),
             Some((partial_id, _)) if partial_id != id => return Err(ChunkError::Mixed),
-            Some((_, mut message)) => {
-                if message.len() + payload.len() > MESSAGE_BYTES_MAX {
-                    return Err(ChunkError::TooLong);
-                }
-                message.put_slice(&payload);
-                message
-            }
+            Some((_, message)) => message,
         };
+        if message.len() + payload.len() > MESSAGE_BYTES_MAX {
+            return Err(ChunkError::TooLong);
+        }
+        message.put_slice(&payload);
         match flag {
             LAST => Ok(Some(message.freeze())),
             MORE => {

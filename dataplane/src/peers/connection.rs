@@ -2,17 +2,17 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{AbortHandle, yield_now};
 use tokio::time::timeout;
 use vaylix_access::peers::{Peer, RpcHandler, Unreachable};
-use vaylix_proto::frame::{Compression, FRAME_LEN_MAX, FrameDecoder, FrameEncoder};
+use vaylix_client::protocol::Stream;
+use vaylix_proto::frame::{Compression, FRAME_LEN_MAX, FrameEncoder};
 use vaylix_proto::hello::{ClientHello, ServerHello};
 use vaylix_proto::opcode::Opcode;
 use vaylix_proto::response::{Response, Shape, Status};
@@ -20,6 +20,7 @@ use vaylix_proto::response::{Response, Shape, Status};
 use super::chunking::{self, Reassembler};
 use super::handshake::Initiator;
 use super::{CALLS_MAX, Channel, ClusterSecret, PEER_NAME, STALL_MAX};
+use crate::input::Input;
 
 /// Buffer space that is reserved before each read.
 const READ_BYTES: usize = 16 * 1024;
@@ -34,23 +35,11 @@ struct PendingCall {
 /// An open connection. Dropping it closes it, and its requests fail.
 pub(super) struct PeerConnection {
     calls: mpsc::Sender<PendingCall>,
-    last_received: Arc<LastReceived>,
+    /// When the last response arrived; `None` before the first.
+    last_received: Arc<Mutex<Option<Instant>>>,
     /// Whether this node belonged to a cluster when it sent its identity.
     was_member: bool,
     task: AbortHandle,
-}
-
-/// When the last response arrived on a connection.
-struct LastReceived {
-    origin: Instant,
-    millis: AtomicU64,
-}
-
-impl LastReceived {
-    fn update(&self) {
-        let millis = u64::try_from(self.origin.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.millis.store(millis, Ordering::Relaxed);
-    }
 }
 
 impl Drop for PeerConnection {
@@ -61,17 +50,14 @@ impl Drop for PeerConnection {
 
 impl PeerConnection {
     /// Exchanges hellos and runs the handshake of nodes on a new stream.
-    pub(super) async fn open<S>(
-        mut stream: S,
+    pub(super) async fn open(
+        mut stream: Stream,
         secret: &ClusterSecret,
         handler: &RpcHandler,
         peer: &Peer,
         channel: Channel,
         compression: Compression,
-    ) -> Result<Self, Unreachable>
-    where
-        S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    {
+    ) -> Result<Self, Unreachable> {
         let compression = if channel == Channel::Log { compression } else { Compression::None };
         let offer = ClientHello {
             desired_compression: compression,
@@ -81,20 +67,20 @@ impl PeerConnection {
         let mut out = BytesMut::new();
         plain.encode(&mut out, |body| offer.encode(body)).map_err(Unreachable::new)?;
         stream.write_all(&out).await.map_err(Unreachable::new)?;
-        let mut input = Input { decoder: FrameDecoder::new(FRAME_LEN_MAX), buffer: BytesMut::new() };
-        let hello = ServerHello::decode(&input.frame(&mut stream).await?).map_err(Unreachable::new)?;
+        let mut input = Input::new(BytesMut::new(), FRAME_LEN_MAX, READ_BYTES);
+        let hello =
+            ServerHello::decode(&next_frame(&mut input, &mut stream).await?).map_err(Unreachable::new)?;
         let agreement = hello.accept(&offer).map_err(|refused| Unreachable::new(format!("{refused:?}")))?;
 
         let was_member = handler.identity().cluster().is_some();
         let mut initiator = Initiator::new(secret, handler, peer.node, channel).map_err(Unreachable::new)?;
-        let init = initiator.init();
-        let challenge = exchange(&mut stream, &mut plain, &mut input, 1, init).await?;
+        let challenge = exchange(&mut stream, &mut input, 1, initiator.init.clone()).await?;
         let proof = initiator.sign(challenge).map_err(Unreachable::new)?;
-        let counter_proof = exchange(&mut stream, &mut plain, &mut input, 2, proof).await?;
+        let counter_proof = exchange(&mut stream, &mut input, 2, proof).await?;
         initiator.verify(handler, counter_proof).map_err(Unreachable::from)?;
 
         let (calls, receiver) = mpsc::channel(CALLS_MAX);
-        let last_received = Arc::new(LastReceived { origin: Instant::now(), millis: AtomicU64::new(0) });
+        let last_received = Arc::default();
         let encoder = chunking::encoder(agreement.compression);
         let task =
             tokio::spawn(run(stream, input, encoder, receiver, Arc::clone(&last_received))).abort_handle();
@@ -109,9 +95,7 @@ impl PeerConnection {
 
     /// Whether no response has arrived on it since `at`.
     pub(super) fn is_silent_since(&self, at: Instant) -> bool {
-        let at = u64::try_from(at.saturating_duration_since(self.last_received.origin).as_millis())
-            .unwrap_or(u64::MAX);
-        self.last_received.millis.load(Ordering::Relaxed) <= at
+        self.last_received.lock().is_none_or(|received| received <= at)
     }
 
     /// Sends a request and returns its response.
@@ -126,44 +110,27 @@ fn closed() -> Unreachable {
     Unreachable::new("the connection was closed")
 }
 
-/// Received bytes, split into frames.
-struct Input {
-    decoder: FrameDecoder,
-    buffer: BytesMut,
-}
-
-impl Input {
-    async fn frame<S: AsyncRead + Unpin>(&mut self, stream: &mut S) -> Result<Bytes, Unreachable> {
-        loop {
-            if let Some(body) = self.decoder.decode(&mut self.buffer).map_err(Unreachable::new)? {
-                return Ok(body);
-            }
-            self.buffer.reserve(READ_BYTES);
-            if stream.read_buf(&mut self.buffer).await.map_err(Unreachable::new)? == 0 {
-                return Err(closed());
-            }
-        }
-    }
+async fn next_frame(input: &mut Input, stream: &mut (impl AsyncRead + Unpin)) -> Result<Bytes, Unreachable> {
+    input.frame(stream).await.map_err(Unreachable::new)?.map_err(Unreachable::new)?.ok_or_else(closed)
 }
 
 /// Sends one small message and waits for its response.
-async fn exchange<S: AsyncRead + AsyncWrite + Unpin>(
-    stream: &mut S,
-    encoder: &mut FrameEncoder,
+async fn exchange(
+    stream: &mut Stream,
     input: &mut Input,
     number: u128,
     message: Bytes,
 ) -> Result<Bytes, Unreachable> {
     let id = number.to_be_bytes();
-    let mut out = BytesMut::new();
+    let (mut encoder, mut out) = (chunking::encoder(Compression::None), BytesMut::new());
     for chunk in chunking::split(message) {
-        chunking::put_request(encoder, &mut out, id, Opcode::ReplicationStatus, &chunk)
+        chunking::put_request(&mut encoder, &mut out, id, Opcode::ReplicationStatus, &chunk)
             .map_err(Unreachable::new)?;
     }
     stream.write_all(&out).await.map_err(Unreachable::new)?;
     let mut reassembler = Reassembler::default();
     loop {
-        let response = Response::decode(input.frame(stream).await?).map_err(Unreachable::new)?;
+        let response = Response::decode(next_frame(input, stream).await?).map_err(Unreachable::new)?;
         if response.id != id {
             return Err(Unreachable::new("response to another request"));
         }
@@ -189,34 +156,32 @@ fn reassemble(
     Ok(Some(Err(refusal)))
 }
 
-type Pending = Arc<Mutex<HashMap<[u8; 16], oneshot::Sender<Result<Bytes, Unreachable>>>>>;
+type Pending = Mutex<HashMap<[u8; 16], oneshot::Sender<Result<Bytes, Unreachable>>>>;
 
 /// Sends requests and receives responses until either side fails.
-async fn run<S: AsyncRead + AsyncWrite + Unpin>(
-    stream: S,
+async fn run(
+    stream: Stream,
     mut input: Input,
     mut encoder: FrameEncoder,
     mut receiver: mpsc::Receiver<PendingCall>,
-    last_received: Arc<LastReceived>,
+    last_received: Arc<Mutex<Option<Instant>>>,
 ) {
     let (mut read, mut write) = tokio::io::split(stream);
     let pending = Pending::default();
-    let answers = Arc::clone(&pending);
-    let receive = async move {
+    let receive = async {
         let mut reassembler = Reassembler::default();
         loop {
-            let response = Response::decode(input.frame(&mut read).await?).map_err(Unreachable::new)?;
-            last_received.update();
+            let response =
+                Response::decode(next_frame(&mut input, &mut read).await?).map_err(Unreachable::new)?;
+            *last_received.lock() = Some(Instant::now());
             let id = response.id;
             if let Some(answer) = reassemble(&mut reassembler, response)?
-                && let Some(waiting) = answers.lock().remove(&id)
+                && let Some(waiting) = pending.lock().remove(&id)
             {
                 // The caller may have given up.
                 drop(waiting.send(answer));
             }
         }
-        #[expect(unreachable_code, reason = "says what the block fails with")]
-        Ok::<(), Unreachable>(())
     };
     let send = async {
         let mut number = 2_u128;
@@ -232,10 +197,8 @@ async fn run<S: AsyncRead + AsyncWrite + Unpin>(
                 out.clear();
                 chunking::put_request(&mut encoder, &mut out, id, opcode, &chunk)
                     .map_err(Unreachable::new)?;
-                timeout(STALL_MAX, write.write_all(&out))
-                    .await
-                    .map_err(Unreachable::new)?
-                    .map_err(Unreachable::new)?;
+                let written = timeout(STALL_MAX, write.write_all(&out)).await;
+                written.map_err(Unreachable::new)?.map_err(Unreachable::new)?;
                 // A long message must not occupy this thread, even if the peer accepts it at once.
                 yield_now().await;
             }

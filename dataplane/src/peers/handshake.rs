@@ -63,7 +63,8 @@ fn malformed() -> ErrorReply {
 pub(super) struct Initiator<'a> {
     secret: &'a ClusterSecret,
     wanted: Option<NodeId>,
-    init: Bytes,
+    /// The first message.
+    pub(super) init: Bytes,
     challenge: Bytes,
 }
 
@@ -78,18 +79,9 @@ impl<'a> Initiator<'a> {
         init.put_u8(INIT);
         init.put_slice(&nonce()?);
         init.put_u64(wanted.map_or(0, NodeId::get));
-        init.put_u8(match channel {
-            Channel::Control => 0,
-            Channel::Log => 1,
-            Channel::Snapshot => 2,
-            Channel::Forward => 3,
-        });
+        init.put_u8(channel as u8);
         init.put_slice(&handler.identity().encode());
         Ok(Self { secret, wanted, init: init.freeze(), challenge: Bytes::new() })
-    }
-
-    pub(super) fn init(&self) -> Bytes {
-        self.init.clone()
     }
 
     /// The proof for this challenge.
@@ -103,20 +95,14 @@ impl<'a> Initiator<'a> {
     }
 
     /// Verifies that the responder knows the secret too, and is the wanted node.
-    pub(super) fn verify(
-        &self,
-        handler: &RpcHandler,
-        mut counter_proof: Bytes,
-    ) -> Result<NodeIdentity, ErrorReply> {
+    pub(super) fn verify(&self, handler: &RpcHandler, mut counter_proof: Bytes) -> Result<(), ErrorReply> {
         if counter_proof.len() < PROOF_LEN {
             return Err(malformed());
         }
         let proof = counter_proof.split_to(PROOF_LEN);
         let parts: [&[u8]; 4] = [RESPONDER_LABEL, &self.init, &self.challenge, &counter_proof];
         mac(self.secret, &parts).verify_slice(&proof).map_err(|_| invalid_proof())?;
-        let identity = NodeIdentity::decode(&counter_proof)?;
-        handler.verify_peer(&identity, self.wanted)?;
-        Ok(identity)
+        handler.verify_peer(&NodeIdentity::decode(&counter_proof)?, self.wanted)
     }
 }
 
@@ -126,29 +112,22 @@ pub(super) struct Responder<'a> {
     challenged: Option<(Bytes, [u8; NONCE_LEN])>,
 }
 
-/// What to do with a message of the initiator.
-pub(super) enum HandshakeStep {
-    /// Answer this, and wait for the proof.
-    Challenge(Bytes),
-    /// Answer this; the initiator is the node with this identity.
-    Authenticated(Bytes, NodeIdentity),
-}
-
 impl<'a> Responder<'a> {
     pub(super) fn new(secret: &'a ClusterSecret) -> Self {
         Self { secret, challenged: None }
     }
 
+    /// The answer to a message of the initiator, and its identity once it is authenticated.
     pub(super) fn handle(
         &mut self,
         handler: &RpcHandler,
         message: &Bytes,
-    ) -> Result<HandshakeStep, ErrorReply> {
+    ) -> Result<(Bytes, Option<NodeIdentity>), ErrorReply> {
         match (message.first(), self.challenged.take()) {
             (Some(&INIT), None) if message.len() <= INIT_LEN_MAX => {
                 let nonce = nonce()?;
                 self.challenged = Some((message.clone(), nonce));
-                Ok(HandshakeStep::Challenge(Bytes::copy_from_slice(&nonce)))
+                Ok((Bytes::copy_from_slice(&nonce), None))
             }
             (Some(&PROOF), Some((init, challenge))) => {
                 let proof = message.get(1..).unwrap_or_default();
@@ -160,7 +139,7 @@ impl<'a> Responder<'a> {
                 let own = handler.identity().encode();
                 let proof =
                     mac(self.secret, &[RESPONDER_LABEL, &init, &challenge, &own]).finalize().into_bytes();
-                Ok(HandshakeStep::Authenticated([&proof[..], &own].concat().into(), identity))
+                Ok(([&proof[..], &own].concat().into(), Some(identity)))
             }
             _ => Err(malformed()),
         }
@@ -168,12 +147,10 @@ impl<'a> Responder<'a> {
 }
 
 fn read_init(mut init: Bytes) -> Result<(Option<NodeId>, NodeIdentity), ErrorReply> {
-    const FIXED_LEN: usize = 1 + NONCE_LEN + 8 + 1;
-    if init.len() < FIXED_LEN {
+    if init.len() < 1 + NONCE_LEN + 8 + 1 {
         return Err(malformed());
     }
     init.advance(1 + NONCE_LEN);
-    let wanted = NodeId::new(init.get_u64());
-    init.advance(1);
+    let (wanted, _channel) = (NodeId::new(init.get_u64()), init.get_u8());
     Ok((wanted, NodeIdentity::decode(&init)?))
 }

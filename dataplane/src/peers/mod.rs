@@ -33,7 +33,7 @@ use vaylix_proto::opcode::Opcode;
 
 pub(crate) use rejection_log::RejectionLog;
 pub use secret::{ClusterSecret, TooShort};
-pub(crate) use serve::{End, serve};
+pub(crate) use serve::{End, PeerSession};
 pub use transport::Transport;
 
 /// The client name in the hello of a node.
@@ -56,51 +56,36 @@ const CONNECT_TIME_MAX: Duration = Duration::from_millis(1_500);
 const BACKOFF_MIN: Duration = Duration::from_millis(25);
 const BACKOFF_MAX: Duration = Duration::from_millis(400);
 
-/// A channel to a peer: a connection for one kind of messages.
+/// A channel to a peer: a connection for one kind of messages. The handshake has its number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Channel {
     /// Small messages that must not wait: votes, heartbeats, requests outside of Raft.
-    Control,
+    Control = 0,
     /// Log entries.
-    Log,
+    Log = 1,
     /// Snapshots.
-    Snapshot,
+    Snapshot = 2,
     /// Requests of clients, which may take long.
-    Forward,
+    Forward = 3,
 }
 
 impl Channel {
     const ALL: [Self; 4] = [Self::Control, Self::Log, Self::Snapshot, Self::Forward];
-
-    fn of(call: PeerCall) -> Self {
-        match call {
-            PeerCall::Ask | PeerCall::Vote | PeerCall::Heartbeat => Self::Control,
-            PeerCall::Append => Self::Log,
-            PeerCall::Snapshot => Self::Snapshot,
-            PeerCall::Forward => Self::Forward,
-        }
-    }
 }
 
-fn opcode(call: PeerCall) -> Opcode {
+/// The opcode that carries a call, and its channel.
+fn route(call: PeerCall) -> (Opcode, Channel) {
     match call {
-        PeerCall::Ask => Opcode::ReplicationStatus,
-        PeerCall::Vote => Opcode::ReplicationVote,
-        PeerCall::Heartbeat => Opcode::ReplicationHeartbeat,
-        PeerCall::Append => Opcode::ReplicationAppend,
-        PeerCall::Snapshot => Opcode::ReplicationInstallSnapshot,
-        PeerCall::Forward => Opcode::ReplicationFetch,
+        PeerCall::Ask => (Opcode::ReplicationStatus, Channel::Control),
+        PeerCall::Vote => (Opcode::ReplicationVote, Channel::Control),
+        PeerCall::Heartbeat => (Opcode::ReplicationHeartbeat, Channel::Control),
+        PeerCall::Append => (Opcode::ReplicationAppend, Channel::Log),
+        PeerCall::Snapshot => (Opcode::ReplicationInstallSnapshot, Channel::Snapshot),
+        PeerCall::Forward => (Opcode::ReplicationFetch, Channel::Forward),
     }
 }
 
 fn call_of(opcode: Opcode) -> Option<PeerCall> {
-    match opcode {
-        Opcode::ReplicationStatus => Some(PeerCall::Ask),
-        Opcode::ReplicationVote => Some(PeerCall::Vote),
-        Opcode::ReplicationHeartbeat => Some(PeerCall::Heartbeat),
-        Opcode::ReplicationAppend => Some(PeerCall::Append),
-        Opcode::ReplicationInstallSnapshot => Some(PeerCall::Snapshot),
-        Opcode::ReplicationFetch => Some(PeerCall::Forward),
-        _ => None,
-    }
+    use PeerCall::{Append, Ask, Forward, Heartbeat, Snapshot, Vote};
+    [Ask, Vote, Heartbeat, Append, Snapshot, Forward].into_iter().find(|call| route(*call).0 == opcode)
 }

@@ -2,22 +2,22 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 use vaylix_access::peers::{NodeIdentity, RpcHandler};
 use vaylix_proto::error::WireError;
-use vaylix_proto::frame::{Compression, FRAME_LEN_MAX, FrameDecoder, FrameEncoder};
+use vaylix_proto::frame::{Compression, FRAME_LEN_MAX, FrameEncoder};
 use vaylix_proto::opcode::Opcode;
 use vaylix_proto::request::{Request, RequestId};
 use vaylix_proto::{Code, ErrorReply};
 
 use super::chunking::{self, ChunkError, Reassembler};
-use super::handshake::{HandshakeStep, Responder};
+use super::handshake::Responder;
 use super::{CALLS_MAX, ClusterSecret, STALL_MAX, call_of};
+use crate::input::Input;
 
 const READ_BYTES: usize = 64 * 1024;
 
@@ -43,103 +43,63 @@ pub(crate) enum End {
     Lost(#[from] io::Error),
 }
 
-/// Received bytes, split into requests.
-struct Input<R> {
-    stream: R,
-    decoder: FrameDecoder,
-    buffer: BytesMut,
+async fn next_request(input: &mut Input, stream: &mut (impl AsyncRead + Unpin)) -> Result<Request, End> {
+    Request::decode(input.frame(stream).await??.ok_or(End::Closed)?).map_err(|_| End::UnexpectedFrame)
 }
 
-impl<R: AsyncRead + Unpin> Input<R> {
-    async fn request(&mut self) -> Result<Request, End> {
+/// A connection whose hello announced a node.
+pub(crate) struct PeerSession<'a, S> {
+    stream: &'a mut S,
+    input: Input,
+    encoder: FrameEncoder,
+    handler: &'a RpcHandler,
+}
+
+impl<'a, S: AsyncRead + AsyncWrite + Unpin> PeerSession<'a, S> {
+    /// `rest` came after the hello.
+    pub(crate) fn new(
+        stream: &'a mut S,
+        rest: BytesMut,
+        compression: Compression,
+        handler: &'a RpcHandler,
+    ) -> Self {
+        let input = Input::new(rest, HANDSHAKE_LEN_MAX, READ_BYTES);
+        Self { stream, input, encoder: chunking::encoder(compression), handler }
+    }
+
+    /// Runs the handshake of nodes, and returns the identity of the other one.
+    pub(crate) async fn authenticate(&mut self, secret: &ClusterSecret) -> Result<NodeIdentity, End> {
+        let mut responder = Responder::new(secret);
         loop {
-            if let Some(body) = self.decoder.decode(&mut self.buffer)? {
-                return Request::decode(body).map_err(|_| End::UnexpectedFrame);
-            }
-            self.buffer.reserve(READ_BYTES);
-            if self.stream.read_buf(&mut self.buffer).await? == 0 {
-                return Err(End::Closed);
+            let Request { id, opcode, payload, .. } = next_request(&mut self.input, self.stream).await?;
+            let step = if opcode == Opcode::ReplicationStatus {
+                let message = Reassembler::default().add(id, payload)?.ok_or(End::UnexpectedFrame)?;
+                responder.handle(self.handler, &message)
+            } else {
+                Err(ErrorReply::new(Code::AuthenticationRequired, "peer authentication is required"))
+            };
+            let mut out = BytesMut::new();
+            chunking::put_answer(&mut self.encoder, &mut out, id, step.clone().map(|(answer, _)| answer))?;
+            self.stream.write_all(&out).await?;
+            if let (_, Some(identity)) = step.map_err(End::Refused)? {
+                return Ok(identity);
             }
         }
     }
-}
 
-/// Serves a connection whose hello announced a node; `input` came after that hello. `on_authenticated` runs once the
-/// node is authenticated, which must happen within `handshake_timeout`; if it returns false, the connection ends.
-pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
-    stream: &mut S,
-    input: BytesMut,
-    compression: Compression,
-    (secret, handler): (&ClusterSecret, &RpcHandler),
-    handshake_timeout: Duration,
-    on_authenticated: impl FnOnce() -> bool,
-) -> End {
-    let (read, mut write) = tokio::io::split(stream);
-    let mut input = Input { stream: read, decoder: FrameDecoder::new(HANDSHAKE_LEN_MAX), buffer: input };
-    let mut encoder = chunking::encoder(compression);
-    let handshaken =
-        timeout(handshake_timeout, handshake(&mut input, &mut write, &mut encoder, secret, handler)).await;
-    let caller = match handshaken {
-        Ok(Ok(caller)) => caller,
-        Ok(Err(end)) => return end,
-        Err(_elapsed) => return End::Closed,
-    };
-    if !on_authenticated() {
-        return End::Closed;
-    }
-    input.decoder.set_max_frame_len(FRAME_LEN_MAX);
-    tracing::debug!(target: "server.peers", peer = %caller.name, "peer connected");
-    let caller = Arc::new(caller);
-    let (answers, answered) = mpsc::channel(CALLS_MAX);
-    let end = tokio::select! {
-        end = read_requests(&mut input, Arc::clone(&caller), handler, answers) => end,
-        end = write_replies(&mut write, &mut encoder, answered) => end,
-    };
-    handler.connection_ended(&caller);
-    match end {
-        Ok(()) => End::Closed,
-        Err(end) => end,
-    }
-}
-
-async fn handshake<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
-    input: &mut Input<R>,
-    write: &mut W,
-    encoder: &mut FrameEncoder,
-    secret: &ClusterSecret,
-    handler: &RpcHandler,
-) -> Result<NodeIdentity, End> {
-    let mut responder = Responder::new(secret);
-    let mut reassembler = Reassembler::default();
-    let mut out = BytesMut::new();
-    loop {
-        let request = input.request().await?;
-        let id = request.id;
-        out.clear();
-        let step = if request.opcode == Opcode::ReplicationStatus {
-            match reassembler.add(id, request.payload)? {
-                Some(message) => responder.handle(handler, &message),
-                None => return Err(End::UnexpectedFrame),
-            }
-        } else {
-            Err(ErrorReply::new(Code::AuthenticationRequired, "peer authentication is required"))
+    /// Answers the requests of the authenticated node until the connection ends.
+    pub(crate) async fn serve(mut self, caller: NodeIdentity) -> End {
+        self.input.decoder.set_max_frame_len(FRAME_LEN_MAX);
+        tracing::debug!(target: "server.peers", peer = %caller.name, "peer connected");
+        let caller = Arc::new(caller);
+        let (mut read, mut write) = tokio::io::split(self.stream);
+        let (answers, answered) = mpsc::channel(CALLS_MAX);
+        let end = tokio::select! {
+            end = read_requests(&mut read, self.input, Arc::clone(&caller), self.handler, answers) => end,
+            end = write_replies(&mut write, &mut self.encoder, answered) => end,
         };
-        let (answer, identity) = match step {
-            Ok(HandshakeStep::Challenge(answer)) => (answer, None),
-            Ok(HandshakeStep::Authenticated(answer, identity)) => (answer, Some(identity)),
-            Err(refusal) => {
-                chunking::put_refusal(encoder, &mut out, id, refusal.clone())?;
-                write.write_all(&out).await?;
-                return Err(End::Refused(refusal));
-            }
-        };
-        for chunk in chunking::split(answer) {
-            chunking::put_answer(encoder, &mut out, id, &chunk)?;
-        }
-        write.write_all(&out).await?;
-        if let Some(identity) = identity {
-            return Ok(identity);
-        }
+        self.handler.connection_ended(&caller);
+        end.err().unwrap_or(End::Closed)
     }
 }
 
@@ -147,7 +107,8 @@ type Answer = (RequestId, Result<Bytes, ErrorReply>);
 
 /// Answers all requests, several at a time.
 async fn read_requests<R: AsyncRead + Unpin>(
-    input: &mut Input<R>,
+    read: &mut R,
+    mut input: Input,
     caller: Arc<NodeIdentity>,
     handler: &RpcHandler,
     answers: mpsc::Sender<Answer>,
@@ -155,12 +116,10 @@ async fn read_requests<R: AsyncRead + Unpin>(
     let permits = Arc::new(Semaphore::new(CALLS_MAX));
     let mut reassembler = Reassembler::default();
     loop {
-        let request = input.request().await?;
+        let request = next_request(&mut input, read).await?;
         let Some(call) = call_of(request.opcode) else {
             let refusal = ErrorReply::new(Code::UnsupportedRemoteCommand, "unsupported remote command");
-            if answers.send((request.id, Err(refusal))).await.is_err() {
-                return Ok(());
-            }
+            answers.send((request.id, Err(refusal))).await.map_err(|_| End::Closed)?;
             continue;
         };
         let id = request.id;
@@ -184,14 +143,7 @@ async fn write_replies<W: AsyncWrite + Unpin>(
     let mut out = BytesMut::new();
     while let Some((id, answer)) = answered.recv().await {
         out.clear();
-        match answer {
-            Ok(message) => {
-                for chunk in chunking::split(message) {
-                    chunking::put_answer(encoder, &mut out, id, &chunk)?;
-                }
-            }
-            Err(refusal) => chunking::put_refusal(encoder, &mut out, id, refusal)?,
-        }
+        chunking::put_answer(encoder, &mut out, id, answer)?;
         timeout(STALL_MAX, write.write_all(&out)).await.map_err(|_| End::Stalled)??;
     }
     Ok(())

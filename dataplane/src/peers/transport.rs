@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -22,8 +22,8 @@ use vaylix_access::peers::{
 use vaylix_proto::frame::Compression;
 
 use super::connection::PeerConnection;
-use super::{BACKOFF_MAX, BACKOFF_MIN, CONNECT_TIME_MAX, Channel, ClusterSecret, STALL_MAX, opcode};
-use vaylix_client::protocol::{certificates, sockets};
+use super::{BACKOFF_MAX, BACKOFF_MIN, CONNECT_TIME_MAX, Channel, ClusterSecret, STALL_MAX, route};
+use vaylix_client::protocol::{Stream, certificates, sockets};
 use vaylix_tls::{SharedTlsConfig, TlsConfig};
 
 /// Connections to peers over TCP.
@@ -38,8 +38,7 @@ pub struct Transport {
     slots: Mutex<HashMap<(Peer, Channel), Arc<PeerSlot>>>,
     /// Counts how often the connection to each peer was lost.
     disconnects: Mutex<HashMap<Peer, watch::Sender<u64>>>,
-    opened: AtomicU64,
-    reopened: AtomicU64,
+    connections: Mutex<Connections>,
 }
 
 /// The connection to one peer on one channel.
@@ -70,8 +69,7 @@ impl Transport {
             handler: OnceLock::new(),
             slots: Mutex::default(),
             disconnects: Mutex::default(),
-            opened: AtomicU64::new(0),
-            reopened: AtomicU64::new(0),
+            connections: Mutex::default(),
         }
     }
 
@@ -106,36 +104,25 @@ impl Transport {
         let connect = async {
             let stream = TcpStream::connect(&peer.address).await.map_err(Unreachable::new)?;
             prepare(&stream).map_err(Unreachable::new)?;
-            let Some(tls) = &self.tls else {
-                return PeerConnection::open(stream, &self.secret, handler, peer, channel, self.compression)
-                    .await;
+            let stream = match self.tls.as_ref().map(|tls| Arc::clone(&tls.borrow())) {
+                Some(tls) => Stream::Tls(Box::new(tls_handshake(stream, &tls, &peer.address).await?)),
+                None => Stream::Tcp(stream),
             };
-            let tls_config = Arc::clone(&tls.borrow());
-            let stream = tls_handshake(stream, &tls_config, &peer.address).await?;
             PeerConnection::open(stream, &self.secret, handler, peer, channel, self.compression).await
         };
         let opened = timeout(CONNECT_TIME_MAX, connect).await;
         let opened = opened.unwrap_or_else(|_| Err(Unreachable::new("connection timed out")));
-        match opened {
-            Ok(opened) => {
-                // The peer is reachable: end the pauses on its other channels.
-                for channel in Channel::ALL {
-                    self.slot(peer, channel).backoff.lock().reset();
-                }
-                self.opened.fetch_add(1, Ordering::Relaxed);
-                if slot.was_open.swap(true, Ordering::Relaxed) {
-                    self.reopened.fetch_add(1, Ordering::Relaxed);
-                }
-                tracing::debug!(target: "server.peers", address = %peer.address, lane = ?channel, "connected to peer");
-                let opened = Arc::new(opened);
-                *connection = Some(Arc::clone(&opened));
-                Ok(opened)
-            }
-            Err(error) => {
-                slot.backoff.lock().begin(&error, &peer.address);
-                Err(error)
-            }
+        let opened = Arc::new(opened.inspect_err(|error| slot.backoff.lock().begin(error, &peer.address))?);
+        // The peer is reachable: end the pauses on its other channels.
+        for channel in Channel::ALL {
+            *self.slot(peer, channel).backoff.lock() = Backoff::default();
         }
+        let mut counts = self.connections.lock();
+        counts.opened += 1;
+        counts.reopened += u64::from(slot.was_open.swap(true, Ordering::Relaxed));
+        drop(counts);
+        tracing::debug!(target: "server.peers", address = %peer.address, lane = ?channel, "connected to peer");
+        Ok(Arc::clone(connection.insert(opened)))
     }
 
     async fn send_call(
@@ -145,7 +132,7 @@ impl Transport {
         body: Bytes,
         wait: Duration,
     ) -> Result<Bytes, Unreachable> {
-        let channel = Channel::of(call);
+        let (opcode, channel) = route(call);
         let slot = self.slot(peer, channel);
         let mut disconnects = self.watch_disconnects(peer);
         disconnects.borrow_and_update();
@@ -154,7 +141,7 @@ impl Transport {
         let work = async {
             let connection = self.connection(&slot, peer, channel).await?;
             let connection = Arc::clone(used.insert(connection));
-            connection.call(opcode(call), body).await
+            connection.call(opcode, body).await
         };
         let answer = tokio::select! {
             answer = timeout(wait, work) => answer,
@@ -216,10 +203,7 @@ impl PeerTransport for Transport {
     }
 
     fn connections(&self) -> Connections {
-        Connections {
-            opened: self.opened.load(Ordering::Relaxed),
-            reopened: self.reopened.load(Ordering::Relaxed),
-        }
+        *self.connections.lock()
     }
 
     fn set_handler(&self, handler: RpcHandler) {
@@ -235,10 +219,6 @@ impl Backoff {
             Some(until) if Instant::now() < until => Err(self.error.clone()),
             _ => Ok(()),
         }
-    }
-
-    fn reset(&mut self) {
-        *self = Self::default();
     }
 
     fn begin(&mut self, error: &Unreachable, address: &str) {

@@ -41,7 +41,7 @@ use super::limits::{
 };
 use super::registry::ConnectionSlot;
 use super::replies::{FrameTooSmall, Outbox, Replies};
-use super::reply_len::{PREFIX_LEN, value_body_len};
+use super::reply_len::value_body_len;
 use super::serve::Server;
 use super::session::{Action, Session, check_deadline, deadline};
 
@@ -61,20 +61,14 @@ pub(crate) enum End {
     #[error("malformed input: [{code}] {0}", code = .0.code())]
     Malformed(WireError),
     /// The agreed frames are too small for any answer.
-    #[error("the negotiated frame length is too small for the answer")]
-    Unanswerable,
+    #[error(transparent)]
+    Unanswerable(#[from] FrameTooSmall),
     /// The peer does not read its answers.
     #[error("the client stopped reading")]
     Stalled,
     /// The socket failed.
     #[error("connection lost: {0}")]
     Lost(#[from] io::Error),
-}
-
-impl From<FrameTooSmall> for End {
-    fn from(_: FrameTooSmall) -> Self {
-        Self::Unanswerable
-    }
 }
 
 /// A connection that has completed its hello.
@@ -138,8 +132,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         let Agreement { compression, max_frame_len, capabilities } = agreement;
         let read_revision = capabilities.contains(Capabilities::REVISIONS).then(|| server.gateway.revision());
         let mut replies = Replies::new(compression, max_frame_len, read_revision);
-        // Not even an empty answer fits in frames as short as the prefix.
-        let answer_bytes_max = replies.outbox().body_len_max().saturating_sub(PREFIX_LEN);
+        let answer_bytes_max = replies.outbox().answer_bytes_max();
         let gateway = server.gateway.clone();
         let mut session = Session::new(gateway, slot.id().0, peer, now, answer_bytes_max);
         if session.is_authenticated() {
@@ -176,19 +169,18 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     /// Serves requests until the connection ends.
     pub(crate) async fn run(mut self) -> End {
         loop {
-            match self.step().await {
-                Ok(None) => {}
-                Ok(Some(end)) | Err(end) => return end,
+            if let Err(end) = self.step().await {
+                return end;
             }
         }
     }
 
-    /// Handles what is there, then waits for more. Returns how the connection ended once everything is answered.
-    async fn step(&mut self) -> Result<Option<End>, End> {
+    /// Handles what is there, then waits for more. The error is how the connection ended.
+    async fn step(&mut self) -> Result<(), End> {
         self.slot.mark_busy();
         let needs_more = self.handle().await?;
         if needs_more && self.replies.is_done() && self.ending.is_some() {
-            return Ok(self.ending.take());
+            return self.ending.take().map_or(Ok(()), Err);
         }
         if !self.replies.has_writes() {
             self.slot.mark_idle(self.clock.received_at);
@@ -206,7 +198,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 self.resize_read_buffer();
             }
             // A connection that is closed in favour of another does not wait until its client has read everything.
-            Event::CloseRequested if !self.slot.is_closing() => return Ok(Some(End::ClosedByServer)),
+            Event::CloseRequested if !self.slot.is_closing() => return Err(End::ClosedByServer),
             Event::CloseRequested => self.ending = Some(End::ClosedByServer),
             Event::Tick => self.housekeeping()?,
             Event::Sent => {}
@@ -215,7 +207,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 self.push().await?;
             }
         }
-        Ok(None)
+        Ok(())
     }
 
     /// Handles the complete requests of the buffer. True when it needs more bytes, false when the answers have to be
@@ -287,10 +279,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             // Boxed: this future is large, and every request would have to carry it along.
             ControlFlow::Continue(action) => Box::pin(self.perform(&request, action)).await?,
         };
-        match answer {
-            Some(answer) => self.answer(Some(request.opcode), answer),
-            None => Ok(()),
-        }
+        answer.map_or(Ok(()), |answer| self.answer(Some(request.opcode), answer))
     }
 
     /// Answers the latest request. Only writes outside of transactions are answered in another way.
@@ -480,8 +469,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
 
     async fn commit(&mut self, context: RequestContext, write: Option<WriteId>) -> AuditedResponse {
         let outbox = self.replies.outbox();
-        // Not even an empty answer fits in frames as short as the prefix.
-        let answer_bytes_max = outbox.body_len_max().saturating_sub(PREFIX_LEN);
+        let answer_bytes_max = outbox.answer_bytes_max();
         let queue = self.session.take_transaction();
         let commit = Box::pin(self.server.gateway.commit(context, queue, write, answer_bytes_max));
         flush_while(self.stream, outbox, commit).await
@@ -505,9 +493,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 break;
             }
             match now_or_never(self.server.gateway.finish(write)).await {
-                Some(answer) => self.replies.finish_write(answer)?,
-                None if has_yielded => break,
-                None => {
+                Poll::Ready(answer) => self.replies.finish_write(answer)?,
+                Poll::Pending if has_yielded => break,
+                Poll::Pending => {
                     has_yielded = true;
                     tokio::task::yield_now().await;
                 }
@@ -519,21 +507,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     /// Waits for the next event. Reads only if `reads`.
     async fn wait(&mut self, reads: bool) -> Result<Event, End> {
         self.arm();
-        let Self {
-            stream,
-            input,
-            read_bytes,
-            replies,
-            slot,
-            server,
-            clock,
-            watches,
-            reads_first,
-            ending,
-            ..
-        } = self;
-        let is_open = ending.is_none();
-        let reads_first = std::mem::take(reads_first);
+        let is_open = self.ending.is_none();
+        let reads_first = std::mem::take(&mut self.reads_first);
+        let Self { stream, input, read_bytes, replies, slot, server, clock, watches, .. } = self;
         let (write, outbox) = replies.parts();
         let write = write.filter(|_| !outbox.has_backlog());
         let mut finish = pin!(async {
@@ -654,11 +630,7 @@ where
 }
 
 /// The result of `work` if it takes no waiting.
-async fn now_or_never<F: Future>(work: F) -> Option<F::Output> {
+async fn now_or_never<F: Future>(work: F) -> Poll<F::Output> {
     let mut work = pin!(work);
-    poll_fn(|context| match work.as_mut().poll(context) {
-        Poll::Ready(output) => Poll::Ready(Some(output)),
-        Poll::Pending => Poll::Ready(None),
-    })
-    .await
+    poll_fn(|context| Poll::Ready(work.as_mut().poll(context))).await
 }

@@ -8,12 +8,13 @@ use std::io;
 use std::time::Instant;
 
 use bytes::BytesMut;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use vaylix_proto::error::WireError;
-use vaylix_proto::frame::{Compression, FRAME_LEN_MAX, FrameDecoder, FrameEncoder};
+use vaylix_proto::frame::{Compression, FRAME_LEN_MAX, FrameEncoder};
 use vaylix_proto::hello::{Agreement, ClientHello, Rejection, ServerHello, ServerPolicy, negotiate};
 use vaylix_proto::{Code, Text};
 
+use crate::input::Input;
 use crate::peers::PEER_NAME;
 
 use super::limits::{HELLO_LEN_MAX, READ_BYTES_MIN};
@@ -27,7 +28,7 @@ const HEALTHCHECK_NAME: &str = "vaylix-healthcheck";
 pub(crate) struct Hello {
     client: ClientHello,
     /// Bytes that came after it.
-    pub(crate) rest: BytesMut,
+    rest: BytesMut,
 }
 
 /// Why a connection ended before its first request.
@@ -55,20 +56,17 @@ pub(crate) enum HandshakeError {
 /// # Errors
 /// Why there is none; the connection is to be closed.
 pub(crate) async fn receive<S: AsyncRead + Unpin>(stream: &mut S) -> Result<Hello, HandshakeError> {
-    let mut rest = BytesMut::new();
-    let mut decoder = FrameDecoder::new(HELLO_LEN_MAX);
-    loop {
-        if let Some(body) = decoder.decode(&mut rest)? {
-            return Ok(Hello { client: ClientHello::decode(&body)?, rest });
-        }
-        rest.reserve(READ_BYTES_MIN);
-        if stream.read_buf(&mut rest).await? == 0 {
-            return Err(HandshakeError::Closed);
-        }
-    }
+    let mut input = Input::new(BytesMut::new(), HELLO_LEN_MAX, READ_BYTES_MIN);
+    let body = input.frame(stream).await??.ok_or(HandshakeError::Closed)?;
+    Ok(Hello { client: ClientHello::decode(&body)?, rest: input.buffer })
 }
 
 impl Hello {
+    /// The bytes that came after it. Frees the hello, which the connection would otherwise keep in memory.
+    pub(crate) fn into_rest(self) -> BytesMut {
+        self.rest
+    }
+
     /// Whether the connection is logged.
     pub(crate) fn should_log(&self) -> bool {
         self.client.client_name != HEALTHCHECK_NAME
@@ -124,12 +122,7 @@ pub(crate) fn needs_tls() -> ServerHello {
 }
 
 fn rejected(reason: &'static str, code: Code, message: Text) -> ServerHello {
-    ServerHello {
-        rejection: Rejection {
-            code: Some(Text::from_static(code.code())),
-            name: Some(Text::from_static(code.name())),
-            message: Some(message),
-        },
-        ..ServerHello::rejected(WireError::NegotiationFailed(reason))
-    }
+    let (name, code) = (Some(Text::from_static(code.name())), Some(Text::from_static(code.code())));
+    let rejection = Rejection { code, name, message: Some(message) };
+    ServerHello { rejection, ..ServerHello::rejected(WireError::NegotiationFailed(reason)) }
 }

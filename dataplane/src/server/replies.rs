@@ -14,16 +14,15 @@ use tokio::io::AsyncWrite;
 use vaylix_access::{AuditedResponse, Pending};
 use vaylix_proto::error::WireError;
 use vaylix_proto::frame::{COMPRESSION_THRESHOLD_BYTES, Compression, FrameEncoder};
-use vaylix_proto::request::RequestId;
 use vaylix_proto::response::encode_reply_at;
 use vaylix_proto::watch::PushFrame;
-use vaylix_proto::{ErrorReply, Reply, Text};
+use vaylix_proto::{ErrorReply, Text};
 
 use super::limits::{
     ANSWER_OVERHEAD_BYTES, IN_FLIGHT_BYTES_MAX, PUSHED_BYTES_HIGH, READ_BYTES_MAX, REPLY_BYTES_HIGH,
     WRITES_IN_FLIGHT_MAX,
 };
-use super::reply_len::body_len;
+use super::reply_len::{PREFIX_LEN, body_len};
 
 /// Replies ready to be sent, and those still to come.
 pub(crate) struct Replies {
@@ -55,7 +54,8 @@ pub(crate) struct Outbox {
 }
 
 /// Not even a short error reply fits in the frames that the client accepts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the negotiated frame length is too small for the answer")]
 pub(crate) struct FrameTooSmall;
 
 impl Replies {
@@ -148,28 +148,14 @@ impl Outbox {
         }
         let id = answer.request_id();
         let revision = self.read_revision.map(|read| answer.revision().unwrap_or(read));
-        let answer = answer.complete();
-        if body_len(&answer) <= self.body_len_max() {
-            return self.frame(id, revision, &answer);
+        let mut answer = answer.complete();
+        if body_len(&answer) > self.body_len_max() {
+            // The message of the error does not fit, but code and name may. Otherwise the encoder refuses the frame.
+            answer = answer.map_err(|error| ErrorReply { message: Text::new(), ..error });
         }
-        // The message of the error does not fit, but code and name may.
-        let bare = answer.map_err(|error| ErrorReply { message: Text::new(), ..error });
-        if body_len(&bare) <= self.body_len_max() {
-            self.frame(id, revision, &bare)
-        } else {
-            Err(FrameTooSmall)
-        }
-    }
-
-    fn frame(
-        &mut self,
-        id: RequestId,
-        revision: Option<u64>,
-        answer: &Result<Reply, ErrorReply>,
-    ) -> Result<(), FrameTooSmall> {
         let revision = revision.map(|revision| if answer.is_ok() { revision } else { 0 });
         self.encoder
-            .encode(&mut self.encoded, |body| encode_reply_at(id, revision, answer, body))
+            .encode(&mut self.encoded, |body| encode_reply_at(id, revision, &answer, body))
             .map_err(|_| FrameTooSmall)
     }
 
@@ -190,6 +176,11 @@ impl Outbox {
     pub(crate) fn body_len_max(&self) -> usize {
         let revision_len = self.read_revision.map_or(0, |_| size_of::<u64>());
         (self.max_frame_len as usize).saturating_sub(revision_len)
+    }
+
+    /// The longest payload of a response. Not even an empty answer fits in frames as short as the prefix.
+    pub(crate) fn answer_bytes_max(&self) -> usize {
+        self.body_len_max().saturating_sub(PREFIX_LEN)
     }
 
     /// Sets what the next reads see at least, if the client wants revisions.

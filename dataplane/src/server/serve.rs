@@ -14,16 +14,22 @@ use tracing::Span;
 use vaylix_access::{Counters, Gateway, Metric};
 use vaylix_proto::Code;
 use vaylix_proto::frame::{self, Compression};
+use vaylix_proto::hello::Agreement;
 
-use crate::peers;
+use crate::peers::{self, PeerSession};
 
 use super::connection::{Connection, End};
-use super::handshake::{self, HandshakeError};
+use super::handshake::{self, HandshakeError, Hello};
 use super::limits::{LINGER_BYTES_MAX, LINGER_MAX, READ_BYTES_MAX};
 use super::registry::ConnectionSlot;
 use super::settings::Settings;
 use vaylix_client::protocol::sockets;
 use vaylix_tls::SharedTlsConfig;
+
+/// TCP, with or without TLS.
+trait Stream: AsyncRead + AsyncWrite + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Stream for S {}
 
 /// What all connections share.
 pub(crate) struct Server {
@@ -45,9 +51,8 @@ pub(crate) async fn serve_connection(
     if let Err(error) = sockets::prepare(&stream) {
         tracing::debug!(target: "server.connection", parent: &span, %error, "failed to set socket options");
     }
-    let mut context =
-        ConnectionContext { slot: &mut slot, server: &server, peer, span: &span, hello_by: None };
-    context.hello_by = Instant::now().checked_add(server.settings.hello_timeout);
+    let hello_by = Instant::now().checked_add(server.settings.hello_timeout);
+    let mut context = ConnectionContext { slot: &mut slot, server: &server, peer, span: &span, hello_by };
     // Boxed, so that a connection is not as large as both futures together.
     match &server.settings.tls {
         None => Box::pin(context.run(stream)).await,
@@ -85,10 +90,12 @@ struct ConnectionContext<'a> {
 
 impl ConnectionContext<'_> {
     /// Speaks VTP2 over `stream`, then closes it.
-    async fn run<S: AsyncRead + AsyncWrite + Unpin>(&mut self, mut stream: S) {
+    async fn run<S: Stream>(&mut self, mut stream: S) {
         match self.handshake(&mut stream).await {
-            Ok(negotiated) if negotiated.is_peer => Box::pin(self.serve_peer(&mut stream, negotiated)).await,
-            Ok(negotiated) => self.serve(&mut stream, negotiated).await,
+            Ok((hello, agreement)) if hello.is_peer(&self.server.settings) => {
+                Box::pin(self.serve_peer(&mut stream, hello, agreement)).await
+            }
+            Ok((hello, agreement)) => self.serve(&mut stream, hello, agreement).await,
             Err(failure) => {
                 tracing::debug!(target: "server.connection", parent: self.span, %failure, "handshake failed");
                 if matches!(failure, HandshakeError::Malformed(_) | HandshakeError::Rejected) {
@@ -139,76 +146,37 @@ impl ConnectionContext<'_> {
         }
     }
 
-    async fn handshake<S>(&mut self, stream: &mut S) -> Result<Negotiated, HandshakeError>
-    where
-        S: AsyncRead + AsyncWrite + Unpin,
-    {
+    async fn handshake(&mut self, stream: &mut impl Stream) -> Result<(Hello, Agreement), HandshakeError> {
         let hello = self.in_time(handshake::receive(stream)).await.ok_or(HandshakeError::Late)??;
         let answer = hello.decide(self.slot, &self.server.settings);
         let agreement =
             self.in_time(handshake::send(stream, &answer)).await.ok_or(HandshakeError::Late)??;
-        let is_peer = hello.is_peer(&self.server.settings);
-        Ok(Negotiated { should_log: hello.should_log(), input: hello.rest, agreement, is_peer })
+        Ok((hello, agreement))
     }
 
     /// Serves another node. Until it is authenticated, it counts as a connection without a hello.
-    async fn serve_peer<S>(&mut self, stream: &mut S, negotiated: Negotiated)
-    where
-        S: AsyncRead + AsyncWrite + Unpin,
-    {
+    async fn serve_peer(&mut self, stream: &mut impl Stream, hello: Hello, agreement: Agreement) {
         let Some((secret, handler)) = self.server.settings.peers.clone() else { return };
-        let handshake_timeout = match self.hello_by {
-            Some(at) => at.saturating_duration_since(Instant::now()),
-            None => self.server.settings.hello_timeout,
+        let mut session = PeerSession::new(stream, hello.into_rest(), agreement.compression, &handler);
+        let end = match self.in_time(session.authenticate(&secret)).await {
+            Some(Ok(_)) if !self.slot.become_peer() => return,
+            // The registry may close the connection at any time.
+            Some(Ok(caller)) => tokio::select! {
+                end = session.serve(caller) => end,
+                () = self.slot.close_requested() => return,
+            },
+            Some(Err(end)) => end,
+            None => peers::End::Closed,
         };
-        let compression = negotiated.agreement.compression;
-        let (authenticated, authentication) = tokio::sync::oneshot::channel();
-        let end = {
-            // The registry must know when the node is authenticated, and may close the connection at any time.
-            let slot = &mut *self.slot;
-            let serving = peers::serve(
-                stream,
-                negotiated.input,
-                compression,
-                (&secret, &handler),
-                handshake_timeout,
-                move || authenticated.send(()).is_ok(),
-            );
-            let mut serving = std::pin::pin!(serving);
-            let mut authentication = Some(authentication);
-            loop {
-                let is_authenticated = async {
-                    match &mut authentication {
-                        Some(authentication) => authentication.await.is_ok(),
-                        None => std::future::pending().await,
-                    }
-                };
-                tokio::select! {
-                    end = &mut serving => break Some(end),
-                    () = slot.close_requested() => break None,
-                    is_authenticated = is_authenticated => {
-                        authentication = None;
-                        if is_authenticated && !slot.become_peer() {
-                            break None;
-                        }
-                    }
-                }
-            }
-        };
-        if let Some(end) = end {
-            tracing::debug!(target: "server.peers", parent: self.span, %end, "peer disconnected");
-            if let peers::End::Refused(refusal) = &end {
-                self.server.rejections.log(self.peer.ip(), refusal);
-                close(stream, false).await;
-            }
+        tracing::debug!(target: "server.peers", parent: self.span, %end, "peer disconnected");
+        if let peers::End::Refused(refusal) = &end {
+            self.server.rejections.log(self.peer.ip(), refusal);
+            close(stream, false).await;
         }
     }
 
-    async fn serve<S>(&mut self, stream: &mut S, negotiated: Negotiated)
-    where
-        S: AsyncRead + AsyncWrite + Unpin,
-    {
-        let Negotiated { input, agreement, should_log, .. } = negotiated;
+    async fn serve(&mut self, stream: &mut impl Stream, hello: Hello, agreement: Agreement) {
+        let (should_log, input) = (hello.should_log(), hello.into_rest());
         if should_log {
             let compression = match agreement.compression {
                 Compression::None => "none",
@@ -225,28 +193,16 @@ impl ConnectionContext<'_> {
                 "negotiated"
             );
         }
-        let connection = Connection::new(
-            &mut *stream,
-            input,
-            agreement,
-            self.slot,
-            Arc::clone(self.server),
-            self.peer,
-            self.span.clone(),
-        );
-        let end = connection.run().await;
-        if should_log {
-            match &end {
-                End::Closed => {
-                    tracing::info!(target: "server.connection", parent: self.span, "client disconnected");
-                }
-                end => {
-                    tracing::info!(target: "server.connection", parent: self.span, reason = %end, "closed");
-                }
-            }
+        let (server, span) = (Arc::clone(self.server), self.span.clone());
+        let end =
+            Connection::new(&mut *stream, input, agreement, self.slot, server, self.peer, span).run().await;
+        if should_log && matches!(end, End::Closed) {
+            tracing::info!(target: "server.connection", parent: self.span, "client disconnected");
+        } else if should_log {
+            tracing::info!(target: "server.connection", parent: self.span, reason = %end, "closed");
         }
         if !matches!(end, End::Lost(_) | End::Stalled) {
-            close(stream, matches!(end, End::Malformed(_) | End::Unanswerable)).await;
+            close(stream, matches!(end, End::Malformed(_) | End::Unanswerable(_))).await;
         }
     }
 
@@ -273,18 +229,10 @@ async fn first_byte(stream: &TcpStream) -> io::Result<Option<u8>> {
     Ok((stream.peek(&mut first).await? > 0).then_some(first[0]))
 }
 
-/// A connection that has completed its hello.
-struct Negotiated {
-    input: BytesMut,
-    agreement: vaylix_proto::hello::Agreement,
-    should_log: bool,
-    is_peer: bool,
-}
-
 /// Closes so that the last answers arrive. Closing a socket with unread bytes resets the connection, and a reset can
 /// overtake what was sent before: so the sending side is closed first, and further input is discarded, for a bounded
 /// time, until the client closes too. Without `expects_more` one read is enough.
-async fn close<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S, expects_more: bool) {
+async fn close<S: Stream>(stream: &mut S, expects_more: bool) {
     let linger = async {
         stream.shutdown().await?;
         let mut discarded = 0;
@@ -294,10 +242,7 @@ async fn close<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S, expects_more: 
             let count = if expects_more || discarded > 0 {
                 read.await?
             } else {
-                match tokio::time::timeout(std::time::Duration::ZERO, read).await {
-                    Ok(count) => count?,
-                    Err(_) => break,
-                }
+                tokio::time::timeout(std::time::Duration::ZERO, read).await.unwrap_or(Ok(0))?
             };
             if count == 0 {
                 break;

@@ -1,0 +1,37 @@
+//! Frames from a stream, for hellos and for the connections between nodes. Sessions size their reads themselves.
+
+use std::io;
+
+use bytes::{Bytes, BytesMut};
+use tokio::io::{AsyncRead, AsyncReadExt};
+use vaylix_proto::{FrameDecoder, WireError};
+
+/// Received bytes, split into frames.
+pub(crate) struct Input {
+    pub(crate) buffer: BytesMut,
+    pub(crate) decoder: FrameDecoder,
+    /// Buffer space that is reserved before each read.
+    read_bytes: usize,
+}
+
+impl Input {
+    pub(crate) fn new(buffer: BytesMut, max_frame_len: u32, read_bytes: usize) -> Self {
+        Self { buffer, decoder: FrameDecoder::new(max_frame_len), read_bytes }
+    }
+
+    /// The body of the next frame; `None` when the stream ends before it is complete.
+    pub(crate) async fn frame(
+        &mut self,
+        stream: &mut (impl AsyncRead + Unpin),
+    ) -> io::Result<Result<Option<Bytes>, WireError>> {
+        loop {
+            match self.decoder.decode(&mut self.buffer) {
+                Ok(None) => self.buffer.reserve(self.read_bytes),
+                decoded => return Ok(decoded),
+            }
+            if stream.read_buf(&mut self.buffer).await? == 0 {
+                return Ok(Ok(None));
+            }
+        }
+    }
+}
