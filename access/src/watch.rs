@@ -47,6 +47,8 @@ pub struct Watches {
     /// The last check of rights.
     checks: u64,
     is_busy: bool,
+    /// See [`Watches::with_absolute_expiry`].
+    has_absolute_expiry: bool,
 }
 
 struct Watch {
@@ -76,6 +78,7 @@ impl Gateway {
             turn: 0,
             checks: 0,
             is_busy: false,
+            has_absolute_expiry: false,
         }
     }
 
@@ -106,6 +109,14 @@ impl Gateway {
 }
 
 impl Watches {
+    /// Makes `expires_in_ms` of keys count from 1970 instead of from now. The time that is left does not tell when a key
+    /// expires: it is 0 for every time in the past.
+    #[must_use]
+    pub fn with_absolute_expiry(mut self) -> Self {
+        self.has_absolute_expiry = true;
+        self
+    }
+
     /// Executes `WATCH` or `UNWATCH`. The frames of the new watch come after the answer.
     pub fn execute(&mut self, admitted: AuthorizedRequest) -> BoxFuture<'_, AuditedResponse> {
         Box::pin(async move {
@@ -157,7 +168,8 @@ impl Watches {
         let (slot_id, slot) = hub.add(&pattern, &self.signal);
         let history = self.gateway.0.reader.history();
         history.suspend(false);
-        let follower = Follower::new(pattern, options, slot, self.gateway.token_prefix(), after, history);
+        let (cluster, is_absolute) = (self.gateway.token_prefix(), self.has_absolute_expiry);
+        let follower = Follower::new(pattern, options, is_absolute, slot, cluster, after, history);
         self.each.push(Watch { id, slot: slot_id, authorized, follower, terminations, changes: 0 });
         self.info.set_watches(self.each.len());
         self.signal.set();

@@ -461,7 +461,7 @@ impl Caller {
     /// Those of the gateway.
     pub(crate) async fn watch(&mut self, command: Command) -> Result<Watches> {
         let authorized = self.authorize(command).await?;
-        let mut watches = self.gateway.watches(&self.client);
+        let mut watches = self.gateway.watches(&self.client).with_absolute_expiry();
         watches.execute(authorized).await.complete()?;
         Ok(watches)
     }

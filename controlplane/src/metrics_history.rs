@@ -154,7 +154,7 @@ fn metrics_between(last: &MetricsSample, now: &MetricsSample) -> Figures {
 }
 
 /// The time, in milliseconds since 1970.
-pub(crate) fn now_ms() -> u64 {
+fn now_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }

@@ -42,6 +42,7 @@ pub(super) enum Next {
 pub(super) struct Follower {
     pattern: Text,
     options: WatchOptions,
+    has_absolute_expiry: bool,
     slot: Arc<Slot>,
     /// The first part of its tokens: the cluster.
     cluster: Text,
@@ -86,6 +87,7 @@ impl Follower {
     pub(super) fn new(
         pattern: Text,
         options: WatchOptions,
+        has_absolute_expiry: bool,
         slot: Arc<Slot>,
         cluster: Text,
         after: Option<Result<u64, ResyncReason>>,
@@ -101,7 +103,17 @@ impl Follower {
             Some(Ok(position)) => Stage::Following { position, is_behind: true, is_within_revision: false },
             Some(Err(reason)) => Stage::Lost(reason),
         };
-        Self { pattern, options, slot, cluster, stage, needs_token, has_spoken: false, progress: 0 }
+        Self {
+            pattern,
+            options,
+            has_absolute_expiry,
+            slot,
+            cluster,
+            stage,
+            needs_token,
+            has_spoken: false,
+            progress: 0,
+        }
     }
 
     /// The next frame, for a client that accepts frames of `frame_len_max` bytes.
@@ -138,6 +150,11 @@ impl Follower {
         Text::from(format!("{}-{revision}", self.cluster))
     }
 
+    /// The time from which `expires_in_ms` counts.
+    fn expiry_origin_ms(&self, gateway: &Gateway) -> u64 {
+        if self.has_absolute_expiry { 0 } else { gateway.0.node.local().now_ms }
+    }
+
     fn begin_transfer(&mut self, gateway: &Gateway, signal: &Arc<Signal>) -> Next {
         let Some(permit) = gateway.0.watches.begin_transfer(gateway, signal) else { return Next::Wait };
         let reader = &gateway.0.reader;
@@ -152,6 +169,7 @@ impl Follower {
 
     /// A page of the state, or its end.
     fn transfer(&mut self, gateway: &Gateway, frame_len_max: usize) -> Result<Next, ErrorReply> {
+        let origin_ms = self.expiry_origin_ms(gateway);
         let Stage::Transfer(transfer) = &mut self.stage else { return Ok(Next::Again) };
         if transfer.begun.elapsed() > TRANSFER_TIME_MAX {
             return Err(errors::quota_exceeded(format_args!(
@@ -161,7 +179,6 @@ impl Follower {
         }
         let pattern = Pattern::new(&self.pattern);
         let prefix = pattern.literal_prefix();
-        let now_ms = gateway.0.node.local().now_ms;
         let from = transfer.after.as_deref().map_or(Bound::Included(prefix), Bound::Excluded);
         let (mut keys, mut bytes) = (Vec::new(), PushFrame::OVERHEAD_BYTES);
         let (mut looked_at, mut last, mut is_end) = (0, None, true);
@@ -172,7 +189,7 @@ impl Follower {
             }
             if pattern.matches(entry.key()) {
                 let (created, modified) = transfer.view.revisions_of(entry);
-                let key = watched(entry, created, modified, self.options, now_ms);
+                let key = watched(entry, created, modified, self.options, origin_ms);
                 let len = key.encoded_len();
                 if len + PushFrame::OVERHEAD_BYTES > frame_len_max {
                     return Err(errors::answer_too_large(frame_len_max));
@@ -238,8 +255,8 @@ impl Follower {
             }
             return Ok(Ok(if batch.is_end { Next::Wait } else { Next::Again }));
         }
-        let now_ms = gateway.0.node.local().now_ms;
-        let change = |event: &Event| self.options.change(event, now_ms);
+        let origin_ms = self.expiry_origin_ms(gateway);
+        let change = |event: &Event| self.options.change(event, origin_ms);
         let changes: Vec<Change> = batch.events.iter().map(change).collect();
         let len = changes.iter().map(Change::encoded_len).sum::<usize>() + PushFrame::OVERHEAD_BYTES;
         if len > frame_len_max {
@@ -360,34 +377,34 @@ fn merged(events: &[Event]) -> Vec<Event> {
     events.iter().enumerate().filter_map(merge).collect()
 }
 
-fn watched(entry: &Entry, created: u64, modified: u64, options: WatchOptions, now_ms: u64) -> WatchedKey {
+fn watched(entry: &Entry, created: u64, modified: u64, options: WatchOptions, origin_ms: u64) -> WatchedKey {
     WatchedKey {
         key: Text::from(entry.key()),
         value: (!options.keys_only).then(|| entry.value_shared()),
         version: entry.version(),
         created,
         modified,
-        expires_in_ms: entry.expires_at_ms().map(|at| at.saturating_sub(now_ms)),
+        expires_in_ms: entry.expires_at_ms().map(|at| at.saturating_sub(origin_ms)),
         lease: entry.lease().map(NonZeroU64::get),
     }
 }
 
 /// What the client wants to know of a change.
 trait Selection {
-    fn change(&self, event: &Event, now_ms: u64) -> Change;
+    fn change(&self, event: &Event, origin_ms: u64) -> Change;
     /// The bytes that the change takes in a frame, at most.
     fn change_len(&self, event: &Event) -> usize;
 }
 
 impl Selection for WatchOptions {
-    fn change(&self, event: &Event, now_ms: u64) -> Change {
+    fn change(&self, event: &Event, origin_ms: u64) -> Change {
         let entry = event.current.as_ref();
         let previous = event.previous.as_ref().filter(|_| self.previous);
         Change {
             revision: event.revision,
             cause: event.cause,
             key: Text::from(event.key()),
-            entry: entry.map(|entry| watched(entry, event.created(), event.revision, *self, now_ms)),
+            entry: entry.map(|entry| watched(entry, event.created(), event.revision, *self, origin_ms)),
             previous: previous.map(Entry::value_shared),
         }
     }

@@ -17,7 +17,6 @@ use crate::lifecycle::Lifecycle;
 use crate::limits::{
     EVENT_STALL_MAX, LOGIN_CHECK_INTERVAL, WATCH_MESSAGE_BYTES_MAX, WATCH_MESSAGES_BUFFERED_MAX,
 };
-use crate::metrics_history::now_ms;
 
 /// The first part of a token has this many digits of the cluster's id.
 const CLUSTER_DIGITS: usize = 16;
@@ -118,19 +117,17 @@ fn command(request: WatchRequest) -> Result<Command> {
 }
 
 fn message(header: Option<ResponseHeader>, revision: u64, push: Push) -> WatchResponse {
-    let now_ms = now_ms();
     let of_kind =
         |kind: &str| WatchResponse { header, kind: kind.to_owned(), revision, ..Default::default() };
     match push {
-        Push::State(keys) => WatchResponse {
-            keys: keys.into_iter().map(|key| entry(key, now_ms)).collect(),
-            ..of_kind("state")
-        },
+        Push::State(keys) => {
+            WatchResponse { keys: keys.into_iter().map(entry).collect(), ..of_kind("state") }
+        }
         Push::Synced { token } => WatchResponse { token: token.into(), ..of_kind("synced") },
         Push::Changes { token, continued, changes } => WatchResponse {
             token: token.into(),
             continued,
-            changes: changes.into_iter().map(|one| change(one, now_ms)).collect(),
+            changes: changes.into_iter().map(change).collect(),
             ..of_kind("changes")
         },
         Push::Progress { token } => WatchResponse { token: token.into(), ..of_kind("progress") },
@@ -138,27 +135,28 @@ fn message(header: Option<ResponseHeader>, revision: u64, push: Push) -> WatchRe
     }
 }
 
-fn entry(key: WatchedKey, now_ms: u64) -> KeyEntry {
+fn entry(key: WatchedKey) -> KeyEntry {
     let value = key.value.unwrap_or_default();
     KeyEntry {
         key: key.key.into(),
         text: text_of(&value),
         value: value.into(),
         version: key.version,
-        expires_at_ms: key.expires_in_ms.map_or(0, |left_ms| now_ms.saturating_add(left_ms)),
+        // In watches of the control plane it counts from 1970.
+        expires_at_ms: key.expires_in_ms.unwrap_or(0),
         created_revision: key.created,
         modified_revision: key.modified,
         lease: key.lease.unwrap_or(0),
     }
 }
 
-fn change(change: Change, now_ms: u64) -> KeyChange {
+fn change(change: Change) -> KeyChange {
     let Change { revision, cause, key, entry: after, previous } = change;
     KeyChange {
         revision,
         cause: cause.name().to_owned(),
         key: key.into(),
-        entry: after.map(|key| entry(key, now_ms)),
+        entry: after.map(entry),
         previous_text: previous.as_deref().and_then(text_of),
         previous_value: previous.map(Into::into),
     }

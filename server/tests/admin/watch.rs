@@ -101,6 +101,27 @@ fn a_stream_has_the_keys_and_then_every_change() {
 }
 
 #[test]
+fn a_resumed_stream_tells_the_same_time_of_expiry() {
+    let server = Server::start(&[]).unwrap();
+    let at = admin_address(&server);
+    let authorization = log_in(&server, ADMIN);
+    assert_eq!(call(&server, "PUT", "/v1/keys/long", r#"{"text":"1","ttlMs":86400000}"#).0, 200);
+    let mut stream = events(at, "/v1/watch?pattern=*", &authorization, "");
+    let (_, found) = call(&server, "GET", "/v1/keys/long", "");
+    assert_eq!(message(&mut stream, "state")["keys"][0], found["entry"]);
+    message(&mut stream, "synced");
+    let token = stream.last_id().to_owned();
+    assert_eq!(call(&server, "PUT", "/v1/keys/short", r#"{"text":"1","ttlMs":100}"#).0, 200);
+    let created = message(&mut stream, "changes")["changes"][0].clone();
+    assert!(created["entry"]["expiresAtMs"].is_string(), "{created}");
+    wait::until("the key has expired", || {
+        (call(&server, "GET", "/v1/keys/short", "").0 == 404).then_some(())
+    });
+    let mut resumed = events(at, "/v1/watch?pattern=*", &authorization, &token);
+    assert_eq!(message(&mut resumed, "changes")["changes"][0], created);
+}
+
+#[test]
 fn a_stream_ends_with_the_right_to_it() {
     let server = Server::start(&[]).unwrap();
     let at = admin_address(&server);
