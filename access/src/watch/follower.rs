@@ -6,15 +6,14 @@
 use std::collections::HashMap;
 use std::num::NonZeroU64;
 use std::ops::Bound;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Weak};
 
 use vaylix_engine::glob::Pattern;
 use vaylix_engine::state::{Entry, Event, History, StateView};
 use vaylix_proto::watch::{Cause, Change, Push, PushFrame, ResyncReason, WatchOptions, WatchedKey};
 use vaylix_proto::{ErrorReply, Text};
 
-use super::hub::{Signal, Slot, TransferPermit};
+use super::hub::{Signal, Slot, TRANSFER_TIME_MAX, TransferPermit};
 use crate::errors;
 use crate::gateway::Gateway;
 
@@ -25,9 +24,6 @@ const FRAME_BYTES: usize = 64 * 1024;
 const EVENTS_AT_ONCE: usize = 256;
 const EVENTS_PER_TURN: usize = 4096;
 const KEYS_PER_TURN: usize = 2048;
-
-/// How long a client may take to read the state. Writes copy what a held view shares.
-const TRANSFER_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// What a watch does next.
 pub(super) enum Next {
@@ -73,12 +69,12 @@ enum Stage {
 
 /// The state on its way to the client.
 struct Transfer {
-    view: StateView,
+    /// The hub frees it when the time to read it is over.
+    view: Weak<StateView>,
     /// The last key that was looked at.
     after: Option<Text>,
     /// The number of the first event after the state.
     position: u64,
-    begun: Instant,
     _permit: TransferPermit,
 }
 
@@ -161,7 +157,7 @@ impl Follower {
         // A batch is being applied.
         let Some(view) = reader.try_root() else { return Next::Again };
         if let Ok(position) = reader.history().position_after(view.revision()) {
-            let transfer = Transfer { view, after: None, position, begun: Instant::now(), _permit: permit };
+            let transfer = Transfer { view: permit.hold(view), after: None, position, _permit: permit };
             self.stage = Stage::Transfer(Box::new(transfer));
         }
         Next::Again
@@ -171,24 +167,24 @@ impl Follower {
     fn transfer(&mut self, gateway: &Gateway, frame_len_max: usize) -> Result<Next, ErrorReply> {
         let origin_ms = self.expiry_origin_ms(gateway);
         let Stage::Transfer(transfer) = &mut self.stage else { return Ok(Next::Again) };
-        if transfer.begun.elapsed() > TRANSFER_TIME_MAX {
+        let Some(view) = transfer.view.upgrade() else {
             return Err(errors::quota_exceeded(format_args!(
                 "a watch has {} seconds to read the state; watch fewer keys",
                 TRANSFER_TIME_MAX.as_secs()
             )));
-        }
+        };
         let pattern = Pattern::new(&self.pattern);
         let prefix = pattern.literal_prefix();
         let from = transfer.after.as_deref().map_or(Bound::Included(prefix), Bound::Excluded);
         let (mut keys, mut bytes) = (Vec::new(), PushFrame::OVERHEAD_BYTES);
         let (mut looked_at, mut last, mut is_end) = (0, None, true);
-        for entry in transfer.view.iter_from(from).take_while(|entry| entry.key().starts_with(prefix)) {
+        for entry in view.iter_from(from).take_while(|entry| entry.key().starts_with(prefix)) {
             if looked_at == KEYS_PER_TURN || bytes > FRAME_BYTES {
                 is_end = false;
                 break;
             }
             if pattern.matches(entry.key()) {
-                let (created, modified) = transfer.view.revisions_of(entry);
+                let (created, modified) = view.revisions_of(entry);
                 let key = watched(entry, created, modified, self.options, origin_ms);
                 let len = key.encoded_len();
                 if len + PushFrame::OVERHEAD_BYTES > frame_len_max {
@@ -213,7 +209,7 @@ impl Follower {
             transfer.after = last;
             return Ok(Next::Send(Push::State(keys), 0));
         }
-        let (revision, position) = (transfer.view.revision(), transfer.position);
+        let (revision, position) = (view.revision(), transfer.position);
         self.stage = Stage::Following { position, is_behind: true, is_within_revision: false };
         Ok(Next::Send(Push::Synced { token: self.token(revision) }, revision))
     }

@@ -7,15 +7,15 @@
 //! A watch that is idle has no work at all. Its slot holds the number of the first event that it has to look at.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use vaylix_engine::glob::Pattern;
-use vaylix_engine::state::History;
+use vaylix_engine::state::{History, StateView};
 use vaylix_proto::{ErrorReply, Text};
 
 use crate::counters::Metric;
@@ -50,6 +50,9 @@ const EVENTS_AT_ONCE: usize = 256;
 
 /// Watches that may hold a view of the whole state at once, because their clients still read it.
 const TRANSFERS_MAX: usize = 32;
+
+/// How long a client may take to read the state. Writes copy what a held view shares.
+pub(super) const TRANSFER_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// No event.
 const NONE: u64 = u64::MAX;
@@ -140,14 +143,16 @@ struct Registry {
 
 #[derive(Default)]
 struct Transfers {
-    running: usize,
+    last_id: u64,
+    /// When each began, and its view. The hub owns the views, because a watch does not run while its client does not read.
+    running: HashMap<u64, (Instant, Option<Arc<StateView>>)>,
     waiting: VecDeque<Arc<Signal>>,
 }
 
 impl Transfers {
     /// Wakes as many waiting clients as there is room for. Some may need it no more, so this is repeated.
     fn wake_waiting(&mut self) {
-        let free = TRANSFERS_MAX.saturating_sub(self.running).min(self.waiting.len());
+        let free = TRANSFERS_MAX.saturating_sub(self.running.len()).min(self.waiting.len());
         for next in self.waiting.drain(..free) {
             next.is_queued.store(false, Ordering::Release);
             next.set();
@@ -156,13 +161,25 @@ impl Transfers {
 }
 
 /// Allows a watch to hold a view of the whole state.
-pub(super) struct TransferPermit(Gateway);
+pub(super) struct TransferPermit {
+    gateway: Gateway,
+    id: u64,
+}
+
+impl TransferPermit {
+    /// Keeps the view until the permit is dropped or its time is over.
+    pub(super) fn hold(&self, view: StateView) -> Weak<StateView> {
+        let view = Arc::new(view);
+        if let Some((_, held)) = self.gateway.0.watches.transfers.lock().running.get_mut(&self.id) {
+            *held = Some(Arc::clone(&view));
+        }
+        Arc::downgrade(&view)
+    }
+}
 
 impl Drop for TransferPermit {
     fn drop(&mut self) {
-        let mut transfers = self.0.0.watches.transfers.lock();
-        transfers.running -= 1;
-        transfers.wake_waiting();
+        self.gateway.0.watches.end_transfers(|id, _| id == self.id);
     }
 }
 
@@ -253,14 +270,30 @@ impl Hub {
     /// Lets a watch hold a view of the state, or wakes its client when it may try again.
     pub(super) fn begin_transfer(&self, gateway: &Gateway, signal: &Arc<Signal>) -> Option<TransferPermit> {
         let mut transfers = self.transfers.lock();
-        if transfers.running < TRANSFERS_MAX {
-            transfers.running += 1;
-            return Some(TransferPermit(gateway.clone()));
+        if transfers.running.len() < TRANSFERS_MAX {
+            transfers.last_id += 1;
+            let id = transfers.last_id;
+            transfers.running.insert(id, (Instant::now(), None));
+            return Some(TransferPermit { gateway: gateway.clone(), id });
         }
         if !signal.is_queued.swap(true, Ordering::AcqRel) {
             transfers.waiting.push_back(Arc::clone(signal));
         }
         None
+    }
+
+    /// Takes views and permits from the watches whose time to read the state is over.
+    fn expire_transfers(&self, now: Instant) {
+        self.end_transfers(|_, begun| now.saturating_duration_since(begun) > TRANSFER_TIME_MAX);
+    }
+
+    fn end_transfers(&self, is_over: impl Fn(u64, Instant) -> bool) {
+        let mut transfers = self.transfers.lock();
+        let ended: Vec<_> = transfers.running.extract_if(|id, (begun, _)| is_over(*id, *begun)).collect();
+        transfers.wake_waiting();
+        // Freeing a view can take long.
+        drop(transfers);
+        drop(ended);
     }
 
     /// Marks the watches that new events matter to.
@@ -412,8 +445,8 @@ impl Gateway {
         if !is_tick {
             return;
         }
-        hub.transfers.lock().wake_waiting();
         let now = Instant::now();
+        hub.expire_transfers(now);
         let (kept, kept_bytes, _) = history.extent();
         checks.ends.push_back((now, end));
         // Events may have come since `end` was read.
@@ -466,5 +499,45 @@ impl Gateway {
         }
         let since = *leaderless_since.get_or_insert_with(Instant::now);
         (since.elapsed() >= LEADERLESS_MAX).then(errors::leaderless)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use vaylix_consensus::{Config, Node};
+    use vaylix_proto::watch::{Push, WatchOptions};
+    use vaylix_proto::{Command, Opcode};
+
+    use super::*;
+    use crate::admission::{Admission, SessionState};
+    use crate::request::tests::{call, settings};
+
+    #[tokio::test]
+    async fn a_client_that_stops_reading_the_state_loses_its_view_in_time() {
+        let dir = tempfile::tempdir().unwrap();
+        let node = Node::start(Config::new(dir.path())).await.unwrap();
+        let gateway = Gateway::open(node.clone(), settings(&node, dir.path())).await.unwrap();
+        let mut client = gateway.new_client(1, "127.0.0.1:1".parse().unwrap());
+        call(&gateway, &mut client, Command::Incr { key: "a".into() }).await.unwrap();
+        let watch = Command::Watch { pattern: "*".into(), after: None, options: WatchOptions::default() };
+        let context = client.context([1; 16], Some(Opcode::Watch), Instant::now()).unwrap();
+        let Admission::Run(admitted) = gateway.admit(&mut client, SessionState::default(), watch, context)
+        else {
+            panic!("the watch was refused")
+        };
+        let mut watches = gateway.watches(&client);
+        watches.execute(admitted).await.complete().unwrap();
+        assert!(matches!(watches.next_frame(1 << 20).await.content, Ok(Push::State(_))));
+
+        let hub = &gateway.0.watches;
+        let (begun, view) = hub.transfers.lock().running.values().next().cloned().unwrap();
+        let view = Arc::downgrade(&view.unwrap());
+        hub.expire_transfers(begun + TRANSFER_TIME_MAX);
+        assert!(view.upgrade().is_some(), "the client has the whole time");
+        hub.expire_transfers(begun + TRANSFER_TIME_MAX + CHECK_EVERY);
+        assert!(view.upgrade().is_none(), "the view is freed although the watch has not run");
+        assert!(hub.transfers.lock().running.is_empty(), "another watch can have the permit");
+        assert_eq!(watches.next_frame(1 << 20).await.content.unwrap_err().code, "SRV-013");
+        gateway.close().await;
     }
 }
