@@ -80,11 +80,6 @@ impl AuthorizedRequest {
     pub fn refuse(self, refusal: ErrorReply) -> AuditedResponse {
         self.context.refuse(refusal)
     }
-
-    /// Ends a dry run: the command was authorized, but is not executed. The audit event says so.
-    pub fn finish_dry_run(self) {
-        self.context.finish_dry_run();
-    }
 }
 
 impl fmt::Debug for AuthorizedRequest {

@@ -14,7 +14,7 @@ impl AuditDetails {
     /// The audit details of `command`; none if it is not always audited.
     pub(crate) fn of(command: &Command) -> Option<Self> {
         use Command as C;
-        let text = Text::from_static;
+
         Some(match command {
             C::Auth { user, .. } => Self::new("auth", &[("username", user)]),
             C::CreateUser { user, .. } => Self::new("rbac_create_user", &[("target_user", user)]),
@@ -38,8 +38,8 @@ impl AuditDetails {
                 "rbac_revoke_permission",
                 &[("pattern", pattern), ("permission", permission), ("role", role)],
             ),
-            C::MaintenanceOn => Self::new("maintenance_mode", &[("enabled", &text("true"))]),
-            C::MaintenanceOff => Self::new("maintenance_mode", &[("enabled", &text("false"))]),
+            C::MaintenanceOn => Self::new("maintenance_mode", &[("enabled", "true")]),
+            C::MaintenanceOff => Self::new("maintenance_mode", &[("enabled", "false")]),
             C::Clear => Self::new("clear", &[]),
             C::DelRange { pattern, .. } => Self::new("delete_range", &[("pattern", pattern)]),
             C::Txn { .. } => return command.steps().find_map(Self::of),
@@ -52,14 +52,14 @@ impl AuditDetails {
             }
             C::ClusterRemove { node } => Self::new("cluster_remove", &[("node_id", node)]),
             C::PromoteFollower => Self::new("replication_promote", &[]),
-            C::PauseReplication => Self::new("replication_pause", &[("paused", &text("true"))]),
-            C::ResumeReplication => Self::new("replication_pause", &[("paused", &text("false"))]),
+            C::PauseReplication => Self::new("replication_pause", &[("paused", "true")]),
+            C::ResumeReplication => Self::new("replication_pause", &[("paused", "false")]),
             _ => return None,
         })
     }
 
-    pub(crate) fn new(event_type: &'static str, details: &[(&'static str, &Text)]) -> Self {
-        let details = details.iter().map(|(name, value)| (*name, (*value).clone())).collect();
+    pub(crate) fn new(event_type: &'static str, details: &[(&'static str, &str)]) -> Self {
+        let details = details.iter().map(|(name, value)| (*name, Text::from(*value))).collect();
         Self { event_type, details }
     }
 }

@@ -1,14 +1,13 @@
 //! The first step of a request: which user sends it.
 
 use std::net::SocketAddr;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 use vaylix_consensus::{BoxFuture, Consistency};
 use vaylix_proto::request::RequestId;
-use vaylix_proto::{ErrorReply, Opcode, Reply, Text};
+use vaylix_proto::{ErrorReply, Opcode, Reply};
 
 use crate::admission::Login;
 use crate::audit_details::AuditDetails;
@@ -19,7 +18,7 @@ use crate::identity::Identity;
 use crate::limits::LOGIN_CONFIRMATION_TIMEOUT;
 use crate::lockout::Failures;
 use crate::password::Hasher;
-use crate::request::{AuditedResponse, ClientContext};
+use crate::request::{AuditOperation, AuditedResponse, ClientContext};
 use crate::secret::Secret;
 use crate::settings::{Administrator, are_default_credentials};
 use crate::token::Tokens;
@@ -90,17 +89,8 @@ impl Gateway {
                 client.set_identity(identity.ok());
                 return Ok(client);
             }
-            let context = client.wait_for_context(request, Some(Opcode::Auth), Instant::now()).await;
-            let mut context = match context {
-                ControlFlow::Continue(context) => context,
-                ControlFlow::Break(answer) => return Err(into_refusal(answer)),
-            };
-            let text = |text: &str| Text::from(text);
-            let details = [
-                ("certificate", &text(fingerprint)),
-                ("method", &text("certificate")),
-                ("username", &text(user)),
-            ];
+            let mut context = client.reserve(request, AuditOperation::Command(Opcode::Auth), None).await?;
+            let details = [("certificate", fingerprint), ("method", "certificate"), ("username", user)];
             context.set_audit_details(Some(AuditDetails::new("auth", &details)));
             match identity {
                 Ok(identity) => {
@@ -112,7 +102,7 @@ impl Gateway {
                 Err(refusal) => {
                     self.0.recorder.counters.increment(Metric::LoginsFailed);
                     tracing::warn!(peer = %peer.ip(), "login by certificate failed");
-                    Err(into_refusal(context.refuse(refusal)))
+                    Ok(context.conclude(Err(refusal))?)
                 }
             }
         })
@@ -139,12 +129,6 @@ impl Gateway {
                 Err(refusal) => context.refuse(refusal),
             }
         })
-    }
-
-    /// How long logins of this user from this address are refused, if they are (`SRV-031`).
-    #[must_use]
-    pub fn locked_for(&self, user: &str, peer: SocketAddr) -> Option<std::time::Duration> {
-        self.0.auth.failures.locked_for(user, peer.ip(), Instant::now())
     }
 
     async fn authenticate(
@@ -213,13 +197,5 @@ impl Gateway {
                 Err(errors::login_failed())
             }
         }
-    }
-}
-
-/// The error in an answer that refuses.
-fn into_refusal(answer: AuditedResponse) -> ErrorReply {
-    match answer.complete() {
-        Err(refusal) => refusal,
-        Ok(_) => errors::closed(),
     }
 }

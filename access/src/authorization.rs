@@ -7,9 +7,9 @@ use parking_lot::Mutex;
 use vaylix_engine::state::StateView;
 use vaylix_proto::permission::Permission;
 use vaylix_proto::table::{Class, InTransaction, Needs};
-use vaylix_proto::{Code, Command, ErrorReply, Reply, Text};
+use vaylix_proto::{Code, Command, ErrorReply, OperationKind, Reply, Text};
 
-use crate::admin_operation::{AdminOperation, AuthorizedOperation, SessionChoice};
+use crate::admin_operation::Operation;
 use crate::admission::{
     Admission, AuthorizedCommand, AuthorizedRequest, DeferredCommand, ExecutionKind, Login, SessionState,
     Transaction,
@@ -22,7 +22,8 @@ use crate::grant::EVERYWHERE;
 use crate::identity::Identity;
 use crate::policy::Policy;
 use crate::record::{self, MAINTENANCE_KEY};
-use crate::request::{AuditedResponse, ClientContext, RequestContext};
+use crate::request::{AuditOperation, ClientContext, RequestContext};
+use crate::session::SessionChoice;
 use crate::size_limits;
 
 /// The access rules that this node has applied.
@@ -44,31 +45,13 @@ impl Gateway {
         client: &mut ClientContext,
         session: SessionState,
         command: Command,
-        context: RequestContext,
-    ) -> Admission {
-        match self.authorize(client, session, command, context) {
-            Ok(admission) => admission,
-            Err(refused) => {
-                let RefusedRequest { context, refusal } = *refused;
-                let is_expired = refusal.known_code() == Some(Code::TransactionExpired);
-                let answer = context.refuse(refusal);
-                if is_expired { Admission::Expired(answer) } else { Admission::Refused(answer) }
-            }
-        }
-    }
-
-    fn authorize(
-        &self,
-        client: &mut ClientContext,
-        session: SessionState,
-        command: Command,
         mut context: RequestContext,
-    ) -> Result<Admission, Box<RefusedRequest>> {
+    ) -> Admission {
         macro_rules! check {
             ($decision:expr) => {
                 match $decision {
                     Ok(decided) => decided,
-                    Err(refusal) => return Err(Box::new(RefusedRequest { context, refusal })),
+                    Err(refusal) => return refuse(context, refusal),
                 }
             };
         }
@@ -78,7 +61,7 @@ impl Gateway {
         client.apply_revocation();
         let command = match command {
             Command::Auth { user, password } => {
-                return Ok(Admission::Login(Login { user, password, context, is_awaited: false }));
+                return Admission::Login(Login { user, password, context, is_awaited: false });
             }
             other => other,
         };
@@ -86,7 +69,7 @@ impl Gateway {
         let revision = policy.revision();
         if client.identity().is_some_and(|identity| identity.revision() != revision) {
             if session.writes_in_flight {
-                return Ok(Admission::AfterWrites(DeferredCommand { command, context }));
+                return Admission::AfterWrites(DeferredCommand { command, context });
             }
             client.renew(&policy);
         }
@@ -96,39 +79,42 @@ impl Gateway {
         let rules = command.rules();
         if identity.is_none() && rules.needs != Needs::Nothing {
             self.0.recorder.counters.increment(Metric::LoginsFailed);
-            check!(Err(errors::login_required()));
+            return refuse(context, errors::login_required());
         }
         let queued = check!(self.check_transaction_time(session.transaction));
         if in_maintenance && !rules.in_maintenance {
-            check!(Err(errors::in_maintenance()));
+            return refuse(context, errors::in_maintenance());
         }
         // DISCARD of an open transaction writes nothing: it needs no leader.
         let is_discarding = queued.is_some() && command == Command::Discard;
         if rules.leader_only && !is_discarding && !self.0.node.is_leader() {
-            check!(Err(errors::not_leader(self.0.node.leader().as_ref())));
+            return refuse(context, errors::not_leader(self.0.node.leader().as_ref()));
         }
         if self.0.node.is_quarantined() && !is_discarding && !rules.is_stateless {
-            check!(Err(errors::quarantined()));
+            return refuse(context, errors::quarantined());
         }
         match (&command, queued) {
             (Command::Multi, None) => {
-                return Ok(Admission::Begin(context.answer_without_timing(Ok(Reply::Ok))));
+                return Admission::Begin(context.answer_without_timing(Ok(Reply::Ok)));
             }
-            (Command::Multi, Some(_)) => check!(Err(errors::transaction_active())),
-            (Command::Exec | Command::Discard, None) => check!(Err(errors::no_transaction())),
-            (Command::Exec, Some(_)) => return Ok(Admission::Commit(context)),
+            (Command::Multi, Some(_)) => return refuse(context, errors::transaction_active()),
+            (Command::Exec | Command::Discard, None) => return refuse(context, errors::no_transaction()),
+            (Command::Exec, Some(_)) => return Admission::Commit(context),
             (Command::Discard, Some(_)) => {
-                return Ok(Admission::Discard(context.answer_without_timing(Ok(Reply::Ok))));
+                return Admission::Discard(context.answer_without_timing(Ok(Reply::Ok)));
             }
             // MULTI counts as one of the commands.
             (_, Some(queued)) if queued + 1 >= self.limits().transaction_commands_max => {
-                check!(Err(errors::quota_exceeded(format_args!(
-                    "a transaction has at most {} commands with its MULTI (--max-transaction-queue-len)",
-                    self.limits().transaction_commands_max
-                ))));
+                return refuse(
+                    context,
+                    errors::quota_exceeded(format_args!(
+                        "a transaction has at most {} commands with its MULTI (--max-transaction-queue-len)",
+                        self.limits().transaction_commands_max
+                    )),
+                );
             }
             (_, Some(_)) if rules.in_transaction == InTransaction::Refused => {
-                check!(Err(errors::not_in_transaction()));
+                return refuse(context, errors::not_in_transaction());
             }
             _ => {}
         }
@@ -155,7 +141,7 @@ impl Gateway {
             answer_bytes_max: self.0.server_info.frame_len_max,
         };
         let admitted = AuthorizedRequest { authorized, context };
-        Ok(if queued.is_some() { Admission::Queue(admitted) } else { Admission::Run(admitted) })
+        if queued.is_some() { Admission::Queue(admitted) } else { Admission::Run(admitted) }
     }
 
     /// The number of commands in an open transaction that has not expired.
@@ -223,35 +209,10 @@ impl Gateway {
     /// # Errors
     /// `SRV-007` without a login, `SRV-033` in maintenance mode, `SRV-037` where only the leader can execute it,
     /// `SRV-017` without the permission, `SRV-101` for uploads above the memory limit.
-    pub fn admit_operation(
+    pub(crate) fn check_operation(
         &self,
         client: &mut ClientContext,
-        operation: AdminOperation,
-        mut context: RequestContext,
-    ) -> Result<AuthorizedOperation, Box<AuditedResponse>> {
-        context.set_audit_details(operation.audit_details());
-        match self.check_operation(client, &operation) {
-            Ok(()) => Ok(AuthorizedOperation { operation, context }),
-            Err(refusal) => Err(Box::new(context.refuse(refusal))),
-        }
-    }
-
-    /// Checks that the permission for an operation still holds, for work that continues after its request was answered.
-    ///
-    /// # Errors
-    /// As [`admit_operation`](Self::admit_operation).
-    pub fn check_right(
-        &self,
-        client: &mut ClientContext,
-        operation: &AdminOperation,
-    ) -> Result<(), ErrorReply> {
-        self.check_operation(client, operation)
-    }
-
-    fn check_operation(
-        &self,
-        client: &mut ClientContext,
-        operation: &AdminOperation,
+        operation: &Operation,
     ) -> Result<(), ErrorReply> {
         let policy = self.policy()?;
         client.renew(&policy);
@@ -259,29 +220,28 @@ impl Gateway {
             self.counters().increment(Metric::LoginsFailed);
             return Err(errors::login_required());
         };
-        let rules = operation.rules();
+        let rules = operation.rules;
         if policy.in_maintenance() && !rules.in_maintenance {
             return Err(errors::in_maintenance());
         }
         if rules.leader_only && !self.0.node.is_leader() {
             return Err(errors::not_leader(self.0.node.leader().as_ref()));
         }
-        let needs = match operation {
+        let needs = match &operation.sessions {
             // As for every other change that touches administrators.
-            AdminOperation::EndSessions { who: choice } if self.touches_administrators(choice, &policy) => {
+            Some(choice) if self.touches_administrators(choice, &policy) => {
                 Needs::Everywhere(Permission::Admin)
             }
             _ => rules.needs,
         };
-        let pattern = match operation {
-            AdminOperation::ListKeys(choice) => choice.pattern(),
-            _ => None,
-        };
-        if !is_covered(needs, identity, std::iter::empty(), pattern.as_ref()) {
+
+        if !is_covered(needs, identity, std::iter::empty(), operation.pattern.as_ref()) {
             return Err(errors::denied());
         }
         // A backup is uploaded to be restored.
-        if matches!(operation, AdminOperation::WriteBackup { .. }) && self.0.memory.is_full() {
+        if operation.audited_as == AuditOperation::Admin(OperationKind::WriteBackup)
+            && self.0.memory.is_full()
+        {
             return Err(errors::memory_full());
         }
         Ok(())
@@ -299,10 +259,12 @@ impl Gateway {
     }
 }
 
-/// A request that is refused.
-struct RefusedRequest {
-    context: RequestContext,
-    refusal: ErrorReply,
+/// Answers with a refusal.
+#[cold]
+fn refuse(context: RequestContext, refusal: ErrorReply) -> Admission {
+    let is_expired = refusal.known_code() == Some(Code::TransactionExpired);
+    let answer = context.refuse(refusal);
+    if is_expired { Admission::Expired(answer) } else { Admission::Refused(answer) }
 }
 
 fn records(root: &StateView) -> impl Iterator<Item = (&str, &[u8])> {

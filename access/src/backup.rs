@@ -6,14 +6,14 @@
 use std::io::{self, ErrorKind, Write};
 use std::sync::atomic::Ordering;
 
-use vaylix_consensus::{Payload, Proposal, ProposeError, SnapshotError, View};
+use vaylix_consensus::{Payload, ProposeError, SnapshotError, View};
 use vaylix_engine::dump::{self, Checked, Document, DumpError, Purpose};
 use vaylix_proto::{Code, ErrorReply, Reply, Text};
 
 use crate::admission::AuthorizedCommand;
 use crate::entries::Entries;
 use crate::errors;
-use crate::execute::proposal_error;
+use crate::execute::{plain_proposal, proposal_error};
 use crate::gateway::Gateway;
 use crate::limits::ADMISSIONS_MAX;
 
@@ -71,14 +71,7 @@ impl Gateway {
         let document = document.map_err(|error| dump_error(&error, Purpose::Restore))?;
         for _ in 0..ADMISSIONS_MAX {
             let payload = Payload::Restore(document.clone().into_entries(self.0.node.local().now_ms));
-            let proposal = Proposal {
-                write: None,
-                span: tracing::Span::none(),
-                caller: authorized.caller,
-                access_revision: authorized.revision,
-                payload,
-            };
-            match self.0.node.propose(proposal).await {
+            match self.0.node.propose(plain_proposal(authorized.caller, authorized.revision, payload)).await {
                 Err(ProposeError::Stale) => self.reauthorize(&mut authorized)?,
                 answer => return answer.map_err(proposal_error),
             }

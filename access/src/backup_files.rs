@@ -4,6 +4,7 @@
 //! that stops does not wait for a large backup. Only a few entries of a file are in memory at a time, however large it
 //! is; those of a restore are staged in the node until it has all of them.
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -14,21 +15,29 @@ use vaylix_consensus::{ProposeError, RestoreSession, View};
 use vaylix_engine::backups::{BackupDir, BackupError, BackupReader, ContinueCheck};
 use vaylix_engine::dump::{Checked, Purpose, Summary};
 use vaylix_engine::op::RestoreEntry;
-use vaylix_proto::{ErrorReply, Reply, Text};
+use vaylix_proto::{Command, ErrorReply, Reply, Text};
 
 use crate::admission::AuthorizedCommand;
-use crate::backup::{document_error, verification_reply};
-use crate::concurrency_limit::ConcurrencyLimit;
+use crate::backup::document_error;
+use crate::caller::{CallError, ErrorDetail};
 use crate::errors;
 use crate::execute::proposal_error;
 use crate::gateway::Gateway;
 use crate::limits::ADMISSIONS_MAX;
 
-/// Throttling of work that no other request waits for.
-const MAX_THROTTLE: f64 = 1.0;
-
-/// Throttling of work that other requests wait for: none.
-const NO_THROTTLE: f64 = 0.0;
+/// The kinds of work on backup files.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FileWork {
+    /// Writing, verifying, listing or removing.
+    Local,
+    /// A transfer to or from a client, which may be slow. Transfers have a concurrency limit of their own, so that other
+    /// work does not wait for them.
+    Transfer,
+    /// The check before a restore.
+    RestoreCheck,
+    /// Reading the entries of a restore. Other requests wait for it, so it is not throttled.
+    Restore,
+}
 
 /// Parts of a restore that are read before the log has taken the previous ones.
 const PARTS_AHEAD_MAX: usize = 1;
@@ -52,70 +61,28 @@ impl Gateway {
         }
     }
 
-    /// BACKUP TO: the whole keyspace as a document, and its manifest, in the backup directory.
-    pub(crate) async fn backup_to(&self, path: &Text, linearizable: bool) -> Result<Reply, ErrorReply> {
-        self.write_backup(path, linearizable).await?;
-        Ok(Reply::Ok)
-    }
-
     /// Writes a backup, and returns what it contains.
     pub(crate) async fn write_backup(&self, path: &Text, linearizable: bool) -> Result<Summary, ErrorReply> {
         let View { reader, now_ms } = self.view(linearizable).await?;
-        let (path, given_path) = (path.clone(), path);
-        let write = move |dir: &BackupDir, should_continue: ContinueCheck<'_>| {
-            dir.write(&path, &reader.root(), now_ms, should_continue)
-        };
-        let summary = self.with_files(given_path, Purpose::Verify, MAX_THROTTLE, write).await?;
+        let write = self.with_file(path, FileWork::Local, move |dir, path, should_continue| {
+            dir.write(path, &reader.root(), now_ms, should_continue)
+        });
+        let summary = write.await?;
         self.0.last_backup_ms.fetch_max(now_ms, Ordering::Relaxed);
         Ok(summary)
     }
 
-    /// Reads a backup, and returns what it contains.
-    pub(crate) async fn check_backup(&self, path: &Text, purpose: Purpose) -> Result<Checked, ErrorReply> {
-        Ok(self.open_checked(path, purpose).await?.1)
-    }
-
-    /// Transfers a backup to or from a client, which may be slow. Transfers have a concurrency limit of their own, so
-    /// that work on local files does not wait for them.
-    pub(crate) async fn with_transfer<T: Send + 'static>(
-        &self,
-        path: &Text,
-        work: impl FnOnce(&BackupDir, ContinueCheck<'_>) -> Result<T, BackupError> + Send + 'static,
-    ) -> Result<T, ErrorReply> {
-        self.run_limited(&self.0.work.transfers, path, Purpose::Verify, MAX_THROTTLE, work).await
-    }
-
-    /// Runs `work` on the backup directory, within the concurrency limit.
-    pub(crate) async fn with_backups<T: Send + 'static>(
-        &self,
-        path: &Text,
-        purpose: Purpose,
-        work: impl FnOnce(&BackupDir, ContinueCheck<'_>) -> Result<T, BackupError> + Send + 'static,
-    ) -> Result<T, ErrorReply> {
-        self.with_files(path, purpose, MAX_THROTTLE, work).await
-    }
-
-    /// BACKUP VERIFY FROM: what the document holds, if it is the one that its manifest describes.
-    pub(crate) async fn verify_backup_from(&self, path: &Text) -> Result<Reply, ErrorReply> {
-        let (_, checked) = self.open_checked(path, Purpose::Verify).await?;
-        Ok(verification_reply(&checked))
-    }
-
-    /// RESTORE CHECK FROM: how many entries RESTORE FROM would restore.
-    pub(crate) async fn check_restore_from(&self, path: &Text) -> Result<Reply, ErrorReply> {
-        let (_, checked) = self.open_checked(path, Purpose::Restore).await?;
-        self.check_memory_for_restore(checked.summary.byte_len).await?;
-        Ok(Reply::Count(checked.live_count))
-    }
-
-    /// RESTORE FROM: the document's entries replace all keys in one step.
+    /// RESTORE FROM: the document's entries replace all keys in one step. RESTORE CHECK FROM: how many they would be.
     pub(crate) async fn restore_from(
         &self,
         mut authorized: AuthorizedCommand,
         path: &Text,
-    ) -> Result<Reply, ErrorReply> {
+    ) -> Result<Reply, CallError> {
         let (backup, checked) = self.open_checked(path, Purpose::Restore).await?;
         self.check_memory_for_restore(checked.summary.byte_len).await?;
+        if !matches!(authorized.command, Command::Restore(_)) {
+            return Ok(Reply::Count(checked.live_count));
+        }
         let mut restore = self.0.node.begin_restore().await;
         let restored = match self.stage_entries(&mut restore, path, backup, checked).await {
             Ok(()) => self.commit_restore(&restore, &mut authorized).await,
@@ -126,7 +93,7 @@ impl Gateway {
         {
             tracing::debug!(%error, "failed restore: prepared data is freed later");
         }
-        restored
+        Ok(restored?)
     }
 
     /// Stages the entries of the document in the node, and verifies that they are those that were checked.
@@ -138,7 +105,7 @@ impl Gateway {
         checked: Checked,
     ) -> Result<(), ErrorReply> {
         let (parts, mut received) = mpsc::channel(PARTS_AHEAD_MAX);
-        let read = self.with_files(path, Purpose::Restore, NO_THROTTLE, move |_, should_continue| {
+        let read = self.with_file(path, FileWork::Restore, move |_, _, should_continue| {
             let mut chunker = EntryChunker { parts, part: Vec::new(), bytes: 0 };
             let is_complete = backup.entries(&checked, should_continue, |entry| chunker.add(entry))?;
             if is_complete && chunker.finish() { Ok(()) } else { Err(BackupError::Stopped) }
@@ -155,7 +122,7 @@ impl Gateway {
         };
         let (read, fed) = tokio::join!(read, feed);
         fed.map_err(proposal_error)?;
-        read
+        Ok(read?)
     }
 
     async fn commit_restore(
@@ -173,51 +140,45 @@ impl Gateway {
     }
 
     /// Opens a backup and checks all of it.
-    async fn open_checked(
+    pub(crate) async fn open_checked(
         &self,
         path: &Text,
         purpose: Purpose,
-    ) -> Result<(BackupReader, Checked), ErrorReply> {
-        let (given_path, path, now_ms) = (path, path.clone(), self.0.node.local().now_ms);
-        self.with_files(given_path, purpose, MAX_THROTTLE, move |dir, should_continue| {
-            let backup = dir.open(&path)?;
+    ) -> Result<(BackupReader, Checked), CallError> {
+        let now_ms = self.0.node.local().now_ms;
+        let kind = if purpose == Purpose::Verify { FileWork::Local } else { FileWork::RestoreCheck };
+        self.with_file(path, kind, move |dir, path, should_continue| {
+            let backup = dir.open(path)?;
+            let checked = backup.check(now_ms, should_continue)?;
             if purpose == Purpose::Verify && !backup.has_manifest() {
-                backup.check(now_ms, should_continue)?;
                 return Err(BackupError::missing());
             }
-            let checked = backup.check(now_ms, should_continue)?;
             Ok((backup, checked))
         })
         .await
     }
 
     /// Runs `work` on a backup, within the concurrency limit. Errors contain the path as the client gave it.
-    async fn with_files<T: Send + 'static>(
+    pub(crate) async fn with_file<T: Send + 'static>(
         &self,
         path: &Text,
-        purpose: Purpose,
-        throttling: f64,
-        work: impl FnOnce(&BackupDir, ContinueCheck<'_>) -> Result<T, BackupError> + Send + 'static,
-    ) -> Result<T, ErrorReply> {
-        self.run_limited(&self.0.work.backup_files, path, purpose, throttling, work).await
-    }
-
-    async fn run_limited<T: Send + 'static>(
-        &self,
-        limit: &ConcurrencyLimit,
-        path: &Text,
-        purpose: Purpose,
-        throttling: f64,
-        work: impl FnOnce(&BackupDir, ContinueCheck<'_>) -> Result<T, BackupError> + Send + 'static,
-    ) -> Result<T, ErrorReply> {
+        kind: FileWork,
+        work: impl FnOnce(&BackupDir, &str, ContinueCheck<'_>) -> Result<T, BackupError> + Send + 'static,
+    ) -> Result<T, CallError> {
+        let (limit, purpose) = match kind {
+            FileWork::Local => (&self.0.work.backup_files, Purpose::Verify),
+            FileWork::Transfer => (&self.0.work.transfers, Purpose::Verify),
+            FileWork::RestoreCheck | FileWork::Restore => (&self.0.work.backup_files, Purpose::Restore),
+        };
+        let throttling = if kind == FileWork::Restore { 0.0 } else { 1.0 };
         let cancel_on_drop = CancelOnDrop::default();
-        let (dir, stop) = (self.0.backups.clone(), Arc::clone(&cancel_on_drop.0));
+        let (dir, name, stop) = (self.0.backups.clone(), path.clone(), Arc::clone(&cancel_on_drop.0));
         let job = move |throttle: &Throttle| {
             let should_continue = || {
                 throttle.pause_if_busy(throttling);
                 !stop.load(Ordering::Relaxed)
             };
-            work(&dir, &should_continue)
+            work(&dir, &name, &should_continue)
         };
         let done = limit.spawn("backup", job).await?;
         done.map_err(|error| {
@@ -227,7 +188,9 @@ impl Gateway {
                 }
                 _ => error.message(purpose),
             };
-            document_error(error.code(purpose), message)
+            let is_missing = matches!(&error, BackupError::Io(error) if error.kind() == ErrorKind::NotFound);
+            let detail = is_missing.then_some(ErrorDetail::MissingFile);
+            CallError { reply: document_error(error.code(purpose), message), detail }
         })
     }
 }

@@ -184,6 +184,8 @@ named! {
     no_such_role, RoleNotFound, "role not found: {}";
     /// A transaction outlived its limit, named in seconds.
     transaction_expired, TransactionExpired, "transaction expired after {} seconds";
+    /// The audit log cannot be read.
+    audit_unreadable, ServerFilesystemIoFailure, "filesystem I/O failed: the audit log cannot be read: {}";
     /// An access record cannot be written.
     record_unwritable, AuthStoreSerializationFailure, "auth store serialization failed: {}";
     /// An access record cannot be read.

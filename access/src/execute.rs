@@ -8,12 +8,14 @@ use tracing::Span;
 use vaylix_consensus::{
     BoxFuture, Committed, Consistency, NODE_ITSELF, Payload, Proposal, ProposeError, ReadError, View,
 };
+use vaylix_engine::dump::Purpose;
 use vaylix_engine::state::{ApplyError, Exceeded, ReadBudget, StateView};
 use vaylix_proto::permission::Permission;
 use vaylix_proto::{Code, Command, Dump, ErrorReply, NamedValue, Reply, ScanPage, Text, WriteId};
 
 use crate::admission::{AuthorizedCommand, AuthorizedRequest, ExecutionKind, Queued};
 use crate::audit_details::AuditDetails;
+use crate::backup::verification_reply;
 use crate::counters::Metric;
 use crate::errors;
 use crate::gateway::Gateway;
@@ -389,18 +391,17 @@ impl Gateway {
                 self.reauthorize(&mut authorized)?;
                 Ok(document)
             }
-            Command::BackupTo { path } => self.backup_to(path, authorized.linearizable).await,
-            Command::BackupVerify(Dump::Inline(document)) => self.verify_backup(document).await,
-            Command::BackupVerify(Dump::File(path)) => self.verify_backup_from(path).await,
-            Command::RestoreCheck(Dump::Inline(document)) => self.check_restore(document).await,
-            Command::RestoreCheck(Dump::File(path)) => self.check_restore_from(path).await,
-            Command::Restore(Dump::Inline(document)) => {
-                let document = document.clone();
-                self.restore(authorized, &document).await
+            Command::BackupTo { path } => {
+                self.write_backup(path, authorized.linearizable).await.map(|_| Reply::Ok)
             }
-            Command::Restore(Dump::File(path)) => {
-                let path = path.clone();
-                self.restore_from(authorized, &path).await
+            Command::BackupVerify(Dump::Inline(document)) => self.verify_backup(document).await,
+            Command::BackupVerify(Dump::File(path)) => {
+                Ok(verification_reply(&self.open_checked(path, Purpose::Verify).await?.1))
+            }
+            Command::RestoreCheck(Dump::Inline(document)) => self.check_restore(document).await,
+            Command::Restore(Dump::Inline(document)) => self.restore(authorized.clone(), document).await,
+            Command::Restore(Dump::File(path)) | Command::RestoreCheck(Dump::File(path)) => {
+                Ok(self.restore_from(authorized.clone(), path).await?)
             }
             Command::CreateUser { .. }
             | Command::AlterUserPassword { .. }
@@ -530,6 +531,11 @@ fn proposal(authorized: &AuthorizedCommand, span: Span) -> Proposal {
         },
         write: authorized.write,
     }
+}
+
+/// A proposal that is neither traced nor numbered by its client.
+pub(crate) fn plain_proposal(caller: u64, access_revision: u64, payload: Payload) -> Proposal {
+    Proposal { span: Span::none(), caller, access_revision, payload, write: None }
 }
 
 fn answer_write(context: RequestContext, outcome: Result<Committed, ErrorReply>) -> AuditedResponse {

@@ -11,8 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
-use tracing::Span;
-use vaylix_consensus::{BoxFuture, MemberRelease, NODE_ITSELF, Node, Payload, Proposal, ProposeError};
+use vaylix_consensus::{BoxFuture, MemberRelease, NODE_ITSELF, Node, Payload, ProposeError};
 use vaylix_engine::BackupDir;
 use vaylix_engine::state::Reader;
 use vaylix_proto::ErrorReply;
@@ -24,6 +23,7 @@ use crate::change::Edit;
 use crate::concurrency_limit::WorkLimits;
 use crate::counters::Counters;
 use crate::errors;
+use crate::execute::plain_proposal;
 use crate::identity::Identity;
 use crate::lockout::Failures;
 use crate::memory::Memory;
@@ -242,16 +242,6 @@ impl Gateway {
     pub(crate) async fn propose_edits(&self, revision: u64, edits: Vec<Edit>) -> Result<(), ProposeError> {
         let changes = edits.into_iter().map(Edit::into_change).collect();
         let payload = Payload::System { expect_revision: revision, changes };
-        self.0
-            .node
-            .propose(Proposal {
-                span: Span::none(),
-                caller: NODE_ITSELF,
-                access_revision: revision,
-                payload,
-                write: None,
-            })
-            .await
-            .map(drop)
+        self.0.node.propose(plain_proposal(NODE_ITSELF, revision, payload)).await.map(drop)
     }
 }

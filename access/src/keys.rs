@@ -1,18 +1,15 @@
 //! Keys with their metadata, for the control plane.
-//!
-//! Each of these functions takes an authorized request and answers it.
 
 use std::ops::Bound;
-use vaylix_consensus::BoxFuture;
 
-use bytes::Bytes;
 use vaylix_engine::glob::Pattern;
 use vaylix_engine::state::{KeyRecord, StateView};
 use vaylix_proto::permission::Permission;
-use vaylix_proto::{Command, ErrorReply, Reply, Text};
+use vaylix_proto::{Command, ErrorReply, OperationKind, Reply, Text};
 
-use crate::admin_operation::{AdminOperation, AuthorizedOperation};
+use crate::admin_operation::Operation;
 use crate::admission::AuthorizedRequest;
+use crate::caller::{Call, Caller};
 use crate::counters::Metric;
 use crate::errors;
 use crate::gateway::Gateway;
@@ -22,42 +19,6 @@ use crate::request::ClientContext;
 
 /// Bytes of keys and values at which a page is full, even if more were requested.
 const PAGE_BYTES_MAX: usize = 1 << 20;
-
-/// A key and its value.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyView {
-    /// The key.
-    pub key: Text,
-    /// Its value.
-    pub value: Bytes,
-    /// 1 for a new key, one more with each new value.
-    pub version: u64,
-    /// When it expires, in unix milliseconds; none for never.
-    pub expires_at_ms: Option<u64>,
-    /// The revisions at which it was created and last modified; 0 at feature level 0.
-    pub created: u64,
-    /// See `created`.
-    pub modified: u64,
-}
-
-/// A key in a list.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeySummary {
-    /// The key.
-    pub key: Text,
-    /// Length of its value, in bytes.
-    pub size_bytes: usize,
-    /// Its value, if the choice includes it.
-    pub value: Option<Bytes>,
-    /// 1 for a new key, one more with each new value.
-    pub version: u64,
-    /// When it expires, in unix milliseconds; none for never.
-    pub expires_at_ms: Option<u64>,
-    /// The revisions at which it was created and last modified; 0 at feature level 0.
-    pub created: u64,
-    /// See `created`.
-    pub modified: u64,
-}
 
 /// Selects keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -101,10 +62,10 @@ impl KeyChoice {
 }
 
 /// A page of keys, or their number.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Default)]
 pub struct KeyPage {
     /// In their order.
-    pub keys: Vec<KeySummary>,
+    pub keys: Vec<KeyRecord>,
     /// Whether there are more behind the last one.
     pub more: bool,
     /// The number of keys, for [`KeyOutput::Count`].
@@ -113,83 +74,46 @@ pub struct KeyPage {
     pub revision: u64,
 }
 
-impl Gateway {
-    /// Answers an admitted GET; none when there is no such key.
-    ///
-    /// # Errors
-    /// `SRV-016` for any other command, `SRV-036` or `SRV-037` when this node cannot guarantee the consistency of the
-    /// read, `SRV-005` while it stops.
-    pub fn key(&self, admitted: AuthorizedRequest) -> BoxFuture<'_, Result<Option<KeyView>, ErrorReply>> {
+impl Caller {
+    /// Executes GET; none when there is no such key.
+    pub fn key(&mut self, key: Text) -> Call<'_, Option<KeyRecord>> {
         Box::pin(async move {
-            let AuthorizedRequest { mut authorized, context } = admitted;
-            let mut found = match &authorized.command {
-                Command::Get { key } => self.find(key, authorized.linearizable).await,
-                _ => Err(errors::unsupported()),
-            };
-            if let Err(refusal) = self.reauthorize(&mut authorized) {
-                found = Err(refusal);
-            }
-            let result = match &found {
-                Ok(Some(_)) => Ok(Reply::Ok),
-                Ok(None) => Ok(Reply::NotFound),
-                Err(refusal) => Err(refusal.clone()),
-            };
-            context.answer(result).complete()?;
-            found
+            let command = Command::Get { key: key.clone() };
+            let AuthorizedRequest { mut authorized, context } = self.authorize(command).await?;
+            let found = self.gateway.find(&key, authorized.linearizable).await;
+            let found = self.gateway.reauthorize(&mut authorized).and(found);
+            let reply = if matches!(found, Ok(None)) { Reply::NotFound } else { Reply::Ok };
+            context.conclude_as(reply, found.map_err(Into::into))
         })
     }
 
-    async fn find(&self, key: &Text, linearizable: bool) -> Result<Option<KeyView>, ErrorReply> {
+    /// A page of keys. It starts after a key, not at a cursor, so its position is found at once even if keys were added or
+    /// removed since.
+    pub fn keys(&mut self, choice: KeyChoice) -> Call<'_, KeyPage> {
+        Box::pin(async move {
+            let operation =
+                Operation { pattern: choice.pattern(), ..Operation::new(OperationKind::ListKeys) };
+            let context = self.authorize_operation(&operation).await?;
+            let found = self.gateway.list(&self.client, choice).await;
+            // The state that the read waited for may have revoked its permission.
+            context.conclude(self.gateway.check_operation(&mut self.client, &operation).and(found))
+        })
+    }
+}
+
+impl Gateway {
+    async fn find(&self, key: &Text, linearizable: bool) -> Result<Option<KeyRecord>, ErrorReply> {
         let (view, metric) = match self.view_now(linearizable) {
             Some(view) => (view, Metric::FastReads),
             None => (self.view(linearizable).await?, Metric::SlowReads),
         };
         self.0.recorder.counters.increment(metric);
-        let record = view.reader.record(key, view.now_ms);
-        Ok(record.map(|KeyRecord { entry, created, modified }| KeyView {
-            key: key.clone(),
-            value: entry.value_shared(),
-            version: entry.version(),
-            expires_at_ms: entry.expires_at_ms(),
-            created,
-            modified,
-        }))
+        Ok(view.reader.record(key, view.now_ms))
     }
 
-    /// Answers an admitted [`AdminOperation::ListKeys`] with a page of keys. The page starts after a key, not at a cursor,
-    /// so its position is found at once even if keys were added or removed since.
-    ///
-    /// # Errors
-    /// `SRV-016` for any other operation, otherwise as [`Gateway::key`].
-    pub fn keys<'a>(
-        &'a self,
-        client: &'a mut ClientContext,
-        admitted: AuthorizedOperation,
-    ) -> BoxFuture<'a, Result<KeyPage, ErrorReply>> {
-        Box::pin(async move {
-            let AuthorizedOperation { operation, context } = admitted;
-            let mut found = match (&operation, client.identity()) {
-                (AdminOperation::ListKeys(choice), Some(identity)) => {
-                    let linearizable = client.has_linearizable_reads();
-                    self.scan_filtered(identity.clone(), choice.clone(), linearizable).await
-                }
-                _ => Err(errors::unsupported()),
-            };
-            // The state that the read waited for may have revoked its permission.
-            if let Err(refusal) = self.check_right(client, &operation) {
-                found = Err(refusal);
-            }
-            context.conclude(found)
-        })
-    }
-
-    async fn scan_filtered(
-        &self,
-        identity: Identity,
-        choice: KeyChoice,
-        linearizable: bool,
-    ) -> Result<KeyPage, ErrorReply> {
-        let view = self.view(linearizable).await?;
+    async fn list(&self, client: &ClientContext, choice: KeyChoice) -> Result<KeyPage, ErrorReply> {
+        let identity = client.identity().cloned().ok_or_else(errors::login_required)?;
+        let view = self.view(client.has_linearizable_reads()).await?;
         // How many keys it examines is not known beforehand.
         self.0.work.long_reads.run(move || page(&view.reader.root(), &identity, &choice, view.now_ms)).await
     }
@@ -208,7 +132,7 @@ fn page(root: &StateView, identity: &Identity, choice: &KeyChoice, now_ms: u64) 
     let wanted = root.iter_from(from).take_while(|entry| entry.key().starts_with(prefix)).filter(|entry| {
         let key = entry.key();
         let is_chosen = entry.is_live(now_ms) && key.starts_with(&*choice.prefix) && glob.matches(key);
-        // A grant covers the SCAN already, so this drops nothing unless that check were wrong.
+        // A grant covers the pattern already, so this drops nothing unless that check were wrong.
         is_chosen && identity.rights().allow_key(Permission::Read.into(), key)
     });
     let mut page = KeyPage { revision: root.revision(), ..KeyPage::default() };
@@ -221,30 +145,16 @@ fn page(root: &StateView, identity: &Identity, choice: &KeyChoice, now_ms: u64) 
     };
     let mut bytes: usize = 0;
     for entry in wanted {
-        let summary = summary(root.record(entry), value_bytes_max);
-        bytes += summary.key.len() + summary.value.as_ref().map_or(0, Bytes::len);
+        let len = entry.value().len();
+        bytes += entry.key().len() + if value_bytes_max.is_some_and(|max| len <= max) { len } else { 0 };
         // The first key always has a place, or the pages would not go on.
         if page.keys.len() >= count_max || (bytes > PAGE_BYTES_MAX && !page.keys.is_empty()) {
             page.more = true;
             break;
         }
-        page.keys.push(summary);
+        page.keys.push(root.record(entry));
     }
     page
-}
-
-fn summary(record: KeyRecord, value_bytes_max: Option<usize>) -> KeySummary {
-    let KeyRecord { entry, created, modified } = record;
-    let size_bytes = entry.value().len();
-    KeySummary {
-        key: entry.key().into(),
-        size_bytes,
-        value: value_bytes_max.filter(|max| size_bytes <= *max).map(|_| entry.value_shared()),
-        version: entry.version(),
-        expires_at_ms: entry.expires_at_ms(),
-        created,
-        modified,
-    }
 }
 
 #[cfg(test)]

@@ -4,18 +4,17 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tracing::Span;
-use vaylix_consensus::{BoxFuture, Payload, Proposal, ProposeError};
+use vaylix_consensus::{Payload, ProposeError};
 use vaylix_engine::state::{Entry, StateView};
-use vaylix_proto::{Command, ErrorReply, NamedValue, Reply, Text};
+use vaylix_proto::{Command, ErrorReply, NamedValue, Opcode, Reply, Text};
 
-use crate::admin_operation::{AdminOperation, AuthorizedOperation};
+use crate::admin_operation::Operation;
+use crate::caller::{Call, CallError, Caller};
 use crate::errors;
-use crate::execute::{proposal_error, read_error};
+use crate::execute::{plain_proposal, proposal_error, read_error};
 use crate::gateway::Gateway;
 use crate::identity::Identity;
 use crate::limits::ADMISSIONS_MAX;
-use crate::request::ClientContext;
 
 /// The greatest TTL of a lease: 30 days.
 const TTL_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
@@ -50,17 +49,118 @@ pub struct LockView {
     pub waiting: Vec<u64>,
 }
 
-/// What an administrator has removed, as it was.
+/// The result of breaking a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RemovedLease {
-    /// The key with its lease. The lease goes on.
+pub enum BrokenLock {
+    /// The key as it was. Its lease goes on.
     Lock(LockView),
-    /// The lease with all its keys.
-    Lease(LeaseView),
-    /// Nothing: there is no such key, or it has no lease.
+    /// There is no such key, or it has no lease.
     NoLock,
-    /// Nothing: another lease has the key by now.
+    /// Another lease has the key by now.
     OtherHolder,
+}
+
+impl Caller {
+    /// The keys with a lease, by key.
+    pub fn locks(&mut self) -> Call<'_, Vec<LockView>> {
+        self.operate(Operation::on_any_lease(Opcode::ShowLocks), |gateway| {
+            gateway.read_leases(Gateway::locks)
+        })
+    }
+
+    /// The leases, by id.
+    pub fn leases(&mut self) -> Call<'_, Vec<LeaseView>> {
+        self.operate(Operation::on_any_lease(Opcode::ShowLeases), |gateway| {
+            gateway.read_leases(Gateway::leases)
+        })
+    }
+
+    /// Deletes a key with a lease of any client, so that the next lease in its queue gets it. With a `token`, it must have
+    /// that one.
+    pub fn break_lock(&mut self, key: Text, token: Option<u64>, is_dry_run: bool) -> Call<'_, BrokenLock> {
+        Box::pin(async move {
+            let operation = Operation::on_any_lease(Opcode::Unlock).event("lock_break", &[("key", &key)]);
+            if is_dry_run {
+                self.validate(operation).await?;
+                return Ok(match self.locks().await?.into_iter().find(|lock| lock.key == key) {
+                    None => BrokenLock::NoLock,
+                    Some(lock) if token.is_some_and(|token| token != lock.token) => BrokenLock::OtherHolder,
+                    Some(lock) => BrokenLock::Lock(lock),
+                });
+            }
+            let context = self.authorize_operation(&operation).await?;
+            let broken = self.delete_lock(&operation, &key, token).await;
+            let reply = if matches!(broken, Ok(BrokenLock::Lock(_))) { Reply::Ok } else { Reply::NotFound };
+            self.or_leader(context.conclude_as(reply, broken)).await
+        })
+    }
+
+    /// Ends a lease of any user with its keys, and returns it as it was. Without such a lease the error is `SRV-105`, and
+    /// a dry run returns none.
+    pub fn end_lease(&mut self, lease: u64, is_dry_run: bool) -> Call<'_, Option<LeaseView>> {
+        Box::pin(async move {
+            let id = lease.to_string();
+            let operation = Operation::on_any_lease(Opcode::DropLease).event("lease_end", &[("lease", &id)]);
+            if is_dry_run {
+                self.validate(operation).await?;
+                return Ok(self.leases().await?.into_iter().find(|found| found.id == lease));
+            }
+            let context = self.authorize_operation(&operation).await?;
+            let ended = self.drop_lease(&operation, lease).await;
+            self.or_leader(context.conclude(ended)).await.map(Some)
+        })
+    }
+
+    async fn delete_lock(
+        &mut self,
+        operation: &Operation,
+        key: &Text,
+        mut token: Option<u64>,
+    ) -> Result<BrokenLock, CallError> {
+        for _ in 0..ADMISSIONS_MAX {
+            let name = key.clone();
+            let found = self.gateway.read_leases(move |gateway, root| {
+                let now_ms = gateway.0.node.local().now_ms;
+                let entry = root.get(&name, now_ms).filter(|entry| entry.lease().is_some())?;
+                Some((gateway.lock_view(root, entry), root.revisions_of(entry).1))
+            });
+            let Some((lock, modified)) = found.await? else { return Ok(BrokenLock::NoLock) };
+            // The holder who was there at first is the one who is meant.
+            if *token.get_or_insert(lock.token) != lock.token {
+                return Ok(BrokenLock::OtherHolder);
+            }
+            // Only this holder's key: another one has another revision. A new value of the same holder has one too.
+            let delete = Command::DelIf { key: key.clone(), revision: modified };
+            if self.change_as(operation, delete).await? == Reply::Bool(true) {
+                return Ok(BrokenLock::Lock(lock));
+            }
+        }
+        Err(errors::contended().into())
+    }
+
+    async fn drop_lease(&mut self, operation: &Operation, lease: u64) -> Result<LeaseView, CallError> {
+        let view = self.gateway.read_leases(move |gateway, root| gateway.lease_view(root, lease)).await?;
+        match self.change_as(operation, Command::DropLease { lease }).await? {
+            Reply::Count(0) => Err(errors::lease_not_found(lease).into()),
+            _ => Ok(view),
+        }
+    }
+
+    /// Executes a command for an operation whose permission covers it.
+    async fn change_as(&mut self, operation: &Operation, command: Command) -> Result<Reply, ErrorReply> {
+        let Self { gateway, client, .. } = self;
+        for _ in 0..ADMISSIONS_MAX {
+            // This also updates the identity to the rules that it checks.
+            gateway.check_operation(client, operation)?;
+            let revision = client.identity().map_or(0, Identity::revision);
+            let payload = Payload::Command(command.clone());
+            match gateway.0.node.propose(plain_proposal(client.connection_id(), revision, payload)).await {
+                Err(ProposeError::Stale) => {}
+                answer => return answer.map_err(proposal_error),
+            }
+        }
+        Err(errors::contended())
+    }
 }
 
 impl Gateway {
@@ -109,114 +209,13 @@ impl Gateway {
     }
 
     /// Reads leases from one state, off the threads that serve connections: there may be many.
-    pub(crate) async fn read_leases<T: Send + 'static>(
+    async fn read_leases<T: Send + 'static>(
         &self,
-        read: fn(&Self, &StateView) -> T,
-    ) -> Result<T, ErrorReply> {
+        read: impl FnOnce(&Self, &StateView) -> T + Send + 'static,
+    ) -> Result<T, CallError> {
         let view = self.view(false).await?;
         let gateway = self.clone();
-        self.0.work.long_reads.run(move || read(&gateway, &view.reader.root())).await
-    }
-
-    /// Executes an admitted [`AdminOperation::BreakLock`] or [`AdminOperation::EndLease`].
-    ///
-    /// # Errors
-    /// `SRV-016` for any other operation, `SRV-105` when there is no such lease, or why the change could not be made.
-    pub fn remove_lease<'a>(
-        &'a self,
-        client: &'a mut ClientContext,
-        admitted: AuthorizedOperation,
-    ) -> BoxFuture<'a, Result<RemovedLease, ErrorReply>> {
-        Box::pin(async move {
-            let (operation, context) = admitted.into_parts();
-            let removed = match &operation {
-                AdminOperation::BreakLock { key, token } => {
-                    self.break_lock(client, &operation, key, *token).await
-                }
-                AdminOperation::EndLease { lease } => self.end_lease(client, &operation, *lease).await,
-                _ => Err(errors::unsupported()),
-            };
-            let result = match &removed {
-                Ok(RemovedLease::Lock(_) | RemovedLease::Lease(_)) => Ok(Reply::Ok),
-                Ok(RemovedLease::NoLock | RemovedLease::OtherHolder) => Ok(Reply::NotFound),
-                Err(refusal) => Err(refusal.clone()),
-            };
-            context.answer(result).complete()?;
-            removed
-        })
-    }
-
-    /// Deletes the key, so that the next lease in its queue gets it.
-    async fn break_lock(
-        &self,
-        client: &mut ClientContext,
-        operation: &AdminOperation,
-        key: &Text,
-        mut token: Option<u64>,
-    ) -> Result<RemovedLease, ErrorReply> {
-        for _ in 0..ADMISSIONS_MAX {
-            let name = key.clone();
-            let view = self.view(false).await?;
-            let find = move |gateway: &Self| {
-                let root = view.reader.root();
-                let entry = root.get(&name, view.now_ms).filter(|entry| entry.lease().is_some())?;
-                Some((gateway.lock_view(&root, entry), root.revisions_of(entry).1))
-            };
-            let gateway = self.clone();
-            let Some((lock, modified)) = self.0.work.long_reads.run(move || find(&gateway)).await? else {
-                return Ok(RemovedLease::NoLock);
-            };
-            // The holder who was there at first is the one who is meant.
-            if *token.get_or_insert(lock.token) != lock.token {
-                return Ok(RemovedLease::OtherHolder);
-            }
-            // Only this holder's key: another one has another revision. A new value of the same holder has one too.
-            let delete = Command::DelIf { key: key.clone(), revision: modified };
-            if self.change_as(client, operation, delete).await? == Reply::Bool(true) {
-                return Ok(RemovedLease::Lock(lock));
-            }
-        }
-        Err(errors::contended())
-    }
-
-    async fn end_lease(
-        &self,
-        client: &mut ClientContext,
-        operation: &AdminOperation,
-        lease: u64,
-    ) -> Result<RemovedLease, ErrorReply> {
-        let reader = self.view(false).await?.reader;
-        let gateway = self.clone();
-        let view = self.0.work.long_reads.run(move || gateway.lease_view(&reader.root(), lease)).await?;
-        match self.change_as(client, operation, Command::DropLease { lease }).await? {
-            Reply::Count(0) => Err(errors::lease_not_found(lease)),
-            _ => Ok(RemovedLease::Lease(view)),
-        }
-    }
-
-    /// Executes a command for an operation whose permission covers it.
-    async fn change_as(
-        &self,
-        client: &mut ClientContext,
-        operation: &AdminOperation,
-        command: Command,
-    ) -> Result<Reply, ErrorReply> {
-        for _ in 0..ADMISSIONS_MAX {
-            // This also updates the identity to the rules that it checks.
-            self.check_right(client, operation)?;
-            let proposal = Proposal {
-                span: Span::none(),
-                caller: client.connection_id(),
-                access_revision: client.identity().map_or(0, Identity::revision),
-                payload: Payload::Command(command.clone()),
-                write: None,
-            };
-            match self.0.node.propose(proposal).await {
-                Err(ProposeError::Stale) => {}
-                answer => return answer.map_err(proposal_error),
-            }
-        }
-        Err(errors::contended())
+        Ok(self.0.work.long_reads.run(move || read(&gateway, &view.reader.root())).await?)
     }
 
     fn lock_view(&self, view: &StateView, entry: &Entry) -> LockView {

@@ -4,7 +4,8 @@
 //! [`Gateway::new_client`] returned, creates a [`RequestContext`] for each request, and passes each command to
 //! [`Gateway::admit`]. The result is an [`Admission`], and only the [`AuthorizedRequest`] inside can be executed: no
 //! code path can skip the checks of login, size or permission. Every result is an [`AuditedResponse`], which is audited
-//! when its content is taken: no code path can skip the [audit] log either.
+//! when its content is taken: no code path can skip the [audit] log either. The control plane takes these steps
+//! through a [`Caller`].
 //!
 //! # The order of checks
 //! [`Gateway::admit`] checks in this order, and the first failed check is the answer:
@@ -34,6 +35,8 @@ mod authentication;
 mod authorization;
 mod backup;
 mod backup_files;
+mod backup_operations;
+mod caller;
 mod change;
 pub mod cluster;
 mod concurrency_limit;
@@ -71,36 +74,37 @@ mod settings;
 mod show;
 mod size_limits;
 mod status;
+mod stepwise;
 mod tls;
 mod token;
 mod watch;
 
-pub use admin_operation::{AdminOperation, AuthorizedOperation, Download, Outcome, SessionChoice, Upload};
 pub use admission::{
     Admission, AuthorizedRequest, DeferredCommand, Login, Queued, SessionState, Transaction,
 };
+pub use backup_operations::{Download, Upload};
+pub use caller::{Call, CallError, Caller, ErrorDetail};
 pub use counters::{Counters, Metric};
 pub use execute::Pending;
 pub use forwarding::{ForwardTarget, ForwardedLogin};
 pub use gateway::{Gateway, OpenError};
 pub use identity::Identity;
-pub use keys::{KeyChoice, KeyOutput, KeyPage, KeySummary, KeyView};
+pub use keys::{KeyChoice, KeyOutput, KeyPage};
 pub use latency::{RequestClass, RequestTimes};
-pub use leases::{LeaseView, LockView, RemovedLease};
+pub use leases::{BrokenLock, LeaseView, LockView};
 pub use lockout::{Lockout, network};
 pub use memory::MemoryLevel;
 pub use metrics_sample::{LeaderInfo, MetricsSample};
 pub use node_health::NodeHealth;
-pub use node_status::{
-    MemoryReport, MetricsReport, NodeReport, RightView, RightsView, RoleView, UserView, WhoAmI,
-};
+pub use node_status::{MetricsReport, NodeReport, RightView, RightsView, RoleView, UserView, WhoAmI};
 pub use rate_limit::{Bucket, Rate};
 pub use request::{AuditedResponse, ClientContext, RequestContext};
 pub use scrub::{Finding, ScrubSummary, Verification};
 pub use secret::Secret;
 pub use server_info::ServerInfo;
-pub use session::SessionView;
+pub use session::{SessionChoice, SessionView};
 pub use settings::{Administrator, Authentication, Limits, Settings};
+pub use stepwise::{AdminOperation, Outcome};
 pub use tls::Certificate;
 pub use token::{RENEWALS_TIME_MAX, TOKEN_LIFE, Token};
 pub use vaylix_consensus::{
@@ -109,7 +113,7 @@ pub use vaylix_consensus::{
 pub use vaylix_engine::FeatureLevel;
 pub use vaylix_engine::backups::BackupFile;
 pub use vaylix_engine::dump::Summary as BackupContent;
-pub use vaylix_engine::histogram::DurationHistogram;
-pub use vaylix_engine::histogram::SizeHistogram;
+pub use vaylix_engine::histogram::{DurationHistogram, SizeHistogram};
+pub use vaylix_engine::state::KeyRecord;
 pub use vaylix_proto::{Permission, Permissions};
 pub use watch::Watches;

@@ -375,7 +375,6 @@ pub(crate) fn resident_bytes() -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use std::ops::ControlFlow;
 
     use vaylix_consensus::{Config, Node};
     use vaylix_engine::op::{Batch, Op, Pair};
@@ -384,8 +383,8 @@ mod tests {
     use vaylix_proto::text::{Line, parse_line};
     use vaylix_proto::{Code, Reply};
 
-    use crate::admin_operation::AdminOperation;
     use crate::admission::{Admission, SessionState, Transaction};
+    use crate::caller::Caller;
     use crate::request::ClientContext;
     use crate::request::tests::{call, settings};
     use crate::settings::Settings;
@@ -557,13 +556,8 @@ mod tests {
         let field = |name: &str| entries.iter().find(|entry| entry.name == name).unwrap().value.clone();
         assert_eq!((&*field("memory"), &*field("ready")), (&b"full"[..], &b"true"[..]));
 
-        let upload = AdminOperation::WriteBackup { path: "new.json".into() };
-        let ControlFlow::Continue(context) = client.operation_context([1; 16], &upload, Instant::now()).await
-        else {
-            panic!("the audit log can be written")
-        };
-        let refused = gateway.admit_operation(&mut client, upload, context).unwrap_err();
-        assert_eq!(refused.complete().unwrap_err().known_code(), Some(Code::MemoryLimitReached));
+        let refused = Caller::new(gateway.clone(), client, [1; 16]).upload_backup("new.json".into()).await;
+        assert_eq!(refused.unwrap_err().reply.known_code(), Some(Code::MemoryLimitReached));
         gateway.close().await;
         node.shutdown().await.unwrap();
     }

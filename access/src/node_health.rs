@@ -1,8 +1,8 @@
 //! The health of a node, available without login.
 
-use std::time::Duration;
+use std::sync::atomic::Ordering;
 
-use vaylix_consensus::{BoxFuture, LeaderReport, Phase, Role};
+use vaylix_consensus::{BoxFuture, LeaderReport, Phase, Role, Status};
 
 use crate::gateway::Gateway;
 use crate::memory::MemoryLevel;
@@ -42,8 +42,7 @@ pub struct NodeHealth {
     /// Entries in its log that it has not applied. On a follower: how far it is behind the leader, as of the last
     /// contact.
     pub lag_entries: u64,
-    /// Time since the last contact with a leader; `None` on a leader, and before the first contact.
-    pub since_leader_contact: Option<Duration>,
+
     /// Whether it is drained.
     pub draining: bool,
     /// Whether it has applied everything that was acknowledged before its start, including the users if a login is
@@ -51,19 +50,30 @@ pub struct NodeHealth {
     pub informed: bool,
 }
 
+impl NodeHealth {
+    /// Whether load balancers should send clients to it.
+    #[must_use]
+    pub fn takes_clients(&self) -> bool {
+        self.ready && self.informed && !self.draining
+    }
+}
+
 impl Gateway {
     /// The health of the node. Needs no login, does not wait, and does not access the disk.
     #[must_use]
     pub fn node_health(&self) -> NodeHealth {
-        let status = self.0.node.status();
-        let health = Health::of(&status);
+        self.health_of(&self.0.node.status())
+    }
+
+    pub(crate) fn health_of(&self, status: &Status) -> NodeHealth {
+        let health = Health::of(status);
         let cluster = status.cluster.as_ref();
         let knows_users =
             !self.0.auth.requires_login || self.policy().is_ok_and(|policy| !policy.users().is_empty());
         NodeHealth {
             cluster_id: status.identity.cluster.to_string(),
             node_id: status.identity.node.to_string(),
-            node_name: self.node_name(&status),
+            node_name: self.node_name(status),
             term: status.term,
             applied_index: status.applied_index,
             role: status.role,
@@ -71,13 +81,13 @@ impl Gateway {
             ready: health.is_ready(),
             reason: health.reason,
             is_leader: self.0.node.is_leader() && cluster.is_none_or(|cluster| cluster.has_quorum),
-            disk: disk(&status),
+            disk: disk(status),
             memory: self.memory_level(),
             in_maintenance: self.policy().ok().map(|policy| policy.in_maintenance()),
             audit_works: !self.0.recorder.audit.is_failing(),
             lag_entries: status.lag_entries(),
-            since_leader_contact: cluster.and_then(|cluster| cluster.since_leader_contact),
-            draining: self.is_draining(),
+
+            draining: self.0.draining.load(Ordering::Acquire),
             informed: knows_users
                 && cluster.is_none_or(|cluster| cluster.is_caught_up && cluster.phase != Phase::Bootstrap),
         }

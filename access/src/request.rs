@@ -21,9 +21,9 @@ use vaylix_proto::opcode::Opcode;
 use vaylix_proto::request::RequestId;
 use vaylix_proto::{Code, ErrorReply, OperationKind, Reply, Text};
 
-use crate::admin_operation::{AdminOperation, OperationRow};
 use crate::audit::{AuditReservation, Event, EventHeader, Status, SuppressionKind};
 use crate::audit_details::AuditDetails;
+use crate::caller::CallError;
 use crate::counters::Metric;
 use crate::errors;
 use crate::identity::Identity;
@@ -231,26 +231,19 @@ impl ClientContext {
         })
     }
 
-    /// The same as [`wait_for_context`](Self::wait_for_context), for an administrative operation.
-    pub fn operation_context<'a>(
-        &'a self,
+    /// The same for the control plane. With `details`, the request is audited even if others of its kind are not.
+    pub(crate) async fn reserve(
+        &self,
         id: RequestId,
-        operation: &'a AdminOperation,
-        now: Instant,
-    ) -> BoxFuture<'a, ControlFlow<AuditedResponse, RequestContext>> {
-        Box::pin(async move {
-            let audited_as = match operation.row() {
-                OperationRow::Operation(kind) => AuditOperation::Admin(kind),
-                OperationRow::Command(opcode) => AuditOperation::Command(opcode),
-            };
-            let mut context = RequestContext(Some(self.operation_entry(id, audited_as, now)));
-            // An operation may be audited although the command that does the same is not.
-            context.set_audit_details(operation.audit_details());
-            match context.reserve_audit_events().await {
-                Ok(()) => ControlFlow::Continue(context),
-                Err(refusal) => ControlFlow::Break(context.refuse(refusal)),
-            }
-        })
+        operation: AuditOperation,
+        details: Option<AuditDetails>,
+    ) -> Result<RequestContext, CallError> {
+        let mut context = RequestContext(Some(self.operation_entry(id, operation, Instant::now())));
+        context.set_audit_details(details);
+        match context.reserve_audit_events().await {
+            Ok(()) => Ok(context),
+            Err(refusal) => context.conclude(Err(refusal)),
+        }
     }
 
     fn command_entry(&self, id: RequestId, opcode: Option<Opcode>, begun: Instant) -> Entry {
@@ -272,7 +265,7 @@ impl ClientContext {
 
 /// The content of an event's field `opcode`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum AuditOperation {
+pub(crate) enum AuditOperation {
     Command(Opcode),
     Admin(OperationKind),
     RateLimit,
@@ -374,8 +367,13 @@ impl RequestContext {
     }
 
     /// Answers a request that returns something other than a reply.
-    pub(crate) fn conclude<T>(self, result: Result<T, ErrorReply>) -> Result<T, ErrorReply> {
-        self.answer(result.as_ref().map(|_| Reply::Ok).map_err(ErrorReply::clone)).complete()?;
+    pub(crate) fn conclude<T>(self, result: Result<T, impl Into<CallError>>) -> Result<T, CallError> {
+        self.conclude_as(Reply::Ok, result.map_err(Into::into))
+    }
+
+    /// The same, with the reply that the audit log takes a success for.
+    pub(crate) fn conclude_as<T>(self, reply: Reply, result: Result<T, CallError>) -> Result<T, CallError> {
+        drop(self.answer(result.as_ref().map(|_| reply).map_err(|error| error.reply.clone())));
         result
     }
 

@@ -8,11 +8,11 @@ use tokio::sync::mpsc;
 use vaylix_consensus::throttle::Throttle;
 use vaylix_engine::error::StorageError;
 use vaylix_engine::scrub::{Scrubbed, Watch};
-use vaylix_proto::ErrorReply;
+use vaylix_proto::{ErrorReply, OperationKind};
 
-use crate::admin_operation::{AdminOperation, AuthorizedOperation};
+use crate::admin_operation::Operation;
 use crate::audit;
-use crate::errors;
+use crate::caller::{Call, Caller};
 use crate::gateway::Gateway;
 
 /// Messages that are queued for the client of a verification.
@@ -76,19 +76,20 @@ pub struct ScrubSummary {
     pub findings: u64,
 }
 
+impl Caller {
+    /// Verifies all files of the node. Dropping the receiver cancels it. One verification runs at a time; others wait.
+    pub fn verify_storage(&mut self) -> Call<'_, mpsc::Receiver<Result<Verification, ErrorReply>>> {
+        Box::pin(async move {
+            let operation = Operation::new(OperationKind::VerifyStorage).event("storage_verification", &[]);
+            // The event of the request comes before those of the findings.
+            self.operate(operation, |_| async { Ok(()) }).await?;
+            Ok(self.gateway.start_scrub())
+        })
+    }
+}
+
 impl Gateway {
-    /// Starts an admitted [`AdminOperation::VerifyStorage`]. Dropping the receiver cancels it. One runs at a time;
-    /// others wait.
-    ///
-    /// # Errors
-    /// `SRV-016` for any other operation.
-    pub fn verify_storage(
-        &self,
-        admitted: AuthorizedOperation,
-    ) -> Result<mpsc::Receiver<Result<Verification, ErrorReply>>, ErrorReply> {
-        let (operation, context) = admitted.into_parts();
-        let is_verification = operation == AdminOperation::VerifyStorage;
-        context.conclude(if is_verification { Ok(()) } else { Err(errors::unsupported()) })?;
+    fn start_scrub(&self) -> mpsc::Receiver<Result<Verification, ErrorReply>> {
         let (messages, receiver) = mpsc::channel(PROGRESS_BUFFER_MAX);
         let gateway = self.clone();
         tokio::spawn(async move {
@@ -105,13 +106,7 @@ impl Gateway {
                 }
             }
         });
-        Ok(receiver)
-    }
-
-    /// The result of the last completed verification, since the process started.
-    #[must_use]
-    pub fn last_verification(&self) -> Option<ScrubSummary> {
-        *self.0.last_verified.lock()
+        receiver
     }
 
     fn scrub(&self, throttle: &Throttle, messages: mpsc::Sender<Result<Verification, ErrorReply>>) {

@@ -6,8 +6,10 @@ use std::sync::{Arc, Weak};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
+use vaylix_proto::OperationKind;
 
-use crate::admin_operation::SessionChoice;
+use crate::admin_operation::Operation;
+use crate::caller::{Call, Caller};
 use crate::gateway::Gateway;
 use crate::request::{ClientContext, ClientInfo};
 
@@ -58,8 +60,41 @@ impl Sessions {
     }
 }
 
+/// Selects sessions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SessionChoice {
+    /// The session with this id.
+    Id(String),
+    /// All sessions of this user.
+    User(String),
+}
+
+impl SessionChoice {
+    /// The operation that ends these sessions.
+    pub(crate) fn operation(&self) -> Operation {
+        let detail = match self {
+            Self::Id(id) => ("session", &**id),
+            Self::User(user) => ("target_user", &**user),
+        };
+        let operation = Operation::new(OperationKind::EndSessions).event("session_end", &[detail]);
+        Operation { sessions: Some(self.clone()), ..operation }
+    }
+}
+
+impl Caller {
+    /// The connections and tokens, by id.
+    pub fn sessions(&mut self) -> Call<'_, Vec<SessionView>> {
+        self.operate(Operation::new(OperationKind::ListSessions), |gateway| async { Ok(gateway.sessions()) })
+    }
+
+    /// Makes these sessions log in again, and returns their number.
+    pub fn end_sessions(&mut self, choice: SessionChoice) -> Call<'_, usize> {
+        self.operate(choice.operation(), |gateway| async move { Ok(gateway.end_sessions(&choice)) })
+    }
+}
+
 impl Gateway {
-    /// The sessions, by the time they began.
+    /// The sessions, by id.
     pub(crate) fn sessions(&self) -> Vec<SessionView> {
         let connection = |client: &Arc<ClientInfo>| SessionView {
             id: client.connection_id().to_string(),
@@ -71,7 +106,7 @@ impl Gateway {
         };
         let mut views: Vec<_> = self.0.sessions.connected().iter().map(connection).collect();
         views.extend(self.0.auth.tokens.views());
-        views.sort_by(|a, b| a.since_ms.cmp(&b.since_ms).then_with(|| a.id.cmp(&b.id)));
+        views.sort_by(|a, b| a.id.cmp(&b.id));
         views
     }
 

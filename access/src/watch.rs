@@ -111,8 +111,7 @@ impl Gateway {
 impl Watches {
     /// Makes `expires_in_ms` of keys count from 1970 instead of from now. The time that is left does not tell when a key
     /// expires: it is 0 for every time in the past.
-    #[must_use]
-    pub fn with_absolute_expiry(mut self) -> Self {
+    pub(crate) fn with_absolute_expiry(mut self) -> Self {
         self.has_absolute_expiry = true;
         self
     }

@@ -23,7 +23,6 @@ use tokio_stream::StreamExt as _;
 use vaylix_access::Download;
 use vaylix_admin_proto::Rpc as _;
 use vaylix_admin_proto::v1::*;
-use vaylix_proto::Command;
 
 use self::json::{parameters, switch};
 pub(crate) use self::operation::{Mark, Operation};
@@ -210,17 +209,15 @@ fn error_response(request: &Request<Body>, error: ApiError) -> Response {
 
 /// The status of the node, as an event stream.
 async fn status_events(
-    State(lifecycle): State<Lifecycle>,
     RawQuery(query): RawQuery,
     axum::Extension(auth): axum::Extension<RequestAuth>,
 ) -> Result<Response> {
     no_parameters(query.as_deref())?;
-    events::status(lifecycle, auth).await
+    events::status(auth).await
 }
 
 /// The events of the audit log, as an event stream.
 async fn audit_events(
-    State(lifecycle): State<Lifecycle>,
     RawQuery(query): RawQuery,
     headers: HeaderMap,
     axum::Extension(auth): axum::Extension<RequestAuth>,
@@ -230,12 +227,11 @@ async fn audit_events(
         request.after_sequence =
             last.parse().map_err(|_| ApiError::field("last-event-id", "it is a number"))?;
     }
-    events::audit(lifecycle, auth, request).await
+    events::audit(auth, request).await
 }
 
 /// The changes of keys, as an event stream.
 async fn key_events(
-    State(lifecycle): State<Lifecycle>,
     RawQuery(query): RawQuery,
     headers: HeaderMap,
     axum::Extension(auth): axum::Extension<RequestAuth>,
@@ -246,7 +242,7 @@ async fn key_events(
     if let Some(last) = last.filter(|last| !last.is_empty()) {
         last.clone_into(&mut request.after);
     }
-    events::keys(lifecycle, auth, request).await
+    events::keys(auth, request).await
 }
 
 /// The pattern and the options of a watch in the query parameters.
@@ -304,7 +300,8 @@ async fn download_content(
         (header::CONTENT_TYPE, "application/json".to_owned()),
         (header::CONTENT_LENGTH, size_bytes.to_string()),
     ];
-    let chunks = chunks.map(|chunk| chunk.map_err(|refusal| std::io::Error::other(refusal.to_string())));
+    let chunks =
+        chunks.map(|chunk| chunk.map_err(|refusal| std::io::Error::other(refusal.reply.to_string())));
     Ok((StatusCode::OK, headers, Body::from_stream(chunks)).into_response())
 }
 
@@ -345,9 +342,8 @@ async fn metrics_for_users(
     State(lifecycle): State<Lifecycle>,
     axum::Extension(auth): axum::Extension<RequestAuth>,
 ) -> Result<Response> {
-    let mut caller = auth.identify().await?;
-    let authorized = caller.authorize(Command::MetricsProm).await?;
-    Ok(metrics_page(&caller.gateway().metrics_report(authorized)?, &lifecycle).await)
+    let report = auth.identify().await?.metrics().await?;
+    Ok(metrics_page(&report, &lifecycle).await)
 }
 
 /// `/metrics` on a listener that the operator opened for it.

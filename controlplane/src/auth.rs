@@ -1,10 +1,8 @@
 //! Authentication of requests, and the way to the gateway.
 
 use std::net::SocketAddr;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -13,19 +11,13 @@ use http::{HeaderMap, HeaderValue, Method};
 use parking_lot::Mutex;
 use tracing::Span;
 use uuid::Uuid;
-use vaylix_access::{
-    AdminOperation, Admission, AuditedResponse, AuthorizedOperation, AuthorizedRequest, ClientContext,
-    ForwardedLogin, Gateway, KeyChoice, KeyPage, NodeHealth, Outcome, RemovedLease, RequestContext,
-    SessionState, Token, Watches,
-};
+use vaylix_access::{Caller, ClientContext, ForwardedLogin, Gateway, NodeHealth};
 use vaylix_admin_proto::v1::ResponseHeader;
-use vaylix_proto::opcode::Opcode;
-use vaylix_proto::{Code, Command, Reply};
 
 use crate::cookie::{self, SessionCookie};
 use crate::error::{ApiError, Result};
 use crate::lifecycle::Lifecycle;
-use crate::limits::{AUTHORIZATION_BYTES_MAX, TRANSACTION_ANSWER_BYTES_MAX};
+use crate::limits::AUTHORIZATION_BYTES_MAX;
 use crate::listener::{ClientCertificate, ConnInfo};
 use crate::metrics::Protocol;
 
@@ -44,7 +36,7 @@ pub(crate) struct RequestAuth {
     /// The cookie of this server; none for requests that do not come over HTTP, and before the server is ready.
     session_cookie: Option<SessionCookie>,
     /// The `Set-Cookie` header of the response.
-    set_cookie_header: Arc<Mutex<Option<HeaderValue>>>,
+    pub(crate) set_cookie_header: Arc<Mutex<Option<HeaderValue>>>,
 }
 
 /// The credentials of a request.
@@ -170,11 +162,6 @@ impl RequestAuth {
         }
     }
 
-    /// The `Set-Cookie` header of the response.
-    pub(crate) fn set_cookie_header(&self) -> Arc<Mutex<Option<HeaderValue>>> {
-        Arc::clone(&self.set_cookie_header)
-    }
-
     /// Whether the credentials are a cookie.
     pub(crate) fn uses_cookie(&self) -> bool {
         matches!(self.credentials, Credentials::Cookie { .. })
@@ -187,15 +174,9 @@ impl RequestAuth {
 
     /// Whether the client can be identified without hashing a password. Guessed credentials never pass this check.
     pub(crate) fn has_valid_token_or_certificate(&self) -> bool {
-        match &self.credentials {
-            Credentials::Token(token) | Credentials::Cookie { token, .. } => {
-                self.lifecycle.gateway().is_some_and(|gateway| gateway.check_token(token).is_ok())
-            }
-            Credentials::Certificate(certificate) => certificate.user.is_some(),
-            Credentials::Missing
-            | Credentials::Password { .. }
-            | Credentials::Forwarded(_)
-            | Credentials::Unreadable => false,
+        match self.token() {
+            Some(token) => self.lifecycle.gateway().is_some_and(|gateway| gateway.check_token(token).is_ok()),
+            None => self.certificate().is_some_and(|certificate| certificate.user.is_some()),
         }
     }
 
@@ -206,53 +187,30 @@ impl RequestAuth {
     /// that names no user, `SRV-008` and `SRV-031` as for AUTH, `SRV-017` for a change with only a cookie.
     pub(crate) async fn identify(&self) -> Result<Caller> {
         let gateway = self.lifecycle.gateway().ok_or_else(ApiError::starting)?;
-        match &self.credentials {
-            Credentials::Missing => {
-                Ok(self.caller(&gateway, gateway.new_client(self.connection_id, self.peer)))
-            }
-            Credentials::Cookie { is_csrf_safe: false, .. } => Err(ApiError::missing_csrf_token()),
+        let (id, peer) = (self.connection_id, self.peer);
+        let client = match &self.credentials {
+            Credentials::Missing | Credentials::Password { .. } => gateway.new_client(id, peer),
+            Credentials::Cookie { is_csrf_safe: false, .. } => return Err(ApiError::missing_csrf_token()),
             Credentials::Token(token) | Credentials::Cookie { token, is_csrf_safe: true } => {
-                let client = gateway.client_from_token(self.connection_id, self.peer, token)?;
-                Ok(self.caller(&gateway, client))
-            }
-            Credentials::Password { user, password } => {
-                let mut caller = self.caller(&gateway, gateway.new_client(self.connection_id, self.peer));
-                caller.log_in(user, password).await?;
-                Ok(caller)
+                gateway.client_from_token(id, peer, token)?
             }
             Credentials::Certificate(certificate) => {
-                self.identify_by_certificate(&gateway, certificate).await
+                let user = certificate.user.as_deref().ok_or_else(ApiError::certificate_without_user)?;
+                certificate.check()?;
+                let is_new = !certificate.is_login_audited.load(Ordering::Acquire);
+                let (request, identity) = (self.request_id.into_bytes(), (user, &*certificate.fingerprint));
+                let client = gateway.client_from_certificate(id, peer, request, identity, is_new).await?;
+                certificate.is_login_audited.store(true, Ordering::Release);
+                client
             }
-            Credentials::Forwarded(login) => Ok(self.caller(&gateway, gateway.client_from_forwarded(login)?)),
-            Credentials::Unreadable => Err(ApiError::new(
-                Code::AuthenticationRequired,
-                "client authentication is required: the authorization header is neither Basic nor Bearer, or there is more than \
-                 one",
-            )),
-        }
-    }
-
-    async fn identify_by_certificate(
-        &self,
-        gateway: &Gateway,
-        certificate: &ClientCertificate,
-    ) -> Result<Caller> {
-        let Some(user) = &certificate.user else {
-            return Err(ApiError::new(
-                Code::AuthenticationRequired,
-                "client authentication is required: the client certificate names no user, or more than one",
-            ));
+            Credentials::Forwarded(login) => gateway.client_from_forwarded(login)?,
+            Credentials::Unreadable => return Err(ApiError::unreadable_credentials()),
         };
-        if !certificate.is_current() {
-            return Err(certificate_not_accepted());
+        let mut caller = self.caller(&gateway, client);
+        if let Credentials::Password { user, password } = &self.credentials {
+            caller.log_in(user, password).await?;
         }
-        let is_new = !certificate.is_login_audited.load(Ordering::Acquire);
-        let identity = (user.as_str(), certificate.fingerprint.as_str());
-        let id = self.request_id.into_bytes();
-        let client =
-            gateway.client_from_certificate(self.connection_id, self.peer, id, identity, is_new).await?;
-        certificate.is_login_audited.store(true, Ordering::Release);
-        Ok(self.caller(gateway, client))
+        Ok(caller)
     }
 
     /// A caller without identity, whatever credentials the request has.
@@ -273,285 +231,33 @@ impl RequestAuth {
     pub(crate) fn token(&self) -> Option<&str> {
         match &self.credentials {
             Credentials::Token(token) | Credentials::Cookie { token, .. } => Some(token),
-            Credentials::Missing
-            | Credentials::Password { .. }
-            | Credentials::Certificate(_)
-            | Credentials::Forwarded(_)
-            | Credentials::Unreadable => None,
+            _ => None,
         }
     }
 
     fn caller(&self, gateway: &Gateway, client: ClientContext) -> Caller {
-        Caller {
-            gateway: gateway.clone(),
-            client,
-            token: self.token().map(str::to_owned),
-            certificate: match &self.credentials {
-                Credentials::Certificate(certificate) => Some(Arc::clone(certificate)),
-                _ => None,
-            },
-            peer: self.peer,
-            request_id: self.request_id,
-            span: self.span.clone(),
-        }
-    }
-}
-
-fn certificate_not_accepted() -> ApiError {
-    ApiError::new(
-        Code::AuthenticationRequired,
-        "client authentication is required: the client certificate has expired, or no authority in force vouches for it",
-    )
-}
-
-/// An authenticated caller, or one that is about to log in.
-pub(crate) struct Caller {
-    gateway: Gateway,
-    client: ClientContext,
-    /// The token that authenticated it, if one did.
-    token: Option<String>,
-    /// The certificate that authenticated it, if one did.
-    certificate: Option<Arc<ClientCertificate>>,
-    peer: SocketAddr,
-    request_id: Uuid,
-    span: Span,
-}
-
-impl Caller {
-    pub(crate) fn gateway(&self) -> &Gateway {
-        &self.gateway
-    }
-
-    /// The login, for the leader; none before a login.
-    ///
-    /// # Errors
-    /// Those of the gateway.
-    pub(crate) fn forwarded_login(&self) -> Result<Option<ForwardedLogin>> {
-        Ok(self.gateway.forwarded_login(&self.client)?)
-    }
-
-    /// Logs in as a user.
-    ///
-    /// # Errors
-    /// As for AUTH.
-    pub(crate) async fn log_in(&mut self, user: &str, password: &str) -> Result<()> {
-        let command = Command::Auth { user: user.into(), password: password.into() };
-        match self.request_admission(Opcode::Auth, command).await? {
-            Admission::Login(login) => {
-                let error = match self.gateway.login(&mut self.client, login).await.complete() {
-                    Ok(_) => return Ok(()),
-                    Err(error) => ApiError::from(error),
-                };
-                let is_locked = error.code() == Some(Code::AuthenticationLocked);
-                let wait = is_locked.then(|| self.gateway.locked_for(user, self.peer)).flatten();
-                Err(error.with_retry_after(wait))
-            }
-            other => Err(admission_error(other)),
-        }
-    }
-
-    /// Issues a token for the current user; one for a browser is renewable.
-    ///
-    /// # Errors
-    /// Those of the gateway.
-    pub(crate) fn issue_token(&self, for_browser: bool) -> Result<Token> {
-        Ok(self.gateway.issue_token(&self.client, for_browser)?)
-    }
-
-    /// Has a command authorized.
-    ///
-    /// # Errors
-    /// Those of the gateway; for operations of the leader, the error contains its address.
-    pub(crate) async fn authorize(&mut self, command: Command) -> Result<AuthorizedRequest> {
-        self.authorize_as(command.opcode(), command).await
-    }
-
-    async fn authorize_as(&mut self, audited_as: Opcode, command: Command) -> Result<AuthorizedRequest> {
-        let authorized = match self.request_admission(audited_as, command).await? {
-            Admission::Run(authorized) => Ok(authorized),
-            other => Err(admission_error(other)),
+        let (token, certificate) = (self.token().map(str::to_owned), self.certificate().cloned());
+        let check_login = move |gateway: &Gateway| {
+            certificate.as_ref().map_or(Ok(()), |certificate| certificate.check())?;
+            token.as_ref().map_or(Ok(()), |token| gateway.check_token(token))
         };
-        self.or_leader(authorized).await
+        let caller = Caller::new(gateway.clone(), client, self.request_id.into_bytes());
+        caller.within(self.span.clone(), Box::new(check_login))
     }
 
-    /// Has a command authorized, and executes it.
-    ///
-    /// # Errors
-    /// Those of the gateway, or why the command failed.
-    pub(crate) async fn run(&mut self, command: Command) -> Result<Reply> {
-        self.run_as(command.opcode(), command).await
-    }
-
-    /// The same for a command that does the work of another one, which the audit log names.
-    ///
-    /// # Errors
-    /// As [`run`](Self::run).
-    pub(crate) async fn run_as(&mut self, audited_as: Opcode, command: Command) -> Result<Reply> {
-        let authorized = self.authorize_as(audited_as, command).await?;
-        Ok(self.execute(authorized).await?.0)
-    }
-
-    /// Has a transaction authorized, and executes it if the control plane can return its answer. Also returns the revision
-    /// of the state after it.
-    ///
-    /// # Errors
-    /// As [`run`](Self::run).
-    pub(crate) async fn run_transaction(&mut self, command: Command) -> Result<(Reply, u64)> {
-        let authorized = self.authorize(command).await?;
-        self.execute(authorized.for_client(None, TRANSACTION_ANSWER_BYTES_MAX)).await
-    }
-
-    async fn execute(&mut self, authorized: AuthorizedRequest) -> Result<(Reply, u64)> {
-        let answer = self.gateway.execute(authorized).await;
-        let revision = answer.revision().unwrap_or_default();
-        let reply = self.or_leader(answer.complete()).await?;
-        Ok((reply, revision))
-    }
-
-    /// Has an administrative operation authorized.
-    ///
-    /// # Errors
-    /// Those of the gateway; for operations of the leader, the error contains its address.
-    pub(crate) async fn authorize_operation(
-        &mut self,
-        operation: AdminOperation,
-    ) -> Result<AuthorizedOperation> {
-        let context =
-            self.client.operation_context(self.request_id.into_bytes(), &operation, Instant::now()).await;
-        let authorized = match context {
-            ControlFlow::Continue(context) => {
-                self.gateway.admit_operation(&mut self.client, operation, context.within(self.span.clone()))
-            }
-            ControlFlow::Break(answer) => Err(Box::new(answer)),
-        };
-        self.or_leader(authorized.map_err(|answer| response_error(*answer))).await
-    }
-
-    /// Has an administrative operation authorized, and executes it.
-    ///
-    /// # Errors
-    /// Those of the gateway, or why the operation failed.
-    pub(crate) async fn run_operation(&mut self, operation: AdminOperation) -> Result<Outcome> {
-        let authorized = self.authorize_operation(operation).await?;
-        self.or_leader(self.gateway.execute_operation(authorized).await).await
-    }
-
-    /// A page of keys.
-    ///
-    /// # Errors
-    /// Those of the gateway.
-    pub(crate) async fn list_keys(&mut self, choice: KeyChoice) -> Result<KeyPage> {
-        let authorized = self.authorize_operation(AdminOperation::ListKeys(choice)).await?;
-        Ok(self.gateway.keys(&mut self.client, authorized).await?)
-    }
-
-    /// Has the breaking of a lock or the end of a lease authorized, and executes it.
-    ///
-    /// # Errors
-    /// Those of the gateway, or why the operation failed.
-    pub(crate) async fn remove_lease(&mut self, operation: AdminOperation) -> Result<RemovedLease> {
-        let authorized = self.authorize_operation(operation).await?;
-        let removed = self.gateway.remove_lease(&mut self.client, authorized).await;
-        self.or_leader(removed).await
-    }
-
-    /// Has a watch authorized, and begins it.
-    ///
-    /// # Errors
-    /// Those of the gateway.
-    pub(crate) async fn watch(&mut self, command: Command) -> Result<Watches> {
-        let authorized = self.authorize(command).await?;
-        let mut watches = self.gateway.watches(&self.client).with_absolute_expiry();
-        watches.execute(authorized).await.complete()?;
-        Ok(watches)
-    }
-
-    /// Checks that the permission for an operation still holds, and that the token or certificate is still valid:
-    /// streams end with them.
-    ///
-    /// # Errors
-    /// Those that the gateway would return now.
-    pub(crate) fn check_permission(&mut self, operation: &AdminOperation) -> Result<()> {
-        self.check_token()?;
-        Ok(self.gateway.check_right(&mut self.client, operation)?)
-    }
-
-    /// Checks that the token or the certificate is still valid, if there is one.
-    ///
-    /// # Errors
-    /// `SRV-007` when it is not.
-    pub(crate) fn check_token(&self) -> Result<()> {
-        if self.certificate.as_ref().is_some_and(|certificate| !certificate.is_current()) {
-            return Err(certificate_not_accepted());
+    fn certificate(&self) -> Option<&Arc<ClientCertificate>> {
+        match &self.credentials {
+            Credentials::Certificate(certificate) => Some(certificate),
+            _ => None,
         }
-        match &self.token {
-            Some(token) => Ok(self.gateway.check_token(token)?),
-            None => Ok(()),
-        }
-    }
-
-    /// The header of a response, with the current state of the node.
-    pub(crate) fn header(&self) -> Option<ResponseHeader> {
-        Some(header(&self.gateway.node_health()))
-    }
-
-    async fn request_admission(&mut self, audited_as: Opcode, command: Command) -> Result<Admission> {
-        let context = self.context(audited_as).await?;
-        Ok(self.gateway.admit(&mut self.client, SessionState::default(), command, context))
-    }
-
-    async fn context(&self, opcode: Opcode) -> Result<RequestContext> {
-        let (id, opcode, now) = (self.request_id.into_bytes(), Some(opcode), Instant::now());
-        if let Some(context) = self.client.context(id, opcode, now) {
-            return Ok(context.within(self.span.clone()));
-        }
-        match self.client.wait_for_context(id, opcode, now).await {
-            ControlFlow::Continue(context) => Ok(context.within(self.span.clone())),
-            ControlFlow::Break(answer) => Err(response_error(answer)),
-        }
-    }
-
-    /// The result, whose error names the control plane of the leader if only the leader can do this.
-    async fn or_leader<T>(&self, result: Result<T, impl Into<ApiError>>) -> Result<T> {
-        let error = match result {
-            Ok(done) => return Ok(done),
-            Err(error) => error.into(),
-        };
-        if error.code() != Some(Code::FollowerWriteRejected) {
-            return Err(error);
-        }
-        let address = self.gateway.query_leader().await.and_then(|report| report.admin_address);
-        Err(error.with_leader_address(address))
     }
 }
 
 /// The header of a response: the node that sends it, and its state.
-pub(crate) fn header(health: &NodeHealth) -> ResponseHeader {
-    ResponseHeader {
-        cluster_id: health.cluster_id.clone(),
-        node_id: health.node_id.clone(),
-        node_name: health.node_name.clone(),
-        term: health.term,
-        applied_index: health.applied_index,
-    }
-}
-
-/// Why a command was not authorized. The control plane never uses transactions.
-fn admission_error(admission: Admission) -> ApiError {
-    match admission {
-        Admission::Refused(answer) | Admission::Expired(answer) => response_error(answer),
-        _ => ApiError::new(
-            Code::UnsupportedRemoteCommand,
-            "unsupported remote command: the control plane knows no transactions",
-        ),
-    }
-}
-
-fn response_error(answer: AuditedResponse) -> ApiError {
-    match answer.complete() {
-        Err(refusal) => refusal.into(),
-        Ok(_) => ApiError::new(Code::UnsupportedRemoteCommand, "unsupported remote command"),
-    }
+pub(crate) fn header(caller: &Caller) -> Option<ResponseHeader> {
+    let NodeHealth { cluster_id, node_id, node_name, term, applied_index, .. } =
+        caller.gateway().node_health();
+    Some(ResponseHeader { cluster_id, node_id, node_name, term, applied_index })
 }
 
 #[cfg(test)]

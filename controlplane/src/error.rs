@@ -2,7 +2,6 @@
 //!
 //! Both contain the stable code of `docs/error-codes.md`; the status codes are only a rough classification.
 
-use std::borrow::Cow;
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -13,14 +12,12 @@ use http_body_util::LengthLimitError;
 use serde::{Deserialize, Serialize};
 use tonic::{Code as GrpcCode, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
+use vaylix_access::{CallError, ErrorDetail};
 use vaylix_proto::code::Retry;
 use vaylix_proto::{Code, ErrorReply};
 
 /// The domain of the codes in `reason`.
 const DOMAIN: &str = "vaylix";
-
-/// The operating system's error for a missing file.
-const ENOENT: i32 = 2;
 
 /// How clients can authenticate: names and passwords are UTF-8 (RFC 7617).
 const CHALLENGE: &str = "Basic realm=\"vaylix\", charset=\"UTF-8\", Bearer";
@@ -32,7 +29,7 @@ const INVALID_ARGUMENTS_PREFIX: &str = "invalid command-line arguments: ";
 const MESSAGE_BYTES_MAX: usize = 1024;
 
 /// When to retry errors that may be temporary.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
+const RETRY_AFTER_MS: u64 = 1000;
 
 /// The stable code of an error response, for traces.
 #[derive(Clone)]
@@ -41,98 +38,97 @@ pub(crate) struct ErrorCode(pub(crate) String);
 /// The result of a request.
 pub(crate) type Result<T, E = ApiError> = std::result::Result<T, E>;
 
-/// The error of a refused or failed request.
-#[derive(Debug)]
+/// The error of a refused or failed request. The leader returns it to the node that has forwarded a request, so the
+/// fields keep their names and types.
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ApiError {
-    reply: ErrorReply,
-    /// The invalid field of the request.
-    field: Option<Cow<'static, str>>,
-    /// The control plane address of the leader, for operations that only the leader executes.
-    leader_admin_address: Option<String>,
-    /// The gRPC code, if it is more specific than that of the stable code: not found, or conflict.
-    kind: Option<GrpcCode>,
-    /// The HTTP status, if it differs from that of the gRPC code.
-    status: Option<StatusCode>,
-    /// When the request may succeed, if that is known.
-    retry_after: Option<Duration>,
-    /// Whether the request may be retried, if the stable code says otherwise.
-    retry: Option<Retry>,
-}
-
-/// The error of a request that another node has executed.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct ForwardedError {
-    code: String,
+    pub(crate) code: String,
     name: String,
-    message: String,
+    pub(crate) message: String,
+    /// The invalid field of the request.
     field: Option<String>,
-    leader_admin_address: Option<String>,
+    /// The control plane address of the leader, for operations that only the leader executes.
+    pub(crate) leader_admin_address: Option<String>,
+    /// The gRPC code, if it is more specific than that of the stable code: not found, or conflict.
     kind: Option<i32>,
+    /// The HTTP status, if it differs from that of the gRPC code.
     status: Option<u16>,
+    /// When the request may succeed, if that is known.
     retry_after_ms: Option<u64>,
+    /// Whether the request may be retried, if the stable code says otherwise.
     retry: Option<String>,
 }
 
-impl From<ApiError> for ForwardedError {
-    fn from(error: ApiError) -> Self {
-        let retry = error.retry.map(|_| error.retry_name().to_owned());
-        let ApiError { reply, field, leader_admin_address, kind, status, retry_after, retry: _ } = error;
-        Self {
-            code: reply.code.into(),
-            name: reply.name.into(),
-            message: reply.message.into(),
-            field: field.map(Cow::into_owned),
-            leader_admin_address,
-            kind: kind.map(i32::from),
-            status: status.map(|status| status.as_u16()),
-            retry_after_ms: retry_after.map(|wait| u64::try_from(wait.as_millis()).unwrap_or(u64::MAX)),
-            retry,
-        }
-    }
-}
-
-impl From<ForwardedError> for ApiError {
-    fn from(error: ForwardedError) -> Self {
-        let retry = error.retry.as_deref().and_then(|name| {
-            [Retry::Backoff, Retry::AtLeader, Retry::OutcomeUnknown, Retry::Never]
-                .into_iter()
-                .find(|retry| retry_name(*retry) == name)
-        });
-        Self {
-            reply: ErrorReply {
-                code: error.code.into(),
-                name: error.name.into(),
-                message: error.message.into(),
-            },
-            field: error.field.map(Cow::Owned),
-            leader_admin_address: error.leader_admin_address,
-            kind: error.kind.map(GrpcCode::from_i32),
-            status: error.status.and_then(|status| StatusCode::from_u16(status).ok()),
-            retry_after: error.retry_after_ms.map(Duration::from_millis),
-            retry,
-        }
-    }
-}
-
 impl From<ErrorReply> for ApiError {
-    fn from(mut reply: ErrorReply) -> Self {
-        if let Some(reason) = reply.message.strip_prefix(INVALID_ARGUMENTS_PREFIX) {
-            reply.message = reason.into();
-        }
-        if reply.message.len() > MESSAGE_BYTES_MAX {
-            let end = reply.message.floor_char_boundary(MESSAGE_BYTES_MAX);
-            reply.message = format!("{}…", &reply.message[..end]).into();
-        }
-        Self {
-            reply,
-            field: None,
-            leader_admin_address: None,
-            kind: None,
-            status: None,
-            retry_after: None,
-            retry: None,
+    fn from(reply: ErrorReply) -> Self {
+        let text = reply.message.strip_prefix(INVALID_ARGUMENTS_PREFIX).unwrap_or(&reply.message);
+        let (kept, rest) = text.split_at(text.floor_char_boundary(MESSAGE_BYTES_MAX));
+        let message = if rest.is_empty() { kept.to_owned() } else { format!("{kept}…") };
+        Self { code: reply.code.into(), name: reply.name.into(), message, ..Self::default() }
+    }
+}
+
+impl From<CallError> for ApiError {
+    fn from(CallError { reply, detail }: CallError) -> Self {
+        let error = Self::from(reply);
+        match detail {
+            None => error,
+            Some(ErrorDetail::MissingFile) => Self { kind: Some(GrpcCode::NotFound.into()), ..error },
+            Some(ErrorDetail::Leader(address)) => error.with_leader_address(Some(address)),
+            Some(ErrorDetail::LockedFor(left)) => error.with_retry_after(left),
         }
     }
+}
+
+/// Errors with one message. After `as` comes the HTTP status, if it is not that of the code.
+macro_rules! fixed {
+    ($($(#[$doc:meta])+ $name:ident, $code:ident $(as $status:ident)?, $message:literal;)+) => {
+        impl ApiError {$(
+            $(#[$doc])+
+            pub(crate) fn $name() -> Self {
+                Self::new(Code::$code, $message)$(.with_status(StatusCode::$status))?
+            }
+        )+}
+    };
+}
+
+fixed! {
+    /// A browser sent the request for a page of another site.
+    cross_origin, PermissionDenied,
+        "permission denied: a page of another site had the browser send this (Origin, Sec-Fetch-Site)";
+    /// The server is not ready yet.
+    starting, EngineWorkerClosed, "engine worker is unavailable: the server is starting; see /startupz";
+    /// The server is stopping, so streams end.
+    stopping, EngineWorkerClosed, "engine worker is unavailable: the server is stopping";
+    /// Too many requests are in progress.
+    busy, RateLimitExceeded,
+        "request rate limit exceeded: too many requests of the control plane are in progress";
+    /// The body did not arrive in time: nothing was begun.
+    body_timed_out, RequestDeadlineExceeded as REQUEST_TIMEOUT,
+        "request deadline exceeded: the body of the request did not arrive in time; nothing was done";
+    /// There is no route for the path.
+    no_such_path, UnsupportedRemoteCommand as NOT_FOUND,
+        "unsupported remote command: there is nothing at this path";
+    /// The path is that of a gRPC method, but the request uses another protocol.
+    not_grpc, UnsupportedRemoteCommand as UNSUPPORTED_MEDIA_TYPE,
+        "unsupported remote command: this is a method of gRPC; the JSON API is described at /v1/openapi.json";
+    /// The path does not support the method.
+    no_such_method, UnsupportedRemoteCommand as METHOD_NOT_ALLOWED,
+        "unsupported remote command: this path does not know the method";
+    /// The gateway returned an unexpected reply.
+    unexpected_reply, UnsupportedRemoteCommand, "unsupported remote command";
+    /// The request has a cookie, but not the CSRF token.
+    missing_csrf_token, PermissionDenied,
+        "permission denied: a change by cookie needs the header x-csrf-token with the token of the session";
+    /// The server has too many open event streams.
+    too_many_streams, RateLimitExceeded,
+        "request rate limit exceeded: too many event streams of the control plane are open";
+    /// The `authorization` header cannot be read.
+    unreadable_credentials, AuthenticationRequired,
+        "client authentication is required: the authorization header is neither Basic nor Bearer, or there is more than one";
+    /// The rule for certificates finds no user in this one.
+    certificate_without_user, AuthenticationRequired,
+        "client authentication is required: the client certificate names no user, or more than one";
 }
 
 impl ApiError {
@@ -141,7 +137,7 @@ impl ApiError {
     }
 
     /// A field of the request is invalid (`SRV-030`).
-    pub(crate) fn field(field: impl Into<Cow<'static, str>>, problem: impl std::fmt::Display) -> Self {
+    pub(crate) fn field(field: impl Into<String>, problem: impl std::fmt::Display) -> Self {
         let field = field.into();
         let message = format!("{field}: {problem}");
         Self { field: Some(field), ..Self::new(Code::InvalidArguments, message) }
@@ -154,37 +150,8 @@ impl ApiError {
 
     /// Adds what to do.
     pub(crate) fn with_advice(mut self, advice: &str) -> Self {
-        self.reply.message = format!("{}; {advice}", self.reply.message).into();
+        self.message = format!("{}; {advice}", self.message);
         self
-    }
-
-    /// A browser sent the request for a page of another site.
-    pub(crate) fn cross_origin() -> Self {
-        Self::new(
-            Code::PermissionDenied,
-            "permission denied: a page of another site had the browser send this (Origin, Sec-Fetch-Site)",
-        )
-    }
-
-    /// The server is not ready yet.
-    pub(crate) fn starting() -> Self {
-        Self::new(
-            Code::EngineWorkerClosed,
-            "engine worker is unavailable: the server is starting; see /startupz",
-        )
-    }
-
-    /// The server is stopping, so streams end.
-    pub(crate) fn stopping() -> Self {
-        Self::new(Code::EngineWorkerClosed, "engine worker is unavailable: the server is stopping")
-    }
-
-    /// Too many requests are in progress.
-    pub(crate) fn busy() -> Self {
-        Self::new(
-            Code::RateLimitExceeded,
-            "request rate limit exceeded: too many requests of the control plane are in progress",
-        )
     }
 
     /// The request timed out. On the data plane it has not been started then; here it may have been.
@@ -193,16 +160,7 @@ impl ApiError {
             Code::RequestDeadlineExceeded,
             "request deadline exceeded: the operation may still complete; check before retrying",
         );
-        Self { retry: may_change.then_some(Retry::OutcomeUnknown), ..error }
-    }
-
-    /// The body did not arrive in time: nothing was begun.
-    pub(crate) fn body_timed_out() -> Self {
-        Self::new(
-            Code::RequestDeadlineExceeded,
-            "request deadline exceeded: the body of the request did not arrive in time; nothing was done",
-        )
-        .with_status(StatusCode::REQUEST_TIMEOUT)
+        Self { retry: may_change.then(|| retry_name(Retry::OutcomeUnknown).to_owned()), ..error }
     }
 
     /// The body exceeds the limit.
@@ -220,183 +178,105 @@ impl ApiError {
         Self::field("body", format!("it cannot be read: {error}"))
     }
 
-    /// There is no route for the path.
-    pub(crate) fn no_such_path() -> Self {
-        Self::new(Code::UnsupportedRemoteCommand, "unsupported remote command: there is nothing at this path")
-            .with_status(StatusCode::NOT_FOUND)
-    }
-
-    /// The path is that of a gRPC method, but the request uses another protocol.
-    pub(crate) fn not_grpc() -> Self {
-        Self::new(
-            Code::UnsupportedRemoteCommand,
-            "unsupported remote command: this is a method of gRPC; the JSON API is described at /v1/openapi.json",
-        )
-        .with_status(StatusCode::UNSUPPORTED_MEDIA_TYPE)
-    }
-
-    /// The path does not support the method.
-    pub(crate) fn no_such_method() -> Self {
-        Self::new(
-            Code::UnsupportedRemoteCommand,
-            "unsupported remote command: this path does not know the method",
-        )
-        .with_status(StatusCode::METHOD_NOT_ALLOWED)
-    }
-
-    /// The gateway returned an unexpected reply.
-    pub(crate) fn unexpected_reply() -> Self {
-        Self::new(Code::UnsupportedRemoteCommand, "unsupported remote command")
-    }
-
-    /// The access records cannot be read.
-    pub(crate) fn rules_unreadable() -> Self {
-        Self::new(Code::AuthStoreDeserializationFailure, "auth store deserialization failed")
-    }
-
     /// A precondition of the request no longer holds (`SRV-030`).
     pub(crate) fn version_conflict(message: String) -> Self {
-        Self { kind: Some(GrpcCode::Aborted), ..Self::new(Code::InvalidArguments, message) }
+        Self { kind: Some(GrpcCode::Aborted.into()), ..Self::new(Code::InvalidArguments, message) }
     }
 
     /// The object that this field names does not exist (`SRV-030`).
     pub(crate) fn missing(field: &'static str, problem: &str) -> Self {
-        Self { kind: Some(GrpcCode::NotFound), ..Self::field(field, problem) }
-    }
-
-    /// The same with the code of the data plane, for missing files on the server.
-    pub(crate) fn or_missing_file(self) -> Self {
-        let is_missing = self.code() == Some(Code::ServerFilesystemIoFailure)
-            && self.reply.message.contains(&std::io::Error::from_raw_os_error(ENOENT).to_string());
-        if is_missing { Self { kind: Some(GrpcCode::NotFound), ..self } } else { self }
+        Self { kind: Some(GrpcCode::NotFound.into()), ..Self::field(field, problem) }
     }
 
     /// The object that this field names is not in the expected state (`SRV-030`).
     pub(crate) fn conflict(field: &'static str, problem: &str) -> Self {
-        Self { kind: Some(GrpcCode::Aborted), ..Self::field(field, problem) }
-    }
-
-    /// The request has a cookie, but not the CSRF token.
-    pub(crate) fn missing_csrf_token() -> Self {
-        Self::new(
-            Code::PermissionDenied,
-            "permission denied: a change by cookie needs the header x-csrf-token with the token of the session",
-        )
-    }
-
-    /// The server has too many open event streams.
-    pub(crate) fn too_many_streams() -> Self {
-        Self::new(
-            Code::RateLimitExceeded,
-            "request rate limit exceeded: too many event streams of the control plane are open",
-        )
+        Self { kind: Some(GrpcCode::Aborted.into()), ..Self::field(field, problem) }
     }
 
     fn with_status(self, status: StatusCode) -> Self {
-        Self { status: Some(status), ..self }
+        Self { status: Some(status.as_u16()), ..self }
     }
 
     /// Sets the time after which the request may succeed, and not before.
-    pub(crate) fn with_retry_after(self, wait: Option<Duration>) -> Self {
-        Self { retry_after: wait, ..self }
-    }
-
-    /// When to retry, if a retry makes sense at all.
-    fn retry_info(&self) -> Option<Duration> {
-        let is_transient = self.retry() == Retry::Backoff;
-        self.retry_after.or_else(|| is_transient.then_some(RETRY_AFTER))
+    fn with_retry_after(self, wait: Duration) -> Self {
+        Self { retry_after_ms: wait.as_nanos().div_ceil(1_000_000).try_into().ok(), ..self }
     }
 
     pub(crate) fn with_leader_address(self, address: Option<String>) -> Self {
         Self { leader_admin_address: address, ..self }
     }
 
-    /// Code and message.
-    pub(crate) fn code_and_message(&self) -> (&str, &str) {
-        (&self.reply.code, &self.reply.message)
-    }
-
     /// The code; none for one that this release does not know.
     pub(crate) fn code(&self) -> Option<Code> {
-        self.reply.known_code()
+        Code::from_code(&self.code)
     }
 
-    fn retry(&self) -> Retry {
-        self.retry.or_else(|| self.code().map(Code::retry)).unwrap_or(Retry::Never)
-    }
-
-    fn retry_name(&self) -> &'static str {
-        retry_name(self.retry())
+    fn retry_name(&self) -> &str {
+        self.retry.as_deref().unwrap_or_else(|| retry_name(self.code().map_or(Retry::Never, Code::retry)))
     }
 
     fn grpc_code(&self) -> GrpcCode {
-        self.kind.unwrap_or_else(|| self.code().map_or(GrpcCode::Unknown, grpc_code))
+        self.kind.map(GrpcCode::from_i32).or_else(|| self.code().map(grpc_code)).unwrap_or(GrpcCode::Unknown)
     }
 
     fn details(&self) -> ErrorDetails {
         let mut details = ErrorDetails::new();
         let mut metadata = HashMap::from([
-            ("name".to_owned(), self.reply.name.to_string()),
+            ("name".to_owned(), self.name.to_string()),
             ("retry".to_owned(), self.retry_name().to_owned()),
         ]);
         if let Some(address) = &self.leader_admin_address {
             metadata.insert("leader_admin_address".to_owned(), address.clone());
         }
-        details.set_error_info(&*self.reply.code, DOMAIN, metadata);
-        if let Some(wait) = self.retry_info() {
-            details.set_retry_info(Some(wait));
+        details.set_error_info(&*self.code, DOMAIN, metadata);
+        let is_transient = self.retry_name() == retry_name(Retry::Backoff);
+        if let Some(wait_ms) = self.retry_after_ms.or(is_transient.then_some(RETRY_AFTER_MS)) {
+            details.set_retry_info(Some(Duration::from_millis(wait_ms)));
         }
         if let Some(field) = &self.field {
-            details.add_bad_request_violation(&**field, &*self.reply.message);
+            details.add_bad_request_violation(&**field, &*self.message);
         }
         if self.grpc_code() == GrpcCode::FailedPrecondition {
-            details.add_precondition_failure_violation(&*self.reply.code, DOMAIN, &*self.reply.message);
+            details.add_precondition_failure_violation(&*self.code, DOMAIN, &*self.message);
         }
         details
     }
 
     /// The HTTP response. `redirect` is the address of the same request on the leader, if it is known.
     pub(crate) fn into_http(self, redirect: Option<String>) -> Response {
-        let status = match (&redirect, self.status) {
+        let status = match (&redirect, self.status.and_then(|status| StatusCode::from_u16(status).ok())) {
             (Some(_), _) => StatusCode::TEMPORARY_REDIRECT,
             (None, Some(status)) => status,
             (None, None) => http_status(self.grpc_code(), self.code()),
         };
-        let kind = format!("urn:vaylix:error:{}", self.reply.code);
+        let kind = format!("urn:vaylix:error:{}", self.code);
         let problem = Problem {
             kind: &kind,
-            title: &self.reply.name,
+            title: &self.name,
             status: status.as_u16(),
-            detail: &self.reply.message,
-            code: &self.reply.code,
+            detail: &self.message,
+            code: &self.code,
             retry: self.retry_name(),
             field: self.field.as_deref(),
             leader_admin_address: self.leader_admin_address.as_deref(),
         };
         let body = serde_json::to_vec(&problem).expect("texts and numbers are serialized");
         let mut response = (status, Body::from(body)).into_response();
-        response.extensions_mut().insert(ErrorCode(self.reply.code.to_string()));
+        response.extensions_mut().insert(ErrorCode(self.code.to_string()));
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
         if status == StatusCode::UNAUTHORIZED {
             headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static(CHALLENGE));
         }
         if matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS) {
-            let wait = self.retry_after.unwrap_or(RETRY_AFTER);
             // Rounded up: a client that retries after this time must not be too early.
-            headers.insert(
-                header::RETRY_AFTER,
-                HeaderValue::from(wait.as_secs() + u64::from(wait.subsec_nanos() > 0)),
-            );
+            let seconds = self.retry_after_ms.unwrap_or(RETRY_AFTER_MS).div_ceil(1000);
+            headers.insert(header::RETRY_AFTER, seconds.into());
         }
         if let Some(location) = redirect.and_then(|location| HeaderValue::from_str(&location).ok()) {
             headers.insert(header::LOCATION, location);
         }
         response
-    }
-
-    pub(crate) fn leader_admin_address(&self) -> Option<&str> {
-        self.leader_admin_address.as_deref()
     }
 
     /// Replaces an error of the gRPC library by one with a stable code: an unknown method, or a message that is too
@@ -414,7 +294,7 @@ impl ApiError {
             text => text,
         };
         let reply = ErrorReply::new(code, format!("{}: {text}", code.name().to_lowercase()));
-        Some(Self { kind: Some(status.code()), ..reply.into() })
+        Some(Self { kind: Some(status.code().into()), ..reply.into() })
     }
 
     /// The gRPC response.
@@ -431,7 +311,7 @@ impl IntoResponse for ApiError {
 
 impl From<ApiError> for Status {
     fn from(error: ApiError) -> Self {
-        let message = error.reply.to_string();
+        let message = format!("[{}] {}: {}", error.code, error.name, error.message);
         Status::with_error_details(error.grpc_code(), message, error.details())
     }
 }
@@ -447,7 +327,7 @@ struct Problem<'a> {
     detail: &'a str,
     /// The stable code.
     code: &'a str,
-    retry: &'static str,
+    retry: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     field: Option<&'a str>,
     #[serde(rename = "leaderAdminAddress", skip_serializing_if = "Option::is_none")]
@@ -560,13 +440,13 @@ mod tests {
             ApiError::missing("key", "there is no such key"),
             ApiError::too_large(7),
             ApiError::deadline_exceeded(true),
-            ApiError::new(Code::AuthenticationLocked, "x").with_retry_after(Some(Duration::from_secs(9))),
+            ApiError::new(Code::AuthenticationLocked, "x").with_retry_after(Duration::from_secs(9)),
         ];
         for error in errors {
             let expected = format!("{error:?}");
-            let bytes = rmp_serde::to_vec_named(&ForwardedError::from(error)).unwrap();
-            let received: ForwardedError = rmp_serde::from_slice(&bytes).unwrap();
-            assert_eq!(format!("{:?}", ApiError::from(received)), expected);
+            let bytes = rmp_serde::to_vec_named(&error).unwrap();
+            let received: ApiError = rmp_serde::from_slice(&bytes).unwrap();
+            assert_eq!(format!("{received:?}"), expected);
         }
     }
 
@@ -574,7 +454,8 @@ mod tests {
     fn messages_do_not_mention_a_command_line() {
         let of_data_plane =
             ErrorReply::new(Code::InvalidArguments, "invalid command-line arguments: no member n4");
-        assert_eq!(ApiError::from(of_data_plane).code_and_message(), ("SRV-030", "no member n4"));
+        let error = ApiError::from(of_data_plane);
+        assert_eq!((&*error.code, &*error.message), ("SRV-030", "no member n4"));
     }
 
     #[test]

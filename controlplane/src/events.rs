@@ -16,13 +16,13 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
-use vaylix_access::LeaderReport;
+use vaylix_access::{Caller, LeaderReport};
 use vaylix_admin_proto::v1::{
-    Figures, LiveStatus, NodeStatus, Role, StreamEnd, TailEventsRequest, TailEventsResponse, WatchRequest,
+    LiveStatus, NodeStatus, Role, StreamEnd, TailEventsRequest, TailEventsResponse, WatchRequest,
     WatchResponse,
 };
 
-use crate::auth::{Caller, RequestAuth};
+use crate::auth::RequestAuth;
 use crate::error::{ApiError, Result};
 use crate::lifecycle::Lifecycle;
 use crate::limits::{
@@ -30,9 +30,11 @@ use crate::limits::{
     WATCH_MESSAGES_BUFFERED_MAX,
 };
 use crate::service::{audit, cluster, watch as key_watch};
+use crate::stream::Messages;
 
 /// The history, and then the node's status with its metrics every second.
-pub(crate) async fn status(lifecycle: Lifecycle, auth: RequestAuth) -> Result<Response> {
+pub(crate) async fn status(auth: RequestAuth) -> Result<Response> {
+    let lifecycle = auth.lifecycle.clone();
     let mut caller = auth.identify().await?;
     let first = node_status(&mut caller).await?;
     let (events, response) = open_stream(lifecycle.metrics_history().acquire_stream()?);
@@ -47,30 +49,27 @@ pub(crate) async fn status(lifecycle: Lifecycle, auth: RequestAuth) -> Result<Re
 async fn watch(
     lifecycle: &Lifecycle,
     caller: &mut Caller,
-    mut first: NodeStatus,
+    mut status: NodeStatus,
     events: &EventSender,
 ) -> Result<(), EndReason> {
     let mut changes = lifecycle.changes();
     let mut metrics = lifecycle.metrics_history().subscribe();
     events.send("history", &lifecycle.metrics_history().to_proto()).await?;
     let mut leader_watcher = LeaderWatcher::default();
-    let newest = *metrics.borrow_and_update();
-    let leader = leader_watcher.add_leader_report(caller, &mut first).await;
-    events.send("status", &live_status(first, newest, leader)).await?;
     loop {
+        let figures = *metrics.borrow_and_update();
+        let leader_admin_address = leader_watcher.add_leader_report(caller, &mut status).await;
+        events.send("status", &LiveStatus { status: Some(status), figures, leader_admin_address }).await?;
         tokio::select! {
-            () = events.closed() => return Err(EndReason::ClientGone),
+            () = events.sender.closed() => return Err(EndReason::ClientGone),
             () = changes.stopping() => return Err(EndReason::Error(ApiError::stopping())),
             changed = metrics.changed() => {
                 // The sender is dropped only when the server stops.
                 changed.map_err(|_| EndReason::Error(ApiError::stopping()))?;
             }
         }
-        let newest = *metrics.borrow_and_update();
-        caller.check_token()?;
-        let mut status = node_status(caller).await?;
-        let leader = leader_watcher.add_leader_report(caller, &mut status).await;
-        events.send("status", &live_status(status, newest, leader)).await?;
+        caller.check_login().map_err(ApiError::from)?;
+        status = node_status(caller).await?;
     }
 }
 
@@ -108,20 +107,13 @@ impl LeaderWatcher {
 
 /// The current status. The caller's permission is checked each time.
 async fn node_status(caller: &mut Caller) -> Result<NodeStatus> {
-    Ok(cluster::status(&cluster::overview(caller).await?))
-}
-
-fn live_status(status: NodeStatus, metrics: Option<Figures>, leader_admin_address: String) -> LiveStatus {
-    LiveStatus { status: Some(status), figures: metrics, leader_admin_address }
+    Ok(cluster::status(&caller.overview().await?))
 }
 
 /// The events of the audit log, as they are written.
-pub(crate) async fn audit(
-    lifecycle: Lifecycle,
-    auth: RequestAuth,
-    request: TailEventsRequest,
-) -> Result<Response> {
-    let mut incoming = audit::events(auth, lifecycle.changes(), request).await?;
+pub(crate) async fn audit(auth: RequestAuth, request: TailEventsRequest) -> Result<Response> {
+    let lifecycle = auth.lifecycle.clone();
+    let mut incoming = audit::tail(auth, request).await?;
     let (events, response) = open_stream(lifecycle.metrics_history().acquire_stream()?);
     // A browser that reconnects sends the id of the last event it received.
     let describe = |response: &TailEventsResponse| {
@@ -133,8 +125,8 @@ pub(crate) async fn audit(
 }
 
 /// The keys that match a pattern, and then their changes. The id of an event is the token after which a watch resumes.
-pub(crate) async fn keys(lifecycle: Lifecycle, auth: RequestAuth, request: WatchRequest) -> Result<Response> {
-    let mut incoming = key_watch::messages(&lifecycle, &auth, request).await?;
+pub(crate) async fn keys(auth: RequestAuth, request: WatchRequest) -> Result<Response> {
+    let mut incoming = key_watch::messages(auth, request).await?;
     // The watch has the permit. It makes no more messages than the client takes.
     let (events, response) = open_buffered(None, WATCH_MESSAGES_BUFFERED_MAX);
     let describe = |message: &WatchResponse| {
@@ -182,18 +174,19 @@ impl EventSender {
     /// id of the event.
     async fn forward<M: Serialize>(
         &self,
-        incoming: &mut mpsc::Receiver<Result<M>>,
+        incoming: &mut Messages<M>,
         describe: impl Fn(&M) -> (String, Option<String>),
     ) {
         loop {
             let next = tokio::select! {
-                () = self.closed() => return,
-                next = timeout(EVENT_KEEPALIVE_INTERVAL, incoming.recv()) => next,
+                () = self.sender.closed() => return,
+                next = timeout(EVENT_KEEPALIVE_INTERVAL, incoming.next()) => next,
             };
             let sent = match next {
                 Ok(Some(Ok(message))) => {
                     let (name, id) = describe(&message);
-                    self.send_numbered(&name, id, &message).await
+                    let Ok(event) = event(&name, id, &message) else { return };
+                    self.send_bytes(event).await
                 }
                 Ok(Some(Err(error))) => return self.end(&error).await,
                 Ok(None) => return,
@@ -207,23 +200,12 @@ impl EventSender {
 
     /// Sends an event.
     async fn send(&self, name: &str, data: &impl Serialize) -> Result<(), EndReason> {
-        self.send_numbered(name, None::<u64>, data).await
-    }
-
-    async fn send_numbered(
-        &self,
-        name: &str,
-        id: Option<impl Display>,
-        data: &impl Serialize,
-    ) -> Result<(), EndReason> {
-        let event = event(name, id, data)?;
-        self.send_bytes(event).await
+        self.send_bytes(event(name, None::<u64>, data)?).await
     }
 
     /// Sends the reason why the stream ends.
     async fn end(&self, error: &ApiError) {
-        let (code, detail) = error.code_and_message();
-        let end = StreamEnd { code: code.to_owned(), detail: detail.to_owned() };
+        let end = StreamEnd { code: error.code.clone(), detail: error.message.clone() };
         // The client may have gone.
         drop(self.send("end", &end).await);
     }
@@ -237,10 +219,6 @@ impl EventSender {
                 Err(EndReason::ClientGone)
             }
         }
-    }
-
-    async fn closed(&self) {
-        self.sender.closed().await;
     }
 }
 

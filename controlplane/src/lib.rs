@@ -18,6 +18,7 @@
 //! | `service` | the handlers: plain functions on typed messages |
 //! | `api` | the one table of operations, from which the gRPC services, the JSON routes and the OpenAPI document come |
 //! | `console` | the web console |
+//! | `stream` | streams of responses |
 //! | `events` | event streams over HTTP |
 //! | `metrics_history` | recent metrics and changes of the leader |
 //! | `settings` | the settings that the server was started with |
@@ -53,6 +54,7 @@ mod per_ip_limit;
 mod probes;
 mod service;
 mod settings;
+mod stream;
 mod write_timeout;
 
 pub use lifecycle::{Lifecycle, StartupProgress};

@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tracing::Span;
 use vaylix_access::BoxFuture;
-use vaylix_proto::Code;
+use vaylix_proto::{Code, ErrorReply};
 use vaylix_tls::{SharedTlsConfig, UserRule};
 
 use crate::api;
@@ -217,10 +217,16 @@ pub(crate) struct ClientCertificate {
 }
 
 impl ClientCertificate {
-    /// Whether it would still be accepted: since the handshake it may have expired, or its authority may have been
+    /// Checks that it would still be accepted: since the handshake it may have expired, or its authority may have been
     /// removed.
-    pub(crate) fn is_current(&self) -> bool {
-        self.current.borrow().verifies(&self.chain)
+    pub(crate) fn check(&self) -> Result<(), ErrorReply> {
+        if self.current.borrow().verifies(&self.chain) {
+            return Ok(());
+        }
+        Err(ErrorReply::new(
+            Code::AuthenticationRequired,
+            "client authentication is required: the client certificate has expired, or no authority in force vouches for it",
+        ))
     }
 }
 

@@ -115,23 +115,23 @@ fn node(page: &mut Page, report: &MetricsReport) {
     page.family("vaylix_build_info", "gauge", "The release; always 1.");
     page.sample("vaylix_build_info", &format!("{{version=\"{version}\",git_sha=\"{sha}\"}}"), 1);
     for (name, help, value) in [
-        ("vaylix_node_ready", "1 if the node is ready.", u64::from(overview.ready)),
+        ("vaylix_node_ready", "1 if the node is ready.", u64::from(overview.health.ready)),
         ("vaylix_node_leader", "1 if the node is the leader.", u64::from(status.role == Role::Leader)),
         ("vaylix_node_maintenance", "1 if maintenance mode is on.", u64::from(overview.in_maintenance)),
         (
             "vaylix_audit_failing",
             "1 if the audit log cannot be written; logins are rejected.",
-            u64::from(!overview.audit_works),
+            u64::from(!overview.health.audit_works),
         ),
         (
             "vaylix_memory_limit_bytes",
             "Size of the process at which writes that add data are refused; 0 without a limit.",
-            overview.memory.limit_bytes.unwrap_or_default(),
+            overview.memory_limit_bytes.unwrap_or_default(),
         ),
         (
             "vaylix_memory_writes_refused",
             "1 while writes that add data are refused because of the memory limit.",
-            u64::from(overview.memory.level == MemoryLevel::Full),
+            u64::from(overview.health.memory == MemoryLevel::Full),
         ),
         (
             "vaylix_replication_paused",

@@ -181,7 +181,7 @@ impl Middleware {
             // The cookie would not be accepted anyway, so the response reveals nothing else about the request.
             return (refuse(ApiError::missing_csrf_token()), permit);
         }
-        let set_cookie_header = auth.set_cookie_header();
+        let set_cookie_header = auth.set_cookie_header.clone();
         let may_prompt = allows_basic_auth_prompt(&parts.headers, auth.uses_cookie());
         // The handlers do not need them, and they must not get into logs.
         for secret in [header::AUTHORIZATION, header::COOKIE, CSRF_TOKEN] {

@@ -14,7 +14,7 @@ use vaylix_proto::Code;
 use super::operation::{EncodedRequest, Mark, Operation};
 use super::table;
 use crate::auth::RequestAuth;
-use crate::error::{ApiError, ForwardedError, Result};
+use crate::error::{ApiError, Result};
 use crate::lifecycle::Lifecycle;
 
 /// MessagePack, struct as map.
@@ -31,7 +31,7 @@ struct ForwardedRequest {
 #[derive(Serialize, Deserialize)]
 enum ForwardedResponse {
     Done(#[serde(with = "serde_bytes")] Vec<u8>),
-    Failed(ForwardedError),
+    Failed(ApiError),
 }
 
 /// An operation of an authenticated client, on its way to the leader.
@@ -53,7 +53,7 @@ pub(super) fn prepare<'a>(
             return Ok(None);
         };
         let Some(leader) = gateway.forward_target().await else { return Ok(None) };
-        let login = auth.identify().await?.forwarded_login()?;
+        let login = gateway.forwarded_login(auth.identify().await?.client())?;
         // Without a login, this node refuses.
         Ok(login.map(|login| Forwarding { gateway, leader, login, request_id: auth.request_id, operation }))
     })
@@ -70,7 +70,7 @@ impl Forwarding {
                 gateway.forward(&leader, encode(&request), operation.forwarding_time_max()).await?;
             match rmp_serde::from_slice(&response) {
                 Ok(ForwardedResponse::Done(message)) => Ok(message.into()),
-                Ok(ForwardedResponse::Failed(error)) => Err(error.into()),
+                Ok(ForwardedResponse::Failed(error)) => Err(error),
                 Err(error) => Err(malformed(&error)),
             }
         })
@@ -90,7 +90,7 @@ pub(crate) fn handler(lifecycle: &Lifecycle) -> ForwardHandler {
             };
             encode(&match outcome {
                 Ok(message) => ForwardedResponse::Done(message.into()),
-                Err(error) => ForwardedResponse::Failed(error.into()),
+                Err(error) => ForwardedResponse::Failed(error),
             })
         })
     })

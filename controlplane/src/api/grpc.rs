@@ -2,7 +2,6 @@
 
 use std::convert::Infallible;
 use std::pin::Pin;
-use std::task::{Context, Poll};
 
 use axum::Router;
 use axum::body::Body;
@@ -13,63 +12,56 @@ use http::Request;
 use prost::Message;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
-use tonic::server::{ClientStreamingService, Grpc, ServerStreamingService, UnaryService};
+use tonic::server::Grpc;
 use tonic::service::Routes;
 use tonic::{Request as GrpcRequest, Response as GrpcResponse, Status, Streaming};
-use tower::Service;
-use vaylix_admin_proto::DESCRIPTORS;
+use tower::{Service, service_fn};
+use vaylix_access::BoxFuture;
 use vaylix_admin_proto::health::health_server::HealthServer;
+use vaylix_admin_proto::v1::{
+    DownloadBackupRequest, TailEventsRequest, VerifyStorageRequest, WatchRequest, WatchStatusRequest,
+};
+use vaylix_admin_proto::{DESCRIPTORS, Rpc};
 
 use super::operation::{EncodedRequest, Operation, from_protobuf};
 use crate::auth::RequestAuth;
-use crate::error::ApiError;
+use crate::error::{ApiError, Result};
 use crate::lifecycle::Lifecycle;
 use crate::limits::{BODY_BYTES_MAX, RESPONSE_BYTES_MAX};
-use crate::service::{audit, backup, cluster_watch, maintenance, watch};
+use crate::service::{audit, backup, cluster, maintenance, watch};
 use crate::{health, metrics};
 
-type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 type EncodedStream = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
 
 /// Opens the stream of responses to an encoded request.
-type OpenStream = fn(Lifecycle, RequestAuth, Bytes) -> BoxFuture<Result<EncodedStream, Status>>;
+type OpenStream = fn(RequestAuth, Bytes) -> OpeningStream;
+type OpeningStream = BoxFuture<'static, Result<EncodedStream>>;
 
 /// The methods that respond with a stream.
-const STREAMS: [(&str, OpenStream); 5] = [
-    ("/vaylix.admin.v1.ClusterService/WatchStatus", |lifecycle, auth, _| {
-        Box::pin(async move { Ok(encode_stream(cluster_watch::watch_status(&lifecycle, auth).await?)) })
-    }),
-    ("/vaylix.admin.v1.MaintenanceService/VerifyStorage", |lifecycle, auth, request| {
-        Box::pin(async move {
-            let request = from_protobuf(request)?;
-            Ok(encode_stream(maintenance::verify_storage(auth, lifecycle.changes(), request).await?))
-        })
-    }),
-    ("/vaylix.admin.v1.BackupService/DownloadBackup", |_, auth, request| {
-        Box::pin(async move { Ok(encode_stream(backup::download(auth, from_protobuf(request)?).await?)) })
-    }),
-    ("/vaylix.admin.v1.AuditService/TailEvents", |lifecycle, auth, request| {
-        Box::pin(async move {
-            Ok(encode_stream(audit::tail(auth, lifecycle.changes(), from_protobuf(request)?).await?))
-        })
-    }),
-    ("/vaylix.admin.v1.WatchService/Watch", |lifecycle, auth, request| {
-        Box::pin(
-            async move { Ok(encode_stream(watch::stream(&lifecycle, auth, from_protobuf(request)?).await?)) },
-        )
-    }),
+pub(super) const STREAMS: [(&str, OpenStream); 5] = [
+    (WatchStatusRequest::PATH, |auth, _| encode_stream(cluster::watch_status(auth))),
+    (VerifyStorageRequest::PATH, |auth, request| open(auth, request, maintenance::verify_storage)),
+    (DownloadBackupRequest::PATH, |auth, request| open(auth, request, backup::download)),
+    (TailEventsRequest::PATH, |auth, request| open(auth, request, audit::tail)),
+    (WatchRequest::PATH, |auth, request| open(auth, request, watch::messages)),
 ];
 pub(super) const UPLOAD_BACKUP: &str = "/vaylix.admin.v1.BackupService/UploadBackup";
 
-/// The methods that respond with a stream.
-pub(super) fn stream_paths() -> impl Iterator<Item = &'static str> {
-    STREAMS.iter().map(|(path, _)| *path)
+fn open<Q: Rpc, F, S>(auth: RequestAuth, request: Bytes, handler: fn(RequestAuth, Q) -> F) -> OpeningStream
+where
+    F: Future<Output = Result<S>> + Send + 'static,
+    S: Stream<Item = Result<Q::Response>> + Send + 'static,
+{
+    encode_stream(async move { handler(auth, from_protobuf(request)?).await })
 }
 
-fn encode_stream<M: Message>(
-    stream: impl Stream<Item = Result<M, Status>> + Send + 'static,
-) -> EncodedStream {
-    Box::pin(stream.map(|message| message.map(|message| message.encode_to_vec().into())))
+fn encode_stream<M: Message, S: Stream<Item = Result<M>> + Send + 'static>(
+    stream: impl Future<Output = Result<S>> + Send + 'static,
+) -> OpeningStream {
+    Box::pin(async {
+        let encoded = stream.await?.map(|message| Ok(message?.encode_to_vec().into()));
+        Ok(Box::pin(encoded) as EncodedStream)
+    })
 }
 
 /// The methods of all services.
@@ -86,12 +78,7 @@ pub(super) fn router(operations: &'static [Operation], lifecycle: &Lifecycle) ->
     let streams = STREAMS.map(|(path, open)| (path, Kind::ServerStreaming(open)));
     let upload = (UPLOAD_BACKUP, Kind::Upload);
     for (path, kind) in unary.chain(streams).chain([upload]) {
-        let request_bytes_max = match kind {
-            Kind::Unary(operation) => operation.body_bytes_max(),
-            Kind::ServerStreaming(_) | Kind::Upload => BODY_BYTES_MAX,
-        };
-        let method = Method { kind, request_bytes_max, lifecycle: lifecycle.clone() };
-        router = router.route_service(path, method);
+        router = router.route_service(path, service_fn(move |request| call(kind, request)));
     }
     router.route_layer(axum::middleware::from_fn(only_grpc))
 }
@@ -104,14 +91,6 @@ async fn only_grpc(request: Request<Body>, next: Next) -> Response {
     }
 }
 
-/// One method, as a service of its path.
-#[derive(Clone)]
-struct Method {
-    kind: Kind,
-    request_bytes_max: usize,
-    lifecycle: Lifecycle,
-}
-
 #[derive(Clone, Copy)]
 enum Kind {
     Unary(&'static Operation),
@@ -119,86 +98,44 @@ enum Kind {
     Upload,
 }
 
-impl Service<Request<Body>> for Method {
-    type Response = Response;
-    type Error = Infallible;
-    type Future = BoxFuture<Result<Response, Infallible>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let method = self.clone();
-        let mut grpc = Grpc::new(EncodedMessages)
-            .apply_max_message_size_config(Some(method.request_bytes_max), Some(RESPONSE_BYTES_MAX));
-        Box::pin(async move {
-            let response = match method.kind {
-                Kind::Unary(_) => grpc.unary(method, request).await,
-                Kind::ServerStreaming(_) => grpc.server_streaming(method, request).await,
-                Kind::Upload => grpc.client_streaming(method, request).await,
-            };
-            Ok(response.map(Body::new))
-        })
-    }
+/// Answers a call of a method.
+async fn call(kind: Kind, mut request: Request<Body>) -> Result<Response, Infallible> {
+    // The middleware has added it.
+    let Some(auth) = request.extensions_mut().remove::<RequestAuth>() else {
+        return Ok(Status::internal("the request has no origin").into_http());
+    };
+    let bytes_max =
+        if let Kind::Unary(operation) = kind { operation.body_bytes_max() } else { BODY_BYTES_MAX };
+    let mut grpc =
+        Grpc::new(EncodedMessages).apply_max_message_size_config(Some(bytes_max), Some(RESPONSE_BYTES_MAX));
+    let response = match kind {
+        Kind::Unary(operation) => {
+            let run = |request| (operation.run)(operation, auth.clone(), EncodedRequest::Protobuf(request));
+            grpc.unary(method(run), request).await
+        }
+        Kind::ServerStreaming(open) => {
+            grpc.server_streaming(method(|request| open(auth.clone(), request)), request).await
+        }
+        Kind::Upload => {
+            grpc.client_streaming(method(|messages| upload(auth.clone(), messages)), request).await
+        }
+    };
+    Ok(response.map(Body::new))
 }
 
-impl UnaryService<Bytes> for Method {
-    type Response = Bytes;
-    type Future = BoxFuture<Result<GrpcResponse<Bytes>, Status>>;
-
-    fn call(&mut self, request: GrpcRequest<Bytes>) -> Self::Future {
-        let kind = self.kind;
-        Box::pin(async move {
-            let Kind::Unary(operation) = kind else { return Err(wrong_kind()) };
-            let auth = request_auth(&request)?;
-            let request = EncodedRequest::Protobuf(request.into_inner());
-            Ok(GrpcResponse::new((operation.run)(operation, auth, request).await?))
-        })
-    }
+/// A handler in the form that the library takes.
+fn method<Q, R, E: Into<Status>, F: Future<Output = Result<R, E>> + Send>(
+    handler: impl Fn(Q) -> F,
+) -> impl Service<GrpcRequest<Q>, Response = GrpcResponse<R>, Error = Status, Future: Send> {
+    service_fn(move |request: GrpcRequest<Q>| {
+        let response = handler(request.into_inner());
+        async { response.await.map(GrpcResponse::new).map_err(E::into) }
+    })
 }
 
-impl ServerStreamingService<Bytes> for Method {
-    type Response = Bytes;
-    type ResponseStream = EncodedStream;
-    type Future = BoxFuture<Result<GrpcResponse<EncodedStream>, Status>>;
-
-    fn call(&mut self, request: GrpcRequest<Bytes>) -> Self::Future {
-        let method = self.clone();
-        Box::pin(async move {
-            let Kind::ServerStreaming(open) = method.kind else { return Err(wrong_kind()) };
-            let auth = request_auth(&request)?;
-            Ok(GrpcResponse::new(open(method.lifecycle, auth, request.into_inner()).await?))
-        })
-    }
-}
-
-impl ClientStreamingService<Bytes> for Method {
-    type Response = Bytes;
-    type Future = BoxFuture<Result<GrpcResponse<Bytes>, Status>>;
-
-    fn call(&mut self, request: GrpcRequest<Streaming<Bytes>>) -> Self::Future {
-        Box::pin(async move {
-            let auth = request_auth(&request)?;
-            let messages = request.into_inner().map(|message| Ok(from_protobuf(message?)?));
-            let response = backup::upload(auth, Box::pin(messages)).await?;
-            Ok(GrpcResponse::new(response.encode_to_vec().into()))
-        })
-    }
-}
-
-/// [`Method`] is called as what its kind says, so this does not happen.
-fn wrong_kind() -> Status {
-    Status::internal("the method is of another kind")
-}
-
-/// The origin and the credentials of a request, which the middleware has added.
-fn request_auth<T>(request: &GrpcRequest<T>) -> Result<RequestAuth, Status> {
-    request
-        .extensions()
-        .get::<RequestAuth>()
-        .cloned()
-        .ok_or_else(|| Status::internal("the request has no origin"))
+async fn upload(auth: RequestAuth, messages: Streaming<Bytes>) -> Result<Bytes, Status> {
+    let messages = messages.map(|message| Ok(from_protobuf(message?)?));
+    Ok(backup::upload(auth, Box::pin(messages)).await?.encode_to_vec().into())
 }
 
 /// The codec of messages that stay encoded.

@@ -59,7 +59,7 @@ pub(super) async fn execute(
         Ok(response) => response,
         Err(error) => {
             // The browser would not send its cookies along, so the page must follow the leader itself.
-            let leader = error.leader_admin_address().filter(|_| !auth.uses_cookie());
+            let leader = error.leader_admin_address.as_ref().filter(|_| !auth.uses_cookie());
             let location = leader.map(|leader| format!("{}://{leader}{target}", auth.scheme()));
             error.into_http(location)
         }

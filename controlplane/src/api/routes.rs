@@ -93,7 +93,7 @@ static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
             Route::of_operation(operation, operation.path, operation.method.clone()),
         ]
     };
-    let streams = super::grpc::stream_paths().map(|path| Route::reading(path, Method::POST, Audience::Users));
+    let streams = super::grpc::STREAMS.map(|(path, _)| Route::reading(path, Method::POST, Audience::Users));
     let download = Route {
         time_max: LONG_REQUEST_TIME_MAX,
         ..Route::reading(BACKUP_CONTENT, Method::GET, Audience::Users)

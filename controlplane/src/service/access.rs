@@ -1,10 +1,10 @@
 //! Users, roles and permissions.
 
-use vaylix_access::{AdminOperation, Outcome, Permission, RightView, SessionChoice, Token};
+use vaylix_access::{Permission, RightView, SessionChoice, Token, WhoAmI};
 use vaylix_admin_proto::v1::*;
-use vaylix_proto::{Code, Command};
+use vaylix_proto::{Code, Command, Text};
 
-use crate::auth::RequestAuth;
+use crate::auth::{RequestAuth, header};
 use crate::cookie;
 use crate::error::{ApiError, Result};
 use crate::pagination::page;
@@ -13,32 +13,21 @@ pub(crate) async fn login(auth: RequestAuth, request: LoginRequest) -> Result<Lo
     // The password in the request counts, whatever other credentials it has.
     let mut caller = auth.unauthenticated()?;
     caller.log_in(&request.user, &request.password).await?;
-    let Token { text, ends_at_ms } = caller.issue_token(request.cookie)?;
-    let mut response = LoginResponse {
-        header: caller.header(),
-        token: String::new(),
-        expires_at_ms: ends_at_ms,
-        csrf_token: String::new(),
-    };
+    let Token { text, ends_at_ms } = caller.gateway().issue_token(caller.client(), request.cookie)?;
     if request.cookie {
-        if let Err(error) = auth.set_cookie(&text) {
-            caller.gateway().end_token(&text);
-            return Err(error);
-        }
-        response.csrf_token = cookie::csrf_token(&text);
-    } else {
-        response.token = text;
+        auth.set_cookie(&text).inspect_err(|_| caller.gateway().end_token(&text))?;
     }
-    Ok(response)
+    let (token, csrf_token) =
+        if request.cookie { (String::new(), cookie::csrf_token(&text)) } else { (text, String::new()) };
+    Ok(LoginResponse { header: header(&caller), token, expires_at_ms: ends_at_ms, csrf_token })
 }
 
 pub(crate) async fn get_session(auth: RequestAuth, _: GetSessionRequest) -> Result<GetSessionResponse> {
     let mut caller = auth.identify().await?;
-    let authorized = caller.authorize(Command::WhoAmI).await?;
-    let who = caller.gateway().whoami(authorized)?;
+    let who = caller.whoami().await?;
     let token = auth.token();
     Ok(GetSessionResponse {
-        header: caller.header(),
+        header: header(&caller),
         user: who.user,
         roles: who.roles,
         permissions: who.permissions,
@@ -50,8 +39,7 @@ pub(crate) async fn get_session(auth: RequestAuth, _: GetSessionRequest) -> Resu
 
 pub(crate) async fn renew_session(auth: RequestAuth, _: RenewSessionRequest) -> Result<RenewSessionResponse> {
     let mut caller = auth.identify().await?;
-    let authorized = caller.authorize(Command::WhoAmI).await?;
-    caller.gateway().whoami(authorized)?;
+    caller.whoami().await?;
     let Some(token) = auth.token() else {
         return Err(ApiError::field("authorization", "the request came with no token to renew"));
     };
@@ -61,7 +49,7 @@ pub(crate) async fn renew_session(auth: RequestAuth, _: RenewSessionRequest) -> 
         auth.set_cookie(token)?;
         csrf_token = cookie::csrf_token(token);
     }
-    Ok(RenewSessionResponse { header: caller.header(), expires_at_ms, csrf_token })
+    Ok(RenewSessionResponse { header: header(&caller), expires_at_ms, csrf_token })
 }
 
 pub(crate) async fn get_rights(auth: RequestAuth, request: GetRightsRequest) -> Result<GetRightsResponse> {
@@ -74,14 +62,11 @@ pub(crate) async fn get_rights(auth: RequestAuth, request: GetRightsRequest) -> 
             ApiError::new(Code::InvalidPermission, unknown).with_field("permission")
         })?),
     };
-    let key = Some(key.as_str()).filter(|key| !key.is_empty());
+
     let mut caller = auth.identify().await?;
-    let authorized =
-        caller.authorize(Command::ShowGrantsForUser { user: required("name", name)?.into() }).await?;
-    let found =
-        caller.gateway().rights(authorized, checked_permission.map(|permission| (permission, key)))?;
+    let found = caller.rights(required("name", name)?, checked_permission, key).await?;
     Ok(GetRightsResponse {
-        header: caller.header(),
+        header: header(&caller),
         rights: found.rights.into_iter().map(right).collect(),
         allowed: found.allowed,
     })
@@ -99,28 +84,21 @@ pub(crate) async fn logout(auth: RequestAuth, _: LogoutRequest) -> Result<Logout
         Some(token) => caller.gateway().end_token(token),
         None => return Err(ApiError::field("authorization", "the request has no token to revoke")),
     }
-    Ok(LogoutResponse { header: caller.header() })
+    Ok(LogoutResponse { header: header(&caller) })
 }
 
 pub(crate) async fn who_am_i(auth: RequestAuth, _: WhoAmIRequest) -> Result<WhoAmIResponse> {
     let mut caller = auth.identify().await?;
-    let authorized = caller.authorize(Command::WhoAmI).await?;
-    let who = caller.gateway().whoami(authorized)?;
-    Ok(WhoAmIResponse {
-        header: caller.header(),
-        user: who.user,
-        roles: who.roles,
-        permissions: who.permissions,
-    })
+    let WhoAmI { user, roles, permissions, .. } = caller.whoami().await?;
+    Ok(WhoAmIResponse { header: header(&caller), user, roles, permissions })
 }
 
 pub(crate) async fn list_users(auth: RequestAuth, request: ListUsersRequest) -> Result<ListUsersResponse> {
     let mut caller = auth.identify().await?;
-    let authorized = caller.authorize(Command::ShowUsers).await?;
-    let page = page(caller.gateway().users(authorized)?, |user| &user.name, request.page);
+    let page = page(caller.users().await?, |user| &user.name, request.page);
     let users =
         page.items.into_iter().map(|user| User { name: user.name, enabled: user.enabled, roles: user.roles });
-    Ok(ListUsersResponse { header: caller.header(), users: users.collect(), next_token: page.next_token })
+    Ok(ListUsersResponse { header: header(&caller), users: users.collect(), next_token: page.next_token })
 }
 
 pub(crate) async fn list_sessions(
@@ -128,12 +106,7 @@ pub(crate) async fn list_sessions(
     request: ListSessionsRequest,
 ) -> Result<ListSessionsResponse> {
     let mut caller = auth.identify().await?;
-    let Outcome::Sessions(mut sessions) = caller.run_operation(AdminOperation::ListSessions).await? else {
-        return Err(ApiError::unexpected_reply());
-    };
-    // Pages are ordered by id.
-    sessions.sort_by(|a, b| a.id.cmp(&b.id));
-    let page = page(sessions, |session| &session.id, request.page);
+    let page = page(caller.sessions().await?, |session| &session.id, request.page);
     let sessions = page.items.into_iter().map(|session| Session {
         id: session.id,
         user: session.user.unwrap_or_default(),
@@ -143,7 +116,7 @@ pub(crate) async fn list_sessions(
         watches: session.watches as u64,
     });
     Ok(ListSessionsResponse {
-        header: caller.header(),
+        header: header(&caller),
         sessions: sessions.collect(),
         next_token: page.next_token,
     })
@@ -159,21 +132,18 @@ pub(crate) async fn end_sessions(
         _ => return Err(ApiError::field("id", "give either a session id or a user name")),
     };
     let mut caller = auth.identify().await?;
-    let Outcome::Ended(count) = caller.run_operation(AdminOperation::EndSessions { who }).await? else {
-        return Err(ApiError::unexpected_reply());
-    };
-    Ok(EndSessionsResponse { header: caller.header(), ended_count: count as u64 })
+    let count = caller.end_sessions(who).await?;
+    Ok(EndSessionsResponse { header: header(&caller), ended_count: count as u64 })
 }
 
 pub(crate) async fn list_roles(auth: RequestAuth, request: ListRolesRequest) -> Result<ListRolesResponse> {
     let mut caller = auth.identify().await?;
-    let authorized = caller.authorize(Command::ShowRoles).await?;
-    let page = page(caller.gateway().roles(authorized)?, |role| &role.name, request.page);
+    let page = page(caller.roles().await?, |role| &role.name, request.page);
     let roles = page.items.into_iter().map(|role| AccessRole {
         name: role.name,
         grants: role.grants.into_iter().map(|(permission, pattern)| Grant { permission, pattern }).collect(),
     });
-    Ok(ListRolesResponse { header: caller.header(), roles: roles.collect(), next_token: page.next_token })
+    Ok(ListRolesResponse { header: header(&caller), roles: roles.collect(), next_token: page.next_token })
 }
 
 /// Handlers that execute one command and return an empty response.
@@ -183,66 +153,58 @@ macro_rules! changes {
             let mut caller = auth.identify().await?;
             let command = $command;
             caller.run(command).await?;
-            Ok($Response { header: caller.header() })
+            Ok($Response { header: header(&caller) })
         }
     )+};
 }
 
 changes! {
     create_user(request: CreateUserRequest) -> CreateUserResponse = Command::CreateUser {
-        user: required("name", request.name)?.into(),
+        user: required("name", request.name)?,
         password: request.password.into(),
     };
     set_password(request: SetPasswordRequest) -> SetPasswordResponse = Command::AlterUserPassword {
-        user: required("name", request.name)?.into(),
+        user: required("name", request.name)?,
         password: request.password.into(),
     };
     drop_user(request: DropUserRequest) -> DropUserResponse = Command::DropUser {
-        user: required("name", request.name)?.into(),
+        user: required("name", request.name)?,
     };
     create_role(request: CreateRoleRequest) -> CreateRoleResponse = Command::CreateRole {
-        role: required("name", request.name)?.into(),
+        role: required("name", request.name)?,
     };
     drop_role(request: DropRoleRequest) -> DropRoleResponse = Command::DropRole {
-        role: required("name", request.name)?.into(),
+        role: required("name", request.name)?,
     };
     grant_role(request: GrantRoleRequest) -> GrantRoleResponse = Command::GrantRole {
-        role: required("role", request.role)?.into(),
-        user: required("user", request.user)?.into(),
+        role: required("role", request.role)?,
+        user: required("user", request.user)?,
     };
     revoke_role(request: RevokeRoleRequest) -> RevokeRoleResponse = Command::RevokeRole {
-        role: required("role", request.role)?.into(),
-        user: required("user", request.user)?.into(),
+        role: required("role", request.role)?,
+        user: required("user", request.user)?,
     };
     grant_permission(request: GrantPermissionRequest) -> GrantPermissionResponse = {
         let (permission, pattern) = required_grant(request.grant)?;
-        Command::GrantPermission {
-            permission: permission.into(),
-            pattern: pattern.into(),
-            role: required("role", request.role)?.into(),
-        }
+        Command::GrantPermission { permission, pattern, role: required("role", request.role)? }
     };
     revoke_permission(request: RevokePermissionRequest) -> RevokePermissionResponse = {
         let (permission, pattern) = required_grant(request.grant)?;
-        Command::RevokePermission {
-            permission: permission.into(),
-            pattern: pattern.into(),
-            role: required("role", request.role)?.into(),
-        }
+        Command::RevokePermission { permission, pattern, role: required("role", request.role)? }
     };
 }
 
 /// A field that must not be empty.
-fn required(field: &'static str, text: String) -> Result<String> {
-    if text.is_empty() { Err(ApiError::field(field, "it is missing")) } else { Ok(text) }
+fn required(field: &'static str, text: String) -> Result<Text> {
+    if text.is_empty() { Err(ApiError::field(field, "it is missing")) } else { Ok(text.into()) }
 }
 
 /// Permission and pattern. A missing pattern does not mean every key: an empty variable in a script would grant
 /// everything.
-fn required_grant(grant: Option<Grant>) -> Result<(String, String)> {
+fn required_grant(grant: Option<Grant>) -> Result<(Text, Text)> {
     let Grant { permission, pattern } = grant.unwrap_or_default();
     if pattern.is_empty() {
         return Err(ApiError::field("grant.pattern", "it is missing; * is every key"));
     }
-    Ok((required("grant.permission", permission)?, pattern))
+    Ok((required("grant.permission", permission)?, pattern.into()))
 }

@@ -4,22 +4,45 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use vaylix_access::{
-    AdminOperation, FeatureLevel, LeaderReport, MemberRelease, MemberStatus, NodeReport, Outcome,
-    Role as NodeRole,
+    Caller, FeatureLevel, LeaderReport, MemberRelease, MemberStatus, NodeReport, Role as NodeRole,
 };
 use vaylix_admin_proto::v1::{self, *};
 use vaylix_proto::Command;
 
-use crate::auth::{Caller, RequestAuth};
+use crate::auth::{RequestAuth, header};
 use crate::error::{ApiError, Result};
 use crate::limits::LEADER_REPORT_TIMEOUT;
 use crate::pagination::page;
+use crate::stream::{self, Messages};
 
 pub(crate) async fn get_status(auth: RequestAuth, _: GetStatusRequest) -> Result<GetStatusResponse> {
     let mut caller = auth.identify().await?;
-    let overview = overview(&mut caller).await?;
+    let overview = caller.overview().await?;
     let status = status_with_leader_report(&caller, &overview).await;
-    Ok(GetStatusResponse { header: caller.header(), status: Some(status) })
+    Ok(GetStatusResponse { header: header(&caller), status: Some(status) })
+}
+
+/// The current status, and again whenever a part of it changes that matters to an operator. The caller's permission is
+/// checked each time.
+pub(crate) async fn watch_status(auth: RequestAuth) -> Result<Messages<WatchStatusResponse>> {
+    let caller = auth.identify().await?;
+    Ok(stream::poll(auth.lifecycle.changes(), caller, |caller| {
+        Box::pin(async {
+            caller.check_login()?;
+            let status = status(&caller.overview().await?);
+            Ok((
+                essentials(status.clone()),
+                WatchStatusResponse { header: header(caller), status: Some(status) },
+            ))
+        })
+    }))
+}
+
+/// The parts of a status that matter to an operator.
+fn essentials(status: NodeStatus) -> impl PartialEq {
+    let member = |member: Member| (member.node_id, member.name, member.address, member.voter);
+    let members: Vec<_> = status.members.into_iter().map(member).collect();
+    (status.role, status.ready, status.reason, status.maintenance_mode, status.term, status.leader, members)
 }
 
 pub(crate) async fn list_members(
@@ -27,11 +50,11 @@ pub(crate) async fn list_members(
     request: ListMembersRequest,
 ) -> Result<ListMembersResponse> {
     let mut caller = auth.identify().await?;
-    let overview = overview(&mut caller).await?;
+    let overview = caller.overview().await?;
     let members = status_with_leader_report(&caller, &overview).await.members;
     let page = page(members, |member| &member.name, request.page);
     Ok(ListMembersResponse {
-        header: caller.header(),
+        header: header(&caller),
         members: page.items,
         next_token: page.next_token,
         config_version: overview.status.membership_index,
@@ -41,7 +64,7 @@ pub(crate) async fn list_members(
 pub(crate) async fn add_member(auth: RequestAuth, request: AddMemberRequest) -> Result<AddMemberResponse> {
     let AddMemberRequest { name, address, validate_only, expected_config_version } = request;
     let mut caller = auth.identify().await?;
-    let overview = overview(&mut caller).await?;
+    let overview = caller.overview().await?;
     check_config_version(&overview, expected_config_version)?;
     // An operator would approve a plan that cannot be executed.
     vaylix_access::cluster::check_name(&name)
@@ -59,7 +82,7 @@ pub(crate) async fn add_member(auth: RequestAuth, request: AddMemberRequest) -> 
     if validate_only && let Err(refusal) = caller.gateway().check_candidate(&name, &address).await {
         plan.warnings.push(format!("would be rejected now: {}", refusal.message));
     }
-    Ok(AddMemberResponse { header: caller.header(), plan: Some(plan), done })
+    Ok(AddMemberResponse { header: header(&caller), plan: Some(plan), done })
 }
 
 pub(crate) async fn remove_member(
@@ -68,7 +91,7 @@ pub(crate) async fn remove_member(
 ) -> Result<RemoveMemberResponse> {
     let RemoveMemberRequest { name, validate_only, expected_config_version } = request;
     let mut caller = auth.identify().await?;
-    let overview = overview(&mut caller).await?;
+    let overview = caller.overview().await?;
     check_config_version(&overview, expected_config_version)?;
     let Some(member) = overview.members.iter().find(|member| member.name == name) else {
         return Err(ApiError::missing("name", &format!("there is no member called {name}")));
@@ -80,7 +103,7 @@ pub(crate) async fn remove_member(
     }
     let command = Command::ClusterRemove { node: name.into() };
     let done = run_or_validate(&mut caller, command, validate_only).await?;
-    Ok(RemoveMemberResponse { header: caller.header(), plan: Some(plan), done })
+    Ok(RemoveMemberResponse { header: header(&caller), plan: Some(plan), done })
 }
 
 pub(crate) async fn transfer_leadership(
@@ -89,26 +112,19 @@ pub(crate) async fn transfer_leadership(
 ) -> Result<TransferLeadershipResponse> {
     let TransferLeadershipRequest { to, validate_only, expected_config_version } = request;
     let mut caller = auth.identify().await?;
-    let overview = overview(&mut caller).await?;
+    let overview = caller.overview().await?;
     check_config_version(&overview, expected_config_version)?;
     if !to.is_empty() && !overview.members.iter().any(|member| member.name == to && member.voter) {
         return Err(ApiError::field("to", format!("there is no voter called {to}")));
     }
-    let operation = AdminOperation::TransferLeadership { to: Some(to.clone()).filter(|to| !to.is_empty()) };
-    if validate_only {
-        caller.authorize_operation(operation).await?.finish_dry_run();
-        return Ok(TransferLeadershipResponse { header: caller.header(), done: false, leader: to });
-    }
-    let Outcome::Elected(leader) = caller.run_operation(operation).await? else {
-        return Err(ApiError::unexpected_reply());
-    };
-    Ok(TransferLeadershipResponse { header: caller.header(), done: true, leader })
+    let leader = caller.transfer_leadership(to, validate_only).await?;
+    Ok(TransferLeadershipResponse { header: header(&caller), done: !validate_only, leader })
 }
 
 pub(crate) async fn get_upgrade(auth: RequestAuth, _: GetUpgradeRequest) -> Result<GetUpgradeResponse> {
     let mut caller = auth.identify().await?;
     let upgrade = upgrade_status(&mut caller).await?;
-    Ok(GetUpgradeResponse { header: caller.header(), upgrade: Some(upgrade) })
+    Ok(GetUpgradeResponse { header: header(&caller), upgrade: Some(upgrade) })
 }
 
 pub(crate) async fn finalize_upgrade(
@@ -116,21 +132,13 @@ pub(crate) async fn finalize_upgrade(
     request: FinalizeUpgradeRequest,
 ) -> Result<FinalizeUpgradeResponse> {
     let mut caller = auth.identify().await?;
-    if request.validate_only {
-        caller.authorize_operation(AdminOperation::FinalizeUpgrade).await?.finish_dry_run();
-    } else {
-        caller.run_operation(AdminOperation::FinalizeUpgrade).await?;
-    }
-    let upgrade = upgrade_status(&mut caller).await?;
-    Ok(FinalizeUpgradeResponse {
-        header: caller.header(),
-        done: !request.validate_only,
-        upgrade: Some(upgrade),
-    })
+    caller.finalize_upgrade(request.validate_only).await?;
+    let upgrade = Some(upgrade_status(&mut caller).await?);
+    Ok(FinalizeUpgradeResponse { header: header(&caller), done: !request.validate_only, upgrade })
 }
 
 async fn upgrade_status(caller: &mut Caller) -> Result<UpgradeStatus> {
-    let current = overview(caller).await?.status.feature_level;
+    let current = caller.overview().await?.status.feature_level;
     let members = caller.gateway().releases().await;
     let next = FeatureLevel::LATEST.max(current);
     let obstacle = members.iter().find(|member| member.supported.is_none_or(|supported| supported < next));
@@ -155,17 +163,11 @@ async fn upgrade_status(caller: &mut Caller) -> Result<UpgradeStatus> {
 async fn run_or_validate(caller: &mut Caller, command: Command, validate_only: bool) -> Result<bool> {
     if validate_only {
         // A dry run needs the permission too.
-        caller.authorize(command).await?.finish_dry_run();
+        caller.dry_run(command).await?;
         return Ok(false);
     }
     caller.run(command).await?;
     Ok(true)
-}
-
-/// The data of SHOW CLUSTER.
-pub(crate) async fn overview(caller: &mut Caller) -> Result<NodeReport> {
-    let authorized = caller.authorize(Command::ShowCluster).await?;
-    Ok(caller.gateway().overview(authorized)?)
 }
 
 fn check_config_version(overview: &NodeReport, expected: u64) -> Result<()> {
@@ -227,8 +229,8 @@ pub(crate) fn status(overview: &NodeReport) -> NodeStatus {
         version: report.version.clone(),
         git_sha: report.git_sha.clone(),
         role: role(status.role).into(),
-        ready: overview.ready,
-        reason: overview.reason.to_owned(),
+        ready: overview.health.ready,
+        reason: overview.health.reason.to_owned(),
         maintenance_mode: overview.in_maintenance,
         term: status.term,
         leader: overview.leader().map(|leader| LeaderRef {
@@ -284,7 +286,7 @@ pub(crate) fn status(overview: &NodeReport) -> NodeStatus {
             replayed_bytes: status.recovery.replayed_bytes,
         }),
         config_version: status.membership_index,
-        draining: overview.draining,
+        draining: overview.health.draining,
         last_backup_at_ms: overview.last_backup_ms,
         last_verification: overview.last_verification.map(super::maintenance::verification),
         feature_level: status.feature_level.get().into(),

@@ -1,14 +1,14 @@
 //! Keys and values, by the commands of the data plane.
 
 use bytes::Bytes;
-use vaylix_access::{KeyChoice, KeyOutput, KeySummary as KeyInfo};
+use vaylix_access::{KeyChoice, KeyOutput, KeyRecord};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::command::{Condition, Expiration, SetOptions};
 use vaylix_proto::opcode::Opcode;
 use vaylix_proto::{Code, Command, RangeOutput, Reply, Text};
 
 use super::watch::token_at;
-use crate::auth::RequestAuth;
+use crate::auth::{RequestAuth, header};
 use crate::error::{ApiError, Result};
 use crate::limits::VALUE_BYTES_MAX;
 use crate::pagination::page_size;
@@ -38,31 +38,31 @@ pub(crate) async fn list(auth: RequestAuth, request: ListKeysRequest) -> Result<
     };
     let choice = KeyChoice { prefix: prefix.into(), glob, after, output };
     let mut caller = auth.identify().await?;
-    let page = caller.list_keys(choice).await?;
+    let page = caller.keys(choice).await?;
     let next_token = match page.keys.last().filter(|_| page.more) {
-        Some(last) => format!("{TOKEN_PREFIX}{}", last.key),
+        Some(last) => format!("{TOKEN_PREFIX}{}", last.entry.key()),
         None => String::new(),
     };
     Ok(ListKeysResponse {
-        header: caller.header(),
+        header: header(&caller),
         next_token,
         revision: page.revision,
         token: token_at(caller.gateway(), page.revision),
         count: page.count,
-        keys: page.keys.into_iter().map(summary).collect(),
+        keys: page.keys.into_iter().map(|record| summary(record, values)).collect(),
     })
 }
 
-fn summary(key: KeyInfo) -> KeySummary {
-    let KeyInfo { key, size_bytes, value, version, expires_at_ms, created, modified } = key;
+fn summary(KeyRecord { entry, created, modified }: KeyRecord, with_value: bool) -> KeySummary {
+    let value = Some(entry.value()).filter(|value| with_value && value.len() <= VALUE_BYTES_MAX);
     KeySummary {
-        key: key.into(),
-        version,
-        expires_at_ms: expires_at_ms.unwrap_or(0),
-        size_bytes: size_bytes as u64,
+        key: entry.key().into(),
+        version: entry.version(),
+        expires_at_ms: entry.expires_at_ms().unwrap_or(0),
+        size_bytes: entry.value().len() as u64,
         created_revision: created,
         modified_revision: modified,
-        text: value.as_deref().and_then(text_of),
+        text: value.and_then(text_of),
         value: value.map(Into::into),
     }
 }
@@ -93,26 +93,25 @@ pub(super) fn value_of(value: Option<Vec<u8>>, text: Option<String>) -> Result<B
 
 pub(crate) async fn get(auth: RequestAuth, request: GetKeyRequest) -> Result<GetKeyResponse> {
     let mut caller = auth.identify().await?;
-    let authorized = caller.authorize(Command::Get { key: request.key.into() }).await?;
-    let Some(found) = caller.gateway().key(authorized).await? else { return Err(no_such_key()) };
-    if found.value.len() > VALUE_BYTES_MAX {
+    let found = caller.key(request.key.into()).await?.ok_or_else(no_such_key)?;
+    if found.entry.value().len() > VALUE_BYTES_MAX {
         let message = format!(
             "frame too large: the value has {} bytes, and the control plane returns at most {VALUE_BYTES_MAX}; use the data plane",
-            found.value.len()
+            found.entry.value().len()
         );
         return Err(ApiError::new(Code::FrameTooLarge, message));
     }
     let entry = KeyEntry {
-        key: found.key.into(),
-        text: text_of(&found.value),
-        value: found.value.into(),
-        version: found.version,
-        expires_at_ms: found.expires_at_ms.unwrap_or(0),
+        key: found.entry.key().into(),
+        text: text_of(found.entry.value()),
+        value: found.entry.value().into(),
+        version: found.entry.version(),
+        expires_at_ms: found.entry.expires_at_ms().unwrap_or(0),
         created_revision: found.created,
         modified_revision: found.modified,
         lease: 0,
     };
-    Ok(GetKeyResponse { header: caller.header(), entry: Some(entry) })
+    Ok(GetKeyResponse { header: header(&caller), entry: Some(entry) })
 }
 
 pub(crate) async fn put(auth: RequestAuth, request: PutKeyRequest) -> Result<PutKeyResponse> {
@@ -137,7 +136,7 @@ pub(crate) async fn put(auth: RequestAuth, request: PutKeyRequest) -> Result<Put
     };
     let mut caller = auth.identify().await?;
     match caller.run(Command::Set { key: key.into(), value, options }).await? {
-        Reply::Ok | Reply::Bool(true) => Ok(PutKeyResponse { header: caller.header(), version }),
+        Reply::Ok | Reply::Bool(true) => Ok(PutKeyResponse { header: header(&caller), version }),
         Reply::Bool(false) => Err(version_conflict(expected_version)),
         _ => Err(ApiError::unexpected_reply()),
     }
@@ -166,7 +165,7 @@ pub(crate) async fn delete(auth: RequestAuth, request: DeleteKeyRequest) -> Resu
     };
     let mut caller = auth.identify().await?;
     match caller.run_as(Opcode::Del, command).await? {
-        Reply::Count(1) | Reply::Bool(true) => Ok(DeleteKeyResponse { header: caller.header() }),
+        Reply::Count(1) | Reply::Bool(true) => Ok(DeleteKeyResponse { header: header(&caller) }),
         Reply::Count(_) => Err(no_such_key()),
         Reply::Bool(false) => Err(version_conflict(request.expected_version)),
         _ => Err(ApiError::unexpected_reply()),
@@ -192,14 +191,14 @@ pub(crate) async fn delete_matching(
     let mut caller = auth.identify().await?;
     let delete = Command::DelRange { pattern: pattern.clone(), limit: DELETED_KEYS_MAX };
     let command = if validate_only {
-        caller.authorize(delete).await?.finish_dry_run();
+        caller.dry_run(delete).await?;
         Command::Range { pattern, output: RangeOutput::Count, after: None, limit: 0 }
     } else {
         delete
     };
     let Reply::Count(count) = caller.run(command).await? else { return Err(ApiError::unexpected_reply()) };
     let more = !validate_only && count == u64::from(DELETED_KEYS_MAX);
-    Ok(DeleteKeysResponse { header: caller.header(), done: !validate_only, count: Some(count), more })
+    Ok(DeleteKeysResponse { header: header(&caller), done: !validate_only, count: Some(count), more })
 }
 
 pub(crate) async fn set_expiry(auth: RequestAuth, request: SetExpiryRequest) -> Result<SetExpiryResponse> {
@@ -212,7 +211,7 @@ pub(crate) async fn set_expiry(auth: RequestAuth, request: SetExpiryRequest) -> 
     let mut caller = auth.identify().await?;
     match caller.run(command).await? {
         Reply::Bool(false) if ttl_ms > 0 => Err(no_such_key()),
-        Reply::Bool(changed) => Ok(SetExpiryResponse { header: caller.header(), changed }),
+        Reply::Bool(changed) => Ok(SetExpiryResponse { header: header(&caller), changed }),
         _ => Err(ApiError::unexpected_reply()),
     }
 }

@@ -1,12 +1,12 @@
 //! Locks and leases: who holds them, who waits, and how an operator ends them.
 
 use prost::Message;
-use vaylix_access::{AdminOperation, LeaseView, LockView, Outcome, RemovedLease};
+use vaylix_access::{BrokenLock, LeaseView, LockView};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::Text;
 
 use super::keys::text_of;
-use crate::auth::{Caller, RequestAuth};
+use crate::auth::{RequestAuth, header};
 use crate::error::{ApiError, Result};
 use crate::limits::{LOCK_VALUE_BYTES_MAX, PAGE_BYTES_MAX, WAITING_LISTED_MAX};
 use crate::pagination::page_size;
@@ -21,9 +21,9 @@ pub(crate) async fn list_locks(auth: RequestAuth, request: ListLocksRequest) -> 
         after => after.map(Text::from),
     };
     let mut caller = auth.identify().await?;
-    let rest = locks(&mut caller).await?.into_iter().filter(|lock| after.as_ref() < Some(&lock.key));
+    let rest = caller.locks().await?.into_iter().filter(|lock| after.as_ref() < Some(&lock.key));
     let (locks, next_token) = page(rest, size, lock, |last| format!("{TOKEN_PREFIX}{}", last.key));
-    Ok(ListLocksResponse { header: caller.header(), locks, next_token })
+    Ok(ListLocksResponse { header: header(&caller), locks, next_token })
 }
 
 pub(crate) async fn list_leases(auth: RequestAuth, request: ListLeasesRequest) -> Result<ListLeasesResponse> {
@@ -33,69 +33,31 @@ pub(crate) async fn list_leases(auth: RequestAuth, request: ListLeasesRequest) -
         token => token.parse().map_err(|_| invalid_page_token())?,
     };
     let mut caller = auth.identify().await?;
-    let rest = leases(&mut caller).await?.into_iter().filter(|lease| lease.id > after);
+    let rest = caller.leases().await?.into_iter().filter(|lease| lease.id > after);
     let (leases, next_token) = page(rest, size, lease, |last| last.id.to_string());
-    Ok(ListLeasesResponse { header: caller.header(), leases, next_token })
+    Ok(ListLeasesResponse { header: header(&caller), leases, next_token })
 }
 
 pub(crate) async fn break_lock(auth: RequestAuth, request: BreakLockRequest) -> Result<BreakLockResponse> {
     let BreakLockRequest { key, expected_token, validate_only } = request;
-    let key = Text::from(key);
     let mut caller = auth.identify().await?;
-    let operation = AdminOperation::BreakLock { key: key.clone(), token: expected_token };
-    let removed = if validate_only {
-        caller.authorize_operation(operation).await?.finish_dry_run();
-        match locks(&mut caller).await?.into_iter().find(|lock| lock.key == key) {
-            None => RemovedLease::NoLock,
-            Some(lock) if expected_token.is_some_and(|token| token != lock.token) => {
-                RemovedLease::OtherHolder
-            }
-            Some(lock) => RemovedLease::Lock(lock),
+    match caller.break_lock(key.into(), expected_token, validate_only).await? {
+        BrokenLock::Lock(found) => {
+            Ok(BreakLockResponse { header: header(&caller), done: !validate_only, lock: Some(lock(found)) })
         }
-    } else {
-        caller.remove_lease(operation).await?
-    };
-    match removed {
-        RemovedLease::Lock(found) => {
-            Ok(BreakLockResponse { header: caller.header(), done: !validate_only, lock: Some(lock(found)) })
-        }
-        RemovedLease::NoLock => Err(ApiError::missing("key", "there is no such lock")),
-        RemovedLease::OtherHolder => {
+        BrokenLock::NoLock => Err(ApiError::missing("key", "there is no such lock")),
+        BrokenLock::OtherHolder => {
             Err(ApiError::conflict("expected_token", "the lock has another token: another lease has it now"))
         }
-        RemovedLease::Lease(_) => Err(ApiError::unexpected_reply()),
     }
 }
 
 pub(crate) async fn end_lease(auth: RequestAuth, request: EndLeaseRequest) -> Result<EndLeaseResponse> {
     let EndLeaseRequest { id, validate_only } = request;
     let mut caller = auth.identify().await?;
-    let operation = AdminOperation::EndLease { lease: id };
-    let ended = if validate_only {
-        caller.authorize_operation(operation).await?.finish_dry_run();
-        let found = leases(&mut caller).await?.into_iter().find(|lease| lease.id == id);
-        found.ok_or_else(|| ApiError::missing("id", "there is no such lease, or it has ended"))?
-    } else {
-        match caller.remove_lease(operation).await? {
-            RemovedLease::Lease(lease) => lease,
-            _ => return Err(ApiError::unexpected_reply()),
-        }
-    };
-    Ok(EndLeaseResponse { header: caller.header(), done: !validate_only, lease: Some(lease(ended)) })
-}
-
-async fn locks(caller: &mut Caller) -> Result<Vec<LockView>> {
-    match caller.run_operation(AdminOperation::ListLocks).await? {
-        Outcome::Locks(locks) => Ok(locks),
-        _ => Err(ApiError::unexpected_reply()),
-    }
-}
-
-async fn leases(caller: &mut Caller) -> Result<Vec<LeaseView>> {
-    match caller.run_operation(AdminOperation::ListLeases).await? {
-        Outcome::Leases(leases) => Ok(leases),
-        _ => Err(ApiError::unexpected_reply()),
-    }
+    let ended = caller.end_lease(id, validate_only).await?;
+    let ended = ended.ok_or_else(|| ApiError::missing("id", "there is no such lease, or it has ended"))?;
+    Ok(EndLeaseResponse { header: header(&caller), done: !validate_only, lease: Some(lease(ended)) })
 }
 
 fn lock(view: LockView) -> Lock {

@@ -1,27 +1,21 @@
 //! Maintenance of a node.
 
-use std::pin::Pin;
-
-use tokio::sync::mpsc;
-use tokio_stream::Stream;
-use tonic::Status;
-use vaylix_access::{AdminOperation, Finding, Outcome, ScrubSummary, Verification};
+use vaylix_access::{Finding, ScrubSummary, Verification};
 use vaylix_admin_proto::v1::*;
-use vaylix_proto::{Command, ErrorReply};
+use vaylix_proto::{Command, OperationKind};
 
-use crate::auth::{Caller, RequestAuth};
+use crate::auth::{RequestAuth, header};
 use crate::error::{ApiError, Result};
-use crate::lifecycle::Changes;
 use crate::settings::{Setting as ServerSetting, SettingSource as ServerSettingSource};
+use crate::stream::{self, Messages};
 
 pub(crate) async fn get_mode(
     auth: RequestAuth,
     _: GetMaintenanceModeRequest,
 ) -> Result<GetMaintenanceModeResponse> {
     let mut caller = auth.identify().await?;
-    caller.run(Command::MaintenanceStatus).await?;
-    let enabled = caller.gateway().node_health().in_maintenance.ok_or_else(ApiError::rules_unreadable)?;
-    Ok(GetMaintenanceModeResponse { header: caller.header(), enabled })
+    let enabled = caller.in_maintenance().await?;
+    Ok(GetMaintenanceModeResponse { header: header(&caller), enabled })
 }
 
 pub(crate) async fn set_mode(
@@ -31,13 +25,13 @@ pub(crate) async fn set_mode(
     let mut caller = auth.identify().await?;
     let enabled = request.enabled.ok_or_else(|| ApiError::field("enabled", "it is missing"))?;
     caller.run(if enabled { Command::MaintenanceOn } else { Command::MaintenanceOff }).await?;
-    Ok(SetMaintenanceModeResponse { header: caller.header(), enabled })
+    Ok(SetMaintenanceModeResponse { header: header(&caller), enabled })
 }
 
 pub(crate) async fn take_snapshot(auth: RequestAuth, _: TakeSnapshotRequest) -> Result<TakeSnapshotResponse> {
     let mut caller = auth.identify().await?;
     caller.run(Command::Snapshot).await?;
-    Ok(TakeSnapshotResponse { header: caller.header() })
+    Ok(TakeSnapshotResponse { header: header(&caller) })
 }
 
 pub(crate) async fn rotate_storage_key(
@@ -45,24 +39,20 @@ pub(crate) async fn rotate_storage_key(
     _: RotateStorageKeyRequest,
 ) -> Result<RotateStorageKeyResponse> {
     let mut caller = auth.identify().await?;
-    let Outcome::KeyRotated(key_id) = caller.run_operation(AdminOperation::RotateStorageKey).await? else {
-        return Err(ApiError::unexpected_reply());
-    };
-    Ok(RotateStorageKeyResponse { header: caller.header(), key_id })
+    let key_id = caller.rotate_storage_key().await?;
+    Ok(RotateStorageKeyResponse { header: header(&caller), key_id })
 }
 
 pub(crate) async fn drain(auth: RequestAuth, request: DrainRequest) -> Result<DrainResponse> {
     let mut caller = auth.identify().await?;
     let draining = request.draining.ok_or_else(|| ApiError::field("draining", "it is missing"))?;
-    caller.run_operation(AdminOperation::Drain { draining }).await?;
-    Ok(DrainResponse { header: caller.header(), draining })
+    caller.drain(draining).await?;
+    Ok(DrainResponse { header: header(&caller), draining })
 }
 
 pub(crate) async fn list_settings(auth: RequestAuth, _: ListSettingsRequest) -> Result<ListSettingsResponse> {
     let mut caller = auth.identify().await?;
-    let Outcome::Done = caller.run_operation(AdminOperation::ShowSettings).await? else {
-        return Err(ApiError::unexpected_reply());
-    };
+    caller.authorize_settings().await?;
     let setting_to_proto = |setting: &ServerSetting| Setting {
         name: setting.name.clone(),
         value: setting.value.clone(),
@@ -78,56 +68,36 @@ pub(crate) async fn list_settings(auth: RequestAuth, _: ListSettingsRequest) -> 
         origin: setting.origin.clone(),
     };
     let settings = auth.lifecycle.settings().iter().map(setting_to_proto).collect();
-    Ok(ListSettingsResponse { header: caller.header(), settings })
+    Ok(ListSettingsResponse { header: header(&caller), settings })
 }
 
 /// Messages of a verification that are buffered for the client.
 const PROGRESS_BUFFER_MAX: usize = 16;
 
-pub(crate) type VerifyStream = Pin<Box<dyn Stream<Item = Result<VerifyStorageResponse, Status>> + Send>>;
-
+/// The messages of a verification, while the client reads and has the permission. Their end cancels the verification.
 pub(crate) async fn verify_storage(
     auth: RequestAuth,
-    changes: Changes,
     _: VerifyStorageRequest,
-) -> Result<VerifyStream> {
+) -> Result<Messages<VerifyStorageResponse>> {
+    let mut changes = auth.lifecycle.changes();
     let mut caller = auth.identify().await?;
-    let authorized = caller.authorize_operation(AdminOperation::VerifyStorage).await?;
-    let events = caller.gateway().verify_storage(authorized)?;
-    let (sender, receiver) = mpsc::channel(PROGRESS_BUFFER_MAX);
-    tokio::spawn(follow(caller, changes, events, sender));
-    Ok(Box::pin(tokio_stream::wrappers::ReceiverStream::new(receiver)))
-}
-
-/// Forwards the messages of a verification while the client reads and has the permission. Returning cancels the
-/// verification.
-async fn follow(
-    mut caller: Caller,
-    mut changes: Changes,
-    mut events: mpsc::Receiver<Result<Verification, ErrorReply>>,
-    sender: mpsc::Sender<Result<VerifyStorageResponse, Status>>,
-) {
-    loop {
-        let next = tokio::select! {
-            biased;
-            () = sender.closed() => return,
-            () = changes.stopping() => {
-                // The client may have gone.
-                drop(sender.send(Err(ApiError::stopping().into())).await);
-                return;
+    let mut events = caller.verify_storage().await?;
+    Ok(stream::spawn(PROGRESS_BUFFER_MAX, |sender| async move {
+        loop {
+            let next = tokio::select! {
+                biased;
+                () = sender.closed() => None,
+                () = changes.stopping() => return Err(ApiError::stopping()),
+                next = events.recv() => next,
+            };
+            let Some(next) = next else { return Ok(()) };
+            caller.check_permission(OperationKind::VerifyStorage)?;
+            let response = VerifyStorageResponse { header: header(&caller), event: Some(to_proto(next?)) };
+            if sender.send(Ok(response)).await.is_err() {
+                return Ok(());
             }
-            next = events.recv() => next,
-        };
-        let Some(next) = next else { return };
-        let permission = caller.check_permission(&AdminOperation::VerifyStorage);
-        let next = permission.and_then(|()| next.map_err(ApiError::from));
-        let is_last = next.is_err();
-        let next =
-            next.map(|event| VerifyStorageResponse { header: caller.header(), event: Some(to_proto(event)) });
-        if sender.send(next.map_err(Status::from)).await.is_err() || is_last {
-            return;
         }
-    }
+    }))
 }
 
 fn to_proto(event: Verification) -> verify_storage_response::Event {
@@ -146,24 +116,14 @@ fn to_proto(event: Verification) -> verify_storage_response::Event {
 
 /// The result of a verification.
 pub(crate) fn verification(verified: ScrubSummary) -> StorageVerification {
-    let ScrubSummary {
-        begun_at_ms,
-        ended_at_ms,
-        bytes,
-        snapshots,
-        segments,
-        entries,
-        audit_events,
-        findings,
-    } = verified;
     StorageVerification {
-        begun_at_ms,
-        ended_at_ms,
-        byte_count: bytes,
-        snapshot_count: snapshots,
-        segment_count: segments,
-        entry_count: entries,
-        audit_event_count: audit_events,
-        finding_count: findings,
+        begun_at_ms: verified.begun_at_ms,
+        ended_at_ms: verified.ended_at_ms,
+        byte_count: verified.bytes,
+        snapshot_count: verified.snapshots,
+        segment_count: verified.segments,
+        entry_count: verified.entries,
+        audit_event_count: verified.audit_events,
+        finding_count: verified.findings,
     }
 }

@@ -4,7 +4,6 @@ pub(crate) mod access;
 pub(crate) mod audit;
 pub(crate) mod backup;
 pub(crate) mod cluster;
-pub(crate) mod cluster_watch;
 pub(crate) mod keys;
 pub(crate) mod locks;
 pub(crate) mod maintenance;

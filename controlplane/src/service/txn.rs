@@ -7,8 +7,9 @@ use vaylix_proto::command::{Expiration, SetOptions};
 use vaylix_proto::{Command, Compare, Operand, Relation, Reply, Text};
 
 use super::keys::{Invalid, MILLIS_PER_SECOND, text_of, value_of};
-use crate::auth::RequestAuth;
+use crate::auth::{RequestAuth, header};
 use crate::error::{ApiError, Result};
+use crate::limits::TRANSACTION_ANSWER_BYTES_MAX;
 
 pub(crate) async fn execute(auth: RequestAuth, request: TxnRequest) -> Result<TxnResponse> {
     let TxnRequest { conditions, then, otherwise } = request;
@@ -19,12 +20,12 @@ pub(crate) async fn execute(auth: RequestAuth, request: TxnRequest) -> Result<Tx
     let command =
         Command::Txn { compares, then: each("then", then, step)?, otherwise: each("else", otherwise, step)? };
     let mut caller = auth.identify().await?;
-    let (reply, revision) = caller.run_transaction(command).await?;
+    let (reply, revision) = caller.run_transaction(command, TRANSACTION_ANSWER_BYTES_MAX).await?;
     let Reply::Exec(replies) = reply else { return Err(ApiError::unexpected_reply()) };
     let mut replies = replies.into_iter();
     let Some(Reply::Bool(succeeded)) = replies.next() else { return Err(ApiError::unexpected_reply()) };
     let results = replies.map(result).collect::<Result<_, _>>()?;
-    Ok(TxnResponse { header: caller.header(), succeeded: Some(succeeded), revision, results })
+    Ok(TxnResponse { header: header(&caller), succeeded: Some(succeeded), revision, results })
 }
 
 /// Converts the items of a list. An error names the item.

@@ -2,21 +2,18 @@
 
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
-use tokio_stream::wrappers::ReceiverStream;
-use tokio_stream::{Stream, StreamExt as _};
-use tonic::Status;
-use vaylix_access::{Gateway, Watches};
+use vaylix_access::{Caller, Gateway, Watches};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::watch::{Cause, Causes, Change, Push, PushFrame, WatchOptions, WatchedKey};
 use vaylix_proto::{Command, Text};
 
 use super::keys::text_of;
-use crate::auth::{Caller, RequestAuth};
+use crate::auth::{RequestAuth, header};
 use crate::error::{ApiError, Result};
-use crate::lifecycle::Lifecycle;
 use crate::limits::{
     EVENT_STALL_MAX, LOGIN_CHECK_INTERVAL, WATCH_MESSAGE_BYTES_MAX, WATCH_MESSAGES_BUFFERED_MAX,
 };
+use crate::stream::Messages;
 
 /// The first part of a token has this many digits of the cluster's id.
 const CLUSTER_DIGITS: usize = 16;
@@ -45,23 +42,19 @@ impl KeyWatch {
             tokio::select! {
                 frame = self.watches.next_frame(WATCH_MESSAGE_BYTES_MAX) => break frame,
                 // The gateway ends a watch with the right to it. It does not know by which token the client has logged in.
-                () = sleep(LOGIN_CHECK_INTERVAL) => self.caller.check_token()?,
+                () = sleep(LOGIN_CHECK_INTERVAL) => self.caller.check_login()?,
             }
         };
-        self.caller.check_token()?;
-        Ok(message(self.caller.header(), revision, content?))
+        self.caller.check_login()?;
+        Ok(message(header(&self.caller), revision, content?))
     }
 }
 
 /// The messages of a watch, as long as it has one of the permits for event streams. An error ends them.
-pub(crate) async fn messages(
-    lifecycle: &Lifecycle,
-    auth: &RequestAuth,
-    request: WatchRequest,
-) -> Result<mpsc::Receiver<Result<WatchResponse>>> {
-    let mut watch = KeyWatch::begin(auth, request).await?;
-    let permit = lifecycle.metrics_history().acquire_stream()?;
-    let mut changes = lifecycle.changes();
+pub(crate) async fn messages(auth: RequestAuth, request: WatchRequest) -> Result<Messages<WatchResponse>> {
+    let mut watch = KeyWatch::begin(&auth, request).await?;
+    let permit = auth.lifecycle.metrics_history().acquire_stream()?;
+    let mut changes = auth.lifecycle.changes();
     let (sender, receiver) = mpsc::channel(WATCH_MESSAGES_BUFFERED_MAX);
     tokio::spawn(async move {
         let _permit = permit;
@@ -78,17 +71,7 @@ pub(crate) async fn messages(
             }
         }
     });
-    Ok(receiver)
-}
-
-/// The same for gRPC.
-pub(crate) async fn stream(
-    lifecycle: &Lifecycle,
-    auth: RequestAuth,
-    request: WatchRequest,
-) -> Result<impl Stream<Item = Result<WatchResponse, Status>> + Send + use<>> {
-    let messages = ReceiverStream::new(messages(lifecycle, &auth, request).await?);
-    Ok(messages.map(|message| message.map_err(Status::from)))
+    Ok(receiver.into())
 }
 
 /// The token after which a watch has every change of the state at this revision; empty while the cluster has no revisions.
