@@ -5,34 +5,34 @@ pub(crate) mod forwarding;
 mod grpc;
 mod json;
 mod operation;
-pub(crate) mod raw;
+mod raw;
 mod routes;
 mod wait;
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use axum::Router;
 use axum::body::Body;
-use axum::extract::rejection::{PathRejection, RawPathParamsRejection};
-use axum::extract::{Path, RawPathParams, RawQuery, State};
+use axum::extract::Path;
+use axum::extract::rejection::PathRejection;
 use axum::response::{IntoResponse, Response};
-use axum::routing::{MethodFilter, get, on};
-use http::{HeaderMap, Method, Request, StatusCode, header};
+use axum::routing::{MethodFilter, MethodRouter, get, on};
+use axum::{Extension, Router};
+use http::{HeaderMap, Method, StatusCode, Uri, header};
 use tokio_stream::StreamExt as _;
 use vaylix_access::Download;
 use vaylix_admin_proto::Rpc as _;
 use vaylix_admin_proto::v1::*;
 
-use self::json::{parameters, switch};
 pub(crate) use self::operation::{Mark, Operation};
 pub(crate) use self::routes::{Audience, Route, describe, find};
-pub(crate) use self::wait::{OPERATION as WAITING_OPERATION, TOKEN_HEADER};
+pub(crate) use self::wait::TOKEN_HEADER;
 use crate::auth::RequestAuth;
 use crate::error::{ApiError, Result};
 use crate::lifecycle::Lifecycle;
 use crate::limits::SAMPLE_TIME_MAX;
 use crate::listener::Scope;
+use crate::query::{self, parameters, switch};
 use crate::service::{access, audit, backup, cluster, keys, locks, maintenance, txn};
 use crate::{console, events, metrics, openapi, probes};
 
@@ -93,8 +93,8 @@ operations! {
     }
     service KeyService {
         GET "/v1/keys" [Value] => list_keys(ListKeysRequest) = keys::list;
-        GET "/v1/keys/{key}" [Value] => get_key(GetKeyRequest) = keys::get;
-        PUT "/v1/keys/{key}" [Leader Value] => put_key(PutKeyRequest) = keys::put;
+        GET "/v1/keys/{key}" [Value Raw Waits] => get_key(GetKeyRequest) = keys::get;
+        PUT "/v1/keys/{key}" [Leader Value Raw] => put_key(PutKeyRequest) = keys::put;
         DELETE "/v1/keys/{key}" [Leader Value] => delete_key(DeleteKeyRequest) = keys::delete;
         DELETE "/v1/keys" [Leader] => delete_keys(DeleteKeysRequest) = keys::delete_matching;
         PUT "/v1/keys/{key}/expiry" [Leader Value] => set_expiry(SetExpiryRequest) = keys::set_expiry;
@@ -146,83 +146,57 @@ pub(crate) const WATCH: &str = "/v1/watch";
 
 /// The method of a request, if it is a known one.
 pub(crate) fn method_name(method: &Method) -> &'static str {
-    match method.as_str() {
-        "GET" => "GET",
-        "HEAD" => "HEAD",
-        "OPTIONS" => "OPTIONS",
-        "POST" => "POST",
-        "PUT" => "PUT",
-        "DELETE" => "DELETE",
-        "PATCH" => "PATCH",
-        _ => "_OTHER",
-    }
+    let known = ["GET", "HEAD", "OPTIONS", "POST", "PUT", "DELETE", "PATCH"];
+    known.into_iter().find(|name| method == name).unwrap_or("_OTHER")
 }
 
 /// The routes of a listener.
 pub(crate) fn router(scope: Scope, lifecycle: &Lifecycle) -> Router {
-    let http = match scope {
-        Scope::Everything { console } => probes::router()
-            .route("/metrics", get(metrics_for_users))
-            .route("/v1/openapi.json", get(|| async { openapi_document() }))
-            .route(BACKUP_CONTENT, get(download_content).put(upload_content))
-            .route(EVENTS, get(status_events))
-            .route(AUDIT_EVENTS, get(audit_events))
-            .route(WATCH, get(key_events))
-            .merge(json_routes())
-            .merge(if console { console::router() } else { Router::new() }),
-        Scope::MetricsOnly => probes::router().route("/metrics", get(metrics_for_collectors)),
-    };
-    let http = http.with_state(lifecycle.clone());
+    let mut http = Vec::from(probes::routes());
     let router = match scope {
-        Scope::Everything { .. } => grpc::router(table(), lifecycle).merge(http),
-        Scope::MetricsOnly => Router::new().merge(http),
+        Scope::Everything { console } => {
+            http.extend(table().iter().map(json_route));
+            http.extend(routes::others().map(|(route, handler)| (route.path, handler)));
+            http.extend(console::routes().into_iter().filter(|_| console));
+            grpc::router(table(), lifecycle)
+        }
+        Scope::MetricsOnly => {
+            http.push(("/metrics", get(metrics_for_collectors)));
+            Router::new()
+        }
     };
-    router
-        .fallback(|request: Request<Body>| async move { error_response(&request, ApiError::no_such_path()) })
-        .method_not_allowed_fallback(|request: Request<Body>| async move {
-            error_response(&request, ApiError::no_such_method())
+    http.into_iter()
+        .fold(router, |router, (path, handler)| router.route(path, handler))
+        .fallback(async |headers: HeaderMap| ApiError::no_such_path().into_answer(is_grpc(&headers)))
+        .method_not_allowed_fallback(async |headers: HeaderMap| {
+            ApiError::no_such_method().into_answer(is_grpc(&headers))
         })
 }
 
-fn json_routes() -> Router<Lifecycle> {
-    let mut router = Router::new();
-    for operation in table() {
-        let filter = MethodFilter::try_from(operation.method.clone());
-        let handler = move |path: Result<RawPathParams, RawPathParamsRejection>,
-                            query: RawQuery,
-                            axum::Extension(auth): axum::Extension<RequestAuth>,
-                            request: Request<Body>| {
-            json::execute(operation, path, query, auth, request)
-        };
-        let filter = filter.expect("the table has standard methods only");
-        router = router.route(operation.path, on(filter, handler));
-    }
-    router
+fn json_route(operation: &'static Operation) -> (&'static str, MethodRouter) {
+    let method = MethodFilter::try_from(operation.method.clone());
+    let handler = move |Extension(auth), request| json::execute(operation, auth, request);
+    (operation.path, on(method.expect("the table has standard methods only"), handler))
 }
 
-fn error_response(request: &Request<Body>, error: ApiError) -> Response {
-    match metrics::Protocol::of(request) {
-        metrics::Protocol::Grpc => error.into_grpc(),
-        metrics::Protocol::Http | metrics::Protocol::Probe => error.into_http(None),
-    }
+/// Whether a request with these headers is one of gRPC.
+pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
+    headers.get(header::CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
 /// The status of the node, as an event stream.
-async fn status_events(
-    RawQuery(query): RawQuery,
-    axum::Extension(auth): axum::Extension<RequestAuth>,
-) -> Result<Response> {
-    no_parameters(query.as_deref())?;
+async fn status_events(uri: Uri, Extension(auth): Extension<RequestAuth>) -> Result<Response> {
+    query::refuse_rest(&parameters(uri.query())?)?;
     events::status(auth).await
 }
 
 /// The events of the audit log, as an event stream.
 async fn audit_events(
-    RawQuery(query): RawQuery,
+    uri: Uri,
     headers: HeaderMap,
-    axum::Extension(auth): axum::Extension<RequestAuth>,
+    Extension(auth): Extension<RequestAuth>,
 ) -> Result<Response> {
-    let mut request = tail_request(parameters(query.as_deref())?)?;
+    let mut request = tail_request(parameters(uri.query())?)?;
     if let Some(last) = headers.get("last-event-id").and_then(|value| value.to_str().ok()) {
         request.after_sequence =
             last.parse().map_err(|_| ApiError::field("last-event-id", "it is a number"))?;
@@ -232,11 +206,11 @@ async fn audit_events(
 
 /// The changes of keys, as an event stream.
 async fn key_events(
-    RawQuery(query): RawQuery,
+    uri: Uri,
     headers: HeaderMap,
-    axum::Extension(auth): axum::Extension<RequestAuth>,
+    Extension(auth): Extension<RequestAuth>,
 ) -> Result<Response> {
-    let mut request = watch_request(parameters(query.as_deref())?)?;
+    let mut request = watch_request(parameters(uri.query())?)?;
     // A browser that comes again knows more than the address that it was given at first.
     let last = headers.get("last-event-id").map(|value| value.to_str().unwrap_or("?"));
     if let Some(last) = last.filter(|last| !last.is_empty()) {
@@ -261,7 +235,7 @@ fn watch_request(mut parameters: BTreeMap<String, String>) -> Result<WatchReques
             "keysOnly" => request.keys_only = switch("keysOnly", &value)?,
             "skipState" => request.skip_state = switch("skipState", &value)?,
             "causes" => request.causes = value.split(',').map(str::to_owned).collect(),
-            _ => return Err(ApiError::field("query", format!("there is no parameter {name:?}"))),
+            _ => return Err(query::unknown(&name)),
         }
     }
     Ok(request)
@@ -280,7 +254,7 @@ fn tail_request(parameters: BTreeMap<String, String>) -> Result<TailEventsReques
                 request.last =
                     value.parse().map_err(|_| ApiError::field("last", "it is a number of events"))?;
             }
-            _ => return Err(ApiError::field("query", format!("there is no parameter {name:?}"))),
+            _ => return Err(query::unknown(&name)),
         }
     }
     request.filter = Some(filter);
@@ -289,11 +263,11 @@ fn tail_request(parameters: BTreeMap<String, String>) -> Result<TailEventsReques
 
 /// Downloads the content of a backup.
 async fn download_content(
-    axum::Extension(auth): axum::Extension<RequestAuth>,
+    Extension(auth): Extension<RequestAuth>,
     name: Result<Path<String>, PathRejection>,
-    RawQuery(query): RawQuery,
+    uri: Uri,
 ) -> Result<Response> {
-    no_parameters(query.as_deref())?;
+    query::refuse_rest(&parameters(uri.query())?)?;
     let (_, Download { size_bytes, chunks }) = backup::begin_download(auth, backup_name(name)?).await?;
     let chunks = tokio_stream::wrappers::ReceiverStream::new(chunks);
     let headers = [
@@ -307,12 +281,12 @@ async fn download_content(
 
 /// Uploads the content of a backup.
 async fn upload_content(
-    axum::Extension(auth): axum::Extension<RequestAuth>,
+    Extension(auth): Extension<RequestAuth>,
     name: Result<Path<String>, PathRejection>,
-    RawQuery(query): RawQuery,
+    uri: Uri,
     body: Body,
 ) -> Result<Response> {
-    no_parameters(query.as_deref())?;
+    query::refuse_rest(&parameters(uri.query())?)?;
     let (caller, upload) = backup::begin_upload(auth, backup_name(name)?).await?;
     let mut body = body.into_data_stream();
     while let Some(chunk) = body.next().await {
@@ -329,43 +303,28 @@ fn backup_name(name: Result<Path<String>, PathRejection>) -> Result<String> {
     name.map(|Path(name)| name).map_err(|rejection| ApiError::field("path", rejection.body_text()))
 }
 
-/// Checks that there are no query parameters.
-fn no_parameters(query: Option<&str>) -> Result<()> {
-    match parameters(query)?.pop_first() {
-        Some((name, _)) => Err(ApiError::field("query", format!("there is no parameter {name:?}"))),
-        None => Ok(()),
-    }
-}
-
 /// `/metrics` for users with the permission for METRICS.
-async fn metrics_for_users(
-    State(lifecycle): State<Lifecycle>,
-    axum::Extension(auth): axum::Extension<RequestAuth>,
-) -> Result<Response> {
+async fn metrics_for_users(Extension(auth): Extension<RequestAuth>) -> Result<Response> {
     let report = auth.identify().await?.metrics().await?;
-    Ok(metrics_page(&report, &lifecycle).await)
+    Ok(metrics_page(&report, &auth.lifecycle).await)
 }
 
 /// `/metrics` on a listener that the operator opened for it.
-async fn metrics_for_collectors(State(lifecycle): State<Lifecycle>) -> Result<Response> {
-    let gateway = lifecycle.gateway().ok_or_else(ApiError::starting)?;
-    Ok(metrics_page(&gateway.unauthenticated_metrics()?, &lifecycle).await)
+async fn metrics_for_collectors(Extension(auth): Extension<RequestAuth>) -> Result<Response> {
+    let gateway = auth.lifecycle.gateway().ok_or_else(ApiError::starting)?;
+    Ok(metrics_page(&gateway.unauthenticated_metrics()?, &auth.lifecycle).await)
 }
 
 async fn metrics_page(report: &vaylix_access::MetricsReport, lifecycle: &Lifecycle) -> Response {
     let revision = lifecycle.gateway().map_or(0, |gateway| gateway.revision());
-    let sample = sample(lifecycle).await;
+    // If the file system does not answer in time, the page has the other metrics.
+    let sample = async { lifecycle.gateway()?.sample_metrics().await.ok() };
+    let sample = tokio::time::timeout(SAMPLE_TIME_MAX, sample).await.ok().flatten();
     let page = metrics::page(report, revision, sample.as_ref(), lifecycle.request_metrics());
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], page).into_response()
 }
 
-/// The resource use of the process; none if the file system does not answer in time. The other metrics are returned
-/// then too.
-async fn sample(lifecycle: &Lifecycle) -> Option<vaylix_access::MetricsSample> {
-    tokio::time::timeout(SAMPLE_TIME_MAX, lifecycle.gateway()?.sample_metrics()).await.ok()?.ok()
-}
-
-fn openapi_document() -> Response {
+async fn openapi_document() -> Response {
     // Shared by all requests, and generated at the first one.
     static TEXT: LazyLock<String> = LazyLock::new(|| openapi::document().to_string());
     ([(header::CONTENT_TYPE, "application/json")], TEXT.as_str()).into_response()

@@ -5,17 +5,15 @@
 
 use std::sync::LazyLock;
 
-use axum::Router;
 use axum::body::Body;
 use axum::extract::Path;
 use axum::extract::rejection::PathRejection;
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
+use axum::routing::{MethodRouter, get};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use sha2::{Digest as _, Sha256};
 
 use crate::error::ApiError;
-use crate::lifecycle::Lifecycle;
 
 // `FILES`: names, media types and contents, by name.
 include!(concat!(env!("OUT_DIR"), "/console.rs"));
@@ -45,22 +43,13 @@ static BY_NAME: LazyLock<Vec<(&'static str, File)>> = LazyLock::new(|| {
     FILES.iter().map(file).collect()
 });
 
-pub(crate) fn router() -> Router<Lifecycle> {
-    Router::new().route("/", get(|headers: HeaderMap| async move { answer(INDEX, &headers) })).route(
-        "/console/{file}",
-        get(|name: Result<Path<String>, PathRejection>, headers: HeaderMap| async move {
-            // A name that is not valid UTF-8 matches no file.
-            name.map_or_else(
-                |_| ApiError::no_such_path().into_http(None),
-                |Path(name)| answer(&name, &headers),
-            )
-        }),
-    )
-}
-
-/// Whether a path belongs to the console.
-pub(crate) fn is_console_path(path: &str) -> bool {
-    path == "/" || path.starts_with("/console/")
+pub(crate) fn routes() -> [(&'static str, MethodRouter); 2] {
+    let index = async |headers: HeaderMap| answer(INDEX, &headers);
+    // A name that is not valid UTF-8 matches no file.
+    let file = async |name: Result<Path<String>, PathRejection>, headers: HeaderMap| {
+        answer(name.as_ref().map_or("", |Path(name)| name), &headers)
+    };
+    [("/", get(index)), ("/console/{file}", get(file))]
 }
 
 fn answer(name: &str, request_headers: &HeaderMap) -> Response {

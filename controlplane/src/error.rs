@@ -297,6 +297,11 @@ impl ApiError {
         Some(Self { kind: Some(status.code().into()), ..reply.into() })
     }
 
+    /// The response in the protocol of the request.
+    pub(crate) fn into_answer(self, is_grpc: bool) -> Response {
+        if is_grpc { self.into_grpc() } else { self.into_http(None) }
+    }
+
     /// The gRPC response.
     pub(crate) fn into_grpc(self) -> Response {
         Status::from(self).into_http()

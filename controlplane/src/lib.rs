@@ -25,6 +25,7 @@
 //! | `health` | `grpc.health.v1` |
 //! | `probes` | `/livez`, `/readyz` and the others |
 //! | `metrics` | `/metrics` |
+//! | `query` | the parameters of URLs |
 //! | `pagination` | pages of lists, and their tokens |
 //! | `openapi` | the description of the JSON API |
 //! | `limits` | the limits for sizes, numbers and times |
@@ -52,6 +53,7 @@ mod pagination;
 mod pending_bodies;
 mod per_ip_limit;
 mod probes;
+mod query;
 mod service;
 mod settings;
 mod stream;

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::Response;
-use http::{Request, header};
+use http::Request;
 use parking_lot::Mutex;
 use vaylix_access::{DurationHistogram, MemoryLevel, MetricsReport, MetricsSample, Role, SizeHistogram};
 
-use crate::probes;
+use crate::api::{Route, is_grpc};
 
 /// The protocol of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,11 +25,10 @@ pub(crate) enum Protocol {
 impl Protocol {
     const ALL: [Self; 3] = [Self::Grpc, Self::Http, Self::Probe];
 
-    pub(crate) fn of(request: &Request<Body>) -> Self {
-        let content_type = request.headers().get(header::CONTENT_TYPE);
-        if content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
+    pub(crate) fn of(request: &Request<Body>, route: &Route) -> Self {
+        if is_grpc(request.headers()) {
             Self::Grpc
-        } else if probes::PATHS.contains(&request.uri().path()) {
+        } else if route.is_probe() {
             Self::Probe
         } else {
             Self::Http

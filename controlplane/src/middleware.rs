@@ -81,19 +81,20 @@ impl Middleware {
     /// Answers a request. Its permit is held until the response has been dropped; probes and health checks need none.
     pub(crate) async fn handle(&self, request: Request<Body>, conn: ConnInfo) -> (Response, Option<Permit>) {
         let begun = Instant::now();
-        let protocol = Protocol::of(&request);
         let is_compressed = is_compressed(request.headers());
         let (id, id_text) = request_id(request.headers());
         let route = api::find(request.method(), request.uri().path()).for_query(request.uri().query());
+        let protocol = Protocol::of(&request, &route);
         let span = tracing::debug_span!(
             target: "admin.request", "request", request_id = %id_text, peer = %conn.peer,
             method = %request.method(), path = api::describe(&route, request.uri().path())
         );
         let trace_span = request_span(&request, &route, protocol, &conn);
-        let (mut response, permit) = self
-            .handle_request(request, &route, conn, id, protocol, &trace_span)
-            .instrument(span.clone())
-            .await;
+        let head = (request.method(), request.headers());
+        let auth = RequestAuth::new(self.lifecycle.clone(), conn, id, trace_span.clone(), protocol, head);
+        let mut permit = None;
+        let answer = self.answer(request, &route, auth, protocol, &mut permit).instrument(span.clone()).await;
+        let mut response = answer.unwrap_or_else(|error| error.into_answer(protocol == Protocol::Grpc));
         if protocol == Protocol::Grpc
             && let Some(error) = map_library_error(response.headers())
         {
@@ -127,87 +128,62 @@ impl Middleware {
         (response, permit)
     }
 
-    async fn handle_request(
+    /// Takes a `permit` for the request, and has its handler answer it.
+    async fn answer(
         &self,
-        request: Request<Body>,
+        mut request: Request<Body>,
         route: &Route,
-        conn: ConnInfo,
-        id: Uuid,
+        auth: RequestAuth,
         protocol: Protocol,
-        trace_span: &Span,
-    ) -> (Response, Option<Permit>) {
-        let refuse = |error: ApiError| match protocol {
-            Protocol::Grpc => error.into_grpc(),
-            Protocol::Probe | Protocol::Http => error.into_http(None),
-        };
+        permit: &mut Option<Permit>,
+    ) -> Result<Response> {
         let audience = route.audience;
         if let Some(bytes_max) = route.body_bytes_max
             && announced_len(request.headers()).is_some_and(|len| len > bytes_max as u64)
         {
-            return (refuse(ApiError::too_large(bytes_max)), None);
+            return Err(ApiError::too_large(bytes_max));
         }
         let time_max = time_max(&request, route.time_max);
-        let peer = conn.peer.ip();
-        let head = (request.method(), request.headers());
-        let auth = RequestAuth::new(self.lifecycle.clone(), conn, id, trace_span.clone(), protocol, head);
+        let peer = auth.peer.ip();
         let is_authenticated = audience == Audience::Users && auth.has_valid_token_or_certificate();
         let pending_bodies =
             if is_authenticated { &self.authenticated_bodies } else { &self.unauthenticated_bodies };
         // The body is read first: refusing a request before that would end the HTTP/2 stream, so that some clients miss
         // the response. And a client that sends no body must not hold a permit.
-        let request = match route.body_bytes_max.filter(|_| protocol != Protocol::Probe) {
-            None => request,
-            Some(bytes_max) => match with_whole_body(request, bytes_max, pending_bodies, peer).await {
-                Ok(request) => request,
-                Err(error) => return (refuse(error), None),
-            },
-        };
+        if let Some(bytes_max) = route.body_bytes_max.filter(|_| protocol != Protocol::Probe) {
+            request = with_whole_body(request, bytes_max, pending_bodies, peer).await?;
+        }
         let limit = match audience {
             Audience::Probes => None,
             Audience::Public => Some(&self.unauthenticated),
             Audience::Users if is_authenticated => Some(&self.users),
             Audience::Users => Some(&self.logins),
         };
-        let permit = limit.map(|limit| limit.acquire(peer));
-        if let Some(None) = permit {
-            return (refuse(ApiError::busy()), None);
-        }
-        let permit = permit.flatten();
+        *permit = limit.map(|limit| limit.acquire(peer).ok_or_else(ApiError::busy)).transpose()?;
         if protocol == Protocol::Http && is_cross_origin(&request) {
-            return (refuse(ApiError::cross_origin()), permit);
+            return Err(ApiError::cross_origin());
         }
-        let (mut parts, body) = request.into_parts();
         if auth.lacks_csrf_token() && !route.ignores_credentials {
             // The cookie would not be accepted anyway, so the response reveals nothing else about the request.
-            return (refuse(ApiError::missing_csrf_token()), permit);
+            return Err(ApiError::missing_csrf_token());
         }
         let set_cookie_header = auth.set_cookie_header.clone();
-        let may_prompt = allows_basic_auth_prompt(&parts.headers, auth.uses_cookie());
+        let may_prompt = allows_basic_auth_prompt(request.headers(), auth.uses_cookie());
         // The handlers do not need them, and they must not get into logs.
         for secret in [header::AUTHORIZATION, header::COOKIE, CSRF_TOKEN] {
-            parts.headers.remove(secret);
+            request.headers_mut().remove(secret);
         }
-        parts.extensions.insert(auth);
-        let body = match route.body_bytes_max {
-            Some(bytes_max) => Body::new(Limited::new(body, bytes_max)),
-            None => body,
-        };
-        let request = Request::from_parts(parts, body);
+        request.extensions_mut().insert(auth);
         let answer = timeout(time_max, self.router.clone().oneshot(request)).await;
-        match answer {
-            Ok(Ok(mut response)) => {
-                if let Some(line) = set_cookie_header.lock().take() {
-                    response.headers_mut().insert(header::SET_COOKIE, line);
-                }
-                if !may_prompt && response.headers().contains_key(header::WWW_AUTHENTICATE) {
-                    let bearer_only = HeaderValue::from_static("Bearer");
-                    response.headers_mut().insert(header::WWW_AUTHENTICATE, bearer_only);
-                }
-                (response, permit)
-            }
-            Ok(Err(never)) => match never {},
-            Err(_elapsed) => (refuse(ApiError::deadline_exceeded(route.may_change)), permit),
+        let Ok(mut response) = answer.map_err(|_elapsed| ApiError::deadline_exceeded(route.may_change))?;
+        if let Some(line) = set_cookie_header.lock().take() {
+            response.headers_mut().insert(header::SET_COOKIE, line);
         }
+        if !may_prompt && response.headers().contains_key(header::WWW_AUTHENTICATE) {
+            let bearer_only = HeaderValue::from_static("Bearer");
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, bearer_only);
+        }
+        Ok(response)
     }
 }
 
@@ -262,9 +238,9 @@ fn allows_basic_auth_prompt(headers: &HeaderMap, uses_cookie: bool) -> bool {
 }
 
 /// The span of a request, if requests are traced. It belongs to the trace of the client and links to the span of the
-/// connection. Probes and health checks are frequent and have none.
+/// connection.
 fn request_span(request: &Request<Body>, route: &Route, protocol: Protocol, conn: &ConnInfo) -> Span {
-    if protocol == Protocol::Probe || request.uri().path().starts_with("/grpc.health.v1.") {
+    if !route.is_traced {
         return Span::none();
     }
     let span = tracing::info_span!(
@@ -307,15 +283,8 @@ fn finish_span(span: &Span, response: &Response) {
 
 /// Whether the server has failed, as the conventions of OpenTelemetry for HTTP and gRPC say.
 fn is_server_error(response: &Response) -> bool {
-    use tonic::Code;
-    let failures = [
-        Code::Unknown,
-        Code::DeadlineExceeded,
-        Code::Unimplemented,
-        Code::Internal,
-        Code::Unavailable,
-        Code::DataLoss,
-    ];
+    use tonic::Code::{DataLoss, DeadlineExceeded, Internal, Unavailable, Unimplemented, Unknown};
+    let failures = [Unknown, DeadlineExceeded, Unimplemented, Internal, Unavailable, DataLoss];
     let grpc = tonic::Status::from_header_map(response.headers());
     response.status().is_server_error() || grpc.is_some_and(|status| failures.contains(&status.code()))
 }
@@ -338,13 +307,8 @@ fn request_id(headers: &HeaderMap) -> (Uuid, String) {
     let given = given.filter(|text| {
         (1..=REQUEST_ID_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
     });
-    match given {
-        Some(text) => (Uuid::parse_str(text).unwrap_or_else(|_| Uuid::now_v7()), text.to_owned()),
-        None => {
-            let id = Uuid::now_v7();
-            (id, id.to_string())
-        }
-    }
+    let id = given.and_then(|text| Uuid::parse_str(text).ok()).unwrap_or_else(Uuid::now_v7);
+    (id, given.map_or_else(|| id.to_string(), str::to_owned))
 }
 
 fn announced_len(headers: &HeaderMap) -> Option<u64> {

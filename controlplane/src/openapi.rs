@@ -43,25 +43,18 @@ fn build_document() -> Value {
         }
     }
     schemas.insert("Problem".to_owned(), problem());
-    let mut paths = Map::new();
+    let mut paths = json!({});
     for operation in api::table() {
-        let path = paths.entry(operation.path.to_owned()).or_insert_with(|| Value::Object(Map::new()));
-        if let Value::Object(path) = path {
-            let mut described = describe(operation, &schemas);
-            if let Some(Some(comment)) = descriptions.get(operation.request) {
-                described["description"] = json!(comment);
-            }
-            path.insert(operation.method.as_str().to_lowercase(), described);
+        let mut described = describe(operation, &schemas);
+        if let Some(Some(comment)) = descriptions.get(operation.request) {
+            described["description"] = json!(comment);
         }
+        paths[operation.path][operation.method.as_str().to_lowercase()] = described;
     }
-    for (name, described) in [
-        (api::BACKUP_CONTENT, backup_content()),
-        (api::EVENTS, json!({ "get": status_events() })),
-        (api::AUDIT_EVENTS, json!({ "get": audit_events() })),
-        (api::WATCH, json!({ "get": key_events(&schemas) })),
-    ] {
-        paths.insert(name.to_owned(), described);
-    }
+    paths[api::BACKUP_CONTENT] = backup_content();
+    paths[api::EVENTS]["get"] = status_events();
+    paths[api::AUDIT_EVENTS]["get"] = audit_events();
+    paths[api::WATCH]["get"] = key_events(&schemas);
     json!({
         "openapi": "3.1.0",
         "info": {
@@ -92,11 +85,8 @@ fn build_document() -> Value {
 fn describe(operation: &Operation, schemas: &Map<String, Value>) -> Value {
     let in_path: Vec<&str> =
         operation.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}')).collect();
-    let mut parameters: Vec<Value> = in_path
-        .iter()
-        .map(|name| json!({ "name": name, "in": "path", "required": true, "schema": { "type": "string" } }))
-        .collect();
-    let has_body = matches!(operation.method, http::Method::POST | http::Method::PUT);
+    let mut parameters: Vec<Value> = in_path.iter().map(|name| path_parameter(name)).collect();
+    let has_body = operation.has_body();
     let properties = schemas[operation.request]["properties"].as_object();
     for (name, schema) in properties.into_iter().flatten() {
         if name == "page" {
@@ -106,24 +96,16 @@ fn describe(operation: &Operation, schemas: &Map<String, Value>) -> Value {
             parameters.push(in_query(name, schema));
         }
     }
-    if api::raw::SUPPORTED_BY.contains(&operation.rpc) {
+    if operation.is(Mark::Raw) {
         parameters.push(in_query("raw", &json!({ "type": "boolean" })));
     }
-    let can_wait = operation.rpc == api::WAITING_OPERATION;
+    let can_wait = operation.is(Mark::Waits);
     if can_wait {
         for name in ["after", "wait"] {
             parameters.push(in_query(name, &json!({ "type": "string" })));
         }
     }
-    let mut described = json!({
-        "operationId": operation.rpc,
-        "tags": [operation.service],
-        "parameters": parameters,
-        "responses": {
-            "200": { "description": "Done.", "content": content("application/json", &operation.response()) },
-            "default": error_response(),
-        },
-    });
+    let mut described = method(operation.rpc, operation.service, &parameters, &done(&operation.response()));
     if can_wait {
         let token = format!("The header `{}` has the token for `after`.", api::TOKEN_HEADER);
         // Only in words: a choice of schemas would change the type that programs generate for the plain request.
@@ -152,30 +134,12 @@ fn in_query(name: &str, schema: &Value) -> Value {
 
 /// The content of a backup, for download and upload.
 fn backup_content() -> Value {
-    let parameters =
-        json!([{ "name": "name", "in": "path", "required": true, "schema": { "type": "string" } }]);
+    let parameters = [path_parameter("name")];
     let bytes = json!({ "application/json": { "schema": { "type": "string", "format": "binary" } } });
-    json!({
-        "get": {
-            "operationId": "download_backup",
-            "tags": ["BackupService"],
-            "parameters": parameters,
-            "responses": {
-                "200": { "description": "The backup as it is in its file.", "content": bytes },
-                "default": error_response(),
-            },
-        },
-        "put": {
-            "operationId": "upload_backup",
-            "tags": ["BackupService"],
-            "parameters": parameters,
-            "requestBody": { "content": bytes },
-            "responses": {
-                "200": { "description": "Done.", "content": content("application/json", "UploadBackupResponse") },
-                "default": error_response(),
-            },
-        },
-    })
+    let file = json!({ "description": "The backup as it is in its file.", "content": bytes });
+    let mut upload = method("upload_backup", "BackupService", &parameters, &done("UploadBackupResponse"));
+    upload["requestBody"] = json!({ "content": bytes });
+    json!({ "get": method("download_backup", "BackupService", &parameters, &file), "put": upload })
 }
 
 fn status_events() -> Value {
@@ -221,22 +185,27 @@ fn stream(id: &str, tag: &str, parameters: &[Value], events: &[(&str, &str, &str
     let mut schemas: Vec<&str> = events.iter().map(|(_, schema, _)| *schema).collect();
     schemas.dedup();
     let data: Vec<Value> = schemas.into_iter().map(reference).collect();
-    json!({
-        "operationId": id,
-        "tags": [tag],
-        "parameters": parameters,
-        "responses": {
-            "200": {
-                "description": format!("Server-Sent Events, whose data are JSON. {description}"),
-                "content": { "text/event-stream": { "schema": { "oneOf": data } } },
-            },
-            "default": error_response(),
-        },
-    })
+    let events = json!({
+        "description": format!("Server-Sent Events, whose data are JSON. {description}"),
+        "content": { "text/event-stream": { "schema": { "oneOf": data } } },
+    });
+    method(id, tag, parameters, &events)
 }
 
-fn error_response() -> Value {
-    json!({ "description": "Refused or failed.", "content": content("application/problem+json", "Problem") })
+/// One method of a path.
+fn method(id: &str, tag: &str, parameters: &[Value], success: &Value) -> Value {
+    let problem = content("application/problem+json", "Problem");
+    let failure = json!({ "description": "Refused or failed.", "content": problem });
+    let responses = json!({ "200": success, "default": failure });
+    json!({ "operationId": id, "tags": [tag], "parameters": parameters, "responses": responses })
+}
+
+fn done(schema: &str) -> Value {
+    json!({ "description": "Done.", "content": content("application/json", schema) })
+}
+
+fn path_parameter(name: &str) -> Value {
+    json!({ "name": name, "in": "path", "required": true, "schema": { "type": "string" } })
 }
 
 fn content(media_type: &str, schema: &str) -> Value {

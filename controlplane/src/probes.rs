@@ -16,38 +16,47 @@
 //!
 //! In all other cases they answer 503. They treat GET, HEAD and OPTIONS alike.
 
-use axum::Router;
-use axum::extract::{RawQuery, State};
+use std::future::ready;
+
+use axum::Extension;
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
-use http::{StatusCode, header};
+use axum::routing::{MethodRouter, get};
+use http::{StatusCode, Uri, header};
 use serde_json::json;
 use vaylix_access::{MemoryLevel, NodeHealth};
 
+use crate::auth::RequestAuth;
 use crate::error::ApiError;
 use crate::lifecycle::Lifecycle;
+use crate::query;
 
-/// The paths, which never wait for a permit.
-pub(crate) const PATHS: [&str; 7] =
-    ["/livez", "/startupz", "/readyz", "/leader", "/follower", "/read-write", "/read-only"];
+/// Answers a probe with this query.
+type Probe = fn(&Lifecycle, Option<&str>) -> Response;
 
-pub(crate) fn router() -> Router<Lifecycle> {
-    let [live, start, ready, leader, follower, read_write, read_only] = PATHS;
-    Router::new()
-        .route(live, get(probe_live).options(probe_live))
-        .route(start, get(probe_started).options(probe_started))
-        .route(ready, get(probe_ready).options(probe_ready))
-        .route(leader, get(probe_leader).options(probe_leader))
-        .route(follower, get(probe_follower).options(probe_follower))
-        .route(read_write, get(probe_read_write).options(probe_read_write))
-        .route(read_only, get(probe_read_only).options(probe_read_only))
+/// The probes by path. They never wait for a permit.
+pub(crate) const PROBES: [(&str, Probe); 7] = [
+    ("/livez", |_, _| text_response(true, "ok\n".to_owned())),
+    ("/startupz", |lifecycle, _| probe_started(lifecycle)),
+    ("/readyz", probe_ready),
+    ("/leader", |lifecycle, _| role(lifecycle, |node| node.is_leader)),
+    ("/follower", |lifecycle, _| {
+        role(lifecycle, |node| node.takes_clients() && node.clustered && !node.is_leader)
+    }),
+    ("/read-write", |lifecycle, _| {
+        role(lifecycle, |node| node.takes_clients() && node.is_leader && node.in_maintenance == Some(false))
+    }),
+    ("/read-only", probe_read_only),
+];
+
+pub(crate) fn routes() -> [(&'static str, MethodRouter); 7] {
+    PROBES.map(|(path, probe)| {
+        let handler =
+            move |auth: Extension<RequestAuth>, uri: Uri| ready(probe(&auth.lifecycle, uri.query()));
+        (path, get(handler).options(handler))
+    })
 }
 
-async fn probe_live() -> Response {
-    text_response(true, "ok\n".to_owned())
-}
-
-async fn probe_started(State(lifecycle): State<Lifecycle>) -> Response {
+fn probe_started(lifecycle: &Lifecycle) -> Response {
     let body = match (lifecycle.gateway(), lifecycle.startup_progress()) {
         (Some(_), _) => json!({ "started": true }),
         (None, Some(progress)) => json!({
@@ -59,56 +68,42 @@ async fn probe_started(State(lifecycle): State<Lifecycle>) -> Response {
     json_response(lifecycle.gateway().is_some(), &body)
 }
 
-/// One condition of readiness.
-struct Check {
-    name: &'static str,
-    /// Why it is not met.
-    failure: Option<&'static str>,
-}
-
-/// The checks, in the order they are shown.
-fn checks(lifecycle: &Lifecycle) -> Vec<Check> {
-    let check = |name, failure| Check { name, failure };
+/// The checks, in the order they are shown: the name of each, and why it fails.
+fn checks(lifecycle: &Lifecycle) -> [(&'static str, Option<&'static str>); 6] {
     let health = lifecycle.health();
     let known = health.as_ref();
-    vec![
-        check("started", lifecycle.gateway().is_none().then_some("the data is being recovered")),
-        check("not-stopping", lifecycle.is_stopping().then_some("the server has been told to stop")),
-        check(
-            "cluster",
-            match known {
-                None => Some("the node has not started"),
-                // The disk has a check of its own.
-                Some(health) if health.reason != health.disk && health.reason != "none" => {
-                    Some(health.reason)
-                }
-                // The first users of a new cluster are written after the election of its first leader.
-                Some(health) if !health.informed => Some("it does not know the users of its cluster yet"),
-                Some(_) => None,
-            },
-        ),
-        check("draining", known.filter(|health| health.draining).map(|_| "it leaves clients to others")),
-        check("disk", known.map(|health| health.disk).filter(|reason| *reason != "none")),
-        check("audit-log", known.filter(|health| !health.audit_works).map(|_| "it cannot be written")),
+    let cluster = match known {
+        None => Some("the node has not started"),
+        // The disk has a check of its own.
+        Some(health) if health.reason != health.disk && health.reason != "none" => Some(health.reason),
+        // The first users of a new cluster are written after the election of its first leader.
+        Some(health) if !health.informed => Some("it does not know the users of its cluster yet"),
+        Some(_) => None,
+    };
+    [
+        ("started", lifecycle.gateway().is_none().then_some("the data is being recovered")),
+        ("not-stopping", lifecycle.is_stopping().then_some("the server has been told to stop")),
+        ("cluster", cluster),
+        ("draining", known.filter(|health| health.draining).map(|_| "it leaves clients to others")),
+        ("disk", known.map(|health| health.disk).filter(|reason| *reason != "none")),
+        ("audit-log", known.filter(|health| !health.audit_works).map(|_| "it cannot be written")),
     ]
 }
 
-async fn probe_ready(State(lifecycle): State<Lifecycle>, RawQuery(query): RawQuery) -> Response {
-    let query = Query(query.unwrap_or_default());
-    let checks = checks(&lifecycle);
-    let excluded: Vec<_> = query.values("exclude").collect();
-    if let Some(unknown) = excluded.iter().find(|name| !checks.iter().any(|check| check.name == **name)) {
+fn probe_ready(lifecycle: &Lifecycle, query: Option<&str>) -> Response {
+    let checks = checks(lifecycle);
+    let excluded: Vec<_> = query::values(query, "exclude").collect();
+    if let Some(unknown) = excluded.iter().find(|name| !checks.iter().any(|(check, _)| check == *name)) {
         return ApiError::field("exclude", format!("there is no check called {unknown:?}")).into_http(None);
     }
-    let is_excluded = |check: &Check| excluded.contains(&check.name);
-    let is_ready = checks.iter().all(|check| check.failure.is_none() || is_excluded(check));
+    let is_ready = checks.iter().all(|(name, failure)| failure.is_none() || excluded.contains(name));
     let mut body = String::new();
-    if query.has("verbose") || !is_ready {
-        for check in &checks {
-            let line = match check.failure {
-                _ if is_excluded(check) => format!("[+]{} excluded\n", check.name),
-                None => format!("[+]{} ok\n", check.name),
-                Some(failure) => format!("[-]{} failed: {failure}\n", check.name),
+    if query::has(query, "verbose") || !is_ready {
+        for (name, failure) in checks {
+            let line = match failure {
+                _ if excluded.contains(&name) => format!("[+]{name} excluded\n"),
+                None => format!("[+]{name} ok\n"),
+                Some(failure) => format!("[-]{name} failed: {failure}\n"),
             };
             body.push_str(&line);
         }
@@ -117,36 +112,11 @@ async fn probe_ready(State(lifecycle): State<Lifecycle>, RawQuery(query): RawQue
     text_response(is_ready, body)
 }
 
-async fn probe_leader(State(lifecycle): State<Lifecycle>) -> Response {
-    role(&lifecycle, |health| health.is_leader)
-}
-
-async fn probe_follower(State(lifecycle): State<Lifecycle>) -> Response {
-    role(&lifecycle, |health| {
-        health.clustered && !health.is_leader && health.ready && health.informed && !health.draining
-    })
-}
-
-async fn probe_read_write(State(lifecycle): State<Lifecycle>) -> Response {
-    role(&lifecycle, |health| {
-        health.is_leader
-            && health.ready
-            && health.informed
-            && health.in_maintenance == Some(false)
-            && !health.draining
-    })
-}
-
-async fn probe_read_only(State(lifecycle): State<Lifecycle>, RawQuery(query): RawQuery) -> Response {
-    let query = Query(query.unwrap_or_default());
-    let max_lag = match query.values("max_lag").last().map(str::parse::<u64>) {
-        None => None,
-        Some(Ok(max_lag)) => Some(max_lag),
-        Some(Err(_)) => {
-            return ApiError::field("max_lag", "it is a number of log entries").into_http(None);
-        }
+fn probe_read_only(lifecycle: &Lifecycle, query: Option<&str>) -> Response {
+    let Ok(max_lag) = query::values(query, "max_lag").last().map(str::parse::<u64>).transpose() else {
+        return ApiError::field("max_lag", "it is a number of log entries").into_http(None);
     };
-    role(&lifecycle, |health| {
+    role(lifecycle, |health| {
         // A full disk prevents only writes.
         let serves = health.ready || (health.disk != "none" && health.reason == health.disk);
         serves
@@ -195,21 +165,4 @@ fn text_response(passes: bool, body: String) -> Response {
 
 fn json_response(passes: bool, body: &serde_json::Value) -> Response {
     (status(passes), [(header::CONTENT_TYPE, "application/json")], format!("{body}\n")).into_response()
-}
-
-/// The query of a URL. The names and values that are known here need no escapes.
-struct Query(String);
-
-impl Query {
-    fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.0.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")))
-    }
-
-    fn values<'q>(&'q self, name: &'q str) -> impl Iterator<Item = &'q str> {
-        self.pairs().filter(move |(found, _)| *found == name).map(|(_, value)| value)
-    }
-
-    fn has(&self, name: &str) -> bool {
-        self.pairs().any(|(found, _)| found == name)
-    }
 }

@@ -23,13 +23,14 @@ use vaylix_admin_proto::v1::{
 };
 use vaylix_admin_proto::{DESCRIPTORS, Rpc};
 
+use super::is_grpc;
 use super::operation::{EncodedRequest, Operation, from_protobuf};
 use crate::auth::RequestAuth;
 use crate::error::{ApiError, Result};
+use crate::health;
 use crate::lifecycle::Lifecycle;
 use crate::limits::{BODY_BYTES_MAX, RESPONSE_BYTES_MAX};
 use crate::service::{audit, backup, cluster, maintenance, watch};
-use crate::{health, metrics};
 
 type EncodedStream = Pin<Box<dyn Stream<Item = Result<Bytes, Status>> + Send>>;
 
@@ -85,10 +86,7 @@ pub(super) fn router(operations: &'static [Operation], lifecycle: &Lifecycle) ->
 
 /// For other protocols than gRPC, the library answers 200 and puts the error where only gRPC clients see it.
 async fn only_grpc(request: Request<Body>, next: Next) -> Response {
-    match metrics::Protocol::of(&request) {
-        metrics::Protocol::Grpc => next.run(request).await,
-        metrics::Protocol::Http | metrics::Protocol::Probe => ApiError::not_grpc().into_http(None),
-    }
+    if is_grpc(request.headers()) { next.run(request).await } else { ApiError::not_grpc().into_http(None) }
 }
 
 #[derive(Clone, Copy)]

@@ -1,27 +1,22 @@
 //! The JSON form of operations.
 
-use std::collections::BTreeMap;
-
 use axum::body::Body;
-use axum::extract::rejection::RawPathParamsRejection;
-use axum::extract::{RawPathParams, RawQuery};
+use axum::extract::{FromRequestParts as _, RawPathParams};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use http::{Method, Request, StatusCode, header};
+use http::{Request, StatusCode, header};
 use http_body_util::BodyExt as _;
 use serde::de::{DeserializeOwned, Error as _, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value, json};
 use vaylix_proto::Code;
 
-use super::operation::{EncodedRequest, Operation};
+use super::operation::{EncodedRequest, Mark, Operation};
 use super::{raw, wait};
 use crate::auth::RequestAuth;
 use crate::error::{ApiError, Result};
 use crate::openapi;
-
-/// Parameters that are numbers, by the names that errors need.
-const EXPECTATIONS: [&str; 3] = ["expectedConfigVersion", "expectedVersion", "expectedToken"];
+use crate::query::{self, number, parameters, switch};
 
 /// The fields of a request: those of the body, the parameters of the path and the query parameters.
 pub(super) struct JsonRequest {
@@ -35,27 +30,13 @@ pub(super) struct JsonRequest {
 /// Executes an operation that a client has requested in JSON.
 pub(super) async fn execute(
     operation: &'static Operation,
-    path: Result<RawPathParams, RawPathParamsRejection>,
-    RawQuery(query): RawQuery,
     auth: RequestAuth,
     request: Request<Body>,
 ) -> Response {
     let target = request.uri().path_and_query().map_or_else(String::new, ToString::to_string);
     // Before the key is read, so that a request that waits after it misses nothing.
-    let token = wait::token_before(operation, &auth);
-    let outcome = if wait::is_wanted(operation, query.as_deref()) {
-        wait::execute(path, query.as_deref(), &auth).await
-    } else if raw::is_wanted(operation, query.as_deref()) {
-        raw::execute(operation, path, query.as_deref(), auth.clone(), request).await
-    } else {
-        match read(path, query.as_deref(), request, operation).await {
-            Ok(request) => {
-                (operation.run)(operation, auth.clone(), EncodedRequest::Json(request)).await.map(response)
-            }
-            Err(error) => Err(error),
-        }
-    };
-    let mut response = match outcome {
+    let token = operation.is(Mark::Waits).then(|| wait::current_token(&auth)).flatten();
+    let mut response = match answer(operation, auth.clone(), request).await {
         Ok(response) => response,
         Err(error) => {
             // The browser would not send its cookies along, so the page must follow the leader itself.
@@ -71,6 +52,27 @@ pub(super) async fn execute(
         response.headers_mut().entry(wait::TOKEN_HEADER).or_insert(token);
     }
     response
+}
+
+async fn answer(
+    operation: &'static Operation,
+    auth: RequestAuth,
+    request: Request<Body>,
+) -> Result<Response> {
+    let (mut head, body) = request.into_parts();
+    let path = RawPathParams::from_request_parts(&mut head, &()).await;
+    let path = path.map_err(|rejection| ApiError::field("path", rejection.body_text()));
+    let key = |path: RawPathParams| path.iter().next().map_or("", |(_, key)| key).to_owned();
+    let query = head.uri.query();
+    if operation.is(Mark::Waits) && query::has(query, "after") {
+        return wait::execute(key(path?), query, &auth).await;
+    }
+    let body = body.collect().await.map_err(|error| ApiError::of_body(&error, operation.body_bytes_max()))?;
+    if operation.is(Mark::Raw) && query::has(query, "raw") {
+        return raw::execute(operation, key(path?), query, auth, body.to_bytes()).await;
+    }
+    let request = read(operation, path, query, &body.to_bytes())?;
+    (operation.run)(operation, auth, EncodedRequest::Json(request)).await.map(response)
 }
 
 fn response(body: Bytes) -> Response {
@@ -96,20 +98,16 @@ pub(super) fn decode<Q: DeserializeOwned>(request: &JsonRequest) -> Result<Q> {
     Q::deserialize(&request.fields).map_err(|error| decode_error(request, &error, &check))
 }
 
-async fn read(
-    path: Result<RawPathParams, RawPathParamsRejection>,
-    query: Option<&str>,
-    request: Request<Body>,
+fn read(
     operation: &Operation,
+    path: Result<RawPathParams>,
+    query: Option<&str>,
+    body: &[u8],
 ) -> Result<JsonRequest> {
-    let has_body = !matches!(*request.method(), Method::GET | Method::HEAD | Method::DELETE);
-    let body = match request.into_body().collect().await {
-        Ok(body) => body.to_bytes(),
-        Err(error) => return Err(ApiError::of_body(&error, operation.body_bytes_max())),
-    };
+    let has_body = operation.has_body();
     let mut fields = match (has_body, body.is_empty()) {
         (_, true) => Map::new(),
-        (true, false) => match serde_json::from_slice(&body) {
+        (true, false) => match serde_json::from_slice(body) {
             Ok(Fields(fields)) => normalized(fields),
             Err(error) if error.is_data() => return Err(ApiError::field("body", error)),
             Err(error) => return Err(ApiError::field("body", format!("it is no JSON: {error}"))),
@@ -124,35 +122,28 @@ async fn read(
                 let problem = format!("{name:?} is not taken here: this method takes its fields in the body");
                 return Err(ApiError::field("query", problem));
             }
-            "pageSize" | "pageToken" => {
-                let page = fields.entry("page").or_insert_with(|| Value::Object(Map::new()));
-                let part = if name == "pageSize" { "size" } else { "token" };
-                if part == "size" {
-                    number::<u32>("pageSize", &value)?;
-                }
-                if let Value::Object(page) = page {
-                    page.insert(part.to_owned(), Value::String(value));
-                }
+            "pageSize" => {
+                number::<u32>(&name, &value)?;
+                fields.entry("page").or_insert(Value::Null)["size"] = Value::String(value);
             }
+            "pageToken" => fields.entry("page").or_insert(Value::Null)["token"] = Value::String(value),
             // Read as false, `validateOnly` would execute what was only to be validated.
             "validateOnly" | "values" | "count" => {
                 let is_on = switch(&name, &value)?;
                 fields.insert(name, Value::Bool(is_on));
             }
             "expectedConfigVersion" | "expectedVersion" | "expectedToken" => {
-                let field = EXPECTATIONS.into_iter().find(|field| *field == name).unwrap_or_default();
-                number::<u64>(field, &value)?;
+                number::<u64>(&name, &value)?;
                 fields.insert(name, Value::String(value));
             }
             // Fields of messages that are strings.
             "prefix" | "glob" | "after" | "permission" | "key" => {
                 fields.insert(name, Value::String(value));
             }
-            _ => return Err(ApiError::field("query", format!("there is no parameter {name:?}"))),
+            _ => return Err(query::unknown(&name)),
         }
     }
-    let path = path.map_err(|rejection| ApiError::field("path", rejection.body_text()))?;
-    for (name, value) in &path {
+    for (name, value) in &path? {
         let value = Value::String(value.to_owned());
         // They contradict each other, and either may be the mistake.
         if fields.insert(name.to_owned(), value.clone()).is_some_and(|other| other != value) {
@@ -284,54 +275,6 @@ fn whole_number(number: f64) -> Option<u64> {
     is_exact.then_some(number as u64)
 }
 
-/// The number in a parameter.
-pub(super) fn number<N: std::str::FromStr<Err: std::fmt::Display>>(
-    field: &'static str,
-    text: &str,
-) -> Result<N> {
-    text.parse().map_err(|error| ApiError::field(field, format!("{text:?}: {error}")))
-}
-
-/// The value of a parameter that is a switch; its name alone turns it on.
-pub(super) fn switch(field: &str, text: &str) -> Result<bool> {
-    match text {
-        "" | "true" => Ok(true),
-        "false" => Ok(false),
-        _ => Err(ApiError::field(field.to_owned(), "it is true or false")),
-    }
-}
-
-/// The query parameters, decoded.
-pub(super) fn parameters(query: Option<&str>) -> Result<BTreeMap<String, String>> {
-    let mut parameters = BTreeMap::new();
-    for pair in query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
-        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        let value = decode_percent(value)
-            .ok_or_else(|| ApiError::field("query", "it is not percent-encoded UTF-8"))?;
-        if parameters.insert(name.to_owned(), value).is_some() {
-            return Err(ApiError::field("query", format!("the parameter {name:?} is there twice")));
-        }
-    }
-    Ok(parameters)
-}
-
-/// Decodes percent-encoding, and `+` as a space.
-fn decode_percent(text: &str) -> Option<String> {
-    let mut bytes = text.bytes();
-    let mut decoded = Vec::with_capacity(text.len());
-    while let Some(byte) = bytes.next() {
-        decoded.push(match byte {
-            b'+' => b' ',
-            b'%' => {
-                let digits = [bytes.next()?, bytes.next()?];
-                u8::from_str_radix(std::str::from_utf8(&digits).ok()?, 16).ok()?
-            }
-            other => other,
-        });
-    }
-    String::from_utf8(decoded).ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -352,17 +295,6 @@ mod tests {
             (r#"{"a":1e300,"b":18446744073709551615}"#, r#"{"a":1e+300,"b":18446744073709551615}"#),
         ] {
             assert_eq!(fields(given), expected, "{given}");
-        }
-    }
-
-    #[test]
-    fn parameters_are_decoded() {
-        let found = parameters(Some("pageSize=5&pageToken=a%20b+c&x")).unwrap_or_default();
-        assert_eq!(found["pageSize"], "5");
-        assert_eq!(found["pageToken"], "a b c");
-        assert_eq!(found["x"], "");
-        for wrong in ["x=%", "x=%4", "x=%zz", "x=%ff"] {
-            assert!(parameters(Some(wrong)).is_err(), "{wrong}");
         }
     }
 }

@@ -3,7 +3,6 @@
 //! The libraries for HTTP and gRPC get encoded messages from here. So they are compiled once, and not once for each
 //! operation and protocol.
 
-use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,6 +10,7 @@ use http::Method;
 use prost::Message;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use vaylix_access::BoxFuture;
 use vaylix_admin_proto::Rpc;
 use vaylix_proto::Code;
 
@@ -35,6 +35,10 @@ pub(crate) enum Mark {
     Value,
     /// It needs no login, and ignores the credentials of the request.
     Open,
+    /// With `?raw`, the value is the body.
+    Raw,
+    /// With `?after`, it waits for the next change of its key.
+    Waits,
 }
 
 /// One operation of the control plane.
@@ -64,6 +68,11 @@ impl Operation {
         self.marks.contains(&mark)
     }
 
+    /// Whether its fields are in the body of a JSON request, and not in the query.
+    pub(crate) fn has_body(&self) -> bool {
+        matches!(self.method, Method::POST | Method::PUT)
+    }
+
     /// Whether a repetition of a request matters.
     pub(crate) fn may_change(&self) -> bool {
         self.method != Method::GET && !self.is(Mark::ReadOnly)
@@ -89,7 +98,7 @@ pub(super) enum EncodedRequest {
     Protobuf(Bytes),
 }
 
-pub(super) type EncodedResponse = Pin<Box<dyn Future<Output = Result<Bytes>> + Send>>;
+pub(super) type EncodedResponse = BoxFuture<'static, Result<Bytes>>;
 
 /// Executes `handler` on an encoded request, or has the leader execute the operation.
 pub(super) fn run<Q, F>(

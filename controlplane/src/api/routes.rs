@@ -3,15 +3,13 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use axum::routing::{MethodRouter, get, put};
 use http::Method;
 
 use super::operation::{Mark, Operation};
-use super::{AUDIT_EVENTS, BACKUP_CONTENT, EVENTS, WATCH, table, wait};
+use super::{AUDIT_EVENTS, BACKUP_CONTENT, EVENTS, WATCH, grpc, table};
 use crate::limits::{BODY_BYTES_MAX, LONG_REQUEST_TIME_MAX, REQUEST_TIME_MAX, WAITING_REQUEST_TIME_MAX};
-use crate::{console, probes};
-
-/// The path of one key.
-const KEY: &str = "/v1/keys/{key}";
+use crate::{console, probes, query};
 
 /// The clients of a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +26,7 @@ pub(crate) enum Audience {
 #[derive(Clone, Debug)]
 pub(crate) struct Route {
     /// Its path for logs and traces, without parameters of clients; empty where there is no route.
-    pub(crate) path: String,
+    pub(crate) path: &'static str,
     method: Method,
     pub(crate) audience: Audience,
     /// How long the handler may take to begin its response.
@@ -40,91 +38,104 @@ pub(crate) struct Route {
     /// Whether it ignores the credentials of a request: a login has its own password, and a browser may still send the
     /// cookie of an expired session.
     pub(crate) ignores_credentials: bool,
+    /// Probes and health checks are frequent, and have no spans.
+    pub(crate) is_traced: bool,
+    /// Whether the query can ask to wait for a change.
+    can_wait: bool,
+    /// Whether the paths of its requests contain keys.
+    has_key: bool,
 }
 
+const READ: Route = Route {
+    path: "",
+    method: Method::GET,
+    audience: Audience::Users,
+    time_max: REQUEST_TIME_MAX,
+    body_bytes_max: Some(BODY_BYTES_MAX),
+    may_change: false,
+    ignores_credentials: false,
+    is_traced: true,
+    can_wait: false,
+    has_key: false,
+};
+const PUBLIC: Route = Route { audience: Audience::Public, ..READ };
+const PROBE: Route = Route { audience: Audience::Probes, is_traced: false, ..READ };
+const DOWNLOAD: Route = Route { time_max: LONG_REQUEST_TIME_MAX, ..READ };
+const UPLOAD: Route = Route { method: Method::PUT, body_bytes_max: None, may_change: true, ..DOWNLOAD };
+const UNKNOWN: Route = Route { may_change: true, ..READ };
+
+/// The routes over HTTP that are no [operations](table), with their handlers.
+pub(super) fn others() -> [(Route, MethodRouter); 7] {
+    [
+        (Route { path: "/metrics", ..READ }, get(super::metrics_for_users)),
+        (Route { path: "/v1/openapi.json", ..READ }, get(super::openapi_document)),
+        (Route { path: BACKUP_CONTENT, ..DOWNLOAD }, get(super::download_content)),
+        (Route { path: BACKUP_CONTENT, ..UPLOAD }, put(super::upload_content)),
+        (Route { path: EVENTS, ..READ }, get(super::status_events)),
+        (Route { path: AUDIT_EVENTS, ..READ }, get(super::audit_events)),
+        (Route { path: WATCH, ..READ }, get(super::key_events)),
+    ]
+}
+
+/// The services of the gRPC library, and paths that do not exist. `*` stands for any rest.
+static UNNAMED: [(&str, Route); 7] = [
+    ("/grpc.health.v1.Health/Check", PROBE),
+    ("/grpc.health.v1.Health/List", PROBE),
+    ("/grpc.health.v1.Health/*", Route { is_traced: false, ..PUBLIC }),
+    // Requests and responses alternate.
+    ("/grpc.reflection.*", Route { body_bytes_max: None, ..PUBLIC }),
+    ("/console/*", Route { audience: Audience::Public, ..UNKNOWN }),
+    ("/v1/keys/*", Route { has_key: true, ..UNKNOWN }),
+    ("/v1/locks/*", Route { has_key: true, ..UNKNOWN }),
+];
+
+static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
+    let mut routes: Vec<_> = table().iter().flat_map(Route::of_operation).collect();
+    routes.extend(grpc::STREAMS.map(|(path, _)| Route { path, method: Method::POST, ..READ }));
+    routes.push(Route { path: grpc::UPLOAD_BACKUP, method: Method::POST, ..UPLOAD });
+    routes.extend(others().map(|(route, _)| route));
+    routes.extend(probes::PROBES.map(|(path, _)| Route { path, ..PROBE }));
+    routes.extend(console::routes().map(|(path, _)| Route { path, ..PUBLIC }));
+    routes
+});
+
 impl Route {
-    /// A method that changes nothing.
-    fn reading(path: &str, method: Method, audience: Audience) -> Self {
-        Self {
-            path: path.to_owned(),
-            method,
-            audience,
-            time_max: REQUEST_TIME_MAX,
-            body_bytes_max: Some(BODY_BYTES_MAX),
-            may_change: false,
-            ignores_credentials: false,
-        }
-    }
-
-    fn upload(path: &str, method: Method) -> Self {
-        let route = Self::reading(path, method, Audience::Users);
-        Self { time_max: LONG_REQUEST_TIME_MAX, body_bytes_max: None, may_change: true, ..route }
-    }
-
-    fn of_operation(operation: &Operation, path: &str, method: Method) -> Self {
-        Self {
-            path: path.to_owned(),
-            method,
-            audience: Audience::Users,
+    /// Its routes in gRPC and in JSON.
+    fn of_operation(operation: &Operation) -> [Self; 2] {
+        let grpc = Self {
+            path: operation.grpc_path,
+            method: Method::POST,
             time_max: operation.time_max(),
             body_bytes_max: Some(operation.body_bytes_max()),
             may_change: operation.may_change(),
             ignores_credentials: operation.is(Mark::Open),
-        }
+            ..READ
+        };
+        let (can_wait, has_key) = (operation.is(Mark::Waits), operation.path.contains("{key}"));
+        let json = Self { path: operation.path, method: operation.method.clone(), can_wait, has_key, ..grpc };
+        [grpc, json]
     }
 
     /// The same for a request with this query: one that waits for a change of a key has more time.
     pub(crate) fn for_query(self, query: Option<&str>) -> Self {
-        let waits = self.path == KEY && self.method == Method::GET && wait::is_in_query(query);
+        let waits = self.can_wait && query::has(query, "after");
         if waits { Self { time_max: WAITING_REQUEST_TIME_MAX, ..self } } else { self }
     }
 
+    /// Whether it is one of the probes over HTTP.
+    pub(crate) fn is_probe(&self) -> bool {
+        self.audience == Audience::Probes && !self.path.is_empty()
+    }
+
     fn matches(&self, path: &str) -> bool {
-        let (mut parts, mut given) = (self.path.split('/'), path.split('/'));
-        parts.by_ref().zip(given.by_ref()).all(|(part, given)| part.starts_with('{') || part == given)
-            && self.path.split('/').count() == path.split('/').count()
+        let (parts, given) = (self.path.split('/'), path.split('/'));
+        parts.clone().zip(given.clone()).all(|(part, given)| part.starts_with('{') || part == given)
+            && parts.count() == given.count()
     }
 }
 
-static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
-    let of_operation = |operation: &Operation| {
-        [
-            Route::of_operation(operation, operation.grpc_path, Method::POST),
-            Route::of_operation(operation, operation.path, operation.method.clone()),
-        ]
-    };
-    let streams = super::grpc::STREAMS.map(|(path, _)| Route::reading(path, Method::POST, Audience::Users));
-    let download = Route {
-        time_max: LONG_REQUEST_TIME_MAX,
-        ..Route::reading(BACKUP_CONTENT, Method::GET, Audience::Users)
-    };
-    let of_users = ["/metrics", "/v1/openapi.json", EVENTS, AUDIT_EVENTS, WATCH];
-    let others = of_users.map(|path| Route::reading(path, Method::GET, Audience::Users));
-    let probes = probes::PATHS.iter().map(|path| Route::reading(path, Method::GET, Audience::Probes));
-    let pages = ["/", "/console/{file}"].map(|path| Route::reading(path, Method::GET, Audience::Public));
-    table()
-        .iter()
-        .flat_map(of_operation)
-        .chain(streams)
-        .chain([Route::upload(super::grpc::UPLOAD_BACKUP, Method::POST)])
-        .chain([download, Route::upload(BACKUP_CONTENT, Method::PUT)])
-        .chain(others)
-        .chain(probes)
-        .chain(pages)
-        .collect()
-});
-
 /// The route of a request. One that does not exist gets the limits of the others.
 pub(crate) fn find(method: &Method, path: &str) -> Route {
-    const HEALTH: &str = "/grpc.health.v1.Health/";
-    if let Some(name) = path.strip_prefix(HEALTH) {
-        let audience = if ["Check", "List"].contains(&name) { Audience::Probes } else { Audience::Public };
-        return Route::reading("", method.clone(), audience);
-    }
-    if path.starts_with("/grpc.reflection.") {
-        // Requests and responses alternate.
-        return Route { body_bytes_max: None, ..Route::reading("", method.clone(), Audience::Public) };
-    }
     let method = if *method == Method::HEAD { &Method::GET } else { method };
     // A parameter of one route may match a fixed part of another one, so exact matches come first. The same path with
     // another method is the route of a refusal.
@@ -136,19 +147,18 @@ pub(crate) fn find(method: &Method, path: &str) -> Route {
         .or_else(|| routes().filter(with_method).find(similar))
         .or_else(|| routes().find(exact))
         .or_else(|| routes().find(similar));
-    match found {
-        Some(route) => route.clone(),
-        None => {
-            let audience = if console::is_console_path(path) { Audience::Public } else { Audience::Users };
-            Route { may_change: !method.is_safe(), ..Route::reading("", method.clone(), audience) }
-        }
-    }
+    found.cloned().unwrap_or_else(|| {
+        let covers = |pattern: &str| {
+            pattern.strip_suffix('*').map_or(pattern == path, |start| path.starts_with(start))
+        };
+        let route = UNNAMED.iter().find(|(pattern, _)| covers(pattern)).map_or(UNKNOWN, |row| row.1.clone());
+        Route { may_change: route.may_change && !method.is_safe(), ..route }
+    })
 }
 
 /// A path for logs: they must not contain keys.
-pub(crate) fn describe<'a>(route: &'a Route, path: &'a str) -> &'a str {
-    let has_key = ["/v1/keys/", "/v1/locks/"].iter().any(|prefix| path.starts_with(prefix));
-    if has_key { &route.path } else { path }
+pub(crate) fn describe<'a>(route: &Route, path: &'a str) -> &'a str {
+    if route.has_key { route.path } else { path }
 }
 
 #[cfg(test)]

@@ -3,52 +3,30 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use axum::extract::RawPathParams;
-use axum::extract::rejection::RawPathParamsRejection;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderName, HeaderValue, StatusCode};
 use tokio::time::{Instant, timeout_at};
 use vaylix_admin_proto::v1::{WatchRequest, WatchResponse};
 
-use super::json::{parameters, to_response};
-use super::operation::Operation;
+use super::json::to_response;
 use crate::auth::RequestAuth;
 use crate::error::{ApiError, Result};
 use crate::limits::{CHANGE_WAIT_MAX, REQUEST_TIME_MAX};
+use crate::query::{self, parameters};
 use crate::service::watch::{KeyWatch, token_at};
 
 /// The token after which a request can wait, in the answer to each GET of a key.
 pub(crate) const TOKEN_HEADER: HeaderName = HeaderName::from_static("vaylix-token");
 
-/// The operation that has this form.
-pub(crate) const OPERATION: &str = "get_key";
-
-/// Whether a query asks to wait for a change.
-pub(super) fn is_in_query(query: Option<&str>) -> bool {
-    let is_after = |pair: &str| pair.split('=').next() == Some("after");
-    query.is_some_and(|query| query.split('&').any(is_after))
-}
-
-/// Whether a request waits for a change.
-pub(super) fn is_wanted(operation: &Operation, query: Option<&str>) -> bool {
-    operation.rpc == OPERATION && is_in_query(query)
-}
-
 /// The token of the present state, for the answer to a GET of a key.
-pub(super) fn token_before(operation: &Operation, auth: &RequestAuth) -> Option<HeaderValue> {
-    let gateway = auth.lifecycle.gateway().filter(|_| operation.rpc == OPERATION)?;
+pub(super) fn current_token(auth: &RequestAuth) -> Option<HeaderValue> {
+    let gateway = auth.lifecycle.gateway()?;
     let token = token_at(&gateway, gateway.revision());
     HeaderValue::from_str(&token).ok().filter(|value| !value.is_empty())
 }
 
 /// Answers with the changes of the key after the token; with 204 and a newer token if there is none in time.
-pub(super) async fn execute(
-    path: Result<RawPathParams, RawPathParamsRejection>,
-    query: Option<&str>,
-    auth: &RequestAuth,
-) -> Result<Response> {
-    let path = path.map_err(|rejection| ApiError::field("path", rejection.body_text()))?;
-    let key = path.iter().find(|(name, _)| *name == "key").map_or("", |(_, key)| key).to_owned();
+pub(super) async fn execute(key: String, query: Option<&str>, auth: &RequestAuth) -> Result<Response> {
     let (after, wait) = choice(parameters(query)?)?;
     let deadline = Instant::now() + wait;
     // A key with * or ? is also a pattern for others.
@@ -141,7 +119,7 @@ fn choice(parameters: BTreeMap<String, String>) -> Result<(String, Duration)> {
                     ApiError::field("wait", format!("it is a time like 30s or 500ms, at most {max}s"))
                 })?;
             }
-            _ => return Err(ApiError::field("query", format!("there is no parameter {name:?}"))),
+            _ => return Err(query::unknown(&name)),
         }
     }
     Ok((after, wait))

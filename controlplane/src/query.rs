@@ -1,0 +1,90 @@
+//! The query of a URL.
+
+use std::collections::BTreeMap;
+
+use crate::error::{ApiError, Result};
+
+/// Names and values, not decoded.
+fn pairs(query: Option<&str>) -> impl Iterator<Item = (&str, &str)> {
+    let pairs = query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
+    pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")))
+}
+
+/// The values of a parameter that needs no escapes.
+pub(crate) fn values<'q>(query: Option<&'q str>, name: &str) -> impl Iterator<Item = &'q str> {
+    pairs(query).filter(move |(found, _)| *found == name).map(|(_, value)| value)
+}
+
+pub(crate) fn has(query: Option<&str>, name: &str) -> bool {
+    values(query, name).next().is_some()
+}
+
+/// The error for a parameter that the route does not take.
+pub(crate) fn unknown(name: &str) -> ApiError {
+    ApiError::field("query", format!("there is no parameter {name:?}"))
+}
+
+/// Checks that there are no more parameters.
+pub(crate) fn refuse_rest(parameters: &BTreeMap<String, String>) -> Result<()> {
+    parameters.keys().next().map_or(Ok(()), |name| Err(unknown(name)))
+}
+
+/// The number in a parameter.
+pub(crate) fn number<N: std::str::FromStr<Err: std::fmt::Display>>(field: &str, text: &str) -> Result<N> {
+    text.parse().map_err(|error| ApiError::field(field, format!("{text:?}: {error}")))
+}
+
+/// The value of a parameter that is a switch; its name alone turns it on.
+pub(crate) fn switch(field: &str, text: &str) -> Result<bool> {
+    match text {
+        "" | "true" => Ok(true),
+        "false" => Ok(false),
+        _ => Err(ApiError::field(field, "it is true or false")),
+    }
+}
+
+/// The query parameters, decoded.
+pub(crate) fn parameters(query: Option<&str>) -> Result<BTreeMap<String, String>> {
+    let mut parameters = BTreeMap::new();
+    for (name, value) in pairs(query) {
+        let value = decode_percent(value)
+            .ok_or_else(|| ApiError::field("query", "it is not percent-encoded UTF-8"))?;
+        if parameters.insert(name.to_owned(), value).is_some() {
+            return Err(ApiError::field("query", format!("the parameter {name:?} is there twice")));
+        }
+    }
+    Ok(parameters)
+}
+
+/// Decodes percent-encoding, and `+` as a space.
+fn decode_percent(text: &str) -> Option<String> {
+    let mut bytes = text.bytes();
+    let mut decoded = Vec::with_capacity(text.len());
+    while let Some(byte) = bytes.next() {
+        decoded.push(match byte {
+            b'+' => b' ',
+            b'%' => {
+                let digits = [bytes.next()?, bytes.next()?];
+                u8::from_str_radix(std::str::from_utf8(&digits).ok()?, 16).ok()?
+            }
+            other => other,
+        });
+    }
+    String::from_utf8(decoded).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parameters_are_decoded() {
+        let found = parameters(Some("pageSize=5&pageToken=a%20b+c&x")).unwrap_or_default();
+        assert_eq!(found["pageSize"], "5");
+        assert_eq!(found["pageToken"], "a b c");
+        assert_eq!(found["x"], "");
+        for wrong in ["x=%", "x=%4", "x=%zz", "x=%ff"] {
+            assert!(parameters(Some(wrong)).is_err(), "{wrong}");
+        }
+    }
+}
