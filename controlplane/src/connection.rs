@@ -4,9 +4,10 @@
 //! head of each further request, and idleness. HTTP/2 pings detect a client that is gone, [`WriteTimeout`] one that
 //! does not read.
 
+use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
@@ -16,30 +17,25 @@ use http_body::Frame as BodyFrame;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio::sync::{Notify, watch};
-use tokio::time::{sleep, sleep_until, timeout};
+use tokio::sync::watch;
+use tokio::time::{timeout, timeout_at};
 use tokio_rustls::TlsAcceptor;
-use vaylix_tls::{SharedTlsConfig, UserRule};
+use vaylix_telemetry::CONNECTION;
 
 use crate::limits::{
     CONNECTION_WINDOW_BYTES, HANDSHAKE_TIME_MAX, HEAD_BYTES_MAX, HEAD_FIELDS_MAX, HEAD_TIME_MAX,
     HEADER_LIST_BYTES_MAX, IDLE_TIME_MAX, LOCAL_RESETS_MAX, PENDING_RESETS_MAX, PING_INTERVAL, PING_TIME_MAX,
     SEND_BUFFER_BYTES, SHUTDOWN_GRACE, STREAM_WINDOW_BYTES, STREAMS_PER_CONNECTION_MAX, WRITE_STALL_MAX,
 };
-use crate::listener::{ClientCertificate, ConnInfo};
+use crate::listener::{ClientCertificate, ConnInfo, Settings};
 use crate::middleware::Middleware;
 use crate::per_ip_limit::Permit;
 use crate::write_timeout::WriteTimeout;
 
 /// The activity of a connection.
-pub(crate) struct Activity {
-    state: Mutex<State>,
-    changed: Notify,
-    is_evicted: AtomicBool,
-}
+pub(crate) struct Activity(watch::Sender<State>);
 
 struct State {
     in_progress: usize,
@@ -47,48 +43,59 @@ struct State {
     unread: usize,
     /// Whether it has ever had a request.
     has_begun: bool,
+    is_evicted: bool,
     /// Time of the last change.
     since: Instant,
 }
 
 impl Default for Activity {
     fn default() -> Self {
-        let state = State { in_progress: 0, unread: 0, has_begun: false, since: Instant::now() };
-        Self { state: Mutex::new(state), changed: Notify::new(), is_evicted: AtomicBool::new(false) }
+        let since = Instant::now();
+        Self(watch::Sender::new(State {
+            in_progress: 0,
+            unread: 0,
+            has_begun: false,
+            is_evicted: false,
+            since,
+        }))
     }
 }
 
 impl Activity {
     /// Since when the server has had nothing to do for the connection; none while it has.
     pub(crate) fn idle_since(&self) -> Option<Instant> {
-        let state = self.state.lock();
+        let state = self.0.borrow();
         (state.in_progress == state.unread).then_some(state.since)
     }
 
     /// Closes the connection as soon as no request is in progress.
     pub(crate) fn evict(&self) {
-        self.is_evicted.store(true, Ordering::Release);
-        self.changed.notify_one();
+        self.0.send_modify(|state| state.is_evicted = true);
     }
 
     pub(crate) fn is_evicted(&self) -> bool {
-        self.is_evicted.load(Ordering::Acquire)
+        self.0.borrow().is_evicted
     }
 
     /// Registers a request. It is in progress until the result is dropped.
     pub(crate) fn begin(self: &Arc<Self>) -> InProgress {
-        let mut state = self.state.lock();
-        state.in_progress += 1;
-        state.has_begun = true;
-        state.since = Instant::now();
-        drop(state);
-        self.changed.notify_one();
+        self.update(|state| {
+            state.in_progress += 1;
+            state.has_begun = true;
+        });
         InProgress { activity: Arc::clone(self), is_unread: false }
+    }
+
+    fn update(&self, change: impl FnOnce(&mut State)) {
+        self.0.send_modify(|state| {
+            change(state);
+            state.since = Instant::now();
+        });
     }
 
     /// When the connection times out if nothing changes; none while the server has something to do for it.
     fn deadline(&self) -> Option<Instant> {
-        let state = self.state.lock();
+        let state = self.0.borrow();
         let time_max = match (state.unread, state.has_begun) {
             (1.., _) => WRITE_STALL_MAX,
             (0, true) => IDLE_TIME_MAX,
@@ -99,21 +106,13 @@ impl Activity {
 
     /// Returns when the connection has timed out or was evicted.
     async fn expired(&self) {
-        loop {
-            if self.is_evicted() {
-                return;
-            }
-            let changed = self.changed.notified();
+        let mut changes = self.0.subscribe();
+        while !self.is_evicted() {
+            // After a change and at the deadline alike, the state decides.
             match self.deadline() {
-                None => changed.await,
-                Some(at) => tokio::select! {
-                    () = changed => {}
-                    () = sleep_until(at.into()) => {
-                        if self.deadline().is_some_and(|at| at <= Instant::now()) {
-                            return;
-                        }
-                    }
-                },
+                Some(at) if at <= Instant::now() => return,
+                Some(at) => _ = timeout_at(at.into(), changes.changed()).await,
+                None => _ = changes.changed().await,
             }
         }
     }
@@ -128,47 +127,44 @@ pub(crate) struct InProgress {
 impl InProgress {
     /// Sets whether the response waits for the client to read. HTTP/2 lets a client delay that forever.
     fn set_unread(&mut self, is_unread: bool) {
-        if self.is_unread == is_unread {
-            return;
+        if std::mem::replace(&mut self.is_unread, is_unread) != is_unread {
+            self.activity.update(|state| if is_unread { state.unread += 1 } else { state.unread -= 1 });
         }
-        self.is_unread = is_unread;
-        let mut state = self.activity.state.lock();
-        if is_unread {
-            state.unread += 1;
-        } else {
-            state.unread -= 1;
-        }
-        state.since = Instant::now();
-        drop(state);
-        self.activity.changed.notify_one();
     }
 }
 
 impl Drop for InProgress {
     fn drop(&mut self) {
         self.set_unread(false);
-        let mut state = self.activity.state.lock();
-        state.in_progress -= 1;
-        state.since = Instant::now();
-        drop(state);
-        self.activity.changed.notify_one();
+        self.activity.update(|state| state.in_progress -= 1);
     }
+}
+
+/// What the connections of a listener share.
+pub(crate) struct Shared {
+    pub(crate) settings: Settings,
+    pub(crate) middleware: Middleware,
+    /// Whether the listener is closing.
+    pub(crate) closing: watch::Sender<bool>,
 }
 
 /// Handles one connection until it is closed.
 pub(crate) async fn serve_connection(
     stream: TcpStream,
-    mut conn: ConnInfo,
+    (id, peer): (u64, SocketAddr),
     activity: &Arc<Activity>,
-    middleware: Arc<Middleware>,
-    tls: Option<(SharedTlsConfig, Option<UserRule>)>,
-    closing: watch::Receiver<bool>,
+    shared: &Arc<Shared>,
 ) {
-    let Some((tls, user_rule)) = tls else {
-        return serve(stream, conn, activity, middleware, closing).await;
+    if let Err(error) = stream.set_nodelay(true) {
+        tracing::debug!(target: "admin.connection", %error, "TCP_NODELAY was not set");
+    }
+    let Shared { settings: Settings { tls, user_rule, .. }, middleware, .. } = &**shared;
+    let span = tracing::info_span!(target: CONNECTION, parent: None, "connection", connection_id = id, %peer);
+    let mut conn = ConnInfo { peer, id, is_encrypted: tls.is_some(), certificate: None, span };
+    let Some(tls) = tls else {
+        return serve(stream, conn, activity, shared).await;
     };
     let acceptor = TlsAcceptor::from(Arc::clone(tls.borrow().http_config()));
-    let peer = conn.peer;
     match timeout(HANDSHAKE_TIME_MAX, Box::pin(acceptor.accept(stream))).await {
         Ok(Ok(stream)) => {
             let (_, session) = stream.get_ref();
@@ -182,7 +178,7 @@ pub(crate) async fn serve_connection(
                     is_login_audited: AtomicBool::new(false),
                 }))
             });
-            Box::pin(serve(stream, conn, activity, middleware, closing)).await;
+            Box::pin(serve(stream, conn, activity, shared)).await;
         }
         Ok(Err(error)) => middleware.handshake_failed(peer, &error),
         Err(_elapsed) => middleware.handshake_failed(peer, &"not finished in time"),
@@ -193,18 +189,16 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     stream: S,
     conn: ConnInfo,
     activity: &Arc<Activity>,
-    middleware: Arc<Middleware>,
-    mut closing: watch::Receiver<bool>,
+    shared: &Arc<Shared>,
 ) {
-    let peer = conn.peer;
+    let (peer, mut closing) = (conn.peer, shared.closing.subscribe());
     let service = service_fn({
-        let activity = Arc::clone(activity);
-        let conn = conn.clone();
+        let (activity, shared) = (Arc::clone(activity), Arc::clone(shared));
         move |request: http::Request<hyper::body::Incoming>| {
             let mut in_progress = activity.begin();
-            let (middleware, conn) = (Arc::clone(&middleware), conn.clone());
+            let (shared, conn) = (Arc::clone(&shared), conn.clone());
             async move {
-                let (response, permit) = middleware.handle(request.map(Body::new), conn).await;
+                let (response, permit) = shared.middleware.handle(request.map(Body::new), conn).await;
                 in_progress.set_unread(true);
                 let response = response.map(|body| InFlightBody { body, in_progress, _permit: permit });
                 Ok::<_, std::convert::Infallible>(response)
@@ -225,10 +219,7 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
             // Announces the end, finishes the requests in progress, and does not wait long for the client to confirm.
             // Before the first request the protocol is unknown, so nothing is sent.
             connection.as_mut().graceful_shutdown();
-            tokio::select! {
-                ended = connection.as_mut() => ended,
-                () = sleep(SHUTDOWN_GRACE) => Ok(()),
-            }
+            timeout(SHUTDOWN_GRACE, connection).await.unwrap_or(Ok(()))
         }
     };
     if let Err(error) = ended {

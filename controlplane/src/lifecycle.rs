@@ -1,6 +1,6 @@
 //! The state of the server between start and stop.
 
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 
 use tokio::sync::watch;
 use vaylix_access::{Gateway, NodeHealth};
@@ -27,24 +27,26 @@ pub struct StartupProgress {
 /// Returns the progress of the start; `None` before it has begun.
 type ProgressFn = dyn Fn() -> Option<StartupProgress> + Send + Sync;
 
-/// The state of the server. It only moves forward.
-#[derive(Clone)]
-enum ServerState {
-    Starting,
-    Serving(Gateway),
-    Stopping(Option<Gateway>),
-}
-
 /// The state of the server, for all requests. Clones share it.
 #[derive(Clone)]
-pub struct Lifecycle {
-    state: Arc<watch::Sender<ServerState>>,
-    progress: Arc<ProgressFn>,
-    request_metrics: Arc<RequestMetrics>,
-    settings: Arc<[Setting]>,
-    metrics_history: Arc<MetricsHistory>,
+pub struct Lifecycle(Arc<Shared>);
+
+/// The state of the server. It only moves forward.
+#[derive(Default)]
+struct ServerState {
+    /// None until the server is ready.
+    gateway: Option<Gateway>,
+    is_stopping: bool,
+}
+
+struct Shared {
+    state: watch::Sender<ServerState>,
+    progress: Box<ProgressFn>,
+    request_metrics: RequestMetrics,
+    settings: Vec<Setting>,
+    metrics_history: MetricsHistory,
     /// Known once the server is ready.
-    node_id: Arc<OnceLock<String>>,
+    node_id: OnceLock<String>,
 }
 
 impl Lifecycle {
@@ -54,32 +56,28 @@ impl Lifecycle {
         settings: Vec<Setting>,
         progress: impl Fn() -> Option<StartupProgress> + Send + Sync + 'static,
     ) -> Self {
-        Self {
-            state: Arc::new(watch::channel(ServerState::Starting).0),
-            progress: Arc::new(progress),
-            request_metrics: Arc::default(),
-            settings: settings.into(),
-            metrics_history: Arc::default(),
-            node_id: Arc::default(),
-        }
-    }
-
-    /// The same, without keeping the server from ending.
-    pub(crate) fn downgrade(&self) -> WeakLifecycle {
-        WeakLifecycle {
-            state: Arc::downgrade(&self.state),
-            rest: Self { state: Arc::new(watch::channel(ServerState::Starting).0), ..self.clone() },
-        }
+        Self(Arc::new(Shared {
+            state: watch::Sender::default(),
+            progress: Box::new(progress),
+            request_metrics: RequestMetrics::default(),
+            settings,
+            metrics_history: MetricsHistory::default(),
+            node_id: OnceLock::new(),
+        }))
     }
 
     /// The server is ready: from now on requests go to this gateway.
     pub fn serve(&self, gateway: Gateway) {
-        gateway.set_forward_handler(forwarding::handler(self));
-        self.node_id.get_or_init(|| gateway.node_health().node_id);
-        self.state.send_if_modified(|state| {
-            let is_next = matches!(state, ServerState::Starting);
+        // The node keeps this handler, and must not be kept by it.
+        let weak = Arc::downgrade(&self.0);
+        gateway.set_forward_handler(Arc::new(move |request| {
+            forwarding::answer(weak.upgrade().map(Self), request)
+        }));
+        self.0.node_id.get_or_init(|| gateway.node_health().node_id);
+        self.0.state.send_if_modified(|state| {
+            let is_next = state.gateway.is_none() && !state.is_stopping;
             if is_next {
-                *state = ServerState::Serving(gateway);
+                state.gateway = Some(gateway);
             }
             is_next
         });
@@ -87,51 +85,41 @@ impl Lifecycle {
 
     /// The server is stopping: from now on its probes say so.
     pub fn stop(&self) {
-        self.state.send_modify(|state| {
-            let gateway = match state {
-                ServerState::Starting => None,
-                ServerState::Serving(gateway) | ServerState::Stopping(Some(gateway)) => Some(gateway.clone()),
-                ServerState::Stopping(None) => None,
-            };
-            *state = ServerState::Stopping(gateway);
-        });
+        self.0.state.send_modify(|state| state.is_stopping = true);
     }
 
     /// The gateway, once the server is ready.
     pub(crate) fn gateway(&self) -> Option<Gateway> {
-        match &*self.state.borrow() {
-            ServerState::Serving(gateway) | ServerState::Stopping(Some(gateway)) => Some(gateway.clone()),
-            ServerState::Starting | ServerState::Stopping(None) => None,
-        }
+        self.0.state.borrow().gateway.clone()
     }
 
     /// The settings that the server was started with.
     pub(crate) fn settings(&self) -> &[Setting] {
-        &self.settings
+        &self.0.settings
     }
 
     /// The recent history for the web console.
-    pub(crate) fn metrics_history(&self) -> &Arc<MetricsHistory> {
-        &self.metrics_history
+    pub(crate) fn metrics_history(&self) -> &MetricsHistory {
+        &self.0.metrics_history
     }
 
     /// The cookie of this node; `None` before the server is ready.
     pub(crate) fn session_cookie(&self, is_encrypted: bool) -> Option<SessionCookie> {
-        self.node_id.get().map(|id| SessionCookie::of(id, is_encrypted))
+        self.0.node_id.get().map(|id| SessionCookie::of(id, is_encrypted))
     }
 
     /// The counters of requests to the control plane.
     pub(crate) fn request_metrics(&self) -> &RequestMetrics {
-        &self.request_metrics
+        &self.0.request_metrics
     }
 
     pub(crate) fn is_stopping(&self) -> bool {
-        matches!(&*self.state.borrow(), ServerState::Stopping(_))
+        self.0.state.borrow().is_stopping
     }
 
     /// The progress of the start; `None` before it has begun and when it is complete.
     pub(crate) fn startup_progress(&self) -> Option<StartupProgress> {
-        if matches!(&*self.state.borrow(), ServerState::Starting) { (self.progress)() } else { None }
+        if self.gateway().is_none() && !self.is_stopping() { (self.0.progress)() } else { None }
     }
 
     /// The current health of the node; `None` before the server is ready.
@@ -141,20 +129,7 @@ impl Lifecycle {
 
     /// A receiver for later changes of the state.
     pub(crate) fn changes(&self) -> Changes {
-        Changes(self.state.subscribe())
-    }
-}
-
-/// A [`Lifecycle`] that ends with its last other clone.
-pub(crate) struct WeakLifecycle {
-    state: Weak<watch::Sender<ServerState>>,
-    /// Everything but the state.
-    rest: Lifecycle,
-}
-
-impl WeakLifecycle {
-    pub(crate) fn upgrade(&self) -> Option<Lifecycle> {
-        Some(Lifecycle { state: self.state.upgrade()?, ..self.rest.clone() })
+        Changes(self.0.state.subscribe())
     }
 }
 
@@ -164,12 +139,12 @@ pub(crate) struct Changes(watch::Receiver<ServerState>);
 impl Changes {
     /// Whether the server is stopping.
     pub(crate) fn is_stopping(&self) -> bool {
-        matches!(&*self.0.borrow(), ServerState::Stopping(_))
+        self.0.borrow().is_stopping
     }
 
     /// Returns when the server is stopping.
     pub(crate) async fn stopping(&mut self) {
-        if self.0.wait_for(|state| matches!(state, ServerState::Stopping(_))).await.is_err() {
+        if self.0.wait_for(|state| state.is_stopping).await.is_err() {
             // The sender is gone with the server.
             std::future::pending::<()>().await;
         }

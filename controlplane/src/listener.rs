@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_rustls::rustls::pki_types::CertificateDer;
@@ -20,7 +20,7 @@ use vaylix_proto::{Code, ErrorReply};
 use vaylix_tls::{SharedTlsConfig, UserRule};
 
 use crate::api;
-use crate::connection::{Activity, serve_connection};
+use crate::connection::{Activity, Shared, serve_connection};
 use crate::lifecycle::Lifecycle;
 use crate::limits::{ACCEPT_PAUSE, CONNECTION_ID_BASE, CONNECTIONS_MAX, SHUTDOWN_GRACE};
 use crate::metrics_history;
@@ -130,8 +130,8 @@ impl Server {
             if matches!(settings.scope, Scope::Everything { .. }) {
                 recorder.spawn(metrics_history::record_loop(lifecycle.clone()));
             }
-            let middleware = Arc::new(Middleware::new(lifecycle, router));
-            let (closing, _) = watch::channel(false);
+            let middleware = Middleware::new(lifecycle, router);
+            let shared = Arc::new(Shared { settings, middleware, closing: watch::Sender::new(false) });
             let connections = ConnectionTable::default();
             let mut tasks = JoinSet::new();
             let mut next_id = CONNECTION_ID_BASE;
@@ -151,20 +151,11 @@ impl Server {
                                 tracing::debug!(target: "admin.connection", %peer, "connection limit reached");
                                 continue;
                             };
-                            tasks.spawn(run_connection(
-                                stream,
-                                ConnInfo {
-                                    peer,
-                                    id: next_id,
-                                    is_encrypted: settings.tls.is_some(),
-                                    certificate: None,
-                                    span: connection_span(next_id, peer),
-                                },
-                                permit,
-                                Arc::clone(&middleware),
-                                settings.tls.clone().map(|tls| (tls, settings.user_rule)),
-                                closing.subscribe(),
-                            ));
+                            let shared = Arc::clone(&shared);
+                            tasks.spawn(async move {
+                                serve_connection(stream, (next_id, peer), &permit.activity, &shared).await;
+                                drop(permit);
+                            });
                         }
                         Err(error) => {
                             let code = Code::ConnectionAcceptFailure;
@@ -175,7 +166,7 @@ impl Server {
                 }
             }
             drop(socket);
-            closing.send_replace(true);
+            shared.closing.send_replace(true);
             let drain = async { while tasks.join_next().await.is_some() {} };
             if tokio::time::timeout(SHUTDOWN_GRACE, drain).await.is_err() {
                 tasks.shutdown().await;
@@ -196,10 +187,6 @@ pub(crate) struct ConnInfo {
     pub(crate) certificate: Option<Arc<ClientCertificate>>,
     /// The span of the connection; disabled if connections are not traced.
     pub(crate) span: Span,
-}
-
-fn connection_span(connection_id: u64, peer: SocketAddr) -> Span {
-    tracing::info_span!(target: vaylix_telemetry::CONNECTION, parent: None, "connection", connection_id, %peer)
 }
 
 /// A client's certificate, which was verified in the handshake.
@@ -228,20 +215,6 @@ impl ClientCertificate {
             "client authentication is required: the client certificate has expired, or no authority in force vouches for it",
         ))
     }
-}
-
-async fn run_connection(
-    stream: TcpStream,
-    conn: ConnInfo,
-    permit: ConnectionPermit,
-    middleware: Arc<Middleware>,
-    tls: Option<(SharedTlsConfig, Option<UserRule>)>,
-    closing: watch::Receiver<bool>,
-) {
-    if let Err(error) = stream.set_nodelay(true) {
-        tracing::debug!(target: "admin.connection", %error, "TCP_NODELAY was not set");
-    }
-    serve_connection(stream, conn, &permit.activity, middleware, tls, closing).await;
 }
 
 /// The open connections.

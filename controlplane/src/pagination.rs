@@ -1,14 +1,10 @@
 //! Pagination. A token contains the last item of its page, so pages stay correct when items are added or removed.
 
 use vaylix_admin_proto::v1::PageRequest;
+use vaylix_proto::Text;
 
+use crate::error::{ApiError, Result};
 use crate::limits::{PAGE_DEFAULT, PAGE_MAX};
-
-/// The items of a page, and the token of the next one; empty after the last page.
-pub(crate) struct Page<T> {
-    pub(crate) items: Vec<T>,
-    pub(crate) next_token: String,
-}
 
 /// The number of items of a page for which a request asks with `size`.
 pub(crate) fn page_size(size: u32) -> usize {
@@ -18,8 +14,13 @@ pub(crate) fn page_size(size: u32) -> usize {
     }
 }
 
-/// The page that `wanted` requests. The items must be in ascending order of their names, which are unique.
-pub(crate) fn page<T>(items: Vec<T>, name: impl Fn(&T) -> &str, wanted: Option<PageRequest>) -> Page<T> {
+/// The page that `wanted` requests, and the token of the next one; empty after the last page. The items
+/// must be in ascending order of their names, which are unique.
+pub(crate) fn page<T>(
+    items: Vec<T>,
+    name: impl Fn(&T) -> &str,
+    wanted: Option<PageRequest>,
+) -> (Vec<T>, String) {
     let PageRequest { size, token } = wanted.unwrap_or_default();
     let size = page_size(size);
     let mut rest = items.into_iter().filter(|item| token.is_empty() || name(item) > token.as_str());
@@ -28,7 +29,24 @@ pub(crate) fn page<T>(items: Vec<T>, name: impl Fn(&T) -> &str, wanted: Option<P
         (Some(_more), Some(last)) => name(last).to_owned(),
         _ => String::new(),
     };
-    Page { items, next_token }
+    (items, next_token)
+}
+
+/// The token of the page after a key. It has a prefix, so that it is not empty: the empty text may be a key.
+pub(crate) fn token_of_key(key: &str) -> String {
+    format!("={key}")
+}
+
+/// The key in such a token; none for the first page.
+pub(crate) fn key_of_token(token: &str) -> Result<Option<Text>> {
+    match token.strip_prefix('=') {
+        None if !token.is_empty() => Err(invalid_page_token()),
+        key => Ok(key.map(Text::from)),
+    }
+}
+
+pub(crate) fn invalid_page_token() -> ApiError {
+    ApiError::field("page.token", "not a valid page token")
 }
 
 #[cfg(test)]
@@ -37,8 +55,7 @@ mod tests {
 
     fn get(size: u32, token: &str) -> (Vec<&'static str>, String) {
         let wanted = PageRequest { size, token: token.to_owned() };
-        let page = page(vec!["a", "b", "c", "d"], |item| item, Some(wanted));
-        (page.items, page.next_token)
+        page(vec!["a", "b", "c", "d"], |item| item, Some(wanted))
     }
 
     #[test]

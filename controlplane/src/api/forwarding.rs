@@ -3,12 +3,11 @@
 //! The node that the client asks authenticates it, and the leader does everything else. A leader of an earlier release
 //! executes nothing for others; then the client gets the leader's address, as with that release.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
 use uuid::Uuid;
-use vaylix_access::{BoxFuture, ForwardHandler, ForwardTarget, ForwardedLogin, Gateway};
+use vaylix_access::{BoxFuture, ForwardTarget, ForwardedLogin, Gateway};
 use vaylix_proto::Code;
 
 use super::operation::{EncodedRequest, Mark, Operation};
@@ -77,26 +76,18 @@ impl Forwarding {
     }
 }
 
-/// Executes what other nodes forward to this one.
-pub(crate) fn handler(lifecycle: &Lifecycle) -> ForwardHandler {
-    // The node keeps this handler, and must not be kept by it.
-    let lifecycle = lifecycle.downgrade();
-    Arc::new(move |request| {
-        let lifecycle = lifecycle.upgrade();
-        Box::pin(async move {
-            let outcome = match lifecycle {
-                Some(lifecycle) => execute(lifecycle, &request).await,
-                None => Err(ApiError::stopping()),
-            };
-            encode(&match outcome {
-                Ok(message) => ForwardedResponse::Done(message.into()),
-                Err(error) => ForwardedResponse::Failed(error),
-            })
+/// Executes what another node has forwarded to this one. There is no `lifecycle` when the server has ended.
+pub(crate) fn answer(lifecycle: Option<Lifecycle>, request: Bytes) -> BoxFuture<'static, Bytes> {
+    Box::pin(async move {
+        encode(&match execute(lifecycle, &request).await {
+            Ok(message) => ForwardedResponse::Done(message.into()),
+            Err(error) => ForwardedResponse::Failed(error),
         })
     })
 }
 
-async fn execute(lifecycle: Lifecycle, request: &[u8]) -> Result<Bytes> {
+async fn execute(lifecycle: Option<Lifecycle>, request: &[u8]) -> Result<Bytes> {
+    let lifecycle = lifecycle.ok_or_else(ApiError::stopping)?;
     let request: ForwardedRequest = rmp_serde::from_slice(request).map_err(|error| malformed(&error))?;
     let ForwardedRequest { login, request_id, method, message } = request;
     let is_wanted = |operation: &&Operation| operation.is(Mark::Leader) && operation.grpc_path == method;
@@ -104,10 +95,7 @@ async fn execute(lifecycle: Lifecycle, request: &[u8]) -> Result<Bytes> {
     let request_id = Uuid::parse_str(&request_id).unwrap_or_default();
     let auth = RequestAuth::forwarded(lifecycle, login, request_id);
     let response = (operation.run)(operation, auth, EncodedRequest::Protobuf(message.into()));
-    match tokio::time::timeout(operation.time_max(), response).await {
-        Ok(response) => response,
-        Err(_elapsed) => Err(ApiError::deadline_exceeded(true)),
-    }
+    timeout(operation.time_max(), response).await.map_err(|_elapsed| ApiError::deadline_exceeded(true))?
 }
 
 fn encode(message: &impl Serialize) -> Bytes {

@@ -95,10 +95,10 @@ pub(crate) async fn who_am_i(auth: RequestAuth, _: WhoAmIRequest) -> Result<WhoA
 
 pub(crate) async fn list_users(auth: RequestAuth, request: ListUsersRequest) -> Result<ListUsersResponse> {
     let mut caller = auth.identify().await?;
-    let page = page(caller.users().await?, |user| &user.name, request.page);
+    let (items, next_token) = page(caller.users().await?, |user| &user.name, request.page);
     let users =
-        page.items.into_iter().map(|user| User { name: user.name, enabled: user.enabled, roles: user.roles });
-    Ok(ListUsersResponse { header: header(&caller), users: users.collect(), next_token: page.next_token })
+        items.into_iter().map(|user| User { name: user.name, enabled: user.enabled, roles: user.roles });
+    Ok(ListUsersResponse { header: header(&caller), users: users.collect(), next_token })
 }
 
 pub(crate) async fn list_sessions(
@@ -106,8 +106,8 @@ pub(crate) async fn list_sessions(
     request: ListSessionsRequest,
 ) -> Result<ListSessionsResponse> {
     let mut caller = auth.identify().await?;
-    let page = page(caller.sessions().await?, |session| &session.id, request.page);
-    let sessions = page.items.into_iter().map(|session| Session {
+    let (items, next_token) = page(caller.sessions().await?, |session| &session.id, request.page);
+    let sessions = items.into_iter().map(|session| Session {
         id: session.id,
         user: session.user.unwrap_or_default(),
         peer: session.peer.to_string(),
@@ -115,11 +115,7 @@ pub(crate) async fn list_sessions(
         ends_at_ms: session.ends_at_ms.unwrap_or(0),
         watches: session.watches as u64,
     });
-    Ok(ListSessionsResponse {
-        header: header(&caller),
-        sessions: sessions.collect(),
-        next_token: page.next_token,
-    })
+    Ok(ListSessionsResponse { header: header(&caller), sessions: sessions.collect(), next_token })
 }
 
 pub(crate) async fn end_sessions(
@@ -138,12 +134,12 @@ pub(crate) async fn end_sessions(
 
 pub(crate) async fn list_roles(auth: RequestAuth, request: ListRolesRequest) -> Result<ListRolesResponse> {
     let mut caller = auth.identify().await?;
-    let page = page(caller.roles().await?, |role| &role.name, request.page);
-    let roles = page.items.into_iter().map(|role| AccessRole {
+    let (items, next_token) = page(caller.roles().await?, |role| &role.name, request.page);
+    let roles = items.into_iter().map(|role| AccessRole {
         name: role.name,
         grants: role.grants.into_iter().map(|(permission, pattern)| Grant { permission, pattern }).collect(),
     });
-    Ok(ListRolesResponse { header: header(&caller), roles: roles.collect(), next_token: page.next_token })
+    Ok(ListRolesResponse { header: header(&caller), roles: roles.collect(), next_token })
 }
 
 /// Handlers that execute one command and return an empty response.

@@ -18,18 +18,14 @@ use crate::pagination::page;
 pub(crate) async fn list(auth: RequestAuth, request: ListBackupsRequest) -> Result<ListBackupsResponse> {
     let mut caller = auth.identify().await?;
     let backups = caller.backups().await?;
-    let page = page(backups, |backup| &backup.path, request.page);
-    let backups = page.items.into_iter().map(|backup| Backup {
+    let (items, next_token) = page(backups, |backup| &backup.path, request.page);
+    let backups = items.into_iter().map(|backup| Backup {
         name: backup.path,
         size_bytes: backup.size_bytes,
         modified_at_ms: backup.modified_at_ms,
         has_manifest: backup.has_manifest,
     });
-    Ok(ListBackupsResponse {
-        header: header(&caller),
-        backups: backups.collect(),
-        next_token: page.next_token,
-    })
+    Ok(ListBackupsResponse { header: header(&caller), backups: backups.collect(), next_token })
 }
 
 pub(crate) async fn create(auth: RequestAuth, request: CreateBackupRequest) -> Result<CreateBackupResponse> {

@@ -52,11 +52,11 @@ pub(crate) async fn list_members(
     let mut caller = auth.identify().await?;
     let overview = caller.overview().await?;
     let members = status_with_leader_report(&caller, &overview).await.members;
-    let page = page(members, |member| &member.name, request.page);
+    let (items, next_token) = page(members, |member| &member.name, request.page);
     Ok(ListMembersResponse {
         header: header(&caller),
-        members: page.items,
-        next_token: page.next_token,
+        members: items,
+        next_token,
         config_version: overview.status.membership_index,
     })
 }

@@ -11,10 +11,7 @@ use super::watch::token_at;
 use crate::auth::{RequestAuth, header};
 use crate::error::{ApiError, Result};
 use crate::limits::VALUE_BYTES_MAX;
-use crate::pagination::page_size;
-
-/// Prefix of page tokens, so that none is empty: the empty text may be a key.
-const TOKEN_PREFIX: &str = "=";
+use crate::pagination::{key_of_token, page_size, token_of_key};
 
 pub(super) const MILLIS_PER_SECOND: u64 = 1000;
 
@@ -25,11 +22,7 @@ pub(crate) async fn list(auth: RequestAuth, request: ListKeysRequest) -> Result<
     let ListKeysRequest { prefix, glob, page, after, values, count } = request;
     let PageRequest { size, token } = page.unwrap_or_default();
     let count_max = page_size(size);
-    let after = match (token.as_str(), token.strip_prefix(TOKEN_PREFIX)) {
-        ("", _) => Some(after).filter(|after| !after.is_empty()).map(Text::from),
-        (_, Some(after)) => Some(Text::from(after)),
-        (_, None) => return Err(ApiError::field("page.token", "not a valid page token")),
-    };
+    let after = key_of_token(&token)?.or_else(|| (!after.is_empty()).then(|| after.into()));
     let glob = Some(glob).filter(|glob| !glob.is_empty()).map(Text::from);
     let output = match (count, values) {
         (false, _) => KeyOutput::Page { count_max, value_bytes_max: values.then_some(VALUE_BYTES_MAX) },
@@ -39,13 +32,10 @@ pub(crate) async fn list(auth: RequestAuth, request: ListKeysRequest) -> Result<
     let choice = KeyChoice { prefix: prefix.into(), glob, after, output };
     let mut caller = auth.identify().await?;
     let page = caller.keys(choice).await?;
-    let next_token = match page.keys.last().filter(|_| page.more) {
-        Some(last) => format!("{TOKEN_PREFIX}{}", last.entry.key()),
-        None => String::new(),
-    };
+    let last = page.keys.last().filter(|_| page.more);
     Ok(ListKeysResponse {
         header: header(&caller),
-        next_token,
+        next_token: last.map(|last| token_of_key(last.entry.key())).unwrap_or_default(),
         revision: page.revision,
         token: token_at(caller.gateway(), page.revision),
         count: page.count,

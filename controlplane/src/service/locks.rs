@@ -3,26 +3,19 @@
 use prost::Message;
 use vaylix_access::{BrokenLock, LeaseView, LockView};
 use vaylix_admin_proto::v1::*;
-use vaylix_proto::Text;
 
 use super::keys::text_of;
 use crate::auth::{RequestAuth, header};
 use crate::error::{ApiError, Result};
 use crate::limits::{LOCK_VALUE_BYTES_MAX, PAGE_BYTES_MAX, WAITING_LISTED_MAX};
-use crate::pagination::page_size;
-
-/// Prefix of the page tokens of locks, so that none is empty: the empty text may be a key.
-const TOKEN_PREFIX: &str = "=";
+use crate::pagination::{invalid_page_token, key_of_token, page_size, token_of_key};
 
 pub(crate) async fn list_locks(auth: RequestAuth, request: ListLocksRequest) -> Result<ListLocksResponse> {
     let PageRequest { size, token } = request.page.unwrap_or_default();
-    let after = match token.strip_prefix(TOKEN_PREFIX) {
-        None if !token.is_empty() => return Err(invalid_page_token()),
-        after => after.map(Text::from),
-    };
+    let after = key_of_token(&token)?;
     let mut caller = auth.identify().await?;
     let rest = caller.locks().await?.into_iter().filter(|lock| after.as_ref() < Some(&lock.key));
-    let (locks, next_token) = page(rest, size, lock, |last| format!("{TOKEN_PREFIX}{}", last.key));
+    let (locks, next_token) = page(rest, size, lock, |last| token_of_key(&last.key));
     Ok(ListLocksResponse { header: header(&caller), locks, next_token })
 }
 
@@ -76,10 +69,6 @@ fn lock(view: LockView) -> Lock {
 fn lease(view: LeaseView) -> Lease {
     let LeaseView { id, owner, ttl_ms, left_ms, keys } = view;
     Lease { id, owner, ttl_ms, left_ms, key_count: keys as u64 }
-}
-
-fn invalid_page_token() -> ApiError {
-    ApiError::field("page.token", "not a valid page token")
 }
 
 /// The messages of a page from `rest`, and the token of the next page; empty after the last one.
