@@ -6,8 +6,9 @@ use std::time::Duration;
 use vaylix_consensus::ProposeError;
 use vaylix_proto::ErrorReply;
 
-use crate::audit::{self, Event, SuppressionKind};
+use crate::audit::{Event, SuppressionKind};
 use crate::change;
+use crate::convert::now_ms;
 use crate::errors;
 use crate::gateway::{Gateway, OpenError};
 use crate::limits::ADMISSIONS_MAX;
@@ -24,22 +25,18 @@ impl Gateway {
     }
 
     /// Applies the configured administrator as soon as this node leads its cluster, which may never happen.
-    pub(crate) fn bootstrap_when_leader(&self, administrator: Administrator) {
-        let gateway = self.clone();
-        let task = tokio::spawn(async move {
-            loop {
-                gateway.0.node.wait_until_leader().await;
-                match gateway.bootstrap(&administrator).await {
-                    Ok(()) if gateway.0.node.is_leader() => return,
-                    Ok(()) => {}
-                    Err(error) => {
-                        tracing::warn!(%error, "failed to create configured administrator; retrying");
-                        tokio::time::sleep(BOOTSTRAP_RETRY_EVERY).await;
-                    }
+    pub(crate) async fn bootstrap_when_leader(self, administrator: Administrator) {
+        loop {
+            self.0.node.wait_until_leader().await;
+            match self.bootstrap(&administrator).await {
+                Ok(()) if self.0.node.is_leader() => return,
+                Ok(()) => {}
+                Err(error) => {
+                    tracing::warn!(%error, "failed to create configured administrator; retrying");
+                    tokio::time::sleep(BOOTSTRAP_RETRY_EVERY).await;
                 }
             }
-        });
-        *self.0.tasks.bootstrap.lock() = Some(task.abort_handle());
+        }
     }
 
     pub(crate) async fn bootstrap(&self, administrator: &Administrator) -> Result<(), OpenError> {
@@ -59,7 +56,7 @@ impl Gateway {
                     let user = &administrator.user;
                     tracing::info!(%user, "configured administrator created or updated");
                     let event =
-                        Event::runtime(audit::now_ms(), "administrator_configured", &[("target_user", user)]);
+                        Event::runtime(now_ms(), "administrator_configured", &[("target_user", user)]);
                     let mut reservation = self.0.recorder.audit.reserve(1).await;
                     self.0.recorder.audit.write(event, reservation.as_mut(), SuppressionKind::Command);
                     return Ok(());
@@ -73,7 +70,7 @@ impl Gateway {
 
     /// Whether the configured credentials have to be applied.
     async fn is_bootstrap_due(&self, administrator: &Administrator) -> Result<bool, ErrorReply> {
-        let Some(applied) = self.policy()?.bootstrap().cloned() else { return Ok(true) };
+        let Some(applied) = self.policy()?.bootstrap.clone() else { return Ok(true) };
         if !administrator.explicit {
             return Ok(false);
         }

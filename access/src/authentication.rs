@@ -81,7 +81,7 @@ impl Gateway {
                 match policy.identify(user) {
                     _ if !self.0.node.has_current_access_rules() => Err(errors::users_unknown()),
                     Some(identity) => Ok(identity),
-                    None if is_caught_up && !policy.users().is_empty() => Err(errors::login_failed()),
+                    None if is_caught_up && !policy.users.is_empty() => Err(errors::login_failed()),
                     None => Err(errors::users_unknown()),
                 }
             };
@@ -156,7 +156,7 @@ impl Gateway {
         // this attempt.
         let is_caught_up = self.0.node.is_caught_up();
         let policy = self.policy()?;
-        let knows_users = is_caught_up && !policy.users().is_empty();
+        let knows_users = is_caught_up && !policy.users.is_empty();
         let hash = policy.password_hash(user).map(str::to_owned);
         drop(policy);
         // Refused default credentials count as a wrong password, and take as long.

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
-use vaylix_engine::state::StateView;
 use vaylix_proto::permission::Permission;
 use vaylix_proto::table::{Class, InTransaction, Needs};
 use vaylix_proto::{Code, Command, ErrorReply, OperationKind, Reply, Text};
@@ -105,13 +104,8 @@ impl Gateway {
             }
             // MULTI counts as one of the commands.
             (_, Some(queued)) if queued + 1 >= self.limits().transaction_commands_max => {
-                return refuse(
-                    context,
-                    errors::quota_exceeded(format_args!(
-                        "a transaction has at most {} commands with its MULTI (--max-transaction-queue-len)",
-                        self.limits().transaction_commands_max
-                    )),
-                );
+                let commands_max = self.limits().transaction_commands_max;
+                return refuse(context, errors::transaction_too_long(commands_max));
             }
             (_, Some(_)) if rules.in_transaction == InTransaction::Refused => {
                 return refuse(context, errors::not_in_transaction());
@@ -194,11 +188,10 @@ impl Gateway {
         let root = self.0.reader.root();
         let revision = root.access_revision();
         if self.0.rules.policy.load().revision() != revision {
-            let policy = if self.0.auth.requires_login {
-                Policy::decode(revision, records(&root))?
-            } else {
-                Policy::without_users(revision, root.system_get(MAINTENANCE_KEY).map(|bytes| &**bytes))?
-            };
+            let records = root.system_iter(record::PREFIX).map(|(key, bytes)| (key, &**bytes));
+            // A server without authentication has no users and no roles, only maintenance mode.
+            let records = records.filter(|(key, _)| self.0.auth.requires_login || *key == MAINTENANCE_KEY);
+            let policy = Policy::decode(revision, records)?;
             self.0.rules.policy.store(Arc::new(policy));
         }
         Ok(())
@@ -265,10 +258,6 @@ fn refuse(context: RequestContext, refusal: ErrorReply) -> Admission {
     let is_expired = refusal.known_code() == Some(Code::TransactionExpired);
     let answer = context.refuse(refusal);
     if is_expired { Admission::Expired(answer) } else { Admission::Refused(answer) }
-}
-
-fn records(root: &StateView) -> impl Iterator<Item = (&str, &[u8])> {
-    root.system_iter(record::PREFIX).map(|(key, bytes)| (key, &**bytes))
 }
 
 fn check_permission(needs: Needs, identity: Option<&Identity>, command: &Command) -> Result<(), ErrorReply> {

@@ -3,16 +3,17 @@
 //! A change is computed from one [`Policy`] and is valid only for its revision: if the rules have changed since, the
 //! state refuses it, and it is computed again. This module has no access to a node; it neither waits nor hashes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use serde::Serialize;
 use vaylix_engine::op::SystemChange;
 use vaylix_proto::permission::Permission;
 use vaylix_proto::{Command, ErrorReply, Text};
 
 use crate::errors;
 use crate::grant::{EVERYWHERE, Grant, Rights};
-use crate::policy::{ADMIN_ROLE, Policy, User, role_record};
-use crate::record::{self, BOOTSTRAP_KEY, Bootstrap, ROLE_PREFIX, USER_PREFIX};
+use crate::policy::{ADMIN_ROLE, Policy, role_record};
+use crate::record::{self, BOOTSTRAP_KEY, Bootstrap, ROLE_PREFIX, USER_PREFIX, User};
 
 /// The new content of one system record.
 #[derive(Clone, PartialEq, Eq)]
@@ -81,17 +82,17 @@ fn touches_administrators(command: &Command, policy: &Policy) -> bool {
 /// `SRV-025` when a record cannot be written.
 pub(crate) fn bootstrap(policy: &Policy, user: &Text, password_hash: &str) -> Result<Vec<Edit>, ErrorReply> {
     let mut update = PolicyUpdate::new(policy);
-    if !policy.roles().contains_key(ADMIN_ROLE) {
+    if !policy.roles.contains_key(ADMIN_ROLE) {
         let everything =
             Permission::ALL.iter().map(|permission| Grant::new(*permission, Text::from_static(EVERYWHERE)));
-        update.touch_role(&Text::from_static(ADMIN_ROLE)).extend(everything);
+        update.next.roles.insert(Text::from_static(ADMIN_ROLE), everything.collect());
     }
-    if !policy.users().contains_key(user) {
+    if !policy.users.contains_key(user) {
         update.create_user(user, password_hash)?;
     }
     let administrator = update.user(user)?;
     password_hash.clone_into(&mut administrator.password_hash);
-    administrator.roles.insert(Text::from_static(ADMIN_ROLE));
+    administrator.roles.insert(ADMIN_ROLE.to_owned());
     administrator.disabled = false;
     let bootstrap = Bootstrap { user: user.to_string(), password_hash: password_hash.to_owned() };
     let mut edits = update.edits()?;
@@ -120,17 +121,15 @@ fn parse_permission(name: &Text) -> Result<Permission, ErrorReply> {
     Permission::parse(name).ok_or_else(|| errors::unknown_permission(name))
 }
 
-/// The next policy, and the records that the change has touched.
+/// The next policy, and the one that it is made from.
 struct PolicyUpdate<'a> {
     policy: &'a Policy,
     next: Policy,
-    users: BTreeSet<Text>,
-    roles: BTreeSet<Text>,
 }
 
 impl<'a> PolicyUpdate<'a> {
     fn new(policy: &'a Policy) -> Self {
-        Self { policy, next: policy.clone(), users: BTreeSet::new(), roles: BTreeSet::new() }
+        Self { policy, next: policy.clone() }
     }
 
     fn apply(&mut self, command: &Command, password_hash: &str) -> Result<(), ErrorReply> {
@@ -144,22 +143,22 @@ impl<'a> PolicyUpdate<'a> {
             }
             Command::DropUser { user } => {
                 self.user(user)?;
-                self.next.users_mut().remove(user);
+                self.next.users.remove(user);
             }
             Command::CreateRole { role } => {
                 check_name(role)?;
-                if self.next.roles().contains_key(role) {
+                if self.next.roles.contains_key(role) {
                     return Err(errors::role_exists(role));
                 }
-                self.touch_role(role).clear();
+                self.next.roles.insert(role.clone(), BTreeSet::new());
             }
             Command::DropRole { role } => self.drop_role(role)?,
             Command::GrantRole { role, user } => {
                 self.role(role)?;
-                self.user(user)?.roles.insert(role.clone());
+                self.user(user)?.roles.insert(role.to_string());
             }
             Command::RevokeRole { role, user } => {
-                self.user(user)?.roles.remove(role);
+                self.user(user)?.roles.remove(&**role);
             }
             Command::GrantPermission { permission, pattern, role } => {
                 let permission = parse_permission(permission)?;
@@ -179,28 +178,16 @@ impl<'a> PolicyUpdate<'a> {
 
     /// An existing user, to be changed.
     fn user(&mut self, name: &Text) -> Result<&mut User, ErrorReply> {
-        let user = self.next.users_mut().get_mut(name).ok_or_else(|| errors::no_such_user(name))?;
-        self.users.insert(name.clone());
-        Ok(user)
+        self.next.users.get_mut(name).ok_or_else(|| errors::no_such_user(name))
     }
 
     /// The grants of an existing role, to be changed.
     fn role(&mut self, name: &Text) -> Result<&mut BTreeSet<Grant>, ErrorReply> {
-        if self.next.roles().contains_key(name) {
-            Ok(self.touch_role(name))
-        } else {
-            Err(errors::no_such_role(name))
-        }
-    }
-
-    /// The grants of a role that may be new, to be changed.
-    fn touch_role(&mut self, name: &Text) -> &mut BTreeSet<Grant> {
-        self.roles.insert(name.clone());
-        self.next.roles_mut().entry(name.clone()).or_default()
+        self.next.roles.get_mut(name).ok_or_else(|| errors::no_such_role(name))
     }
 
     fn create_user(&mut self, name: &Text, password_hash: &str) -> Result<(), ErrorReply> {
-        if self.next.users().contains_key(name) {
+        if self.next.users.contains_key(name) {
             return Err(errors::user_exists(name));
         }
         // The revision that this change creates: it distinguishes users of the same name that were created one after
@@ -212,8 +199,7 @@ impl<'a> PolicyUpdate<'a> {
             roles: BTreeSet::new(),
             disabled: false,
         };
-        self.next.users_mut().insert(name.clone(), user);
-        self.users.insert(name.clone());
+        self.next.users.insert(name.clone(), user);
         Ok(())
     }
 
@@ -222,44 +208,34 @@ impl<'a> PolicyUpdate<'a> {
             return Err(errors::protected_role());
         }
         self.role(name)?;
-        self.next.roles_mut().remove(name);
-        for (user, record) in self.next.users_mut() {
-            if record.roles.remove(name) {
-                self.users.insert(user.clone());
-            }
+        self.next.roles.remove(name);
+        for user in self.next.users.values_mut() {
+            user.roles.remove(&**name);
         }
         Ok(())
     }
 
-    /// The touched records whose bytes have changed.
+    /// The records that have changed.
     fn edits(self) -> Result<Vec<Edit>, ErrorReply> {
-        let user = |policy: &Policy, name: &Text| {
-            policy.users().get(name).map(|user| record::encode(&user.to_record())).transpose()
-        };
-        let role = |policy: &Policy, name: &Text| {
-            policy.roles().get(name).map(|grants| record::encode(&role_record(grants))).transpose()
-        };
-        let mut edits = Vec::new();
-        for name in &self.users {
-            push_changed(&mut edits, USER_PREFIX, name, user(self.policy, name)?, user(&self.next, name)?);
-        }
-        for name in &self.roles {
-            push_changed(&mut edits, ROLE_PREFIX, name, role(self.policy, name)?, role(&self.next, name)?);
-        }
+        let mut edits = differences(USER_PREFIX, &self.policy.users, &self.next.users, User::clone)?;
+        edits.extend(differences(ROLE_PREFIX, &self.policy.roles, &self.next.roles, role_record)?);
         Ok(edits)
     }
 }
 
-fn push_changed(
-    edits: &mut Vec<Edit>,
+/// The edits that turn the records `before` into those `after`.
+fn differences<V: PartialEq, R: Serialize>(
     prefix: &str,
-    name: &Text,
-    before: Option<Vec<u8>>,
-    after: Option<Vec<u8>>,
-) {
-    if before != after {
-        edits.push(Edit { key: format!("{prefix}{name}"), record: after });
-    }
+    before: &BTreeMap<Text, V>,
+    after: &BTreeMap<Text, V>,
+    to_record: fn(&V) -> R,
+) -> Result<Vec<Edit>, ErrorReply> {
+    let names: BTreeSet<&Text> = before.keys().chain(after.keys()).collect();
+    let edit = |name: &Text| {
+        let record = after.get(name).map(|value| record::encode(&to_record(value))).transpose()?;
+        Ok(Edit { key: format!("{prefix}{name}"), record })
+    };
+    names.into_iter().filter(|name| before.get(*name) != after.get(*name)).map(edit).collect()
 }
 
 #[cfg(test)]

@@ -3,28 +3,11 @@
 //! The same table renders METRICS, METRICS PROM and the copies inside INFO. Names, order, kinds and units are
 //! a contract with clients; the help text is free.
 
-use std::fmt::Write as _;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use bytestring::ByteString;
 use vaylix_proto::NamedValue;
-
-/// Whether a metric only grows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
-    Counter,
-    Gauge,
-}
-
-impl Kind {
-    const fn name(self) -> &'static str {
-        match self {
-            Self::Counter => "counter",
-            Self::Gauge => "gauge",
-        }
-    }
-}
 
 macro_rules! metrics {
     ($($variant:ident, $name:literal, $kind:ident, $unit:literal, $help:literal;)+) => {
@@ -42,95 +25,88 @@ macro_rules! metrics {
                 match self { $(Self::$variant => $name,)+ }
             }
 
-            const fn kind(self) -> Kind {
-                match self { $(Self::$variant => Kind::$kind,)+ }
-            }
-
-            const fn unit(self) -> &'static str {
-                match self { $(Self::$variant => $unit,)+ }
-            }
-
-            const fn help(self) -> &'static str {
-                match self { $(Self::$variant => $help,)+ }
+            /// Its Prometheus type, its unit and its help text.
+            const fn description(self) -> (&'static str, &'static str, &'static str) {
+                match self { $(Self::$variant => (stringify!($kind), $unit, $help),)+ }
             }
         }
     };
 }
 
 metrics! {
-    ConnectionsAccepted, "vaylix.server.connection.accepted.count", Counter, "connection",
+    ConnectionsAccepted, "vaylix.server.connection.accepted.count", counter, "connection",
         "Accepted client connections.";
-    ConnectionsActive, "vaylix.server.connection.active", Gauge, "connection",
+    ConnectionsActive, "vaylix.server.connection.active", gauge, "connection",
         "Active client connections.";
-    ConnectionsCompleted, "vaylix.server.connection.completed.count", Counter, "connection",
+    ConnectionsCompleted, "vaylix.server.connection.completed.count", counter, "connection",
         "Closed client connections.";
-    Requests, "vaylix.server.request.count", Counter, "request",
+    Requests, "vaylix.server.request.count", counter, "request",
         "Handled requests, without those rejected by the rate limit.";
-    LoginsSucceeded, "vaylix.server.auth.success.count", Counter, "authentication",
+    LoginsSucceeded, "vaylix.server.auth.success.count", counter, "authentication",
         "Successful logins.";
-    LoginsFailed, "vaylix.server.auth.failure.count", Counter, "authentication",
+    LoginsFailed, "vaylix.server.auth.failure.count", counter, "authentication",
         "Failed logins, and requests without the required login.";
-    LoginsLocked, "vaylix.server.auth.locked.attempt.count", Counter, "authentication",
+    LoginsLocked, "vaylix.server.auth.locked.attempt.count", counter, "authentication",
         "Logins rejected during a lockout.";
-    TransactionsBegun, "vaylix.server.transaction.begin.count", Counter, "transaction",
+    TransactionsBegun, "vaylix.server.transaction.begin.count", counter, "transaction",
         "Transactions opened by MULTI.";
-    TransactionsCommitted, "vaylix.server.transaction.commit.count", Counter, "transaction",
+    TransactionsCommitted, "vaylix.server.transaction.commit.count", counter, "transaction",
         "Transactions executed by EXEC.";
-    TransactionsDiscarded, "vaylix.server.transaction.discard.count", Counter, "transaction",
+    TransactionsDiscarded, "vaylix.server.transaction.discard.count", counter, "transaction",
         "Transactions dropped by DISCARD or by the end of their connection.";
-    TransactionsExpired, "vaylix.server.transaction.timeout.count", Counter, "transaction",
+    TransactionsExpired, "vaylix.server.transaction.timeout.count", counter, "transaction",
         "Transactions dropped by the transaction timeout.";
-    IdleDisconnects, "vaylix.server.connection.idle.disconnect.count", Counter, "disconnect",
+    IdleDisconnects, "vaylix.server.connection.idle.disconnect.count", counter, "disconnect",
         "Connections closed by the idle timeout.";
-    Snapshots, "vaylix.persistence.snapshot.completed.count", Counter, "snapshot",
+    Snapshots, "vaylix.persistence.snapshot.completed.count", counter, "snapshot",
         "Completed physical snapshots.";
-    Sweeps, "vaylix.storage.expiration.sweep.count", Counter, "sweep",
+    Sweeps, "vaylix.storage.expiration.sweep.count", counter, "sweep",
         "Runs of the expiry sweeper.";
-    SweptKeys, "vaylix.storage.expired.key.removed.count", Counter, "key",
+    SweptKeys, "vaylix.storage.expired.key.removed.count", counter, "key",
         "Expired keys removed by the sweeper.";
-    SlowCommands, "vaylix.server.command.slow.count", Counter, "command",
+    SlowCommands, "vaylix.server.command.slow.count", counter, "command",
         "Commands slower than the configured threshold.";
-    ReplayedEntries, "vaylix.persistence.wal.entry.replayed.count", Counter, "entry",
+    ReplayedEntries, "vaylix.persistence.wal.entry.replayed.count", counter, "entry",
         "Log entries replayed at the last start.";
-    FastReads, "vaylix.server.read.fastpath.hit.count", Counter, "request",
+    FastReads, "vaylix.server.read.fastpath.hit.count", counter, "request",
         "Point reads served by the fast path.";
-    SlowReads, "vaylix.server.read.fastpath.fallback.count", Counter, "request",
+    SlowReads, "vaylix.server.read.fastpath.fallback.count", counter, "request",
         "Point reads that missed the fast path.";
-    WriteBatches, "vaylix.server.ha.write.batch.count", Counter, "batch",
+    WriteBatches, "vaylix.server.ha.write.batch.count", counter, "batch",
         "Batches of writes proposed to the replicated log.";
-    CoordinatedWrites, "vaylix.server.ha.write.coordinated.count", Counter, "request",
+    CoordinatedWrites, "vaylix.server.ha.write.coordinated.count", counter, "request",
         "Writes that went through the replicated log.";
-    LargestWriteBatch, "vaylix.server.ha.write.batch.max.size", Gauge, "request",
+    LargestWriteBatch, "vaylix.server.ha.write.batch.max.size", gauge, "request",
         "Largest number of writes in one batch since the start.";
-    ReadLag, "vaylix.server.read.index.lag", Gauge, "entry",
+    ReadLag, "vaylix.server.read.index.lag", gauge, "entry",
         "Committed log entries that are not applied yet.";
-    StateChecksAgreed, "vaylix.replication.state.check.agreed.count", Counter, "check",
+    StateChecksAgreed, "vaylix.replication.state.check.agreed.count", counter, "check",
         "State digest checks that matched.";
-    StateChecksDiverged, "vaylix.replication.state.check.diverged.count", Counter, "check",
+    StateChecksDiverged, "vaylix.replication.state.check.diverged.count", counter, "check",
         "State digest checks that found a divergence.";
-    StateChecksUndecided, "vaylix.replication.state.check.undecided.count", Counter, "check",
+    StateChecksUndecided, "vaylix.replication.state.check.undecided.count", counter, "check",
         "State digest comparisons without a majority (leader only).";
-    StateRepaired, "vaylix.replication.state.relearned.count", Counter, "state",
+    StateRepaired, "vaylix.replication.state.relearned.count", counter, "state",
         "State repairs from the leader.";
-    StateQuarantined, "vaylix.replication.state.quarantined", Gauge, "node",
+    StateQuarantined, "vaylix.replication.state.quarantined", gauge, "node",
         "1 while the node is quarantined (state diverged), else 0.";
-    TlsHandshakeFailures, "vaylix.server.tls.handshake.failure.count", Counter, "handshake",
+    TlsHandshakeFailures, "vaylix.server.tls.handshake.failure.count", counter, "handshake",
         "Failed TLS handshakes.";
-    TlsReloads, "vaylix.server.tls.reload.success.count", Counter, "reload",
+    TlsReloads, "vaylix.server.tls.reload.success.count", counter, "reload",
         "Successful reloads of the TLS files.";
-    TlsReloadFailures, "vaylix.server.tls.reload.failure.count", Counter, "reload",
+    TlsReloadFailures, "vaylix.server.tls.reload.failure.count", counter, "reload",
         "Failed reloads of the TLS files.";
-    CertificateNotAfter, "vaylix.server.tls.certificate.not.after", Gauge, "second",
+    CertificateNotAfter, "vaylix.server.tls.certificate.not.after", gauge, "second",
         "Expiry time of the certificate, in seconds since 1970; 0 without TLS.";
-    CertificateRemaining, "vaylix.server.tls.certificate.remaining", Gauge, "second",
+    CertificateRemaining, "vaylix.server.tls.certificate.remaining", gauge, "second",
         "Remaining validity of the certificate; 0 without TLS or after expiry.";
-    Watches, "vaylix.server.watch.active", Gauge, "watch",
+    Watches, "vaylix.server.watch.active", gauge, "watch",
         "Open watches.";
-    WatchChanges, "vaylix.server.watch.change.sent.count", Counter, "change",
+    WatchChanges, "vaylix.server.watch.change.sent.count", counter, "change",
         "Changes sent to watchers.";
-    WatchResyncs, "vaylix.server.watch.resync.count", Counter, "watch",
+    WatchResyncs, "vaylix.server.watch.resync.count", counter, "watch",
         "Times that a watcher had missed changes and got the state again.";
-    WatchHistoryAge, "vaylix.server.watch.history.age", Gauge, "second",
+    WatchHistoryAge, "vaylix.server.watch.history.age", gauge, "second",
         "Age of the oldest change that a watch can still resume after.";
 }
 
@@ -190,19 +166,12 @@ impl Counters {
     /// The answer of METRICS PROM: three lines for each metric, no line feed at the end.
     #[must_use]
     pub fn prometheus(&self) -> String {
-        let mut text = String::new();
-        for metric in Metric::ALL {
-            let name = metric.name().replace('.', "_");
-            let (kind, unit, help) = (metric.kind().name(), metric.unit(), metric.help());
-            let value = self.get(*metric);
-            let feed = if text.is_empty() { "" } else { "\n" };
-            write!(
-                text,
-                "{feed}# HELP {name} {help} Unit: {{{unit}}}.\n# TYPE {name} {kind}\n{name} {value}"
-            )
-            .expect("writing to a string does not fail");
-        }
-        text
+        let lines = |metric: &Metric| {
+            let (name, value) = (metric.name().replace('.', "_"), self.get(*metric));
+            let (kind, unit, help) = metric.description();
+            format!("# HELP {name} {help} Unit: {{{unit}}}.\n# TYPE {name} {kind}\n{name} {value}")
+        };
+        Metric::ALL.iter().map(lines).collect::<Vec<_>>().join("\n")
     }
 
     fn cell(&self, metric: Metric) -> &AtomicU64 {

@@ -26,11 +26,6 @@ impl Entries {
         }
     }
 
-    pub(crate) fn extend(&mut self, entries: impl IntoIterator<Item = NamedValue>) -> &mut Self {
-        self.0.extend(entries);
-        self
-    }
-
     /// Orders the values by name.
     pub(crate) fn sort(&mut self) -> &mut Self {
         self.0.sort_by(|a, b| a.name.cmp(&b.name));

@@ -27,6 +27,15 @@ fixed! {
     too_late, RequestDeadlineExceeded, "request deadline exceeded";
     /// The session has not logged in, or its user is gone.
     login_required, AuthenticationRequired, "client authentication is required";
+    /// The token is not valid.
+    token_expired, AuthenticationRequired,
+        "client authentication is required: the token is unknown or has expired; log in again";
+    /// The node keeps no more tokens.
+    too_many_tokens, RateLimitExceeded, "request rate limit exceeded: too many tokens are valid; try again later";
+    /// Only the tokens of browsers can be renewed.
+    not_renewable, InvalidArguments, "invalid command-line arguments: this token cannot be renewed; log in again";
+    /// The feature level of the cluster is too low for watches.
+    without_revisions, FeatureNotActive, "the cluster has no revisions yet: run `vaylixctl upgrade finalize`";
     /// User or password is wrong; the response does not say which.
     login_failed, AuthenticationFailed, "client authentication failed";
     /// The connection sends faster than its bucket is refilled.
@@ -104,11 +113,6 @@ pub fn quota_exceeded(excess: impl Display) -> ErrorReply {
     ErrorReply::new(Code::QuotaExceeded, format!("request exceeds configured quotas: {excess}"))
 }
 
-/// There is no such lease.
-pub(crate) fn lease_not_found(lease: u64) -> ErrorReply {
-    ErrorReply::new(Code::LeaseNotFound, format!("there is no lease {lease}, or it has ended"))
-}
-
 /// The token is none that a watch has sent.
 #[must_use]
 pub fn invalid_token(token: &str) -> ErrorReply {
@@ -180,8 +184,14 @@ named! {
     no_such_user, UserNotFound, "user not found: {}";
     /// CREATE ROLE of an existing one.
     role_exists, RoleAlreadyExists, "role already exists: {}";
+    /// There is no such lease.
+    lease_not_found, LeaseNotFound, "there is no lease {}, or it has ended";
     /// There is no such role.
     no_such_role, RoleNotFound, "role not found: {}";
+    /// A transaction has this many commands already.
+    transaction_too_long, QuotaExceeded,
+        "request exceeds configured quotas: a transaction has at most {} commands with its MULTI \
+         (--max-transaction-queue-len)";
     /// A transaction outlived its limit, named in seconds.
     transaction_expired, TransactionExpired, "transaction expired after {} seconds";
     /// The audit log cannot be read.

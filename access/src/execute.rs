@@ -233,8 +233,9 @@ impl Gateway {
         answer_bytes_max: usize,
     ) -> BoxFuture<'_, AuditedResponse> {
         Box::pin(async move {
-            if let Some(clear) = queue.iter().find_map(|queued| AuditDetails::of(&queued.0.command))
-                && let Err(refusal) = context.require_audit_event(clear).await
+            context.set_audit_details(queue.iter().find_map(|queued| AuditDetails::of(&queued.0.command)));
+            if context.lacks_audit_slot()
+                && let Err(refusal) = context.reserve_required_event().await
             {
                 return context.refuse(refusal);
             }

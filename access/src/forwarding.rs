@@ -26,8 +26,10 @@ const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(1);
 pub struct ForwardedLogin {
     /// None on servers without authentication.
     user: Option<ForwardedUser>,
-    peer: SocketAddr,
-    connection_id: u64,
+    /// The address of the client.
+    pub peer: SocketAddr,
+    /// Its connection, as the node that it asked counts them.
+    pub connection_id: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,20 +38,6 @@ struct ForwardedUser {
     /// Tells the user from a later one of the same name.
     created_revision: u64,
     password_digest: [u8; 32],
-}
-
-impl ForwardedLogin {
-    /// The address of the client.
-    #[must_use]
-    pub fn peer(&self) -> SocketAddr {
-        self.peer
-    }
-
-    /// Its connection, as the node that it asked counts them.
-    #[must_use]
-    pub fn connection_id(&self) -> u64 {
-        self.connection_id
-    }
 }
 
 impl ForwardedUser {

@@ -66,18 +66,8 @@ pub(crate) struct Inner {
     pub(crate) watches: Hub,
     /// Whether the node is drained.
     pub(crate) draining: AtomicBool,
-    pub(crate) tasks: Tasks,
-}
-
-/// Tasks that end with the gateway.
-#[derive(Default)]
-pub(crate) struct Tasks {
-    /// Applies the configured administrator once this node is the leader.
-    pub(crate) bootstrap: Mutex<Option<AbortHandle>>,
-    /// Audits when this node's state diverges and when it is repaired.
-    quarantine: Mutex<Option<AbortHandle>>,
-    /// Serves the watches.
-    watches: Mutex<Option<AbortHandle>>,
+    /// Tasks that end when the gateway is closed.
+    tasks: Mutex<Vec<AbortHandle>>,
 }
 
 /// Why the gateway cannot be opened.
@@ -88,7 +78,7 @@ pub enum OpenError {
     Refused(#[from] ErrorReply),
     /// The audit log does not verify, or cannot be written.
     #[error(transparent)]
-    Audit(#[from] audit::OpenError),
+    Audit(#[from] audit::VerifyError),
     /// The configured administrator could not be made durable.
     #[error("failed to store the configured administrator: {0}")]
     Node(#[from] ProposeError),
@@ -150,7 +140,7 @@ impl Gateway {
             sessions: Sessions::default(),
             watches: Hub::default(),
             draining: AtomicBool::new(false),
-            tasks: Tasks::default(),
+            tasks: Mutex::default(),
             reader: node.local().reader,
             node,
         }));
@@ -158,13 +148,12 @@ impl Gateway {
         gateway.find_last_backup();
         gateway.reload_policy()?;
         if gateway.0.node.rpc_handler().is_some() {
-            *gateway.0.tasks.quarantine.lock() =
-                Some(tokio::spawn(gateway.clone().watch_quarantine()).abort_handle());
+            gateway.spawn(gateway.clone().watch_quarantine());
         }
-        *gateway.0.tasks.watches.lock() = Some(tokio::spawn(gateway.clone().serve_watches()).abort_handle());
+        gateway.spawn(gateway.clone().serve_watches());
         match administrator {
             Some(administrator) if gateway.0.node.rpc_handler().is_some() => {
-                gateway.bootstrap_when_leader(administrator)
+                gateway.spawn(gateway.clone().bootstrap_when_leader(administrator));
             }
             Some(administrator) => gateway.bootstrap(&administrator).await?,
             None => {}
@@ -175,15 +164,16 @@ impl Gateway {
     /// Writes the rest of the audit log and closes it. Call it when the server handles no more requests.
     pub fn close(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let Tasks { bootstrap, quarantine, watches } = &self.0.tasks;
-            for task in [bootstrap, quarantine, watches].into_iter().filter_map(|task| task.lock().take()) {
-                task.abort();
-            }
+            self.0.tasks.lock().drain(..).for_each(|task| task.abort());
             let audit = self.0.recorder.audit.clone();
             if let Err(error) = tokio::task::spawn_blocking(move || audit.close()).await {
                 tracing::error!(%error, "failed to close audit log");
             }
         })
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.0.tasks.lock().push(tokio::spawn(task).abort_handle());
     }
 
     /// The size limits in force.

@@ -18,83 +18,69 @@ use crate::limits::SCAN_CURSORS_MAX;
 pub struct Identity(Arc<Resolved>);
 
 struct Resolved {
+    login: Arc<Login>,
+    revision: u64,
+    rights: Rights,
+}
+
+/// What stays the same when the rules change.
+struct Login {
     user: Text,
     /// The access revision that created the user; none for `anonymous`, which is not a user.
     created_revision: Option<u64>,
-    /// See [`Identity::of_user`].
-    required_hash: Option<Arc<str>>,
-    revision: u64,
-    rights: Rights,
+    /// See [`Identity::new`].
+    required_hash: Option<String>,
     /// The scan cursors of this login. Logins do not share them: the keys may have changed between the pages of another
     /// client's scan.
-    scans: Arc<Mutex<ScanCursors>>,
+    scans: Mutex<ScanCursors>,
 }
 
 /// The user name of all sessions on a server without authentication.
 const ANONYMOUS: &str = "anonymous";
 
 impl Identity {
-    /// A new login of a user. With a `required_hash` it is valid only while that is the hash of the user's password.
-    pub(crate) fn of_user(
+    /// A new login. With a `required_hash` it is valid only while that is the hash of the user's password.
+    pub(crate) fn new(
         user: Text,
-        created_revision: u64,
-        required_hash: Option<Arc<str>>,
+        created_revision: Option<u64>,
+        required_hash: Option<String>,
         revision: u64,
         rights: Rights,
     ) -> Self {
-        let scans = Arc::new(Mutex::new(ScanCursors::new(SCAN_CURSORS_MAX)));
-        let created_revision = Some(created_revision);
-        Self(Arc::new(Resolved { user, created_revision, required_hash, revision, rights, scans }))
+        let scans = Mutex::new(ScanCursors::new(SCAN_CURSORS_MAX));
+        let login = Arc::new(Login { user, created_revision, required_hash, scans });
+        Self(Arc::new(Resolved { login, revision, rights }))
     }
 
     /// A new session on a server without authentication: it has all permissions.
     pub(crate) fn anonymous(revision: u64) -> Self {
-        let user = Text::from_static(ANONYMOUS);
-        let scans = Arc::new(Mutex::new(ScanCursors::new(SCAN_CURSORS_MAX)));
-        let rights = Rights::all();
-        Self(Arc::new(Resolved {
-            user,
-            created_revision: None,
-            required_hash: None,
-            revision,
-            rights,
-            scans,
-        }))
+        Self::new(Text::from_static(ANONYMOUS), None, None, revision, Rights::all())
     }
 
     /// The same login at another revision of the rules.
     pub(crate) fn renewed(&self, revision: u64, rights: Rights) -> Self {
-        let Resolved { user, created_revision, required_hash, scans, .. } = &*self.0;
-        let (user, created_revision, scans) = (user.clone(), *created_revision, Arc::clone(scans));
-        Self(Arc::new(Resolved {
-            user,
-            created_revision,
-            required_hash: required_hash.clone(),
-            revision,
-            rights,
-            scans,
-        }))
+        Self(Arc::new(Resolved { login: Arc::clone(&self.0.login), revision, rights }))
     }
 
     /// The user's name; `anonymous` on a server without authentication.
     #[must_use]
     pub fn user(&self) -> &Text {
-        &self.0.user
+        &self.0.login.user
     }
 
     /// Whether both are logins of one user. A user who was dropped and created again is a different one.
     #[must_use]
     pub fn is_same_user(&self, other: &Self) -> bool {
-        self.0.user == other.0.user && self.0.created_revision == other.0.created_revision
+        self.user() == other.user() && self.created_revision() == other.created_revision()
     }
 
     pub(crate) fn created_revision(&self) -> Option<u64> {
-        self.0.created_revision
+        self.0.login.created_revision
     }
 
     /// Whether the login still holds for a user whose password has this hash.
     pub(crate) fn holds_for(&self, password_hash: &str) -> bool {
-        self.0.required_hash.as_deref().is_none_or(|needed| needed == password_hash)
+        self.0.login.required_hash.as_deref().is_none_or(|needed| needed == password_hash)
     }
 
     /// The revision of the access rules that the rights belong to.
@@ -107,7 +93,7 @@ impl Identity {
     }
 
     pub(crate) fn scans(&self) -> &Mutex<ScanCursors> {
-        &self.0.scans
+        &self.0.login.scans
     }
 }
 

@@ -10,6 +10,7 @@ use vaylix_proto::{Command, ErrorReply, NamedValue, Opcode, Reply, Text};
 
 use crate::admin_operation::Operation;
 use crate::caller::{Call, CallError, Caller};
+use crate::convert::millis;
 use crate::errors;
 use crate::execute::{plain_proposal, proposal_error, read_error};
 use crate::gateway::Gateway;
@@ -240,7 +241,7 @@ impl Gateway {
             id,
             owner: lease.map(|lease| lease.owner.to_string()).unwrap_or_default(),
             ttl_ms: lease.map_or(0, |lease| lease.ttl_ms),
-            left_ms: left.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX)),
+            left_ms: left.map(millis),
             keys: view.keys_of_lease(id).count(),
         }
     }

@@ -40,6 +40,7 @@ mod caller;
 mod change;
 pub mod cluster;
 mod concurrency_limit;
+pub mod convert;
 mod counters;
 mod entries;
 pub mod errors;

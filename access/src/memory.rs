@@ -375,7 +375,6 @@ pub(crate) fn resident_bytes() -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-
     use vaylix_consensus::{Config, Node};
     use vaylix_engine::op::{Batch, Op, Pair};
     use vaylix_engine::sequence::Sequence;

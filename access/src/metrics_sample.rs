@@ -5,6 +5,7 @@ use vaylix_engine::histogram::DurationHistogram;
 use vaylix_engine::layout::Space;
 use vaylix_proto::ErrorReply;
 
+use crate::convert::now_ms;
 use crate::counters::Metric;
 use crate::gateway::Gateway;
 use crate::latency::RequestClass;
@@ -55,7 +56,7 @@ impl Gateway {
         let done = |class| self.0.recorder.latencies.done(class);
         let space = self.0.node.data_dir().space().ok();
         MetricsSample {
-            at_ms: crate::audit::now_ms(),
+            at_ms: now_ms(),
             reads: done(RequestClass::Read),
             writes: done(RequestClass::Write),
             wal_syncs: self.0.node.status().wal.syncs,

@@ -42,7 +42,6 @@ pub struct NodeHealth {
     /// Entries in its log that it has not applied. On a follower: how far it is behind the leader, as of the last
     /// contact.
     pub lag_entries: u64,
-
     /// Whether it is drained.
     pub draining: bool,
     /// Whether it has applied everything that was acknowledged before its start, including the users if a login is
@@ -69,7 +68,7 @@ impl Gateway {
         let health = Health::of(status);
         let cluster = status.cluster.as_ref();
         let knows_users =
-            !self.0.auth.requires_login || self.policy().is_ok_and(|policy| !policy.users().is_empty());
+            !self.0.auth.requires_login || self.policy().is_ok_and(|policy| !policy.users.is_empty());
         NodeHealth {
             cluster_id: status.identity.cluster.to_string(),
             node_id: status.identity.node.to_string(),
@@ -86,7 +85,6 @@ impl Gateway {
             in_maintenance: self.policy().ok().map(|policy| policy.in_maintenance()),
             audit_works: !self.0.recorder.audit.is_failing(),
             lag_entries: status.lag_entries(),
-
             draining: self.0.draining.load(Ordering::Acquire),
             informed: knows_users
                 && cluster.is_none_or(|cluster| cluster.is_caught_up && cluster.phase != Phase::Bootstrap),

@@ -13,7 +13,8 @@ use crate::grant::{EVERYWHERE, Grant};
 use crate::identity::Identity;
 use crate::latency::RequestTimes;
 use crate::node_health::NodeHealth;
-use crate::policy::{Policy, User, role_record};
+use crate::policy::{Policy, role_record};
+use crate::record::User;
 use crate::scrub::ScrubSummary;
 use crate::server_info::ServerInfo;
 use crate::show::grants_by_role;
@@ -28,10 +29,8 @@ pub struct NodeReport {
     pub health: NodeHealth,
     /// The members by name; a node that was started alone lists itself.
     pub members: Vec<MemberStatus>,
-
     /// Whether maintenance mode is on.
     pub in_maintenance: bool,
-
     /// Time of the last backup of this node, in milliseconds since 1970; 0 if there is none. After a restart it is the
     /// time of the newest one in its backup directory.
     pub last_backup_ms: u64,
@@ -144,7 +143,7 @@ impl Caller {
             roles: user.roles.iter().map(ToString::to_string).collect(),
         };
         self.query(Command::ShowUsers, move |gateway, _| {
-            Ok(gateway.policy_with_users()?.users().iter().map(view).collect())
+            Ok(gateway.policy_with_users()?.users.iter().map(view).collect())
         })
     }
 
@@ -152,7 +151,7 @@ impl Caller {
     pub fn roles(&mut self) -> Call<'_, Vec<RoleView>> {
         self.query(Command::ShowRoles, |gateway, _| {
             let policy = gateway.policy_with_users()?;
-            let roles = policy.roles().iter().map(|(name, grants)| (name.to_string(), role_record(grants)));
+            let roles = policy.roles.iter().map(|(name, grants)| (name.to_string(), role_record(grants)));
             Ok(roles.map(|(name, role)| RoleView { name, grants: role.grants }).collect())
         })
     }
@@ -161,7 +160,7 @@ impl Caller {
     pub fn whoami(&mut self) -> Call<'_, WhoAmI> {
         self.query(Command::WhoAmI, |gateway, identity| {
             let policy = gateway.policy()?;
-            let user = policy.users().get(identity.user()).filter(|_| identity.created_revision().is_some());
+            let user = policy.users.get(identity.user()).filter(|_| identity.created_revision().is_some());
             Ok(WhoAmI {
                 user: identity.user().to_string(),
                 roles: user.iter().flat_map(|user| &user.roles).map(ToString::to_string).collect(),
@@ -176,7 +175,7 @@ impl Caller {
     pub fn rights(&mut self, name: Text, requested: Option<Permission>, key: String) -> Call<'_, RightsView> {
         self.query(Command::ShowGrantsForUser { user: name.clone() }, move |gateway, _| {
             let policy = gateway.policy_with_users()?;
-            let user = policy.users().get(&name).ok_or_else(|| errors::no_such_user(&name))?;
+            let user = policy.users.get(&name).ok_or_else(|| errors::no_such_user(&name))?;
             let is_allowed = |permission: Permission| match policy.identify(&name) {
                 Some(identity) if permission.is_about_keys() && !key.is_empty() => {
                     identity.rights().allow_key(permission.into(), &key)

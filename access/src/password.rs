@@ -78,20 +78,18 @@ struct AddressQueue {
     count: usize,
 }
 
-/// A login in the common queue. Its permit is released before the login is removed from its address.
-struct InCommonQueue<'a> {
-    _slot: OwnedSemaphorePermit,
-    _login: LoginInProgress<'a>,
-}
-
 /// A login in progress: it counts for its address until this is dropped.
 struct LoginInProgress<'a> {
     hasher: &'a Hasher,
     address: IpAddr,
+    /// Its place in the common queue, once it has one.
+    slot: Option<OwnedSemaphorePermit>,
 }
 
 impl Drop for LoginInProgress<'_> {
     fn drop(&mut self) {
+        // Released before the login is removed from its address.
+        self.slot = None;
         let mut queues = self.hasher.queues.lock();
         let Some(queue) = queues.get_mut(&self.address) else { return };
         queue.count -= 1;
@@ -168,7 +166,7 @@ impl Hasher {
     async fn acquire_for(
         &self,
         address: IpAddr,
-    ) -> Result<(OwnedSemaphorePermit, InCommonQueue<'_>), ErrorReply> {
+    ) -> Result<(OwnedSemaphorePermit, LoginInProgress<'_>), ErrorReply> {
         let address = lockout::network(address);
         let slots = {
             let mut queues = self.queues.lock();
@@ -179,9 +177,9 @@ impl Hasher {
             queue.count += 1;
             Arc::clone(&queue.slots)
         };
-        let login = LoginInProgress { hasher: self, address };
-        let permit = slots.acquire_owned().await.map_err(|_| errors::closed())?;
-        Ok((self.acquire().await?, InCommonQueue { _slot: permit, _login: login }))
+        let mut login = LoginInProgress { hasher: self, address, slot: None };
+        login.slot = Some(slots.acquire_owned().await.map_err(|_| errors::closed())?);
+        Ok((self.acquire().await?, login))
     }
 
     fn is_cached(&self, password: &Secret, hash: Option<&str>) -> bool {

@@ -1,7 +1,6 @@
 //! The access rules as they stand at one revision, decoded and immutable.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use vaylix_proto::permission::Permission;
 use vaylix_proto::{ErrorReply, Text};
@@ -9,7 +8,9 @@ use vaylix_proto::{ErrorReply, Text};
 use crate::errors;
 use crate::grant::{Grant, Rights};
 use crate::identity::Identity;
-use crate::record::{self, BOOTSTRAP_KEY, Bootstrap, MAINTENANCE_KEY, Maintenance, ROLE_PREFIX, USER_PREFIX};
+use crate::record::{
+    self, BOOTSTRAP_KEY, Bootstrap, MAINTENANCE_KEY, Maintenance, ROLE_PREFIX, USER_PREFIX, User,
+};
 
 /// The built-in role: it always exists and always holds `admin` on `*`.
 pub(crate) const ADMIN_ROLE: &str = "admin";
@@ -18,34 +19,13 @@ pub(crate) const ADMIN_ROLE: &str = "admin";
 #[derive(Clone, Default)]
 pub(crate) struct Policy {
     revision: u64,
-    users: BTreeMap<Text, User>,
-    roles: BTreeMap<Text, BTreeSet<Grant>>,
-    bootstrap: Option<Bootstrap>,
+    pub(crate) users: BTreeMap<Text, User>,
+    pub(crate) roles: BTreeMap<Text, BTreeSet<Grant>>,
+    pub(crate) bootstrap: Option<Bootstrap>,
     in_maintenance: bool,
 }
 
-/// A user.
-#[derive(Clone)]
-pub(crate) struct User {
-    pub(crate) created_revision: u64,
-    pub(crate) password_hash: String,
-    pub(crate) roles: BTreeSet<Text>,
-    pub(crate) disabled: bool,
-}
-
 impl Policy {
-    /// The rules of a server without authentication: no users and no roles, only maintenance mode.
-    ///
-    /// # Errors
-    /// `SRV-026` when the maintenance record cannot be understood.
-    pub(crate) fn without_users(revision: u64, maintenance: Option<&[u8]>) -> Result<Self, ErrorReply> {
-        let in_maintenance = match maintenance {
-            Some(bytes) => record::decode::<Maintenance>(MAINTENANCE_KEY, bytes)?.enabled,
-            None => false,
-        };
-        Ok(Self { revision, in_maintenance, ..Self::default() })
-    }
-
     /// Decodes the access records of the state, and ignores other system records.
     ///
     /// # Errors
@@ -57,7 +37,7 @@ impl Policy {
         let mut policy = Self { revision, ..Self::default() };
         for (key, bytes) in records {
             if let Some(name) = key.strip_prefix(USER_PREFIX) {
-                policy.users.insert(name.into(), User::from_record(record::decode(key, bytes)?));
+                policy.users.insert(name.into(), record::decode(key, bytes)?);
             } else if let Some(name) = key.strip_prefix(ROLE_PREFIX) {
                 policy.roles.insert(name.into(), grants_of(key, record::decode(key, bytes)?)?);
             } else if key == BOOTSTRAP_KEY {
@@ -79,18 +59,6 @@ impl Policy {
         self.in_maintenance
     }
 
-    pub(crate) fn users(&self) -> &BTreeMap<Text, User> {
-        &self.users
-    }
-
-    pub(crate) fn roles(&self) -> &BTreeMap<Text, BTreeSet<Grant>> {
-        &self.roles
-    }
-
-    pub(crate) fn bootstrap(&self) -> Option<&Bootstrap> {
-        self.bootstrap.as_ref()
-    }
-
     /// The hash to compare a password with, if this user may log in at all.
     pub(crate) fn password_hash(&self, user: &str) -> Option<&str> {
         self.enabled_user(user).map(|(_, user)| user.password_hash.as_str())
@@ -98,29 +66,20 @@ impl Policy {
 
     /// A new login of a user who may log in.
     pub(crate) fn identify(&self, name: &str) -> Option<Identity> {
-        self.identify_with(name, |_| None)
+        self.identify_with(name, false)
     }
 
     /// The same for rules that may be out of date: the login ends when the password changes, which may have happened
     /// already.
     pub(crate) fn identify_unconfirmed(&self, name: &str) -> Option<Identity> {
-        self.identify_with(name, |user| Some(user.password_hash.as_str().into()))
+        self.identify_with(name, true)
     }
 
-    fn identify_with(
-        &self,
-        name: &str,
-        required_hash: impl Fn(&User) -> Option<Arc<str>>,
-    ) -> Option<Identity> {
+    fn identify_with(&self, name: &str, ends_with_password: bool) -> Option<Identity> {
         let (name, user) = self.enabled_user(name)?;
+        let required_hash = ends_with_password.then(|| user.password_hash.clone());
         let rights = Rights::of(self.grants(user));
-        Some(Identity::of_user(
-            name.clone(),
-            user.created_revision,
-            required_hash(user),
-            self.revision,
-            rights,
-        ))
+        Some(Identity::new(name.clone(), Some(user.created_revision), required_hash, self.revision, rights))
     }
 
     /// The same login under these rules. None if its user was removed, disabled or replaced by one of the same name, or
@@ -165,38 +124,7 @@ impl Policy {
 
     /// The grants of all roles of a user; a role that does not exist grants nothing.
     fn grants<'a>(&'a self, user: &'a User) -> impl Iterator<Item = &'a Grant> + Clone {
-        user.roles.iter().filter_map(|role| self.roles.get(role)).flatten()
-    }
-}
-
-/// Changes, for drafting the next policy. See [`change`](crate::change).
-impl Policy {
-    pub(crate) fn users_mut(&mut self) -> &mut BTreeMap<Text, User> {
-        &mut self.users
-    }
-
-    pub(crate) fn roles_mut(&mut self) -> &mut BTreeMap<Text, BTreeSet<Grant>> {
-        &mut self.roles
-    }
-}
-
-impl User {
-    fn from_record(record: record::User) -> Self {
-        Self {
-            created_revision: record.created_revision,
-            password_hash: record.password_hash,
-            roles: record.roles.into_iter().map(Text::from).collect(),
-            disabled: record.disabled,
-        }
-    }
-
-    pub(crate) fn to_record(&self) -> record::User {
-        record::User {
-            created_revision: self.created_revision,
-            password_hash: self.password_hash.clone(),
-            roles: self.roles.iter().map(Text::to_string).collect(),
-            disabled: self.disabled,
-        }
+        user.roles.iter().filter_map(|role| self.roles.get(&**role)).flatten()
     }
 }
 

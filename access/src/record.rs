@@ -14,6 +14,8 @@
 //! Fields may be added with a default; everything else takes a new version. An unknown version or permission
 //! is refused (`SRV-026`): access rules are never applied in part.
 
+use std::collections::BTreeSet;
+
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use vaylix_proto::ErrorReply;
@@ -42,7 +44,7 @@ pub(crate) struct User {
     /// Argon2id hash as a PHC string.
     pub(crate) password_hash: String,
     /// Names of the user's roles, sorted.
-    pub(crate) roles: Vec<String>,
+    pub(crate) roles: BTreeSet<String>,
     /// Whether login is refused.
     pub(crate) disabled: bool,
 }
@@ -106,7 +108,7 @@ mod tests {
         User {
             created_revision: 7,
             password_hash: "$argon2id$x".into(),
-            roles: vec!["admin".into()],
+            roles: ["admin".into()].into(),
             disabled: false,
         }
     }

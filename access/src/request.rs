@@ -11,7 +11,7 @@ use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 use vaylix_consensus::BoxFuture;
 
 use parking_lot::Mutex;
@@ -21,9 +21,10 @@ use vaylix_proto::opcode::Opcode;
 use vaylix_proto::request::RequestId;
 use vaylix_proto::{Code, ErrorReply, OperationKind, Reply, Text};
 
-use crate::audit::{AuditReservation, Event, EventHeader, Status, SuppressionKind};
+use crate::audit::{AuditReservation, Event, EventHeader, SuppressionKind};
 use crate::audit_details::AuditDetails;
 use crate::caller::CallError;
+use crate::convert::now_ms;
 use crate::counters::Metric;
 use crate::errors;
 use crate::identity::Identity;
@@ -31,6 +32,7 @@ use crate::latency::RequestClass;
 use crate::limits::AUDIT_WAIT_MAX;
 use crate::policy::Policy;
 use crate::recorder::Recorder;
+use crate::session::SessionView;
 
 /// A client: where it connects from, and its current identity.
 #[derive(Debug)]
@@ -48,7 +50,7 @@ pub(crate) struct ClientInfo {
     peer: SocketAddr,
     /// The current user, for events of requests that are answered later.
     user: Mutex<Option<Text>>,
-    since: SystemTime,
+    since_ms: u64,
     /// Whether an administrator has terminated the session: the client must log in again.
     is_terminated: AtomicBool,
     /// How often that has happened.
@@ -58,22 +60,21 @@ pub(crate) struct ClientInfo {
 }
 
 impl ClientInfo {
-    pub(crate) fn connection_id(&self) -> u64 {
-        self.connection_id
-    }
-
-    pub(crate) fn peer(&self) -> SocketAddr {
-        self.peer
-    }
-
     /// The current user; none before a login.
     pub(crate) fn user(&self) -> Option<Text> {
         self.user.lock().clone()
     }
 
-    /// When the client connected.
-    pub(crate) fn since(&self) -> SystemTime {
-        self.since
+    /// The session, as administrators see it.
+    pub(crate) fn view(&self) -> SessionView {
+        SessionView {
+            id: self.connection_id.to_string(),
+            user: self.user().map(|user| user.to_string()),
+            peer: self.peer,
+            since_ms: self.since_ms,
+            ends_at_ms: None,
+            watches: self.watches.load(Ordering::Relaxed),
+        }
     }
 
     /// Terminates the session: until the next login, the client acts as no user.
@@ -86,11 +87,6 @@ impl ClientInfo {
     /// How often the session was terminated.
     pub(crate) fn terminations(&self) -> u64 {
         self.terminations.load(Ordering::Acquire)
-    }
-
-    /// The number of its watches.
-    pub(crate) fn watches(&self) -> usize {
-        self.watches.load(Ordering::Relaxed)
     }
 
     pub(crate) fn set_watches(&self, watches: usize) {
@@ -110,11 +106,11 @@ impl ClientInfo {
             username: user.as_deref(),
             request_id: id,
             opcode: Opcode::Watch.name(),
-            status: Status::Ok,
+            status: "ok",
             latency: Duration::ZERO,
         };
         let details = [("pattern", pattern), ("changes", &*changes.to_string())];
-        let event = Event::new(crate::audit::now_ms(), &header, None, "watch_ended", &details);
+        let event = Event::new(now_ms(), &header, None, "watch_ended", &details);
         audit.write(event, None, SuppressionKind::Command);
     }
 }
@@ -140,7 +136,7 @@ impl ClientContext {
             connection_id,
             peer,
             user: Mutex::default(),
-            since: SystemTime::now(),
+            since_ms: now_ms(),
             is_terminated: AtomicBool::new(false),
             terminations: AtomicU64::new(0),
             watches: AtomicUsize::new(0),
@@ -251,15 +247,8 @@ impl ClientContext {
     }
 
     fn operation_entry(&self, id: RequestId, operation: AuditOperation, begun: Instant) -> Entry {
-        Entry {
-            client: Arc::clone(&self.info),
-            id,
-            operation,
-            begun,
-            span: None,
-            reservation: None,
-            audit_details: None,
-        }
+        let client = Arc::clone(&self.info);
+        Entry { client, id, operation, begun, span: None, reservation: None, audit_details: None }
     }
 }
 
@@ -400,19 +389,6 @@ impl RequestContext {
         self
     }
 
-    /// Has an event with these details written, although requests of this kind are not always audited. Waits for slots
-    /// in the audit queue.
-    ///
-    /// # Errors
-    /// `SRV-004` while the audit log cannot be written.
-    pub(crate) async fn require_audit_event(
-        &mut self,
-        audit_details: AuditDetails,
-    ) -> Result<(), ErrorReply> {
-        self.set_audit_details(Some(audit_details));
-        self.reserve_required_event().await
-    }
-
     /// Whether the request has an event that its opcode does not require, so that no slot was reserved for it: a
     /// transaction with a step that is always audited.
     pub(crate) fn lacks_audit_slot(&self) -> bool {
@@ -502,13 +478,13 @@ impl Entry {
             request_id: self.id,
             opcode: self.operation.name(),
             status: match result {
-                Ok(Reply::NotFound) => Status::NotFound,
-                Ok(_) => Status::Ok,
-                Err(_) => Status::Error,
+                Ok(Reply::NotFound) => "not_found",
+                Ok(_) => "ok",
+                Err(_) => "error",
             },
             latency,
         };
-        let now_ms = crate::audit::now_ms();
+        let now_ms = now_ms();
         let event = |error_code, event_type: &str, details: &[(&str, &str)]| {
             Event::new(now_ms, &header, error_code, event_type, details)
         };
@@ -550,16 +526,12 @@ impl Entry {
                 Some(SuppressionKind::Locked)
             }
             AuditOperation::Command(_) if is(Code::QuotaExceeded) => Some(SuppressionKind::Quota),
-            AuditOperation::Command(_) | AuditOperation::Admin(_) if is(Code::PermissionDenied) => {
-                Some(SuppressionKind::Denied)
-            }
+            _ if is(Code::PermissionDenied) => Some(SuppressionKind::Denied),
             // Without audit details there is no event.
-            AuditOperation::Command(_) | AuditOperation::Admin(_)
-                if is(Code::AuthenticationRequired) && self.audit_details.is_some() =>
-            {
+            _ if is(Code::AuthenticationRequired) && self.audit_details.is_some() => {
                 Some(SuppressionKind::NoLogin)
             }
-            AuditOperation::Command(_) | AuditOperation::Admin(_) => None,
+            _ => None,
         }
     }
 }

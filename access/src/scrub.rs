@@ -13,6 +13,7 @@ use vaylix_proto::{ErrorReply, OperationKind};
 use crate::admin_operation::Operation;
 use crate::audit;
 use crate::caller::{Call, Caller};
+use crate::convert::now_ms;
 use crate::gateway::Gateway;
 
 /// Messages that are queued for the client of a verification.
@@ -110,7 +111,7 @@ impl Gateway {
     }
 
     fn scrub(&self, throttle: &Throttle, messages: mpsc::Sender<Result<Verification, ErrorReply>>) {
-        let begun_at_ms = audit::now_ms();
+        let begun_at_ms = now_ms();
         let mut progress = ScrubProgress {
             gateway: self,
             throttle,
@@ -127,7 +128,7 @@ impl Gateway {
         };
         let audit_events = if is_complete { progress.verify_audit_log() } else { 0 };
         let ScrubProgress { messages, done: bytes, findings, .. } = progress;
-        let ended_at_ms = audit::now_ms();
+        let ended_at_ms = now_ms();
         let result = if is_complete { "complete" } else { "cancelled" };
         let details: [(&str, &str); 3] =
             [("bytes", &bytes.to_string()), ("findings", &findings.to_string()), ("result", result)];

@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 use vaylix_proto::OperationKind;
@@ -96,15 +95,7 @@ impl Caller {
 impl Gateway {
     /// The sessions, by id.
     pub(crate) fn sessions(&self) -> Vec<SessionView> {
-        let connection = |client: &Arc<ClientInfo>| SessionView {
-            id: client.connection_id().to_string(),
-            user: client.user().map(|user| user.to_string()),
-            peer: client.peer(),
-            since_ms: millis(client.since()),
-            ends_at_ms: None,
-            watches: client.watches(),
-        };
-        let mut views: Vec<_> = self.0.sessions.connected().iter().map(connection).collect();
+        let mut views: Vec<_> = self.0.sessions.connected().iter().map(|client| client.view()).collect();
         views.extend(self.0.auth.tokens.views());
         views.sort_by(|a, b| a.id.cmp(&b.id));
         views
@@ -112,14 +103,13 @@ impl Gateway {
 
     /// Makes these sessions log in again, and returns their number.
     pub(crate) fn end_sessions(&self, choice: &SessionChoice) -> usize {
-        let is_selected = |id: &str, user: Option<&str>| match choice {
-            SessionChoice::Id(wanted) => id == wanted,
-            SessionChoice::User(wanted) => user == Some(wanted),
+        let is_selected = |session: &SessionView| match choice {
+            SessionChoice::Id(id) => session.id == *id && session.user.is_some(),
+            SessionChoice::User(user) => session.user.as_ref() == Some(user),
         };
-        let mut ended = self.0.auth.tokens.end_matching(|view| is_selected(&view.id, view.user.as_deref()));
+        let mut ended = self.0.auth.tokens.end_matching(is_selected);
         for client in self.0.sessions.connected() {
-            let user = client.user();
-            if user.is_some() && is_selected(&client.connection_id().to_string(), user.as_deref()) {
+            if is_selected(&client.view()) {
                 client.terminate();
                 ended += 1;
             }
@@ -127,9 +117,4 @@ impl Gateway {
         self.0.watches.check_all();
         ended
     }
-}
-
-pub(crate) fn millis(time: SystemTime) -> u64 {
-    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }

@@ -7,7 +7,8 @@ use crate::errors;
 use crate::gateway::Gateway;
 use crate::grant::{Grant, Rights};
 use crate::identity::Identity;
-use crate::policy::{Policy, User};
+use crate::policy::Policy;
+use crate::record::User;
 
 impl Gateway {
     /// WHOAMI: the name, the permissions that hold everywhere, and those on some keys if there are any.
@@ -25,7 +26,7 @@ impl Gateway {
     pub(crate) fn show_users(&self) -> Result<Reply, ErrorReply> {
         let policy = self.policy_with_users()?;
         let mut entries = Entries::default();
-        for (name, user) in policy.users() {
+        for (name, user) in &policy.users {
             let (roles, disabled) = (comma_list(user.roles.iter()), user.disabled);
             entries.add(name.clone(), format_args!("roles={roles} disabled={disabled}"));
         }
@@ -36,7 +37,7 @@ impl Gateway {
     pub(crate) fn show_roles(&self) -> Result<Reply, ErrorReply> {
         let policy = self.policy_with_users()?;
         let mut entries = Entries::default();
-        for (name, grants) in policy.roles() {
+        for (name, grants) in &policy.roles {
             entries.add(name.clone(), comma_list(grants.iter()));
         }
         Ok(entries.reply())
@@ -53,7 +54,7 @@ impl Gateway {
     /// SHOW GRANTS FOR USER.
     pub(crate) fn show_grants_for_user(&self, name: &Text) -> Result<Reply, ErrorReply> {
         let policy = self.policy_with_users()?;
-        let user = policy.users().get(name).ok_or_else(|| errors::no_such_user(name))?;
+        let user = policy.users.get(name).ok_or_else(|| errors::no_such_user(name))?;
         let mut entries = Entries::default();
         for (at, (role, grant)) in grants_by_role(&policy, user).enumerate() {
             entries.add(format!("user.{name}.grant.{at:03}"), format_args!("role={role} {grant}"));
@@ -65,7 +66,7 @@ impl Gateway {
     /// SHOW GRANTS FOR ROLE.
     pub(crate) fn show_grants_for_role(&self, name: &Text) -> Result<Reply, ErrorReply> {
         let policy = self.policy_with_users()?;
-        let grants = policy.roles().get(name).ok_or_else(|| errors::no_such_role(name))?;
+        let grants = policy.roles.get(name).ok_or_else(|| errors::no_such_role(name))?;
         let mut entries = Entries::default();
         for (at, grant) in grants.iter().enumerate() {
             entries.add(format!("role.{name}.grant.{at:03}"), grant);
@@ -78,8 +79,8 @@ impl Gateway {
 pub(crate) fn grants_by_role<'a>(
     policy: &'a Policy,
     user: &'a User,
-) -> impl Iterator<Item = (&'a Text, &'a Grant)> {
+) -> impl Iterator<Item = (&'a String, &'a Grant)> {
     user.roles
         .iter()
-        .flat_map(move |role| policy.roles().get(role).into_iter().flatten().map(move |grant| (role, grant)))
+        .flat_map(move |role| policy.roles.get(&**role).into_iter().flatten().map(move |grant| (role, grant)))
 }

@@ -3,12 +3,13 @@
 use std::fmt::Display;
 use std::time::{Duration, Instant};
 
-use vaylix_consensus::{ClusterStatus, MemberStatus, NodeId, Phase, Role, Status};
+use vaylix_consensus::{ClusterStatus, NodeId, Phase, Role, Status};
 use vaylix_engine::FeatureLevel;
 use vaylix_engine::state::StateView;
 use vaylix_proto::permission::Permission;
-use vaylix_proto::{ErrorReply, NamedValue, Reply};
+use vaylix_proto::{ErrorReply, Reply};
 
+use crate::convert::millis;
 use crate::counters::{Counters, Metric};
 use crate::entries::Entries;
 use crate::gateway::Gateway;
@@ -166,7 +167,9 @@ impl Gateway {
         let status = self.0.node.status();
         let health = Health::of(&status);
         let mut entries = Entries::default();
-        self.add_identity(&mut entries, &status)
+        entries
+            .add("node_id", self.node_name(&status))
+            .add("group_id", &self.0.server_info.group_id)
             .add("role", health.role)
             .add("current_term", status.term)
             .add_or_none("leader_node_id", self.leader_name(&status))
@@ -187,9 +190,12 @@ impl Gateway {
         let in_cluster = status.cluster.is_some();
         let follows = in_cluster && health.role != "leader";
         let elapsed = status.cluster.as_ref().and_then(|cluster| cluster.since_leader_contact);
-        let followers = self.followers(&status);
+        let mut followers = self.members(&status);
+        followers.retain(|member| status.role == Role::Leader && member.node != status.identity.node);
         let mut entries = Entries::default();
-        self.add_identity(&mut entries, &status)
+        entries
+            .add("node_id", self.node_name(&status))
+            .add("group_id", &self.0.server_info.group_id)
             .add("role", health.role)
             .add("advertise_addr", &self.0.server_info.advertise_addr)
             .add_or_none("leader_node_id", self.leader_name(&status))
@@ -210,7 +216,7 @@ impl Gateway {
             .add_or_none("retention_floor_sequence", status.wal.oldest_index)
             .add_or_none("follower_phase", follower_phase(&status))
             .add_or_none("follower_lag_entries", follows.then_some(status.lag_entries()))
-            .add_or_none("follower_lag_ms", elapsed.filter(|_| follows).map(|elapsed| elapsed.as_millis()))
+            .add_or_none("follower_lag_ms", elapsed.filter(|_| follows).map(millis))
             .add("known_followers", followers.len());
         if let Some(cluster) = &status.cluster {
             let checked = Some(cluster.agreement.agreed_index).filter(|index| *index > 0);
@@ -219,23 +225,16 @@ impl Gateway {
                 .add_or_none("state_checked_sequence", checked);
         }
         for follower in followers {
-            let name = &follower.name;
+            let (name, silence) = (&follower.name, follower.since_last_contact);
+            let is_stale = silence.is_none_or(|elapsed| elapsed > self.0.server_info.stale_after);
             // A new leader does not know what a member has that does not answer.
             let matched = follower.matched_index;
             let lag = matched.map(|matched| status.last_index.saturating_sub(matched));
             entries
                 .add_or_none(format!("follower.{name}.applied_sequence"), matched)
                 .add_or_none(format!("follower.{name}.lag_entries"), lag)
-                .add_or_none(
-                    format!("follower.{name}.lag_ms"),
-                    follower.since_last_contact.map(|elapsed| elapsed.as_millis()),
-                )
-                .add(
-                    format!("follower.{name}.stale"),
-                    follower
-                        .since_last_contact
-                        .is_none_or(|elapsed| elapsed > self.0.server_info.stale_after),
-                );
+                .add_or_none(format!("follower.{name}.lag_ms"), silence.map(millis))
+                .add(format!("follower.{name}.stale"), is_stale);
         }
         self.add_members(&mut entries, &status).reply()
     }
@@ -245,10 +244,10 @@ impl Gateway {
         let status = self.0.node.status();
         let mut entries = Entries::default();
         entries.add("health.status", Health::of(&status).name());
-        entries.extend(self.metrics().entries().into_iter().map(|metric| NamedValue {
-            name: format!("metrics.{}", metric.name).into(),
-            value: metric.value,
-        }));
+        let counters = self.metrics();
+        for metric in Metric::ALL {
+            entries.add(format!("metrics.{}", metric.name()), counters.get(*metric));
+        }
         self.add_persistence(&mut entries, &status);
         self.add_replication(&mut entries, &status);
         self.add_runtime(&mut entries, self.policy()?.in_maintenance());
@@ -264,10 +263,7 @@ impl Gateway {
         entries
             .add("persistence.last_recovery_duration_ms", status.recovery.duration.as_millis())
             .add_or_none("persistence.last_snapshot_at_ms", status.snapshot.map(|snapshot| snapshot.taken_ms))
-            .add_or_none(
-                "persistence.last_snapshot_duration_ms",
-                snapshots.last_duration.map(|duration| duration.as_millis()),
-            )
+            .add_or_none("persistence.last_snapshot_duration_ms", snapshots.last_duration.map(millis))
             .add_or_none("persistence.last_snapshot_failure_at_ms", snapshots.last_failed_ms)
             .add("persistence.snapshot_failure_count", snapshots.failed)
             .add_or_none("persistence.oldest_retained_sequence", status.wal.oldest_index)
@@ -314,6 +310,7 @@ impl Gateway {
 
     fn add_runtime(&self, entries: &mut Entries, in_maintenance: bool) {
         let (limits, server_info) = (self.limits(), &self.0.server_info);
+        let slow = self.0.recorder.audit.settings().slow_command_threshold;
         let lockout = self.0.auth.failures.settings();
         entries
             .add("runtime.auth_failure_limit", lockout.failures_max)
@@ -336,10 +333,7 @@ impl Gateway {
             .add("runtime.memory_limit_bytes", or_disabled(self.0.memory.limit_bytes()))
             .add("runtime.request_burst", limits.request_rate.burst)
             .add("runtime.requests_per_second", limits.request_rate.per_second)
-            .add(
-                "runtime.slow_command_threshold_ms",
-                millis(self.0.recorder.audit.settings().slow_command_threshold),
-            )
+            .add("runtime.slow_command_threshold_ms", or_disabled(slow.map(millis)))
             .add("runtime.snapshot_interval_seconds", seconds(server_info.snapshot_interval))
             .add("runtime.snapshot_log_bytes", or_disabled(server_info.snapshot_log_bytes))
             .add("runtime.transaction_max_seconds", limits.transaction_time_max.as_secs())
@@ -385,37 +379,15 @@ impl Gateway {
             .add("transport.protocol_version", 2);
     }
 
-    fn add_identity<'a>(&self, entries: &'a mut Entries, status: &Status) -> &'a mut Entries {
-        entries.add("node_id", self.node_name(status)).add("group_id", &self.0.server_info.group_id)
-    }
-
     /// The members of the cluster, by name; a node that was started alone lists itself.
     fn add_members<'a>(&self, entries: &'a mut Entries, status: &Status) -> &'a mut Entries {
-        let Some(cluster) = &status.cluster else {
-            let node_id = self.node_name(status);
-            return entries
-                .add(format!("member.{node_id}.advertise_addr"), &self.0.server_info.advertise_addr)
-                .add(format!("member.{node_id}.voter"), status.role != Role::Learner);
-        };
-        let mut members: Vec<_> = cluster.members.iter().collect();
-        members.sort_by(|a, b| a.name.cmp(&b.name).then(a.node.cmp(&b.node)));
-        for member in members {
+        for member in self.members(status) {
+            let is_voter = if status.cluster.is_some() { member.voter } else { status.role != Role::Learner };
             entries
                 .add(format!("member.{}.advertise_addr", member.name), &member.address)
-                .add(format!("member.{}.voter", member.name), member.voter);
+                .add(format!("member.{}.voter", member.name), is_voter);
         }
         entries
-    }
-
-    /// On a leader, the other members.
-    fn followers<'s>(&self, status: &'s Status) -> Vec<&'s MemberStatus> {
-        let Some(cluster) = status.cluster.as_ref().filter(|_| status.role == Role::Leader) else {
-            return Vec::new();
-        };
-        let mut others: Vec<_> =
-            cluster.members.iter().filter(|member| member.node != status.identity.node).collect();
-        others.sort_by(|a, b| a.name.cmp(&b.name));
-        others
     }
 
     /// The configured name of this node, or else its id.
@@ -484,10 +456,6 @@ fn days(period: Option<Duration>) -> impl Display {
 
 fn seconds(period: Option<Duration>) -> impl Display {
     or_disabled(period.map(|period| period.as_secs()))
-}
-
-fn millis(period: Option<Duration>) -> impl Display {
-    or_disabled(period.map(|period| period.as_millis()))
 }
 
 fn or_disabled(value: Option<impl Display>) -> impl Display {

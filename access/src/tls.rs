@@ -5,7 +5,7 @@
 use parking_lot::Mutex;
 use vaylix_proto::Code;
 
-use crate::audit::now_ms;
+use crate::convert::now_ms;
 use crate::counters::Metric;
 use crate::entries::Entries;
 use crate::gateway::Gateway;

@@ -11,14 +11,15 @@ use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
-use vaylix_proto::{Code, ErrorReply};
+use vaylix_proto::ErrorReply;
 
+use crate::convert::{hex, unix_ms};
 use crate::counters::Metric;
 use crate::errors;
 use crate::gateway::Gateway;
 use crate::identity::Identity;
 use crate::request::ClientContext;
-use crate::session::{SessionView, millis};
+use crate::session::SessionView;
 
 /// How long a token is good for.
 pub const TOKEN_LIFE: Duration = Duration::from_secs(15 * 60);
@@ -54,19 +55,18 @@ struct TokenRecord {
 
 impl TokenRecord {
     fn view(&self, digest: &TokenDigest) -> SessionView {
-        let digits: String = digest.iter().take(ID_BYTES).map(|byte| format!("{byte:02x}")).collect();
         SessionView {
-            id: format!("token-{digits}"),
+            id: format!("token-{}", hex(&digest[..ID_BYTES])),
             user: Some(self.identity.user().to_string()),
             peer: self.peer,
-            since_ms: millis(self.issued),
+            since_ms: unix_ms(self.issued),
             ends_at_ms: Some(self.ends_at_ms()),
             watches: 0,
         }
     }
 
     fn ends_at_ms(&self) -> u64 {
-        millis(SystemTime::now() + self.ends_at.saturating_duration_since(Instant::now()))
+        unix_ms(SystemTime::now() + self.ends_at.saturating_duration_since(Instant::now()))
     }
 }
 
@@ -116,7 +116,7 @@ impl Gateway {
         drop(policy);
         let mut random = [0; TOKEN_BYTES];
         getrandom::fill(&mut random).map_err(|_| errors::hashing_failed())?;
-        let text: String = random.iter().map(|byte| format!("{byte:02x}")).collect();
+        let text = hex(&random);
         let now = Instant::now();
         let mut tokens = self.0.auth.tokens.0.lock();
         if tokens.len() >= TOKENS_MAX {
@@ -129,10 +129,7 @@ impl Gateway {
             tokens.remove(&oldest);
         }
         if tokens.len() >= TOKENS_MAX {
-            return Err(ErrorReply::new(
-                Code::RateLimitExceeded,
-                "request rate limit exceeded: too many tokens are valid; try again later",
-            ));
+            return Err(errors::too_many_tokens());
         }
         let record = TokenRecord {
             identity,
@@ -155,14 +152,9 @@ impl Gateway {
         self.check_token(token)?;
         let now = Instant::now();
         let mut tokens = self.0.auth.tokens.0.lock();
-        let record = tokens.get_mut(&digest_of(token)).ok_or_else(token_expired)?;
-        let renewable_until = record.renewable_until.ok_or_else(|| {
-            ErrorReply::new(
-                Code::InvalidArguments,
-                "invalid command-line arguments: this token cannot be renewed; log in again",
-            )
-        })?;
-        record.ends_at = renewed_until(now, renewable_until).ok_or_else(token_expired)?;
+        let record = tokens.get_mut(&digest_of(token)).ok_or_else(errors::token_expired)?;
+        let renewable_until = record.renewable_until.ok_or_else(errors::not_renewable)?;
+        record.ends_at = renewed_until(now, renewable_until).ok_or_else(errors::token_expired)?;
         Ok(record.ends_at_ms())
     }
 
@@ -184,15 +176,11 @@ impl Gateway {
         peer: SocketAddr,
         token: &str,
     ) -> Result<ClientContext, ErrorReply> {
-        match self.token_identity(token)? {
-            Some(identity) => {
-                Ok(ClientContext::new(Arc::clone(&self.0.recorder), connection_id, peer, Some(identity)))
-            }
-            None => {
-                self.0.recorder.counters.increment(Metric::LoginsFailed);
-                Err(token_expired())
-            }
-        }
+        let Some(identity) = self.token_identity(token)? else {
+            self.0.recorder.counters.increment(Metric::LoginsFailed);
+            return Err(errors::token_expired());
+        };
+        Ok(ClientContext::new(Arc::clone(&self.0.recorder), connection_id, peer, Some(identity)))
     }
 
     /// Checks that a token is still valid.
@@ -200,25 +188,22 @@ impl Gateway {
     /// # Errors
     /// `SRV-007` when it is not.
     pub fn check_token(&self, token: &str) -> Result<(), ErrorReply> {
-        self.token_identity(token)?.map(drop).ok_or_else(token_expired)
+        self.token_identity(token)?.map(drop).ok_or_else(errors::token_expired)
     }
 
     /// The identity of the token's user, if the token is valid.
     fn token_identity(&self, token: &str) -> Result<Option<Identity>, ErrorReply> {
         let policy = self.policy()?;
-        let identity = {
-            let mut tokens = self.0.auth.tokens.0.lock();
-            let digest = digest_of(token);
-            let record = tokens.get(&digest).filter(|record| record.ends_at > Instant::now());
-            let identity = record.and_then(|record| {
-                let is_same = policy.password_hash(record.identity.user()) == record.password_hash.as_deref();
-                policy.renew(&record.identity).filter(|_| is_same)
-            });
-            if identity.is_none() {
-                tokens.remove(&digest);
-            }
-            identity
-        };
+        let mut tokens = self.0.auth.tokens.0.lock();
+        let digest = digest_of(token);
+        let record = tokens.get(&digest).filter(|record| record.ends_at > Instant::now());
+        let identity = record.and_then(|record| {
+            let is_same = policy.password_hash(record.identity.user()) == record.password_hash.as_deref();
+            policy.renew(&record.identity).filter(|_| is_same)
+        });
+        if identity.is_none() {
+            tokens.remove(&digest);
+        }
         Ok(identity)
     }
 
@@ -231,13 +216,6 @@ impl Gateway {
 /// When a token expires that is renewed now and cannot last beyond `renewable_until`; none if that has passed.
 fn renewed_until(now: Instant, renewable_until: Instant) -> Option<Instant> {
     (now < renewable_until).then(|| (now + TOKEN_LIFE).min(renewable_until))
-}
-
-fn token_expired() -> ErrorReply {
-    ErrorReply::new(
-        Code::AuthenticationRequired,
-        "client authentication is required: the token is unknown or has expired; log in again",
-    )
 }
 
 /// Tokens are found by their digest, so the time of a lookup reveals nothing about the valid ones.

@@ -20,9 +20,10 @@ use vaylix_consensus::BoxFuture;
 use vaylix_proto::error::WireError;
 use vaylix_proto::request::RequestId;
 use vaylix_proto::watch::{Push, PushFrame, ResyncReason};
-use vaylix_proto::{Code, Command, ErrorReply, Reply, Text};
+use vaylix_proto::{Command, ErrorReply, Reply, Text};
 
 use crate::admission::{AuthorizedCommand, AuthorizedRequest};
+use crate::convert::hex;
 use crate::counters::Metric;
 use crate::errors;
 use crate::gateway::Gateway;
@@ -82,10 +83,16 @@ impl Gateway {
         }
     }
 
+    /// The token after which a watch has every change of the state at this revision; empty while the cluster has no
+    /// revisions.
+    #[must_use]
+    pub fn watch_token(&self, revision: u64) -> String {
+        if revision == 0 { String::new() } else { format!("{}-{revision}", self.token_prefix()) }
+    }
+
     /// The first part of the tokens of this cluster.
     fn token_prefix(&self) -> Text {
-        let [head @ .., _, _, _, _, _, _, _, _] = self.0.node.identity().cluster.to_bytes();
-        Text::from(format!("{:016x}", u64::from_be_bytes(head)))
+        hex(&self.0.node.identity().cluster.to_bytes()[..8]).into()
     }
 
     /// The revision after which a watch resumes. Waits until this node has reached it.
@@ -146,10 +153,7 @@ impl Watches {
             return Err(errors::without_watches());
         }
         if self.gateway.revision() == 0 {
-            return Err(ErrorReply::new(
-                Code::FeatureNotActive,
-                "the cluster has no revisions yet: run `vaylixctl upgrade finalize`",
-            ));
+            return Err(errors::without_revisions());
         }
         if let Some(obstacle) = self.gateway.0.watches.obstacle() {
             return Err(obstacle);

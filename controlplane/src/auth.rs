@@ -127,8 +127,8 @@ impl RequestAuth {
     pub(crate) fn forwarded(lifecycle: Lifecycle, login: ForwardedLogin, request_id: Uuid) -> Self {
         Self {
             lifecycle,
-            peer: login.peer(),
-            connection_id: login.connection_id(),
+            peer: login.peer,
+            connection_id: login.connection_id,
             request_id,
             span: Span::none(),
             credentials: Credentials::Forwarded(login),

@@ -12,6 +12,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use sha2::{Digest as _, Sha256};
+use vaylix_access::convert::hex;
 
 use crate::error::ApiError;
 
@@ -35,8 +36,7 @@ struct File {
 
 static BY_NAME: LazyLock<Vec<(&'static str, File)>> = LazyLock::new(|| {
     let file = |(name, media_type, content): &(&'static str, &'static str, &'static [u8])| {
-        let digest = Sha256::digest(content);
-        let digits: String = digest.iter().take(16).map(|byte| format!("{byte:02x}")).collect();
+        let digits = hex(&Sha256::digest(content)[..16]);
         let tag = HeaderValue::from_str(&format!("\"{digits}\"")).expect("digits are visible");
         (*name, File { media_type, content, tag })
     };

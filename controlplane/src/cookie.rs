@@ -4,12 +4,11 @@
 //! change must have a *CSRF token* too, which only a page that has read a response of this server can know. It is
 //! derived from the token of the session, so the server stores nothing for it.
 
-use std::fmt::Write as _;
-
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use http::header::COOKIE;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use sha2::Sha256;
+use vaylix_access::convert::hex;
 
 /// The header with the CSRF token.
 pub(crate) const CSRF_TOKEN: HeaderName = HeaderName::from_static("x-csrf-token");
@@ -64,11 +63,7 @@ impl SessionCookie {
 
 /// The CSRF token that belongs to the token of a session.
 pub(crate) fn csrf_token(token: &str) -> String {
-    let mut text = String::new();
-    for byte in code(token).finalize().into_bytes() {
-        write!(text, "{byte:02x}").expect("writing to a string does not fail");
-    }
-    text
+    hex(&code(token).finalize().into_bytes())
 }
 
 /// Whether the headers contain the CSRF token for this session token. It compares authentication codes of both, so its

@@ -4,11 +4,11 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval};
+use vaylix_access::convert::now_ms;
 use vaylix_access::{DurationHistogram, LeaderInfo, MetricsSample};
 use vaylix_admin_proto::v1::{Figures, LeaderChange, LiveHistory};
 
@@ -153,14 +153,10 @@ fn metrics_between(last: &MetricsSample, now: &MetricsSample) -> Figures {
     }
 }
 
-/// The time, in milliseconds since 1970.
-fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-}
-
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     fn sample(at_ms: u64, reads: &[u64], writes: &[u64]) -> MetricsSample {

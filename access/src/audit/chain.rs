@@ -2,16 +2,18 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::fmt::{self, Write as _};
+use std::fmt;
 
 use serde::de::{Error as _, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use sha2::{Digest, Sha256};
 
+use crate::convert::hex;
+
 /// The version of the format that is written and read.
 const VERSION: u64 = 1;
 /// The only supported hash.
-const ALGORITHM: &str = "sha256";
+pub(super) const ALGORITHM: &str = "sha256";
 
 /// The head of the chain: its last event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,11 +88,7 @@ fn hash(pieces: &[&[u8]]) -> String {
     for piece in pieces {
         hasher.update(piece);
     }
-    let mut text = String::with_capacity(64);
-    for byte in hasher.finalize() {
-        write!(text, "{byte:02x}").expect("writing to a string does not fail");
-    }
-    text
+    hex(&hasher.finalize())
 }
 
 /// An event. The fields of its position in the chain are only read: [`ChainHead`] writes them before the others, which
@@ -133,11 +131,6 @@ impl Line<'_> {
     pub(super) fn body(&self) -> String {
         serde_json::to_string(self).expect("numbers and text have a form in JSON")
     }
-}
-
-/// The name of the hash, for new events.
-pub(crate) const fn algorithm() -> Cow<'static, str> {
-    Cow::Borrowed(ALGORITHM)
 }
 
 /// Details without duplicate names: of two values, a reader could take the one that was not hashed.

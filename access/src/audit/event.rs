@@ -7,7 +7,8 @@ use std::time::Duration;
 use uuid::Uuid;
 use vaylix_proto::request::RequestId;
 
-use super::chain::{Line, algorithm};
+use super::chain::{ALGORITHM, Line};
+use crate::convert::millis;
 
 /// Longest detail, in bytes. Details contain client input, which may be as long as a key or a value.
 const DETAIL_BYTES_MAX: usize = 1024;
@@ -16,32 +17,16 @@ const ELLIPSIS: &str = "…";
 /// The opcode of events of the server itself.
 const RUNTIME: &str = "RUNTIME";
 
-/// How a request ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Status {
-    Ok,
-    NotFound,
-    Error,
-}
-
-impl Status {
-    const fn name(self) -> &'static str {
-        match self {
-            Self::Ok => "ok",
-            Self::NotFound => "not_found",
-            Self::Error => "error",
-        }
-    }
-}
-
 /// What the events of one request have in common.
+#[derive(Default)]
 pub(crate) struct EventHeader<'a> {
     pub(crate) connection_id: u64,
     pub(crate) peer: Option<SocketAddr>,
     pub(crate) username: Option<&'a str>,
     pub(crate) request_id: RequestId,
     pub(crate) opcode: &'static str,
-    pub(crate) status: Status,
+    /// `ok`, `not_found` or `error`.
+    pub(crate) status: &'static str,
     pub(crate) latency: Duration,
 }
 
@@ -61,14 +46,14 @@ impl Event {
         details: &[(&str, &str)],
     ) -> Self {
         let line = Line {
-            hash_algorithm: algorithm(),
+            hash_algorithm: ALGORITHM.into(),
             timestamp_ms: now_ms,
             connection_id: header.connection_id,
             peer: header.peer.map(|peer| peer.to_string().into()),
             username: header.username.map(truncate),
             request_id: Uuid::from_bytes(header.request_id).to_string().into(),
             opcode: header.opcode.into(),
-            status: header.status.name().into(),
+            status: header.status.into(),
             error_code: error_code.map(Cow::Borrowed),
             latency_ms: millis(header.latency),
             event_type: event_type.into(),
@@ -80,22 +65,9 @@ impl Event {
 
     /// An event of the server itself.
     pub(crate) fn runtime(now_ms: u64, event_type: &str, details: &[(&str, &str)]) -> Self {
-        let header = EventHeader {
-            connection_id: 0,
-            peer: None,
-            username: None,
-            request_id: RequestId::default(),
-            opcode: RUNTIME,
-            status: Status::Ok,
-            latency: Duration::ZERO,
-        };
+        let header = EventHeader { opcode: RUNTIME, status: "ok", ..EventHeader::default() };
         Self::new(now_ms, &header, None, event_type, details)
     }
-}
-
-/// Whole milliseconds.
-pub(crate) fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn truncate(text: &str) -> Cow<'_, str> {

@@ -1,21 +1,20 @@
 //! The gateway's handle to the audit log: it reserves queue slots for events, and queues events.
 
-use std::future::Future;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
+use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-use super::OpenError;
-use super::event::{Event, millis};
+use super::event::Event;
 use super::rate_limit::{EventRateLimiter, SuppressionKind};
 use super::verify::{self, Chain, VerifyError};
 use super::writer::{self, Writer};
+use crate::convert::now_ms;
 use crate::limits::AUDIT_QUEUE_EVENTS;
 
 /// How long a reader waits for events that are being written.
@@ -94,14 +93,7 @@ pub(super) struct State {
 }
 
 /// Reserved queue slots for events.
-#[derive(Debug)]
-pub(crate) struct AuditReservation(OwnedSemaphorePermit);
-
-impl AuditReservation {
-    fn take(&mut self) -> Option<OwnedSemaphorePermit> {
-        self.0.split(1)
-    }
-}
+pub(crate) type AuditReservation = OwnedSemaphorePermit;
 
 /// The audit log. Cloning gives another handle.
 #[derive(Clone)]
@@ -121,7 +113,7 @@ impl Log {
     ///
     /// # Errors
     /// The log does not verify or is not writable; then nothing was changed.
-    pub(crate) fn open(settings: Settings) -> Result<Self, OpenError> {
+    pub(crate) fn open(settings: Settings) -> Result<Self, VerifyError> {
         Self::open_with(settings, |_| {})
     }
 
@@ -129,7 +121,7 @@ impl Log {
     pub(crate) fn open_with(
         settings: Settings,
         prepare: impl FnOnce(&mut Writer),
-    ) -> Result<Self, OpenError> {
+    ) -> Result<Self, VerifyError> {
         let state = Arc::new(State {
             is_failing: AtomicBool::new(false),
             failures: AtomicU64::new(0),
@@ -144,7 +136,7 @@ impl Log {
         let thread = std::thread::Builder::new()
             .name("audit".to_owned())
             .spawn(move || writer.run())
-            .map_err(|source| OpenError::Io { path: settings.path.clone(), source })?;
+            .map_err(|source| VerifyError::Io { path: settings.path.clone(), source })?;
         Ok(Self(Arc::new(Shared {
             settings,
             queue,
@@ -160,16 +152,12 @@ impl Log {
 
     /// Reserves `count` queue slots, if that many are free.
     pub(crate) fn try_reserve(&self, count: u32) -> Option<AuditReservation> {
-        Arc::clone(&self.0.slots).try_acquire_many_owned(count).ok().map(AuditReservation)
+        Arc::clone(&self.0.slots).try_acquire_many_owned(count).ok()
     }
 
     /// Waits for `count` queue slots. Callers get them in the order of their calls.
-    pub(crate) fn reserve(
-        &self,
-        count: u32,
-    ) -> impl Future<Output = Option<AuditReservation>> + Send + use<> {
-        let slots = Arc::clone(&self.0.slots);
-        async move { slots.acquire_many_owned(count).await.ok().map(AuditReservation) }
+    pub(crate) async fn reserve(&self, count: u32) -> Option<AuditReservation> {
+        Arc::clone(&self.0.slots).acquire_many_owned(count).await.ok()
     }
 
     /// Queues an event in its reserved slot, or else in a free one. If there is none, the event is only counted.
@@ -179,7 +167,7 @@ impl Log {
         reservation: Option<&mut AuditReservation>,
         kind: SuppressionKind,
     ) {
-        let slot = reservation.and_then(AuditReservation::take).or_else(|| self.try_reserve(1)?.take());
+        let slot = reservation.and_then(|slots| slots.split(1)).or_else(|| self.try_reserve(1));
         match slot {
             Some(slot) => self.send(Message::Event(event, slot)),
             None => self.suppress(kind),
@@ -194,7 +182,7 @@ impl Log {
     /// Returns when all events that were queued before are in the file, so that a reader finds them. While the disk refuses them or
     /// the queue is full, it gives up.
     pub(crate) async fn flush(&self) {
-        let Some(slot) = self.try_reserve(1).and_then(|mut reservation| reservation.take()) else { return };
+        let Some(slot) = self.try_reserve(1) else { return };
         let (done, written) = oneshot::channel();
         self.send(Message::Flush(done, slot));
         drop(tokio::time::timeout(FLUSH_TIME_MAX, written).await);
@@ -241,16 +229,8 @@ impl Log {
     }
 
     fn send(&self, message: Message) {
-        match self.0.queue.try_send(message) {
-            Ok(()) => {}
-            Err(TrySendError::Full(_) | TrySendError::Disconnected(_)) => {
-                tracing::error!(target: "server.audit", "audit event dropped: log is closed");
-            }
+        if self.0.queue.try_send(message).is_err() {
+            tracing::error!(target: "server.audit", "audit event dropped: log is closed");
         }
     }
-}
-
-/// Unix time in milliseconds.
-pub(crate) fn now_ms() -> u64 {
-    millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
 }

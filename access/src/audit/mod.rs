@@ -62,41 +62,11 @@ pub use log::Settings;
 pub use read::{AuditCursor, AuditEvent, AuditPage};
 pub use verify::{IncompleteLine, Summary, VerifyError, verify};
 
-pub(crate) use event::{Event, EventHeader, Status};
-pub(crate) use log::{AuditReservation, Log, now_ms};
+pub(crate) use event::{Event, EventHeader};
+pub(crate) use log::{AuditReservation, Log};
 pub(crate) use rate_limit::SuppressionKind;
 #[cfg(test)]
 pub(crate) use writer::AuditFile;
-
-use std::io;
-use std::path::PathBuf;
-
-/// Why the audit log cannot be opened.
-#[derive(Debug, thiserror::Error)]
-pub enum OpenError {
-    /// It does not verify (`SRV-028`).
-    #[error(transparent)]
-    Verify(#[from] VerifyError),
-    /// A file cannot be written (`SRV-004`).
-    #[error("filesystem I/O failed: {path}: {source}", path = path.display())]
-    Io {
-        /// The file.
-        path: PathBuf,
-        /// The system's reason.
-        source: io::Error,
-    },
-}
-
-impl OpenError {
-    /// The stable code.
-    #[must_use]
-    pub fn code(&self) -> vaylix_proto::Code {
-        match self {
-            Self::Verify(error) => error.code(),
-            Self::Io { .. } => vaylix_proto::Code::ServerFilesystemIoFailure,
-        }
-    }
-}
 
 #[cfg(test)]
 mod tests;

@@ -147,11 +147,7 @@ impl AuditCursor {
         }
         // The last file that begins at or before it; or the oldest file, if earlier ones have been deleted.
         let holder = closed.iter().rev().find(|file| file.first <= next).or(closed.first());
-        match holder.map(|file| (file.first, File::open(&file.path))) {
-            Some((first, Ok(file))) => Ok(Some((first, file))),
-            Some((_, Err(error))) => Err(error),
-            None => Ok(None),
-        }
+        holder.map(|file| Ok((file.first, File::open(&file.path)?))).transpose()
     }
 }
 

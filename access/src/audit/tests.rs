@@ -14,7 +14,7 @@ use super::chain::ChainHead;
 use super::event::Event;
 use super::log::Log;
 use super::writer::AuditFile;
-use super::{IncompleteLine, OpenError, Settings, SuppressionKind, VerifyError, files, verify};
+use super::{IncompleteLine, Settings, SuppressionKind, VerifyError, files, verify};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -417,7 +417,7 @@ fn a_missing_log_cannot_be_verified_but_can_be_created() {
     use std::os::unix::fs::PermissionsExt as _;
     assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
     // A directory is no log.
-    let Err(OpenError::Io { .. }) = Log::open(Settings::new(dir.path().join("deep"))) else {
+    let Err(VerifyError::Io { .. }) = Log::open(Settings::new(dir.path().join("deep"))) else {
         panic!("a directory was opened")
     };
 }

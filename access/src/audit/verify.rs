@@ -44,7 +44,7 @@ pub struct IncompleteLine {
     pub bytes: u64,
 }
 
-/// Why a log does not verify.
+/// Why a log does not verify, or cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum VerifyError {
     /// A line does not continue the chain (`SRV-028`).
@@ -66,7 +66,7 @@ pub enum VerifyError {
         /// Where the newest file would be.
         path: PathBuf,
     },
-    /// A file cannot be read (`SRV-004`).
+    /// A file cannot be read or written (`SRV-004`).
     #[error("filesystem I/O failed: {path}: {source}", path = path.display())]
     Io {
         /// The file.
@@ -100,13 +100,8 @@ pub(super) struct Chain {
     pub(super) closed: Vec<(ClosedFile, ChainHead)>,
     /// Closed files whose deletion was interrupted.
     pub(super) obsolete: Vec<ClosedFile>,
-    /// Sequence number of the first event of the file being written; none when it is empty or missing.
-    pub(super) active_first: Option<u64>,
-    /// Bytes of complete lines in the file being written.
-    pub(super) active_len: u64,
-    /// Whether the last complete line lacks its line feed.
-    pub(super) lacks_feed: bool,
-    pub(super) torn: Option<IncompleteLine>,
+    /// The file being written.
+    pub(super) active: Part,
     events: u64,
     first: Option<u64>,
 }
@@ -135,7 +130,7 @@ pub fn verify(path: &Path) -> Result<Summary, VerifyError> {
         first_sequence: chain.first,
         last_sequence: chain.head.sequence,
         last_hash: chain.head.hash,
-        torn: chain.torn,
+        torn: chain.active.torn,
     })
 }
 
@@ -172,17 +167,8 @@ pub(super) fn read(path: &Path) -> Result<Chain, VerifyError> {
     let head = anchor.unwrap_or_else(ChainHead::genesis);
     let (obsolete, closed): (Vec<ClosedFile>, Vec<ClosedFile>) =
         files::closed(path).map_err(io(path))?.into_iter().partition(|file| file.first <= head.sequence);
-    let mut chain = Chain {
-        head,
-        closed: Vec::with_capacity(closed.len()),
-        obsolete,
-        active_first: None,
-        active_len: 0,
-        lacks_feed: false,
-        torn: None,
-        events: 0,
-        first: None,
-    };
+    let active = Part::default();
+    let mut chain = Chain { head, closed: Vec::new(), obsolete, active, events: 0, first: None };
     for file in closed {
         let part = read_file(&file.path, &mut chain.head, Some(&file.path))?;
         if let Some(torn) = part.torn {
@@ -198,10 +184,7 @@ pub(super) fn read(path: &Path) -> Result<Chain, VerifyError> {
         part => part?,
     };
     chain.count(&part);
-    chain.active_first = part.first;
-    chain.active_len = part.len;
-    chain.lacks_feed = part.lacks_feed;
-    chain.torn = part.torn;
+    chain.active = part;
     Ok(chain)
 }
 
@@ -212,12 +195,12 @@ impl Chain {
     /// The system's reason.
     pub(super) fn is_current(&self, path: &Path) -> io::Result<bool> {
         let read = self.obsolete.iter().chain(self.closed.iter().map(|(file, _)| file));
-        let torn = self.torn.as_ref().map_or(0, |torn| torn.bytes);
+        let torn = self.active.torn.as_ref().map_or(0, |torn| torn.bytes);
         let len = match std::fs::metadata(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
             found => found?.len(),
         };
-        Ok(files::closed(path)?.iter().eq(read) && len == self.active_len + torn)
+        Ok(files::closed(path)?.iter().eq(read) && len == self.active.len + torn)
     }
 
     fn count(&mut self, part: &Part) {
@@ -227,14 +210,16 @@ impl Chain {
 }
 
 /// One file.
-#[derive(Default)]
-struct Part {
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Part {
     events: u64,
-    first: Option<u64>,
+    /// Sequence number of its first event; none when it is empty or missing.
+    pub(super) first: Option<u64>,
     /// Bytes of its complete lines.
-    len: u64,
-    lacks_feed: bool,
-    torn: Option<IncompleteLine>,
+    pub(super) len: u64,
+    /// Whether the last complete line lacks its line feed.
+    pub(super) lacks_feed: bool,
+    pub(super) torn: Option<IncompleteLine>,
 }
 
 fn read_file(path: &Path, head: &mut ChainHead, name: Option<&Path>) -> Result<Part, VerifyError> {

@@ -15,8 +15,9 @@ use vaylix_proto::Code;
 use super::chain::ChainHead;
 use super::event::Event;
 use super::files::{self, ClosedFile};
-use super::log::{Message, Settings, State, now_ms};
-use super::{OpenError, verify};
+use super::log::{Message, Settings, State};
+use super::verify::{self, VerifyError};
+use crate::convert::now_ms;
 use crate::limits::{AUDIT_BATCH_EVENTS_MAX, AUDIT_UNSYNCED_BYTES_MAX};
 
 /// Pause between retries of a failed write or sync.
@@ -89,9 +90,9 @@ impl Writer {
         mut settings: Settings,
         state: Arc<State>,
         receiver: Receiver<Message>,
-    ) -> Result<Self, OpenError> {
+    ) -> Result<Self, VerifyError> {
         let path = settings.path.clone();
-        let io = |source| OpenError::Io { path: path.clone(), source };
+        let io = |source| VerifyError::Io { path: path.clone(), source };
         DirBuilder::new().recursive(true).mode(0o700).create(files::directory(&path)).map_err(io)?;
         let directory = File::open(files::directory(&path)).map_err(io)?;
         let file = open_active(&path).map_err(io)?;
@@ -111,21 +112,21 @@ impl Writer {
             file: Box::new(file),
             directory,
             has_new_names: false,
-            first: chain.active_first,
+            first: chain.active.first,
             closed: chain.closed,
             head: chain.head,
             lines: Vec::new(),
-            synced_len: chain.active_len,
+            synced_len: chain.active.len,
             unsynced: Vec::new(),
             sync_due: None,
             report_due: None,
             waiting: Vec::new(),
             settings,
         };
-        if chain.lacks_feed {
+        if chain.active.lacks_feed {
             writer.lines.push(b'\n');
         }
-        if let Some(torn) = chain.torn {
+        if let Some(torn) = chain.active.torn {
             tracing::warn!(
                 target: "server.audit",
                 path = %path.display(),
@@ -149,8 +150,8 @@ impl Writer {
     /// Replaces the file by `wrap` of it.
     #[cfg(test)]
     pub(crate) fn replace_file(&mut self, wrap: impl FnOnce(Box<dyn AuditFile>) -> Box<dyn AuditFile>) {
-        let file = std::mem::replace(&mut self.file, Box::new(PlaceholderFile));
-        self.file = wrap(file);
+        let placeholder = Box::new(self.directory.try_clone().unwrap());
+        self.file = wrap(std::mem::replace(&mut self.file, placeholder));
     }
 
     /// Writes events until the log is closed or its last handle is dropped.
@@ -188,10 +189,8 @@ impl Writer {
             Err(RecvTimeoutError::Timeout) => None,
             Err(RecvTimeoutError::Disconnected) => return false,
         };
-        for _ in 0..AUDIT_BATCH_EVENTS_MAX {
-            if self.lines.len() >= AUDIT_UNSYNCED_BYTES_MAX {
-                break;
-            }
+        for taken in 0.. {
+            let is_last = taken == AUDIT_BATCH_EVENTS_MAX || self.lines.len() >= AUDIT_UNSYNCED_BYTES_MAX;
             match message {
                 None => break,
                 Some(Message::Close) => return false,
@@ -199,20 +198,9 @@ impl Writer {
                 Some(Message::Event(event, _slot)) => self.append(&event),
                 Some(Message::Flush(reader, _slot)) => self.waiting.push(reader),
             }
-            message = self.receiver.try_recv().ok();
+            message = if is_last { None } else { self.receiver.try_recv().ok() };
         }
-        match message {
-            Some(Message::Close) => false,
-            Some(Message::Event(event, _slot)) => {
-                self.append(&event);
-                true
-            }
-            Some(Message::Flush(reader, _slot)) => {
-                self.waiting.push(reader);
-                true
-            }
-            None => true,
-        }
+        true
     }
 
     /// Appends the event to the chain.
@@ -368,25 +356,6 @@ impl Writer {
             self.closed.remove(0);
         }
         Ok(())
-    }
-}
-
-/// Placeholder while the file is being replaced.
-#[cfg(test)]
-struct PlaceholderFile;
-
-#[cfg(test)]
-impl AuditFile for PlaceholderFile {
-    fn append(&mut self, _: &[u8]) -> io::Result<()> {
-        Err(io::ErrorKind::NotFound.into())
-    }
-
-    fn truncate(&mut self, _: u64) -> io::Result<()> {
-        Err(io::ErrorKind::NotFound.into())
-    }
-
-    fn sync(&mut self) -> io::Result<()> {
-        Err(io::ErrorKind::NotFound.into())
     }
 }
 

@@ -125,7 +125,7 @@ fn an_unconfirmed_login_ends_when_the_password_changes() {
     records.change(&create_role("app"));
     let unconfirmed = records.policy().renew(&unconfirmed).unwrap();
     let confirmed = records.policy().identify("bob").unwrap();
-    let mut user = records.policy().users()["bob"].to_record();
+    let mut user = records.policy().users["bob"].clone();
     user.password_hash = "another hash".to_owned();
     records.records.insert("access/user/bob".into(), record::encode(&user).unwrap());
     let policy = records.policy();
@@ -138,7 +138,7 @@ fn a_disabled_user_cannot_log_in_and_is_no_administrator() {
     records.change(&create_user("second"));
     records.change(&grant_role("admin", "second"));
     let second = records.policy().identify("second").unwrap();
-    let mut user = records.policy().users()["second"].to_record();
+    let mut user = records.policy().users["second"].clone();
     user.disabled = true;
     records.records.insert("access/user/second".into(), record::encode(&user).unwrap());
     let policy = records.policy();
@@ -155,14 +155,14 @@ fn applied_credentials_change_one_user() {
     records.change(&create_user("bob"));
     records.change(&create_role("app"));
     records.change(&grant_role("app", "bob"));
-    let created = records.policy().users()["bob"].created_revision;
+    let created = records.policy().users["bob"].created_revision;
     let before = records.records.clone();
     records.write(bootstrap(&records.policy(), &"bob".into(), "another hash").unwrap());
     let changed: Vec<&String> =
         records.records.keys().filter(|key| records.records.get(*key) != before.get(*key)).collect();
     assert_eq!(changed, ["access/bootstrap", "access/user/bob"]);
     let policy = records.policy();
-    let bob = &policy.users()["bob"];
+    let bob = &policy.users["bob"];
     assert_eq!(bob.created_revision, created, "the same user as before");
     assert_eq!(bob.password_hash, "another hash");
     assert!(bob.roles.contains("app") && bob.roles.contains("admin"));

@@ -252,7 +252,7 @@ impl Follower {
             return Ok(Ok(if batch.is_end { Next::Wait } else { Next::Again }));
         }
         let origin_ms = self.expiry_origin_ms(gateway);
-        let change = |event: &Event| self.options.change(event, origin_ms);
+        let change = |event: &Event| change(self.options, event, origin_ms);
         let changes: Vec<Change> = batch.events.iter().map(change).collect();
         let len = changes.iter().map(Change::encoded_len).sum::<usize>() + PushFrame::OVERHEAD_BYTES;
         if len > frame_len_max {
@@ -308,7 +308,7 @@ impl Batch {
                 if !pattern.matches(event.key()) {
                     return true;
                 }
-                let len = options.change_len(event);
+                let len = change_len(options, event);
                 is_full = !events.is_empty() && bytes + len > bytes_max;
                 if !is_full {
                     bytes += len;
@@ -320,7 +320,7 @@ impl Batch {
             looked_at += EVENTS_AT_ONCE;
             if is_full && options.latest {
                 events = merged(&events);
-                bytes = events.iter().map(|event| options.change_len(event)).sum();
+                bytes = events.iter().map(|event| change_len(options, event)).sum();
                 is_full = bytes > bytes_max / 2;
             }
             let is_complete = events.last().is_none_or(|last| last.revision <= stretch.complete);
@@ -386,32 +386,25 @@ fn watched(entry: &Entry, created: u64, modified: u64, options: WatchOptions, or
 }
 
 /// What the client wants to know of a change.
-trait Selection {
-    fn change(&self, event: &Event, origin_ms: u64) -> Change;
-    /// The bytes that the change takes in a frame, at most.
-    fn change_len(&self, event: &Event) -> usize;
+fn change(options: WatchOptions, event: &Event, origin_ms: u64) -> Change {
+    let entry = event.current.as_ref();
+    let previous = event.previous.as_ref().filter(|_| options.previous);
+    Change {
+        revision: event.revision,
+        cause: event.cause,
+        key: Text::from(event.key()),
+        entry: entry.map(|entry| watched(entry, event.created(), event.revision, options, origin_ms)),
+        previous: previous.map(Entry::value_shared),
+    }
 }
 
-impl Selection for WatchOptions {
-    fn change(&self, event: &Event, origin_ms: u64) -> Change {
-        let entry = event.current.as_ref();
-        let previous = event.previous.as_ref().filter(|_| self.previous);
-        Change {
-            revision: event.revision,
-            cause: event.cause,
-            key: Text::from(event.key()),
-            entry: entry.map(|entry| watched(entry, event.created(), event.revision, *self, origin_ms)),
-            previous: previous.map(Entry::value_shared),
-        }
-    }
-
-    fn change_len(&self, event: &Event) -> usize {
-        let value = |entry: &Option<Entry>, is_wanted: bool| {
-            entry.as_ref().filter(|_| is_wanted).map_or(0, |entry| entry.value().len())
-        };
-        2 * event.key().len()
-            + value(&event.current, !self.keys_only)
-            + value(&event.previous, self.previous)
-            + 73
-    }
+/// The bytes that the change takes in a frame, at most.
+fn change_len(options: WatchOptions, event: &Event) -> usize {
+    let value = |entry: &Option<Entry>, is_wanted: bool| {
+        entry.as_ref().filter(|_| is_wanted).map_or(0, |entry| entry.value().len())
+    };
+    2 * event.key().len()
+        + value(&event.current, !options.keys_only)
+        + value(&event.previous, options.previous)
+        + 73
 }

@@ -12,7 +12,7 @@ fn a_forwarded_login_holds_as_long_as_the_user_has_the_same_password() {
         let login = forwarded().unwrap();
         let client = server.gateway.client_from_forwarded(&login).unwrap();
         assert_eq!(client.identity().unwrap().user(), "bob");
-        assert_eq!(login.peer(), PEER);
+        assert_eq!(login.peer, PEER);
 
         // The same password again has another hash: the leader may know of a change that the follower has not seen.
         for line in

@@ -13,7 +13,7 @@ use crate::auth::RequestAuth;
 use crate::error::{ApiError, Result};
 use crate::limits::{CHANGE_WAIT_MAX, REQUEST_TIME_MAX};
 use crate::query::{self, parameters};
-use crate::service::watch::{KeyWatch, token_at};
+use crate::service::watch::KeyWatch;
 
 /// The token after which a request can wait, in the answer to each GET of a key.
 pub(crate) const TOKEN_HEADER: HeaderName = HeaderName::from_static("vaylix-token");
@@ -21,7 +21,7 @@ pub(crate) const TOKEN_HEADER: HeaderName = HeaderName::from_static("vaylix-toke
 /// The token of the present state, for the answer to a GET of a key.
 pub(super) fn current_token(auth: &RequestAuth) -> Option<HeaderValue> {
     let gateway = auth.lifecycle.gateway()?;
-    let token = token_at(&gateway, gateway.revision());
+    let token = gateway.watch_token(gateway.revision());
     HeaderValue::from_str(&token).ok().filter(|value| !value.is_empty())
 }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::timeout;
+use vaylix_access::convert::millis;
 use vaylix_access::{
     Caller, FeatureLevel, LeaderReport, MemberRelease, MemberStatus, NodeReport, Role as NodeRole,
 };
@@ -30,10 +31,8 @@ pub(crate) async fn watch_status(auth: RequestAuth) -> Result<Messages<WatchStat
         Box::pin(async {
             caller.check_login()?;
             let status = status(&caller.overview().await?);
-            Ok((
-                essentials(status.clone()),
-                WatchStatusResponse { header: header(caller), status: Some(status) },
-            ))
+            let key = essentials(status.clone());
+            Ok((key, WatchStatusResponse { header: header(caller), status: Some(status) }))
         })
     }))
 }
@@ -371,8 +370,4 @@ fn role(role: NodeRole) -> Role {
         NodeRole::Learner => Role::Learner,
         NodeRole::Stopped => Role::Stopped,
     }
-}
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

@@ -7,7 +7,6 @@ use vaylix_proto::command::{Condition, Expiration, SetOptions};
 use vaylix_proto::opcode::Opcode;
 use vaylix_proto::{Code, Command, RangeOutput, Reply, Text};
 
-use super::watch::token_at;
 use crate::auth::{RequestAuth, header};
 use crate::error::{ApiError, Result};
 use crate::limits::VALUE_BYTES_MAX;
@@ -37,7 +36,7 @@ pub(crate) async fn list(auth: RequestAuth, request: ListKeysRequest) -> Result<
         header: header(&caller),
         next_token: last.map(|last| token_of_key(last.entry.key())).unwrap_or_default(),
         revision: page.revision,
-        token: token_at(caller.gateway(), page.revision),
+        token: caller.gateway().watch_token(page.revision),
         count: page.count,
         keys: page.keys.into_iter().map(|record| summary(record, values)).collect(),
     })

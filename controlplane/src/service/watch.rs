@@ -2,7 +2,7 @@
 
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
-use vaylix_access::{Caller, Gateway, Watches};
+use vaylix_access::{Caller, Watches};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::watch::{Cause, Causes, Change, Push, PushFrame, WatchOptions, WatchedKey};
 use vaylix_proto::{Command, Text};
@@ -14,9 +14,6 @@ use crate::limits::{
     EVENT_STALL_MAX, LOGIN_CHECK_INTERVAL, WATCH_MESSAGE_BYTES_MAX, WATCH_MESSAGES_BUFFERED_MAX,
 };
 use crate::stream::Messages;
-
-/// The first part of a token has this many digits of the cluster's id.
-const CLUSTER_DIGITS: usize = 16;
 
 /// One watch.
 pub(crate) struct KeyWatch {
@@ -72,14 +69,6 @@ pub(crate) async fn messages(auth: RequestAuth, request: WatchRequest) -> Result
         }
     });
     Ok(receiver.into())
-}
-
-/// The token after which a watch has every change of the state at this revision; empty while the cluster has no revisions.
-pub(crate) fn token_at(gateway: &Gateway, revision: u64) -> String {
-    match gateway.node_health().cluster_id.get(..CLUSTER_DIGITS) {
-        Some(cluster) if revision > 0 => format!("{cluster}-{revision}"),
-        _ => String::new(),
-    }
 }
 
 fn command(request: WatchRequest) -> Result<Command> {
