@@ -3,11 +3,12 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
+use vaylix_proto::OperationKind;
 
-use crate::admin_operation::SessionChoice;
+use crate::admin_operation::Operation;
+use crate::caller::{Call, Caller};
 use crate::gateway::Gateway;
 use crate::request::{ClientContext, ClientInfo};
 
@@ -58,33 +59,57 @@ impl Sessions {
     }
 }
 
-impl Gateway {
-    /// The sessions, by the time they began.
-    pub(crate) fn sessions(&self) -> Vec<SessionView> {
-        let connection = |client: &Arc<ClientInfo>| SessionView {
-            id: client.connection_id().to_string(),
-            user: client.user().map(|user| user.to_string()),
-            peer: client.peer(),
-            since_ms: millis(client.since()),
-            ends_at_ms: None,
-            watches: client.watches(),
+/// Selects sessions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SessionChoice {
+    /// The session with this id.
+    Id(String),
+    /// All sessions of this user.
+    User(String),
+}
+
+impl SessionChoice {
+    /// The operation that ends these sessions.
+    pub(crate) fn operation(&self) -> Operation {
+        let detail = match self {
+            Self::Id(id) => ("session", &**id),
+            Self::User(user) => ("target_user", &**user),
         };
-        let mut views: Vec<_> = self.0.sessions.connected().iter().map(connection).collect();
+        let operation = Operation::new(OperationKind::EndSessions).event("session_end", &[detail]);
+        Operation { sessions: Some(self.clone()), ..operation }
+    }
+}
+
+impl Caller {
+    /// The connections and tokens, by id.
+    pub fn sessions(&mut self) -> Call<'_, Vec<SessionView>> {
+        self.operate(Operation::new(OperationKind::ListSessions), |gateway| async { Ok(gateway.sessions()) })
+    }
+
+    /// Makes these sessions log in again, and returns their number.
+    pub fn end_sessions(&mut self, choice: SessionChoice) -> Call<'_, usize> {
+        self.operate(choice.operation(), |gateway| async move { Ok(gateway.end_sessions(&choice)) })
+    }
+}
+
+impl Gateway {
+    /// The sessions, by id.
+    pub(crate) fn sessions(&self) -> Vec<SessionView> {
+        let mut views: Vec<_> = self.0.sessions.connected().iter().map(|client| client.view()).collect();
         views.extend(self.0.auth.tokens.views());
-        views.sort_by(|a, b| a.since_ms.cmp(&b.since_ms).then_with(|| a.id.cmp(&b.id)));
+        views.sort_by(|a, b| a.id.cmp(&b.id));
         views
     }
 
     /// Makes these sessions log in again, and returns their number.
     pub(crate) fn end_sessions(&self, choice: &SessionChoice) -> usize {
-        let is_selected = |id: &str, user: Option<&str>| match choice {
-            SessionChoice::Id(wanted) => id == wanted,
-            SessionChoice::User(wanted) => user == Some(wanted),
+        let is_selected = |session: &SessionView| match choice {
+            SessionChoice::Id(id) => session.id == *id && session.user.is_some(),
+            SessionChoice::User(user) => session.user.as_ref() == Some(user),
         };
-        let mut ended = self.0.auth.tokens.end_matching(|view| is_selected(&view.id, view.user.as_deref()));
+        let mut ended = self.0.auth.tokens.end_matching(is_selected);
         for client in self.0.sessions.connected() {
-            let user = client.user();
-            if user.is_some() && is_selected(&client.connection_id().to_string(), user.as_deref()) {
+            if is_selected(&client.view()) {
                 client.terminate();
                 ended += 1;
             }
@@ -92,9 +117,4 @@ impl Gateway {
         self.0.watches.check_all();
         ended
     }
-}
-
-pub(crate) fn millis(time: SystemTime) -> u64 {
-    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }

@@ -20,9 +20,10 @@ use vaylix_consensus::BoxFuture;
 use vaylix_proto::error::WireError;
 use vaylix_proto::request::RequestId;
 use vaylix_proto::watch::{Push, PushFrame, ResyncReason};
-use vaylix_proto::{Code, Command, ErrorReply, Reply, Text};
+use vaylix_proto::{Command, ErrorReply, Reply, Text};
 
 use crate::admission::{AuthorizedCommand, AuthorizedRequest};
+use crate::convert::hex;
 use crate::counters::Metric;
 use crate::errors;
 use crate::gateway::Gateway;
@@ -47,6 +48,8 @@ pub struct Watches {
     /// The last check of rights.
     checks: u64,
     is_busy: bool,
+    /// See [`Watches::with_absolute_expiry`].
+    has_absolute_expiry: bool,
 }
 
 struct Watch {
@@ -76,13 +79,20 @@ impl Gateway {
             turn: 0,
             checks: 0,
             is_busy: false,
+            has_absolute_expiry: false,
         }
+    }
+
+    /// The token after which a watch has every change of the state at this revision; empty while the cluster has no
+    /// revisions.
+    #[must_use]
+    pub fn watch_token(&self, revision: u64) -> String {
+        if revision == 0 { String::new() } else { format!("{}-{revision}", self.token_prefix()) }
     }
 
     /// The first part of the tokens of this cluster.
     fn token_prefix(&self) -> Text {
-        let [head @ .., _, _, _, _, _, _, _, _] = self.0.node.identity().cluster.to_bytes();
-        Text::from(format!("{:016x}", u64::from_be_bytes(head)))
+        hex(&self.0.node.identity().cluster.to_bytes()[..8]).into()
     }
 
     /// The revision after which a watch resumes. Waits until this node has reached it.
@@ -106,6 +116,13 @@ impl Gateway {
 }
 
 impl Watches {
+    /// Makes `expires_in_ms` of keys count from 1970 instead of from now. The time that is left does not tell when a key
+    /// expires: it is 0 for every time in the past.
+    pub(crate) fn with_absolute_expiry(mut self) -> Self {
+        self.has_absolute_expiry = true;
+        self
+    }
+
     /// Executes `WATCH` or `UNWATCH`. The frames of the new watch come after the answer.
     pub fn execute(&mut self, admitted: AuthorizedRequest) -> BoxFuture<'_, AuditedResponse> {
         Box::pin(async move {
@@ -136,10 +153,7 @@ impl Watches {
             return Err(errors::without_watches());
         }
         if self.gateway.revision() == 0 {
-            return Err(ErrorReply::new(
-                Code::FeatureNotActive,
-                "the cluster has no revisions yet: run `vaylixctl upgrade finalize`",
-            ));
+            return Err(errors::without_revisions());
         }
         if let Some(obstacle) = self.gateway.0.watches.obstacle() {
             return Err(obstacle);
@@ -157,7 +171,8 @@ impl Watches {
         let (slot_id, slot) = hub.add(&pattern, &self.signal);
         let history = self.gateway.0.reader.history();
         history.suspend(false);
-        let follower = Follower::new(pattern, options, slot, self.gateway.token_prefix(), after, history);
+        let (cluster, is_absolute) = (self.gateway.token_prefix(), self.has_absolute_expiry);
+        let follower = Follower::new(pattern, options, is_absolute, slot, cluster, after, history);
         self.each.push(Watch { id, slot: slot_id, authorized, follower, terminations, changes: 0 });
         self.info.set_watches(self.each.len());
         self.signal.set();

@@ -18,12 +18,14 @@
 //! | `service` | the handlers: plain functions on typed messages |
 //! | `api` | the one table of operations, from which the gRPC services, the JSON routes and the OpenAPI document come |
 //! | `console` | the web console |
+//! | `stream` | streams of responses |
 //! | `events` | event streams over HTTP |
 //! | `metrics_history` | recent metrics and changes of the leader |
 //! | `settings` | the settings that the server was started with |
 //! | `health` | `grpc.health.v1` |
 //! | `probes` | `/livez`, `/readyz` and the others |
 //! | `metrics` | `/metrics` |
+//! | `query` | the parameters of URLs |
 //! | `pagination` | pages of lists, and their tokens |
 //! | `openapi` | the description of the JSON API |
 //! | `limits` | the limits for sizes, numbers and times |
@@ -51,8 +53,10 @@ mod pagination;
 mod pending_bodies;
 mod per_ip_limit;
 mod probes;
+mod query;
 mod service;
 mod settings;
+mod stream;
 mod write_timeout;
 
 pub use lifecycle::{Lifecycle, StartupProgress};

@@ -6,15 +6,14 @@
 use std::collections::HashMap;
 use std::num::NonZeroU64;
 use std::ops::Bound;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Weak};
 
 use vaylix_engine::glob::Pattern;
 use vaylix_engine::state::{Entry, Event, History, StateView};
 use vaylix_proto::watch::{Cause, Change, Push, PushFrame, ResyncReason, WatchOptions, WatchedKey};
 use vaylix_proto::{ErrorReply, Text};
 
-use super::hub::{Signal, Slot, TransferPermit};
+use super::hub::{Signal, Slot, TRANSFER_TIME_MAX, TransferPermit};
 use crate::errors;
 use crate::gateway::Gateway;
 
@@ -25,9 +24,6 @@ const FRAME_BYTES: usize = 64 * 1024;
 const EVENTS_AT_ONCE: usize = 256;
 const EVENTS_PER_TURN: usize = 4096;
 const KEYS_PER_TURN: usize = 2048;
-
-/// How long a client may take to read the state. Writes copy what a held view shares.
-const TRANSFER_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// What a watch does next.
 pub(super) enum Next {
@@ -42,6 +38,7 @@ pub(super) enum Next {
 pub(super) struct Follower {
     pattern: Text,
     options: WatchOptions,
+    has_absolute_expiry: bool,
     slot: Arc<Slot>,
     /// The first part of its tokens: the cluster.
     cluster: Text,
@@ -72,12 +69,12 @@ enum Stage {
 
 /// The state on its way to the client.
 struct Transfer {
-    view: StateView,
+    /// The hub frees it when the time to read it is over.
+    view: Weak<StateView>,
     /// The last key that was looked at.
     after: Option<Text>,
     /// The number of the first event after the state.
     position: u64,
-    begun: Instant,
     _permit: TransferPermit,
 }
 
@@ -86,6 +83,7 @@ impl Follower {
     pub(super) fn new(
         pattern: Text,
         options: WatchOptions,
+        has_absolute_expiry: bool,
         slot: Arc<Slot>,
         cluster: Text,
         after: Option<Result<u64, ResyncReason>>,
@@ -101,7 +99,17 @@ impl Follower {
             Some(Ok(position)) => Stage::Following { position, is_behind: true, is_within_revision: false },
             Some(Err(reason)) => Stage::Lost(reason),
         };
-        Self { pattern, options, slot, cluster, stage, needs_token, has_spoken: false, progress: 0 }
+        Self {
+            pattern,
+            options,
+            has_absolute_expiry,
+            slot,
+            cluster,
+            stage,
+            needs_token,
+            has_spoken: false,
+            progress: 0,
+        }
     }
 
     /// The next frame, for a client that accepts frames of `frame_len_max` bytes.
@@ -138,13 +146,18 @@ impl Follower {
         Text::from(format!("{}-{revision}", self.cluster))
     }
 
+    /// The time from which `expires_in_ms` counts.
+    fn expiry_origin_ms(&self, gateway: &Gateway) -> u64 {
+        if self.has_absolute_expiry { 0 } else { gateway.0.node.local().now_ms }
+    }
+
     fn begin_transfer(&mut self, gateway: &Gateway, signal: &Arc<Signal>) -> Next {
         let Some(permit) = gateway.0.watches.begin_transfer(gateway, signal) else { return Next::Wait };
         let reader = &gateway.0.reader;
         // A batch is being applied.
         let Some(view) = reader.try_root() else { return Next::Again };
         if let Ok(position) = reader.history().position_after(view.revision()) {
-            let transfer = Transfer { view, after: None, position, begun: Instant::now(), _permit: permit };
+            let transfer = Transfer { view: permit.hold(view), after: None, position, _permit: permit };
             self.stage = Stage::Transfer(Box::new(transfer));
         }
         Next::Again
@@ -152,27 +165,27 @@ impl Follower {
 
     /// A page of the state, or its end.
     fn transfer(&mut self, gateway: &Gateway, frame_len_max: usize) -> Result<Next, ErrorReply> {
+        let origin_ms = self.expiry_origin_ms(gateway);
         let Stage::Transfer(transfer) = &mut self.stage else { return Ok(Next::Again) };
-        if transfer.begun.elapsed() > TRANSFER_TIME_MAX {
+        let Some(view) = transfer.view.upgrade() else {
             return Err(errors::quota_exceeded(format_args!(
                 "a watch has {} seconds to read the state; watch fewer keys",
                 TRANSFER_TIME_MAX.as_secs()
             )));
-        }
+        };
         let pattern = Pattern::new(&self.pattern);
         let prefix = pattern.literal_prefix();
-        let now_ms = gateway.0.node.local().now_ms;
         let from = transfer.after.as_deref().map_or(Bound::Included(prefix), Bound::Excluded);
         let (mut keys, mut bytes) = (Vec::new(), PushFrame::OVERHEAD_BYTES);
         let (mut looked_at, mut last, mut is_end) = (0, None, true);
-        for entry in transfer.view.iter_from(from).take_while(|entry| entry.key().starts_with(prefix)) {
+        for entry in view.iter_from(from).take_while(|entry| entry.key().starts_with(prefix)) {
             if looked_at == KEYS_PER_TURN || bytes > FRAME_BYTES {
                 is_end = false;
                 break;
             }
             if pattern.matches(entry.key()) {
-                let (created, modified) = transfer.view.revisions_of(entry);
-                let key = watched(entry, created, modified, self.options, now_ms);
+                let (created, modified) = view.revisions_of(entry);
+                let key = watched(entry, created, modified, self.options, origin_ms);
                 let len = key.encoded_len();
                 if len + PushFrame::OVERHEAD_BYTES > frame_len_max {
                     return Err(errors::answer_too_large(frame_len_max));
@@ -196,7 +209,7 @@ impl Follower {
             transfer.after = last;
             return Ok(Next::Send(Push::State(keys), 0));
         }
-        let (revision, position) = (transfer.view.revision(), transfer.position);
+        let (revision, position) = (view.revision(), transfer.position);
         self.stage = Stage::Following { position, is_behind: true, is_within_revision: false };
         Ok(Next::Send(Push::Synced { token: self.token(revision) }, revision))
     }
@@ -238,8 +251,8 @@ impl Follower {
             }
             return Ok(Ok(if batch.is_end { Next::Wait } else { Next::Again }));
         }
-        let now_ms = gateway.0.node.local().now_ms;
-        let change = |event: &Event| self.options.change(event, now_ms);
+        let origin_ms = self.expiry_origin_ms(gateway);
+        let change = |event: &Event| change(self.options, event, origin_ms);
         let changes: Vec<Change> = batch.events.iter().map(change).collect();
         let len = changes.iter().map(Change::encoded_len).sum::<usize>() + PushFrame::OVERHEAD_BYTES;
         if len > frame_len_max {
@@ -295,7 +308,7 @@ impl Batch {
                 if !pattern.matches(event.key()) {
                     return true;
                 }
-                let len = options.change_len(event);
+                let len = change_len(options, event);
                 is_full = !events.is_empty() && bytes + len > bytes_max;
                 if !is_full {
                     bytes += len;
@@ -307,7 +320,7 @@ impl Batch {
             looked_at += EVENTS_AT_ONCE;
             if is_full && options.latest {
                 events = merged(&events);
-                bytes = events.iter().map(|event| options.change_len(event)).sum();
+                bytes = events.iter().map(|event| change_len(options, event)).sum();
                 is_full = bytes > bytes_max / 2;
             }
             let is_complete = events.last().is_none_or(|last| last.revision <= stretch.complete);
@@ -360,45 +373,38 @@ fn merged(events: &[Event]) -> Vec<Event> {
     events.iter().enumerate().filter_map(merge).collect()
 }
 
-fn watched(entry: &Entry, created: u64, modified: u64, options: WatchOptions, now_ms: u64) -> WatchedKey {
+fn watched(entry: &Entry, created: u64, modified: u64, options: WatchOptions, origin_ms: u64) -> WatchedKey {
     WatchedKey {
         key: Text::from(entry.key()),
         value: (!options.keys_only).then(|| entry.value_shared()),
         version: entry.version(),
         created,
         modified,
-        expires_in_ms: entry.expires_at_ms().map(|at| at.saturating_sub(now_ms)),
+        expires_in_ms: entry.expires_at_ms().map(|at| at.saturating_sub(origin_ms)),
         lease: entry.lease().map(NonZeroU64::get),
     }
 }
 
 /// What the client wants to know of a change.
-trait Selection {
-    fn change(&self, event: &Event, now_ms: u64) -> Change;
-    /// The bytes that the change takes in a frame, at most.
-    fn change_len(&self, event: &Event) -> usize;
+fn change(options: WatchOptions, event: &Event, origin_ms: u64) -> Change {
+    let entry = event.current.as_ref();
+    let previous = event.previous.as_ref().filter(|_| options.previous);
+    Change {
+        revision: event.revision,
+        cause: event.cause,
+        key: Text::from(event.key()),
+        entry: entry.map(|entry| watched(entry, event.created(), event.revision, options, origin_ms)),
+        previous: previous.map(Entry::value_shared),
+    }
 }
 
-impl Selection for WatchOptions {
-    fn change(&self, event: &Event, now_ms: u64) -> Change {
-        let entry = event.current.as_ref();
-        let previous = event.previous.as_ref().filter(|_| self.previous);
-        Change {
-            revision: event.revision,
-            cause: event.cause,
-            key: Text::from(event.key()),
-            entry: entry.map(|entry| watched(entry, event.created(), event.revision, *self, now_ms)),
-            previous: previous.map(Entry::value_shared),
-        }
-    }
-
-    fn change_len(&self, event: &Event) -> usize {
-        let value = |entry: &Option<Entry>, is_wanted: bool| {
-            entry.as_ref().filter(|_| is_wanted).map_or(0, |entry| entry.value().len())
-        };
-        2 * event.key().len()
-            + value(&event.current, !self.keys_only)
-            + value(&event.previous, self.previous)
-            + 73
-    }
+/// The bytes that the change takes in a frame, at most.
+fn change_len(options: WatchOptions, event: &Event) -> usize {
+    let value = |entry: &Option<Entry>, is_wanted: bool| {
+        entry.as_ref().filter(|_| is_wanted).map_or(0, |entry| entry.value().len())
+    };
+    2 * event.key().len()
+        + value(&event.current, !options.keys_only)
+        + value(&event.previous, options.previous)
+        + 73
 }

@@ -3,18 +3,17 @@
 //! The node that the client asks authenticates it, and the leader does everything else. A leader of an earlier release
 //! executes nothing for others; then the client gets the leader's address, as with that release.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
 use uuid::Uuid;
-use vaylix_access::{BoxFuture, ForwardHandler, ForwardTarget, ForwardedLogin, Gateway};
+use vaylix_access::{BoxFuture, ForwardTarget, ForwardedLogin, Gateway};
 use vaylix_proto::Code;
 
 use super::operation::{EncodedRequest, Mark, Operation};
 use super::table;
 use crate::auth::RequestAuth;
-use crate::error::{ApiError, ForwardedError, Result};
+use crate::error::{ApiError, Result};
 use crate::lifecycle::Lifecycle;
 
 /// MessagePack, struct as map.
@@ -31,7 +30,7 @@ struct ForwardedRequest {
 #[derive(Serialize, Deserialize)]
 enum ForwardedResponse {
     Done(#[serde(with = "serde_bytes")] Vec<u8>),
-    Failed(ForwardedError),
+    Failed(ApiError),
 }
 
 /// An operation of an authenticated client, on its way to the leader.
@@ -53,7 +52,7 @@ pub(super) fn prepare<'a>(
             return Ok(None);
         };
         let Some(leader) = gateway.forward_target().await else { return Ok(None) };
-        let login = auth.identify().await?.forwarded_login()?;
+        let login = gateway.forwarded_login(auth.identify().await?.client())?;
         // Without a login, this node refuses.
         Ok(login.map(|login| Forwarding { gateway, leader, login, request_id: auth.request_id, operation }))
     })
@@ -70,33 +69,25 @@ impl Forwarding {
                 gateway.forward(&leader, encode(&request), operation.forwarding_time_max()).await?;
             match rmp_serde::from_slice(&response) {
                 Ok(ForwardedResponse::Done(message)) => Ok(message.into()),
-                Ok(ForwardedResponse::Failed(error)) => Err(error.into()),
+                Ok(ForwardedResponse::Failed(error)) => Err(error),
                 Err(error) => Err(malformed(&error)),
             }
         })
     }
 }
 
-/// Executes what other nodes forward to this one.
-pub(crate) fn handler(lifecycle: &Lifecycle) -> ForwardHandler {
-    // The node keeps this handler, and must not be kept by it.
-    let lifecycle = lifecycle.downgrade();
-    Arc::new(move |request| {
-        let lifecycle = lifecycle.upgrade();
-        Box::pin(async move {
-            let outcome = match lifecycle {
-                Some(lifecycle) => execute(lifecycle, &request).await,
-                None => Err(ApiError::stopping()),
-            };
-            encode(&match outcome {
-                Ok(message) => ForwardedResponse::Done(message.into()),
-                Err(error) => ForwardedResponse::Failed(error.into()),
-            })
+/// Executes what another node has forwarded to this one. There is no `lifecycle` when the server has ended.
+pub(crate) fn answer(lifecycle: Option<Lifecycle>, request: Bytes) -> BoxFuture<'static, Bytes> {
+    Box::pin(async move {
+        encode(&match execute(lifecycle, &request).await {
+            Ok(message) => ForwardedResponse::Done(message.into()),
+            Err(error) => ForwardedResponse::Failed(error),
         })
     })
 }
 
-async fn execute(lifecycle: Lifecycle, request: &[u8]) -> Result<Bytes> {
+async fn execute(lifecycle: Option<Lifecycle>, request: &[u8]) -> Result<Bytes> {
+    let lifecycle = lifecycle.ok_or_else(ApiError::stopping)?;
     let request: ForwardedRequest = rmp_serde::from_slice(request).map_err(|error| malformed(&error))?;
     let ForwardedRequest { login, request_id, method, message } = request;
     let is_wanted = |operation: &&Operation| operation.is(Mark::Leader) && operation.grpc_path == method;
@@ -104,10 +95,7 @@ async fn execute(lifecycle: Lifecycle, request: &[u8]) -> Result<Bytes> {
     let request_id = Uuid::parse_str(&request_id).unwrap_or_default();
     let auth = RequestAuth::forwarded(lifecycle, login, request_id);
     let response = (operation.run)(operation, auth, EncodedRequest::Protobuf(message.into()));
-    match tokio::time::timeout(operation.time_max(), response).await {
-        Ok(response) => response,
-        Err(_elapsed) => Err(ApiError::deadline_exceeded(true)),
-    }
+    timeout(operation.time_max(), response).await.map_err(|_elapsed| ApiError::deadline_exceeded(true))?
 }
 
 fn encode(message: &impl Serialize) -> Bytes {

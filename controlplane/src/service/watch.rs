@@ -2,25 +2,18 @@
 
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
-use tokio_stream::wrappers::ReceiverStream;
-use tokio_stream::{Stream, StreamExt as _};
-use tonic::Status;
-use vaylix_access::{Gateway, Watches};
+use vaylix_access::{Caller, Watches};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::watch::{Cause, Causes, Change, Push, PushFrame, WatchOptions, WatchedKey};
 use vaylix_proto::{Command, Text};
 
 use super::keys::text_of;
-use crate::auth::{Caller, RequestAuth};
+use crate::auth::{RequestAuth, header};
 use crate::error::{ApiError, Result};
-use crate::lifecycle::Lifecycle;
 use crate::limits::{
     EVENT_STALL_MAX, LOGIN_CHECK_INTERVAL, WATCH_MESSAGE_BYTES_MAX, WATCH_MESSAGES_BUFFERED_MAX,
 };
-use crate::metrics_history::now_ms;
-
-/// The first part of a token has this many digits of the cluster's id.
-const CLUSTER_DIGITS: usize = 16;
+use crate::stream::Messages;
 
 /// One watch.
 pub(crate) struct KeyWatch {
@@ -46,23 +39,19 @@ impl KeyWatch {
             tokio::select! {
                 frame = self.watches.next_frame(WATCH_MESSAGE_BYTES_MAX) => break frame,
                 // The gateway ends a watch with the right to it. It does not know by which token the client has logged in.
-                () = sleep(LOGIN_CHECK_INTERVAL) => self.caller.check_token()?,
+                () = sleep(LOGIN_CHECK_INTERVAL) => self.caller.check_login()?,
             }
         };
-        self.caller.check_token()?;
-        Ok(message(self.caller.header(), revision, content?))
+        self.caller.check_login()?;
+        Ok(message(header(&self.caller), revision, content?))
     }
 }
 
 /// The messages of a watch, as long as it has one of the permits for event streams. An error ends them.
-pub(crate) async fn messages(
-    lifecycle: &Lifecycle,
-    auth: &RequestAuth,
-    request: WatchRequest,
-) -> Result<mpsc::Receiver<Result<WatchResponse>>> {
-    let mut watch = KeyWatch::begin(auth, request).await?;
-    let permit = lifecycle.metrics_history().acquire_stream()?;
-    let mut changes = lifecycle.changes();
+pub(crate) async fn messages(auth: RequestAuth, request: WatchRequest) -> Result<Messages<WatchResponse>> {
+    let mut watch = KeyWatch::begin(&auth, request).await?;
+    let permit = auth.lifecycle.metrics_history().acquire_stream()?;
+    let mut changes = auth.lifecycle.changes();
     let (sender, receiver) = mpsc::channel(WATCH_MESSAGES_BUFFERED_MAX);
     tokio::spawn(async move {
         let _permit = permit;
@@ -79,25 +68,7 @@ pub(crate) async fn messages(
             }
         }
     });
-    Ok(receiver)
-}
-
-/// The same for gRPC.
-pub(crate) async fn stream(
-    lifecycle: &Lifecycle,
-    auth: RequestAuth,
-    request: WatchRequest,
-) -> Result<impl Stream<Item = Result<WatchResponse, Status>> + Send + use<>> {
-    let messages = ReceiverStream::new(messages(lifecycle, &auth, request).await?);
-    Ok(messages.map(|message| message.map_err(Status::from)))
-}
-
-/// The token after which a watch has every change of the state at this revision; empty while the cluster has no revisions.
-pub(crate) fn token_at(gateway: &Gateway, revision: u64) -> String {
-    match gateway.node_health().cluster_id.get(..CLUSTER_DIGITS) {
-        Some(cluster) if revision > 0 => format!("{cluster}-{revision}"),
-        _ => String::new(),
-    }
+    Ok(receiver.into())
 }
 
 fn command(request: WatchRequest) -> Result<Command> {
@@ -118,19 +89,17 @@ fn command(request: WatchRequest) -> Result<Command> {
 }
 
 fn message(header: Option<ResponseHeader>, revision: u64, push: Push) -> WatchResponse {
-    let now_ms = now_ms();
     let of_kind =
         |kind: &str| WatchResponse { header, kind: kind.to_owned(), revision, ..Default::default() };
     match push {
-        Push::State(keys) => WatchResponse {
-            keys: keys.into_iter().map(|key| entry(key, now_ms)).collect(),
-            ..of_kind("state")
-        },
+        Push::State(keys) => {
+            WatchResponse { keys: keys.into_iter().map(entry).collect(), ..of_kind("state") }
+        }
         Push::Synced { token } => WatchResponse { token: token.into(), ..of_kind("synced") },
         Push::Changes { token, continued, changes } => WatchResponse {
             token: token.into(),
             continued,
-            changes: changes.into_iter().map(|one| change(one, now_ms)).collect(),
+            changes: changes.into_iter().map(change).collect(),
             ..of_kind("changes")
         },
         Push::Progress { token } => WatchResponse { token: token.into(), ..of_kind("progress") },
@@ -138,27 +107,28 @@ fn message(header: Option<ResponseHeader>, revision: u64, push: Push) -> WatchRe
     }
 }
 
-fn entry(key: WatchedKey, now_ms: u64) -> KeyEntry {
+fn entry(key: WatchedKey) -> KeyEntry {
     let value = key.value.unwrap_or_default();
     KeyEntry {
         key: key.key.into(),
         text: text_of(&value),
         value: value.into(),
         version: key.version,
-        expires_at_ms: key.expires_in_ms.map_or(0, |left_ms| now_ms.saturating_add(left_ms)),
+        // In watches of the control plane it counts from 1970.
+        expires_at_ms: key.expires_in_ms.unwrap_or(0),
         created_revision: key.created,
         modified_revision: key.modified,
         lease: key.lease.unwrap_or(0),
     }
 }
 
-fn change(change: Change, now_ms: u64) -> KeyChange {
+fn change(change: Change) -> KeyChange {
     let Change { revision, cause, key, entry: after, previous } = change;
     KeyChange {
         revision,
         cause: cause.name().to_owned(),
         key: key.into(),
-        entry: after.map(|key| entry(key, now_ms)),
+        entry: after.map(entry),
         previous_text: previous.as_deref().and_then(text_of),
         previous_value: previous.map(Into::into),
     }
