@@ -6,8 +6,7 @@
 use std::sync::atomic::Ordering;
 
 use vaylix_consensus::{BoxFuture, RotationError};
-use vaylix_proto::table::{Needs, Rules};
-use vaylix_proto::{ErrorReply, Opcode, OperationKind, Permission, Text};
+use vaylix_proto::{ErrorReply, OperationKind, Text};
 
 use crate::audit::{self, AuditCursor, AuditEvent, AuditPage};
 use crate::audit_details::AuditDetails;
@@ -15,13 +14,11 @@ use crate::caller::{Call, Caller};
 use crate::cluster::membership_error;
 use crate::errors;
 use crate::gateway::Gateway;
-use crate::request::AuditOperation;
 use crate::session::SessionChoice;
 
 /// What authorization and the audit log have to know of an operation.
 pub(crate) struct Operation {
-    pub(crate) audited_as: AuditOperation,
-    pub(crate) rules: Rules,
+    pub(crate) kind: OperationKind,
     /// None for operations that only read.
     pub(crate) details: Option<AuditDetails>,
     /// The keys that it reads; none for every key.
@@ -32,15 +29,7 @@ pub(crate) struct Operation {
 
 impl Operation {
     pub(crate) fn new(kind: OperationKind) -> Self {
-        let audited_as = AuditOperation::Admin(kind);
-        Self { audited_as, rules: kind.rules(), details: None, pattern: None, sessions: None }
-    }
-
-    /// A command about leases, for an administrator, who needs neither a right on the key nor the lease.
-    pub(crate) fn on_any_lease(opcode: Opcode) -> Self {
-        let audited_as = AuditOperation::Command(opcode);
-        let rules = Rules { needs: Needs::Everywhere(Permission::Admin), ..opcode.rules() };
-        Self { audited_as, rules, details: None, pattern: None, sessions: None }
+        Self { kind, details: None, pattern: None, sessions: None }
     }
 
     /// Sets its audit event.

@@ -21,7 +21,7 @@ use crate::grant::EVERYWHERE;
 use crate::identity::Identity;
 use crate::policy::Policy;
 use crate::record::{self, MAINTENANCE_KEY};
-use crate::request::{AuditOperation, ClientContext, RequestContext};
+use crate::request::{ClientContext, RequestContext};
 use crate::session::SessionChoice;
 use crate::size_limits;
 
@@ -213,7 +213,7 @@ impl Gateway {
             self.counters().increment(Metric::LoginsFailed);
             return Err(errors::login_required());
         };
-        let rules = operation.rules;
+        let rules = operation.kind.rules();
         if policy.in_maintenance() && !rules.in_maintenance {
             return Err(errors::in_maintenance());
         }
@@ -232,9 +232,7 @@ impl Gateway {
             return Err(errors::denied());
         }
         // A backup is uploaded to be restored.
-        if operation.audited_as == AuditOperation::Admin(OperationKind::WriteBackup)
-            && self.0.memory.is_full()
-        {
+        if operation.kind == OperationKind::WriteBackup && self.0.memory.is_full() {
             return Err(errors::memory_full());
         }
         Ok(())

@@ -197,7 +197,8 @@ impl Caller {
         &mut self,
         operation: &Operation,
     ) -> Result<RequestContext, CallError> {
-        let context = self.client.reserve(self.request_id, operation.audited_as, operation.details.clone());
+        let audited_as = AuditOperation::Admin(operation.kind);
+        let context = self.client.reserve(self.request_id, audited_as, operation.details.clone());
         let context = context.await?.within(self.span.clone());
         match self.gateway.check_operation(&mut self.client, operation) {
             Ok(()) => Ok(context),

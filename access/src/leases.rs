@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use vaylix_consensus::{Payload, ProposeError};
 use vaylix_engine::state::{Entry, StateView};
-use vaylix_proto::{Command, ErrorReply, NamedValue, Opcode, Reply, Text};
+use vaylix_proto::{Command, ErrorReply, NamedValue, OperationKind, Reply, Text};
 
 use crate::admin_operation::Operation;
 use crate::caller::{Call, CallError, Caller};
@@ -64,14 +64,12 @@ pub enum BrokenLock {
 impl Caller {
     /// The keys with a lease, by key.
     pub fn locks(&mut self) -> Call<'_, Vec<LockView>> {
-        self.operate(Operation::on_any_lease(Opcode::ShowLocks), |gateway| {
-            gateway.read_leases(Gateway::locks)
-        })
+        self.operate(Operation::new(OperationKind::ListLocks), |gateway| gateway.read_leases(Gateway::locks))
     }
 
     /// The leases, by id.
     pub fn leases(&mut self) -> Call<'_, Vec<LeaseView>> {
-        self.operate(Operation::on_any_lease(Opcode::ShowLeases), |gateway| {
+        self.operate(Operation::new(OperationKind::ListLeases), |gateway| {
             gateway.read_leases(Gateway::leases)
         })
     }
@@ -80,7 +78,7 @@ impl Caller {
     /// that one.
     pub fn break_lock(&mut self, key: Text, token: Option<u64>, is_dry_run: bool) -> Call<'_, BrokenLock> {
         Box::pin(async move {
-            let operation = Operation::on_any_lease(Opcode::Unlock).event("lock_break", &[("key", &key)]);
+            let operation = Operation::new(OperationKind::BreakLock).event("lock_break", &[("key", &key)]);
             if is_dry_run {
                 self.validate(operation).await?;
                 return Ok(match self.locks().await?.into_iter().find(|lock| lock.key == key) {
@@ -101,7 +99,7 @@ impl Caller {
     pub fn end_lease(&mut self, lease: u64, is_dry_run: bool) -> Call<'_, Option<LeaseView>> {
         Box::pin(async move {
             let id = lease.to_string();
-            let operation = Operation::on_any_lease(Opcode::DropLease).event("lease_end", &[("lease", &id)]);
+            let operation = Operation::new(OperationKind::EndLease).event("lease_end", &[("lease", &id)]);
             if is_dry_run {
                 self.validate(operation).await?;
                 return Ok(self.leases().await?.into_iter().find(|found| found.id == lease));

@@ -75,7 +75,6 @@ mod settings;
 mod show;
 mod size_limits;
 mod status;
-mod stepwise;
 mod tls;
 mod token;
 mod watch;
@@ -105,7 +104,6 @@ pub use secret::Secret;
 pub use server_info::ServerInfo;
 pub use session::{SessionChoice, SessionView};
 pub use settings::{Administrator, Authentication, Limits, Settings};
-pub use stepwise::{AdminOperation, Outcome};
 pub use tls::Certificate;
 pub use token::{RENEWALS_TIME_MAX, TOKEN_LIFE, Token};
 pub use vaylix_consensus::{

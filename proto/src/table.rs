@@ -780,4 +780,9 @@ operations! {
     ShowSettings "SHOW_SETTINGS" shows(Everywhere(Permission::Admin));
     ListSessions "LIST_SESSIONS" shows(Everywhere(Permission::UserAdmin));
     EndSessions "END_SESSIONS" acts(Permission::UserAdmin).in_maintenance();
+    // The commands of these names are for holders. An administrator needs neither a right on the key nor the lease.
+    BreakLock "UNLOCK" writes(Everywhere(Permission::Admin)).in_maintenance().audited();
+    EndLease "DROP_LEASE" writes(Everywhere(Permission::Admin)).in_maintenance().audited();
+    ListLocks "SHOW_LOCKS" Opcode::ShowLocks.rules();
+    ListLeases "SHOW_LEASES" Opcode::ShowLeases.rules();
 }

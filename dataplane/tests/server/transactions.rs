@@ -1,10 +1,9 @@
 //! MULTI, EXEC, DISCARD over a connection.
 
-use std::ops::ControlFlow;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use vaylix_access::{AdminOperation, Limits, Metric, Outcome, Rate, SessionChoice};
+use vaylix_access::{Caller, Limits, Metric, Rate, SessionChoice};
 use vaylix_client::protocol::{Connection, Transaction};
 use vaylix_proto::request::Metadata;
 use vaylix_proto::response::Shape;
@@ -245,15 +244,9 @@ async fn a_transaction_that_lost_its_login_is_not_executed_in_part() {
 async fn end_sessions_of_root(server: &Server) {
     let gateway = &server.gateway;
     let certificate = ("root", "a fingerprint");
-    let mut admin =
-        gateway.client_from_certificate(0, server.address, id(1), certificate, false).await.unwrap();
-    let operation = AdminOperation::EndSessions { who: SessionChoice::User("root".to_owned()) };
-    let ControlFlow::Continue(context) = admin.operation_context(id(2), &operation, Instant::now()).await
-    else {
-        panic!("the audit log can be written")
-    };
-    let admitted = gateway.admit_operation(&mut admin, operation, context).unwrap();
-    assert!(matches!(gateway.execute_operation(admitted).await, Ok(Outcome::Ended(1..))));
+    let admin = gateway.client_from_certificate(0, server.address, id(1), certificate, false).await.unwrap();
+    let mut caller = Caller::new(gateway.clone(), admin, id(2));
+    assert!(matches!(caller.end_sessions(SessionChoice::User("root".to_owned())).await, Ok(1..)));
 }
 
 /// The client library takes the new answer for what it is: the end of the transaction.
