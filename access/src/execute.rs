@@ -11,6 +11,7 @@ use vaylix_consensus::{
 use vaylix_engine::dump::Purpose;
 use vaylix_engine::state::{ApplyError, Exceeded, ReadBudget, StateView};
 use vaylix_proto::permission::Permission;
+use vaylix_proto::table::{Class, Needs, Rules};
 use vaylix_proto::{Code, Command, Dump, ErrorReply, NamedValue, Reply, ScanPage, Text, WriteId};
 
 use crate::admission::{AuthorizedCommand, AuthorizedRequest, ExecutionKind, Queued};
@@ -444,15 +445,12 @@ fn show_key(view: &View, key: &str) -> Reply {
 
 /// Whether the command reads named keys only.
 fn is_point_read(command: &Command) -> bool {
-    matches!(
-        command,
-        Command::Get { .. } | Command::MGet { .. } | Command::Exists { .. } | Command::Ttl { .. }
-    )
+    matches!(command.opcode().rules(), Rules { class: Class::Read, needs: Needs::Keys(_), .. })
 }
 
-/// Whether the command may examine any number of keys.
+/// Whether a read may examine any number of keys.
 fn is_range_read(command: &Command) -> bool {
-    matches!(command, Command::List | Command::Scan { .. } | Command::Count | Command::DbSize)
+    matches!(command.opcode().rules().needs, Needs::Pattern(_) | Needs::Everywhere(_))
 }
 
 /// Answers a read from one state of the keys; none for other commands.

@@ -286,22 +286,9 @@ impl Gateway {
     }
 }
 
-/// Whether the command adds data. A longer time to live does not: locks must be renewed.
+/// Whether the command or one of its steps adds data.
 fn adds_data(command: &Command) -> bool {
-    command.steps().any(adds_data)
-        || matches!(
-            command,
-            Command::Set { .. }
-                | Command::SetIf { .. }
-                | Command::SetLease { .. }
-                | Command::GrantLease { .. }
-                | Command::Lock { .. }
-                | Command::SetNx { .. }
-                | Command::MSet { .. }
-                | Command::Incr { .. }
-                | Command::Decr { .. }
-                | Command::Restore(_)
-        )
+    command.rules().adds_data || command.steps().any(adds_data)
 }
 
 /// Watches the memory of the process. Ends with the gateway.

@@ -159,9 +159,11 @@ impl Change {
     pub(crate) fn frees_space(&self) -> bool {
         match self {
             Self::Proposed(Payload::Command(command) | Payload::Txn { command, .. }, _) => {
-                frees_space(command)
+                command.rules().frees_space
             }
-            Self::Proposed(Payload::Transaction { commands, .. }, _) => commands.iter().all(frees_space),
+            Self::Proposed(Payload::Transaction { commands, .. }, _) => {
+                commands.iter().all(|command| command.rules().frees_space)
+            }
             Self::Proposed(Payload::System { changes, .. }, _) => {
                 changes.iter().all(|change| matches!(change, SystemChange::Delete { .. }))
             }
@@ -228,19 +230,6 @@ pub(crate) fn restore_parts(entries: Vec<RestoreEntry<'static>>) -> Vec<Vec<Rest
         }
     }
     parts
-}
-
-fn frees_space(command: &Command) -> bool {
-    matches!(
-        command,
-        Command::Del { .. }
-            | Command::DelIf { .. }
-            | Command::DelRange { .. }
-            | Command::GetDel { .. }
-            | Command::Unlock { .. }
-            | Command::DropLease { .. }
-            | Command::Clear
-    )
 }
 
 fn restore_bytes(entries: &[RestoreEntry<'_>]) -> usize {

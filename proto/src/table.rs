@@ -174,6 +174,10 @@ pub struct Rules {
     pub is_node_local: bool,
     /// Whether the answer concerns only the node, or files, and so is right even if the node's state has diverged.
     pub is_stateless: bool,
+    /// Whether it is refused above the memory limit. A longer time to live adds no data: locks must be renewed.
+    pub adds_data: bool,
+    /// Whether it only makes the state smaller, so that it may use the last free disk space.
+    pub frees_space: bool,
 }
 
 const READ: Permissions = Permissions::of(&[Permission::Read]);
@@ -194,6 +198,8 @@ const fn reads(needs: Needs) -> Rules {
         is_long: false,
         is_node_local: false,
         is_stateless: false,
+        adds_data: false,
+        frees_space: false,
     }
 }
 
@@ -259,6 +265,12 @@ impl Rules {
     }
     const fn stateless(self) -> Self {
         Self { is_stateless: true, ..self }
+    }
+    const fn adds(self) -> Self {
+        Self { adds_data: true, ..self }
+    }
+    const fn frees(self) -> Self {
+        Self { frees_space: true, ..self }
     }
     const fn leader_only(self) -> Self {
         Self { leader_only: true, ..self }
@@ -381,11 +393,11 @@ commands! {
     Get 0x03 "GET" "get <key>" (C::Get { key }) { key: str16 } reads(Keys(READ))
         => Value;
     Set 0x06 "SET" "set <key> <value> [nx|xx] [if version <version>] [ex <seconds>|px <millis>] [keepttl] [get]"
-        (C::Set { key, value, options }) { key: str16, value: bytes32, options: set_options } writes(Keys(WRITE))
+        (C::Set { key, value, options }) { key: str16, value: bytes32, options: set_options } writes(Keys(WRITE)).adds()
         => Empty;
-    SetNx 0x07 "SETNX" "setnx <key> <value>" (C::SetNx { key, value }) { key: str16, value: bytes32 } writes(Keys(WRITE))
+    SetNx 0x07 "SETNX" "setnx <key> <value>" (C::SetNx { key, value }) { key: str16, value: bytes32 } writes(Keys(WRITE)).adds()
         => Bool;
-    GetDel 0x04 "GETDEL" "getdel <key>" (C::GetDel { key }) { key: str16 } writes(Keys(READ_WRITE))
+    GetDel 0x04 "GETDEL" "getdel <key>" (C::GetDel { key }) { key: str16 } writes(Keys(READ_WRITE)).frees()
         => Value;
     GetEx 0x05 "GETEX" "getex <key> [ex <seconds>|px <millis>|persist]"
         (C::GetEx { key, expiration, persist }) { key: str16, expiration: expiration, persist: bool }
@@ -393,15 +405,15 @@ commands! {
         => Value;
     MGet 0x0A "MGET" "mget <key> [key ...]" (C::MGet { keys }) { keys: keys } reads(Keys(READ))
         => Strings;
-    MSet 0x0B "MSET" "mset <key> <value> [key value ...]" (C::MSet { pairs }) { pairs: pairs } writes(Keys(WRITE))
+    MSet 0x0B "MSET" "mset <key> <value> [key value ...]" (C::MSet { pairs }) { pairs: pairs } writes(Keys(WRITE)).adds()
         => Empty;
-    Del 0x08 "DEL" "del <key> [key ...]" (C::Del { keys }) { keys: keys } writes(Keys(WRITE))
+    Del 0x08 "DEL" "del <key> [key ...]" (C::Del { keys }) { keys: keys } writes(Keys(WRITE)).frees()
         => Count;
     Exists 0x09 "EXISTS" "exists <key>" (C::Exists { key }) { key: str16 } reads(Keys(READ))
         => Bool;
-    Incr 0x0C "INCR" "incr <key>" (C::Incr { key }) { key: str16 } writes(Keys(WRITE))
+    Incr 0x0C "INCR" "incr <key>" (C::Incr { key }) { key: str16 } writes(Keys(WRITE)).adds()
         => Integer;
-    Decr 0x0D "DECR" "decr <key>" (C::Decr { key }) { key: str16 } writes(Keys(WRITE))
+    Decr 0x0D "DECR" "decr <key>" (C::Decr { key }) { key: str16 } writes(Keys(WRITE)).adds()
         => Integer;
     Expire 0x0E "EXPIRE" "expire <key> <seconds>" (C::Expire { key, seconds }) { key: str16, seconds: u64 }
         writes(Keys(WRITE))
@@ -434,7 +446,7 @@ commands! {
 
     List 0x17 "LIST" "list" (C::List) {} reads(Everywhere(Permission::Read)).long()
         => Entries;
-    Clear 0x18 "CLEAR" "clear" (C::Clear) {} writes(Everywhere(Permission::Clear)).audited().long()
+    Clear 0x18 "CLEAR" "clear" (C::Clear) {} writes(Everywhere(Permission::Clear)).audited().long().frees()
         => Empty;
 
     Save 0x1A "SAVE" "save" (C::Save) {} acts(Permission::Snapshot).leader_only().unaudited().long()
@@ -455,10 +467,10 @@ commands! {
         shows(Everywhere(Permission::Backup)).long().stateless().node_local()
         => Entries;
     Restore 0x20 "RESTORE" "restore <logical-dump-json>" (C::Restore(Dump::Inline(document))) { document: str32 }
-        changes(Permission::Restore).long()
+        changes(Permission::Restore).long().adds()
         => Count;
     RestoreFrom 0x2D "RESTORE_FROM" "restore from <path>" (C::Restore(Dump::File(path))) { path: str16 }
-        changes(Permission::Restore).long().node_local()
+        changes(Permission::Restore).long().node_local().adds()
         => Count;
     RestoreCheck 0x2E "RESTORE_CHECK" "restore check <logical-dump-json>"
         (C::RestoreCheck(Dump::Inline(document))) { document: str32 }
@@ -556,10 +568,10 @@ commands! {
     // Only on connections with the capability `REVISIONS`.
     SetIf 0x80 "SETIF" "set <key> <value> if revision <revision> [ex <seconds>|px <millis>] [keepttl] [get]"
         (C::SetIf { key, revision, value, options })
-        { key: str16, revision: u64, value: bytes32, options: set_options } writes(Keys(WRITE))
+        { key: str16, revision: u64, value: bytes32, options: set_options } writes(Keys(WRITE)).adds()
         => Bool;
     DelIf 0x81 "DELIF" "delif <key> revision <revision>" (C::DelIf { key, revision }) { key: str16, revision: u64 }
-        writes(Keys(WRITE))
+        writes(Keys(WRITE)).frees()
         => Bool;
     ShowKey 0x82 "SHOW_KEY" "show key <key>" (C::ShowKey { key }) { key: str16 } reads(Keys(READ)).not_in_transaction()
         => Entries;
@@ -576,7 +588,7 @@ commands! {
         { pattern: str16, output: range_output, after: opt_str16, limit: u32 } reads(Pattern(READ)).not_in_transaction()
         => Strings;
     DelRange 0x86 "DELRANGE" "delrange <pattern> [limit <n>]" (C::DelRange { pattern, limit })
-        { pattern: str16, limit: u32 } writes(Pattern(WRITE)).audited()
+        { pattern: str16, limit: u32 } writes(Pattern(WRITE)).audited().frees()
         => Count;
     Watch 0x87 "WATCH" "watch <pattern> [after <token>] [latest] [previous] [keys] [new] [only <cause>[,<cause>...]]"
         (C::Watch { pattern, after, options })
@@ -588,29 +600,29 @@ commands! {
         => Bool;
 
     GrantLease 0x89 "GRANT_LEASE" "lease <seconds>" (C::GrantLease { ttl_ms }) { ttl_ms: u64 }
-        writes(Login).not_in_transaction()
+        writes(Login).not_in_transaction().adds()
         => Count;
     // It never enters the log, and no lease may end because of maintenance.
     RenewLease 0x8A "RENEW_LEASE" "renew <lease>" (C::RenewLease { lease }) { lease: u64 }
         reads(Login).not_in_transaction().leader_only()
         => Empty;
     DropLease 0x8B "DROP_LEASE" "drop lease <lease>" (C::DropLease { lease }) { lease: u64 }
-        writes(Login).not_in_transaction().in_maintenance()
+        writes(Login).not_in_transaction().in_maintenance().frees()
         => Count;
     ShowLeases 0x8C "SHOW_LEASES" "show leases" (C::ShowLeases) {} shows(Everywhere(Permission::Admin))
         => Entries;
     Lock 0x8D "LOCK" "lock <key> lease <lease> [value <value>]"
         (C::Lock { key, lease, value }) { key: str16, lease: u64, value: bytes32 }
-        writes(Keys(WRITE)).not_in_transaction()
+        writes(Keys(WRITE)).not_in_transaction().adds()
         => Entries;
     Unlock 0x8E "UNLOCK" "unlock <key> lease <lease>" (C::Unlock { key, lease }) { key: str16, lease: u64 }
-        writes(Keys(WRITE)).not_in_transaction().in_maintenance()
+        writes(Keys(WRITE)).not_in_transaction().in_maintenance().frees()
         => Bool;
     ShowLocks 0x8F "SHOW_LOCKS" "show locks" (C::ShowLocks) {} shows(Everywhere(Permission::Admin))
         => Entries;
     SetLease 0x90 "SETLEASE" "set <key> <value> lease <lease> [nx|xx] [get]"
         (C::SetLease { key, lease, value, options })
-        { key: str16, lease: u64, value: bytes32, options: set_options } writes(Keys(WRITE))
+        { key: str16, lease: u64, value: bytes32, options: set_options } writes(Keys(WRITE)).adds()
         => Empty;
 
     -- between nodes --

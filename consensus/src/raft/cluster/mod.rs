@@ -113,7 +113,7 @@ use crate::log_time::LogTime;
 use crate::parts::Parts;
 use crate::queue::Queue;
 use crate::status::{ClusterStatus, MemberStatus, PeerCounts, Phase, Role};
-use crate::transport::{ForwardHandler, NodeIdentity, Peer, PeerCall, PeerTransport, Unreachable};
+use crate::transport::{ForwardHandler, NodeIdentity, Peer, PeerCall, Unreachable};
 
 /// A follower that is more than this many entries behind is reported as catching up.
 const PHASE_LAG_ENTRIES: u64 = 1_000;
