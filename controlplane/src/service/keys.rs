@@ -98,7 +98,7 @@ pub(crate) async fn get(auth: RequestAuth, request: GetKeyRequest) -> Result<Get
         expires_at_ms: found.entry.expires_at_ms().unwrap_or(0),
         created_revision: found.created,
         modified_revision: found.modified,
-        lease: 0,
+        lease: found.entry.lease().map_or(0, u64::from),
     };
     Ok(GetKeyResponse { header: header(&caller), entry: Some(entry) })
 }

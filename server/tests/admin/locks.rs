@@ -56,6 +56,7 @@ fn a_broken_lock_goes_to_the_next_in_the_queue() {
     assert_eq!((&lock["waiting"], number(&lock["waitingCount"])), (&json!([next.to_string()]), 1));
     assert!((1..=TTL_MS).contains(&number(&lock["lease"]["leftMs"])), "{lock}");
     let token = number(&lock["token"]);
+    assert_eq!(number(&call(&server, "GET", "/v1/keys/jobs%2Fnightly", "").1["entry"]["lease"]), first);
 
     // A write can depend on the lock.
     let guarded = |token: u64| {
