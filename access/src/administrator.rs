@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use vaylix_consensus::ProposeError;
+use vaylix_consensus::{Node, ProposeError};
 use vaylix_proto::ErrorReply;
 
 use crate::audit::{Event, SuppressionKind};
@@ -12,10 +12,20 @@ use crate::convert::now_ms;
 use crate::errors;
 use crate::gateway::{Gateway, OpenError};
 use crate::limits::ADMISSIONS_MAX;
+use crate::policy::ADMIN_ROLE;
+use crate::record::{self, USER_PREFIX, User};
 use crate::settings::Administrator;
 
 /// Pause before storing the configured administrator is tried again.
 const BOOTSTRAP_RETRY_EVERY: Duration = Duration::from_millis(500);
+
+/// Whether this user exists and is no administrator. Opening the gateway reports a record that cannot be read.
+#[must_use]
+pub fn is_limited_user(node: &Node, user: &str) -> bool {
+    let key = format!("{USER_PREFIX}{user}");
+    let stored = node.local().reader.system_get(&key).map(|bytes| record::decode::<User>(&key, &bytes));
+    matches!(stored, Some(Ok(user)) if !user.roles.contains(ADMIN_ROLE))
+}
 
 impl Gateway {
     /// Whether the configured credentials were applied since the gateway was opened, rather than found unchanged.

@@ -33,7 +33,7 @@ fixed! {
     /// The node keeps no more tokens.
     too_many_tokens, RateLimitExceeded, "request rate limit exceeded: too many tokens are valid; try again later";
     /// Only the tokens of browsers can be renewed.
-    not_renewable, InvalidArguments, "invalid command-line arguments: this token cannot be renewed; log in again";
+    not_renewable, InvalidArguments, "this token cannot be renewed; log in again";
     /// The feature level of the cluster is too low for watches.
     without_revisions, FeatureNotActive, "the cluster has no revisions yet: run `vaylixctl upgrade finalize`";
     /// User or password is wrong; the response does not say which.
@@ -206,7 +206,7 @@ named! {
     not_on_all, ReplicationAcknowledgementTimeout,
         "replication write acknowledgement timed out for sequence {} in mode all; a majority has it and it is in force";
     /// The membership change is invalid, or not possible now.
-    membership, InvalidArguments, "invalid command-line arguments: {}";
+    membership, InvalidArguments, "{}";
     /// Leadership was not transferred.
     promotion, ReplicationPromotionDenied, "replication promotion denied: {}";
     /// The feature level of the cluster stays as it is.
@@ -230,4 +230,14 @@ pub(crate) fn locked(user: impl Display, left: Duration) -> ErrorReply {
 /// An error of the engine; the message says so.
 pub(crate) fn engine(code: Code, failure: impl Display) -> ErrorReply {
     ErrorReply::new(code, format!("engine failure: {failure}"))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn messages_do_not_mention_a_command_line() {
+        let error = super::membership("no member n4");
+        assert_eq!((&*error.code, &*error.message), ("SRV-030", "no member n4"));
+        assert_eq!(super::not_renewable().message, "this token cannot be renewed; log in again");
+    }
 }

@@ -79,6 +79,7 @@ mod tls;
 mod token;
 mod watch;
 
+pub use administrator::is_limited_user;
 pub use admission::{
     Admission, AuthorizedRequest, DeferredCommand, Login, Queued, SessionState, Transaction,
 };

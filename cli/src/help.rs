@@ -1,6 +1,6 @@
 //! `help` with the name of a command, or with a word that is none.
 
-use vaylix_proto::text::{TextError, USAGES, parse_words};
+use vaylix_proto::text::{TextError, USAGES, parse_words, suggested_command};
 
 use crate::render::Renderer;
 
@@ -19,7 +19,9 @@ pub(crate) fn about(words: &[&str], renderer: Renderer) -> Option<Result<String,
     }
     // A word without a command that may be meant gets the answer that it always got.
     let error = match parse_words(&[(*first).to_owned()]) {
-        Err(error @ TextError::UnknownCommand(_)) if error.to_string().contains(';') => error,
+        Err(TextError::UnknownCommand(word)) if suggested_command(&word).is_some() => {
+            TextError::UnknownCommand(word)
+        }
         _ => TextError::Arity("help"),
     };
     Some(Err(renderer.failure(error.code(), &error.to_string())))

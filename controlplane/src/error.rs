@@ -22,9 +22,6 @@ const DOMAIN: &str = "vaylix";
 /// How clients can authenticate: names and passwords are UTF-8 (RFC 7617).
 const CHALLENGE: &str = "Basic realm=\"vaylix\", charset=\"UTF-8\", Bearer";
 
-/// Prefix of the data plane's message for invalid arguments: its clients have a command line.
-const INVALID_ARGUMENTS_PREFIX: &str = "invalid command-line arguments: ";
-
 /// Longest message, in bytes. It can repeat what the client sent, and gRPC sends it in headers, of which clients accept 8 KiB.
 const MESSAGE_BYTES_MAX: usize = 1024;
 
@@ -61,7 +58,7 @@ pub(crate) struct ApiError {
 
 impl From<ErrorReply> for ApiError {
     fn from(reply: ErrorReply) -> Self {
-        let text = reply.message.strip_prefix(INVALID_ARGUMENTS_PREFIX).unwrap_or(&reply.message);
+        let text = &*reply.message;
         let (kept, rest) = text.split_at(text.floor_char_boundary(MESSAGE_BYTES_MAX));
         let message = if rest.is_empty() { kept.to_owned() } else { format!("{kept}…") };
         Self { code: reply.code.into(), name: reply.name.into(), message, ..Self::default() }
@@ -453,14 +450,6 @@ mod tests {
             let received: ApiError = rmp_serde::from_slice(&bytes).unwrap();
             assert_eq!(format!("{received:?}"), expected);
         }
-    }
-
-    #[test]
-    fn messages_do_not_mention_a_command_line() {
-        let of_data_plane =
-            ErrorReply::new(Code::InvalidArguments, "invalid command-line arguments: no member n4");
-        let error = ApiError::from(of_data_plane);
-        assert_eq!((&*error.code, &*error.message), ("SRV-030", "no member n4"));
     }
 
     #[test]

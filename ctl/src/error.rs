@@ -312,7 +312,7 @@ mod tests {
 
     #[test]
     fn a_request_has_no_command_line() {
-        // The control plane has left it out, in every release.
+        // No release of the control plane mentions one.
         let message = "[SRV-030] Invalid Arguments: n9 does not answer";
         let status = refused(Code::InvalidArgument, "SRV-030", message, &[]);
         let ErrorKind::Refused(refusal) = ErrorKind::of(&status, Effect::Change) else { panic!("{status}") };

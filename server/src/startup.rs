@@ -352,7 +352,9 @@ pub(crate) async fn serve(
         memory_limit_bytes: config.flags.memory_limit_bytes,
     };
     let limited_user = match &config.credentials {
-        Credentials::Configured => administrator::limited_user(&node, &config.flags.user),
+        Credentials::Configured if vaylix_access::is_limited_user(&node, &config.flags.user) => {
+            Some(&config.flags.user)
+        }
         _ => None,
     };
     let gateway = match Gateway::open(node.clone(), settings).await {

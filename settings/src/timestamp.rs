@@ -1,6 +1,6 @@
 //! Times in RFC 3339, in UTC.
 
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 use time::{Date, Month, OffsetDateTime, Time};
 
@@ -9,7 +9,13 @@ const MS_PER_SECOND: u64 = 1000;
 /// The time of this machine in ms since 1970; 0 for a clock before that.
 #[must_use]
 pub fn now_ms() -> u64 {
-    u64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
+    millis(UNIX_EPOCH.elapsed().unwrap_or_default())
+}
+
+/// Whole milliseconds.
+#[must_use]
+pub fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// A time in ms since 1970, such as `2026-11-21T09:00:00.000Z`; `None` after the year 9999.

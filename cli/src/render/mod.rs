@@ -71,7 +71,7 @@ impl Renderer {
             }
             Ok(reply) => text::nested(reply, escape),
             Err(error) => {
-                // It is about the command line of the server, and this is a request.
+                // Servers of the releases 0.9 and 0.10 speak of their command line when they refuse a request.
                 let error_text = error.to_string().replacen("invalid command-line arguments: ", "", 1);
                 let advice = if self.gives_advice { advice::about(command, error) } else { String::new() };
                 escape.apply(&format!("ERROR {error_text}{advice}")).into_owned()
@@ -100,15 +100,11 @@ impl Renderer {
 
     /// Why the client library has given up, without a final line feed.
     pub(crate) fn library_error(&self, error: &vaylix_client::Error) -> String {
-        let text = error.to_string();
-        if !self.json_replies {
-            return self.escape().apply(&text).into_owned();
+        if self.json_replies {
+            Document::error(&error.into()).line(self.escape())
+        } else {
+            self.escape().apply(&error.to_string()).into_owned()
         }
-        // `[CODE] Name: message`
-        let text = text.split_once("] ").map_or(&*text, |(_, text)| text);
-        let (name, message) = text.split_once(": ").unwrap_or(("", text));
-        let error = ErrorReply { code: error.code().into(), name: name.into(), message: message.into() };
-        Document::error(&error).line(self.escape())
     }
 
     /// The command table.

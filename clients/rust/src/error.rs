@@ -130,17 +130,22 @@ impl Error {
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &*self.cause {
-            Cause::Refused(refusal) => write!(f, "{refusal}")?,
-            Cause::Connection(error) => {
-                let code = error.code();
-                write!(f, "[{code}] {}: {}", code.name(), Advised(error))?;
-            }
+        write!(f, "{}", ErrorReply::from(self))
+    }
+}
+
+/// Code, name and message, as a server would send them.
+impl From<&Error> for ErrorReply {
+    fn from(error: &Error) -> Self {
+        let mut reply = match &*error.cause {
+            Cause::Refused(refusal) => refusal.clone(),
+            Cause::Connection(error) => Self::new(error.code(), Advised(error).to_string()),
+        };
+        if error.kind == ErrorKind::OutcomeUnknown {
+            reply.message =
+                format!("{}; the write may have happened: read before you write again", reply.message).into();
         }
-        if self.kind == ErrorKind::OutcomeUnknown {
-            write!(f, "; the write may have happened: read before you write again")?;
-        }
-        Ok(())
+        reply
     }
 }
 

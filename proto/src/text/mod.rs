@@ -14,6 +14,7 @@ mod url;
 mod usage;
 
 pub use error::TextError;
+pub use suggestion::of as suggested_command;
 pub use url::{ConnectionUrl, UrlError};
 pub use usage::{USAGES, Usage};
 

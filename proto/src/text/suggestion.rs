@@ -31,7 +31,8 @@ const SYNONYMS: &[(&str, &str)] = &[
 const MISSPELT_LEN_MIN: usize = 3;
 
 /// The command that `word`, in lower case, probably stands for.
-pub(super) fn of(word: &str) -> Option<&'static str> {
+#[must_use]
+pub fn of(word: &str) -> Option<&'static str> {
     let synonym = SYNONYMS.iter().find(|(other, _)| *other == word).map(|&(_, ours)| ours);
     synonym.or_else(|| {
         let mut commands = USAGES.iter().filter_map(|usage| usage.phrase.split(' ').next());
