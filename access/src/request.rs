@@ -460,7 +460,7 @@ impl Entry {
         if let Some(span) = &self.span {
             finish(span, result);
         }
-        let recorder = Arc::clone(&self.client.recorder);
+        let recorder = &*self.client.recorder;
         recorder.latencies.count(self.operation.class(), latency, result.is_ok());
         let audit = &recorder.audit;
         let settings = audit.settings();

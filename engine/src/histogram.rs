@@ -146,7 +146,10 @@ impl<B: Buckets> SharedHistogram<B> {
     pub fn count(&self, value: B::Value) {
         let value = B::number(value);
         self.counts[bucket::<B>(value)].fetch_add(1, Ordering::Relaxed);
-        self.sum.fetch_add(value, Ordering::Relaxed);
+        // Reads that are answered at once count as 0.
+        if value > 0 {
+            self.sum.fetch_add(value, Ordering::Relaxed);
+        }
         // A new maximum is rare, and a load is cheaper than a write.
         if value > self.max.load(Ordering::Relaxed) {
             self.max.fetch_max(value, Ordering::Relaxed);

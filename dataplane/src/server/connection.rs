@@ -266,20 +266,23 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             tracing::info!(target: "server.connection", parent: &self.span, opcode, "request");
         }
         let span = self.request_span(&request);
-        let context = match self.request_context(request.id, Some(request.opcode), now).await {
-            ControlFlow::Continue(context) => context.within(span),
-            ControlFlow::Break(answer) => return self.answer(Some(request.opcode), answer),
+        let opcode = Some(request.opcode);
+        // Nearly all requests get their context at once, and need no second look at the clock.
+        let (context, now) = match self.session.client().context(request.id, opcode, now) {
+            Some(context) => (context, now),
+            None => match self.request_context(request.id, opcode, now).await {
+                ControlFlow::Continue(context) => (context, Instant::now()),
+                ControlFlow::Break(answer) => return self.answer(opcode, answer),
+            },
         };
-        let has_writes = self.replies.has_writes();
-        // Waiting for the request context may have taken long.
-        let now = Instant::now();
+        let (context, has_writes) = (context.within(span), self.replies.has_writes());
         let action = self.session.decide(&request, context, self.clock.received_at, now, has_writes);
         let answer = match self.try_execute(&request, action) {
             ControlFlow::Break(answer) => answer,
             // Boxed: this future is large, and every request would have to carry it along.
             ControlFlow::Continue(action) => Box::pin(self.perform(&request, action)).await?,
         };
-        answer.map_or(Ok(()), |answer| self.answer(Some(request.opcode), answer))
+        answer.map_or(Ok(()), |answer| self.answer(opcode, answer))
     }
 
     /// Answers the latest request. Only writes outside of transactions are answered in another way.
