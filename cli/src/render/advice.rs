@@ -10,6 +10,10 @@ const PERMISSIONS: &str =
 /// The end of the message about `refusal`, which is the answer to `command`.
 pub(super) fn about(command: &Command, refusal: &ErrorReply) -> String {
     match (refusal.known_code(), permission(command)) {
+        (Some(Code::PermissionDenied), permission) if command.lease().is_some() => {
+            let also = permission.map(|name| format!(" and the permission {name}")).unwrap_or_default();
+            format!("; this takes a lease that you have granted{also}")
+        }
         (Some(Code::PermissionDenied), Some(permission)) => {
             format!("; this takes the permission {permission}, and show grants lists yours")
         }
@@ -56,6 +60,9 @@ mod tests {
         let of_write = "; this takes the permission write, and show grants lists yours";
         check("set a 1", Code::PermissionDenied, "permission denied: write on a", of_write);
         denied("show cluster", "admin");
+        let of_lease = "; this takes a lease that you have granted";
+        check("renew 7", Code::PermissionDenied, "x", of_lease);
+        check("lock a lease 7", Code::PermissionDenied, "x", &format!("{of_lease} and the permission write"));
         check("getdel a", Code::PermissionDenied, "permission denied", "");
         let unknown = "unknown permission: read,write";
         check(

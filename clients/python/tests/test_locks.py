@@ -113,6 +113,25 @@ def test_work_after_a_lock_was_lost_is_an_error(db: Client) -> None:
         lose()
 
 
+def test_a_lock_that_has_passed_on_is_lost_although_its_lease_lives(db: Client) -> None:
+    first = db.lock("locks/broken")
+    db.delete("locks/broken")
+    with db.lock("locks/broken") as second:
+        eventually(lambda: first.is_lost)
+        first.release()
+        assert db.call(commands.has_lock("locks/broken", second.token))
+
+
+def test_a_task_is_cancelled_when_its_lock_is_deleted(server: Cluster) -> None:
+    async def work() -> None:
+        async with await vaylix.aio.connect(server.url(), stale_reads=True) as db, db.lock("aio-locks/broken"):
+            await db.delete("aio-locks/broken")
+            await asyncio.Event().wait()
+
+    with pytest.raises(vaylix.OutcomeUnknownError, match="lost during the work"):
+        asyncio.run(asyncio.wait_for(work(), SECONDS_MAX))
+
+
 def test_the_lock_of_a_program_that_was_killed_passes_on(db: Client, server: Cluster) -> None:
     connect = f"vaylix.connect({server.url()!r})"
     program = (

@@ -61,6 +61,17 @@ impl Client {
         if is_write { &self.0.writes } else { &self.0.reads }
     }
 
+    /// The same client with its reads on the connection to the leader, also where the program allows stale reads.
+    pub(crate) fn at_leader(&self) -> Self {
+        let Shared { writes, timeout, watches, .. } = &*self.0;
+        Self(Arc::new(Shared {
+            reads: writes.clone(),
+            writes: writes.clone(),
+            timeout: *timeout,
+            watches: watches.clone(),
+        }))
+    }
+
     pub(crate) fn timeout(&self) -> Duration {
         self.0.timeout
     }

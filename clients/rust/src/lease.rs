@@ -12,7 +12,7 @@ use crate::client::{Client, count, done};
 use crate::error::{Error, ErrorKind};
 
 /// The lease is renewed when this part of its TTL has passed: 1/3.
-const RENEWAL_PART: u32 = 3;
+pub(crate) const RENEWAL_PART: u32 = 3;
 
 /// The lease counts as lost when this part of its TTL is left: 1/10. The program has that time to stop.
 const MARGIN_PART: u32 = 10;

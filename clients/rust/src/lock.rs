@@ -5,13 +5,15 @@ use std::pin::{Pin, pin};
 use std::task::Poll;
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+use tokio::time::{sleep, timeout};
 use vaylix_proto::{Command, Compare, Operand, Relation, Reply, Text};
 
 use crate::client::Client;
 use crate::entry::number;
-use crate::error::Error;
-use crate::lease::Lease;
+use crate::error::{Error, ErrorKind};
+use crate::lease::{Lease, RENEWAL_PART};
 use crate::txn::When;
 use crate::value::Value;
 use crate::watch::{Event, Watch};
@@ -54,6 +56,15 @@ pub struct Lock {
     key: Text,
     token: u64,
     lease: Lease,
+    /// Whether the key has gone or passed on although the lease lives.
+    is_broken: watch::Receiver<bool>,
+    checks: AbortHandle,
+}
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        self.checks.abort();
+    }
 }
 
 impl Locking {
@@ -83,13 +94,36 @@ impl Locking {
                 let command =
                     Command::Lock { key: key.clone(), lease: lease.id(), value: value.clone().into_bytes() };
                 if let Some(token) = client.command(command, token).await? {
-                    return Ok(Lock { client, key, token, lease });
+                    let (broken, is_broken) = watch::channel(false);
+                    let checks = check(client.at_leader(), key.clone(), token, ttl / RENEWAL_PART, broken);
+                    let checks = tokio::spawn(checks).abort_handle();
+                    return Ok(Lock { client, key, token, lease, is_broken, checks });
                 }
                 let turn = timeout(ASK_EVERY, passes_to(&mut watch, lease.id()));
                 if let Some(Ok(passed)) = until_lost(&lease, turn).await {
                     passed?;
                 }
             }
+        }
+    }
+}
+
+/// Reads the key at each interval, until it is not this lock any more: an operator has broken it, or a client has deleted it.
+async fn check(client: Client, key: Text, token: u64, interval: Duration, broken: watch::Sender<bool>) {
+    loop {
+        sleep(interval).await;
+        match client.entry(&key).await {
+            Ok(Some(entry)) if entry.created() == token => {}
+            Ok(_) => {
+                broken.send_replace(true);
+                return;
+            }
+            Err(error) if error.kind() == ErrorKind::Denied => {
+                tracing::warn!(%key, %error, "the client cannot notice when this lock is broken");
+                return;
+            }
+            // Without a server the lease decides.
+            Err(error) => tracing::debug!(%key, %error, "a lock was not checked"),
         }
     }
 }
@@ -160,13 +194,26 @@ impl Lock {
     }
 
     /// Waits until the lock may pass to another program. The program has a tenth of the TTL to stop its work.
+    ///
+    /// A lock that is broken or deleted passes on at once. The client looks for that three times in a TTL.
     pub async fn lost(&self) {
-        self.lease.lost().await;
+        self.during(std::future::pending::<()>()).await;
     }
 
-    /// Does `work` as long as the lock is held. `None`: the lock may be lost, and the work was dropped before another program could begin.
+    /// Does `work` as long as the lock is held. `None`: the lock may be [lost](Self::lost), and the work was dropped.
     pub async fn during<F: Future>(&self, work: F) -> Option<F::Output> {
-        until_lost(&self.lease, work).await
+        let mut is_broken = self.is_broken.clone();
+        let broken = async move {
+            if is_broken.wait_for(|is_broken| *is_broken).await.is_err() {
+                // The checks have ended without a result.
+                std::future::pending::<()>().await;
+            }
+        };
+        let (mut broken, mut work) = (pin!(broken), pin!(until_lost(&self.lease, work)));
+        poll_fn(
+            |cx| if broken.as_mut().poll(cx).is_ready() { Poll::Ready(None) } else { work.as_mut().poll(cx) },
+        )
+        .await
     }
 
     /// Gives the lock back and waits until that is done.

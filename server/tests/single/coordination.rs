@@ -225,6 +225,27 @@ fn a_program_is_stopped_when_its_lock_may_be_lost() {
     wait::until("the lock passes on", || get(&server, "job").is_none().then_some(()));
 }
 
+#[test]
+fn a_program_is_stopped_when_its_lock_is_broken() {
+    let server = Server::start(&[]).unwrap();
+    let words = ["lock", "job", "--", "sh", "-c", "echo ready; exec sleep 1000"];
+    let stopped = "[WARN] [client.lock] the program was stopped: job may pass to another client";
+    let mut first = start(&server, &words);
+    expect(&first, &["ready"]);
+    let mut second = start(&server, &words);
+    wait::until("the second one waits", || (waiting(&server) == 1).then_some(()));
+    // The key passes on.
+    call(&server, &Command::Del { keys: vec!["job".into()] });
+    expect(&second, &["ready"]);
+    expect(&first, &[stopped]);
+    assert!(!first.wait().unwrap().success());
+    assert_eq!((second.take_lines(), waiting(&server)), (vec![], 0), "the next holder goes on");
+    // The key is missing.
+    call(&server, &Command::Clear);
+    expect(&second, &[stopped]);
+    assert!(!second.wait().unwrap().success());
+}
+
 /// Keys and values may have the names of commands, and both forms of a command line do what they did.
 #[test]
 fn older_command_lines_mean_the_same() {
