@@ -11,6 +11,7 @@ use vaylix_client::{ErrorKind, Lock, Options};
 use crate::error::TaskError;
 use crate::output::{print_error, warn};
 use crate::program::{Program, Signals, status_after, status_of, status_of_failed_start};
+use crate::watchdog::Watchdog;
 
 /// The time that the program has to end by itself when the lock may be lost: this part of the TTL, half of what is left by then. The other half is for
 /// ending it.
@@ -40,7 +41,7 @@ impl Job<'_> {
             signal = signals.next_ending() => return Ok(status_after(signal)),
         };
         let (status, is_lost) = match self.start(&lock) {
-            Ok(program) => self.guard(program, &lock, &mut signals).await?,
+            Ok((program, watchdog)) => self.guard(program, watchdog, &lock, &mut signals).await?,
             Err(error) => {
                 print_error(&format!("cannot start {}: {error}", self.program.join(" ")))?;
                 (status_of_failed_start(&error), false)
@@ -66,31 +67,47 @@ impl Job<'_> {
         }
     }
 
-    fn start(&self, lock: &Lock) -> io::Result<Program> {
+    fn start(&self, lock: &Lock) -> io::Result<(Program, Watchdog)> {
         let [program, arguments @ ..] = self.program else { return Err(io::ErrorKind::NotFound.into()) };
         let mut process = Process::new(program);
         process.args(arguments).env("VAYLIX_LOCK", self.name);
         process.env("VAYLIX_LOCK_TOKEN", lock.token().to_string());
         process.env("VAYLIX_LEASE", lock.lease().id().to_string());
-        Program::start(&mut process)
+        let watchdog =
+            Watchdog::start().map_err(|error| io::Error::other(format!("no watchdog: {error}")))?;
+        Ok((Program::start(&mut process)?, watchdog))
     }
 
     /// Waits for the end of the program, and ends it before another client can have the lock. Returns its exit status, and whether the lock may be lost.
     async fn guard(
         &self,
         mut program: Program,
+        mut watchdog: Watchdog,
         lock: &Lock,
         signals: &mut Signals,
     ) -> io::Result<(u8, bool)> {
-        loop {
-            tokio::select! {
-                () = program.ended() => return Ok((status_of(program.finish()?), false)),
-                signal = signals.next() => program.pass_on(signal),
-                () = lock.lost() => break,
-            }
+        let grace = self.ttl / GRACE_PART;
+        if let Err(error) = watchdog.watch(&program, grace) {
+            warn(
+                "client.lock",
+                &format!("the program goes on if the client is killed: no watchdog: {error}"),
+            )?;
         }
-        program.stop(self.ttl / GRACE_PART).await;
+        let is_lost = loop {
+            tokio::select! {
+                () = program.ended() => break false,
+                signal = signals.next() => program.pass_on(signal),
+                () = lock.lost() => break true,
+            }
+        };
+        if is_lost {
+            program.stop(grace).await;
+        }
+        watchdog.dismiss()?;
         let status = status_of(program.finish()?);
+        if !is_lost {
+            return Ok((status, false));
+        }
         warn("client.lock", &format!("the program was stopped: {} may pass to another client", self.name))?;
         // The work is not complete, whatever the program says.
         Ok((status.max(1), true))

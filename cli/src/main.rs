@@ -16,6 +16,7 @@ mod repl;
 mod session;
 mod settings;
 mod settings_file;
+mod watchdog;
 mod watching;
 mod words;
 
@@ -40,6 +41,9 @@ use settings::Settings;
 use settings_file::SettingsFile;
 
 fn main() -> ExitCode {
+    if watchdog::is_this_process() {
+        return watchdog::run();
+    }
     run().unwrap_or_else(|error| {
         if !error.is_broken_pipe() {
             // If standard error is gone too, the error cannot be reported.

@@ -10,7 +10,10 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::task::Poll;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, kill_process_group, waitid};
+use rustix::process::{
+    Pid, Signal, WaitId, WaitIdOptions, kill_process, kill_process_group, test_kill_process,
+    test_kill_process_group, waitid,
+};
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::timeout;
 
@@ -95,6 +98,26 @@ pub(crate) fn status_of_failed_start(error: &io::Error) -> u8 {
     if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { NOT_EXECUTABLE }
 }
 
+/// What gets the signals for a program: its process, or the group that it leads.
+#[derive(Clone, Copy)]
+pub(crate) struct Target {
+    pub(crate) id: Pid,
+    pub(crate) is_group: bool,
+}
+
+impl Target {
+    pub(crate) fn send(self, signal: Signal) {
+        let send = if self.is_group { kill_process_group } else { kill_process };
+        // It fails only if the program has ended.
+        let _ = send(self.id, signal);
+    }
+
+    pub(crate) fn exists(self) -> bool {
+        let test = if self.is_group { test_kill_process_group } else { test_kill_process };
+        test(self.id).is_ok()
+    }
+}
+
 /// A running program.
 pub(crate) struct Program {
     child: Child,
@@ -143,23 +166,21 @@ impl Program {
     pub(crate) fn pass_on(&self, signal: Signal) {
         // A terminal sends these to the whole group.
         if self.leads_group || signal != Signal::INT && signal != Signal::QUIT {
-            self.send(signal);
+            self.target().send(signal);
         }
     }
 
     /// Ends the program: it has this time to do so by itself.
     pub(crate) async fn stop(&mut self, grace: Duration) {
-        self.send(Signal::TERM);
+        self.target().send(Signal::TERM);
         let _ = timeout(grace, self.ended()).await;
         // Also for what the program has started, and left behind.
-        self.send(Signal::KILL);
+        self.target().send(Signal::KILL);
         self.ended().await;
     }
 
-    fn send(&self, signal: Signal) {
-        let send = if self.leads_group { kill_process_group } else { kill_process };
-        // It fails only if the program has ended.
-        let _ = send(self.id(), signal);
+    pub(crate) fn target(&self) -> Target {
+        Target { id: self.id(), is_group: self.leads_group }
     }
 
     fn id(&self) -> Pid {

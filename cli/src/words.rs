@@ -53,7 +53,8 @@ struct WatchWords {
     override_usage = "vaylix-client [OPTIONS] lock NAME [--ttl SECONDS] [--value TEXT] -- PROGRAM [ARGUMENT]...",
     after_help = "The client waits for the lock, starts the program, gives the lock back when the program ends, and returns its exit status. It passes \
                   signals on to the program. If the client cannot renew the lock, it stops the program before another client can have the lock: with \
-                  SIGTERM when a tenth of the TTL is left, and with SIGKILL half of that time later. The exit status is then not 0. Without a terminal \
+                  SIGTERM when a tenth of the TTL is left, and with SIGKILL half of that time later. The exit status is then not 0. If the client is killed, \
+                  a watchdog process stops the program in the same way. Without a terminal \
                   all signals also reach what the program has started and what is still in its process group.\n\n\
                   The exit status is 127 for a program that does not exist, 126 for one that cannot be executed, and 128 plus the number of the signal \
                   that ended the program.\n\n\
