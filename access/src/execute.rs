@@ -113,17 +113,7 @@ impl Gateway {
     /// that return no such value.
     #[must_use]
     pub fn returned_value_len(&self, admitted: &AuthorizedRequest) -> Option<usize> {
-        let key = match admitted.command() {
-            Command::GetDel { key } | Command::GetEx { key, .. } => key,
-            Command::Set { key, options, .. }
-            | Command::SetIf { key, options, .. }
-            | Command::SetLease { key, options, .. }
-                if options.return_previous =>
-            {
-                key
-            }
-            _ => return None,
-        };
+        let key = admitted.command().returned_key()?;
         let view = self.0.node.local();
         Some(view.reader.get(key, view.now_ms).map_or(0, |value| value.len()))
     }

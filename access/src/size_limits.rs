@@ -32,7 +32,7 @@ pub(crate) fn check(command: &Command, limits: &Limits) -> Result<(), ErrorReply
         ),
         Dump::File(path) => value(path.as_bytes()),
     };
-    if let C::Del { .. } | C::MGet { .. } | C::MSet { .. } = command {
+    if command.is_batch() {
         batch(command.keys().count())?;
     }
     if let C::Txn { compares, then, otherwise } = command {

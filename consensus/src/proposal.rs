@@ -155,7 +155,7 @@ impl Change {
         }
     }
 
-    /// Whether it only makes the state smaller, so that it may use the last free space.
+    /// Whether it serves to make the state smaller, so that it may use the last free space.
     pub(crate) fn frees_space(&self) -> bool {
         match self {
             Self::Proposed(Payload::Command(command) | Payload::Txn { command, .. }, _) => {
@@ -168,10 +168,9 @@ impl Change {
                 changes.iter().all(|change| matches!(change, SystemChange::Delete { .. }))
             }
             Self::Sweep { .. } | Self::EndLeases(..) => true,
-            Self::Proposed(
-                Payload::Restore(_) | Payload::RegisterWriter { .. } | Payload::GrantLease { .. },
-                _,
-            )
+            // A new client could not delete anything otherwise.
+            Self::Proposed(Payload::RegisterWriter { .. }, _) => true,
+            Self::Proposed(Payload::Restore(_) | Payload::GrantLease { .. }, _)
             | Self::RestorePart { .. }
             | Self::RestoreCommit { .. }
             | Self::Mark

@@ -575,9 +575,9 @@ commands! {
         => Bool;
     ShowKey 0x82 "SHOW_KEY" "show key <key>" (C::ShowKey { key }) { key: str16 } reads(Keys(READ)).not_in_transaction()
         => Entries;
-    // Only client libraries send it.
+    // Only client libraries send it, before their first write. So it is allowed wherever some write is.
     RegisterWriter 0x83 "REGISTER_WRITER" "" (C::RegisterWriter { writer }) { writer: u64 }
-        writes(Login).session(InTransaction::Refused).repeatable()
+        writes(Login).session(InTransaction::Refused).repeatable().in_maintenance()
         => Empty;
 
     Txn 0x84 "TXN" "txn [then one per line: if <condition>, <command>, else, <command>, commit]" (C::Txn { compares, then, otherwise })
@@ -681,6 +681,28 @@ impl Command {
             _ => (&[], None, &[]),
         };
         keys.iter().chain(destination).chain(pairs.iter().map(|(key, _)| key))
+    }
+
+    /// Whether the client chooses the number of its keys.
+    #[must_use]
+    pub const fn is_batch(&self) -> bool {
+        matches!(self, Self::Del { .. } | Self::MGet { .. } | Self::MSet { .. })
+    }
+
+    /// The key whose value a write returns, and may replace or remove.
+    #[must_use]
+    pub const fn returned_key(&self) -> Option<&Text> {
+        match self {
+            Self::GetDel { key } | Self::GetEx { key, .. } => Some(key),
+            Self::Set { key, options, .. }
+            | Self::SetIf { key, options, .. }
+            | Self::SetLease { key, options, .. }
+                if options.return_previous =>
+            {
+                Some(key)
+            }
+            _ => None,
+        }
     }
 
     /// The steps of a transaction that is one command, of both branches.

@@ -1,8 +1,9 @@
-//! Arbitrary commands and replies are decoded as they were encoded.
+//! Arbitrary commands and replies are decoded as they were encoded, and agree with the table of commands.
 
 use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
 use vaylix_proto::hello::Capabilities;
+use vaylix_proto::table::{Class, Needs};
 use vaylix_proto::watch::{Cause, Causes, WatchOptions};
 use vaylix_proto::{
     Command, Compare, Compression, Condition, Dump, ErrorReply, Expiration, FrameDecoder, FrameEncoder,
@@ -21,6 +22,19 @@ proptest! {
         let request = Request::decode_with(body, Capabilities::REVISIONS).unwrap();
         prop_assert_eq!((request.id, request.metadata), (id, metadata));
         prop_assert_eq!(request.command(), Ok(command));
+    }
+
+    /// The gateway checks permissions and sizes for the keys that a command names, so a new command must name its own.
+    #[test]
+    fn commands_name_what_their_rules_are_about(command in command()) {
+        let (rules, names_keys) = (command.opcode().rules(), command.keys().next().is_some());
+        // The list of a batch may be empty, and so may the pattern of SCAN.
+        prop_assert_eq!(matches!(rules.needs, Needs::Keys(_)), names_keys || command.is_batch());
+        let has_pattern = command.pattern().is_some() || command.opcode() == Opcode::Scan;
+        prop_assert_eq!(matches!(rules.needs, Needs::Pattern(_)), has_pattern);
+        if rules.class == Class::Write && command.reply_shape(false) == Shape::Value {
+            prop_assert_eq!(command.returned_key(), command.keys().next());
+        }
     }
 
     #[test]
