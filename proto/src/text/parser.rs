@@ -52,6 +52,9 @@ pub(super) fn parse(words: &[String]) -> Result<Line, TextError> {
             Command::MSet { pairs: pairs.iter().map(|&[key, value]| (key.into(), bytes(value))).collect() }
         }
         ["del" | "delete", _, ..] => Command::Del { keys: keys() },
+        ["delif", _, "lock", _, _] => {
+            under_lock(is_held(word(3), word(4))?, Command::Del { keys: vec![text(1)] })
+        }
         ["delif", _, "revision", _] => {
             Command::DelIf { key: text(1), revision: integer("revision", word(3))? }
         }
@@ -163,6 +166,7 @@ fn mistake(keywords: &[&str]) -> TextError {
         ["exit" | "quit", ..] => TextError::Arity("exit"),
         ["flushdb", ..] => TextError::Arity("flushdb"),
         ["delete", ..] => TextError::Arity(Opcode::Del.usage()),
+        ["delif", _, "lock", ..] => TextError::Arity(usage::DELIF_LOCK),
         ["getex", _, "ex" | "px"] => TextError::Arity(Opcode::GetEx.usage()),
         ["getex", _, "persist", "persist"] => conflict("PERSIST can only be specified once"),
         ["getex", _, "persist", "ex" | "px"] => conflict("PERSIST cannot be combined with EX or PX"),
@@ -215,10 +219,9 @@ fn set(key: Text, value: Bytes, words: &[&str]) -> Result<Command, TextError> {
             }
             "if" => match words.next().map(|what| what.to_ascii_lowercase()).as_deref() {
                 Some("lock") => {
-                    let key = operand(&mut words, TXN_CONDITION)?.into();
-                    let token = integer("token", operand(&mut words, TXN_CONDITION)?)?;
-                    refuse_if(lock.is_some(), "IF LOCK can only be specified once")?;
-                    lock = Some(Compare { key, relation: Relation::Equal, operand: Operand::Lock(token) });
+                    let key = operand(&mut words, usage::SET_IF_LOCK)?;
+                    let earlier = lock.replace(is_held(key, operand(&mut words, usage::SET_IF_LOCK)?)?);
+                    refuse_if(earlier.is_some(), "IF LOCK can only be specified once")?;
                 }
                 Some("revision") => {
                     let revision = operand(&mut words, usage)?;
@@ -261,9 +264,22 @@ fn set(key: Text, value: Bytes, words: &[&str]) -> Result<Command, TextError> {
         (None, None) => Command::Set { key, value, options },
     };
     Ok(match lock {
-        Some(lock) => Command::Txn { compares: vec![lock], then: vec![command], otherwise: Vec::new() },
+        Some(lock) => under_lock(lock, command),
         None => command,
     })
+}
+
+/// The condition that a lock still has this token.
+fn is_held(lock: &str, token: &str) -> Result<Compare, TextError> {
+    Ok(Compare {
+        key: lock.into(),
+        relation: Relation::Equal,
+        operand: Operand::Lock(integer("token", token)?),
+    })
+}
+
+fn under_lock(is_held: Compare, write: Command) -> Command {
+    Command::Txn { compares: vec![is_held], then: vec![write], otherwise: Vec::new() }
 }
 
 fn scan(cursor: u64, words: &[&str]) -> Result<Command, TextError> {
@@ -332,9 +348,7 @@ pub(super) fn txn_line(words: &[String]) -> Result<TxnLine, TextError> {
             let (key, relation, operand) = match condition {
                 [what, key] if is(what, "exists") => (key, Relation::Equal, Operand::Exists(true)),
                 [what, key] if is(what, "missing") => (key, Relation::Equal, Operand::Exists(false)),
-                [what, key, token] if is(what, "lock") => {
-                    (key, Relation::Equal, Operand::Lock(integer("token", token)?))
-                }
+                [what, key, token] if is(what, "lock") => return is_held(key, token).map(TxnLine::Condition),
                 [what, key, rest @ ..] => {
                     let (relation, operand) = match rest {
                         [operand] | ["=", operand] => (Relation::Equal, operand),

@@ -28,11 +28,17 @@ pub(super) const SHOW: &str = "show users | show roles | show grants | show gran
 pub(super) const MAINTENANCE: &str = "maintenance <on|off|status>";
 pub(super) const CLUSTER: &str = "cluster <join|remove> ...";
 
-/// Other words for a command, and the lines between `txn` and `commit` that are no commands by themselves. The prompt takes
+// Transactions of one line.
+pub(super) const SET_IF_LOCK: &str = "set <key> <value> if lock <lock> <token> [option ...]";
+pub(super) const DELIF_LOCK: &str = "delif <key> lock <lock> <token>";
+
+/// Other words and forms of a command, and the lines between `txn` and `commit` that are no commands by themselves. The prompt takes
 /// only lines that begin with a word of this table.
 const ALIASES: &[(Opcode, &str)] = &[
     (Opcode::Del, "delete <key> [key ...]"),
     (Opcode::Clear, "flushdb"),
+    (Opcode::SetIf, SET_IF_LOCK),
+    (Opcode::DelIf, DELIF_LOCK),
     (Opcode::Txn, "if exists <key>"),
     (Opcode::Txn, "if missing <key>"),
     (Opcode::Txn, "if <value|version|created|modified> <key> [=|!=|<|>] <operand>"),

@@ -215,7 +215,7 @@ fn what_ends_the_client_ends_the_program_first() {
 fn a_program_is_stopped_when_its_lock_may_be_lost() {
     let server = Server::start(&[]).unwrap();
     let script = "trap '' TERM; sleep 1000 & echo ready; wait; sleep 1000";
-    let mut holder = start(&server, &["lock", "job", "--ttl", "2", "--", "sh", "-c", script]);
+    let mut holder = start(&server, &["lock", "job", "--", "sh", "-c", script]);
     expect(&holder, &["ready"]);
     server.signal("STOP").unwrap();
     let line = holder.next_line().unwrap().unwrap();
@@ -223,6 +223,20 @@ fn a_program_is_stopped_when_its_lock_may_be_lost() {
     assert_eq!(holder.wait().unwrap().code(), Some(137));
     server.signal("CONT").unwrap();
     wait::until("the lock passes on", || get(&server, "job").is_none().then_some(()));
+}
+
+/// The program ignores SIGTERM, and has a child. The output ends when both have.
+#[test]
+fn a_program_does_not_outlive_a_client_that_is_killed() {
+    let server = Server::start(&[]).unwrap();
+    let script = "trap '' TERM USR1; sleep 1000 & trap 'echo guarded' USR1; echo ready; wait; wait";
+    let holder = start(&server, &["lock", "job", "--", "sh", "-c", script]);
+    expect(&holder, &["ready"]);
+    // The client passes signals on only after it has named the program to its watchdog.
+    holder.signal("USR1").unwrap();
+    expect(&holder, &["guarded"]);
+    holder.signal("KILL").unwrap();
+    assert_eq!(holder.next_line().unwrap(), None);
 }
 
 #[test]
@@ -244,6 +258,40 @@ fn a_program_is_stopped_when_its_lock_is_broken() {
     call(&server, &Command::Clear);
     expect(&second, &[stopped]);
     assert!(!second.wait().unwrap().success());
+}
+
+#[test]
+fn only_the_holder_deletes_under_a_lock() {
+    let server = Server::start(&[]).unwrap();
+    let say = |line: &str| run(client(&server, &line.split(' ').collect::<Vec<_>>())).0.trim_end().to_owned();
+    let [late, holder] = [(); 2].map(|()| say("lease 3600"));
+    let token =
+        |lease: &str| say(&format!("lock job lease {lease}")).strip_prefix("token=").unwrap().to_owned();
+    let late_token = token(&late);
+    assert_eq!(say(&format!("drop lease {late}")), "1");
+    let token = token(&holder);
+    put(&server, "data", "1");
+    assert_eq!(say(&format!("delif data lock job {late_token}")), "false");
+    assert!(get(&server, "data").is_some());
+    assert_eq!(say(&format!("delif data lock job {token}")), "true\n1");
+    assert!(get(&server, "data").is_none() && get(&server, "job").is_some());
+}
+
+/// A client with several servers registers before its first write.
+#[test]
+fn a_new_client_gives_a_lock_back_in_maintenance_mode() {
+    let server = Server::start(&[]).unwrap();
+    let url = format!("vaylix://vaylix:vaylix@{0},{0}", server.address());
+    let say = |line: &str| {
+        let words = [&["--url", &url], &*line.split(' ').collect::<Vec<_>>()].concat();
+        run(session::command(&words).unwrap()).0.trim_end().to_owned()
+    };
+    let lease = say("lease 3600");
+    assert!(say(&format!("lock job lease {lease}")).starts_with("token="));
+    assert_eq!(call(&server, &Command::MaintenanceOn), Reply::Ok);
+    assert!(say("set a 1").contains("SRV-033"));
+    assert_eq!(say(&format!("unlock job lease {lease}")), "true");
+    assert_eq!(say(&format!("drop lease {lease}")), "1");
 }
 
 /// Keys and values may have the names of commands, and both forms of a command line do what they did.
@@ -326,7 +374,8 @@ fn a_periodic_job_runs_once() {
         fs::write(&path, content).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
     };
-    let job = PAGE.split_once("```sh\n").unwrap().1.split_once("```").unwrap().0;
+    let recipe = PAGE.split_once("## A periodic job").unwrap().1;
+    let job = recipe.split_once("```sh\n").unwrap().1.split_once("```").unwrap().0;
     write("report-once", job);
     write("make-report", "#!/bin/sh\necho done >> reports\n");
     let programs = binary::CLIENT.path().unwrap();
