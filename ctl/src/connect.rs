@@ -127,7 +127,7 @@ async fn open(
 /// The message for a failed handshake, with advice.
 fn tls_error_message(error: &io::Error) -> String {
     let advice = match vaylix_tls::library_error(error) {
-        _ if is_about_certificate(error) => return WANTS_CERTIFICATE.to_owned(),
+        _ if vaylix_tls::is_about_client_certificate(error) => return WANTS_CERTIFICATE.to_owned(),
         // A server without TLS closes the connection, or answers in its own protocol.
         Some(rustls::Error::InvalidMessage(_)) | None => {
             "perhaps the server does not speak TLS: then without --ssl, or with --ssl=false"
@@ -144,24 +144,6 @@ fn tls_error_message(error: &io::Error) -> String {
         Some(_) => return vaylix_tls::handshake_error(error),
     };
     format!("{} ({advice})", vaylix_tls::handshake_error(error))
-}
-
-/// Whether the server rejected the client's certificate, or requires one.
-fn is_about_certificate(error: &io::Error) -> bool {
-    matches!(
-        vaylix_tls::library_error(error),
-        Some(rustls::Error::AlertReceived(
-            AlertDescription::CertificateRequired
-                | AlertDescription::BadCertificate
-                | AlertDescription::UnsupportedCertificate
-                | AlertDescription::CertificateRevoked
-                | AlertDescription::CertificateExpired
-                | AlertDescription::CertificateUnknown
-                | AlertDescription::UnknownCA
-                | AlertDescription::AccessDenied
-                | AlertDescription::DecryptError
-        ))
-    )
 }
 
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -188,7 +170,7 @@ impl TlsErrorStream {
         let before = buffer.filled().len();
         let read = ready!(Pin::new(&mut self.stream).poll_read(context, buffer));
         if let Err(error) = &read
-            && is_about_certificate(error)
+            && vaylix_tls::is_about_client_certificate(error)
         {
             self.errors.set_tls_error(Some(WANTS_CERTIFICATE.to_owned()));
         }

@@ -48,7 +48,7 @@ pub use error::Error;
 pub use files::Files;
 pub use reloader::{CertReloader, SharedTlsConfig};
 pub use user::UserRule;
-pub use vaylix_client::protocol::{handshake_error, library_error};
+pub use vaylix_client::protocol::{handshake_error, is_about_client_certificate, library_error};
 
 #[cfg(test)]
 mod tests;

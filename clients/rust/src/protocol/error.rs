@@ -3,12 +3,12 @@
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 
-use rustls::{AlertDescription, CertificateError};
+use rustls::CertificateError;
 use vaylix_proto::Code;
 use vaylix_proto::WireError;
 use vaylix_proto::hello::Refused;
 
-use super::handshake_error::{handshake_error, library_error};
+use super::handshake_error::{handshake_error, is_about_client_certificate, library_error};
 
 /// A failure of the client or of the connection, as opposed to an error that the server returned.
 ///
@@ -171,22 +171,6 @@ fn hint(error: &io::Error) -> &'static str {
         }
         _ => "",
     }
-}
-
-fn is_about_client_certificate(error: &io::Error) -> bool {
-    matches!(
-        library_error(error),
-        Some(rustls::Error::AlertReceived(
-            AlertDescription::CertificateRequired
-                | AlertDescription::BadCertificate
-                | AlertDescription::UnsupportedCertificate
-                | AlertDescription::CertificateRevoked
-                | AlertDescription::CertificateExpired
-                | AlertDescription::CertificateUnknown
-                | AlertDescription::UnknownCA
-                | AlertDescription::DecryptError
-        ))
-    )
 }
 
 #[cfg(test)]

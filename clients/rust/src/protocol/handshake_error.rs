@@ -2,7 +2,7 @@
 
 use std::io;
 
-use rustls::CertificateError;
+use rustls::{AlertDescription, CertificateError};
 
 /// The error of a handshake in words: the TLS library describes some certificates by names of its code.
 #[must_use]
@@ -29,6 +29,25 @@ pub fn handshake_error(error: &io::Error) -> String {
         _ => return error.to_string(),
     };
     format!("the certificate of the server {problem}")
+}
+
+/// Whether the server has rejected the client's certificate, or requires one.
+#[must_use]
+pub fn is_about_client_certificate(error: &io::Error) -> bool {
+    matches!(
+        library_error(error),
+        Some(rustls::Error::AlertReceived(
+            AlertDescription::CertificateRequired
+                | AlertDescription::BadCertificate
+                | AlertDescription::UnsupportedCertificate
+                | AlertDescription::CertificateRevoked
+                | AlertDescription::CertificateExpired
+                | AlertDescription::CertificateUnknown
+                | AlertDescription::UnknownCA
+                | AlertDescription::AccessDenied
+                | AlertDescription::DecryptError
+        ))
+    )
 }
 
 /// The error of the TLS library within an error of its stream.

@@ -50,7 +50,7 @@ pub use connection::{Connection, IN_FLIGHT_MAX, Parts};
 pub use endpoint::Endpoint;
 pub use error::Error;
 pub(crate) use error::late;
-pub use handshake_error::{handshake_error, library_error};
+pub use handshake_error::{handshake_error, is_about_client_certificate, library_error};
 pub use redirect::leader_address;
 pub use retry::is_retryable;
 pub use stream::Stream;
