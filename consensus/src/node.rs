@@ -519,6 +519,8 @@ impl Node {
         let mut wal = inner.node.wal.stats();
         wal.is_disk_full |= inner.node.applied_state.lacks_snapshot_space();
         let commit_index = inner.cluster.as_ref().map_or(0, Cluster::commit_index);
+        // A guard within the literal would live while it waits for the keyring, and the worker needs these locks.
+        let (batches, sweeps) = (*inner.node.batches.lock(), *inner.node.sweeps.lock());
         Status {
             identity: self.identity(),
             voted_for: status.voted_for,
@@ -546,8 +548,8 @@ impl Node {
             }),
             snapshots: inner.node.applied_state.snapshot_counts(),
             log_bytes_since_snapshot: inner.node.applied_state.log_bytes_since_snapshot(),
-            batches: *inner.node.batches.lock(),
-            sweeps: *inner.node.sweeps.lock(),
+            batches,
+            sweeps,
             recovery: inner.node.recovery.clone(),
             keys: inner.node.applied_state.keys(),
         }
