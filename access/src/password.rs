@@ -413,7 +413,9 @@ mod tests {
     /// If a job gets no time at the lowest priority, it runs again at normal priority, and the caller gets one result.
     #[tokio::test]
     async fn a_busy_machine_hashes_at_normal_priority() {
-        let hasher = Hasher::new().await.unwrap();
+        let mut hasher = Hasher::new().await.unwrap();
+        // On a machine that is really busy, the hash of the decoy still holds one of the original permits.
+        hasher.low_priority = Arc::new(tokio::sync::Semaphore::new(hasher.concurrency));
         let may_end = Arc::new(AtomicBool::new(false));
         let is_low_priority = || thread::current().name() == Some("password");
         let job = {

@@ -19,7 +19,6 @@ import sys
 import tempfile
 import threading
 import time
-import urllib.request
 from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
@@ -33,6 +32,9 @@ WAIT_SECONDS = 60.0
 
 PORTS = range(20_000, 30_000)
 """Below the ports that the system gives to clients, so that none of them takes a port of a server between two starts."""
+
+_UNUSED_PORTS = iter(random.sample(PORTS, len(PORTS)))
+"""In an order of its own, so that suites that run side by side rarely want the same port."""
 
 PROBES = ("--disable-admin", "--metrics-bind", "127.0.0.1:0", "--metrics-without-tls")
 """Says who leads, without a login."""
@@ -64,9 +66,9 @@ def wait_for(what: str, check: Callable[[], T | None]) -> T:
 
 
 def free_port() -> int:
-    """A loopback port that nothing uses."""
+    """A loopback port that nothing uses, and that this process has not given to another server."""
     while True:
-        port = random.choice(PORTS)
+        port = next(_UNUSED_PORTS)
         with socket.socket() as probe, contextlib.suppress(OSError):
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             probe.bind(("127.0.0.1", port))
@@ -96,8 +98,7 @@ class Node:
 
     def start(self) -> None:
         """Starts it, without waiting until it is ready."""
-        environment = {name: value for name, value in os.environ.items() if not name.startswith(("VAYLIX_", "OTEL_"))}
-        environment["VAYLIX_USER"], environment["VAYLIX_PASSWORD"] = USER, PASSWORD
+        environment = {"VAYLIX_USER": USER, "VAYLIX_PASSWORD": PASSWORD}
         self._log.write_bytes(b"")
         with self._log.open("ab") as log:
             self._process = subprocess.Popen(
@@ -130,8 +131,9 @@ class Node:
         if not self.is_running or self.is_frozen:
             return False
         try:
-            with urllib.request.urlopen(f"http://127.0.0.1:{self._probe_port}/leader", timeout=5) as answer:
-                return bool(answer.status == 200)
+            with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self._probe_port, timeout=5)) as probe:
+                probe.request("GET", "/leader")
+                return probe.getresponse().status == http.client.OK
         except (OSError, http.client.HTTPException):
             return False
 

@@ -796,7 +796,7 @@ impl Obstacle {
 fn callers_that_wait_for_the_disk_get_an_unknown_outcome_and_the_node_continues_when_it_can() {
     let temp = TempDir::new().unwrap();
     life(async {
-        let (node, obstacle, unknown) = stuck(&temp, Duration::from_millis(500)).await;
+        let (node, obstacle, unknown) = stuck(&temp, Duration::from_secs(5)).await;
         assert!(unknown > 0);
         let applied = node.status().applied_index;
         // While it waits, nothing else is taken on, and what was acknowledged can be read.
@@ -825,7 +825,8 @@ fn callers_that_wait_for_the_disk_get_an_unknown_outcome_and_the_node_continues_
 fn callers_wait_for_the_disk_as_long_as_configured() {
     let temp = TempDir::new().unwrap();
     life(async {
-        let stuck_timeout = Duration::from_millis(400);
+        // Longer than the default, so that the default cannot pass for it.
+        let stuck_timeout = Duration::from_secs(6);
         let begun = std::time::Instant::now();
         let (node, obstacle, unknown) = stuck(&temp, stuck_timeout).await;
         assert!(begun.elapsed() >= stuck_timeout);

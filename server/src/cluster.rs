@@ -1,5 +1,6 @@
 //! Converts the settings of a cluster into the configuration of the node and its connections.
 
+use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -33,6 +34,7 @@ impl Cluster {
     pub(crate) fn check(
         flags: &Flags,
         role_configured: bool,
+        variable: impl Fn(&'static str) -> Option<OsString>,
         warnings: &mut Vec<String>,
     ) -> Result<Option<Self>, ServerError> {
         let has_peers = !flags.cluster_peers.is_empty();
@@ -71,7 +73,7 @@ impl Cluster {
         if let Some([seed, _]) = seeds.array_windows().find(|[a, b]| a.name == b.name) {
             return refuse(format!("--cluster-peers names {} twice", seed.name));
         }
-        Ok(Some(Self { seeds, secret: secret(flags, warnings)? }))
+        Ok(Some(Self { seeds, secret: secret(flags, variable(SECRET_VARIABLE), warnings)? }))
     }
 
     /// The cluster configuration of the node; `address` is the one it listens on.
@@ -172,8 +174,12 @@ fn parse_address(text: &str) -> Result<String, String> {
 }
 
 /// The secret, from the first of these that is given: file, environment, replication password.
-fn secret(flags: &Flags, warnings: &mut Vec<String>) -> Result<ClusterSecret, ServerError> {
-    let text = std::env::var_os(SECRET_VARIABLE).filter(|text| vaylix_settings::is_set(text));
+fn secret(
+    flags: &Flags,
+    variable: Option<OsString>,
+    warnings: &mut Vec<String>,
+) -> Result<ClusterSecret, ServerError> {
+    let text = variable.filter(|text| vaylix_settings::is_set(text));
     let (source, bytes) = match (&flags.cluster_secret_file, text) {
         (Some(_), Some(_)) => {
             return refuse_secret(format!("give --cluster-secret-file or {SECRET_VARIABLE}, not both"));
@@ -218,13 +224,13 @@ fn from_password(flags: &Flags) -> Result<ClusterSecret, ServerError> {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser as _;
-
     use super::*;
+    use crate::flags::tests::parse;
 
     fn check(peers: &str) -> Result<Vec<String>, String> {
-        let flags = Flags::parse_from(["vaylix", "--replication-password", "x", "--cluster-peers", peers]);
-        let cluster = Cluster::check(&flags, false, &mut Vec::new()).map_err(|error| error.to_string())?;
+        let flags = parse(&["--replication-password", "x", "--cluster-peers", peers]).unwrap().flags;
+        let cluster =
+            Cluster::check(&flags, false, |_| None, &mut Vec::new()).map_err(|error| error.to_string())?;
         Ok(cluster.unwrap().seeds.iter().map(|seed| format!("{}@{}", seed.name, seed.address)).collect())
     }
 

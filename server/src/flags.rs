@@ -749,9 +749,11 @@ impl ParsedSettings {
 
 /// Reads the settings. `--help` and `--version` are errors too, with the exit status 0.
 pub(crate) fn read(arguments: impl IntoIterator<Item = OsString>) -> Result<ParsedSettings, clap::Error> {
-    let mut command = without_empty_variables(Flags::command());
-    let arguments: Vec<OsString> = arguments.into_iter().collect();
-    let file = match config_path(&arguments) {
+    read_options(without_empty_variables(Flags::command()), arguments.into_iter().collect())
+}
+
+fn read_options(mut command: clap::Command, arguments: Vec<OsString>) -> Result<ParsedSettings, clap::Error> {
+    let file = match config_path(command.clone(), &arguments) {
         Some(path) => SettingsFile::read(&path, &command)
             .map_err(|error| command.error(ErrorKind::ValueValidation, error))?,
         None => SettingsFile::default(),
@@ -850,9 +852,8 @@ fn long_of(variable: &str) -> String {
 }
 
 /// The settings file from the command line or the environment.
-fn config_path(arguments: &[OsString]) -> Option<PathBuf> {
-    let matches =
-        without_empty_variables(Flags::command()).ignore_errors(true).try_get_matches_from(arguments).ok()?;
+fn config_path(command: clap::Command, arguments: &[OsString]) -> Option<PathBuf> {
+    let matches = command.ignore_errors(true).try_get_matches_from(arguments).ok()?;
     matches.get_one::<PathBuf>("config").cloned()
 }
 
@@ -940,11 +941,17 @@ fn host_name(text: &str) -> Result<String, String> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    fn parse(arguments: &[&str]) -> Result<ParsedSettings, clap::Error> {
-        read(std::iter::once("vaylix").chain(arguments.iter().copied()).map(OsString::from))
+    /// The variables of the user who runs the tests must not count.
+    fn without_variables(command: clap::Command) -> clap::Command {
+        command.mut_args(|option| option.env(Resettable::Reset)).mut_subcommands(without_variables)
+    }
+
+    pub(crate) fn parse(arguments: &[&str]) -> Result<ParsedSettings, clap::Error> {
+        let arguments = std::iter::once(&"vaylix").chain(arguments).map(OsString::from).collect();
+        read_options(without_variables(Flags::command()), arguments)
     }
 
     #[test]

@@ -98,7 +98,8 @@ impl Config {
         if parsed.flags.admin_cert_user.is_some() && parsed.flags.tls_client_ca.is_none() {
             return Err(ServerError::TlsSettings("--admin-cert-user needs --tls-client-ca"));
         }
-        let cluster = Cluster::check(&parsed.flags, parsed.role_configured, &mut parsed.warnings)?;
+        let cluster =
+            Cluster::check(&parsed.flags, parsed.role_configured, std::env::var_os, &mut parsed.warnings)?;
         control_plane::check(&parsed.flags)?;
         let credentials = if parsed.flags.disable_auth {
             Credentials::None

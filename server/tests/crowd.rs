@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::{Resource, getrlimit};
 use vaylix_proto::{Command, ErrorReply, Reply};
 use vaylix_testkit::wire::{Connection, set_command};
 use vaylix_testkit::{Server, wait};
@@ -32,7 +32,7 @@ const FILES_RESERVED: u64 = 400;
 fn connections() -> u64 {
     let wanted = std::env::var("VAYLIX_CROWD_CONNECTIONS").map_or(200, |text| text.parse().unwrap());
     let files = getrlimit(Resource::Nofile);
-    setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
+    vaylix_testkit::process::raise_file_limit().unwrap();
     let possible = files.maximum.map_or(u64::MAX, |files| files.saturating_sub(FILES_RESERVED));
     if possible < wanted {
         println!("{possible} connections instead of {wanted}: the system allows no more open files");

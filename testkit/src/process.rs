@@ -8,6 +8,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::wait;
 
@@ -21,6 +22,16 @@ const NO_HOME: &str = "/proc/no-home";
 /// Fixes what only a running process can change of itself, and becomes the program. A machine that allows fewer open files keeps
 /// its limit.
 const SHELL_SETUP: &str = r#"umask 022; ulimit -c 0; ulimit -S -n 1024 2>/dev/null || :; exec "$0" "$@""#;
+
+/// Lets this process open as many files as the machine allows: the pipes and connections of all tests that run side by side are in it.
+///
+/// # Errors
+/// When the system refuses that.
+pub fn raise_file_limit() -> Result<()> {
+    let files = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files })
+        .context("cannot raise the limit of open files")
+}
 
 /// Whether no thread of the process runs any more. A process that has ended counts as suspended.
 fn is_suspended(id: u32) -> bool {
@@ -87,6 +98,7 @@ impl Process {
     /// # Errors
     /// When the process cannot be started.
     pub fn spawn(mut command: Command) -> Result<Self> {
+        raise_file_limit()?;
         let (reader, writer) = std::io::pipe().context("no pipe for the output")?;
         command.stdout(writer.try_clone().context("no second pipe end")?).stderr(writer);
         let child = command.spawn().with_context(|| format!("cannot start {command:?}"))?;

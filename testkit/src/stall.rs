@@ -4,12 +4,12 @@
 //! unlike in a suspended process.
 
 use std::io::{BufRead, BufReader};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::process::Process;
+use crate::process::{Process, isolated};
 
 /// Ten minutes: longer than any test.
 const HELD_FOR_MICROS: &str = "600000000";
@@ -21,6 +21,27 @@ pub struct Stall {
 }
 
 impl Stall {
+    /// Whether the system lets this user trace a process that runs already. If not, that is printed. Ubuntu lets only root.
+    ///
+    /// # Panics
+    /// When `strace` is missing, or fails for another reason.
+    #[must_use]
+    #[allow(clippy::print_stdout, reason = "a test that cannot run must say so")]
+    pub fn is_allowed() -> bool {
+        // It ends when its input is closed.
+        let mut probe = isolated("cat").stdin(Stdio::piped()).spawn().expect("cat can be started");
+        let attached = Self::begin(probe.id()).and_then(Self::end);
+        probe.wait().expect("cat ends");
+        match attached {
+            Ok(()) => true,
+            Err(error) if error.to_string().contains("Operation not permitted") => {
+                println!("SKIPPED: {error}");
+                false
+            }
+            Err(error) => panic!("{error:#}"),
+        }
+    }
+
     /// Stops the syncs of the process `id` and of all its threads.
     ///
     /// # Errors
@@ -47,7 +68,7 @@ impl Stall {
 
     fn inject(id: u32, fault: &str) -> Result<Self> {
         let inject = format!("inject=fdatasync,fsync:{fault}");
-        let tracer = Command::new("strace")
+        let tracer = isolated("strace")
             .args(["-f", "-e", "trace=fdatasync,fsync", "-e", &inject, "-o", "/dev/null", "-p"])
             .arg(id.to_string())
             .stdin(Stdio::null())
@@ -62,10 +83,9 @@ impl Stall {
     fn await_attached(&mut self) -> Result<()> {
         let stderr = self.tracer.stderr.take().context("its messages are piped")?;
         let mut messages = BufReader::new(stderr);
-        let mut line = String::new();
-        while !line.contains("attached") {
-            line.clear();
-            ensure!(messages.read_line(&mut line)? != 0, "strace could not attach");
+        let mut text = String::new();
+        while !text.contains("attached") {
+            ensure!(messages.read_line(&mut text)? != 0, "strace could not attach: {}", text.trim());
         }
         // The rest is read and discarded, or strace would block on a full pipe.
         std::thread::spawn(move || std::io::copy(&mut messages, &mut std::io::sink()));

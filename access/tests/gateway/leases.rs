@@ -7,6 +7,9 @@ use vaylix_proto::{Command, Reply};
 
 use crate::support::{Server, Session, format_reply, required, root, run};
 
+/// A TTL that no test outlasts.
+const HOUR_SECONDS: u64 = 60 * 60;
+
 /// Executes a line of the full grammar.
 async fn line(session: &mut Session, line: &str) -> String {
     let Ok(Line::Command(command)) = parse_line(line) else { panic!("{line}") };
@@ -30,7 +33,7 @@ fn a_lease_belongs_to_the_user_who_granted_it() {
         let mut root = server.login("root", "rootpw").await;
         let mut ann = server.user_with(&mut root, "ann", &[("write", "jobs/*"), ("read", "jobs/*")]).await;
         let mut bob = server.user_with(&mut root, "bob", &[("write", "jobs/*")]).await;
-        let lease = grant(&mut ann, 60).await;
+        let lease = grant(&mut ann, HOUR_SECONDS).await;
         for command in [
             format!("renew {lease}"),
             format!("drop lease {lease}"),
@@ -44,13 +47,13 @@ fn a_lease_belongs_to_the_user_who_granted_it() {
         assert_eq!(line(&mut ann, &format!("lock other lease {lease}")).await, "SRV-017", "another key");
         let token = line(&mut ann, &format!("lock jobs/a lease {lease} value node-1")).await;
         assert!(token.starts_with("token="));
-        let other = grant(&mut bob, 60).await;
+        let other = grant(&mut bob, HOUR_SECONDS).await;
         assert_eq!(line(&mut bob, &format!("lock jobs/a lease {other}")).await, "place=1");
         assert_eq!(line(&mut ann, &format!("renew {lease}")).await, "OK");
         assert_eq!(line(&mut ann, "show locks").await, "SRV-017");
         let shown = line(&mut root, "show locks").await;
         assert!(
-            shown.starts_with(&format!("jobs/a={token} lease={lease} owner=ann ttl_ms=60000")),
+            shown.starts_with(&format!("jobs/a={token} lease={lease} owner=ann ttl_ms=3600000")),
             "{shown}"
         );
         assert!(shown.ends_with("waiting=1"), "{shown}");
@@ -75,12 +78,35 @@ fn a_lease_belongs_to_the_user_who_granted_it() {
 }
 
 #[test]
+fn a_lease_and_its_lock_outlive_the_rights_of_their_user() {
+    run(async |dir| {
+        let server = Server::start(&dir, required(root(true))).await;
+        let mut root = server.login("root", "rootpw").await;
+        let mut ann = server.user_with(&mut root, "ann", &[("write", "jobs/*")]).await;
+        let (lease, next) = (grant(&mut ann, HOUR_SECONDS).await, grant(&mut root, HOUR_SECONDS).await);
+        assert!(line(&mut ann, &format!("lock jobs/a lease {lease} value ann")).await.starts_with("token="));
+        assert_eq!(line(&mut root, &format!("lock jobs/a lease {next} value root")).await, "place=1");
+        for change in ["revoke role ann-role from ann", "alter user ann password abcdefghijk2"] {
+            assert_eq!(line(&mut root, change).await, "OK");
+        }
+        let mut ann = server.login("ann", "abcdefghijk2").await;
+        assert_eq!(line(&mut ann, &format!("set jobs/b 1 lease {lease}")).await, "SRV-017");
+        assert_eq!(line(&mut ann, &format!("renew {lease}")).await, "OK");
+        assert_eq!(line(&mut root, "get jobs/a").await, "ann");
+        // Ending the lease needs no right on its keys.
+        assert_eq!(line(&mut ann, &format!("drop lease {lease}")).await, "1");
+        assert_eq!(line(&mut root, "get jobs/a").await, "root");
+        server.stop().await;
+    });
+}
+
+#[test]
 fn a_lease_that_is_not_renewed_ends_with_its_keys() {
     run(async |dir| {
         let server = Server::start(&dir, required(root(true))).await;
         let mut root = server.login("root", "rootpw").await;
         assert_eq!(line(&mut root, "lease 0").await, "SRV-013");
-        let (kept, lost) = (grant(&mut root, 3).await, grant(&mut root, 1).await);
+        let (kept, lost) = (grant(&mut root, HOUR_SECONDS).await, grant(&mut root, 1).await);
         line(&mut root, &format!("set kept 1 lease {kept}")).await;
         line(&mut root, &format!("set lost 1 lease {lost}")).await;
         while line(&mut root, "get lost").await != "NOT_FOUND" {

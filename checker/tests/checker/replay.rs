@@ -89,6 +89,8 @@ fn keys_of_writes_without_an_answer_are_not_judged() {
 }
 
 proptest! {
+    #![proptest_config(crate::random::cases(256))]
+
     /// What a store with one copy answers is always right, and a changed answer never is.
     #[test]
     fn a_store_with_one_copy_is_right(operations in proptest::collection::vec((0..3_u8, 0..3_usize, any::<bool>()), 1..40), wrong in 0..40_usize) {

@@ -19,7 +19,10 @@ from vaylix import Client, commands, key
 from vaylix._term import Term
 
 TTL = 2.0
-"""The shortest that a server allows by default."""
+"""The shortest that a server allows by default: for leases that are to end."""
+
+KEPT_TTL = 10.0
+"""For leases that are to be kept, also on a busy machine and through an election."""
 
 
 def test_a_lease_is_lost_before_it_can_end() -> None:
@@ -35,7 +38,7 @@ def test_a_lease_is_lost_before_it_can_end() -> None:
 
 
 def test_keys_end_with_their_lease(db: Client) -> None:
-    with db.lease(TTL) as lease:
+    with db.lease(KEPT_TTL) as lease:
         db.set("lease/a", 1, lease=lease)
         assert db.swap("lease/a", 2, lease=lease) == "1"
         entry = db.entry("lease/a")
@@ -44,14 +47,14 @@ def test_keys_end_with_their_lease(db: Client) -> None:
         with pytest.raises(vaylix.InvalidError, match="lease"):
             db.set("lease/a", 1, lease=lease, ttl=1)
         # Longer than it would live without renewals.
-        time.sleep(TTL * 1.2)
+        time.sleep(KEPT_TTL * 1.2)
         assert db.get("lease/a") == "2"
         assert not lease.is_lost
         with db.watch("lease/") as changes:
             lease.close()
             assert next(changes).cause is vaylix.Cause.LEASE_ENDED
     assert db.get("lease/a") is None
-    forgotten = db.lease(TTL)
+    forgotten = db.lease(KEPT_TTL)
     db.set("lease/b", 1, lease=forgotten)
     del forgotten
     gc.collect()
@@ -104,7 +107,7 @@ def test_each_block_takes_the_lock_itself(db: Client) -> None:
 
 def test_work_after_a_lock_was_lost_is_an_error(db: Client) -> None:
     def lose() -> None:
-        with db.lock("locks/lost", ttl=TTL) as lock:
+        with db.lock("locks/lost") as lock:
             # As an operator can.
             db.call(commands.drop_lease(lock.lease.id))
             eventually(lambda: lock.is_lost)
@@ -146,7 +149,7 @@ def test_the_lock_of_a_program_that_was_killed_passes_on(db: Client, server: Clu
 
 
 def test_the_end_of_a_leader_does_not_end_a_lock(three: Cluster) -> None:
-    with vaylix.connect(three.url()) as db, db.lock("job", ttl=TTL) as lock:
+    with vaylix.connect(three.url()) as db, db.lock("job", ttl=KEPT_TTL) as lock:
         waiting: list[vaylix.Lock] = []
         waiter = threading.Thread(target=lambda: waiting.append(db.lock("job")))
         waiter.start()
@@ -154,7 +157,7 @@ def test_the_end_of_a_leader_does_not_end_a_lock(three: Cluster) -> None:
         leader = three.leader()
         leader.end()
         assert db.txn(when=[lock.is_held()], then=[key("n").increment()]).results == [1]
-        time.sleep(TTL * 1.2)
+        time.sleep(KEPT_TTL * 1.2)
         assert db.txn(when=[lock.is_held()], then=[key("n").increment()]).results == [2]
         assert not waiting
         lock.release()
@@ -219,7 +222,7 @@ def test_what_a_task_forgets_is_given_back(server: Cluster) -> None:
                 pass
             while await db.get("aio-locks/leased"):
                 await asyncio.sleep(0.005)
-            ended = await db.lease(TTL)
+            ended = await db.lease(KEPT_TTL)
             await ended.close()
             with pytest.raises(vaylix.InvalidError, match="has ended"):
                 await ended
@@ -242,7 +245,7 @@ def test_tasks(server: Cluster) -> None:
             await asyncio.gather(*[add() for _ in range(5)])
             assert await db.get("aio-locks/sum") == "15"
 
-            async with db.lease(TTL) as lease:
+            async with db.lease(KEPT_TTL) as lease:
                 await db.set("aio-locks/leased", 1, lease=lease)
             assert await db.get("aio-locks/leased") is None
 
@@ -254,7 +257,7 @@ def test_tasks(server: Cluster) -> None:
             reached = []
 
             async def lose() -> None:
-                async with db.lock("aio-locks/lost", ttl=TTL) as lock:
+                async with db.lock("aio-locks/lost") as lock:
                     await db.call(commands.drop_lease(lock.lease.id))
                     reached.append("before")
                     await asyncio.sleep(SECONDS_MAX)

@@ -1,7 +1,7 @@
 //! The JSON API.
 
 use serde_json::json;
-use vaylix_testkit::{Server, http};
+use vaylix_testkit::{Server, http, wait};
 
 use crate::support::{ADMIN, admin_address, call, call_as, shared_server, unused_address};
 
@@ -175,16 +175,22 @@ fn lists_are_paged() {
 
 #[test]
 fn the_deadline_of_a_client_is_enforced() {
-    let server = Server::start(&[]).unwrap();
+    let server = Server::start(&["--auth-failure-limit", "10000"]).unwrap();
     // A password that has not been right before is hashed, which takes longer.
     let authorization = http::basic(ADMIN.0, "wrong");
     let headers = [("authorization", authorization.as_str()), ("grpc-timeout", "100u")];
-    let response = http::request(admin_address(&server), "GET", "/v1/whoami", &headers, b"").unwrap();
+    // A server that was not scheduled meanwhile may find the hash done when it looks at its timer.
+    let request = |method, path, body| {
+        wait::until("the deadline comes before the hash", || {
+            let response = http::request(admin_address(&server), method, path, &headers, body).unwrap();
+            (response.status != 401).then_some(response)
+        })
+    };
+    let response = request("GET", "/v1/whoami", b"");
     assert_eq!(response.status, 504, "{}", response.text());
     assert!(response.text().contains("TRN-016"), "{}", response.text());
     assert!(response.text().contains(r#""retry":"backoff""#), "{}", response.text());
-    let role = br#"{"name":"late"}"#;
-    let response = http::request(admin_address(&server), "POST", "/v1/roles", &headers, role).unwrap();
+    let response = request("POST", "/v1/roles", br#"{"name":"late"}"#);
     assert_eq!(response.status, 504, "{}", response.text());
     assert!(response.text().contains(r#""retry":"outcome_unknown""#), "{}", response.text());
 }

@@ -161,6 +161,9 @@ fn an_idle_connection_does_not_delay_the_stop_of_a_server() {
 /// While a write is not answered, the server does not exit, and its probes report that it stops.
 #[test]
 fn probes_report_the_stop_while_a_write_is_pending() {
+    if !Stall::is_allowed() {
+        return;
+    }
     // When the server has released its port, no other program gets it.
     let port = Port::reserve();
     let number = port.number.to_string();

@@ -342,6 +342,9 @@ fn memory_and_disk_metrics_need_no_control_plane() {
 
 #[test]
 fn a_hanging_disk_is_reported_while_it_hangs() {
+    if !vaylix_testkit::Stall::is_allowed() {
+        return;
+    }
     let server = Server::start(&["--metrics-bind", "127.0.0.1:0"]).unwrap();
     let is_failing = || {
         let page = http::get(server.metrics_address().unwrap(), "/metrics").unwrap().text();

@@ -148,6 +148,9 @@ fn a_node_with_an_old_copy_of_its_data_exits_and_rejoins_when_wiped() {
 /// It has to store its vote first, which waits for the disk.
 #[test]
 fn a_node_whose_disk_hangs_during_a_vote_still_answers_clients() {
+    if !Stall::is_allowed() {
+        return;
+    }
     let cluster = Cluster::start(3, &[]);
     cluster.set("k", b"v");
     cluster.expect_everywhere("k", b"v");

@@ -95,6 +95,9 @@ fn a_frozen_leader_is_replaced_and_serves_no_stale_read() {
 /// The followers run and answer, but their disks hang.
 #[test]
 fn a_write_is_acknowledged_only_when_a_follower_has_it_on_disk() {
+    if !Stall::is_allowed() {
+        return;
+    }
     // A node that a debugger slows down must not be taken for a lost one.
     let cluster =
         Cluster::start(3, &[&SLOW_ELECTIONS[..], &["--replication-ack-timeout-ms", "2000"]].concat());

@@ -92,6 +92,9 @@ fn nodes_are_added_and_removed_including_the_leader() {
 
 #[test]
 fn a_new_node_has_no_vote_before_it_has_caught_up() {
+    if !Stall::is_allowed() {
+        return;
+    }
     let mut cluster = Cluster::start(3, &[]);
     cluster.set("k", b"v");
     let new = cluster.add_unlisted("n4");
@@ -184,6 +187,9 @@ fn a_change_that_would_stop_the_cluster_is_refused() {
 /// It answers like any other, but nothing would ever be committed with it: not even its return.
 #[test]
 fn a_voter_needed_for_the_quorum_is_not_removed_while_another_disk_hangs() {
+    if !Stall::is_allowed() {
+        return;
+    }
     let cluster = Cluster::start(3, &[]);
     cluster.set("k", b"v");
     let leader = cluster.leader();

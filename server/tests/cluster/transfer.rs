@@ -60,6 +60,9 @@ fn the_largest_requests_of_clients_are_replicated() {
 /// Writing a large transaction takes longer than an election timeout. So does the creation of the log segments before it.
 #[test]
 fn a_slow_disk_is_not_mistaken_for_a_hanging_one() {
+    if !Stall::is_allowed() {
+        return;
+    }
     const VALUE_BYTES: usize = 250_000;
     const VALUES: usize = 80;
     const EXEC_TIME_MIN: Duration = Duration::from_secs(4);

@@ -102,6 +102,9 @@ fn the_leader_is_frozen() {
 /// Its process works, its connections work, and no sync ends.
 #[test]
 fn the_leaders_disk_hangs() {
+    if !Stall::is_allowed() {
+        return;
+    }
     let mut trial = Trial::start("leader's disk hangs", 3);
     lose_the_leader(
         &mut trial,

@@ -502,6 +502,9 @@ fn a_confirmation_can_be_declined_in_every_way() {
 
 #[test]
 fn a_terminal_shows_the_progress_of_long_work() {
+    if !Stall::is_allowed() {
+        return;
+    }
     let server = Server::start(&[]).unwrap();
     let at = admin_address(&server);
     let stall = Stall::begin(server.id()).unwrap();
@@ -591,6 +594,9 @@ fn a_cluster_is_changed_as_planned_at_its_leader() {
 
 #[test]
 fn a_change_whose_answer_is_lost_is_not_repeated() {
+    if !Stall::is_allowed() {
+        return;
+    }
     let server = Server::start(&[]).unwrap();
     let at = admin_address(&server);
     let other = Server::start(&[]).unwrap();

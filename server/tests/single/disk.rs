@@ -12,9 +12,9 @@ use std::time::Instant;
 use vaylix_proto::{Command, ErrorReply, Reply};
 use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::wire::{Connection, set_command};
-use vaylix_testkit::{Mount, Server, wait};
+use vaylix_testkit::{Mount, Server, session, wait};
 
-use crate::support::entries;
+use crate::support::{entries, run};
 
 const VALUE_BYTES: usize = 64 << 10;
 
@@ -84,6 +84,81 @@ fn write_until_refused(connection: &mut Connection, from: u64) -> u64 {
     unreachable!("the disk is small")
 }
 
+/// Writes keys until the disk stays full, and returns the number of the first that was refused.
+fn fill_disk(mount: &Mount, connection: &mut Connection, mut written: u64) -> u64 {
+    // The snapshots that the server takes to free space: other files take that too.
+    until("the disk is full in spite of snapshots", || {
+        mount.fill();
+        written = write_until_refused(connection, written);
+        let health = entries(call(connection, &Command::Health).unwrap());
+        let named = |name: &str| health[name].as_str();
+        (named("ready"), named("status"), named("reason")) == ("false", "degraded", "disk_full")
+            && put(connection, "key:0", 0).is_err()
+    });
+    written
+}
+
+#[test]
+fn on_a_full_disk_leases_are_renewed_and_locks_pass_on() {
+    let Some(mount) = Mount::new(32) else { return };
+    let mut server = Server::start_in(&mount.data_dir(), &[]).unwrap();
+    let mut connection = Connection::login_to_watch(server.address(), TIMEOUT).unwrap();
+    let mut wait_in_line = |name: &'static str, ttl_ms| {
+        let Ok(Reply::Count(lease)) = call(&mut connection, &Command::GrantLease { ttl_ms }) else {
+            panic!("no lease")
+        };
+        call(&mut connection, &Command::Lock { key: "job".into(), lease, value: name.into() }).unwrap();
+        lease
+    };
+    let [first, second, third] = ["first", "second", "third"].map(|name| wait_in_line(name, 3_600_000));
+    fill_disk(&mount, &mut connection, 0);
+
+    assert_eq!(call(&mut connection, &Command::RenewLease { lease: first }), Ok(Reply::Ok));
+    assert_eq!(get(&mut connection, "job").unwrap(), b"first");
+    mount.fill();
+    let unlocked = call(&mut connection, &Command::Unlock { key: "job".into(), lease: first });
+    assert_eq!(unlocked, Ok(Reply::Bool(true)));
+    assert_eq!(get(&mut connection, "job").unwrap(), b"second");
+    mount.fill();
+    // A client with several servers registers before its first write.
+    let url = format!("vaylix://vaylix:vaylix@{0},{0}", server.address());
+    let client = session::command(&["--url", &url, "drop", "lease", &second.to_string()]).unwrap();
+    assert_eq!(run(client), ("1\n".to_owned(), Some(0)));
+
+    mount.fill();
+    server.kill().unwrap();
+    server.restart().unwrap();
+    let mut connection = Connection::login_to_watch(server.address(), TIMEOUT).unwrap();
+    assert_eq!(call(&mut connection, &Command::RenewLease { lease: third }), Ok(Reply::Ok));
+    assert_eq!(get(&mut connection, "job").unwrap(), b"third");
+}
+
+#[test]
+fn on_a_full_disk_a_lease_that_is_not_renewed_ends() {
+    let Some(mount) = Mount::new(32) else { return };
+    let server = Server::start_in(&mount.data_dir(), &[]).unwrap();
+    let mut connection = Connection::login_to_watch(server.address(), TIMEOUT).unwrap();
+    // On a busy machine the lease may end before the disk is full. Then it is granted again, for longer.
+    let mut ttl_ms = 3_000;
+    loop {
+        let lease = wait::until("a lease", || match call(&mut connection, &Command::GrantLease { ttl_ms }) {
+            Ok(Reply::Count(lease)) => Some(lease),
+            _ => None,
+        });
+        fill_disk(&mount, &mut connection, 0);
+        if call(&mut connection, &Command::RenewLease { lease }).is_ok() {
+            break;
+        }
+        mount.free();
+        ttl_ms *= 2;
+    }
+    until("the lease has ended", || {
+        mount.fill();
+        entries(call(&mut connection, &Command::ShowLeases).unwrap()).is_empty()
+    });
+    check_refusal(&put(&mut connection, "key:0", 0).unwrap_err());
+}
+
 #[test]
 fn on_a_full_disk_reads_and_deletes_work_and_writes_resume_with_free_space() {
     let Some(mount) = Mount::new(32) else { return };
@@ -92,16 +167,7 @@ fn on_a_full_disk_reads_and_deletes_work_and_writes_resume_with_free_space() {
     for number in 0..40 {
         put(&mut connection, &format!("key:{number}"), number).unwrap();
     }
-    // The snapshots that the server takes to free space: other files take that too.
-    let mut written = 40;
-    until("the disk is full in spite of snapshots", || {
-        mount.fill();
-        written = write_until_refused(&mut connection, written);
-        let health = entries(call(&mut connection, &Command::Health).unwrap());
-        let named = |name: &str| health[name].as_str();
-        (named("ready"), named("status"), named("reason")) == ("false", "degraded", "disk_full")
-            && put(&mut connection, "key:0", 0).is_err()
-    });
+    let written = fill_disk(&mount, &mut connection, 40);
     for number in 0..written {
         assert_eq!(get(&mut connection, &format!("key:{number}")), Some(value(number)), "{number}");
     }

@@ -220,6 +220,9 @@ fn the_log_can_be_json() {
 /// What is on the disk is unknown then, so the server must not continue; the operator finds the reason in the log.
 #[test]
 fn a_failed_sync_stops_the_server_and_is_logged() {
+    if !Stall::is_allowed() {
+        return;
+    }
     let mut server = Server::start(&[]).unwrap();
     let mut client = Connection::login(server.address()).unwrap();
     let broken = Stall::begin_failing(server.id()).unwrap();

@@ -16,6 +16,9 @@ use super::*;
 use crate::protocol::mock_server::{PATIENCE, Refusing};
 use crate::{Client, Options};
 
+/// A time-out that a test waits for. The requests that must succeed have the same one, so it is long for a busy machine.
+const AWAITED_TIMEOUT: Duration = Duration::from_secs(6);
+
 /// What a scripted server does with a request.
 enum Reaction {
     Answer(Answer),
@@ -294,7 +297,7 @@ async fn a_refusal_does_not_hide_that_an_earlier_attempt_may_have_happened() {
         _ => usual(command),
     });
     let server = server.await;
-    let options = options(&[server.address]).timeout(Duration::from_millis(300));
+    let options = options(&[server.address]).timeout(AWAITED_TIMEOUT);
     let db = within(options.connect()).await.unwrap();
     let error = within(db.increment("a")).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::OutcomeUnknown, "{error}");
@@ -337,7 +340,7 @@ async fn callers_are_told_when_their_time_is_over() {
         _ => usual(command),
     });
     let server = server.await;
-    let db = within(options(&[server.address]).timeout(Duration::from_millis(100)).connect()).await.unwrap();
+    let db = within(options(&[server.address]).timeout(AWAITED_TIMEOUT).connect()).await.unwrap();
     let (read, write) = within(async { tokio::join!(db.get("a"), db.increment("a")) }).await;
     assert_eq!(read.unwrap_err().kind(), ErrorKind::Unavailable);
     assert_eq!(write.unwrap_err().kind(), ErrorKind::OutcomeUnknown);

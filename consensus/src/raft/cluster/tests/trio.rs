@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
 use vaylix_engine::StorageError;
@@ -111,6 +112,9 @@ impl Trio {
 
     /// The same with logs that are kept like this.
     pub(super) async fn start_on(timing: [Timing; NODES], wal: wal::Config) -> Self {
+        // The nodes of all tests that run side by side are in this process.
+        let files = getrlimit(Resource::Nofile);
+        setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
         // A crash leaves what the operating system has, and no test is to wait for a disk.
         let wal = wal::Config { sync: SyncPolicy::Buffered, prezero: false, ..wal };
         loop {
