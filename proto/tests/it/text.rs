@@ -166,7 +166,7 @@ fn arguments_become_the_right_fields() {
 
 #[test]
 fn every_help_row_is_a_valid_command() {
-    assert_eq!(USAGES.len(), 91);
+    assert_eq!(USAGES.len(), 93);
     let mut reached = Vec::new();
     for row in USAGES.iter() {
         // The usage with its optional parts left out and its blanks filled in.

@@ -119,7 +119,11 @@ fn on_a_full_disk_leases_are_renewed_and_locks_pass_on() {
     let unlocked = call(&mut connection, &Command::Unlock { key: "job".into(), lease: first });
     assert_eq!(unlocked, Ok(Reply::Bool(true)));
     assert_eq!(get(&mut connection, "job").unwrap(), b"second");
-    mount.fill();
+    // Small writes use up what the segment has left.
+    until("small writes are refused too", || {
+        mount.fill();
+        (0..1000).any(|_| call(&mut connection, &set_command("k", "")).is_err())
+    });
     // A client with several servers registers before its first write.
     let url = format!("vaylix://vaylix:vaylix@{0},{0}", server.address());
     let client = session::command(&["--url", &url, "drop", "lease", &second.to_string()]).unwrap();
