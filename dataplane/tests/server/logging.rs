@@ -3,6 +3,8 @@
 use std::io;
 use std::sync::{Arc, Mutex};
 
+use tracing::Dispatch;
+use tracing::subscriber::NoSubscriber;
 use tracing_subscriber::fmt::MakeWriter;
 use vaylix_access::Metric;
 use vaylix_dataplane::server::Settings;
@@ -45,6 +47,9 @@ impl MakeWriter<'_> for Log {
 
 #[tokio::test]
 async fn connections_and_requests_without_keys_and_values() {
+    // With a single subscriber, `tracing` lets the first thread that reaches an event decide for all threads whether it is logged.
+    // That may be the thread of another test, which has no subscriber. With two, it asks both.
+    let _second = Dispatch::new(NoSubscriber::default());
     let settings = Settings { log_requests: true, ..patient() };
     let server = Server::start(Options { settings, ..Options::default() }).await;
     let log = Log::default();

@@ -180,8 +180,11 @@ fn a_node_that_waits_for_two_others_logs_that_once() {
     }
     let server = cluster.nodes[0].server.as_ref().unwrap();
     let log = [server.startup_log(), &server.take_log()].concat();
-    let waiting = log.iter().filter(|line| line.contains("not part of a cluster yet: waiting for"));
-    assert_eq!(waiting.count(), 1, "{log:#?}");
+    let reasons = log.iter().filter_map(|line| line.split_once("not part of a cluster yet: waiting for "));
+    let reasons: Vec<_> = reasons.map(|(_, reason)| reason).collect();
+    assert!(!reasons.is_empty() && reasons.iter().all(|reason| reason.starts_with("n2 ")), "{log:#?}");
+    // On a busy machine a connection may time out instead, and another reason is worth a line.
+    assert!(reasons.array_windows().all(|[one, next]| one != next), "{log:#?}");
 }
 
 #[test]

@@ -1,13 +1,19 @@
 //! Feature levels: no node gets an entry that it cannot apply.
 
+use std::time::Duration;
+
 use vaylix_engine::FeatureLevel;
 
 use super::trio::{CALM, Trio, set, until};
+use crate::config::Timing;
 use crate::fault_injection::Fault;
 
 #[tokio::test]
 async fn a_new_cluster_begins_at_the_latest_level_and_refuses_earlier_releases() {
-    let trio = Trio::start([CALM; 3]).await;
+    // The leader waits for a silent member as long as for a quorum, which follows from its election timeout.
+    let leading =
+        Timing { election_min: Duration::from_secs(10), election_max: Duration::from_secs(12), ..CALM };
+    let trio = Trio::start([leading, CALM, CALM]).await;
     let leader = trio.leader().await;
     trio.propose(leader, set("k", "v")).await.unwrap();
     for node in 0..3 {
