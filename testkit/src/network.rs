@@ -270,7 +270,7 @@ impl Shared {
     async fn identify(&self, near: &TcpStream, peer: SocketAddr) -> Party {
         let nodes: Vec<_> = self.nodes().iter().map(|node| node.map(|attached| attached.process)).collect();
         let Ok(here) = near.local_addr() else { return Party::Clients };
-        // It takes milliseconds, for which other connections must not wait.
+        // It can take milliseconds, for which other connections must not wait.
         let owner = tokio::task::spawn_blocking(move || owner::find(&nodes, peer, here)).await;
         owner.ok().flatten().map_or(Party::Clients, Party::Node)
     }
