@@ -6,7 +6,7 @@ import asyncio
 import functools
 import gc
 import itertools
-import os
+import random
 from collections.abc import Awaitable
 from typing import Any, Callable
 
@@ -77,7 +77,7 @@ def test_tasks_share_a_client_and_one_that_is_cancelled_harms_no_other(server: C
             return [await db.increment("tasks/n") for _ in range(20)]
 
         async def large(number: int) -> None:
-            value = os.urandom(200_000)
+            value = random.Random(number).randbytes(200_000)
             for _ in range(3):
                 await db.set(f"tasks/{number}", value)
                 assert await db.get(f"tasks/{number}") == value
@@ -295,7 +295,7 @@ def test_tls(tmp_path: Any) -> None:
         with vaylix.connect(cluster.url(parameters=trusted)) as db:
 
             def work(number: int) -> None:
-                value = os.urandom(200_000)
+                value = random.Random(number).randbytes(200_000)
                 for _ in range(5):
                     db.set(f"tls/{number}", value)
                     assert db.get(f"tls/{number}") == value

@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime
 import gc
 import os
+import random
 import signal
 import threading
 import time
@@ -113,7 +114,7 @@ def test_large_values_in_many_threads(db: Client) -> None:
     """More than the system buffers on the way, in both directions at once."""
 
     def work(number: int) -> None:
-        value = os.urandom(250_000)
+        value = random.Random(1).randbytes(250_000)
         for _ in range(5):
             db.set(f"large/{number}", value)
             assert db.get(f"large/{number}") == value
@@ -310,6 +311,8 @@ def test_mirror(db: Client) -> None:
         db.delete("mirror/a")
         eventually(lambda: "mirror/a" not in mirror)
         assert (len(mirror), list(mirror), mirror["mirror/b"]) == (1, ["mirror/b"], b"49")
+        # The mirror calls the function after it has applied the change.
+        eventually(lambda: any(change.cause is Cause.DELETED for change in seen))
         assert [change.key for change in seen if change.cause is Cause.DELETED] == ["mirror/a"]
     db.set("mirror/b", 1)
     assert mirror["mirror/b"] == b"49", "a closed mirror keeps what it has"

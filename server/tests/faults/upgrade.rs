@@ -1,6 +1,6 @@
 //! The nodes of a cluster get another release under load, one by one, and back again. Then the upgrade is finalized.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 use vaylix_proto::hello::{Capabilities, ClientHello};
@@ -8,7 +8,7 @@ use vaylix_proto::{Command, Compression};
 use vaylix_testkit::wire::{Connection, DEFAULT_LOGIN};
 use vaylix_testkit::{http, wait};
 
-use crate::trial::{TIMEOUT, Trial};
+use crate::trial::{STABLE_ELECTIONS, TIMEOUT, Trial, WRITES_BETWEEN};
 
 /// Names a folder with the programs of the earlier release.
 const EARLIER_PROGRAMS: &str = "VAYLIX_EARLIER_PROGRAMS";
@@ -49,7 +49,8 @@ fn nodes_are_upgraded_one_by_one_under_load() {
     let earlier = std::env::var_os(EARLIER_PROGRAMS).expect(EARLIER_PROGRAMS);
     let earlier = std::path::absolute(PathBuf::from(earlier).join("vaylix")).unwrap();
     let mut trial = Trial::start_each("rolling upgrade", 3, &|_| {
-        vec![format!("{}{}", vaylix_testkit::server::PROGRAM, earlier.display())]
+        let program = format!("{}{}", vaylix_testkit::server::PROGRAM, earlier.display());
+        STABLE_ELECTIONS.map(str::to_owned).into_iter().chain([program]).collect()
     });
     trial.replace(0, None);
     trial.replace(1, None);
@@ -83,19 +84,48 @@ fn nodes_are_upgraded_one_by_one_under_load() {
     trial.wait_until_recovered();
     assert_eq!(trial.feature_levels(), ["", "", ""], "a node at the latest level does not mention it");
     // Now they cannot, and nothing happens to their data.
-    trial.cluster.kill(2).unwrap();
-    trial.cluster.use_program(2, Some(&earlier));
-    // It ends when it meets what it does not know, at its start or as soon as the leader says that it is committed.
-    if trial.cluster.start_node(2).is_ok() {
-        assert!(!trial.cluster.wait_until_stopped(2).unwrap().success());
-    }
-    trial.cluster.use_program(2, None);
-    trial.cluster.start_node(2).unwrap();
-    trial.wait_until_recovered();
+    a_follower_that_goes_back_ends(&mut trial, &earlier);
+    a_leader_that_goes_back_applies_nothing_new(&mut trial, &earlier);
 
     let leader = trial.leader();
     trial.interrupt(|cluster| cluster.kill(leader).unwrap());
     trial.cluster.start_node(leader).unwrap();
     trial.cluster.await_caught_up(TIMEOUT).unwrap();
     trial.finish_and_check();
+}
+
+/// Kills the last node and starts the earlier release on its data. Returns whether that became ready.
+fn go_back(trial: &mut Trial, earlier: &Path) -> bool {
+    trial.cluster.kill(2).unwrap();
+    trial.cluster.use_program(2, Some(earlier));
+    let is_started = trial.cluster.start_node(2).is_ok();
+    trial.cluster.use_program(2, None);
+    is_started
+}
+
+/// It ends when it meets what it does not know, at its start or as soon as the leader says that it is committed.
+fn a_follower_that_goes_back_ends(trial: &mut Trial, earlier: &Path) {
+    trial.cluster.promote(0, TIMEOUT).unwrap();
+    trial.wait_until_recovered();
+    if go_back(trial, earlier) {
+        assert!(!trial.cluster.wait_until_stopped(2).unwrap().success());
+    }
+    trial.cluster.start_node(2).unwrap();
+    trial.wait_until_recovered();
+}
+
+/// It need not end. It refuses the entries with which the next leader looks for the end of their common log, and then never learns
+/// what is committed.
+fn a_leader_that_goes_back_applies_nothing_new(trial: &mut Trial, earlier: &Path) {
+    let applied = |trial: &Trial| trial.cluster.status(2)?.get("last_applied_index").parse::<u64>().ok();
+    trial.cluster.promote(2, TIMEOUT).unwrap();
+    trial.wait_until_recovered();
+    let finalized = wait::until("the leader says how far it is", || applied(trial));
+    if go_back(trial, earlier) {
+        trial.load.await_writes(WRITES_BETWEEN, TIMEOUT).unwrap();
+        assert!(applied(trial) < Some(finalized), "the earlier release has applied a finalized log");
+        trial.cluster.kill(2).unwrap();
+    }
+    trial.cluster.start_node(2).unwrap();
+    trial.wait_until_recovered();
 }
