@@ -54,7 +54,7 @@ jobs:
       - name: Tools
         run: |
           apt-get update
-          apt-get install --yes --no-install-recommends debhelper debootstrap help2man iproute2 jq lintian python3-venv systemd-container
+          apt-get install --yes --no-install-recommends debhelper help2man iproute2 jq lintian mmdebstrap python3-venv systemd-container
           cargo install --locked --debug cargo-cyclonedx@0.5.9
       - run: deploy/package packages
       - name: The packages in clean systems
