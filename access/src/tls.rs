@@ -12,7 +12,7 @@ use crate::gateway::Gateway;
 
 const DAY_MS: i128 = 24 * 60 * 60 * 1000;
 
-/// The properties of a certificate.
+/// What the status of a node says of its certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
     /// Its subject, in the notation of RFC 4514; may be empty.
@@ -26,12 +26,6 @@ pub struct Certificate {
 }
 
 impl Certificate {
-    /// The time from which on it is expired: its last second counts as a whole.
-    #[must_use]
-    pub fn over_from_ms(&self) -> u64 {
-        self.not_after_ms.saturating_add(1000)
-    }
-
     /// Whole days from `now_ms` until it expires; negative if it has expired.
     #[must_use]
     pub fn days_remaining(&self, now_ms: u64) -> i64 {

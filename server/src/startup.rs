@@ -383,8 +383,10 @@ pub(crate) async fn serve(
     announce(&config, address, &gateway, accepts_default_credentials, certificate.as_ref());
     // The certificate reloader also warns before the certificate expires, for the first time now.
     let reload_task = reloader.zip(certificate).map(|(reloader, certificate)| {
-        gateway.tls_started(certificate);
-        tokio::spawn(reloader.follow(gateway.clone(), reload))
+        gateway.tls_started(for_status(certificate));
+        let gateway = gateway.clone();
+        let report = move |result: Result<_, _>| gateway.tls_reloaded(result.map(for_status));
+        tokio::spawn(reloader.follow(Box::new(report), reload))
     });
     let settings = ListenerSettings {
         sessions_max: config.flags.max_connections,
@@ -416,6 +418,11 @@ pub(crate) async fn serve(
     shut_down(node).await;
     info!("stopped");
     Ok(Ended::Cleanly)
+}
+
+fn for_status(certificate: tls::Certificate) -> Certificate {
+    let tls::Certificate { subject, fingerprint, not_before_ms, not_after_ms } = certificate;
+    Certificate { subject, fingerprint, not_before_ms, not_after_ms }
 }
 
 /// The log is complete even without the last snapshot; the next start only takes longer.
@@ -503,7 +510,7 @@ fn announce(
     address: SocketAddr,
     gateway: &Gateway,
     accepts_default_credentials: bool,
-    certificate: Option<&Certificate>,
+    certificate: Option<&tls::Certificate>,
 ) {
     let flags = &config.flags;
     let durability = match flags.wal_sync {

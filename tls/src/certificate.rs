@@ -5,7 +5,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use sha2::{Digest as _, Sha256};
-use vaylix_access::Certificate;
 use vaylix_client::protocol::certificates::{FileError, PemCertificate};
 use x509_cert::Version;
 use x509_cert::der::Decode;
@@ -16,6 +15,27 @@ use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage, SubjectAltName};
 use x509_cert::time::Time;
 
 use crate::error::Error;
+
+/// The properties of a certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Certificate {
+    /// Its subject, in the notation of RFC 4514; may be empty.
+    pub subject: String,
+    /// SHA-256 of the certificate, in hexadecimal digits of lower case.
+    pub fingerprint: String,
+    /// The time from which on it is valid, in milliseconds since 1970.
+    pub not_before_ms: u64,
+    /// The last second in which it is valid, in milliseconds since 1970.
+    pub not_after_ms: u64,
+}
+
+impl Certificate {
+    /// The time from which on it is expired: its last second counts as a whole.
+    #[must_use]
+    pub fn over_from_ms(&self) -> u64 {
+        self.not_after_ms.saturating_add(1000)
+    }
+}
 
 /// A parsed certificate, with its validity as text for messages.
 pub(crate) struct CertInfo {

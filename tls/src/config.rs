@@ -12,10 +12,9 @@ use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore, ServerConfig};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
-use vaylix_access::Certificate;
 use vaylix_client::protocol::certificates::{self, FileError};
 
-use crate::certificate::CertInfo;
+use crate::certificate::{CertInfo, Certificate};
 use crate::error::Error;
 use crate::files::{Digest, FileContents, Files};
 use crate::pem_files::Pair;

@@ -41,7 +41,7 @@ mod pem_files;
 mod reloader;
 mod user;
 
-pub use certificate::fingerprint;
+pub use certificate::{Certificate, fingerprint};
 pub use client::ClientFiles;
 pub use config::TlsConfig;
 pub use error::Error;

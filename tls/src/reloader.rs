@@ -1,14 +1,16 @@
 //! Reloads the TLS files of a node.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::sync::{Notify, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::MissedTickBehavior;
-use vaylix_access::{BoxFuture, Gateway};
+use vaylix_proto::Code;
 use vaylix_settings::timestamp::now_ms;
 
+use crate::certificate::Certificate;
 use crate::config::TlsConfig;
 use crate::error::Error;
 use crate::expiry::{Expiry, ExpiryWarning};
@@ -17,6 +19,11 @@ use crate::files::Files;
 
 /// How often the files are checked for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+/// Receives the certificate that came into force, or the reason why the files were refused.
+type Report = dyn Fn(Result<Certificate, Code>) + Send + Sync;
 
 /// The TLS configuration in force: each new connection takes the current one.
 pub type SharedTlsConfig = watch::Receiver<Arc<TlsConfig>>;
@@ -38,7 +45,7 @@ impl CertReloader {
     ///
     /// # Errors
     /// Why they cannot be used.
-    pub fn open(files: Files) -> BoxFuture<'static, Result<Self, Error>> {
+    pub fn open(files: Files) -> BoxFuture<Result<Self, Error>> {
         Box::pin(async move {
             let config = attempt(files.clone()).await.result?;
             log_warnings(&config);
@@ -54,8 +61,8 @@ impl CertReloader {
     }
 
     /// Reads the files again whenever `reload` is notified, and when they have changed. Valid files come into force,
-    /// otherwise everything stays as it was. Reports both to `gateway` and to the log. Never returns.
-    pub fn follow(self, gateway: Gateway, reload: Arc<Notify>) -> BoxFuture<'static, ()> {
+    /// otherwise everything stays as it was. Reports both to `report` and to the log. Never returns.
+    pub fn follow(self, report: Box<Report>, reload: Arc<Notify>) -> BoxFuture<()> {
         Box::pin(async move {
             let mut detector = ChangeDetector::new(self.current.borrow().digest);
             let mut expiry = Expiry::default();
@@ -68,14 +75,14 @@ impl CertReloader {
                 };
                 if action != Action::Wait {
                     let attempt = attempt(self.files.clone()).await;
-                    self.apply(attempt, action, &mut detector, &gateway);
+                    self.apply(attempt, action, &mut detector, &report);
                 }
                 log_expiry_warning(&mut expiry, &self.current.borrow());
             }
         })
     }
 
-    fn apply(&self, attempt: Attempt, action: Action, detector: &mut ChangeDetector, gateway: &Gateway) {
+    fn apply(&self, attempt: Attempt, action: Action, detector: &mut ChangeDetector, report: &Report) {
         let Attempt { found, result } = attempt;
         match result {
             Ok(config) => {
@@ -89,7 +96,7 @@ impl CertReloader {
                     "TLS files reloaded: new connections use them"
                 );
                 self.current.send_replace(Arc::new(config));
-                gateway.tls_reloaded(Ok(certificate));
+                report(Ok(certificate));
             }
             Err(error) => {
                 detector.failed(found, Instant::now());
@@ -103,7 +110,7 @@ impl CertReloader {
                     %code,
                     "TLS reload failed, keeping the current certificate: {error}"
                 );
-                gateway.tls_reloaded(Err(code));
+                report(Err(code));
             }
         }
     }
@@ -122,7 +129,7 @@ fn log_expiry_warning(expiry: &mut Expiry, config: &TlsConfig) {
             tracing::warn!(target: "server.tls", days, "the certificate expires soon: renew it");
         }
         Some(ExpiryWarning::Expired) => {
-            let code = vaylix_proto::Code::TlsConfigurationInvalid;
+            let code = Code::TlsConfigurationInvalid;
             tracing::error!(target: "server.tls", %code, "the certificate has expired: clients reject it");
         }
     }

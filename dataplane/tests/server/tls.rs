@@ -70,8 +70,10 @@ async fn sessions_over_tls() {
     // A new certificate is used for new connections; the session continues with the old one.
     let asked = Arc::new(Notify::new());
     asked.notify_one();
-    let following = tokio::spawn(reloader.follow(server.gateway.clone(), asked));
-    server.wait_for_metric(Metric::TlsReloads, 1).await;
+    let (reports, mut reported) = tokio::sync::mpsc::channel(1);
+    let report = move |result| reports.try_send(result).unwrap();
+    let following = tokio::spawn(reloader.follow(Box::new(report), asked));
+    soon(reported.recv()).await.unwrap().unwrap();
     let mut second = soon(Connection::connect(&client_config_with_tls)).await.unwrap();
     assert_eq!(soon(second.call(&command("ping"))).await.unwrap(), Ok(value("PONG")));
     assert_eq!(soon(client.call(&command("ping"))).await.unwrap(), Ok(value("PONG")));
