@@ -179,7 +179,7 @@ mod tests {
     fn the_crates_of_a_program_are_read_from_the_manifests() {
         let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         let of = |program: Program| crates(&workspace, program.folder).unwrap();
-        for folder in ["server", "engine", "telemetry", "proto/admin", "tls"] {
+        for folder in ["server", "engine", "lib/telemetry", "proto/admin", "lib/tls"] {
             assert!(of(SERVER).iter().any(|found| found == folder), "{folder}: {:?}", of(SERVER));
         }
         for (of, folder) in EXTRA_SOURCES {
