@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-#[path = "../../../fuzz/src/lib.rs"]
+#[path = "../../../tests/fuzz/src/lib.rs"]
 #[expect(unreachable_pub, reason = "the file is a library of its own for cargo-fuzz")]
 mod properties;
 

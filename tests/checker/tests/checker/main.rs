@@ -5,7 +5,7 @@
 mod atomic;
 mod brute_force;
 mod properties;
-#[path = "../../../proto/tests/it/random.rs"]
+#[path = "../../../../proto/tests/it/random.rs"]
 mod random;
 mod replay;
 mod violations;

@@ -112,7 +112,7 @@ impl Program {
     ///
     /// Cargo's own list of sources is written by `cargo build` only; under `cargo test` the binary is fresh without one.
     fn is_current(&self, path: &Path, last_build: &Path) -> Result<bool> {
-        let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         let changed = |path: &Path| path.metadata().and_then(|metadata| metadata.modified()).ok();
         let Some(built) = changed(path) else { return Ok(false) };
         let built = changed(last_build).map_or(built, |last_build| built.max(last_build));
@@ -177,7 +177,7 @@ mod tests {
 
     #[test]
     fn the_crates_of_a_program_are_read_from_the_manifests() {
-        let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         let of = |program: Program| crates(&workspace, program.folder).unwrap();
         for folder in ["server", "engine", "lib/telemetry", "proto/admin", "lib/tls"] {
             assert!(of(SERVER).iter().any(|found| found == folder), "{folder}: {:?}", of(SERVER));
@@ -185,6 +185,6 @@ mod tests {
         for (of, folder) in EXTRA_SOURCES {
             assert!(workspace.join(of).is_dir() && workspace.join(folder).is_dir(), "{of}, {folder}");
         }
-        assert!(!of(CTL).iter().any(|found| found == "server" || found == "testkit"), "{:?}", of(CTL));
+        assert!(!of(CTL).iter().any(|found| found == "server" || found == "tests/kit"), "{:?}", of(CTL));
     }
 }
