@@ -33,7 +33,7 @@ COPY --from=manifests /src .
 RUN cargo build --profile dist --locked --workspace --bins
 RUN /opt/tools/bin/cargo-cyclonedx cyclonedx --format json --spec-version 1.5 --override-filename bom \
  && mkdir -p /out/usr/share/doc/vaylix \
- && for crate in server:vaylix cli:vaylix-client ctl:vaylixctl init:vaylix-init; do \
+ && for crate in server:vaylix cli:vaylix-client ctl:vaylixctl deploy/init:vaylix-init; do \
         mv "${crate%%:*}/bom.json" "/out/usr/share/doc/vaylix/${crate##*:}.cdx.json" || exit 1; \
     done
 
