@@ -1,8 +1,8 @@
 //! The gateway: the one way for clients to a node.
 //!
-//! A request takes four steps, each in a module of its own: [`authentication`](crate::authentication) knows who sends
-//! it, [`authorization`](crate::authorization) refuses it or returns it as authorized, [`execute`](crate::execute)
-//! executes only what was authorized, and [`recorder`](crate::recorder) takes its audit events and metrics when it is
+//! A request takes four steps, each in a module of its own: [`authentication`](crate::auth::authentication) knows who sends
+//! it, [`authorization`](crate::request::authorization) refuses it or returns it as authorized, [`execute`](crate::execute)
+//! executes only what was authorized, and [`recorder`](crate::request::recorder) takes its audit events and metrics when it is
 //! answered.
 
 use std::net::SocketAddr;
@@ -17,25 +17,25 @@ use vaylix_engine::state::Reader;
 use vaylix_proto::ErrorReply;
 
 use crate::audit;
-use crate::authentication::Authenticator;
-use crate::authorization::AccessRules;
-use crate::change::Edit;
-use crate::concurrency_limit::WorkLimits;
-use crate::counters::Counters;
+use crate::auth::authentication::Authenticator;
+use crate::auth::identity::Identity;
+use crate::auth::lockout::Failures;
+use crate::auth::password::Hasher;
+use crate::auth::session::Sessions;
+use crate::auth::token::Tokens;
 use crate::errors;
 use crate::execute::plain_proposal;
-use crate::identity::Identity;
-use crate::lockout::Failures;
-use crate::memory::Memory;
-use crate::password::Hasher;
-use crate::recorder::Recorder;
+use crate::execute::scrub::ScrubSummary;
+use crate::limits::concurrency_limit::WorkLimits;
+use crate::limits::memory::Memory;
+use crate::rbac::change::Edit;
 use crate::request::ClientContext;
-use crate::scrub::ScrubSummary;
-use crate::server_info::ServerInfo;
-use crate::session::Sessions;
+use crate::request::authorization::AccessRules;
+use crate::request::recorder::Recorder;
 use crate::settings::{Administrator, Authentication, Limits, Settings};
-use crate::tls::Tls;
-use crate::token::Tokens;
+use crate::status::counters::Counters;
+use crate::status::server_info::ServerInfo;
+use crate::status::tls::Tls;
 use crate::watch::Hub;
 
 /// The only access to a node for clients. Cloning gives another handle.

@@ -6,10 +6,10 @@ use vaylix_engine::BackupDir;
 use vaylix_proto::Text;
 
 use crate::audit;
-use crate::lockout::Lockout;
-use crate::rate_limit::Rate;
-use crate::secret::Secret;
-use crate::server_info::ServerInfo;
+use crate::auth::lockout::Lockout;
+use crate::auth::secret::Secret;
+use crate::limits::rate_limit::Rate;
+use crate::status::server_info::ServerInfo;
 
 /// The size limits of requests. All count bytes or items and are inclusive.
 #[derive(Clone, Debug, PartialEq, Eq)]

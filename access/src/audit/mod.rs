@@ -49,6 +49,7 @@
 //! verified, the end of the newest file is written again and synced ([`vaylix_engine::disk`] explains why that is
 //! necessary, and sufficient). Closed files were synced before they got their names.
 
+pub(crate) mod audit_details;
 mod chain;
 mod event;
 mod files;

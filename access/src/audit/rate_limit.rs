@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 
-use crate::rate_limit::{Bucket, Rate};
+use crate::limits::rate_limit::{Bucket, Rate};
 
 /// How many of these events are written in full.
 const RATE: Rate = Rate { per_second: 20, burst: 200 };

@@ -12,15 +12,15 @@ use vaylix_consensus::{Config, Node};
 use vaylix_proto::{Code, Command, ErrorReply, Opcode, Reply};
 
 use super::ClientContext;
-use crate::admission::{Admission, SessionState};
+use crate::audit::audit_details::AuditDetails;
 use crate::audit::{self, AuditFile, Log, verify};
-use crate::audit_details::AuditDetails;
+use crate::auth::lockout::Lockout;
 use crate::gateway::Gateway;
-use crate::latency::RequestClass;
-use crate::lockout::Lockout;
-use crate::recorder::Recorder;
-use crate::server_info::ServerInfo;
+use crate::request::admission::{Admission, SessionState};
+use crate::request::recorder::Recorder;
 use crate::settings::{Administrator, Authentication, Limits, Settings};
+use crate::status::latency::RequestClass;
+use crate::status::server_info::ServerInfo;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 

@@ -18,9 +18,9 @@ use vaylix_engine::glob::Pattern;
 use vaylix_engine::state::{History, StateView};
 use vaylix_proto::{ErrorReply, Text};
 
-use crate::counters::Metric;
 use crate::errors;
 use crate::gateway::Gateway;
+use crate::status::counters::Metric;
 
 /// How often the hub checks whether watches may go on.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
@@ -509,7 +509,7 @@ mod tests {
     use vaylix_proto::{Command, Opcode};
 
     use super::*;
-    use crate::admission::{Admission, SessionState};
+    use crate::request::admission::{Admission, SessionState};
     use crate::request::tests::{call, settings};
 
     #[tokio::test]

@@ -1,0 +1,11 @@
+//! Who a client is: logins, passwords, tokens and sessions.
+
+pub(crate) mod administrator;
+pub(crate) mod authentication;
+pub(crate) mod identity;
+pub(crate) mod lockout;
+pub(crate) mod password;
+pub(crate) mod password_cache;
+pub(crate) mod secret;
+pub(crate) mod session;
+pub(crate) mod token;

@@ -1,0 +1,467 @@
+//! Passwords: Argon2id, on threads that serve no connections, with limited concurrency.
+//!
+//! One hash takes [`MEMORY_KIB`] of memory and some 20 ms of a core, on purpose. The number of concurrent hashes is
+//! limited (see [`Hasher::new`]), so a flood of logins cannot use more memory or more cores than that. From each
+//! address, at most as many logins are in the common queue as hashes can run; its others wait behind them. So a client
+//! that guesses passwords delays a login from another address by a hash or two.
+//!
+//! A thread that computes for 20 ms delays others by milliseconds. So a hash is computed at the lowest priority first.
+//! If that takes longer than [`LOW_PRIORITY_TIMEOUT`], because the machine is busy, the same hash is computed again at
+//! normal priority. The first attempt ends some time later, and until it does, no other one starts in its place.
+//!
+//! On the data plane, a user who has logged in before needs no new hash; see [`PasswordCache`].
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use argon2::password_hash::phc::PasswordHash;
+use argon2::password_hash::{Error, PasswordHasher, PasswordVerifier};
+use argon2::{Algorithm, Argon2, Params, Version};
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::time::timeout;
+use vaylix_consensus::throttle;
+use vaylix_proto::ErrorReply;
+
+use crate::auth::lockout;
+use crate::auth::password_cache::PasswordCache;
+use crate::auth::secret::Secret;
+use crate::errors;
+
+/// Memory of one hash.
+const MEMORY_KIB: u32 = 19 * 1024;
+/// Passes over that memory.
+const PASSES: u32 = 2;
+/// Lanes, that is threads, of one hash.
+const LANES: u32 = 1;
+/// Most concurrent hashes, however many cores there are.
+const CONCURRENCY_MAX: usize = 4;
+
+/// Time limit of a hash at the lowest priority. Several times what it takes on an idle machine.
+const LOW_PRIORITY_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Shortest password of CREATE USER and ALTER USER, in bytes.
+pub(crate) const LEN_MIN: usize = 12;
+
+/// The password policy of CREATE USER and ALTER USER: long enough, with an ASCII letter and an ASCII digit. Returns all
+/// rules that the password breaks, as text; none if it is accepted.
+pub(crate) fn weakness(password: &str) -> Option<String> {
+    let bytes = password.as_bytes();
+    let rules = [
+        (bytes.len() >= LEN_MIN, format!("at least {LEN_MIN} bytes")),
+        (bytes.iter().any(u8::is_ascii_alphabetic), "a letter from a to z".to_owned()),
+        (bytes.iter().any(u8::is_ascii_digit), "a digit".to_owned()),
+    ];
+    let broken: Vec<_> = rules.into_iter().filter(|(holds, _)| !holds).map(|(_, rule)| rule).collect();
+    (!broken.is_empty()).then(|| broken.join(" and "))
+}
+
+/// Creates and verifies password hashes.
+pub(crate) struct Hasher {
+    permits: Arc<Semaphore>,
+    /// Permits for hashes at the lowest priority.
+    low_priority: Arc<Semaphore>,
+    /// The number of concurrent hashes.
+    concurrency: usize,
+    /// The logins in progress, by address.
+    queues: Mutex<HashMap<IpAddr, AddressQueue>>,
+    /// The hash that passwords of unknown users are compared with, so that the work is the same.
+    decoy: String,
+    cache: PasswordCache,
+}
+
+/// The logins from one address.
+struct AddressQueue {
+    /// Permits for the common queue of all addresses.
+    slots: Arc<Semaphore>,
+    count: usize,
+}
+
+/// A login in progress: it counts for its address until this is dropped.
+struct LoginInProgress<'a> {
+    hasher: &'a Hasher,
+    address: IpAddr,
+    /// Its place in the common queue, once it has one.
+    slot: Option<OwnedSemaphorePermit>,
+}
+
+impl Drop for LoginInProgress<'_> {
+    fn drop(&mut self) {
+        // Released before the login is removed from its address.
+        self.slot = None;
+        let mut queues = self.hasher.queues.lock();
+        let Some(queue) = queues.get_mut(&self.address) else { return };
+        queue.count -= 1;
+        if queue.count == 0 {
+            queues.remove(&self.address);
+        }
+    }
+}
+
+impl Hasher {
+    /// A hasher that leaves one core to other work, if there is more than one.
+    ///
+    /// # Errors
+    /// `SRV-009` when the system provides no random bytes.
+    pub(crate) async fn new() -> Result<Self, ErrorReply> {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let concurrency = cores.saturating_sub(1).clamp(1, CONCURRENCY_MAX);
+        let permits = || Arc::new(Semaphore::new(concurrency));
+        let (queues, decoy) = (Mutex::default(), String::new());
+        let cache = PasswordCache::new()?;
+        let mut hasher =
+            Self { permits: permits(), low_priority: permits(), concurrency, queues, decoy, cache };
+        hasher.decoy = hasher.hash(Secret::from("")).await?;
+        Ok(hasher)
+    }
+
+    /// The PHC string of `password` with a fresh salt.
+    ///
+    /// # Errors
+    /// `SRV-009` when the system provides no random salt.
+    pub(crate) async fn hash(&self, password: Secret) -> Result<String, ErrorReply> {
+        let permit = self.acquire().await?;
+        run_job(permit, Arc::clone(&self.low_priority), move || {
+            argon2().hash_password(password.expose().as_bytes()).map(|hash: PasswordHash| hash.to_string())
+        })
+        .await
+    }
+
+    /// Whether `password` matches this hash. Without a hash (the user may not log in) the result is false, after the
+    /// same work.
+    ///
+    /// # Errors
+    /// `SRV-009` when the stored hash is unreadable.
+    pub(crate) async fn verify(&self, password: Secret, hash: Option<String>) -> Result<bool, ErrorReply> {
+        self.check(self.acquire().await?, password, hash).await
+    }
+
+    /// As [`Hasher::verify`], for a client at `address`. With `uses_cache`, a password that was right before is not
+    /// hashed again; see [`Login::awaited`](crate::Login::awaited).
+    ///
+    /// # Errors
+    /// The same.
+    pub(crate) async fn verify_for(
+        &self,
+        address: IpAddr,
+        password: Secret,
+        hash: Option<String>,
+        uses_cache: bool,
+    ) -> Result<bool, ErrorReply> {
+        // Before waiting, so that password guessing from the same address does not delay this login.
+        if uses_cache && self.is_cached(&password, hash.as_deref()) {
+            return Ok(true);
+        }
+        let (permit, _in_queue) = self.acquire_for(address).await?;
+        // A login with the same password may have been checked in the meantime.
+        if uses_cache && self.is_cached(&password, hash.as_deref()) {
+            return Ok(true);
+        }
+        self.check(permit, password, hash).await
+    }
+
+    /// A permit to compute a hash for a login from `address`, and its slot in the common queue, to be held until the
+    /// login has been checked.
+    async fn acquire_for(
+        &self,
+        address: IpAddr,
+    ) -> Result<(OwnedSemaphorePermit, LoginInProgress<'_>), ErrorReply> {
+        let address = lockout::network(address);
+        let slots = {
+            let mut queues = self.queues.lock();
+            let queue = queues.entry(address).or_insert_with(|| AddressQueue {
+                slots: Arc::new(Semaphore::new(self.concurrency)),
+                count: 0,
+            });
+            queue.count += 1;
+            Arc::clone(&queue.slots)
+        };
+        let mut login = LoginInProgress { hasher: self, address, slot: None };
+        login.slot = Some(slots.acquire_owned().await.map_err(|_| errors::closed())?);
+        Ok((self.acquire().await?, login))
+    }
+
+    fn is_cached(&self, password: &Secret, hash: Option<&str>) -> bool {
+        let hash = hash.unwrap_or(&self.decoy);
+        let proof = self.cache.proof(hash, password);
+        proof.is_some_and(|proof| self.cache.contains(hash, &proof, Instant::now()))
+    }
+
+    async fn check(
+        &self,
+        permit: OwnedSemaphorePermit,
+        password: Secret,
+        hash: Option<String>,
+    ) -> Result<bool, ErrorReply> {
+        let is_known = hash.is_some();
+        let hash = hash.unwrap_or_else(|| self.decoy.clone());
+        let proof = self.cache.proof(&hash, &password);
+        let expected = hash.clone();
+        let is_right = run_job(permit, Arc::clone(&self.low_priority), move || {
+            match argon2().verify_password(password.expose().as_bytes(), expected.as_str()) {
+                Ok(()) => Ok(true),
+                Err(Error::PasswordInvalid) => Ok(false),
+                Err(error) => Err(error),
+            }
+        })
+        .await?;
+        let is_right = is_known && is_right;
+        if is_right && let Some(proof) = proof {
+            self.cache.insert(hash, proof, Instant::now());
+        }
+        Ok(is_right)
+    }
+
+    async fn acquire(&self) -> Result<OwnedSemaphorePermit, ErrorReply> {
+        Arc::clone(&self.permits).acquire_owned().await.map_err(|_| errors::closed())
+    }
+}
+
+/// Runs `job`, at the lowest priority if one of the `low_priority` permits is free. `permit` is held until the job has
+/// ended, even if its caller has gone.
+async fn run_job<T: Send + 'static>(
+    permit: OwnedSemaphorePermit,
+    low_priority: Arc<Semaphore>,
+    job: impl Fn() -> Result<T, Error> + Send + Sync + 'static,
+) -> Result<T, ErrorReply> {
+    let job = Arc::new(job);
+    let done = tokio::spawn(async move {
+        let result = match run_low_priority(low_priority, Arc::clone(&job)).await {
+            Some(result) => Ok(result),
+            None => tokio::task::spawn_blocking(move || job()).await,
+        };
+        drop(permit);
+        result
+    });
+    done.await.map_err(|_| errors::closed())?.map_err(|_| errors::closed())?.map_err(|error| {
+        tracing::error!(%error, "password hashing failed");
+        errors::hashing_failed()
+    })
+}
+
+/// The result of `job` at the lowest priority; none if that takes too long.
+async fn run_low_priority<T: Send + 'static>(
+    permits: Arc<Semaphore>,
+    job: Arc<impl Fn() -> T + Send + Sync + 'static>,
+) -> Option<T> {
+    let permit = permits.try_acquire_owned().ok()?;
+    let (done, result) = oneshot::channel();
+    let hash = move || {
+        let result = job();
+        // Released before the caller can start the next job.
+        drop(permit);
+        // The caller has stopped waiting if it took too long.
+        _ = done.send(result);
+    };
+    if let Err(error) = throttle::spawn_nicest("password", Box::new(hash)) {
+        tracing::debug!(%error, "cannot start password hashing thread");
+        return None;
+    }
+    timeout(LOW_PRIORITY_TIMEOUT, result).await.ok()?.ok()
+}
+
+fn argon2() -> Argon2<'static> {
+    let params =
+        Params::new(MEMORY_KIB, PASSES, LANES, None).expect("the constants are within Argon2's limits");
+    Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::IpAddr;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::thread;
+    use std::time::{Duration, Instant};
+
+    use parking_lot::Mutex;
+    use tokio::task::{JoinSet, yield_now};
+    use vaylix_proto::Code;
+
+    use super::{Hasher, run_job, weakness};
+    use crate::auth::secret::Secret;
+
+    const PATIENCE: Duration = Duration::from_secs(60);
+    const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
+    const ELSEWHERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 2));
+
+    /// Takes all permits until the result is dropped.
+    async fn acquire_all_permits(hasher: &Hasher) -> tokio::sync::OwnedSemaphorePermit {
+        let permits = u32::try_from(hasher.concurrency).unwrap();
+        Arc::clone(&hasher.permits).acquire_many_owned(permits).await.unwrap()
+    }
+
+    /// Waits until `count` logins from this address are in progress.
+    async fn wait_for_logins(hasher: &Hasher, address: IpAddr, count: usize) {
+        let begun = Instant::now();
+        while hasher.queues.lock().get(&address).map_or(0, |queue| queue.count) != count {
+            assert!(begun.elapsed() < PATIENCE, "not {count} from {address}");
+            yield_now().await;
+        }
+    }
+
+    #[test]
+    fn the_policy_counts_bytes_and_requires_a_letter_and_a_digit() {
+        for strong in ["abcdefghijk1", "1éééééa", "            a1"] {
+            assert_eq!(weakness(strong), None, "{strong:?}");
+        }
+        for (weak, broken) in [
+            ("short1", "at least 12 bytes"),
+            ("nodigitsinhere", "a digit"),
+            ("123456789012", "a letter from a to z"),
+            ("abcdefghij1", "at least 12 bytes"),
+            ("éééééé1", "a letter from a to z"),
+            ("weak", "at least 12 bytes and a digit"),
+            ("", "at least 12 bytes and a letter from a to z and a digit"),
+        ] {
+            assert_eq!(weakness(weak).as_deref(), Some(broken), "{weak:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn only_the_right_password_of_a_known_user_verifies() {
+        let hasher = Hasher::new().await.unwrap();
+        let hash = hasher.hash("correct horse".into()).await.unwrap();
+        assert!(hash.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"), "{hash}");
+        assert_ne!(hash, hasher.hash("correct horse".into()).await.unwrap(), "salted");
+        assert!(hasher.verify("correct horse".into(), Some(hash.clone())).await.unwrap());
+        assert!(!hasher.verify("correct hors".into(), Some(hash)).await.unwrap());
+        assert!(!hasher.verify("".into(), None).await.unwrap(), "not even with the decoy's password");
+    }
+
+    #[tokio::test]
+    async fn a_password_that_was_right_is_not_hashed_again() {
+        let hasher = Hasher::new().await.unwrap();
+        let hash = hasher.hash("correct horse".into()).await.unwrap();
+        let verify = |password: &str, uses_cache| {
+            hasher.verify_for(HERE, password.into(), Some(hash.clone()), uses_cache)
+        };
+        assert!(verify("correct horse", true).await.unwrap());
+        // From now on a login waits for a permit only if its password is wrong, or if it must not use the cache.
+        let _all = acquire_all_permits(&hasher).await;
+        assert!(verify("correct horse", true).await.unwrap());
+        for (password, uses_cache) in [("correct hors", true), ("correct horse", false)] {
+            let verifying = tokio::time::timeout(Duration::from_millis(100), verify(password, uses_cache));
+            assert!(verifying.await.is_err(), "{password} {uses_cache}");
+        }
+    }
+
+    /// After a failover all clients of a service log in at once, with one password.
+    #[tokio::test]
+    async fn logins_that_wait_while_the_same_password_is_verified_need_no_hash() {
+        let hasher = Arc::new(Hasher::new().await.unwrap());
+        let all = acquire_all_permits(&hasher).await;
+        // Every comparison of a password with it fails.
+        let hash = "unreadable";
+        let mut logins = JoinSet::new();
+        for _ in 0..400 {
+            let hasher = Arc::clone(&hasher);
+            logins.spawn(async move {
+                hasher.verify_for(HERE, "correct horse".into(), Some(hash.to_owned()), true).await
+            });
+        }
+        wait_for_logins(&hasher, HERE, 400).await;
+        let proof = hasher.cache.proof(hash, &Secret::from("correct horse")).unwrap();
+        hasher.cache.insert(hash.to_owned(), proof, Instant::now());
+        drop(all);
+        while let Some(verified) = logins.join_next().await {
+            assert_eq!(verified.unwrap(), Ok(true));
+        }
+    }
+
+    #[tokio::test]
+    async fn an_unreadable_hash_is_an_error_and_not_a_refusal() {
+        let hasher = Hasher::new().await.unwrap();
+        let refusal = hasher.verify("x".into(), Some("not a hash".into())).await.unwrap_err();
+        assert_eq!(refusal.known_code(), Some(Code::AuthenticationConfigurationInvalid));
+    }
+
+    #[tokio::test]
+    async fn a_flood_of_logins_delays_those_from_elsewhere_by_a_few_hashes() {
+        let hasher = Arc::new(Hasher::new().await.unwrap());
+        let concurrency = hasher.concurrency;
+        let all = acquire_all_permits(&hasher).await;
+        let served = Arc::new(Mutex::new(Vec::new()));
+        let mut logins = JoinSet::new();
+        let mut log_in = |address| {
+            let (hasher, served) = (Arc::clone(&hasher), Arc::clone(&served));
+            logins.spawn(async move {
+                let _permit = hasher.acquire_for(address).await.unwrap();
+                served.lock().push(address);
+                yield_now().await;
+            })
+        };
+        for _ in 0..20 * concurrency {
+            log_in(HERE);
+        }
+        wait_for_logins(&hasher, HERE, 20 * concurrency).await;
+        log_in(ELSEWHERE);
+        wait_for_logins(&hasher, ELSEWHERE, 1).await;
+        let cancelled = log_in(HERE);
+        wait_for_logins(&hasher, HERE, 20 * concurrency + 1).await;
+        cancelled.abort();
+        wait_for_logins(&hasher, HERE, 20 * concurrency).await;
+        drop(all);
+        while logins.join_next().await.is_some() {}
+        let before = served.lock().iter().position(|address| *address == ELSEWHERE).unwrap();
+        assert!(before <= concurrency, "{before} guesses came first");
+        assert_eq!(served.lock().len(), 20 * concurrency + 1);
+        assert!(hasher.queues.lock().is_empty(), "ended logins are removed");
+    }
+
+    /// If a job gets no time at the lowest priority, it runs again at normal priority, and the caller gets one result.
+    #[tokio::test]
+    async fn a_busy_machine_hashes_at_normal_priority() {
+        let mut hasher = Hasher::new().await.unwrap();
+        // On a machine that is really busy, the hash of the decoy still holds one of the original permits.
+        hasher.low_priority = Arc::new(tokio::sync::Semaphore::new(hasher.concurrency));
+        let may_end = Arc::new(AtomicBool::new(false));
+        let is_low_priority = || thread::current().name() == Some("password");
+        let job = {
+            let may_end = Arc::clone(&may_end);
+            move || {
+                let is_starved = is_low_priority();
+                while is_starved && !may_end.load(Ordering::SeqCst) {
+                    thread::sleep(Duration::from_millis(1));
+                }
+                Ok(is_starved)
+            }
+        };
+        let permit = hasher.acquire().await.unwrap();
+        assert!(!run_job(permit, Arc::clone(&hasher.low_priority), job).await.unwrap());
+        assert_eq!(hasher.permits.available_permits(), hasher.concurrency, "the permit is released");
+        assert_eq!(
+            hasher.low_priority.available_permits(),
+            hasher.concurrency - 1,
+            "the low-priority permit is still held"
+        );
+        assert!(hasher.verify("x".into(), None).await.is_ok());
+        may_end.store(true, Ordering::SeqCst);
+    }
+
+    /// On a runtime with a single thread, other tasks run while a password is hashed.
+    #[tokio::test(flavor = "current_thread")]
+    async fn hashing_never_occupies_a_thread_of_the_runtime() {
+        let hasher = Hasher::new().await.unwrap();
+        let other_task_ran = Arc::new(AtomicBool::new(false));
+        let job = {
+            let other_task_ran = Arc::clone(&other_task_ran);
+            move || {
+                let begun = Instant::now();
+                while !other_task_ran.load(Ordering::SeqCst) && begun.elapsed() < PATIENCE {
+                    thread::sleep(Duration::from_millis(1));
+                }
+                Ok(other_task_ran.load(Ordering::SeqCst))
+            }
+        };
+        let permit = hasher.acquire().await.unwrap();
+        let hashing = run_job(permit, Arc::clone(&hasher.low_priority), job);
+        let other = async {
+            yield_now().await;
+            other_task_ran.store(true, Ordering::SeqCst);
+        };
+        assert!(tokio::join!(hashing, other).0.unwrap());
+    }
+}

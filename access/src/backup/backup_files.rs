@@ -1,0 +1,234 @@
+//! Logical backups in files of the server.
+//!
+//! The work runs on low-priority threads, a few files at a time, and stops soon after its caller has gone: a server
+//! that stops does not wait for a large backup. Only a few entries of a file are in memory at a time, however large it
+//! is; those of a restore are staged in the node until it has all of them.
+
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tokio::sync::mpsc;
+use vaylix_consensus::limits::RESTORE_PART_BYTES_MAX;
+use vaylix_consensus::throttle::{self, Throttle};
+use vaylix_consensus::{ProposeError, RestoreSession, View};
+use vaylix_engine::backups::{BackupDir, BackupError, BackupReader, ContinueCheck};
+use vaylix_engine::dump::{Checked, Purpose, Summary};
+use vaylix_engine::op::RestoreEntry;
+use vaylix_proto::{Command, ErrorReply, Reply, Text};
+
+use crate::backup::document_error;
+use crate::errors;
+use crate::execute::proposal_error;
+use crate::gateway::Gateway;
+use crate::limits::ADMISSIONS_MAX;
+use crate::request::admission::AuthorizedCommand;
+use crate::request::caller::{CallError, ErrorDetail};
+
+/// The kinds of work on backup files.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FileWork {
+    /// Writing, verifying, listing or removing.
+    Local,
+    /// A transfer to or from a client, which may be slow. Transfers have a concurrency limit of their own, so that other
+    /// work does not wait for them.
+    Transfer,
+    /// The check before a restore.
+    RestoreCheck,
+    /// Reading the entries of a restore. Other requests wait for it, so it is not throttled.
+    Restore,
+}
+
+/// Parts of a restore that are read before the log has taken the previous ones.
+const PARTS_AHEAD_MAX: usize = 1;
+
+impl Gateway {
+    /// Finds out when the newest backup in the directory was written, in the background: the directory may be on a slow
+    /// network file system.
+    pub(crate) fn find_last_backup(&self) {
+        let (backups, gateway) = (self.0.backups.clone(), Arc::downgrade(&self.0));
+        let scan = move || match backups.list() {
+            Ok(files) => {
+                let written = files.iter().filter(|file| file.has_manifest).map(|file| file.modified_at_ms);
+                if let (Some(newest_ms), Some(gateway)) = (written.max(), gateway.upgrade()) {
+                    gateway.last_backup_ms.fetch_max(newest_ms, Ordering::Relaxed);
+                }
+            }
+            Err(error) => tracing::warn!(%error, "cannot read backup directory"),
+        };
+        if let Err(error) = throttle::spawn_nicest("vaylix-backups", Box::new(scan)) {
+            tracing::warn!(%error, "cannot start backup scan thread");
+        }
+    }
+
+    /// Writes a backup, and returns what it contains.
+    pub(crate) async fn write_backup(&self, path: &Text, linearizable: bool) -> Result<Summary, ErrorReply> {
+        let View { reader, now_ms } = self.view(linearizable).await?;
+        let write = self.with_file(path, FileWork::Local, move |dir, path, should_continue| {
+            dir.write(path, &reader.root(), now_ms, should_continue)
+        });
+        let summary = write.await?;
+        self.0.last_backup_ms.fetch_max(now_ms, Ordering::Relaxed);
+        Ok(summary)
+    }
+
+    /// RESTORE FROM: the document's entries replace all keys in one step. RESTORE CHECK FROM: how many they would be.
+    pub(crate) async fn restore_from(
+        &self,
+        mut authorized: AuthorizedCommand,
+        path: &Text,
+    ) -> Result<Reply, CallError> {
+        let (backup, checked) = self.open_checked(path, Purpose::Restore).await?;
+        self.check_memory_for_restore(checked.summary.byte_len).await?;
+        if !matches!(authorized.command, Command::Restore(_)) {
+            return Ok(Reply::Count(checked.live_count));
+        }
+        let mut restore = self.0.node.begin_restore().await;
+        let restored = match self.stage_entries(&mut restore, path, backup, checked).await {
+            Ok(()) => self.commit_restore(&restore, &mut authorized).await,
+            Err(refusal) => Err(refusal),
+        };
+        if restored.is_err()
+            && let Err(error) = restore.abandon().await
+        {
+            tracing::debug!(%error, "failed restore: prepared data is freed later");
+        }
+        Ok(restored?)
+    }
+
+    /// Stages the entries of the document in the node, and verifies that they are those that were checked.
+    async fn stage_entries(
+        &self,
+        restore: &mut RestoreSession,
+        path: &Text,
+        backup: BackupReader,
+        checked: Checked,
+    ) -> Result<(), ErrorReply> {
+        let (parts, mut received) = mpsc::channel(PARTS_AHEAD_MAX);
+        let read = self.with_file(path, FileWork::Restore, move |_, _, should_continue| {
+            let mut chunker = EntryChunker { parts, part: Vec::new(), bytes: 0 };
+            let is_complete = backup.entries(&checked, should_continue, |entry| chunker.add(entry))?;
+            if is_complete && chunker.finish() { Ok(()) } else { Err(BackupError::Stopped) }
+        });
+        let feed = async {
+            while let Some(part) = received.recv().await {
+                if let Err(error) = restore.add(part).await {
+                    // The log accepts no more entries, so reading the file ends too.
+                    received.close();
+                    return Err(error);
+                }
+            }
+            Ok(())
+        };
+        let (read, fed) = tokio::join!(read, feed);
+        fed.map_err(proposal_error)?;
+        Ok(read?)
+    }
+
+    async fn commit_restore(
+        &self,
+        restore: &RestoreSession,
+        authorized: &mut AuthorizedCommand,
+    ) -> Result<Reply, ErrorReply> {
+        for _ in 0..ADMISSIONS_MAX {
+            match restore.commit(authorized.revision).await {
+                Err(ProposeError::Stale) => self.reauthorize(authorized)?,
+                answer => return answer.map_err(proposal_error),
+            }
+        }
+        Err(errors::contended())
+    }
+
+    /// Opens a backup and checks all of it.
+    pub(crate) async fn open_checked(
+        &self,
+        path: &Text,
+        purpose: Purpose,
+    ) -> Result<(BackupReader, Checked), CallError> {
+        let now_ms = self.0.node.local().now_ms;
+        let kind = if purpose == Purpose::Verify { FileWork::Local } else { FileWork::RestoreCheck };
+        self.with_file(path, kind, move |dir, path, should_continue| {
+            let backup = dir.open(path)?;
+            let checked = backup.check(now_ms, should_continue)?;
+            if purpose == Purpose::Verify && !backup.has_manifest() {
+                return Err(BackupError::missing());
+            }
+            Ok((backup, checked))
+        })
+        .await
+    }
+
+    /// Runs `work` on a backup, within the concurrency limit. Errors contain the path as the client gave it.
+    pub(crate) async fn with_file<T: Send + 'static>(
+        &self,
+        path: &Text,
+        kind: FileWork,
+        work: impl FnOnce(&BackupDir, &str, ContinueCheck<'_>) -> Result<T, BackupError> + Send + 'static,
+    ) -> Result<T, CallError> {
+        let (limit, purpose) = match kind {
+            FileWork::Local => (&self.0.work.backup_files, Purpose::Verify),
+            FileWork::Transfer => (&self.0.work.transfers, Purpose::Verify),
+            FileWork::RestoreCheck | FileWork::Restore => (&self.0.work.backup_files, Purpose::Restore),
+        };
+        let throttling = if kind == FileWork::Restore { 0.0 } else { 1.0 };
+        let cancel_on_drop = CancelOnDrop::default();
+        let (dir, name, stop) = (self.0.backups.clone(), path.clone(), Arc::clone(&cancel_on_drop.0));
+        let job = move |throttle: &Throttle| {
+            let should_continue = || {
+                throttle.pause_if_busy(throttling);
+                !stop.load(Ordering::Relaxed)
+            };
+            work(&dir, &name, &should_continue)
+        };
+        let done = limit.spawn("backup", job).await?;
+        done.map_err(|error| {
+            let message = match error {
+                BackupError::Io(_) | BackupError::Document(_) => {
+                    format!("{}: {path}", error.message(purpose))
+                }
+                _ => error.message(purpose),
+            };
+            let is_missing = matches!(&error, BackupError::Io(error) if error.kind() == ErrorKind::NotFound);
+            let detail = is_missing.then_some(ErrorDetail::MissingFile);
+            CallError { reply: document_error(error.code(purpose), message), detail }
+        })
+    }
+}
+
+/// Tells the work to stop when its caller is dropped.
+#[derive(Default)]
+struct CancelOnDrop(Arc<AtomicBool>);
+
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Splits the entries of a document into parts, and sends them.
+struct EntryChunker {
+    parts: mpsc::Sender<Vec<RestoreEntry<'static>>>,
+    part: Vec<RestoreEntry<'static>>,
+    bytes: usize,
+}
+
+impl EntryChunker {
+    /// False if the receiver is gone.
+    fn add(&mut self, entry: RestoreEntry<'static>) -> bool {
+        let bytes = entry.size_estimate_bytes();
+        if self.bytes + bytes > RESTORE_PART_BYTES_MAX && !self.part.is_empty() {
+            self.bytes = 0;
+            if self.parts.blocking_send(std::mem::take(&mut self.part)).is_err() {
+                return false;
+            }
+        }
+        self.bytes += bytes;
+        self.part.push(entry);
+        true
+    }
+
+    /// Sends the last part, which may be empty: a restore has at least one part.
+    fn finish(self) -> bool {
+        self.parts.blocking_send(self.part).is_ok()
+    }
+}

@@ -1,0 +1,175 @@
+//! Backups for the control plane: the files of the backup directory, and their transfer to and from clients.
+
+use std::io::{self, Cursor, Read};
+
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
+use vaylix_engine::backups::{BackupDir, BackupFile, ContinueCheck};
+use vaylix_engine::dump::{Checked, Purpose, Summary};
+use vaylix_proto::{Command, Dump, ErrorReply, OperationKind, Reply, Text};
+
+use crate::backup::backup_files::FileWork;
+use crate::errors;
+use crate::request::RequestContext;
+use crate::request::admin_operation::Operation;
+use crate::request::admission::AuthorizedRequest;
+use crate::request::caller::{Call, CallError, Caller};
+
+/// Bytes of one chunk of a backup.
+const CHUNK_BYTES: usize = 64 << 10;
+/// Chunks that are read before the client has taken the earlier ones.
+const CHUNKS_AHEAD_MAX: usize = 4;
+
+/// A backup that a client downloads.
+#[derive(Debug)]
+pub struct Download {
+    /// Its length, in bytes.
+    pub size_bytes: u64,
+    /// Its bytes in chunks; an error ends them.
+    pub chunks: mpsc::Receiver<Result<Vec<u8>, CallError>>,
+}
+
+/// A backup that a client uploads.
+#[derive(Debug)]
+pub struct Upload {
+    /// One task. It is cancelled before `chunks` is dropped, so an upload that was not finished leaves no backup.
+    receiver: JoinSet<Result<Checked, ErrorReply>>,
+    /// Takes its bytes in chunks. Dropping it ends the document.
+    pub chunks: mpsc::Sender<Vec<u8>>,
+    context: RequestContext,
+}
+
+impl Caller {
+    /// The backups, by path.
+    pub fn backups(&mut self) -> Call<'_, Vec<BackupFile>> {
+        self.operate(Operation::new(OperationKind::ListBackups), |gateway| async {
+            let listed = gateway.with_file(&Text::new(), FileWork::Local, |dir, _, _| Ok(dir.list()?)).await;
+            // A missing directory is a failure of the server, not a missing backup.
+            Ok(listed.map_err(ErrorReply::from)?)
+        })
+    }
+
+    /// Writes a backup into the backup directory.
+    pub fn create_backup(&mut self, path: Text) -> Call<'_, Summary> {
+        let operation = Operation::new(OperationKind::CreateBackup).event("backup", &[("path", &path)]);
+        self.operate(operation, |gateway| async move { Ok(gateway.write_backup(&path, false).await?) })
+    }
+
+    /// Reads a backup and checks that it is intact.
+    pub fn verify_backup(&mut self, path: Text) -> Call<'_, Checked> {
+        self.operate(Operation::new(OperationKind::VerifyBackup), |gateway| async move {
+            Ok(gateway.open_checked(&path, Purpose::Verify).await?.1)
+        })
+    }
+
+    /// Executes RESTORE FROM, or RESTORE CHECK FROM.
+    pub fn restore_backup(&mut self, path: Text, is_check: bool) -> Call<'_, Reply> {
+        Box::pin(async move {
+            let dump = Dump::File(path.clone());
+            let command = if is_check { Command::RestoreCheck(dump) } else { Command::Restore(dump) };
+            let AuthorizedRequest { authorized, context } = self.authorize(command).await?;
+            self.or_leader(context.conclude(self.gateway.restore_from(authorized, &path).await)).await
+        })
+    }
+
+    /// Removes a backup.
+    pub fn delete_backup(&mut self, path: Text) -> Call<'_, ()> {
+        let operation =
+            Operation::new(OperationKind::DeleteBackup).event("backup_delete", &[("path", &path)]);
+        self.operate(operation, |gateway| async move {
+            gateway.with_file(&path, FileWork::Local, |dir, path, _| dir.remove(path)).await
+        })
+    }
+
+    /// Starts a download.
+    pub fn download_backup(&mut self, path: Text) -> Call<'_, Download> {
+        let operation =
+            Operation::new(OperationKind::ReadBackup).event("backup_download", &[("path", &path)]);
+        self.operate(operation, |gateway| async {
+            let (chunks, mut received) = mpsc::channel(CHUNKS_AHEAD_MAX);
+            let (opened, length) = oneshot::channel();
+            let (gateway, failed) = (gateway.clone(), chunks.clone());
+            let read = move |dir: &BackupDir, path: &str, should_continue: ContinueCheck<'_>| {
+                let backup = dir.open(path)?;
+                _ = opened.send(backup.len()?);
+                let mut content = backup.content(should_continue);
+                loop {
+                    let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+                    (&mut content).take(CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
+                    // The client has gone, or this is the end of the backup.
+                    if chunk.is_empty() || chunks.blocking_send(Ok(chunk)).is_err() {
+                        return Ok(());
+                    }
+                }
+            };
+            tokio::spawn(async move {
+                if let Err(refusal) = gateway.with_file(&path, FileWork::Transfer, read).await {
+                    _ = failed.send(Err(refusal)).await;
+                }
+            });
+            if let Ok(size_bytes) = length.await {
+                return Ok(Download { size_bytes, chunks: received });
+            }
+            Err(received.recv().await.and_then(Result::err).unwrap_or_else(|| errors::closed().into()))
+        })
+    }
+
+    /// Starts an upload.
+    pub fn upload_backup(&mut self, path: Text) -> Call<'_, Upload> {
+        Box::pin(async move {
+            let context = self.authorize_operation(&upload_of(&path)).await?;
+            let (chunks, received) = mpsc::channel(CHUNKS_AHEAD_MAX);
+            let (gateway, now_ms) = (self.gateway.clone(), self.gateway.0.node.local().now_ms);
+            let mut document = ChunkReader { received, chunk: Cursor::default() };
+            let receive = move |dir: &BackupDir, path: &str, should_continue: ContinueCheck<'_>| {
+                dir.receive(path, &mut document, now_ms, should_continue)
+            };
+            let mut receiver = JoinSet::new();
+            receiver.spawn(async move { Ok(gateway.with_file(&path, FileWork::Transfer, receive).await?) });
+            Ok(Upload { chunks, receiver, context })
+        })
+    }
+
+    /// Refuses a client that may upload no backup, before its name is known.
+    pub fn check_upload(&mut self) -> Call<'_, ()> {
+        Box::pin(async move {
+            if self.check_permission(OperationKind::WriteBackup).is_err() {
+                // Again, for the audit event.
+                drop(self.authorize_operation(&upload_of("")).await?);
+            }
+            Ok(())
+        })
+    }
+}
+
+fn upload_of(path: &str) -> Operation {
+    Operation::new(OperationKind::WriteBackup).event("backup_upload", &[("path", path)])
+}
+
+impl Upload {
+    /// Ends the document, and waits until it is checked and durable.
+    pub fn finish(self) -> Call<'static, Checked> {
+        let Self { chunks, mut receiver, context } = self;
+        Box::pin(async move {
+            drop(chunks);
+            let checked = receiver.join_next().await.and_then(Result::ok);
+            context.conclude(checked.unwrap_or_else(|| Err(errors::closed())))
+        })
+    }
+}
+
+/// The chunks of a document as one stream.
+struct ChunkReader {
+    received: mpsc::Receiver<Vec<u8>>,
+    chunk: Cursor<Vec<u8>>,
+}
+
+impl Read for ChunkReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.chunk.position() >= self.chunk.get_ref().len() as u64 {
+            let Some(chunk) = self.received.blocking_recv() else { return Ok(0) };
+            self.chunk = Cursor::new(chunk);
+        }
+        self.chunk.read(buffer)
+    }
+}

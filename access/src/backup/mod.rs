@@ -1,0 +1,137 @@
+//! Logical backups sent and received inside requests, and physical snapshots on demand.
+//!
+//! Documents can be large, so they are written and read on the blocking pool, a few at a time. They are taken from a
+//! consistent view of the keys that neither waits for writers nor blocks them.
+
+pub(crate) mod backup_files;
+pub(crate) mod backup_operations;
+
+use std::io::{self, ErrorKind, Write};
+use std::sync::atomic::Ordering;
+
+use vaylix_consensus::{Payload, ProposeError, SnapshotError, View};
+use vaylix_engine::dump::{self, Checked, Document, DumpError, Purpose};
+use vaylix_proto::{Code, ErrorReply, Reply, Text};
+
+use crate::errors;
+use crate::execute::{plain_proposal, proposal_error};
+use crate::gateway::Gateway;
+use crate::limits::ADMISSIONS_MAX;
+use crate::request::admission::AuthorizedCommand;
+use crate::status::entries::Entries;
+
+impl Gateway {
+    /// SAVE and SNAPSHOT.
+    pub(crate) async fn snapshot(&self) -> Result<Reply, ErrorReply> {
+        match self.0.node.snapshot().await {
+            Ok(()) => Ok(Reply::Ok),
+            Err(SnapshotError::Storage(error)) => Err(errors::engine(error.code(), error)),
+            Err(SnapshotError::Closed) => Err(errors::closed()),
+        }
+    }
+
+    /// BACKUP: the whole keyspace as a document, if it fits in a frame. It has the consistency of any read on this
+    /// node: a follower's backup contains the follower's keys.
+    pub(crate) async fn backup(&self, linearizable: bool) -> Result<Reply, ErrorReply> {
+        let View { reader, now_ms } = self.view(linearizable).await?;
+        let len_max = self.0.server_info.frame_len_max;
+        let written = self.0.work.documents.run(move || {
+            let mut document = LimitedBuffer { bytes: Vec::new(), len_max };
+            match dump::write(&reader.root(), now_ms, &mut document) {
+                Ok(_) => Ok(Reply::Value(document.bytes.into())),
+                Err(error) if error.kind() == ErrorKind::FileTooLarge => {
+                    Err(errors::backup_too_large(len_max))
+                }
+                Err(error) => Err(errors::engine(Code::SnapshotSerializationFailure, error)),
+            }
+        });
+        let document = written.await??;
+        self.0.last_backup_ms.fetch_max(now_ms, Ordering::Relaxed);
+        Ok(document)
+    }
+
+    /// BACKUP VERIFY: what the document holds.
+    pub(crate) async fn verify_backup(&self, document: &Text) -> Result<Reply, ErrorReply> {
+        Ok(verification_reply(&self.check(document, Purpose::Verify).await?))
+    }
+
+    /// RESTORE CHECK: how many entries RESTORE would restore.
+    pub(crate) async fn check_restore(&self, document: &Text) -> Result<Reply, ErrorReply> {
+        let live_count = self.check(document, Purpose::Restore).await?.live_count;
+        self.check_memory_for_restore(document.len() as u64).await?;
+        Ok(Reply::Count(live_count))
+    }
+
+    /// RESTORE: the document's entries replace all keys, as one change.
+    pub(crate) async fn restore(
+        &self,
+        mut authorized: AuthorizedCommand,
+        document: &Text,
+    ) -> Result<Reply, ErrorReply> {
+        self.check_memory_for_restore(document.len() as u64).await?;
+        let document = document.clone();
+        let document = self.0.work.documents.run(move || Document::parse(&document)).await?;
+        let document = document.map_err(|error| dump_error(&error, Purpose::Restore))?;
+        for _ in 0..ADMISSIONS_MAX {
+            let payload = Payload::Restore(document.clone().into_entries(self.0.node.local().now_ms));
+            match self.0.node.propose(plain_proposal(authorized.caller, authorized.revision, payload)).await {
+                Err(ProposeError::Stale) => self.reauthorize(&mut authorized)?,
+                answer => return answer.map_err(proposal_error),
+            }
+        }
+        Err(errors::contended())
+    }
+
+    async fn check(&self, document: &Text, purpose: Purpose) -> Result<Checked, ErrorReply> {
+        let (document, now_ms) = (document.clone(), self.0.node.local().now_ms);
+        let checked =
+            self.0.work.documents.run(move || dump::check(document.as_bytes().as_ref(), now_ms)).await?;
+        checked.map_err(|error| dump_error(&error, purpose))
+    }
+}
+
+/// The answer of a verification.
+pub(crate) fn verification_reply(checked: &Checked) -> Reply {
+    Entries::default()
+        .add("status", "ok")
+        .add("entries", checked.live_count)
+        .add("entry_count", checked.summary.entry_count)
+        .add("sha256", &checked.summary.sha256)
+        .reply()
+}
+
+/// A buffer of bounded length: a longer document could not be sent anyway.
+struct LimitedBuffer {
+    bytes: Vec<u8>,
+    len_max: usize,
+}
+
+impl Write for LimitedBuffer {
+    fn write(&mut self, piece: &[u8]) -> io::Result<usize> {
+        if self.bytes.len() + piece.len() > self.len_max {
+            return Err(ErrorKind::FileTooLarge.into());
+        }
+        self.bytes.extend_from_slice(piece);
+        Ok(piece.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// The error that a client gets for an unusable document.
+fn dump_error(error: &DumpError, purpose: Purpose) -> ErrorReply {
+    document_error(error.code(purpose), error.message(purpose))
+}
+
+/// The same for a code and a message: errors with an engine code are marked as such.
+pub(crate) fn document_error(code: Code, message: String) -> ErrorReply {
+    match code {
+        Code::SnapshotDeserializationFailure | Code::UnsupportedStorageFormat => {
+            errors::engine(code, message)
+        }
+        Code::EngineWorkerClosed => errors::closed(),
+        _ => ErrorReply::new(code, message),
+    }
+}

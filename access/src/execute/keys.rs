@@ -1,0 +1,177 @@
+//! Keys with their metadata, for the control plane.
+
+use std::ops::Bound;
+
+use vaylix_engine::glob::Pattern;
+use vaylix_engine::state::{KeyRecord, StateView};
+use vaylix_proto::permission::Permission;
+use vaylix_proto::{Command, ErrorReply, OperationKind, Reply, Text};
+
+use crate::auth::identity::Identity;
+use crate::errors;
+use crate::gateway::Gateway;
+use crate::rbac::grant::EVERYWHERE;
+use crate::request::ClientContext;
+use crate::request::admin_operation::Operation;
+use crate::request::admission::AuthorizedRequest;
+use crate::request::caller::{Call, Caller};
+use crate::status::counters::Metric;
+
+/// Bytes of keys and values at which a page is full, even if more were requested.
+const PAGE_BYTES_MAX: usize = 1 << 20;
+
+/// Selects keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KeyChoice {
+    /// Their prefix, literally.
+    pub prefix: Text,
+    /// The pattern they match; none for every key.
+    pub glob: Option<Text>,
+    /// The key after which the page starts; none for the first page.
+    pub after: Option<Text>,
+    /// What is returned of them.
+    pub output: KeyOutput,
+}
+
+/// What a list of keys contains.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyOutput {
+    /// A page of keys.
+    Page {
+        /// Most keys of a page; at least one.
+        count_max: usize,
+        /// Values up to this length are returned; none: no values.
+        value_bytes_max: Option<usize>,
+    },
+    /// The number of all keys.
+    Count,
+}
+
+impl Default for KeyOutput {
+    fn default() -> Self {
+        Self::Page { count_max: 1, value_bytes_max: None }
+    }
+}
+
+impl KeyChoice {
+    /// A pattern that matches all of these keys: those with the prefix, or else those of the pattern. None for every
+    /// key.
+    pub(crate) fn pattern(&self) -> Option<Text> {
+        if self.prefix.is_empty() { self.glob.clone() } else { Some(format!("{}*", self.prefix).into()) }
+    }
+}
+
+/// A page of keys, or their number.
+#[derive(Default)]
+pub struct KeyPage {
+    /// In their order.
+    pub keys: Vec<KeyRecord>,
+    /// Whether there are more behind the last one.
+    pub more: bool,
+    /// The number of keys, for [`KeyOutput::Count`].
+    pub count: Option<u64>,
+    /// The revision of the state that this shows; 0 at feature level 0.
+    pub revision: u64,
+}
+
+impl Caller {
+    /// Executes GET; none when there is no such key.
+    pub fn key(&mut self, key: Text) -> Call<'_, Option<KeyRecord>> {
+        Box::pin(async move {
+            let command = Command::Get { key: key.clone() };
+            let AuthorizedRequest { mut authorized, context } = self.authorize(command).await?;
+            let found = self.gateway.find(&key, authorized.linearizable).await;
+            let found = self.gateway.reauthorize(&mut authorized).and(found);
+            let reply = if matches!(found, Ok(None)) { Reply::NotFound } else { Reply::Ok };
+            context.conclude_as(reply, found.map_err(Into::into))
+        })
+    }
+
+    /// A page of keys. It starts after a key, not at a cursor, so its position is found at once even if keys were added or
+    /// removed since.
+    pub fn keys(&mut self, choice: KeyChoice) -> Call<'_, KeyPage> {
+        Box::pin(async move {
+            let operation =
+                Operation { pattern: choice.pattern(), ..Operation::new(OperationKind::ListKeys) };
+            let context = self.authorize_operation(&operation).await?;
+            let found = self.gateway.list(&self.client, choice).await;
+            // The state that the read waited for may have revoked its permission.
+            context.conclude(self.gateway.check_operation(&mut self.client, &operation).and(found))
+        })
+    }
+}
+
+impl Gateway {
+    async fn find(&self, key: &Text, linearizable: bool) -> Result<Option<KeyRecord>, ErrorReply> {
+        let (view, metric) = match self.view_now(linearizable) {
+            Some(view) => (view, Metric::FastReads),
+            None => (self.view(linearizable).await?, Metric::SlowReads),
+        };
+        self.0.recorder.counters.increment(metric);
+        Ok(view.reader.record(key, view.now_ms))
+    }
+
+    async fn list(&self, client: &ClientContext, choice: KeyChoice) -> Result<KeyPage, ErrorReply> {
+        let identity = client.identity().cloned().ok_or_else(errors::login_required)?;
+        let view = self.view(client.has_linearizable_reads()).await?;
+        // How many keys it examines is not known beforehand.
+        self.0.work.long_reads.run(move || page(&view.reader.root(), &identity, &choice, view.now_ms)).await
+    }
+}
+
+fn page(root: &StateView, identity: &Identity, choice: &KeyChoice, now_ms: u64) -> KeyPage {
+    let now_ms = root.now(now_ms);
+    let glob = Pattern::new(choice.glob.as_deref().unwrap_or(EVERYWHERE));
+    // A wanted key begins with both prefixes, so the longer one is enough.
+    let prefix = [&*choice.prefix, glob.literal_prefix()].into_iter().max_by_key(|text| text.len());
+    let prefix = prefix.unwrap_or_default();
+    let from = match choice.after.as_deref() {
+        Some(after) if after >= prefix => Bound::Excluded(after),
+        _ => Bound::Included(prefix),
+    };
+    let wanted = root.iter_from(from).take_while(|entry| entry.key().starts_with(prefix)).filter(|entry| {
+        let key = entry.key();
+        let is_chosen = entry.is_live(now_ms) && key.starts_with(&*choice.prefix) && glob.matches(key);
+        // A grant covers the pattern already, so this drops nothing unless that check were wrong.
+        is_chosen && identity.rights().allow_key(Permission::Read.into(), key)
+    });
+    let mut page = KeyPage { revision: root.revision(), ..KeyPage::default() };
+    let (count_max, value_bytes_max) = match choice.output {
+        KeyOutput::Page { count_max, value_bytes_max } => (count_max.max(1), value_bytes_max),
+        KeyOutput::Count => {
+            page.count = Some(wanted.count() as u64);
+            return page;
+        }
+    };
+    let mut bytes: usize = 0;
+    for entry in wanted {
+        let len = entry.value().len();
+        bytes += entry.key().len() + if value_bytes_max.is_some_and(|max| len <= max) { len } else { 0 };
+        // The first key always has a place, or the pages would not go on.
+        if page.keys.len() >= count_max || (bytes > PAGE_BYTES_MAX && !page.keys.is_empty()) {
+            page.more = true;
+            break;
+        }
+        page.keys.push(root.record(entry));
+    }
+    page
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_required_permission_covers_every_listed_key() {
+        let pattern = |prefix: &str, glob: Option<&str>| {
+            let choice =
+                KeyChoice { prefix: prefix.into(), glob: glob.map(Text::from), ..KeyChoice::default() };
+            choice.pattern().map(|pattern| pattern.to_string())
+        };
+        assert_eq!(pattern("", None), None);
+        assert_eq!(pattern("app:", None).as_deref(), Some("app:*"));
+        assert_eq!(pattern("app:", Some("*:1")).as_deref(), Some("app:*"));
+        assert_eq!(pattern("", Some("*:1")).as_deref(), Some("*:1"));
+        assert_eq!(pattern("a*", None).as_deref(), Some("a**"), "more than is shown, never less");
+    }
+}

@@ -1,0 +1,579 @@
+//! Executes authorized commands.
+
+pub mod cluster;
+pub(crate) mod keys;
+pub(crate) mod leases;
+pub(crate) mod scrub;
+
+use std::ops::ControlFlow;
+use std::time::Instant;
+
+use bytes::Bytes;
+use tracing::Span;
+use vaylix_consensus::{
+    BoxFuture, Committed, Consistency, NODE_ITSELF, Payload, Proposal, ProposeError, ReadError, View,
+};
+use vaylix_engine::dump::Purpose;
+use vaylix_engine::state::{ApplyError, Exceeded, ReadBudget, StateView};
+use vaylix_proto::permission::Permission;
+use vaylix_proto::table::{Class, Needs, Rules};
+use vaylix_proto::{Code, Command, Dump, ErrorReply, NamedValue, Reply, ScanPage, Text, WriteId};
+
+use crate::audit::audit_details::AuditDetails;
+use crate::auth::identity::Identity;
+use crate::backup::verification_reply;
+use crate::errors;
+use crate::execute::leases::{show_leases, show_locks};
+use crate::gateway::Gateway;
+use crate::limits::{ADMISSIONS_MAX, KEYS_INLINE_MAX};
+use crate::request::admission::{AuthorizedCommand, AuthorizedRequest, ExecutionKind, Queued};
+use crate::request::{AuditedResponse, RequestContext};
+use crate::status::counters::Metric;
+
+/// Bytes of a transaction's response besides its results, and of each result besides its content.
+const EXEC_ANSWER_BYTES: usize = 4;
+const EXEC_TAG_BYTES: usize = 1;
+
+/// A write in flight. Dropping it does not cancel the write.
+#[must_use = "the answer says whether the write happened"]
+pub struct Pending {
+    authorized: AuthorizedCommand,
+    /// None once it is answered.
+    context: Option<RequestContext>,
+    stage: Stage,
+    admissions: usize,
+}
+
+enum Stage {
+    /// In the queue or in the log.
+    Proposed(vaylix_consensus::Pending),
+    /// Has to be authorized and proposed again.
+    Stale,
+}
+
+impl Pending {
+    fn new(
+        AuthorizedRequest { authorized, context }: AuthorizedRequest,
+        answer: vaylix_consensus::Pending,
+    ) -> Self {
+        Self { authorized, context: Some(context), stage: Stage::Proposed(answer), admissions: 1 }
+    }
+}
+
+impl Gateway {
+    /// Answers a read immediately, if that needs no waiting and examines few keys; returns all other commands.
+    pub fn read_now(&self, admitted: AuthorizedRequest) -> ControlFlow<AuditedResponse, AuthorizedRequest> {
+        match self.try_query(&admitted.authorized) {
+            Some(result) => ControlFlow::Break(admitted.context.answer_without_timing(result)),
+            None => ControlFlow::Continue(admitted),
+        }
+    }
+
+    fn try_query(&self, authorized: &AuthorizedCommand) -> Option<Result<Reply, ErrorReply>> {
+        if authorized.kind != ExecutionKind::Read {
+            return None;
+        }
+        if let Command::Ping { message } = &authorized.command {
+            return Some(Ok(pong(message.as_ref())));
+        }
+        let view = self.view_now(authorized.linearizable)?;
+        if is_point_read(&authorized.command) {
+            self.0.recorder.counters.increment(Metric::FastReads);
+        }
+        let mut budget = ReadBudget::bytes(self.0.server_info.frame_len_max);
+        let answer = if is_range_read(&authorized.command) {
+            let root = view.reader.try_root()?;
+            query(&root, authorized, view.now_ms, &mut budget.with_keys_examined(KEYS_INLINE_MAX))
+        } else {
+            view.reader.query(&authorized.command, view.now_ms, &mut budget)
+        };
+        // If the access rules have changed since, the permission has to be checked again first.
+        let is_certain =
+            answer != Err(Exceeded::KeysExamined) && self.0.reader.access_revision() == authorized.revision;
+        is_certain.then(|| read_response(answer, self.0.server_info.frame_len_max))
+    }
+
+    /// The view for a read, if it is available without waiting.
+    pub(crate) fn view_now(&self, linearizable: bool) -> Option<View> {
+        self.0.node.try_read(self.consistency(linearizable))
+    }
+
+    /// The view for a read.
+    ///
+    /// # Errors
+    /// `SRV-036` or `SRV-037` when this node cannot guarantee the consistency of the read, `SRV-005` while it stops.
+    pub(crate) async fn view(&self, linearizable: bool) -> Result<View, ErrorReply> {
+        self.0.node.read(self.consistency(linearizable)).await.map_err(read_error)
+    }
+
+    fn consistency(&self, linearizable: bool) -> Consistency {
+        match (linearizable, self.0.server_info.local_reads) {
+            (true, _) => Consistency::Linearizable,
+            (false, true) => Consistency::Local,
+            (false, false) => Consistency::LinearizableOnLeader,
+        }
+    }
+
+    /// The length of the value that a write returns because it replaces or removes it, as of now; none for commands
+    /// that return no such value.
+    #[must_use]
+    pub fn returned_value_len(&self, admitted: &AuthorizedRequest) -> Option<usize> {
+        let key = admitted.command().returned_key()?;
+        let view = self.0.node.local();
+        Some(view.reader.get(key, view.now_ms).map_or(0, |value| value.len()))
+    }
+
+    /// Does what [`submit`](Self::submit) does if that takes no waiting; returns the write otherwise.
+    pub fn try_submit(&self, admitted: AuthorizedRequest) -> ControlFlow<Pending, AuthorizedRequest> {
+        if admitted.context.lacks_audit_slot() {
+            return ControlFlow::Continue(admitted);
+        }
+        match self.0.node.try_submit(proposal(&admitted.authorized, admitted.context.span())) {
+            Some(answer) => ControlFlow::Break(Pending::new(admitted, answer)),
+            None => ControlFlow::Continue(admitted),
+        }
+    }
+
+    /// Puts a write ([`AuthorizedRequest::is_write`]) in the queue, behind those submitted before; the answer comes
+    /// from [`Gateway::finish`]. Waits only while the queue of writes or of audit events is full, and not beyond
+    /// `deadline`: then nothing was submitted, and the answer is `TRN-016`.
+    pub fn submit(
+        &self,
+        mut admitted: AuthorizedRequest,
+        deadline: Option<Instant>,
+    ) -> BoxFuture<'_, ControlFlow<AuditedResponse, Pending>> {
+        Box::pin(async move {
+            let submit = async {
+                if admitted.context.lacks_audit_slot() {
+                    admitted.context.reserve_required_event().await?;
+                }
+                Ok(self.0.node.submit(proposal(&admitted.authorized, admitted.context.span())).await)
+            };
+            let submitted = match deadline {
+                Some(deadline) => tokio::time::timeout_at(deadline.into(), submit)
+                    .await
+                    .unwrap_or_else(|_| Err(errors::too_late())),
+                None => submit.await,
+            };
+            match submitted {
+                Ok(answer) => ControlFlow::Continue(Pending::new(admitted, answer)),
+                Err(refusal) => ControlFlow::Break(admitted.refuse(refusal)),
+            }
+        })
+    }
+
+    /// Waits for the answer of a submitted write. Call it in the order of submission, until it has returned
+    /// once; a call that is dropped before can be repeated.
+    ///
+    /// A write whose access rules have changed is authorized again, a bounded number of times. The answer is `ENG-*`
+    /// when it failed as a command, `SRV-036` when its outcome is unknown.
+    ///
+    /// # Panics
+    /// If it has returned before.
+    pub async fn finish(&self, pending: &mut Pending) -> AuditedResponse {
+        let outcome = self.outcome(pending).await;
+        let context = pending.context.take().expect("a write is answered once");
+        answer_write(context, outcome)
+    }
+
+    async fn outcome(&self, pending: &mut Pending) -> Result<Committed, ErrorReply> {
+        loop {
+            let answer = match &mut pending.stage {
+                Stage::Proposed(answer) => answer.await,
+                Stage::Stale => {
+                    self.reauthorize(&mut pending.authorized)?;
+                    let span = pending.context.as_ref().map_or_else(Span::none, RequestContext::span);
+                    // Rare, so boxed: it does not make every waiting future larger.
+                    let answer = Box::pin(self.0.node.submit(proposal(&pending.authorized, span))).await;
+                    pending.stage = Stage::Proposed(answer);
+                    pending.admissions += 1;
+                    continue;
+                }
+            };
+            if matches!(answer, Err(ProposeError::Stale)) && pending.admissions < ADMISSIONS_MAX {
+                pending.stage = Stage::Stale;
+            } else {
+                return answer.map_err(proposal_error);
+            }
+        }
+    }
+
+    /// Executes an authorized command and waits for its answer.
+    pub fn execute(&self, admitted: AuthorizedRequest) -> BoxFuture<'_, AuditedResponse> {
+        Box::pin(async move {
+            let AuthorizedRequest { authorized, context } = admitted;
+            match authorized.kind {
+                ExecutionKind::Read => context.answer(self.read(authorized).await),
+                ExecutionKind::Write => {
+                    match self.submit(AuthorizedRequest { authorized, context }, None).await {
+                        ControlFlow::Continue(mut pending) => self.finish(&mut pending).await,
+                        ControlFlow::Break(answer) => answer,
+                    }
+                }
+                ExecutionKind::Other => context.answer(self.execute_other(authorized).await),
+            }
+        })
+    }
+
+    /// Executes a transaction: all of its commands or none, at one point in time. The permissions that authorized the
+    /// commands must still hold.
+    ///
+    /// The answer is `SRV-007`, `SRV-017` or `SRV-033` when they no longer hold, `SRV-101` when a command adds data above
+    /// the memory limit, `TRN-006` when it would take more than `answer_bytes_max` bytes as the payload of a response,
+    /// otherwise the error of the first command that failed.
+    pub fn commit(
+        &self,
+        mut context: RequestContext,
+        queue: Vec<Queued>,
+        write: Option<WriteId>,
+        answer_bytes_max: usize,
+    ) -> BoxFuture<'_, AuditedResponse> {
+        Box::pin(async move {
+            context.set_audit_details(queue.iter().find_map(|queued| AuditDetails::of(&queued.0.command)));
+            if context.lacks_audit_slot()
+                && let Err(refusal) = context.reserve_required_event().await
+            {
+                return context.refuse(refusal);
+            }
+            let outcome = self.execute_transaction(context.span(), queue, write, answer_bytes_max).await;
+            if outcome.is_ok() {
+                self.0.recorder.counters.increment(Metric::TransactionsCommitted);
+            }
+            answer_write(context, outcome)
+        })
+    }
+
+    async fn execute_transaction(
+        &self,
+        span: Span,
+        queue: Vec<Queued>,
+        write: Option<WriteId>,
+        answer_bytes_max: usize,
+    ) -> Result<Committed, ErrorReply> {
+        let mut queue: Vec<AuthorizedCommand> =
+            queue.into_iter().map(|Queued(authorized)| authorized).collect();
+        let caller = queue.first().map_or(NODE_ITSELF, |authorized| authorized.caller);
+        let is_read_only = queue.iter().all(|authorized| authorized.kind == ExecutionKind::Read);
+        for _ in 0..ADMISSIONS_MAX {
+            let revision = self.policy()?.revision();
+            for (authorized, position) in queue.iter_mut().zip(1..) {
+                self.reauthorize(authorized)
+                    .and_then(|()| self.check_memory(&authorized.command))
+                    .map_err(|refusal| errors::in_transaction(position, refusal))?;
+            }
+            if queue.iter().any(|authorized| authorized.revision != revision) {
+                continue;
+            }
+            if is_read_only {
+                let revision = self.revision();
+                let reply = self.read_snapshot(queue, answer_bytes_max).await?;
+                return Ok(Committed { reply, revision });
+            }
+            let commands = queue.iter().map(|authorized| authorized.command.clone()).collect();
+            let payload = Payload::Transaction { commands, answer_bytes_max };
+            let proposal = Proposal { span: span.clone(), caller, access_revision: revision, payload, write };
+            match self.0.node.submit(proposal).await.await {
+                Err(ProposeError::Stale) => {}
+                answer => return answer.map_err(proposal_error),
+            }
+        }
+        Err(errors::contended())
+    }
+
+    async fn read(&self, mut authorized: AuthorizedCommand) -> Result<Reply, ErrorReply> {
+        let is_range = is_range_read(&authorized.command);
+        if !is_range && let Some(answer) = self.try_query(&authorized) {
+            return answer;
+        }
+        let view = self.view(authorized.linearizable).await?;
+        if is_point_read(&authorized.command) {
+            self.0.recorder.counters.increment(Metric::SlowReads);
+        }
+        let bytes_max = self.0.server_info.frame_len_max;
+        let mut budget = ReadBudget::bytes(bytes_max);
+        let answer = if is_range {
+            let job = move || (query(&view.reader.root(), &authorized, view.now_ms, &mut budget), authorized);
+            let (answer, read) = self.0.work.long_reads.run(job).await?;
+            authorized = read;
+            answer
+        } else {
+            view.reader.query(&authorized.command, view.now_ms, &mut budget)
+        };
+        // The state that the read waited for may have revoked its permission.
+        self.reauthorize(&mut authorized)?;
+        read_response(answer, bytes_max)
+    }
+
+    /// Answers the reads of a transaction from one state of the keys.
+    async fn read_snapshot(
+        &self,
+        mut queue: Vec<AuthorizedCommand>,
+        bytes_max: usize,
+    ) -> Result<Reply, ErrorReply> {
+        let view = self.view(queue.iter().any(|authorized| authorized.linearizable)).await?;
+        let budget = ReadBudget::bytes(bytes_max);
+        let mut answer = match view.reader.try_root() {
+            Some(root) => {
+                query_snapshot(&root, &queue, view.now_ms, budget.with_keys_examined(KEYS_INLINE_MAX))
+            }
+            None => Err(Exceeded::KeysExamined),
+        };
+        if answer == Err(Exceeded::KeysExamined) {
+            let job = move || (query_snapshot(&view.reader.root(), &queue, view.now_ms, budget), queue);
+            (answer, queue) = self.0.work.long_reads.run(job).await?;
+        }
+        for authorized in &mut queue {
+            self.reauthorize(authorized)?;
+        }
+        read_response(answer, bytes_max)
+    }
+
+    /// The state between two log entries. If one is being applied, another thread waits for it.
+    async fn root(&self) -> Result<StateView, ErrorReply> {
+        let reader = self.0.reader.clone();
+        match reader.try_root() {
+            Some(root) => Ok(root),
+            None => self.0.work.long_reads.run(move || reader.root()).await,
+        }
+    }
+
+    /// Executes the commands that neither read nor change single keys.
+    async fn execute_other(&self, mut authorized: AuthorizedCommand) -> Result<Reply, ErrorReply> {
+        let identity = authorized.identity.clone().ok_or_else(errors::login_required)?;
+        match &authorized.command {
+            Command::Info => self.info(&self.root().await?),
+            Command::Metrics => Ok(Reply::Entries(self.metrics().entries())),
+            Command::MetricsProm => Ok(Reply::Value(self.metrics().prometheus().into())),
+            Command::Health => self.health(),
+            Command::WhoAmI => Ok(Self::show_whoami(&identity)),
+            Command::ShowKey { key } => {
+                let view = self.view(authorized.linearizable).await?;
+                let shown = show_key(&view, key);
+                // The state that the read waited for may have revoked its permission.
+                self.reauthorize(&mut authorized)?;
+                Ok(shown)
+            }
+            Command::Range { pattern, output, after, limit } => {
+                let view = self.view(authorized.linearizable).await?;
+                let (pattern, output, after, limit) = (pattern.clone(), *output, after.clone(), *limit);
+                let bytes_max = authorized.answer_bytes_max;
+                let read = move || {
+                    let mut budget = ReadBudget::bytes(bytes_max);
+                    let root = view.reader.root();
+                    root.range(&pattern, output, after.as_deref(), limit, view.now_ms, &mut budget)
+                };
+                let answer = self.0.work.long_reads.run(read).await?;
+                self.reauthorize(&mut authorized)?;
+                read_response(answer.map(Some), bytes_max)
+            }
+            Command::RenewLease { lease } => self.renew_lease(*lease).await,
+            Command::ShowLeases => Ok(show_leases(&self.leases(&self.root().await?))),
+            Command::ShowLocks => Ok(show_locks(&self.locks(&self.root().await?))),
+            Command::RegisterWriter { writer } => {
+                let payload = Payload::RegisterWriter { writer: *writer, owner: identity.user().to_string() };
+                let proposal = Proposal { payload, ..proposal(&authorized, Span::none()) };
+                self.0.node.propose(proposal).await.map_err(proposal_error)
+            }
+            Command::ShowUsers => self.show_users(),
+            Command::ShowRoles => self.show_roles(),
+            Command::ShowGrants => self.show_own_grants(&identity),
+            Command::ShowGrantsForUser { user } => self.show_grants_for_user(user),
+            Command::ShowGrantsForRole { role } => self.show_grants_for_role(role),
+            Command::ShowCluster => Ok(self.show_cluster()),
+            Command::ShowReplication => Ok(self.show_replication()),
+            Command::MaintenanceStatus => self.maintenance_status(&identity),
+            Command::Save | Command::Snapshot => self.snapshot().await,
+            Command::Backup => {
+                let document = self.backup(authorized.linearizable).await?;
+                self.reauthorize(&mut authorized)?;
+                Ok(document)
+            }
+            Command::BackupTo { path } => {
+                self.write_backup(path, authorized.linearizable).await.map(|_| Reply::Ok)
+            }
+            Command::BackupVerify(Dump::Inline(document)) => self.verify_backup(document).await,
+            Command::BackupVerify(Dump::File(path)) => {
+                Ok(verification_reply(&self.open_checked(path, Purpose::Verify).await?.1))
+            }
+            Command::RestoreCheck(Dump::Inline(document)) => self.check_restore(document).await,
+            Command::Restore(Dump::Inline(document)) => self.restore(authorized.clone(), document).await,
+            Command::Restore(Dump::File(path)) | Command::RestoreCheck(Dump::File(path)) => {
+                Ok(self.restore_from(authorized.clone(), path).await?)
+            }
+            Command::CreateUser { .. }
+            | Command::AlterUserPassword { .. }
+            | Command::DropUser { .. }
+            | Command::CreateRole { .. }
+            | Command::DropRole { .. }
+            | Command::GrantRole { .. }
+            | Command::RevokeRole { .. }
+            | Command::GrantPermission { .. }
+            | Command::RevokePermission { .. } => self.change(authorized).await,
+            Command::ClusterJoin { .. }
+            | Command::ClusterRemove { .. }
+            | Command::PromoteFollower
+            | Command::PauseReplication
+            | Command::ResumeReplication => self.change_cluster(&authorized.command).await,
+            Command::MaintenanceOn => self.set_maintenance(authorized, true).await,
+            Command::MaintenanceOff => self.set_maintenance(authorized, false).await,
+            _ => Err(errors::unavailable()),
+        }
+    }
+}
+
+/// Everything about a key.
+fn show_key(view: &View, key: &str) -> Reply {
+    let Some(record) = view.reader.record(key, view.now_ms) else { return Reply::NotFound };
+    let expires_in = record.entry.expires_at_ms().map(|at| at.saturating_sub(view.now_ms));
+    let entry = |name: &'static str, value: Bytes| NamedValue { name: Text::from_static(name), value };
+    let number = |name, number: u64| entry(name, Bytes::from(number.to_string()));
+    let mut entries = vec![
+        entry("value", record.entry.value_shared()),
+        number("version", record.entry.version()),
+        number("created", record.created),
+        number("modified", record.modified),
+    ];
+    entries.extend(expires_in.map(|millis| number("ttl_ms", millis)));
+    entries.extend(record.entry.lease().map(|lease| number("lease", lease.get())));
+    Reply::Entries(entries)
+}
+
+/// Whether the command reads named keys only.
+fn is_point_read(command: &Command) -> bool {
+    matches!(command.opcode().rules(), Rules { class: Class::Read, needs: Needs::Keys(_), .. })
+}
+
+/// Whether a read may examine any number of keys.
+fn is_range_read(command: &Command) -> bool {
+    matches!(command.opcode().rules().needs, Needs::Pattern(_) | Needs::Everywhere(_))
+}
+
+/// Answers a read from one state of the keys; none for other commands.
+fn query(
+    root: &StateView,
+    authorized: &AuthorizedCommand,
+    now_ms: u64,
+    budget: &mut ReadBudget,
+) -> Result<Option<Reply>, Exceeded> {
+    match (&authorized.command, &authorized.identity) {
+        (Command::Scan { cursor, pattern, count }, Some(identity)) => {
+            let cursors = &mut identity.scans().lock();
+            let page = root.scan(*cursor, pattern.as_ref(), *count, now_ms, cursors, budget)?;
+            Ok(Some(Reply::Scan(only_readable(page, identity))))
+        }
+        (command, _) => root.query(command, now_ms, budget),
+    }
+}
+
+/// The answers to the reads of a transaction.
+fn query_snapshot(
+    root: &StateView,
+    queue: &[AuthorizedCommand],
+    now_ms: u64,
+    mut budget: ReadBudget,
+) -> Result<Option<Reply>, Exceeded> {
+    let mut replies = Vec::with_capacity(queue.len());
+    budget.take_bytes(EXEC_ANSWER_BYTES)?;
+    for authorized in queue {
+        budget.take_bytes(EXEC_TAG_BYTES)?;
+        let reply = match &authorized.command {
+            Command::Ping { message } => {
+                let reply = pong(message.as_ref());
+                budget.take_bytes(reply.encoded_len())?;
+                Some(reply)
+            }
+            command => root.query(command, now_ms, &mut budget)?,
+        };
+        match reply {
+            Some(reply) => replies.push(reply),
+            None => return Ok(None),
+        }
+    }
+    Ok(Some(Reply::Exec(replies)))
+}
+
+/// The response to a read.
+fn read_response(answer: Result<Option<Reply>, Exceeded>, bytes_max: usize) -> Result<Reply, ErrorReply> {
+    match answer {
+        Ok(reply) => reply.ok_or_else(errors::unsupported),
+        Err(Exceeded::Bytes | Exceeded::KeysExamined) => Err(errors::answer_too_large(bytes_max)),
+    }
+}
+
+/// Keeps the keys that the user may read. A grant covers the requested pattern already, so this drops nothing unless
+/// that check were wrong.
+fn only_readable(mut page: ScanPage, identity: &Identity) -> ScanPage {
+    page.keys.retain(|key| identity.rights().allow_key(Permission::Read.into(), key));
+    page
+}
+
+fn proposal(authorized: &AuthorizedCommand, span: Span) -> Proposal {
+    let AuthorizedCommand { caller, revision, .. } = *authorized;
+    Proposal {
+        span,
+        caller,
+        access_revision: revision,
+        payload: match authorized.command.clone() {
+            command @ Command::Txn { .. } => {
+                Payload::Txn { command, answer_bytes_max: authorized.answer_bytes_max }
+            }
+            Command::GrantLease { ttl_ms } => {
+                let owner = authorized.identity.as_ref().map(|identity| identity.user().to_string());
+                Payload::GrantLease { ttl_ms, owner: owner.unwrap_or_default() }
+            }
+            command => Payload::Command(command),
+        },
+        write: authorized.write,
+    }
+}
+
+/// A proposal that is neither traced nor numbered by its client.
+pub(crate) fn plain_proposal(caller: u64, access_revision: u64, payload: Payload) -> Proposal {
+    Proposal { span: Span::none(), caller, access_revision, payload, write: None }
+}
+
+fn answer_write(context: RequestContext, outcome: Result<Committed, ErrorReply>) -> AuditedResponse {
+    let revision = outcome.as_ref().ok().map(|committed| committed.revision);
+    context.answer(outcome.map(|committed| committed.reply)).at_revision(revision)
+}
+
+fn pong(message: Option<&Text>) -> Reply {
+    Reply::Value(message.map_or(Bytes::from_static(b"PONG"), |message| message.clone().into_bytes()))
+}
+
+/// The error that a client gets when a proposal was not executed.
+pub(crate) fn proposal_error(error: ProposeError) -> ErrorReply {
+    match error {
+        ProposeError::Failed(failure) if failure.code() == Code::FrameTooLarge => {
+            ErrorReply::new(failure.code(), failure.to_string())
+        }
+        ProposeError::Failed(
+            failure @ (ApplyError::UnknownWriter
+            | ApplyError::AnswerNotKept { .. }
+            | ApplyError::UnknownLease { .. }
+            | ApplyError::Leased { .. }
+            | ApplyError::NotALock { .. }),
+        ) => ErrorReply::new(failure.code(), failure.to_string()),
+        ProposeError::Failed(failure) => errors::engine(failure.code(), failure),
+        ProposeError::FeatureNotActive { .. } => ErrorReply::new(error.code(), error.to_string()),
+        ProposeError::Stale => errors::contended(),
+        ProposeError::NotLeader { leader } => errors::not_leader(leader.as_ref()),
+        ProposeError::Closed => errors::closed(),
+        ProposeError::TooLarge { .. } => errors::quota_exceeded(error),
+        ProposeError::NoSpace(_) => errors::engine(error.code(), error),
+        ProposeError::OutcomeUnknown => errors::outcome_unknown(),
+        ProposeError::NoQuorum => errors::no_quorum(),
+        ProposeError::NotReplicatedToAll { sequence } => errors::not_on_all(sequence),
+    }
+}
+
+pub(crate) fn read_error(error: ReadError) -> ErrorReply {
+    match error {
+        ReadError::NotLeader { leader } => errors::not_leader(leader.as_ref()),
+        ReadError::Unconfirmed => errors::unconfirmed(),
+        ReadError::Quarantined => errors::quarantined(),
+        ReadError::Removed => errors::removed(),
+        ReadError::Paused => errors::paused(),
+        ReadError::Closed => errors::closed(),
+    }
+}

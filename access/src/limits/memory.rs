@@ -1,0 +1,609 @@
+//! The memory limit: writes that add data are refused before the operating system ends the process.
+//!
+//! All nodes hold the same keys, so the limit is checked where a write is authorized, and never when it is applied: a
+//! node that refused what others have committed would differ from them.
+//!
+//! # What counts
+//! What counts is the resident memory of the process. One task reads it, several times a second and more often near the
+//! limit; requests only look at its verdict.
+//!
+//! Deletes must make room again, but the allocator returns hardly any memory to the system: it keeps what was freed for
+//! later writes. So near the limit the keys themselves are counted. What they needed when the process reached the limit
+//! is the *capacity*, and below it writes go on, however large the process is. They may not find the free memory usable,
+//! for example when large values follow many small ones; then the process grows. At the *ceiling*, between the limit
+//! and what the machine has, only what is deleted from then on makes room.
+
+use std::ops::Bound;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use tokio::task::JoinHandle;
+use vaylix_consensus::throttle;
+use vaylix_engine::state::{Entry, StateView};
+use vaylix_proto::{Command, ErrorReply};
+
+use crate::errors;
+use crate::gateway::{Gateway, Inner};
+use crate::limits::memory_available::{available_bytes, kibibytes};
+
+/// Memory of a key besides its name and value: its entry, and its share of the map and the index.
+const KEY_OVERHEAD_BYTES: u64 = 88;
+
+/// Memory of a process without keys.
+const PROCESS_BYTES: u64 = 48 << 20;
+
+/// Keys that are counted at once. In between, writes replace parts of the map without copying them.
+const KEYS_AT_ONCE: usize = 4096;
+
+/// The longest and the shortest time between two readings.
+const INTERVAL_MAX: Duration = Duration::from_millis(250);
+const INTERVAL_MIN: Duration = Duration::from_millis(10);
+
+/// The process is not expected to grow faster than this, in bytes per millisecond.
+const GROWTH_MAX: u64 = 1 << 20;
+
+/// The shortest pause between two counts of the keys.
+const COUNT_PAUSE_MIN: Duration = Duration::from_millis(100);
+
+/// How close the process is to its memory limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MemoryLevel {
+    /// Below 80 % of the limit, or without one.
+    Normal,
+    /// Above that: soon writes will be refused.
+    High,
+    /// Writes that add data are refused.
+    Full,
+}
+
+impl MemoryLevel {
+    /// Its name in HEALTH and INFO.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Normal => "normal",
+            Self::High => "high",
+            Self::Full => "full",
+        }
+    }
+}
+
+/// The memory limit, and how close the process is to it.
+#[derive(Debug)]
+pub(crate) struct Memory {
+    thresholds: Option<Thresholds>,
+    is_high: AtomicBool,
+    is_full: AtomicBool,
+}
+
+/// Sizes of the process at which something changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Thresholds {
+    limit: u64,
+    ceiling: u64,
+}
+
+/// What the keys need, as counted at one time.
+#[derive(Clone, Copy, Debug)]
+struct Count {
+    bytes: u64,
+    /// Resident memory when the count began.
+    resident: u64,
+    ended: Instant,
+    took: Duration,
+}
+
+/// Judges the size of the process, one reading after the other.
+#[derive(Debug)]
+struct Judge {
+    thresholds: Thresholds,
+    /// What the keys needed when the process reached the limit; none below it.
+    capacity: Option<u64>,
+    /// Resident memory and what the keys needed, when the process last grew to the ceiling or above it; none below it.
+    at_ceiling: Option<(u64, u64)>,
+    is_high: bool,
+    is_full: bool,
+}
+
+impl Thresholds {
+    /// `available`: what the machine or the container has.
+    fn new(limit: u64, available: Option<u64>) -> Self {
+        let margin = available.map_or(u64::MAX, |available| available.saturating_sub(limit) / 3 * 2);
+        Self { limit, ceiling: limit.saturating_add(margin.min(limit / 2)) }
+    }
+
+    /// Whether the keys should be counted. Far from the limit that takes at most a hundredth of a core.
+    fn is_count_due(self, resident: u64, last: Option<&Count>, now: Instant) -> bool {
+        let factor = if resident >= self.limit - self.limit / 16 { 5 } else { 100 };
+        resident >= self.limit / 4 * 3
+            && last.is_none_or(|last| now - last.ended >= COUNT_PAUSE_MIN.max(last.took * factor))
+    }
+
+    /// How long a reading is good for: the process must not pass a threshold unnoticed.
+    fn interval(self, is_full: bool, resident: u64) -> Duration {
+        if is_full {
+            return COUNT_PAUSE_MIN;
+        }
+        let next = if resident < self.limit { self.limit } else { self.ceiling };
+        let distance = next.saturating_sub(resident);
+        Duration::from_millis(distance / GROWTH_MAX).clamp(INTERVAL_MIN, INTERVAL_MAX)
+    }
+}
+
+impl Count {
+    /// What the keys need now: a process that has grown since has no free memory for its new keys.
+    fn needed(&self, resident: u64) -> u64 {
+        self.bytes.saturating_add(resident.saturating_sub(self.resident))
+    }
+}
+
+impl Judge {
+    fn new(thresholds: Thresholds) -> Self {
+        Self { thresholds, capacity: None, at_ceiling: None, is_high: false, is_full: false }
+    }
+
+    /// Takes a reading; `needed` is none if the keys have not been counted.
+    fn observe(&mut self, resident: u64, needed: Option<u64>) {
+        self.is_full = self.is_full_at(resident, needed);
+        let Thresholds { limit, .. } = self.thresholds;
+        // A process that is mostly free memory is not high.
+        let (resident_min, needed_min) =
+            if self.is_high { (limit / 4 * 3, limit / 5 * 3) } else { (limit / 5 * 4, limit / 3 * 2) };
+        self.is_high =
+            self.is_full || resident >= resident_min && needed.is_none_or(|needed| needed >= needed_min);
+    }
+
+    /// Whether writes that add data are to be refused. That ends only when something has clearly changed.
+    fn is_full_at(&mut self, resident: u64, needed: Option<u64>) -> bool {
+        let Thresholds { limit, ceiling } = self.thresholds;
+        if resident < if self.is_full { limit - limit / 64 } else { limit } {
+            (self.capacity, self.at_ceiling) = (None, None);
+            return false;
+        }
+        let Some(needed) = needed else { return true };
+        // A process can come to its limit while much of it is free, as after a restore.
+        let capacity = *self.capacity.get_or_insert(needed.max(limit / 4 * 3));
+        let margin = if self.is_full { limit / 32 } else { limit / 64 };
+        if resident < ceiling {
+            self.at_ceiling = None;
+        } else if self.at_ceiling.is_none_or(|(before, _)| resident > before + limit / 128) {
+            // The process grew although memory was free: only what is deleted from now on makes room.
+            self.at_ceiling = Some((resident, needed));
+        }
+        let capacity = self.at_ceiling.map_or(capacity, |(_, needed)| capacity.min(needed));
+        needed.saturating_add(margin) > capacity
+    }
+}
+
+impl Memory {
+    /// `limit_bytes`: 0 is no limit, none is 90 % of what the machine or the container has.
+    pub(crate) fn new(limit_bytes: Option<u64>) -> Self {
+        let available = available_bytes();
+        let limit = limit_bytes.or_else(|| available.map(|available| available / 10 * 9));
+        let limit = limit.filter(|limit| *limit > 0);
+        match (limit, available) {
+            (Some(limit), Some(available)) if limit > available => tracing::warn!(
+                limit,
+                available,
+                "the memory limit exceeds the memory of the machine or container: it protects nothing"
+            ),
+            (limit, available) => tracing::debug!(limit, available, "memory limit"),
+        }
+        Self {
+            thresholds: limit.map(|limit| Thresholds::new(limit, available)),
+            is_high: AtomicBool::new(false),
+            is_full: AtomicBool::new(false),
+        }
+    }
+
+    /// The limit; none if there is none.
+    pub(crate) fn limit_bytes(&self) -> Option<u64> {
+        self.thresholds.map(|thresholds| thresholds.limit)
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.is_full.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn level(&self) -> MemoryLevel {
+        if self.is_full() {
+            MemoryLevel::Full
+        } else if self.is_high.load(Ordering::Relaxed) {
+            MemoryLevel::High
+        } else {
+            MemoryLevel::Normal
+        }
+    }
+
+    /// Puts a judgement in force, and logs what an operator has to know.
+    fn apply(&self, judge: &Judge, resident: u64) {
+        let limit = judge.thresholds.limit;
+        let was_full = self.is_full.swap(judge.is_full, Ordering::Relaxed);
+        let was_high = self.is_high.swap(judge.is_high, Ordering::Relaxed);
+        if judge.is_full && !was_full {
+            tracing::error!(
+                resident,
+                limit,
+                "memory limit reached: writes that add data are refused (SRV-101) until keys are deleted or expire"
+            );
+        } else if was_full && !judge.is_full {
+            tracing::info!(resident, limit, "there is memory again: all writes are accepted");
+        } else if judge.is_high && !was_high {
+            tracing::warn!(
+                resident,
+                limit,
+                "memory above 80 % of its limit, at which writes that add data are refused"
+            );
+        }
+    }
+}
+
+impl Gateway {
+    /// How close this process is to its memory limit.
+    #[must_use]
+    pub fn memory_level(&self) -> MemoryLevel {
+        self.0.memory.level()
+    }
+
+    /// Begins to watch the memory of the process, until the gateway is gone.
+    pub(crate) fn watch_memory(&self) {
+        let memory = &self.0.memory;
+        if let (Some(thresholds), Some(resident)) = (memory.thresholds, resident_bytes()) {
+            let mut judge = Judge::new(thresholds);
+            judge.observe(resident, None);
+            memory.apply(&judge, resident);
+            tokio::spawn(watch(Arc::downgrade(&self.0), judge));
+        }
+    }
+
+    /// Refuses a command that adds data while the process is above its memory limit.
+    ///
+    /// # Errors
+    /// `SRV-101`.
+    pub(crate) fn check_memory(&self, command: &Command) -> Result<(), ErrorReply> {
+        if self.0.memory.is_full() && adds_data(command) { Err(errors::memory_full()) } else { Ok(()) }
+    }
+
+    /// Checks that a backup can be restored: its keys have to fit beside the present ones, which stay until all of them
+    /// are there. `bytes` is the length of its document, which is about what its keys take in memory.
+    ///
+    /// # Errors
+    /// `SRV-101`, or `SRV-005` when the keys cannot be counted.
+    pub(crate) async fn check_memory_for_restore(&self, bytes: u64) -> Result<(), ErrorReply> {
+        if self.0.memory.is_full() {
+            return Err(errors::memory_full());
+        }
+        let (Some(limit), Some(resident)) = (self.0.memory.limit_bytes(), resident_bytes()) else {
+            return Ok(());
+        };
+        if resident.saturating_add(bytes) <= limit {
+            return Ok(());
+        }
+        // Much of that may be free.
+        let needed = count(Arc::downgrade(&self.0), 0.0).await.ok_or_else(errors::closed)?.bytes;
+        if needed.saturating_add(bytes) <= limit { Ok(()) } else { Err(errors::restore_too_large(bytes)) }
+    }
+}
+
+/// Whether the command or one of its steps adds data.
+fn adds_data(command: &Command) -> bool {
+    command.rules().adds_data || command.steps().any(adds_data)
+}
+
+/// Watches the memory of the process. Ends with the gateway.
+async fn watch(gateway: Weak<Inner>, mut judge: Judge) {
+    let thresholds = judge.thresholds;
+    let mut last: Option<Count> = None;
+    let mut counting: Option<JoinHandle<Option<Count>>> = None;
+    loop {
+        if let Some(counted) = counting.take_if(|counting| counting.is_finished()) {
+            last = counted.await.ok().flatten();
+        }
+        let Some(inner) = gateway.upgrade() else { return };
+        let resident = resident_bytes().unwrap_or_default();
+        judge.observe(resident, last.map(|last| last.needed(resident)));
+        inner.memory.apply(&judge, resident);
+        drop(inner);
+        if counting.is_none() && thresholds.is_count_due(resident, last.as_ref(), Instant::now()) {
+            // While writes are refused, clients wait for the result.
+            let throttling = if judge.is_full { 0.0 } else { 1.0 };
+            counting = Some(tokio::spawn(count(Weak::clone(&gateway), throttling)));
+        }
+        tokio::time::sleep(thresholds.interval(judge.is_full, resident)).await;
+    }
+}
+
+/// Counts what the process needs for its keys, which may change meanwhile. None when the gateway is gone.
+async fn count(gateway: Weak<Inner>, throttling: f64) -> Option<Count> {
+    let (begun, resident) = (Instant::now(), resident_bytes()?);
+    let counted = throttle::run("vaylix-memory", move |throttle| {
+        add_up(|| Some(gateway.upgrade()?.reader.root()), || throttle.pause_if_busy(throttling))
+    });
+    let bytes = match counted.await {
+        Ok(bytes) => bytes?,
+        Err(error) => {
+            tracing::debug!(%error, "cannot count the keys: all resident memory counts as used");
+            resident
+        }
+    };
+    let ended = Instant::now();
+    Some(Count { bytes, resident, ended, took: ended - begun })
+}
+
+/// The memory that a process with these keys needs. `view` is called for every few keys: a view that is held makes
+/// writes copy what they change.
+fn add_up(view: impl Fn() -> Option<StateView>, pause: impl Fn()) -> Option<u64> {
+    let mut bytes = PROCESS_BYTES;
+    let mut after: Option<String> = None;
+    loop {
+        let view = view()?;
+        let from = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+        let mut last = None;
+        for entry in view.iter_from(from).take(KEYS_AT_ONCE) {
+            bytes += entry_bytes(entry);
+            last = Some(entry);
+        }
+        let Some(last) = last.map(|entry| entry.key().to_owned()) else { return Some(bytes) };
+        after = Some(last);
+        drop(view);
+        pause();
+    }
+}
+
+fn entry_bytes(entry: &Entry) -> u64 {
+    (entry.key_bytes().len() + entry.value().len()) as u64 + KEY_OVERHEAD_BYTES
+}
+
+/// Resident memory of the process; none where the system does not report it.
+pub(crate) fn resident_bytes() -> Option<u64> {
+    kibibytes(&std::fs::read_to_string("/proc/self/status").ok()?, "VmRSS:")
+}
+
+#[cfg(test)]
+mod tests {
+    use vaylix_consensus::{Config, Node};
+    use vaylix_engine::op::{Batch, Op, Pair};
+    use vaylix_engine::sequence::Sequence;
+    use vaylix_engine::state::State;
+    use vaylix_proto::text::{Line, parse_line};
+    use vaylix_proto::{Code, Reply};
+
+    use crate::request::ClientContext;
+    use crate::request::admission::{Admission, SessionState, Transaction};
+    use crate::request::caller::Caller;
+    use crate::request::tests::{call, settings};
+    use crate::settings::Settings;
+
+    use super::MemoryLevel::{Full, High, Normal};
+    use super::*;
+
+    const MB: u64 = 1_000_000;
+
+    /// A limit of 900 MB on a machine with 1,000 MB: the ceiling is 966 MB.
+    fn thresholds() -> Thresholds {
+        Thresholds::new(900 * MB, Some(1000 * MB))
+    }
+
+    #[test]
+    fn a_process_takes_some_memory() {
+        assert!(resident_bytes().is_some_and(|bytes| bytes > 1 << 20));
+    }
+
+    #[test]
+    fn the_ceiling_is_below_what_the_machine_has_and_near_the_limit() {
+        assert!((960 * MB..970 * MB).contains(&thresholds().ceiling));
+        assert_eq!(Thresholds::new(100 * MB, Some(1000 * MB)).ceiling, 150 * MB);
+        assert_eq!(Thresholds::new(100 * MB, Some(90 * MB)).ceiling, 100 * MB);
+        assert_eq!(Thresholds::new(100 * MB, None).ceiling, 150 * MB);
+        assert_eq!(Thresholds::new(u64::MAX, None).ceiling, u64::MAX);
+    }
+
+    /// Feeds readings in MB, of the process and of what its keys need (0: not counted), and checks the level after each.
+    fn check(readings: &[(u64, u64, MemoryLevel)]) {
+        let mut judge = Judge::new(thresholds());
+        for (resident, needed, level) in readings {
+            judge.observe(resident * MB, Some(needed * MB).filter(|needed| *needed > 0));
+            let judged = match (judge.is_full, judge.is_high) {
+                (true, _) => MemoryLevel::Full,
+                (false, true) => MemoryLevel::High,
+                (false, false) => MemoryLevel::Normal,
+            };
+            assert_eq!(judged, *level, "{resident} MB, {needed} MB of them needed");
+        }
+    }
+
+    #[test]
+    fn writes_are_refused_at_the_limit_until_the_process_is_clearly_smaller() {
+        check(&[(719, 0, Normal), (720, 0, High), (700, 0, High), (670, 0, Normal)]);
+        check(&[(899, 0, High), (900, 0, Full), (890, 0, Full), (880, 0, High)]);
+    }
+
+    #[test]
+    fn deletes_make_room_although_the_process_stays_as_large_as_it_was() {
+        check(&[
+            (899, 820, High),
+            (900, 821, Full),
+            (910, 830, Full),
+            (910, 800, Full),
+            // Now more than a thirty-second part of the limit is free, and writes may use nearly all of it.
+            (910, 790, High),
+            (910, 805, High),
+            (910, 810, Full),
+            (910, 100, Normal),
+            // The free memory is of no use, and the machine has no more.
+            (970, 160, Full),
+            (950, 160, Normal),
+        ]);
+        // Deletes make room there, too, until the process grows again.
+        check(&[
+            (970, 500, Full),
+            (970, 480, Full),
+            (970, 400, Normal),
+            (975, 480, Normal),
+            (975, 490, Full),
+            (975, 400, Normal),
+            (985, 450, Full),
+            (985, 440, Full),
+            (985, 400, Normal),
+        ]);
+    }
+
+    #[test]
+    fn a_process_that_is_mostly_free_memory_takes_writes() {
+        check(&[(890, 400, Normal), (950, 450, Normal), (950, 655, High), (950, 665, Full)]);
+    }
+
+    #[test]
+    fn the_keys_are_counted_near_the_limit_and_take_little_of_a_core() {
+        let now = Instant::now();
+        let last = Count { bytes: 5, resident: 100, ended: now, took: Duration::from_secs(1) };
+        assert_eq!((last.needed(90), last.needed(110)), (5, 15));
+        let is_due = |resident, seconds| {
+            thresholds().is_count_due(resident * MB, Some(&last), now + Duration::from_secs(seconds))
+        };
+        assert!(
+            !thresholds().is_count_due(600 * MB, None, now) && thresholds().is_count_due(700 * MB, None, now)
+        );
+        assert!(!is_due(700, 99) && is_due(700, 100));
+        assert!(!is_due(900, 4) && is_due(900, 5));
+    }
+
+    #[test]
+    fn every_key_is_counted_once() {
+        let mut state = State::new();
+        let value = [7; 100];
+        let keys = 3 * KEYS_AT_ONCE as u64 + 1;
+        let names: Vec<String> = (0..keys).map(|number| format!("key:{number:06}")).collect();
+        let ops = vec![Op::MSet { pairs: names.iter().map(|key| Pair { key, value: &value }).collect() }];
+        state.apply(Sequence::FIRST, &Batch { time_ms: 1, access_revision: 0, ops });
+        let reader = state.reader();
+        let counted = add_up(|| Some(reader.root()), || ()).unwrap();
+        assert_eq!(counted, PROCESS_BYTES + keys * (10 + 100 + KEY_OVERHEAD_BYTES));
+        assert_eq!(add_up(|| None, || ()), None);
+    }
+
+    #[test]
+    fn readings_are_more_frequent_near_a_threshold() {
+        let interval = |resident| thresholds().interval(false, resident * MB);
+        assert_eq!(interval(100), INTERVAL_MAX);
+        assert!(interval(800) < INTERVAL_MAX && interval(800) > INTERVAL_MIN);
+        assert_eq!(interval(899), INTERVAL_MIN);
+        assert!(interval(920) > INTERVAL_MIN, "up to the ceiling");
+    }
+
+    #[test]
+    fn zero_is_no_limit_and_the_default_leaves_a_tenth() {
+        assert_eq!(Memory::new(Some(0)).limit_bytes(), None);
+        assert_eq!(Memory::new(Some(5)).limit_bytes(), Some(5));
+        let default = Memory::new(None).limit_bytes().unwrap();
+        let available = available_bytes().unwrap();
+        assert!(default < available && default > available / 10 * 8);
+    }
+
+    fn command(line: &str) -> Command {
+        match parse_line(line) {
+            Ok(Line::Command(command)) => command,
+            other => panic!("{line}: {other:?}"),
+        }
+    }
+
+    /// A gateway without a limit of its own, and a client.
+    async fn open(dir: &std::path::Path) -> (Node, Gateway, ClientContext) {
+        let node = Node::start(Config::new(dir)).await.unwrap();
+        let gateway = Gateway::open(node.clone(), settings(&node, dir)).await.unwrap();
+        let client = gateway.new_client(1, "127.0.0.1:1".parse().unwrap());
+        (node, gateway, client)
+    }
+
+    #[tokio::test]
+    async fn at_the_limit_nothing_grows_and_everything_else_goes_on() {
+        let dir = tempfile::tempdir().unwrap();
+        let (node, gateway, mut client) = open(dir.path()).await;
+        let lines = "mset a 1 b 1 c 1 d 1 e 1\nexpire a 100\nexpire b 100\nbackup to all.json";
+        for line in lines.lines() {
+            call(&gateway, &mut client, command(line)).await.unwrap();
+        }
+        gateway.0.memory.is_full.store(true, Ordering::Relaxed);
+        let refused = "set a 2\nset new 1 ex 1\nmset a 2\nincr a\ndecr new\nrestore {}\nrestore from all.json\nrestore check from all.json";
+        for line in refused.lines() {
+            let refusal = call(&gateway, &mut client, command(line)).await.unwrap_err();
+            assert_eq!(refusal.known_code(), Some(Code::MemoryLimitReached), "{line}");
+        }
+        let allowed = "get a\nexpire a 200\nexpire c 100\npersist a\ngetex b ex 200\ngetex b persist\nrename c f\n\
+                       getdel e\ndel a b\nbackup to more.json\nbackup verify from all.json\nsave\nmaintenance on\n\
+                       maintenance off\nauth any body\nclear";
+        for line in allowed.lines() {
+            let answer = call(&gateway, &mut client, command(line)).await;
+            assert!(answer.is_ok(), "{line}: {answer:?}");
+        }
+        let health = call(&gateway, &mut client, command("health")).await.unwrap();
+        let Reply::Entries(entries) = health else { panic!("{health:?}") };
+        let field = |name: &str| entries.iter().find(|entry| entry.name == name).unwrap().value.clone();
+        assert_eq!((&*field("memory"), &*field("ready")), (&b"full"[..], &b"true"[..]));
+
+        let refused = Caller::new(gateway.clone(), client, [1; 16]).upload_backup("new.json".into()).await;
+        assert_eq!(refused.unwrap_err().reply.known_code(), Some(Code::MemoryLimitReached));
+        gateway.close().await;
+        node.shutdown().await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_transaction_that_adds_data_is_refused_whole() {
+        let dir = tempfile::tempdir().unwrap();
+        let (node, gateway, mut client) = open(dir.path()).await;
+        call(&gateway, &mut client, command("set a 1")).await.unwrap();
+        let context = |client: &ClientContext| client.context([1; 16], None, Instant::now()).unwrap();
+        for (lines, is_refused) in [("del a\nset b 1", true), ("get a\ndel a", false)] {
+            let mut queue = Vec::new();
+            for line in lines.lines() {
+                let transaction = Transaction::Open { queued: queue.len(), age: Duration::ZERO };
+                let state = SessionState { transaction, writes_in_flight: false };
+                let context = context(&client);
+                let Admission::Queue(admitted) = gateway.admit(&mut client, state, command(line), context)
+                else {
+                    panic!("{line} is not queued")
+                };
+                queue.push(admitted.queue().0);
+            }
+            // The limit is reached only now.
+            gateway.0.memory.is_full.store(true, Ordering::Relaxed);
+            let answer = gateway.commit(context(&client), queue, None, 1_000_000).await.complete();
+            gateway.0.memory.is_full.store(false, Ordering::Relaxed);
+            match answer {
+                Err(refusal) => {
+                    assert_eq!((is_refused, refusal.known_code()), (true, Some(Code::MemoryLimitReached)));
+                    assert!(refusal.message.ends_with("(command 2 of the transaction)"), "{refusal}");
+                }
+                Ok(_) => assert!(!is_refused, "{lines}"),
+            }
+        }
+        gateway.close().await;
+        node.shutdown().await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_process_above_its_limit_refuses_from_the_start() {
+        let dir = tempfile::tempdir().unwrap();
+        let node = Node::start(Config::new(dir.path())).await.unwrap();
+        let settings = Settings { memory_limit_bytes: Some(1), ..settings(&node, dir.path()) };
+        let gateway = Gateway::open(node.clone(), settings).await.unwrap();
+        assert_eq!(gateway.memory_level(), Full);
+        gateway.close().await;
+        node.shutdown().await.unwrap();
+    }
+
+    /// What a restore needs is compared with what is left, before any of it is done.
+    #[tokio::test]
+    async fn a_restore_that_does_not_fit_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let node = Node::start(Config::new(dir.path())).await.unwrap();
+        let settings = Settings { memory_limit_bytes: Some(1 << 50), ..settings(&node, dir.path()) };
+        let gateway = Gateway::open(node.clone(), settings).await.unwrap();
+        assert_eq!(gateway.check_memory_for_restore(1 << 49).await, Ok(()));
+        let refusal = gateway.check_memory_for_restore(1 << 50).await.unwrap_err();
+        assert_eq!(refusal.known_code(), Some(Code::MemoryLimitReached));
+        gateway.close().await;
+        node.shutdown().await.unwrap();
+    }
+}

@@ -1,0 +1,242 @@
+//! Changes of users, roles and grants: which are allowed, and which records they write.
+//!
+//! A change is computed from one [`Policy`] and is valid only for its revision: if the rules have changed since, the
+//! state refuses it, and it is computed again. This module has no access to a node; it neither waits nor hashes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Serialize;
+use vaylix_engine::op::SystemChange;
+use vaylix_proto::permission::Permission;
+use vaylix_proto::{Command, ErrorReply, Text};
+
+use crate::errors;
+use crate::rbac::grant::{EVERYWHERE, Grant, Rights};
+use crate::rbac::policy::{ADMIN_ROLE, Policy, role_record};
+use crate::rbac::record::{self, BOOTSTRAP_KEY, Bootstrap, ROLE_PREFIX, USER_PREFIX, User};
+
+/// The new content of one system record.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Edit {
+    pub(crate) key: String,
+    /// The record's new bytes; none removes it.
+    pub(crate) record: Option<Vec<u8>>,
+}
+
+impl Edit {
+    pub(crate) fn into_change(self) -> SystemChange<'static> {
+        let key = self.key.into();
+        match self.record {
+            Some(record) => SystemChange::Put { key, value: record.into() },
+            None => SystemChange::Delete { key },
+        }
+    }
+}
+
+/// The edits that a command for users, roles or grants makes in `policy`; none if nothing would change.
+/// `password_hash` is the hash of its password, if it has one.
+///
+/// # Errors
+/// `SRV-017` when the command touches administrators and `actor` is not one; the error of an invalid change; and
+/// `SRV-024` when no administrator would be left.
+pub(crate) fn plan(
+    command: &Command,
+    password_hash: &str,
+    policy: &Policy,
+    actor: &Rights,
+) -> Result<Vec<Edit>, ErrorReply> {
+    if touches_administrators(command, policy) && !actor.allow_everywhere(Permission::Admin.into()) {
+        return Err(errors::denied());
+    }
+    let mut update = PolicyUpdate::new(policy);
+    update.apply(command, password_hash)?;
+    if policy.has_administrator() && !update.next.has_administrator() {
+        return Err(errors::last_admin());
+    }
+    update.edits()
+}
+
+/// Whether the command concerns the role `admin`, another role with the admin permission, that permission,
+/// or a user who holds such a role. Without this check, user and role administrators could make
+/// themselves administrators.
+fn touches_administrators(command: &Command, policy: &Policy) -> bool {
+    match command {
+        Command::CreateUser { .. } | Command::CreateRole { .. } => false,
+        Command::AlterUserPassword { user, .. } | Command::DropUser { user } => policy.is_privileged(user),
+        Command::DropRole { role } => policy.is_admin_role(role),
+        Command::GrantRole { role, user } | Command::RevokeRole { role, user } => {
+            policy.is_admin_role(role) || policy.is_privileged(user)
+        }
+        Command::GrantPermission { permission, role, .. }
+        | Command::RevokePermission { permission, role, .. } => {
+            policy.is_admin_role(role) || Permission::parse(permission) == Some(Permission::Admin)
+        }
+        _ => true,
+    }
+}
+
+/// The edits that apply configured credentials: the role `admin` exists, the named user exists, has this password and
+/// that role and may log in, and the credentials are recorded. No other user is changed.
+///
+/// # Errors
+/// `SRV-025` when a record cannot be written.
+pub(crate) fn bootstrap(policy: &Policy, user: &Text, password_hash: &str) -> Result<Vec<Edit>, ErrorReply> {
+    let mut update = PolicyUpdate::new(policy);
+    if !policy.roles.contains_key(ADMIN_ROLE) {
+        let everything =
+            Permission::ALL.iter().map(|permission| Grant::new(*permission, Text::from_static(EVERYWHERE)));
+        update.next.roles.insert(Text::from_static(ADMIN_ROLE), everything.collect());
+    }
+    if !policy.users.contains_key(user) {
+        update.create_user(user, password_hash)?;
+    }
+    let administrator = update.user(user)?;
+    password_hash.clone_into(&mut administrator.password_hash);
+    administrator.roles.insert(ADMIN_ROLE.to_owned());
+    administrator.disabled = false;
+    let bootstrap = Bootstrap { user: user.to_string(), password_hash: password_hash.to_owned() };
+    let mut edits = update.edits()?;
+    edits.push(Edit { key: BOOTSTRAP_KEY.to_owned(), record: Some(record::encode(&bootstrap)?) });
+    Ok(edits)
+}
+
+/// Longest name of a new user or role, in bytes.
+const NAME_BYTES_MAX: usize = 256;
+
+/// Checks the name of a new user or role: it must be readable in logs and lists. Existing names are not checked.
+fn check_name(name: &str) -> Result<(), ErrorReply> {
+    if name.is_empty()
+        || name.len() > NAME_BYTES_MAX
+        || name.contains(char::is_control)
+        || name.trim() != name
+    {
+        return Err(errors::membership(format_args!(
+            "a name has 1 to {NAME_BYTES_MAX} bytes, no control characters, and no blanks at its ends"
+        )));
+    }
+    Ok(())
+}
+
+fn parse_permission(name: &Text) -> Result<Permission, ErrorReply> {
+    Permission::parse(name).ok_or_else(|| errors::unknown_permission(name))
+}
+
+/// The next policy, and the one that it is made from.
+struct PolicyUpdate<'a> {
+    policy: &'a Policy,
+    next: Policy,
+}
+
+impl<'a> PolicyUpdate<'a> {
+    fn new(policy: &'a Policy) -> Self {
+        Self { policy, next: policy.clone() }
+    }
+
+    fn apply(&mut self, command: &Command, password_hash: &str) -> Result<(), ErrorReply> {
+        match command {
+            Command::CreateUser { user, .. } => {
+                check_name(user)?;
+                self.create_user(user, password_hash)?;
+            }
+            Command::AlterUserPassword { user, .. } => {
+                password_hash.clone_into(&mut self.user(user)?.password_hash);
+            }
+            Command::DropUser { user } => {
+                self.user(user)?;
+                self.next.users.remove(user);
+            }
+            Command::CreateRole { role } => {
+                check_name(role)?;
+                if self.next.roles.contains_key(role) {
+                    return Err(errors::role_exists(role));
+                }
+                self.next.roles.insert(role.clone(), BTreeSet::new());
+            }
+            Command::DropRole { role } => self.drop_role(role)?,
+            Command::GrantRole { role, user } => {
+                self.role(role)?;
+                self.user(user)?.roles.insert(role.to_string());
+            }
+            Command::RevokeRole { role, user } => {
+                self.user(user)?.roles.remove(&**role);
+            }
+            Command::GrantPermission { permission, pattern, role } => {
+                let permission = parse_permission(permission)?;
+                self.role(role)?.insert(Grant::new(permission, pattern.clone()));
+            }
+            Command::RevokePermission { permission, pattern, role } => {
+                let permission = parse_permission(permission)?;
+                if role == ADMIN_ROLE && permission == Permission::Admin && pattern == EVERYWHERE {
+                    return Err(errors::protected_role());
+                }
+                self.role(role)?.remove(&Grant::new(permission, pattern.clone()));
+            }
+            _ => return Err(errors::unsupported()),
+        }
+        Ok(())
+    }
+
+    /// An existing user, to be changed.
+    fn user(&mut self, name: &Text) -> Result<&mut User, ErrorReply> {
+        self.next.users.get_mut(name).ok_or_else(|| errors::no_such_user(name))
+    }
+
+    /// The grants of an existing role, to be changed.
+    fn role(&mut self, name: &Text) -> Result<&mut BTreeSet<Grant>, ErrorReply> {
+        self.next.roles.get_mut(name).ok_or_else(|| errors::no_such_role(name))
+    }
+
+    fn create_user(&mut self, name: &Text, password_hash: &str) -> Result<(), ErrorReply> {
+        if self.next.users.contains_key(name) {
+            return Err(errors::user_exists(name));
+        }
+        // The revision that this change creates: it distinguishes users of the same name that were created one after
+        // the other.
+        let created_revision = self.policy.revision() + 1;
+        let user = User {
+            created_revision,
+            password_hash: password_hash.to_owned(),
+            roles: BTreeSet::new(),
+            disabled: false,
+        };
+        self.next.users.insert(name.clone(), user);
+        Ok(())
+    }
+
+    fn drop_role(&mut self, name: &Text) -> Result<(), ErrorReply> {
+        if name == ADMIN_ROLE {
+            return Err(errors::protected_role());
+        }
+        self.role(name)?;
+        self.next.roles.remove(name);
+        for user in self.next.users.values_mut() {
+            user.roles.remove(&**name);
+        }
+        Ok(())
+    }
+
+    /// The records that have changed.
+    fn edits(self) -> Result<Vec<Edit>, ErrorReply> {
+        let mut edits = differences(USER_PREFIX, &self.policy.users, &self.next.users, User::clone)?;
+        edits.extend(differences(ROLE_PREFIX, &self.policy.roles, &self.next.roles, role_record)?);
+        Ok(edits)
+    }
+}
+
+/// The edits that turn the records `before` into those `after`.
+fn differences<V: PartialEq, R: Serialize>(
+    prefix: &str,
+    before: &BTreeMap<Text, V>,
+    after: &BTreeMap<Text, V>,
+    to_record: fn(&V) -> R,
+) -> Result<Vec<Edit>, ErrorReply> {
+    let names: BTreeSet<&Text> = before.keys().chain(after.keys()).collect();
+    let edit = |name: &Text| {
+        let record = after.get(name).map(|value| record::encode(&to_record(value))).transpose()?;
+        Ok(Edit { key: format!("{prefix}{name}"), record })
+    };
+    names.into_iter().filter(|name| before.get(*name) != after.get(*name)).map(edit).collect()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,151 @@
+//! The access rules as they stand at one revision, decoded and immutable.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use vaylix_proto::permission::Permission;
+use vaylix_proto::{ErrorReply, Text};
+
+use crate::auth::identity::Identity;
+use crate::errors;
+use crate::rbac::grant::{Grant, Rights};
+use crate::rbac::record::{
+    self, BOOTSTRAP_KEY, Bootstrap, MAINTENANCE_KEY, Maintenance, ROLE_PREFIX, USER_PREFIX, User,
+};
+
+/// The built-in role: it always exists and always holds `admin` on `*`.
+pub(crate) const ADMIN_ROLE: &str = "admin";
+
+/// Users, roles and their grants.
+#[derive(Clone, Default)]
+pub(crate) struct Policy {
+    revision: u64,
+    pub(crate) users: BTreeMap<Text, User>,
+    pub(crate) roles: BTreeMap<Text, BTreeSet<Grant>>,
+    pub(crate) bootstrap: Option<Bootstrap>,
+    in_maintenance: bool,
+}
+
+impl Policy {
+    /// Decodes the access records of the state, and ignores other system records.
+    ///
+    /// # Errors
+    /// `SRV-026` when an access record is unreadable. Then there is no policy at all: part of one would be wrong.
+    pub(crate) fn decode<'a>(
+        revision: u64,
+        records: impl Iterator<Item = (&'a str, &'a [u8])>,
+    ) -> Result<Self, ErrorReply> {
+        let mut policy = Self { revision, ..Self::default() };
+        for (key, bytes) in records {
+            if let Some(name) = key.strip_prefix(USER_PREFIX) {
+                policy.users.insert(name.into(), record::decode(key, bytes)?);
+            } else if let Some(name) = key.strip_prefix(ROLE_PREFIX) {
+                policy.roles.insert(name.into(), grants_of(key, record::decode(key, bytes)?)?);
+            } else if key == BOOTSTRAP_KEY {
+                policy.bootstrap = Some(record::decode(key, bytes)?);
+            } else if key == MAINTENANCE_KEY {
+                policy.in_maintenance = record::decode::<Maintenance>(key, bytes)?.enabled;
+            }
+        }
+        Ok(policy)
+    }
+
+    /// The access revision these rules belong to.
+    pub(crate) fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// Whether maintenance mode is on.
+    pub(crate) fn in_maintenance(&self) -> bool {
+        self.in_maintenance
+    }
+
+    /// The hash to compare a password with, if this user may log in at all.
+    pub(crate) fn password_hash(&self, user: &str) -> Option<&str> {
+        self.enabled_user(user).map(|(_, user)| user.password_hash.as_str())
+    }
+
+    /// A new login of a user who may log in.
+    pub(crate) fn identify(&self, name: &str) -> Option<Identity> {
+        self.identify_with(name, false)
+    }
+
+    /// The same for rules that may be out of date: the login ends when the password changes, which may have happened
+    /// already.
+    pub(crate) fn identify_unconfirmed(&self, name: &str) -> Option<Identity> {
+        self.identify_with(name, true)
+    }
+
+    fn identify_with(&self, name: &str, ends_with_password: bool) -> Option<Identity> {
+        let (name, user) = self.enabled_user(name)?;
+        let required_hash = ends_with_password.then(|| user.password_hash.clone());
+        let rights = Rights::of(self.grants(user));
+        Some(Identity::new(name.clone(), Some(user.created_revision), required_hash, self.revision, rights))
+    }
+
+    /// The same login under these rules. None if its user was removed, disabled or replaced by one of the same name, or
+    /// if the login is bound to a password hash that has changed.
+    pub(crate) fn renew(&self, identity: &Identity) -> Option<Identity> {
+        let Some(created_revision) = identity.created_revision() else {
+            return Some(identity.renewed(self.revision, Rights::all()));
+        };
+        let (_, user) = self.enabled_user(identity.user())?;
+        let is_same = user.created_revision == created_revision && identity.holds_for(&user.password_hash);
+        is_same.then(|| identity.renewed(self.revision, Rights::of(self.grants(user))))
+    }
+
+    fn enabled_user(&self, name: &str) -> Option<(&Text, &User)> {
+        self.users.get_key_value(name).filter(|(_, user)| !user.disabled)
+    }
+
+    /// Whether the role is `admin` or grants the admin permission on anything: changing it takes an
+    /// administrator.
+    pub(crate) fn is_admin_role(&self, role: &str) -> bool {
+        role == ADMIN_ROLE
+            || self
+                .roles
+                .get(role)
+                .is_some_and(|grants| grants.iter().any(|grant| grant.permission() == Permission::Admin))
+    }
+
+    /// Whether the user holds such a role.
+    pub(crate) fn is_privileged(&self, user: &str) -> bool {
+        self.users.get(user).is_some_and(|user| user.roles.iter().any(|role| self.is_admin_role(role)))
+    }
+
+    /// Whether any enabled user holds `admin` on `*`.
+    pub(crate) fn has_administrator(&self) -> bool {
+        self.users.values().any(|user| {
+            !user.disabled
+                && self
+                    .grants(user)
+                    .any(|grant| grant.permission() == Permission::Admin && grant.is_everywhere())
+        })
+    }
+
+    /// The grants of all roles of a user; a role that does not exist grants nothing.
+    fn grants<'a>(&'a self, user: &'a User) -> impl Iterator<Item = &'a Grant> + Clone {
+        user.roles.iter().filter_map(|role| self.roles.get(&**role)).flatten()
+    }
+}
+
+fn grants_of(key: &str, record: record::Role) -> Result<BTreeSet<Grant>, ErrorReply> {
+    record
+        .grants
+        .into_iter()
+        .map(|(name, pattern)| {
+            let permission = Permission::parse(&name)
+                .ok_or_else(|| errors::record_unreadable(format_args!("{key}: unknown permission {name}")))?;
+            Ok(Grant::new(permission, pattern.into()))
+        })
+        .collect()
+}
+
+/// The record of a role with these grants.
+pub(crate) fn role_record(grants: &BTreeSet<Grant>) -> record::Role {
+    record::Role {
+        grants: grants
+            .iter()
+            .map(|grant| (grant.permission().name().to_owned(), grant.pattern().to_string()))
+            .collect(),
+    }
+}

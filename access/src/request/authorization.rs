@@ -1,0 +1,302 @@
+//! The second step of a request: whether its user may do this, here and now.
+
+use std::sync::Arc;
+
+use arc_swap::{ArcSwap, Guard};
+use parking_lot::Mutex;
+use vaylix_proto::permission::Permission;
+use vaylix_proto::table::{Class, InTransaction, Needs};
+use vaylix_proto::{Code, Command, ErrorReply, OperationKind, Reply, Text};
+
+use crate::audit::audit_details::AuditDetails;
+use crate::auth::identity::Identity;
+use crate::auth::session::SessionChoice;
+use crate::errors;
+use crate::gateway::Gateway;
+use crate::limits::size_limits;
+use crate::rbac::grant::EVERYWHERE;
+use crate::rbac::policy::Policy;
+use crate::rbac::record::{self, MAINTENANCE_KEY};
+use crate::request::admin_operation::Operation;
+use crate::request::admission::{
+    Admission, AuthorizedCommand, AuthorizedRequest, DeferredCommand, ExecutionKind, Login, SessionState,
+    Transaction,
+};
+use crate::request::{ClientContext, RequestContext};
+use crate::status::counters::Metric;
+
+/// The access rules that this node has applied.
+#[derive(Default)]
+pub(crate) struct AccessRules {
+    pub(crate) policy: ArcSwap<Policy>,
+    /// Held while the policy is reloaded, so that its revision only increases.
+    reload_lock: Mutex<()>,
+    /// Held while this node changes access rules: its concurrent changes would invalidate each other.
+    pub(crate) change_lock: tokio::sync::Mutex<()>,
+}
+
+impl Gateway {
+    /// Authorizes a command or refuses it; see the order of checks in the [crate's documentation](crate).
+    ///
+    /// If the access rules have changed, the client's identity is updated first; it is removed if its user is gone.
+    pub fn admit(
+        &self,
+        client: &mut ClientContext,
+        session: SessionState,
+        command: Command,
+        mut context: RequestContext,
+    ) -> Admission {
+        macro_rules! check {
+            ($decision:expr) => {
+                match $decision {
+                    Ok(decided) => decided,
+                    Err(refusal) => return refuse(context, refusal),
+                }
+            };
+        }
+        check!(size_limits::check(&command, self.limits()));
+        context.set_audit_details(AuditDetails::of(&command));
+        // A login after this starts a new session, not the terminated one.
+        client.apply_revocation();
+        let command = match command {
+            Command::Auth { user, password } => {
+                return Admission::Login(Login { user, password, context, is_awaited: false });
+            }
+            other => other,
+        };
+        let policy = check!(self.policy());
+        let revision = policy.revision();
+        if client.identity().is_some_and(|identity| identity.revision() != revision) {
+            if session.writes_in_flight {
+                return Admission::AfterWrites(DeferredCommand { command, context });
+            }
+            client.renew(&policy);
+        }
+        let in_maintenance = policy.in_maintenance();
+        drop(policy);
+        let identity = client.identity();
+        let rules = command.rules();
+        if identity.is_none() && rules.needs != Needs::Nothing {
+            self.0.recorder.counters.increment(Metric::LoginsFailed);
+            return refuse(context, errors::login_required());
+        }
+        let queued = check!(self.check_transaction_time(session.transaction));
+        if in_maintenance && !rules.in_maintenance {
+            return refuse(context, errors::in_maintenance());
+        }
+        // DISCARD of an open transaction writes nothing: it needs no leader.
+        let is_discarding = queued.is_some() && command == Command::Discard;
+        if rules.leader_only && !is_discarding && !self.0.node.is_leader() {
+            return refuse(context, errors::not_leader(self.0.node.leader().as_ref()));
+        }
+        if self.0.node.is_quarantined() && !is_discarding && !rules.is_stateless {
+            return refuse(context, errors::quarantined());
+        }
+        match (&command, queued) {
+            (Command::Multi, None) => {
+                return Admission::Begin(context.answer_without_timing(Ok(Reply::Ok)));
+            }
+            (Command::Multi, Some(_)) => return refuse(context, errors::transaction_active()),
+            (Command::Exec | Command::Discard, None) => return refuse(context, errors::no_transaction()),
+            (Command::Exec, Some(_)) => return Admission::Commit(context),
+            (Command::Discard, Some(_)) => {
+                return Admission::Discard(context.answer_without_timing(Ok(Reply::Ok)));
+            }
+            // MULTI counts as one of the commands.
+            (_, Some(queued)) if queued + 1 >= self.limits().transaction_commands_max => {
+                let commands_max = self.limits().transaction_commands_max;
+                return refuse(context, errors::transaction_too_long(commands_max));
+            }
+            (_, Some(_)) if rules.in_transaction == InTransaction::Refused => {
+                return refuse(context, errors::not_in_transaction());
+            }
+            _ => {}
+        }
+        check!(check_permission(rules.needs, identity, &command));
+        if let Some(identity) = identity {
+            check!(self.check_lease(&command, identity));
+        }
+        check!(self.check_memory(&command));
+        let kind = match rules.in_transaction {
+            InTransaction::Queued if rules.leader_only => ExecutionKind::Write,
+            InTransaction::Refused if rules.class == Class::Write => ExecutionKind::Write,
+            InTransaction::Queued => ExecutionKind::Read,
+            InTransaction::Immediate | InTransaction::Refused => ExecutionKind::Other,
+        };
+        let (caller, linearizable) = (client.connection_id(), client.has_linearizable_reads());
+        let authorized = AuthorizedCommand {
+            command,
+            caller,
+            identity: identity.cloned(),
+            revision,
+            kind,
+            linearizable,
+            write: None,
+            answer_bytes_max: self.0.server_info.frame_len_max,
+        };
+        let admitted = AuthorizedRequest { authorized, context };
+        if queued.is_some() { Admission::Queue(admitted) } else { Admission::Run(admitted) }
+    }
+
+    /// The number of commands in an open transaction that has not expired.
+    fn check_transaction_time(&self, transaction: Transaction) -> Result<Option<usize>, ErrorReply> {
+        match transaction {
+            Transaction::Closed => Ok(None),
+            Transaction::Open { age, .. } if age > self.limits().transaction_time_max => {
+                Err(errors::transaction_expired(self.limits().transaction_time_max.as_secs()))
+            }
+            Transaction::Open { queued, .. } => Ok(Some(queued)),
+        }
+    }
+
+    /// Authorizes a command again, because the access rules have changed since.
+    ///
+    /// # Errors
+    /// `SRV-007` when the user is gone, `SRV-033` when maintenance mode has been turned on, `SRV-017` when the
+    /// permission is gone.
+    pub(crate) fn reauthorize(&self, authorized: &mut AuthorizedCommand) -> Result<(), ErrorReply> {
+        let policy = self.policy()?;
+        if authorized.revision == policy.revision() {
+            return Ok(());
+        }
+        if let Some(identity) = &authorized.identity {
+            authorized.identity = Some(policy.renew(identity).ok_or_else(errors::login_required)?);
+        }
+        let rules = authorized.command.rules();
+        if policy.in_maintenance() && !rules.in_maintenance {
+            return Err(errors::in_maintenance());
+        }
+        check_permission(rules.needs, authorized.identity.as_ref(), &authorized.command)?;
+        authorized.revision = policy.revision();
+        Ok(())
+    }
+
+    /// The current access rules. Costs two atomic loads while they do not change.
+    pub(crate) fn policy(&self) -> Result<Guard<Arc<Policy>>, ErrorReply> {
+        let policy = self.0.rules.policy.load();
+        if policy.revision() == self.0.reader.access_revision() {
+            return Ok(policy);
+        }
+        drop(policy);
+        self.reload_policy()?;
+        Ok(self.0.rules.policy.load())
+    }
+
+    /// Reloads the access rules if those of the state are newer.
+    pub(crate) fn reload_policy(&self) -> Result<(), ErrorReply> {
+        let _lock = self.0.rules.reload_lock.lock();
+        let root = self.0.reader.root();
+        let revision = root.access_revision();
+        if self.0.rules.policy.load().revision() != revision {
+            let records = root.system_iter(record::PREFIX).map(|(key, bytes)| (key, &**bytes));
+            // A server without authentication has no users and no roles, only maintenance mode.
+            let records = records.filter(|(key, _)| self.0.auth.requires_login || *key == MAINTENANCE_KEY);
+            let policy = Policy::decode(revision, records)?;
+            self.0.rules.policy.store(Arc::new(policy));
+        }
+        Ok(())
+    }
+
+    /// Authorizes an operation or refuses it, with the same order of checks as for commands.
+    ///
+    /// # Errors
+    /// `SRV-007` without a login, `SRV-033` in maintenance mode, `SRV-037` where only the leader can execute it,
+    /// `SRV-017` without the permission, `SRV-101` for uploads above the memory limit.
+    pub(crate) fn check_operation(
+        &self,
+        client: &mut ClientContext,
+        operation: &Operation,
+    ) -> Result<(), ErrorReply> {
+        let policy = self.policy()?;
+        client.renew(&policy);
+        let Some(identity) = client.identity() else {
+            self.counters().increment(Metric::LoginsFailed);
+            return Err(errors::login_required());
+        };
+        let rules = operation.kind.rules();
+        if policy.in_maintenance() && !rules.in_maintenance {
+            return Err(errors::in_maintenance());
+        }
+        if rules.leader_only && !self.0.node.is_leader() {
+            return Err(errors::not_leader(self.0.node.leader().as_ref()));
+        }
+        let needs = match &operation.sessions {
+            // As for every other change that touches administrators.
+            Some(choice) if self.touches_administrators(choice, &policy) => {
+                Needs::Everywhere(Permission::Admin)
+            }
+            _ => rules.needs,
+        };
+
+        if !is_covered(needs, identity, std::iter::empty(), operation.pattern.as_ref()) {
+            return Err(errors::denied());
+        }
+        // A backup is uploaded to be restored.
+        if operation.kind == OperationKind::WriteBackup && self.0.memory.is_full() {
+            return Err(errors::memory_full());
+        }
+        Ok(())
+    }
+
+    /// Whether one of these sessions belongs to an administrator.
+    fn touches_administrators(&self, choice: &SessionChoice, policy: &Policy) -> bool {
+        match choice {
+            SessionChoice::User(user) => policy.is_privileged(user),
+            SessionChoice::Id(id) => {
+                let meant = self.sessions().into_iter().find(|session| session.id == *id);
+                meant.and_then(|session| session.user).is_some_and(|user| policy.is_privileged(&user))
+            }
+        }
+    }
+}
+
+/// Answers with a refusal.
+#[cold]
+fn refuse(context: RequestContext, refusal: ErrorReply) -> Admission {
+    let is_expired = refusal.known_code() == Some(Code::TransactionExpired);
+    let answer = context.refuse(refusal);
+    if is_expired { Admission::Expired(answer) } else { Admission::Refused(answer) }
+}
+
+fn check_permission(needs: Needs, identity: Option<&Identity>, command: &Command) -> Result<(), ErrorReply> {
+    let Some(identity) = identity else {
+        return if needs == Needs::Nothing { Ok(()) } else { Err(errors::login_required()) };
+    };
+    let is_own_password =
+        matches!(command, Command::AlterUserPassword { user, .. } if identity.user() == user);
+    if !is_own_password && !is_covered(needs, identity, command.keys(), command.pattern()) {
+        return Err(errors::denied());
+    }
+    if let Command::Txn { compares, .. } = command {
+        // A condition tells what it compares. Every step needs its own permission, whichever branch is executed.
+        let compared = compares.iter().map(|compare| &compare.key);
+        if !compares.is_empty() && !is_covered(Needs::Keys(Permission::Read.into()), identity, compared, None)
+        {
+            return Err(errors::denied());
+        }
+        command.steps().try_for_each(|step| check_permission(step.rules().needs, Some(identity), step))?;
+    }
+    Ok(())
+}
+
+/// Whether the user's rights cover what a request needs, for these keys or this pattern. Without a pattern it is about
+/// every key.
+fn is_covered<'a>(
+    needs: Needs,
+    identity: &Identity,
+    keys: impl Iterator<Item = &'a Text>,
+    pattern: Option<&Text>,
+) -> bool {
+    let rights = identity.rights();
+    match needs {
+        Needs::Nothing | Needs::Login => true,
+        Needs::Everywhere(permission) => rights.allow_everywhere(permission.into()),
+        Needs::Keys(needed) => {
+            // Rights on keys do not cover a request without keys.
+            let mut keys = keys.peekable();
+            rights.allow_everywhere(needed)
+                || (keys.peek().is_some() && keys.all(|key| rights.allow_key(needed, key)))
+        }
+        Needs::Pattern(needed) => rights.allow_pattern(needed, pattern.map_or(EVERYWHERE, |pattern| pattern)),
+    }
+}

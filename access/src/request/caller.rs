@@ -1,0 +1,255 @@
+//! A request of the control plane, on its way through the gateway.
+//!
+//! Each method of [`Caller`] has one command or operation authorized, executes it, has it audited and returns its typed
+//! result. The methods for keys, leases, backups and so on are in the modules of these subjects.
+
+use std::time::{Duration, Instant};
+
+use tracing::Span;
+use vaylix_consensus::BoxFuture;
+use vaylix_proto::request::RequestId;
+use vaylix_proto::{Code, Command, ErrorReply, Opcode, OperationKind, Reply};
+
+use crate::auth::identity::Identity;
+use crate::errors;
+use crate::gateway::Gateway;
+use crate::request::admin_operation::Operation;
+use crate::request::admission::{Admission, AuthorizedRequest, SessionState};
+use crate::request::{AuditOperation, ClientContext, RequestContext};
+use crate::watch::Watches;
+
+/// The result of a method of [`Caller`].
+pub type Call<'a, T> = BoxFuture<'a, Result<T, CallError>>;
+
+/// Checks that the token or the certificate of a caller is still valid.
+type LoginCheck = Box<dyn Fn(&Gateway) -> Result<(), ErrorReply> + Send + Sync>;
+
+/// Why a call was refused or has failed.
+#[derive(Debug)]
+pub struct CallError {
+    /// What the data plane would answer.
+    pub reply: ErrorReply,
+    /// What its code does not tell.
+    pub detail: Option<ErrorDetail>,
+}
+
+/// What the code of an error does not tell.
+#[derive(Debug)]
+pub enum ErrorDetail {
+    /// The backup does not exist.
+    MissingFile,
+    /// The address of the leader's control plane.
+    Leader(String),
+    /// How long the lockout lasts.
+    LockedFor(Duration),
+}
+
+impl From<ErrorReply> for CallError {
+    fn from(reply: ErrorReply) -> Self {
+        Self { reply, detail: None }
+    }
+}
+
+impl From<CallError> for ErrorReply {
+    fn from(error: CallError) -> Self {
+        error.reply
+    }
+}
+
+/// The client of one request: authenticated, or about to log in.
+pub struct Caller {
+    pub(crate) gateway: Gateway,
+    pub(crate) client: ClientContext,
+    request_id: RequestId,
+    span: Span,
+    login_check: LoginCheck,
+}
+
+impl Caller {
+    /// The client of the request with this id.
+    #[must_use]
+    pub fn new(gateway: Gateway, client: ClientContext, request_id: RequestId) -> Self {
+        Self { gateway, client, request_id, span: Span::none(), login_check: Box::new(|_| Ok(())) }
+    }
+
+    /// Sets the span of the request, and what [`check_login`](Self::check_login) checks.
+    #[must_use]
+    pub fn within(self, span: Span, login_check: LoginCheck) -> Self {
+        Self { span, login_check, ..self }
+    }
+
+    /// The gateway.
+    #[must_use]
+    pub fn gateway(&self) -> &Gateway {
+        &self.gateway
+    }
+
+    /// The client.
+    #[must_use]
+    pub fn client(&self) -> &ClientContext {
+        &self.client
+    }
+
+    /// Checks that the token or the certificate is still valid: streams end with them.
+    ///
+    /// # Errors
+    /// `SRV-007` when it is not.
+    pub fn check_login(&self) -> Result<(), ErrorReply> {
+        (self.login_check)(&self.gateway)
+    }
+
+    /// Checks the login, and that the permission for an operation still holds. Writes no audit event.
+    ///
+    /// # Errors
+    /// The refusal that the operation would get now.
+    pub fn check_permission(&mut self, kind: OperationKind) -> Result<(), ErrorReply> {
+        self.check_login()?;
+        self.gateway.check_operation(&mut self.client, &Operation::new(kind))
+    }
+
+    /// Logs in as a user.
+    pub fn log_in<'a>(&'a mut self, user: &'a str, password: &'a str) -> Call<'a, ()> {
+        Box::pin(async move {
+            let command = Command::Auth { user: user.into(), password: password.into() };
+            let login = match self.admit(Opcode::Auth, command).await? {
+                Admission::Login(login) => login,
+                other => return Err(refusal(other).into()),
+            };
+            let Err(reply) = self.gateway.login(&mut self.client, login).await.complete() else {
+                return Ok(());
+            };
+            let is_locked = reply.known_code() == Some(Code::AuthenticationLocked);
+            let left = self.gateway.0.auth.failures.locked_for(user, self.client.peer().ip(), Instant::now());
+            Err(CallError { reply, detail: left.filter(|_| is_locked).map(ErrorDetail::LockedFor) })
+        })
+    }
+
+    /// Executes a command.
+    pub fn run(&mut self, command: Command) -> Call<'_, Reply> {
+        self.run_as(command.opcode(), command)
+    }
+
+    /// The same for a command that does the work of another one, which the audit log names.
+    pub fn run_as(&mut self, audited_as: Opcode, command: Command) -> Call<'_, Reply> {
+        Box::pin(async move {
+            let admitted = self.authorize_as(audited_as, command).await?;
+            self.or_leader(self.gateway.execute(admitted).await.complete()).await
+        })
+    }
+
+    /// Executes a transaction if its answer fits in `bytes_max`. Also returns the revision of the state after it.
+    pub fn run_transaction(&mut self, command: Command, bytes_max: usize) -> Call<'_, (Reply, u64)> {
+        Box::pin(async move {
+            let admitted = self.authorize(command).await?.for_client(None, bytes_max);
+            let answer = self.gateway.execute(admitted).await;
+            let revision = answer.revision().unwrap_or_default();
+            Ok((self.or_leader(answer.complete()).await?, revision))
+        })
+    }
+
+    /// Has a command authorized, and does not execute it. The audit event says so.
+    pub fn dry_run(&mut self, command: Command) -> Call<'_, ()> {
+        Box::pin(async { self.authorize(command).await.map(|admitted| admitted.context.finish_dry_run()) })
+    }
+
+    /// Begins a watch. In its frames, `expires_in_ms` counts from 1970.
+    pub fn watch(&mut self, command: Command) -> Call<'_, Watches> {
+        Box::pin(async move {
+            let admitted = self.authorize(command).await?;
+            let mut watches = self.gateway.watches(&self.client).with_absolute_expiry();
+            watches.execute(admitted).await.complete()?;
+            Ok(watches)
+        })
+    }
+
+    /// Answers a command with the data that `read` returns instead of a reply.
+    pub(crate) fn query<'a, T>(
+        &'a mut self,
+        command: Command,
+        read: impl FnOnce(&Gateway, Identity) -> Result<T, ErrorReply> + Send + 'a,
+    ) -> Call<'a, T> {
+        Box::pin(async move {
+            let AuthorizedRequest { authorized, context } = self.authorize(command).await?;
+            let identity = authorized.identity.ok_or_else(errors::login_required);
+            context.conclude(identity.and_then(|identity| read(&self.gateway, identity)))
+        })
+    }
+
+    /// Has an operation authorized, executes it with `work`, and has it audited.
+    pub(crate) fn operate<'a, T: Send, F: Future<Output = Result<T, CallError>> + Send>(
+        &'a mut self,
+        operation: Operation,
+        work: impl FnOnce(&'a Gateway) -> F + Send + 'a,
+    ) -> Call<'a, T> {
+        Box::pin(async move {
+            let context = self.authorize_operation(&operation).await?;
+            self.or_leader(context.conclude(work(&self.gateway).await)).await
+        })
+    }
+
+    /// The same as [`dry_run`](Self::dry_run), for an operation.
+    pub(crate) async fn validate(&mut self, operation: Operation) -> Result<(), CallError> {
+        self.authorize_operation(&operation).await.map(RequestContext::finish_dry_run)
+    }
+
+    /// The context of an operation that the client may execute.
+    pub(crate) async fn authorize_operation(
+        &mut self,
+        operation: &Operation,
+    ) -> Result<RequestContext, CallError> {
+        let audited_as = AuditOperation::Admin(operation.kind);
+        let context = self.client.reserve(self.request_id, audited_as, operation.details.clone());
+        let context = context.await?.within(self.span.clone());
+        match self.gateway.check_operation(&mut self.client, operation) {
+            Ok(()) => Ok(context),
+            Err(refusal) => self.or_leader(context.conclude(Err(refusal))).await,
+        }
+    }
+
+    pub(crate) async fn authorize(&mut self, command: Command) -> Result<AuthorizedRequest, CallError> {
+        self.authorize_as(command.opcode(), command).await
+    }
+
+    async fn authorize_as(
+        &mut self,
+        opcode: Opcode,
+        command: Command,
+    ) -> Result<AuthorizedRequest, CallError> {
+        match self.admit(opcode, command).await? {
+            Admission::Run(admitted) => Ok(admitted),
+            other => self.or_leader(Err(refusal(other))).await,
+        }
+    }
+
+    async fn admit(&mut self, audited_as: Opcode, command: Command) -> Result<Admission, CallError> {
+        let context = match self.client.context(self.request_id, Some(audited_as), Instant::now()) {
+            Some(context) => context,
+            None => self.client.reserve(self.request_id, AuditOperation::Command(audited_as), None).await?,
+        };
+        let context = context.within(self.span.clone());
+        Ok(self.gateway.admit(&mut self.client, SessionState::default(), command, context))
+    }
+
+    /// The result, whose error names the control plane of the leader if only the leader can do this.
+    pub(crate) async fn or_leader<T, E: Into<CallError>>(
+        &self,
+        result: Result<T, E>,
+    ) -> Result<T, CallError> {
+        let mut result = result.map_err(E::into);
+        if let Err(CallError { reply, detail }) = &mut result
+            && reply.known_code() == Some(Code::FollowerWriteRejected)
+        {
+            let address = self.gateway.query_leader().await.and_then(|report| report.admin_address);
+            *detail = address.map(ErrorDetail::Leader);
+        }
+        result
+    }
+}
+
+/// Why a command was not authorized. A caller has no transaction and no writes in flight.
+fn refusal(admission: Admission) -> ErrorReply {
+    match admission {
+        Admission::Refused(answer) => answer.complete().err().unwrap_or_else(errors::unsupported),
+        _ => errors::unsupported(),
+    }
+}

@@ -1,0 +1,622 @@
+//! The context of one request, from its arrival to its audit events.
+//!
+//! Every request gets a context ([`RequestContext`]) before anything else is known about it. It ends in an
+//! [`AuditedResponse`], whose content is available only through [`AuditedResponse::complete`], which writes the audit
+//! events. There is no other way to a reply: whatever the [`Gateway`](crate::Gateway) executes carries the context along. A context or
+//! an answer that is dropped because its connection is gone is audited too.
+
+pub(crate) mod admin_operation;
+pub(crate) mod admission;
+pub(crate) mod authorization;
+pub(crate) mod caller;
+pub(crate) mod forwarding;
+pub(crate) mod recorder;
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::ops::ControlFlow;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+use vaylix_consensus::BoxFuture;
+
+use parking_lot::Mutex;
+use tracing::Span;
+use vaylix_proto::error::WireError;
+use vaylix_proto::opcode::Opcode;
+use vaylix_proto::request::RequestId;
+use vaylix_proto::{Code, ErrorReply, OperationKind, Reply, Text};
+
+use crate::audit::audit_details::AuditDetails;
+use crate::audit::{AuditReservation, Event, EventHeader, SuppressionKind};
+use crate::auth::identity::Identity;
+use crate::auth::session::SessionView;
+use crate::convert::now_ms;
+use crate::errors;
+use crate::limits::AUDIT_WAIT_MAX;
+use crate::rbac::policy::Policy;
+use crate::request::caller::CallError;
+use crate::request::recorder::Recorder;
+use crate::status::counters::Metric;
+use crate::status::latency::RequestClass;
+
+/// A client: where it connects from, and its current identity.
+#[derive(Debug)]
+pub struct ClientContext {
+    info: Arc<ClientInfo>,
+    identity: Option<Identity>,
+    /// Whether its reads must be linearizable, on a follower too.
+    linearizable_reads: bool,
+}
+
+/// The connection of a client.
+pub(crate) struct ClientInfo {
+    recorder: Arc<Recorder>,
+    connection_id: u64,
+    peer: SocketAddr,
+    /// The current user, for events of requests that are answered later.
+    user: Mutex<Option<Text>>,
+    since_ms: u64,
+    /// Whether an administrator has terminated the session: the client must log in again.
+    is_terminated: AtomicBool,
+    /// How often that has happened.
+    terminations: AtomicU64,
+    /// The number of its watches.
+    watches: AtomicUsize,
+}
+
+impl ClientInfo {
+    /// The current user; none before a login.
+    pub(crate) fn user(&self) -> Option<Text> {
+        self.user.lock().clone()
+    }
+
+    /// The session, as administrators see it.
+    pub(crate) fn view(&self) -> SessionView {
+        SessionView {
+            id: self.connection_id.to_string(),
+            user: self.user().map(|user| user.to_string()),
+            peer: self.peer,
+            since_ms: self.since_ms,
+            ends_at_ms: None,
+            watches: self.watches.load(Ordering::Relaxed),
+        }
+    }
+
+    /// Terminates the session: until the next login, the client acts as no user.
+    pub(crate) fn terminate(&self) {
+        *self.user.lock() = None;
+        self.is_terminated.store(true, Ordering::Release);
+        self.terminations.fetch_add(1, Ordering::Release);
+    }
+
+    /// How often the session was terminated.
+    pub(crate) fn terminations(&self) -> u64 {
+        self.terminations.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_watches(&self, watches: usize) {
+        self.watches.store(watches, Ordering::Relaxed);
+    }
+
+    /// Audits the end of a watch, if commands are audited.
+    pub(crate) fn record_watch_end(&self, id: RequestId, pattern: &str, changes: u64) {
+        let audit = &self.recorder.audit;
+        if !audit.settings().commands {
+            return;
+        }
+        let user = self.user();
+        let header = EventHeader {
+            connection_id: self.connection_id,
+            peer: Some(self.peer),
+            username: user.as_deref(),
+            request_id: id,
+            opcode: Opcode::Watch.name(),
+            status: "ok",
+            latency: Duration::ZERO,
+        };
+        let details = [("pattern", pattern), ("changes", &*changes.to_string())];
+        let event = Event::new(now_ms(), &header, None, "watch_ended", &details);
+        audit.write(event, None, SuppressionKind::Command);
+    }
+}
+
+impl fmt::Debug for ClientInfo {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ClientInfo")
+            .field("connection_id", &self.connection_id)
+            .field("peer", &self.peer)
+            .finish_non_exhaustive()
+    }
+}
+
+impl ClientContext {
+    pub(crate) fn new(
+        recorder: Arc<Recorder>,
+        connection_id: u64,
+        peer: SocketAddr,
+        identity: Option<Identity>,
+    ) -> Self {
+        let info = Arc::new(ClientInfo {
+            recorder,
+            connection_id,
+            peer,
+            user: Mutex::default(),
+            since_ms: now_ms(),
+            is_terminated: AtomicBool::new(false),
+            terminations: AtomicU64::new(0),
+            watches: AtomicUsize::new(0),
+        });
+        let mut client = Self { info, identity: None, linearizable_reads: false };
+        client.set_identity(identity);
+        client
+    }
+
+    /// The identity; none before a login.
+    #[must_use]
+    pub fn identity(&self) -> Option<&Identity> {
+        self.identity.as_ref()
+    }
+
+    /// Makes all later reads linearizable, whichever node leads the cluster.
+    pub fn set_linearizable_reads(&mut self) {
+        self.linearizable_reads = true;
+    }
+
+    pub(crate) fn has_linearizable_reads(&self) -> bool {
+        self.linearizable_reads
+    }
+
+    pub(crate) fn peer(&self) -> SocketAddr {
+        self.info.peer
+    }
+
+    pub(crate) fn connection_id(&self) -> u64 {
+        self.info.connection_id
+    }
+
+    /// The part of the session that administrators can see and terminate.
+    pub(crate) fn info(&self) -> &Arc<ClientInfo> {
+        &self.info
+    }
+
+    /// Removes the identity if an administrator has terminated the session.
+    pub(crate) fn apply_revocation(&mut self) {
+        if self.info.is_terminated.load(Ordering::Relaxed)
+            && self.info.is_terminated.swap(false, Ordering::Acquire)
+        {
+            self.set_identity(None);
+        }
+    }
+
+    /// Updates the identity to the access rules; removes it if its user is gone.
+    pub(crate) fn renew(&mut self, policy: &Policy) {
+        if self.identity.as_ref().is_some_and(|identity| identity.revision() != policy.revision()) {
+            let renewed = self.identity.as_ref().and_then(|identity| policy.renew(identity));
+            self.set_identity(renewed);
+        }
+    }
+
+    pub(crate) fn set_identity(&mut self, identity: Option<Identity>) {
+        *self.info.user.lock() = identity.as_ref().map(|identity| identity.user().clone());
+        self.identity = identity;
+    }
+
+    /// The context of a new request, if the audit queue has slots for its events; `opcode` is none if the request could
+    /// not be decoded. If there are no slots, call [`wait_for_context`](Self::wait_for_context).
+    #[must_use]
+    pub fn context(&self, id: RequestId, opcode: Option<Opcode>, now: Instant) -> Option<RequestContext> {
+        let mut entry = self.command_entry(id, opcode, now);
+        let audit = &self.info.recorder.audit;
+        match entry.events_max() {
+            0 => {}
+            _ if audit.is_failing() => return None,
+            count => entry.reservation = Some(audit.try_reserve(count)?),
+        }
+        Some(RequestContext(Some(entry)))
+    }
+
+    /// Waits until the audit queue has slots for the events of a request. While the audit log cannot be written,
+    /// requests that are always audited are refused (`SRV-004`) instead.
+    pub fn wait_for_context(
+        &self,
+        id: RequestId,
+        opcode: Option<Opcode>,
+        now: Instant,
+    ) -> BoxFuture<'_, ControlFlow<AuditedResponse, RequestContext>> {
+        Box::pin(async move {
+            let mut context = RequestContext(Some(self.command_entry(id, opcode, now)));
+            match context.reserve_audit_events().await {
+                Ok(()) => ControlFlow::Continue(context),
+                Err(refusal) => ControlFlow::Break(context.refuse(refusal)),
+            }
+        })
+    }
+
+    /// The same for the control plane. With `details`, the request is audited even if others of its kind are not.
+    pub(crate) async fn reserve(
+        &self,
+        id: RequestId,
+        operation: AuditOperation,
+        details: Option<AuditDetails>,
+    ) -> Result<RequestContext, CallError> {
+        let mut context = RequestContext(Some(self.operation_entry(id, operation, Instant::now())));
+        context.set_audit_details(details);
+        match context.reserve_audit_events().await {
+            Ok(()) => Ok(context),
+            Err(refusal) => context.conclude(Err(refusal)),
+        }
+    }
+
+    fn command_entry(&self, id: RequestId, opcode: Option<Opcode>, begun: Instant) -> Entry {
+        self.operation_entry(id, opcode.map_or(AuditOperation::Decode, AuditOperation::Command), begun)
+    }
+
+    fn operation_entry(&self, id: RequestId, operation: AuditOperation, begun: Instant) -> Entry {
+        let client = Arc::clone(&self.info);
+        Entry { client, id, operation, begun, span: None, reservation: None, audit_details: None }
+    }
+}
+
+/// The content of an event's field `opcode`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AuditOperation {
+    Command(Opcode),
+    Admin(OperationKind),
+    RateLimit,
+    Decode,
+}
+
+impl AuditOperation {
+    /// Whether every request of this kind has an event.
+    fn is_audited(self) -> bool {
+        match self {
+            Self::Command(opcode) => opcode.rules().is_audited,
+            Self::Admin(kind) => kind.rules().is_audited,
+            Self::RateLimit | Self::Decode => false,
+        }
+    }
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Command(opcode) => opcode.name(),
+            Self::Admin(kind) => kind.name(),
+            Self::RateLimit => "RATE_LIMIT",
+            Self::Decode => "DECODE",
+        }
+    }
+
+    const fn class(self) -> RequestClass {
+        match self {
+            Self::Command(opcode) => RequestClass::of(&opcode.rules()),
+            Self::Admin(kind) => RequestClass::of(&kind.rules()),
+            Self::RateLimit | Self::Decode => RequestClass::Refused,
+        }
+    }
+}
+
+/// A request that has not been answered.
+#[must_use = "every request is answered"]
+#[derive(Debug)]
+pub struct RequestContext(Option<Entry>);
+
+#[derive(Debug)]
+struct Entry {
+    client: Arc<ClientInfo>,
+    id: RequestId,
+    operation: AuditOperation,
+    begun: Instant,
+    /// The span of the request, if it is traced.
+    span: Option<Box<Span>>,
+    reservation: Option<AuditReservation>,
+    audit_details: Option<Box<AuditDetails>>,
+}
+
+impl RequestContext {
+    /// Sets the span of the request, which records how the request ends, and when.
+    pub fn within(mut self, span: Span) -> Self {
+        if let Some(entry) = &mut self.0 {
+            entry.span = (!span.is_disabled()).then(|| Box::new(span));
+        }
+        self
+    }
+
+    /// The id of the request.
+    pub(crate) fn request_id(&self) -> RequestId {
+        self.0.as_ref().map(|entry| entry.id).unwrap_or_default()
+    }
+
+    /// The span of the request; disabled if it is not traced.
+    pub(crate) fn span(&self) -> Span {
+        let span = self.0.as_ref().and_then(|entry| entry.span.as_deref());
+        span.map_or_else(Span::none, Span::clone)
+    }
+
+    /// Answers with a refusal.
+    pub fn refuse(self, refusal: ErrorReply) -> AuditedResponse {
+        self.answer(Err(refusal))
+    }
+
+    /// Refuses because requests come too fast (`SRV-012`).
+    pub fn refuse_rate(mut self) -> AuditedResponse {
+        self.set_operation(AuditOperation::RateLimit);
+        self.answer_without_timing(Err(errors::rate_limited()))
+    }
+
+    /// Refuses because the request cannot be decoded.
+    pub fn refuse_undecodable(mut self, error: WireError) -> AuditedResponse {
+        self.set_operation(AuditOperation::Decode);
+        self.answer_without_timing(Err(error.into()))
+    }
+
+    /// Answers, and measures the time since the request arrived.
+    pub(crate) fn answer(mut self, result: Result<Reply, ErrorReply>) -> AuditedResponse {
+        let entry = self.0.take();
+        let latency = entry.as_ref().map_or(Duration::ZERO, |entry| entry.begun.elapsed());
+        AuditedResponse { entry, latency, result, revision: None }
+    }
+
+    /// Answers a request that needed no waiting, without reading the clock.
+    pub(crate) fn answer_without_timing(mut self, result: Result<Reply, ErrorReply>) -> AuditedResponse {
+        AuditedResponse { entry: self.0.take(), latency: Duration::ZERO, result, revision: None }
+    }
+
+    /// Answers a request that returns something other than a reply.
+    pub(crate) fn conclude<T>(self, result: Result<T, impl Into<CallError>>) -> Result<T, CallError> {
+        self.conclude_as(Reply::Ok, result.map_err(Into::into))
+    }
+
+    /// The same, with the reply that the audit log takes a success for.
+    pub(crate) fn conclude_as<T>(self, reply: Reply, result: Result<T, CallError>) -> Result<T, CallError> {
+        drop(self.answer(result.as_ref().map(|_| reply).map_err(|error| error.reply.clone())));
+        result
+    }
+
+    /// Sets the audit details of the request.
+    pub(crate) fn set_audit_details(&mut self, audit_details: Option<AuditDetails>) {
+        if let (Some(entry), Some(audit_details)) = (&mut self.0, audit_details) {
+            entry.audit_details = Some(Box::new(audit_details));
+        }
+    }
+
+    /// Ends a dry run: the audit event says that the command was authorized and not executed.
+    pub(crate) fn finish_dry_run(mut self) {
+        if let Some(audit_details) = self.0.as_mut().and_then(|entry| entry.audit_details.as_mut()) {
+            audit_details.details.push(("validate_only", Text::from_static("true")));
+        }
+        drop(self.answer(Ok(Reply::Ok)));
+    }
+
+    /// Removes the audit details: another request audits the command.
+    pub(crate) fn without_audit_details(mut self) -> Self {
+        if let Some(entry) = &mut self.0 {
+            entry.audit_details = None;
+        }
+        self
+    }
+
+    /// Whether the request has an event that its opcode does not require, so that no slot was reserved for it: a
+    /// transaction with a step that is always audited.
+    pub(crate) fn lacks_audit_slot(&self) -> bool {
+        self.0.as_ref().is_some_and(|entry| entry.audit_details.is_some() && !entry.operation.is_audited())
+    }
+
+    /// Waits for the slots of a request that [lacks](Self::lacks_audit_slot) one.
+    ///
+    /// # Errors
+    /// `SRV-004` while the audit log cannot be written.
+    pub(crate) async fn reserve_required_event(&mut self) -> Result<(), ErrorReply> {
+        // A request must not hold a slot while it waits for more.
+        if let Some(entry) = &mut self.0 {
+            entry.reservation = None;
+        }
+        self.reserve_audit_events().await
+    }
+
+    async fn reserve_audit_events(&mut self) -> Result<(), ErrorReply> {
+        let Some(entry) = &mut self.0 else { return Ok(()) };
+        let audit = entry.client.recorder.audit.clone();
+        let mut reservation = pin!(audit.reserve(entry.events_max()));
+        loop {
+            if audit.is_failing() {
+                if !entry.is_always_audited() {
+                    // The event is counted when the request is answered.
+                    return Ok(());
+                }
+                audit.suppress(SuppressionKind::Unwritable);
+                entry.audit_details = None;
+                return Err(errors::audit_unwritable());
+            }
+            if let Ok(found) = tokio::time::timeout(AUDIT_WAIT_MAX, &mut reservation).await {
+                entry.reservation = found;
+                return Ok(());
+            }
+        }
+    }
+
+    fn set_operation(&mut self, operation: AuditOperation) {
+        if let Some(entry) = &mut self.0 {
+            entry.operation = operation;
+        }
+    }
+}
+
+impl Drop for RequestContext {
+    /// The client has gone before an answer was known.
+    fn drop(&mut self) {
+        if let Some(entry) = self.0.take() {
+            let latency = entry.begun.elapsed();
+            entry.record(&Err(errors::outcome_unknown()), latency);
+        }
+    }
+}
+
+impl Entry {
+    fn is_always_audited(&self) -> bool {
+        self.audit_details.is_some() || self.operation.is_audited()
+    }
+
+    /// The number of events that need a reserved slot.
+    fn events_max(&self) -> u32 {
+        u32::from(self.is_always_audited()) + u32::from(self.client.recorder.audit.settings().commands)
+    }
+
+    /// Writes the audit events of the request.
+    fn record(mut self, result: &Result<Reply, ErrorReply>, latency: Duration) {
+        if let Some(span) = &self.span {
+            finish(span, result);
+        }
+        let recorder = &*self.client.recorder;
+        recorder.latencies.count(self.operation.class(), latency, result.is_ok());
+        let audit = &recorder.audit;
+        let settings = audit.settings();
+        let slow = settings.slow_command_threshold.filter(|threshold| latency >= *threshold);
+        let code = result.as_ref().err().map(|refusal| &*refusal.code);
+        let suppression = code.and_then(|code| self.suppression_kind(code));
+        if self.audit_details.is_none() && suppression.is_none() && slow.is_none() && !settings.commands {
+            return;
+        }
+        let user = self.client.user.lock().clone();
+        let header = EventHeader {
+            connection_id: self.client.connection_id,
+            peer: Some(self.client.peer),
+            username: user.as_deref(),
+            request_id: self.id,
+            opcode: self.operation.name(),
+            status: match result {
+                Ok(Reply::NotFound) => "not_found",
+                Ok(_) => "ok",
+                Err(_) => "error",
+            },
+            latency,
+        };
+        let now_ms = now_ms();
+        let event = |error_code, event_type: &str, details: &[(&str, &str)]| {
+            Event::new(now_ms, &header, error_code, event_type, details)
+        };
+        let mut reservation = self.reservation.take();
+        let is_written = suppression.is_none_or(|suppression| audit.allows_event(suppression));
+        if !is_written && let Some(suppression) = suppression {
+            audit.suppress(suppression);
+        }
+        if settings.commands || (self.audit_details.is_none() && suppression.is_some() && is_written) {
+            audit.write(event(code, "command", &[]), reservation.as_mut(), SuppressionKind::Command);
+        }
+        if let Some(audit_details) = self.audit_details.filter(|_| is_written) {
+            let mut details: Vec<(&str, &str)> =
+                audit_details.details.iter().map(|(name, value)| (*name, &**value)).collect();
+            details.push(("result", if result.is_ok() { "ok" } else { "error" }));
+            audit.write(
+                event(code, audit_details.event_type, &details),
+                reservation.as_mut(),
+                SuppressionKind::Unwritable,
+            );
+        }
+        if let Some(threshold) = slow {
+            recorder.counters.increment(Metric::SlowCommands);
+            let latency_ms = latency.as_millis().to_string();
+            let threshold_ms = threshold.as_millis().to_string();
+            let details =
+                [("latency_ms", &*latency_ms), ("opcode", header.opcode), ("threshold_ms", &*threshold_ms)];
+            audit.write(event(None, "slow_command", &details), None, SuppressionKind::Slow);
+        }
+    }
+
+    /// The kind of events with this outcome, if clients can cause them at will: then they are rate-limited.
+    fn suppression_kind(&self, code: &str) -> Option<SuppressionKind> {
+        let is = |expected: Code| code == expected.code();
+        match self.operation {
+            AuditOperation::RateLimit => Some(SuppressionKind::RateLimit),
+            AuditOperation::Decode => Some(SuppressionKind::Decode),
+            AuditOperation::Command(Opcode::Auth) if is(Code::AuthenticationLocked) => {
+                Some(SuppressionKind::Locked)
+            }
+            AuditOperation::Command(_) if is(Code::QuotaExceeded) => Some(SuppressionKind::Quota),
+            _ if is(Code::PermissionDenied) => Some(SuppressionKind::Denied),
+            // Without audit details there is no event.
+            _ if is(Code::AuthenticationRequired) && self.audit_details.is_some() => {
+                Some(SuppressionKind::NoLogin)
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Records in the span of a request how it ended. What the client should not have asked for is no error of the server. Other tasks may still hold the span, so it is entered once more: its
+/// end is the time at which it was left last.
+fn finish(span: &Span, result: &Result<Reply, ErrorReply>) {
+    if let Err(refusal) = result {
+        span.record("error.type", &*refusal.code);
+        if refusal.known_code().is_none_or(Code::is_server_failure) {
+            span.record("otel.status_code", "ERROR");
+        }
+    }
+    span.in_scope(|| ());
+}
+
+/// The answer to a request. Its content is available only through [`AuditedResponse::complete`], which writes the audit
+/// events.
+#[must_use = "the response must be sent"]
+#[derive(Debug)]
+pub struct AuditedResponse {
+    /// None once it has been audited.
+    entry: Option<Entry>,
+    latency: Duration,
+    result: Result<Reply, ErrorReply>,
+    revision: Option<u64>,
+}
+
+impl AuditedResponse {
+    /// Adds the revision of the state after the write that this answers.
+    pub(crate) fn at_revision(mut self, revision: Option<u64>) -> Self {
+        self.revision = revision;
+        self
+    }
+
+    /// The revision of the state after a write; `None` for everything else.
+    #[must_use]
+    pub fn revision(&self) -> Option<u64> {
+        self.revision
+    }
+
+    /// The request that this answers.
+    #[must_use]
+    pub fn request_id(&self) -> RequestId {
+        self.entry.as_ref().map(|entry| entry.id).unwrap_or_default()
+    }
+
+    /// The content. Reading it does not prevent the audit events.
+    pub fn result(&self) -> &Result<Reply, ErrorReply> {
+        &self.result
+    }
+
+    /// Replaces the content, because it cannot be sent.
+    pub fn replace(&mut self, refusal: ErrorReply) {
+        self.result = Err(refusal);
+    }
+
+    /// Writes the audit events of the request, and returns the content.
+    ///
+    /// # Errors
+    /// The refusal, if that is the answer.
+    pub fn complete(mut self) -> Result<Reply, ErrorReply> {
+        self.record();
+        std::mem::replace(&mut self.result, Ok(Reply::Ok))
+    }
+
+    fn record(&mut self) {
+        if let Some(entry) = self.entry.take() {
+            entry.record(&self.result, self.latency);
+        }
+    }
+}
+
+impl Drop for AuditedResponse {
+    fn drop(&mut self) {
+        self.record();
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -1,0 +1,75 @@
+//! A sample of the node's metrics, to be compared with an earlier one.
+
+use vaylix_consensus::BoxFuture;
+use vaylix_engine::histogram::DurationHistogram;
+use vaylix_engine::layout::Space;
+use vaylix_proto::ErrorReply;
+
+use crate::convert::now_ms;
+use crate::gateway::Gateway;
+use crate::limits::memory::resident_bytes;
+use crate::status::counters::Metric;
+use crate::status::latency::RequestClass;
+
+/// Counts since the start, and the current resource use of the process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MetricsSample {
+    /// The time of the sample, in unix milliseconds.
+    pub at_ms: u64,
+    /// How long reads of keys took that were answered.
+    pub reads: DurationHistogram,
+    /// How long writes of keys took that were done.
+    pub writes: DurationHistogram,
+    /// How long syncs of the log took.
+    pub wal_syncs: DurationHistogram,
+    /// Resident memory of the process; none where the system does not report it.
+    pub memory_bytes: Option<u64>,
+    /// Free and total bytes of the data directory's disk; none where the system does not report them.
+    pub disk_bytes: Option<(u64, u64)>,
+    /// Connections of the data plane.
+    pub connections: u64,
+}
+
+/// The leader and its term.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LeaderInfo {
+    /// The term of the last vote.
+    pub term: u64,
+    /// The name of the leader; none if no leader is known.
+    pub leader: Option<String>,
+}
+
+impl Gateway {
+    /// Takes a sample. This queries the file system, one sample at a time: if the file system hangs, only one thread is
+    /// blocked.
+    ///
+    /// # Errors
+    /// `SRV-005` when the runtime is shutting down.
+    pub fn sample_metrics(&self) -> BoxFuture<'_, Result<MetricsSample, ErrorReply>> {
+        Box::pin(async move {
+            let gateway = self.clone();
+            self.0.work.samples.run(move || gateway.sample_now()).await
+        })
+    }
+
+    fn sample_now(&self) -> MetricsSample {
+        let done = |class| self.0.recorder.latencies.done(class);
+        let space = self.0.node.data_dir().space().ok();
+        MetricsSample {
+            at_ms: now_ms(),
+            reads: done(RequestClass::Read),
+            writes: done(RequestClass::Write),
+            wal_syncs: self.0.node.status().wal.syncs,
+            memory_bytes: resident_bytes(),
+            disk_bytes: space.map(|Space { free_bytes, total_bytes }| (free_bytes, total_bytes)),
+            connections: self.0.recorder.counters.get(Metric::ConnectionsActive),
+        }
+    }
+
+    /// The leader as far as this node knows. Does not wait.
+    #[must_use]
+    pub fn leader_info(&self) -> LeaderInfo {
+        let status = self.0.node.status();
+        LeaderInfo { term: status.term, leader: status.leader.map(|node| self.member_name(&status, node)) }
+    }
+}

@@ -1,0 +1,98 @@
+//! The health of a node, available without login.
+
+use std::sync::atomic::Ordering;
+
+use vaylix_consensus::{BoxFuture, LeaderReport, Phase, Role, Status};
+
+use crate::gateway::Gateway;
+use crate::limits::memory::MemoryLevel;
+use crate::status::{Health, disk};
+
+/// The health of a node, for probes and for the header of every response of the control plane.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeHealth {
+    /// Its cluster, as 32 hexadecimal digits.
+    pub cluster_id: String,
+    /// Its id.
+    pub node_id: String,
+    /// Its configured name, or else its id.
+    pub node_name: String,
+    /// The term of its last vote.
+    pub term: u64,
+    /// The index of the last applied entry.
+    pub applied_index: u64,
+    /// Its role.
+    pub role: Role,
+    /// Whether it was started as a member of a cluster.
+    pub clustered: bool,
+    /// Whether it is ready: `ready` in HEALTH.
+    pub ready: bool,
+    /// Why it is not ready: `reason` in HEALTH; `none` if it is.
+    pub reason: &'static str,
+    /// Whether it accepts writes, as far as leadership is concerned.
+    pub is_leader: bool,
+    /// Why the disk rejects writes: `none`, `disk_full` or `disk_failing`.
+    pub disk: &'static str,
+    /// How close the process is to its memory limit.
+    pub memory: MemoryLevel,
+    /// Whether maintenance mode is on; `None` when the access records cannot be read.
+    pub in_maintenance: Option<bool>,
+    /// Whether the audit log can be written.
+    pub audit_works: bool,
+    /// Entries in its log that it has not applied. On a follower: how far it is behind the leader, as of the last
+    /// contact.
+    pub lag_entries: u64,
+    /// Whether it is drained.
+    pub draining: bool,
+    /// Whether it has applied everything that was acknowledged before its start, including the users if a login is
+    /// required.
+    pub informed: bool,
+}
+
+impl NodeHealth {
+    /// Whether load balancers should send clients to it.
+    #[must_use]
+    pub fn takes_clients(&self) -> bool {
+        self.ready && self.informed && !self.draining
+    }
+}
+
+impl Gateway {
+    /// The health of the node. Needs no login, does not wait, and does not access the disk.
+    #[must_use]
+    pub fn node_health(&self) -> NodeHealth {
+        self.health_of(&self.0.node.status())
+    }
+
+    pub(crate) fn health_of(&self, status: &Status) -> NodeHealth {
+        let health = Health::of(status);
+        let cluster = status.cluster.as_ref();
+        let knows_users =
+            !self.0.auth.requires_login || self.policy().is_ok_and(|policy| !policy.users.is_empty());
+        NodeHealth {
+            cluster_id: status.identity.cluster.to_string(),
+            node_id: status.identity.node.to_string(),
+            node_name: self.node_name(status),
+            term: status.term,
+            applied_index: status.applied_index,
+            role: status.role,
+            clustered: cluster.is_some(),
+            ready: health.is_ready(),
+            reason: health.reason,
+            is_leader: self.0.node.is_leader() && cluster.is_none_or(|cluster| cluster.has_quorum),
+            disk: disk(status),
+            memory: self.memory_level(),
+            in_maintenance: self.policy().ok().map(|policy| policy.in_maintenance()),
+            audit_works: !self.0.recorder.audit.is_failing(),
+            lag_entries: status.lag_entries(),
+            draining: self.0.draining.load(Ordering::Acquire),
+            informed: knows_users
+                && cluster.is_none_or(|cluster| cluster.is_caught_up && cluster.phase != Phase::Bootstrap),
+        }
+    }
+
+    /// What the leader reports of its control plane and of the members, if it answers in time.
+    pub fn query_leader(&self) -> BoxFuture<'_, Option<LeaderReport>> {
+        Box::pin(async move { self.0.node.query_leader().await })
+    }
+}

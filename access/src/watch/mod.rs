@@ -1,0 +1,329 @@
+//! Watches: a client gets the keys that match a pattern, and then every change of them.
+//!
+//! - [`hub`] wakes the clients that an event matters to.
+//! - [`follower`] is one watch, and decides what it sends next.
+//! - [`Watches`] are those of one client. Only they make frames, and none without a check of the client's rights: a frame is made of
+//!   events first, and then the access rules are compared with those under which the watch was authorized. So no change is sent
+//!   that came after the right to see it had ended.
+//!
+//! A token names the cluster and a revision. Revisions never repeat, also after a restore, so a token is good on every node of the cluster, and a
+//! client that brings the token of another cluster gets the state again.
+
+mod follower;
+mod hub;
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use vaylix_consensus::BoxFuture;
+use vaylix_proto::error::WireError;
+use vaylix_proto::request::RequestId;
+use vaylix_proto::watch::{Push, PushFrame, ResyncReason};
+use vaylix_proto::{Command, ErrorReply, Reply, Text};
+
+use crate::convert::hex;
+use crate::errors;
+use crate::gateway::Gateway;
+use crate::request::admission::{AuthorizedCommand, AuthorizedRequest};
+use crate::request::{AuditedResponse, ClientContext, ClientInfo};
+use crate::status::counters::Metric;
+
+use self::follower::{Follower, Next};
+pub(crate) use self::hub::Hub;
+use self::hub::Signal;
+
+/// Watches of one client.
+const WATCHES_MAX: usize = 1024;
+
+/// The watches of one client. Dropping them ends them.
+pub struct Watches {
+    gateway: Gateway,
+    info: Arc<ClientInfo>,
+    signal: Arc<Signal>,
+    client: u64,
+    each: Vec<Watch>,
+    /// The watch whose turn is next.
+    turn: usize,
+    /// The last check of rights.
+    checks: u64,
+    is_busy: bool,
+    /// See [`Watches::with_absolute_expiry`].
+    has_absolute_expiry: bool,
+}
+
+struct Watch {
+    /// That of its request.
+    id: RequestId,
+    /// In the registry of the hub.
+    slot: u64,
+    authorized: AuthorizedCommand,
+    follower: Follower,
+    /// How often the session had been terminated when the watch began.
+    terminations: u64,
+    changes: u64,
+}
+
+impl Gateway {
+    /// The watches of a client: none yet.
+    #[must_use]
+    pub fn watches(&self, client: &ClientContext) -> Watches {
+        let signal = Arc::default();
+        let client_id = self.0.watches.add_client(&signal);
+        Watches {
+            gateway: self.clone(),
+            info: Arc::clone(client.info()),
+            signal,
+            client: client_id,
+            each: Vec::new(),
+            turn: 0,
+            checks: 0,
+            is_busy: false,
+            has_absolute_expiry: false,
+        }
+    }
+
+    /// The token after which a watch has every change of the state at this revision; empty while the cluster has no
+    /// revisions.
+    #[must_use]
+    pub fn watch_token(&self, revision: u64) -> String {
+        if revision == 0 { String::new() } else { format!("{}-{revision}", self.token_prefix()) }
+    }
+
+    /// The first part of the tokens of this cluster.
+    fn token_prefix(&self) -> Text {
+        hex(&self.0.node.identity().cluster.to_bytes()[..8]).into()
+    }
+
+    /// The revision after which a watch resumes. Waits until this node has reached it.
+    async fn resume_at(&self, token: &str) -> Result<Result<u64, ResyncReason>, ErrorReply> {
+        let parts = token.split_once('-').and_then(|(cluster, revision)| {
+            let is_cluster = cluster.len() == 16 && cluster.bytes().all(|byte| byte.is_ascii_hexdigit());
+            is_cluster.then_some((cluster, revision.parse::<u64>().ok()?))
+        });
+        let (cluster, revision) = parts.ok_or_else(|| errors::invalid_token(token))?;
+        if !self.token_prefix().eq_ignore_ascii_case(cluster) {
+            return Ok(Err(ResyncReason::HistoryLost));
+        }
+        // The state shows a revision shortly before the history has its events.
+        let is_ahead = || revision > self.0.reader.history().end().1;
+        if is_ahead() {
+            // The client has it from a node that is ahead of this one.
+            self.view(true).await?;
+        }
+        Ok(if is_ahead() { Err(ResyncReason::HistoryLost) } else { Ok(revision) })
+    }
+}
+
+impl Watches {
+    /// Makes `expires_in_ms` of keys count from 1970 instead of from now. The time that is left does not tell when a key
+    /// expires: it is 0 for every time in the past.
+    pub(crate) fn with_absolute_expiry(mut self) -> Self {
+        self.has_absolute_expiry = true;
+        self
+    }
+
+    /// Executes `WATCH` or `UNWATCH`. The frames of the new watch come after the answer.
+    pub fn execute(&mut self, admitted: AuthorizedRequest) -> BoxFuture<'_, AuditedResponse> {
+        Box::pin(async move {
+            let AuthorizedRequest { authorized, context } = admitted;
+            let result = match &authorized.command {
+                Command::Watch { .. } => self.begin(context.request_id(), authorized).await,
+                Command::Unwatch { watch } => Ok(Reply::Bool(self.end(watch))),
+                _ => Err(errors::unavailable()),
+            };
+            context.answer(result)
+        })
+    }
+
+    async fn begin(&mut self, id: RequestId, mut authorized: AuthorizedCommand) -> Result<Reply, ErrorReply> {
+        let Command::Watch { pattern, after, options } = &authorized.command else {
+            return Err(errors::unavailable());
+        };
+        let (pattern, options) = (pattern.clone(), *options);
+        if self.each.len() >= WATCHES_MAX {
+            return Err(errors::quota_exceeded(format_args!(
+                "a connection has at most {WATCHES_MAX} watches"
+            )));
+        }
+        if self.each.iter().any(|watch| watch.id == id) {
+            return Err(WireError::StateViolation("a watch with this request id is open").into());
+        }
+        if self.gateway.0.reader.history().bytes_max() == 0 {
+            return Err(errors::without_watches());
+        }
+        if self.gateway.revision() == 0 {
+            return Err(errors::without_revisions());
+        }
+        if let Some(obstacle) = self.gateway.0.watches.obstacle() {
+            return Err(obstacle);
+        }
+        let terminations = self.info.terminations();
+        // As consistent as any other read.
+        drop(self.gateway.view(authorized.linearizable).await?);
+        let after = match after {
+            Some(token) => Some(self.gateway.resume_at(token).await?),
+            None => None,
+        };
+        self.gateway.reauthorize(&mut authorized)?;
+        let hub = &self.gateway.0.watches;
+        // Before it finds its place in the history, so that it misses nothing.
+        let (slot_id, slot) = hub.add(&pattern, &self.signal);
+        let history = self.gateway.0.reader.history();
+        history.suspend(false);
+        let (cluster, is_absolute) = (self.gateway.token_prefix(), self.has_absolute_expiry);
+        let follower = Follower::new(pattern, options, is_absolute, slot, cluster, after, history);
+        self.each.push(Watch { id, slot: slot_id, authorized, follower, terminations, changes: 0 });
+        self.info.set_watches(self.each.len());
+        self.signal.set();
+        Ok(Reply::Ok)
+    }
+
+    /// Ends the watch of this request. Returns whether there was one.
+    fn end(&mut self, id: &RequestId) -> bool {
+        let Some(at) = self.each.iter().position(|watch| watch.id == *id) else { return false };
+        self.remove(at);
+        true
+    }
+
+    fn remove(&mut self, at: usize) {
+        let watch = self.each.swap_remove(at);
+        watch.close(&self.gateway, &self.info);
+        self.info.set_watches(self.each.len());
+    }
+
+    /// Whether there are none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.each.is_empty()
+    }
+
+    /// Ready when [`next`](Self::next) may have a frame.
+    pub fn poll_ready(&self, context: &mut Context<'_>) -> Poll<()> {
+        self.signal.poll(context)
+    }
+
+    /// The next frame of any watch, for a client that accepts frames of `frame_len_max` bytes. After `None`, wait for
+    /// [`poll_ready`](Self::poll_ready); if they are [busy](Self::is_busy), let other tasks run first.
+    pub fn next(&mut self, frame_len_max: usize) -> Option<PushFrame> {
+        self.is_busy = false;
+        let checks = self.gateway.0.watches.checks();
+        let must_check = std::mem::replace(&mut self.checks, checks) != checks;
+        if must_check && let Some(ended) = self.check() {
+            // The others are checked after this frame.
+            self.checks = checks.wrapping_sub(1);
+            return Some(ended);
+        }
+        for _ in 0..self.each.len() {
+            self.turn = (self.turn + 1) % self.each.len();
+            let Some(watch) = self.each.get_mut(self.turn) else { break };
+            match watch.next(&self.gateway, &self.signal, frame_len_max) {
+                Ok(Next::Send(push, revision)) => {
+                    self.count(&push);
+                    let id = self.each.get(self.turn).map(|watch| watch.id).unwrap_or_default();
+                    return Some(PushFrame { id, revision, content: Ok(push) });
+                }
+                Ok(Next::Again) => self.is_busy = true,
+                Ok(Next::Wait) => {}
+                Err(reason) => return Some(self.finish(self.turn, reason)),
+            }
+        }
+        if self.is_busy {
+            self.signal.set();
+        }
+        None
+    }
+
+    /// Whether watches have more work although there is no frame yet.
+    #[must_use]
+    pub fn is_busy(&self) -> bool {
+        self.is_busy
+    }
+
+    /// Makes [`poll_ready`](Self::poll_ready) ready: the client had no room for more frames.
+    pub fn continue_later(&self) {
+        self.signal.set();
+    }
+
+    /// Waits for the next frame.
+    pub fn next_frame(&mut self, frame_len_max: usize) -> BoxFuture<'_, PushFrame> {
+        Box::pin(async move {
+            loop {
+                if let Some(frame) = self.next(frame_len_max) {
+                    return frame;
+                }
+                if self.is_busy {
+                    tokio::task::yield_now().await;
+                }
+                poll_fn(|context| self.poll_ready(context)).await;
+            }
+        })
+    }
+
+    /// Ends the first watch that may not go on.
+    fn check(&mut self) -> Option<PushFrame> {
+        let obstacle = self.gateway.0.watches.obstacle();
+        let terminations = self.info.terminations();
+        let gateway = &self.gateway;
+        let (at, reason) = self.each.iter_mut().enumerate().find_map(|(at, watch)| {
+            let reason = match &obstacle {
+                Some(reason) => Some(reason.clone()),
+                None if watch.terminations != terminations => Some(errors::login_required()),
+                None => gateway.reauthorize(&mut watch.authorized).err(),
+            };
+            Some((at, reason?))
+        })?;
+        Some(self.finish(at, reason))
+    }
+
+    /// Ends a watch, and tells the client why.
+    fn finish(&mut self, at: usize, reason: ErrorReply) -> PushFrame {
+        let id = self.each.get(at).map(|watch| watch.id).unwrap_or_default();
+        self.remove(at);
+        PushFrame { id, revision: 0, content: Err(reason) }
+    }
+
+    fn count(&mut self, push: &Push) {
+        let counters = self.gateway.counters();
+        match push {
+            Push::Changes { changes, .. } => {
+                counters.add(Metric::WatchChanges, changes.len() as u64);
+                if let Some(watch) = self.each.get_mut(self.turn) {
+                    watch.changes += changes.len() as u64;
+                }
+            }
+            Push::Resync(_) => counters.increment(Metric::WatchResyncs),
+            _ => {}
+        }
+    }
+}
+
+impl Drop for Watches {
+    fn drop(&mut self) {
+        self.gateway.0.watches.remove_client(self.client);
+        for watch in self.each.drain(..) {
+            watch.close(&self.gateway, &self.info);
+        }
+    }
+}
+
+impl Watch {
+    fn next(
+        &mut self,
+        gateway: &Gateway,
+        signal: &Arc<Signal>,
+        frame_len_max: usize,
+    ) -> Result<Next, ErrorReply> {
+        let next = self.follower.next(gateway, signal, frame_len_max)?;
+        // The events are those that the state had by now, so rules that ended a right before one of them are known.
+        gateway.reauthorize(&mut self.authorized)?;
+        Ok(next)
+    }
+
+    fn close(self, gateway: &Gateway, info: &Arc<ClientInfo>) {
+        if let Command::Watch { pattern, .. } = &self.authorized.command {
+            gateway.0.watches.remove(self.slot, pattern);
+            info.record_watch_end(self.id, pattern, self.changes);
+        }
+    }
+}
