@@ -1,7 +1,7 @@
 //! Watches: a client gets the keys that match a pattern, and then every change of them.
 //!
 //! - [`hub`] wakes the clients that an event matters to.
-//! - [`follower`] is one watch, and decides what it sends next.
+//! - [`cursor`] is one watch, and decides what it sends next.
 //! - [`Watches`] are those of one client. Only they make frames, and none without a check of the client's rights: a frame is made of
 //!   events first, and then the access rules are compared with those under which the watch was authorized. So no change is sent
 //!   that came after the right to see it had ended.
@@ -9,7 +9,7 @@
 //! A token names the cluster and a revision. Revisions never repeat, also after a restore, so a token is good on every node of the cluster, and a
 //! client that brings the token of another cluster gets the state again.
 
-mod follower;
+mod cursor;
 mod hub;
 
 use std::future::poll_fn;
@@ -29,7 +29,7 @@ use crate::request::admission::{AuthorizedCommand, AuthorizedRequest};
 use crate::request::{AuditedResponse, ClientContext, ClientInfo};
 use crate::status::counters::Metric;
 
-use self::follower::{Follower, Next};
+use self::cursor::{Next, WatchCursor};
 pub(crate) use self::hub::Hub;
 use self::hub::Signal;
 
@@ -58,7 +58,7 @@ struct Watch {
     /// In the registry of the hub.
     slot: u64,
     authorized: AuthorizedCommand,
-    follower: Follower,
+    cursor: WatchCursor,
     /// How often the session had been terminated when the watch began.
     terminations: u64,
     changes: u64,
@@ -172,8 +172,8 @@ impl Watches {
         let history = self.gateway.0.reader.history();
         history.suspend(false);
         let (cluster, is_absolute) = (self.gateway.token_prefix(), self.has_absolute_expiry);
-        let follower = Follower::new(pattern, options, is_absolute, slot, cluster, after, history);
-        self.each.push(Watch { id, slot: slot_id, authorized, follower, terminations, changes: 0 });
+        let cursor = WatchCursor::new(pattern, options, is_absolute, slot, cluster, after, history);
+        self.each.push(Watch { id, slot: slot_id, authorized, cursor, terminations, changes: 0 });
         self.info.set_watches(self.each.len());
         self.signal.set();
         Ok(Reply::Ok)
@@ -314,7 +314,7 @@ impl Watch {
         signal: &Arc<Signal>,
         frame_len_max: usize,
     ) -> Result<Next, ErrorReply> {
-        let next = self.follower.next(gateway, signal, frame_len_max)?;
+        let next = self.cursor.next(gateway, signal, frame_len_max)?;
         // The events are those that the state had by now, so rules that ended a right before one of them are known.
         gateway.reauthorize(&mut self.authorized)?;
         Ok(next)

@@ -35,7 +35,7 @@ pub(super) enum Next {
     Wait,
 }
 
-pub(super) struct Follower {
+pub(super) struct WatchCursor {
     pattern: Text,
     options: WatchOptions,
     has_absolute_expiry: bool,
@@ -78,7 +78,7 @@ struct Transfer {
     _permit: TransferPermit,
 }
 
-impl Follower {
+impl WatchCursor {
     /// Begins behind `after`, a revision that the state has reached; without one, with the state or what comes next.
     pub(super) fn new(
         pattern: Text,
