@@ -53,7 +53,7 @@ RUN find . -name '*.rs' -exec touch {} + \
 FROM ${BINARIES} AS binaries
 
 FROM ${RUNTIME_IMAGE} AS runtime
-ARG VERSION=0.11.0
+ARG VERSION=0.12.0
 ARG GIT_SHA=unknown
 LABEL org.opencontainers.image.title="Vaylix" \
       org.opencontainers.image.description="A secure, consensus-backed key-value database for operational state" \
