@@ -36,6 +36,10 @@ fixed! {
     not_renewable, InvalidArguments, "this token cannot be renewed; log in again";
     /// The feature level of the cluster is too low for watches.
     without_revisions, FeatureNotActive, "the cluster has no revisions yet: run `vaylixctl upgrade finalize`";
+    /// The node cannot tell yet whether its cluster has revisions.
+    not_ready_for_watches, ReplicationAcknowledgementUnavailable,
+        "replication write acknowledgement is unavailable: this node is starting, or its new cluster waits for a \
+         member; try again, or watch on another node";
     /// User or password is wrong; the response does not say which.
     login_failed, AuthenticationFailed, "client authentication failed";
     /// The connection sends faster than its bucket is refilled.
@@ -113,6 +117,11 @@ pub fn quota_exceeded(excess: impl Display) -> ErrorReply {
     ErrorReply::new(Code::QuotaExceeded, format!("request exceeds configured quotas: {excess}"))
 }
 
+/// The user has as many of something as the option with this name allows.
+pub(crate) fn user_limit(max: usize, what: &str, option: &str) -> ErrorReply {
+    quota_exceeded(format_args!("a user has at most {max} {what} (--{option})"))
+}
+
 /// The token is none that a watch has sent.
 #[must_use]
 pub fn invalid_token(token: &str) -> ErrorReply {
@@ -186,6 +195,11 @@ named! {
     role_exists, RoleAlreadyExists, "role already exists: {}";
     /// There is no such lease.
     lease_not_found, LeaseNotFound, "there is no lease {}, or it has ended";
+    /// The TTL of a lease is not within this range.
+    lease_ttl, InvalidArguments, "invalid arguments: a lease lives {}";
+    /// A list of leases or locks takes more than this many bytes.
+    list_too_large, FrameTooLarge,
+        "frame too large: the answer exceeds maximum {} bytes; `vaylixctl lease list` and `lock list` read pages";
     /// There is no such role.
     no_such_role, RoleNotFound, "role not found: {}";
     /// A transaction has this many commands already.

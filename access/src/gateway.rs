@@ -8,6 +8,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
@@ -37,6 +38,9 @@ use crate::status::counters::Counters;
 use crate::status::server_info::ServerInfo;
 use crate::status::tls::Tls;
 use crate::watch::Hub;
+
+/// Interval at which a node of a new cluster checks whether it leads and all members answer.
+const SETTLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The only access to a node for clients. Cloning gives another handle.
 #[derive(Clone)]
@@ -151,12 +155,23 @@ impl Gateway {
             gateway.spawn(gateway.clone().watch_quarantine());
         }
         gateway.spawn(gateway.clone().serve_watches());
+        if administrator.is_some() {
+            gateway.spawn(gateway.clone().watch_orphans());
+        }
         match administrator {
             Some(administrator) if gateway.0.node.rpc_handler().is_some() => {
                 gateway.spawn(gateway.clone().bootstrap_when_leader(administrator));
             }
             Some(administrator) => gateway.bootstrap(&administrator).await?,
-            None => {}
+            // With logins, storing the administrator settles the feature level.
+            None if gateway.0.node.rpc_handler().is_some() => {
+                gateway.spawn(gateway.clone().settle_feature_level())
+            }
+            None => {
+                if let Err(error) = gateway.0.node.settle_feature_level().await {
+                    tracing::warn!(%error, "cannot write to the new log: watches are refused until the first write");
+                }
+            }
         }
         Ok(gateway)
     }
@@ -214,6 +229,18 @@ impl Gateway {
         let client = self.new_client(connection_id, peer);
         self.0.sessions.add(&client);
         client
+    }
+
+    /// Returns when a new cluster has its feature level, which watches need before the first write.
+    async fn settle_feature_level(self) {
+        loop {
+            match self.0.node.settle_feature_level().await {
+                Ok(true) => return,
+                Ok(false) => {}
+                Err(error) => tracing::debug!(%error, "cannot settle the feature level; will retry"),
+            }
+            tokio::time::sleep(SETTLE_INTERVAL).await;
+        }
     }
 
     /// Writes an audit event when the state of this node diverges, and when it has been repaired. Never returns.

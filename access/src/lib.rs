@@ -16,7 +16,7 @@
 //! 5. maintenance mode (`SRV-033`),
 //! 6. leadership, where only the leader executes it (`SRV-037`); an undiverged state, where it needs one (`SRV-005`),
 //! 7. the transaction: full (`SRV-013`), active or missing (`SRV-014`, `SRV-015`), or not for this command (`SRV-016`),
-//! 8. permission (`SRV-017`),
+//! 8. permission (`SRV-017`); the owner of a lease, and the limits of the user (`SRV-013`),
 //! 9. the memory limit, for commands that add data (`SRV-101`).
 //!
 //! # Access rules are data
@@ -50,7 +50,8 @@ pub use backup::backup_operations::{Download, Upload};
 pub use execute::Pending;
 pub use execute::cluster;
 pub use execute::keys::{KeyChoice, KeyOutput, KeyPage};
-pub use execute::leases::{BrokenLock, LeaseView, LockView};
+pub use execute::lease_lists::{LeaseView, LockView};
+pub use execute::leases::BrokenLock;
 pub use execute::scrub::{Finding, ScrubSummary, Verification};
 pub use gateway::{Gateway, OpenError};
 pub use limits::memory::MemoryLevel;
@@ -76,6 +77,6 @@ pub use vaylix_engine::FeatureLevel;
 pub use vaylix_engine::backups::BackupFile;
 pub use vaylix_engine::dump::Summary as BackupContent;
 pub use vaylix_engine::histogram::{DurationHistogram, SizeHistogram};
-pub use vaylix_engine::state::KeyRecord;
+pub use vaylix_engine::state::{KeyRecord, Usage};
 pub use vaylix_proto::{Permission, Permissions};
 pub use watch::Watches;

@@ -11,7 +11,7 @@ use crate::auth::secret::Secret;
 use crate::limits::rate_limit::Rate;
 use crate::status::server_info::ServerInfo;
 
-/// The size limits of requests. All count bytes or items and are inclusive.
+/// The limits of requests and of users. All count bytes or items and are inclusive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Longest key, name, permission name or pattern, in bytes.
@@ -28,6 +28,14 @@ pub struct Limits {
     pub transaction_time_max: Duration,
     /// How fast one connection may send requests.
     pub request_rate: Rate,
+    /// Leases of one user.
+    pub leases_per_user_max: usize,
+    /// Places of one user's leases in the queues of locks.
+    pub waiters_per_user_max: usize,
+    /// Watches of one user on this node.
+    pub watches_per_user_max: usize,
+    /// Watches of one user that read a large state at once; further ones wait.
+    pub transfers_per_user_max: usize,
 }
 
 impl Default for Limits {
@@ -40,6 +48,10 @@ impl Default for Limits {
             transaction_commands_max: 128,
             transaction_time_max: Duration::from_secs(30),
             request_rate: Rate::default(),
+            leases_per_user_max: 100_000,
+            waiters_per_user_max: 50_000,
+            watches_per_user_max: 100_000,
+            transfers_per_user_max: 32,
         }
     }
 }

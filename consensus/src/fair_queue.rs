@@ -16,6 +16,8 @@ pub(crate) struct FairQueue {
     queues: HashMap<u64, VecDeque<Job>>,
     /// Callers with waiting jobs, the next to be served first.
     callers: VecDeque<u64>,
+    /// Callers whose next job waits for a later batch.
+    postponed: Vec<u64>,
     len: usize,
     spare: Vec<VecDeque<Job>>,
 }
@@ -40,6 +42,21 @@ impl FairQueue {
         }
         queue.push_back(job);
         self.len += 1;
+    }
+
+    /// The job that is next.
+    pub(crate) fn peek(&self) -> Option<&Job> {
+        self.queues.get(self.callers.front()?)?.front()
+    }
+
+    /// Passes over the caller that is next, until [`resume`](Self::resume).
+    pub(crate) fn postpone(&mut self) {
+        self.postponed.extend(self.callers.pop_front());
+    }
+
+    /// Gives the callers that were passed over the next turns, in their order.
+    pub(crate) fn resume(&mut self) {
+        self.postponed.drain(..).rev().for_each(|caller| self.callers.push_front(caller));
     }
 
     /// Takes the next job, if `accepts` agrees.

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use vaylix_engine::state::StateView;
+use vaylix_engine::state::{Reader, StateView};
 
 use crate::BoxFuture;
 use crate::clock::{self, millis};
@@ -109,15 +109,17 @@ impl Table {
 
     /// The leases that the next log entry ends.
     fn begin_commit(&mut self, state: &StateView) -> Vec<u64> {
-        let mut keys = 0;
-        let fits = |lease: &u64| {
-            let is_first = keys == 0;
-            keys += state.keys_of_lease(*lease).count();
-            is_first || keys <= KEYS_AT_ONCE_MAX
-        };
-        let leases: Vec<u64> = self.ended.iter().copied().take(LEASES_AT_ONCE_MAX).take_while(fits).collect();
+        let leases = for_one_entry(state, self.ended.iter().copied());
         self.in_flight = leases.len();
         leases
+    }
+
+    /// Forgets leases that their owners have ended, once they are most of the table: their TTL can be 30 days.
+    fn forget_dropped(&mut self, reader: &Reader) {
+        if self.ends.len() > 2 * reader.usage().leases + LEASES_AT_ONCE_MAX {
+            self.ends.retain(|lease, _| reader.lease(*lease).is_some());
+            self.order.retain(|Reverse((_, lease))| self.ends.contains_key(lease));
+        }
     }
 
     /// Forgets the leases of the entry in flight, or leaves them to the next one.
@@ -206,6 +208,7 @@ impl LeaseKeeper {
         }
         table.advance();
         table.add_new(state);
+        table.forget_dropped(&self.node.reader);
         for lease in table.take_ended() {
             if self.node.reader.lease(lease).is_some() {
                 table.ended.push_back(lease);
@@ -267,6 +270,17 @@ impl LeaseKeeper {
     }
 }
 
+/// The first of these leases, as many as one log entry ends.
+pub(crate) fn for_one_entry(state: &StateView, leases: impl Iterator<Item = u64>) -> Vec<u64> {
+    let mut keys = 0;
+    let fits = |lease: &u64| {
+        let is_first = keys == 0;
+        keys += state.keys_of_lease(*lease).count() + state.places_of_lease(*lease);
+        is_first || keys <= KEYS_AT_ONCE_MAX
+    };
+    leases.take(LEASES_AT_ONCE_MAX).take_while(fits).collect()
+}
+
 /// A number that differs between neighbouring leases.
 fn scattered(id: u64) -> u32 {
     let [a, b, c, d, ..] = id.wrapping_mul(0x9E37_79B9_7F4A_7C15).to_be_bytes();
@@ -319,6 +333,14 @@ mod tests {
         assert!(table.renew(1, Duration::from_secs(2), TTL));
         assert!(table.renew(1, Duration::from_secs(1), TTL));
         assert_eq!(table.ends[&1], Duration::from_secs(5));
+    }
+
+    #[test]
+    fn the_table_does_not_keep_leases_that_were_dropped_until_their_ttl_is_over() {
+        let mut table = Table::default();
+        (1..=1000).for_each(|lease| table.set(lease, TTL));
+        table.forget_dropped(&vaylix_engine::state::State::new().reader());
+        assert_eq!((table.ends.len(), table.order.len()), (0, 0));
     }
 
     #[test]

@@ -11,6 +11,7 @@ use tokio::task::{AbortHandle, JoinHandle};
 use vaylix_engine::FeatureLevel;
 use vaylix_engine::layout::DataDir;
 use vaylix_engine::scrub::{Scrubbed, Watch, scrub};
+use vaylix_engine::state::{StateView, Usage};
 use vaylix_proto::Reply;
 
 use crate::BoxFuture;
@@ -23,7 +24,7 @@ use crate::fatal::{end_process, no_panic_in_task};
 use crate::identity::Identity;
 use crate::keys::KeyRotator;
 use crate::leadership::{Consistency, MayRead, NoRead};
-use crate::lease_keeper::LeaseKeeper;
+use crate::lease_keeper::{LeaseKeeper, for_one_entry};
 use crate::limits::LEASE_TTL_MIN;
 use crate::log_time::watch_clock;
 use crate::parts::Parts;
@@ -37,7 +38,7 @@ use crate::snapshots::Snapshots;
 use crate::status::{LeaderReport, MemberRelease, SnapshotStatus, Status};
 use crate::sweeper;
 use crate::transport::{ForwardHandler, NoPeers, Peer, PeerTransport, Unreachable};
-use crate::view::View;
+use crate::view::{View, current_state};
 use crate::worker::Worker;
 
 /// How often a read asks whether it may be answered.
@@ -245,6 +246,56 @@ impl Node {
             let arrival = self.0.leases.arrival().ok_or_else(not_leader)?;
             drop(self.read(Consistency::Linearizable).await?);
             self.0.leases.renew(lease, arrival).ok_or_else(not_leader)
+        })
+    }
+
+    /// Ends the leases and writers of the users that are gone, in as many log entries as that takes.
+    ///
+    /// # Errors
+    /// [`ProposeError`]; some of them may have ended.
+    pub fn end_holdings(
+        &self,
+        is_gone: fn(&StateView, &str) -> bool,
+    ) -> BoxFuture<'_, Result<(), ProposeError>> {
+        Box::pin(async move {
+            let Parts { leadership_state, reader, queue, .. } = &*self.0.node;
+            loop {
+                let not_leader = || ProposeError::NotLeader { leader: self.leader() };
+                let leadership = leadership_state.may_write().ok_or_else(not_leader)?;
+                let state = current_state(reader).await.ok_or(ProposeError::Closed)?;
+                // Below that level, writers end only when they are idle.
+                let can_end =
+                    |usage: &Usage| usage.leases > 0 || state.feature_level() >= FeatureLevel::BUDGETS;
+                let mut owners = state.usage_by_owner().into_iter();
+                let change = match owners.find(|(owner, usage)| can_end(usage) && is_gone(&state, owner)) {
+                    None => return Ok(()),
+                    Some((owner, Usage { leases: 0, .. })) => Change::EndWriters(owner.to_string()),
+                    Some((owner, _)) => {
+                        Change::EndLeases(for_one_entry(&state, state.leases_of(&owner)), leadership)
+                    }
+                };
+                drop(state);
+                queue.commit(change).await?;
+            }
+        })
+    }
+
+    /// Gives a new cluster its feature level without a write of a client, if this node leads and all members
+    /// answer. Returns whether the level is settled.
+    ///
+    /// # Errors
+    /// [`ProposeError`].
+    pub fn settle_feature_level(&self) -> BoxFuture<'_, Result<bool, ProposeError>> {
+        Box::pin(async move {
+            let Parts { reader, queue, .. } = &*self.0.node;
+            if reader.is_new()
+                && self.is_leader()
+                && self.releases().await.iter().all(|member| member.supported.is_some())
+            {
+                // The worker activates the level with the first batch, whatever that holds.
+                queue.commit(Change::Sweep { limit: 0 }).await?;
+            }
+            Ok(!reader.is_new())
         })
     }
 

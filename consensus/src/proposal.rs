@@ -99,6 +99,8 @@ pub(crate) enum Change {
     Activate(FeatureLevel),
     /// See [`Op::EndLeases`]. Valid only under the leadership that has counted their time: a later leader may renew them.
     EndLeases(Vec<u64>, LeaderId),
+    /// See [`Op::EndWriters`].
+    EndWriters(String),
 }
 
 impl Change {
@@ -137,6 +139,7 @@ impl Change {
             Self::Check(mark) => Op::Check { at: mark.at.get(), digest: mark.digest.as_bytes() },
             Self::Activate(level) => Op::Activate { level: level.get() },
             Self::EndLeases(leases, _) => Op::EndLeases { leases: leases.clone() },
+            Self::EndWriters(owner) => Op::EndWriters { owner },
         }
     }
 
@@ -161,13 +164,11 @@ impl Change {
             Self::Proposed(Payload::Command(command) | Payload::Txn { command, .. }, _) => {
                 command.rules().frees_space
             }
-            Self::Proposed(Payload::Transaction { commands, .. }, _) => {
-                commands.iter().all(|command| command.rules().frees_space)
-            }
+            Self::Proposed(Payload::Transaction { commands, .. }, _) => Command::free_space(commands),
             Self::Proposed(Payload::System { changes, .. }, _) => {
                 changes.iter().all(|change| matches!(change, SystemChange::Delete { .. }))
             }
-            Self::Sweep { .. } | Self::EndLeases(..) => true,
+            Self::Sweep { .. } | Self::EndLeases(..) | Self::EndWriters(_) => true,
             // A new client could not delete anything otherwise.
             Self::Proposed(Payload::RegisterWriter { .. }, _) => true,
             Self::Proposed(Payload::Restore(_) | Payload::GrantLease { .. }, _)
@@ -176,6 +177,15 @@ impl Change {
             | Self::Mark
             | Self::Check(_)
             | Self::Activate(_) => false,
+        }
+    }
+
+    /// See [`Op::work`]. The node's own changes count as none: it makes one at a time, and they must not wait.
+    pub(crate) fn work(&self) -> usize {
+        match self {
+            Self::Proposed(Payload::Restore(_) | Payload::System { .. }, _) => 0,
+            Self::Proposed(payload, _) => payload.op().work(),
+            _ => 0,
         }
     }
 

@@ -13,6 +13,8 @@
 //! - Every waiter of a batch is answered before the next batch is closed.
 //! - Timestamps never go back: each is at least the last timestamp and the time of the state.
 //! - A command authorized under another access revision than the current one never enters the log.
+//! - An entry has at most one operation that can use its whole budget, and others that together can use one more.
+//!   Cheap commands pass the costly ones of other callers.
 //! - No entry is proposed that the log has no space for.
 //! - No entry has an operation above the feature level of the cluster.
 
@@ -25,7 +27,7 @@ use tokio::sync::oneshot::error::TryRecvError;
 use tokio::time::{sleep, timeout};
 use tracing::Span;
 use vaylix_engine::FeatureLevel;
-use vaylix_engine::op::{Batch, Op};
+use vaylix_engine::op::{Batch, Op, WORK_MAX};
 use vaylix_engine::state::Outcome;
 use vaylix_engine::wal::{Purpose, single_record_bytes};
 
@@ -132,14 +134,24 @@ impl Worker {
         let fits = |job: &Job, bytes: usize, count: usize| {
             count == 0 || bytes + job.bytes <= BATCH_BYTES_MAX && count < BATCH_COMMANDS_MAX
         };
-        while let Some(job) = waiting.pop_if(|job| fits(job, bytes, batch.len())) {
+        let (mut costly_work, mut other_work) = (0, 0);
+        while let Some(next) = waiting.peek() {
+            let work = next.change.work();
+            let taken = if work == WORK_MAX { &mut costly_work } else { &mut other_work };
+            if *taken + work > WORK_MAX {
+                waiting.postpone();
+                continue;
+            }
+            let Some(job) = waiting.pop_if(|job| fits(job, bytes, batch.len())) else { break };
             if job.access_revision.is_some_and(|authorized| authorized != revision) {
                 self.answer(std::iter::once((job, Err(ProposeError::Stale))));
                 continue;
             }
+            *taken += work;
             bytes += job.bytes;
             batch.push(job);
         }
+        waiting.resume();
         batch
     }
 
@@ -248,9 +260,8 @@ impl Worker {
 
     /// The feature level that the first batch of a new cluster activates.
     async fn initial_level(&self) -> Option<FeatureLevel> {
-        let is_new = self.node.reader.now(0) == 0 && self.node.reader.feature_level() == FeatureLevel::BASE;
         let level = match &self.member {
-            _ if !is_new => return None,
+            _ if !self.node.reader.is_new() => return None,
             Some(member) => member.initial_level().await,
             None => FeatureLevel::LATEST,
         };

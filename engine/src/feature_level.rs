@@ -10,6 +10,7 @@
 //! | 1 | 2 | 4 | 3 | revisions, numbered writes |
 //! | 2 | 3 | 4 | 3 | transactions with conditions, deletion by pattern |
 //! | 3 | 4 | 5 | 4 | leases, locks |
+//! | 4 | 5 | 5 | 4 | a budget for each operation, more kept answers, a new token for a key that changes its lease |
 
 use std::fmt;
 
@@ -26,8 +27,10 @@ impl FeatureLevel {
     pub const TRANSACTIONS: Self = Self(2);
     /// Keys can end with a lease, and leases can wait for keys.
     pub const LEASES: Self = Self(3);
+    /// Each operation has a [budget](crate::state::budget), and writers end with their user.
+    pub const BUDGETS: Self = Self(4);
     /// The highest level that this release supports.
-    pub const LATEST: Self = Self::LEASES;
+    pub const LATEST: Self = Self::BUDGETS;
 
     /// The level with this number. It may be above [`LATEST`](Self::LATEST).
     #[must_use]

@@ -1,8 +1,19 @@
 //! Patterns over keys: `*` is any run of characters, `?` exactly one, everything else stands for itself.
 //!
-//! There are no classes and no escapes, and a pattern always matches the whole key. Matching never backtracks further
-//! than to the latest star, so it takes at most length of the pattern times length of the key, and without `?` only the
-//! length of the key.
+//! There are no classes and no escapes, and a pattern always matches the whole key. Matching takes time in
+//! proportion to the lengths of key and pattern, if the pattern [is linear](Pattern::is_linear). Old log entries
+//! can hold other patterns, which take the product of both lengths.
+
+use arrayvec::ArrayVec;
+
+/// The most characters between two stars that can have `?` among them and still be found in linear time. A `?`
+/// next to one of the stars does not count.
+pub const GAPPED_CHARS_MAX: usize = u64::BITS as usize;
+
+/// Matching this many bytes, or searching for this many parts between stars, takes about as long as fetching
+/// a key from memory. Feature level 4 fixes both numbers.
+const BYTES_PER_KEY: usize = 128;
+const STARS_PER_KEY: usize = 4;
 
 /// A parsed pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +45,27 @@ impl<'a> Pattern<'a> {
     #[must_use]
     pub fn is_literal(self) -> bool {
         self.literal_prefix().len() == self.0.len()
+    }
+
+    /// Whether the pattern matches all keys with its literal prefix, or only that one.
+    #[must_use]
+    pub fn is_prefix(self) -> bool {
+        matches!(&self.0[self.literal_prefix().len()..], "" | "*")
+    }
+
+    /// Whether matching takes linear time: see [`GAPPED_CHARS_MAX`].
+    #[must_use]
+    pub fn is_linear(self) -> bool {
+        let mut parts = self.0.split('*');
+        parts.next();
+        parts.next_back();
+        parts.map(|part| part.trim_matches('?')).all(|core| !is_long_and_gapped(core))
+    }
+
+    /// For the length of a key, as how many examined keys its match counts in a budget.
+    pub fn cost(self) -> impl Fn(usize) -> usize + use<> {
+        let (is_prefix, len, stars) = (self.is_prefix(), self.0.len(), self.0.matches('*').count());
+        move |key_len| if is_prefix { 1 } else { 1 + (key_len + len) / BYTES_PER_KEY + stars / STARS_PER_KEY }
     }
 
     /// Whether the whole of `key` matches.
@@ -72,10 +104,48 @@ fn strip_part<'k>(key: &'k str, part: &str) -> Option<&'k str> {
 
 /// The rest of `key` after the first occurrence of `part`, which has no star.
 fn find_part<'k>(key: &'k str, part: &str) -> Option<&'k str> {
-    if !part.contains('?') {
-        return key.find(part).map(|at| &key[at + part.len()..]);
+    let (before, core) = part.split_at(part.len() - part.trim_start_matches('?').len());
+    let (core, after) = core.split_at(core.trim_end_matches('?').len());
+    let key = strip_part(key, before)?;
+    let rest = if !core.contains('?') {
+        key.find(core).map(|at| &key[at + core.len()..])
+    } else if is_long_and_gapped(core) {
+        key.char_indices().find_map(|(at, _)| strip_part(&key[at..], core))
+    } else {
+        find_gapped(key, core)
+    };
+    strip_part(rest?, after)
+}
+
+fn is_long_and_gapped(core: &str) -> bool {
+    core.contains('?') && core.chars().count() > GAPPED_CHARS_MAX
+}
+
+/// The rest of `key` after the first occurrence of `core`, by the Shift-And algorithm: bit `n` of a mask
+/// stands for character `n` of `core`.
+fn find_gapped<'k>(key: &'k str, core: &str) -> Option<&'k str> {
+    let (mut any, mut last, mut ascii) = (0, 0, [0_u64; 128]);
+    let mut others = ArrayVec::<(char, u64), GAPPED_CHARS_MAX>::new();
+    for (at, want) in core.chars().enumerate() {
+        last = 1 << at;
+        match want {
+            '?' => any |= last,
+            _ if want.is_ascii() => ascii[want as usize] |= last,
+            _ => match others.binary_search_by_key(&want, |other| other.0) {
+                Ok(found) => others[found].1 |= last,
+                Err(free) => others.insert(free, (want, last)),
+            },
+        }
     }
-    key.char_indices().find_map(|(at, _)| strip_part(&key[at..], part))
+    let mask = |got: char| match ascii.get(got as usize) {
+        Some(mask) => *mask,
+        None => others.binary_search_by_key(&got, |other| other.0).map_or(0, |found| others[found].1),
+    };
+    let mut matched = 0;
+    key.char_indices().find_map(|(at, got)| {
+        matched = (matched << 1 | 1) & (any | mask(got));
+        (matched & last != 0).then(|| &key[at + got.len_utf8()..])
+    })
 }
 
 #[cfg(test)]
@@ -101,6 +171,16 @@ mod tests {
 
         #[test]
         fn agrees_with_the_definition(pattern in "[ab?*é]{0,9}", key in "[abé]{0,10}") {
+            let plain = matches_by_definition(
+                &pattern.chars().collect::<Vec<_>>(),
+                &key.chars().collect::<Vec<_>>(),
+            );
+            prop_assert_eq!(Pattern::new(&pattern).matches(&key), plain);
+        }
+
+        #[test]
+        fn finds_parts_with_gaps(part in "[abéß?]{1,6}", key in "[abéß]{0,24}") {
+            let pattern = format!("*{part}*");
             let plain = matches_by_definition(
                 &pattern.chars().collect::<Vec<_>>(),
                 &key.chars().collect::<Vec<_>>(),
@@ -138,6 +218,24 @@ mod tests {
             ("*a?", "aaa", true),
         ] {
             assert_eq!(Pattern::new(pattern).matches(key), expected, "{pattern:?} on {key:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_long_part_with_gaps_between_two_stars_is_not_linear() {
+        let gaps = |count| "?".repeat(count);
+        for (pattern, is_linear) in [
+            (format!("*é{}b*", gaps(62)), true),
+            (format!("*é{}b*", gaps(63)), false),
+            (format!("*{}é{}*", gaps(70), gaps(70)), true),
+            (format!("x{}b*é{}y", gaps(100), gaps(100)), true),
+            (format!("*{}*", "b".repeat(100)), true),
+        ] {
+            let key = format!("x{}{}y", "é".repeat(80), "b".repeat(200));
+            let chars = |text: &str| text.chars().collect::<Vec<_>>();
+            assert_eq!(Pattern::new(&pattern).is_linear(), is_linear, "{pattern}");
+            let plain = matches_by_definition(&chars(&pattern), &chars(&key));
+            assert_eq!(Pattern::new(&pattern).matches(&key), plain, "{pattern}");
         }
     }
 

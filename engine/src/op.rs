@@ -27,6 +27,9 @@ use crate::feature_level::FeatureLevel;
 
 #[cfg(test)]
 mod tests;
+mod work;
+
+pub use work::WORK_MAX;
 
 /// The first byte of an encoded batch whose operations all releases know. For others it is higher, so that releases which
 /// do not know them refuse the batch.
@@ -287,6 +290,12 @@ pub enum Op<'a> {
         /// A random id.
         writer: u64,
         /// Who registers it.
+        owner: &'a str,
+    },
+    /// Ends the writers of a user. Returns how many there were.
+    #[serde(rename = "EW")]
+    EndWriters {
+        /// The user.
         owner: &'a str,
     },
     /// A numbered write. If it is repeated, it gets its first answer and changes nothing.
@@ -716,6 +725,7 @@ impl<'a> Op<'a> {
             }
             Op::RegisterWriter { .. } | Op::Numbered { .. } => (Level::REVISIONS, Alone, Few),
             Op::Activate { .. } => (Level::REVISIONS, Alone, Many),
+            Op::EndWriters { .. } => (Level::BUDGETS, Alone, Many),
         };
         Rules { level, nesting, reach }
     }
@@ -803,7 +813,9 @@ impl<'a> Op<'a> {
             Op::Set { key, value, .. } | Op::SetLeased { key, value, .. } | Op::Lock { key, value, .. } => {
                 key.len() + value.len()
             }
-            Op::GrantLease { owner, .. } | Op::RegisterWriter { owner, .. } => owner.len(),
+            Op::GrantLease { owner, .. } | Op::RegisterWriter { owner, .. } | Op::EndWriters { owner } => {
+                owner.len()
+            }
             Op::EndLeases { leases } => leases.len() * OVERHEAD_BYTES,
             Op::GetDel { key }
             | Op::DelIf { key, .. }

@@ -753,6 +753,12 @@ impl Command {
         value.into_iter().chain(pairs.iter().map(|(_, value)| value))
     }
 
+    /// Whether the steps of a transaction only make the state smaller: some delete, and the others read.
+    pub fn free_space<'a>(steps: impl IntoIterator<Item = &'a Self>) -> bool {
+        let mut writes = steps.into_iter().map(Self::rules).filter(|rules| rules.leader_only).peekable();
+        writes.peek().is_some() && writes.all(|rules| rules.frees_space)
+    }
+
     /// The rules for this command with its options.
     #[must_use]
     pub fn rules(&self) -> Rules {
@@ -767,6 +773,13 @@ impl Command {
             Self::GetEx { expiration: None, persist: false, .. } => {
                 Rules { leader_only: false, ..rules.in_maintenance().repeatable() }
             }
+            // A time to live of 0 deletes the key.
+            Self::Expire { seconds: 0, .. } => rules.frees(),
+            Self::Txn { .. } => Rules {
+                adds_data: self.steps().any(|step| step.rules().adds_data),
+                frees_space: Self::free_space(self.steps()),
+                ..rules
+            },
             _ => rules,
         }
     }

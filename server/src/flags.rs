@@ -11,6 +11,7 @@ use clap::builder::Resettable;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
+use vaylix_access::Limits;
 use vaylix_consensus::limits::{
     KEY_AGE_MAX_DEFAULT, SNAPSHOT_LOG_BYTES_DEFAULT, STATE_CHECK_ENTRIES_DEFAULT, WATCH_HISTORY_BYTES_DEFAULT,
 };
@@ -271,6 +272,27 @@ pub(crate) struct Flags {
     /// Transaction timeout in seconds.
     #[arg(long, default_value_t = 30, help_heading = LIMITS, value_parser = positive::<u64>(Seconds))]
     pub(crate) transaction_max_seconds: u64,
+
+    /// Most leases of one user.
+    #[arg(long, default_value_t = Limits::default().leases_per_user_max, help_heading = LIMITS,
+          value_parser = positive::<usize>(Count))]
+    pub(crate) max_leases_per_user: usize,
+
+    /// Most places of one user's leases in the queues of locks.
+    #[arg(long, default_value_t = Limits::default().waiters_per_user_max, help_heading = LIMITS,
+          value_parser = positive::<usize>(Count))]
+    pub(crate) max_lock_waiters_per_user: usize,
+
+    /// Most watches of one user on this node.
+    #[arg(long, default_value_t = Limits::default().watches_per_user_max, help_heading = LIMITS,
+          value_parser = positive::<usize>(Count))]
+    pub(crate) max_watches_per_user: usize,
+
+    /// Most watches of one user that read a large state at once; further ones wait. All users together have four
+    /// times as many.
+    #[arg(long, default_value_t = Limits::default().transfers_per_user_max, help_heading = LIMITS,
+          value_parser = positive::<usize>(Count))]
+    pub(crate) max_state_transfers_per_user: usize,
 
     /// Size of the process in bytes, or with a unit, such as 2GiB, at which writes that add data are refused (0: no limit)
     /// [default: 90 % of the memory of the machine or container].

@@ -187,6 +187,10 @@ impl Config {
             transaction_commands_max: flags.max_transaction_queue_len,
             transaction_time_max: Duration::from_secs(flags.transaction_max_seconds),
             request_rate: Rate { per_second: flags.requests_per_second, burst: flags.request_burst },
+            leases_per_user_max: flags.max_leases_per_user,
+            waiters_per_user_max: flags.max_lock_waiters_per_user,
+            watches_per_user_max: flags.max_watches_per_user,
+            transfers_per_user_max: flags.max_state_transfers_per_user,
         }
     }
 

@@ -55,6 +55,8 @@ impl Gateway {
         }
         let hash = self.0.auth.hasher.hash(administrator.password.clone()).await?;
         let _lock = self.0.rules.change_lock.lock().await;
+        // The administrator may get the name of a dropped user.
+        self.end_orphans().await?;
         for _ in 0..ADMISSIONS_MAX {
             let (revision, edits) = {
                 let policy = self.policy()?;

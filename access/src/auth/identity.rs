@@ -36,7 +36,7 @@ struct Login {
 }
 
 /// The user name of all sessions on a server without authentication.
-const ANONYMOUS: &str = "anonymous";
+pub(crate) const ANONYMOUS: &str = "anonymous";
 
 impl Identity {
     /// A new login. With a `required_hash` it is valid only while that is the hash of the user's password.

@@ -1,54 +1,27 @@
-//! Leases and locks: whose they are, their renewal, and what operators see of them.
+//! Leases and locks: whose they are, how many a user has, their renewal, and their end.
 
-use std::num::NonZeroU64;
 use std::time::Duration;
 
-use bytes::Bytes;
 use vaylix_consensus::{Payload, ProposeError};
-use vaylix_engine::state::{Entry, StateView};
-use vaylix_proto::{Command, ErrorReply, NamedValue, OperationKind, Reply, Text};
+use vaylix_engine::state::StateView;
+use vaylix_proto::{Command, ErrorReply, OperationKind, Reply, Text};
 
-use crate::auth::identity::Identity;
-use crate::convert::millis;
+use crate::auth::identity::{ANONYMOUS, Identity};
 use crate::errors;
+use crate::execute::lease_lists::{LeaseView, LockView};
 use crate::execute::{plain_proposal, proposal_error, read_error};
 use crate::gateway::Gateway;
 use crate::limits::ADMISSIONS_MAX;
+use crate::rbac::record::USER_PREFIX;
 use crate::request::admin_operation::Operation;
 use crate::request::caller::{Call, CallError, Caller};
 
 /// The greatest TTL of a lease: 30 days.
 const TTL_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
-/// A lease.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LeaseView {
-    /// Its id.
-    pub id: u64,
-    /// The user who granted it.
-    pub owner: String,
-    /// How long it lives without a renewal, in milliseconds.
-    pub ttl_ms: u64,
-    /// How long it lives if it is not renewed, in milliseconds; only the leader knows.
-    pub left_ms: Option<u64>,
-    /// The number of its keys.
-    pub keys: usize,
-}
-
-/// A key with a lease.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LockView {
-    /// The key.
-    pub key: Text,
-    /// Its value.
-    pub value: Bytes,
-    /// The revision at which it was created.
-    pub token: u64,
-    /// Its lease.
-    pub lease: LeaseView,
-    /// The leases that wait for it, the next one first.
-    pub waiting: Vec<u64>,
-}
+/// Interval at which the leader looks for leases and writers of dropped users. A leader that fails during
+/// `DROP USER` can leave some, and so do earlier releases.
+const ORPHAN_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The result of breaking a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,18 +35,6 @@ pub enum BrokenLock {
 }
 
 impl Caller {
-    /// The keys with a lease, by key.
-    pub fn locks(&mut self) -> Call<'_, Vec<LockView>> {
-        self.operate(Operation::new(OperationKind::ListLocks), |gateway| gateway.read_leases(Gateway::locks))
-    }
-
-    /// The leases, by id.
-    pub fn leases(&mut self) -> Call<'_, Vec<LeaseView>> {
-        self.operate(Operation::new(OperationKind::ListLeases), |gateway| {
-            gateway.read_leases(Gateway::leases)
-        })
-    }
-
     /// Deletes a key with a lease of any client, so that the next lease in its queue gets it. With a `token`, it must have
     /// that one.
     pub fn break_lock(&mut self, key: Text, token: Option<u64>, is_dry_run: bool) -> Call<'_, BrokenLock> {
@@ -81,10 +42,12 @@ impl Caller {
             let operation = Operation::new(OperationKind::BreakLock).event("lock_break", &[("key", &key)]);
             if is_dry_run {
                 self.validate(operation).await?;
-                return Ok(match self.locks().await?.into_iter().find(|lock| lock.key == key) {
+                return Ok(match self.gateway.find_lock(key).await? {
                     None => BrokenLock::NoLock,
-                    Some(lock) if token.is_some_and(|token| token != lock.token) => BrokenLock::OtherHolder,
-                    Some(lock) => BrokenLock::Lock(lock),
+                    Some((lock, _)) if token.is_some_and(|token| token != lock.token) => {
+                        BrokenLock::OtherHolder
+                    }
+                    Some((lock, _)) => BrokenLock::Lock(lock),
                 });
             }
             let context = self.authorize_operation(&operation).await?;
@@ -102,7 +65,9 @@ impl Caller {
             let operation = Operation::new(OperationKind::EndLease).event("lease_end", &[("lease", &id)]);
             if is_dry_run {
                 self.validate(operation).await?;
-                return Ok(self.leases().await?.into_iter().find(|found| found.id == lease));
+                let found =
+                    self.gateway.read_leases(move |gateway, root| gateway.lease_view(root, lease)).await?;
+                return Ok(self.gateway.0.reader.lease(lease).map(|_| found));
             }
             let context = self.authorize_operation(&operation).await?;
             let ended = self.drop_lease(&operation, lease).await;
@@ -117,13 +82,9 @@ impl Caller {
         mut token: Option<u64>,
     ) -> Result<BrokenLock, CallError> {
         for _ in 0..ADMISSIONS_MAX {
-            let name = key.clone();
-            let found = self.gateway.read_leases(move |gateway, root| {
-                let now_ms = gateway.0.node.local().now_ms;
-                let entry = root.get(&name, now_ms).filter(|entry| entry.lease().is_some())?;
-                Some((gateway.lock_view(root, entry), root.revisions_of(entry).1))
-            });
-            let Some((lock, modified)) = found.await? else { return Ok(BrokenLock::NoLock) };
+            let Some((lock, modified)) = self.gateway.find_lock(key.clone()).await? else {
+                return Ok(BrokenLock::NoLock);
+            };
             // The holder who was there at first is the one who is meant.
             if *token.get_or_insert(lock.token) != lock.token {
                 return Ok(BrokenLock::OtherHolder);
@@ -163,108 +124,101 @@ impl Caller {
 }
 
 impl Gateway {
-    /// Refuses a command about a lease that another user has granted. Leases without an owner are those that do not exist: the state
-    /// says so.
-    pub(crate) fn check_lease(&self, command: &Command, identity: &Identity) -> Result<(), ErrorReply> {
-        if let Command::GrantLease { ttl_ms } = command {
-            let ttl = Duration::from_millis(*ttl_ms);
-            let ttl_min = self.0.node.lease_ttl_min();
-            return if (ttl_min..=TTL_MAX).contains(&ttl) {
-                Ok(())
-            } else {
-                Err(errors::quota_exceeded(format_args!(
-                    "a lease lives at least {} and at most {} seconds",
-                    ttl_min.as_secs_f64(),
-                    TTL_MAX.as_secs()
-                )))
-            };
+    /// Refuses a command about a lease of another user, and one that exceeds a limit of the user. Requests that are
+    /// in flight do not count towards the limits.
+    pub(crate) fn check_lease(&self, command: &mut Command, identity: &Identity) -> Result<(), ErrorReply> {
+        match command {
+            Command::GrantLease { ttl_ms } => {
+                return self.check_grant(Duration::from_millis(*ttl_ms), identity);
+            }
+            // These answer that there was nothing to do. No lease has the id 0.
+            Command::DropLease { lease } | Command::Unlock { lease, .. } if self.is_future(*lease) => {
+                *lease = 0
+            }
+            _ => {}
         }
-        let is_foreign = |command: &Command| {
-            let lease = command.lease().and_then(|lease| self.0.reader.lease(lease));
-            lease.is_some_and(|lease| lease.owner != *identity.user())
-        };
-        if is_foreign(command) || command.steps().any(is_foreign) { Err(errors::denied()) } else { Ok(()) }
+        for lease in std::iter::once(&*command).chain(command.steps()).filter_map(Command::lease) {
+            // Only the confirmed leader can tell a client that its lease has ended.
+            if self.is_future(lease) && !matches!(command, Command::RenewLease { .. }) {
+                return Err(errors::lease_not_found(lease));
+            }
+            self.check_owner(lease, identity)?;
+        }
+        match command {
+            Command::Lock { key, lease, .. } => self.check_queue(key, *lease, identity),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether the log can still grant this id, perhaps to another user and before the command that names it. An
+    /// id is the revision of its grant, so a lower one that is unknown is gone for good.
+    fn is_future(&self, lease: u64) -> bool {
+        lease > self.0.reader.revision()
+    }
+
+    fn check_owner(&self, lease: u64, identity: &Identity) -> Result<(), ErrorReply> {
+        let is_foreign = self.0.reader.lease(lease).is_some_and(|lease| lease.owner != *identity.user());
+        if is_foreign { Err(errors::denied()) } else { Ok(()) }
+    }
+
+    fn check_grant(&self, ttl: Duration, identity: &Identity) -> Result<(), ErrorReply> {
+        let (ttl_min, leases_max) = (self.0.node.lease_ttl_min(), self.limits().leases_per_user_max);
+        if !(ttl_min..=TTL_MAX).contains(&ttl) {
+            let (least, most) = (ttl_min.as_secs_f64(), TTL_MAX.as_secs());
+            return Err(errors::lease_ttl(format_args!("at least {least} and at most {most} seconds")));
+        }
+        if self.0.reader.leases_of(identity.user()).leases >= leases_max {
+            return Err(errors::user_limit(leases_max, "leases", "max-leases-per-user"));
+        }
+        Ok(())
+    }
+
+    /// Refuses a `LOCK` that would take a new place in a queue above the limit.
+    fn check_queue(&self, key: &Text, lease: u64, identity: &Identity) -> Result<(), ErrorReply> {
+        let (reader, waiters_max) = (&self.0.reader, self.limits().waiters_per_user_max);
+        let holder = || reader.record(key, 0)?.entry.lease();
+        // The queue first: a lease that leaves it has become the holder before that.
+        let is_refused = reader.leases_of(identity.user()).waiters >= waiters_max
+            && !reader.is_waiting(lease, key)
+            && holder().is_some_and(|holder| holder.get() != lease);
+        if is_refused {
+            return Err(errors::user_limit(
+                waiters_max,
+                "places in queues of locks",
+                "max-lock-waiters-per-user",
+            ));
+        }
+        Ok(())
     }
 
     /// Answers `RENEW`.
-    pub(crate) async fn renew_lease(&self, lease: u64) -> Result<Reply, ErrorReply> {
+    pub(crate) async fn renew_lease(&self, lease: u64, identity: &Identity) -> Result<Reply, ErrorReply> {
         match self.0.node.renew_lease(lease).await.map_err(read_error)? {
-            true => Ok(Reply::Ok),
+            // The lease may have been granted after the request was authorized.
+            true => self.check_owner(lease, identity).map(|()| Reply::Ok),
             false => Err(errors::lease_not_found(lease)),
         }
     }
 
-    /// All leases.
-    pub(crate) fn leases(&self, view: &StateView) -> Vec<LeaseView> {
-        view.leases_from(0).map(|(id, _)| self.lease_view(view, id)).collect()
-    }
-
-    /// All keys with a lease.
-    pub(crate) fn locks(&self, view: &StateView) -> Vec<LockView> {
-        let locks = view.leases_from(0).flat_map(|(id, _)| view.keys_of_lease(id));
-        let mut locks: Vec<LockView> = locks.map(|entry| self.lock_view(view, entry)).collect();
-        locks.sort_by(|one, other| one.key.cmp(&other.key));
-        locks
-    }
-
-    /// Reads leases from one state, off the threads that serve connections: there may be many.
-    async fn read_leases<T: Send + 'static>(
-        &self,
-        read: impl FnOnce(&Self, &StateView) -> T + Send + 'static,
-    ) -> Result<T, CallError> {
-        let view = self.view(false).await?;
-        let gateway = self.clone();
-        Ok(self.0.work.long_reads.run(move || read(&gateway, &view.reader.root())).await?)
-    }
-
-    fn lock_view(&self, view: &StateView, entry: &Entry) -> LockView {
-        LockView {
-            key: entry.key().into(),
-            value: entry.value_shared(),
-            token: view.revisions_of(entry).0,
-            lease: self.lease_view(view, entry.lease().map_or(0, NonZeroU64::get)),
-            waiting: view.waiting_for(entry.key()).collect(),
-        }
-    }
-
-    fn lease_view(&self, view: &StateView, id: u64) -> LeaseView {
-        let lease = view.leases_from(id).next().filter(|(found, _)| *found == id).map(|(_, lease)| lease);
-        // A leader that has not looked at a new lease yet has not begun to count.
-        let whole = || {
-            let ttl_ms = lease.filter(|_| self.0.node.is_leader())?.ttl_ms;
-            Some(Duration::from_millis(ttl_ms))
+    /// Ends the leases and writers of users who were dropped. The caller holds the lock for changes of the access
+    /// rules, so that no user of the same name is created meanwhile.
+    pub(crate) async fn end_orphans(&self) -> Result<(), ProposeError> {
+        // Leases from a time without logins end by their TTL, as their holders expect.
+        let is_gone = |state: &StateView, owner: &str| {
+            owner != ANONYMOUS && state.system_get(&format!("{USER_PREFIX}{owner}")).is_none()
         };
-        let left = self.0.node.lease_time_left(id).or_else(whole);
-        LeaseView {
-            id,
-            owner: lease.map(|lease| lease.owner.to_string()).unwrap_or_default(),
-            ttl_ms: lease.map_or(0, |lease| lease.ttl_ms),
-            left_ms: left.map(millis),
-            keys: view.keys_of_lease(id).count(),
+        self.0.node.end_holdings(is_gone).await
+    }
+
+    /// Calls [`end_orphans`](Self::end_orphans) while this node leads. Never returns.
+    pub(crate) async fn watch_orphans(self) {
+        loop {
+            tokio::time::sleep(ORPHAN_CHECK_INTERVAL).await;
+            self.0.node.wait_until_leader().await;
+            let _lock = self.0.rules.change_lock.lock().await;
+            if let Err(error) = self.end_orphans().await {
+                tracing::debug!(%error, "cannot end the leases of dropped users; will retry");
+            }
         }
     }
-}
-
-/// The answer to `SHOW LEASES`.
-pub(crate) fn show_leases(leases: &[LeaseView]) -> Reply {
-    let entry = |lease: &LeaseView| NamedValue {
-        name: lease.id.to_string().into(),
-        value: format!("{} keys={}", describe(lease), lease.keys).into(),
-    };
-    Reply::Entries(leases.iter().map(entry).collect())
-}
-
-/// The answer to `SHOW LOCKS`.
-pub(crate) fn show_locks(locks: &[LockView]) -> Reply {
-    let entry = |lock: &LockView| {
-        let LockView { token, lease, waiting, .. } = lock;
-        let about = format!("token={token} lease={} {} waiting={}", lease.id, describe(lease), waiting.len());
-        NamedValue { name: lock.key.clone(), value: about.into() }
-    };
-    Reply::Entries(locks.iter().map(entry).collect())
-}
-
-fn describe(lease: &LeaseView) -> String {
-    let left = lease.left_ms.map(|left_ms| format!(" left_ms={left_ms}")).unwrap_or_default();
-    format!("owner={} ttl_ms={}{left}", lease.owner, lease.ttl_ms)
 }

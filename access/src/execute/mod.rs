@@ -2,6 +2,7 @@
 
 pub mod cluster;
 pub(crate) mod keys;
+pub(crate) mod lease_lists;
 pub(crate) mod leases;
 pub(crate) mod scrub;
 
@@ -14,6 +15,7 @@ use vaylix_consensus::{
     BoxFuture, Committed, Consistency, NODE_ITSELF, Payload, Proposal, ProposeError, ReadError, View,
 };
 use vaylix_engine::dump::Purpose;
+use vaylix_engine::state::budget::KEYS_EXAMINED_MAX;
 use vaylix_engine::state::{ApplyError, Exceeded, ReadBudget, StateView};
 use vaylix_proto::permission::Permission;
 use vaylix_proto::table::{Class, Needs, Rules};
@@ -23,7 +25,6 @@ use crate::audit::audit_details::AuditDetails;
 use crate::auth::identity::Identity;
 use crate::backup::verification_reply;
 use crate::errors;
-use crate::execute::leases::{show_leases, show_locks};
 use crate::gateway::Gateway;
 use crate::limits::{ADMISSIONS_MAX, KEYS_INLINE_MAX};
 use crate::request::admission::{AuthorizedCommand, AuthorizedRequest, ExecutionKind, Queued};
@@ -33,6 +34,10 @@ use crate::status::counters::Metric;
 /// Bytes of a transaction's response besides its results, and of each result besides its content.
 const EXEC_ANSWER_BYTES: usize = 4;
 const EXEC_TAG_BYTES: usize = 1;
+
+/// How often a transaction that only reads may examine all keys, beyond the budget of one that writes. It delays
+/// no write, but other long reads wait for it.
+const READ_PASSES_MAX: usize = 4;
 
 /// A write in flight. Dropping it does not cancel the write.
 #[must_use = "the answer says whether the write happened"]
@@ -123,6 +128,22 @@ impl Gateway {
         Some(view.reader.get(key, view.now_ms).map_or(0, |value| value.len()))
     }
 
+    /// About how many bytes the answer to a transaction with conditions takes, by the values as they are now; 0
+    /// for other commands.
+    #[must_use]
+    pub fn transaction_answer_len(&self, admitted: &AuthorizedRequest) -> usize {
+        let answer_bytes_max = admitted.authorized.answer_bytes_max;
+        let value_len =
+            |key: &Text| self.0.reader.record(key, 0).map_or(0, |found| found.entry.value().len());
+        let step_len = |step: &Command| match step {
+            Command::Scan { .. } | Command::List => answer_bytes_max,
+            Command::MGet { keys } => keys.len().saturating_mul(self.limits().value_bytes_max),
+            Command::Get { key } => value_len(key),
+            _ => step.returned_key().map_or(0, value_len),
+        };
+        admitted.command().steps().map(step_len).fold(0, usize::saturating_add).min(answer_bytes_max)
+    }
+
     /// Does what [`submit`](Self::submit) does if that takes no waiting; returns the write otherwise.
     pub fn try_submit(&self, admitted: AuthorizedRequest) -> ControlFlow<Pending, AuthorizedRequest> {
         if admitted.context.lacks_audit_slot() {
@@ -193,7 +214,7 @@ impl Gateway {
             if matches!(answer, Err(ProposeError::Stale)) && pending.admissions < ADMISSIONS_MAX {
                 pending.stage = Stage::Stale;
             } else {
-                return answer.map_err(proposal_error);
+                return answer.map_err(|error| write_error(error, std::slice::from_ref(&pending.authorized)));
             }
         }
     }
@@ -274,7 +295,7 @@ impl Gateway {
             let proposal = Proposal { span: span.clone(), caller, access_revision: revision, payload, write };
             match self.0.node.submit(proposal).await.await {
                 Err(ProposeError::Stale) => {}
-                answer => return answer.map_err(proposal_error),
+                answer => return answer.map_err(|error| write_error(error, &queue)),
             }
         }
         Err(errors::contended())
@@ -319,7 +340,11 @@ impl Gateway {
             None => Err(Exceeded::KeysExamined),
         };
         if answer == Err(Exceeded::KeysExamined) {
-            let job = move || (query_snapshot(&view.reader.root(), &queue, view.now_ms, budget), queue);
+            let job = move || {
+                let root = view.reader.root();
+                let budget = budget.with_keys_examined(KEYS_EXAMINED_MAX + READ_PASSES_MAX * root.len());
+                (query_snapshot(&root, &queue, view.now_ms, budget), queue)
+            };
             (answer, queue) = self.0.work.long_reads.run(job).await?;
         }
         for authorized in &mut queue {
@@ -366,9 +391,9 @@ impl Gateway {
                 self.reauthorize(&mut authorized)?;
                 read_response(answer.map(Some), bytes_max)
             }
-            Command::RenewLease { lease } => self.renew_lease(*lease).await,
-            Command::ShowLeases => Ok(show_leases(&self.leases(&self.root().await?))),
-            Command::ShowLocks => Ok(show_locks(&self.locks(&self.root().await?))),
+            Command::RenewLease { lease } => self.renew_lease(*lease, &identity).await,
+            Command::ShowLeases => self.show_leases(authorized.answer_bytes_max).await,
+            Command::ShowLocks => self.show_locks(authorized.answer_bytes_max).await,
             Command::RegisterWriter { writer } => {
                 let payload = Payload::RegisterWriter { writer: *writer, owner: identity.user().to_string() };
                 let proposal = Proposal { payload, ..proposal(&authorized, Span::none()) };
@@ -496,7 +521,10 @@ fn query_snapshot(
 fn read_response(answer: Result<Option<Reply>, Exceeded>, bytes_max: usize) -> Result<Reply, ErrorReply> {
     match answer {
         Ok(reply) => reply.ok_or_else(errors::unsupported),
-        Err(Exceeded::Bytes | Exceeded::KeysExamined) => Err(errors::answer_too_large(bytes_max)),
+        Err(Exceeded::Bytes) => Err(errors::answer_too_large(bytes_max)),
+        Err(Exceeded::KeysExamined) => Err(errors::quota_exceeded(format_args!(
+            "a transaction that reads examines all keys at most {READ_PASSES_MAX} times; use fewer steps"
+        ))),
     }
 }
 
@@ -541,17 +569,39 @@ fn pong(message: Option<&Text>) -> Reply {
     Reply::Value(message.map_or(Bytes::from_static(b"PONG"), |message| message.clone().into_bytes()))
 }
 
+/// The error of a write. It shows the value of a counter only to a user who may read that.
+fn write_error(error: ProposeError, commands: &[AuthorizedCommand]) -> ErrorReply {
+    let ProposeError::Failed(failure) = error else { return proposal_error(error) };
+    let may_read = |AuthorizedCommand { command, identity, .. }: &AuthorizedCommand| {
+        let Some(rights) = identity.as_ref().map(Identity::rights) else { return false };
+        // The kept answer of a repeated write can be that of any command.
+        if matches!(failure, ApplyError::Repeated { .. }) {
+            return rights.allow_everywhere(Permission::Read.into());
+        }
+        std::iter::once(command).chain(command.steps()).all(|step| match step {
+            Command::Incr { key } | Command::Decr { key } => rights.allow_key(Permission::Read.into(), key),
+            _ => true,
+        })
+    };
+    let is_shown = commands.iter().all(may_read);
+    proposal_error(ProposeError::Failed(if is_shown { failure } else { failure.without_value() }))
+}
+
 /// The error that a client gets when a proposal was not executed.
 pub(crate) fn proposal_error(error: ProposeError) -> ErrorReply {
     match error {
         ProposeError::Failed(failure) if failure.code() == Code::FrameTooLarge => {
             ErrorReply::new(failure.code(), failure.to_string())
         }
+        ProposeError::Failed(failure) if failure.code() == Code::QuotaExceeded => {
+            errors::quota_exceeded(failure)
+        }
         ProposeError::Failed(
             failure @ (ApplyError::UnknownWriter
             | ApplyError::AnswerNotKept { .. }
             | ApplyError::UnknownLease { .. }
             | ApplyError::Leased { .. }
+            | ApplyError::Awaited { .. }
             | ApplyError::NotALock { .. }),
         ) => ErrorReply::new(failure.code(), failure.to_string()),
         ProposeError::Failed(failure) => errors::engine(failure.code(), failure),

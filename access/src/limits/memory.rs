@@ -8,16 +8,20 @@
 //! limit; requests only look at its verdict.
 //!
 //! Deletes must make room again, but the allocator returns hardly any memory to the system: it keeps what was freed for
-//! later writes. So near the limit the keys themselves are counted. What they needed when the process reached the limit
+//! later writes. So near the limit the keys themselves are counted, with leases, queues and writers.
+//! What they needed when the process reached the limit
 //! is the *capacity*, and below it writes go on, however large the process is. They may not find the free memory usable,
 //! for example when large values follow many small ones; then the process grows. At the *ceiling*, between the limit
 //! and what the machine has, only what is deleted from then on makes room.
+//!
+//! The same task reads what the machine has: an operator can resize a service or a pod while it runs.
 
 use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use vaylix_consensus::throttle;
 use vaylix_engine::state::{Entry, StateView};
@@ -46,6 +50,9 @@ const GROWTH_MAX: u64 = 1 << 20;
 /// The shortest pause between two counts of the keys.
 const COUNT_PAUSE_MIN: Duration = Duration::from_millis(100);
 
+/// Interval at which the memory of the machine or container is read again.
+const RESIZE_INTERVAL: Duration = Duration::from_secs(1);
+
 /// How close the process is to its memory limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemoryLevel {
@@ -72,7 +79,9 @@ impl MemoryLevel {
 /// The memory limit, and how close the process is to it.
 #[derive(Debug)]
 pub(crate) struct Memory {
-    thresholds: Option<Thresholds>,
+    /// See [`Memory::new`].
+    configured_bytes: Option<u64>,
+    thresholds: Mutex<Option<Thresholds>>,
     is_high: AtomicBool,
     is_full: AtomicBool,
 }
@@ -179,27 +188,43 @@ impl Judge {
 impl Memory {
     /// `limit_bytes`: 0 is no limit, none is 90 % of what the machine or the container has.
     pub(crate) fn new(limit_bytes: Option<u64>) -> Self {
-        let available = available_bytes();
-        let limit = limit_bytes.or_else(|| available.map(|available| available / 10 * 9));
-        let limit = limit.filter(|limit| *limit > 0);
-        match (limit, available) {
-            (Some(limit), Some(available)) if limit > available => tracing::warn!(
+        let memory = Self {
+            configured_bytes: limit_bytes,
+            thresholds: Mutex::default(),
+            is_high: AtomicBool::new(false),
+            is_full: AtomicBool::new(false),
+        };
+        if limit_bytes == Some(0) {
+            return memory;
+        }
+        if resident_bytes().is_none() {
+            tracing::warn!("no memory limit: this system does not tell the size of the process");
+        } else if memory.resize(available_bytes()).is_none() {
+            tracing::warn!("no memory limit: this system does not tell its memory; set --memory-limit-bytes");
+        }
+        memory
+    }
+
+    /// Fits the thresholds to the memory of the machine or container, and returns them.
+    fn resize(&self, available: Option<u64>) -> Option<Thresholds> {
+        let limit = self.configured_bytes.or_else(|| available.map(|available| available / 10 * 9))?;
+        let thresholds = Thresholds::new(limit, available);
+        match self.thresholds.lock().replace(thresholds) {
+            Some(before) if before == thresholds => {}
+            _ if available.is_some_and(|available| limit > available) => tracing::warn!(
                 limit,
                 available,
                 "the memory limit exceeds the memory of the machine or container: it protects nothing"
             ),
-            (limit, available) => tracing::debug!(limit, available, "memory limit"),
+            Some(_) => tracing::info!(limit, available, "the memory of the machine or container has changed"),
+            None => tracing::debug!(limit, available, "memory limit"),
         }
-        Self {
-            thresholds: limit.map(|limit| Thresholds::new(limit, available)),
-            is_high: AtomicBool::new(false),
-            is_full: AtomicBool::new(false),
-        }
+        Some(thresholds)
     }
 
     /// The limit; none if there is none.
     pub(crate) fn limit_bytes(&self) -> Option<u64> {
-        self.thresholds.map(|thresholds| thresholds.limit)
+        self.thresholds.lock().map(|thresholds| thresholds.limit)
     }
 
     pub(crate) fn is_full(&self) -> bool {
@@ -249,7 +274,7 @@ impl Gateway {
     /// Begins to watch the memory of the process, until the gateway is gone.
     pub(crate) fn watch_memory(&self) {
         let memory = &self.0.memory;
-        if let (Some(thresholds), Some(resident)) = (memory.thresholds, resident_bytes()) {
+        if let (Some(thresholds), Some(resident)) = (*memory.thresholds.lock(), resident_bytes()) {
             let mut judge = Judge::new(thresholds);
             judge.observe(resident, None);
             memory.apply(&judge, resident);
@@ -262,7 +287,7 @@ impl Gateway {
     /// # Errors
     /// `SRV-101`.
     pub(crate) fn check_memory(&self, command: &Command) -> Result<(), ErrorReply> {
-        if self.0.memory.is_full() && adds_data(command) { Err(errors::memory_full()) } else { Ok(()) }
+        if self.0.memory.is_full() && command.rules().adds_data { Err(errors::memory_full()) } else { Ok(()) }
     }
 
     /// Checks that a backup can be restored: its keys have to fit beside the present ones, which stay until all of them
@@ -286,14 +311,9 @@ impl Gateway {
     }
 }
 
-/// Whether the command or one of its steps adds data.
-fn adds_data(command: &Command) -> bool {
-    command.rules().adds_data || command.steps().any(adds_data)
-}
-
 /// Watches the memory of the process. Ends with the gateway.
 async fn watch(gateway: Weak<Inner>, mut judge: Judge) {
-    let thresholds = judge.thresholds;
+    let mut resized = Instant::now();
     let mut last: Option<Count> = None;
     let mut counting: Option<JoinHandle<Option<Count>>> = None;
     loop {
@@ -301,7 +321,14 @@ async fn watch(gateway: Weak<Inner>, mut judge: Judge) {
             last = counted.await.ok().flatten();
         }
         let Some(inner) = gateway.upgrade() else { return };
-        let resident = resident_bytes().unwrap_or_default();
+        if resized.elapsed() >= RESIZE_INTERVAL {
+            resized = Instant::now();
+            match inner.memory.resize(available_bytes()) {
+                Some(thresholds) if thresholds != judge.thresholds => judge = Judge::new(thresholds),
+                _ => {}
+            }
+        }
+        let (thresholds, resident) = (judge.thresholds, resident_bytes().unwrap_or_default());
         judge.observe(resident, last.map(|last| last.needed(resident)));
         inner.memory.apply(&judge, resident);
         drop(inner);
@@ -318,7 +345,8 @@ async fn watch(gateway: Weak<Inner>, mut judge: Judge) {
 async fn count(gateway: Weak<Inner>, throttling: f64) -> Option<Count> {
     let (begun, resident) = (Instant::now(), resident_bytes()?);
     let counted = throttle::run("vaylix-memory", move |throttle| {
-        add_up(|| Some(gateway.upgrade()?.reader.root()), || throttle.pause_if_busy(throttling))
+        let keys = add_up(|| Some(gateway.upgrade()?.reader.root()), || throttle.pause_if_busy(throttling))?;
+        Some(keys + gateway.upgrade()?.reader.usage().bytes as u64)
     });
     let bytes = match counted.await {
         Ok(bytes) => bytes?,
@@ -501,6 +529,24 @@ mod tests {
         assert!(default < available && default > available / 10 * 8);
     }
 
+    #[test]
+    fn the_default_follows_the_memory_of_the_container_and_a_setting_stays() {
+        let (default, configured) = (Memory::new(None), Memory::new(Some(50 * MB)));
+        for available in [1000 * MB, 100 * MB, 2000 * MB] {
+            assert_eq!(
+                default.resize(Some(available)),
+                Some(Thresholds::new(available / 10 * 9, Some(available)))
+            );
+            assert_eq!(default.limit_bytes(), Some(available / 10 * 9));
+            assert_eq!(configured.resize(Some(available)).map(|found| found.limit), Some(50 * MB));
+        }
+        assert_eq!(
+            (default.resize(None), default.limit_bytes()),
+            (None, Some(1800 * MB)),
+            "the last one stays"
+        );
+    }
+
     fn command(line: &str) -> Command {
         match parse_line(line) {
             Ok(Line::Command(command)) => command,
@@ -531,7 +577,7 @@ mod tests {
             assert_eq!(refusal.known_code(), Some(Code::MemoryLimitReached), "{line}");
         }
         let allowed = "get a\nexpire a 200\nexpire c 100\npersist a\ngetex b ex 200\ngetex b persist\nrename c f\n\
-                       getdel e\ndel a b\nbackup to more.json\nbackup verify from all.json\nsave\nmaintenance on\n\
+                       getdel e\ndelif d lock f 1\ndelif d revision 1\ndel a b\nbackup to more.json\nbackup verify from all.json\nsave\nmaintenance on\n\
                        maintenance off\nauth any body\nclear";
         for line in allowed.lines() {
             let answer = call(&gateway, &mut client, command(line)).await;

@@ -3,15 +3,29 @@
 use std::fs;
 use std::path::Path;
 
-/// The kinds of control groups: the type of their file system, and the file with the limit.
-const KINDS: [(&str, &str); 2] = [("cgroup2", "memory.max"), ("cgroup", "memory.limit_in_bytes")];
+/// The kinds of control groups: the type of their file system, and the files with limits. Above `memory.high` the
+/// kernel throttles a process so much that it serves no client.
+const KINDS: [(&str, &[&str]); 2] =
+    [("cgroup2", &["memory.max", "memory.high"]), ("cgroup", &["memory.limit_in_bytes"])];
 
 /// The memory of the machine or of the container; none where the system does not tell.
 pub(crate) fn available_bytes() -> Option<u64> {
-    available_below(Path::new("/"))
+    available_below(Path::new("/")).into_iter().chain(machine_bytes()).min()
 }
 
-/// The same for a system whose files are below `root`.
+/// The memory of the machine by a system call: `ProcSubset=pid` in a unit of systemd hides `/proc/meminfo`.
+#[cfg(target_os = "linux")]
+fn machine_bytes() -> Option<u64> {
+    let info = rustix::system::sysinfo();
+    u64::try_from(u128::from(info.totalram) * u128::from(info.mem_unit)).ok().filter(|bytes| *bytes > 0)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn machine_bytes() -> Option<u64> {
+    None
+}
+
+/// What the files of a system below `root` say of its memory.
 fn available_below(root: &Path) -> Option<u64> {
     let read = |path: &str| fs::read_to_string(root.join(path)).unwrap_or_default();
     let total = kibibytes(&read("proc/meminfo"), "MemTotal:");
@@ -34,7 +48,7 @@ fn group_limit(root: &Path, groups: &str, mount: &str) -> Option<u64> {
     let (mount, file_system) = mount.split_once(" - ")?;
     let [_, _, _, mounted, mount_point, ..] = mount.split(' ').collect::<Vec<_>>()[..] else { return None };
     let [kind, _, options] = file_system.split(' ').collect::<Vec<_>>()[..] else { return None };
-    let (_, file) = KINDS.into_iter().find(|(name, _)| *name == kind)?;
+    let (_, files) = KINDS.into_iter().find(|(name, _)| *name == kind)?;
     let has_memory = |controllers: &str| controllers.split(',').any(|controller| controller == "memory");
     if kind == "cgroup" && !has_memory(options) {
         return None;
@@ -50,7 +64,8 @@ fn group_limit(root: &Path, groups: &str, mount: &str) -> Option<u64> {
     let own = top.join(group);
     let groups = own.ancestors().take_while(|group| group.starts_with(&top));
     // "max" is no number, and no limit.
-    groups.filter_map(|group| fs::read_to_string(group.join(file)).ok()?.trim().parse().ok()).min()
+    let limits = groups.flat_map(|group| files.iter().map(|file| group.join(file)));
+    limits.filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok()).min()
 }
 
 #[cfg(test)]
@@ -73,7 +88,14 @@ mod tests {
     fn a_machine_without_groups_has_what_it_has() {
         check(&[], None);
         check(&[("proc/meminfo", MACHINE)], Some(16_000_000 * 1024));
-        assert!(available_bytes().is_some_and(|bytes| bytes > 1 << 20));
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn the_memory_of_the_machine_is_known_without_its_file() {
+        let listed = kibibytes(&fs::read_to_string("/proc/meminfo").unwrap(), "MemTotal:").unwrap();
+        assert!(machine_bytes().unwrap() >= listed, "a container may list less");
+        assert!(available_bytes().is_some_and(|bytes| (1 << 20..=listed).contains(&bytes)));
     }
 
     #[test]
@@ -92,6 +114,8 @@ mod tests {
         check(&files("2000000\n", "max\n"), Some(2_000_000));
         check(&files("2000000\n", "1000000\n"), Some(1_000_000));
         check(&files("99999999999999\n", "max\n"), Some(16_000_000 * 1024));
+        let high = [("sys/fs/cgroup/system.slice/vaylix.service/memory.high", "1500000\n")];
+        check(&[&files("2000000\n", "max\n")[..], &high].concat(), Some(1_500_000));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Size limits on the arguments of a command. They are checked before anything else is known about it.
 
+use vaylix_engine::glob::{GAPPED_CHARS_MAX, Pattern};
 use vaylix_proto::{Command, Dump, ErrorReply, Operand};
 
 use crate::errors;
@@ -50,7 +51,10 @@ pub(crate) fn check(command: &Command, limits: &Limits) -> Result<(), ErrorReply
         }
         command.steps().try_for_each(|step| check(step, limits))?;
     }
-    command.pattern().map_or(Ok(()), |pattern| key(pattern))?;
+    command.pattern().map_or(Ok(()), |pattern| check_pattern(pattern, limits))?;
+    if let C::GrantPermission { pattern, .. } = command {
+        check_pattern(pattern, limits)?;
+    }
     command.keys().try_for_each(|name| key(name))?;
     command.values().try_for_each(|bytes| value(bytes))?;
     match command {
@@ -73,6 +77,20 @@ pub(crate) fn check(command: &Command, limits: &Limits) -> Result<(), ErrorReply
         C::BackupVerify(document) | C::Restore(document) | C::RestoreCheck(document) => dump(document),
         _ => Ok(()),
     }
+}
+
+/// Refuses a pattern that is too long, or whose match would not take linear time.
+///
+/// # Errors
+/// `SRV-013`.
+pub(crate) fn check_pattern(pattern: &str, limits: &Limits) -> Result<(), ErrorReply> {
+    within(pattern.len(), limits.key_bytes_max, "bytes in a key or name", "max-key-bytes")?;
+    if Pattern::new(pattern).is_linear() {
+        return Ok(());
+    }
+    Err(errors::quota_exceeded(format_args!(
+        "a part of a pattern between two `*` has at most {GAPPED_CHARS_MAX} characters if it has `?` inside"
+    )))
 }
 
 fn within(len: usize, max: usize, unit: &str, setting: &str) -> Result<(), ErrorReply> {

@@ -69,10 +69,20 @@ impl Gateway {
             if edits.is_empty() {
                 return Ok(Reply::Ok);
             }
-            match self.propose_edits(revision, edits).await {
-                Err(ProposeError::Stale) => {}
-                answer => return answer.map(|()| Reply::Ok).map_err(proposal_error),
+            // A new user must not get the leases of an earlier one of that name.
+            if matches!(authorized.command, Command::CreateUser { .. }) {
+                self.end_orphans().await.map_err(proposal_error)?;
             }
+            match self.propose_edits(revision, edits).await {
+                Err(ProposeError::Stale) => continue,
+                answer => answer.map_err(proposal_error)?,
+            }
+            if matches!(authorized.command, Command::DropUser { .. })
+                && let Err(error) = self.end_orphans().await
+            {
+                tracing::warn!(%error, "the user is dropped; the leader will end its remaining leases");
+            }
+            return Ok(Reply::Ok);
         }
         Err(errors::contended())
     }

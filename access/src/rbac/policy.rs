@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use vaylix_engine::state::SystemRecords;
 use vaylix_proto::permission::Permission;
 use vaylix_proto::{ErrorReply, Text};
 
@@ -47,6 +48,15 @@ impl Policy {
             }
         }
         Ok(policy)
+    }
+
+    /// A user as these records have it, without decoding those of other users. None also if one is unreadable.
+    pub(crate) fn identity_in(records: &SystemRecords, name: &str) -> Option<Identity> {
+        let record = |key: String| records.get_key_value(&*key).map(|(key, bytes)| (&**key, &**bytes));
+        let own = record(format!("{USER_PREFIX}{name}"))?;
+        let user: User = record::decode(own.0, own.1).ok()?;
+        let roles = user.roles.iter().filter_map(|role| record(format!("{ROLE_PREFIX}{role}")));
+        Self::decode(0, roles.chain([own])).ok()?.identify(name)
     }
 
     /// The access revision these rules belong to.

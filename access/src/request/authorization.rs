@@ -58,7 +58,7 @@ impl Gateway {
         context.set_audit_details(AuditDetails::of(&command));
         // A login after this starts a new session, not the terminated one.
         client.apply_revocation();
-        let command = match command {
+        let mut command = match command {
             Command::Auth { user, password } => {
                 return Admission::Login(Login { user, password, context, is_awaited: false });
             }
@@ -114,7 +114,7 @@ impl Gateway {
         }
         check!(check_permission(rules.needs, identity, &command));
         if let Some(identity) = identity {
-            check!(self.check_lease(&command, identity));
+            check!(self.check_lease(&mut command, identity));
         }
         check!(self.check_memory(&command));
         let kind = match rules.in_transaction {
@@ -266,6 +266,13 @@ fn check_permission(needs: Needs, identity: Option<&Identity>, command: &Command
         matches!(command, Command::AlterUserPassword { user, .. } if identity.user() == user);
     if !is_own_password && !is_covered(needs, identity, command.keys(), command.pattern()) {
         return Err(errors::denied());
+    }
+    if let Command::Rename { source, destination } | Command::RenameNx { source, destination } = command {
+        // The user could read the value under its new name.
+        let may_read = |key| identity.rights().allow_key(Permission::Read.into(), key);
+        if may_read(destination) && !may_read(source) {
+            return Err(errors::denied());
+        }
     }
     if let Command::Txn { compares, .. } = command {
         // A condition tells what it compares. Every step needs its own permission, whichever branch is executed.

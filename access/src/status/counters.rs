@@ -108,6 +108,14 @@ metrics! {
         "Times that a watcher had missed changes and got the state again.";
     WatchHistoryAge, "vaylix.server.watch.history.age", gauge, "second",
         "Age of the oldest change that a watch can still resume after.";
+    Leases, "vaylix.server.lease.active", gauge, "lease",
+        "Leases of all users.";
+    LockWaiters, "vaylix.server.lock.waiter.active", gauge, "lease",
+        "Places in the queues of locks.";
+    Writers, "vaylix.server.writer.active", gauge, "writer",
+        "Clients whose answers are kept for repeated writes.";
+    HoldingsMemory, "vaylix.server.holdings.memory", gauge, "byte",
+        "Estimated memory of leases, queues and writers.";
 }
 
 /// The metrics of one server. Every operation is one relaxed atomic access: metrics order nothing.

@@ -112,6 +112,11 @@ impl Gateway {
         counters.set(Metric::StateChecksUndecided, agreement.undecided);
         counters.set(Metric::StateRepaired, agreement.repaired);
         counters.set(Metric::StateQuarantined, u64::from(is_quarantined));
+        let usage = self.0.reader.usage();
+        counters.set(Metric::Leases, usage.leases as u64);
+        counters.set(Metric::LockWaiters, usage.waiters as u64);
+        counters.set(Metric::Writers, usage.writers as u64);
+        counters.set(Metric::HoldingsMemory, usage.bytes as u64);
         self.update_certificate_metrics();
         counters
     }

@@ -7,17 +7,19 @@
 //! A watch that is idle has no work at all. Its slot holds the number of the first event that it has to look at.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use vaylix_engine::glob::Pattern;
-use vaylix_engine::state::{History, StateView};
+use vaylix_engine::state::{Entry, History};
 use vaylix_proto::{ErrorReply, Text};
 
+use super::transfers::Transfers;
+use super::{EVENTS_AT_ONCE, TURN_WORK};
 use crate::errors;
 use crate::gateway::Gateway;
 use crate::status::counters::Metric;
@@ -39,20 +41,19 @@ const PROGRESS_STEPS: u32 = 500;
 const MEMORY_PART: usize = 8;
 const HISTORY_BYTES_MIN: usize = 64 << 10;
 
-/// Without watches, changes are not recorded while the whole history would cover less than this: a client that loses its node could
-/// not resume with it here anyway, and recording costs fast writers a tenth of their speed.
+/// A standalone node without watches records no changes while the whole history would cover less than this:
+/// recording costs fast writers a tenth of their speed. A member of a cluster always records, because the
+/// watches of other nodes can fail over to it.
 const COVERED_TIME_MIN: Duration = Duration::from_secs(2);
 /// The ticks of twice that time: recording begins again only when writes are clearly slower.
 const COVERED_TICKS: usize = 16;
 
-/// Events that are looked up at once.
-const EVENTS_AT_ONCE: usize = 256;
+/// What the hub spends on matching one pattern with the events of one stretch. Beyond that it wakes the watch,
+/// whose own task does the rest: costly patterns of one user must not delay the watches of others.
+const MATCH_WORK_MAX: usize = 8;
 
-/// Watches that may hold a view of the whole state at once, because their clients still read it.
-const TRANSFERS_MAX: usize = 32;
-
-/// How long a client may take to read the state. Writes copy what a held view shares.
-pub(super) const TRANSFER_TIME_MAX: Duration = Duration::from_secs(60);
+/// Hashing this many bytes of a prefix counts as examining one key.
+const PREFIX_BYTES_PER_KEY: usize = 128;
 
 /// No event.
 const NONE: u64 = u64::MAX;
@@ -61,8 +62,6 @@ const NONE: u64 = u64::MAX;
 #[derive(Default)]
 pub(super) struct Signal {
     is_set: AtomicBool,
-    /// Whether it waits for a transfer.
-    is_queued: AtomicBool,
     waker: Mutex<Option<Waker>>,
 }
 
@@ -88,13 +87,35 @@ impl Signal {
 
 /// What the hub knows of a watch.
 pub(super) struct Slot {
-    pattern: Text,
+    pub(super) id: u64,
+    pub(super) user: Text,
+    pub(super) pattern: Text,
     /// The number of the first event that may match and that the watch has not looked at.
     due: AtomicU64,
-    signal: Arc<Signal>,
+    /// Whether the watch waits for a permit to transfer the state.
+    pub(super) is_queued: AtomicBool,
+    pub(super) signal: Arc<Signal>,
 }
 
 impl Slot {
+    /// Marks the first of these events that may match; each comes with its number. Returns the work done.
+    fn examine(&self, events: &[(u64, &Entry)]) -> usize {
+        // The watch reads on to the end of the history anyway.
+        if self.due.load(Ordering::Acquire) != NONE {
+            return 1;
+        }
+        let pattern = Pattern::new(&self.pattern);
+        let (cost, mut work) = (pattern.cost(), 0);
+        let first = events.iter().find(|(_, entry)| {
+            work += cost(entry.key_bytes().len());
+            work > MATCH_WORK_MAX || pattern.matches(entry.key())
+        });
+        if let Some((position, _)) = first {
+            self.mark(*position);
+        }
+        work
+    }
+
     /// Has the watch look at an event, if it need not look at an earlier one anyway.
     fn mark(&self, position: u64) {
         if self.due.fetch_min(position, Ordering::AcqRel) == NONE {
@@ -125,7 +146,7 @@ pub(crate) struct Hub {
     progress: AtomicU64,
     /// Why watches cannot go on.
     obstacle: Mutex<Option<ErrorReply>>,
-    transfers: Mutex<Transfers>,
+    pub(super) transfers: Transfers,
     news: Arc<Notify>,
     /// Signs of life are due.
     progress_due: Notify,
@@ -139,49 +160,12 @@ struct Registry {
     /// The lengths of these prefixes, with the number of prefixes.
     prefix_lens: BTreeMap<usize, usize>,
     clients: HashMap<u64, Arc<Signal>>,
+    /// The number of watches of each user who has any.
+    by_user: HashMap<Text, usize>,
 }
 
-#[derive(Default)]
-struct Transfers {
-    last_id: u64,
-    /// When each began, and its view. The hub owns the views, because a watch does not run while its client does not read.
-    running: HashMap<u64, (Instant, Option<Arc<StateView>>)>,
-    waiting: VecDeque<Arc<Signal>>,
-}
-
-impl Transfers {
-    /// Wakes as many waiting clients as there is room for. Some may need it no more, so this is repeated.
-    fn wake_waiting(&mut self) {
-        let free = TRANSFERS_MAX.saturating_sub(self.running.len()).min(self.waiting.len());
-        for next in self.waiting.drain(..free) {
-            next.is_queued.store(false, Ordering::Release);
-            next.set();
-        }
-    }
-}
-
-/// Allows a watch to hold a view of the whole state.
-pub(super) struct TransferPermit {
-    gateway: Gateway,
-    id: u64,
-}
-
-impl TransferPermit {
-    /// Keeps the view until the permit is dropped or its time is over.
-    pub(super) fn hold(&self, view: StateView) -> Weak<StateView> {
-        let view = Arc::new(view);
-        if let Some((_, held)) = self.gateway.0.watches.transfers.lock().running.get_mut(&self.id) {
-            *held = Some(Arc::clone(&view));
-        }
-        Arc::downgrade(&view)
-    }
-}
-
-impl Drop for TransferPermit {
-    fn drop(&mut self) {
-        self.gateway.0.watches.end_transfers(|id, _| id == self.id);
-    }
-}
+/// The watches with one prefix, and the events whose keys have it, each with its number.
+type Candidates<'e> = (Vec<Arc<Slot>>, Vec<(u64, &'e Entry)>);
 
 impl Hub {
     pub(super) fn add_client(&self, signal: &Arc<Signal>) -> u64 {
@@ -196,17 +180,30 @@ impl Hub {
         self.registry.lock().clients.remove(&id);
     }
 
-    /// From now on, events that match `pattern` wake the client.
-    pub(super) fn add(&self, pattern: &Text, signal: &Arc<Signal>) -> (u64, Arc<Slot>) {
-        let slot = Arc::new(Slot {
-            pattern: pattern.clone(),
-            due: AtomicU64::new(NONE),
-            signal: Arc::clone(signal),
-        });
+    /// From now on, events that match `pattern` wake the client. None if the user has `watches_max` watches.
+    pub(super) fn add(
+        &self,
+        user: &Text,
+        pattern: &Text,
+        signal: &Arc<Signal>,
+        watches_max: usize,
+    ) -> Option<Arc<Slot>> {
         let prefix = Pattern::new(pattern).literal_prefix();
         let mut registry = self.registry.lock();
+        if registry.by_user.get(user).is_some_and(|open| *open >= watches_max) {
+            return None;
+        }
+        *registry.by_user.entry(user.clone()).or_default() += 1;
         registry.last_id += 1;
         let id = registry.last_id;
+        let slot = Arc::new(Slot {
+            id,
+            user: user.clone(),
+            pattern: pattern.clone(),
+            due: AtomicU64::new(NONE),
+            is_queued: AtomicBool::new(false),
+            signal: Arc::clone(signal),
+        });
         let Registry { by_prefix, prefix_lens, .. } = &mut *registry;
         let watches = by_prefix.entry(Text::from(prefix)).or_insert_with(|| {
             *prefix_lens.entry(prefix.len()).or_default() += 1;
@@ -214,16 +211,21 @@ impl Hub {
         });
         watches.insert(id, Arc::clone(&slot));
         self.open.fetch_add(1, Ordering::AcqRel);
-        (id, slot)
+        Some(slot)
     }
 
-    pub(super) fn remove(&self, id: u64, pattern: &Text) {
-        let prefix = Pattern::new(pattern).literal_prefix();
+    pub(super) fn remove(&self, slot: &Slot) {
+        self.transfers.leave(slot);
+        let prefix = Pattern::new(&slot.pattern).literal_prefix();
         let mut registry = self.registry.lock();
-        let Registry { by_prefix, prefix_lens, .. } = &mut *registry;
+        let Registry { by_prefix, prefix_lens, by_user, .. } = &mut *registry;
         let Some(watches) = by_prefix.get_mut(prefix) else { return };
-        if watches.remove(&id).is_some() {
+        if watches.remove(&slot.id).is_some() {
             self.open.fetch_sub(1, Ordering::AcqRel);
+            match by_user.get_mut(&slot.user) {
+                Some(open @ 2..) => *open -= 1,
+                _ => drop(by_user.remove(&slot.user)),
+            }
         }
         if watches.is_empty() {
             by_prefix.remove(prefix);
@@ -267,56 +269,33 @@ impl Hub {
         self.registry.lock().clients.values().for_each(|signal| signal.set());
     }
 
-    /// Lets a watch hold a view of the state, or wakes its client when it may try again.
-    pub(super) fn begin_transfer(&self, gateway: &Gateway, signal: &Arc<Signal>) -> Option<TransferPermit> {
-        let mut transfers = self.transfers.lock();
-        if transfers.running.len() < TRANSFERS_MAX {
-            transfers.last_id += 1;
-            let id = transfers.last_id;
-            transfers.running.insert(id, (Instant::now(), None));
-            return Some(TransferPermit { gateway: gateway.clone(), id });
-        }
-        if !signal.is_queued.swap(true, Ordering::AcqRel) {
-            transfers.waiting.push_back(Arc::clone(signal));
-        }
-        None
-    }
-
-    /// Takes views and permits from the watches whose time to read the state is over.
-    fn expire_transfers(&self, now: Instant) {
-        self.end_transfers(|_, begun| now.saturating_duration_since(begun) > TRANSFER_TIME_MAX);
-    }
-
-    fn end_transfers(&self, is_over: impl Fn(u64, Instant) -> bool) {
-        let mut transfers = self.transfers.lock();
-        let ended: Vec<_> = transfers.running.extract_if(|id, (begun, _)| is_over(*id, *begun)).collect();
-        transfers.wake_waiting();
-        // Freeing a view can take long.
-        drop(transfers);
-        drop(ended);
-    }
-
     /// Marks the watches that new events matter to.
     async fn examine(&self, history: &History) {
         if self.skip_without_watches(history) {
             return;
         }
-        let mut entries = Vec::with_capacity(EVENTS_AT_ONCE);
         loop {
-            let position = self.examined();
+            let (position, mut entries) = (self.examined(), Vec::new());
             let stretch = history.read(position, EVENTS_AT_ONCE, |event| {
                 entries.push(event.entry().clone());
                 true
             });
             match stretch {
                 Ok(stretch) => {
-                    let registry = self.registry.lock();
-                    for (entry, position) in entries.drain(..).zip(position..) {
-                        registry.mark(entry.key(), position);
+                    let (next, candidates) = self.registry.lock().look_up(&entries, position);
+                    let mut work = 0;
+                    for (slots, events) in &candidates {
+                        for slot in slots {
+                            work += slot.examine(events);
+                            if work >= TURN_WORK {
+                                work = 0;
+                                tokio::task::yield_now().await;
+                            }
+                        }
                     }
-                    drop(registry);
-                    self.examined.store(stretch.next, Ordering::Release);
-                    if stretch.is_end {
+                    let is_whole = next == position + entries.len() as u64;
+                    self.examined.store(if is_whole { stretch.next } else { next }, Ordering::Release);
+                    if is_whole && stretch.is_end {
                         return;
                     }
                 }
@@ -358,15 +337,28 @@ impl Hub {
 }
 
 impl Registry {
-    fn mark(&self, key: &str, position: u64) {
-        for len in self.prefix_lens.range(..=key.len()).map(|(len, _)| *len) {
-            let watches = key.get(..len).and_then(|prefix| self.by_prefix.get(prefix));
-            for slot in watches.into_iter().flat_map(HashMap::values) {
-                if Pattern::new(&slot.pattern).matches(key) {
-                    slot.mark(position);
+    /// Finds the watches whose prefixes the keys of events have, for as many events as one turn takes. `first` is
+    /// the number of the first event. Also returns the number of the first one that is left.
+    fn look_up<'e>(&self, entries: &'e [Entry], first: u64) -> (u64, Vec<Candidates<'e>>) {
+        let mut found = HashMap::<&str, Candidates<'e>>::new();
+        let (mut next, mut work) = (first, 0);
+        for entry in entries {
+            if work >= TURN_WORK {
+                break;
+            }
+            let key = entry.key();
+            for len in self.prefix_lens.range(..=key.len()).map(|(len, _)| *len) {
+                work += 1 + len / PREFIX_BYTES_PER_KEY;
+                if let Some((prefix, slots)) =
+                    key.get(..len).and_then(|prefix| self.by_prefix.get_key_value(prefix))
+                {
+                    let new = || (slots.values().cloned().collect(), Vec::new());
+                    found.entry(prefix).or_insert_with(new).1.push((next, entry));
                 }
             }
+            next += 1;
         }
+        (next, found.into_values().collect())
     }
 }
 
@@ -382,6 +374,9 @@ struct Checks {
     revision: u64,
     /// How many events the full history had when it was suspended.
     capacity: usize,
+    /// The size of the history that the operator has chosen, and the memory limit that it was fitted to.
+    history_bytes: usize,
+    memory_limit_bytes: Option<u64>,
 }
 
 impl Gateway {
@@ -389,11 +384,6 @@ impl Gateway {
     pub(crate) async fn serve_watches(self) {
         let hub = &self.0.watches;
         let history = self.0.reader.history();
-        if let Some(limit) = self.0.memory.limit_bytes().and_then(|bytes| usize::try_from(bytes).ok())
-            && history.bytes_max() > 0
-        {
-            history.set_bytes_max(history.bytes_max().min((limit / MEMORY_PART).max(HISTORY_BYTES_MIN)));
-        }
         let (end, _, access_revision) = history.end();
         hub.examined.store(end, Ordering::Release);
         let news = Arc::clone(&hub.news);
@@ -411,7 +401,10 @@ impl Gateway {
             ends: VecDeque::new(),
             revision: 0,
             capacity: 0,
+            history_bytes: history.bytes_max(),
+            memory_limit_bytes: None,
         };
+        self.fit_history(&mut checks);
         let mut ticks = tokio::time::interval(CHECK_EVERY);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let follow = async {
@@ -425,6 +418,16 @@ impl Gateway {
             }
         };
         tokio::join!(follow, hub.wake_for_progress());
+    }
+
+    /// Keeps the history within its share of the memory limit, which can change.
+    fn fit_history(&self, checks: &mut Checks) {
+        let limit = self.0.memory.limit_bytes();
+        if std::mem::replace(&mut checks.memory_limit_bytes, limit) != limit {
+            let share =
+                limit.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX) / MEMORY_PART;
+            self.0.reader.history().set_bytes_max(checks.history_bytes.min(share.max(HISTORY_BYTES_MIN)));
+        }
     }
 
     fn check_watches(&self, checks: &mut Checks, is_tick: bool) {
@@ -446,7 +449,8 @@ impl Gateway {
             return;
         }
         let now = Instant::now();
-        hub.expire_transfers(now);
+        hub.transfers.expire(now, self.limits().transfers_per_user_max);
+        self.fit_history(checks);
         let (kept, kept_bytes, _) = history.extent();
         checks.ends.push_back((now, end));
         // Events may have come since `end` was read.
@@ -457,7 +461,7 @@ impl Gateway {
         let age = checks.ends.front().map_or(Duration::ZERO, |(since, _)| now.duration_since(*since));
         let passed = usize::try_from(revision.saturating_sub(checks.revision)).unwrap_or(usize::MAX);
         checks.revision = revision;
-        if hub.open() > 0 {
+        if hub.open() > 0 || self.0.node.rpc_handler().is_some() {
             history.suspend(false);
         } else if !history.is_suspended() {
             if kept_bytes > history.bytes_max() / 2 && age < COVERED_TIME_MIN {
@@ -499,45 +503,5 @@ impl Gateway {
         }
         let since = *leaderless_since.get_or_insert_with(Instant::now);
         (since.elapsed() >= LEADERLESS_MAX).then(errors::leaderless)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use vaylix_consensus::{Config, Node};
-    use vaylix_proto::watch::{Push, WatchOptions};
-    use vaylix_proto::{Command, Opcode};
-
-    use super::*;
-    use crate::request::admission::{Admission, SessionState};
-    use crate::request::tests::{call, settings};
-
-    #[tokio::test]
-    async fn a_client_that_stops_reading_the_state_loses_its_view_in_time() {
-        let dir = tempfile::tempdir().unwrap();
-        let node = Node::start(Config::new(dir.path())).await.unwrap();
-        let gateway = Gateway::open(node.clone(), settings(&node, dir.path())).await.unwrap();
-        let mut client = gateway.new_client(1, "127.0.0.1:1".parse().unwrap());
-        call(&gateway, &mut client, Command::Incr { key: "a".into() }).await.unwrap();
-        let watch = Command::Watch { pattern: "*".into(), after: None, options: WatchOptions::default() };
-        let context = client.context([1; 16], Some(Opcode::Watch), Instant::now()).unwrap();
-        let Admission::Run(admitted) = gateway.admit(&mut client, SessionState::default(), watch, context)
-        else {
-            panic!("the watch was refused")
-        };
-        let mut watches = gateway.watches(&client);
-        watches.execute(admitted).await.complete().unwrap();
-        assert!(matches!(watches.next_frame(1 << 20).await.content, Ok(Push::State(_))));
-
-        let hub = &gateway.0.watches;
-        let (begun, view) = hub.transfers.lock().running.values().next().cloned().unwrap();
-        let view = Arc::downgrade(&view.unwrap());
-        hub.expire_transfers(begun + TRANSFER_TIME_MAX);
-        assert!(view.upgrade().is_some(), "the client has the whole time");
-        hub.expire_transfers(begun + TRANSFER_TIME_MAX + CHECK_EVERY);
-        assert!(view.upgrade().is_none(), "the view is freed although the watch has not run");
-        assert!(hub.transfers.lock().running.is_empty(), "another watch can have the permit");
-        assert_eq!(watches.next_frame(1 << 20).await.content.unwrap_err().code, "SRV-013");
-        gateway.close().await;
     }
 }

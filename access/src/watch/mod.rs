@@ -1,7 +1,8 @@
 //! Watches: a client gets the keys that match a pattern, and then every change of them.
 //!
 //! - [`hub`] wakes the clients that an event matters to.
-//! - [`cursor`] is one watch, and decides what it sends next.
+//! - [`cursor`] is one watch, and decides what it sends next. [`batch`] chooses its changes, and [`transfers`] lets it
+//!   hold a large state.
 //! - [`Watches`] are those of one client. Only they make frames, and none without a check of the client's rights: a frame is made of
 //!   events first, and then the access rules are compared with those under which the watch was authorized. So no change is sent
 //!   that came after the right to see it had ended.
@@ -9,22 +10,27 @@
 //! A token names the cluster and a revision. Revisions never repeat, also after a restore, so a token is good on every node of the cluster, and a
 //! client that brings the token of another cluster gets the state again.
 
+mod batch;
 mod cursor;
 mod hub;
+mod transfers;
 
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use vaylix_consensus::BoxFuture;
+use vaylix_engine::state::SystemRecords;
 use vaylix_proto::error::WireError;
 use vaylix_proto::request::RequestId;
 use vaylix_proto::watch::{Push, PushFrame, ResyncReason};
-use vaylix_proto::{Command, ErrorReply, Reply, Text};
+use vaylix_proto::{Command, ErrorReply, Permission, Reply, Text};
 
+use crate::auth::identity::Identity;
 use crate::convert::hex;
 use crate::errors;
 use crate::gateway::Gateway;
+use crate::rbac::policy::Policy;
 use crate::request::admission::{AuthorizedCommand, AuthorizedRequest};
 use crate::request::{AuditedResponse, ClientContext, ClientInfo};
 use crate::status::counters::Metric;
@@ -35,6 +41,15 @@ use self::hub::Signal;
 
 /// Watches of one client.
 const WATCHES_MAX: usize = 1024;
+
+/// A frame gets no more keys or changes above this size.
+const FRAME_BYTES: usize = 64 * 1024;
+
+/// Events that are read under one lock of the history.
+const EVENTS_AT_ONCE: usize = 256;
+
+/// Keys and events that a task examines before other tasks run, by the cost of their patterns.
+const TURN_WORK: usize = 2048;
 
 /// The watches of one client. Dropping them ends them.
 pub struct Watches {
@@ -48,6 +63,8 @@ pub struct Watches {
     /// The last check of rights.
     checks: u64,
     is_busy: bool,
+    /// The work since other tasks ran.
+    spent: usize,
     /// See [`Watches::with_absolute_expiry`].
     has_absolute_expiry: bool,
 }
@@ -55,8 +72,6 @@ pub struct Watches {
 struct Watch {
     /// That of its request.
     id: RequestId,
-    /// In the registry of the hub.
-    slot: u64,
     authorized: AuthorizedCommand,
     cursor: WatchCursor,
     /// How often the session had been terminated when the watch began.
@@ -79,6 +94,7 @@ impl Gateway {
             turn: 0,
             checks: 0,
             is_busy: false,
+            spent: 0,
             has_absolute_expiry: false,
         }
     }
@@ -112,6 +128,31 @@ impl Gateway {
             self.view(true).await?;
         }
         Ok(if is_ahead() { Err(ResyncReason::HistoryLost) } else { Ok(revision) })
+    }
+
+    /// Whether the user had the right to read these keys at every revision after this one. A token is easy to make
+    /// up, and must not show what was deleted before the grant.
+    fn could_read_since(&self, revision: u64, identity: &Identity, pattern: &str) -> bool {
+        let could_read = |records: &SystemRecords| {
+            let then =
+                Policy::identity_in(records, identity.user()).filter(|then| then.is_same_user(identity));
+            then.is_some_and(|then| then.rights().allow_pattern(Permission::Read.into(), pattern))
+        };
+        let past = || self.0.reader.history().records_after(revision);
+        !self.0.auth.requires_login || past().is_some_and(|past| past.iter().all(could_read))
+    }
+
+    /// Refuses a watch while the state has no revisions. That is final only if an upgrade is not finalized.
+    async fn check_revisions(&self) -> Result<(), ErrorReply> {
+        if self.revision() == 0 {
+            // This node may not have applied the entry that activates them yet.
+            self.view(true).await.map_err(|_| errors::not_ready_for_watches())?;
+        }
+        match self.revision() {
+            0 if self.0.reader.is_new() => Err(errors::not_ready_for_watches()),
+            0 => Err(errors::without_revisions()),
+            _ => Ok(()),
+        }
     }
 }
 
@@ -152,13 +193,11 @@ impl Watches {
         if self.gateway.0.reader.history().bytes_max() == 0 {
             return Err(errors::without_watches());
         }
-        if self.gateway.revision() == 0 {
-            return Err(errors::without_revisions());
-        }
         if let Some(obstacle) = self.gateway.0.watches.obstacle() {
             return Err(obstacle);
         }
         let terminations = self.info.terminations();
+        self.gateway.check_revisions().await?;
         // As consistent as any other read.
         drop(self.gateway.view(authorized.linearizable).await?);
         let after = match after {
@@ -166,14 +205,21 @@ impl Watches {
             None => None,
         };
         self.gateway.reauthorize(&mut authorized)?;
-        let hub = &self.gateway.0.watches;
+        let identity = authorized.identity.as_ref().ok_or_else(errors::login_required)?;
+        let after = after.map(|after| {
+            let is_allowed = |revision: &u64| self.gateway.could_read_since(*revision, identity, &pattern);
+            after.and_then(|revision| Some(revision).filter(is_allowed).ok_or(ResyncReason::HistoryLost))
+        });
+        let watches_max = self.gateway.limits().watches_per_user_max;
         // Before it finds its place in the history, so that it misses nothing.
-        let (slot_id, slot) = hub.add(&pattern, &self.signal);
+        let slot = self.gateway.0.watches.add(identity.user(), &pattern, &self.signal, watches_max);
+        let slot = slot
+            .ok_or_else(|| errors::user_limit(watches_max, "watches on one node", "max-watches-per-user"))?;
         let history = self.gateway.0.reader.history();
         history.suspend(false);
         let (cluster, is_absolute) = (self.gateway.token_prefix(), self.has_absolute_expiry);
-        let cursor = WatchCursor::new(pattern, options, is_absolute, slot, cluster, after, history);
-        self.each.push(Watch { id, slot: slot_id, authorized, cursor, terminations, changes: 0 });
+        let cursor = WatchCursor::new(options, is_absolute, slot, cluster, after, history);
+        self.each.push(Watch { id, authorized, cursor, terminations, changes: 0 });
         self.info.set_watches(self.each.len());
         self.signal.set();
         Ok(Reply::Ok)
@@ -215,9 +261,13 @@ impl Watches {
             return Some(ended);
         }
         for _ in 0..self.each.len() {
+            if self.spent >= TURN_WORK {
+                self.is_busy = true;
+                break;
+            }
             self.turn = (self.turn + 1) % self.each.len();
             let Some(watch) = self.each.get_mut(self.turn) else { break };
-            match watch.next(&self.gateway, &self.signal, frame_len_max) {
+            match watch.next(&self.gateway, frame_len_max, &mut self.spent) {
                 Ok(Next::Send(push, revision)) => {
                     self.count(&push);
                     let id = self.each.get(self.turn).map(|watch| watch.id).unwrap_or_default();
@@ -228,6 +278,7 @@ impl Watches {
                 Err(reason) => return Some(self.finish(self.turn, reason)),
             }
         }
+        self.spent = 0;
         if self.is_busy {
             self.signal.set();
         }
@@ -311,19 +362,17 @@ impl Watch {
     fn next(
         &mut self,
         gateway: &Gateway,
-        signal: &Arc<Signal>,
         frame_len_max: usize,
+        spent: &mut usize,
     ) -> Result<Next, ErrorReply> {
-        let next = self.cursor.next(gateway, signal, frame_len_max)?;
+        let next = self.cursor.next(gateway, frame_len_max, spent)?;
         // The events are those that the state had by now, so rules that ended a right before one of them are known.
         gateway.reauthorize(&mut self.authorized)?;
         Ok(next)
     }
 
     fn close(self, gateway: &Gateway, info: &Arc<ClientInfo>) {
-        if let Command::Watch { pattern, .. } = &self.authorized.command {
-            gateway.0.watches.remove(self.slot, pattern);
-            info.record_watch_end(self.id, pattern, self.changes);
-        }
+        gateway.0.watches.remove(&self.cursor.slot);
+        info.record_watch_end(self.id, &self.cursor.slot.pattern, self.changes);
     }
 }

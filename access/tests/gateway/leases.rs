@@ -105,7 +105,7 @@ fn a_lease_that_is_not_renewed_ends_with_its_keys() {
     run(async |dir| {
         let server = Server::start(&dir, required(root(true))).await;
         let mut root = server.login("root", "rootpw").await;
-        assert_eq!(line(&mut root, "lease 0").await, "SRV-013");
+        assert_eq!(line(&mut root, "lease 0").await, "SRV-030");
         let (kept, lost) = (grant(&mut root, HOUR_SECONDS).await, grant(&mut root, 1).await);
         line(&mut root, &format!("set kept 1 lease {kept}")).await;
         line(&mut root, &format!("set lost 1 lease {lost}")).await;

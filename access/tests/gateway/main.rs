@@ -4,6 +4,7 @@
 
 mod access;
 mod audit;
+mod backlog;
 mod bootstrap;
 mod commands;
 mod forwarding;
@@ -14,4 +15,5 @@ mod open;
 mod session;
 mod status;
 mod support;
+mod users;
 mod watching;

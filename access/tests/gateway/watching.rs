@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use vaylix_access::{Admission, Watches};
+use vaylix_access::{Admission, Authentication, Watches};
 use vaylix_proto::text::{Line, parse_line};
 use vaylix_proto::watch::{Cause, Change, Push, PushFrame, ResyncReason, WatchedKey};
 use vaylix_proto::{Command, ErrorReply, Reply, Text};
@@ -13,34 +13,34 @@ use crate::support::{Server, Session, required, root, run};
 const PATIENCE: Duration = Duration::from_secs(60);
 const FRAME_LEN_MAX: usize = 8 << 20;
 
-struct Watcher {
-    watches: Watches,
+pub(crate) struct Watcher {
+    pub(crate) watches: Watches,
     session: Session,
 }
 
 impl Watcher {
-    fn new(session: Session) -> Self {
+    pub(crate) fn new(session: Session) -> Self {
         Self { watches: session.gateway.watches(&session.client), session }
     }
 
-    async fn execute(&mut self, command: Command) -> Result<Reply, ErrorReply> {
+    pub(crate) async fn execute(&mut self, command: Command) -> Result<Reply, ErrorReply> {
         match self.session.admit(command)? {
             Admission::Run(admitted) => self.watches.execute(admitted).await.complete(),
             other => panic!("{other:?}"),
         }
     }
 
-    async fn watch(&mut self, line: &str) -> Result<Reply, ErrorReply> {
+    pub(crate) async fn watch(&mut self, line: &str) -> Result<Reply, ErrorReply> {
         let Ok(Line::Command(command)) = parse_line(line) else { panic!("{line}") };
         self.execute(command).await
     }
 
-    async fn frame(&mut self) -> PushFrame {
+    pub(crate) async fn frame(&mut self) -> PushFrame {
         tokio::time::timeout(PATIENCE, self.watches.next_frame(FRAME_LEN_MAX)).await.expect("a frame")
     }
 
     /// The next frame as text, without its token.
-    async fn next(&mut self) -> String {
+    pub(crate) async fn next(&mut self) -> String {
         loop {
             let frame = self.frame().await;
             match frame.content {
@@ -73,7 +73,7 @@ fn describe(content: &Result<Push, ErrorReply>) -> String {
     }
 }
 
-fn token(frame: &PushFrame) -> Text {
+pub(crate) fn token(frame: &PushFrame) -> Text {
     match &frame.content {
         Ok(Push::Synced { token } | Push::Changes { token, .. } | Push::Progress { token }) => token.clone(),
         other => panic!("{other:?}"),
@@ -186,6 +186,51 @@ fn a_watch_ends_with_the_right_to_it() {
             assert_eq!(watcher.next().await, format!("ended {code}"), "{revoke}");
             assert_eq!(root.line(restore).await, "OK");
         }
+        server.stop().await;
+    });
+}
+
+#[test]
+fn a_token_shows_nothing_from_a_time_without_the_right() {
+    run(async |dir| {
+        let server = Server::start(&dir, required(root(true))).await;
+        let mut root = server.login("root", "rootpw").await;
+        let now = || server.gateway.watch_token(server.gateway.revision());
+        let first_after = async |token: &str| {
+            let mut watcher = Watcher::new(server.login("ann", "abcdefghijk1").await);
+            watcher.watch(&format!("watch app/* after {token}")).await.unwrap();
+            watcher.next().await
+        };
+        let before_the_user = now();
+        root.line("set app/secret 1").await;
+        root.line("del app/secret").await;
+        let at_the_grant = now();
+        server.user_with(&mut root, "ann", &[("read", "app/*")]).await;
+        root.line("set app/a 1").await;
+        // Changes of other users' rights cost no watch its place.
+        server.user_with(&mut root, "bob", &[("read", "*")]).await;
+        assert_eq!(first_after(&before_the_user).await, "resync history-lost");
+        assert_eq!(first_after(&at_the_grant).await, "created app/a=1");
+        for line in [
+            "revoke role ann-role from ann",
+            "set app/secret 2",
+            "del app/secret",
+            "grant role ann-role to ann",
+        ] {
+            root.line(line).await;
+        }
+        assert_eq!(first_after(&at_the_grant).await, "resync history-lost");
+        server.stop().await;
+    });
+}
+
+#[test]
+fn a_new_server_without_logins_takes_a_watch_before_its_first_write() {
+    run(async |dir| {
+        let server = Server::start(&dir, Authentication::Disabled).await;
+        let mut watcher = Watcher::new(server.connect());
+        assert_eq!(watcher.watch("watch *").await, Ok(Reply::Ok));
+        assert_eq!(watcher.next().await, "synced");
         server.stop().await;
     });
 }

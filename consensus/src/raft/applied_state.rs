@@ -41,6 +41,9 @@ pub(crate) type Meta = SnapshotMeta<u64, Member>;
 /// other half.
 const LOG_EXCESS_PART: u64 = 2;
 
+/// A snapshot is due when costly entries have taken this long since the last one.
+const SLOW_APPLY_MS_MAX: u64 = 30_000;
+
 pub(crate) struct AppliedState {
     core: Mutex<Core>,
     reader: Reader,
@@ -61,6 +64,8 @@ pub(crate) struct AppliedState {
     log_bytes_stored: AtomicU64,
     /// A snapshot is due when the stored one lacks this many bytes of log.
     log_bytes_max: u64,
+    /// How long the entries since the last snapshot took that were too costly to be applied inline.
+    slow_apply_ms: AtomicU64,
     /// Wakes the snapshot task.
     pub(crate) snapshot_due: Arc<Notify>,
     /// The view that is being sent to a node, or whose transfer was interrupted.
@@ -148,6 +153,7 @@ impl AppliedState {
             log_bytes: AtomicU64::new(0),
             log_bytes_stored: AtomicU64::new(0),
             log_bytes_max,
+            slow_apply_ms: AtomicU64::new(0),
             snapshot_due: Arc::default(),
         })
     }
@@ -199,9 +205,19 @@ impl AppliedState {
         }
     }
 
+    /// Whether the entry is a batch that this node has proposed.
+    pub(crate) fn has_proposed(&self, entry: &Entry) -> bool {
+        matches!(entry.payload, EntryPayload::Normal(_))
+            && LeaderId::from(entry.log_id.leader_id).node == self.node
+    }
+
     /// Applies one committed entry.
     pub(crate) fn apply(&self, entry: &Entry) -> Result<Applied, BadRecord> {
-        no_panic("applying a log entry", || Ok(self.apply_next(entry, self.batch(entry)?.as_ref())))
+        let begun = Instant::now();
+        let applied =
+            no_panic("applying a log entry", || Ok(self.apply_next(entry, self.batch(entry)?.as_ref())));
+        self.slow_apply_ms.fetch_add(clock::millis(begun.elapsed()), Ordering::Relaxed);
+        applied
     }
 
     /// The same, unless that may take long: then it does nothing and returns `None`.
@@ -340,7 +356,9 @@ impl AppliedState {
 
     /// Whether enough has been applied since the stored snapshot to take the next one.
     pub(crate) fn is_snapshot_due(&self) -> bool {
-        self.log_bytes_since_snapshot() >= self.log_bytes_max
+        // Small entries can be costly, and each start applies them again.
+        let is_slow = self.slow_apply_ms.load(Ordering::Relaxed) >= SLOW_APPLY_MS_MAX;
+        self.log_bytes_since_snapshot() >= self.log_bytes_max || is_slow && self.log_bytes_max != u64::MAX
     }
 
     /// How much the writing of a snapshot is throttled, from 1 to 0: less, the more the log has grown beyond the size
@@ -481,6 +499,7 @@ impl AppliedState {
             .inspect_err(|_| self.count_failed_snapshot())?;
         self.count_snapshot(begun.elapsed(), &info);
         self.log_bytes_stored.store(view.log_bytes, Ordering::Release);
+        self.slow_apply_ms.store(0, Ordering::Relaxed);
         let stored = Stored { meta: view.meta.clone(), info };
         *self.stored.lock() = Some(stored.clone());
         // Wherever the snapshot came from, the log that it covers is not needed.

@@ -87,7 +87,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let mut applied = Vec::new();
+        let mut applied: Vec<Applied> = Vec::new();
+        // Only the last batch that this node has proposed can have callers who wait. The other answers are freed
+        // at once: a follower that catches up, or a start, applies many entries in one call.
+        let mut awaited = None;
         let mut content = LogContent { wal: &self.wal, entries: VecDeque::new() };
         for entry in entries {
             self.applied_state.apply_pause.wait_until_over().await;
@@ -100,13 +103,18 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             } else {
                 self.applied_state.try_apply_inline(&entry).map_err(storage_error::apply)?
             };
-            applied.push(match applied_inline {
+            let is_own = self.applied_state.has_proposed(&entry);
+            if is_own && let Some(earlier) = awaited.replace(applied.len()) {
+                applied[earlier] = Applied::default();
+            }
+            let outcomes = match applied_inline {
                 Some(applied) => applied,
                 None => {
                     let applied_state = self.applied_state.clone();
                     blocking(move || applied_state.apply(&entry).map_err(storage_error::apply)).await?
                 }
-            });
+            };
+            applied.push(if is_own { outcomes } else { Applied::default() });
         }
         Ok(applied)
     }

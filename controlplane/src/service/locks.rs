@@ -14,7 +14,7 @@ pub(crate) async fn list_locks(auth: RequestAuth, request: ListLocksRequest) -> 
     let PageRequest { size, token } = request.page.unwrap_or_default();
     let after = key_of_token(&token)?;
     let mut caller = auth.identify().await?;
-    let rest = caller.locks().await?.into_iter().filter(|lock| after.as_ref() < Some(&lock.key));
+    let rest = caller.locks(after, page_size(size) + 1).await?.into_iter();
     let (locks, next_token) = page(rest, size, lock, |last| token_of_key(&last.key));
     Ok(ListLocksResponse { header: header(&caller), locks, next_token })
 }
@@ -26,7 +26,7 @@ pub(crate) async fn list_leases(auth: RequestAuth, request: ListLeasesRequest) -
         token => token.parse().map_err(|_| invalid_page_token())?,
     };
     let mut caller = auth.identify().await?;
-    let rest = caller.leases().await?.into_iter().filter(|lease| lease.id > after);
+    let rest = caller.leases(after, page_size(size) + 1).await?.into_iter();
     let (leases, next_token) = page(rest, size, lease, |last| last.id.to_string());
     Ok(ListLeasesResponse { header: header(&caller), leases, next_token })
 }

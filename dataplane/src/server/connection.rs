@@ -26,7 +26,9 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::Sleep;
 use tracing::Span;
 use tracing::field::Empty;
-use vaylix_access::{AuditedResponse, AuthorizedRequest, Login, Metric, RequestContext, Watches};
+use vaylix_access::{
+    AuditedResponse, AuthorizedRequest, Login, MemoryLevel, Metric, RequestContext, Watches,
+};
 use vaylix_proto::Command;
 use vaylix_proto::error::WireError;
 use vaylix_proto::frame::FrameDecoder;
@@ -37,7 +39,8 @@ use vaylix_proto::request::{Request, RequestId, WriteId};
 use vaylix_telemetry::Trace;
 
 use super::limits::{
-    HOUSEKEEPING_EVERY, READ_BYTES_MAX, READ_BYTES_MIN, REQUESTS_PER_YIELD, WRITE_STALL_MAX,
+    FULL_MEMORY_STALL_MAX, HOUSEKEEPING_EVERY, READ_BYTES_MAX, READ_BYTES_MIN, REQUESTS_PER_YIELD,
+    WRITE_STALL_MAX,
 };
 use super::registry::ConnectionSlot;
 use super::replies::{FrameTooSmall, Outbox, Replies};
@@ -336,9 +339,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         match action {
             Action::Answer(answer) => ControlFlow::Break(Some(answer)),
             Action::Write(admitted) if gateway.returned_value_len(&admitted).is_none() => {
+                let bytes = request.payload.len() + gateway.transaction_answer_len(&admitted);
                 match gateway.try_submit(admitted) {
                     ControlFlow::Continue(admitted) => return ControlFlow::Continue(Action::Write(admitted)),
-                    ControlFlow::Break(write) => self.replies.answer_later(write, request.payload.len()),
+                    ControlFlow::Break(write) => self.replies.answer_later(write, bytes),
                 }
                 ControlFlow::Break(None)
             }
@@ -390,7 +394,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         request: &Request,
         admitted: AuthorizedRequest,
     ) -> Result<Option<AuditedResponse>, End> {
-        let mut bytes = request.payload.len();
+        let mut bytes = request.payload.len() + self.server.gateway.transaction_answer_len(&admitted);
         if let Some(value_len) = self.returned_value_len(&admitted).await? {
             let len = value_body_len(value_len);
             if len > self.replies.outbox().body_len_max() {
@@ -589,7 +593,12 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     /// Ends the connection when it has been idle or stuck for too long; releases memory when it is quiet.
     fn housekeeping(&mut self) -> Result<(), End> {
         let now = Instant::now();
-        if self.replies.outbox().stalled_for(now) >= WRITE_STALL_MAX {
+        let outbox = self.replies.outbox();
+        let holds_scarce_memory =
+            outbox.has_backlog() && self.server.gateway.memory_level() == MemoryLevel::Full;
+        if outbox.stalled_for(now)
+            >= if holds_scarce_memory { FULL_MEMORY_STALL_MAX } else { WRITE_STALL_MAX }
+        {
             return Err(End::Stalled);
         }
         if self.ending.is_some() || !self.replies.is_done() {

@@ -40,6 +40,10 @@ pub(crate) const HOUSEKEEPING_EVERY: Duration = Duration::from_secs(1);
 /// A connection whose client accepts no data during this time is closed.
 pub(crate) const WRITE_STALL_MAX: Duration = Duration::from_secs(60);
 
+/// How long a client may accept none of a backlog of answers while the memory is full: each can take a frame, and no
+/// delete frees it.
+pub(crate) const FULL_MEMORY_STALL_MAX: Duration = Duration::from_secs(2);
+
 /// How long a connection that is being closed waits for its peer to close too, so that the last replies are
 /// not lost to a reset.
 pub(crate) const LINGER_MAX: Duration = Duration::from_millis(500);

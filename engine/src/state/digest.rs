@@ -116,6 +116,12 @@ impl Sum {
         self.0 = self.0.wrapping_sub(hash);
     }
 
+    /// The sum of the union of two disjoint sets.
+    pub(super) fn joined(mut self, other: Self) -> Self {
+        self.add(other.0);
+        self
+    }
+
     fn hash_into(self, hash: &mut Sha256) {
         hash.update(self.0.to_le_bytes());
     }

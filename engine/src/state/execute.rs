@@ -8,6 +8,7 @@ use bytes::Bytes;
 use bytestring::ByteString;
 use vaylix_proto::{NamedValue, Reply};
 
+use super::budget::{KEYS_CHANGED_MAX, KEYS_EXAMINED_MAX, OverBudget, Written};
 use super::entry::{Attributes, Entry};
 use super::index::{Changes, Index};
 use super::keyspace::Keyspace;
@@ -15,6 +16,7 @@ use super::leases::Waiting;
 use super::outcome::ApplyError;
 use super::read_budget::{Exceeded, ReadBudget};
 use super::scan;
+use crate::feature_level::FeatureLevel;
 use crate::glob::Pattern;
 use crate::op::{Compare, Op, Operand, Pair, Relation, When};
 
@@ -101,6 +103,8 @@ pub(super) struct WriteSet<'a> {
     now_ms: u64,
     /// The revision of the operation; 0 at feature level 0.
     revision: u64,
+    level: FeatureLevel,
+    written: Written,
 }
 
 /// The arguments of `SET` that decide whether it writes, and what it answers.
@@ -120,14 +124,29 @@ impl<'a> WriteSet<'a> {
         changes: &'a mut Changes,
         index: &'a Index,
         revision: u64,
+        level: FeatureLevel,
     ) -> Self {
-        Self { now_ms: keys.time_ms(), keys, changes, index, revision }
+        Self { now_ms: keys.time_ms(), keys, changes, index, revision, level, written: Written::default() }
+    }
+
+    /// The budget of an operation whose answer may take this many bytes.
+    pub(super) fn budget(&self, answer_bytes_max: usize) -> ReadBudget {
+        let budget = ReadBudget::bytes(answer_bytes_max);
+        if self.level >= FeatureLevel::BUDGETS {
+            budget.with_keys_examined(KEYS_EXAMINED_MAX)
+        } else {
+            budget
+        }
+    }
+
+    /// Whether the steps so far have written no more than a transaction may.
+    pub(super) fn check_written(&self) -> Result<(), OverBudget> {
+        if self.level >= FeatureLevel::BUDGETS { self.written.check() } else { Ok(()) }
     }
 
     /// Executes one operation on keys. If it fails, it has changed nothing.
     pub(super) fn run(&mut self, op: &Op<'_>) -> Result<Reply, ApplyError> {
-        let reply = self.run_within(op, &mut ReadBudget::bytes(usize::MAX))?;
-        Ok(reply.expect("no answer in memory takes more bytes than there are addresses"))
+        self.run_within(op, &mut self.budget(usize::MAX))?.map_err(|exceeded| refusal(exceeded, u64::MAX))
     }
 
     /// The same for an answer that may be too large; the operation may then have changed something. Takes the bytes of
@@ -151,10 +170,12 @@ impl<'a> WriteSet<'a> {
                 Reply::Bool(self.is_at_revision(self.live(key), revision) && self.remove(key))
             }
             Op::DelRange { pattern, limit } => {
-                let found: Vec<Entry> = scan::matching(self.keys, Pattern::new(pattern), None, self.now_ms)
-                    .take(limit as usize)
-                    .cloned()
-                    .collect();
+                let pattern = Pattern::new(pattern);
+                let found =
+                    match scan::first_matching(self.keys, pattern, limit as usize, self.now_ms, budget) {
+                        Ok(found) => found,
+                        Err(exceeded) => return Ok(Err(exceeded)),
+                    };
                 Reply::Count(found.iter().map(|entry| u64::from(self.remove(entry.key()))).sum())
             }
             Op::GetDel { key } => {
@@ -197,6 +218,8 @@ impl<'a> WriteSet<'a> {
                 }
                 Reply::Ok
             }
+            // At the time of the keyspace, counting examines no deadline.
+            Op::Count => Reply::Count(self.keys.live_len(self.now_ms) as u64),
             Op::Ping { message } => {
                 Reply::Value(Bytes::copy_from_slice(message.unwrap_or("PONG").as_bytes()))
             }
@@ -321,7 +344,13 @@ impl<'a> WriteSet<'a> {
             let mut attributes = self.next_value(held, deadline);
             if let Some(lease) = lease.filter(|lease| attributes.lease != Some(*lease)) {
                 self.keys.leases.check_room(lease.get())?;
-                attributes.lease = Some(lease);
+                if attributes.lease.replace(lease).is_some() && self.level >= FeatureLevel::BUDGETS {
+                    if self.keys.leases.waiting(&set.key.into()).next().is_some() {
+                        return Err(ApplyError::Awaited { key: set.key.to_owned() });
+                    }
+                    // The revision of creation is the token, and a token belongs to one lease.
+                    attributes.created = self.revision;
+                }
             }
             if deadline.is_some() && attributes.lease.is_some() {
                 return Err(ApplyError::Leased { key: set.key.to_owned() });
@@ -353,14 +382,14 @@ impl<'a> WriteSet<'a> {
             return Ok(self.remove(key));
         }
         self.check_unleased([key])?;
-        self.put(self.with_deadline(entry, self.deadline_after(ttl_ms)));
+        self.put_copy(self.with_deadline(entry, self.deadline_after(ttl_ms)));
         Ok(true)
     }
 
     fn persist(&mut self, key: &str) -> bool {
         let Some(entry) = self.live(key).filter(|entry| entry.deadline().is_some()) else { return false };
         let entry = self.with_deadline(entry, None);
-        self.put(entry);
+        self.put_copy(entry);
         true
     }
 
@@ -369,7 +398,7 @@ impl<'a> WriteSet<'a> {
         if source != destination {
             self.remove(source);
             let attributes = self.next_value(self.live(destination), moved.deadline());
-            self.put(Entry::new(destination.as_bytes(), moved.value(), attributes));
+            self.put_copy(Entry::new(destination.as_bytes(), moved.value(), attributes));
         }
         true
     }
@@ -397,7 +426,14 @@ impl<'a> WriteSet<'a> {
         }
     }
 
+    /// Writes an entry whose value is a copy of a stored one.
+    fn put_copy(&mut self, entry: Entry) {
+        self.written.count_copy(entry.value().len());
+        self.put(entry);
+    }
+
     fn put(&mut self, entry: Entry) {
+        self.written.keys += 1;
         let replaced = self.keys.put(entry.clone());
         self.changes.put(entry, replaced);
     }
@@ -406,6 +442,7 @@ impl<'a> WriteSet<'a> {
     fn remove(&mut self, key: &str) -> bool {
         let Some(entry) = self.keys.remove(key) else { return false };
         let was_live = entry.is_live(self.now_ms);
+        self.written.keys += 1;
         self.changes.removed(entry);
         was_live
     }
@@ -462,6 +499,29 @@ pub(super) fn may_fail(step: &Op<'_>, has_leases: bool) -> bool {
         Op::Set { ttl_ms, .. } | Op::GetEx { ttl_ms, .. } => has_leases && ttl_ms.is_some(),
         Op::Expire { .. } | Op::Rename { .. } | Op::RenameNx { .. } => has_leases,
         _ => !step.is_step(),
+    }
+}
+
+/// Whether these steps can exceed the [budget](super::budget) of their transaction.
+pub(super) fn may_exceed_budget(steps: &[Op<'_>]) -> bool {
+    let named = |step: &Op<'_>| match step {
+        Op::Del { keys } | Op::MGet { keys } => keys.len(),
+        Op::MSet { pairs } => pairs.len(),
+        // A rename changes two keys, and no other step more.
+        _ => 2,
+    };
+    steps.iter().any(Op::visits_many_keys)
+        || steps.iter().filter(|step| step.copies_value()).count() > 1
+        || steps.iter().map(named).sum::<usize>() > KEYS_CHANGED_MAX
+}
+
+const _: () = assert!(KEYS_CHANGED_MAX <= KEYS_EXAMINED_MAX, "named keys exceed the lower limit first");
+
+/// Why an operation fails whose answer may take `bytes_max` bytes.
+pub(super) fn refusal(exceeded: Exceeded, bytes_max: u64) -> ApplyError {
+    match exceeded {
+        Exceeded::Bytes => ApplyError::AnswerTooLarge { bytes_max },
+        Exceeded::KeysExamined => OverBudget::KeysExamined.into(),
     }
 }
 

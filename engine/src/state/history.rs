@@ -21,9 +21,13 @@ use vaylix_proto::watch::{Cause, ResyncReason};
 
 use super::entry::Entry;
 use super::index::{Changes, discard};
+use super::view::SystemRecords;
 
 /// What an entry takes besides its key and value: its counters, attributes, and the allocator's own bytes.
 const ENTRY_OVERHEAD_BYTES: usize = 56;
+
+/// Earlier versions of the system records that are kept.
+const PAST_RECORDS_MAX: usize = 256;
 
 /// The change of a key by an operation.
 #[derive(Clone, Debug)]
@@ -82,7 +86,12 @@ pub(super) struct Origin {
 #[derive(Default)]
 pub(super) struct Recorder {
     is_enabled: bool,
-    events: Vec<Event>,
+    /// The newest events, as many as fit in the history: each keeps two values in memory.
+    events: VecDeque<Event>,
+    room_bytes: usize,
+    bytes: usize,
+    /// How many earlier events did not fit, and the revision of the last of them.
+    overflow: Option<(u64, u64)>,
     /// All keys were replaced before these events, at this revision.
     gap: Option<(ResyncReason, u64)>,
     /// Events that made room, to be freed when no reader waits for the history.
@@ -92,7 +101,19 @@ pub(super) struct Recorder {
 impl Recorder {
     /// Prepares for a log entry.
     pub(super) fn begin(&mut self, history: &History) {
-        self.is_enabled = history.bytes_max() > 0 && !history.is_suspended();
+        self.room_bytes = history.bytes_max();
+        self.is_enabled = self.room_bytes > 0 && !history.is_suspended();
+    }
+
+    fn push(&mut self, event: Event) {
+        self.bytes += event.bytes();
+        self.events.push_back(event);
+        while self.bytes > self.room_bytes
+            && let Some(oldest) = self.events.pop_front()
+        {
+            self.bytes -= oldest.bytes();
+            self.overflow = Some((self.overflow.map_or(0, |(count, _)| count) + 1, oldest.revision));
+        }
     }
 
     /// Takes the changes that an operation has made.
@@ -109,7 +130,7 @@ impl Recorder {
             previous: previous.cloned(),
         };
         if let [change] = changes {
-            self.events.push(event(change.previous.as_ref(), change.current.as_ref()));
+            self.push(event(change.previous.as_ref(), change.current.as_ref()));
             return;
         }
         // The first change of a key has its previous entry, and the last one its present one.
@@ -124,14 +145,16 @@ impl Recorder {
         }
         let has_effect =
             |(previous, current): &(Option<&Entry>, Option<&Entry>)| previous.is_some() || current.is_some();
-        self.events
-            .extend(net.into_iter().filter(has_effect).map(|(previous, current)| event(previous, current)));
+        for (previous, current) in net.into_iter().filter(has_effect) {
+            self.push(event(previous, current));
+        }
     }
 
     /// All keys were replaced at `revision`.
     pub(super) fn record_gap(&mut self, reason: ResyncReason, revision: u64) {
         if self.is_enabled {
             self.events.clear();
+            (self.bytes, self.overflow) = (0, None);
             self.gap = Some((reason, revision));
         }
     }
@@ -178,6 +201,10 @@ struct Events {
     revision: u64,
     access_revision: u64,
     gap: Option<Gap>,
+    /// Earlier versions of the system records, each with the last revision that was made under it.
+    past_records: VecDeque<(u64, SystemRecords)>,
+    /// `past_records` has every version under which a later revision was made.
+    records_floor: u64,
 }
 
 /// Where all keys were replaced.
@@ -202,7 +229,12 @@ impl Events {
     fn leave_gap(&mut self, reason: ResyncReason, revision: u64, discarded: &mut Vec<Event>) {
         let position = self.end();
         self.gap = Some(Gap { position, revision, reason });
-        self.first = position + 1;
+        self.skip(1, revision, discarded);
+    }
+
+    /// Forgets all events, and leaves out the numbers of `count` more, up to this revision.
+    fn skip(&mut self, count: u64, revision: u64, discarded: &mut Vec<Event>) {
+        self.first = self.end() + count;
         discarded.extend(self.kept.drain(..));
         self.bytes = 0;
         self.floor = revision;
@@ -253,7 +285,7 @@ impl History {
     /// Adds the events of a log entry. `revision` and `access_revision` are those of the state after it.
     pub(super) fn append(&self, recorder: &mut Recorder, revision: u64, access_revision: u64) {
         let bytes_max = self.bytes_max();
-        let has_news = !recorder.events.is_empty() || recorder.gap.is_some();
+        let has_news = !recorder.events.is_empty() || recorder.gap.is_some() || recorder.overflow.is_some();
         // The whole history, if it is lost: freeing it would take long.
         let mut replaced = Vec::new();
         {
@@ -268,12 +300,13 @@ impl History {
             } else if has_unrecorded {
                 events.leave_gap(ResyncReason::HistoryLost, revision, &mut replaced);
             }
+            if let Some((count, revision)) = recorder.overflow.take() {
+                events.skip(count, revision, &mut replaced);
+            }
             events.revision = revision;
             events.access_revision = access_revision;
-            for event in recorder.events.drain(..) {
-                events.bytes += event.bytes();
-                events.kept.push_back(event);
-            }
+            events.bytes += std::mem::take(&mut recorder.bytes);
+            events.kept.append(&mut recorder.events);
             while events.bytes > bytes_max
                 && let Some(event) = events.kept.pop_front()
             {
@@ -298,6 +331,27 @@ impl History {
         }
         recorder.discarded.clear();
         self.notify();
+    }
+
+    /// The system records are about to change; the revisions up to this one were made under `records`.
+    pub(super) fn keep_records(&self, revision: u64, records: SystemRecords) {
+        let Events { past_records, records_floor, floor, .. } = &mut *self.events.write();
+        if revision > past_records.back().map_or(*floor, |(until, _)| *until) {
+            past_records.push_back((revision, records));
+        }
+        let is_too_many = past_records.len() > PAST_RECORDS_MAX;
+        if let Some((until, _)) = past_records.pop_front_if(|(until, _)| is_too_many || *until <= *floor) {
+            *records_floor = until;
+        }
+    }
+
+    /// The earlier versions of the system records under which revisions after this one were made; none if some
+    /// of them are forgotten.
+    #[must_use]
+    pub fn records_after(&self, revision: u64) -> Option<Vec<SystemRecords>> {
+        let events = self.events.read();
+        let later = events.past_records.iter().filter(|(until, _)| *until > revision);
+        (revision >= events.records_floor).then(|| later.map(|(_, records)| records.clone()).collect())
     }
 
     fn notify(&self) {

@@ -13,16 +13,24 @@ use imbl::{OrdMap, OrdSet};
 use super::digest::{Sum, hash_of_lease, hash_of_waiting};
 use super::entry::Entry;
 use super::outcome::ApplyError;
+use super::usage::Usage;
 
 /// The maximum number of keys that a lease has or waits for: they all go with one log entry.
-const KEYS_PER_LEASE_MAX: usize = 1024;
+pub(crate) const KEYS_PER_LEASE_MAX: usize = 1024;
+
+/// Memory of a lease, with the leader's count of its time; of a place in a queue, besides its key and value;
+/// and of a key's entry in the list of its lease, besides its name.
+const LEASE_BYTES: usize = 384;
+const WAITER_BYTES: usize = 384;
+const LEASED_KEY_BYTES: usize = 96;
 
 /// The leases of a keyspace.
 ///
 /// Invariants:
 /// - `keys` has exactly the keys of the keyspace whose entries name a lease, and all these leases exist.
 /// - `places` has exactly the places in `queue`, by lease.
-/// - `sum` is that over `each` and `queue`.
+/// - `owners` has exactly the owners of the leases in `each`.
+/// - `lease_sum` is the sum over `each`, and `queue_sum` that over `queue`.
 /// - `vacant` is empty between two operations.
 #[derive(Clone, Default)]
 pub(super) struct Leases {
@@ -35,7 +43,44 @@ pub(super) struct Leases {
     places: OrdMap<(u64, ByteString), u64>,
     /// Keys that went during the operation, and that a lease waits for.
     vacant: Vec<ByteString>,
-    sum: Sum,
+    owners: OrdMap<ByteString, Owned>,
+    /// The memory of `keys`, `queue` and `places`.
+    bytes: usize,
+    lease_sum: Sum,
+    queue_sum: Sum,
+}
+
+/// What one user has.
+#[derive(Clone, Default)]
+struct Owned {
+    leases: OrdSet<u64>,
+    waiters: usize,
+    waiter_bytes: usize,
+}
+
+impl Owned {
+    fn usage(&self) -> Usage {
+        let (leases, waiters) = (self.leases.len(), self.waiters);
+        Usage { leases, waiters, writers: 0, bytes: leases * LEASE_BYTES + self.waiter_bytes }
+    }
+}
+
+/// What the limits for each user are checked against, as it was between two log entries.
+#[derive(Default)]
+pub(super) struct Holdings {
+    owners: OrdMap<ByteString, Owned>,
+    places: OrdMap<(u64, ByteString), u64>,
+}
+
+impl Holdings {
+    /// The leases and waiters of a user.
+    pub(super) fn of(&self, owner: &str) -> Usage {
+        self.owners.get(owner).map(Owned::usage).unwrap_or_default()
+    }
+
+    pub(super) fn is_waiting(&self, lease: u64, key: &ByteString) -> bool {
+        self.places.contains_key(&(lease, key.clone()))
+    }
 }
 
 /// A lease.
@@ -53,6 +98,12 @@ pub(super) struct Waiting {
     pub(super) lease: u64,
     /// The value that the key gets.
     pub(super) value: Bytes,
+}
+
+impl Waiting {
+    fn bytes(&self, key: &str) -> usize {
+        WAITER_BYTES + key.len() + self.value.len()
+    }
 }
 
 impl Leases {
@@ -82,7 +133,17 @@ impl Leases {
 
     /// The leases that wait for a key, the next one first.
     pub(super) fn waiting<'l>(&'l self, key: &ByteString) -> impl Iterator<Item = &'l Waiting> + use<'l> {
-        self.queue.range((key.clone(), 0)..=(key.clone(), u64::MAX)).map(|(_, waiting)| waiting)
+        self.queued_from(key, 0).map(|(_, waiting)| waiting)
+    }
+
+    /// The places in the queue for a key from a revision on, each with its revision.
+    pub(super) fn queued_from<'l>(
+        &'l self,
+        key: &ByteString,
+        first: u64,
+    ) -> impl Iterator<Item = (u64, &'l Waiting)> + use<'l> {
+        let places = self.queue.range((key.clone(), first)..=(key.clone(), u64::MAX));
+        places.map(|((_, since), waiting)| (*since, waiting))
     }
 
     /// The keys of a lease.
@@ -93,26 +154,60 @@ impl Leases {
             .map(|(_, key)| key)
     }
 
+    /// The keys that a lease waits for.
+    pub(super) fn awaited_by(&self, id: u64) -> impl Iterator<Item = &ByteString> {
+        let places = self.places.range((id, ByteString::new())..);
+        places.take_while(move |((lease, _), _)| *lease == id).map(|((_, key), _)| key)
+    }
+
+    /// The leases of a user, in order.
+    pub(super) fn of<'l>(&'l self, owner: &str) -> impl Iterator<Item = u64> + use<'l> {
+        self.owners.get(owner).into_iter().flat_map(|owned| owned.leases.iter().copied())
+    }
+
+    pub(super) fn usage(&self) -> Usage {
+        let (leases, waiters) = (self.each.len(), self.queue.len());
+        Usage { leases, waiters, writers: 0, bytes: leases * LEASE_BYTES + self.bytes }
+    }
+
+    pub(super) fn usage_by_owner(&self) -> impl Iterator<Item = (&ByteString, Usage)> {
+        self.owners.iter().map(|(owner, owned)| (owner, owned.usage()))
+    }
+
+    /// O(1).
+    pub(super) fn holdings(&self) -> Holdings {
+        Holdings { owners: self.owners.clone(), places: self.places.clone() }
+    }
+
     pub(super) fn sum(&self) -> Sum {
-        self.sum
+        self.lease_sum.joined(self.queue_sum)
     }
 
     /// Adds a lease.
     pub(super) fn insert(&mut self, id: u64, lease: Lease) {
-        self.sum.add(hash_of_lease(id, &lease));
+        self.lease_sum.add(hash_of_lease(id, &lease));
+        self.owners.entry(lease.owner.clone()).or_default().leases.insert(id);
         self.each.insert(id, lease);
     }
 
     /// Removes a lease that has no more keys, and its places in queues. Returns whether it existed.
     pub(super) fn remove(&mut self, id: u64) -> bool {
-        let Some(lease) = self.each.remove(&id) else { return false };
-        self.sum.subtract(hash_of_lease(id, &lease));
-        let places = self.places.range((id, ByteString::new())..).take_while(|((lease, _), _)| *lease == id);
-        let places: Vec<_> = places.map(|((_, key), _)| key.clone()).collect();
-        for key in places {
+        for key in self.awaited_by(id).cloned().collect::<Vec<_>>() {
             self.leave(id, &key);
         }
+        let Some(lease) = self.each.remove(&id) else { return false };
+        self.lease_sum.subtract(hash_of_lease(id, &lease));
+        if let Some(owned) = self.owners.get_mut(&lease.owner) {
+            owned.leases.remove(&id);
+            if owned.leases.is_empty() {
+                self.owners.remove(&lease.owner);
+            }
+        }
         true
+    }
+
+    fn owner_of(&mut self, id: u64) -> Option<&mut Owned> {
+        self.owners.get_mut(&self.each.get(&id)?.owner)
     }
 
     /// Whether the lease exists and may have one more key.
@@ -120,8 +215,7 @@ impl Leases {
         if !self.each.contains_key(&id) {
             return Err(ApplyError::UnknownLease { lease: id });
         }
-        let waits = self.places.range((id, ByteString::new())..).take_while(|((lease, _), _)| *lease == id);
-        if self.keys_of(id).count() + waits.count() >= KEYS_PER_LEASE_MAX {
+        if self.keys_of(id).count() + self.awaited_by(id).count() >= KEYS_PER_LEASE_MAX {
             return Err(ApplyError::LeaseFull { keys_max: KEYS_PER_LEASE_MAX });
         }
         Ok(())
@@ -136,7 +230,13 @@ impl Leases {
 
     /// Queues a lease for a key at this revision.
     pub(super) fn enqueue(&mut self, key: ByteString, since: u64, waiting: Waiting) {
-        self.sum.add(hash_of_waiting(&key, since, &waiting));
+        self.queue_sum.add(hash_of_waiting(&key, since, &waiting));
+        let bytes = waiting.bytes(&key);
+        self.bytes += bytes;
+        if let Some(owned) = self.owner_of(waiting.lease) {
+            owned.waiters += 1;
+            owned.waiter_bytes += bytes;
+        }
         self.places.insert((waiting.lease, key.clone()), since);
         self.queue.insert((key, since), waiting);
     }
@@ -145,7 +245,13 @@ impl Leases {
     pub(super) fn leave(&mut self, id: u64, key: &ByteString) -> bool {
         let Some(since) = self.places.remove(&(id, key.clone())) else { return false };
         if let Some(waiting) = self.queue.remove(&(key.clone(), since)) {
-            self.sum.subtract(hash_of_waiting(key, since, &waiting));
+            self.queue_sum.subtract(hash_of_waiting(key, since, &waiting));
+            let bytes = waiting.bytes(key);
+            self.bytes -= bytes;
+            if let Some(owned) = self.owner_of(id) {
+                owned.waiters -= 1;
+                owned.waiter_bytes -= bytes;
+            }
         }
         true
     }
@@ -154,6 +260,7 @@ impl Leases {
     pub(super) fn on_put(&mut self, entry: &Entry) {
         if let Some(lease) = entry.lease() {
             self.keys.insert((lease.get(), entry.key().into()));
+            self.bytes += LEASED_KEY_BYTES + entry.key_bytes().len();
         }
     }
 
@@ -161,6 +268,7 @@ impl Leases {
     pub(super) fn on_replaced(&mut self, entry: &Entry) {
         if let Some(lease) = entry.lease() {
             self.keys.remove(&(lease.get(), entry.key().into()));
+            self.bytes -= LEASED_KEY_BYTES + entry.key_bytes().len();
         }
     }
 
@@ -189,8 +297,11 @@ impl Leases {
 
     /// The same leases without any key or place, for a keyspace that replaces this one.
     pub(super) fn without_keys(&self) -> Self {
-        let mut leases = Self::default();
-        self.iter().for_each(|(id, lease)| leases.insert(id, lease.clone()));
-        leases
+        let idle = |(owner, owned): (&ByteString, &Owned)| {
+            (owner.clone(), Owned { leases: owned.leases.clone(), ..Owned::default() })
+        };
+        let owners =
+            if self.queue.is_empty() { self.owners.clone() } else { self.owners.iter().map(idle).collect() };
+        Self { each: self.each.clone(), owners, lease_sum: self.lease_sum, ..Self::default() }
     }
 }

@@ -48,6 +48,7 @@ use crate::feature_level::FeatureLevel;
 use crate::op::{Batch, Op, SystemChange};
 use crate::sequence::Sequence;
 
+pub mod budget;
 mod digest;
 mod entry;
 mod execute;
@@ -65,6 +66,7 @@ mod scan;
 #[cfg(test)]
 mod tests;
 mod tree;
+mod usage;
 mod view;
 mod writers;
 
@@ -72,12 +74,14 @@ pub use digest::{Mark, StateDigest};
 pub use entry::Entry;
 pub use history::{Event, History, Stretch};
 pub use image::DecodeError;
+pub(crate) use leases::KEYS_PER_LEASE_MAX;
 pub use leases::Lease;
 pub use outcome::{ApplyError, Outcome};
 pub use read_budget::{Exceeded, ReadBudget};
 pub use reader::{KeyRecord, Reader};
 pub use scan::ScanCursors;
-pub use view::StateView;
+pub use usage::Usage;
+pub use view::{StateView, SystemRecords};
 
 use execute::WriteSet;
 use history::{Origin, Recorder};
@@ -254,7 +258,7 @@ impl OpContext<'_> {
         match self.view.writers.look_up(&write, self.view.keys.time_ms()) {
             Ok(Known::New) => {
                 let (outcome, revision) = self.execute(op);
-                self.view.writers.keep(&write, &outcome, revision);
+                self.view.writers.keep(&write, &outcome, revision, self.view.level);
                 (outcome, revision)
             }
             Ok(Known::Repeated(outcome, revision)) => (outcome, revision),
@@ -389,14 +393,20 @@ impl OpContext<'_> {
                 restore::add_part(&mut self.view.staged, (*restore, *part), entries, now_ms).map(Reply::Count)
             }
             Op::RestoreCommit { restore, parts } => self.commit_restore(*restore, *parts),
-            Op::System { changes, .. } => Ok(change_system(self.view, changes)),
+            Op::System { changes, .. } => {
+                self.shared.history.keep_records(self.view.revision, self.view.system_records());
+                Ok(change_system(self.view, changes))
+            }
             Op::Mark => Ok(self.record_checkpoint()),
             Op::Check { at, digest } => Ok(self.check_digest(*at, digest)),
             Op::Activate { level } => {
                 self.activate(FeatureLevel::new(*level));
                 Ok(Reply::Ok)
             }
-            Op::RegisterWriter { writer, owner } => self.view.writers.register(*writer, owner, now_ms),
+            Op::RegisterWriter { writer, owner } => {
+                self.view.writers.register(*writer, owner, now_ms, self.view.level)
+            }
+            Op::EndWriters { owner } => Ok(Reply::Count(self.view.writers.end_all_of(owner))),
             Op::GrantLease { .. } | Op::EndLeases { .. } | Op::Lock { .. } | Op::Unlock { .. } => {
                 self.change_leases(op)
             }
@@ -434,20 +444,25 @@ impl OpContext<'_> {
     /// while a clone exists, each write copies its path in the tree.
     fn exec(&mut self, steps: &[Op<'_>], answer_bytes_max: u64) -> Result<Vec<Reply>, ApplyError> {
         let bytes_max = usize::try_from(answer_bytes_max).unwrap_or(usize::MAX);
-        let too_large = |_| ApplyError::AnswerTooLarge { bytes_max: answer_bytes_max };
-        let mut budget = ReadBudget::bytes(bytes_max);
-        budget.take_bytes(EXEC_ANSWER_BYTES).map_err(too_large)?;
+        let refusal = |exceeded| execute::refusal(exceeded, answer_bytes_max);
         let has_leases = !self.view.keys.leases.is_empty();
-        let may_fail = |step: &Op<'_>| execute::may_fail(step, has_leases);
         let may_be_too_large = EXEC_ANSWER_BYTES + steps.len() * PLAIN_RESULT_BYTES_MAX > bytes_max
             || answer_bytes_max != u64::MAX && steps.iter().any(Op::returns_values);
-        let before = (may_be_too_large || steps.iter().any(may_fail)).then(|| self.view.keys.clone());
+        let may_fail = may_be_too_large
+            || steps.iter().any(|step| execute::may_fail(step, has_leases))
+            || self.view.level >= FeatureLevel::BUDGETS && execute::may_exceed_budget(steps);
+        let before = may_fail.then(|| self.view.keys.clone());
         let mut write_set = self.write_set();
+        let mut budget = write_set.budget(bytes_max);
+        budget.take_bytes(EXEC_ANSWER_BYTES).map_err(refusal)?;
         let mut replies = Vec::with_capacity(steps.len());
         for (step, position) in steps.iter().zip(1..) {
             let tagged = budget.take_bytes(1);
-            let result = write_set.run_within(step, &mut budget);
-            match result.and_then(|reply| tagged.and(reply).map_err(too_large)) {
+            let result = write_set.run_within(step, &mut budget).and_then(|reply| {
+                write_set.check_written()?;
+                tagged.and(reply).map_err(refusal)
+            });
+            match result {
                 Ok(reply) => replies.push(reply),
                 Err(error) => {
                     self.view.keys = before.expect("a step that can fail has been foreseen");
@@ -490,7 +505,7 @@ impl OpContext<'_> {
 
     fn write_set(&mut self) -> WriteSet<'_> {
         let revision = self.next_revision();
-        WriteSet::new(&mut self.view.keys, self.changes, &self.shared.index, revision)
+        WriteSet::new(&mut self.view.keys, self.changes, &self.shared.index, revision, self.view.level)
     }
 }
 

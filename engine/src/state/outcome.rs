@@ -2,6 +2,8 @@
 
 use vaylix_proto::{Code, Reply};
 
+use super::budget::OverBudget;
+
 /// The maximum length of a value that is repeated in the message that it is not a number.
 const SHOWN_CHARS_MAX: usize = 256;
 
@@ -90,6 +92,15 @@ pub enum ApplyError {
         /// The key.
         key: String,
     },
+    /// The key has another lease, and leases wait for it.
+    #[error("the key '{key}' is a lock of another lease, and leases wait for it")]
+    Awaited {
+        /// The key.
+        key: String,
+    },
+    /// The operation would cost more than one may.
+    #[error(transparent)]
+    OverBudget(#[from] OverBudget),
     /// A step of a transaction failed, and so did the transaction.
     #[error("{error} (command {position} of the transaction)")]
     Step {
@@ -111,17 +122,35 @@ impl ApplyError {
             Self::NotAStep => Code::EngineUnsupportedCommand,
             Self::AnswerTooLarge { .. } => Code::FrameTooLarge,
             Self::UnknownWriter => Code::WriterUnknown,
-            Self::TooManyOpenWrites | Self::LeaseFull { .. } => Code::QuotaExceeded,
+            Self::TooManyOpenWrites | Self::LeaseFull { .. } | Self::OverBudget(_) => Code::QuotaExceeded,
             Self::UnknownLease { .. } => Code::LeaseNotFound,
-            Self::Leased { .. } | Self::NotALock { .. } => Code::LeaseConflict,
+            Self::Leased { .. } | Self::NotALock { .. } | Self::Awaited { .. } => Code::LeaseConflict,
             Self::AnswerNotKept { .. } => Code::AnswerNotKept,
             Self::Repeated { code, .. } => *code,
             Self::Step { error, .. } => error.code(),
         }
     }
 
+    /// The same error without the value of a key, for a user who may not read it.
+    #[must_use]
+    pub fn without_value(self) -> Self {
+        let code = Code::InvalidIntegerValue;
+        match self {
+            Self::NotAnInteger { key, .. } => {
+                Self::Repeated { code, message: format!("value for key '{key}' is not a valid integer") }
+            }
+            Self::Repeated { code: Code::InvalidIntegerValue, .. } => {
+                Self::Repeated { code, message: "a value is not a valid integer".to_owned() }
+            }
+            Self::Step { position, error } => Self::Step { position, error: Box::new(error.without_value()) },
+            other => other,
+        }
+    }
+
     pub(super) fn not_an_integer(key: &str, value: &[u8]) -> Self {
-        let value = String::from_utf8_lossy(value).chars().take(SHOWN_CHARS_MAX).collect();
+        // A character has at most four bytes.
+        let shown = &value[..value.len().min(4 * (SHOWN_CHARS_MAX + 1))];
+        let value = String::from_utf8_lossy(shown).chars().take(SHOWN_CHARS_MAX).collect();
         Self::NotAnInteger { key: key.to_owned(), value }
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
 use bytes::Bytes;
+use bytestring::ByteString;
 use parking_lot::{Mutex, RwLock};
 use vaylix_proto::{Command, Reply};
 
@@ -12,8 +13,9 @@ use super::entry::Entry;
 use super::execute;
 use super::history::History;
 use super::index::Index;
-use super::leases::Lease;
+use super::leases::{Holdings, Lease};
 use super::read_budget::{Exceeded, ReadBudget};
+use super::usage::Usage;
 use super::view::StateView;
 use crate::feature_level::FeatureLevel;
 use crate::op::Op;
@@ -27,6 +29,8 @@ pub(super) struct Shared {
     pub(super) history: History,
     /// The leases, for those who need no view.
     pub(super) leases: RwLock<HashMap<u64, Lease>>,
+    /// What all users hold, and what each holds, after the last batch.
+    usage: Mutex<(Usage, Holdings)>,
     /// Copies of numbers in the view that can be read without its lock.
     pub(super) time_ms: AtomicU64,
     pub(super) access_revision: AtomicU64,
@@ -42,6 +46,7 @@ impl Shared {
             index: Index::of(&view.keys),
             history: History::default(),
             leases: RwLock::new(view.keys.leases.iter().map(|(id, lease)| (id, lease.clone())).collect()),
+            usage: Mutex::new(usage_of(&view)),
             time_ms: AtomicU64::new(view.time_ms()),
             access_revision: AtomicU64::new(view.access_revision),
             level: AtomicU8::new(view.level.get()),
@@ -65,7 +70,13 @@ impl Shared {
         self.access_revision.store(view.access_revision, Ordering::Release);
         self.level.store(view.level.get(), Ordering::Release);
         self.revision.store(view.revision, Ordering::Release);
+        // The old value is freed after the lock is released.
+        let _old = std::mem::replace(&mut *self.usage.lock(), usage_of(view));
     }
+}
+
+fn usage_of(view: &StateView) -> (Usage, Holdings) {
+    (view.keys.leases.usage() + view.writers.usage(), view.keys.leases.holdings())
 }
 
 /// A key with everything that the state knows about it.
@@ -109,6 +120,12 @@ impl Reader {
         now_ms.min(first_deadline_ms.saturating_sub(1)).max(written_ms)
     }
 
+    /// Whether no batch was ever applied, so that the feature level is still open.
+    #[must_use]
+    pub fn is_new(&self) -> bool {
+        self.now(0) == 0 && self.feature_level() == FeatureLevel::BASE
+    }
+
     /// How often the system part has changed.
     #[must_use]
     pub fn access_revision(&self) -> u64 {
@@ -131,6 +148,24 @@ impl Reader {
     #[must_use]
     pub fn lease(&self, id: u64) -> Option<Lease> {
         self.0.leases.read().get(&id).cloned()
+    }
+
+    /// What all users hold besides keys.
+    #[must_use]
+    pub fn usage(&self) -> Usage {
+        self.0.usage.lock().0
+    }
+
+    /// The leases and waiters of a user, without the writers.
+    #[must_use]
+    pub fn leases_of(&self, owner: &str) -> Usage {
+        self.0.usage.lock().1.of(owner)
+    }
+
+    /// Whether a lease has a place in the queue for a key.
+    #[must_use]
+    pub fn is_waiting(&self, lease: u64, key: &ByteString) -> bool {
+        self.0.usage.lock().1.is_waiting(lease, key)
     }
 
     /// The latest changes.

@@ -24,17 +24,48 @@ fn start<'k>(prefix: &'k str, after: Option<&'k str>) -> Bound<&'k str> {
     after.filter(|key| *key >= prefix).map_or(Bound::Included(prefix), Bound::Excluded)
 }
 
-/// The live entries whose keys match, in order, after a key. Only keys with the pattern's literal prefix are examined.
+/// The entries that have to be examined for a pattern, in order, after a key: those with its literal prefix.
+fn candidates<'k>(
+    keys: &'k Keyspace,
+    pattern: Pattern<'k>,
+    after: Option<&'k str>,
+) -> impl Iterator<Item = &'k Entry> {
+    let prefix = pattern.literal_prefix();
+    keys.iter_from(start(prefix, after))
+        .take(if pattern.is_literal() { 1 } else { usize::MAX })
+        .take_while(move |entry| entry.key_bytes().starts_with(prefix.as_bytes()))
+}
+
+/// The live entries whose keys match, in order, after a key.
 pub(super) fn matching<'k>(
     keys: &'k Keyspace,
     pattern: Pattern<'k>,
     after: Option<&'k str>,
     now_ms: u64,
 ) -> impl Iterator<Item = &'k Entry> {
-    let prefix = pattern.literal_prefix();
-    keys.iter_from(start(prefix, after))
-        .take_while(move |entry| entry.key().starts_with(prefix))
+    candidates(keys, pattern, after)
         .filter(move |entry| entry.is_live(now_ms) && pattern.matches(entry.key()))
+}
+
+/// The first `limit` live entries whose keys match. Each key that is examined counts towards the budget.
+pub(super) fn first_matching(
+    keys: &Keyspace,
+    pattern: Pattern<'_>,
+    limit: usize,
+    now_ms: u64,
+    budget: &mut ReadBudget,
+) -> Result<Vec<Entry>, Exceeded> {
+    let (mut found, cost) = (Vec::new(), pattern.cost());
+    for entry in candidates(keys, pattern, None) {
+        if found.len() == limit {
+            break;
+        }
+        budget.take_keys(cost(entry.key_bytes().len()))?;
+        if entry.is_live(now_ms) && pattern.matches(entry.key()) {
+            found.push(entry.clone());
+        }
+    }
+    Ok(found)
 }
 
 /// The page of live matching keys that begins after the key `after`, or else after `cursor` matching keys. Only keys with the
@@ -53,11 +84,12 @@ pub(super) fn page(
     let mut skip = if after.is_some() { 0 } else { cursor };
     let size = usize::from(count.unwrap_or(COUNT_DEFAULT).max(1));
     let mut page = ScanPage::default();
+    let (is_literal, cost) = (pattern.is_literal(), pattern.cost());
     budget.take_bytes(12)?;
     for entry in keys.iter_from(start(prefix, after)) {
-        budget.take_keys(1)?;
         let key = entry.key();
-        if !(if pattern.is_literal() { key == prefix } else { key.starts_with(prefix) }) {
+        budget.take_keys(cost(key.len()))?;
+        if !(if is_literal { key == prefix } else { key.starts_with(prefix) }) {
             break;
         }
         if !entry.is_live(now_ms) || !pattern.matches(key) {

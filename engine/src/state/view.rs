@@ -1,5 +1,6 @@
 //! The whole replicated state at one log entry.
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -15,6 +16,7 @@ use super::leases::Lease;
 use super::read_budget::{Exceeded, ReadBudget};
 use super::restore::StagedRestore;
 use super::scan::{self, ScanCursors};
+use super::usage::Usage;
 use super::writers::Writers;
 use crate::feature_level::FeatureLevel;
 use crate::glob::Pattern;
@@ -31,7 +33,7 @@ const REVISIONS_PER_MILLI: u64 = 1024;
 #[derive(Clone, Default)]
 pub struct StateView {
     pub(super) keys: Keyspace,
-    pub(super) system: OrdMap<ByteString, Bytes>,
+    pub(super) system: SystemRecords,
     /// The sum over `system`.
     pub(super) system_sum: Sum,
     pub(super) applied: Option<Sequence>,
@@ -44,6 +46,9 @@ pub struct StateView {
     pub(super) revision: u64,
     pub(super) writers: Writers,
 }
+
+/// The records of the system part at one time, by name. Cloning is O(1).
+pub type SystemRecords = OrdMap<ByteString, Bytes>;
 
 impl StateView {
     /// The last log entry that this state contains.
@@ -170,9 +175,38 @@ impl StateView {
         self.keys.leases.iter_from(first)
     }
 
+    /// The leases of a user, in order.
+    pub fn leases_of(&self, owner: &str) -> impl Iterator<Item = u64> {
+        self.keys.leases.of(owner)
+    }
+
+    /// What each user holds who holds anything.
+    #[must_use]
+    pub fn usage_by_owner(&self) -> BTreeMap<ByteString, Usage> {
+        let mut usage = BTreeMap::<_, Usage>::new();
+        for (owner, part) in self.keys.leases.usage_by_owner().chain(self.writers.usage_by_owner()) {
+            let sum = usage.entry(owner.clone()).or_default();
+            *sum = *sum + part;
+        }
+        usage
+    }
+
     /// The keys of a lease.
     pub fn keys_of_lease(&self, lease: u64) -> impl Iterator<Item = &Entry> {
         self.keys.leases.keys_of(lease).filter_map(|key| self.keys.get(key))
+    }
+
+    /// The leases that were queued for a key after a revision, the next one first, each after the revision of its
+    /// place.
+    pub fn queued_after(&self, key: &str, revision: u64) -> impl Iterator<Item = (u64, u64)> {
+        let places = self.keys.leases.queued_from(&key.into(), revision.saturating_add(1));
+        places.map(|(since, waiting)| (since, waiting.lease))
+    }
+
+    /// In how many queues a lease waits.
+    #[must_use]
+    pub fn places_of_lease(&self, lease: u64) -> usize {
+        self.keys.leases.awaited_by(lease).count()
     }
 
     /// The leases that wait for a key, the next one first.
@@ -225,6 +259,10 @@ impl StateView {
         budget.take_keys(1)?;
         let Some(op) = Op::from_command(command) else { return Ok(None) };
         execute::read(&op, &self.keys, self.now(now_ms), budget)
+    }
+
+    pub(super) fn system_records(&self) -> SystemRecords {
+        self.system.clone()
     }
 
     /// The content of a system record.

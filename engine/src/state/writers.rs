@@ -10,7 +10,7 @@
 //! - **Answers of failed writes are kept as well.** A copy of such a write can arrive late, and must not succeed after the
 //!   client was told that it failed.
 //! - A writer ends when it has written nothing for an hour, and the one that has been idle for longest when its owner has
-//!   too many.
+//!   too many, or their answers take too much memory.
 
 use std::collections::VecDeque;
 
@@ -21,6 +21,8 @@ use vaylix_proto::{Code, Reply, WriteId};
 
 use super::digest::{Sum, hash_of_answer, hash_of_writer};
 use super::outcome::{ApplyError, Outcome};
+use super::usage::Usage;
+use crate::feature_level::FeatureLevel;
 
 /// A writer that has written nothing for this long has ended.
 const IDLE_MS_MAX: u64 = 60 * 60 * 1000;
@@ -28,14 +30,34 @@ const IDLE_MS_MAX: u64 = 60 * 60 * 1000;
 /// The time of the last write is updated when it is this old: each update costs as much as a write.
 const USED_STEP_MS: u64 = 60 * 1000;
 
-/// The maximum number of writers of one owner.
-const WRITERS_PER_OWNER_MAX: usize = 1024;
-
 /// The maximum number of writes of a writer that it has not confirmed.
 const OPEN_WRITES_MAX: usize = 1024;
 
-/// The maximum size of the kept answers of a writer.
+/// The maximum size of a kept answer.
 const ANSWER_BYTES_MAX: usize = 64 * 1024;
+
+/// Memory of a writer without answers, and of an answer besides its content. Feature level 4 fixes both.
+const WRITER_BYTES: usize = 384;
+const ANSWER_BYTES: usize = 96;
+
+/// The limits that depend on the feature level.
+struct Limits {
+    writers_per_owner: usize,
+    /// The content of the kept answers of a writer.
+    kept_bytes: usize,
+    /// The memory of the writers of an owner.
+    owner_bytes: usize,
+}
+
+impl Limits {
+    fn at(level: FeatureLevel) -> Self {
+        if level >= FeatureLevel::BUDGETS {
+            Self { writers_per_owner: 32_768, kept_bytes: 4 << 20, owner_bytes: 32 << 20 }
+        } else {
+            Self { writers_per_owner: 1024, kept_bytes: ANSWER_BYTES_MAX, owner_bytes: usize::MAX }
+        }
+    }
+}
 
 /// All writers.
 ///
@@ -45,8 +67,18 @@ const ANSWER_BYTES_MAX: usize = 64 * 1024;
 #[derive(Clone, Default)]
 pub(super) struct Writers {
     each: OrdMap<u64, Writer>,
-    by_owner: OrdMap<ByteString, OrdSet<(u64, u64)>>,
+    by_owner: OrdMap<ByteString, Owned>,
+    /// The memory of all writers.
+    bytes: usize,
     sum: Sum,
+}
+
+/// The writers of one owner.
+#[derive(Clone, Default)]
+struct Owned {
+    /// The time of the last use of each, and its id.
+    by_use: OrdSet<(u64, u64)>,
+    bytes: usize,
 }
 
 /// A client that numbers its writes.
@@ -91,19 +123,37 @@ pub(super) enum Known {
 
 impl Writers {
     /// Registers a writer. Does nothing if `owner` has it already.
-    pub(super) fn register(&mut self, id: u64, owner: &str, now_ms: u64) -> Result<Reply, ApplyError> {
+    pub(super) fn register(
+        &mut self,
+        id: u64,
+        owner: &str,
+        now_ms: u64,
+        level: FeatureLevel,
+    ) -> Result<Reply, ApplyError> {
         self.end_idle(now_ms);
         if let Some(known) = self.each.get(&id) {
             return if *known.owner == *owner { Ok(Reply::Ok) } else { Err(ApplyError::UnknownWriter) };
         }
-        while let Some(writers) = self.by_owner.get(owner)
-            && writers.len() >= WRITERS_PER_OWNER_MAX
-            && let Some((_, idlest)) = writers.get_min().copied()
+        self.insert(id, Writer { owner: owner.into(), used_ms: now_ms, ..Writer::default() });
+        self.make_room(id, &Limits::at(level));
+        Ok(Reply::Ok)
+    }
+
+    /// Ends the idlest writers of the owner of `id`, other than that one, while the owner is above a limit.
+    fn make_room(&mut self, id: u64, limits: &Limits) {
+        while let Some(owned) = self.each.get(&id).and_then(|writer| self.by_owner.get(&writer.owner))
+            && (owned.by_use.len() > limits.writers_per_owner || owned.bytes > limits.owner_bytes)
+            && let Some(idlest) = owned.by_use.iter().map(|(_, other)| *other).find(|other| *other != id)
         {
             self.end(idlest);
         }
-        self.insert(id, Writer { owner: owner.into(), used_ms: now_ms, ..Writer::default() });
-        Ok(Reply::Ok)
+    }
+
+    /// Ends the writers of an owner. Returns how many there were.
+    pub(super) fn end_all_of(&mut self, owner: &str) -> u64 {
+        let by_use = self.by_owner.get(owner).map(|owned| owned.by_use.clone()).unwrap_or_default();
+        by_use.iter().for_each(|(_, id)| self.end(*id));
+        by_use.len() as u64
     }
 
     /// Adds a writer with its answers.
@@ -111,7 +161,10 @@ impl Writers {
         writer.kept_bytes = writer.answers.iter().map(|answer| answer.content.len()).sum();
         self.sum.add(hash_of_writer(id, &writer));
         writer.answers.iter().for_each(|answer| self.sum.add(hash_of_answer(id, answer)));
-        self.by_owner.entry(writer.owner.clone()).or_default().insert((writer.used_ms, id));
+        let owned = self.by_owner.entry(writer.owner.clone()).or_default();
+        owned.by_use.insert((writer.used_ms, id));
+        owned.bytes += writer.bytes();
+        self.bytes += writer.bytes();
         self.each.insert(id, writer);
     }
 
@@ -123,17 +176,21 @@ impl Writers {
         let writer = writer.ok_or(ApplyError::UnknownWriter)?;
         sum.subtract(hash_of_writer(id, writer));
         writer.confirmed_below = writer.confirmed_below.max(confirmed_below);
+        let before = writer.bytes();
         while let Some(answer) = writer.answers.pop_front_if(|answer| answer.number < writer.confirmed_below)
         {
             sum.subtract(hash_of_answer(id, &answer));
             writer.kept_bytes -= answer.content.len();
         }
-        if now_ms >= writer.used_ms + USED_STEP_MS
-            && let Some(by_use) = self.by_owner.get_mut(&writer.owner)
-        {
-            by_use.remove(&(writer.used_ms, id));
+        // The count of its memory has no share for spare capacity.
+        writer.answers.shrink_to(4 * (writer.answers.len() + 1));
+        let owned = self.by_owner.get_mut(&writer.owner).expect("each writer is listed by its owner");
+        owned.bytes -= before - writer.bytes();
+        self.bytes -= before - writer.bytes();
+        if now_ms >= writer.used_ms + USED_STEP_MS {
+            owned.by_use.remove(&(writer.used_ms, id));
             writer.used_ms = now_ms;
-            by_use.insert((writer.used_ms, id));
+            owned.by_use.insert((writer.used_ms, id));
         }
         sum.add(hash_of_writer(id, writer));
         if number < writer.confirmed_below {
@@ -150,16 +207,33 @@ impl Writers {
     }
 
     /// Keeps the answer to a write that [`look_up`](Self::look_up) has found to be new.
-    pub(super) fn keep(&mut self, write: &WriteId, outcome: &Outcome, revision: u64) {
+    pub(super) fn keep(&mut self, write: &WriteId, outcome: &Outcome, revision: u64, level: FeatureLevel) {
+        let limits = Limits::at(level);
         let Some(writer) = self.each.get_mut(&write.writer) else { return };
         let content =
-            content_of(outcome).filter(|content| writer.kept_bytes + content.len() <= ANSWER_BYTES_MAX);
+            content_of(outcome).filter(|content| writer.kept_bytes + content.len() <= limits.kept_bytes);
         let content = content.unwrap_or(Bytes::from_static(&[NOT_KEPT]));
         writer.kept_bytes += content.len();
+        let owned = self.by_owner.get_mut(&writer.owner).expect("each writer is listed by its owner");
+        owned.bytes += ANSWER_BYTES + content.len();
+        self.bytes += ANSWER_BYTES + content.len();
         let answer = KeptAnswer { number: write.number, revision, content };
         self.sum.add(hash_of_answer(write.writer, &answer));
         let at = writer.answers.partition_point(|earlier| earlier.number < answer.number);
         writer.answers.insert(at, answer);
+        if owned.bytes > limits.owner_bytes {
+            self.make_room(write.writer, &limits);
+        }
+    }
+
+    pub(super) fn usage(&self) -> Usage {
+        Usage { writers: self.each.len(), bytes: self.bytes, ..Usage::default() }
+    }
+
+    pub(super) fn usage_by_owner(&self) -> impl Iterator<Item = (&ByteString, Usage)> {
+        let usage =
+            |owned: &Owned| Usage { writers: owned.by_use.len(), bytes: owned.bytes, ..Usage::default() };
+        self.by_owner.iter().map(move |(owner, owned)| (owner, usage(owned)))
     }
 
     /// The writers in ascending order of their ids.
@@ -179,7 +253,7 @@ impl Writers {
     }
 
     fn first_idle(&self, now_ms: u64) -> Option<u64> {
-        let idlest = |writers: &OrdSet<(u64, u64)>| writers.get_min().map(|&(_, id)| id);
+        let idlest = |owned: &Owned| owned.by_use.get_min().map(|&(_, id)| id);
         let is_idle = |id: &u64| self.each.get(id).is_some_and(|writer| writer.is_idle(now_ms));
         self.by_owner.values().filter_map(idlest).find(is_idle)
     }
@@ -188,9 +262,11 @@ impl Writers {
         let Some(writer) = self.each.remove(&id) else { return };
         self.sum.subtract(hash_of_writer(id, &writer));
         writer.answers.iter().for_each(|answer| self.sum.subtract(hash_of_answer(id, answer)));
-        if let Some(by_use) = self.by_owner.get_mut(&writer.owner) {
-            by_use.remove(&(writer.used_ms, id));
-            if by_use.is_empty() {
+        self.bytes -= writer.bytes();
+        if let Some(owned) = self.by_owner.get_mut(&writer.owner) {
+            owned.by_use.remove(&(writer.used_ms, id));
+            owned.bytes -= writer.bytes();
+            if owned.by_use.is_empty() {
                 self.by_owner.remove(&writer.owner);
             }
         }
@@ -198,6 +274,10 @@ impl Writers {
 }
 
 impl Writer {
+    fn bytes(&self) -> usize {
+        WRITER_BYTES + self.answers.len() * ANSWER_BYTES + self.kept_bytes
+    }
+
     fn is_idle(&self, now_ms: u64) -> bool {
         now_ms.saturating_sub(self.used_ms) > IDLE_MS_MAX
     }

@@ -34,8 +34,8 @@ async fn write(config: ClusterConfig, shared: Arc<Shared>, writer: u64) -> Vec<W
         }
         let key = |step: u64| format!("{}/{}", ["a", "b"][usize::try_from(step % 2).unwrap()], step % KEYS);
         let (one, two) = (key(number * 7 + writer), key(number * 7 + writer + 3));
-        // The history is a few hundred of these long.
-        let value = format!("{writer}.{number}{}", ".".repeat(50));
+        // A few values fill a frame, and the history is a few hundred changes long.
+        let value = format!("{writer}.{number}{}", ".".repeat(if number % 23 == 1 { 40_000 } else { 50 }));
         let (command, changed) = match number % 5 {
             0 => (Command::Del { keys: vec![one.clone().into()] }, vec![(one, None)]),
             1 => {
@@ -58,15 +58,23 @@ async fn write(config: ClusterConfig, shared: Arc<Shared>, writer: u64) -> Vec<W
 #[test]
 fn watchers_get_every_change_in_order_or_the_state_again() {
     let _lock = lock_cluster();
-    let mut cluster = Cluster::start(3, &["--watch-history-bytes", "65536"]).unwrap();
+    let mut cluster = Cluster::start(3, &["--watch-history-bytes", "1MiB"]).unwrap();
     cluster.await_leader(TIMEOUT).unwrap();
-    let plans = [("", 0), ("a/", 0), ("b/1", 0), ("", 5), ("a/", 40)];
+    let plans = [
+        ("", 0, false),
+        ("a/", 0, true),
+        ("b/1", 0, false),
+        ("", 5, false),
+        ("a/", 40, false),
+        ("", 40, true),
+    ];
     let watchers: Vec<Watcher> = (0..3)
         .flat_map(|first| {
-            plans.map(|(prefix, pause_ms)| Plan {
+            plans.map(|(prefix, pause_ms, is_latest)| Plan {
                 prefix: prefix.into(),
                 pause: Duration::from_millis(pause_ms),
                 first,
+                is_latest,
             })
         })
         .map(|plan| Watcher::start(cluster.addresses(), plan))

@@ -12,6 +12,9 @@
 //! | Bookmarkable | the same for signs of life: nothing at or below their revision follows |
 //! | Previous value, creation | a change that does not fit the state before it |
 //! | Complete state | a state that another watcher, which followed the changes up to its revision, does not have |
+//!
+//! A watcher with `latest` may miss a change that a later one replaces. At each complete revision it must have the
+//! last value of every key, and no key that is gone.
 
 use std::collections::BTreeMap;
 
@@ -64,6 +67,8 @@ pub struct Watcher {
     pub name: String,
     /// The prefix of the keys that it watched.
     pub prefix: String,
+    /// Whether it has asked for `latest`.
+    pub is_latest: bool,
     /// What it got.
     pub deliveries: Vec<Delivery>,
 }
@@ -226,10 +231,15 @@ impl<'a> Follower<'a> {
         }
         let range = (self.complete + 1, String::new())..(complete + 1, String::new());
         let known = self.changes.range(range).filter(|((_, key), _)| key.starts_with(&self.watcher.prefix));
+        let last_values: BTreeMap<_, _> =
+            known.clone().map(|((_, key), value)| (key, value.as_ref())).collect();
         let mut expected: Vec<(u64, &str)> = known.map(|((revision, key), _)| (*revision, &**key)).collect();
         let mut got: Vec<(u64, &str)> = seen.iter().map(|seen| (seen.revision, &*seen.key)).collect();
         expected.sort_unstable();
         got.sort_unstable();
+        if self.watcher.is_latest {
+            expected.retain(|change| got.binary_search(change).is_ok());
+        }
         if got != expected {
             let missing = expected.iter().find(|change| !got.contains(change));
             let surplus = got.iter().find(|change| !expected.contains(change));
@@ -243,9 +253,15 @@ impl<'a> Follower<'a> {
                 Some(value) => self.keys.insert(seen.key.clone(), value.clone()),
                 None => self.keys.remove(&seen.key),
             };
-            if before != seen.previous || seen.is_created != (before.is_none() && seen.value.is_some()) {
+            // A deletion and a creation merge into a creation.
+            let is_new =
+                seen.value.is_some() && (before.is_none() || self.watcher.is_latest && seen.is_created);
+            if before != seen.previous || seen.is_created != is_new {
                 return Err(format!("the key had {before:?} before {seen:?}"));
             }
+        }
+        if let Some((key, _)) = last_values.iter().find(|(key, value)| self.keys.get(**key) != **value) {
+            return Err(format!("at revision {complete}, {key} lacks its last change"));
         }
         self.complete = complete;
         Ok(())
@@ -291,6 +307,7 @@ mod tests {
         let watcher = |name: &str, prefix: &str, deliveries| Watcher {
             name: name.into(),
             prefix: prefix.into(),
+            is_latest: false,
             deliveries,
         };
         vec![watcher("all", "", all), watcher("some", "b", some)]
@@ -300,6 +317,35 @@ mod tests {
     fn what_holds_is_no_fault() {
         let written = vec![(3, "a".into(), Some("2".into())), (6, "b".into(), None)];
         assert_eq!(judge(&watchers(), &written), Vec::<String>::new());
+    }
+
+    #[test]
+    fn a_watcher_of_the_latest_may_miss_only_what_a_later_change_replaces() {
+        let write =
+            |revision, key: &str, value: Option<&str>| (revision, key.into(), value.map(str::to_owned));
+        let written = [
+            write(2, "a", None),
+            write(3, "b", Some("1")),
+            write(4, "b", Some("2")),
+            write(5, "c", Some("1")),
+        ];
+        let judged = |seen: &[Seen]| {
+            let state = Delivery::State(vec![("a".into(), "1".into())]);
+            let deliveries = vec![state, Delivery::Synced(1), changes(seen, 5, false)];
+            judge(
+                &[Watcher { name: "mirror".into(), prefix: String::new(), is_latest: true, deliveries }],
+                &written,
+            )
+        };
+        let all = [
+            change(2, "a", None, Some("1")),
+            change(4, "b", Some("2"), None),
+            change(5, "c", Some("1"), None),
+        ];
+        assert_eq!(judged(&all), Vec::<String>::new());
+        assert_eq!(judged(&all[1..]), ["mirror: at revision 5, a lacks its last change"]);
+        let older = [all[0].clone(), change(3, "b", Some("1"), None), all[2].clone()];
+        assert_eq!(judged(&older), ["mirror: at revision 5, b lacks its last change"]);
     }
 
     #[test]

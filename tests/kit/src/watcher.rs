@@ -26,14 +26,15 @@ pub struct Plan {
     pub pause: Duration,
     /// The address where it begins.
     pub first: usize,
+    /// Whether it asks for `latest`.
+    pub is_latest: bool,
 }
 
 /// A running watcher. It ends when it has seen a key with the name [`LAST_KEY`] behind its prefix, or when this is dropped.
 #[derive(Debug)]
 pub struct Watcher {
     shared: Arc<Shared>,
-    name: String,
-    prefix: String,
+    plan: Plan,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -53,11 +54,9 @@ impl Watcher {
     #[must_use]
     pub fn start(addresses: &[SocketAddr], plan: Plan) -> Self {
         let shared = Arc::new(Shared::default());
-        let name = format!("{:?} from {} with pauses of {:?}", plan.prefix, plan.first, plan.pause);
-        let prefix = plan.prefix.clone();
-        let (addresses, client) = (addresses.to_vec(), Arc::clone(&shared));
-        let thread = Some(std::thread::spawn(move || run(&client, &addresses, &plan)));
-        Self { shared, name, prefix, thread }
+        let (addresses, client, its_plan) = (addresses.to_vec(), Arc::clone(&shared), plan.clone());
+        let thread = Some(std::thread::spawn(move || run(&client, &addresses, &its_plan)));
+        Self { shared, plan, thread }
     }
 
     /// The number of changes it got, and how often it had to begin again because changes were missing.
@@ -76,7 +75,8 @@ impl Watcher {
     #[must_use]
     pub fn record(&self) -> watch::Watcher {
         let deliveries = self.shared.deliveries.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        watch::Watcher { name: self.name.clone(), prefix: self.prefix.clone(), deliveries }
+        let Plan { prefix, is_latest, .. } = self.plan.clone();
+        watch::Watcher { name: format!("{:?}", self.plan), prefix, is_latest, deliveries }
     }
 }
 
@@ -123,7 +123,7 @@ fn run(shared: &Shared, addresses: &[SocketAddr], plan: &Plan) {
 
 fn connect(address: SocketAddr, plan: &Plan, after: Option<Text>) -> Result<Connection> {
     let mut connection = Connection::login_to_watch(address, SILENCE_MAX)?;
-    let options = WatchOptions { previous: true, ..WatchOptions::default() };
+    let options = WatchOptions { previous: true, latest: plan.is_latest, ..WatchOptions::default() };
     let pattern = format!("{}*", plan.prefix).into();
     let answer = connection.call(&Command::Watch { pattern, after, options })?;
     if let Err(refusal) = answer {

@@ -102,6 +102,28 @@ fn only_the_holder_of_a_lock_can_write_while_it_is_his() {
 }
 
 #[test]
+fn a_token_belongs_to_one_lease() {
+    let token = |fixture: &Fixture| fixture.state.reader().record("job", 0).unwrap().created;
+    let mut fixture = Fixture::latest();
+    let (one, two, three) = (fixture.grant("ann"), fixture.grant("ann"), fixture.grant("ann"));
+    fixture.run(&lock("job", one));
+    let first = token(&fixture);
+    fixture.run(&set_leased("job", "the same holder", one));
+    assert_eq!(token(&fixture), first);
+    fixture.run(&set_leased("job", "another holder", two));
+    assert_eq!(token(&fixture), fixture.state.root().revision());
+    // No lease passes a queue.
+    fixture.run(&lock("job", three));
+    assert_eq!(fixture.fails(&set_leased("job", "late", one)), ApplyError::Awaited { key: "job".into() });
+
+    let mut fixture = Fixture::activated(FeatureLevel::LEASES);
+    let (one, two) = (fixture.grant("ann"), fixture.grant("ann"));
+    fixture.run(&lock("job", one));
+    fixture.run(&set_leased("job", "as the log of that level has it", two));
+    assert_eq!(token(&fixture), fixture.state.root().revision() - 1);
+}
+
+#[test]
 fn a_key_has_a_deadline_or_a_lease() {
     let mut fixture = Fixture::latest();
     let lease = fixture.grant("ann");
@@ -233,6 +255,11 @@ proptest! {
             let decoded = StateView::decode(&bytes[..]).unwrap();
             super::digest::check(&view);
             prop_assert_eq!(decoded.digest(), view.digest());
+            // The counts that each change updates are those of the content.
+            prop_assert_eq!(decoded.usage_by_owner(), view.usage_by_owner());
+            prop_assert_eq!(decoded.keys.leases.usage(), fixture.state.reader().usage());
+            let waiters: usize = view.usage_by_owner().values().map(|usage| usage.waiters).sum();
+            prop_assert_eq!(waiters, view.keys.leases.queue().len());
             let mut again = Vec::new();
             decoded.encode(&mut again).unwrap();
             prop_assert_eq!(again, bytes);

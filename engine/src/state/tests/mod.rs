@@ -1,5 +1,6 @@
 //! The rules by example, against a model, and under concurrency.
 
+mod budget;
 mod digest;
 mod image;
 mod leases;
@@ -35,8 +36,12 @@ impl Fixture {
 
     /// A state at the latest feature level.
     fn latest() -> Self {
+        Self::activated(FeatureLevel::LATEST)
+    }
+
+    fn activated(level: FeatureLevel) -> Self {
         let mut fixture = Self::new();
-        fixture.apply(vec![Op::Activate { level: FeatureLevel::LATEST.get() }]);
+        fixture.apply(vec![Op::Activate { level: level.get() }]);
         fixture
     }
 

@@ -8,7 +8,11 @@ const WRITER: u64 = 0xfeed;
 impl Fixture {
     /// A state with one registered writer.
     fn with_writer() -> Self {
-        let mut fixture = Self::latest();
+        Self::with_writer_at(FeatureLevel::LATEST)
+    }
+
+    fn with_writer_at(level: FeatureLevel) -> Self {
+        let mut fixture = Self::activated(level);
         assert_eq!(fixture.register(WRITER, "ana"), Outcome::Reply(Reply::Ok));
         fixture
     }
@@ -101,7 +105,12 @@ fn a_write_of_an_unknown_writer_is_not_executed() {
 
 #[test]
 fn writers_and_answers_are_bounded() {
-    let mut fixture = Fixture::with_writer();
+    check_bounds(FeatureLevel::LEASES, 1024);
+    check_bounds(FeatureLevel::BUDGETS, 32_768);
+}
+
+fn check_bounds(level: FeatureLevel, writers_max: u64) {
+    let mut fixture = Fixture::with_writer_at(level);
     for number in 1..=1024 {
         fixture.write(number, 1, &set("k", "v"));
     }
@@ -123,13 +132,49 @@ fn writers_and_answers_are_bounded() {
     // The least recently used writer of the same owner makes room.
     fixture.register(1, "bob");
     fixture.now_ms += 60_000;
-    for writer in 2..1026 {
-        fixture.register(writer, "ana");
-    }
+    fixture.apply((2..writers_max + 2).map(|writer| Op::RegisterWriter { writer, owner: "ana" }).collect());
     let root = fixture.state.root();
     let ids: Vec<u64> = root.writers.iter().map(|(id, _)| id).collect();
-    assert_eq!((ids.len(), ids[0], ids.contains(&WRITER)), (1025, 1, false));
+    assert_eq!((ids.len() as u64, ids[0], ids.contains(&WRITER)), (writers_max + 1, 1, false));
     check(&root);
+}
+
+#[test]
+fn all_open_writes_with_small_answers_get_them_again() {
+    let job = "j".repeat(4000);
+    for (level, expected) in [(FeatureLevel::LEASES, 16), (FeatureLevel::BUDGETS, 1024)] {
+        let mut fixture = Fixture::with_writer_at(level);
+        let write = |number| WriteId { writer: WRITER, number, confirmed_below: 1 };
+        let take = |number| Op::GetDel { key: "job" }.numbered(write(number));
+        for number in 1..=1024 {
+            fixture.run(&set("job", &job));
+            fixture.apply(vec![take(number)]);
+        }
+        let repeated = fixture.apply((1..=1024).map(take).collect());
+        assert_eq!(
+            repeated.iter().filter(|outcome| **outcome == Outcome::Reply(value(&job))).count(),
+            expected
+        );
+    }
+}
+
+#[test]
+fn the_answers_of_a_user_take_limited_memory_and_end_with_the_user() {
+    let mut fixture = Fixture::latest();
+    fixture.register(1, "bob");
+    let of_bob = fixture.state.reader().usage();
+    fixture.run(&set("large", &"v".repeat(60_000)));
+    for writer in 2..22 {
+        fixture.register(writer, "ana");
+        let write = |number| WriteId { writer, number, confirmed_below: 1 };
+        fixture.apply((1..=60).map(|number| Op::Get { key: "large" }.numbered(write(number))).collect());
+    }
+    let of_ana = fixture.state.root().usage_by_owner()["ana"];
+    assert_eq!((of_ana.writers, of_ana.bytes >> 20), (9, 30), "the idlest writers have made room");
+    assert_eq!(fixture.state.reader().usage(), of_ana + of_bob);
+    assert_eq!(fixture.apply(vec![Op::EndWriters { owner: "ana" }]), [Outcome::Reply(Reply::Count(9))]);
+    assert_eq!(fixture.state.reader().usage(), of_bob);
+    check(&fixture.state.root());
 }
 
 #[test]

@@ -1,0 +1,215 @@
+//! What operators see of leases, locks and writers. A user can have very many, so each list comes in pages.
+
+use std::collections::BinaryHeap;
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+use bytes::Bytes;
+use vaylix_engine::state::{Entry, StateView, Usage};
+use vaylix_proto::{ErrorReply, NamedValue, OperationKind, Reply, Text};
+
+use crate::convert::millis;
+use crate::errors;
+use crate::gateway::Gateway;
+use crate::request::admin_operation::Operation;
+use crate::request::caller::{Call, CallError, Caller};
+
+/// What a list of named values takes on the wire besides them, and each besides its name and value.
+const LIST_BYTES: usize = 4;
+const ENTRY_BYTES: usize = 6;
+
+/// No line of `SHOW LOCKS` is shorter.
+const LOCK_LINE_BYTES_MIN: usize = 40;
+
+/// A lease.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LeaseView {
+    /// Its id.
+    pub id: u64,
+    /// The user who granted it.
+    pub owner: String,
+    /// How long it lives without a renewal, in milliseconds.
+    pub ttl_ms: u64,
+    /// How long it lives if it is not renewed, in milliseconds; only the leader knows.
+    pub left_ms: Option<u64>,
+    /// The number of its keys.
+    pub keys: usize,
+}
+
+/// A key with a lease.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LockView {
+    /// The key.
+    pub key: Text,
+    /// Its value.
+    pub value: Bytes,
+    /// The revision at which it was created.
+    pub token: u64,
+    /// Its lease.
+    pub lease: LeaseView,
+    /// The leases that wait for it, the next one first.
+    pub waiting: Vec<u64>,
+}
+
+impl Caller {
+    /// The first `count` keys with a lease after a key.
+    pub fn locks(&mut self, after: Option<Text>, count: usize) -> Call<'_, Vec<LockView>> {
+        self.operate(Operation::new(OperationKind::ListLocks), move |gateway| {
+            gateway.read_leases(move |gateway, root| {
+                let locks = leased_keys(root, after.as_deref(), count);
+                locks.into_iter().map(|entry| gateway.lock_view(root, entry)).collect()
+            })
+        })
+    }
+
+    /// The first `count` leases with an id above `after`.
+    pub fn leases(&mut self, after: u64, count: usize) -> Call<'_, Vec<LeaseView>> {
+        self.operate(Operation::new(OperationKind::ListLeases), move |gateway| {
+            gateway.read_leases(move |gateway, root| {
+                let leases = root.leases_from(after.saturating_add(1)).take(count);
+                leases.map(|(id, _)| gateway.lease_view(root, id)).collect()
+            })
+        })
+    }
+
+    /// The first `count` leases that were queued for a key after a revision, each with the revision of its place.
+    pub fn queue(&mut self, key: Text, after: u64, count: usize) -> Call<'_, Vec<(u64, LeaseView)>> {
+        self.operate(Operation::new(OperationKind::ListLeases), move |gateway| {
+            gateway.read_leases(move |gateway, root| {
+                let places = root.queued_after(&key, after).take(count);
+                places.map(|(since, id)| (since, gateway.lease_view(root, id))).collect()
+            })
+        })
+    }
+
+    /// What each user holds who holds anything, by name.
+    pub fn usage(&mut self) -> Call<'_, Vec<(Text, Usage)>> {
+        self.operate(Operation::new(OperationKind::ListLeases), |gateway| {
+            gateway.read_leases(|_, root| root.usage_by_owner().into_iter().collect())
+        })
+    }
+}
+
+impl Gateway {
+    /// Answers `SHOW LEASES`.
+    pub(crate) async fn show_leases(&self, bytes_max: usize) -> Result<Reply, ErrorReply> {
+        self.show(move |gateway, root| {
+            let leases = root.leases_from(0).map(|(id, _)| gateway.lease_view(root, id));
+            let line = |lease: LeaseView| {
+                (lease.id.to_string().into(), format!("{} keys={}", describe(&lease), lease.keys))
+            };
+            list(leases.map(line), bytes_max)
+        })
+        .await
+    }
+
+    /// Answers `SHOW LOCKS`.
+    pub(crate) async fn show_locks(&self, bytes_max: usize) -> Result<Reply, ErrorReply> {
+        self.show(move |gateway, root| {
+            let line = |entry| {
+                let LockView { key, token, lease, waiting, .. } = gateway.lock_view(root, entry);
+                (
+                    key,
+                    format!(
+                        "token={token} lease={} {} waiting={}",
+                        lease.id,
+                        describe(&lease),
+                        waiting.len()
+                    ),
+                )
+            };
+            // So many lines never fit, so the list is whole or refused.
+            list(
+                leased_keys(root, None, bytes_max / LOCK_LINE_BYTES_MIN + 1).into_iter().map(line),
+                bytes_max,
+            )
+        })
+        .await
+    }
+
+    async fn show(
+        &self,
+        read: impl FnOnce(&Self, &StateView) -> Result<Reply, ErrorReply> + Send + 'static,
+    ) -> Result<Reply, ErrorReply> {
+        let gateway = self.clone();
+        self.0.work.long_reads.run(move || read(&gateway, &gateway.0.reader.root())).await?
+    }
+
+    /// A key with a lease, and the revision at which it was last modified.
+    pub(super) async fn find_lock(&self, key: Text) -> Result<Option<(LockView, u64)>, CallError> {
+        self.read_leases(move |gateway, root| {
+            let entry =
+                root.get(&key, gateway.0.node.local().now_ms).filter(|entry| entry.lease().is_some())?;
+            Some((gateway.lock_view(root, entry), root.revisions_of(entry).1))
+        })
+        .await
+    }
+
+    /// Reads leases from one state, off the threads that serve connections: there may be many.
+    pub(super) async fn read_leases<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Self, &StateView) -> T + Send + 'static,
+    ) -> Result<T, CallError> {
+        let view = self.view(false).await?;
+        let gateway = self.clone();
+        Ok(self.0.work.long_reads.run(move || read(&gateway, &view.reader.root())).await?)
+    }
+
+    fn lock_view(&self, view: &StateView, entry: &Entry) -> LockView {
+        LockView {
+            key: entry.key().into(),
+            value: entry.value_shared(),
+            token: view.revisions_of(entry).0,
+            lease: self.lease_view(view, entry.lease().map_or(0, NonZeroU64::get)),
+            waiting: view.waiting_for(entry.key()).collect(),
+        }
+    }
+
+    pub(super) fn lease_view(&self, view: &StateView, id: u64) -> LeaseView {
+        let lease = view.leases_from(id).next().filter(|(found, _)| *found == id).map(|(_, lease)| lease);
+        // A leader that has not looked at a new lease yet has not begun to count.
+        let whole = || {
+            let ttl_ms = lease.filter(|_| self.0.node.is_leader())?.ttl_ms;
+            Some(Duration::from_millis(ttl_ms))
+        };
+        let left = self.0.node.lease_time_left(id).or_else(whole);
+        LeaseView {
+            id,
+            owner: lease.map(|lease| lease.owner.to_string()).unwrap_or_default(),
+            ttl_ms: lease.map_or(0, |lease| lease.ttl_ms),
+            left_ms: left.map(millis),
+            keys: view.keys_of_lease(id).count(),
+        }
+    }
+}
+
+/// The first `count` keys with a lease after a key, in order. The state has them in the order of their leases.
+fn leased_keys<'v>(view: &'v StateView, after: Option<&str>, count: usize) -> Vec<&'v Entry> {
+    let mut first = BinaryHeap::new();
+    let entries = view.leases_from(0).flat_map(|(id, _)| view.keys_of_lease(id));
+    for entry in entries.filter(|entry| after < Some(entry.key())) {
+        first.push(entry);
+        if first.len() > count {
+            first.pop();
+        }
+    }
+    first.into_sorted_vec()
+}
+
+/// The answer with these names and texts, which is never built beyond `bytes_max`.
+fn list(lines: impl Iterator<Item = (Text, String)>, bytes_max: usize) -> Result<Reply, ErrorReply> {
+    let mut bytes = LIST_BYTES;
+    let entry = |(name, about): (Text, String)| {
+        bytes += ENTRY_BYTES + name.len() + about.len();
+        if bytes > bytes_max {
+            return Err(errors::list_too_large(bytes_max));
+        }
+        Ok(NamedValue { name, value: about.into() })
+    };
+    lines.map(entry).collect::<Result<_, _>>().map(Reply::Entries)
+}
+
+fn describe(lease: &LeaseView) -> String {
+    let left = lease.left_ms.map(|left_ms| format!(" left_ms={left_ms}")).unwrap_or_default();
+    format!("owner={} ttl_ms={}{left}", lease.owner, lease.ttl_ms)
+}

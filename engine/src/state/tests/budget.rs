@@ -1,0 +1,105 @@
+//! An operation stays within its budget to the key and the byte, or changes nothing. Earlier levels have none.
+
+use super::*;
+use crate::op::Pair;
+use crate::state::budget::{BYTES_COPIED_MAX, KEYS_CHANGED_MAX, KEYS_EXAMINED_MAX, OverBudget};
+
+fn filled(level: FeatureLevel, keys: usize, key_len: usize) -> Fixture {
+    let mut fixture = Fixture::activated(level);
+    let names: Vec<String> =
+        (0..keys).map(|number| format!("k/{number:0width$}", width = key_len - 2)).collect();
+    fixture.apply(vec![Op::MSet { pairs: names.iter().map(|key| Pair { key, value: b"v" }).collect() }]);
+    fixture
+}
+
+fn delrange(pattern: &str, limit: u32) -> Command {
+    Command::DelRange { pattern: text(pattern), limit }
+}
+
+impl Fixture {
+    /// Checks that the last step exceeds this part of the budget, and that nothing has changed.
+    #[track_caller]
+    fn refuses(&mut self, steps: &[Command], part: OverBudget) {
+        let before = self.state.root();
+        let error = Box::new(ApplyError::OverBudget(part));
+        assert_eq!(self.exec(steps), Outcome::Failed(ApplyError::Step { position: steps.len(), error }));
+        let after = self.state.root();
+        assert_eq!((after.keys.sum(), after.revision()), (before.keys.sum(), before.revision()));
+        assert!(before.iter().step_by(1000).all(|entry| self.state.reader().get(entry.key(), 0).is_some()));
+    }
+
+    #[track_caller]
+    fn admits(&mut self, steps: &[Command]) {
+        let outcome = self.exec(steps);
+        assert!(matches!(outcome, Outcome::Reply(_)), "{outcome:?}");
+    }
+}
+
+#[test]
+fn the_steps_of_a_transaction_share_the_keys_that_it_may_examine() {
+    const KEYS: usize = 10_000;
+    for step in [delrange("k/*x", 0), scan(0, Some("k/*x"), None)] {
+        let all = vec![step; KEYS_EXAMINED_MAX / KEYS];
+        let one_more = [&[set("a", "1")], &all[..], &[Command::MGet { keys: vec![text("a")] }]].concat();
+        let mut fixture = filled(FeatureLevel::BUDGETS, KEYS, 10);
+        fixture.admits(&all);
+        fixture.refuses(&one_more, OverBudget::KeysExamined);
+        filled(FeatureLevel::LEASES, KEYS, 10).admits(&one_more);
+    }
+}
+
+#[test]
+fn long_keys_and_patterns_count_several_times_unless_the_pattern_is_a_prefix() {
+    let mut fixture = filled(FeatureLevel::BUDGETS, 4000, 1000);
+    // Each key counts 1 + (1000 + 1003) / 128 + 500 / 4 times.
+    let costly = delrange(&format!("k/{}x", "*0".repeat(500)), 0);
+    assert_eq!(fixture.fails(&costly), ApplyError::OverBudget(OverBudget::KeysExamined));
+    assert_eq!(fixture.run(&Command::Count), Reply::Count(4000));
+    fixture.admits(&vec![scan(u64::MAX, Some("k/*"), None); KEYS_EXAMINED_MAX / 4000]);
+}
+
+#[test]
+fn a_transaction_changes_a_hundred_thousand_keys_and_not_one_more() {
+    let all = vec![delrange("k/*", 0); KEYS_CHANGED_MAX / 10_000];
+    let one_more = [&all[..], &[delrange("k/*", 1)]].concat();
+    let mut fixture = filled(FeatureLevel::BUDGETS, KEYS_CHANGED_MAX + 1, 10);
+    fixture.refuses(&one_more, OverBudget::KeysChanged);
+    let named = Command::MSet { pairs: vec![(text("a"), Bytes::new()); KEYS_CHANGED_MAX] };
+    fixture.refuses(&[named, set("a", "1")], OverBudget::KeysChanged);
+    fixture.admits(&all);
+    assert_eq!(fixture.run(&Command::Count), Reply::Count(1));
+    filled(FeatureLevel::LEASES, KEYS_CHANGED_MAX + 1, 10).admits(&one_more);
+}
+
+#[test]
+fn a_transaction_copies_a_limited_number_of_bytes_and_always_one_value() {
+    const VALUE_BYTES: usize = 1 << 20;
+    let cycle =
+        [expire("a", 9), persist("a"), get_ex("a", Some(Expiration::Seconds(9)), false), rename("a", "b")];
+    let cycle = [&cycle[..], &[expire("b", 8), persist("b"), expire("b", 7), rename_nx("b", "a")]].concat();
+    let steps: Vec<_> = cycle.into_iter().cycle().take(BYTES_COPIED_MAX / VALUE_BYTES + 1).collect();
+    let with_value = |level, bytes| {
+        let mut fixture = Fixture::activated(level);
+        fixture.run(&set("a", &"v".repeat(bytes)));
+        fixture
+    };
+    let mut fixture = with_value(FeatureLevel::BUDGETS, VALUE_BYTES);
+    fixture.refuses(&steps, OverBudget::BytesCopied);
+    fixture.admits(&steps[..steps.len() - 1]);
+    with_value(FeatureLevel::LEASES, VALUE_BYTES).admits(&steps);
+    with_value(FeatureLevel::BUDGETS, BYTES_COPIED_MAX + 1).admits(&steps[..1]);
+}
+
+#[test]
+fn a_batch_keeps_no_more_changes_than_the_history_takes() {
+    let mut fixture = Fixture::latest();
+    let reader = fixture.state.reader();
+    reader.history().set_bytes_max(100_000);
+    fixture.run(&set("a", &"v".repeat(10_000)));
+    let (position, revision, _) = reader.history().end();
+    fixture.apply((1..=100).map(|ttl_ms| Op::Expire { key: "a", ttl_ms }).collect());
+    let (kept, _, floor) = reader.history().extent();
+    assert_eq!((kept, floor, reader.history().end().0), (4, revision + 96, position + 100));
+    assert_eq!(reader.history().read(position, 1, |_| true), Err(ResyncReason::HistoryLost));
+    assert_eq!(reader.history().position_after(floor), Ok(position + 96));
+}
