@@ -10,7 +10,7 @@ from collections import deque
 from pathlib import Path
 from typing import Any
 
-from cluster import WAIT_SECONDS
+from harness.processes import WAIT_SECONDS
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "python" / "src"))
 

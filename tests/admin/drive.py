@@ -7,21 +7,19 @@ usage: drive.py VAYLIX_BINARY
 """
 
 import base64
-import contextlib
-import functools
 import itertools
 import json
 import pathlib
 import re
-import socket
 import subprocess
 import sys
 import tempfile
-import time
 
 import grpc
 from google.protobuf import descriptor_pool, json_format, message_factory
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
+from harness.processes import wait_for
+from harness.servers import LOOPBACK, Vaylix
 
 TIMEOUT_SECONDS = 60
 # Without the settings of the user: `--disable` has to be the first option.
@@ -29,53 +27,6 @@ CURL = ["curl", "--disable", "--silent", "--max-time", str(TIMEOUT_SECONDS)]
 # A busy machine is no reason for an election.
 STABLE_ELECTIONS = ["--replication-election-timeout-min-ms", "3000", "--replication-election-timeout-max-ms", "6000"]
 BASIC = "Basic " + base64.b64encode(b"vaylix:vaylix").decode()
-
-
-class Node:
-    """One server process."""
-
-    def __init__(self, binary, folder, name, port, peers, secret):
-        self.name = name
-        self.log_path = folder / f"{name}.log"
-        self.log = open(self.log_path, "w", encoding="utf-8")
-        self.process = subprocess.Popen(
-            [binary, "--data-dir", folder / name, "--port", str(port), "--admin-port", "0", *STABLE_ELECTIONS,
-             "--node-id", name, "--cluster-peers", peers, "--cluster-secret-file", secret],
-            stdout=self.log, stderr=subprocess.STDOUT)
-
-    @functools.cached_property
-    def admin(self):
-        """The address of its control plane, whose port the system has chosen."""
-        def check():
-            assert self.process.poll() is None, f"{self.name} has ended"
-            return re.search(r"control plane listens on ([0-9.:]+)", self.log_path.read_text(encoding="utf-8"))
-        return until(f"{self.name} listens", check)[1]
-
-    def end(self):
-        if self.process.poll() is None:
-            self.process.kill()
-        self.process.wait()
-        self.log.close()
-
-
-def until(what, check):
-    """Calls `check` until it returns something, and returns that."""
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while time.monotonic() < deadline:
-        found = check()
-        if found:
-            return found
-        time.sleep(0.05)
-    raise AssertionError(f"not within {TIMEOUT_SECONDS} s: {what}")
-
-
-@contextlib.contextmanager
-def reserved_port():
-    """A port that the system gives to no other program meanwhile; a server can still listen there, with SO_REUSEADDR."""
-    with socket.socket() as held:
-        held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        held.bind(("127.0.0.1", 0))
-        yield held.getsockname()[1]
 
 
 class Grpc:
@@ -107,30 +58,23 @@ class Grpc:
         return json_format.MessageToDict(answer)
 
 
+def ask_curl(address, method, path, *more):
+    """The status of an answer, and its content: parsed if it is JSON."""
+    command = [*CURL, "--show-error", "-X", method, "-w", "\n%{http_code}", *more, f"http://{address}{path}"]
+    answer, status = subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout.rsplit("\n", 1)
+    return int(status), json.loads(answer) if answer.startswith("{") else answer
+
+
 def curl(method, address, path, body=None, expect=200):
     """An operation in JSON, over HTTP."""
-    command = [*CURL, "--show-error", "-X", method, "-u", "vaylix:vaylix", "-w", "\n%{http_code}", f"http://{address}{path}"]
-    if body is not None:
-        command += ["-d", json.dumps(body)]
-    text = subprocess.run(command, check=True, capture_output=True, text=True).stdout
-    answer, status = text.rsplit("\n", 1)
-    assert int(status) == expect, f"{method} {path}: {status} {answer}"
-    return json.loads(answer) if answer.startswith("{") else answer
+    content = [] if body is None else ["-d", json.dumps(body)]
+    status, answer = ask_curl(address, method, path, "-u", "vaylix:vaylix", *content)
+    assert status == expect, f"{method} {path}: {status} {answer}"
+    return answer
 
 
-def status_of(address, path, *more):
-    """The status of an answer; 000 without one."""
-    command = [*CURL, "-o", "/dev/null", "-w", "%{http_code}", *more, f"http://{address}{path}"]
-    return subprocess.run(command, capture_output=True, text=True, check=False).stdout
-
-
-def leader_of(nodes):
-    return until("a node leads", lambda: next((node for node in nodes if status_of(node.admin, "/leader") == "200"), None))
-
-
-def drive_grpc(nodes):
-    leader = leader_of(nodes)
-    client = Grpc(leader.admin)
+def drive_grpc(nodes, leader):
+    client = Grpc(leader.http)
     services = client.services()
     for expected in ["Access", "Audit", "Backup", "Cluster", "Key", "Maintenance"]:
         assert f"vaylix.admin.v1.{expected}Service" in services, services
@@ -188,7 +132,7 @@ def drive_grpc(nodes):
             assert refused.code() == grpc.StatusCode.FAILED_PRECONDITION, refused
             return False
         return True
-    until("the next leader makes a change that a follower was asked for", is_created)
+    wait_for("the next leader makes a change that a follower was asked for", is_created)
     roles = client.call("AccessService/ListRoles")["roles"]
     assert "late" in [role["name"] for role in roles], roles
 
@@ -199,11 +143,7 @@ def drive_browser(at):
         jar = str(pathlib.Path(name) / "jar")
 
         def ask(method, path, *more):
-            text = subprocess.run(
-                [*CURL, "--show-error", "-X", method, "-b", jar, "-c", jar, "-w", "\n%{http_code}", *more, f"http://{at}{path}"],
-                check=True, capture_output=True, text=True).stdout
-            answer, status = text.rsplit("\n", 1)
-            return int(status), json.loads(answer)
+            return ask_curl(at, method, path, "-b", jar, "-c", jar, *more)
 
         login = json.dumps({"user": "vaylix", "password": "vaylix", "cookie": True})
         status, session = ask("POST", "/v1/login", "-d", login)
@@ -220,9 +160,8 @@ def drive_browser(at):
         assert ask("GET", "/v1/session")[0] == 401
 
 
-def drive_http(nodes):
-    leader = leader_of(nodes)
-    at = leader.admin
+def drive_http(nodes, leader):
+    at = leader.http
     assert curl("GET", at, "/livez").strip() == "ok"
     assert curl("GET", at, "/v1/cluster/status")["status"]["role"] == "ROLE_LEADER"
     curl("POST", at, "/v1/roles", {"name": "writers"})
@@ -246,8 +185,8 @@ def drive_http(nodes):
         known = re.sub(r"\{[a-z]+\}", "x", path)
         for method in methods:
             body = ["-d", "{}"] if method in ("post", "put") else ["-d", "{}", "--data-raw", ""]
-            answer = status_of(at, known, "-X", method.upper(), *body)
-            assert answer in ("400", "401"), f"{method} {path}: {answer}"
+            status, _ = ask_curl(at, method.upper(), known, *body)
+            assert status in (400, 401), f"{method} {path}: {status}"
 
     # A follower is removed from the membership as planned.
     gone = next(node for node in nodes if node is not leader)
@@ -261,31 +200,14 @@ def drive_http(nodes):
 
 
 def main():
-    binary = pathlib.Path(sys.argv[1]).resolve()
-    with tempfile.TemporaryDirectory() as path, contextlib.ExitStack() as stack:
-        folder = pathlib.Path(path)
-        secret = folder / "secret"
-        secret.write_text("a secret of this run, long enough: 0123456789abcdef\n", encoding="utf-8")
-        secret.chmod(0o600)
-        ports = {f"n{number}": stack.enter_context(reserved_port()) for number in (1, 2, 3)}
-        peers = ",".join(f"{name}@127.0.0.1:{port}" for name, port in ports.items())
-        nodes = []
-        for name, port in ports.items():
-            node = Node(binary, folder, name, port, peers, secret)
-            stack.callback(node.end)
-            nodes.append(node)
+    with Vaylix(sys.argv[1], [LOOPBACK] * 3, STABLE_ELECTIONS, admin=True) as cluster:
         try:
-            leader_of(nodes)
-            for node in nodes:
-                until(f"{node.name} is ready", lambda node=node: status_of(node.admin, "/readyz") == "200")
-            drive_grpc(nodes)
+            drive_grpc(cluster.nodes, cluster.leader())
             print("driven over gRPC by reflection")
-            drive_http(nodes)
+            drive_http(cluster.nodes, cluster.leader())
             print("driven over HTTP with curl")
         except BaseException:
-            for node in nodes:
-                node.log.flush()
-                print(f"--- the end of the log of {node.name}:", *node.log_path.read_text(encoding="utf-8").splitlines()[-20:], sep="\n")
+            print(cluster.logs())
             raise
 
 

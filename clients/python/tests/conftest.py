@@ -11,6 +11,12 @@ from cluster import Cluster
 import vaylix
 
 
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    """Names each test that did not run."""
+    for report in terminalreporter.stats.get("skipped", []):
+        terminalreporter.write_line(f"SKIPPED: {report.longrepr[2].removeprefix('Skipped: ')} ({report.nodeid})")
+
+
 @pytest.fixture(scope="session")
 def server() -> Iterator[Cluster]:
     """One server for all tests, which use keys of their own."""
