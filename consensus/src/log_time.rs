@@ -16,7 +16,8 @@
 //!   takes its clock, but never less than the last stamp. A cluster member asks the others (`raft::cluster::time_sync`).
 //! - On each node this time never goes back. Where it would, it stands still.
 //!
-//! Elapsed time is `CLOCK_BOOTTIME`, which also counts while the machine is suspended.
+//! Elapsed time is `CLOCK_BOOTTIME`, which also counts while the machine is suspended. On macOS,
+//! `CLOCK_MONOTONIC` does that.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -176,7 +177,10 @@ fn wall_us() -> i64 {
 }
 
 fn boot_us() -> i64 {
+    #[cfg(target_os = "linux")]
     let time = clock_gettime(ClockId::Boottime);
+    #[cfg(not(target_os = "linux"))]
+    let time = clock_gettime(ClockId::Monotonic);
     time.tv_sec * 1_000_000 + time.tv_nsec / 1_000
 }
 

@@ -12,8 +12,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rustix::process::setpriority_process;
-use rustix::thread::gettid;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::oneshot;
 
@@ -62,7 +60,7 @@ pub async fn run<T: Send + 'static>(
 
 fn spawn_low(name: &str, work: Box<dyn FnOnce(&Throttle) + Send>) -> io::Result<()> {
     let run = move || {
-        if let Err(error) = setpriority_process(Some(gettid()), NICENESS) {
+        if let Err(error) = set_thread_niceness(NICENESS) {
             tracing::debug!(%error, "cannot lower thread priority: background work runs at normal priority");
         }
         let throttle = Throttle::begin();
@@ -81,12 +79,23 @@ pub fn spawn_nicest(name: &str, work: Box<dyn FnOnce() + Send>) -> io::Result<()
     thread::Builder::new()
         .name(name.to_owned())
         .spawn(move || {
-            if let Err(error) = setpriority_process(Some(gettid()), NICENESS_MAX) {
+            if let Err(error) = set_thread_niceness(NICENESS_MAX) {
                 tracing::debug!(%error, "cannot lower thread priority");
             }
             work();
         })
         .map(drop)
+}
+
+#[cfg(target_os = "linux")]
+fn set_thread_niceness(niceness: i32) -> io::Result<()> {
+    Ok(rustix::process::setpriority_process(Some(rustix::thread::gettid()), niceness)?)
+}
+
+/// Other systems have one nice value for the whole process.
+#[cfg(not(target_os = "linux"))]
+fn set_thread_niceness(_niceness: i32) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
 }
 
 /// Throttles long work while the process serves requests.
@@ -178,10 +187,12 @@ mod tests {
 
     const PATIENCE: Duration = Duration::from_secs(60);
 
+    #[cfg(target_os = "linux")]
     fn niceness() -> i32 {
-        rustix::process::getpriority_process(Some(gettid())).unwrap()
+        rustix::process::getpriority_process(Some(rustix::thread::gettid())).unwrap()
     }
 
+    #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn work_has_a_lower_priority_than_its_caller() {
         let nice = niceness();
@@ -189,6 +200,7 @@ mod tests {
         assert_eq!(niceness(), nice);
     }
 
+    #[cfg(target_os = "linux")]
     #[test]
     fn the_nicest_work_has_the_lowest_priority_and_its_caller_keeps_its_own() {
         let before = niceness();

@@ -55,7 +55,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 use rustix::io::Errno;
 use vaylix_proto::Code;
 
@@ -423,7 +422,7 @@ impl DiskFile {
             if len == 0 {
                 return Ok(());
             }
-            match fallocate(&self.file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, len) {
+            match system::punch_hole(&self.file, offset, len) {
                 Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
                 outcome => Ok(outcome?),
             }
@@ -482,7 +481,7 @@ impl DiskFile {
         if self.disk.probe.as_ref().is_some_and(|probe| !probe.can_preallocate()) {
             return Ok(false);
         }
-        match fallocate(&self.file, FallocateFlags::empty(), offset, len) {
+        match system::allocate(&self.file, offset, len) {
             Ok(()) => Ok(true),
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(false),
             Err(error) => Err(error.into()),
@@ -544,7 +543,7 @@ impl DiskFile {
     fn drop_pages(&self, offset: u64, len: u64) {
         // The page in which the file ends is dropped only as a whole.
         let len = NonZeroU64::new(len.next_multiple_of(BLOCK_BYTES));
-        if let Err(error) = fadvise(&self.file, offset, len, Advice::DontNeed) {
+        if let Err(error) = system::drop_pages(&self.file, offset, len) {
             tracing::debug!(%error, file = %self.path.display(), "cannot drop cached pages");
         }
     }
@@ -559,6 +558,50 @@ impl DiskFile {
         self.disk.rename(&self.path, to)?;
         to.clone_into(&mut self.path);
         Ok(())
+    }
+}
+
+#[cfg(target_os = "linux")]
+mod system {
+    use std::fs::File;
+    use std::num::NonZeroU64;
+
+    use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
+    use rustix::io::Result;
+
+    pub(super) fn allocate(file: &File, offset: u64, len: u64) -> Result<()> {
+        fallocate(file, FallocateFlags::empty(), offset, len)
+    }
+
+    pub(super) fn punch_hole(file: &File, offset: u64, len: u64) -> Result<()> {
+        fallocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, len)
+    }
+
+    pub(super) fn drop_pages(file: &File, offset: u64, len: Option<NonZeroU64>) -> Result<()> {
+        fadvise(file, offset, len, Advice::DontNeed)
+    }
+}
+
+/// Other systems count as a file system without these calls. Syncs need no counterpart here: on macOS those
+/// of [`File`] are `F_FULLFSYNC`, unlike those of rustix, which leave the data in the drive's cache.
+#[cfg(not(target_os = "linux"))]
+mod system {
+    use std::fs::File;
+    use std::num::NonZeroU64;
+
+    use rustix::io::{Errno, Result};
+
+    /// The `fallocate` of rustix for macOS would cut a file that is longer than `offset + len`.
+    pub(super) fn allocate(_file: &File, _offset: u64, _len: u64) -> Result<()> {
+        Err(Errno::NOSYS)
+    }
+
+    pub(super) fn punch_hole(_file: &File, _offset: u64, _len: u64) -> Result<()> {
+        Err(Errno::NOSYS)
+    }
+
+    pub(super) fn drop_pages(_file: &File, _offset: u64, _len: Option<NonZeroU64>) -> Result<()> {
+        Err(Errno::NOSYS)
     }
 }
 

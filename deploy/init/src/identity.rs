@@ -3,8 +3,6 @@
 use std::ffi::OsString;
 use std::io;
 
-use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
-
 use crate::Error;
 
 /// The user and group ids of the image, which no host uses.
@@ -51,12 +49,24 @@ impl Identity {
     /// # Errors
     /// [`Error::Identity`] when the kernel refuses, for example without the capabilities `SETUID` and `SETGID`.
     pub(crate) fn drop_privileges(self) -> Result<(), Error> {
+        self.switch()?;
+        self.check()
+    }
+
+    #[cfg(target_os = "linux")]
+    fn switch(self) -> Result<(), Error> {
+        use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
         let refused = |what| move |source: rustix::io::Errno| Error::Identity { what, source: source.into() };
         // In this order: only root may change groups.
         set_thread_groups(&[]).map_err(refused("drop the supplementary groups"))?;
         set_thread_gid(rustix::process::Gid::from_raw(self.gid)).map_err(refused("set the group id"))?;
-        set_thread_uid(rustix::process::Uid::from_raw(self.uid)).map_err(refused("set the user id"))?;
-        self.check()
+        set_thread_uid(rustix::process::Uid::from_raw(self.uid)).map_err(refused("set the user id"))
+    }
+
+    /// Containers run on Linux. On other systems this program only has to compile with the others.
+    #[cfg(not(target_os = "linux"))]
+    fn switch(self) -> Result<(), Error> {
+        Err(Error::Identity { what: "set the user and group ids", source: io::ErrorKind::Unsupported.into() })
     }
 
     /// Verifies the result: a server must not start as root.
