@@ -2,57 +2,36 @@
 #
 #   docker build -t vaylix .
 #
-# Every base is a build argument, for places where no public registry is reached:
+# Build arguments:
 #
-#   BUILDER_IMAGE   Rust with a C compiler, of the release that rust-toolchain.toml names
+#   PROFILE         of Cargo: release, or dist, which optimises across crates and takes longer
+#   GIT_SHA         the revision that `vaylix --version` and the labels of the image name
+#   BUILDER_IMAGE   Rust of the release that rust-toolchain.toml names, a C compiler, and Python 3.11 or later
 #   RUNTIME_IMAGE   the C library, libgcc and the certificates of public authorities; nothing else is needed
 #   BINARIES        an image with the finished programs under /out, instead of building them
 #
-# GIT_SHA is the revision that `vaylix --version` and the labels of the image name.
-#
-# docs/deployment.md says how to build where there is no network at all.
+# docs/deployment.md says how to build without a registry.
 
-ARG BUILDER_IMAGE=docker.io/library/rust:1.95.0-trixie
-ARG RUNTIME_IMAGE=gcr.io/distroless/cc-debian13
+ARG BUILDER_IMAGE
+ARG RUNTIME_IMAGE
 ARG BINARIES=build
 
-# What the dependencies are built from: manifests, and sources that are all the same. It changes when a manifest does, and so does
-# the next stage.
-FROM ${BUILDER_IMAGE} AS manifests
-WORKDIR /src
-COPY . .
-RUN find . -type f ! -name 'Cargo.*' ! -path '*/src/main.rs' ! -path '*/src/lib.rs' ! -name build.rs -delete \
- && find . -type d -empty -delete \
- && find . -name '*.rs' -exec sh -c 'for file; do echo "fn main() { }" > "$file"; done' sh {} +
-
-# The dependencies, and a list of them for each program (a software bill of materials in the format CycloneDX).
-FROM ${BUILDER_IMAGE} AS dependencies
-RUN cargo install --locked --root /opt/tools cargo-cyclonedx@0.5.9
-WORKDIR /src
-COPY --from=manifests /src .
-RUN cargo build --profile dist --locked --workspace --bins
-RUN /opt/tools/bin/cargo-cyclonedx cyclonedx --format json --spec-version 1.5 --override-filename bom \
- && mkdir -p /out/usr/share/doc/vaylix \
- && for crate in server:vaylix cli:vaylix-client ctl:vaylixctl deploy/init:vaylix-init; do \
-        mv "${crate%%:*}/bom.json" "/out/usr/share/doc/vaylix/${crate##*:}.cdx.json" || exit 1; \
-    done
-
-# The programs.
-FROM dependencies AS build
+FROM ${BUILDER_IMAGE:-docker.io/library/rust:1.95.0-trixie} AS build
+ARG PROFILE=release
 ARG GIT_SHA=unknown
-ENV VAYLIX_GIT_SHA=${GIT_SHA}
+WORKDIR /src
 COPY . .
-RUN find . -name '*.rs' -exec touch {} + \
- && cargo build --profile dist --locked --workspace --bins \
- && mkdir -p /out/usr/local/bin /out/var/lib/vaylix \
- && for program in vaylix vaylix-client vaylixctl vaylix-init; do \
-        cp "target/dist/$program" /out/usr/local/bin/ || exit 1; \
-    done \
- && cp LICENSE /out/usr/share/doc/vaylix/
+RUN programs="vaylix vaylix-client vaylixctl vaylix-init" \
+ && VAYLIX_GIT_SHA="$GIT_SHA" cargo build --locked --profile "$PROFILE" $(printf ' --bin %s' $programs) \
+ && mkdir -p /out/usr/local/bin /out/usr/share/doc/vaylix /out/var/lib/vaylix \
+ && (cd "target/$PROFILE" && install --strip $programs /out/usr/local/bin/) \
+ && cp LICENSE /out/usr/share/doc/vaylix/ \
+ && python3 deploy/sbom /out/usr/share/doc/vaylix $programs \
+ && rm -r target
 
 FROM ${BINARIES} AS binaries
 
-FROM ${RUNTIME_IMAGE} AS runtime
+FROM ${RUNTIME_IMAGE:-gcr.io/distroless/cc-debian13} AS runtime
 ARG VERSION=0.12.0
 ARG GIT_SHA=unknown
 LABEL org.opencontainers.image.title="Vaylix" \

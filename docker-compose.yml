@@ -28,7 +28,8 @@ x-environment: &environment
 # What every container of the image has, and no more.
 x-container: &container
   image: ${VAYLIX_IMAGE:-vaylix:latest}
-  build: .
+  # The service `secrets` builds or pulls it, once for all.
+  pull_policy: never
   read_only: true
   security_opt:
     - no-new-privileges:true
@@ -133,6 +134,13 @@ services:
   secrets:
     <<: *provision
     container_name: vaylix-secrets
+    pull_policy: if_not_present
+    build:
+      context: .
+      # Other bases than those of the Dockerfile, where their registries cannot be reached.
+      args:
+        BUILDER_IMAGE: ${VAYLIX_BUILDER_IMAGE:-}
+        RUNTIME_IMAGE: ${VAYLIX_RUNTIME_IMAGE:-}
     command: ["vaylix", "provision", "--dir", "/run/vaylix"]
 
   # Certificates, and settings that name them: without TLS, unless there are settings already.

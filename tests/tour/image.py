@@ -3,6 +3,7 @@
 usage: image.py    with VAYLIX_IMAGE in the environment
 """
 
+import concurrent.futures
 import contextlib
 import json
 import os
@@ -41,7 +42,7 @@ def until(what, check_condition):
     while time.monotonic() < deadline:
         if found := check_condition():
             return found
-        time.sleep(0.02)
+        time.sleep(0.1)
     raise SystemExit(f"not within {TIMEOUT_SECONDS} s: {what}")
 
 
@@ -182,7 +183,7 @@ def it_runs_where_root_is_not_allowed():
 
 
 def it_becomes_healthy_and_unhealthy():
-    fast = ["--health-interval", "300ms", "--health-retries", "2", "-e", "VAYLIX_PASSWORD=x-42-long"]
+    fast = ["--health-interval", "300ms", "--health-timeout", "1s", "--health-retries", "2", "-e", "VAYLIX_PASSWORD=x-42-long"]
     health = ["inspect", "--format", "{{.State.Health.Status}}"]
     with container(*fast) as identity:
         until("it is healthy", lambda: docker(*health, identity).stdout.strip() == "healthy")
@@ -218,7 +219,7 @@ def labels_and_settings_are_those_of_the_release():
     version = re.search(r'^version = "(.*)"', (ROOT / "Cargo.toml").read_text(), re.M)[1]
     dockerfile = (ROOT / "Dockerfile").read_text()
     toolchain = re.search(r'channel = "(.*)"', (ROOT / "rust-toolchain.toml").read_text())[1]
-    expect("Rust of the builder", re.search(r"BUILDER_IMAGE=\S+/rust:([\d.]+)", dockerfile)[1], toolchain)
+    expect("Rust of the builder", re.search(r"BUILDER_IMAGE:-\S+/rust:([\d.]+)", dockerfile)[1], toolchain)
     expect("version", re.search(r"ARG VERSION=(.*)", dockerfile)[1], version)
     expect("label", found["Config"]["Labels"]["org.opencontainers.image.version"], version)
     expect("volumes", list(found["Config"]["Volumes"]), ["/var/lib/vaylix"])
@@ -239,22 +240,15 @@ def each_program_has_a_bill_of_materials():
         finally:
             docker("rm", "--volumes", made)
         found = {path.name: json.loads(path.read_text()) for path in pathlib.Path(folder, "vaylix").glob("*.cdx.json")}
-    if not found:
-        print("   NOT TESTED: the bill of materials, without cargo-cyclonedx where the image was built")
-        return
+        expect("licence", pathlib.Path(folder, "vaylix/LICENSE").read_bytes(), (ROOT / "LICENSE").read_bytes())
+        licences = pathlib.Path(folder, "vaylix/THIRD-PARTY-LICENSES").read_text()
     programs = ("vaylix", "vaylix-client", "vaylix-init", "vaylixctl")
     expect("bills", set(found), {f"{name}.cdx.json" for name in programs})
     for name, bill in found.items():
         expect(f"format of {name}", bill["bomFormat"], "CycloneDX")
+        unnamed = [part["name"] for part in bill["components"] if f"\n{part['name']} {part['version']} (" not in licences]
+        expect(f"parts of {name} without a licence", [part for part in unnamed if not part.startswith("vaylix")], [])
     expect("parts of the server", {"openraft", "rustls", "tokio"} - {part["name"] for part in found["vaylix.cdx.json"]["components"]}, set())
-
-
-def a_container_becomes_ready():
-    begun = time.monotonic()
-    with container("-e", "VAYLIX_PASSWORD=x-42-long") as identity:
-        wait_until_ready(identity)
-        took = time.monotonic() - begun
-    print(f"   from docker run to ready: {took:.2f} s")
 
 
 class Compose:
@@ -266,7 +260,9 @@ class Compose:
 
     def __call__(self, *words, profiles=None, check=True):
         chosen = self.profiles if profiles is None else profiles
-        done = subprocess.run(["docker", "compose", *chosen, *words], capture_output=True, text=True, check=False, cwd=ROOT,
+        # The engine's own command does the same, without the start of Compose.
+        command = [DOCKER, "exec", f"vaylix-{words[1]}", *words[2:]] if words[0] == "exec" else ["docker", "compose", *chosen, *words]
+        done = subprocess.run(command, capture_output=True, text=True, check=False, cwd=ROOT,
                               stdin=subprocess.DEVNULL, env=self.settings)
         if check and done.returncode != 0:
             raise SystemExit(f"docker compose {' '.join([*chosen, *words])}: {done.stderr}")
@@ -276,7 +272,7 @@ class Compose:
         return self
 
     def __exit__(self, *_failure):
-        self("down", "-v")
+        self("down", "-v", "--timeout", "0")
 
     def serves(self):
         """Every node does, as it sees itself."""
@@ -369,7 +365,7 @@ def free_port():
 def the_profiles_for_balancing_and_monitoring_work():
     missing = [name for name in ("haproxy", "prometheus") if not shutil.which(name)]
     if missing:
-        print(f"   NOT TESTED: the profiles lb and observability, without {' and '.join(missing)} on this machine")
+        print(f"SKIPPED: the profiles lb and observability: this machine has no {' and no '.join(missing)}")
         return
     with image_of("haproxy", "-f", "/usr/local/etc/haproxy/haproxy.cfg") as haproxy, image_of(
             "prometheus", "--config.file=/etc/prometheus/prometheus.yml", "--storage.tsdb.path=/tmp/prometheus") as prometheus:
@@ -412,14 +408,20 @@ def check_balancing_and_monitoring(compose, prometheus_port):
     until("all nodes are scraped", scraped)
 
 
-def main():
-    for check in CHECKS:
+def run_in_order(checks):
+    for check in checks:
         begun = time.monotonic()
         check()
         print(f"{time.monotonic() - begun:6.2f} s  {check.__name__.replace('_', ' ')}", flush=True)
 
 
-CHECKS = [
+def main():
+    # Both mostly wait for the engine. There can be only one cluster at a time: its containers have fixed names.
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        list(pool.map(run_in_order, [CONTAINER_CHECKS, CLUSTER_CHECKS]))
+
+
+CONTAINER_CHECKS = [
     the_documented_example_works_as_written,
     without_credentials_a_password_is_generated_and_logged_once,
     the_server_is_process_1_without_privileges,
@@ -430,7 +432,8 @@ CHECKS = [
     failures_of_the_entry_point_are_reported,
     labels_and_settings_are_those_of_the_release,
     each_program_has_a_bill_of_materials,
-    a_container_becomes_ready,
+]
+CLUSTER_CHECKS = [
     the_profile_tls_turns_tls_on_for_all,
     tls_can_be_turned_on_later,
     the_profiles_for_balancing_and_monitoring_work,
