@@ -1,5 +1,6 @@
 # Makes a release of a tag vX.Y.Z that is pushed, whose version must be that of Cargo.toml: packages, archives, lists of dependencies, checksums and the
 # image, for x86-64 and arm64, signed with their provenance. What it runs is in the repository and runs on every Debian machine too.
+# All names come from the repository that runs it. A tag such as vX.Y.Z-rc1 makes a pre-release.
 name: release
 
 on:
@@ -54,9 +55,12 @@ jobs:
       - name: Tools
         run: |
           apt-get update
-          apt-get install --yes --no-install-recommends debhelper help2man iproute2 jq lintian mmdebstrap python3-venv systemd-container
-          cargo install --locked --debug cargo-cyclonedx@0.5.9
+          apt-get install --yes --no-install-recommends debhelper help2man iproute2 lintian mmdebstrap python3-venv systemd-container
       - run: deploy/package packages
+        env:
+          # The maintainer is the account that pushed the tag.
+          DEBFULLNAME: ${{ github.actor }}
+          DEBEMAIL: ${{ github.actor_id }}+${{ github.actor }}@users.noreply.github.com
       - name: The packages in clean systems
         run: tests/packages/run target/dist
       - uses: actions/upload-artifact@v6
@@ -81,7 +85,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - run: docker build --tag vaylix:tested --build-arg VERSION="${GITHUB_REF_NAME#v}" --build-arg GIT_SHA="$GITHUB_SHA" .
+      - run: docker build --tag vaylix:tested --build-arg PROFILE=dist --build-arg VERSION="${GITHUB_REF_NAME#v}" --build-arg GIT_SHA="$GITHUB_SHA" .
       - name: The tour, with this image
         run: tests/tour/run .
         env:
@@ -90,8 +94,8 @@ jobs:
       - name: Push
         run: |
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
-          docker tag vaylix:tested "ghcr.io/$GITHUB_REPOSITORY:${GITHUB_REF_NAME#v}-$ARCH"
-          docker push "ghcr.io/$GITHUB_REPOSITORY:${GITHUB_REF_NAME#v}-$ARCH"
+          docker tag vaylix:tested "ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}-$ARCH"
+          docker push "ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}-$ARCH"
         env:
           ARCH: ${{ matrix.arch }}
           TOKEN: ${{ github.token }}
@@ -115,16 +119,34 @@ jobs:
           cat downloaded/*/SHA256SUMS > release/SHA256SUMS
           mv downloaded/*/vaylix* release/
           cd release && sha256sum --check SHA256SUMS
+      # Neither a pre-release nor a patch of an older line becomes the latest.
+      - name: The kind of release
+        id: kind
+        run: |
+          released=$(gh release list --repo "$GITHUB_REPOSITORY" --exclude-drafts --exclude-pre-releases \
+              --limit 1000 --json tagName --jq '.[].tagName')
+          highest=$(printf '%s\n' "$released" "$GITHUB_REF_NAME" | sort --version-sort | tail -n 1)
+          case $GITHUB_REF_NAME in
+              *-*) prerelease=true latest=false ;;
+              "$highest") prerelease=false latest=true ;;
+              *) prerelease=false latest=false ;;
+          esac
+          printf 'prerelease=%s\nlatest=%s\n' "$prerelease" "$latest" >> "$GITHUB_OUTPUT"
+        env:
+          GH_TOKEN: ${{ github.token }}
       - name: One image for both architectures
         id: image
         run: |
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
-          image=ghcr.io/$GITHUB_REPOSITORY
+          image=ghcr.io/${GITHUB_REPOSITORY,,}
           version=${GITHUB_REF_NAME#v}
-          docker buildx imagetools create --tag "$image:$version" --tag "$image:latest" "$image:$version-amd64" "$image:$version-arm64"
+          tags=(--tag "$image:$version")
+          [ "$LATEST" = false ] || tags+=(--tag "$image:latest")
+          docker buildx imagetools create "${tags[@]}" "$image:$version-amd64" "$image:$version-arm64"
           digest=$(docker buildx imagetools inspect "$image:$version" --format '{{.Manifest.Digest}}')
           printf 'name=%s\ndigest=%s\n' "$image" "$digest" >> "$GITHUB_OUTPUT"
         env:
+          LATEST: ${{ steps.kind.outputs.latest }}
           TOKEN: ${{ github.token }}
       - uses: actions/attest-build-provenance@v3
         with:
@@ -149,6 +171,9 @@ jobs:
       - name: Publish
         run: |
           gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --verify-tag --title "Vaylix ${GITHUB_REF_NAME#v}" \
+              --prerelease="$PRERELEASE" --latest="$LATEST" \
               --notes "[What changed](https://github.com/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/CHANGELOG.md), and [how to install it](https://github.com/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/docs/install.md)" release/*
         env:
           GH_TOKEN: ${{ github.token }}
+          LATEST: ${{ steps.kind.outputs.latest }}
+          PRERELEASE: ${{ steps.kind.outputs.prerelease }}

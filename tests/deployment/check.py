@@ -55,7 +55,7 @@ def first(pattern: str, text: str) -> str:
 
 def the_unit_is_valid_and_hardened(binary: pathlib.Path) -> None:
     with tempfile.TemporaryDirectory() as root:
-        for path, content in {"usr/local/bin/vaylix": "", "bin/kill": ""}.items():
+        for path, content in {"usr/local/bin/vaylix": "", "bin/sh": ""}.items():
             file = pathlib.Path(root, path)
             file.parent.mkdir(parents=True, exist_ok=True)
             file.write_text(content)

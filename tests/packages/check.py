@@ -5,7 +5,7 @@ its name in a comment before it. In an answer there, `…` stands for anything, 
 
 One program is not the real one: `ssh` hands its command and its input to this program, which runs that on the other system.
 
-usage: check.py DIRECTORY CONTROL_GROUP      DIRECTORY has packages/, upgrade/ and systems/SUITE
+usage: check.py DIRECTORY CONTROL_GROUP SUITE      DIRECTORY has packages/, upgrade/ and systems/SUITE
 """
 
 import os
@@ -23,7 +23,6 @@ DOCUMENT = (pathlib.Path(__file__).resolve().parents[2] / "docs/install.md").rea
 WORK = pathlib.Path(sys.argv[1])
 PACKAGE = next(WORK.glob("packages/vaylix_*.deb")).name
 ARCHITECTURE = PACKAGE.removeprefix("vaylix_").removesuffix(".deb")
-SUITES = ("bookworm", "trixie")
 NODES = 3
 TIMEOUT_SECONDS = 60
 ENVIRONMENT = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME": "/root", "LC_ALL": "C.UTF-8",
@@ -143,11 +142,6 @@ class Host:
         for file in files:
             shutil.copy(file, self.root / "root")
 
-    def shut_down(self) -> None:
-        self.supervisor.terminate()
-        self.supervisor.wait(TIMEOUT_SECONDS)
-        subprocess.run(["umount", self.root], check=True)
-
 
 def root_uses_a_new_server_without_a_password(host: Host) -> None:
     host.download(WORK / "packages" / PACKAGE)
@@ -164,6 +158,51 @@ def root_uses_a_new_server_without_a_password(host: Host) -> None:
         require(status != 0 and "42" not in printed, f"every user may {command}: {printed}")
     host.must("echo another-password-7 > /etc/vaylix/password; systemctl restart vaylix")
     host.follow("use")
+
+
+def memory_limit(host: Host) -> int:
+    host.answers("vaylix-client ping", "…")
+    shown = re.findall(r"memory_limit_bytes=(\w+)", host.must("vaylix-client info"))[0]
+    require(shown.isdigit(), f"the memory limit of the service is {shown}:\n{host.journal()}")
+    return int(shown)
+
+
+def the_service_has_the_memory_limit_of_the_machine_or_its_unit(host: Host) -> None:
+    machine = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    limit = memory_limit(host)
+    require(0 < limit < machine, f"the limit is {limit}, and the machine has {machine} bytes")
+    if "memory" not in host.must("cat /sys/fs/cgroup/cgroup.controllers").split():
+        print("SKIPPED: MemoryHigh= and MemoryMax= of the service: the systems get no memory controller of cgroup v2", flush=True)
+        return
+    for name, given in (("MemoryMax", limit // 2), ("MemoryHigh", limit // 4)):
+        host.must(f"systemctl set-property --runtime vaylix {name}={given}")
+        until(lambda given=given: given * 0.8 < memory_limit(host) <= given,  # type: ignore[misc]
+              lambda name=name: f"the limit does not follow {name}:\n{host.journal()}")  # type: ignore[misc]
+    host.must("systemctl set-property --runtime vaylix MemoryMax=infinity MemoryHigh=infinity")
+
+
+def the_service_refuses_writes_at_its_memory_limit(host: Host) -> None:
+    """The limit is a setting here: the disks of these systems are in memory, which a control group would count too."""
+    limit = 128 << 20
+    host.must(f"sed -i '1i memory-limit-bytes = {limit}' /etc/vaylix/vaylix.toml; systemctl restart vaylix")
+    require(memory_limit(host) == limit, "the service has another limit than its settings")
+    process = host.must("systemctl show --property MainPID --value vaylix")
+    value = os.urandom(50_000).hex()
+    for batch in range(40):
+        writes = "".join(f"set fill:{batch}:{number} {value}\n" for number in range(100))
+        status, printed = host.run("vaylix-client --exit-on-error", writes.encode())
+        if status != 0:
+            break
+    require("SRV-101" in printed and batch > 0, f"after {batch} times 10 MB:\n{printed[-500:]}\n{host.journal()}")
+    host.answers("vaylix-client get control:epoch", "42")
+    require(host.must("systemctl show --property MainPID --value vaylix") == process, "the server has ended")
+    host.must("vaylix-client --yes delrange 'fill:*'; sed -i 1d /etc/vaylix/vaylix.toml")
+
+
+def a_reload_reaches_the_server_without_procps(host: Host) -> None:
+    host.must("test ! -e /bin/kill; systemctl reload vaylix")
+    until(lambda: "SIGHUP" in host.journal(), lambda: f"the server got no signal:\n{host.journal()}")
+    host.answers("vaylix-client get control:epoch", "42")
 
 
 def an_upgrade_keeps_data_and_settings_and_restarts_the_server(host: Host) -> None:
@@ -193,7 +232,14 @@ def the_backup_is_good_for_another_server(host: Host) -> None:
     host.answers("vaylix-client count", "0")
     host.must("vaylixctl backup restore --file before.json --yes")
     host.answers("vaylix-client get control:epoch", "42")
-    host.must("apt purge --yes vaylix")
+
+
+def a_purge_leaves_a_disk_that_is_mounted_for_backups(host: Host) -> None:
+    backups = "/var/lib/vaylix/backups"
+    host.must(f"mkdir -p {backups}; mount -t tmpfs backups {backups}; touch {backups}/kept; apt purge --yes vaylix")
+    left = host.must("find /var/lib/vaylix -mindepth 1").split()
+    require(left == [backups, f"{backups}/kept"], f"the purge has left {left}")
+    host.must(f"umount {backups}; rm -r /var/lib/vaylix")
 
 
 def every_user_can_run_the_archive(host: Host) -> None:
@@ -246,23 +292,29 @@ def three_packages_become_a_cluster(hosts: list[Host]) -> None:
 def main() -> None:
     for command in ("link set lo up", "link add hub type bridge", "link set hub up"):
         subprocess.run(["ip", *command.split()], check=True)
-    for suite in SUITES:
-        begun = time.monotonic()
-        hosts = [Host(suite, number, sys.argv[2]) for number in range(1, NODES + 1)]
-        for host in hosts:
-            host.answers("systemctl is-system-running --wait", "running")
-        print(f"-- {suite} is booted after {time.monotonic() - begun:.0f} s", flush=True)
-        root_uses_a_new_server_without_a_password(hosts[0])
-        hosts[0].follow("back up")
-        an_upgrade_keeps_data_and_settings_and_restarts_the_server(hosts[0])
-        removal_keeps_what_a_purge_deletes(hosts[0])
-        the_backup_is_good_for_another_server(hosts[0])
-        every_user_can_run_the_archive(hosts[0])
-        the_archive_is_a_service_too(hosts[0])
-        three_packages_become_a_cluster(hosts)
-        for host in hosts:
-            host.shut_down()
-        print(f"-- {suite} is done after {time.monotonic() - begun:.0f} s", flush=True)
+    suite = sys.argv[3]
+    begun = time.monotonic()
+    hosts = [Host(suite, number, sys.argv[2]) for number in range(1, NODES + 1)]
+    for host in hosts:
+        host.answers("systemctl is-system-running --wait", "running")
+    print(f"-- {suite} is booted after {time.monotonic() - begun:.0f} s", flush=True)
+    root_uses_a_new_server_without_a_password(hosts[0])
+    hosts[0].follow("back up")
+    a_reload_reaches_the_server_without_procps(hosts[0])
+    the_service_has_the_memory_limit_of_the_machine_or_its_unit(hosts[0])
+    the_service_refuses_writes_at_its_memory_limit(hosts[0])
+    an_upgrade_keeps_data_and_settings_and_restarts_the_server(hosts[0])
+    removal_keeps_what_a_purge_deletes(hosts[0])
+    the_backup_is_good_for_another_server(hosts[0])
+    a_purge_leaves_a_disk_that_is_mounted_for_backups(hosts[0])
+    every_user_can_run_the_archive(hosts[0])
+    the_archive_is_a_service_too(hosts[0])
+    three_packages_become_a_cluster(hosts)
+    for host in hosts:
+        host.supervisor.terminate()
+    for host in hosts:
+        host.supervisor.wait(TIMEOUT_SECONDS)
+    print(f"-- {suite} is done after {time.monotonic() - begun:.0f} s", flush=True)
 
 
 if __name__ == "__main__":

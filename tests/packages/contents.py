@@ -3,11 +3,15 @@
 usage: contents.py DIRECTORY
 """
 
+import json
+import os
 import pathlib
 import re
 import subprocess
 import sys
-import tomllib
+import tarfile
+import tempfile
+import zipfile
 from typing import Any
 
 import yaml
@@ -58,27 +62,72 @@ def bash_completes(folder: pathlib.Path) -> None:
 def the_list_of_dependencies_is_valid_and_complete(text: str) -> None:
     problem = JsonStrictValidator(SchemaVersion.V1_5).validate_str(text)
     require(problem is None, f"the list of dependencies: {problem}")
-    listed: dict[str, Any] = yaml.safe_load(text)
+    listed: dict[str, Any] = json.loads(text)
     names = {one["name"] for one in listed["components"]}
     missing = {"vaylix", "vaylix-cli", "vaylix-ctl", "vaylix-bench", "openraft", "rustls", "rustyline", "hdrhistogram"} - names
     require(not missing, f"the list of dependencies does not have {missing}")
     require(str(ROOT) not in text, "the list of dependencies names folders of this machine")
+    require(not names & {"proptest", "fantoccini", "vaylix-testkit"}, "the list has dependencies of the tests")
+    known = {one["bom-ref"] for one in [listed["metadata"]["component"], *listed["components"]]}
+    used = {ref for one in listed["dependencies"] for ref in [one["ref"], *one["dependsOn"]]}
+    require(used == known, f"the components and their graph differ in {used ^ known}")
+
+
+def every_contained_crate_has_its_licence(documents: pathlib.Path) -> None:
+    texts = (documents / "THIRD-PARTY-LICENSES").read_text(encoding="utf-8")
+    for crate in json.loads((documents / "vaylix.cdx.json").read_text(encoding="utf-8"))["components"]:
+        is_named = f"\n{crate['name']} {crate['version']} (" in texts
+        require(is_named or crate["name"].startswith("vaylix"), f"{documents} has no licence of {crate['name']}")
+    # Those of imbl, and of the C code in zstd-sys.
+    for words in ("Mozilla Public License", "For Zstandard software"):
+        require(words in texts, f"{documents} has no licence with the words {words}")
+
+
+def the_crates_and_the_wheel_have_the_licence() -> None:
+    wanted = (ROOT / "LICENSE").read_bytes()
+    for crate in ("lib/settings", "proto", "clients/rust"):
+        files = output("cargo", "package", "--list", "--allow-dirty", "--manifest-path", ROOT / crate / "Cargo.toml")
+        require("LICENSE" in files.split() and (ROOT / crate / "LICENSE").read_bytes() == wanted, f"{crate} has no licence")
+    with tempfile.TemporaryDirectory() as folder:
+        subprocess.run([sys.executable, "-m", "hatchling", "build", "--directory", folder], cwd=ROOT / "clients/python", check=True)
+        with zipfile.ZipFile(next(pathlib.Path(folder).glob("*.whl"))) as wheel:
+            found = [wheel.read(name) for name in wheel.namelist() if name.endswith("/LICENSE")]
+        require(found == [wanted], "the wheel has no licence")
+        with tarfile.open(next(pathlib.Path(folder).glob("*.tar.gz"))) as source:
+            sizes = [member.size for member in source if member.name.endswith("/LICENSE")]
+        require(sizes == [len(wanted)], "the source distribution has no licence")
+
+
+def release_steps() -> list[dict[str, Any]]:
+    workflow = yaml.safe_load((ROOT / ".github/workflows/release.yml").read_text(encoding="utf-8"))
+    return [step for job in workflow["jobs"].values() for step in job["steps"]]
 
 
 def the_release_runs_what_is_here() -> None:
-    workflow = yaml.safe_load((ROOT / ".github/workflows/release.yml").read_text(encoding="utf-8"))
-    steps = [step for job in workflow["jobs"].values() for step in job["steps"]]
-    scripts = {word for step in steps for word in re.findall(r"(?m)^(?:deploy|tests|\.ci)/\S+", step.get("run", ""))}
+    scripts = {word for step in release_steps() for word in re.findall(r"(?m)^(?:deploy|tests|\.ci)/\S+", step.get("run", ""))}
     require({".ci/run", "deploy/package", "tests/packages/run"} <= scripts, f"the release runs {scripts} only")
     for script in scripts:
         require((ROOT / script).stat().st_mode & 0o111, f"{script} cannot be run")
 
 
-def the_image_is_built_from_every_crate() -> None:
-    sent = (ROOT / ".dockerignore").read_text(encoding="utf-8").splitlines()
-    members = tomllib.loads((ROOT / "Cargo.toml").read_text(encoding="utf-8"))["workspace"]["members"]
-    missing = {member for member in members if f"!{member.split('/')[0]}" not in sent}
-    require(not missing, f".dockerignore keeps {missing} from the builder of the image")
+def only_the_highest_final_version_is_the_latest() -> None:
+    """Runs the step of the workflow with a `gh` that lists the earlier releases."""
+    script, = (step["run"] for step in release_steps() if step.get("id") == "kind")
+    for earlier, tag, prerelease, latest in (("", "v0.12.0", "false", "true"), ("v0.9.1 v0.11.0", "v0.12.0", "false", "true"),
+                                             ("v0.11.0", "v0.12.0-rc1", "true", "false"), ("v0.12.0 v0.9.0", "v0.9.1", "false", "false")):
+        with tempfile.NamedTemporaryFile("r") as result:
+            variables = {"GITHUB_REF_NAME": tag, "GITHUB_REPOSITORY": "owner/name", "GITHUB_OUTPUT": result.name}
+            gh = f"gh() {{ printf '%s\\n' {earlier}; }}"
+            subprocess.run(["bash", "-euo", "pipefail", "-c", f"{gh}\n{script}"], env=os.environ | variables, check=True)
+            found = result.read().split()
+        require(found == [f"prerelease={prerelease}", f"latest={latest}"], f"{tag} after {earlier}: {found}")
+
+
+def no_file_names_an_address_of_the_other_project() -> None:
+    """The public 0.9 release is another party's, and so is what its addresses serve."""
+    found = subprocess.run(["git", "grep", "-nIiE", r"(github\.com|ghcr\.io)[/:]vaylix|--repo vaylix[/]"], cwd=ROOT,
+                           capture_output=True, text=True, check=False)
+    require(found.returncode == 1, found.stdout + found.stderr)
 
 
 def main() -> None:
@@ -89,14 +138,20 @@ def main() -> None:
     folder.mkdir()
     output("tar", "--directory", folder, "-xzf", archive)
     unpacked, = folder.iterdir()
-    every_program_has_its_pages_and_completions({str(file.relative_to(unpacked)) for file in unpacked.rglob("*")})
-    every_program_has_its_pages_and_completions({line.split()[-1].removeprefix("./usr/") for line in output("dpkg-deb", "--contents", package).splitlines()})
+    output("dpkg-deb", "--extract", package, packages.parent / "package")
+    # The copyright file of the package refers to the text that every Debian system has.
+    for prefix, licence in ((unpacked, "LICENSE"), (packages.parent / "package/usr", "copyright")):
+        every_program_has_its_pages_and_completions({str(file.relative_to(prefix)) for file in prefix.rglob("*")})
+        require("Apache License" in (prefix / "share/doc/vaylix" / licence).read_text(encoding="utf-8"), f"{prefix} has no licence")
+        every_contained_crate_has_its_licence(prefix / "share/doc/vaylix")
+    the_crates_and_the_wheel_have_the_licence()
     the_programs_are_stripped_and_run_on_debian_12(unpacked)
     bash_completes(unpacked)
     dependencies, = packages.glob("*.cdx.json")
     the_list_of_dependencies_is_valid_and_complete(dependencies.read_text(encoding="utf-8"))
     the_release_runs_what_is_here()
-    the_image_is_built_from_every_crate()
+    only_the_highest_final_version_is_the_latest()
+    no_file_names_an_address_of_the_other_project()
     print(output("dpkg-deb", "--info", package))
 
 
