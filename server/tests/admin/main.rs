@@ -9,15 +9,16 @@ mod bounds;
 mod certificates;
 mod cluster;
 mod console;
+mod deploy;
 mod grpc;
 mod json;
 mod keys;
 mod listener;
 mod locks;
-mod measurement;
-mod port;
 mod probes;
 mod storage;
 mod support;
 mod txn;
 mod watch;
+
+use vaylix_testkit::{measurement, port};

@@ -8,12 +8,8 @@ mod cost;
 mod encrypted;
 mod finding;
 mod hostile;
-#[path = "../admin/measurement.rs"]
-mod measurement;
 mod page_data;
 mod pages;
-#[path = "../admin/port.rs"]
-mod port;
 mod recovery;
 mod slips;
 mod workflows;
@@ -28,7 +24,7 @@ use vaylix_proto::text::{Line, parse_line};
 use vaylix_proto::{Command, Reply};
 use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::wire::{Connection, set_command};
-use vaylix_testkit::{Cluster, Server, http, wait};
+use vaylix_testkit::{Cluster, Server, http, measurement, port, wait};
 
 use crate::browser::Browser;
 

@@ -5,8 +5,11 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod audit;
+mod backup;
 mod commands;
 mod coordination;
+mod crash;
+mod crowd;
 mod ctl;
 mod disk;
 mod first_steps;
@@ -22,10 +25,10 @@ mod recovery;
 mod secrets;
 mod seeds;
 mod settings;
+mod soak;
 mod support;
 mod syscalls;
 mod telemetry;
 mod tls;
-#[path = "../tls_support/mod.rs"]
 mod tls_support;
 mod transcripts;

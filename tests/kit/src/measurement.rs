@@ -2,6 +2,6 @@
 
 /// Prints a measured value in the format that `bench/console` reads.
 #[allow(clippy::print_stdout, reason = "bench/console reads it")]
-pub(crate) fn print_measurement(name: &str, value: f64, unit: &str) {
+pub fn print_measurement(name: &str, value: f64, unit: &str) {
     println!("figure\t{name}\t{value:.3}\t{unit}");
 }

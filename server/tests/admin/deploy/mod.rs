@@ -1,14 +1,8 @@
 //! The configurations in `deploy/`, with the programs that they are for. Those that need HAProxy or Prometheus (Debian: haproxy,
 //! prometheus) are run by `tests/slow`.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 mod balancer;
-#[path = "../admin/measurement.rs"]
-mod measurement;
 mod monitoring;
-#[path = "../admin/port.rs"]
-mod port;
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};

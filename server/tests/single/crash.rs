@@ -3,7 +3,6 @@
 //!
 //! `VAYLIX_CRASH_ROUNDS` sets the number of rounds of each test (default 6 under load, 2 elsewhere).
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(clippy::print_stdout, reason = "the developer who runs the long version reads the results")]
 
 use std::net::SocketAddr;

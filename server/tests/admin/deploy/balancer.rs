@@ -12,13 +12,13 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use vaylix_proto::{Command, Reply};
 use vaylix_testkit::certificates::{Authority, Directory, Validity};
+use vaylix_testkit::measurement::print_measurement;
+use vaylix_testkit::port::Port;
 use vaylix_testkit::process::{TIMEOUT, isolated};
 use vaylix_testkit::wire::{Connection, set_command};
 use vaylix_testkit::{Cluster, Server, binary, wait};
 
-use crate::measurement::print_measurement;
-use crate::port::Port;
-use crate::{Program, deployed};
+use super::{Program, deployed};
 
 /// How long an attempt may take before the client begins again.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);

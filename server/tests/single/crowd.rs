@@ -3,7 +3,6 @@
 //!
 //! `VAYLIX_CROWD_CONNECTIONS` sets how many connections are idle (default 200).
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(clippy::print_stdout, reason = "the developer who runs the long version reads the results")]
 
 use std::net::SocketAddr;

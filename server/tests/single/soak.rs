@@ -3,7 +3,6 @@
 //!
 //! It writes as much as shows that, and at least for `VAYLIX_SOAK_SECONDS` (default 0; 600 for the long version).
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(clippy::print_stdout, reason = "the developer who runs the long version reads the results")]
 
 use std::fs;

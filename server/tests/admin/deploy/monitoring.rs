@@ -7,14 +7,14 @@ use std::process::Stdio;
 
 use serde_json::Value;
 use tempfile::TempDir;
+use vaylix_testkit::port::Port;
 use vaylix_testkit::process::{TIMEOUT, isolated};
 use vaylix_testkit::{Cluster, http, wait};
 
-use crate::port::Port;
-use crate::{Program, deployed};
+use super::{Program, deployed};
 
 /// What each alert makes of a cluster.
-const CASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/deploy/alerts.yml");
+const CASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/admin/deploy/alerts.yml");
 
 /// The names of metrics in a text.
 fn names(text: &str) -> BTreeSet<String> {

@@ -1,8 +1,6 @@
 //! Backup files through the real server: what it writes, what it restores, what it refuses, and what all of that
 //! costs.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::symlink;
