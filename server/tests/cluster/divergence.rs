@@ -9,13 +9,11 @@ use vaylix_engine::progress::Progress;
 use vaylix_engine::sequence::Sequence;
 use vaylix_engine::state::State;
 use vaylix_engine::{DataDir, Keyring, snapshot};
-use vaylix_proto::{Command, ErrorReply, Reply};
-use vaylix_testkit::wire::{Connection, set_command};
-use vaylix_testkit::{Cluster as Proxied, Link, Party, wait};
+use vaylix_proto::{Command, Reply};
+use vaylix_testkit::wire::set_command;
+use vaylix_testkit::{Link, Party};
 
-use crate::support::{
-    Cluster, FAST_ELECTIONS, LONG_ACK_TIMEOUT, Node, SLOW_ELECTIONS, STABLE_ELECTIONS, TIMEOUT, until,
-};
+use crate::support::{Cluster, FAST_ELECTIONS, Node, SLOW_ELECTIONS, TIMEOUT, until};
 use crate::transfer::noise;
 
 /// Compare the states often.
@@ -137,17 +135,11 @@ fn a_diverged_follower_serves_no_client_until_it_is_repaired() {
     assert_eq!(repairs(&cluster.nodes[wrong]), Some(0), "it was right from the start");
 }
 
-/// The answer of a node to a client that connects through the proxy.
-fn call(cluster: &Proxied, node: usize, command: &Command) -> Option<Result<Reply, ErrorReply>> {
-    Connection::login_within(cluster.addresses()[node], TIMEOUT).ok()?.call(command).ok()
-}
-
 #[test]
 fn a_diverged_node_reports_it_and_refuses_requests_until_it_is_repaired() {
-    let mut cluster =
-        Proxied::start(3, &[&STABLE_ELECTIONS[..], &LONG_ACK_TIMEOUT, &FREQUENT_CHECKS].concat()).unwrap();
-    let leader = cluster.await_leader(TIMEOUT).unwrap();
-    let mut writer = Connection::login(cluster.addresses()[leader]).unwrap();
+    let mut cluster = Cluster::start_with_proxies(&FREQUENT_CHECKS);
+    let leader = cluster.leader();
+    let mut writer = cluster.nodes[leader].login();
     let mut set = |key: &str, value: Vec<u8>| {
         assert_eq!(writer.call(&set_command(key, value)).unwrap(), Ok(Reply::Ok), "{key}");
     };
@@ -158,16 +150,16 @@ fn a_diverged_node_reports_it_and_refuses_requests_until_it_is_repaired() {
     }
     cluster.await_caught_up(TIMEOUT).unwrap();
     let wrong = (0..3).find(|node| *node != leader).unwrap();
-    assert!(cluster.stop(wrong).unwrap().success());
+    cluster.nodes[wrong].stop();
     corrupt_snapshot(cluster.data_dir(wrong), b"the right value");
     cluster.network().set(Party::Node(leader), Party::Node(wrong), SLOW_LINK);
-    cluster.start_node(wrong).unwrap();
-    let diverged_status = |cluster: &Proxied| {
+    cluster.nodes[wrong].start();
+    let diverged_status = |cluster: &Cluster| {
         let status = cluster.status(wrong)?;
         (status.get("reason") == "state_diverged").then_some(status)
     };
     let mut key = 0;
-    let status = wait::until("it says that it is wrong", || {
+    let status = until("it says that it is wrong", || {
         set(&format!("k{}", key % 50), b"v".to_vec());
         key += 1;
         diverged_status(&cluster)
@@ -175,25 +167,22 @@ fn a_diverged_node_reports_it_and_refuses_requests_until_it_is_repaired() {
     assert_eq!((status.get("ready"), status.get("role")), ("false", "follower"));
     let get = Command::Get { key: "precious".into() };
     for refused in [get.clone(), Command::Backup, Command::List, Command::ShowUsers] {
-        assert_eq!(call(&cluster, wrong, &refused).unwrap().unwrap_err().code, "SRV-005", "{refused:?}");
+        assert_eq!(cluster.nodes[wrong].call(&refused).unwrap_err().code, "SRV-005", "{refused:?}");
     }
-    assert_eq!(call(&cluster, wrong, &set_command("k", "v")).unwrap().unwrap_err().code, "SRV-037");
+    assert_eq!(cluster.nodes[wrong].call(&set_command("k", "v")).unwrap_err().code, "SRV-037");
     for answered in [Command::ShowReplication, Command::Info, Command::Metrics, Command::WhoAmI] {
-        assert!(call(&cluster, wrong, &answered).unwrap().is_ok(), "{answered:?}");
+        assert!(cluster.nodes[wrong].call(&answered).is_ok(), "{answered:?}");
     }
 
     // It is still known after a crash: the check is in its log.
-    cluster.kill(wrong).unwrap();
-    cluster.start_node(wrong).unwrap();
-    wait::until("it says so again", || diverged_status(&cluster));
-    assert_eq!(call(&cluster, wrong, &get).unwrap().unwrap_err().code, "SRV-005");
+    cluster.kill(wrong);
+    cluster.nodes[wrong].start();
+    until("it says so again", || diverged_status(&cluster));
+    assert_eq!(cluster.nodes[wrong].call(&get).unwrap_err().code, "SRV-005");
 
     cluster.network().heal();
-    wait::within("it is repaired", TIMEOUT, || {
-        (call(&cluster, wrong, &get)? == Ok(Reply::Value("the right value".into()))).then_some(())
-    })
-    .unwrap();
-    assert_eq!(cluster.await_leader(TIMEOUT).unwrap(), leader, "the leader has not changed");
+    cluster.nodes[wrong].expect("precious", b"the right value");
+    assert_eq!(cluster.leader(), leader, "the leader has not changed");
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::io::Read as _;
 use std::net::TcpListener;
 
 use vaylix_proto::frame::Compression;
-use vaylix_proto::hello::ClientHello;
+use vaylix_proto::hello::{Capabilities, ClientHello};
 use vaylix_proto::opcode::Opcode;
 use vaylix_proto::response::Shape;
 use vaylix_proto::{Command, Reply};
@@ -246,7 +246,8 @@ fn clients_cannot_send_the_requests_of_nodes() {
 fn a_follower_serves_linearizable_reads_on_request() {
     let cluster = Cluster::start(3, &[]);
     let mut writer = cluster.nodes[cluster.leader()].login();
-    let mut reader = cluster.nodes[cluster.followers()[0]].login_for_linearizable_reads();
+    let mut reader =
+        cluster.nodes[cluster.followers()[0]].login_with(Capabilities::LINEARIZABLE_FOLLOWER_READS);
     for round in 0..200 {
         let value = round.to_string();
         writer.call(&set_command("k", value.clone())).unwrap().unwrap();

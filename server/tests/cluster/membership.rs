@@ -284,10 +284,11 @@ fn joining_twice_changes_nothing_and_nodes_of_other_clusters_are_refused() {
     let refusal = cluster.nodes[leader].call(&join(&one, other)).unwrap_err();
     assert!(refusal.message.contains("is called n2"), "{refusal}");
 
-    let foreign = cluster.add_other_cluster("x1");
+    // It has the same secret, and bootstraps a cluster of its own.
+    let address = free_port();
+    let foreign = cluster.add("x1", address, &format!("x1@{address}"));
     cluster.nodes[foreign].start();
     until("the other cluster", || (cluster.nodes[foreign].health().get("ready")? == "true").then_some(()));
-    let address = cluster.nodes[foreign].address;
     let refusal = cluster.nodes[leader].call(&join("x1", address)).unwrap_err();
     assert_eq!(refusal.code, "SRV-030");
     let seen = cluster.nodes[leader].entries(&Command::ShowCluster);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use vaylix_proto::hello::Capabilities;
 use vaylix_proto::{Command, Expiration, Reply, SetOptions};
 use vaylix_testkit::Clocks;
 use vaylix_testkit::wire::Connection;
@@ -14,7 +15,7 @@ fn a_key_that_is_missing_in_a_linearizable_read_is_missing_in_every_later_one() 
     let cluster = Cluster::start(3, &[]);
     let mut writer = cluster.nodes[cluster.leader()].login();
     let mut readers: Vec<Connection> =
-        cluster.nodes.iter().map(|node| node.login_for_linearizable_reads()).collect();
+        cluster.nodes.iter().map(|node| node.login_with(Capabilities::LINEARIZABLE_FOLLOWER_READS)).collect();
     for number in 0..25 {
         let key = format!("lock:{number}");
         let options = SetOptions { expiration: Some(Expiration::Millis(40)), ..SetOptions::default() };

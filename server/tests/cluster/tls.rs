@@ -9,9 +9,10 @@ use vaylix_client::protocol::{
 };
 use vaylix_proto::{Command, Reply};
 use vaylix_testkit::certificates::{Authority, Directory, Validity};
+use vaylix_testkit::wait::POLL_INTERVAL;
 use vaylix_testkit::wire::{DEFAULT_LOGIN, set_command};
 
-use crate::support::{Cluster, FAST_ELECTIONS, Node, POLL_INTERVAL, STABLE_ELECTIONS, TIMEOUT};
+use crate::support::{Cluster, FAST_ELECTIONS, Node, STABLE_ELECTIONS, TIMEOUT};
 
 const WRITERS: usize = 3;
 

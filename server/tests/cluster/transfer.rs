@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use vaylix_proto::{Command, Dump, Reply};
 use vaylix_testkit::wire::{Connection, set_command};
-use vaylix_testkit::{Cluster as Proxied, Link, Party, Stall, wait};
+use vaylix_testkit::{Link, Party, Stall};
 
-use crate::support::{Cluster, LONG_ACK_TIMEOUT, SLOW_ELECTIONS, STABLE_ELECTIONS, TIMEOUT, until};
+use crate::support::{Cluster, Node, SLOW_ELECTIONS, TIMEOUT, until};
 
 /// Bytes that do not compress.
 pub(crate) fn noise(len: usize, seed: u64) -> Bytes {
@@ -89,6 +89,19 @@ fn a_slow_disk_is_not_mistaken_for_a_hanging_one() {
     assert_eq!(term(), before, "another was elected");
 }
 
+/// Writes 8 MB at the leader, and waits until it has them in a snapshot only.
+fn write_and_purge(leader: &Node) {
+    let mut writer = leader.login();
+    for at in 0..40 {
+        let write = set_command(&format!("big{at}"), noise(200_000, at));
+        assert_eq!(writer.call(&write).unwrap(), Ok(Reply::Ok));
+    }
+    assert_eq!(writer.call(&Command::Save).unwrap(), Ok(Reply::Ok));
+    until("the log is purged", || {
+        (leader.entries(&Command::ShowReplication).get("retention_floor_sequence")? != "1").then_some(())
+    });
+}
+
 #[test]
 fn a_node_that_is_far_behind_gets_a_snapshot_while_others_write() {
     let mut cluster = Cluster::start(3, &["--wal-retain-segments", "0", "--pitr-retain-seconds", "0"]);
@@ -98,19 +111,8 @@ fn a_node_that_is_far_behind_gets_a_snapshot_while_others_write() {
     cluster.kill(behind);
     let leader = cluster.leader();
     let mut writer = cluster.nodes[leader].login();
-    for at in 0..40 {
-        let value = noise(200_000, at);
-        assert_eq!(writer.call(&set_command(&format!("big{at}"), value)).unwrap(), Ok(Reply::Ok));
-    }
-    // The log before the snapshot is purged.
-    assert_eq!(writer.call(&Command::Save).unwrap(), Ok(Reply::Ok));
+    write_and_purge(&cluster.nodes[leader]);
     assert_eq!(writer.call(&set_command("tail", "1")).unwrap(), Ok(Reply::Ok));
-    let floor = until("the log is purged", || {
-        let floor =
-            cluster.nodes[leader].entries(&Command::ShowReplication)["retention_floor_sequence"].clone();
-        (floor != "1").then_some(floor)
-    });
-    println!("the leader's log begins with {floor}");
     cluster.nodes[behind].start();
     let mut written = 0;
     until("it has caught up", || {
@@ -167,70 +169,28 @@ const BYTES_PER_SECOND: u32 = 700_000;
 
 /// A cluster in which one node needs a snapshot of about eight chunks, on a link that is slow enough to observe the transfer.
 /// Returns the leader and that node.
-fn cluster_with_a_lagging_node() -> (Proxied, usize, usize) {
-    let flags = ["--wal-retain-segments", "0", "--pitr-retain-seconds", "0"];
+fn cluster_with_a_lagging_node() -> (Cluster, usize, usize) {
     let mut cluster =
-        Proxied::start(3, &[&STABLE_ELECTIONS[..], &LONG_ACK_TIMEOUT, &flags].concat()).unwrap();
-    let leader = cluster.await_leader(TIMEOUT).unwrap();
-    let behind = (0..3).find(|node| *node != leader).unwrap();
+        Cluster::start_with_proxies(&["--wal-retain-segments", "0", "--pitr-retain-seconds", "0"]);
+    let (leader, followers) = cluster.roles();
+    let behind = followers[0];
     cluster.await_caught_up(TIMEOUT).unwrap();
-    cluster.kill(behind).unwrap();
-    let mut writer = Connection::login(cluster.addresses()[leader]).unwrap();
-    for at in 0..40 {
-        assert_eq!(
-            writer.call(&set_command(&format!("big{at}"), noise(200_000, at))).unwrap(),
-            Ok(Reply::Ok)
-        );
-    }
-    assert_eq!(writer.call(&Command::Save).unwrap(), Ok(Reply::Ok));
-    wait::within("the log is purged", TIMEOUT, || {
-        (replication(&cluster, leader, "retention_floor_sequence")? != "1").then_some(())
-    })
-    .unwrap();
+    cluster.kill(behind);
+    write_and_purge(&cluster.nodes[leader]);
     cluster.network().set(Party::Node(leader), Party::Node(behind), Link::Bandwidth(BYTES_PER_SECOND));
-    cluster.start_node(behind).unwrap();
+    cluster.nodes[behind].start();
     (cluster, leader, behind)
 }
 
-/// A field of SHOW REPLICATION of this node.
-fn replication(cluster: &Proxied, node: usize, field: &str) -> Option<String> {
-    replication_field(&mut Connection::login_within(cluster.addresses()[node], TIMEOUT).ok()?, field)
+/// Bytes of a snapshot that a node has received, if a transfer is in progress.
+fn received(node: &mut Connection) -> Option<u64> {
+    node.entries(&Command::ShowReplication).ok()?.get("incoming_snapshot_bytes")?.parse().ok()
 }
 
-fn received(cluster: &Proxied, node: usize) -> Option<u64> {
-    replication(cluster, node, "incoming_snapshot_bytes")?.parse().ok()
-}
-
-/// Polls a node over one connection: a login takes as long as some chunks.
-struct Observer(Connection);
-
-impl Observer {
-    fn of(cluster: &Proxied, node: usize) -> Self {
-        let login = || Connection::login_within(cluster.addresses()[node], TIMEOUT).ok();
-        Self(wait::within("a login", TIMEOUT, login).unwrap())
-    }
-
-    /// Bytes of a snapshot that were received, if a transfer is in progress.
-    fn received(&mut self) -> Option<u64> {
-        replication_field(&mut self.0, "incoming_snapshot_bytes")?.parse().ok()
-    }
-}
-
-fn replication_field(connection: &mut Connection, field: &str) -> Option<String> {
-    let Ok(Ok(Reply::Entries(entries))) = connection.call(&Command::ShowReplication) else { return None };
-    let entry = entries.into_iter().find(|entry| &*entry.name == field)?;
-    String::from_utf8(entry.value.to_vec()).ok()
-}
-
-/// Waits until all of it is there.
-fn expect_all(cluster: &Proxied, node: usize) {
+/// Waits until the node has what [`write_and_purge`] wrote.
+fn expect_all(node: &Node) {
     for at in [0, 20, 39] {
-        let get = Command::Get { key: format!("big{at}").into() };
-        wait::within("it has everything", TIMEOUT, || {
-            let mut connection = Connection::login_within(cluster.addresses()[node], TIMEOUT).ok()?;
-            (connection.call(&get).ok()? == Ok(Reply::Value(noise(200_000, at)))).then_some(())
-        })
-        .unwrap();
+        node.expect(&format!("big{at}"), &noise(200_000, at));
     }
 }
 
@@ -239,9 +199,9 @@ fn a_snapshot_transfer_resumes_after_each_broken_connection() {
     /// Of eight chunks, so a busy machine may miss some.
     const BREAKS: u32 = 3;
     let (cluster, leader, behind) = cluster_with_a_lagging_node();
-    let mut observer = Observer::of(&cluster, behind);
+    let mut observer = cluster.nodes[behind].login();
     let (mut held, mut breaks) = (0, 0);
-    wait::until("the connection was broken at some chunks", || match observer.received() {
+    until("the connection was broken at some chunks", || match received(&mut observer) {
         Some(now) => {
             assert!(now >= held, "it began again: {now} after {held}");
             if now >= held + CHUNK_BYTES {
@@ -260,46 +220,44 @@ fn a_snapshot_transfer_resumes_after_each_broken_connection() {
         }
     });
     cluster.network().heal();
-    expect_all(&cluster, behind);
+    expect_all(&cluster.nodes[behind]);
 }
 
 #[test]
 fn an_abandoned_snapshot_transfer_resumes_where_it_stopped() {
     let (cluster, leader, behind) = cluster_with_a_lagging_node();
-    let mut observer = Observer::of(&cluster, behind);
-    let arrived =
-        wait::within("some of it", TIMEOUT, || observer.received().filter(|bytes| *bytes >= 3 * CHUNK_BYTES))
-            .unwrap();
+    let mut observer = cluster.nodes[behind].login();
+    let arrived = until("some of it", || received(&mut observer).filter(|bytes| *bytes >= 3 * CHUNK_BYTES));
     cluster.network().set_both(Party::Node(leader), Party::Node(behind), Link::Drop);
     // Longer than the leader waits for the response to a chunk: the test is about what happens after that time.
     std::thread::sleep(Duration::from_secs(22));
-    let held = observer.received().expect("it keeps what it has");
+    let held = received(&mut observer).expect("it keeps what it has");
     assert!(held >= arrived, "{held} of {arrived}");
     cluster.network().set(Party::Node(behind), Party::Node(leader), Link::Pass);
     cluster.network().set(Party::Node(leader), Party::Node(behind), Link::Bandwidth(BYTES_PER_SECOND));
-    wait::until("more of it comes", || {
+    until("more of it comes", || {
         // When nothing is on its way, all of it is there.
-        let now = observer.received().unwrap_or(u64::MAX);
+        let now = received(&mut observer).unwrap_or(u64::MAX);
         assert!(now >= held, "it began again: {now} after {held}");
         (now > held).then_some(())
     });
     cluster.network().heal();
-    expect_all(&cluster, behind);
+    expect_all(&cluster.nodes[behind]);
 }
 
 #[test]
 fn a_snapshot_transfer_starts_over_when_either_side_was_restarted() {
     let (mut cluster, leader, behind) = cluster_with_a_lagging_node();
     for _ in 0..2 {
-        wait::within("some of it", TIMEOUT, || received(&cluster, behind)).unwrap();
-        cluster.kill(behind).unwrap();
-        cluster.start_node(behind).unwrap();
+        until("some of it", || received(&mut cluster.nodes[behind].try_login()?));
+        cluster.kill(behind);
+        cluster.nodes[behind].start();
     }
-    wait::within("some of it again", TIMEOUT, || received(&cluster, behind)).unwrap();
-    cluster.kill(leader).unwrap();
+    until("some of it again", || received(&mut cluster.nodes[behind].try_login()?));
+    cluster.kill(leader);
     cluster.network().heal();
     cluster.await_other_leader(leader, TIMEOUT).unwrap();
-    expect_all(&cluster, behind);
-    cluster.start_node(leader).unwrap();
+    expect_all(&cluster.nodes[behind]);
+    cluster.nodes[leader].start();
     cluster.await_caught_up(TIMEOUT).unwrap();
 }

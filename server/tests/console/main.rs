@@ -23,6 +23,7 @@ use serde_json::{Value, json};
 use vaylix_proto::text::{Line, parse_line};
 use vaylix_proto::{Command, Reply};
 use vaylix_testkit::process::TIMEOUT;
+use vaylix_testkit::timeouts::ELECTIONS_UNDER_LOAD;
 use vaylix_testkit::wire::{Connection, set_command};
 use vaylix_testkit::{Cluster, Server, http, measurement, port, wait};
 
@@ -33,10 +34,6 @@ const ADMIN: (&str, &str) = ("vaylix", "vaylix");
 
 /// The password of users that tests make.
 const PASSWORD: &str = "correct horse 7 battery";
-
-/// A browser uses much processor time, which must not cause an election.
-const STABLE_ELECTIONS: [&str; 4] =
-    ["--replication-election-timeout-min-ms", "3000", "--replication-election-timeout-max-ms", "5000"];
 
 /// The buttons that close a dialog: they submit a form, confirm a dangerous action, or acknowledge an outcome.
 const SUBMIT: &str = "dialog button[type=submit]";
@@ -121,7 +118,7 @@ struct Scene {
 impl Scene {
     fn start() -> Self {
         let lock = lock_browser();
-        let cluster = Cluster::start(3, &STABLE_ELECTIONS).unwrap();
+        let cluster = Cluster::start(3, &ELECTIONS_UNDER_LOAD).unwrap();
         let leader = cluster.await_leader(TIMEOUT).unwrap();
         cluster.await_caught_up(TIMEOUT).unwrap();
         Self { console: Console::at(cluster.server(leader).unwrap()), cluster, leader, _lock: lock }

@@ -48,8 +48,7 @@ fn the_leader_is_killed() {
 #[test]
 #[ignore = "long: tests/slow runs it"]
 fn the_leader_is_killed_while_all_disks_are_slow() {
-    let recommended =
-        ["--replication-election-timeout-min-ms", "2400", "--replication-election-timeout-max-ms", "4800"];
+    let recommended = vaylix_testkit::timeouts::elections("2400", "4800");
     for (sync_ms, flags) in [(50, &[][..]), (120, &[]), (300, &recommended)] {
         let mut trial = Trial::start_with("leader killed, slow disks", 3, flags);
         let delay = Duration::from_millis(sync_ms);

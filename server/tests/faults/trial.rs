@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use vaylix_proto::{Command, Reply};
+use vaylix_testkit::timeouts::{ELECTIONS_UNDER_LOAD, LONG_ACK_TIMEOUT};
 use vaylix_testkit::wire::Connection;
 use vaylix_testkit::workload::Running;
 use vaylix_testkit::{Cluster, ContinuousWriters, Workload, wait};
@@ -22,14 +23,10 @@ pub(crate) const STABLE_ELECTION_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 
 /// For tests in which the leader does not fail: even on a busy machine no election timeout expires, and writes wait for the other
 /// nodes. The interruption by a leadership transfer does not depend on these timeouts.
-pub(crate) const STABLE_ELECTIONS: [&str; 6] = [
-    "--replication-election-timeout-min-ms",
-    "3000",
-    "--replication-election-timeout-max-ms",
-    "5000",
-    "--replication-ack-timeout-ms",
-    "30000",
-];
+pub(crate) const STABLE_ELECTIONS: [&str; 6] = {
+    let ([min, min_ms, max, max_ms], [ack, ack_ms]) = (ELECTIONS_UNDER_LOAD, LONG_ACK_TIMEOUT);
+    [min, min_ms, max, max_ms, ack, ack_ms]
+};
 
 /// One cluster at a time: with several clusters under load, election timeouts would expire.
 static CLUSTER_LOCK: Mutex<()> = Mutex::new(());

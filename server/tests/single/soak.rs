@@ -15,6 +15,8 @@ use vaylix_proto::{Command, Reply};
 use vaylix_testkit::Server;
 use vaylix_testkit::wire::{Connection, set_command};
 
+use crate::support::info;
+
 const MIB: u64 = 1 << 20;
 const WRITERS: usize = 8;
 /// Keys each writer goes around.
@@ -103,13 +105,6 @@ fn log_bytes(data_dir: &Path) -> u64 {
     entries.filter_map(|entry| entry.unwrap().metadata().ok()).map(|metadata| metadata.len()).sum()
 }
 
-/// Resident memory of a process.
-fn memory_bytes(process: u32) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("a line about memory");
-    line.trim().strip_suffix(" kB").unwrap().parse::<u64>().unwrap() * 1024
-}
-
 fn check(server: &Server, slots: &[Vec<Slot>]) {
     let mut connection = Connection::login(server.address()).unwrap();
     for (writer, slots) in slots.iter().enumerate() {
@@ -137,7 +132,7 @@ fn the_log_and_the_memory_are_bounded_however_long_it_writes() {
     // What is kept for restores has a bound of its own, which minutes of writing do not reach.
     flags.extend(["--pitr-retain-seconds", "0"]);
     let mut server = Server::start(&flags).unwrap();
-    let (address, process) = (server.address(), server.id());
+    let address = server.address();
 
     let (end, acknowledged) = (AtomicBool::new(false), AtomicU64::new(0));
     let mut slots = vec![vec![Slot::default(); KEYS]; WRITERS];
@@ -158,14 +153,14 @@ fn the_log_and_the_memory_are_bounded_however_long_it_writes() {
         };
         while !is_over() && writers.iter().all(|writer| !writer.is_finished()) {
             log_max = log_max.max(log_bytes(server.data_dir()));
-            memory_max = memory_max.max(memory_bytes(process));
+            memory_max = memory_max.max(server.resident_bytes().unwrap());
             if begun.elapsed() < Duration::from_secs(seconds) / 2 {
                 memory_max_halfway = memory_max;
             }
             std::thread::sleep(POLL_INTERVAL);
         }
         let is_complete = is_over();
-        let snapshots = snapshots(address);
+        let snapshots = info(&server)["metrics.vaylix.persistence.snapshot.completed.count"].clone();
         // In the midst of it all, with writes on the way.
         server.kill().unwrap();
         end.store(true, Ordering::Relaxed);
@@ -185,12 +180,4 @@ fn the_log_and_the_memory_are_bounded_however_long_it_writes() {
     }
     server.restart().unwrap();
     check(&server, &slots);
-}
-
-fn snapshots(server: SocketAddr) -> String {
-    let answer = Connection::login(server).unwrap().call(&Command::Info).unwrap().unwrap();
-    let Reply::Entries(entries) = answer else { panic!("INFO answers entries") };
-    let name = "metrics.vaylix.persistence.snapshot.completed.count";
-    let entry = entries.iter().find(|entry| entry.name == name).unwrap();
-    String::from_utf8(entry.value.to_vec()).unwrap()
 }

@@ -1,16 +1,21 @@
-//! A cluster of real servers, each with its own data directory, behind a [`Network`] that can inject faults.
+//! A cluster of real servers, each with its own data directory.
+//!
+//! The nodes of [`Cluster::start`] are behind a [`Network`] that can inject faults. Those of
+//! [`Cluster::without_proxies`] reach each other directly, and more can be added.
 
-use std::collections::BTreeMap;
+mod node;
+
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitStatus;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result};
 use tempfile::TempDir;
-use vaylix_proto::{Command, Reply};
+use vaylix_proto::Command;
 
+pub use self::node::{Node, Status};
 use crate::network::Network;
 use crate::server::{PROGRAM, Server};
 use crate::stall::Stall;
@@ -31,41 +36,12 @@ const SECRET: &str = "vaylix-testkit-cluster-secret-0123456789abcdef\n";
 /// their logs are printed and the logs kept.
 #[derive(Debug)]
 pub struct Cluster {
-    network: Network,
-    nodes: Vec<Node>,
-    dir: TempDir,
-}
-
-#[derive(Debug)]
-struct Node {
-    data_dir: PathBuf,
+    /// The nodes, running or not.
+    pub nodes: Vec<Node>,
+    network: Option<Arc<Network>>,
+    /// The flags of every node without a proxy.
     flags: Vec<String>,
-    server: Option<Server>,
-    /// Whether it is suspended: then its status is not requested.
-    frozen: bool,
-    /// The connection for requests of the status: a login for each of them would slow the node down.
-    status_connection: Mutex<Option<Connection>>,
-    log: Vec<String>,
-}
-
-/// The status that a node returns.
-#[derive(Clone, Debug)]
-pub struct Status(BTreeMap<String, String>);
-
-impl Status {
-    /// A field of `HEALTH` and `SHOW CLUSTER`; empty when there is none of this name.
-    #[must_use]
-    pub fn get(&self, field: &str) -> &str {
-        self.0.get(field).map_or("", String::as_str)
-    }
-
-    fn is_leader(&self) -> bool {
-        matches!(self.get("role"), "leader" | "standalone") && self.get("ready") == "true"
-    }
-
-    fn term(&self) -> u64 {
-        self.get("current_term").parse().unwrap_or(0)
-    }
+    dir: TempDir,
 }
 
 impl Cluster {
@@ -83,41 +59,56 @@ impl Cluster {
     /// # Errors
     /// When a server cannot be started.
     pub fn start_each(nodes: usize, flags: &dyn Fn(usize) -> Vec<String>) -> Result<Self> {
-        let dir = TempDir::new().context("no temporary directory")?;
-        let network = Network::start(nodes)?;
-        let secret = dir.path().join("secret");
-        std::fs::write(&secret, SECRET).context("cannot write the cluster's secret")?;
-        let peers: Vec<_> =
-            (0..nodes).map(|node| format!("{}@{}", node_name(node), network.address(node))).collect();
-        let nodes = (0..nodes)
-            .map(|node| {
-                let mut own = flags(node);
-                own.extend(["--node-id".to_owned(), node_name(node)]);
-                if peers.len() > 1 {
-                    let role = if node == 0 { "leader" } else { "follower" };
-                    own.extend(["--replication-role".to_owned(), role.to_owned()]);
-                    own.extend([
-                        "--replication-advertise-addr".to_owned(),
-                        network.address(node).to_string(),
-                    ]);
-                    own.extend(["--cluster-peers".to_owned(), peers.join(",")]);
-                    own.extend(["--cluster-secret-file".to_owned(), secret.display().to_string()]);
-                }
-                Node {
-                    data_dir: dir.path().join(node_name(node)),
-                    flags: own,
-                    server: None,
-                    frozen: false,
-                    status_connection: Mutex::default(),
-                    log: Vec::new(),
-                }
-            })
-            .collect();
-        let mut cluster = Self { network, nodes, dir };
-        for node in 0..cluster.len() {
+        let network = Arc::new(Network::start(nodes)?);
+        let mut cluster = Self::without_proxies(&[], &[])?;
+        let peers = peers(network.addresses());
+        for (node, address) in network.addresses().iter().enumerate() {
+            let mut own = flags(node);
+            if nodes > 1 {
+                let role = if node == 0 { "leader" } else { "follower" };
+                own.extend(["--replication-role".to_owned(), role.to_owned()]);
+                own.extend(["--replication-advertise-addr".to_owned(), address.to_string()]);
+            }
+            cluster.push(&node_name(node), *address, (nodes > 1).then_some(&peers), own);
+            cluster.nodes[node].proxy = Some((Arc::clone(&network), node));
             cluster.start_node(node)?;
         }
+        cluster.network = Some(network);
         Ok(cluster)
+    }
+
+    /// Nodes that listen at these addresses, with these flags besides those that make them a cluster. None is
+    /// started yet.
+    ///
+    /// # Errors
+    /// When no temporary directory can be written.
+    pub fn without_proxies(addresses: &[SocketAddr], flags: &[&str]) -> Result<Self> {
+        let dir = TempDir::new().context("no temporary directory")?;
+        std::fs::write(dir.path().join("secret"), SECRET).context("cannot write the cluster's secret")?;
+        let flags = flags.iter().map(ToString::to_string).collect();
+        let mut cluster = Self { nodes: Vec::new(), network: None, flags, dir };
+        for (node, address) in addresses.iter().enumerate() {
+            cluster.add(&node_name(node), *address, &peers(addresses));
+        }
+        Ok(cluster)
+    }
+
+    /// Adds a node without a proxy that has the secret of this cluster, and `peers` as its `--cluster-peers`.
+    /// Returns its index. It is not started yet.
+    pub fn add(&mut self, name: &str, address: SocketAddr, peers: &str) -> usize {
+        let own =
+            ["--bind", &address.ip().to_string(), "--port", &address.port().to_string()].map(str::to_owned);
+        self.push(name, address, Some(peers), [&own[..], &self.flags].concat());
+        self.len() - 1
+    }
+
+    fn push(&mut self, name: &str, address: SocketAddr, peers: Option<&str>, mut flags: Vec<String>) {
+        flags.extend(["--node-id", name].map(str::to_owned));
+        if let Some(peers) = peers {
+            let secret = self.dir.path().join("secret").display().to_string();
+            flags.extend(["--cluster-peers", peers, "--cluster-secret-file", &secret].map(str::to_owned));
+        }
+        self.nodes.push(Node::new(name, address, self.dir.path().join(name), flags));
     }
 
     /// How many nodes there are, running or not.
@@ -133,21 +124,24 @@ impl Cluster {
     }
 
     /// The network between the nodes, and between them and clients.
+    ///
+    /// # Panics
+    /// In a cluster without proxies.
     #[must_use]
     pub fn network(&self) -> &Network {
-        &self.network
+        self.network.as_ref().expect("the cluster has proxies")
     }
 
-    /// The addresses of the nodes for clients.
+    /// The addresses of the proxies, for clients.
     #[must_use]
     pub fn addresses(&self) -> &[SocketAddr] {
-        self.network.addresses()
+        self.network().addresses()
     }
 
     /// The directory of a node.
     #[must_use]
     pub fn data_dir(&self, node: usize) -> &Path {
-        &self.nodes[node].data_dir
+        self.nodes[node].dir()
     }
 
     /// The address of the control plane of a running node. It does not go through the network, which carries only the
@@ -187,18 +181,7 @@ impl Cluster {
     /// # Errors
     /// When it runs, or does not become ready for connections.
     pub fn start_node(&mut self, node: usize) -> Result<()> {
-        let this = &mut self.nodes[node];
-        ensure!(this.server.is_none(), "{} runs already", node_name(node));
-        let flags: Vec<&str> = this.flags.iter().map(String::as_str).collect();
-        let network = &self.network;
-        let server =
-            Server::start_with_hook(&this.data_dir, &flags, |process| network.set_process(node, process));
-        let server = server.inspect_err(|_| network.detach(node)).with_context(|| node_name(node))?;
-        this.log.push(format!("--- started as process {}", server.id()));
-        this.log.extend_from_slice(server.startup_log());
-        self.network.attach(node, server.address());
-        this.server = Some(server);
-        Ok(())
+        self.nodes[node].try_start().with_context(|| node_name(node))
     }
 
     /// Has a node start this program from now on; `None` for that of this workspace.
@@ -213,13 +196,7 @@ impl Cluster {
     /// # Errors
     /// When it does not run.
     pub fn kill(&mut self, node: usize) -> Result<()> {
-        let mut server = self.take(node)?;
-        server.kill()?;
-        // Until its last lines are read.
-        server.wait()?;
-        self.nodes[node].log.extend(server.take_log());
-        self.nodes[node].log.push("--- killed".to_owned());
-        Ok(())
+        self.nodes[node].try_kill()
     }
 
     /// Stops a node (SIGTERM) and waits until it has ended.
@@ -244,14 +221,7 @@ impl Cluster {
     /// # Errors
     /// When it does not run or does not end in time.
     pub fn wait_until_stopped(&mut self, node: usize) -> Result<ExitStatus> {
-        // It may still communicate with its peers while it stops.
-        let server =
-            self.nodes[node].server.as_mut().with_context(|| format!("{} does not run", node_name(node)))?;
-        let status = server.wait()?;
-        let server = self.take(node)?;
-        self.nodes[node].log.extend(server.take_log());
-        self.nodes[node].log.push(format!("--- stopped: {status}"));
-        Ok(status)
+        self.nodes[node].await_end()
     }
 
     /// Suspends a node (SIGSTOP).
@@ -281,7 +251,7 @@ impl Cluster {
     pub fn stall(&mut self, node: usize) -> Result<Stall> {
         let this = &mut self.nodes[node];
         this.log.push("--- the disk hangs".to_owned());
-        Stall::begin(this.server.as_ref().with_context(|| format!("{} does not run", node_name(node)))?.id())
+        Stall::begin(this.running()?.id())
     }
 
     /// Transfers leadership to `node`, as an operator would: in maintenance mode, which is off again on return.
@@ -316,29 +286,13 @@ impl Cluster {
     /// # Errors
     /// When it runs, or its directory cannot be removed.
     pub fn wipe(&mut self, node: usize) -> Result<()> {
-        ensure!(!self.is_running(node), "{} still runs", node_name(node));
-        std::fs::remove_dir_all(&self.nodes[node].data_dir)
-            .with_context(|| format!("cannot wipe {}", node_name(node)))
+        self.nodes[node].try_wipe()
     }
 
     /// The status of a node; `None` when it does not answer.
     #[must_use]
     pub fn status(&self, node: usize) -> Option<Status> {
-        let this = &self.nodes[node];
-        let server = this.server.as_ref().filter(|_| !this.frozen)?;
-        let mut status_connection = this.status_connection.lock().unwrap_or_else(PoisonError::into_inner);
-        // Not through the network, so that its faults do not affect this request.
-        let mut connection = match status_connection.take() {
-            Some(connection) => connection,
-            None => {
-                let connection = Connection::login_within(server.address(), ANSWER_TIMEOUT).ok()?;
-                connection.socket().ok()?.set_read_timeout(Some(ANSWER_TIMEOUT)).ok()?;
-                connection
-            }
-        };
-        let status = request_status(&mut connection).ok()?;
-        *status_connection = Some(connection);
-        Some(status)
+        self.nodes[node].status()
     }
 
     /// The leader: of the nodes that report to be leader and ready, the one with the highest term.
@@ -388,14 +342,7 @@ impl Cluster {
     fn signal(&mut self, node: usize, signal: &str) -> Result<()> {
         let this = &mut self.nodes[node];
         this.log.push(format!("--- SIG{signal}"));
-        this.server.as_ref().with_context(|| format!("{} does not run", node_name(node)))?.signal(signal)
-    }
-
-    fn take(&mut self, node: usize) -> Result<Server> {
-        self.network.detach(node);
-        self.nodes[node].frozen = false;
-        self.nodes[node].status_connection = Mutex::default();
-        self.nodes[node].server.take().with_context(|| format!("{} does not run", node_name(node)))
+        this.running()?.signal(signal)
     }
 
     /// Writes the logs to a directory that is kept, and prints their ends.
@@ -406,14 +353,14 @@ impl Cluster {
             self.dir.path().file_name().unwrap_or_default().to_string_lossy().trim_start_matches('.')
         ));
         let made = std::fs::create_dir_all(&kept);
-        for (node, this) in self.nodes.iter_mut().enumerate() {
+        for this in &mut self.nodes {
             this.log.extend(this.server.iter().flat_map(Server::take_log));
             let shown = this.log.len().saturating_sub(LOG_LINES_SHOWN);
-            eprintln!("--- the end of the log of {}:", node_name(node));
+            eprintln!("--- the end of the log of {}:", this.name);
             for line in &this.log[shown..] {
                 eprintln!("{line}");
             }
-            let file = kept.join(format!("{}.log", node_name(node)));
+            let file = kept.join(format!("{}.log", this.name));
             match made
                 .as_ref()
                 .map_err(ToString::to_string)
@@ -434,15 +381,10 @@ impl Drop for Cluster {
     }
 }
 
-/// Requests the status of a node.
-fn request_status(connection: &mut Connection) -> Result<Status> {
-    let mut fields = BTreeMap::new();
-    for command in [Command::ShowCluster, Command::Health] {
-        let Reply::Entries(entries) = connection.call(&command)?? else { bail!("no entries") };
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        fields.extend(entries.iter().map(|entry| (entry.name.to_string(), text(&entry.value))));
-    }
-    Ok(Status(fields))
+/// The value of `--cluster-peers` for nodes at these addresses.
+fn peers(addresses: &[SocketAddr]) -> String {
+    let peers = addresses.iter().enumerate().map(|(node, address)| format!("{}@{address}", node_name(node)));
+    peers.collect::<Vec<_>>().join(",")
 }
 
 /// A node's id: `n1` is the first.

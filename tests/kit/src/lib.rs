@@ -26,6 +26,7 @@ pub mod refusing;
 pub mod server;
 pub mod session;
 pub mod stall;
+pub mod timeouts;
 pub mod transcript;
 pub mod wait;
 pub mod watcher;

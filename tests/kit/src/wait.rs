@@ -7,7 +7,7 @@ use anyhow::{Result, bail};
 use crate::process::TIMEOUT;
 
 /// The interval between two checks.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Calls `check` until it returns a value, and returns that.
 ///

@@ -1,5 +1,6 @@
 //! A small blocking VTP2 client for tests that need raw bytes, threads or sockets.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -232,6 +233,16 @@ impl Connection {
                 Err(error) => return Err(error).context("cannot read"),
             }
         }
+    }
+
+    /// Sends a command whose answer consists of named texts, such as `INFO`.
+    ///
+    /// # Errors
+    /// As [`Connection::call`], and when the server refuses the command or answers something else.
+    pub fn entries(&mut self, command: &Command) -> Result<BTreeMap<String, String>> {
+        let Reply::Entries(entries) = self.call(command)?? else { anyhow::bail!("no entries") };
+        let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec());
+        entries.iter().map(|entry| Ok((entry.name.to_string(), text(&entry.value)?))).collect()
     }
 }
 
