@@ -9,6 +9,7 @@ mod backup;
 mod commands;
 mod coordination;
 mod crash;
+mod crates;
 mod crowd;
 mod ctl;
 mod disk;

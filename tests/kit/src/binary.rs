@@ -1,6 +1,6 @@
 //! Where the programs under test are.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
@@ -9,6 +9,7 @@ use std::time::SystemTime;
 use anyhow::{Context, Result, ensure};
 
 use crate::process::isolated;
+use crate::workspace::{Crates, ROOT};
 
 /// The server.
 pub const SERVER: Program = Program { folder: "server", name: "vaylix", found: &SERVER_FOUND };
@@ -84,7 +85,7 @@ impl Program {
         let last_build = profile_dir.join(format!(".vaylix-testkit-{}", self.name));
         let cargo = std::env::var_os("CARGO");
         // A test that is run by hand is as old as it is, and so are its programs.
-        if self.is_current(&path, &last_build)? || (cargo.is_none() && path.exists()) {
+        if (cargo.is_none() && path.exists()) || self.is_current(&path, &last_build)? {
             return Ok(path);
         }
         let mut build = Command::new(cargo.unwrap_or_else(|| "cargo".into()));
@@ -112,51 +113,18 @@ impl Program {
     ///
     /// Cargo's own list of sources is written by `cargo build` only; under `cargo test` the binary is fresh without one.
     fn is_current(&self, path: &Path, last_build: &Path) -> Result<bool> {
-        let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+        let workspace = Path::new(ROOT);
         let changed = |path: &Path| path.metadata().and_then(|metadata| metadata.modified()).ok();
         let Some(built) = changed(path) else { return Ok(false) };
         let built = changed(last_build).map_or(built, |last_build| built.max(last_build));
-        let crates = crates(&workspace, self.folder)?;
-        let extra = EXTRA_SOURCES.iter().filter(|(of, _)| crates.iter().any(|folder| folder == of));
+        let crates = Crates::read()?.parts_of(self.folder);
+        let extra = EXTRA_SOURCES.iter().filter(|(of, _)| crates.contains(*of));
         let own = crates.iter().flat_map(|folder| {
             ["Cargo.toml", "build.rs", "src"].map(|name| workspace.join(folder).join(name))
         });
         let mut sources = own.chain(extra.map(|(_, folder)| workspace.join(folder)));
         Ok(sources.all(|source| is_older(&source, built)))
     }
-}
-
-/// The folders of the crates of this workspace that the one in `folder` is made of, itself included.
-fn crates(workspace: &Path, folder: &str) -> Result<Vec<String>> {
-    let read = |folder: &str| {
-        let manifest = workspace.join(folder).join("Cargo.toml");
-        fs::read_to_string(&manifest).with_context(|| manifest.display().to_string())
-    };
-    let manifest = read("")?;
-    let path_of = |name: &str| {
-        let of_name = |line: &str| {
-            let path = line.strip_prefix(name)?.strip_prefix(" = { path = \"")?;
-            Some(path.split('"').next()?.to_owned())
-        };
-        manifest
-            .lines()
-            .find_map(of_name)
-            .with_context(|| format!("the workspace does not say where {name} is"))
-    };
-    let mut found = vec![folder.to_owned()];
-    let mut next = 0;
-    while let Some(folder) = found.get(next) {
-        next += 1;
-        let manifest = read(folder)?;
-        let dependencies = manifest.split("\n[").find(|table| table.starts_with("dependencies]"));
-        for line in dependencies.unwrap_or_default().lines().filter(|line| line.starts_with("vaylix-")) {
-            let path = path_of(line.split(['.', ' ']).next().unwrap_or_default())?;
-            if !found.contains(&path) {
-                found.push(path);
-            }
-        }
-    }
-    Ok(found)
 }
 
 /// Whether nothing at `path` was changed after `built`.
@@ -176,15 +144,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_crates_of_a_program_are_read_from_the_manifests() {
-        let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-        let of = |program: Program| crates(&workspace, program.folder).unwrap();
+    fn the_sources_of_a_program_are_found() {
+        let parts = Crates::read().unwrap().parts_of(SERVER.folder);
         for folder in ["server", "engine", "lib/telemetry", "proto/admin", "lib/tls"] {
-            assert!(of(SERVER).iter().any(|found| found == folder), "{folder}: {:?}", of(SERVER));
+            assert!(parts.contains(folder), "{folder}: {parts:?}");
         }
         for (of, folder) in EXTRA_SOURCES {
-            assert!(workspace.join(of).is_dir() && workspace.join(folder).is_dir(), "{of}, {folder}");
+            assert!(parts.contains(of) && Path::new(ROOT).join(folder).is_dir(), "{of}, {folder}");
         }
-        assert!(!of(CTL).iter().any(|found| found == "server" || found == "tests/kit"), "{:?}", of(CTL));
     }
 }

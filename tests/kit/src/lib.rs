@@ -32,6 +32,7 @@ pub mod wait;
 pub mod watcher;
 pub mod wire;
 pub mod workload;
+pub mod workspace;
 
 /// Drives browsers. It is a dependency of this crate, because dependencies of tests alone would change the features of
 /// other crates, and builds and tests would compile nearly everything twice.
