@@ -1,5 +1,5 @@
 # What the rules make of a cluster: `promtool test rules` runs this. Each alert has a case in which it fires, and one in which it does not.
-rule_files: [../../../deploy/prometheus/rules.yml]
+rule_files: [../../../../deploy/prometheus/rules.yml]
 evaluation_interval: 15s
 tests:
   # The leader dies after two and a half minutes, and the other node does not take over.
