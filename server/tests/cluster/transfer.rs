@@ -170,8 +170,10 @@ const BYTES_PER_SECOND: u32 = 700_000;
 /// A cluster in which one node needs a snapshot of about eight chunks, on a link that is slow enough to observe the transfer.
 /// Returns the leader and that node.
 fn cluster_with_a_lagging_node() -> (Cluster, usize, usize) {
+    // Only openraft logs that a leader has given up a transfer.
+    let log = "RUST_LOG=info,openraft::replication=warn";
     let mut cluster =
-        Cluster::start_with_proxies(&["--wal-retain-segments", "0", "--pitr-retain-seconds", "0"]);
+        Cluster::start_with_proxies(&["--wal-retain-segments", "0", "--pitr-retain-seconds", "0", log]);
     let (leader, followers) = cluster.roles();
     let behind = followers[0];
     cluster.await_caught_up(TIMEOUT).unwrap();
@@ -228,13 +230,16 @@ fn an_abandoned_snapshot_transfer_resumes_where_it_stopped() {
     let (cluster, leader, behind) = cluster_with_a_lagging_node();
     let mut observer = cluster.nodes[behind].login();
     let arrived = until("some of it", || received(&mut observer).filter(|bytes| *bytes >= 3 * CHUNK_BYTES));
+    let sender = cluster.server(leader).unwrap();
+    // Earlier transfers have failed while the node was down.
+    drop(sender.take_log());
     cluster.network().set_both(Party::Node(leader), Party::Node(behind), Link::Drop);
-    // Longer than the leader waits for the response to a chunk: the test is about what happens after that time.
-    std::thread::sleep(Duration::from_secs(22));
+    sender.wait_for_log("failed to send snapshot").unwrap();
     let held = received(&mut observer).expect("it keeps what it has");
     assert!(held >= arrived, "{held} of {arrived}");
     cluster.network().set(Party::Node(behind), Party::Node(leader), Link::Pass);
     cluster.network().set(Party::Node(leader), Party::Node(behind), Link::Bandwidth(BYTES_PER_SECOND));
+    sender.wait_for_log("resuming snapshot transfer").unwrap();
     until("more of it comes", || {
         // When nothing is on its way, all of it is there.
         let now = received(&mut observer).unwrap_or(u64::MAX);
