@@ -48,6 +48,9 @@ fn the_leader_is_killed() {
 #[test]
 #[ignore = "long: tests/slow runs it"]
 fn the_leader_is_killed_while_all_disks_are_slow() {
+    if !Stall::is_allowed() {
+        return;
+    }
     let recommended = vaylix_testkit::timeouts::elections("2400", "4800");
     for (sync_ms, flags) in [(50, &[][..]), (120, &[]), (300, &recommended)] {
         let mut trial = Trial::start_with("leader killed, slow disks", 3, flags);

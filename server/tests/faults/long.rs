@@ -1,6 +1,6 @@
 //! Many faults in one run. How long writers wait for the next leader, `bench/failover` shows.
 
-use vaylix_testkit::Link;
+use vaylix_testkit::{Link, Stall};
 
 use crate::trial::{TIMEOUT, Trial, report_times, setting};
 
@@ -53,6 +53,9 @@ const FAULTS: [Fault; 4] = [
 #[test]
 #[ignore = "long: tests/slow runs it"]
 fn many_leaders_are_lost() {
+    if !Stall::is_allowed() {
+        return;
+    }
     let times = FAULTS.map(|fault| setting(fault.setting.0, fault.setting.1));
     // Each fault is evenly spread over the run.
     let mut plan: Vec<_> = (0..FAULTS.len())

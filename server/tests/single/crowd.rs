@@ -12,7 +12,7 @@ use std::thread;
 use rustix::process::{Resource, getrlimit};
 use vaylix_proto::{Command, ErrorReply, Reply};
 use vaylix_testkit::wire::{Connection, set_command};
-use vaylix_testkit::{Server, wait};
+use vaylix_testkit::{Server, skip, wait};
 
 /// Memory that an idle session may take of the server.
 const IDLE_BYTES_MAX: u64 = 32 * 1024;
@@ -34,7 +34,7 @@ fn connections() -> u64 {
     vaylix_testkit::process::raise_file_limit().unwrap();
     let possible = files.maximum.map_or(u64::MAX, |files| files.saturating_sub(FILES_RESERVED));
     if possible < wanted {
-        println!("{possible} connections instead of {wanted}: the system allows no more open files");
+        skip::report(format_args!("the system allows files for {possible} connections, not {wanted}"));
     }
     wanted.min(possible)
 }

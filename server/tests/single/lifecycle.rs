@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use vaylix_proto::{Command, Reply};
 use vaylix_testkit::process::{Process, isolated};
 use vaylix_testkit::wire::{Connection, set, set_command};
-use vaylix_testkit::{Server, Stall, server};
+use vaylix_testkit::{Server, Stall, server, skip};
 
 use crate::support::{get, refusing_address, run_server, run_under};
 
@@ -244,8 +244,12 @@ fn the_parent_of_the_data_directory_need_not_be_readable() {
     let mut command = server::command(&data_dir, &[]).unwrap();
     if std::fs::metadata(parent.path()).unwrap().uid() == 0 {
         // Root would ignore the permissions otherwise.
+        let without_rights = "--bounding-set=-dac_override,-dac_read_search";
+        if !skip::can_run(&["setpriv", without_rights, "true"]) {
+            return;
+        }
         let mut setpriv = isolated("setpriv");
-        setpriv.arg("--bounding-set=-dac_override,-dac_read_search");
+        setpriv.arg(without_rights);
         command = run_under(setpriv, &command);
     }
     let mut process = Process::spawn(command).unwrap();

@@ -10,7 +10,7 @@ use vaylix_proto::hello::{Capabilities, ClientHello};
 use vaylix_proto::{Command, Compression, ErrorReply, Reply};
 use vaylix_testkit::process::{TIMEOUT, isolated};
 use vaylix_testkit::wire::{Connection, DEFAULT_LOGIN, set, set_command};
-use vaylix_testkit::{Cluster, Server, binary, server, wait};
+use vaylix_testkit::{Cluster, Server, binary, server, skip, wait};
 
 use crate::support::{self, get, info, refusing_address};
 
@@ -141,6 +141,15 @@ fn data_with_history() -> (TempDir, PathBuf, Vec<(u64, u64)>) {
     (parent, data_dir, phases)
 }
 
+/// Has OpenSSL verify that the provisioned certificate of `host` in `dir` is valid for `name`.
+fn verify_certificate(dir: &str, host: &str, name: &str) {
+    if skip::can_run(skip::OPENSSL) {
+        let arguments = ["verify", "-verify_hostname", name, "-CAfile", "ca.pem", &format!("{host}.pem")];
+        let verified = isolated("openssl").args(arguments).current_dir(dir).output().unwrap();
+        assert!(verified.status.success(), "{}", String::from_utf8_lossy(&verified.stderr));
+    }
+}
+
 #[test]
 fn provisioned_files_are_created_once_and_kept() {
     let folder = TempDir::new().unwrap();
@@ -168,13 +177,7 @@ fn provisioned_files_are_created_once_and_kept() {
 
     // The certificates are valid for their hosts.
     for host in ["n1", "n2"] {
-        let files = [format!("{named}/ca.pem"), format!("{named}/{host}.pem")];
-        let mut openssl = isolated("openssl");
-        let verified = openssl
-            .args(["verify", "-verify_hostname", host, "-CAfile", &files[0], &files[1]])
-            .output()
-            .unwrap();
-        assert!(verified.status.success(), "{}", String::from_utf8_lossy(&verified.stderr));
+        verify_certificate(named, host, host);
     }
 
     // Another host later would need the key of the authority.
@@ -253,18 +256,7 @@ fn provisioned_settings_turn_tls_on_for_all_nodes_and_never_off() {
             String::from_utf8_lossy(&answer.stderr)
         );
     }
-    let certificate = isolated("openssl")
-        .args([
-            "verify",
-            "-verify_hostname",
-            "balancer",
-            "-CAfile",
-            &format!("{named}/ca.pem"),
-            &format!("{named}/n2.pem"),
-        ])
-        .output()
-        .unwrap();
-    assert!(certificate.status.success(), "{}", String::from_utf8_lossy(&certificate.stderr));
+    verify_certificate(named, "n2", "balancer");
 
     for alone in [["--settings", "tls"], ["--tls-name", "balancer"]] {
         let refused = vaylix(&[&["provision", "--dir", named][..], &alone].concat());
@@ -286,10 +278,7 @@ fn concurrent_runs_of_provision_create_the_files_once() {
         assert!(run.wait().unwrap().success());
     }
     for host in ["n1", "n2"] {
-        let files = [format!("{named}/ca.pem"), format!("{named}/{host}.pem")];
-        let verified =
-            isolated("openssl").args(["verify", "-CAfile", &files[0], &files[1]]).output().unwrap();
-        assert!(verified.status.success(), "{}", String::from_utf8_lossy(&verified.stderr));
+        verify_certificate(named, host, host);
     }
     let settings = settings_in(folder.path());
     assert!(settings.values().all(|text| text.contains("ssl = true")), "{settings:?}");

@@ -3,8 +3,8 @@
 use tempfile::{NamedTempFile, TempDir};
 use vaylix_proto::{Command, Reply};
 use vaylix_testkit::process::{Process, isolated};
-use vaylix_testkit::server;
 use vaylix_testkit::wire::{Connection, set_command};
+use vaylix_testkit::{server, skip};
 
 use crate::support::run_under;
 
@@ -12,6 +12,9 @@ const WRITES: usize = 40;
 
 #[test]
 fn every_write_is_synced_once_and_before_its_reply() {
+    if !skip::can_run(skip::STRACE) {
+        return;
+    }
     let server = Traced::start(&[]);
     let mut connection = server.login();
     // Whatever the first write sets in motion is over when it is answered.
@@ -48,6 +51,9 @@ const VALUE_BYTES: usize = 4096;
 
 #[test]
 fn many_writers_share_a_sync_and_are_answered_after_it() {
+    if !skip::can_run(skip::STRACE) {
+        return;
+    }
     let server = Traced::start(&["--requests-per-second", "1000000", "--request-burst", "1000000"]);
     let mut connections: Vec<Connection> = (0..CONNECTIONS).map(|_| server.login()).collect();
     let set = set_command("key", vec![b'v'; VALUE_BYTES]);
@@ -173,8 +179,7 @@ impl Traced {
         // The server is our child, and the tracer is not in between.
         strace.args(["-D", "-f", "--seccomp-bpf", "-y", "-s", "80", "-e", CALLS, "-o"]).arg(trace.path());
         let program = server::command(&dir.path().join("data"), &flags).unwrap();
-        let server = Process::spawn(run_under(strace, &program))
-            .expect("strace, a Debian package named in the README");
+        let server = Process::spawn(run_under(strace, &program)).unwrap();
         let mut log = Vec::new();
         while server::address_after(&log, READY).is_none() {
             let line = server.next_line().unwrap();

@@ -9,7 +9,7 @@ use vaylix_proto::{Command as Request, Reply};
 use vaylix_testkit::certificates::{Authority, DAY, Pair, Validity};
 use vaylix_testkit::process::{Process, isolated};
 use vaylix_testkit::wire::set_command;
-use vaylix_testkit::{Server, server, session, wait};
+use vaylix_testkit::{Server, server, session, skip, wait};
 
 use crate::support::{run, run_server, vaylix};
 use crate::tls_support::{self, Client, Site};
@@ -82,6 +82,9 @@ fn the_client_connects_over_tls_and_explains_a_failure() {
 
 #[test]
 fn tls_1_2_and_1_3_are_accepted() {
+    if !skip::can_run(skip::OPENSSL) {
+        return;
+    }
     let site = Site::new();
     let server = site.start(&[]);
     let ca = site.path("ca.pem");
@@ -134,6 +137,9 @@ fn client_certificates_are_verified_where_required() {
     // With TLS 1.3 a client is done before the server has judged it, and OpenSSL may be gone by then: our client
     // above waits for the verdict.
     for (version, hears) in [("-tls1_2", true), ("-tls1_3", false)] {
+        if !skip::can_run(skip::OPENSSL) {
+            break;
+        }
         let (output, _) = openssl(&server, &["-CAfile", &ca, version]);
         assert!(!hears || output.contains("SSL alert number"), "{output}");
         server.wait_for_log("SRV-011").unwrap();
@@ -211,6 +217,9 @@ fn default_credentials_are_refused_over_tls_when_not_bound_to_loopback() {
 
 #[test]
 fn a_new_certificate_is_presented_after_sighup_and_old_connections_stay() {
+    if !skip::can_run(skip::OPENSSL) {
+        return;
+    }
     let site = Site::new();
     let server = site.start(&[]);
     let mut early = Client::login(&server, &site, None);
@@ -248,6 +257,9 @@ fn a_new_certificate_is_presented_after_sighup_and_old_connections_stay() {
 
 #[test]
 fn a_failed_reload_keeps_the_previous_certificate() {
+    if !skip::can_run(skip::OPENSSL) {
+        return;
+    }
     let site = Site::new();
     let server = site.start(&["--tls-client-ca", &site.path("ca.pem")]);
     let identity = (site.path("server.pem"), site.path("server.key"));
@@ -300,6 +312,9 @@ fn a_failed_reload_keeps_the_previous_certificate() {
 /// one changes.
 #[test]
 fn a_replaced_secret_mount_is_reloaded() {
+    if !skip::can_run(skip::OPENSSL) {
+        return;
+    }
     let site = Site::new();
     let mount = site.dir().join("mount");
     let version = |name: &str, pair: &Pair| {

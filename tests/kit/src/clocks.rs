@@ -20,14 +20,13 @@ impl Clocks {
     /// # Panics
     /// When no temporary directory can be created.
     #[must_use]
-    #[allow(clippy::print_stdout, reason = "a test that cannot run must say so")]
     pub fn new(nodes: usize) -> Option<Self> {
         let folders = std::fs::read_dir("/usr/lib").into_iter().flatten().flatten();
         let library = folders
             .map(|folder| folder.path().join("faketime/libfaketimeMT.so.1"))
             .find(|library| library.exists());
         let Some(library) = library else {
-            println!("SKIPPED: clocks cannot be set without Debian's package faketime");
+            crate::skip::report("clocks cannot be set without Debian's package faketime");
             return None;
         };
         let clocks = Self { library, dir: TempDir::new().expect("a directory can be created") };

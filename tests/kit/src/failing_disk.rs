@@ -27,13 +27,12 @@ pub struct FailingDisk {
 impl FailingDisk {
     /// An empty disk. `None` where loop devices are not permitted, which is printed.
     #[must_use]
-    #[allow(clippy::print_stdout, reason = "a test that cannot run must say so")]
     pub fn new() -> Option<Self> {
         let image = Mount::new(SIZE_MIB + SPARE_MIB)?;
         match format(&image.data_dir()) {
             Ok(device) => Some(Self { device, image, mounted_at: None }),
             Err(error) => {
-                println!("SKIPPED: no disk of its own could be made: {error:#}");
+                crate::skip::report(format_args!("no disk of its own could be made: {error:#}"));
                 None
             }
         }

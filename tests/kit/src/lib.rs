@@ -25,6 +25,7 @@ pub mod process;
 pub mod refusing;
 pub mod server;
 pub mod session;
+pub mod skip;
 pub mod stall;
 pub mod timeouts;
 pub mod transcript;

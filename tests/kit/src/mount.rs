@@ -17,7 +17,6 @@ impl Mount {
     /// # Panics
     /// When no temporary directory can be created.
     #[must_use]
-    #[allow(clippy::print_stdout, reason = "a test that cannot run must say so")]
     pub fn new(mebibytes: u32) -> Option<Self> {
         let parent = TempDir::new().expect("a directory can be created");
         let mounted = std::process::Command::new("mount")
@@ -29,7 +28,7 @@ impl Mount {
             Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
             Err(error) => error.to_string(),
         };
-        println!("SKIPPED: no small file system could be mounted: {problem}");
+        crate::skip::report(format_args!("no small file system could be mounted: {problem}"));
         None
     }
 

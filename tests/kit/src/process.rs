@@ -8,7 +8,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit};
 
 use crate::wait;
 
@@ -18,6 +18,24 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// A home directory that is missing, and that not even root can create: settings of the developer are out of sight, and a program
 /// that writes into its home needs one from its test.
 const NO_HOME: &str = "/proc/no-home";
+
+/// Takes the place of the machine's certificate authorities, which may be missing. It is a self-signed
+/// certificate whose key was not kept, so it vouches for no server.
+const SYSTEM_AUTHORITIES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/system-authorities.pem");
+
+const SIGNALS: [(&str, Signal); 11] = [
+    ("CONT", Signal::CONT),
+    ("HUP", Signal::HUP),
+    ("INT", Signal::INT),
+    ("KILL", Signal::KILL),
+    ("QUIT", Signal::QUIT),
+    ("STOP", Signal::STOP),
+    ("TERM", Signal::TERM),
+    ("TSTP", Signal::TSTP),
+    ("USR1", Signal::USR1),
+    ("USR2", Signal::USR2),
+    ("WINCH", Signal::WINCH),
+];
 
 /// Fixes what only a running process can change of itself, and becomes the program. A machine that allows fewer open files keeps
 /// its limit.
@@ -76,6 +94,7 @@ pub(crate) fn clear_environment(command: &mut Command) {
         command.env_remove(name);
     }
     command.env("HOME", NO_HOME).env("LC_ALL", "C.UTF-8").env("TZ", "UTC");
+    command.env("SSL_CERT_FILE", SYSTEM_AUTHORITIES);
 }
 
 /// Lines a process has printed and the test has not read yet.
@@ -153,7 +172,7 @@ impl Process {
     /// Sends a signal by name.
     ///
     /// # Errors
-    /// When `kill` cannot be run or refuses.
+    /// When the name is unknown or the process is gone.
     pub fn signal(&self, name: &str) -> Result<()> {
         Self::signal_id(self.id(), name)
     }
@@ -162,13 +181,11 @@ impl Process {
     /// suspended.
     ///
     /// # Errors
-    /// When `kill` cannot be run or refuses, or when the process is never suspended.
+    /// When the name is unknown or the process is gone, or when the process is never suspended.
     pub fn signal_id(id: u32, name: &str) -> Result<()> {
-        let status =
-            Command::new("kill").args(["-s", name, &id.to_string()]).status().context("cannot run kill")?;
-        if !status.success() {
-            bail!("kill -s {name} {id}: {status}");
-        }
+        let (_, signal) = SIGNALS.iter().find(|(known, _)| *known == name).context("an unknown signal")?;
+        let process = Pid::from_raw(id.try_into()?).context("0 is no process")?;
+        kill_process(process, *signal).with_context(|| format!("cannot send SIG{name} to process {id}"))?;
         if name == "STOP" {
             // The kernel suspends the threads when the first of them handles the signal. On a busy machine, the others can answer
             // requests until then.

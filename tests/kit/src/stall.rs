@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use crate::process::{Process, isolated};
+use crate::skip;
 
 /// Ten minutes: longer than any test.
 const HELD_FOR_MICROS: &str = "600000000";
@@ -21,13 +22,16 @@ pub struct Stall {
 }
 
 impl Stall {
-    /// Whether the system lets this user trace a process that runs already. If not, that is printed. Ubuntu lets only root.
+    /// Whether `strace` is installed and may trace a process that runs already, which Ubuntu lets only root do. If
+    /// not, that is [reported](skip::report).
     ///
     /// # Panics
-    /// When `strace` is missing, or fails for another reason.
+    /// When `strace` fails for another reason.
     #[must_use]
-    #[allow(clippy::print_stdout, reason = "a test that cannot run must say so")]
     pub fn is_allowed() -> bool {
+        if !skip::can_run(skip::STRACE) {
+            return false;
+        }
         // It ends when its input is closed.
         let mut probe = isolated("cat").stdin(Stdio::piped()).spawn().expect("cat can be started");
         let attached = Self::begin(probe.id()).and_then(Self::end);
@@ -35,7 +39,7 @@ impl Stall {
         match attached {
             Ok(()) => true,
             Err(error) if error.to_string().contains("Operation not permitted") => {
-                println!("SKIPPED: {error}");
+                skip::report(error);
                 false
             }
             Err(error) => panic!("{error:#}"),

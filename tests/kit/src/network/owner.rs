@@ -106,7 +106,7 @@ mod tests {
             assert_eq!(find(&[None], local, remote), None);
             match inode_from_kernel(local, remote) {
                 Some(inode) => assert_eq!(inode, rustix::fs::fstat(end).unwrap().st_ino),
-                None => println!("SKIPPED: this kernel has no sock_diag"),
+                None => crate::skip::report("this kernel has no sock_diag"),
             }
         }
     }
