@@ -99,8 +99,9 @@ impl Node {
         self.wait();
     }
 
-    /// Waits for the successful end of the node.
+    /// Waits for the successful end of the node, and resumes it for that if it is suspended.
     pub fn wait(&mut self) {
+        self.signal("CONT");
         assert!(self.await_end().expect("the node ends").success());
     }
 
