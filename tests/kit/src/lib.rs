@@ -17,18 +17,23 @@ pub mod cluster;
 pub mod continuous_writer;
 pub mod failing_disk;
 pub mod http;
+pub mod measurement;
 pub mod mount;
 pub mod network;
+pub mod port;
 pub mod process;
 pub mod refusing;
 pub mod server;
 pub mod session;
+pub mod skip;
 pub mod stall;
+pub mod timeouts;
 pub mod transcript;
 pub mod wait;
 pub mod watcher;
 pub mod wire;
 pub mod workload;
+pub mod workspace;
 
 /// Drives browsers. It is a dependency of this crate, because dependencies of tests alone would change the features of
 /// other crates, and builds and tests would compile nearly everything twice.
