@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rustls_pki_types::ServerName;
-use socket2::SockRef;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -22,7 +21,7 @@ use vaylix_access::peers::{
 use vaylix_proto::frame::Compression;
 
 use super::connection::PeerConnection;
-use super::{BACKOFF_MAX, BACKOFF_MIN, CONNECT_TIME_MAX, Channel, ClusterSecret, STALL_MAX, route};
+use super::{BACKOFF_MAX, BACKOFF_MIN, CONNECT_TIME_MAX, Channel, ClusterSecret, route};
 use vaylix_client::protocol::{Stream, certificates, sockets};
 use vaylix_tls::{SharedTlsConfig, TlsConfig};
 
@@ -258,8 +257,10 @@ async fn tls_handshake(
     })
 }
 
-/// The system, too, closes a connection whose peer accepts no data.
+/// On Linux the system, too, closes a connection whose peer accepts no data.
 fn prepare(stream: &TcpStream) -> io::Result<()> {
     sockets::prepare(stream)?;
-    SockRef::from(stream).set_tcp_user_timeout(Some(STALL_MAX))
+    #[cfg(target_os = "linux")]
+    socket2::SockRef::from(stream).set_tcp_user_timeout(Some(super::STALL_MAX))?;
+    Ok(())
 }

@@ -20,7 +20,7 @@ use vaylix_admin_proto::v1::backup_service_client::BackupServiceClient;
 use vaylix_admin_proto::v1::cluster_service_client::ClusterServiceClient;
 use vaylix_admin_proto::v1::{CreateRoleRequest, GetStatusRequest, GetStatusResponse};
 use vaylix_testkit::process::TIMEOUT;
-use vaylix_testkit::{Server, http, wait};
+use vaylix_testkit::{Server, http, skip, wait};
 
 use crate::measurement::print_measurement;
 use crate::support::{
@@ -202,6 +202,9 @@ async fn uploads_without_messages_time_out(address: SocketAddr) {
 
 #[test]
 fn unauthenticated_watchers_do_not_block_administrators() {
+    if !skip::can_run(skip::CURL) {
+        return;
+    }
     let server = Server::start(&[]).unwrap();
     let mut watching = Vec::new();
     run(async {
@@ -222,6 +225,9 @@ fn unauthenticated_watchers_do_not_block_administrators() {
 
 #[test]
 fn unauthenticated_requests_without_bodies_do_not_block_administrators() {
+    if !skip::can_run(skip::CURL) {
+        return;
+    }
     let server = Server::start(&[]).unwrap();
     let address = admin_address(&server);
     let (user, password) = ADMIN;
@@ -302,6 +308,9 @@ fn calls_without_messages_do_not_block_administrators() {
 /// First logins wait for each other, since hashing takes time. Users who have logged in before do not wait.
 #[test]
 fn password_guessing_does_not_block_other_clients() {
+    if !skip::can_run(skip::CURL) {
+        return;
+    }
     const GUESSERS: usize = 60;
     let server = Server::start(&[]).unwrap();
     let address = admin_address(&server);

@@ -14,7 +14,7 @@ use vaylix_admin_proto::v1::cluster_service_client::ClusterServiceClient;
 use vaylix_admin_proto::v1::{TailEventsRequest, WatchStatusRequest};
 use vaylix_testkit::certificates::{Authority, Directory, Validity};
 use vaylix_testkit::process::Process;
-use vaylix_testkit::{Server, Stall, http, server, wait, wire};
+use vaylix_testkit::{Server, Stall, http, server, skip, wait, wire};
 
 use crate::measurement::print_measurement;
 use crate::port::Port;
@@ -80,6 +80,9 @@ fn curl(arguments: &[&str]) -> (String, Option<i32>) {
 
 #[test]
 fn the_control_plane_uses_the_certificate_of_the_data_plane() {
+    if !skip::can_run(skip::CURL) {
+        return;
+    }
     let dir = TempDir::new().unwrap();
     let files = Directory::at(dir.path());
     let authority = Authority::new("site").unwrap();
@@ -101,6 +104,9 @@ fn the_control_plane_uses_the_certificate_of_the_data_plane() {
 
 #[test]
 fn only_probes_and_metrics_can_be_served_without_tls() {
+    if !skip::can_run(skip::CURL) {
+        return;
+    }
     let dir = TempDir::new().unwrap();
     let files = Directory::at(dir.path());
     let authority = Authority::new("site").unwrap();
@@ -124,6 +130,9 @@ fn only_probes_and_metrics_can_be_served_without_tls() {
 
 #[test]
 fn client_certificates_are_required_as_on_the_data_plane() {
+    if !skip::can_run(skip::CURL) {
+        return;
+    }
     let dir = TempDir::new().unwrap();
     let files = Directory::at(dir.path());
     let authority = Authority::new("site").unwrap();

@@ -12,7 +12,7 @@ use vaylix_proto::{Command, Reply};
 use vaylix_testkit::network::Link;
 use vaylix_testkit::process::{Process, TIMEOUT, isolated};
 use vaylix_testkit::server::{self, ADMIN_READY, address_after};
-use vaylix_testkit::{Cluster, Server, http, wait, wire};
+use vaylix_testkit::{Cluster, Server, http, skip, wait, wire};
 
 use crate::support::{ADMIN, SetOnDrop, admin_address, call, shared_server};
 
@@ -104,6 +104,9 @@ fn resume(id: u32) {
 
 #[test]
 fn a_long_start_is_alive_and_reports_its_progress() {
+    if !skip::can_run(skip::STRACE) {
+        return;
+    }
     /// Twice a segment is opened to be verified, then for every few mebibytes that are replayed.
     const OPENED_IN_REPLAY: u32 = 4;
     let mut server = Server::start(&["--snapshot-log-bytes", "0"]).unwrap();

@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use tonic::Request;
 use tonic::transport::{Channel, Endpoint};
 use vaylix_testkit::process::{TIMEOUT, isolated};
+use vaylix_testkit::timeouts::STABLE_ELECTIONS;
 use vaylix_testkit::{Cluster, Refusing, Server, http, wait};
 
 /// The administrator of a server that was started without credentials.
@@ -22,15 +23,7 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(10 * TIMEOUT.as_secs());
 
 /// A cluster with long election timeouts: on a busy machine, too, the leader stays until a test replaces it.
 pub(crate) fn stable_cluster() -> Cluster {
-    let flags = [
-        "--replication-election-timeout-min-ms",
-        "2000",
-        "--replication-election-timeout-max-ms",
-        "3000",
-        "--metrics-bind",
-        "127.0.0.1:0",
-    ];
-    Cluster::start(3, &flags).unwrap()
+    Cluster::start(3, &[&STABLE_ELECTIONS[..], &["--metrics-bind", "127.0.0.1:0"]].concat()).unwrap()
 }
 
 /// Waits until the followers have caught up. Returns the leader.

@@ -11,7 +11,7 @@ use vaylix_proto::watch::{Push, WatchOptions};
 use vaylix_proto::{Command, Reply};
 use vaylix_testkit::process::{Process, TIMEOUT, isolated};
 use vaylix_testkit::wire::{Connection, set, set_command};
-use vaylix_testkit::{Server, binary, session, wait};
+use vaylix_testkit::{Server, binary, session, skip, wait};
 
 use crate::support::{at_terminal, get, run, run_under};
 
@@ -328,6 +328,9 @@ fn older_command_lines_mean_the_same() {
 
 #[test]
 fn ctrl_c_leads_from_a_watch_back_to_the_prompt() {
+    if !skip::can_run(skip::TERMINAL) {
+        return;
+    }
     let server = Server::start(&[]).unwrap();
     put(&server, "app/city", "Rome");
     // The shells in between get Ctrl-C too, and would end with a status of their own.

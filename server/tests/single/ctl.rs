@@ -11,7 +11,7 @@ use vaylix_testkit::certificates::{Authority, DAY, Directory, Validity};
 use vaylix_testkit::process::{Process, TIMEOUT};
 use vaylix_testkit::stall::Stall;
 use vaylix_testkit::wire::{Connection, set_command};
-use vaylix_testkit::{Cluster, Server, binary, cluster, server, wait};
+use vaylix_testkit::{Cluster, Server, binary, cluster, server, skip, wait};
 
 use crate::support::{at_terminal, refusing_address};
 
@@ -476,6 +476,9 @@ fn ctl_at_terminal(endpoints: &str, arguments: &[&str], keys: &[u8]) -> (i32, St
 
 #[test]
 fn a_confirmation_can_be_declined_in_every_way() {
+    if !skip::can_run(skip::TERMINAL) {
+        return;
+    }
     let folder = TempDir::new().unwrap();
     let server = Server::start(&[]).unwrap();
     let at = admin_address(&server);
@@ -502,6 +505,9 @@ fn a_confirmation_can_be_declined_in_every_way() {
 
 #[test]
 fn a_terminal_shows_the_progress_of_long_work() {
+    if !skip::can_run(skip::TERMINAL) {
+        return;
+    }
     if !Stall::is_allowed() {
         return;
     }

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use vaylix_proto::{Command as Request, ErrorReply, Reply};
 use vaylix_testkit::process::isolated;
 use vaylix_testkit::wire::Connection;
-use vaylix_testkit::{Server, Session, binary, http, session::Answer};
+use vaylix_testkit::{Server, Session, binary, http, session::Answer, skip};
 
 use crate::settings::{log_of_start, text, vaylix};
 use crate::support;
@@ -493,6 +493,9 @@ fn a_transaction_that_expires_in_a_script_is_not_executed_in_part() {
 
 #[test]
 fn the_log_is_coloured_at_a_terminal_alone() {
+    if !skip::can_run(skip::TERMINAL) {
+        return;
+    }
     let running = Server::start(&["--disable-auth"]).unwrap();
     let dir = TempDir::new().unwrap();
     let file = dir.path().join("log");

@@ -3,7 +3,7 @@
 use std::io::{Read as _, Write as _};
 use std::process::Stdio;
 
-use vaylix_testkit::{Server, session};
+use vaylix_testkit::{Server, session, skip};
 
 use crate::support::{at_terminal, get};
 
@@ -36,6 +36,9 @@ fn type_lines(server: &Server, lines: &[&str]) {
 
 #[test]
 fn a_transaction_is_typed_line_by_line() {
+    if !skip::can_run(skip::TERMINAL) {
+        return;
+    }
     let server = Server::start(&[]).unwrap();
     let order =
         ["txn", "if missing stock", "IF value none < x", "set stock 5", "else", "incr stock", "commit"];
