@@ -15,3 +15,4 @@ mod support;
 mod time;
 mod tls;
 mod transfer;
+mod watches;

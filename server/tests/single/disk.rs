@@ -138,6 +138,36 @@ fn on_a_full_disk_leases_are_renewed_and_locks_pass_on() {
 }
 
 #[test]
+fn on_a_full_disk_every_kind_of_delete_goes_on() {
+    let Some(mount) = Mount::new(32) else { return };
+    let server = Server::start_in(&mount.data_dir(), &[]).unwrap();
+    let mut connection = Connection::login_to_watch(server.address(), TIMEOUT).unwrap();
+    let command = |line: &str| match vaylix_proto::text::parse_line(line) {
+        Ok(vaylix_proto::text::Line::Command(command)) => command,
+        other => panic!("{line}: {other:?}"),
+    };
+    call(&mut connection, &command("mset a 1 b 1 c 1 d 1")).unwrap();
+    fill_disk(&mount, &mut connection, 0);
+    let txn = |steps: [&str; 2]| Command::Txn {
+        compares: vec![],
+        then: steps.map(command).to_vec(),
+        otherwise: vec![],
+    };
+    until("a transaction that adds data is refused", || {
+        mount.fill();
+        (0..1000).any(|_| call(&mut connection, &txn(["del none", "set k 1"])).is_err())
+    });
+    for delete in [txn(["get a", "del a"]), txn(["delrange b*", "exists b"]), command("expire c 0")] {
+        mount.fill();
+        call(&mut connection, &delete).unwrap();
+    }
+    connection.call(&Command::Multi).unwrap().unwrap();
+    ["get d", "del d"].iter().for_each(|line| connection.call_queued(&command(line)).unwrap());
+    connection.call(&Command::Exec).unwrap().unwrap();
+    assert_eq!(call(&mut connection, &command("mget a b c d")), Ok(Reply::Strings(vec![None; 4])));
+}
+
+#[test]
 fn on_a_full_disk_a_lease_that_is_not_renewed_ends() {
     let Some(mount) = Mount::new(32) else { return };
     let server = Server::start_in(&mount.data_dir(), &[]).unwrap();

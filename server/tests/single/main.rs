@@ -8,6 +8,7 @@ mod audit;
 mod backup;
 mod commands;
 mod coordination;
+mod costs;
 mod crash;
 mod crates;
 mod crowd;

@@ -220,6 +220,18 @@ impl Connection {
         self.receive(command)
     }
 
+    /// Sends a command of an open transaction.
+    ///
+    /// # Errors
+    /// As [`Connection::receive`], and when the server refuses the command.
+    pub fn call_queued(&mut self, command: &Command) -> Result<()> {
+        self.send(command)?;
+        self.flush()?;
+        // A queued command is answered with a text, as PING is.
+        self.receive(&Command::Ping { message: None })??;
+        Ok(())
+    }
+
     fn frame(&mut self) -> Result<Option<Bytes>> {
         let mut chunk = [0; 16 * 1024];
         loop {
