@@ -199,7 +199,11 @@ fn failed_logins_do_not_prevent_an_election() {
                     let auth = Command::Auth { user: user.into(), password: "wrong".into() };
                     attacker.call(&auth).unwrap().unwrap_err().code
                 });
-                assert_eq!(refusals.last().as_deref(), Some("SRV-031"), "{user} is locked out");
+                assert_eq!(
+                    refusals.collect::<Vec<_>>().pop().as_deref(),
+                    Some("SRV-031"),
+                    "{user} is locked out"
+                );
             }
         }
         trial.interrupt(|cluster| {
