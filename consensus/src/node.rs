@@ -34,7 +34,7 @@ use crate::raft::offline::RaftContent;
 use crate::raft::start::start;
 use crate::raft::{self, Raft};
 use crate::snapshots::Snapshots;
-use crate::status::{LeaderReport, MemberRelease, SnapshotStatus, Status};
+use crate::status::{LeaderReport, MemberRelease, Role, SnapshotStatus, Status};
 use crate::sweeper;
 use crate::transport::{ForwardHandler, NoPeers, Peer, PeerTransport, Unreachable};
 use crate::view::View;
@@ -525,7 +525,8 @@ impl Node {
             identity: self.identity(),
             voted_for: status.voted_for,
             cluster: inner.cluster.as_ref().map(|cluster| cluster.status(&status)),
-            role: status.role,
+            // Without its directory, openraft cannot store that it has stepped down.
+            role: if wal.is_directory_gone && !self.is_leader() { Role::Follower } else { status.role },
             term: status.term,
             leader: inner.cluster.as_ref().map_or(status.leader, Cluster::leader_id),
             voters: status.voters,
@@ -617,7 +618,8 @@ impl Node {
     /// directory is free when the last clone is dropped.
     ///
     /// # Errors
-    /// [`SnapshotError`] when the last snapshot failed; everything else was done, and nothing is lost.
+    /// [`SnapshotError`] when the last snapshot failed; everything else was done, and nothing is lost
+    /// unless the [data directory is gone](DataDir::is_gone).
     pub fn shutdown(self) -> BoxFuture<'static, Result<(), SnapshotError>> {
         Box::pin(self.close())
     }
@@ -631,7 +633,7 @@ impl Node {
         if let Err(error) = worker.await {
             tracing::error!(%error, "engine worker failed");
         }
-        if self.0.node.wal.is_stuck() {
+        if self.0.node.wal.is_stuck() && !self.0.node.dir.is_gone() {
             end_process(
                 "stop requested while the disk rejects a pending write that was not acknowledged: no acknowledged \
                  write is lost",
@@ -642,7 +644,10 @@ impl Node {
         for task in &self.0.background {
             task.abort();
         }
-        if let Err(error) = self.0.node.raft.shutdown().await {
+        // Without the directory, openraft may wait for an append until the log is closed.
+        if !self.0.node.dir.is_gone()
+            && let Err(error) = self.0.node.raft.shutdown().await
+        {
             tracing::error!(%error, "raft shutdown failed");
         }
         let wal = self.0.node.wal.clone();
@@ -651,6 +656,7 @@ impl Node {
             Ok(Err(error)) => tracing::error!(%error, "WAL close failed"),
             Err(error) => tracing::error!(%error, "WAL close failed"),
         }
+        self.0.node.dir.ensure_present()?;
         snapshot
     }
 }

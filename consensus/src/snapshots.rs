@@ -2,6 +2,8 @@
 //!
 //! The state is viewed in O(1) and written on a separate thread, so writes continue meanwhile. A snapshot that fails,
 //! as on a full disk, costs nothing but the attempt: the log is complete without it.
+//!
+//! Only a snapshot lets the log be deleted, and it needs space beside that log. So one is taken while it still fits.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,14 +27,28 @@ const RETRY_AFTER: Duration = Duration::from_secs(60);
 /// How long it waits, while the disk is too full for writes, before it tries again to free space.
 const SPACE_RETRY_AFTER: Duration = Duration::from_secs(5);
 
-/// How often the free space is checked while a follower is paused. Fast writers fill some 50 MB of log in a second.
-const PAUSE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// How often the free space is checked while little is left or a follower is paused, and otherwise.
+const SPACE_CHECK_INTERVAL_MIN: Duration = Duration::from_millis(20);
+const SPACE_CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
+
+/// The log grows by no more than this in a millisecond. Fast writers fill some 50 MB in a second, a follower that catches
+/// up more.
+const LOG_BYTES_PER_MS_MAX: u64 = 500_000;
+
+/// The space that the log may take between a check and the beginning of a snapshot: it allocates this much at once.
+const SPACE_MARGIN_BYTES: u64 = 4 << 20;
+
+/// On a disk that stays short of space, the log between two snapshots is at least this part of their size.
+const LOG_PART_MIN: u64 = 8;
+
+/// How long a snapshot waits for the active segment to be closed and for its entries to be applied.
+const ROTATION_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// How long openraft may take to purge the log before this module checks whether openraft can.
 const PURGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The least log for which a snapshot is worth its while, even if the disk is full.
-const LOG_BYTES_MIN: u64 = 256 << 10;
+pub(crate) const LOG_BYTES_MIN: u64 = 256 << 10;
 
 /// A clean stop leaves log of at most this part of the snapshot's size to the next start, which takes about half as
 /// long again at most.
@@ -58,8 +74,8 @@ pub(crate) struct Snapshots {
 }
 
 impl Snapshots {
-    /// Takes a snapshot whenever the log has grown enough, the interval has passed, or the last one is encrypted under
-    /// an older key. Runs until the node stops.
+    /// Takes a snapshot whenever the log has grown enough, the interval has passed, the disk runs short, or the last one is
+    /// encrypted under an older key. Runs until the node stops.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut ticks = self.interval.map(|period| interval_at(Instant::now() + period, period));
         if let Some(ticks) = &mut ticks {
@@ -77,15 +93,22 @@ impl Snapshots {
                 // The last snapshot did not free enough space.
                 () = tokio::time::sleep(SPACE_RETRY_AFTER), if self.is_log_space_low() => true,
                 _ = tick() => false,
+                () = self.wait_until_space_runs_short() => false,
             };
             if was_asked && !self.is_due() {
                 continue;
             }
             while let Err(error) = self.take().await {
                 let SnapshotError::Storage(error) = error else { return };
+                if self.node.dir.is_gone() {
+                    return;
+                }
                 tracing::error!(%error, "snapshot failed; will retry (the log is complete, no data is lost)");
-                tokio::time::sleep(if self.is_log_space_low() { SPACE_RETRY_AFTER } else { RETRY_AFTER })
-                    .await;
+                let failed_at = Instant::now();
+                tokio::time::sleep(SPACE_RETRY_AFTER).await;
+                while failed_at.elapsed() < RETRY_AFTER && !self.is_log_space_low() {
+                    tokio::time::sleep(SPACE_RETRY_AFTER).await;
+                }
             }
             if self.is_log_space_low() {
                 tokio::time::sleep(SPACE_RETRY_AFTER).await;
@@ -106,11 +129,65 @@ impl Snapshots {
     fn can_free_space(&self) -> bool {
         self.node.applied_state.log_bytes_since_snapshot() >= LOG_BYTES_MIN
             || self.node.wal.stats().segment_count > 1
+            || self.node.wal.stats().size_bytes >= LOG_BYTES_MIN
     }
 
-    /// Whether the log is short of disk space.
+    /// Whether the disk is too full for the log, or for the snapshot of the leader that replaces it.
     fn is_log_space_low(&self) -> bool {
-        self.node.wal.stats().is_disk_full
+        self.node.wal.stats().is_disk_full || self.node.applied_state.lacks_snapshot_space()
+    }
+
+    /// The size of the snapshot on disk; 0 without one.
+    fn stored_bytes(&self) -> u64 {
+        self.node.applied_state.stored().map_or(0, |stored| stored.info.size_bytes)
+    }
+
+    /// The space that the next snapshot should find. At most, it holds the last one and the log since then; half as much
+    /// again as the last one is for the log that is written meanwhile.
+    fn needed_bytes(&self) -> u64 {
+        self.stored_bytes() * 3 / 2 + self.node.applied_state.log_bytes_since_snapshot() + SPACE_MARGIN_BYTES
+    }
+
+    /// The free space of the disk; `None` if it is not known.
+    async fn free_bytes(&self) -> Option<u64> {
+        let dir = self.node.dir.clone();
+        // The file system may hang.
+        let space = blocking(move || dir.space()).await.ok()?;
+        let space =
+            space.inspect_err(|error| tracing::debug!(%error, "cannot determine free disk space")).ok()?;
+        // Some file systems report zeros for everything.
+        (space.total_bytes > 0).then_some(space.free_bytes)
+    }
+
+    /// The same with the space that the log has allocated ahead, and gives back when it closes its segment.
+    async fn usable_bytes(&self) -> Option<u64> {
+        let reserved = self.node.wal.stats().available_bytes.saturating_sub(SPACE_MARGIN_BYTES);
+        Some(self.free_bytes().await? + reserved)
+    }
+
+    async fn is_space_short(&self) -> bool {
+        self.usable_bytes().await.is_some_and(|usable| usable < self.needed_bytes())
+    }
+
+    /// Returns when a snapshot is worth its while, may fit, and may not fit much longer.
+    async fn wait_until_space_runs_short(&self) {
+        let mut pause = SPACE_CHECK_INTERVAL_MIN;
+        loop {
+            tokio::time::sleep(pause).await;
+            let Some(usable) = self.usable_bytes().await else {
+                pause = SPACE_CHECK_INTERVAL_MAX;
+                continue;
+            };
+            let (stored, applied_state) = (self.stored_bytes(), &self.node.applied_state);
+            let is_worthwhile =
+                applied_state.log_bytes_since_snapshot() >= LOG_BYTES_MIN.max(stored / LOG_PART_MIN);
+            if is_worthwhile && (stored..self.needed_bytes()).contains(&usable) {
+                return;
+            }
+            // Each byte of log takes one from the free space and adds one to the needed space.
+            let left_ms = usable.saturating_sub(self.needed_bytes()) / 2 / LOG_BYTES_PER_MS_MAX;
+            pause = Duration::from_millis(left_ms).clamp(SPACE_CHECK_INTERVAL_MIN, SPACE_CHECK_INTERVAL_MAX);
+        }
     }
 
     /// Ends the pause of a follower while its disk still has room for what it has not applied. Runs until the node stops.
@@ -118,19 +195,12 @@ impl Snapshots {
         let pause = &self.node.applied_state.apply_pause;
         loop {
             pause.wait_until_active().await;
-            let (dir, snapshot) = (self.node.dir.clone(), self.node.applied_state.stored());
-            // The file system may hang.
-            let free = tokio::task::spawn_blocking(move || dir.space().map(|space| space.free_bytes)).await;
             // At most, the next snapshot holds the last one and the whole log.
-            let needed =
-                snapshot.map_or(0, |stored| stored.info.size_bytes) + self.node.wal.stats().size_bytes;
-            match free {
-                Ok(Ok(free)) if free < needed => pause.end("the disk runs short"),
-                Ok(Ok(_)) => {}
-                Ok(Err(error)) => tracing::debug!(%error, "cannot determine free disk space"),
-                Err(_cancelled) => return,
+            let needed = self.stored_bytes() + self.node.wal.stats().size_bytes;
+            if self.free_bytes().await.is_some_and(|free| free < needed) {
+                pause.end("the disk runs short");
             }
-            tokio::time::sleep(PAUSE_CHECK_INTERVAL).await;
+            tokio::time::sleep(SPACE_CHECK_INTERVAL_MIN).await;
         }
     }
 
@@ -163,17 +233,16 @@ impl Snapshots {
     /// as far as it need not be retained.
     pub(crate) async fn take(&self) -> Result<(), SnapshotError> {
         let _guard = self.lock.lock().await;
+        self.node.dir.ensure_present()?;
         if self.node.applied_state.quarantine.is_imposed() {
             // The state is known to be wrong. The log keeps everything until it is repaired.
             return Ok(());
         }
-        // `view` waits for the entry that is being applied, which must not block the threads that serve clients.
-        let applied_state = self.node.applied_state.clone();
-        let Some(view) = blocking(move || applied_state.view()).await? else { return Ok(()) };
-        if self.node.applied_state.quarantine.is_imposed() {
-            // A check that the view covers may have failed meanwhile, and no later start would apply that check again.
-            return Ok(());
+        let is_urgent = self.is_log_space_low() || self.is_space_short().await;
+        if is_urgent {
+            self.close_segment().await;
         }
+        let Some(view) = self.view().await? else { return Ok(()) };
         let last = view.record_index();
         if self.node.applied_state.is_stored(last) {
             return if self.is_log_space_low() {
@@ -182,12 +251,11 @@ impl Snapshots {
                 Ok(())
             };
         }
-        let view = Arc::new(view);
         let mut pitr_history = self.pitr_history();
         if pitr_history == PitrHistory::Dropped {
             self.drop_pitr_history().await?;
         }
-        let stored = match self.store(&view).await {
+        let stored = match self.store(&view, is_urgent).await {
             // The disk can be too full for the snapshot before the log is short of space.
             Err(error)
                 if error.trouble() == Some(DiskErrorKind::NoSpace) && pitr_history == PitrHistory::Kept =>
@@ -195,12 +263,46 @@ impl Snapshots {
                 tracing::warn!(%error, "no disk space for a snapshot: deleting point-in-time recovery history");
                 pitr_history = PitrHistory::Dropped;
                 self.drop_pitr_history().await?;
-                self.store(&view).await?
+                self.store(&view, true).await?
             }
             stored => stored?,
         };
         tracing::info!(index = last, size_bytes = stored.info.size_bytes, "snapshot taken");
-        self.purge(last, if self.is_log_space_low() { PitrHistory::Dropped } else { pitr_history }).await
+        if self.is_log_space_low() || is_urgent && self.is_space_short().await {
+            pitr_history = PitrHistory::Dropped;
+        }
+        self.purge(last, pitr_history).await
+    }
+
+    /// The state to store; `None` before anything was applied, and while it is known to be wrong.
+    async fn view(&self) -> Result<Option<Arc<View>>, SnapshotError> {
+        // `view` waits for the entry that is being applied, which must not block the threads that serve clients.
+        let applied_state = self.node.applied_state.clone();
+        let view = blocking(move || applied_state.view()).await?;
+        // A check that the view covers may have failed meanwhile, and no later start would apply that check again.
+        Ok(view.filter(|_| !self.node.applied_state.quarantine.is_imposed()).map(Arc::new))
+    }
+
+    /// Lets the next snapshot cover the whole active segment: the log frees space only by whole segments.
+    async fn close_segment(&self) {
+        let wal = self.node.wal.clone();
+        // A leader with a full disk takes no writes that could outrun the snapshot, and the segment holds the space
+        // that it has promised to deletes.
+        if wal.is_stuck() || wal.stats().is_disk_full && raft::is_leader(&self.node.raft) {
+            return;
+        }
+        let close = async {
+            let closed = blocking(move || wal.rotate().map(|()| wal.last_before_newest(0))).await??;
+            while closed > Some(self.node.applied_state.applied_record_index()) {
+                tokio::time::sleep(SPACE_CHECK_INTERVAL_MIN).await;
+            }
+            Ok::<_, SnapshotError>(())
+        };
+        match tokio::time::timeout(ROTATION_TIME_MAX, close).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => tracing::warn!(%error, "segment rotation failed; will retry"),
+            Err(_elapsed) => tracing::debug!("the snapshot may not cover the last closed segment"),
+        }
     }
 
     /// Returns when the snapshot in progress, if there is one, has succeeded or failed, and has freed the space that it
@@ -209,10 +311,11 @@ impl Snapshots {
         drop(self.lock.lock().await);
     }
 
-    async fn store(&self, view: &Arc<View>) -> Result<Stored, StorageError> {
+    async fn store(&self, view: &Arc<View>, is_urgent: bool) -> Result<Stored, StorageError> {
         let (applied_state, view) = (self.node.applied_state.clone(), view.clone());
         let work = move |throttle: &Throttle| {
-            applied_state.store_throttled(&view, || throttle.pause_if_busy(applied_state.throttle_factor()))
+            let factor = || if is_urgent { 0.0 } else { applied_state.throttle_factor() };
+            applied_state.store_throttled(&view, || throttle.pause_if_busy(factor()))
         };
         throttle::run("vaylix-snapshot", work).await.map_err(|error| {
             // The thread did not start, or panicked, and has not counted this failure.
@@ -247,20 +350,31 @@ impl Snapshots {
 
     /// Deletes older snapshots, tells openraft of the last one, and purges the log that it covers.
     async fn purge(&self, last: u64, pitr_history: PitrHistory) -> Result<(), SnapshotError> {
-        {
-            let mut purge = std::pin::pin!(self.purge_with_openraft(last, pitr_history));
-            loop {
-                tokio::select! {
-                    purged = &mut purge => break purged?,
-                    () = tokio::time::sleep(PURGE_CHECK_INTERVAL) => {}
-                }
-                if let Err(error) = self.purge_without_openraft().await {
-                    tracing::warn!(%error, "log purge failed; will retry");
-                }
+        let mut purge = std::pin::pin!(async {
+            self.purge_with_openraft(last, pitr_history).await?;
+            self.report_purge().await
+        });
+        loop {
+            tokio::select! {
+                purged = &mut purge => return purged,
+                () = tokio::time::sleep(PURGE_CHECK_INTERVAL) => {}
+            }
+            self.node.dir.ensure_present()?;
+            if let Err(error) = self.purge_without_openraft().await {
+                tracing::warn!(%error, "log purge failed; will retry");
             }
         }
-        // openraft has to know what was purged without it before this node can lead and read those entries.
-        raft::purge(&self.node.raft, self.node.wal.purged().map_or(0, |purged| purged.index)).await
+    }
+
+    /// Tells openraft what was purged without it: it has to know before this node can lead and read those entries.
+    async fn report_purge(&self) -> Result<(), SnapshotError> {
+        let mut reported = None;
+        while let Some(purged) = self.node.wal.purged().filter(|purged| Some(*purged) != reported) {
+            raft::report_snapshot(&self.node.raft, purged.index).await?;
+            raft::purge(&self.node.raft, purged.index).await?;
+            reported = Some(purged);
+        }
+        Ok(())
     }
 
     async fn purge_with_openraft(&self, last: u64, pitr_history: PitrHistory) -> Result<(), SnapshotError> {
@@ -282,12 +396,24 @@ impl Snapshots {
         raft::purge(&self.node.raft, up_to.unwrap_or(0).min(needed_after)).await
     }
 
-    /// Purges the log where openraft cannot: a follower has to write the entries of the leader, and openraft does
-    /// nothing else until they are written.
+    /// Purges the log where openraft cannot, because it waits for an append: a follower asks for space first, but some
+    /// file systems report the lack of it only at the sync.
     async fn purge_without_openraft(&self) -> Result<(), SnapshotError> {
         if !self.is_log_space_low() || !self.node.wal.is_stuck() || raft::is_leader(&self.node.raft) {
             return Ok(());
         }
+        self.purge_covered().await?;
+        // Entries that were applied after the snapshot may be what keeps its last segment.
+        let Some(view) = self.view().await? else { return Ok(()) };
+        if self.node.wal.is_stuck() && !self.node.applied_state.is_stored(view.record_index()) {
+            self.store(&view, true).await?;
+            self.purge_covered().await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes everything that the snapshot on disk covers, while an append waits for the disk.
+    async fn purge_covered(&self) -> Result<(), SnapshotError> {
         let stored = self.node.applied_state.stored().and_then(|stored| stored.meta.last_log_id);
         let Some(covered) = stored.map(|id| codec::record_id(&id)) else { return Ok(()) };
         // If the stuck write is not after the snapshot, only openraft may purge here.

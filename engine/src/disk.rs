@@ -60,6 +60,7 @@ use rustix::io::Errno;
 use vaylix_proto::Code;
 
 use crate::error::{DiskErrorKind, Result, StorageError, failed_to, is_out_of_space};
+use crate::presence::Presence;
 
 /// The size of writes of zeros, on file systems that cannot preallocate space.
 const ZEROS_BYTES: usize = 256 << 10;
@@ -125,6 +126,7 @@ struct Shared {
     on_failed_sync: Mutex<Option<OnFailedSync>>,
     /// Directories that have been synced.
     directories: Mutex<HashMap<PathBuf, Arc<File>>>,
+    presence: Arc<Presence>,
 }
 
 /// The demand of essential work for disk space.
@@ -210,6 +212,10 @@ impl Disk {
         self.shared.reserves.lock().clear();
     }
 
+    pub(crate) fn presence(&self) -> &Arc<Presence> {
+        &self.shared.presence
+    }
+
     pub(crate) fn set_on_failed_sync(&self, hook: OnFailedSync) {
         *self.shared.on_failed_sync.lock() = Some(hook);
     }
@@ -221,6 +227,9 @@ impl Disk {
         what: &str,
         action: impl Fn() -> io::Result<T>,
     ) -> Result<T> {
+        if matches!(operation, Operation::Create | Operation::Rename | Operation::Remove) {
+            self.shared.presence.check_root()?;
+        }
         let is_sync = matches!(operation, Operation::Sync | Operation::SyncDirectory);
         let attempt = || self.attempt(operation, path, &action);
         let result = if self.essential && !is_sync { self.retry_when_full(attempt) } else { attempt() };

@@ -126,6 +126,7 @@ impl DataDir {
         // A process that was killed may have renamed files without syncing the directory. These names must be durable
         // before any file that depends on them.
         dir.disk().sync_directory(dir.root())?;
+        dir.disk().presence().set_root(dir.root())?;
         // A missing directory is reported when the log is opened.
         if dir.wal().is_dir() {
             dir.disk().sync_directory(&dir.wal())?;
@@ -149,6 +150,21 @@ impl DataDir {
     #[must_use]
     pub fn root(&self) -> &Path {
         &self.0.root
+    }
+
+    /// Whether the directory, or the log in it, was found deleted, moved, replaced or unmounted. Nothing in it is changed
+    /// from then on. Does not access the disk: an open log checks with every append, and once a second.
+    #[must_use]
+    pub fn is_gone(&self) -> bool {
+        self.0.disk.presence().is_gone()
+    }
+
+    /// Fails if the directory [is gone](Self::is_gone).
+    ///
+    /// # Errors
+    /// `ENG-002`, with the path that was lost.
+    pub fn ensure_present(&self) -> Result<()> {
+        self.0.disk.presence().result()
     }
 
     /// The free and the total space of the file system at this time.

@@ -21,6 +21,7 @@ pub mod layout;
 pub mod lock;
 pub mod op;
 pub mod pitr;
+mod presence;
 pub mod progress;
 #[cfg(test)]
 #[path = "../../proto/tests/it/random.rs"]

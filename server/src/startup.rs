@@ -362,7 +362,7 @@ pub(crate) async fn serve(
         Ok(gateway) => gateway,
         Err(refusal) => {
             // Without a shutdown, openraft would log its end as an error.
-            shut_down(node).await;
+            shut_down(node).await?;
             return Err(ServerError::Open(refusal));
         }
     };
@@ -415,7 +415,7 @@ pub(crate) async fn serve(
     }
     control.stop().await;
     gateway.close().await;
-    shut_down(node).await;
+    shut_down(node).await?;
     info!("stopped");
     Ok(Ended::Cleanly)
 }
@@ -426,10 +426,13 @@ fn for_status(certificate: tls::Certificate) -> Certificate {
 }
 
 /// The log is complete even without the last snapshot; the next start only takes longer.
-async fn shut_down(node: Node) {
+async fn shut_down(node: Node) -> Result<(), ServerError> {
+    let dir = node.data_dir().clone();
     if let Err(error) = node.shutdown().await {
+        dir.ensure_present()?;
         warn!(%error, "final snapshot failed; the log is complete");
     }
+    Ok(())
 }
 
 /// Opens the data directory, and checks the backup directory and the audit log, before anything in them is changed: if

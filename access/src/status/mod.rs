@@ -45,6 +45,11 @@ pub(crate) struct Health {
 
 impl Health {
     pub(crate) fn of(status: &Status) -> Self {
+        let health = Self::by_role(status);
+        if status.wal.is_directory_gone { Self { reason: "data_directory_gone", ..health } } else { health }
+    }
+
+    fn by_role(status: &Status) -> Self {
         if let Some(cluster) = &status.cluster {
             return Self::of_member(status, cluster);
         }

@@ -504,6 +504,11 @@ impl AppliedState {
         self.lacks_snapshot_space.load(Ordering::Acquire)
     }
 
+    /// The log of the leader has reached this node, which so needs no snapshot.
+    pub(crate) fn forget_lack_of_snapshot_space(&self) {
+        self.lacks_snapshot_space.store(false, Ordering::Release);
+    }
+
     /// Replaces the state with one received from the leader, on disk first.
     pub(crate) fn install(&self, meta: &Meta, image: Image) -> Result<(), StorageError> {
         let (Some(root), Some(last)) = (image.0, meta.last_log_id) else {

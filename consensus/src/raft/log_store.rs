@@ -230,6 +230,14 @@ impl LogStore {
         }
     }
 
+    pub(crate) fn wal(&self) -> &Wal {
+        &self.wal
+    }
+
+    pub(crate) fn dir(&self) -> &DataDir {
+        &self.shared.dir
+    }
+
     /// When the log last made progress with writing records.
     pub(crate) fn last_progress(&self) -> Instant {
         self.wal.last_progress()

@@ -62,7 +62,8 @@ pub fn write(
     let _announced = dir.disk().essential_work();
     let (last, number) = last_and_next_number(dir, keyring, head)?;
     let temporary = temporary(&path);
-    let filled = fill(&dir.disk().essential(), &temporary, keyring, head, number, body);
+    let expected_bytes = path.metadata().map_or(0, |previous| previous.len());
+    let filled = fill(&dir.disk().essential(), &temporary, keyring, head, number, expected_bytes, body);
     let (header, info) = filled.inspect_err(|_| {
         // On a full disk the log needs the space more than an incomplete snapshot does.
         if let Err(error) = dir.disk().remove(&temporary) {
@@ -203,9 +204,13 @@ fn fill(
     keyring: &Keyring,
     head: &Head,
     number: u64,
+    expected_bytes: u64,
     body: impl FnOnce(&mut dyn Write) -> io::Result<()>,
 ) -> Result<(Header, Info)> {
     let mut writer = Writer::new(disk.create(path)?, keyring, head, number)?;
+    if expected_bytes > 0 {
+        writer.preallocate(expected_bytes);
+    }
     body(&mut writer)?;
     writer.finish()
 }

@@ -180,6 +180,8 @@ pub(super) struct Writer {
     plain_bytes: u64,
     size_bytes: u64,
     synced_bytes: u64,
+    /// The length up to which space was requested ahead of the content.
+    preallocated_bytes: u64,
 }
 
 impl Writer {
@@ -209,11 +211,20 @@ impl Writer {
             plain_bytes: 0,
             size_bytes: HEADER_BYTES as u64,
             synced_bytes: 0,
+            preallocated_bytes: 0,
         };
         writer.file.write_at(&encoded, 0)?;
         writer.plain.extend_from_slice(&head.meta);
         writer.write_compressed_chunk(META)?;
         Ok(writer)
+    }
+
+    /// Takes space for the expected size at once, if the disk has it: otherwise the log may take it in the meantime.
+    pub(super) fn preallocate(&mut self, bytes: u64) {
+        self.preallocated_bytes = bytes;
+        if let Err(error) = self.file.allocate_if_cheap(0, bytes) {
+            tracing::debug!(%error, "failed to preallocate space for the snapshot");
+        }
     }
 
     /// Ends the snapshot and syncs it. Without its end, the file is not a snapshot.
@@ -226,6 +237,9 @@ impl Writer {
         }
         let chunks = self.counter - 1;
         self.write_chunk(END, [chunks, self.plain_bytes].map(u64::to_le_bytes).as_flattened())?;
+        if self.preallocated_bytes > self.size_bytes {
+            self.file.resize(self.size_bytes)?;
+        }
         self.file.sync_unused()?;
         let Header { last, time_ms, key_id, .. } = self.header;
         let Self { header, size_bytes, plain_bytes, .. } = self;

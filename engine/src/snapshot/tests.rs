@@ -57,7 +57,8 @@ fn a_snapshot_is_sent_to_another_node_under_a_separate_key() {
     let (_root, dir, keyring) = fresh();
     let transfer_keyring = Keyring::for_transfer([7; 32]);
     let path = dir.root().join("travel");
-    fill(&Disk::default(), &path, &transfer_keyring, &head(4), 0, |out| out.write_all(b"content")).unwrap();
+    fill(&Disk::default(), &path, &transfer_keyring, &head(4), 0, 0, |out| out.write_all(b"content"))
+        .unwrap();
     assert!(open_file(&path, &keyring).is_err(), "the other node does not know our storage key");
     assert!(open_file(&path, &Keyring::for_transfer([8; 32])).is_err());
 
@@ -226,4 +227,16 @@ fn a_snapshot_names_the_key_it_is_encrypted_under() {
     assert_eq!(reader.info().unwrap().key_id, first);
     assert_eq!(write_bytes(&dir, &keyring, 1, b"content").key_id, second);
     assert_eq!(list(&dir).unwrap().last.unwrap().key_id, second);
+}
+
+#[test]
+fn a_snapshot_takes_the_space_of_the_last_one_at_once_and_gives_back_what_it_does_not_need() {
+    let (_root, dir, keyring) = fresh();
+    let large = write_bytes(&dir, &keyring, 1, &noise(100_000));
+    let small = write(&dir, &keyring, &head(2), Previous::Replaced, |out| {
+        assert_eq!(temporary(&dir.snapshot()).metadata()?.len(), large.size_bytes);
+        out.write_all(b"little")
+    });
+    assert_eq!(dir.snapshot().metadata().unwrap().len(), small.unwrap().size_bytes);
+    assert_eq!(read_all(&mut load(&dir, &keyring).unwrap().unwrap()).unwrap(), b"little");
 }

@@ -15,6 +15,7 @@
 //! - Nonces never repeat: every segment has its own key, every frame of a segment its own number.
 //! - A failed sync ends the process: [`Config::on_fatal`]. A failed write is repeated in a new segment (`writer`).
 //! - A start appends nothing before what it has read is durable (`recovery`): a sync of the last process may have failed.
+//! - No append completes in a segment that the next start would not find ([`DataDir::is_gone`]).
 //! - Space that was promised to a caller is allocated (`reserve`).
 //!
 //! # Steps, and the state after a crash between them
@@ -77,6 +78,7 @@ pub use term_index::TermIndex;
 use crate::error::{Result, StorageError, failed_to};
 use crate::keyring::Keyring;
 use crate::layout::DataDir;
+use crate::presence::Presence;
 use header::Header;
 use log::Log;
 use newest_marker::NewestSegmentMarker;
@@ -98,6 +100,7 @@ pub struct Wal(Arc<Handle>);
 
 struct Handle {
     shared: Arc<Shared>,
+    presence: Arc<Presence>,
     reserve_bytes: u64,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
@@ -215,7 +218,8 @@ impl Wal {
             .name("vaylix-wal".into())
             .spawn(move || writer.run())
             .map_err(failed_to("start the WAL thread", &dir.wal()))?;
-        Ok((Self(Arc::new(Handle { shared, reserve_bytes, thread: Mutex::new(Some(thread)) })), recovery))
+        let (presence, thread) = (Arc::clone(dir.disk().presence()), Mutex::new(Some(thread)));
+        Ok((Self(Arc::new(Handle { shared, presence, reserve_bytes, thread })), recovery))
     }
 
     /// Appends records. Returns immediately, unless 64 MiB are waiting to be written: then it blocks until the queue is
@@ -264,6 +268,9 @@ impl Wal {
     /// Only one caller at a time can rely on it, until it appends.
     #[must_use]
     pub fn has_space(&self, bytes: u64, purpose: Purpose) -> bool {
+        if self.0.presence.is_gone() {
+            return false;
+        }
         let reserve_bytes = self.0.reserve_bytes;
         if reserve_bytes == 0 {
             return true;
@@ -276,6 +283,9 @@ impl Wal {
     /// thread: with an error (`ENG-002`, with that of the operating system) when there is none, or the log accepts no
     /// more records.
     pub fn request_space(&self, bytes: u64, purpose: Purpose, done: ReserveCompletion) {
+        if let Err(gone) = self.0.presence.result() {
+            return done(Err(gone));
+        }
         let mut state = self.0.shared.state.lock();
         let refusal = match (state.refusal(), &state.stuck) {
             (Some(refusal), _) => Some(invalid_operation(refusal.to_string())),
@@ -369,6 +379,15 @@ impl Wal {
         self.submit(self.0.shared.state.lock(), Work::Renew)
     }
 
+    /// Closes the active segment unless it is small, so that a purge of the records written so far frees their space. The
+    /// space that was filled with zeros ahead of use is free on return.
+    ///
+    /// # Errors
+    /// `ENG-002` when the disk returns an error. `ENG-011` when the log is closed or has failed.
+    pub fn rotate(&self) -> Result<()> {
+        self.submit(self.0.shared.state.lock(), Work::Rotate)
+    }
+
     /// Queues work for the thread, unlocks the state and waits for the result.
     fn submit(&self, mut state: MutexGuard<'_, State>, work: impl FnOnce(Reply) -> Work) -> Result<()> {
         if let Some(refusal) = state.refusal() {
@@ -431,6 +450,7 @@ impl Wal {
             available_bytes: state.available_bytes,
             is_disk_full: state.out_of_space.is_some(),
             is_stuck: state.stuck.is_some(),
+            is_directory_gone: self.0.presence.is_gone(),
             writing_for: self.0.shared.progress.writing_for(),
             ..state.stats
         }

@@ -43,6 +43,7 @@ pub(super) enum Work {
     Truncate(u64, Reply),
     Purge(RecordId, Reply),
     Renew(Reply),
+    Rotate(Reply),
     ReserveSpace(u64, Purpose, ReserveCompletion),
 }
 
@@ -52,6 +53,7 @@ pub(super) enum Next {
     Truncate(u64, Reply),
     Purge(RecordId, Reply),
     Renew(Reply),
+    Rotate(Reply),
     ReserveSpace(u64, Purpose, ReserveCompletion),
     /// There was no work until the deadline.
     Deadline,
@@ -179,7 +181,7 @@ impl State {
 
 impl Shared {
     /// Waits for work, at most until the deadline.
-    pub(super) fn next(&self, deadline: Option<Instant>) -> Next {
+    pub(super) fn next(&self, deadline: Instant) -> Next {
         let mut state = self.state.lock();
         self.spin_before_sleep(&mut state);
         loop {
@@ -188,19 +190,15 @@ impl Shared {
                 Some(Work::Truncate(index, reply)) => return Next::Truncate(index, reply),
                 Some(Work::Purge(up_to, reply)) => return Next::Purge(up_to, reply),
                 Some(Work::Renew(reply)) => return Next::Renew(reply),
+                Some(Work::Rotate(reply)) => return Next::Rotate(reply),
                 Some(Work::ReserveSpace(bytes, purpose, done)) => {
                     return Next::ReserveSpace(bytes, purpose, done);
                 }
                 None if state.closing => return Next::Close,
                 None => {}
             }
-            match deadline {
-                None => self.work.wait(&mut state),
-                Some(deadline) => {
-                    if self.work.wait_until(&mut state, deadline).timed_out() && state.queue.is_empty() {
-                        return Next::Deadline;
-                    }
-                }
+            if self.work.wait_until(&mut state, deadline).timed_out() && state.queue.is_empty() {
+                return Next::Deadline;
             }
         }
     }

@@ -35,6 +35,8 @@ pub struct Stats {
     pub is_disk_full: bool,
     /// Whether records wait to be written because the disk returns errors.
     pub is_stuck: bool,
+    /// Whether the [data directory is gone](crate::DataDir::is_gone).
+    pub is_directory_gone: bool,
     /// How long the current write has taken so far, its sync included; zero without one. Of a large write, the current
     /// part.
     pub writing_for: Duration,
@@ -45,9 +47,10 @@ pub struct Stats {
 }
 
 impl Stats {
-    /// Whether the disk returns errors for writes, or has not completed one for more than a second.
+    /// Whether the disk returns errors for writes, or has not completed one for more than a second, or the data
+    /// directory is gone.
     #[must_use]
     pub fn is_failing(&self) -> bool {
-        self.is_stuck || self.writing_for > WRITE_TIME_MAX
+        self.is_stuck || self.is_directory_gone || self.writing_for > WRITE_TIME_MAX
     }
 }

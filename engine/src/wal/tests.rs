@@ -6,6 +6,7 @@ mod crashes;
 mod damage;
 mod disk_errors;
 mod policies;
+mod presence;
 
 use std::path::Path;
 use std::sync::Arc;

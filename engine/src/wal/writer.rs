@@ -18,6 +18,9 @@
 //! Callers that ask for space first ([`reserve`](super::reserve)) avoid this. An operation may have taken effect in
 //! part before it is repeated: cutting, renaming and removing twice has the effect of once, and a new segment has no
 //! name before it is complete.
+//!
+//! When the data directory is gone ([`presence`](crate::presence)), the caller waits until the log is closed. The process
+//! goes on, because its memory may have the only copy of the data.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -41,9 +44,10 @@ use super::shared::{Batch, Next, Shared, Work};
 use vaylix_proto::Code;
 
 use crate::disk::DiskFile;
-use crate::error::{DiskErrorKind, Result, StorageError};
+use crate::error::{DiskErrorKind, Result, StorageError, failed_to};
 use crate::keyring::Keyring;
 use crate::layout::DataDir;
+use crate::presence::FileId;
 
 /// A larger frame is written and synced in parts, so that no sync takes long, and a slow disk can be distinguished from
 /// one that hangs ([`Progress`](super::shared::Progress)).
@@ -52,6 +56,10 @@ const PART_BYTES: usize = 4 << 20;
 const FLUSH_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the thread tries to allocate space while there is none.
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How often an idle thread checks that its segment still exists, and whether an essential write has released the reserve.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A smaller segment is not closed to free space.
+const ROTATION_BYTES_MIN: u64 = 256 << 10;
 /// Space that a node cannot start without: for its vote, and for the first entry of its term as leader.
 const START_BYTES: u64 = 7 * 512;
 /// The pause before an operation that failed twice is repeated.
@@ -85,6 +93,7 @@ pub(super) struct Writer {
 /// The active segment.
 pub(super) struct Active {
     file: DiskFile,
+    file_id: FileId,
     start: u64,
     previous: Option<RecordId>,
     supersedes: bool,
@@ -119,6 +128,7 @@ impl Writer {
                 Next::Truncate(index, reply) => self.truncate(index).map(|()| send_reply(&reply, Ok(()))),
                 Next::Purge(up_to, reply) => reply_unless_fatal(&reply, self.purge(up_to)),
                 Next::Renew(reply) => reply_unless_fatal(&reply, self.renew()),
+                Next::Rotate(reply) => reply_unless_fatal(&reply, self.rotate()),
                 Next::ReserveSpace(bytes, purpose, done) => {
                     done(self.reserve_space(bytes, purpose));
                     Ok(())
@@ -133,19 +143,22 @@ impl Writer {
     }
 
     /// When there is something to do even without new work.
-    fn deadline(&self) -> Option<Instant> {
+    fn deadline(&self) -> Instant {
         let flush = match self.config.sync {
             SyncPolicy::Flush => self.unsynced_since.map(|since| since + FLUSH_INTERVAL),
             SyncPolicy::Sync | SyncPolicy::Buffered => None,
         };
-        // Also while nothing is missing: an essential write may release the reserve.
-        let space_check = if self.needs_retry() {
+        let check = if self.config.reserve_bytes > 0 && self.needs_retry() {
             self.last_retry + SPACE_CHECK_INTERVAL
         } else {
-            Instant::now() + 2 * SPACE_CHECK_INTERVAL
+            Instant::now() + IDLE_CHECK_INTERVAL
         };
-        let space_check = (self.config.reserve_bytes > 0).then_some(space_check);
-        flush.into_iter().chain(space_check).min()
+        flush.map_or(check, |flush| flush.min(check))
+    }
+
+    /// Checks that the next start would find the active segment.
+    fn check_presence(&self) -> Result<()> {
+        self.dir.disk().presence().check(self.active.file.path(), self.active.file_id)
     }
 
     /// Whether the reserve or space for writes is missing, and may be allocated later.
@@ -154,6 +167,8 @@ impl Writer {
     }
 
     fn on_deadline(&mut self) -> Result<()> {
+        // The log goes on after a loss, which the check has logged and recorded.
+        drop(self.check_presence());
         match self.unsynced_since {
             Some(since) if since.elapsed() >= FLUSH_INTERVAL => self.sync(),
             _ => Ok(()),
@@ -161,6 +176,9 @@ impl Writer {
     }
 
     fn close(&mut self) {
+        if let Err(gone) = self.check_presence() {
+            return self.fail(&gone);
+        }
         let closed = match self.close_active() {
             Err(error) if error.is_transient() => {
                 tracing::warn!(%error, "failed to close the last segment; the next start closes it");
@@ -177,8 +195,12 @@ impl Writer {
     }
 
     fn fail(&self, error: &StorageError) {
-        tracing::error!(code = %error.code(), %error, "WAL write failed: stopping (on-disk state unknown)");
-        (self.config.on_fatal)(error);
+        if self.dir.is_gone() {
+            self.dir.disk().clear_reserves();
+        } else {
+            tracing::error!(code = %error.code(), %error, "WAL write failed: stopping (on-disk state unknown)");
+            (self.config.on_fatal)(error);
+        }
         let mut state = self.shared.state.lock();
         state.failed = Some(error.to_string());
         let queue = std::mem::take(&mut state.queue);
@@ -190,7 +212,7 @@ impl Writer {
                 Work::Append(batch) => (batch.done)(Err(failure())),
                 Work::ReserveSpace(_, _, done) => done(Err(failure().into())),
                 // Their callers notice that the channel is closed.
-                Work::Truncate(..) | Work::Purge(..) | Work::Renew(..) => {}
+                Work::Truncate(..) | Work::Purge(..) | Work::Renew(..) | Work::Rotate(..) => {}
             }
         }
     }
@@ -206,7 +228,7 @@ impl Writer {
                     let is_full = error.is_out_of_space();
                     let has_filled_up = is_full && state.out_of_space.replace(error.to_string()).is_none();
                     drop(state);
-                    if !was_stuck {
+                    if !was_stuck && !self.dir.is_gone() {
                         tracing::error!(code = %error.code(), %error, "WAL write failed; retrying until it succeeds");
                     }
                     if has_filled_up {
@@ -283,6 +305,7 @@ impl Writer {
         let ordinal = active.ordinal + 1;
         let offset = active.end;
         let bytes = self.encoder.encode(&active.key, ordinal, active.synced, records);
+        let len = bytes.len() as u64;
         self.shared.progress.advance();
         // Until it is known to be complete, nothing may follow it, and its number counts as used.
         active.torn = true;
@@ -302,9 +325,11 @@ impl Writer {
             self.shared.state.lock().stats.failed_writes += u64::from(error.is_transient());
             return Err(error);
         }
+        self.check_presence()?;
+        let active = &mut self.active;
         active.torn = false;
         active.ordinal = ordinal;
-        active.end = offset + bytes.len() as u64;
+        active.end = offset + len;
         let end = active.end;
         {
             let mut state = self.shared.state.lock();
@@ -567,6 +592,8 @@ impl Writer {
     ///
     /// After any error but that of a sync, the active segment is unchanged or closed.
     fn replace_active(&mut self, next: NextSegment, bytes: u64, essential: bool) -> Result<()> {
+        // In a copy of the directory, the new segment would follow one that lacks the latest records.
+        self.check_presence()?;
         let (start, previous, supersedes) = match next {
             NextSegment::Continue { start, previous, supersedes } => (start, previous, supersedes),
             NextSegment::Truncate { start, previous } => (start, previous, true),
@@ -691,17 +718,45 @@ impl Writer {
             let Active { start, previous, supersedes, .. } = self.active;
             NextSegment::Continue { start, previous, supersedes }
         } else {
-            let written = self.shared.state.lock().log.written.expect("the segment holds records");
-            let previous = self.previous(written + 1)?;
-            NextSegment::Continue { start: written + 1, previous, supersedes: false }
+            self.after_written()?
         };
         self.replace_active(next, 0, true)?;
         let purged = self.shared.state.lock().log.purged;
         purge_marker::store(&self.dir, &self.keyring, purged)
     }
 
+    /// The successor of an active segment that has records.
+    fn after_written(&self) -> Result<NextSegment> {
+        let written = self.shared.state.lock().log.written.expect("the segment holds records");
+        Ok(NextSegment::Continue {
+            start: written + 1,
+            previous: self.previous(written + 1)?,
+            supersedes: false,
+        })
+    }
+
+    /// See [`Wal::rotate`](super::Wal::rotate).
+    fn rotate(&mut self) -> Result<()> {
+        self.check_presence()?;
+        if self.active.ordinal == 0 || self.active.end.max(self.active.zeroed) < ROTATION_BYTES_MIN {
+            return Ok(());
+        }
+        if let Some(preallocator) = &self.preallocator {
+            // As the active segment, it would hold its space until the log has filled it.
+            preallocator.release_fn(self.dir.disk().clone())();
+        }
+        let next = self.after_written()?;
+        match self.replace_active(next, 0, true) {
+            Err(error) if error.is_transient() && self.active.closed => {
+                self.retry_until_done(|writer| writer.replace_active(next, 0, true))
+            }
+            outcome => outcome,
+        }
+    }
+
     /// Makes the log begin after `up_to`. If the purge marker cannot be written, nothing has changed.
     fn purge(&mut self, up_to: RecordId) -> Result<()> {
+        self.check_presence()?;
         let store = || purge_marker::store(&self.dir, &self.keyring, Some(up_to));
         match store() {
             Err(error) if error.is_out_of_space() && self.purge_reserve.release() => store()?,
@@ -719,6 +774,16 @@ impl Writer {
                 }
                 Err(error) if error.is_transient() => {
                     self.retry_until_done(|writer| writer.replace_active(next, 0, true))?;
+                }
+                outcome => outcome?,
+            }
+        } else if self.active.ordinal > 0 && self.shared.state.lock().log.written == Some(up_to.index) {
+            // The later records wait to be written, perhaps for the space that the active segment holds.
+            let next =
+                NextSegment::Continue { start: up_to.index + 1, previous: Some(up_to), supersedes: false };
+            match self.replace_active(next, 0, true) {
+                Err(error) if error.is_transient() => {
+                    tracing::warn!(%error, "segment rotation failed; will retry")
                 }
                 outcome => outcome?,
             }
@@ -902,11 +967,13 @@ impl Active {
         file.write_at(&header.encode(), 0)?;
         file.sync_unused()?;
         on_sync();
+        let file_id = FileId::of(file.path()).map_err(failed_to("stat the file", file.path()))?;
         file.rename(&path)?;
         dir.disk().sync_directory(&dir.wal())?;
         on_sync();
         Ok(Self {
             file,
+            file_id,
             start: header.start,
             previous: header.previous,
             supersedes: header.supersedes,

@@ -1,4 +1,5 @@
-//! Nodes that come back with an empty data directory, an old one or that of another cluster, and a disk that hangs.
+//! Nodes that come back with an empty data directory, an old one or that of another cluster, a disk that hangs or is
+//! full, and a data directory that is lost while its node runs.
 
 use std::path::Path;
 
@@ -200,6 +201,90 @@ fn a_follower_with_a_small_disk_drops_its_pitr_history_in_time() {
     // It is a full member: the leader and this node are a majority.
     cluster.kill(other);
     cluster.set("k", b"x");
+}
+
+/// A segment is larger than its disk, so all of its log is in the active one.
+#[test]
+fn a_follower_frees_a_disk_that_is_full_of_its_own_log() {
+    let Some(mount) = Mount::new(12) else { return };
+    let mut cluster = Cluster::start(3, &SLOW_ELECTIONS);
+    let (leader, followers) = cluster.roles();
+    let [small, other] = followers[..] else { panic!("two follow") };
+    cluster.nodes[small].stop();
+    copy(cluster.nodes[small].dir(), &mount.data_dir());
+    cluster.nodes[small].move_to(mount.data_dir());
+    let mut client = cluster.nodes[leader].login();
+    let mut overwrite = |count: u64| {
+        for (number, kibibytes) in (0..count).zip([20, 64, 200].into_iter().cycle()) {
+            let write = set_command(&format!("k{}", number % 4), noise(kibibytes << 10, number));
+            until("a write", || client.call(&write).unwrap().ok());
+        }
+    };
+    // It catches up, with many entries in a message.
+    overwrite(250);
+    cluster.set("k", b"v");
+    cluster.nodes[small].start();
+    cluster.nodes[small].expect("k", b"v");
+    // Each write waits for it, and it learns with the next one that a write is committed.
+    cluster.kill(other);
+    overwrite(150);
+    cluster.set("k", b"w");
+    cluster.nodes[small].expect("k", b"w");
+}
+
+/// Checks that a node reports the loss of its data directory, and fails at its stop.
+fn stop_after_loss(node: &mut Node) {
+    until("it says so", || {
+        let health = node.health();
+        (health["ready"] == "false" && health["reason"] == "data_directory_gone").then_some(())
+    });
+    assert_eq!(node.health()["role"], "follower");
+    assert_eq!(node.server.take().unwrap().stop("TERM").unwrap().code(), Some(1));
+    assert!(!node.dir().exists());
+}
+
+#[test]
+fn a_follower_whose_directory_is_gone_is_no_part_of_a_majority() {
+    let mut cluster = Cluster::start(3, &FAST_ELECTIONS);
+    cluster.set("k", b"v");
+    cluster.expect_everywhere("k", b"v");
+    let (leader, followers) = cluster.roles();
+    let [lost, other] = followers[..] else { panic!("two follow") };
+    let mut client = cluster.nodes[leader].login();
+    cluster.kill(other);
+    std::fs::remove_dir_all(cluster.nodes[lost].dir()).unwrap();
+    let refusal = client.call(&set_command("unknown", "x")).unwrap().unwrap_err();
+    assert!(["SRV-036", "SRV-037"].contains(&&*refusal.code), "{refusal}");
+    until("the leader steps down", || cluster.find_leader().is_none().then_some(()));
+    stop_after_loss(&mut cluster.nodes[lost]);
+
+    cluster.nodes[other].start();
+    cluster.nodes[lost].start();
+    cluster.set("k", b"w");
+    cluster.expect_everywhere("k", b"w");
+}
+
+#[test]
+fn a_leader_whose_directory_is_gone_gives_way() {
+    // It notices the loss by a write, and while it is idle.
+    for writes in [true, false] {
+        let mut cluster = Cluster::start(3, &FAST_ELECTIONS);
+        cluster.set("k", b"v");
+        cluster.expect_everywhere("k", b"v");
+        let lost = cluster.leader();
+        let mut client = cluster.nodes[lost].login();
+        std::fs::remove_dir_all(cluster.nodes[lost].dir()).unwrap();
+        if writes {
+            // The followers may commit it, but this node cannot know.
+            client.call(&set_command("unknown", "x")).unwrap().unwrap_err();
+        }
+        until("another leader", || cluster.find_leader().filter(|leader| *leader != lost));
+        cluster.set("k", b"w");
+        let refusal = client.call(&set_command("refused", "x")).unwrap().unwrap_err();
+        assert_eq!(refusal.code, "SRV-037", "{refusal}");
+        client.call(&Command::Get { key: "k".into() }).unwrap().expect_err("its state is old");
+        stop_after_loss(&mut cluster.nodes[lost]);
+    }
 }
 
 /// What it stores and does not apply would fill its disk, and then no write would be on it.

@@ -1,9 +1,11 @@
 //! A disk that fills up, with real processes on a small file system in memory: writes are refused with a code, reads and
-//! deletes work, snapshots free space, and when there is space again everything works without a restart.
+//! deletes work, snapshots free space, and when there is space again everything works without a restart. And a data
+//! directory that is lost.
 //!
-//! Needs the right to mount; without it each test says so and passes.
+//! Most tests need the right to mount; without it each says so and passes.
 
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -201,36 +203,91 @@ fn on_a_full_disk_reads_and_deletes_work_and_writes_resume_with_free_space() {
     assert!(server.stop("TERM").unwrap().success());
 }
 
+/// Writes the values with these numbers to `keys` keys in turn, and repeats those that are refused.
+fn overwrite(server: &Server, keys: u64, numbers: Range<u64>) {
+    let mut connection = Connection::login(server.address()).unwrap();
+    for number in numbers.clone() {
+        let begun = Instant::now();
+        until("a write", || {
+            let seen = || format!("{}{}", tree(server.data_dir()), server.take_log().join("\n"));
+            assert!(begun.elapsed() < TIMEOUT / 2, "write {number} is refused: {}", seen());
+            put(&mut connection, &format!("key:{}", number % keys), number).inspect_err(check_refusal).is_ok()
+        });
+    }
+    for newest in numbers.end - keys..numbers.end {
+        assert_eq!(get(&mut connection, &format!("key:{}", newest % keys)), Some(value(newest)));
+    }
+}
+
+/// The state is larger than the reserve, and a segment larger than the disk.
 #[test]
-fn snapshots_free_space_automatically_and_on_request() {
+fn a_snapshot_is_taken_while_it_still_fits() {
+    let Some(mount) = Mount::new(32) else { return };
+    let mut server = Server::start_in(&mount.data_dir(), &[]).unwrap();
+    overwrite(&server, 100, 0..500);
+    server.kill().unwrap();
+    server.restart().unwrap();
+    overwrite(&server, 100, 500..800);
+}
+
+#[test]
+fn on_a_full_disk_snapshots_free_space_automatically_and_on_request() {
     let Some(mount) = Mount::new(32) else { return };
     let server = Server::start_in(&mount.data_dir(), &["--wal-segment-size-bytes", "4194304"]).unwrap();
     let mut connection = Connection::login(server.address()).unwrap();
-    // Far more than fits, over few keys: whenever the log has taken all the space, a snapshot is taken.
-    let (mut refused, mut number) = (0_u64, 0_u64);
-    let mut last_written = Instant::now();
-    while number < 1000 || refused < 2 {
-        assert!(last_written.elapsed() < TIMEOUT, "{number} written, {refused} refused");
-        match put(&mut connection, &format!("key:{}", number % 10), number) {
-            Ok(_) => {
-                number += 1;
-                last_written = Instant::now();
-            }
-            Err(refusal) => {
-                check_refusal(&refusal);
-                refused += 1;
-                if refused % 2 == 0 {
-                    // The server saves without waiting for it.
-                    let saved = call(&mut connection, &Command::Save);
-                    let seen = || format!("{}{}", tree(&mount.data_dir()), server.take_log().join("\n"));
-                    assert_eq!(saved, Ok(Reply::Ok), "{number} written, {refused} refused; {}", seen());
-                }
-            }
-        }
+    overwrite(&server, 10, 0..100);
+    mount.fill();
+    assert_eq!(call(&mut connection, &Command::Save), Ok(Reply::Ok));
+    // Twice the space that the log had.
+    overwrite(&server, 10, 100..400);
+}
+
+/// Loses the data directory of a running server, and checks everything up to its end.
+fn check_loss(data_dir: &Path, lose: impl FnOnce()) {
+    let mut server = Server::start_in(data_dir, &[]).unwrap();
+    let mut connection = Connection::login(server.address()).unwrap();
+    put(&mut connection, "before", 1).unwrap();
+    lose();
+    let before = tree(data_dir);
+    until("it says so", || health(&mut connection, "reason") == "data_directory_gone");
+    assert_eq!(health(&mut connection, "ready"), "false");
+    assert!(server.wait_for_log("the data directory is gone").unwrap().contains("ENG-002"));
+    for write in [set_command("after", "x"), Command::Del { keys: vec!["before".into()] }, Command::Save] {
+        let refusal = call(&mut connection, &write).unwrap_err();
+        assert!(refusal.code == "ENG-002" && refusal.message.contains("is gone"), "{refusal:?}");
     }
-    for newest in number - 10..number {
-        assert_eq!(get(&mut connection, &format!("key:{}", newest % 10)), Some(value(newest)));
-    }
+
+    // Its memory has the only copy.
+    let mut connection = Connection::login(server.address()).unwrap();
+    assert_eq!(get(&mut connection, "before"), Some(value(1)));
+    let Ok(Reply::Value(backup)) = call(&mut connection, &Command::Backup) else { panic!("no backup") };
+    assert!(String::from_utf8_lossy(&backup).contains("before"));
+
+    assert_eq!(server.stop("TERM").unwrap().code(), Some(1));
+    let log: Vec<_> = std::iter::from_fn(|| server.next_line().unwrap()).collect();
+    assert!(log.iter().any(|line| line.starts_with("[ENG-002]") && line.contains("is gone")), "{log:#?}");
+    assert!(!log.iter().any(|line| line.contains("the log is complete")), "{log:#?}");
+    assert_eq!(tree(data_dir), before);
+}
+
+#[test]
+fn a_server_whose_directory_is_deleted_rejects_writes_serves_reads_and_fails_at_its_stop() {
+    let parent = tempfile::TempDir::new().unwrap();
+    let data_dir = parent.path().join("data");
+    check_loss(&data_dir, || std::fs::remove_dir_all(&data_dir).unwrap());
+}
+
+#[test]
+fn a_server_whose_disk_is_unmounted_writes_nothing_to_the_directory_below() {
+    let Some(mount) = Mount::new(32) else { return };
+    let data_dir = mount.data_dir();
+    check_loss(&data_dir, || {
+        // It is unmounted lazily.
+        drop(mount);
+        std::fs::create_dir_all(&data_dir).unwrap();
+    });
+    std::fs::remove_dir(&data_dir).unwrap();
+    std::fs::remove_dir(data_dir.parent().unwrap()).unwrap();
 }
 
 /// What the writer of the next test knows of each of its keys.

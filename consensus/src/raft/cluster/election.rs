@@ -70,7 +70,7 @@ pub(super) async fn run(cluster: Cluster) {
                 continue;
             }
             ServerState::Shutdown => return,
-            _ if !is_voter => continue,
+            _ if !is_voter || inner.log_store.dir().is_gone() => continue,
             ServerState::Leader | ServerState::Follower | ServerState::Candidate | ServerState::Learner => {}
         }
         is_stopgap = cluster.is_drained();

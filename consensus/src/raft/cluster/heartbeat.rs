@@ -7,7 +7,7 @@
 //!
 //! The leader stops its heartbeats when its disk has been stuck for an election timeout (see `check_disk_liveness`), and
 //! asks a follower to take over. It steps down after 1.5 election timeouts without a quorum: it moves to the next term
-//! and votes for no node there.
+//! and votes for no node there. When its data directory is gone, it stops for good.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::AtomicU64;
@@ -240,6 +240,15 @@ impl Cluster {
         ReadError::NotLeader { leader: self.leader_hint() }
     }
 
+    /// Gives up leadership without openraft, which would have to store a vote first. The followers elect another leader
+    /// when the heartbeats have ended.
+    fn abandon_leadership(&self, leadership: LeaderId) {
+        tracing::warn!(term = leadership.term, "the data directory is gone: stepping down");
+        self.0.leadership_state.record_vote(LeaderId { term: leadership.term + 1, node: 0 });
+        self.0.raft.runtime_config().heartbeat(false);
+        self.0.heartbeats.update(None, Vec::new(), &BTreeSet::new());
+    }
+
     /// Gives up leadership without a transfer target: this node votes for no node in the next term. Retries until that
     /// is done or it is dropped, because openraft refuses while its lease lasts.
     pub(super) async fn step_down(&self, leadership: LeaderId, why: &'static str) {
@@ -301,6 +310,10 @@ pub(super) async fn run(cluster: Cluster) {
                 },
                 _ = ticks.tick() => {
                     let Some(leadership) = leadership else { continue };
+                    // The only member goes on answering reads, as a standalone node does.
+                    if inner.log_store.dir().is_gone() && !tasks.is_empty() {
+                        return cluster.abandon_leadership(leadership);
+                    }
                     if inner.leadership_state.may_write().is_some() {
                         // A serving leader has applied everything acknowledged before its term.
                         inner.leadership_state.record_commit_index(inner.leadership_state.applied_index());

@@ -11,6 +11,7 @@
 //! | `leadership_transfer` | leadership transfer |
 //! | `snapshot_transfer` | snapshot transfer |
 //! | `disk_speed` | warns when the disk is nearly too slow for elections |
+//! | `log_space` | a follower takes only the entries that its disk has space for |
 //! | `leader_loss` | notices that the process of the leader has ended |
 //! | `preconnect` | opens connections to other voters early |
 //! | `state_check` | compares the states of the nodes |
@@ -53,6 +54,8 @@
 //!   repaired. Its log and its vote stay valid all the while.
 //! - **Heartbeats prove that the disk works.** The leader sends them only while openraft, which waits for the disk,
 //!   responds or the log makes progress.
+//! - **A node whose data directory is gone takes no part.** It answers no other node, is no candidate, and ends its
+//!   leadership.
 
 mod bootstrap;
 mod commit_notifier;
@@ -63,6 +66,7 @@ mod forwarding;
 mod heartbeat;
 mod leader_loss;
 mod leadership_transfer;
+mod log_space;
 mod membership_change;
 mod preconnect;
 mod rpc;
@@ -368,8 +372,10 @@ impl Cluster {
 
     fn raft_view(&self) -> RaftView {
         let (followed, state) = (self.0.raft.server_metrics(), self.0.raft.server_metrics());
+        let dir = self.0.log_store.dir().clone();
         RaftView {
-            followed_leader: Box::new(move || followed.borrow().current_leader),
+            // Without its directory, openraft cannot store that another node leads.
+            followed_leader: Box::new(move || followed.borrow().current_leader.filter(|_| !dir.is_gone())),
             is_elected: Box::new(move || {
                 let metrics = state.borrow();
                 heartbeat::leads(metrics.state, &metrics.vote)

@@ -8,12 +8,15 @@ use openraft::error::RaftError;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteResponse};
 use tokio::sync::{SemaphorePermit, mpsc};
 use tokio::time::timeout;
+use vaylix_engine::StorageError;
 use vaylix_proto::{Code, ErrorReply};
 
 use super::super::{Raft, TypeConfig, codec};
 use super::rpc::{ClusterRequest, ClusterResponse, VoteRpc, decode, encode};
 use super::vote_round::run_election;
-use super::{Cluster, ClusterError, leadership_transfer, membership_change, snapshot_transfer, state_repair};
+use super::{
+    Cluster, ClusterError, leadership_transfer, log_space, membership_change, snapshot_transfer, state_repair,
+};
 use crate::BoxFuture;
 use crate::fatal::end_process;
 use crate::identity::NodeId;
@@ -61,7 +64,7 @@ impl RpcHandler {
     ///
     /// # Errors
     /// `SRV-030` when the request is malformed or comes from a node of another cluster; `SRV-036` when too many earlier
-    /// messages still wait for the disk.
+    /// messages still wait for the disk; `ENG-002` when the disk is full or the data directory is gone.
     pub fn answer<'a>(
         &'a self,
         caller: &'a NodeIdentity,
@@ -69,6 +72,7 @@ impl RpcHandler {
         body: Bytes,
     ) -> BoxFuture<'a, Result<Bytes, ErrorReply>> {
         Box::pin(async move {
+            self.0.0.log_store.dir().ensure_present().map_err(|gone| storage_failure(&gone))?;
             if call != PeerCall::Ask {
                 self.ensure_same_cluster(caller).await?;
             }
@@ -243,7 +247,7 @@ impl RpcHandler {
         Ok(encode(&answer))
     }
 
-    async fn append(&self, request: AppendEntriesRequest<TypeConfig>) -> Result<Bytes, ErrorReply> {
+    async fn append(&self, mut request: AppendEntriesRequest<TypeConfig>) -> Result<Bytes, ErrorReply> {
         let inner = &self.0.0;
         if request.vote.leader_id.term >= inner.raft.metrics().borrow().current_term {
             self.0.contact().record();
@@ -253,7 +257,21 @@ impl RpcHandler {
         }
         let _permit = self.acquire_pending_permit()?;
         validate_append_entries(&request)?;
-        let answer = inner.raft.append_entries(request).await;
+        let shortage = log_space::trim(&self.0, &mut request).await;
+        let last = request.entries.last().map(|entry| entry.log_id);
+        // Also without entries: the request has the commit index, and the leader has to learn of a conflict.
+        let answer = match (inner.raft.append_entries(request).await, shortage) {
+            (Ok(AppendEntriesResponse::Success), Some(shortage)) => {
+                // After an error the leader pauses before it sends the entries again.
+                Ok(AppendEntriesResponse::PartialSuccess(Some(
+                    last.ok_or_else(|| storage_failure(&shortage))?,
+                )))
+            }
+            (answer, _) => answer,
+        };
+        if last.is_some() && matches!(answer, Ok(AppendEntriesResponse::Success)) {
+            inner.applied_state.forget_lack_of_snapshot_space();
+        }
         Ok(encode(&answer))
     }
 
@@ -277,6 +295,10 @@ fn validate_append_entries(request: &AppendEntriesRequest<TypeConfig>) -> Result
         codec::batch(entry).map_err(|error| refused(format!("entry {expected}: {error}")))?;
     }
     Ok(())
+}
+
+fn storage_failure(error: &StorageError) -> ErrorReply {
+    ErrorReply::new(error.code(), error.to_string())
 }
 
 fn to_response(done: Result<(), ClusterError>) -> ClusterResponse {

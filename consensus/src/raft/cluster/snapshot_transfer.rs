@@ -197,6 +197,8 @@ async fn install(
     let stored = tokio::task::spawn_blocking(move || applied_state.store_received(&received.0, &received.1));
     if let Err(error) = stored.await.map_err(refuse_stopping)? {
         tracing::error!(code = %error.code(), %error, "cannot store the snapshot from the leader; will retry");
+        // The log and the older snapshots of this node may hold the space.
+        cluster.0.applied_state.snapshot_due.notify_one();
         *cluster.0.snapshot_receiver.refused_until.lock() = Some(Instant::now() + SNAPSHOT_REFUSED_FOR);
         return Err(refused(format!("cannot store the snapshot: {error}")));
     }

@@ -88,6 +88,10 @@ impl LogOnFaultyDisk {
         let mut fixture = Fixture::new();
         fixture.config.reserve_bytes = reserve_bytes;
         fixture.config.segment_size_bytes = 64 << 10;
+        Self::on(fixture)
+    }
+
+    fn on(fixture: Fixture) -> Self {
         let disk = Arc::new(FaultyDisk::default());
         let dir = DataDir::with_probe(fixture.path(), Arc::clone(&disk) as _).unwrap();
         let log = open(dir, &fixture.config).unwrap();
@@ -540,4 +544,37 @@ fn with_the_unsafe_policies_a_lack_of_space_at_a_sync_is_fatal() {
     disk.fail(Operation::Sync, "active", ErrorKind::StorageFull, 1);
     assert!(log.wal.clone().close().is_err(), "acknowledged records may be missing");
     assert_eq!(disk.failures(), 1);
+}
+
+#[test]
+fn a_purge_frees_the_active_segment_while_the_next_record_waits_for_space() {
+    let mut fixture = Fixture::new();
+    fixture.config.reserve_bytes = 4096;
+    fixture.config.segment_size_bytes = 64 << 20;
+    let t = LogOnFaultyDisk::on(fixture);
+    t.log.append(records(1..=3));
+    t.disk.fail(Operation::Allocate, "active-1.", ErrorKind::StorageFull, usize::MAX);
+    let waiting = t.submit(record(4, 5 << 20));
+    wait_until(|| t.log.wal.is_stuck());
+    t.log.wal.purge_to(id(1, 3)).unwrap();
+    waiting.recv_timeout(TIMEOUT).unwrap().unwrap();
+    assert_eq!(segment_names(t.fixture.path()), ["active-4.wal"]);
+    assert_eq!(t.reopen(), [record(4, 5 << 20)]);
+}
+
+#[test]
+fn after_a_rotation_a_purge_frees_what_was_written_before_it() {
+    let mut fixture = Fixture::new();
+    fixture.config.segment_size_bytes = 64 << 20;
+    let log = fixture.open();
+    log.append(vec![record(1, 40)]);
+    log.wal.rotate().unwrap();
+    assert_eq!(segment_names(fixture.path()), ["active-1.wal"], "too small to be worth it");
+    log.append(vec![record(2, 300 << 10)]);
+    log.wal.rotate().unwrap();
+    log.append(vec![record(3, 40)]);
+    log.wal.purge_to(id(1, 2)).unwrap();
+    assert_eq!(segment_names(fixture.path()), ["active-3.wal"]);
+    drop(log);
+    assert_eq!(fixture.open().all(), [record(3, 40)]);
 }
