@@ -80,6 +80,7 @@ const REASONS = {
   state_diverged: "state diverged; repairing from the leader",
   disk_failing: "the disk fails",
   disk_full: "the disk is full",
+  data_directory_gone: "the data directory is gone",
 };
 
 /** Whether the node knows no reachable leader. */

@@ -191,7 +191,7 @@ impl Counters {
 mod tests {
     use super::{Counters, Metric};
 
-    const GAUGES: [&str; 8] = [
+    const GAUGES: [&str; 12] = [
         "vaylix.replication.state.quarantined",
         "vaylix.server.connection.active",
         "vaylix.server.ha.write.batch.max.size",
@@ -200,6 +200,10 @@ mod tests {
         "vaylix.server.tls.certificate.remaining",
         "vaylix.server.watch.active",
         "vaylix.server.watch.history.age",
+        "vaylix.server.lease.active",
+        "vaylix.server.lock.waiter.active",
+        "vaylix.server.writer.active",
+        "vaylix.server.holdings.memory",
     ];
 
     /// Name and unit of every metric in order, written down apart from the table.
@@ -240,7 +244,11 @@ vaylix.server.tls.certificate.remaining second
 vaylix.server.watch.active watch
 vaylix.server.watch.change.sent.count change
 vaylix.server.watch.resync.count watch
-vaylix.server.watch.history.age second";
+vaylix.server.watch.history.age second
+vaylix.server.lease.active lease
+vaylix.server.lock.waiter.active lease
+vaylix.server.writer.active writer
+vaylix.server.holdings.memory byte";
 
     #[test]
     fn names_order_kinds_and_units_are_the_contract() {

@@ -33,11 +33,11 @@ show key x1                              | read       | *  | refused     | yes
 range k*                                 | read       | k* | refused     | yes
 range *                                  | read       | *  | refused     | yes
 lease 60                                 | -          | -  | refused     | no
-renew 9                                  | -          | -  | refused     | yes
-drop lease 9                             | -          | -  | refused     | yes
-lock k1 lease 9                          | write      | k* | refused     | no
-lock x1 lease 9                          | write      | *  | refused     | no
-unlock k1 lease 9                        | write      | k* | refused     | yes
+renew 1                                  | -          | -  | refused     | yes
+drop lease 1                             | -          | -  | refused     | yes
+lock k1 lease 1                          | write      | k* | refused     | no
+lock x1 lease 1                          | write      | *  | refused     | no
+unlock k1 lease 1                        | write      | k* | refused     | yes
 show leases                              | admin      | *  | refused     | yes
 show locks                               | admin      | *  | refused     | yes
 watch k*                                 | read       | k* | refused     | yes

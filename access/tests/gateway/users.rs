@@ -131,9 +131,10 @@ fn leases_places_and_writers_end_with_their_user() {
         let reader = server.node.local().reader;
         let mut root = server.login("root", "rootpw").await;
         let mut ann = server.user_with(&mut root, "ann", &ALL_OF_APP).await;
-        let (own, hers) = (grant(&mut root).await, grant(&mut ann).await);
+        let own = grant(&mut root).await;
         root.line(&format!("lock app/job lease {own}")).await;
         let of_root = reader.usage();
+        let hers = grant(&mut ann).await;
         ann.line(&format!("lock app/job lease {hers}")).await;
         ann.line(&format!("lock app/hers lease {hers}")).await;
         ann.call(Command::RegisterWriter { writer: 7 }).await.unwrap();
