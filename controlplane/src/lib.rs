@@ -36,6 +36,7 @@
 
 mod api;
 mod auth;
+#[path = "../../lib/http/src/connection.rs"]
 mod connection;
 mod console;
 mod cookie;
@@ -44,19 +45,23 @@ mod events;
 mod health;
 mod lifecycle;
 mod limits;
+#[path = "../../lib/http/src/listener.rs"]
 mod listener;
 mod metrics;
 mod metrics_history;
 mod middleware;
 mod openapi;
 mod pagination;
+#[path = "../../lib/http/src/pending_bodies.rs"]
 mod pending_bodies;
+#[path = "../../lib/http/src/share_limit.rs"]
 mod per_ip_limit;
 mod probes;
 mod query;
 mod service;
 mod settings;
 mod stream;
+#[path = "../../lib/http/src/write_timeout.rs"]
 mod write_timeout;
 
 pub use lifecycle::{Lifecycle, StartupProgress};
