@@ -31,7 +31,6 @@ use crate::auth::RequestAuth;
 use crate::error::{ApiError, Result};
 use crate::lifecycle::Lifecycle;
 use crate::limits::SAMPLE_TIME_MAX;
-use crate::listener::Scope;
 use crate::query::{self, parameters, switch};
 use crate::service::{access, audit, backup, cluster, keys, locks, maintenance, txn};
 use crate::{console, events, metrics, openapi, probes};
@@ -148,6 +147,18 @@ pub(crate) const WATCH: &str = "/v1/watch";
 pub(crate) fn method_name(method: &Method) -> &'static str {
     let known = ["GET", "HEAD", "OPTIONS", "POST", "PUT", "DELETE", "PATCH"];
     known.into_iter().find(|name| method == name).unwrap_or("_OTHER")
+}
+
+/// What a listener offers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// Everything.
+    Everything {
+        /// Whether the web console is included.
+        console: bool,
+    },
+    /// Probes and metrics only, without login.
+    MetricsOnly,
 }
 
 /// The routes of a listener.

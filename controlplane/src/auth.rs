@@ -14,12 +14,12 @@ use uuid::Uuid;
 use vaylix_access::{Caller, ClientContext, ForwardedLogin, Gateway, NodeHealth};
 use vaylix_admin_proto::v1::ResponseHeader;
 
+use crate::conn_info::{ClientCertificate, ConnInfo};
 use crate::cookie::{self, SessionCookie};
 use crate::error::{ApiError, Result};
 use crate::lifecycle::Lifecycle;
 use crate::limits::AUTHORIZATION_BYTES_MAX;
-use crate::listener::{ClientCertificate, ConnInfo};
-use crate::metrics::Protocol;
+use crate::request_metrics::Protocol;
 
 /// The origin and the credentials of a request. Added to every request before its handler.
 #[derive(Clone)]

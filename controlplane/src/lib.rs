@@ -5,13 +5,11 @@
 //!
 //! | Module | Is |
 //! |---|---|
-//! | `listener` | the accept loop |
-//! | `connection` | one connection from accept to close: TLS, HTTP, timeouts |
-//! | `write_timeout` | a stream whose writes time out |
+//! | `server` | the control plane as the service of a listener of `vaylix_http` |
+//! | `conn_info` | the client of a connection, and its certificate |
 //! | `lifecycle` | the state of the server between start and stop; the gateway exists only when it is ready |
 //! | `middleware` | the steps common to all requests: ids, limits, timeouts, traces, metrics |
-//! | `pending_bodies` | requests whose bodies have not arrived yet |
-//! | `per_ip_limit` | concurrency limits, with a share for each address |
+//! | `request_metrics` | counts and durations of requests |
 //! | `auth` | authentication, and the way to the gateway |
 //! | `cookie` | the browser's cookie, and the protection against cross-site requests |
 //! | `error` | errors in gRPC and in HTTP |
@@ -36,8 +34,7 @@
 
 mod api;
 mod auth;
-#[path = "../../lib/http/src/connection.rs"]
-mod connection;
+mod conn_info;
 mod console;
 mod cookie;
 mod error;
@@ -45,25 +42,21 @@ mod events;
 mod health;
 mod lifecycle;
 mod limits;
-#[path = "../../lib/http/src/listener.rs"]
-mod listener;
 mod metrics;
 mod metrics_history;
 mod middleware;
 mod openapi;
 mod pagination;
-#[path = "../../lib/http/src/pending_bodies.rs"]
-mod pending_bodies;
-#[path = "../../lib/http/src/share_limit.rs"]
-mod per_ip_limit;
 mod probes;
 mod query;
+mod request_metrics;
+mod server;
 mod service;
 mod settings;
 mod stream;
-#[path = "../../lib/http/src/write_timeout.rs"]
-mod write_timeout;
 
+pub use api::Scope;
+pub use api::forwarding::accept_forwarded;
 pub use lifecycle::{Lifecycle, StartupProgress};
-pub use listener::{BindError, Scope, Server, Settings, Socket};
+pub use server::{Settings, serve};
 pub use settings::{Setting, SettingSource};

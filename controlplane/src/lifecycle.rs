@@ -5,10 +5,9 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 use vaylix_access::{Gateway, NodeHealth};
 
-use crate::api::forwarding;
 use crate::cookie::SessionCookie;
-use crate::metrics::RequestMetrics;
 use crate::metrics_history::MetricsHistory;
+use crate::request_metrics::RequestMetrics;
 use crate::settings::Setting;
 
 /// The progress of the start, for `/startupz`.
@@ -68,11 +67,6 @@ impl Lifecycle {
 
     /// The server is ready: from now on requests go to this gateway.
     pub fn serve(&self, gateway: Gateway) {
-        // The node keeps this handler, and must not be kept by it.
-        let weak = Arc::downgrade(&self.0);
-        gateway.set_forward_handler(Arc::new(move |request| {
-            forwarding::answer(weak.upgrade().map(Self), request)
-        }));
         self.0.node_id.get_or_init(|| gateway.node_health().node_id);
         self.0.state.send_if_modified(|state| {
             let is_next = state.gateway.is_none() && !state.is_stopping;
@@ -81,6 +75,12 @@ impl Lifecycle {
             }
             is_next
         });
+    }
+
+    /// A function that returns this state while the server exists, and does not keep it alive.
+    pub(crate) fn downgrade(&self) -> impl Fn() -> Option<Self> + Send + Sync + use<> {
+        let weak = Arc::downgrade(&self.0);
+        move || weak.upgrade().map(Self)
     }
 
     /// The server is stopping: from now on its probes say so.

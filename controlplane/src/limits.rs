@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use vaylix_http::Limits;
+
 /// Concurrent connections. A further one replaces the connection that has been idle for longest; if none is idle, it is
 /// closed.
 pub(crate) const CONNECTIONS_MAX: usize = 256;
@@ -14,21 +16,6 @@ pub(crate) const REQUESTS_MAX: usize = 64;
 /// Concurrent requests of one address before a login: one machine cannot keep out others.
 pub(crate) const UNAUTHENTICATED_SHARE_MAX: usize = 48;
 
-/// Streams in progress at once on one HTTP/2 connection.
-pub(crate) const STREAMS_PER_CONNECTION_MAX: u32 = 32;
-
-/// Pause after a failed accept; the usual cause is a lack of file descriptors.
-pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-
-/// Timeout of the TLS handshake, and then of the head of the first request.
-pub(crate) const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
-
-/// Timeout of the head of each further request, from its first byte or from the time the connection became idle.
-pub(crate) const HEAD_TIME_MAX: Duration = Duration::from_secs(60);
-
-/// Timeout of a connection without a request in progress.
-pub(crate) const IDLE_TIME_MAX: Duration = Duration::from_secs(300);
-
 /// Timeout of a request with its response; for a stream, until its response begins.
 pub(crate) const REQUEST_TIME_MAX: Duration = Duration::from_secs(60);
 
@@ -37,30 +24,6 @@ pub(crate) const SAMPLE_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// How long a change of the membership may take: a new member has to catch up.
 pub(crate) const LONG_REQUEST_TIME_MAX: Duration = Duration::from_secs(600);
-
-/// Timeout of a write that makes no progress.
-pub(crate) const WRITE_STALL_MAX: Duration = Duration::from_secs(30);
-
-/// Interval of HTTP/2 pings, and how long the response may take.
-pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(20);
-pub(crate) const PING_TIME_MAX: Duration = Duration::from_secs(20);
-
-/// Limits for the head of an HTTP/1.1 request: size of the buffer, and number of fields.
-pub(crate) const HEAD_BYTES_MAX: usize = 16 * 1024;
-pub(crate) const HEAD_FIELDS_MAX: usize = 64;
-
-/// Head of an HTTP/2 request, decompressed.
-pub(crate) const HEADER_LIST_BYTES_MAX: u32 = 16 * 1024;
-
-/// HTTP/2 streams that a client may reset before they are handled: more indicate an attack.
-pub(crate) const PENDING_RESETS_MAX: usize = 20;
-pub(crate) const LOCAL_RESETS_MAX: usize = 64;
-
-/// Flow control windows of a stream and of a connection: what a client may send before the handler has read it.
-pub(crate) const STREAM_WINDOW_BYTES: u32 = 64 * 1024;
-pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 256 * 1024;
-/// Bytes of responses that are buffered for a stream.
-pub(crate) const SEND_BUFFER_BYTES: usize = 64 * 1024;
 
 /// Timeout of the body of an HTTP request, except for an uploaded backup.
 pub(crate) const BODY_TIME_MAX: Duration = Duration::from_secs(10);
@@ -143,9 +106,6 @@ pub(crate) const SAMPLES_KEPT_MAX: usize = 600;
 pub(crate) const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) const LEADERS_KEPT_MAX: usize = 100;
 
-/// How long connections may take to finish when the server stops.
-pub(crate) const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
-
 /// Connection ids of the control plane start here, which distinguishes them in the audit log from those of the data
 /// plane.
 /// Below 2^53, which is as far as numbers of JSON are exact.
@@ -166,6 +126,6 @@ const _: () = assert!(
 );
 const _: () = assert!(PAGE_DEFAULT <= PAGE_MAX, "the default page size must be allowed");
 const _: () = assert!(
-    AUTHORIZATION_BYTES_MAX < HEAD_BYTES_MAX && REQUEST_ID_BYTES_MAX < HEAD_BYTES_MAX,
+    AUTHORIZATION_BYTES_MAX + REQUEST_ID_BYTES_MAX < Limits::DEFAULT.head_bytes_max as usize,
     "a header must fit in a head"
 );

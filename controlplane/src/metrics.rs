@@ -6,66 +6,9 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use axum::body::Body;
-use axum::response::Response;
-use http::Request;
-use parking_lot::Mutex;
 use vaylix_access::{DurationHistogram, MemoryLevel, MetricsReport, MetricsSample, Role, SizeHistogram};
 
-use crate::api::{Route, is_grpc};
-
-/// The protocol of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Protocol {
-    Grpc,
-    Http,
-    Probe,
-}
-
-impl Protocol {
-    const ALL: [Self; 3] = [Self::Grpc, Self::Http, Self::Probe];
-
-    pub(crate) fn of(request: &Request<Body>, route: &Route) -> Self {
-        if is_grpc(request.headers()) {
-            Self::Grpc
-        } else if route.is_probe() {
-            Self::Probe
-        } else {
-            Self::Http
-        }
-    }
-
-    pub(crate) const fn name(self) -> &'static str {
-        match self {
-            Self::Grpc => "grpc",
-            Self::Http => "http",
-            Self::Probe => "probe",
-        }
-    }
-}
-
-/// Counts the requests to the control plane.
-#[derive(Default)]
-pub(crate) struct RequestMetrics(Mutex<[RequestCounts; Protocol::ALL.len()]>);
-
-#[derive(Default)]
-struct RequestCounts {
-    refused: u64,
-    durations: DurationHistogram,
-}
-
-impl RequestMetrics {
-    /// Counts a response; for a stream, its beginning.
-    pub(crate) fn count(&self, protocol: Protocol, response: &Response, duration: Duration) {
-        let grpc_status = response.headers().get("grpc-status");
-        let is_refused = response.status().is_client_error()
-            || response.status().is_server_error()
-            || grpc_status.is_some_and(|status| status != "0");
-        let counts = &mut self.0.lock()[protocol as usize];
-        counts.refused += u64::from(is_refused);
-        counts.durations.count(duration);
-    }
-}
+use crate::request_metrics::{Protocol, RequestMetrics};
 
 /// The page, for a state of this revision; `sample` is missing if the file system did not answer in time.
 pub(crate) fn page(
@@ -89,7 +32,7 @@ pub(crate) fn page(
     if let Some(sample) = sample {
         resources(&mut page, sample);
     }
-    let counts = request_metrics.0.lock();
+    let counts = request_metrics.counts();
     page.family(
         "vaylix_admin_requests_refused_total",
         "counter",

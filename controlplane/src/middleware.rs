@@ -2,7 +2,7 @@
 //! metrics.
 
 use std::future::{Future, poll_fn};
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::pin::pin;
 use std::task::Poll;
 use std::time::{Duration, Instant};
@@ -18,22 +18,20 @@ use tower::ServiceExt as _;
 use tracing::field::Empty;
 use tracing::{Instrument as _, Span};
 use uuid::Uuid;
-use vaylix_access::Metric;
-use vaylix_proto::Code;
+use vaylix_access::network;
+use vaylix_http::{PendingBodies, Permit, ShareLimit};
 use vaylix_telemetry::Trace;
 
 use crate::api::{self, Audience, Route};
 use crate::auth::RequestAuth;
+use crate::conn_info::ConnInfo;
 use crate::cookie::CSRF_TOKEN;
 use crate::error::{ApiError, ErrorCode, Result};
 use crate::lifecycle::Lifecycle;
 use crate::limits::{
     BODY_TIME_MAX, PENDING_BODIES_MAX, REQUEST_ID_BYTES_MAX, REQUESTS_MAX, UNAUTHENTICATED_SHARE_MAX,
 };
-use crate::listener::ConnInfo;
-use crate::metrics::Protocol;
-use crate::pending_bodies::PendingBodies;
-use crate::per_ip_limit::{PerIpLimit, Permit};
+use crate::request_metrics::Protocol;
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 const GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
@@ -45,12 +43,12 @@ pub(crate) struct Middleware {
     lifecycle: Lifecycle,
     router: Router,
     /// Concurrency limit for requests of authenticated clients.
-    users: PerIpLimit,
+    users: ShareLimit<IpAddr>,
     /// The same for requests that have to log in. Password guessing therefore slows down neither authenticated clients
     /// nor logins from other addresses.
-    logins: PerIpLimit,
+    logins: ShareLimit<IpAddr>,
     /// The same for requests that need no login, so that unauthenticated clients cannot keep out administrators.
-    unauthenticated: PerIpLimit,
+    unauthenticated: ShareLimit<IpAddr>,
     /// Requests whose bodies have not arrived yet do not count for these limits.
     authenticated_bodies: PendingBodies,
     unauthenticated_bodies: PendingBodies,
@@ -61,21 +59,12 @@ impl Middleware {
         Self {
             lifecycle,
             router,
-            users: PerIpLimit::new(REQUESTS_MAX, REQUESTS_MAX),
-            logins: PerIpLimit::new(REQUESTS_MAX, UNAUTHENTICATED_SHARE_MAX),
-            unauthenticated: PerIpLimit::new(REQUESTS_MAX, UNAUTHENTICATED_SHARE_MAX),
+            users: ShareLimit::new(REQUESTS_MAX, REQUESTS_MAX),
+            logins: ShareLimit::new(REQUESTS_MAX, UNAUTHENTICATED_SHARE_MAX),
+            unauthenticated: ShareLimit::new(REQUESTS_MAX, UNAUTHENTICATED_SHARE_MAX),
             authenticated_bodies: PendingBodies::new(PENDING_BODIES_MAX),
             unauthenticated_bodies: PendingBodies::new(PENDING_BODIES_MAX),
         }
-    }
-
-    /// Counts and logs a failed TLS handshake, as the data plane does.
-    pub(crate) fn handshake_failed(&self, peer: SocketAddr, reason: &dyn std::fmt::Display) {
-        if let Some(gateway) = self.lifecycle.gateway() {
-            gateway.counters().increment(Metric::TlsHandshakeFailures);
-        }
-        let code = Code::TlsHandshakeFailure;
-        tracing::warn!(target: "admin.tls", %peer, %code, "TLS handshake failed: {reason}");
     }
 
     /// Answers a request. Its permit is held until the response has been dropped; probes and health checks need none.
@@ -84,7 +73,7 @@ impl Middleware {
         let is_compressed = is_compressed(request.headers());
         let (id, id_text) = request_id(request.headers());
         let route = api::find(request.method(), request.uri().path()).for_query(request.uri().query());
-        let protocol = Protocol::of(&request, &route);
+        let protocol = protocol_of(&request, &route);
         let span = tracing::debug_span!(
             target: "admin.request", "request", request_id = %id_text, peer = %conn.peer,
             method = %request.method(), path = api::describe(&route, request.uri().path())
@@ -144,7 +133,7 @@ impl Middleware {
             return Err(ApiError::too_large(bytes_max));
         }
         let time_max = time_max(&request, route.time_max);
-        let peer = auth.peer.ip();
+        let peer = network(auth.peer.ip());
         let is_authenticated = audience == Audience::Users && auth.has_valid_token_or_certificate();
         let pending_bodies =
             if is_authenticated { &self.authenticated_bodies } else { &self.unauthenticated_bodies };
@@ -159,7 +148,7 @@ impl Middleware {
             Audience::Users if is_authenticated => Some(&self.users),
             Audience::Users => Some(&self.logins),
         };
-        *permit = limit.map(|limit| limit.acquire(peer).ok_or_else(ApiError::busy)).transpose()?;
+        *permit = limit.map(|limit| limit.acquire(peer).map_err(|_| ApiError::busy())).transpose()?;
         if protocol == Protocol::Http && is_cross_origin(&request) {
             return Err(ApiError::cross_origin());
         }
@@ -184,6 +173,16 @@ impl Middleware {
             response.headers_mut().insert(header::WWW_AUTHENTICATE, bearer_only);
         }
         Ok(response)
+    }
+}
+
+fn protocol_of(request: &Request<Body>, route: &Route) -> Protocol {
+    if api::is_grpc(request.headers()) {
+        Protocol::Grpc
+    } else if route.is_probe() {
+        Protocol::Probe
+    } else {
+        Protocol::Http
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use percent_encoding::percent_decode_str;
+
 use crate::error::{ApiError, Result};
 
 /// Names and values, not decoded.
@@ -58,19 +60,12 @@ pub(crate) fn parameters(query: Option<&str>) -> Result<BTreeMap<String, String>
 
 /// Decodes percent-encoding, and `+` as a space.
 fn decode_percent(text: &str) -> Option<String> {
-    let mut bytes = text.bytes();
-    let mut decoded = Vec::with_capacity(text.len());
-    while let Some(byte) = bytes.next() {
-        decoded.push(match byte {
-            b'+' => b' ',
-            b'%' => {
-                let digits = [bytes.next()?, bytes.next()?];
-                u8::from_str_radix(std::str::from_utf8(&digits).ok()?, 16).ok()?
-            }
-            other => other,
-        });
+    // The library would pass a malformed escape on as text.
+    let has_digits = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    if !text.split('%').skip(1).all(has_digits) {
+        return None;
     }
-    String::from_utf8(decoded).ok()
+    Some(percent_decode_str(&text.replace('+', " ")).decode_utf8().ok()?.into_owned())
 }
 
 #[cfg(test)]
@@ -79,11 +74,11 @@ mod tests {
 
     #[test]
     fn parameters_are_decoded() {
-        let found = parameters(Some("pageSize=5&pageToken=a%20b+c&x")).unwrap_or_default();
+        let found = parameters(Some("pageSize=5&pageToken=a%20b+c%2B%2525&x")).unwrap_or_default();
         assert_eq!(found["pageSize"], "5");
-        assert_eq!(found["pageToken"], "a b c");
+        assert_eq!(found["pageToken"], "a b c+%25");
         assert_eq!(found["x"], "");
-        for wrong in ["x=%", "x=%4", "x=%zz", "x=%ff"] {
+        for wrong in ["x=%", "x=%4", "x=%zz", "x=%ff", "x=%+1", "x=%%41"] {
             assert!(parameters(Some(wrong)).is_err(), "{wrong}");
         }
     }

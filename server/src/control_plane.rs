@@ -9,14 +9,16 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tracing::{error, info, warn};
-use vaylix_controlplane::{Lifecycle, Scope, Server, Settings, Socket, StartupProgress};
+use vaylix_controlplane::{Lifecycle, Scope, Settings, StartupProgress};
 use vaylix_engine::progress::ProgressTracker;
+use vaylix_http::Socket;
 use vaylix_settings::{Address, AddressError};
 use vaylix_tls::SharedTlsConfig;
 
 use crate::error::{ServerError, refuse};
 use crate::flags::Flags;
 
+const NAME: &str = "the control plane";
 const ADVICE: &str = "choose another --admin-port, or disable the control plane with --disable-admin";
 const METRICS_ADVICE: &str = "choose another --metrics-bind";
 
@@ -33,13 +35,13 @@ impl BoundListeners {
     /// The first address that cannot be bound (`SRV-001`), or is invalid (`SRV-030`).
     pub(crate) fn bind(flags: &Flags) -> Result<Self, ServerError> {
         let admin = match flags.disable_admin {
-            false => Some(Socket::bind(&flags.admin_bind, flags.admin_port, ADVICE)?),
+            false => Some(Socket::bind(NAME, &flags.admin_bind, flags.admin_port, ADVICE)?),
             true => None,
         };
         let metrics = match &flags.metrics_bind {
             Some(address) => {
                 let (host, port) = host_and_port("--metrics-bind", address)?;
-                Some(Socket::bind(&host, port, METRICS_ADVICE)?)
+                Some(Socket::bind(NAME, &host, port, METRICS_ADVICE)?)
             }
             None => None,
         };
@@ -75,13 +77,12 @@ impl BoundListeners {
             let Some(socket) = socket else { continue };
             let tls = tls.filter(|_| scope != Scope::MetricsOnly || !flags.metrics_without_tls);
             announce(socket.local_addr(), scope, tls.is_some());
-            let server =
-                Server::new(socket, Settings { scope, tls: tls.cloned(), user_rule }, lifecycle.clone());
+            let (settings, lifecycle) = (Settings { scope, tls: tls.cloned(), user_rule }, lifecycle.clone());
             let mut stopping = stop.subscribe();
             tasks.push(runtime.spawn(async move {
                 // The sender is dropped only after it has sent the value.
-                let shutdown = async { drop(stopping.wait_for(|stop| *stop).await) };
-                if let Err(error) = server.serve(shutdown).await {
+                let shutdown = Box::pin(async { drop(stopping.wait_for(|stop| *stop).await) });
+                if let Err(error) = vaylix_controlplane::serve(socket, settings, lifecycle, shutdown).await {
                     error!(%error, "control plane failed");
                 }
             }));

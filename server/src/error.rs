@@ -32,7 +32,7 @@ pub(crate) enum ServerError {
     Bind(#[from] BindError),
     /// An address of the control plane is unknown or taken.
     #[error("{0}")]
-    BindControl(#[from] vaylix_controlplane::BindError),
+    BindControl(#[from] vaylix_http::BindError),
     /// The node did not start: damaged, foreign or locked files, or a failing disk.
     #[error("engine failure: {0}")]
     Start(StartError),

@@ -379,6 +379,7 @@ pub(crate) async fn serve(
         check_certificate_name(&tls.borrow(), &advertised);
     }
     // This comes before the log line that the server is ready.
+    vaylix_controlplane::accept_forwarded(&lifecycle, &gateway);
     lifecycle.serve(gateway.clone());
     announce(&config, address, &gateway, accepts_default_credentials, certificate.as_ref());
     // The certificate reloader also warns before the certificate expires, for the first time now.

@@ -3,6 +3,8 @@
 //! The node that the client asks authenticates it, and the leader does everything else. A leader of an earlier release
 //! executes nothing for others; then the client gets the leader's address, as with that release.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
@@ -76,8 +78,15 @@ impl Forwarding {
     }
 }
 
+/// Has this node execute what its followers forward, also if it has no listener of the control plane.
+pub fn accept_forwarded(lifecycle: &Lifecycle, gateway: &Gateway) {
+    // The node keeps the handler, and must not be kept by it.
+    let lifecycle = lifecycle.downgrade();
+    gateway.set_forward_handler(Arc::new(move |request| answer(lifecycle(), request)));
+}
+
 /// Executes what another node has forwarded to this one. There is no `lifecycle` when the server has ended.
-pub(crate) fn answer(lifecycle: Option<Lifecycle>, request: Bytes) -> BoxFuture<'static, Bytes> {
+fn answer(lifecycle: Option<Lifecycle>, request: Bytes) -> BoxFuture<'static, Bytes> {
     Box::pin(async move {
         encode(&match execute(lifecycle, &request).await {
             Ok(message) => ForwardedResponse::Done(message.into()),

@@ -7,7 +7,6 @@
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
@@ -22,16 +21,14 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{timeout, timeout_at};
 use tokio_rustls::TlsAcceptor;
-use vaylix_telemetry::CONNECTION;
+use vaylix_tls::SharedTlsConfig;
 
 use crate::limits::{
-    CONNECTION_WINDOW_BYTES, HANDSHAKE_TIME_MAX, HEAD_BYTES_MAX, HEAD_FIELDS_MAX, HEAD_TIME_MAX,
-    HEADER_LIST_BYTES_MAX, IDLE_TIME_MAX, LOCAL_RESETS_MAX, PENDING_RESETS_MAX, PING_INTERVAL, PING_TIME_MAX,
-    SEND_BUFFER_BYTES, SHUTDOWN_GRACE, STREAM_WINDOW_BYTES, STREAMS_PER_CONNECTION_MAX, WRITE_STALL_MAX,
+    CONNECTION_WINDOW_BYTES, HEAD_BUFFER_BYTES_MIN, HEAD_FIELDS_MAX, LOCAL_RESETS_MAX, Limits,
+    PENDING_RESETS_MAX, PING_INTERVAL, PING_TIME_MAX, SEND_BUFFER_BYTES, STREAM_WINDOW_BYTES,
 };
-use crate::listener::{ClientCertificate, ConnInfo, Settings};
-use crate::middleware::Middleware;
-use crate::per_ip_limit::Permit;
+use crate::service::{Client, Failure, Service};
+use crate::share_limit::Permit;
 use crate::write_timeout::WriteTimeout;
 
 /// The activity of a connection.
@@ -94,22 +91,22 @@ impl Activity {
     }
 
     /// When the connection times out if nothing changes; none while the server has something to do for it.
-    fn deadline(&self) -> Option<Instant> {
+    fn deadline(&self, limits: &Limits) -> Option<Instant> {
         let state = self.0.borrow();
         let time_max = match (state.unread, state.has_begun) {
-            (1.., _) => WRITE_STALL_MAX,
-            (0, true) => IDLE_TIME_MAX,
-            (0, false) => HANDSHAKE_TIME_MAX,
+            (1.., _) => limits.write_stall_max,
+            (0, true) => limits.idle_time_max,
+            (0, false) => limits.handshake_time_max,
         };
         (state.in_progress == state.unread).then(|| state.since + time_max)
     }
 
     /// Returns when the connection has timed out or was evicted.
-    async fn expired(&self) {
+    async fn expired(&self, limits: &Limits) {
         let mut changes = self.0.subscribe();
         while !self.is_evicted() {
             // After a change and at the deadline alike, the state decides.
-            match self.deadline() {
+            match self.deadline(limits) {
                 Some(at) if at <= Instant::now() => return,
                 Some(at) => _ = timeout_at(at.into(), changes.changed()).await,
                 None => _ = changes.changed().await,
@@ -141,77 +138,69 @@ impl Drop for InProgress {
 }
 
 /// What the connections of a listener share.
-pub(crate) struct Shared {
-    pub(crate) settings: Settings,
-    pub(crate) middleware: Middleware,
+pub(crate) struct Shared<S> {
+    pub(crate) service: S,
+    pub(crate) tls: Option<SharedTlsConfig>,
+    pub(crate) limits: Limits,
     /// Whether the listener is closing.
     pub(crate) closing: watch::Sender<bool>,
 }
 
 /// Handles one connection until it is closed.
-pub(crate) async fn serve_connection(
+pub(crate) async fn serve_connection<S: Service>(
     stream: TcpStream,
     (id, peer): (u64, SocketAddr),
     activity: &Arc<Activity>,
-    shared: &Arc<Shared>,
+    shared: &Arc<Shared<S>>,
 ) {
+    let Shared { service, tls, limits, .. } = &**shared;
     if let Err(error) = stream.set_nodelay(true) {
-        tracing::debug!(target: "admin.connection", %error, "TCP_NODELAY was not set");
+        service.report(Failure::Connection(peer, &error));
     }
-    let Shared { settings: Settings { tls, user_rule, .. }, middleware, .. } = &**shared;
-    let span = tracing::info_span!(target: CONNECTION, parent: None, "connection", connection_id = id, %peer);
-    let mut conn = ConnInfo { peer, id, is_encrypted: tls.is_some(), certificate: None, span };
     let Some(tls) = tls else {
-        return serve(stream, conn, activity, shared).await;
+        let conn = service.connect(Client { id, peer, certificates: &[] });
+        return serve(stream, peer, conn, activity, shared).await;
     };
     let acceptor = TlsAcceptor::from(Arc::clone(tls.borrow().http_config()));
-    match timeout(HANDSHAKE_TIME_MAX, Box::pin(acceptor.accept(stream))).await {
+    match timeout(limits.handshake_time_max, Box::pin(acceptor.accept(stream))).await {
         Ok(Ok(stream)) => {
-            let (_, session) = stream.get_ref();
-            conn.certificate = user_rule.zip(session.peer_certificates()).and_then(|(rule, chain)| {
-                let leaf = chain.first()?;
-                Some(Arc::new(ClientCertificate {
-                    user: rule.user_of(leaf),
-                    fingerprint: vaylix_tls::fingerprint(leaf),
-                    chain: chain.iter().map(|certificate| certificate.clone().into_owned()).collect(),
-                    current: tls.clone(),
-                    is_login_audited: AtomicBool::new(false),
-                }))
-            });
-            Box::pin(serve(stream, conn, activity, shared)).await;
+            let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
+            let conn = service.connect(Client { id, peer, certificates });
+            Box::pin(serve(stream, peer, conn, activity, shared)).await;
         }
-        Ok(Err(error)) => middleware.handshake_failed(peer, &error),
-        Err(_elapsed) => middleware.handshake_failed(peer, &"not finished in time"),
+        Ok(Err(error)) => service.report(Failure::Handshake(peer, &error)),
+        Err(_elapsed) => service.report(Failure::Handshake(peer, &"not finished in time")),
     }
 }
 
-async fn serve<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
-    stream: S,
-    conn: ConnInfo,
+async fn serve<S: Service>(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    peer: SocketAddr,
+    conn: S::Connection,
     activity: &Arc<Activity>,
-    shared: &Arc<Shared>,
+    shared: &Arc<Shared<S>>,
 ) {
-    let (peer, mut closing) = (conn.peer, shared.closing.subscribe());
+    let (limits, mut closing) = (&shared.limits, shared.closing.subscribe());
     let service = service_fn({
         let (activity, shared) = (Arc::clone(activity), Arc::clone(shared));
         move |request: http::Request<hyper::body::Incoming>| {
             let mut in_progress = activity.begin();
             let (shared, conn) = (Arc::clone(&shared), conn.clone());
             async move {
-                let (response, permit) = shared.middleware.handle(request.map(Body::new), conn).await;
+                let (response, permit) = shared.service.handle(request.map(Body::new), conn).await;
                 in_progress.set_unread(true);
                 let response = response.map(|body| InFlightBody { body, in_progress, _permit: permit });
                 Ok::<_, std::convert::Infallible>(response)
             }
         }
     });
-    let builder = protocols();
-    let io = TokioIo::new(WriteTimeout::new(stream, WRITE_STALL_MAX));
+    let builder = protocols(limits);
+    let io = TokioIo::new(WriteTimeout::new(stream, limits.write_stall_max));
     let mut connection = pin!(builder.serve_connection(io, service));
     let ended = tokio::select! {
         ended = connection.as_mut() => Some(ended),
         _ = closing.wait_for(|closing| *closing) => None,
-        () = activity.expired() => None,
+        () = activity.expired(limits) => None,
     };
     let ended = match ended {
         Some(ended) => ended,
@@ -219,29 +208,29 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
             // Announces the end, finishes the requests in progress, and does not wait long for the client to confirm.
             // Before the first request the protocol is unknown, so nothing is sent.
             connection.as_mut().graceful_shutdown();
-            timeout(SHUTDOWN_GRACE, connection).await.unwrap_or(Ok(()))
+            timeout(limits.shutdown_grace, connection).await.unwrap_or(Ok(()))
         }
     };
     if let Err(error) = ended {
-        tracing::debug!(target: "admin.connection", %peer, %error, "connection failed");
+        shared.service.report(Failure::Connection(peer, &error));
     }
 }
 
 /// The settings of HTTP/1.1 and HTTP/2. The first bytes of a connection decide between them.
-fn protocols() -> auto::Builder<TokioExecutor> {
+fn protocols(limits: &Limits) -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder
         .http1()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_TIME_MAX)
-        .max_buf_size(HEAD_BYTES_MAX)
+        .header_read_timeout(limits.head_time_max)
+        .max_buf_size(HEAD_BUFFER_BYTES_MIN.max(limits.head_bytes_max as usize))
         .max_headers(HEAD_FIELDS_MAX)
         .keep_alive(true);
     builder
         .http2()
         .timer(TokioTimer::new())
-        .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
-        .max_header_list_size(HEADER_LIST_BYTES_MAX)
+        .max_concurrent_streams(limits.streams_per_connection_max)
+        .max_header_list_size(limits.head_bytes_max)
         .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
         .max_local_error_reset_streams(LOCAL_RESETS_MAX)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)

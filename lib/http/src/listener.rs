@@ -6,30 +6,25 @@ use std::collections::HashMap;
 use std::future::Future;
 use std::io;
 use std::net::{SocketAddr, TcpListener as StdListener, ToSocketAddrs};
+use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio_rustls::rustls::pki_types::CertificateDer;
-use tracing::Span;
-use vaylix_access::BoxFuture;
-use vaylix_proto::{Code, ErrorReply};
-use vaylix_tls::{SharedTlsConfig, UserRule};
+use vaylix_proto::Code;
+use vaylix_tls::SharedTlsConfig;
 
-use crate::api;
 use crate::connection::{Activity, Shared, serve_connection};
-use crate::lifecycle::Lifecycle;
-use crate::limits::{ACCEPT_PAUSE, CONNECTION_ID_BASE, CONNECTIONS_MAX, SHUTDOWN_GRACE};
-use crate::metrics_history;
-use crate::middleware::Middleware;
+use crate::limits::{ACCEPT_PAUSE, Limits};
+use crate::service::{Failure, Service};
 
-/// An address of the control plane cannot be listened on (`SRV-001`).
+/// An address cannot be listened on (`SRV-001`).
 #[derive(Debug, thiserror::Error)]
-#[error("failed to bind TCP listener of the control plane: {address}: {source} ({advice})")]
+#[error("failed to bind TCP listener of {name}: {address}: {source} ({advice})")]
 pub struct BindError {
+    name: &'static str,
     address: String,
     source: io::Error,
     advice: &'static str,
@@ -51,12 +46,12 @@ pub struct Socket {
 }
 
 impl Socket {
-    /// Binds the first address that `host` resolves to; port 0 selects a free one. `advice` tells the operator what to
-    /// do if that fails.
+    /// Binds the first address that `host` resolves to; port 0 selects a free one. An error has the `name` of
+    /// the listener, and `advice` for the operator.
     ///
     /// # Errors
     /// The system's reason.
-    pub fn bind(host: &str, port: u16, advice: &'static str) -> Result<Self, BindError> {
+    pub fn bind(name: &'static str, host: &str, port: u16, advice: &'static str) -> Result<Self, BindError> {
         let bind = || -> io::Result<Self> {
             let address = (host, port).to_socket_addrs()?.next();
             let address = address.ok_or(io::ErrorKind::AddrNotAvailable)?;
@@ -65,7 +60,7 @@ impl Socket {
             let address = listener.local_addr()?;
             Ok(Self { listener, address })
         };
-        bind().map_err(|source| BindError { address: format!("{host}:{port}"), source, advice })
+        bind().map_err(|source| BindError { name, address: format!("{host}:{port}"), source, advice })
     }
 
     /// The bound address.
@@ -73,148 +68,71 @@ impl Socket {
     pub fn local_addr(&self) -> SocketAddr {
         self.address
     }
-}
-
-/// The routes of a listener.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scope {
-    /// Everything.
-    Everything {
-        /// Whether the web console is included.
-        console: bool,
-    },
-    /// Probes and metrics only, without login.
-    MetricsOnly,
-}
-
-/// The settings of a listener.
-#[derive(Clone, Debug)]
-pub struct Settings {
-    /// What it offers.
-    pub scope: Scope,
-    /// The certificate, when it speaks TLS.
-    pub tls: Option<SharedTlsConfig>,
-    /// The rule that maps a client's certificate to a user; without one, certificates do not authenticate users.
-    pub user_rule: Option<UserRule>,
-}
-
-/// A bound socket and what it will serve.
-pub struct Server {
-    socket: Socket,
-    settings: Settings,
-    lifecycle: Lifecycle,
-}
-
-impl Server {
-    /// A server on `socket`, for the server process whose state is `lifecycle`.
-    #[must_use]
-    pub fn new(socket: Socket, settings: Settings, lifecycle: Lifecycle) -> Self {
-        Self { socket, settings, lifecycle }
-    }
 
     /// Serves until `shutdown` completes, then gives requests in progress a short time to finish.
     ///
     /// # Errors
     /// When the socket cannot be registered with the runtime.
-    pub fn serve<'a>(self, shutdown: impl Future<Output = ()> + Send + 'a) -> BoxFuture<'a, io::Result<()>> {
-        self.serve_until(Box::pin(shutdown))
-    }
-
-    /// Not generic: the code of the whole server is compiled in this crate, not in each one that calls [`serve`](Self::serve).
-    fn serve_until(self, mut shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, io::Result<()>> {
-        Box::pin(async move {
-            let Self { socket, settings, lifecycle } = self;
-            let socket = TcpListener::from_std(socket.listener)?;
-            let router = api::router(settings.scope, &lifecycle);
-            let mut recorder = JoinSet::new();
-            if matches!(settings.scope, Scope::Everything { .. }) {
-                recorder.spawn(metrics_history::record_loop(lifecycle.clone()));
-            }
-            let middleware = Middleware::new(lifecycle, router);
-            let shared = Arc::new(Shared { settings, middleware, closing: watch::Sender::new(false) });
-            let connections = ConnectionTable::default();
-            let mut tasks = JoinSet::new();
-            let mut next_id = CONNECTION_ID_BASE;
-            loop {
-                tokio::select! {
-                    biased;
-                    () = &mut shutdown => break,
-                    Some(ended) = tasks.join_next() => {
-                        if let Err(error) = ended {
-                            tracing::error!(target: "admin.connection", %error, "connection task failed");
-                        }
+    pub async fn serve(
+        self,
+        service: impl Service,
+        settings: Settings,
+        shutdown: impl Future<Output = ()>,
+    ) -> io::Result<()> {
+        let socket = TcpListener::from_std(self.listener)?;
+        let Settings { tls, limits, connection_id_base: mut last_id } = settings;
+        let shared = Arc::new(Shared { service, tls, limits, closing: watch::Sender::new(false) });
+        let connections = ConnectionTable::default();
+        let mut tasks = JoinSet::new();
+        let mut shutdown = pin!(shutdown);
+        loop {
+            tokio::select! {
+                biased;
+                () = &mut shutdown => break,
+                Some(ended) = tasks.join_next() => {
+                    if let Err(error) = ended {
+                        shared.service.report(Failure::Task(&error));
                     }
-                    accepted = socket.accept() => match accepted {
-                        Ok((stream, peer)) => {
-                            next_id += 1;
-                            let Some(permit) = connections.acquire(next_id) else {
-                                tracing::debug!(target: "admin.connection", %peer, "connection limit reached");
-                                continue;
-                            };
-                            let shared = Arc::clone(&shared);
-                            tasks.spawn(async move {
-                                serve_connection(stream, (next_id, peer), &permit.activity, &shared).await;
-                                drop(permit);
-                            });
-                        }
-                        Err(error) => {
-                            let code = Code::ConnectionAcceptFailure;
-                            tracing::warn!(target: "admin.accept", %code, %error, "accept failed");
-                            tokio::time::sleep(ACCEPT_PAUSE).await;
-                        }
-                    },
                 }
+                accepted = socket.accept() => match accepted {
+                    Ok((stream, peer)) => {
+                        last_id += 1;
+                        let Some(permit) = connections.acquire(last_id, limits.connections_max) else {
+                            shared.service.report(Failure::Full(peer));
+                            continue;
+                        };
+                        let shared = Arc::clone(&shared);
+                        tasks.spawn(async move {
+                            serve_connection(stream, (last_id, peer), &permit.activity, &shared).await;
+                            drop(permit);
+                        });
+                    }
+                    Err(error) => {
+                        shared.service.report(Failure::Accept(&error));
+                        tokio::time::sleep(ACCEPT_PAUSE).await;
+                    }
+                },
             }
-            drop(socket);
-            shared.closing.send_replace(true);
-            let drain = async { while tasks.join_next().await.is_some() {} };
-            if tokio::time::timeout(SHUTDOWN_GRACE, drain).await.is_err() {
-                tasks.shutdown().await;
-            }
-            Ok(())
-        })
-    }
-}
-
-/// The client of a connection.
-#[derive(Clone, Debug)]
-pub(crate) struct ConnInfo {
-    pub(crate) peer: SocketAddr,
-    pub(crate) id: u64,
-    /// Whether the connection uses TLS.
-    pub(crate) is_encrypted: bool,
-    /// The client's verified certificate, if certificates can authenticate users.
-    pub(crate) certificate: Option<Arc<ClientCertificate>>,
-    /// The span of the connection; disabled if connections are not traced.
-    pub(crate) span: Span,
-}
-
-/// A client's certificate, which was verified in the handshake.
-#[derive(Debug)]
-pub(crate) struct ClientCertificate {
-    /// The certificate chain, the client's own certificate first.
-    pub(crate) chain: Vec<CertificateDer<'static>>,
-    /// The current certificate authorities.
-    pub(crate) current: SharedTlsConfig,
-    /// The user that it names by the current rule.
-    pub(crate) user: Option<String>,
-    pub(crate) fingerprint: String,
-    /// Whether the login of this connection has been audited.
-    pub(crate) is_login_audited: AtomicBool,
-}
-
-impl ClientCertificate {
-    /// Checks that it would still be accepted: since the handshake it may have expired, or its authority may have been
-    /// removed.
-    pub(crate) fn check(&self) -> Result<(), ErrorReply> {
-        if self.current.borrow().verifies(&self.chain) {
-            return Ok(());
         }
-        Err(ErrorReply::new(
-            Code::AuthenticationRequired,
-            "client authentication is required: the client certificate has expired, or no authority in force vouches for it",
-        ))
+        drop(socket);
+        shared.closing.send_replace(true);
+        let drain = async { while tasks.join_next().await.is_some() {} };
+        if tokio::time::timeout(limits.shutdown_grace, drain).await.is_err() {
+            tasks.shutdown().await;
+        }
+        Ok(())
     }
+}
+
+/// The settings of a listener.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// The certificate, when it speaks TLS.
+    pub tls: Option<SharedTlsConfig>,
+    /// Its limits and timeouts.
+    pub limits: Limits,
+    /// The ids of its connections count up from the number after this one.
+    pub connection_id_base: u64,
 }
 
 /// The open connections.
@@ -224,9 +142,9 @@ struct ConnectionTable(Arc<Mutex<HashMap<u64, Arc<Activity>>>>);
 impl ConnectionTable {
     /// A permit for one more connection. When all are taken, the connection that has been idle for longest is evicted
     /// for it; none if all are busy.
-    fn acquire(&self, id: u64) -> Option<ConnectionPermit> {
+    fn acquire(&self, id: u64, connections_max: usize) -> Option<ConnectionPermit> {
         let mut all = self.0.lock();
-        if all.len() >= CONNECTIONS_MAX {
+        if all.len() >= connections_max {
             let idle = all.iter().filter_map(|(id, activity)| Some((activity.idle_since()?, *id)));
             let (_, longest) = idle.min()?;
             if let Some(activity) = all.remove(&longest) {
@@ -259,13 +177,12 @@ mod tests {
     #[test]
     fn the_longest_idle_connection_is_evicted_and_a_busy_one_never() {
         let connections = ConnectionTable::default();
-        let permits: Vec<_> =
-            (0..CONNECTIONS_MAX as u64).map(|id| connections.acquire(id).unwrap()).collect();
+        let permits: Vec<_> = (0..4).map(|id| connections.acquire(id, 4).unwrap()).collect();
         let busy: Vec<_> = permits.iter().map(|permit| permit.activity.begin()).collect();
-        assert!(connections.acquire(1_000).is_none(), "all are busy");
+        assert!(connections.acquire(1_000, 4).is_none(), "all are busy");
         drop(busy);
         let first = permits[0].activity.begin();
-        assert!(connections.acquire(1_001).is_some());
+        assert!(connections.acquire(1_001, 4).is_some());
         assert!(!permits[0].activity.is_evicted(), "it is busy");
         assert_eq!(permits.iter().filter(|permit| permit.activity.is_evicted()).count(), 1);
         drop(first);
@@ -275,8 +192,9 @@ mod tests {
 
     #[test]
     fn a_port_in_use_is_reported_with_code_and_advice() {
-        let first = Socket::bind("127.0.0.1", 0, "").unwrap();
-        let error = Socket::bind("127.0.0.1", first.local_addr().port(), "try another one").unwrap_err();
+        let first = Socket::bind("a test", "127.0.0.1", 0, "").unwrap();
+        let error =
+            Socket::bind("a test", "127.0.0.1", first.local_addr().port(), "try another one").unwrap_err();
         assert_eq!(error.code().code(), "SRV-001");
         let text = error.to_string();
         assert!(

@@ -8,10 +8,9 @@ use std::net::IpAddr;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
-use vaylix_access::network;
 
 /// Slots for requests that wait for their bodies.
-pub(crate) struct PendingBodies {
+pub struct PendingBodies {
     waiting: Mutex<Waiting>,
     slots_max: usize,
 }
@@ -30,13 +29,15 @@ struct Waiter {
 }
 
 impl PendingBodies {
-    pub(crate) fn new(slots_max: usize) -> Self {
+    /// Slots for `slots_max` requests.
+    #[must_use]
+    pub fn new(slots_max: usize) -> Self {
         Self { waiting: Mutex::default(), slots_max }
     }
 
-    /// Waits for the body of a request from `peer`. None if the request was evicted.
-    pub(crate) async fn wait<T>(&self, peer: IpAddr, body: impl Future<Output = T>) -> Option<T> {
-        let (slot, evicted) = self.acquire(network(peer));
+    /// Waits for the body of a request from `address`. None if the request was evicted.
+    pub async fn wait<T>(&self, address: IpAddr, body: impl Future<Output = T>) -> Option<T> {
+        let (slot, evicted) = self.acquire(address);
         let arrived = tokio::select! {
             biased;
             arrived = body => Some(arrived),

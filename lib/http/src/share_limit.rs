@@ -1,61 +1,79 @@
-//! Limits the concurrent requests, in total and for each address: one machine cannot keep out others.
+//! Limits concurrent requests, in total and for each owner: one address or user cannot keep out others.
 
 use std::collections::HashMap;
-use std::net::IpAddr;
+use std::hash::Hash;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use vaylix_access::network;
 
-/// Permits for one kind of request.
-pub(crate) struct PerIpLimit {
-    counts: Arc<Mutex<PerIpCounts>>,
+/// Permits for one kind of request. `K` identifies an owner.
+pub struct ShareLimit<K> {
+    counts: Arc<Mutex<Counts<K>>>,
     permits_max: usize,
-    /// Permits that one address may hold.
     share_max: usize,
 }
 
-#[derive(Default)]
-struct PerIpCounts {
+struct Counts<K> {
     total: usize,
-    /// Without addresses that hold none.
-    by_address: HashMap<IpAddr, usize>,
+    /// Without owners that hold none.
+    by_owner: HashMap<K, usize>,
 }
 
-impl PerIpLimit {
-    pub(crate) fn new(permits_max: usize, share_max: usize) -> Self {
-        Self { counts: Arc::default(), permits_max, share_max }
+/// The limit that a request has met, with its size.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exhausted {
+    /// All permits are taken.
+    Total(usize),
+    /// The owner holds its whole share.
+    Share(usize),
+}
+
+impl<K: Clone + Eq + Hash + Send + Sync + 'static> ShareLimit<K> {
+    /// `permits_max` permits, of which one owner may hold `share_max`.
+    #[must_use]
+    pub fn new(permits_max: usize, share_max: usize) -> Self {
+        let counts = Arc::new(Mutex::new(Counts { total: 0, by_owner: HashMap::new() }));
+        Self { counts, permits_max, share_max }
     }
 
-    /// A permit for a request from `peer`, if one is left.
-    pub(crate) fn acquire(&self, peer: IpAddr) -> Option<Permit> {
-        let address = network(peer);
+    /// A permit for a request of `owner`.
+    ///
+    /// # Errors
+    /// The limit that leaves none.
+    pub fn acquire(&self, owner: K) -> Result<Permit, Exhausted> {
         let mut counts = self.counts.lock();
-        let held = counts.by_address.get(&address).copied().unwrap_or_default();
-        if counts.total >= self.permits_max || held >= self.share_max {
-            return None;
+        let held = counts.by_owner.get(&owner).copied().unwrap_or_default();
+        if counts.total >= self.permits_max {
+            return Err(Exhausted::Total(self.permits_max));
+        }
+        if held >= self.share_max {
+            return Err(Exhausted::Share(self.share_max));
         }
         counts.total += 1;
-        counts.by_address.insert(address, held + 1);
+        counts.by_owner.insert(owner.clone(), held + 1);
         drop(counts);
-        Some(Permit { counts: Arc::clone(&self.counts), address })
+        Ok(Permit { _held: Box::new(Held { counts: Arc::clone(&self.counts), owner }) })
     }
 }
 
-/// A permit. Released when dropped.
-pub(crate) struct Permit {
-    counts: Arc<Mutex<PerIpCounts>>,
-    address: IpAddr,
+/// A permit of any [`ShareLimit`]. Released when dropped.
+pub struct Permit {
+    _held: Box<dyn Send + Sync>,
 }
 
-impl Drop for Permit {
+struct Held<K: Eq + Hash> {
+    counts: Arc<Mutex<Counts<K>>>,
+    owner: K,
+}
+
+impl<K: Eq + Hash> Drop for Held<K> {
     fn drop(&mut self) {
         let mut counts = self.counts.lock();
         counts.total -= 1;
-        if let Some(held) = counts.by_address.get_mut(&self.address) {
+        if let Some(held) = counts.by_owner.get_mut(&self.owner) {
             *held -= 1;
             if *held == 0 {
-                counts.by_address.remove(&self.address);
+                counts.by_owner.remove(&self.owner);
             }
         }
     }
@@ -66,18 +84,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn permits_are_limited_in_total_and_for_each_address() {
-        let limit = PerIpLimit::new(5, 3);
-        let acquire = |peer: &str| limit.acquire(peer.parse().unwrap());
-        let first: Vec<_> = (0..3).map(|_| acquire("192.0.2.1").unwrap()).collect();
-        assert!(acquire("192.0.2.1").is_none() && acquire("::ffff:192.0.2.1").is_none());
-        // A client with one IPv6 address usually has the whole /64 network.
-        let second: Vec<_> = ["2001:db8::1", "2001:db8::2"].map(|peer| acquire(peer).unwrap()).into();
-        assert!(acquire("192.0.2.3").is_none(), "all are taken");
+    fn permits_are_limited_in_total_and_for_each_owner() {
+        let limit = ShareLimit::new(5, 3);
+        let first: Vec<_> = (0..3).map(|_| limit.acquire("a").unwrap()).collect();
+        assert_eq!(limit.acquire("a").err(), Some(Exhausted::Share(3)));
+        let second: Vec<_> = (0..2).map(|_| limit.acquire("b").unwrap()).collect();
+        assert_eq!(limit.acquire("c").err(), Some(Exhausted::Total(5)));
         drop(first);
-        assert!(acquire("192.0.2.1").is_some());
+        assert!(limit.acquire("a").is_ok());
         drop(second);
         let counts = limit.counts.lock();
-        assert!(counts.total == 0 && counts.by_address.is_empty());
+        assert!(counts.total == 0 && counts.by_owner.is_empty());
     }
 }

@@ -1,0 +1,98 @@
+//! The control plane as the service of a listener.
+
+use std::io;
+
+use axum::body::Body;
+use axum::response::Response;
+use http::Request;
+use tokio::task::JoinSet;
+use vaylix_access::{BoxFuture, Metric};
+use vaylix_http::{Client, Failure, Limits, Permit, Service, Socket};
+use vaylix_proto::Code;
+use vaylix_tls::{SharedTlsConfig, UserRule};
+
+use crate::api::{self, Scope};
+use crate::conn_info::ConnInfo;
+use crate::lifecycle::Lifecycle;
+use crate::limits::{CONNECTION_ID_BASE, CONNECTIONS_MAX};
+use crate::metrics_history;
+use crate::middleware::Middleware;
+
+/// The settings of a listener.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// What it offers.
+    pub scope: Scope,
+    /// The certificate, when it speaks TLS.
+    pub tls: Option<SharedTlsConfig>,
+    /// The rule that maps a client's certificate to a user; without one, certificates do not authenticate users.
+    pub user_rule: Option<UserRule>,
+}
+
+/// Serves `socket` until `shutdown` completes, then gives requests in progress a short time to finish.
+///
+/// # Errors
+/// When the socket cannot be registered with the runtime.
+pub fn serve(
+    socket: Socket,
+    settings: Settings,
+    lifecycle: Lifecycle,
+    shutdown: BoxFuture<'_, ()>,
+) -> BoxFuture<'_, io::Result<()>> {
+    Box::pin(async move {
+        let mut recorder = JoinSet::new();
+        if matches!(settings.scope, Scope::Everything { .. }) {
+            recorder.spawn(metrics_history::record_loop(lifecycle.clone()));
+        }
+        let listener = vaylix_http::Settings {
+            tls: settings.tls.clone(),
+            limits: Limits { connections_max: CONNECTIONS_MAX, ..Limits::DEFAULT },
+            connection_id_base: CONNECTION_ID_BASE,
+        };
+        let middleware = Middleware::new(lifecycle.clone(), api::router(settings.scope, &lifecycle));
+        socket.serve(ControlPlane { settings, lifecycle, middleware }, listener, shutdown).await
+    })
+}
+
+struct ControlPlane {
+    settings: Settings,
+    lifecycle: Lifecycle,
+    middleware: Middleware,
+}
+
+impl Service for ControlPlane {
+    type Connection = ConnInfo;
+
+    fn connect(&self, client: Client<'_>) -> ConnInfo {
+        ConnInfo::new(client, self.settings.tls.as_ref(), self.settings.user_rule)
+    }
+
+    async fn handle(&self, request: Request<Body>, connection: ConnInfo) -> (Response, Option<Permit>) {
+        self.middleware.handle(request, connection).await
+    }
+
+    fn report(&self, failure: Failure<'_>) {
+        match failure {
+            Failure::Accept(error) => {
+                let code = Code::ConnectionAcceptFailure;
+                tracing::warn!(target: "admin.accept", %code, %error, "accept failed");
+            }
+            Failure::Full(peer) => {
+                tracing::debug!(target: "admin.connection", %peer, "connection limit reached")
+            }
+            Failure::Handshake(peer, reason) => {
+                if let Some(gateway) = self.lifecycle.gateway() {
+                    gateway.counters().increment(Metric::TlsHandshakeFailures);
+                }
+                let code = Code::TlsHandshakeFailure;
+                tracing::warn!(target: "admin.tls", %peer, %code, "TLS handshake failed: {reason}");
+            }
+            Failure::Connection(peer, error) => {
+                tracing::debug!(target: "admin.connection", %peer, %error, "connection failed");
+            }
+            Failure::Task(error) => {
+                tracing::error!(target: "admin.connection", %error, "connection task failed")
+            }
+        }
+    }
+}

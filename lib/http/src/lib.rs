@@ -1,0 +1,19 @@
+//! A listener for HTTP/1.1 and HTTP/2 with TLS, limits and timeouts. It knows no API: a [`Service`] answers
+//! the requests, and [`Limits`] bound the connections.
+//!
+//! The listener limits connections. Which requests count against which limit depends on the API, so a service
+//! applies [`ShareLimit`] and [`PendingBodies`] itself.
+
+mod connection;
+mod limits;
+mod listener;
+mod pending_bodies;
+mod service;
+mod share_limit;
+mod write_timeout;
+
+pub use limits::Limits;
+pub use listener::{BindError, Settings, Socket};
+pub use pending_bodies::PendingBodies;
+pub use service::{Client, Failure, Service};
+pub use share_limit::{Exhausted, Permit, ShareLimit};

@@ -1,0 +1,55 @@
+//! What a listener needs from the API that it serves.
+
+use std::fmt::Display;
+use std::net::SocketAddr;
+
+use axum::body::Body;
+use http::{Request, Response};
+use tokio_rustls::rustls::pki_types::CertificateDer;
+
+use crate::share_limit::Permit;
+
+/// Answers the requests of a listener.
+pub trait Service: Send + Sync + 'static {
+    /// What the service keeps about a connection. Each request gets a clone.
+    type Connection: Clone + Send + Sync + 'static;
+
+    /// Called once for each connection, after its TLS handshake.
+    fn connect(&self, client: Client<'_>) -> Self::Connection;
+
+    /// Answers a request. The listener holds the permit until the body of the response has been sent.
+    fn handle(
+        &self,
+        request: Request<Body>,
+        connection: Self::Connection,
+    ) -> impl Future<Output = (Response<Body>, Option<Permit>)> + Send;
+
+    /// Logs or counts a failure. The listener goes on.
+    fn report(&self, failure: Failure<'_>);
+}
+
+/// The other side of a new connection.
+#[derive(Debug)]
+pub struct Client<'a> {
+    /// The id of the connection.
+    pub id: u64,
+    /// The address of the client.
+    pub peer: SocketAddr,
+    /// The verified certificate chain, the client's own certificate first; empty if it has sent none.
+    pub certificates: &'a [CertificateDer<'a>],
+}
+
+/// A failure outside of any request.
+#[derive(Clone, Copy)]
+pub enum Failure<'a> {
+    /// The listener could not accept a connection.
+    Accept(&'a dyn Display),
+    /// The listener closed a new connection of this client, because all others are busy.
+    Full(SocketAddr),
+    /// A TLS handshake failed or timed out.
+    Handshake(SocketAddr, &'a dyn Display),
+    /// A connection broke, or its client violated the protocol.
+    Connection(SocketAddr, &'a dyn Display),
+    /// The task of a connection panicked.
+    Task(&'a dyn Display),
+}
