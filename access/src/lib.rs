@@ -59,7 +59,8 @@ pub use request::admission::{
     Admission, AuthorizedRequest, DeferredCommand, Login, Queued, SessionState, Transaction,
 };
 pub use request::caller::{Call, CallError, Caller, ErrorDetail};
-pub use request::forwarding::{ForwardTarget, ForwardedLogin};
+pub use request::forwarded_command::{Execution, Executor, LeaderAnswer};
+pub use request::forwarding::ForwardedLogin;
 pub use request::{AuditedResponse, ClientContext, RequestContext};
 pub use settings::{Administrator, Authentication, Limits, Settings};
 pub use status::counters::{Counters, Metric};
@@ -70,7 +71,7 @@ pub use status::node_status::{MetricsReport, NodeReport, RightView, RightsView, 
 pub use status::server_info::ServerInfo;
 pub use status::tls::Certificate;
 pub use vaylix_consensus::{
-    BoxFuture, ForwardHandler, LeaderReport, MemberRelease, MemberStatus, Role, Status,
+    BoxFuture, ForwardHandler, ForwardTarget, LeaderReport, MemberRelease, MemberStatus, Role, Status,
 };
 pub use vaylix_engine::FeatureLevel;
 pub use vaylix_engine::backups::BackupFile;

@@ -36,7 +36,7 @@ use crate::raft::{self, Raft};
 use crate::snapshots::Snapshots;
 use crate::status::{LeaderReport, MemberRelease, SnapshotStatus, Status};
 use crate::sweeper;
-use crate::transport::{ForwardHandler, NoPeers, Peer, PeerTransport, Unreachable};
+use crate::transport::{ForwardHandler, ForwardTarget, NoPeers, PeerTransport, Unreachable};
 use crate::view::View;
 use crate::worker::Worker;
 
@@ -333,7 +333,7 @@ impl Node {
     }
 
     /// The leader, if it is another node that executes forwarded requests.
-    pub fn forward_target(&self) -> BoxFuture<'_, Option<Peer>> {
+    pub fn forward_target(&self) -> BoxFuture<'_, Option<ForwardTarget>> {
         Box::pin(async move { self.0.cluster.as_ref()?.forward_target().await })
     }
 
@@ -343,7 +343,7 @@ impl Node {
     /// [`Unreachable`] without a response; the request may have been executed.
     pub fn forward<'a>(
         &'a self,
-        leader: &'a Peer,
+        leader: &'a ForwardTarget,
         request: Bytes,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Bytes, Unreachable>> {
@@ -352,6 +352,21 @@ impl Node {
                 Some(cluster) => cluster.forward(leader, request, timeout).await,
                 None => Err(Unreachable::new("this node has no peers")),
             }
+        })
+    }
+
+    /// Has this leader tell its followers at once what is committed.
+    pub fn announce_commit(&self) {
+        if let Some(cluster) = &self.0.cluster {
+            cluster.announce_commit();
+        }
+    }
+
+    /// Whether this follower has applied the entry with this index, after a limited wait for it.
+    pub fn catch_up_to(&self, index: u64) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let Some(cluster) = &self.0.cluster else { return false };
+            cluster.wait_until_applied(index).await.is_ok()
         })
     }
 

@@ -51,12 +51,14 @@ pub struct Unreachable {
     pub reason: String,
     /// The code with which the peer refused; `None` if it did not answer.
     pub code: Option<Code>,
+    /// Whether the request has certainly not left this node.
+    pub is_unsent: bool,
 }
 
 impl Unreachable {
     /// The peer did not answer.
     pub fn new(reason: impl std::fmt::Display) -> Self {
-        Self { reason: reason.to_string(), code: None }
+        Self { reason: reason.to_string(), code: None, is_unsent: false }
     }
 
     /// Whether a node that knows the cluster secret, and was not asked for by its id, refused because it belongs to another
@@ -68,7 +70,7 @@ impl Unreachable {
 
 impl From<ErrorReply> for Unreachable {
     fn from(refusal: ErrorReply) -> Self {
-        Self { reason: refusal.to_string(), code: refusal.known_code() }
+        Self { reason: refusal.to_string(), code: refusal.known_code(), is_unsent: false }
     }
 }
 
@@ -80,6 +82,27 @@ pub type PeerResponseFuture<'a> = Pin<Box<dyn Future<Output = Result<Bytes, Unre
 
 /// Answers requests that followers pass on to this node as the leader. Their bodies are opaque to the consensus layer.
 pub type ForwardHandler = Arc<dyn Fn(Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
+
+/// A leader that executes what its followers forward.
+#[derive(Clone, Debug)]
+pub struct ForwardTarget {
+    pub(crate) peer: Peer,
+    pub(crate) takes_commands: bool,
+}
+
+impl ForwardTarget {
+    /// Where it listens for other nodes.
+    #[must_use]
+    pub fn address(&self) -> &str {
+        &self.peer.address
+    }
+
+    /// Whether it executes commands. Release 0.11 executes only operations of the control plane.
+    #[must_use]
+    pub fn takes_commands(&self) -> bool {
+        self.takes_commands
+    }
+}
 
 /// Carries calls to peers and brings back their answers. Bodies are opaque to it.
 ///

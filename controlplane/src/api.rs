@@ -93,11 +93,12 @@ operations! {
     service KeyService {
         GET "/v1/keys" [Value] => list_keys(ListKeysRequest) = keys::list;
         GET "/v1/keys/{key}" [Value Raw Waits] => get_key(GetKeyRequest) = keys::get;
-        PUT "/v1/keys/{key}" [Leader Value Raw] => put_key(PutKeyRequest) = keys::put;
-        DELETE "/v1/keys/{key}" [Leader Value] => delete_key(DeleteKeyRequest) = keys::delete;
-        DELETE "/v1/keys" [Leader] => delete_keys(DeleteKeysRequest) = keys::delete_matching;
-        PUT "/v1/keys/{key}/expiry" [Leader Value] => set_expiry(SetExpiryRequest) = keys::set_expiry;
-        POST "/v1/txn" [Leader Value] => txn(TxnRequest) = txn::execute;
+        PUT "/v1/keys/{key}" [Leader Command Value Raw] => put_key(PutKeyRequest) = keys::put;
+        DELETE "/v1/keys/{key}" [Leader Command Value] => delete_key(DeleteKeyRequest) = keys::delete;
+        DELETE "/v1/keys" [Leader Command] => delete_keys(DeleteKeysRequest) = keys::delete_matching;
+        PUT "/v1/keys/{key}/expiry" [Leader Command Value] =>
+            set_expiry(SetExpiryRequest) = keys::set_expiry;
+        POST "/v1/txn" [Leader Command Value] => txn(TxnRequest) = txn::execute;
     }
     service LockService {
         // Only the leader knows how much time a lease has left.

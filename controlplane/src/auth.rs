@@ -11,14 +11,14 @@ use http::{HeaderMap, HeaderValue, Method};
 use parking_lot::Mutex;
 use tracing::Span;
 use uuid::Uuid;
-use vaylix_access::{Caller, ClientContext, ForwardedLogin, Gateway, NodeHealth};
+use vaylix_access::{Caller, ClientContext, Executor, ForwardedLogin, Gateway};
 use vaylix_admin_proto::v1::ResponseHeader;
 
 use crate::conn_info::{ClientCertificate, ConnInfo};
 use crate::cookie::{self, SessionCookie};
 use crate::error::{ApiError, Result};
 use crate::lifecycle::Lifecycle;
-use crate::limits::AUTHORIZATION_BYTES_MAX;
+use crate::limits::{AUTHORIZATION_BYTES_MAX, REQUEST_TIME_MAX};
 use crate::request_metrics::Protocol;
 
 /// The origin and the credentials of a request. Added to every request before its handler.
@@ -213,6 +213,12 @@ impl RequestAuth {
         Ok(caller)
     }
 
+    /// Authenticates a caller whose commands the leader executes. A forwarded request is not passed on again.
+    pub(crate) async fn identify_for_leader(&self) -> Result<Caller> {
+        let caller = self.identify().await?;
+        Ok(if self.is_forwarded() { caller } else { caller.at_leader(REQUEST_TIME_MAX) })
+    }
+
     /// A caller without identity, whatever credentials the request has.
     ///
     /// # Errors
@@ -253,10 +259,9 @@ impl RequestAuth {
     }
 }
 
-/// The header of a response: the node that sends it, and its state.
+/// The header of a response: the node that has executed the request, and its state.
 pub(crate) fn header(caller: &Caller) -> Option<ResponseHeader> {
-    let NodeHealth { cluster_id, node_id, node_name, term, applied_index, .. } =
-        caller.gateway().node_health();
+    let Executor { cluster_id, node_id, node_name, term, applied_index } = caller.executor();
     Some(ResponseHeader { cluster_id, node_id, node_name, term, applied_index })
 }
 

@@ -2,19 +2,24 @@
 
 use std::ops::Bound;
 
+use bytes::Bytes;
+use tracing::Span;
+use vaylix_consensus::{Committed, Payload, Proposal, ProposeError};
 use vaylix_engine::glob::Pattern;
 use vaylix_engine::state::{KeyRecord, StateView};
 use vaylix_proto::permission::Permission;
-use vaylix_proto::{Command, ErrorReply, OperationKind, Reply, Text};
+use vaylix_proto::{Command, ErrorReply, Expiration, OperationKind, Reply, SetOptions, Text};
 
 use crate::auth::identity::Identity;
 use crate::errors;
+use crate::execute::{answer_write, plain_proposal, proposal_error};
 use crate::gateway::Gateway;
+use crate::limits::ADMISSIONS_MAX;
 use crate::rbac::grant::EVERYWHERE;
-use crate::request::ClientContext;
 use crate::request::admin_operation::Operation;
-use crate::request::admission::AuthorizedRequest;
+use crate::request::admission::{AuthorizedCommand, AuthorizedRequest};
 use crate::request::caller::{Call, Caller};
+use crate::request::{AuditedResponse, ClientContext};
 use crate::status::counters::Metric;
 
 /// Bytes of keys and values at which a page is full, even if more were requested.
@@ -102,6 +107,55 @@ impl Caller {
 }
 
 impl Gateway {
+    /// Executes an authorized `DEL` of one key if the key has this version. The reply says whether it had.
+    pub(crate) async fn delete_at_version(
+        &self,
+        admitted: AuthorizedRequest,
+        version: u64,
+    ) -> AuditedResponse {
+        let AuthorizedRequest { authorized, context } = admitted;
+        let outcome = self.delete_if_unchanged(authorized, version, context.span()).await;
+        answer_write(context, outcome)
+    }
+
+    /// The log has no deletion by version. So this reads the key, and deletes it by the revision that it has read.
+    async fn delete_if_unchanged(
+        &self,
+        mut authorized: AuthorizedCommand,
+        version: u64,
+        span: Span,
+    ) -> Result<Committed, ErrorReply> {
+        let key = match (&authorized.command, authorized.write) {
+            (Command::Del { keys }, None) if keys.len() == 1 => keys[0].clone(),
+            _ => return Err(errors::unsupported()),
+        };
+        for _ in 0..ADMISSIONS_MAX {
+            let view = self.view(true).await?;
+            let found =
+                view.reader.record(&key, view.now_ms).filter(|found| found.entry.version() == version);
+            self.reauthorize(&mut authorized)?;
+            let key = key.clone();
+            let command = match found.map(|found| found.modified) {
+                None => return Ok(Committed { reply: Reply::Bool(false), revision: self.revision() }),
+                // Feature level 0 has no revisions. Its only conditional removal is a value that expires at once.
+                Some(0) => {
+                    let expiration = Some(Expiration::Millis(0));
+                    let options =
+                        SetOptions { if_version: Some(version), expiration, ..SetOptions::default() };
+                    Command::Set { key, value: Bytes::new(), options }
+                }
+                Some(revision) => Command::DelIf { key, revision },
+            };
+            let proposal = plain_proposal(authorized.caller, authorized.revision, Payload::Command(command));
+            match self.0.node.submit(Proposal { span: span.clone(), ..proposal }).await.await {
+                // A new expiry changes the revision, and leaves the version.
+                Ok(Committed { reply: Reply::Bool(false), .. }) | Err(ProposeError::Stale) => {}
+                outcome => return outcome.map_err(proposal_error),
+            }
+        }
+        Err(errors::contended())
+    }
+
     async fn find(&self, key: &Text, linearizable: bool) -> Result<Option<KeyRecord>, ErrorReply> {
         let (view, metric) = match self.view_now(linearizable) {
             Some(view) => (view, Metric::FastReads),

@@ -5,16 +5,18 @@
 
 use std::time::{Duration, Instant};
 
+use serde::{Deserialize, Serialize};
 use tracing::Span;
 use vaylix_consensus::BoxFuture;
 use vaylix_proto::request::RequestId;
-use vaylix_proto::{Code, Command, ErrorReply, Opcode, OperationKind, Reply};
+use vaylix_proto::{Code, Command, ErrorReply, OperationKind, Reply};
 
 use crate::auth::identity::Identity;
 use crate::errors;
 use crate::gateway::Gateway;
 use crate::request::admin_operation::Operation;
 use crate::request::admission::{Admission, AuthorizedRequest, SessionState};
+use crate::request::forwarded_command::{Execution, Executor};
 use crate::request::{AuditOperation, ClientContext, RequestContext};
 use crate::watch::Watches;
 
@@ -33,8 +35,8 @@ pub struct CallError {
     pub detail: Option<ErrorDetail>,
 }
 
-/// What the code of an error does not tell.
-#[derive(Debug)]
+/// What the code of an error does not tell. It travels between nodes, so the variants keep their names.
+#[derive(Debug, Serialize, Deserialize)]
 pub enum ErrorDetail {
     /// The backup does not exist.
     MissingFile,
@@ -63,19 +65,44 @@ pub struct Caller {
     request_id: RequestId,
     span: Span,
     login_check: LoginCheck,
+    /// How long the leader may take for a command; `None` if this node executes the commands.
+    leader_time_max: Option<Duration>,
+    /// The leader, if it has executed the last command for this node.
+    executor: Option<Executor>,
 }
 
 impl Caller {
     /// The client of the request with this id.
     #[must_use]
     pub fn new(gateway: Gateway, client: ClientContext, request_id: RequestId) -> Self {
-        Self { gateway, client, request_id, span: Span::none(), login_check: Box::new(|_| Ok(())) }
+        Self {
+            gateway,
+            client,
+            request_id,
+            span: Span::none(),
+            login_check: Box::new(|_| Ok(())),
+            leader_time_max: None,
+            executor: None,
+        }
     }
 
     /// Sets the span of the request, and what [`check_login`](Self::check_login) checks.
     #[must_use]
     pub fn within(self, span: Span, login_check: LoginCheck) -> Self {
         Self { span, login_check, ..self }
+    }
+
+    /// Has the leader execute the commands of this caller, each within `time_max`. Without a leader that takes
+    /// commands, this node answers them.
+    #[must_use]
+    pub fn at_leader(self, time_max: Duration) -> Self {
+        Self { leader_time_max: Some(time_max), ..self }
+    }
+
+    /// The node that has executed the last command: the leader, or else this one.
+    #[must_use]
+    pub fn executor(&self) -> Executor {
+        self.executor.clone().unwrap_or_else(|| self.gateway.node_health().into())
     }
 
     /// The gateway.
@@ -111,7 +138,7 @@ impl Caller {
     pub fn log_in<'a>(&'a mut self, user: &'a str, password: &'a str) -> Call<'a, ()> {
         Box::pin(async move {
             let command = Command::Auth { user: user.into(), password: password.into() };
-            let login = match self.admit(Opcode::Auth, command).await? {
+            let login = match self.admit(command).await? {
                 Admission::Login(login) => login,
                 other => return Err(refusal(other).into()),
             };
@@ -126,30 +153,59 @@ impl Caller {
 
     /// Executes a command.
     pub fn run(&mut self, command: Command) -> Call<'_, Reply> {
-        self.run_as(command.opcode(), command)
-    }
-
-    /// The same for a command that does the work of another one, which the audit log names.
-    pub fn run_as(&mut self, audited_as: Opcode, command: Command) -> Call<'_, Reply> {
-        Box::pin(async move {
-            let admitted = self.authorize_as(audited_as, command).await?;
-            self.or_leader(self.gateway.execute(admitted).await.complete()).await
-        })
+        Box::pin(async { Ok(self.execute(command, Execution::default()).await?.0) })
     }
 
     /// Executes a transaction if its answer fits in `bytes_max`. Also returns the revision of the state after it.
     pub fn run_transaction(&mut self, command: Command, bytes_max: usize) -> Call<'_, (Reply, u64)> {
         Box::pin(async move {
-            let admitted = self.authorize(command).await?.for_client(None, bytes_max);
-            let answer = self.gateway.execute(admitted).await;
-            let revision = answer.revision().unwrap_or_default();
-            Ok((self.or_leader(answer.complete()).await?, revision))
+            let execution = Execution { answer_bytes_max: Some(bytes_max), ..Execution::default() };
+            let (reply, revision) = self.execute(command, execution).await?;
+            Ok((reply, revision.unwrap_or_default()))
         })
     }
 
     /// Has a command authorized, and does not execute it. The audit event says so.
     pub fn dry_run(&mut self, command: Command) -> Call<'_, ()> {
-        Box::pin(async { self.authorize(command).await.map(|admitted| admitted.context.finish_dry_run()) })
+        let execution = Execution { is_dry_run: true, ..Execution::default() };
+        Box::pin(async move { self.execute(command, execution).await.map(drop) })
+    }
+
+    /// Executes a command here or [at the leader](Self::at_leader). After a write, also returns the revision.
+    pub fn execute(&mut self, command: Command, execution: Execution) -> Call<'_, (Reply, Option<u64>)> {
+        Box::pin(async move {
+            self.executor = None;
+            if let Some(time_max) = self.leader_time_max {
+                let (client, id) = (&mut self.client, self.request_id);
+                if let Some(answer) =
+                    self.gateway.forward_command(client, id, &command, execution, time_max).await
+                {
+                    self.executor = answer.executor;
+                    return answer.result;
+                }
+            }
+            self.execute_here(command, execution).await
+        })
+    }
+
+    pub(crate) async fn execute_here(
+        &mut self,
+        command: Command,
+        execution: Execution,
+    ) -> Result<(Reply, Option<u64>), CallError> {
+        let Execution { write, answer_bytes_max, is_dry_run, if_version } = execution;
+        let bytes_max = answer_bytes_max.unwrap_or(self.gateway.0.server_info.frame_len_max);
+        let admitted = self.authorize(command).await?.for_client(write, bytes_max);
+        if is_dry_run {
+            admitted.context.finish_dry_run();
+            return Ok((Reply::Ok, None));
+        }
+        let answer = match if_version {
+            Some(version) => self.gateway.delete_at_version(admitted, version).await,
+            None => self.gateway.execute(admitted).await,
+        };
+        let revision = answer.revision();
+        Ok((self.or_leader(answer.complete()).await?, revision))
     }
 
     /// Begins a watch. In its frames, `expires_in_ms` counts from 1970.
@@ -207,24 +263,17 @@ impl Caller {
     }
 
     pub(crate) async fn authorize(&mut self, command: Command) -> Result<AuthorizedRequest, CallError> {
-        self.authorize_as(command.opcode(), command).await
-    }
-
-    async fn authorize_as(
-        &mut self,
-        opcode: Opcode,
-        command: Command,
-    ) -> Result<AuthorizedRequest, CallError> {
-        match self.admit(opcode, command).await? {
+        match self.admit(command).await? {
             Admission::Run(admitted) => Ok(admitted),
             other => self.or_leader(Err(refusal(other))).await,
         }
     }
 
-    async fn admit(&mut self, audited_as: Opcode, command: Command) -> Result<Admission, CallError> {
-        let context = match self.client.context(self.request_id, Some(audited_as), Instant::now()) {
+    async fn admit(&mut self, command: Command) -> Result<Admission, CallError> {
+        let opcode = command.opcode();
+        let context = match self.client.context(self.request_id, Some(opcode), Instant::now()) {
             Some(context) => context,
-            None => self.client.reserve(self.request_id, AuditOperation::Command(audited_as), None).await?,
+            None => self.client.reserve(self.request_id, AuditOperation::Command(opcode), None).await?,
         };
         let context = context.within(self.span.clone());
         Ok(self.gateway.admit(&mut self.client, SessionState::default(), command, context))

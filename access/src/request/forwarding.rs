@@ -3,23 +3,28 @@
 //! The follower authenticates the client. The leader authorizes, executes and audits the request as one of the same user,
 //! from the same address. No password travels between them: the leader is told who logged in, and which password that user
 //! had then, as a digest of its stored hash. So a login ends for the leader when it ends for every other node.
+//!
+//! There are two kinds of requests. A [command](forwarded_command) serves any listener. An operation of the
+//! control plane is opaque here; it serves what is no command, and nodes of release 0.11.
 
+use std::fmt::Display;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
-use vaylix_consensus::{BoxFuture, Consistency, ForwardHandler, Peer};
+use vaylix_consensus::{BoxFuture, Consistency, ForwardHandler, ForwardTarget};
 use vaylix_proto::{Code, ErrorReply};
 
 use crate::errors;
 use crate::gateway::Gateway;
 use crate::rbac::policy::Policy;
-use crate::request::ClientContext;
+use crate::request::{ClientContext, forwarded_command};
 
 /// How long a response waits for this node to catch up with the leader.
-const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(1);
+pub(super) const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// A client that another node has authenticated.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -48,23 +53,28 @@ impl ForwardedUser {
     }
 }
 
-/// The leader, which executes what its followers forward.
-#[derive(Debug)]
-pub struct ForwardTarget(Peer);
-
 impl Gateway {
-    /// Has this node execute what other nodes forward, while it leads.
-    pub fn set_forward_handler(&self, handler: ForwardHandler) {
-        self.0.node.set_forward_handler(handler);
+    /// Has this node execute what other nodes forward, while it leads: commands itself, and all other requests
+    /// with `operations`.
+    pub fn accept_forwarded(&self, operations: ForwardHandler) {
+        // The node keeps the handler, and must not be kept by it.
+        let gateway = Arc::downgrade(&self.0);
+        self.0.node.set_forward_handler(Arc::new(move |request| {
+            if forwarded_command::is_command(&request) {
+                Box::pin(forwarded_command::answer(gateway.upgrade().map(Self), request))
+            } else {
+                operations(request)
+            }
+        }));
     }
 
-    /// Where this node forwards changes to; none if it leads, knows no leader, or the leader is of an earlier release.
+    /// Where this node forwards changes to; none if it leads, knows no leader, or the leader is of release 0.10.
     pub fn forward_target(&self) -> BoxFuture<'_, Option<ForwardTarget>> {
         Box::pin(async move {
             if self.0.node.is_leader() {
                 return None;
             }
-            self.0.node.forward_target().await.map(ForwardTarget)
+            self.0.node.forward_target().await
         })
     }
 
@@ -104,28 +114,51 @@ impl Gateway {
         Ok(client)
     }
 
-    /// Has the leader execute a request, and returns its response once this node has applied what the leader has done.
+    /// Has the leader execute an operation that is no command, and returns its response once this node has
+    /// applied what the leader has done. `None` if the leader has certainly not executed it.
     ///
     /// # Errors
     /// `SRV-036` without a response: the request may have been executed.
-    pub fn forward<'a>(
+    pub fn forward_operation<'a>(
         &'a self,
         leader: &'a ForwardTarget,
         request: Bytes,
         timeout: Duration,
-    ) -> BoxFuture<'a, Result<Bytes, ErrorReply>> {
+    ) -> BoxFuture<'a, Result<Option<Bytes>, ErrorReply>> {
         Box::pin(async move {
-            let response = self.0.node.forward(&leader.0, request, timeout).await.map_err(|error| {
-                let message = format!(
-                    "replication write acknowledgement is unavailable: the leader at {} did not answer ({error}); the outcome is \
-                     unknown, so read before writing again",
-                    leader.0.address
+            let response = self.send_to_leader(leader, request, timeout).await?;
+            if response.is_some() {
+                // The client reads here next. If this node cannot catch up now, it answers from the past, as followers do.
+                drop(
+                    tokio::time::timeout(CATCH_UP_TIME_MAX, self.0.node.read(Consistency::Linearizable))
+                        .await,
                 );
-                ErrorReply::new(Code::ReplicationAcknowledgementUnavailable, message)
-            })?;
-            // The client reads here next. If this node cannot catch up now, it answers from the past, as followers do.
-            drop(tokio::time::timeout(CATCH_UP_TIME_MAX, self.0.node.read(Consistency::Linearizable)).await);
+            }
             Ok(response)
         })
     }
+
+    /// Sends a request to the leader, once. `None` if the leader has certainly not executed it.
+    pub(super) async fn send_to_leader(
+        &self,
+        leader: &ForwardTarget,
+        request: Bytes,
+        timeout: Duration,
+    ) -> Result<Option<Bytes>, ErrorReply> {
+        match self.0.node.forward(leader, request, timeout).await {
+            Ok(response) => Ok(Some(response)),
+            Err(error) if error.is_unsent || error.code == Some(Code::UnsupportedRemoteCommand) => Ok(None),
+            Err(error) => Err(no_answer(leader, error)),
+        }
+    }
+}
+
+/// The error for a request that the leader may have executed.
+pub(super) fn no_answer(leader: &ForwardTarget, reason: impl Display) -> ErrorReply {
+    let message = format!(
+        "replication write acknowledgement is unavailable: the leader at {} did not answer ({reason}); the outcome is \
+         unknown, so read before writing again",
+        leader.address()
+    );
+    ErrorReply::new(Code::ReplicationAcknowledgementUnavailable, message)
 }

@@ -9,6 +9,7 @@ pub(crate) mod admin_operation;
 pub(crate) mod admission;
 pub(crate) mod authorization;
 pub(crate) mod caller;
+pub(crate) mod forwarded_command;
 pub(crate) mod forwarding;
 pub(crate) mod recorder;
 

@@ -1,6 +1,164 @@
-//! Logins that another node has checked.
+//! Commands that a follower has the leader execute, and logins that another node has checked.
 
-use crate::support::{PEER, Server, required, root, run};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::time::{sleep, timeout};
+use vaylix_access::peers::{Peer, PeerCall, PeerResponseFuture, PeerTransport, RpcHandler, Unreachable};
+use vaylix_access::{CallError, Caller, Execution, Gateway, audit};
+use vaylix_consensus::{Acknowledge, ClusterConfig, Config, Node, Seed, Timing};
+use vaylix_proto::{Command, Reply, WriteId};
+
+use crate::support::{ID, PEER, Server, required, root, run, settings};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Connects two nodes by function calls.
+#[derive(Default)]
+struct Network {
+    handlers: [OnceLock<RpcHandler>; 2],
+    /// The calls that could serve a forwarded command.
+    calls: Mutex<Vec<PeerCall>>,
+    refuses_questions: AtomicBool,
+    loses_answers: AtomicBool,
+    is_disconnected: AtomicBool,
+}
+
+struct Transport(usize, Arc<Network>);
+
+impl PeerTransport for Transport {
+    fn call<'a>(&'a self, _: &'a Peer, call: PeerCall, body: Bytes, _: Duration) -> PeerResponseFuture<'a> {
+        let Self(own, network) = self;
+        Box::pin(async move {
+            let (Some(caller), Some(callee)) =
+                (network.handlers[*own].get(), network.handlers[1 - own].get())
+            else {
+                return Err(Unreachable::new("not started"));
+            };
+            let is = |kind: PeerCall, flag: &AtomicBool| call == kind && flag.load(Ordering::Relaxed);
+            if call == PeerCall::Forward || (call == PeerCall::Ask && body.ends_with(b"ReadIndex")) {
+                network.calls.lock().push(call);
+            }
+            if is(PeerCall::Ask, &network.refuses_questions)
+                || is(PeerCall::Forward, &network.is_disconnected)
+            {
+                return Err(Unreachable { is_unsent: true, ..Unreachable::new("no connection") });
+            }
+            let answer = callee.answer(&caller.identity(), call, body).await?;
+            if is(PeerCall::Forward, &network.loses_answers) {
+                Err(Unreachable::new("lost"))
+            } else {
+                Ok(answer)
+            }
+        })
+    }
+
+    fn set_handler(&self, handler: RpcHandler) {
+        assert!(self.1.handlers[self.0].set(handler).is_ok());
+    }
+}
+
+/// Starts a node. Only the first one begins elections within a test.
+async fn start_member(dir: &Path, own: usize, network: &Arc<Network>) -> (Node, Gateway) {
+    let dir = dir.join(own.to_string());
+    let election_min = if own == 0 { Duration::from_secs(2) } else { PATIENCE };
+    let config = Config {
+        timing: Timing { heartbeat: Duration::from_millis(50), election_min, election_max: election_min * 2 },
+        cluster: Some(ClusterConfig {
+            name: format!("n{own}"),
+            address: own.to_string(),
+            seeds: (0..2).map(|at| Seed { name: format!("n{at}"), address: at.to_string() }).collect(),
+            acknowledge: Acknowledge::Majority,
+            acknowledge_timeout: PATIENCE,
+            state_check_entries: 1024,
+            admin_address: None,
+        }),
+        ..Config::new(&dir)
+    };
+    let node = Node::start_clustered(config, Arc::new(Transport(own, Arc::clone(network)))).await.unwrap();
+    let mut settings = settings(&node, &dir, required(root(true)));
+    settings.audit = audit::Settings { commands: true, ..settings.audit };
+    let gateway = Gateway::open(node.clone(), settings).await.unwrap();
+    gateway.accept_forwarded(Arc::new(|_| panic!("commands are no operations")));
+    (node, gateway)
+}
+
+fn code<T: std::fmt::Debug>(result: Result<T, CallError>) -> String {
+    result.unwrap_err().reply.code.to_string()
+}
+
+#[test]
+fn a_forwarded_command_is_one_call_and_is_never_repeated() {
+    run(async |dir| {
+        let network = Arc::new(Network::default());
+        let members = [start_member(&dir, 0, &network).await, start_member(&dir, 1, &network).await];
+        let ready = async {
+            while !members.iter().all(|(_, gateway)| gateway.node_health().takes_clients()) {
+                sleep(Duration::from_millis(10)).await;
+            }
+        };
+        timeout(PATIENCE, ready).await.unwrap();
+        let leader = usize::from(members[1].0.is_leader());
+        let follower = &members[1 - leader].1;
+        let mut caller = Caller::new(follower.clone(), follower.new_client(7, PEER), ID).at_leader(PATIENCE);
+        let incr = || Command::Incr { key: "n".into() };
+        assert_eq!(code(caller.run(incr()).await), "SRV-007");
+        caller.log_in("root", "rootpw").await.unwrap();
+        caller.run(Command::RegisterWriter { writer: 5 }).await.unwrap();
+
+        // The follower knows its leader now, and reads its own writes without a question.
+        network.refuses_questions.store(true, Ordering::Relaxed);
+        network.calls.lock().clear();
+        for count in 1..=3 {
+            let (reply, revision) = caller.execute(incr(), Execution::default()).await.unwrap();
+            assert_eq!(reply, Reply::Integer(count));
+            assert_eq!(caller.executor().node_name, format!("n{leader}"));
+            assert!(members[1 - leader].0.catch_up_to(caller.executor().applied_index).await);
+            assert_eq!(revision, Some(follower.revision()));
+            assert_eq!(std::mem::take(&mut *network.calls.lock()), [PeerCall::Forward]);
+        }
+        let Ok(Reply::Count(lease)) = caller.run(Command::GrantLease { ttl_ms: 600_000 }).await else {
+            panic!()
+        };
+        assert_eq!(caller.run(Command::RenewLease { lease }).await.unwrap(), Reply::Ok);
+        assert_eq!(code(caller.run(Command::RenewLease { lease: lease + 1 }).await), "SRV-105");
+        assert_eq!(std::mem::take(&mut *network.calls.lock()), [PeerCall::Forward; 3]);
+        network.refuses_questions.store(false, Ordering::Relaxed);
+
+        // A command that was not sent can go to another node. One without an answer is left to the client.
+        network.is_disconnected.store(true, Ordering::Relaxed);
+        assert_eq!(code(caller.run(incr()).await), "SRV-037");
+        network.is_disconnected.store(false, Ordering::Relaxed);
+        network.calls.lock().clear();
+        network.loses_answers.store(true, Ordering::Relaxed);
+        let write = Some(WriteId { writer: 5, number: 1, confirmed_below: 0 });
+        let numbered = Execution { write, ..Execution::default() };
+        assert_eq!(code(caller.execute(incr(), numbered).await), "SRV-036");
+        assert_eq!(*network.calls.lock(), [PeerCall::Forward]);
+        network.loses_answers.store(false, Ordering::Relaxed);
+        assert_eq!(caller.execute(incr(), numbered).await.unwrap().0, Reply::Integer(4), "the first answer");
+        assert_eq!(caller.run(incr()).await.unwrap(), Reply::Integer(5));
+
+        for (node, gateway) in &members {
+            gateway.close().await;
+            node.shutdown().await.unwrap();
+        }
+        let log = std::fs::read_to_string(dir.join(leader.to_string()).join("audit.log")).unwrap();
+        let events = log.lines().map(|line| serde_json::from_str::<audit::AuditEvent>(line).unwrap());
+        let events: Vec<_> =
+            events.filter(|event| event.opcode == "INCR" && event.event_type == "command").collect();
+        assert_eq!(events.len(), 6, "{log}");
+        for event in events {
+            assert_eq!((event.username.as_deref(), event.connection_id), (Some("root"), 7));
+            assert_eq!(event.peer, Some(PEER.to_string()));
+            assert_eq!(event.request_id, uuid::Uuid::from_bytes(ID).to_string());
+        }
+    });
+}
 
 #[test]
 fn a_forwarded_login_holds_as_long_as_the_user_has_the_same_password() {

@@ -1,7 +1,8 @@
 //! Has the leader execute the operations that only a leader can, so that it does not matter which node a client asks.
 //!
-//! The node that the client asks authenticates it, and the leader does everything else. A leader of an earlier release
-//! executes nothing for others; then the client gets the leader's address, as with that release.
+//! The node that the client asks authenticates it, and the leader does everything else. Operations that
+//! are commands go through the gateway as such, unless the leader is of release 0.11. A leader of release 0.10
+//! executes nothing for others; then the client gets the leader's address.
 
 use std::sync::Arc;
 
@@ -44,7 +45,7 @@ pub(super) struct Forwarding {
     operation: &'static Operation,
 }
 
-/// Where an operation has to be forwarded to; `None` if this node answers it.
+/// Where an operation has to be forwarded to; `None` if its handler runs on this node.
 pub(super) fn prepare<'a>(
     operation: &'static Operation,
     auth: &'a RequestAuth,
@@ -54,6 +55,9 @@ pub(super) fn prepare<'a>(
             return Ok(None);
         };
         let Some(leader) = gateway.forward_target().await else { return Ok(None) };
+        if operation.is(Mark::Command) && leader.takes_commands() {
+            return Ok(None);
+        }
         let login = gateway.forwarded_login(auth.identify().await?.client())?;
         // Without a login, this node refuses.
         Ok(login.map(|login| Forwarding { gateway, leader, login, request_id: auth.request_id, operation }))
@@ -61,16 +65,18 @@ pub(super) fn prepare<'a>(
 }
 
 impl Forwarding {
-    /// Has the leader execute the operation with this message, and returns its response.
-    pub(super) fn execute(self, message: Vec<u8>) -> BoxFuture<'static, Result<Bytes>> {
+    /// Has the leader execute the operation with this message, and returns its response. `None` if it has
+    /// certainly not reached the leader.
+    pub(super) fn execute(self, message: Vec<u8>) -> BoxFuture<'static, Result<Option<Bytes>>> {
         Box::pin(async move {
             let Self { gateway, leader, login, request_id, operation } = self;
             let (request_id, method) = (request_id.to_string(), operation.grpc_path.to_owned());
             let request = ForwardedRequest { login, request_id, method, message };
             let response =
-                gateway.forward(&leader, encode(&request), operation.forwarding_time_max()).await?;
+                gateway.forward_operation(&leader, encode(&request), operation.forwarding_time_max()).await?;
+            let Some(response) = response else { return Ok(None) };
             match rmp_serde::from_slice(&response) {
-                Ok(ForwardedResponse::Done(message)) => Ok(message.into()),
+                Ok(ForwardedResponse::Done(message)) => Ok(Some(message.into())),
                 Ok(ForwardedResponse::Failed(error)) => Err(error),
                 Err(error) => Err(malformed(&error)),
             }
@@ -82,7 +88,7 @@ impl Forwarding {
 pub fn accept_forwarded(lifecycle: &Lifecycle, gateway: &Gateway) {
     // The node keeps the handler, and must not be kept by it.
     let lifecycle = lifecycle.downgrade();
-    gateway.set_forward_handler(Arc::new(move |request| answer(lifecycle(), request)));
+    gateway.accept_forwarded(Arc::new(move |request| answer(lifecycle(), request)));
 }
 
 /// Executes what another node has forwarded to this one. There is no `lifecycle` when the server has ended.

@@ -27,6 +27,8 @@ use crate::limits::{
 pub(crate) enum Mark {
     /// The leader executes it; the other nodes forward it.
     Leader,
+    /// Its handler has the leader execute commands. The operation itself goes only to leaders that take none.
+    Command,
     /// It may take long: a new member has to catch up, and a leader that is removed transfers leadership first.
     Long,
     /// It changes nothing, although its method is POST.
@@ -122,8 +124,9 @@ where
             if operation.is(Mark::Leader) { forwarding::prepare(operation, &auth).await? } else { None };
         let response = match forwarding {
             Some(forwarding) => match forwarding.execute(request.encode_to_vec()).await {
-                Ok(response) if !is_json => return Ok(response),
-                Ok(response) => from_protobuf(response)?,
+                Ok(Some(response)) if !is_json => return Ok(response),
+                Ok(Some(response)) => from_protobuf(response)?,
+                Ok(None) => handler(auth, request).await?,
                 Err(error) if !operation.may_change() && is_without_answer(&error) => {
                     handler(auth, request).await?
                 }

@@ -1,10 +1,9 @@
 //! Keys and values, by the commands of the data plane.
 
 use bytes::Bytes;
-use vaylix_access::{KeyChoice, KeyOutput, KeyRecord};
+use vaylix_access::{Execution, KeyChoice, KeyOutput, KeyRecord};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::command::{Condition, Expiration, SetOptions};
-use vaylix_proto::opcode::Opcode;
 use vaylix_proto::{Code, Command, RangeOutput, Reply, Text};
 
 use crate::auth::{RequestAuth, header};
@@ -123,7 +122,7 @@ pub(crate) async fn put(auth: RequestAuth, request: PutKeyRequest) -> Result<Put
         Some(0) => (set_options(Condition::IfMissing, None), 1),
         Some(version) => (set_options(Condition::Always, Some(version)), version.saturating_add(1)),
     };
-    let mut caller = auth.identify().await?;
+    let mut caller = auth.identify_for_leader().await?;
     match caller.run(Command::Set { key: key.into(), value, options }).await? {
         Reply::Ok | Reply::Bool(true) => Ok(PutKeyResponse { header: header(&caller), version }),
         Reply::Bool(false) => Err(version_conflict(expected_version)),
@@ -132,28 +131,16 @@ pub(crate) async fn put(auth: RequestAuth, request: PutKeyRequest) -> Result<Put
 }
 
 pub(crate) async fn delete(auth: RequestAuth, request: DeleteKeyRequest) -> Result<DeleteKeyResponse> {
-    let key = Text::from(request.key);
-    let command = match request.expected_version {
-        None => Command::Del { keys: vec![key] },
-        Some(0) => {
-            return Err(ApiError::field(
-                "expected_version",
-                "0 means that the key does not exist; nothing to delete",
-            ));
-        }
-        // Writes a value that expires immediately, on condition that the key has this version.
-        Some(version) => Command::Set {
-            key,
-            value: bytes::Bytes::new(),
-            options: SetOptions {
-                if_version: Some(version),
-                expiration: Some(Expiration::Millis(0)),
-                ..SetOptions::default()
-            },
-        },
-    };
-    let mut caller = auth.identify().await?;
-    match caller.run_as(Opcode::Del, command).await? {
+    if request.expected_version == Some(0) {
+        return Err(ApiError::field(
+            "expected_version",
+            "0 means that the key does not exist; nothing to delete",
+        ));
+    }
+    let command = Command::Del { keys: vec![request.key.into()] };
+    let execution = Execution { if_version: request.expected_version, ..Execution::default() };
+    let mut caller = auth.identify_for_leader().await?;
+    match caller.execute(command, execution).await?.0 {
         Reply::Count(1) | Reply::Bool(true) => Ok(DeleteKeyResponse { header: header(&caller) }),
         Reply::Count(_) => Err(no_such_key()),
         Reply::Bool(false) => Err(version_conflict(request.expected_version)),
@@ -177,7 +164,7 @@ pub(crate) async fn delete_matching(
         ("", glob) => Text::from(glob),
         _ => return Err(ApiError::field("glob", "exclusive with a prefix")),
     };
-    let mut caller = auth.identify().await?;
+    let mut caller = auth.identify_for_leader().await?;
     let delete = Command::DelRange { pattern: pattern.clone(), limit: DELETED_KEYS_MAX };
     let command = if validate_only {
         caller.dry_run(delete).await?;
@@ -197,7 +184,7 @@ pub(crate) async fn set_expiry(auth: RequestAuth, request: SetExpiryRequest) -> 
         0 => Command::Persist { key },
         seconds => Command::Expire { key, seconds },
     };
-    let mut caller = auth.identify().await?;
+    let mut caller = auth.identify_for_leader().await?;
     match caller.run(command).await? {
         Reply::Bool(false) if ttl_ms > 0 => Err(no_such_key()),
         Reply::Bool(changed) => Ok(SetExpiryResponse { header: header(&caller), changed }),

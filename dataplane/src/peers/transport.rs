@@ -151,6 +151,7 @@ impl Transport {
         };
         let was_late = answer.is_err();
         let answer = answer.unwrap_or_else(|_| Err(Unreachable::new("no answer in time")));
+        let answer = answer.map_err(|error| Unreachable { is_unsent: used.is_none(), ..error });
         if answer.is_err()
             && let Some(connection) = used
         {

@@ -1,13 +1,25 @@
 //! What a follower learns from the leader for its clients, and the requests that it has the leader execute.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use vaylix_proto::{Code, ErrorReply};
 
 use super::Cluster;
+use crate::identity::NodeId;
 use crate::status::LeaderReport;
-use crate::transport::{ForwardHandler, Peer, PeerCall, Unreachable};
+use crate::transport::{ForwardHandler, ForwardTarget, PeerCall, Unreachable};
+
+#[derive(Default)]
+pub(super) struct Forwarding {
+    /// Executes what clients have sent to followers; empty until the server is ready.
+    handler: OnceLock<ForwardHandler>,
+    /// The leader of a term, once it has said that it executes forwarded requests. A refusal is not kept: a
+    /// leader that is starting will execute them soon.
+    target: Mutex<Option<(u64, ForwardTarget)>>,
+}
 
 impl Cluster {
     /// What the leader reports now; `None` if there is no leader or it does not answer in time.
@@ -15,31 +27,70 @@ impl Cluster {
         self.query_member(self.leader()?).await.map(LeaderReport::from)
     }
 
-    /// The leader, if it is another node that executes forwarded requests.
-    pub(crate) async fn forward_target(&self) -> Option<Peer> {
+    /// The leader, if it is another node that executes forwarded requests. Asks it once in a term.
+    pub(crate) async fn forward_target(&self) -> Option<ForwardTarget> {
         let leader = self.leader().filter(|leader| *leader != self.id())?;
-        self.query_member(leader).await?.forwards.then_some(self.member(leader)?.peer())
+        let term = self.0.raft.server_metrics().borrow().vote.leader_id.term;
+        let known = self.0.forwarding.target.lock().clone();
+        if let Some((known_term, target)) = known
+            && (known_term, target.peer.node) == (term, NodeId::new(leader))
+        {
+            return Some(target);
+        }
+        let info = self.query_member(leader).await.filter(|info| info.forwards)?;
+        let target =
+            ForwardTarget { peer: self.member(leader)?.peer(), takes_commands: info.forwards_commands };
+        *self.0.forwarding.target.lock() = Some((term, target.clone()));
+        Some(target)
+    }
+
+    /// Has the next request ask this node again what it executes: it may have ended, and may come back as
+    /// another release.
+    pub(super) fn forget_forward_target(&self, node: NodeId) {
+        self.0.forwarding.target.lock().take_if(|(_, target)| target.peer.node == Some(node));
     }
 
     /// Has the leader execute a request, and returns its response.
     pub(crate) async fn forward(
         &self,
-        leader: &Peer,
+        leader: &ForwardTarget,
         request: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, Unreachable> {
-        self.0.peers.transport.call(leader, PeerCall::Forward, request, timeout).await
+        let response = self.0.peers.transport.call(&leader.peer, PeerCall::Forward, request, timeout).await;
+        if let (Err(_), Some(node)) = (&response, leader.peer.node) {
+            self.forget_forward_target(node);
+        }
+        response
+    }
+
+    /// Sends the commit index to the followers now, and not with the next entry: one of them waits for it.
+    pub(crate) fn announce_commit(&self) {
+        let cluster = self.clone();
+        tokio::spawn(async move {
+            // Heartbeats take the commit index from openraft's metrics, which follow the state with a delay.
+            let index = cluster.0.applied_state.applied_record_index();
+            if cluster.wait_until_applied(index).await.is_ok()
+                && let Err(error) = cluster.confirm_leadership().await
+            {
+                tracing::debug!(%error, "commit index was not announced");
+            }
+        });
     }
 
     /// Has this node execute forwarded requests from now on.
     pub(crate) fn set_forward_handler(&self, handler: ForwardHandler) {
-        if self.0.forward_handler.set(handler).is_err() {
+        if self.0.forwarding.handler.set(handler).is_err() {
             tracing::error!("forward handler already set");
         }
     }
 
+    pub(super) fn executes_forwarded(&self) -> bool {
+        self.0.forwarding.handler.get().is_some()
+    }
+
     pub(super) async fn execute_forwarded(&self, request: Bytes) -> Result<Bytes, ErrorReply> {
-        match self.0.forward_handler.get() {
+        match self.0.forwarding.handler.get() {
             Some(handler) => Ok(handler(request).await),
             None => Err(ErrorReply::new(Code::UnsupportedRemoteCommand, "unsupported remote command")),
         }

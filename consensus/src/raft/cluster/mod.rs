@@ -77,8 +77,8 @@ mod upgrade;
 mod vote_round;
 mod voter_contact;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use serde::Serialize;
@@ -113,7 +113,7 @@ use crate::log_time::LogTime;
 use crate::parts::Parts;
 use crate::queue::Queue;
 use crate::status::{ClusterStatus, MemberStatus, PeerCounts, Phase, Role};
-use crate::transport::{ForwardHandler, NodeIdentity, Peer, PeerCall, Unreachable};
+use crate::transport::{NodeIdentity, Peer, PeerCall, Unreachable};
 
 /// A follower that is more than this many entries behind is reported as catching up.
 const PHASE_LAG_ENTRIES: u64 = 1_000;
@@ -146,8 +146,7 @@ pub(crate) struct Inner {
     commit_index: AtomicU64,
     /// Whether this node is drained: it leaves leadership to the other nodes.
     drained: AtomicBool,
-    /// Executes what clients have sent to followers; empty without a control plane.
-    forward_handler: OnceLock<ForwardHandler>,
+    forwarding: forwarding::Forwarding,
     /// Allows one membership change at a time.
     membership_lock: tokio::sync::Mutex<()>,
     acked_heartbeats: tokio::sync::mpsc::Sender<rpc_handler::Heartbeat>,
@@ -194,7 +193,7 @@ impl Cluster {
             repair_lock: Arc::default(),
             commit_index: AtomicU64::new(0),
             drained: AtomicBool::new(false),
-            forward_handler: OnceLock::new(),
+            forwarding: forwarding::Forwarding::default(),
             membership_lock: tokio::sync::Mutex::default(),
             acked_heartbeats,
             pending_permits: tokio::sync::Semaphore::new(rpc_handler::PENDING_MAX),
@@ -296,7 +295,11 @@ impl Cluster {
 
     /// Returns when everything acknowledged before the call, by any node, is applied here.
     pub(crate) async fn catch_up_with_leader(&self) -> Result<(), ReadError> {
-        let index = self.read_index().await?;
+        self.wait_until_applied(self.read_index().await?).await
+    }
+
+    /// Returns when the entry with this index is applied here.
+    pub(crate) async fn wait_until_applied(&self, index: u64) -> Result<(), ReadError> {
         let applied_state = &self.0.applied_state;
         if applied_state.apply_pause.is_active() && applied_state.applied_record_index() < index {
             return Err(ReadError::Paused);
@@ -516,7 +519,8 @@ impl Cluster {
             heard: self.member_contacts(),
             log_time_ms: Some(log_time).filter(|time| time.is_known()).map(LogTime::now_ms),
             clock_ms: Some(clock::now_ms()),
-            forwards: self.0.forward_handler.get().is_some(),
+            forwards: self.executes_forwarded(),
+            forwards_commands: self.executes_forwarded(),
             level: self.supported_level().get(),
             release: Some(env!("CARGO_PKG_VERSION").to_owned()),
         }

@@ -92,6 +92,9 @@ pub(super) struct NodeInfo {
     /// Whether it executes requests that followers forward. Earlier releases do not send it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) forwards: bool,
+    /// Whether those requests may be commands. Releases up to 0.11 do not send it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) forwards_commands: bool,
     /// The highest feature level that the node supports. Earlier releases do not send it.
     #[serde(default, skip_serializing_if = "is_base")]
     pub(super) level: u8,

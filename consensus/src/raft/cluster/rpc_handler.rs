@@ -192,6 +192,7 @@ impl RpcHandler {
     /// A connection of this node has ended.
     pub fn connection_ended(&self, caller: &NodeIdentity) {
         if let Some(node) = caller.node() {
+            self.0.forget_forward_target(node);
             self.0.peer_disconnected(node.get());
         }
     }

@@ -51,6 +51,7 @@ fn requests_between_nodes_are_encoded_as_they_were_released() {
         log_time_ms: None,
         clock_ms: None,
         forwards: false,
+        forwards_commands: false,
         level: 0,
         release: None,
     };
