@@ -25,7 +25,7 @@ use vaylix_admin_proto::Rpc as _;
 use vaylix_admin_proto::v1::*;
 
 pub(crate) use self::operation::{Mark, Operation};
-pub(crate) use self::routes::{Audience, Route, describe, find};
+pub(crate) use self::routes::{Audience, Route, describe, find, with_escaped_key};
 pub(crate) use self::wait::TOKEN_HEADER;
 use crate::auth::RequestAuth;
 use crate::error::{ApiError, Result};
@@ -208,12 +208,7 @@ async fn audit_events(
     headers: HeaderMap,
     Extension(auth): Extension<RequestAuth>,
 ) -> Result<Response> {
-    let mut request = tail_request(parameters(uri.query())?)?;
-    if let Some(last) = headers.get("last-event-id").and_then(|value| value.to_str().ok()) {
-        request.after_sequence =
-            last.parse().map_err(|_| ApiError::field("last-event-id", "it is a number"))?;
-    }
-    events::audit(auth, request).await
+    events::audit(auth, tail_request(parameters(uri.query())?)?, last_event_id(&headers)).await
 }
 
 /// The changes of keys, as an event stream.
@@ -224,11 +219,16 @@ async fn key_events(
 ) -> Result<Response> {
     let mut request = watch_request(parameters(uri.query())?)?;
     // A browser that comes again knows more than the address that it was given at first.
-    let last = headers.get("last-event-id").map(|value| value.to_str().unwrap_or("?"));
-    if let Some(last) = last.filter(|last| !last.is_empty()) {
+    if let Some(last) = last_event_id(&headers) {
         last.clone_into(&mut request.after);
     }
     events::keys(auth, request).await
+}
+
+/// The id of the last event that a client has received before it connects again.
+fn last_event_id(headers: &HeaderMap) -> Option<&str> {
+    let id = headers.get("last-event-id")?.to_str().unwrap_or("?");
+    (!id.is_empty()).then_some(id)
 }
 
 /// The pattern and the options of a watch in the query parameters.

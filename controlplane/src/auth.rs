@@ -13,6 +13,7 @@ use tracing::Span;
 use uuid::Uuid;
 use vaylix_access::{Caller, ClientContext, Executor, ForwardedLogin, Gateway};
 use vaylix_admin_proto::v1::ResponseHeader;
+use vaylix_http::Permit;
 
 use crate::conn_info::{ClientCertificate, ConnInfo};
 use crate::cookie::{self, SessionCookie};
@@ -20,6 +21,7 @@ use crate::error::{ApiError, Result};
 use crate::lifecycle::Lifecycle;
 use crate::limits::{AUTHORIZATION_BYTES_MAX, REQUEST_TIME_MAX};
 use crate::request_metrics::Protocol;
+use crate::stream_limits::{StreamKind, StreamLimits};
 
 /// The origin and the credentials of a request. Added to every request before its handler.
 #[derive(Clone)]
@@ -37,6 +39,14 @@ pub(crate) struct RequestAuth {
     session_cookie: Option<SessionCookie>,
     /// The `Set-Cookie` header of the response.
     pub(crate) set_cookie_header: Arc<Mutex<Option<HeaderValue>>>,
+    /// None for a forwarded request, which is never a stream.
+    pub(crate) slot: Option<Arc<PermitSlot>>,
+}
+
+/// The permit that a request holds until its response has been sent.
+pub(crate) struct PermitSlot {
+    pub(crate) permit: Mutex<Option<Permit>>,
+    pub(crate) streams: Arc<StreamLimits>,
 }
 
 /// The credentials of a request.
@@ -120,6 +130,7 @@ impl RequestAuth {
             is_encrypted,
             session_cookie,
             set_cookie_header,
+            slot: None,
         }
     }
 
@@ -135,6 +146,7 @@ impl RequestAuth {
             is_encrypted: false,
             session_cookie: None,
             set_cookie_header: Arc::default(),
+            slot: None,
         }
     }
 
@@ -217,6 +229,19 @@ impl RequestAuth {
     pub(crate) async fn identify_for_leader(&self) -> Result<Caller> {
         let caller = self.identify().await?;
         Ok(if self.is_forwarded() { caller } else { caller.at_leader(REQUEST_TIME_MAX) })
+    }
+
+    /// Exchanges the permit of this request for one of a stream. A caller without a login takes none: the gateway
+    /// is about to refuse it.
+    ///
+    /// # Errors
+    /// `SRV-012` when the node or the user has too many streams.
+    pub(crate) fn begin_stream(&self, caller: &Caller, kind: StreamKind) -> Result<()> {
+        if let Some((slot, identity)) = self.slot.as_ref().zip(caller.client().identity()) {
+            let permit = slot.streams.acquire(kind, identity.user().clone(), self.uses_cookie())?;
+            *slot.permit.lock() = Some(permit);
+        }
+        Ok(())
     }
 
     /// A caller without identity, whatever credentials the request has.

@@ -28,9 +28,12 @@ const MESSAGE_BYTES_MAX: usize = 1024;
 /// When to retry errors that may be temporary.
 const RETRY_AFTER_MS: u64 = 1000;
 
-/// The stable code of an error response, for traces.
+/// What an error response says, for traces and event streams.
 #[derive(Clone)]
-pub(crate) struct ErrorCode(pub(crate) String);
+pub(crate) struct ErrorSummary {
+    pub(crate) code: String,
+    pub(crate) message: String,
+}
 
 /// The result of a request.
 pub(crate) type Result<T, E = ApiError> = std::result::Result<T, E>;
@@ -117,9 +120,11 @@ fixed! {
     /// The request has a cookie, but not the CSRF token.
     missing_csrf_token, PermissionDenied,
         "permission denied: a change by cookie needs the header x-csrf-token with the token of the session";
-    /// The server has too many open event streams.
-    too_many_streams, RateLimitExceeded,
-        "request rate limit exceeded: too many event streams of the control plane are open";
+    /// The client of a stream does not read its messages.
+    unread_stream, RateLimitExceeded,
+        "request rate limit exceeded: the client has not read the stream in time; open it again, a watch after its last token";
+    /// The source of a stream has ended before the stream was complete.
+    broken_stream, EngineWorkerClosed, "engine worker is unavailable: the stream is incomplete; open it again";
     /// The `authorization` header cannot be read.
     unreadable_credentials, AuthenticationRequired,
         "client authentication is required: the authorization header is neither Basic nor Bearer, or there is more than one";
@@ -259,7 +264,9 @@ impl ApiError {
         };
         let body = serde_json::to_vec(&problem).expect("texts and numbers are serialized");
         let mut response = (status, Body::from(body)).into_response();
-        response.extensions_mut().insert(ErrorCode(self.code.to_string()));
+        response
+            .extensions_mut()
+            .insert(ErrorSummary { code: self.code.clone(), message: self.message.clone() });
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
         if status == StatusCode::UNAUTHORIZED {

@@ -1,76 +1,60 @@
-//! Event streams over HTTP (Server-Sent Events), for the web console.
+//! Event streams over HTTP (Server-Sent Events).
 //!
-//! A stream ends when its client stops reading, loses the permission, or when the server stops. In the last two cases
-//! an event `end` gives the reason.
+//! A stream ends when its client stops reading, loses the permission, or when the server stops. The event `end`
+//! gives the reason.
 
 use std::convert::Infallible;
-use std::fmt::Display;
-use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use http::header;
+use http::{HeaderName, StatusCode, header};
 use serde::Serialize;
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::timeout;
-use tokio_stream::StreamExt as _;
-use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{Stream, StreamExt as _};
 use vaylix_access::{Caller, LeaderReport};
-use vaylix_admin_proto::v1::{
-    LiveStatus, NodeStatus, Role, StreamEnd, TailEventsRequest, TailEventsResponse, WatchRequest,
-    WatchResponse,
-};
+use vaylix_admin_proto::v1::{LiveStatus, NodeStatus, Role, StreamEnd, TailEventsRequest, WatchRequest};
 
 use crate::auth::RequestAuth;
-use crate::error::{ApiError, Result};
-use crate::lifecycle::Lifecycle;
-use crate::limits::{
-    EVENT_KEEPALIVE_INTERVAL, EVENT_STALL_MAX, EVENTS_BUFFERED_MAX, LEADER_REPORT_TIMEOUT,
-    WATCH_MESSAGES_BUFFERED_MAX,
-};
-use crate::service::{audit, cluster, watch as key_watch};
-use crate::stream::Messages;
+use crate::error::{ApiError, ErrorSummary, Result};
+use crate::limits::{EVENT_KEEPALIVE_INTERVAL, EVENT_STALL_MAX, EVENTS_BUFFERED_MAX, LEADER_REPORT_TIMEOUT};
+use crate::service::{audit, cluster, watch};
+use crate::stream;
+use crate::stream_limits::StreamKind;
+
+const HEADERS: [(HeaderName, &str); 2] = [
+    (header::CONTENT_TYPE, "text/event-stream"),
+    // nginx would hold events back until its buffer is full.
+    (HeaderName::from_static("x-accel-buffering"), "no"),
+];
 
 /// The history, and then the node's status with its metrics every second.
 pub(crate) async fn status(auth: RequestAuth) -> Result<Response> {
-    let lifecycle = auth.lifecycle.clone();
     let mut caller = auth.identify().await?;
-    let first = node_status(&mut caller).await?;
-    let (events, response) = open_stream(lifecycle.metrics_history().acquire_stream()?);
-    tokio::spawn(async move {
-        if let Err(EndReason::Error(error)) = watch(&lifecycle, &mut caller, first, &events).await {
-            events.end(&error).await;
-        }
-    });
-    Ok(response)
-}
-
-async fn watch(
-    lifecycle: &Lifecycle,
-    caller: &mut Caller,
-    mut status: NodeStatus,
-    events: &EventSender,
-) -> Result<(), EndReason> {
-    let mut changes = lifecycle.changes();
-    let mut metrics = lifecycle.metrics_history().subscribe();
-    events.send("history", &lifecycle.metrics_history().to_proto()).await?;
-    let mut leader_watcher = LeaderWatcher::default();
-    loop {
-        let figures = *metrics.borrow_and_update();
-        let leader_admin_address = leader_watcher.add_leader_report(caller, &mut status).await;
-        events.send("status", &LiveStatus { status: Some(status), figures, leader_admin_address }).await?;
-        tokio::select! {
-            () = events.sender.closed() => return Err(EndReason::ClientGone),
-            () = changes.stopping() => return Err(EndReason::Error(ApiError::stopping())),
-            changed = metrics.changed() => {
-                // The sender is dropped only when the server stops.
-                changed.map_err(|_| EndReason::Error(ApiError::stopping()))?;
+    let mut status = node_status(&mut caller).await?;
+    auth.begin_stream(&caller, StreamKind::Monitor)?;
+    let lifecycle = auth.lifecycle;
+    Ok(response(stream::spawn(EVENTS_BUFFERED_MAX, |sender| async move {
+        let send = |event| stream::send_within(&sender, event, EVENT_STALL_MAX);
+        let mut changes = lifecycle.changes();
+        let mut metrics = lifecycle.metrics_history().subscribe();
+        send(event("history", "", &lifecycle.metrics_history().to_proto())).await?;
+        let mut leader_watcher = LeaderWatcher::default();
+        loop {
+            let figures = *metrics.borrow_and_update();
+            let leader_admin_address = leader_watcher.add_leader_report(&caller, &mut status).await;
+            send(event("status", "", &LiveStatus { status: Some(status), figures, leader_admin_address }))
+                .await?;
+            tokio::select! {
+                () = sender.closed() => return Ok(()),
+                () = changes.stopping() => return Err(ApiError::stopping()),
+                // The sender of the metrics is dropped only when the server stops.
+                changed = metrics.changed() => changed.map_err(|_| ApiError::stopping())?,
             }
+            caller.check_login()?;
+            status = node_status(&mut caller).await?;
         }
-        caller.check_login().map_err(ApiError::from)?;
-        status = node_status(caller).await?;
-    }
+    })))
 }
 
 /// Keeps the last report of the leader.
@@ -110,153 +94,118 @@ async fn node_status(caller: &mut Caller) -> Result<NodeStatus> {
     Ok(cluster::status(&caller.overview().await?))
 }
 
-/// The events of the audit log, as they are written.
-pub(crate) async fn audit(auth: RequestAuth, request: TailEventsRequest) -> Result<Response> {
-    let lifecycle = auth.lifecycle.clone();
-    let mut incoming = audit::tail(auth, request).await?;
-    let (events, response) = open_stream(lifecycle.metrics_history().acquire_stream()?);
-    // A browser that reconnects sends the id of the last event it received.
-    let describe = |response: &TailEventsResponse| {
-        let sequence = response.event.as_ref().map(|event| event.sequence.to_string());
-        ("audit".to_owned(), sequence)
-    };
-    tokio::spawn(async move { events.forward(&mut incoming, describe).await });
-    Ok(response)
+/// The events of the audit log, as they are written. Each node numbers its own log, so the id of an event is
+/// `NODE-SEQUENCE`. `last_id` is the id of the last event that the client has.
+pub(crate) async fn audit(
+    auth: RequestAuth,
+    mut request: TailEventsRequest,
+    last_id: Option<&str>,
+) -> Result<Response> {
+    let node = auth.lifecycle.health().ok_or_else(ApiError::starting)?.node_id;
+    if let Some(id) = last_id {
+        request.after_sequence = sequence_of(id, &node)?;
+    }
+    let messages = audit::tail(auth, request).await?;
+    Ok(response(messages.map(move |message| {
+        let message = message?;
+        let id = message.event.as_ref().map(|event| format!("{node}-{}", event.sequence));
+        Ok(event("audit", &id.unwrap_or_default(), &message))
+    })))
+}
+
+/// The number in the id of an audit event of `node`. A number alone, the id of release 0.11, means this node.
+fn sequence_of(id: &str, node: &str) -> Result<u64> {
+    let invalid = |problem| ApiError::field("last-event-id", problem);
+    let (origin, sequence) = id.rsplit_once('-').unwrap_or((node, id));
+    let sequence = sequence.parse().map_err(|_| invalid("it is the id of an audit event"))?;
+    if origin != node {
+        return Err(invalid(
+            "it is from another node, and each node has its own audit log; leave it out here",
+        ));
+    }
+    Ok(sequence)
 }
 
 /// The keys that match a pattern, and then their changes. The id of an event is the token after which a watch resumes.
 pub(crate) async fn keys(auth: RequestAuth, request: WatchRequest) -> Result<Response> {
-    let mut incoming = key_watch::messages(auth, request).await?;
-    // The watch has the permit. It makes no more messages than the client takes.
-    let (events, response) = open_buffered(None, WATCH_MESSAGES_BUFFERED_MAX);
-    let describe = |message: &WatchResponse| {
-        (message.kind.clone(), Some(message.token.clone()).filter(|token| !token.is_empty()))
-    };
-    tokio::spawn(async move { events.forward(&mut incoming, describe).await });
-    Ok(response)
+    let messages = watch::messages(auth, request).await?;
+    Ok(response(
+        messages.map(|message| message.map(|message| event(&message.kind, &message.token, &message))),
+    ))
 }
 
-/// Why a stream ends.
-enum EndReason {
-    /// The client has gone or does not read.
-    ClientGone,
-    Error(ApiError),
+/// A response with these events. Their error becomes the event `end`.
+fn response(events: impl Stream<Item = Result<Bytes>> + Send + 'static) -> Response {
+    let mut keepalive = tokio::time::interval(EVENT_KEEPALIVE_INTERVAL);
+    keepalive.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    // The first tick would come at once.
+    keepalive.reset();
+    let chunks = events.timeout_repeating(keepalive).map(|next| match next {
+        Ok(Ok(event)) => event,
+        Ok(Err(error)) => end(error.code, error.message),
+        Err(_elapsed) => Bytes::from_static(b": nothing new\n\n"),
+    });
+    (HEADERS, Body::from_stream(chunks.map(Ok::<_, Infallible>))).into_response()
 }
 
-impl From<ApiError> for EndReason {
-    fn from(error: ApiError) -> Self {
-        Self::Error(error)
-    }
+/// Turns a refusal that may be temporary into a stream that ends at once. A browser's `EventSource` connects
+/// again after the end of a stream, and gives up for good after any status but 200.
+pub(crate) fn retry_instead_of(refusal: Response) -> Response {
+    let temporary =
+        [StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE, StatusCode::GATEWAY_TIMEOUT];
+    let error = refusal.extensions().get::<ErrorSummary>().filter(|_| temporary.contains(&refusal.status()));
+    let Some(ErrorSummary { code, message }) = error.cloned() else { return refusal };
+    let seconds =
+        refusal.headers().get(header::RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
+    let retry = format!("retry: {}\n", seconds.unwrap_or(1_u64).saturating_mul(1000));
+    (HEADERS, Body::from([retry.as_bytes(), &end(code, message)].concat())).into_response()
 }
 
-/// The sender of a stream.
-struct EventSender {
-    sender: mpsc::Sender<Bytes>,
-    /// How long an event may wait for space in the buffer.
-    send_timeout: Duration,
-    _permit: Option<OwnedSemaphorePermit>,
+fn end(code: String, detail: String) -> Bytes {
+    event("end", "", &StreamEnd { code, detail })
 }
 
-fn open_stream(permit: OwnedSemaphorePermit) -> (EventSender, Response) {
-    open_buffered(Some(permit), EVENTS_BUFFERED_MAX)
-}
-
-fn open_buffered(permit: Option<OwnedSemaphorePermit>, events_max: usize) -> (EventSender, Response) {
-    let (sender, receiver) = mpsc::channel(events_max);
-    let body = Body::from_stream(ReceiverStream::new(receiver).map(Ok::<_, Infallible>));
-    let headers = [(header::CONTENT_TYPE, "text/event-stream")];
-    let events = EventSender { sender, send_timeout: EVENT_STALL_MAX, _permit: permit };
-    (events, (headers, body).into_response())
-}
-
-impl EventSender {
-    /// Sends the messages as events until there are no more, or the client has gone. `describe` returns the name and the
-    /// id of the event.
-    async fn forward<M: Serialize>(
-        &self,
-        incoming: &mut Messages<M>,
-        describe: impl Fn(&M) -> (String, Option<String>),
-    ) {
-        loop {
-            let next = tokio::select! {
-                () = self.sender.closed() => return,
-                next = timeout(EVENT_KEEPALIVE_INTERVAL, incoming.next()) => next,
-            };
-            let sent = match next {
-                Ok(Some(Ok(message))) => {
-                    let (name, id) = describe(&message);
-                    let Ok(event) = event(&name, id, &message) else { return };
-                    self.send_bytes(event).await
-                }
-                Ok(Some(Err(error))) => return self.end(&error).await,
-                Ok(None) => return,
-                Err(_elapsed) => self.send_bytes(Bytes::from_static(b": nothing new\n\n")).await,
-            };
-            if sent.is_err() {
-                return;
-            }
-        }
-    }
-
-    /// Sends an event.
-    async fn send(&self, name: &str, data: &impl Serialize) -> Result<(), EndReason> {
-        self.send_bytes(event(name, None::<u64>, data)?).await
-    }
-
-    /// Sends the reason why the stream ends.
-    async fn end(&self, error: &ApiError) {
-        let end = StreamEnd { code: error.code.clone(), detail: error.message.clone() };
-        // The client may have gone.
-        drop(self.send("end", &end).await);
-    }
-
-    async fn send_bytes(&self, bytes: Bytes) -> Result<(), EndReason> {
-        match timeout(self.send_timeout, self.sender.send(bytes)).await {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(_closed)) => Err(EndReason::ClientGone),
-            Err(_elapsed) => {
-                tracing::debug!(target: "admin.events", "closed event stream: client stopped reading");
-                Err(EndReason::ClientGone)
-            }
-        }
-    }
-}
-
-/// An event in its wire format. The data is one line, because compact JSON has no line breaks.
-fn event(name: &str, id: Option<impl Display>, data: &impl Serialize) -> Result<Bytes> {
-    let data = serde_json::to_string(data).map_err(|_| ApiError::unexpected_reply())?;
-    let id = id.map_or_else(String::new, |id| format!("id: {id}\n"));
-    Ok(Bytes::from(format!("event: {name}\n{id}data: {data}\n\n")))
+/// An event in its wire format; `id` may be empty. The data is one line: compact JSON has no line breaks.
+fn event(name: &str, id: &str, data: &impl Serialize) -> Bytes {
+    let data = serde_json::to_string(data).expect("the server's own messages have a JSON form");
+    let id = if id.is_empty() { String::new() } else { format!("id: {id}\n") };
+    Bytes::from(format!("event: {name}\n{id}data: {data}\n\n"))
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
+    use http_body_util::BodyExt as _;
 
     use super::*;
 
+    async fn text(response: Response) -> String {
+        assert_eq!(response.status(), 200);
+        assert_eq!(response.headers()["x-accel-buffering"], "no");
+        String::from_utf8(response.into_body().collect().await.unwrap().to_bytes().into()).unwrap()
+    }
+
     #[test]
     fn line_breaks_in_the_data_are_escaped() {
-        let end = StreamEnd { code: "SRV-005".to_owned(), detail: "a\n\nevent: b\r\ndata: c".to_owned() };
-        let sent = event("end", None::<u64>, &end).unwrap();
+        let sent = end("SRV-005".to_owned(), "a\n\nevent: b\r\ndata: c".to_owned());
         let lines: Vec<&str> = std::str::from_utf8(&sent).unwrap().split('\n').collect();
         assert_eq!((lines.len(), lines[0], &lines[2..]), (4, "event: end", &["", ""][..]));
         assert!(lines[1].starts_with("data: {\"code\":\"SRV-005\"") && !lines[1].contains('\r'));
     }
 
     #[tokio::test]
-    async fn a_client_that_does_not_read_is_disconnected() {
-        let history = crate::metrics_history::MetricsHistory::default();
-        let (mut events, response) = open_stream(history.acquire_stream().unwrap());
-        events.send_timeout = Duration::from_millis(50);
-        let end = StreamEnd::default();
-        for _ in 0..EVENTS_BUFFERED_MAX {
-            assert!(events.send("x", &end).await.is_ok());
-        }
-        let begun = Instant::now();
-        assert!(matches!(events.send("x", &end).await, Err(EndReason::ClientGone)));
-        assert!(begun.elapsed() >= events.send_timeout);
-        drop(response);
-        assert!(matches!(events.send("x", &end).await, Err(EndReason::ClientGone)));
+    async fn the_error_of_a_stream_is_its_last_event() {
+        let events = tokio_stream::iter([Ok(event("x", "7", &1)), Err(ApiError::unread_stream())]);
+        let sent = text(response(events)).await;
+        assert!(
+            sent.starts_with("event: x\nid: 7\ndata: 1\n\nevent: end\ndata: {\"code\":\"SRV-012\""),
+            "{sent}"
+        );
+    }
+
+    #[tokio::test]
+    async fn only_a_temporary_refusal_becomes_a_retry() {
+        let sent = text(retry_instead_of(ApiError::starting().into_http(None))).await;
+        assert!(sent.starts_with("retry: 1000\nevent: end\ndata: {\"code\":\"SRV-005\""), "{sent}");
+        assert_eq!(retry_instead_of(ApiError::unreadable_credentials().into_http(None)).status(), 401);
     }
 }

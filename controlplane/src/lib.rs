@@ -17,6 +17,7 @@
 //! | `api` | the one table of operations, from which the gRPC services, the JSON routes and the OpenAPI document come |
 //! | `console` | the web console |
 //! | `stream` | streams of responses |
+//! | `stream_limits` | the limits of open streams, with a share for each user |
 //! | `events` | event streams over HTTP |
 //! | `metrics_history` | recent metrics and changes of the leader |
 //! | `settings` | the settings that the server was started with |
@@ -54,9 +55,10 @@ mod server;
 mod service;
 mod settings;
 mod stream;
+mod stream_limits;
 
 pub use api::Scope;
 pub use api::forwarding::accept_forwarded;
 pub use lifecycle::{Lifecycle, StartupProgress};
-pub use server::{Settings, serve};
+pub use server::{Settings, connections_max, default_streams_max, serve};
 pub use settings::{Setting, SettingSource};

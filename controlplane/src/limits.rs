@@ -4,13 +4,27 @@ use std::time::Duration;
 
 use vaylix_http::Limits;
 
-/// Concurrent connections. A further one replaces the connection that has been idle for longest; if none is idle, it is
-/// closed.
+/// Concurrent connections, with room for [`STREAMS_DEFAULT_MIN`] watches. Each further watch adds one.
 pub(crate) const CONNECTIONS_MAX: usize = 256;
 
-/// Concurrent requests over all connections; streams count while they last. The limit holds separately for requests
-/// with a token or a certificate, for those that have to log in, and for those that need no login. Probes are not
-/// counted.
+/// Bounds of the default number of watches, and the open files of the process for each of them.
+pub(crate) const STREAMS_DEFAULT_MIN: usize = 64;
+pub(crate) const STREAMS_DEFAULT_MAX: usize = 4096;
+pub(crate) const FILES_PER_STREAM: usize = 16;
+
+/// Further watches for the console, and how many of them one user may have.
+pub(crate) const CONSOLE_WATCHES_MAX: usize = 16;
+pub(crate) const CONSOLE_WATCH_SHARE_MAX: usize = 4;
+
+/// Concurrent streams of the status and of the audit log.
+pub(crate) const MONITOR_STREAMS_MAX: usize = 64;
+
+/// Requests and streams at once on one HTTP/2 connection. A client of gRPC queues further ones without a word.
+pub(crate) const STREAMS_PER_CONNECTION_MAX: u32 = 128;
+
+/// Concurrent requests over all connections. The limit holds separately for requests with a token or a
+/// certificate, for those that have to log in, and for those that need no login. Probes are not counted, nor are
+/// the streams that have limits of their own.
 pub(crate) const REQUESTS_MAX: usize = 64;
 
 /// Concurrent requests of one address before a login: one machine cannot keep out others.
@@ -70,9 +84,6 @@ pub(crate) const LEADER_READ_TIME_MAX: Duration = Duration::from_secs(5);
 /// Interval at which watched state is checked for changes.
 pub(crate) const WATCH_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Concurrent event streams over HTTP. Each is also a request in progress, and this limit leaves room for others.
-pub(crate) const EVENT_STREAMS_MAX: usize = 32;
-
 /// Events that are buffered for a stream, and how long a full buffer may block: then the stream is closed.
 pub(crate) const EVENTS_BUFFERED_MAX: usize = 64;
 pub(crate) const EVENT_STALL_MAX: Duration = Duration::from_secs(10);
@@ -88,6 +99,9 @@ pub(crate) const LOGIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a request can wait for the next change of a key.
 pub(crate) const CHANGE_WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// How long it waits by default: less than the 50 or 60 seconds after which proxies give up.
+pub(crate) const CHANGE_WAIT_DEFAULT: Duration = Duration::from_secs(30);
 
 /// Timeout of such a request with its response.
 pub(crate) const WAITING_REQUEST_TIME_MAX: Duration = Duration::from_secs(120);
@@ -111,8 +125,10 @@ pub(crate) const LEADERS_KEPT_MAX: usize = 100;
 /// Below 2^53, which is as far as numbers of JSON are exact.
 pub(crate) const CONNECTION_ID_BASE: u64 = 1 << 48;
 
-const _: () =
-    assert!(EVENT_STREAMS_MAX < UNAUTHENTICATED_SHARE_MAX, "watchers must leave capacity for other requests");
+const _: () = assert!(
+    STREAMS_DEFAULT_MIN + CONSOLE_WATCHES_MAX + MONITOR_STREAMS_MAX + REQUESTS_MAX < CONNECTIONS_MAX,
+    "streams must leave connections for requests and probes"
+);
 const _: () = assert!(UNAUTHENTICATED_SHARE_MAX < REQUESTS_MAX, "one address must leave permits for others");
 const _: () =
     assert!(2 * VALUE_BYTES_MAX < RESPONSE_BYTES_MAX, "a value must fit in a response, also as text");

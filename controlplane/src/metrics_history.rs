@@ -3,28 +3,23 @@
 //! It is recorded whether or not a client is watching: a sample costs microseconds, and clients show the past too.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use vaylix_access::convert::now_ms;
 use vaylix_access::{DurationHistogram, LeaderInfo, MetricsSample};
 use vaylix_admin_proto::v1::{Figures, LeaderChange, LiveHistory};
 
-use crate::error::{ApiError, Result};
 use crate::lifecycle::Lifecycle;
-use crate::limits::{
-    EVENT_STREAMS_MAX, LEADER_POLL_INTERVAL, LEADERS_KEPT_MAX, SAMPLE_INTERVAL, SAMPLES_KEPT_MAX,
-};
+use crate::limits::{LEADER_POLL_INTERVAL, LEADERS_KEPT_MAX, SAMPLE_INTERVAL, SAMPLES_KEPT_MAX};
 
 /// The history since the process started.
+#[derive(Default)]
 pub(crate) struct MetricsHistory {
     inner: Mutex<Inner>,
     /// The newest metrics.
     newest: watch::Sender<Option<Figures>>,
-    /// Permits for event streams.
-    stream_permits: Arc<Semaphore>,
 }
 
 #[derive(Default)]
@@ -35,27 +30,7 @@ struct Inner {
     last: Option<MetricsSample>,
 }
 
-impl Default for MetricsHistory {
-    fn default() -> Self {
-        Self {
-            inner: Mutex::default(),
-            newest: watch::channel(None).0,
-            stream_permits: Arc::new(Semaphore::new(EVENT_STREAMS_MAX)),
-        }
-    }
-}
-
 impl MetricsHistory {
-    /// A permit for an event stream, held until it is dropped.
-    ///
-    /// # Errors
-    /// `SRV-012` when none is left.
-    pub(crate) fn acquire_stream(&self) -> Result<OwnedSemaphorePermit> {
-        Arc::clone(&self.stream_permits)
-            .try_acquire_owned()
-            .map_err(|_none_left| ApiError::too_many_streams())
-    }
-
     /// The whole history, for clients.
     pub(crate) fn to_proto(&self) -> LiveHistory {
         let inner = self.inner.lock();
@@ -230,14 +205,5 @@ mod tests {
         assert_eq!(recorded, [(1, 1, name("a")), (3, 1, name("")), (5, 3, name("b")), (7, 5, name("b"))]);
         (0..300).for_each(|term| history.record_leader(leader_info(10 + term, Some("c")), term));
         assert_eq!(history.to_proto().leaders.len(), LEADERS_KEPT_MAX);
-    }
-
-    #[test]
-    fn event_streams_are_limited() {
-        let history = MetricsHistory::default();
-        let permits: Vec<_> = (0..EVENT_STREAMS_MAX).map(|_| history.acquire_stream().unwrap()).collect();
-        assert!(history.acquire_stream().is_err());
-        drop(permits);
-        assert!(history.acquire_stream().is_ok());
     }
 }

@@ -4,6 +4,7 @@
 use std::future::{Future, poll_fn};
 use std::net::IpAddr;
 use std::pin::pin;
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -12,6 +13,7 @@ use axum::body::Body;
 use axum::response::Response;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, header};
 use http_body_util::{BodyExt as _, Limited};
+use parking_lot::Mutex;
 use tokio::time::timeout;
 use tonic_types::StatusExt as _;
 use tower::ServiceExt as _;
@@ -23,15 +25,17 @@ use vaylix_http::{PendingBodies, Permit, ShareLimit};
 use vaylix_telemetry::Trace;
 
 use crate::api::{self, Audience, Route};
-use crate::auth::RequestAuth;
+use crate::auth::{PermitSlot, RequestAuth};
 use crate::conn_info::ConnInfo;
 use crate::cookie::CSRF_TOKEN;
-use crate::error::{ApiError, ErrorCode, Result};
+use crate::error::{ApiError, ErrorSummary, Result};
+use crate::events;
 use crate::lifecycle::Lifecycle;
 use crate::limits::{
     BODY_TIME_MAX, PENDING_BODIES_MAX, REQUEST_ID_BYTES_MAX, REQUESTS_MAX, UNAUTHENTICATED_SHARE_MAX,
 };
 use crate::request_metrics::Protocol;
+use crate::stream_limits::StreamLimits;
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 const GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
@@ -52,10 +56,11 @@ pub(crate) struct Middleware {
     /// Requests whose bodies have not arrived yet do not count for these limits.
     authenticated_bodies: PendingBodies,
     unauthenticated_bodies: PendingBodies,
+    streams: Arc<StreamLimits>,
 }
 
 impl Middleware {
-    pub(crate) fn new(lifecycle: Lifecycle, router: Router) -> Self {
+    pub(crate) fn new(lifecycle: Lifecycle, router: Router, streams_max: usize) -> Self {
         Self {
             lifecycle,
             router,
@@ -64,12 +69,20 @@ impl Middleware {
             unauthenticated: ShareLimit::new(REQUESTS_MAX, UNAUTHENTICATED_SHARE_MAX),
             authenticated_bodies: PendingBodies::new(PENDING_BODIES_MAX),
             unauthenticated_bodies: PendingBodies::new(PENDING_BODIES_MAX),
+            streams: Arc::new(StreamLimits::new(streams_max)),
         }
     }
 
     /// Answers a request. Its permit is held until the response has been dropped; probes and health checks need none.
-    pub(crate) async fn handle(&self, request: Request<Body>, conn: ConnInfo) -> (Response, Option<Permit>) {
+    pub(crate) async fn handle(
+        &self,
+        mut request: Request<Body>,
+        conn: ConnInfo,
+    ) -> (Response, Option<Permit>) {
         let begun = Instant::now();
+        if let Some(uri) = api::with_escaped_key(request.uri()) {
+            *request.uri_mut() = uri;
+        }
         let is_compressed = is_compressed(request.headers());
         let (id, id_text) = request_id(request.headers());
         let route = api::find(request.method(), request.uri().path()).for_query(request.uri().query());
@@ -80,9 +93,11 @@ impl Middleware {
         );
         let trace_span = request_span(&request, &route, protocol, &conn);
         let head = (request.method(), request.headers());
-        let auth = RequestAuth::new(self.lifecycle.clone(), conn, id, trace_span.clone(), protocol, head);
-        let mut permit = None;
-        let answer = self.answer(request, &route, auth, protocol, &mut permit).instrument(span.clone()).await;
+        let mut auth = RequestAuth::new(self.lifecycle.clone(), conn, id, trace_span.clone(), protocol, head);
+        let slot = Arc::new(PermitSlot { permit: Mutex::default(), streams: Arc::clone(&self.streams) });
+        auth.slot = Some(Arc::clone(&slot));
+        let reconnects = route.is_event_stream && may_be_event_source(request.headers());
+        let answer = self.answer(request, &route, auth, protocol, &slot).instrument(span.clone()).await;
         let mut response = answer.unwrap_or_else(|error| error.into_answer(protocol == Protocol::Grpc));
         if protocol == Protocol::Grpc
             && let Some(error) = map_library_error(response.headers())
@@ -95,6 +110,10 @@ impl Middleware {
         }
         if !trace_span.is_disabled() {
             finish_span(&trace_span, &response);
+        }
+        self.lifecycle.request_metrics().count(protocol, &response, begun.elapsed());
+        if reconnects {
+            response = events::retry_instead_of(response);
         }
         let headers = response.headers_mut();
         if let Ok(value) = HeaderValue::from_str(&id_text) {
@@ -109,22 +128,22 @@ impl Middleware {
             // Pages of other sites cannot load a response as an image or a script, even with the cookie.
             headers.insert(RESOURCE_POLICY, HeaderValue::from_static("same-origin"));
         }
-        self.lifecycle.request_metrics().count(protocol, &response, begun.elapsed());
         tracing::debug!(
             target: "admin.request", parent: &span,
             status = response.status().as_u16(), latency_us = begun.elapsed().as_micros(), "request finished"
         );
+        let permit = slot.permit.lock().take();
         (response, permit)
     }
 
-    /// Takes a `permit` for the request, and has its handler answer it.
+    /// Puts a permit for the request into `slot`, and has its handler answer it.
     async fn answer(
         &self,
         mut request: Request<Body>,
         route: &Route,
         auth: RequestAuth,
         protocol: Protocol,
-        permit: &mut Option<Permit>,
+        slot: &PermitSlot,
     ) -> Result<Response> {
         let audience = route.audience;
         if let Some(bytes_max) = route.body_bytes_max
@@ -148,7 +167,8 @@ impl Middleware {
             Audience::Users if is_authenticated => Some(&self.users),
             Audience::Users => Some(&self.logins),
         };
-        *permit = limit.map(|limit| limit.acquire(peer).map_err(|_| ApiError::busy())).transpose()?;
+        *slot.permit.lock() =
+            limit.map(|limit| limit.acquire(peer).map_err(|_| ApiError::busy())).transpose()?;
         if protocol == Protocol::Http && is_cross_origin(&request) {
             return Err(ApiError::cross_origin());
         }
@@ -225,6 +245,13 @@ fn is_cross_origin(request: &Request<Body>) -> bool {
     })
 }
 
+/// Whether a request may come from an `EventSource`. The console sets a header, which an `EventSource` cannot,
+/// and reads the status of a refusal.
+fn may_be_event_source(headers: &HeaderMap) -> bool {
+    headers.get(header::ACCEPT).is_some_and(|types| types == "text/event-stream")
+        && !headers.contains_key(CSRF_TOKEN)
+}
+
 /// Whether a browser may show its own password dialog. Not for requests of a page, which has a login form.
 fn allows_basic_auth_prompt(headers: &HeaderMap, uses_cookie: bool) -> bool {
     let has = |name: HeaderName, wanted: fn(&str) -> bool| {
@@ -292,8 +319,8 @@ fn is_server_error(response: &Response) -> bool {
 fn error_type(response: &Response) -> Option<String> {
     let status = response.status();
     if status.is_server_error() || status.is_client_error() {
-        let error_code = response.extensions().get::<ErrorCode>();
-        return Some(error_code.map_or_else(|| status.as_str().to_owned(), |ErrorCode(code)| code.clone()));
+        let error_code = response.extensions().get::<ErrorSummary>();
+        return Some(error_code.map_or_else(|| status.as_str().to_owned(), |error| error.code.clone()));
     }
     let refusal = tonic::Status::from_header_map(response.headers())?;
     let code = refusal.get_details_error_info().map(|info| info.reason);

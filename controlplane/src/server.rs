@@ -14,7 +14,10 @@ use vaylix_tls::{SharedTlsConfig, UserRule};
 use crate::api::{self, Scope};
 use crate::conn_info::ConnInfo;
 use crate::lifecycle::Lifecycle;
-use crate::limits::{CONNECTION_ID_BASE, CONNECTIONS_MAX};
+use crate::limits::{
+    CONNECTION_ID_BASE, CONNECTIONS_MAX, FILES_PER_STREAM, STREAMS_DEFAULT_MAX, STREAMS_DEFAULT_MIN,
+    STREAMS_PER_CONNECTION_MAX,
+};
 use crate::metrics_history;
 use crate::middleware::Middleware;
 
@@ -27,6 +30,20 @@ pub struct Settings {
     pub tls: Option<SharedTlsConfig>,
     /// The rule that maps a client's certificate to a user; without one, certificates do not authenticate users.
     pub user_rule: Option<UserRule>,
+    /// Concurrent watches and requests that wait for a change.
+    pub streams_max: usize,
+}
+
+/// The default of [`Settings::streams_max`] for a process that may have `files_max` open files.
+#[must_use]
+pub fn default_streams_max(files_max: usize) -> usize {
+    (files_max / FILES_PER_STREAM).clamp(STREAMS_DEFAULT_MIN, STREAMS_DEFAULT_MAX)
+}
+
+/// The connections of a listener with this [`Settings::streams_max`]. Each takes an open file.
+#[must_use]
+pub fn connections_max(streams_max: usize) -> usize {
+    CONNECTIONS_MAX.saturating_add(streams_max.saturating_sub(STREAMS_DEFAULT_MIN))
 }
 
 /// Serves `socket` until `shutdown` completes, then gives requests in progress a short time to finish.
@@ -46,10 +63,15 @@ pub fn serve(
         }
         let listener = vaylix_http::Settings {
             tls: settings.tls.clone(),
-            limits: Limits { connections_max: CONNECTIONS_MAX, ..Limits::DEFAULT },
+            limits: Limits {
+                connections_max: connections_max(settings.streams_max),
+                streams_per_connection_max: STREAMS_PER_CONNECTION_MAX,
+                ..Limits::DEFAULT
+            },
             connection_id_base: CONNECTION_ID_BASE,
         };
-        let middleware = Middleware::new(lifecycle.clone(), api::router(settings.scope, &lifecycle));
+        let middleware =
+            Middleware::new(lifecycle.clone(), api::router(settings.scope, &lifecycle), settings.streams_max);
         socket.serve(ControlPlane { settings, lifecycle, middleware }, listener, shutdown).await
     })
 }

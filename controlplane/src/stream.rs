@@ -1,6 +1,9 @@
 //! Streams of responses, for gRPC and for event streams over HTTP.
 
+use std::time::Duration;
+
 use tokio::sync::mpsc::{self, Sender};
+use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use vaylix_access::BoxFuture;
 
@@ -8,23 +11,40 @@ use crate::error::{ApiError, Result};
 use crate::lifecycle::Changes;
 use crate::limits::WATCH_INTERVAL;
 
-/// The messages of a stream. An error ends them.
+/// The messages of a stream. An error ends them; without one they are complete.
 pub(crate) type Messages<M> = ReceiverStream<Result<M>>;
 
-/// The messages that a task sends, and then its error.
+/// The messages that a task sends, and then its error. The task returns `Ok` only when the stream is complete
+/// or its client has gone.
 pub(crate) fn spawn<M: Send + 'static, F: Future<Output = Result<()>> + Send + 'static>(
     buffered_max: usize,
     task: impl FnOnce(Sender<Result<M>>) -> F,
 ) -> Messages<M> {
-    let (sender, receiver) = mpsc::channel(buffered_max);
-    let task = task(sender.clone());
+    let (sender, receiver) = mpsc::channel(buffered_max + 1);
+    // The error has a slot of its own, so that it also follows the messages of a client that reads late.
+    let last = sender.clone().try_reserve_owned().expect("a new channel has room");
+    let task = tokio::spawn(task(sender));
     tokio::spawn(async move {
-        if let Err(error) = task.await {
-            // The client may have gone.
-            drop(sender.send(Err(error)).await);
+        if let Err(error) = task.await.unwrap_or_else(|_panic| Err(ApiError::broken_stream())) {
+            last.send(Err(error));
         }
     });
     receiver.into()
+}
+
+/// Sends a message.
+///
+/// # Errors
+/// `SRV-012` if the buffer stays full for `stall_max`, or the client has gone.
+pub(crate) async fn send_within<M>(
+    sender: &Sender<Result<M>>,
+    message: M,
+    stall_max: Duration,
+) -> Result<()> {
+    match timeout(stall_max, sender.send(Ok(message))).await {
+        Ok(Ok(())) => Ok(()),
+        Ok(Err(_)) | Err(_) => Err(ApiError::unread_stream()),
+    }
 }
 
 /// Waits until a stream should look for news: after an interval, or when the state of the server changes. False if the
@@ -65,4 +85,37 @@ pub(crate) fn poll<S: Send + 'static, K: PartialEq + Send + 'static, M: Send + '
             }
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::oneshot;
+    use tokio_stream::StreamExt as _;
+
+    use super::*;
+
+    /// The messages of a stream, with errors as their gRPC codes.
+    async fn all(messages: Messages<u32>) -> Vec<Result<u32, tonic::Code>> {
+        messages.map(|message| message.map_err(|error| tonic::Status::from(error).code())).collect().await
+    }
+
+    #[tokio::test]
+    async fn a_client_that_reads_too_late_gets_what_was_sent_and_then_an_error() {
+        let (running, ended) = oneshot::channel::<()>();
+        let messages = spawn(2, |sender| async move {
+            let _running = running;
+            for number in 0..10 {
+                send_within(&sender, number, Duration::from_millis(1)).await?;
+            }
+            Ok(())
+        });
+        ended.await.unwrap_err();
+        assert_eq!(all(messages).await, [Ok(0), Ok(1), Err(tonic::Code::ResourceExhausted)]);
+    }
+
+    #[tokio::test]
+    async fn only_a_complete_stream_ends_without_an_error() {
+        assert_eq!(all(spawn(1, |_| async { Ok(()) })).await, []);
+        assert_eq!(all(spawn(1, |_| async { panic!("a fault") })).await, [Err(tonic::Code::Unavailable)]);
+    }
 }

@@ -5,11 +5,14 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use rustix::process::{Resource, getrlimit};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tracing::{error, info, warn};
-use vaylix_controlplane::{Lifecycle, Scope, Settings, StartupProgress};
+use vaylix_controlplane::{
+    Lifecycle, Scope, Settings, StartupProgress, connections_max, default_streams_max,
+};
 use vaylix_engine::progress::ProgressTracker;
 use vaylix_http::Socket;
 use vaylix_settings::{Address, AddressError};
@@ -26,13 +29,15 @@ const METRICS_ADVICE: &str = "choose another --metrics-bind";
 pub(crate) struct BoundListeners {
     admin: Option<Socket>,
     metrics: Option<Socket>,
+    streams_max: usize,
 }
 
 impl BoundListeners {
     /// Binds them. Clients can connect already; they wait in the kernel's backlog.
     ///
     /// # Errors
-    /// The first address that cannot be bound (`SRV-001`), or is invalid (`SRV-030`).
+    /// The first address that cannot be bound (`SRV-001`), or is invalid (`SRV-030`); more streams than
+    /// the open files allow (`SRV-030`).
     pub(crate) fn bind(flags: &Flags) -> Result<Self, ServerError> {
         let admin = match flags.disable_admin {
             false => Some(Socket::bind(NAME, &flags.admin_bind, flags.admin_port, ADVICE)?),
@@ -45,7 +50,8 @@ impl BoundListeners {
             }
             None => None,
         };
-        Ok(Self { admin, metrics })
+        let streams_max = if admin.is_some() { streams_max(flags)? } else { 0 };
+        Ok(Self { admin, metrics, streams_max })
     }
 
     /// The advertised address of this node's control plane: the configured one, or else its port on the host in
@@ -77,7 +83,9 @@ impl BoundListeners {
             let Some(socket) = socket else { continue };
             let tls = tls.filter(|_| scope != Scope::MetricsOnly || !flags.metrics_without_tls);
             announce(socket.local_addr(), scope, tls.is_some());
-            let (settings, lifecycle) = (Settings { scope, tls: tls.cloned(), user_rule }, lifecycle.clone());
+            let streams_max = if scope == Scope::MetricsOnly { 0 } else { self.streams_max };
+            let (settings, lifecycle) =
+                (Settings { scope, tls: tls.cloned(), user_rule, streams_max }, lifecycle.clone());
             let mut stopping = stop.subscribe();
             tasks.push(runtime.spawn(async move {
                 // The sender is dropped only after it has sent the value.
@@ -88,6 +96,22 @@ impl BoundListeners {
             }));
         }
         RunningListeners { stop, tasks }
+    }
+}
+
+/// The streams that the control plane serves at once. Its connections leave half of the open files to the data
+/// plane and the log.
+fn streams_max(flags: &Flags) -> Result<usize, ServerError> {
+    let files_max = getrlimit(Resource::Nofile).current.and_then(|files| files.try_into().ok());
+    let files_max = files_max.unwrap_or(usize::MAX);
+    let default = default_streams_max(files_max);
+    match flags.admin_max_streams {
+        Some(given) if given > default && connections_max(given) > files_max / 2 => refuse(format!(
+            "--admin-max-streams {given} needs a limit of {} open files, and this process has {files_max}: raise it \
+             (ulimit -n, LimitNOFILE)",
+            connections_max(given).saturating_mul(2)
+        )),
+        given => Ok(given.unwrap_or(default)),
     }
 }
 

@@ -18,6 +18,9 @@ use crate::error::{ApiError, Result};
 use crate::openapi;
 use crate::query::{self, number, parameters, switch};
 
+/// Editors and shells on Windows begin files with it.
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+
 /// The fields of a request: those of the body, the parameters of the path and the query parameters.
 pub(super) struct JsonRequest {
     fields: Value,
@@ -107,7 +110,7 @@ fn read(
     let has_body = operation.has_body();
     let mut fields = match (has_body, body.is_empty()) {
         (_, true) => Map::new(),
-        (true, false) => match serde_json::from_slice(body) {
+        (true, false) => match serde_json::from_slice(body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(body)) {
             Ok(Fields(fields)) => normalized(fields),
             Err(error) if error.is_data() => return Err(ApiError::field("body", error)),
             Err(error) => return Err(ApiError::field("body", format!("it is no JSON: {error}"))),

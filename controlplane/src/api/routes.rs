@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use axum::routing::{MethodRouter, get, put};
-use http::Method;
+use http::{Method, Uri};
 
 use super::operation::{Mark, Operation};
 use super::{AUDIT_EVENTS, BACKUP_CONTENT, EVENTS, WATCH, grpc, table};
@@ -40,6 +40,8 @@ pub(crate) struct Route {
     pub(crate) ignores_credentials: bool,
     /// Probes and health checks are frequent, and have no spans.
     pub(crate) is_traced: bool,
+    /// Whether it answers with Server-Sent Events.
+    pub(crate) is_event_stream: bool,
     /// Whether the query can ask to wait for a change.
     can_wait: bool,
     /// Whether the paths of its requests contain keys.
@@ -55,10 +57,12 @@ const READ: Route = Route {
     may_change: false,
     ignores_credentials: false,
     is_traced: true,
+    is_event_stream: false,
     can_wait: false,
     has_key: false,
 };
 const PUBLIC: Route = Route { audience: Audience::Public, ..READ };
+const EVENT_STREAM: Route = Route { is_event_stream: true, ..READ };
 const PROBE: Route = Route { audience: Audience::Probes, is_traced: false, ..READ };
 const DOWNLOAD: Route = Route { time_max: LONG_REQUEST_TIME_MAX, ..READ };
 const UPLOAD: Route = Route { method: Method::PUT, body_bytes_max: None, may_change: true, ..DOWNLOAD };
@@ -71,9 +75,9 @@ pub(super) fn others() -> [(Route, MethodRouter); 7] {
         (Route { path: "/v1/openapi.json", ..READ }, get(super::openapi_document)),
         (Route { path: BACKUP_CONTENT, ..DOWNLOAD }, get(super::download_content)),
         (Route { path: BACKUP_CONTENT, ..UPLOAD }, put(super::upload_content)),
-        (Route { path: EVENTS, ..READ }, get(super::status_events)),
-        (Route { path: AUDIT_EVENTS, ..READ }, get(super::audit_events)),
-        (Route { path: WATCH, ..READ }, get(super::key_events)),
+        (Route { path: EVENTS, ..EVENT_STREAM }, get(super::status_events)),
+        (Route { path: AUDIT_EVENTS, ..EVENT_STREAM }, get(super::audit_events)),
+        (Route { path: WATCH, ..EVENT_STREAM }, get(super::key_events)),
     ]
 }
 
@@ -156,6 +160,20 @@ pub(crate) fn find(method: &Method, path: &str) -> Route {
     })
 }
 
+/// The address with `%2F` for each `/` in its key; `None` if there is no such `/`. The key is the rest of the
+/// path, because proxies decode `%2F`. A last part `/expiry` stays the route of that name.
+pub(crate) fn with_escaped_key(uri: &Uri) -> Option<Uri> {
+    let split = |(start, end): (&'static str, &'static str)| {
+        Some((start, uri.path().strip_prefix(start)?.strip_suffix(end)?, end))
+    };
+    let forms = [("/v1/keys/", "/expiry"), ("/v1/keys/", ""), ("/v1/locks/", "")];
+    let (start, key, end) = forms.into_iter().find_map(split).filter(|(_, key, _)| key.contains('/'))?;
+    let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+    let mut parts = uri.clone().into_parts();
+    parts.path_and_query = Some(format!("{start}{}{end}{query}", key.replace('/', "%2F")).parse().ok()?);
+    Uri::from_parts(parts).ok()
+}
+
 /// A path for logs: they must not contain keys.
 pub(crate) fn describe<'a>(route: &Route, path: &'a str) -> &'a str {
     if route.has_key { route.path } else { path }
@@ -194,6 +212,23 @@ mod tests {
         }
         assert!(find(&Method::POST, "/v1/login").ignores_credentials);
         assert!(!find(&Method::POST, "/v1/logout").ignores_credentials);
+    }
+
+    #[test]
+    fn the_rest_of_a_path_is_the_key() {
+        for (given, expected) in [
+            ("/v1/keys/a/b?raw&after=x/y", Some("/v1/keys/a%2Fb?raw&after=x/y")),
+            ("http://host/v1/keys//a/", Some("http://host/v1/keys/%2Fa%2F")),
+            ("/v1/keys/a/b/expiry", Some("/v1/keys/a%2Fb/expiry")),
+            ("/v1/locks/a/expiry", Some("/v1/locks/a%2Fexpiry")),
+            ("/v1/keys/a/expiry", None),
+            ("/v1/keys/expiry", None),
+            ("/v1/keys/a%2Fb", None),
+            ("/v1/users/a/rights", None),
+        ] {
+            let escaped = with_escaped_key(&given.parse().unwrap()).map(|uri| uri.to_string());
+            assert_eq!(escaped.as_deref(), expected, "{given}");
+        }
     }
 
     #[test]

@@ -11,7 +11,7 @@ use vaylix_admin_proto::v1::{WatchRequest, WatchResponse};
 use super::json::to_response;
 use crate::auth::RequestAuth;
 use crate::error::{ApiError, Result};
-use crate::limits::{CHANGE_WAIT_MAX, REQUEST_TIME_MAX};
+use crate::limits::{CHANGE_WAIT_DEFAULT, CHANGE_WAIT_MAX, REQUEST_TIME_MAX};
 use crate::query::{self, parameters};
 use crate::service::watch::KeyWatch;
 
@@ -32,7 +32,6 @@ pub(super) async fn execute(key: String, query: Option<&str>, auth: &RequestAuth
     // A key with * or ? is also a pattern for others.
     let request = WatchRequest { pattern: key.clone(), after: after.clone(), ..WatchRequest::default() };
     let mut watch = KeyWatch::begin(auth, request).await?;
-    let _permit = auth.lifecycle.metrics_history().acquire_stream()?;
     let mut server_state = auth.lifecycle.changes();
     let mut found = Found { key, token: after, ..Found::default() };
     loop {
@@ -106,7 +105,7 @@ impl Found {
 
 /// The token and the time to wait.
 fn choice(parameters: BTreeMap<String, String>) -> Result<(String, Duration)> {
-    let (mut after, mut wait) = (String::new(), CHANGE_WAIT_MAX);
+    let (mut after, mut wait) = (String::new(), CHANGE_WAIT_DEFAULT);
     for (name, value) in parameters {
         match name.as_str() {
             "after" if value.is_empty() => {
@@ -162,6 +161,12 @@ mod tests {
         ] {
             assert_eq!(duration(text), expected.map(Duration::from_millis), "{text:?}");
         }
+    }
+
+    #[test]
+    fn the_default_wait_is_shorter_than_the_timeouts_of_proxies() {
+        let (_, wait) = choice(parameters(Some("after=x")).unwrap()).unwrap();
+        assert_eq!(wait, Duration::from_secs(30));
     }
 
     fn changes(keys: &[&str], token: &str, continued: bool) -> WatchResponse {

@@ -9,6 +9,7 @@ use crate::error::{ApiError, Result};
 use crate::limits::{EVENTS_BUFFERED_MAX, PAGE_MAX};
 use crate::pagination::page_size;
 use crate::stream::{self, Messages};
+use crate::stream_limits::StreamKind;
 
 pub(crate) async fn read(auth: RequestAuth, request: ReadEventsRequest) -> Result<ReadEventsResponse> {
     let mut caller = auth.identify().await?;
@@ -44,6 +45,11 @@ pub(crate) async fn tail(
     let mut changes = auth.lifecycle.changes();
     let mut caller = auth.identify().await?;
     let (mut cursor, sequence) = caller.open_audit(request.after_sequence).await?;
+    if request.after_sequence > sequence {
+        // The stream would leave out new events until the log has reached that number.
+        return Err(ApiError::field("after_sequence", "the audit log of this node has no such event"));
+    }
+    auth.begin_stream(&caller, StreamKind::Monitor)?;
     // Events after this one are new, even if reading the earlier ones takes long.
     let last_existing = if request.after_sequence == 0 { sequence } else { 0 };
     let last = usize::try_from(request.last).unwrap_or(PAGE_MAX).min(PAGE_MAX);

@@ -15,6 +15,7 @@ use crate::error::{ApiError, Result};
 use crate::limits::LEADER_REPORT_TIMEOUT;
 use crate::pagination::page;
 use crate::stream::{self, Messages};
+use crate::stream_limits::StreamKind;
 
 pub(crate) async fn get_status(auth: RequestAuth, _: GetStatusRequest) -> Result<GetStatusResponse> {
     let mut caller = auth.identify().await?;
@@ -26,7 +27,10 @@ pub(crate) async fn get_status(auth: RequestAuth, _: GetStatusRequest) -> Result
 /// The current status, and again whenever a part of it changes that matters to an operator. The caller's permission is
 /// checked each time.
 pub(crate) async fn watch_status(auth: RequestAuth) -> Result<Messages<WatchStatusResponse>> {
-    let caller = auth.identify().await?;
+    let mut caller = auth.identify().await?;
+    // Only users with the permission take one of the permits.
+    caller.overview().await?;
+    auth.begin_stream(&caller, StreamKind::Monitor)?;
     Ok(stream::poll(auth.lifecycle.changes(), caller, |caller| {
         Box::pin(async {
             caller.check_login()?;

@@ -86,14 +86,15 @@ pub(crate) async fn verify_storage(
         loop {
             let next = tokio::select! {
                 biased;
-                () = sender.closed() => None,
+                () = sender.closed() => return Ok(()),
                 () = changes.stopping() => return Err(ApiError::stopping()),
                 next = events.recv() => next,
             };
-            let Some(next) = next else { return Ok(()) };
+            let next = next.ok_or_else(ApiError::broken_stream)?;
+            let is_done = matches!(next, Ok(Verification::Done(_)));
             caller.check_permission(OperationKind::VerifyStorage)?;
             let response = VerifyStorageResponse { header: header(&caller), event: Some(to_proto(next?)) };
-            if sender.send(Ok(response)).await.is_err() {
+            if sender.send(Ok(response)).await.is_err() || is_done {
                 return Ok(());
             }
         }

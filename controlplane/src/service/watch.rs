@@ -1,7 +1,6 @@
 //! The changes of keys as they happen: the command WATCH of the data plane, as messages.
 
-use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use vaylix_access::{Caller, Watches};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::watch::{Cause, Causes, Change, Push, PushFrame, WatchOptions, WatchedKey};
@@ -13,7 +12,8 @@ use crate::error::{ApiError, Result};
 use crate::limits::{
     EVENT_STALL_MAX, LOGIN_CHECK_INTERVAL, WATCH_MESSAGE_BYTES_MAX, WATCH_MESSAGES_BUFFERED_MAX,
 };
-use crate::stream::Messages;
+use crate::stream::{self, Messages};
+use crate::stream_limits::StreamKind;
 
 /// One watch.
 pub(crate) struct KeyWatch {
@@ -26,6 +26,7 @@ impl KeyWatch {
     pub(crate) async fn begin(auth: &RequestAuth, request: WatchRequest) -> Result<Self> {
         let command = command(request)?;
         let mut caller = auth.identify().await?;
+        auth.begin_stream(&caller, StreamKind::Watch)?;
         let watches = caller.watch(command).await?;
         Ok(Self { caller, watches })
     }
@@ -47,28 +48,21 @@ impl KeyWatch {
     }
 }
 
-/// The messages of a watch, as long as it has one of the permits for event streams. An error ends them.
+/// The messages of a watch. An error ends them.
 pub(crate) async fn messages(auth: RequestAuth, request: WatchRequest) -> Result<Messages<WatchResponse>> {
     let mut watch = KeyWatch::begin(&auth, request).await?;
-    let permit = auth.lifecycle.metrics_history().acquire_stream()?;
     let mut changes = auth.lifecycle.changes();
-    let (sender, receiver) = mpsc::channel(WATCH_MESSAGES_BUFFERED_MAX);
-    tokio::spawn(async move {
-        let _permit = permit;
+    Ok(stream::spawn(WATCH_MESSAGES_BUFFERED_MAX, |sender| async move {
         loop {
             let next = tokio::select! {
-                () = sender.closed() => return,
-                () = changes.stopping() => Err(ApiError::stopping()),
-                next = watch.next() => next,
+                () = sender.closed() => return Ok(()),
+                () = changes.stopping() => return Err(ApiError::stopping()),
+                next = watch.next() => next?,
             };
-            let is_end = next.is_err();
-            // A client that does not read must not keep the place of another one. It resumes with its last token.
-            if !matches!(timeout(EVENT_STALL_MAX, sender.send(next)).await, Ok(Ok(()))) || is_end {
-                return;
-            }
+            // A client that does not read must not hold a view of the state. It resumes with its last token.
+            stream::send_within(&sender, next, EVENT_STALL_MAX).await?;
         }
-    });
-    Ok(receiver.into())
+    }))
 }
 
 fn command(request: WatchRequest) -> Result<Command> {

@@ -30,7 +30,7 @@ use crate::support::{
 /// Memory that a flood of refused requests may cost at most.
 const GROWTH_BYTES_MAX: u64 = 48 * 1024 * 1024;
 
-/// More connections than the 256 that the control plane accepts, and fewer than the open files of a process.
+/// More connections than the 256 that a control plane with 64 streams accepts, and fewer than the open files of a process.
 const CONNECTIONS: usize = 300;
 
 /// The status that curl gets when it connects from the address `peer`.
@@ -365,7 +365,7 @@ fn silent_and_non_reading_connections_do_not_block_other_clients() {
     const CHECK: &[u8] =
         b"POST /grpc.health.v1.Health/Check HTTP/1.1\r\nhost: x\r\ncontent-type: application/grpc\r\n\
                            content-length: 5\r\n\r\n";
-    let server = Server::start(&[]).unwrap();
+    let server = Server::start(&["--admin-max-streams", "64"]).unwrap();
     let untaken = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", SETTINGS, GET_LIVEZ].concat();
     for (what, beginning, is_answered) in [
         ("nothing is sent", &b""[..], false),

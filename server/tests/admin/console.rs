@@ -13,14 +13,14 @@ use crate::support::{ADMIN, admin_address, call, shared_server};
 const PASSWORD: &str = "correct horse 7 battery";
 
 /// A browser that has logged in.
-struct Browser {
+pub(crate) struct Browser {
     server: SocketAddr,
     cookie: String,
     csrf: String,
 }
 
 impl Browser {
-    fn log_in(server: &Server, (user, password): (&str, &str)) -> Self {
+    pub(crate) fn log_in(server: &Server, (user, password): (&str, &str)) -> Self {
         let login = json!({ "user": user, "password": password, "cookie": true }).to_string();
         let response =
             http::request(admin_address(server), "POST", "/v1/login", &[], login.as_bytes()).unwrap();
@@ -43,7 +43,7 @@ impl Browser {
         (response.status, json_of(&response))
     }
 
-    fn events(&self, path: &str) -> Events {
+    pub(crate) fn events(&self, path: &str) -> Events {
         let events = Events::open(self.server, path, &[("cookie", &self.cookie)]).unwrap();
         assert_eq!(events.head.status, 200, "{}", events.head.text());
         events
@@ -508,14 +508,18 @@ fn audit_events_resume_after_a_broken_connection() {
     assert_eq!(browser.call_api("POST", "/v1/roles", r#"{"name":"first"}"#).0, 200);
     let first: Value = serde_json::from_str(&events.await_event("audit").unwrap()).unwrap();
     let sequence = first["event"]["sequence"].as_str().unwrap();
-    assert_eq!(events.last_id(), sequence);
+    let id = events.last_id().to_owned();
+    assert_eq!(id, format!("{}-{sequence}", first["header"]["nodeId"].as_str().unwrap()));
     drop(events);
     for name in ["second", "third"] {
         assert_eq!(browser.call_api("POST", "/v1/roles", &json!({ "name": name }).to_string()).0, 200);
     }
-    let headers = [("cookie", browser.cookie.as_str()), ("last-event-id", sequence)];
-    let mut events = Events::open(admin_address(&server), path, &headers).unwrap();
-    for name in ["second", "third"] {
-        assert!(events.await_event("audit").unwrap().contains(name), "{name}");
+    // The ids of release 0.11 were the numbers alone.
+    for id in [&id, sequence] {
+        let headers = [("cookie", browser.cookie.as_str()), ("last-event-id", id)];
+        let mut events = Events::open(admin_address(&server), path, &headers).unwrap();
+        for name in ["second", "third"] {
+            assert!(events.await_event("audit").unwrap().contains(name), "{id}: {name}");
+        }
     }
 }

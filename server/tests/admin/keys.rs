@@ -313,3 +313,12 @@ fn values_are_read_and_written_as_they_are() {
     assert_eq!(request("GET", "missing?raw", b"").status, 404);
     assert_eq!(request("DELETE", "a?raw", b"").status, 400);
 }
+
+#[test]
+fn slashes_in_a_path_and_a_byte_order_mark_are_accepted() {
+    let server = Server::start(&[]).unwrap();
+    assert_eq!(call(&server, "PUT", "/v1/keys/a/b", "\u{feff}{\"text\":\"x\"}").0, 200);
+    assert_eq!(call(&server, "PUT", "/v1/keys/a/b/expiry", r#"{"ttlMs":"600000"}"#).1["changed"], true);
+    assert_eq!(call(&server, "GET", "/v1/keys/a%2Fb", "").1["entry"]["text"], "x");
+    assert_eq!(call(&server, "DELETE", "/v1/keys/a/b?expectedVersion=1", "").0, 200);
+}

@@ -13,6 +13,7 @@ use vaylix_testkit::process::{Process, TIMEOUT};
 use vaylix_testkit::wire::set;
 use vaylix_testkit::{Cluster, Server, binary, wait};
 
+use crate::console::Browser;
 use crate::keys::{PASSWORD, create_user};
 use crate::support::{ADMIN, admin_address, by_admin, call, channel, log_in, run};
 
@@ -212,22 +213,28 @@ fn a_request_waits_for_the_next_change_of_a_key() {
 }
 
 #[test]
-fn watches_leave_room_for_other_requests() {
-    let server = Server::start(&[]).unwrap();
+fn watches_leave_room_for_other_users_for_requests_and_for_the_console() {
+    let server = Server::start(&["--admin-max-streams", "100"]).unwrap();
     let at = admin_address(&server);
-    let authorization = log_in(&server, ADMIN);
+    create_user(&server, "al", &[("read", "*")]);
+    let (authorization, other) = (log_in(&server, ADMIN), log_in(&server, ("al", PASSWORD)));
     put(&server, "k", "v");
-    let mut open = Vec::new();
-    loop {
-        let stream = Events::open(at, "/v1/watch?pattern=*", &[("authorization", &authorization)]).unwrap();
-        if stream.head.status != 200 {
-            assert_eq!(stream.head.status, 429, "{}", stream.head.text());
-            break;
-        }
-        open.push(stream);
-        assert!(open.len() <= 32, "there is no limit");
+    let open_all = |authorization: &str, count: usize| {
+        let open: Vec<_> = (0..count).map(|_| events(at, "/v1/watch?pattern=*", authorization, "")).collect();
+        let refused =
+            Events::open(at, "/v1/watch?pattern=*", &[("authorization", authorization)]).unwrap().head;
+        assert_eq!(refused.status, 429, "{}", refused.text());
+        assert!(refused.text().contains("--admin-max-streams"), "{}", refused.text());
+        open
+    };
+    // More than the 64 requests that may be in progress.
+    let mut open = open_all(&authorization, 75);
+    open.extend(open_all(&other, 25));
+    put(&server, "k", "new");
+    for stream in &mut open {
+        assert_eq!(stream.head.header("x-accel-buffering"), "no", "nginx passes events on at once");
+        assert_eq!(changes(&message(stream, "changes")), [change("updated", "k", "new")]);
     }
-    assert_eq!(open.len(), 32);
     let found = get(at, &authorization, "k");
     assert_eq!(found.status, 200, "{}", found.text());
     let after = found.header("vaylix-token");
@@ -238,6 +245,15 @@ fn watches_leave_room_for_other_requests() {
         let refused = client.watch(by_admin(request)).await.unwrap_err();
         assert_eq!(refused.code(), tonic::Code::ResourceExhausted, "{refused}");
     });
+    let console = Browser::log_in(&server, ADMIN);
+    console.events("/v1/events").await_event("status").unwrap();
+    console.events("/v1/watch?pattern=*").await_event("synced").unwrap();
+
+    // An EventSource would give up after a status other than 200. The console reads the status.
+    let headers = [("authorization", &*other), ("accept", "text/event-stream"), ("x-csrf-token", "")];
+    assert_eq!(Events::open(at, "/v1/watch?pattern=*", &headers).unwrap().head.status, 429);
+    let mut source = Events::open(at, "/v1/watch?pattern=*", &headers[..2]).unwrap();
+    assert_eq!((source.head.status, &message(&mut source, "end")["code"]), (200, &json!("SRV-012")));
     drop(open);
     wait::until("room again", || {
         let stream = Events::open(at, "/v1/watch?pattern=*", &[("authorization", &authorization)]).unwrap();
@@ -293,6 +309,16 @@ pub(crate) fn a_stream_resumes_on_another_node(cluster: &Cluster, leader: usize)
         missed.extend(changes(&message(&mut resumed, "changes")));
     }
     assert_eq!(missed, [change("updated", "resume:a", "2"), change("created", "resume:b", "3")]);
+
+    // Each node has its own audit log, so the id of an audit event is good only there.
+    let mut tail = events(admin_address(follower), "/v1/audit/tail?last=1", &log_in(follower, ADMIN), "");
+    tail.await_event("audit").unwrap();
+    let authorization = log_in(other, ADMIN);
+    for id in [tail.last_id(), "1000000"] {
+        let headers = [("authorization", &*authorization), ("last-event-id", id)];
+        let refused = Events::open(admin_address(other), "/v1/audit/tail", &headers).unwrap().head;
+        assert_eq!(refused.status, 400, "{id}: {}", refused.text());
+    }
 }
 
 /// The program goes on at the next endpoint when one is lost, and prints each change once.
