@@ -504,6 +504,31 @@ function newKey(prefix, created) {
 
 // ---- One key ---------------------------------------------------------------------------------------------------
 
+/** Whether two records of a key have one version of one life: after a deletion, versions begin at 1 again. */
+const isSameVersion = (one, other) => one.version === other.version && one.createdRevision === other.createdRevision;
+
+/** Calls `send` with the condition that the key still has the value of the entry `seen`. Throws a 409 if it has not. */
+async function ifUnchanged(key, seen, send) {
+  const byVersion = { expectedVersion: seen.version };
+  // The key is missing, or the cluster has no revisions yet.
+  if (seen.modifiedRevision === undefined) return send(byVersion);
+  try {
+    return await send({ expectedRevision: seen.modifiedRevision });
+  } catch (refusal) {
+    // SRV-104: the leader runs an earlier release. 409: perhaps only the expiry is new.
+    if (refusal.status !== 409 && refusal.code !== "SRV-104") throw refusal;
+    const { entry: now } = await get(path`/v1/keys/${key}`).catch((missing) => {
+      if (missing.status !== 404) throw missing;
+      return {};
+    });
+    if (now !== undefined && isSameVersion(now, seen) && now.value === seen.value) {
+      return send(refusal.status === 409 ? { expectedRevision: now.modifiedRevision } : byVersion);
+    }
+    if (refusal.status === 409) throw refusal;
+    throw new Refusal({ status: 409, code: "SRV-030", title: "Changed Meanwhile", detail: "the key was changed or deleted", retry: "never", advice: "Nothing was changed." });
+  }
+}
+
 function keyPanel(root, key, { close, changed }) {
   let entry = null;
   let data = new Uint8Array();
@@ -555,9 +580,9 @@ function keyPanel(root, key, { close, changed }) {
     if (disposed || entry !== shown) return;
     appliedThen = applied;
     const size = found?.sizeBytes ?? fromBase64(found?.value).length;
-    const isSame = found !== undefined && found.version === entry.version && Number(size) === data.length;
+    const isSame = found !== undefined && isSameVersion(found, entry) && Number(size) === data.length;
     if (isSame) entry.expiresAtMs = found.expiresAtMs;
-    const now = isSame || (found === undefined && Number(entry.version) === 0) ? "" : found === undefined ? "This key was deleted or has expired." : `This key was changed: it is at version ${whole(found.version)} now.`;
+    const now = isSame || (found === undefined && Number(entry.version) === 0) ? "" : found === undefined ? "This key was deleted or has expired." : found.createdRevision !== entry.createdRevision ? "This key was changed: it was written anew." : `This key was changed: it is at version ${whole(found.version)} now.`;
     if (now !== "" && !isEdited()) return load();
     if (news.dataset.text === now) return;
     news.dataset.text = now;
@@ -579,8 +604,8 @@ function keyPanel(root, key, { close, changed }) {
       if (disposed) return;
       entry = null;
       if (refusal.status === 404 && drafts.has(key)) {
-        const { text, mode, version } = drafts.get(key);
-        await conflict(refusal, text, mode, version);
+        const { text, mode, based } = drafts.get(key);
+        await conflict(refusal, text, mode, based);
       } else if (refusal.status === 404) {
         const missing = empty("This key does not exist", "It may have been deleted, or it has expired.");
         missing.dataset.code = refusal.code;
@@ -683,15 +708,16 @@ function keyPanel(root, key, { close, changed }) {
       value: draft?.text ?? fieldText(mode, data),
     });
     const trouble = h("div", {});
-    const based = draft?.version ?? entry.version;
-    const remember = (isTyped) => drafts.set(key, { text: area.value, mode, version: based, isTyped });
+    // The entry that the edit rests on.
+    const based = draft?.based ?? entry;
+    const remember = (isTyped) => drafts.set(key, { text: area.value, mode, based, isTyped });
     area.addEventListener("input", () => remember(true));
     const cancel = () => {
       drafts.delete(key);
       show();
       void look(true);
     };
-    const save = h("button", { type: "submit", class: "button primary", id: "key-save" }, Number(based) === 0 ? "Create the key" : `Save over version ${whole(based)}`);
+    const save = h("button", { type: "submit", class: "button primary", id: "key-save" }, Number(based.version) === 0 ? "Create the key" : `Save over version ${whole(based.version)}`);
     const send = (isSure) =>
       busy(save, async () => {
         fill(trouble);
@@ -705,14 +731,14 @@ function keyPanel(root, key, { close, changed }) {
           return area.focus();
         }
         const hasExpiry = Number(entry.expiresAtMs ?? 0) !== 0;
-        const wanted = { value: toBase64(value), expectedVersion: String(based) };
-        if (based === entry.version && Number(based) !== 0 && wanted.value === toBase64(data) && (keep.box.checked || !hasExpiry)) {
+        const wanted = { value: toBase64(value) };
+        if (isSameVersion(based, entry) && Number(based.version) !== 0 && wanted.value === toBase64(data) && (keep.box.checked || !hasExpiry)) {
           toast("Nothing to save: the value is the same");
           return cancel();
         }
         try {
           if (keep.box.checked && hasExpiry) wanted.keepTtl = true;
-          await put(path`/v1/keys/${key}`, wanted);
+          await ifUnchanged(key, based, (condition) => put(path`/v1/keys/${key}`, { ...wanted, ...condition }));
           drafts.delete(key);
           toast("Saved");
           await load();
@@ -753,9 +779,15 @@ function keyPanel(root, key, { close, changed }) {
     // Indented, so that what differs in a document of one line can be seen.
     const indented = (side) => (mode === "hex" ? null : prettyJson(side)) ?? side;
     const [mine, other_] = compare(indented(text), indented(other));
+    const since =
+      theirs === null
+        ? "the key has been deleted since"
+        : theirs.createdRevision !== based.createdRevision
+          ? "the key has been written anew since"
+          : `it is at version ${whole(now)} now`;
     const again = () => {
-      drafts.set(key, { text, mode, version: now, isTyped: true });
       if (theirs === null) entry = { key, version: "0" };
+      drafts.set(key, { text, mode, based: entry, isTyped: true });
       edit(drafts.get(key));
     };
     const discard = () => {
@@ -773,13 +805,7 @@ function keyPanel(root, key, { close, changed }) {
           "div",
           { role: "alert" },
           h("p", { class: "problem-title" }, h("span", { class: "code" }, refusal.code), " The key was changed concurrently"),
-          h(
-            "p",
-            {},
-            theirs === null
-              ? `You edited version ${whole(based)}; the key has been deleted since. Your change was not written.`
-              : `You edited version ${whole(based)}; it is at version ${whole(now)} now. Your change was not written.`,
-          ),
+          h("p", {}, `You edited version ${whole(based.version)}; ${since}. Your change was not written.`),
         ),
         h(
           "div",
@@ -819,12 +845,12 @@ function keyPanel(root, key, { close, changed }) {
   }
 
   function drop() {
-    const version = entry.version;
+    const seen = entry;
     confirm({
       title: "Delete this key?",
-      text: h("p", {}, h("span", { class: "mono" }, visible(key)), ` will be deleted, unless it was changed after version ${whole(version)}.`),
+      text: h("p", {}, h("span", { class: "mono" }, visible(key)), ` will be deleted, unless it was changed after version ${whole(seen.version)}.`),
       label: "Delete",
-      act: () => remove(query(path`/v1/keys/${key}`, { expectedVersion: version })),
+      act: () => ifUnchanged(key, seen, (condition) => remove(query(path`/v1/keys/${key}`, condition))),
       done: () => {
         drafts.delete(key);
         toast("Deleted");

@@ -125,6 +125,10 @@ fixed! {
         "request rate limit exceeded: the client has not read the stream in time; open it again, a watch after its last token";
     /// The source of a stream has ended before the stream was complete.
     broken_stream, EngineWorkerClosed, "engine worker is unavailable: the stream is incomplete; open it again";
+    /// The leader would ignore a condition on the revision.
+    revision_condition_too_new, FeatureNotActive,
+        "expected_revision needs a leader of release 0.12 or later, and a cluster with revisions; nothing was done: \
+         finish the upgrade, or use expected_version";
     /// The `authorization` header cannot be read.
     unreadable_credentials, AuthenticationRequired,
         "client authentication is required: the authorization header is neither Basic nor Bearer, or there is more than one";

@@ -135,7 +135,7 @@ fn read(
                 let is_on = switch(&name, &value)?;
                 fields.insert(name, Value::Bool(is_on));
             }
-            "expectedConfigVersion" | "expectedVersion" | "expectedToken" => {
+            "expectedConfigVersion" | "expectedVersion" | "expectedRevision" | "expectedToken" => {
                 number::<u64>(&name, &value)?;
                 fields.insert(name, Value::String(value));
             }

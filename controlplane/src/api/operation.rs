@@ -21,6 +21,7 @@ use crate::error::{ApiError, Result};
 use crate::limits::{
     BODY_BYTES_MAX, LEADER_READ_TIME_MAX, LONG_REQUEST_TIME_MAX, REQUEST_TIME_MAX, VALUE_BODY_BYTES_MAX,
 };
+use crate::service::keys;
 
 /// What is special about an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,6 +124,8 @@ where
         let forwarding =
             if operation.is(Mark::Leader) { forwarding::prepare(operation, &auth).await? } else { None };
         let response = match forwarding {
+            // A leader that takes no commands would drop the field, and write without the condition.
+            Some(_) if keys::expects_revision(&request) => return Err(ApiError::revision_condition_too_new()),
             Some(forwarding) => match forwarding.execute(request.encode_to_vec()).await {
                 Ok(Some(response)) if !is_json => return Ok(response),
                 Ok(Some(response)) => from_protobuf(response)?,

@@ -39,6 +39,7 @@ pub(super) async fn execute(
     for (name, value) in &parameters {
         match name.as_str() {
             "expectedVersion" => put.expected_version = Some(number("expectedVersion", value)?),
+            "expectedRevision" => put.expected_revision = Some(number("expectedRevision", value)?),
             "ttlMs" => put.ttl_ms = number("ttlMs", value)?,
             "keepTtl" => put.keep_ttl = switch("keepTtl", value)?,
             _ => return Err(query::unknown(name)),

@@ -1,7 +1,9 @@
 //! Keys and values, by the commands of the data plane.
 
+use std::any::Any;
+
 use bytes::Bytes;
-use vaylix_access::{Execution, KeyChoice, KeyOutput, KeyRecord};
+use vaylix_access::{CallError, Caller, Execution, KeyChoice, KeyOutput, KeyRecord};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::command::{Condition, Expiration, SetOptions};
 use vaylix_proto::{Code, Command, RangeOutput, Reply, Text};
@@ -102,48 +104,111 @@ pub(crate) async fn get(auth: RequestAuth, request: GetKeyRequest) -> Result<Get
     Ok(GetKeyResponse { header: header(&caller), entry: Some(entry) })
 }
 
+/// What a key must be for a write. With 0 it must not exist.
+#[derive(Clone, Copy)]
+enum Expected {
+    Anything,
+    Version(u64),
+    Revision(u64),
+}
+
+impl Expected {
+    fn of(version: Option<u64>, revision: Option<u64>) -> Result<Self> {
+        match (version, revision) {
+            (None, None) => Ok(Self::Anything),
+            (Some(version), None) => Ok(Self::Version(version)),
+            (None, Some(revision)) => Ok(Self::Revision(revision)),
+            (Some(_), Some(_)) => {
+                Err(ApiError::field("expected_revision", "exclusive with expected_version"))
+            }
+        }
+    }
+
+    fn field(self) -> &'static str {
+        if matches!(self, Self::Revision(_)) { "expected_revision" } else { "expected_version" }
+    }
+
+    /// The error for a key that is not as expected.
+    fn conflict(self) -> ApiError {
+        let problem = match self {
+            Self::Version(0) | Self::Revision(0) => "the key already exists",
+            Self::Revision(_) => "the key has another revision: it was changed or deleted concurrently",
+            _ => "the key has another version: it was changed or deleted concurrently",
+        };
+        ApiError::conflict(self.field(), problem)
+    }
+
+    /// The error for a failed command. It does not send a client with a condition on the revision to a leader of
+    /// an earlier release, which would ignore that field.
+    fn failure(self, caller: &Caller, error: CallError) -> ApiError {
+        let error = ApiError::from(error);
+        match (self, error.code()) {
+            // A leader of release 0.10 executes nothing for others, and its cluster has no revisions.
+            (Self::Revision(_), Some(Code::FollowerWriteRejected)) if caller.gateway().revision() == 0 => {
+                ApiError::revision_condition_too_new()
+            }
+            (Self::Revision(_), _) => error.with_leader_address(None),
+            _ => error,
+        }
+    }
+}
+
+/// Whether a request has a condition on the revision, which releases up to 0.11 do not know.
+pub(crate) fn expects_revision(request: &dyn Any) -> bool {
+    let put = request.downcast_ref::<PutKeyRequest>().and_then(|put| put.expected_revision);
+    put.or_else(|| request.downcast_ref::<DeleteKeyRequest>()?.expected_revision).is_some()
+}
+
 pub(crate) async fn put(auth: RequestAuth, request: PutKeyRequest) -> Result<PutKeyResponse> {
-    let PutKeyRequest { key, value, text, expected_version, ttl_ms, keep_ttl } = request;
+    let PutKeyRequest { key, value, text, expected_version, expected_revision, ttl_ms, keep_ttl } = request;
     let value =
         value_of(value, text).map_err(|Invalid { field, problem }| ApiError::field(field, problem))?;
     if keep_ttl && ttl_ms > 0 {
         return Err(ApiError::field("keep_ttl", "exclusive with a new expiry"));
     }
-    let set_options = |condition, if_version| SetOptions {
-        condition,
-        if_version,
-        expiration: (ttl_ms > 0).then_some(Expiration::Millis(ttl_ms)),
-        keep_ttl,
-        return_previous: false,
+    let expected = Expected::of(expected_version, expected_revision)?;
+    let expiration = (ttl_ms > 0).then_some(Expiration::Millis(ttl_ms));
+    let (key, options) = (Text::from(key), SetOptions { expiration, keep_ttl, ..SetOptions::default() });
+    let command = match expected {
+        Expected::Anything => Command::Set { key, value, options },
+        Expected::Version(0) => {
+            Command::Set { key, value, options: SetOptions { condition: Condition::IfMissing, ..options } }
+        }
+        Expected::Version(version) => {
+            Command::Set { key, value, options: SetOptions { if_version: Some(version), ..options } }
+        }
+        Expected::Revision(revision) => Command::SetIf { key, revision, value, options },
     };
     // The new version follows from the expected one.
-    let (options, version) = match expected_version {
-        None => (set_options(Condition::Always, None), 0),
-        Some(0) => (set_options(Condition::IfMissing, None), 1),
-        Some(version) => (set_options(Condition::Always, Some(version)), version.saturating_add(1)),
-    };
+    let version = expected_version.map_or(0, |version| version.saturating_add(1));
     let mut caller = auth.identify_for_leader().await?;
-    match caller.run(Command::Set { key: key.into(), value, options }).await? {
+    match caller.run(command).await.map_err(|error| expected.failure(&caller, error))? {
         Reply::Ok | Reply::Bool(true) => Ok(PutKeyResponse { header: header(&caller), version }),
-        Reply::Bool(false) => Err(version_conflict(expected_version)),
+        Reply::Bool(false) => Err(expected.conflict()),
         _ => Err(ApiError::unexpected_reply()),
     }
 }
 
 pub(crate) async fn delete(auth: RequestAuth, request: DeleteKeyRequest) -> Result<DeleteKeyResponse> {
-    if request.expected_version == Some(0) {
-        return Err(ApiError::field(
-            "expected_version",
-            "0 means that the key does not exist; nothing to delete",
-        ));
-    }
-    let command = Command::Del { keys: vec![request.key.into()] };
-    let execution = Execution { if_version: request.expected_version, ..Execution::default() };
+    let DeleteKeyRequest { key, expected_version, expected_revision } = request;
+    let expected = Expected::of(expected_version, expected_revision)?;
+    let command = match expected {
+        Expected::Version(0) | Expected::Revision(0) => {
+            return Err(ApiError::field(
+                expected.field(),
+                "0 means that the key does not exist; nothing to delete",
+            ));
+        }
+        Expected::Revision(revision) => Command::DelIf { key: key.into(), revision },
+        Expected::Anything | Expected::Version(_) => Command::Del { keys: vec![key.into()] },
+    };
+    let execution = Execution { if_version: expected_version, ..Execution::default() };
     let mut caller = auth.identify_for_leader().await?;
-    match caller.execute(command, execution).await?.0 {
+    let result = caller.execute(command, execution).await;
+    match result.map_err(|error| expected.failure(&caller, error))?.0 {
         Reply::Count(1) | Reply::Bool(true) => Ok(DeleteKeyResponse { header: header(&caller) }),
         Reply::Count(_) => Err(no_such_key()),
-        Reply::Bool(false) => Err(version_conflict(request.expected_version)),
+        Reply::Bool(false) => Err(expected.conflict()),
         _ => Err(ApiError::unexpected_reply()),
     }
 }
@@ -194,14 +259,4 @@ pub(crate) async fn set_expiry(auth: RequestAuth, request: SetExpiryRequest) -> 
 
 fn no_such_key() -> ApiError {
     ApiError::missing("key", "there is no such key")
-}
-
-fn version_conflict(expected_version: Option<u64>) -> ApiError {
-    match expected_version {
-        Some(0) => ApiError::conflict("expected_version", "the key already exists"),
-        _ => ApiError::conflict(
-            "expected_version",
-            "the key has another version: it was changed or deleted concurrently",
-        ),
-    }
 }

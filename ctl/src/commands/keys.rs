@@ -34,7 +34,12 @@ pub(super) async fn run(mut session: Session, verb: &KeyVerb) -> Result<(), Erro
                 session.ui.confirm(&effect, &format!("Delete {key}")).await?;
             }
             let done = format!("key {key} deleted");
-            session.change(DeleteKeyRequest { key, expected_version: *expected_version }, &done).await
+            session
+                .change(
+                    DeleteKeyRequest { key, expected_version: *expected_version, expected_revision: None },
+                    &done,
+                )
+                .await
         }
         KeyVerb::Txn { file } => txn::execute(session, file).await,
         KeyVerb::Expire { key, seconds } => {

@@ -188,7 +188,7 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
             };
             call!(keys.put_key(put))
         }
-        "DeleteKey" => call!(keys.delete_key(DeleteKeyRequest { key: name(), expected_version: None })),
+        "DeleteKey" => call!(keys.delete_key(DeleteKeyRequest { key: name(), ..Default::default() })),
         "DeleteKeys" => {
             call!(keys.delete_keys(DeleteKeysRequest { prefix: "none/".to_owned(), ..Default::default() }))
         }

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use serde_json::{Value, json};
 use vaylix_proto::{Command, Reply};
-use vaylix_testkit::wire::Connection;
+use vaylix_testkit::wire::{Connection, set_command};
 use vaylix_testkit::{Cluster, Server, http};
 
 use crate::support::{ADMIN, call, call_with, log_in};
@@ -73,6 +73,63 @@ fn a_key_is_created_changed_and_deleted_by_its_version() {
     assert_eq!(delete(""), 404);
     assert_eq!(put(json!({ "value": "eA==" })).0, 200);
     assert_eq!(delete(""), 200);
+}
+
+#[test]
+fn a_condition_on_the_revision_tells_the_lives_of_a_key_apart() {
+    let server = Server::start(&[]).unwrap();
+    create_user(&server, "al", &[("write", "plan")]);
+    let authorization = log_in(&server, ("al", PASSWORD));
+    let by_writer = |method, query: &str, body: &str| {
+        call_with(&server, Some(&authorization), method, &format!("/v1/keys/plan{query}"), body)
+    };
+    let put = |revision: &str| {
+        by_writer("PUT", "", &json!({ "text": "x", "expectedRevision": revision }).to_string())
+    };
+    let delete = |revision: &str| by_writer("DELETE", &format!("?expectedRevision={revision}"), "");
+    let revision = || {
+        let (_, found) = call(&server, "GET", "/v1/keys/plan", "");
+        found["entry"]["modifiedRevision"].as_str().unwrap().to_owned()
+    };
+    assert_eq!(put("0").0, 200);
+    let first_life = revision();
+    assert_eq!(delete(&first_life).0, 200);
+    assert_eq!(delete(&first_life).0, 409);
+    assert_eq!(put("0").0, 200);
+    let second_life = revision();
+    let raw = by_writer("PUT", &format!("?raw&expectedRevision={first_life}"), "x");
+    for (status, problem) in [put("0"), put(&first_life), delete(&first_life), raw] {
+        assert_eq!((status, &problem["field"]), (409, &"expected_revision".into()), "{problem}");
+    }
+    assert_eq!(delete("0").0, 400);
+    assert_eq!(delete(&format!("{second_life}&expectedVersion=1")).0, 400);
+    assert_eq!(put(&second_life).0, 200);
+    assert_eq!(by_writer("DELETE", "?expectedVersion=2", "").0, 200, "no condition needs `read`");
+}
+
+#[test]
+fn deletions_with_a_condition_pass_at_the_memory_limit() {
+    let server = Server::start(&["--memory-limit-bytes", "80MiB"]).unwrap();
+    let mut connection = Connection::login(server.address()).unwrap();
+    let value = "x".repeat(250_000);
+    let mut fill = || {
+        let mut set = |number| connection.call(&set_command(&format!("k{number}"), value.clone())).unwrap();
+        (0..1000).find_map(|number| set(number).err()).expect("the memory gets full")
+    };
+    let cases = [
+        ("/v1/keys/a", "version", "expectedVersion"),
+        ("/v1/keys/b", "modifiedRevision", "expectedRevision"),
+    ];
+    for (key, ..) in cases {
+        assert_eq!(call(&server, "PUT", key, r#"{"text":""}"#).0, 200);
+    }
+    for (key, field, condition) in cases {
+        assert_eq!(fill().code, "SRV-101");
+        let (_, found) = call(&server, "GET", key, "");
+        let path = format!("{key}?{condition}={}", found["entry"][field].as_str().unwrap());
+        let (status, answer) = call(&server, "DELETE", &path, "");
+        assert_eq!(status, 200, "{path}: {answer}");
+    }
 }
 
 #[test]
@@ -270,6 +327,18 @@ pub(crate) fn a_follower_reads_keys_and_has_the_leader_change_them(cluster: &Clu
     }
     let (status, problem) = request("PUT", &headers, br#"{"value":"","expectedVersion":1}"#);
     assert_eq!((status, &problem["field"]), (409, &"expected_version".into()), "{problem}");
+    let revision = request("GET", &headers, b"").1["entry"]["modifiedRevision"].clone();
+    let body = json!({ "value": "", "expectedRevision": revision }).to_string();
+    let (status, written) = request("PUT", &headers, body.as_bytes());
+    let leader_name = vaylix_testkit::cluster::node_name(leader);
+    assert_eq!((status, &written["header"]["nodeName"]), (200, &leader_name.into()), "{written}");
+    assert_eq!(request("PUT", &headers, body.as_bytes()).0, 409);
+    let delete = |version: u64| {
+        let path = format!("/v1/keys/a%2Fb?expectedVersion={version}");
+        http::request(follower, "DELETE", &path, &headers, b"").unwrap().status
+    };
+    assert_eq!((delete(3), delete(4)), (409, 200));
+    assert_eq!(request("PUT", &headers, br#"{"value":""}"#).0, 200);
 
     let login = json!({ "user": ADMIN.0, "password": ADMIN.1, "cookie": true }).to_string();
     let session = http::request(follower, "POST", "/v1/login", &[], login.as_bytes()).unwrap();

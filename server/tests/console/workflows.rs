@@ -99,6 +99,32 @@ fn conflicting_edits_are_shown(node: &SingleNode) {
     browser.click("#key-save");
     browser.await_text("#key-version", "3");
     assert_eq!(node.get("app:limits").unwrap(), b"{\"perMinute\":601,\n\"burst\":10}");
+
+    // A key that is deleted and written anew reaches the same version again.
+    let write_anew = |value: &[u8]| {
+        node.run("del app:limits");
+        (0..3).for_each(|_| node.set("app:limits", value));
+    };
+    edit(browser, "1001");
+    write_anew(b"2002");
+    browser.click("#key-save");
+    browser.await_text("#key-conflict", "written anew");
+    browser.await_text("#conflict-theirs", "2002");
+    browser.click("#conflict-discard");
+    browser.click("#key-delete");
+    browser.await_element(CONFIRM);
+    write_anew(b"3003");
+    browser.click(CONFIRM);
+    browser.await_text("dialog .problem", "Changed Meanwhile");
+    assert_eq!(node.get("app:limits").unwrap(), b"3003");
+    browser.reload();
+    browser.await_text("#key-value", "3003");
+
+    // A new expiry is no conflict.
+    edit(browser, "4004");
+    node.run("expire app:limits 3600");
+    browser.click("#key-save");
+    browser.await_text("#key-version", "4");
 }
 
 fn a_key_is_created_given_a_ttl_and_deleted(node: &SingleNode) {
