@@ -120,9 +120,9 @@ fixed! {
     /// The request has a cookie, but not the CSRF token.
     missing_csrf_token, PermissionDenied,
         "permission denied: a change by cookie needs the header x-csrf-token with the token of the session";
-    /// The client of a stream does not read its messages.
-    unread_stream, RateLimitExceeded,
-        "request rate limit exceeded: the client has not read the stream in time; open it again, a watch after its last token";
+    /// The client of a stream does not read its messages. After this code, `vaylixctl` resumes a watch.
+    unread_stream, EngineWorkerClosed,
+        "engine worker is unavailable: the client has not read the stream in time; open it again, a watch after its last token";
     /// The source of a stream has ended before the stream was complete.
     broken_stream, EngineWorkerClosed, "engine worker is unavailable: the stream is incomplete; open it again";
     /// The leader would ignore a condition on the revision.

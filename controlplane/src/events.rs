@@ -197,7 +197,7 @@ mod tests {
         let events = tokio_stream::iter([Ok(event("x", "7", &1)), Err(ApiError::unread_stream())]);
         let sent = text(response(events)).await;
         assert!(
-            sent.starts_with("event: x\nid: 7\ndata: 1\n\nevent: end\ndata: {\"code\":\"SRV-012\""),
+            sent.starts_with("event: x\nid: 7\ndata: 1\n\nevent: end\ndata: {\"code\":\"SRV-005\""),
             "{sent}"
         );
     }

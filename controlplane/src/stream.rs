@@ -35,7 +35,7 @@ pub(crate) fn spawn<M: Send + 'static, F: Future<Output = Result<()>> + Send + '
 /// Sends a message.
 ///
 /// # Errors
-/// `SRV-012` if the buffer stays full for `stall_max`, or the client has gone.
+/// `SRV-005` if the buffer stays full for `stall_max`, or the client has gone.
 pub(crate) async fn send_within<M>(
     sender: &Sender<Result<M>>,
     message: M,
@@ -110,7 +110,7 @@ mod tests {
             Ok(())
         });
         ended.await.unwrap_err();
-        assert_eq!(all(messages).await, [Ok(0), Ok(1), Err(tonic::Code::ResourceExhausted)]);
+        assert_eq!(all(messages).await, [Ok(0), Ok(1), Err(tonic::Code::Unavailable)]);
     }
 
     #[tokio::test]

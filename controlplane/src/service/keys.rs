@@ -260,3 +260,17 @@ pub(crate) async fn set_expiry(auth: RequestAuth, request: SetExpiryRequest) -> 
 fn no_such_key() -> ApiError {
     ApiError::missing("key", "there is no such key")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_condition_on_the_revision_is_found_in_each_request_that_can_have_one() {
+        let expected_revision = Some(0);
+        assert!(expects_revision(&PutKeyRequest { expected_revision, ..Default::default() }));
+        assert!(expects_revision(&DeleteKeyRequest { expected_revision, ..Default::default() }));
+        assert!(!expects_revision(&PutKeyRequest { expected_version: Some(1), ..Default::default() }));
+        assert!(!expects_revision(&TxnRequest::default()));
+    }
+}
