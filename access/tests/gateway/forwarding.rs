@@ -81,7 +81,7 @@ async fn start_member(dir: &Path, own: usize, network: &Arc<Network>) -> (Node, 
     };
     let node = Node::start_clustered(config, Arc::new(Transport(own, Arc::clone(network)))).await.unwrap();
     let mut settings = settings(&node, &dir, required(root(true)));
-    settings.audit = audit::Settings { commands: true, ..settings.audit };
+    settings.audit.commands = true;
     let gateway = Gateway::open(node.clone(), settings).await.unwrap();
     gateway.accept_forwarded(Arc::new(|_| panic!("commands are no operations")));
     (node, gateway)
@@ -143,7 +143,7 @@ fn a_forwarded_command_is_one_call_and_is_never_repeated() {
         assert_eq!(caller.execute(incr(), numbered).await.unwrap().0, Reply::Integer(4), "the first answer");
         assert_eq!(caller.run(incr()).await.unwrap(), Reply::Integer(5));
 
-        for (node, gateway) in &members {
+        for (node, gateway) in members {
             gateway.close().await;
             node.shutdown().await.unwrap();
         }
