@@ -375,7 +375,7 @@ mod tests {
             names("/v1/keys", "get"),
             ["after", "count", "glob", "pageSize", "pageToken", "prefix", "values"]
         );
-        assert_eq!(names("/v1/keys/{key}", "delete"), ["key", "expectedVersion"]);
+        assert_eq!(names("/v1/keys/{key}", "delete"), ["key", "expectedRevision", "expectedVersion"]);
         assert_eq!(names("/v1/keys/{key}", "put"), ["key", "raw"]);
         assert_eq!(document["paths"]["/v1/login"]["post"]["security"], json!([]));
         assert_eq!(

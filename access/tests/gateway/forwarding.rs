@@ -62,7 +62,7 @@ impl PeerTransport for Transport {
     }
 }
 
-/// Starts a node. Only the first one begins elections within a test.
+/// Starts a node. Its election timeouts are long, so that the first leader stays.
 async fn start_member(dir: &Path, own: usize, network: &Arc<Network>) -> (Node, Gateway) {
     let dir = dir.join(own.to_string());
     let election_min = if own == 0 { Duration::from_secs(2) } else { PATIENCE };
@@ -82,6 +82,7 @@ async fn start_member(dir: &Path, own: usize, network: &Arc<Network>) -> (Node, 
     let node = Node::start_clustered(config, Arc::new(Transport(own, Arc::clone(network)))).await.unwrap();
     let mut settings = settings(&node, &dir, required(root(true)));
     settings.audit.commands = true;
+    settings.report.node_id = Some(format!("n{own}"));
     let gateway = Gateway::open(node.clone(), settings).await.unwrap();
     gateway.accept_forwarded(Arc::new(|_| panic!("commands are no operations")));
     (node, gateway)
@@ -97,12 +98,16 @@ fn a_forwarded_command_is_one_call_and_is_never_repeated() {
         let network = Arc::new(Network::default());
         let members = [start_member(&dir, 0, &network).await, start_member(&dir, 1, &network).await];
         let ready = async {
-            while !members.iter().all(|(_, gateway)| gateway.node_health().takes_clients()) {
-                sleep(Duration::from_millis(10)).await;
+            loop {
+                let health = members.each_ref().map(|(_, gateway)| gateway.node_health());
+                let all_ready = health.iter().all(|health| health.ready && health.informed);
+                match health.iter().position(|health| health.is_leader) {
+                    Some(leader) if all_ready => break leader,
+                    _ => sleep(Duration::from_millis(10)).await,
+                }
             }
         };
-        timeout(PATIENCE, ready).await.unwrap();
-        let leader = usize::from(members[1].0.is_leader());
+        let leader = timeout(PATIENCE, ready).await.unwrap();
         let follower = &members[1 - leader].1;
         let mut caller = Caller::new(follower.clone(), follower.new_client(7, PEER), ID).at_leader(PATIENCE);
         let incr = || Command::Incr { key: "n".into() };

@@ -28,8 +28,10 @@ pub(crate) async fn get_status(auth: RequestAuth, _: GetStatusRequest) -> Result
 /// checked each time.
 pub(crate) async fn watch_status(auth: RequestAuth) -> Result<Messages<WatchStatusResponse>> {
     let mut caller = auth.identify().await?;
-    // Only users with the permission take one of the permits.
-    caller.overview().await?;
+    // Only users with the permission take a permit. For others the refusal is the end of the stream.
+    if let Err(refusal) = caller.overview().await {
+        return Ok(stream::spawn(1, |_| async { Err(refusal.into()) }));
+    }
     auth.begin_stream(&caller, StreamKind::Monitor)?;
     Ok(stream::poll(auth.lifecycle.changes(), caller, |caller| {
         Box::pin(async {

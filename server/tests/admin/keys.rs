@@ -109,7 +109,7 @@ fn a_condition_on_the_revision_tells_the_lives_of_a_key_apart() {
 
 #[test]
 fn deletions_with_a_condition_pass_at_the_memory_limit() {
-    let server = Server::start(&["--memory-limit-bytes", "80MiB"]).unwrap();
+    let server = Server::start(&["--memory-limit-bytes", "128MiB"]).unwrap();
     let mut connection = Connection::login(server.address()).unwrap();
     let value = "x".repeat(250_000);
     let mut fill = || {
