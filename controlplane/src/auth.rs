@@ -231,8 +231,8 @@ impl RequestAuth {
         Ok(if self.is_forwarded() { caller } else { caller.at_leader(REQUEST_TIME_MAX) })
     }
 
-    /// Exchanges the permit of this request for one of a stream. A caller without a login takes none: the gateway
-    /// is about to refuse it.
+    /// Exchanges the permit of this request for one of a stream. A caller without a login takes none: the
+    /// gateway is about to refuse it.
     ///
     /// # Errors
     /// `SRV-012` when the node or the user has too many streams.

@@ -62,8 +62,8 @@ pub(crate) struct ClientCertificate {
 }
 
 impl ClientCertificate {
-    /// Checks that it would still be accepted: since the handshake it may have expired, or its authority may have been
-    /// removed.
+    /// Checks that it would still be accepted: since the handshake it may have expired, or its authority may
+    /// have been removed.
     pub(crate) fn check(&self) -> Result<(), ErrorReply> {
         if self.current.borrow().verifies(&self.chain) {
             return Ok(());

@@ -1,7 +1,7 @@
 //! Event streams over HTTP (Server-Sent Events).
 //!
-//! A stream ends when its client stops reading, loses the permission, or when the server stops. The event `end`
-//! gives the reason.
+//! A stream ends when its client stops reading, loses the permission, or when the server stops. The event
+//! `end` gives the reason.
 
 use std::convert::Infallible;
 
@@ -126,7 +126,8 @@ fn sequence_of(id: &str, node: &str) -> Result<u64> {
     Ok(sequence)
 }
 
-/// The keys that match a pattern, and then their changes. The id of an event is the token after which a watch resumes.
+/// The keys that match a pattern, and then their changes. The id of an event is the token after which a watch
+/// resumes.
 pub(crate) async fn keys(auth: RequestAuth, request: WatchRequest) -> Result<Response> {
     let messages = watch::messages(auth, request).await?;
     Ok(response(

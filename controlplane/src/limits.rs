@@ -19,12 +19,13 @@ pub(crate) const CONSOLE_WATCH_SHARE_MAX: usize = 4;
 /// Concurrent streams of the status and of the audit log.
 pub(crate) const MONITOR_STREAMS_MAX: usize = 64;
 
-/// Requests and streams at once on one HTTP/2 connection. A client of gRPC queues further ones without a word.
+/// Requests and streams at once on one HTTP/2 connection. A client of gRPC queues further ones without a
+/// word.
 pub(crate) const STREAMS_PER_CONNECTION_MAX: u32 = 128;
 
 /// Concurrent requests over all connections. The limit holds separately for requests with a token or a
-/// certificate, for those that have to log in, and for those that need no login. Probes are not counted, nor are
-/// the streams that have limits of their own.
+/// certificate, for those that have to log in, and for those that need no login. Probes are not counted, nor
+/// are the streams that have limits of their own.
 pub(crate) const REQUESTS_MAX: usize = 64;
 
 /// Concurrent requests of one address before a login: one machine cannot keep out others.

@@ -245,8 +245,8 @@ fn is_cross_origin(request: &Request<Body>) -> bool {
     })
 }
 
-/// Whether a request may come from an `EventSource`. The console sets a header, which an `EventSource` cannot,
-/// and reads the status of a refusal.
+/// Whether a request may come from an `EventSource`. The console sets a header, which an `EventSource`
+/// cannot, and reads the status of a refusal.
 fn may_be_event_source(headers: &HeaderMap) -> bool {
     headers.get(header::ACCEPT).is_some_and(|types| types == "text/event-stream")
         && !headers.contains_key(CSRF_TOKEN)

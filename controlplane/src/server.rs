@@ -28,7 +28,8 @@ pub struct Settings {
     pub scope: Scope,
     /// The certificate, when it speaks TLS.
     pub tls: Option<SharedTlsConfig>,
-    /// The rule that maps a client's certificate to a user; without one, certificates do not authenticate users.
+    /// The rule that maps a client's certificate to a user; without one, certificates do not authenticate
+    /// users.
     pub user_rule: Option<UserRule>,
     /// Concurrent watches and requests that wait for a change.
     pub streams_max: usize,

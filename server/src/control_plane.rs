@@ -99,8 +99,8 @@ impl BoundListeners {
     }
 }
 
-/// The streams that the control plane serves at once. Its connections leave half of the open files to the data
-/// plane and the log.
+/// The streams that the control plane serves at once. Its connections leave half of the open files to the
+/// data plane and the log.
 fn streams_max(flags: &Flags) -> Result<usize, ServerError> {
     let files_max = getrlimit(Resource::Nofile).current.and_then(|files| files.try_into().ok());
     let files_max = files_max.unwrap_or(usize::MAX);

@@ -104,8 +104,8 @@ pub(crate) struct Flags {
     #[arg(long, default_value_t = 9174, help_heading = CONTROL, value_parser = port)]
     pub(crate) admin_port: u16,
 
-    /// Watches and waiting requests that the control plane serves at once, three quarters of them for one user
-    /// [default: a sixteenth of the limit of open files, from 64 to 4096].
+    /// Watches and waiting requests that the control plane serves at once, three quarters of them for one
+    /// user [default: a sixteenth of the limit of open files, from 64 to 4096].
     #[arg(long, help_heading = CONTROL, value_parser = positive::<usize>(Count))]
     pub(crate) admin_max_streams: Option<usize>,
 

@@ -118,7 +118,8 @@ impl Gateway {
         answer_write(context, outcome)
     }
 
-    /// The log has no deletion by version. So this reads the key, and deletes it by the revision that it has read.
+    /// The log has no deletion by version. So this reads the key, and deletes it by the revision that it has
+    /// read.
     async fn delete_if_unchanged(
         &self,
         mut authorized: AuthorizedCommand,
@@ -137,7 +138,8 @@ impl Gateway {
             let key = key.clone();
             let command = match found.map(|found| found.modified) {
                 None => return Ok(Committed { reply: Reply::Bool(false), revision: self.revision() }),
-                // Feature level 0 has no revisions. Its only conditional removal is a value that expires at once.
+                // Feature level 0 has no revisions. Its only conditional removal is a value that expires at
+                // once.
                 Some(0) => {
                     let expiration = Some(Expiration::Millis(0));
                     let options =

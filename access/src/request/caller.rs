@@ -92,8 +92,8 @@ impl Caller {
         Self { span, login_check, ..self }
     }
 
-    /// Has the leader execute the commands of this caller, each within `time_max`. Without a leader that takes
-    /// commands, this node answers them.
+    /// Has the leader execute the commands of this caller, each within `time_max`. Without a leader that
+    /// takes commands, this node answers them.
     #[must_use]
     pub fn at_leader(self, time_max: Duration) -> Self {
         Self { leader_time_max: Some(time_max), ..self }

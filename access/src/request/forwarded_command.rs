@@ -1,8 +1,8 @@
 //! Commands that a follower has the leader execute, in one round trip.
 //!
 //! Request and answer are [`MARKER`] and then MessagePack with structs as maps, so their fields keep their
-//! names and types. Commands and replies inside them are encoded as in VTP2. A leader refuses a request with a
-//! field that it does not know: the field could be a condition.
+//! names and types. Commands and replies inside them are encoded as in VTP2. A leader refuses a request with
+//! a field that it does not know: the field could be a condition.
 
 use std::time::Duration;
 
@@ -106,8 +106,8 @@ impl Gateway {
     /// Has the leader authorize, execute and audit a command as one of this client, and waits until this node
     /// has applied the result. The command is sent once at most.
     ///
-    /// `None` if no leader has executed it: this node leads, no leader that takes commands is reachable, or the
-    /// client has no login. The listener then passes the command to [`admit`](Self::admit) as usual.
+    /// `None` if no leader has executed it: this node leads, no leader that takes commands is reachable, or
+    /// the client has no login. The listener then passes the command to [`admit`](Self::admit) as usual.
     pub fn forward_command<'a>(
         &'a self,
         client: &'a mut ClientContext,
@@ -143,7 +143,8 @@ impl Gateway {
             };
             let answer = read_answer(&response).unwrap_or_else(|error| failed(no_answer(&leader, error)));
             if let Some(executor) = answer.executor.as_ref().filter(|_| is_logged(command)) {
-                // The client reads here next. A node that cannot catch up answers from the past, as followers do.
+                // The client reads here next. A node that cannot catch up answers from the past, as followers
+                // do.
                 if timeout(CATCH_UP_TIME_MAX, self.0.node.catch_up_to(executor.applied_index)).await
                     != Ok(true)
                 {

@@ -54,8 +54,8 @@ impl ForwardedUser {
 }
 
 impl Gateway {
-    /// Has this node execute what other nodes forward, while it leads: commands itself, and all other requests
-    /// with `operations`.
+    /// Has this node execute what other nodes forward, while it leads: commands itself, and all other
+    /// requests with `operations`.
     pub fn accept_forwarded(&self, operations: ForwardHandler) {
         // The node keeps the handler, and must not be kept by it.
         let gateway = Arc::downgrade(&self.0);
@@ -68,7 +68,8 @@ impl Gateway {
         }));
     }
 
-    /// Where this node forwards changes to; none if it leads, knows no leader, or the leader is of release 0.10.
+    /// Where this node forwards changes to; none if it leads, knows no leader, or the leader is of release
+    /// 0.10.
     pub fn forward_target(&self) -> BoxFuture<'_, Option<ForwardTarget>> {
         Box::pin(async move {
             if self.0.node.is_leader() {
@@ -128,7 +129,8 @@ impl Gateway {
         Box::pin(async move {
             let response = self.send_to_leader(leader, request, timeout).await?;
             if response.is_some() {
-                // The client reads here next. If this node cannot catch up now, it answers from the past, as followers do.
+                // The client reads here next. If this node cannot catch up now, it answers from the past, as
+                // followers do.
                 drop(
                     tokio::time::timeout(CATCH_UP_TIME_MAX, self.0.node.read(Consistency::Linearizable))
                         .await,

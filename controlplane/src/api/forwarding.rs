@@ -1,8 +1,8 @@
 //! Has the leader execute the operations that only a leader can, so that it does not matter which node a client asks.
 //!
 //! The node that the client asks authenticates it, and the leader does everything else. Operations that
-//! are commands go through the gateway as such, unless the leader is of release 0.11. A leader of release 0.10
-//! executes nothing for others; then the client gets the leader's address.
+//! are commands go through the gateway as such, unless the leader is of release 0.11. A leader of release
+//! 0.10 executes nothing for others; then the client gets the leader's address.
 
 use std::sync::Arc;
 

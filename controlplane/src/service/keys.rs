@@ -138,8 +138,8 @@ impl Expected {
         ApiError::conflict(self.field(), problem)
     }
 
-    /// The error for a failed command. It does not send a client with a condition on the revision to a leader of
-    /// an earlier release, which would ignore that field.
+    /// The error for a failed command. It does not send a client with a condition on the revision to a leader
+    /// of an earlier release, which would ignore that field.
     fn failure(self, caller: &Caller, error: CallError) -> ApiError {
         let error = ApiError::from(error);
         match (self, error.code()) {

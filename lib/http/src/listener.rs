@@ -1,6 +1,7 @@
 //! The listener: accepts connections, limits their number, and closes them at shutdown.
 //!
-//! Nothing blocks the accept loop: each connection has its own task, with timeouts for handshake and request heads.
+//! Nothing blocks the accept loop: each connection has its own task, with timeouts for handshake and request
+//! heads.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -140,8 +141,8 @@ pub struct Settings {
 struct ConnectionTable(Arc<Mutex<HashMap<u64, Arc<Activity>>>>);
 
 impl ConnectionTable {
-    /// A permit for one more connection. When all are taken, the connection that has been idle for longest is evicted
-    /// for it; none if all are busy.
+    /// A permit for one more connection. When all are taken, the connection that has been idle for longest is
+    /// evicted for it; none if all are busy.
     fn acquire(&self, id: u64, connections_max: usize) -> Option<ConnectionPermit> {
         let mut all = self.0.lock();
         if all.len() >= connections_max {

@@ -30,7 +30,8 @@ use crate::support::{
 /// Memory that a flood of refused requests may cost at most.
 const GROWTH_BYTES_MAX: u64 = 48 * 1024 * 1024;
 
-/// More connections than the 256 that a control plane with 64 streams accepts, and fewer than the open files of a process.
+/// More connections than the 256 that a control plane with 64 streams accepts, and fewer than the open files
+/// of a process.
 const CONNECTIONS: usize = 300;
 
 /// The status that curl gets when it connects from the address `peer`.
