@@ -25,13 +25,12 @@ use vaylix_admin_proto::Rpc as _;
 use vaylix_admin_proto::v1::*;
 
 pub(crate) use self::operation::{Mark, Operation};
-pub(crate) use self::routes::{Audience, Route, describe, find};
+pub(crate) use self::routes::{Audience, Route, describe, find, with_escaped_key};
 pub(crate) use self::wait::TOKEN_HEADER;
 use crate::auth::RequestAuth;
 use crate::error::{ApiError, Result};
 use crate::lifecycle::Lifecycle;
 use crate::limits::SAMPLE_TIME_MAX;
-use crate::listener::Scope;
 use crate::query::{self, parameters, switch};
 use crate::service::{access, audit, backup, cluster, keys, locks, maintenance, txn};
 use crate::{console, events, metrics, openapi, probes};
@@ -94,11 +93,12 @@ operations! {
     service KeyService {
         GET "/v1/keys" [Value] => list_keys(ListKeysRequest) = keys::list;
         GET "/v1/keys/{key}" [Value Raw Waits] => get_key(GetKeyRequest) = keys::get;
-        PUT "/v1/keys/{key}" [Leader Value Raw] => put_key(PutKeyRequest) = keys::put;
-        DELETE "/v1/keys/{key}" [Leader Value] => delete_key(DeleteKeyRequest) = keys::delete;
-        DELETE "/v1/keys" [Leader] => delete_keys(DeleteKeysRequest) = keys::delete_matching;
-        PUT "/v1/keys/{key}/expiry" [Leader Value] => set_expiry(SetExpiryRequest) = keys::set_expiry;
-        POST "/v1/txn" [Leader Value] => txn(TxnRequest) = txn::execute;
+        PUT "/v1/keys/{key}" [Leader Command Value Raw] => put_key(PutKeyRequest) = keys::put;
+        DELETE "/v1/keys/{key}" [Leader Command Value] => delete_key(DeleteKeyRequest) = keys::delete;
+        DELETE "/v1/keys" [Leader Command] => delete_keys(DeleteKeysRequest) = keys::delete_matching;
+        PUT "/v1/keys/{key}/expiry" [Leader Command Value] =>
+            set_expiry(SetExpiryRequest) = keys::set_expiry;
+        POST "/v1/txn" [Leader Command Value] => txn(TxnRequest) = txn::execute;
     }
     service LockService {
         // Only the leader knows how much time a lease has left.
@@ -150,6 +150,18 @@ pub(crate) fn method_name(method: &Method) -> &'static str {
     known.into_iter().find(|name| method == name).unwrap_or("_OTHER")
 }
 
+/// What a listener offers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// Everything.
+    Everything {
+        /// Whether the web console is included.
+        console: bool,
+    },
+    /// Probes and metrics only, without login.
+    MetricsOnly,
+}
+
 /// The routes of a listener.
 pub(crate) fn router(scope: Scope, lifecycle: &Lifecycle) -> Router {
     let mut http = Vec::from(probes::routes());
@@ -196,12 +208,7 @@ async fn audit_events(
     headers: HeaderMap,
     Extension(auth): Extension<RequestAuth>,
 ) -> Result<Response> {
-    let mut request = tail_request(parameters(uri.query())?)?;
-    if let Some(last) = headers.get("last-event-id").and_then(|value| value.to_str().ok()) {
-        request.after_sequence =
-            last.parse().map_err(|_| ApiError::field("last-event-id", "it is a number"))?;
-    }
-    events::audit(auth, request).await
+    events::audit(auth, tail_request(parameters(uri.query())?)?, last_event_id(&headers)).await
 }
 
 /// The changes of keys, as an event stream.
@@ -212,11 +219,16 @@ async fn key_events(
 ) -> Result<Response> {
     let mut request = watch_request(parameters(uri.query())?)?;
     // A browser that comes again knows more than the address that it was given at first.
-    let last = headers.get("last-event-id").map(|value| value.to_str().unwrap_or("?"));
-    if let Some(last) = last.filter(|last| !last.is_empty()) {
+    if let Some(last) = last_event_id(&headers) {
         last.clone_into(&mut request.after);
     }
     events::keys(auth, request).await
+}
+
+/// The id of the last event that a client has received before it connects again.
+fn last_event_id(headers: &HeaderMap) -> Option<&str> {
+    let id = headers.get("last-event-id")?.to_str().unwrap_or("?");
+    (!id.is_empty()).then_some(id)
 }
 
 /// The pattern and the options of a watch in the query parameters.

@@ -5,13 +5,11 @@
 //!
 //! | Module | Is |
 //! |---|---|
-//! | `listener` | the accept loop |
-//! | `connection` | one connection from accept to close: TLS, HTTP, timeouts |
-//! | `write_timeout` | a stream whose writes time out |
+//! | `server` | the control plane as the service of a listener of `vaylix_http` |
+//! | `conn_info` | the client of a connection, and its certificate |
 //! | `lifecycle` | the state of the server between start and stop; the gateway exists only when it is ready |
 //! | `middleware` | the steps common to all requests: ids, limits, timeouts, traces, metrics |
-//! | `pending_bodies` | requests whose bodies have not arrived yet |
-//! | `per_ip_limit` | concurrency limits, with a share for each address |
+//! | `request_metrics` | counts and durations of requests |
 //! | `auth` | authentication, and the way to the gateway |
 //! | `cookie` | the browser's cookie, and the protection against cross-site requests |
 //! | `error` | errors in gRPC and in HTTP |
@@ -19,6 +17,7 @@
 //! | `api` | the one table of operations, from which the gRPC services, the JSON routes and the OpenAPI document come |
 //! | `console` | the web console |
 //! | `stream` | streams of responses |
+//! | `stream_limits` | the limits of open streams, with a share for each user |
 //! | `events` | event streams over HTTP |
 //! | `metrics_history` | recent metrics and changes of the leader |
 //! | `settings` | the settings that the server was started with |
@@ -36,7 +35,7 @@
 
 mod api;
 mod auth;
-mod connection;
+mod conn_info;
 mod console;
 mod cookie;
 mod error;
@@ -44,21 +43,22 @@ mod events;
 mod health;
 mod lifecycle;
 mod limits;
-mod listener;
 mod metrics;
 mod metrics_history;
 mod middleware;
 mod openapi;
 mod pagination;
-mod pending_bodies;
-mod per_ip_limit;
 mod probes;
 mod query;
+mod request_metrics;
+mod server;
 mod service;
 mod settings;
 mod stream;
-mod write_timeout;
+mod stream_limits;
 
+pub use api::Scope;
+pub use api::forwarding::accept_forwarded;
 pub use lifecycle::{Lifecycle, StartupProgress};
-pub use listener::{BindError, Scope, Server, Settings, Socket};
+pub use server::{Settings, connections_max, default_streams_max, serve};
 pub use settings::{Setting, SettingSource};

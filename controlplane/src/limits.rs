@@ -2,32 +2,34 @@
 
 use std::time::Duration;
 
-/// Concurrent connections. A further one replaces the connection that has been idle for longest; if none is idle, it is
-/// closed.
+use vaylix_http::Limits;
+
+/// Concurrent connections, with room for [`STREAMS_DEFAULT_MIN`] watches. Each further watch adds one.
 pub(crate) const CONNECTIONS_MAX: usize = 256;
 
-/// Concurrent requests over all connections; streams count while they last. The limit holds separately for requests
-/// with a token or a certificate, for those that have to log in, and for those that need no login. Probes are not
-/// counted.
+/// Bounds of the default number of watches, and the open files of the process for each of them.
+pub(crate) const STREAMS_DEFAULT_MIN: usize = 64;
+pub(crate) const STREAMS_DEFAULT_MAX: usize = 4096;
+pub(crate) const FILES_PER_STREAM: usize = 16;
+
+/// Further watches for the console, and how many of them one user may have.
+pub(crate) const CONSOLE_WATCHES_MAX: usize = 16;
+pub(crate) const CONSOLE_WATCH_SHARE_MAX: usize = 4;
+
+/// Concurrent streams of the status and of the audit log.
+pub(crate) const MONITOR_STREAMS_MAX: usize = 64;
+
+/// Requests and streams at once on one HTTP/2 connection. A client of gRPC queues further ones without a
+/// word.
+pub(crate) const STREAMS_PER_CONNECTION_MAX: u32 = 128;
+
+/// Concurrent requests over all connections. The limit holds separately for requests with a token or a
+/// certificate, for those that have to log in, and for those that need no login. Probes are not counted, nor
+/// are the streams that have limits of their own.
 pub(crate) const REQUESTS_MAX: usize = 64;
 
 /// Concurrent requests of one address before a login: one machine cannot keep out others.
 pub(crate) const UNAUTHENTICATED_SHARE_MAX: usize = 48;
-
-/// Streams in progress at once on one HTTP/2 connection.
-pub(crate) const STREAMS_PER_CONNECTION_MAX: u32 = 32;
-
-/// Pause after a failed accept; the usual cause is a lack of file descriptors.
-pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-
-/// Timeout of the TLS handshake, and then of the head of the first request.
-pub(crate) const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
-
-/// Timeout of the head of each further request, from its first byte or from the time the connection became idle.
-pub(crate) const HEAD_TIME_MAX: Duration = Duration::from_secs(60);
-
-/// Timeout of a connection without a request in progress.
-pub(crate) const IDLE_TIME_MAX: Duration = Duration::from_secs(300);
 
 /// Timeout of a request with its response; for a stream, until its response begins.
 pub(crate) const REQUEST_TIME_MAX: Duration = Duration::from_secs(60);
@@ -37,30 +39,6 @@ pub(crate) const SAMPLE_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// How long a change of the membership may take: a new member has to catch up.
 pub(crate) const LONG_REQUEST_TIME_MAX: Duration = Duration::from_secs(600);
-
-/// Timeout of a write that makes no progress.
-pub(crate) const WRITE_STALL_MAX: Duration = Duration::from_secs(30);
-
-/// Interval of HTTP/2 pings, and how long the response may take.
-pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(20);
-pub(crate) const PING_TIME_MAX: Duration = Duration::from_secs(20);
-
-/// Limits for the head of an HTTP/1.1 request: size of the buffer, and number of fields.
-pub(crate) const HEAD_BYTES_MAX: usize = 16 * 1024;
-pub(crate) const HEAD_FIELDS_MAX: usize = 64;
-
-/// Head of an HTTP/2 request, decompressed.
-pub(crate) const HEADER_LIST_BYTES_MAX: u32 = 16 * 1024;
-
-/// HTTP/2 streams that a client may reset before they are handled: more indicate an attack.
-pub(crate) const PENDING_RESETS_MAX: usize = 20;
-pub(crate) const LOCAL_RESETS_MAX: usize = 64;
-
-/// Flow control windows of a stream and of a connection: what a client may send before the handler has read it.
-pub(crate) const STREAM_WINDOW_BYTES: u32 = 64 * 1024;
-pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 256 * 1024;
-/// Bytes of responses that are buffered for a stream.
-pub(crate) const SEND_BUFFER_BYTES: usize = 64 * 1024;
 
 /// Timeout of the body of an HTTP request, except for an uploaded backup.
 pub(crate) const BODY_TIME_MAX: Duration = Duration::from_secs(10);
@@ -107,9 +85,6 @@ pub(crate) const LEADER_READ_TIME_MAX: Duration = Duration::from_secs(5);
 /// Interval at which watched state is checked for changes.
 pub(crate) const WATCH_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Concurrent event streams over HTTP. Each is also a request in progress, and this limit leaves room for others.
-pub(crate) const EVENT_STREAMS_MAX: usize = 32;
-
 /// Events that are buffered for a stream, and how long a full buffer may block: then the stream is closed.
 pub(crate) const EVENTS_BUFFERED_MAX: usize = 64;
 pub(crate) const EVENT_STALL_MAX: Duration = Duration::from_secs(10);
@@ -125,6 +100,9 @@ pub(crate) const LOGIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a request can wait for the next change of a key.
 pub(crate) const CHANGE_WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// How long it waits by default: less than the 50 or 60 seconds after which proxies give up.
+pub(crate) const CHANGE_WAIT_DEFAULT: Duration = Duration::from_secs(30);
 
 /// Timeout of such a request with its response.
 pub(crate) const WAITING_REQUEST_TIME_MAX: Duration = Duration::from_secs(120);
@@ -143,16 +121,15 @@ pub(crate) const SAMPLES_KEPT_MAX: usize = 600;
 pub(crate) const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) const LEADERS_KEPT_MAX: usize = 100;
 
-/// How long connections may take to finish when the server stops.
-pub(crate) const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
-
 /// Connection ids of the control plane start here, which distinguishes them in the audit log from those of the data
 /// plane.
 /// Below 2^53, which is as far as numbers of JSON are exact.
 pub(crate) const CONNECTION_ID_BASE: u64 = 1 << 48;
 
-const _: () =
-    assert!(EVENT_STREAMS_MAX < UNAUTHENTICATED_SHARE_MAX, "watchers must leave capacity for other requests");
+const _: () = assert!(
+    STREAMS_DEFAULT_MIN + CONSOLE_WATCHES_MAX + MONITOR_STREAMS_MAX + REQUESTS_MAX < CONNECTIONS_MAX,
+    "streams must leave connections for requests and probes"
+);
 const _: () = assert!(UNAUTHENTICATED_SHARE_MAX < REQUESTS_MAX, "one address must leave permits for others");
 const _: () =
     assert!(2 * VALUE_BYTES_MAX < RESPONSE_BYTES_MAX, "a value must fit in a response, also as text");
@@ -166,6 +143,6 @@ const _: () = assert!(
 );
 const _: () = assert!(PAGE_DEFAULT <= PAGE_MAX, "the default page size must be allowed");
 const _: () = assert!(
-    AUTHORIZATION_BYTES_MAX < HEAD_BYTES_MAX && REQUEST_ID_BYTES_MAX < HEAD_BYTES_MAX,
+    AUTHORIZATION_BYTES_MAX + REQUEST_ID_BYTES_MAX < Limits::DEFAULT.head_bytes_max as usize,
     "a header must fit in a head"
 );

@@ -2,8 +2,9 @@
 //! metrics.
 
 use std::future::{Future, poll_fn};
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::pin::pin;
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -12,28 +13,29 @@ use axum::body::Body;
 use axum::response::Response;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, header};
 use http_body_util::{BodyExt as _, Limited};
+use parking_lot::Mutex;
 use tokio::time::timeout;
 use tonic_types::StatusExt as _;
 use tower::ServiceExt as _;
 use tracing::field::Empty;
 use tracing::{Instrument as _, Span};
 use uuid::Uuid;
-use vaylix_access::Metric;
-use vaylix_proto::Code;
+use vaylix_access::network;
+use vaylix_http::{PendingBodies, Permit, ShareLimit};
 use vaylix_telemetry::Trace;
 
 use crate::api::{self, Audience, Route};
-use crate::auth::RequestAuth;
+use crate::auth::{PermitSlot, RequestAuth};
+use crate::conn_info::ConnInfo;
 use crate::cookie::CSRF_TOKEN;
-use crate::error::{ApiError, ErrorCode, Result};
+use crate::error::{ApiError, ErrorSummary, Result};
+use crate::events;
 use crate::lifecycle::Lifecycle;
 use crate::limits::{
     BODY_TIME_MAX, PENDING_BODIES_MAX, REQUEST_ID_BYTES_MAX, REQUESTS_MAX, UNAUTHENTICATED_SHARE_MAX,
 };
-use crate::listener::ConnInfo;
-use crate::metrics::Protocol;
-use crate::pending_bodies::PendingBodies;
-use crate::per_ip_limit::{PerIpLimit, Permit};
+use crate::request_metrics::Protocol;
+use crate::stream_limits::StreamLimits;
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 const GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
@@ -45,55 +47,57 @@ pub(crate) struct Middleware {
     lifecycle: Lifecycle,
     router: Router,
     /// Concurrency limit for requests of authenticated clients.
-    users: PerIpLimit,
+    users: ShareLimit<IpAddr>,
     /// The same for requests that have to log in. Password guessing therefore slows down neither authenticated clients
     /// nor logins from other addresses.
-    logins: PerIpLimit,
+    logins: ShareLimit<IpAddr>,
     /// The same for requests that need no login, so that unauthenticated clients cannot keep out administrators.
-    unauthenticated: PerIpLimit,
+    unauthenticated: ShareLimit<IpAddr>,
     /// Requests whose bodies have not arrived yet do not count for these limits.
     authenticated_bodies: PendingBodies,
     unauthenticated_bodies: PendingBodies,
+    streams: Arc<StreamLimits>,
 }
 
 impl Middleware {
-    pub(crate) fn new(lifecycle: Lifecycle, router: Router) -> Self {
+    pub(crate) fn new(lifecycle: Lifecycle, router: Router, streams_max: usize) -> Self {
         Self {
             lifecycle,
             router,
-            users: PerIpLimit::new(REQUESTS_MAX, REQUESTS_MAX),
-            logins: PerIpLimit::new(REQUESTS_MAX, UNAUTHENTICATED_SHARE_MAX),
-            unauthenticated: PerIpLimit::new(REQUESTS_MAX, UNAUTHENTICATED_SHARE_MAX),
+            users: ShareLimit::new(REQUESTS_MAX, REQUESTS_MAX),
+            logins: ShareLimit::new(REQUESTS_MAX, UNAUTHENTICATED_SHARE_MAX),
+            unauthenticated: ShareLimit::new(REQUESTS_MAX, UNAUTHENTICATED_SHARE_MAX),
             authenticated_bodies: PendingBodies::new(PENDING_BODIES_MAX),
             unauthenticated_bodies: PendingBodies::new(PENDING_BODIES_MAX),
+            streams: Arc::new(StreamLimits::new(streams_max)),
         }
-    }
-
-    /// Counts and logs a failed TLS handshake, as the data plane does.
-    pub(crate) fn handshake_failed(&self, peer: SocketAddr, reason: &dyn std::fmt::Display) {
-        if let Some(gateway) = self.lifecycle.gateway() {
-            gateway.counters().increment(Metric::TlsHandshakeFailures);
-        }
-        let code = Code::TlsHandshakeFailure;
-        tracing::warn!(target: "admin.tls", %peer, %code, "TLS handshake failed: {reason}");
     }
 
     /// Answers a request. Its permit is held until the response has been dropped; probes and health checks need none.
-    pub(crate) async fn handle(&self, request: Request<Body>, conn: ConnInfo) -> (Response, Option<Permit>) {
+    pub(crate) async fn handle(
+        &self,
+        mut request: Request<Body>,
+        conn: ConnInfo,
+    ) -> (Response, Option<Permit>) {
         let begun = Instant::now();
+        if let Some(uri) = api::with_escaped_key(request.uri()) {
+            *request.uri_mut() = uri;
+        }
         let is_compressed = is_compressed(request.headers());
         let (id, id_text) = request_id(request.headers());
         let route = api::find(request.method(), request.uri().path()).for_query(request.uri().query());
-        let protocol = Protocol::of(&request, &route);
+        let protocol = protocol_of(&request, &route);
         let span = tracing::debug_span!(
             target: "admin.request", "request", request_id = %id_text, peer = %conn.peer,
             method = %request.method(), path = api::describe(&route, request.uri().path())
         );
         let trace_span = request_span(&request, &route, protocol, &conn);
         let head = (request.method(), request.headers());
-        let auth = RequestAuth::new(self.lifecycle.clone(), conn, id, trace_span.clone(), protocol, head);
-        let mut permit = None;
-        let answer = self.answer(request, &route, auth, protocol, &mut permit).instrument(span.clone()).await;
+        let mut auth = RequestAuth::new(self.lifecycle.clone(), conn, id, trace_span.clone(), protocol, head);
+        let slot = Arc::new(PermitSlot { permit: Mutex::default(), streams: Arc::clone(&self.streams) });
+        auth.slot = Some(Arc::clone(&slot));
+        let reconnects = route.is_event_stream && may_be_event_source(request.headers());
+        let answer = self.answer(request, &route, auth, protocol, &slot).instrument(span.clone()).await;
         let mut response = answer.unwrap_or_else(|error| error.into_answer(protocol == Protocol::Grpc));
         if protocol == Protocol::Grpc
             && let Some(error) = map_library_error(response.headers())
@@ -106,6 +110,10 @@ impl Middleware {
         }
         if !trace_span.is_disabled() {
             finish_span(&trace_span, &response);
+        }
+        self.lifecycle.request_metrics().count(protocol, &response, begun.elapsed());
+        if reconnects {
+            response = events::retry_instead_of(response);
         }
         let headers = response.headers_mut();
         if let Ok(value) = HeaderValue::from_str(&id_text) {
@@ -120,22 +128,22 @@ impl Middleware {
             // Pages of other sites cannot load a response as an image or a script, even with the cookie.
             headers.insert(RESOURCE_POLICY, HeaderValue::from_static("same-origin"));
         }
-        self.lifecycle.request_metrics().count(protocol, &response, begun.elapsed());
         tracing::debug!(
             target: "admin.request", parent: &span,
             status = response.status().as_u16(), latency_us = begun.elapsed().as_micros(), "request finished"
         );
+        let permit = slot.permit.lock().take();
         (response, permit)
     }
 
-    /// Takes a `permit` for the request, and has its handler answer it.
+    /// Puts a permit for the request into `slot`, and has its handler answer it.
     async fn answer(
         &self,
         mut request: Request<Body>,
         route: &Route,
         auth: RequestAuth,
         protocol: Protocol,
-        permit: &mut Option<Permit>,
+        slot: &PermitSlot,
     ) -> Result<Response> {
         let audience = route.audience;
         if let Some(bytes_max) = route.body_bytes_max
@@ -144,7 +152,7 @@ impl Middleware {
             return Err(ApiError::too_large(bytes_max));
         }
         let time_max = time_max(&request, route.time_max);
-        let peer = auth.peer.ip();
+        let peer = network(auth.peer.ip());
         let is_authenticated = audience == Audience::Users && auth.has_valid_token_or_certificate();
         let pending_bodies =
             if is_authenticated { &self.authenticated_bodies } else { &self.unauthenticated_bodies };
@@ -159,7 +167,8 @@ impl Middleware {
             Audience::Users if is_authenticated => Some(&self.users),
             Audience::Users => Some(&self.logins),
         };
-        *permit = limit.map(|limit| limit.acquire(peer).ok_or_else(ApiError::busy)).transpose()?;
+        *slot.permit.lock() =
+            limit.map(|limit| limit.acquire(peer).map_err(|_| ApiError::busy())).transpose()?;
         if protocol == Protocol::Http && is_cross_origin(&request) {
             return Err(ApiError::cross_origin());
         }
@@ -184,6 +193,16 @@ impl Middleware {
             response.headers_mut().insert(header::WWW_AUTHENTICATE, bearer_only);
         }
         Ok(response)
+    }
+}
+
+fn protocol_of(request: &Request<Body>, route: &Route) -> Protocol {
+    if api::is_grpc(request.headers()) {
+        Protocol::Grpc
+    } else if route.is_probe() {
+        Protocol::Probe
+    } else {
+        Protocol::Http
     }
 }
 
@@ -224,6 +243,13 @@ fn is_cross_origin(request: &Request<Body>) -> bool {
         let origin = origin.strip_prefix("https://").or_else(|| origin.strip_prefix("http://"));
         origin.is_none() || origin != host
     })
+}
+
+/// Whether a request may come from an `EventSource`. The console sets a header, which an `EventSource`
+/// cannot, and reads the status of a refusal.
+fn may_be_event_source(headers: &HeaderMap) -> bool {
+    headers.get(header::ACCEPT).is_some_and(|types| types == "text/event-stream")
+        && !headers.contains_key(CSRF_TOKEN)
 }
 
 /// Whether a browser may show its own password dialog. Not for requests of a page, which has a login form.
@@ -293,8 +319,8 @@ fn is_server_error(response: &Response) -> bool {
 fn error_type(response: &Response) -> Option<String> {
     let status = response.status();
     if status.is_server_error() || status.is_client_error() {
-        let error_code = response.extensions().get::<ErrorCode>();
-        return Some(error_code.map_or_else(|| status.as_str().to_owned(), |ErrorCode(code)| code.clone()));
+        let error_code = response.extensions().get::<ErrorSummary>();
+        return Some(error_code.map_or_else(|| status.as_str().to_owned(), |error| error.code.clone()));
     }
     let refusal = tonic::Status::from_header_map(response.headers())?;
     let code = refusal.get_details_error_info().map(|info| info.reason);

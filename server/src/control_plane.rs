@@ -5,18 +5,23 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use rustix::process::{Resource, getrlimit};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tracing::{error, info, warn};
-use vaylix_controlplane::{Lifecycle, Scope, Server, Settings, Socket, StartupProgress};
+use vaylix_controlplane::{
+    Lifecycle, Scope, Settings, StartupProgress, connections_max, default_streams_max,
+};
 use vaylix_engine::progress::ProgressTracker;
+use vaylix_http::Socket;
 use vaylix_settings::{Address, AddressError};
 use vaylix_tls::SharedTlsConfig;
 
 use crate::error::{ServerError, refuse};
 use crate::flags::Flags;
 
+const NAME: &str = "the control plane";
 const ADVICE: &str = "choose another --admin-port, or disable the control plane with --disable-admin";
 const METRICS_ADVICE: &str = "choose another --metrics-bind";
 
@@ -24,26 +29,29 @@ const METRICS_ADVICE: &str = "choose another --metrics-bind";
 pub(crate) struct BoundListeners {
     admin: Option<Socket>,
     metrics: Option<Socket>,
+    streams_max: usize,
 }
 
 impl BoundListeners {
     /// Binds them. Clients can connect already; they wait in the kernel's backlog.
     ///
     /// # Errors
-    /// The first address that cannot be bound (`SRV-001`), or is invalid (`SRV-030`).
+    /// The first address that cannot be bound (`SRV-001`), or is invalid (`SRV-030`); more streams than
+    /// the open files allow (`SRV-030`).
     pub(crate) fn bind(flags: &Flags) -> Result<Self, ServerError> {
         let admin = match flags.disable_admin {
-            false => Some(Socket::bind(&flags.admin_bind, flags.admin_port, ADVICE)?),
+            false => Some(Socket::bind(NAME, &flags.admin_bind, flags.admin_port, ADVICE)?),
             true => None,
         };
         let metrics = match &flags.metrics_bind {
             Some(address) => {
                 let (host, port) = host_and_port("--metrics-bind", address)?;
-                Some(Socket::bind(&host, port, METRICS_ADVICE)?)
+                Some(Socket::bind(NAME, &host, port, METRICS_ADVICE)?)
             }
             None => None,
         };
-        Ok(Self { admin, metrics })
+        let streams_max = if admin.is_some() { streams_max(flags)? } else { 0 };
+        Ok(Self { admin, metrics, streams_max })
     }
 
     /// The advertised address of this node's control plane: the configured one, or else its port on the host in
@@ -75,18 +83,35 @@ impl BoundListeners {
             let Some(socket) = socket else { continue };
             let tls = tls.filter(|_| scope != Scope::MetricsOnly || !flags.metrics_without_tls);
             announce(socket.local_addr(), scope, tls.is_some());
-            let server =
-                Server::new(socket, Settings { scope, tls: tls.cloned(), user_rule }, lifecycle.clone());
+            let streams_max = if scope == Scope::MetricsOnly { 0 } else { self.streams_max };
+            let (settings, lifecycle) =
+                (Settings { scope, tls: tls.cloned(), user_rule, streams_max }, lifecycle.clone());
             let mut stopping = stop.subscribe();
             tasks.push(runtime.spawn(async move {
                 // The sender is dropped only after it has sent the value.
-                let shutdown = async { drop(stopping.wait_for(|stop| *stop).await) };
-                if let Err(error) = server.serve(shutdown).await {
+                let shutdown = Box::pin(async { drop(stopping.wait_for(|stop| *stop).await) });
+                if let Err(error) = vaylix_controlplane::serve(socket, settings, lifecycle, shutdown).await {
                     error!(%error, "control plane failed");
                 }
             }));
         }
         RunningListeners { stop, tasks }
+    }
+}
+
+/// The streams that the control plane serves at once. Its connections leave half of the open files to the
+/// data plane and the log.
+fn streams_max(flags: &Flags) -> Result<usize, ServerError> {
+    let files_max = getrlimit(Resource::Nofile).current.and_then(|files| files.try_into().ok());
+    let files_max = files_max.unwrap_or(usize::MAX);
+    let default = default_streams_max(files_max);
+    match flags.admin_max_streams {
+        Some(given) if given > default && connections_max(given) > files_max / 2 => refuse(format!(
+            "--admin-max-streams {given} needs a limit of {} open files, and this process has {files_max}: raise it \
+             (ulimit -n, LimitNOFILE)",
+            connections_max(given).saturating_mul(2)
+        )),
+        given => Ok(given.unwrap_or(default)),
     }
 }
 

@@ -21,12 +21,15 @@ use crate::error::{ApiError, Result};
 use crate::limits::{
     BODY_BYTES_MAX, LEADER_READ_TIME_MAX, LONG_REQUEST_TIME_MAX, REQUEST_TIME_MAX, VALUE_BODY_BYTES_MAX,
 };
+use crate::service::keys;
 
 /// What is special about an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mark {
     /// The leader executes it; the other nodes forward it.
     Leader,
+    /// Its handler has the leader execute commands. The operation itself goes only to leaders that take none.
+    Command,
     /// It may take long: a new member has to catch up, and a leader that is removed transfers leadership first.
     Long,
     /// It changes nothing, although its method is POST.
@@ -121,9 +124,12 @@ where
         let forwarding =
             if operation.is(Mark::Leader) { forwarding::prepare(operation, &auth).await? } else { None };
         let response = match forwarding {
+            // A leader that takes no commands would drop the field, and write without the condition.
+            Some(_) if keys::expects_revision(&request) => return Err(ApiError::revision_condition_too_new()),
             Some(forwarding) => match forwarding.execute(request.encode_to_vec()).await {
-                Ok(response) if !is_json => return Ok(response),
-                Ok(response) => from_protobuf(response)?,
+                Ok(Some(response)) if !is_json => return Ok(response),
+                Ok(Some(response)) => from_protobuf(response)?,
+                Ok(None) => handler(auth, request).await?,
                 Err(error) if !operation.may_change() && is_without_answer(&error) => {
                     handler(auth, request).await?
                 }

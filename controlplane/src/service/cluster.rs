@@ -15,6 +15,7 @@ use crate::error::{ApiError, Result};
 use crate::limits::LEADER_REPORT_TIMEOUT;
 use crate::pagination::page;
 use crate::stream::{self, Messages};
+use crate::stream_limits::StreamKind;
 
 pub(crate) async fn get_status(auth: RequestAuth, _: GetStatusRequest) -> Result<GetStatusResponse> {
     let mut caller = auth.identify().await?;
@@ -26,7 +27,12 @@ pub(crate) async fn get_status(auth: RequestAuth, _: GetStatusRequest) -> Result
 /// The current status, and again whenever a part of it changes that matters to an operator. The caller's permission is
 /// checked each time.
 pub(crate) async fn watch_status(auth: RequestAuth) -> Result<Messages<WatchStatusResponse>> {
-    let caller = auth.identify().await?;
+    let mut caller = auth.identify().await?;
+    // Only users with the permission take a permit. For others the refusal is the end of the stream.
+    if let Err(refusal) = caller.overview().await {
+        return Ok(stream::spawn(1, |_| async { Err(refusal.into()) }));
+    }
+    auth.begin_stream(&caller, StreamKind::Monitor)?;
     Ok(stream::poll(auth.lifecycle.changes(), caller, |caller| {
         Box::pin(async {
             caller.check_login()?;

@@ -1,0 +1,206 @@
+//! The listener: accepts connections, limits their number, and closes them at shutdown.
+//!
+//! Nothing blocks the accept loop: each connection has its own task, with timeouts for handshake and request
+//! heads.
+
+use std::collections::HashMap;
+use std::future::Future;
+use std::io;
+use std::net::{SocketAddr, TcpListener as StdListener, ToSocketAddrs};
+use std::pin::pin;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use vaylix_proto::Code;
+use vaylix_tls::SharedTlsConfig;
+
+use crate::connection::{Activity, Shared, serve_connection};
+use crate::limits::{ACCEPT_PAUSE, Limits};
+use crate::service::{Failure, Service};
+
+/// An address cannot be listened on (`SRV-001`).
+#[derive(Debug, thiserror::Error)]
+#[error("failed to bind TCP listener of {name}: {address}: {source} ({advice})")]
+pub struct BindError {
+    name: &'static str,
+    address: String,
+    source: io::Error,
+    advice: &'static str,
+}
+
+impl BindError {
+    /// The stable code.
+    #[must_use]
+    pub fn code(&self) -> Code {
+        Code::ListenerBindFailure
+    }
+}
+
+/// A bound address that is not served yet. Clients can connect already; they wait in the kernel's backlog.
+#[derive(Debug)]
+pub struct Socket {
+    listener: StdListener,
+    address: SocketAddr,
+}
+
+impl Socket {
+    /// Binds the first address that `host` resolves to; port 0 selects a free one. An error has the `name` of
+    /// the listener, and `advice` for the operator.
+    ///
+    /// # Errors
+    /// The system's reason.
+    pub fn bind(name: &'static str, host: &str, port: u16, advice: &'static str) -> Result<Self, BindError> {
+        let bind = || -> io::Result<Self> {
+            let address = (host, port).to_socket_addrs()?.next();
+            let address = address.ok_or(io::ErrorKind::AddrNotAvailable)?;
+            let listener = StdListener::bind(address)?;
+            listener.set_nonblocking(true)?;
+            let address = listener.local_addr()?;
+            Ok(Self { listener, address })
+        };
+        bind().map_err(|source| BindError { name, address: format!("{host}:{port}"), source, advice })
+    }
+
+    /// The bound address.
+    #[must_use]
+    pub fn local_addr(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Serves until `shutdown` completes, then gives requests in progress a short time to finish.
+    ///
+    /// # Errors
+    /// When the socket cannot be registered with the runtime.
+    pub async fn serve(
+        self,
+        service: impl Service,
+        settings: Settings,
+        shutdown: impl Future<Output = ()>,
+    ) -> io::Result<()> {
+        let socket = TcpListener::from_std(self.listener)?;
+        let Settings { tls, limits, connection_id_base: mut last_id } = settings;
+        let shared = Arc::new(Shared { service, tls, limits, closing: watch::Sender::new(false) });
+        let connections = ConnectionTable::default();
+        let mut tasks = JoinSet::new();
+        let mut shutdown = pin!(shutdown);
+        loop {
+            tokio::select! {
+                biased;
+                () = &mut shutdown => break,
+                Some(ended) = tasks.join_next() => {
+                    if let Err(error) = ended {
+                        shared.service.report(Failure::Task(&error));
+                    }
+                }
+                accepted = socket.accept() => match accepted {
+                    Ok((stream, peer)) => {
+                        last_id += 1;
+                        let Some(permit) = connections.acquire(last_id, limits.connections_max) else {
+                            shared.service.report(Failure::Full(peer));
+                            continue;
+                        };
+                        let shared = Arc::clone(&shared);
+                        tasks.spawn(async move {
+                            serve_connection(stream, (last_id, peer), &permit.activity, &shared).await;
+                            drop(permit);
+                        });
+                    }
+                    Err(error) => {
+                        shared.service.report(Failure::Accept(&error));
+                        tokio::time::sleep(ACCEPT_PAUSE).await;
+                    }
+                },
+            }
+        }
+        drop(socket);
+        shared.closing.send_replace(true);
+        let drain = async { while tasks.join_next().await.is_some() {} };
+        if tokio::time::timeout(limits.shutdown_grace, drain).await.is_err() {
+            tasks.shutdown().await;
+        }
+        Ok(())
+    }
+}
+
+/// The settings of a listener.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// The certificate, when it speaks TLS.
+    pub tls: Option<SharedTlsConfig>,
+    /// Its limits and timeouts.
+    pub limits: Limits,
+    /// The ids of its connections count up from the number after this one.
+    pub connection_id_base: u64,
+}
+
+/// The open connections.
+#[derive(Clone, Default)]
+struct ConnectionTable(Arc<Mutex<HashMap<u64, Arc<Activity>>>>);
+
+impl ConnectionTable {
+    /// A permit for one more connection. When all are taken, the connection that has been idle for longest is
+    /// evicted for it; none if all are busy.
+    fn acquire(&self, id: u64, connections_max: usize) -> Option<ConnectionPermit> {
+        let mut all = self.0.lock();
+        if all.len() >= connections_max {
+            let idle = all.iter().filter_map(|(id, activity)| Some((activity.idle_since()?, *id)));
+            let (_, longest) = idle.min()?;
+            if let Some(activity) = all.remove(&longest) {
+                activity.evict();
+            }
+        }
+        let activity = Arc::new(Activity::default());
+        all.insert(id, Arc::clone(&activity));
+        Some(ConnectionPermit { connections: self.clone(), id, activity })
+    }
+}
+
+/// A permit for a connection. Released when dropped.
+struct ConnectionPermit {
+    connections: ConnectionTable,
+    id: u64,
+    activity: Arc<Activity>,
+}
+
+impl Drop for ConnectionPermit {
+    fn drop(&mut self) {
+        self.connections.0.lock().remove(&self.id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_longest_idle_connection_is_evicted_and_a_busy_one_never() {
+        let connections = ConnectionTable::default();
+        let permits: Vec<_> = (0..4).map(|id| connections.acquire(id, 4).unwrap()).collect();
+        let busy: Vec<_> = permits.iter().map(|permit| permit.activity.begin()).collect();
+        assert!(connections.acquire(1_000, 4).is_none(), "all are busy");
+        drop(busy);
+        let first = permits[0].activity.begin();
+        assert!(connections.acquire(1_001, 4).is_some());
+        assert!(!permits[0].activity.is_evicted(), "it is busy");
+        assert_eq!(permits.iter().filter(|permit| permit.activity.is_evicted()).count(), 1);
+        drop(first);
+        drop(permits);
+        assert!(connections.0.lock().is_empty(), "every permit was released");
+    }
+
+    #[test]
+    fn a_port_in_use_is_reported_with_code_and_advice() {
+        let first = Socket::bind("a test", "127.0.0.1", 0, "").unwrap();
+        let error =
+            Socket::bind("a test", "127.0.0.1", first.local_addr().port(), "try another one").unwrap_err();
+        assert_eq!(error.code().code(), "SRV-001");
+        let text = error.to_string();
+        assert!(
+            text.contains(&first.local_addr().to_string()) && text.ends_with("(try another one)"),
+            "{text}"
+        );
+    }
+}
