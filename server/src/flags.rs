@@ -21,7 +21,9 @@ use vaylix_tls::UserRule;
 use crate::effective_settings::{self, EffectiveSetting};
 use crate::error::ServerError;
 use crate::settings_file::SettingsFile;
-use crate::value_parser::{any, between, password, path, port, positive, shared_password, text, word};
+use crate::value_parser::{
+    any, between, listener, password, path, port, positive, shared_password, text, time, word,
+};
 
 /// The settings from the command line and the environment, before they are checked.
 #[derive(Parser)]
@@ -119,7 +121,7 @@ pub(crate) struct Flags {
 
     /// `host:port` of an extra listener for probes and /metrics without authentication: restrict access to it (port 0:
     /// any free port) [default: none].
-    #[arg(long, help_heading = CONTROL, value_parser = text)]
+    #[arg(long, help_heading = CONTROL, value_parser = listener)]
     pub(crate) metrics_bind: Option<String>,
 
     /// Disable TLS on --metrics-bind.
@@ -548,8 +550,8 @@ pub(crate) struct Restore {
     #[arg(long, conflicts_with = "to_timestamp_ms")]
     pub(crate) to_sequence: Option<u64>,
 
-    /// Restore up to this time, in milliseconds since 1970.
-    #[arg(long)]
+    /// Restore up to this time, such as 2026-01-31T08:00:00Z, 1h (ago), or milliseconds since 1970.
+    #[arg(long, visible_alias = "to-time", value_parser = time)]
     pub(crate) to_timestamp_ms: Option<u64>,
 }
 
@@ -736,7 +738,7 @@ impl ParsedSettings {
         match &self.flags.password_file {
             _ if self.password_configured => Ok(Some(self.flags.password.clone())),
             None => Ok(None),
-            Some(path) => match Secret::read(path) {
+            Some(path) => match Secret::read_password(path) {
                 Ok(secret) if secret.expose().is_empty() => {
                     Err(ServerError::Arguments("--password-file: the file is empty".to_owned()))
                 }

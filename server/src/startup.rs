@@ -562,7 +562,11 @@ fn announce(
     }
     // Clients cannot connect to an unspecified address.
     let host = if address.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { address.ip() };
-    let ssl = if certificate.is_some() { " --ssl" } else { "" };
+    // `vaylix provision` puts the authority beside the certificate.
+    let authority =
+        flags.tls_cert.as_ref().map(|file| file.with_file_name("ca.pem")).filter(|file| file.exists());
+    let authority = authority.map(|file| format!(" --tls-ca-cert {}", file.display())).unwrap_or_default();
+    let ssl = if certificate.is_some() { format!(" --ssl{authority}") } else { String::new() };
     // The client tries the default password automatically.
     let needs_no_password = accepts_default_credentials && flags.user == DEFAULT_USER
         || matches!(config.credentials, Credentials::None);

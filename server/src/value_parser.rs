@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::builder::{EnumValueParser, OsStringValueParser, PossibleValue, TypedValueParser};
 use clap::{Arg, Command, Error, ValueEnum};
-use vaylix_settings::{Secret, Unit, ValueError, clean, number};
+use vaylix_settings::{Secret, Unit, ValueError, clean, number, timestamp};
 
 /// A parser for words, which gets them without what surrounds them.
 #[derive(Clone)]
@@ -66,6 +66,17 @@ pub(crate) fn port(text: &str) -> Result<u16, String> {
 #[expect(clippy::unnecessary_wraps, reason = "the form that clap wants")]
 pub(crate) fn text(text: &str) -> Result<String, ValueError> {
     Ok(clean(text).to_owned())
+}
+
+/// The address of a listener. A port alone, such as `:9176`, means all addresses of this machine.
+#[expect(clippy::unnecessary_wraps, reason = "the form that clap wants")]
+pub(crate) fn listener(text: &str) -> Result<String, ValueError> {
+    Ok(vaylix_settings::with_host(text, "0.0.0.0"))
+}
+
+/// A time in milliseconds since 1970: that number, or a time as people write it.
+pub(crate) fn time(text: &str) -> Result<u64, &'static str> {
+    text.parse().or_else(|_| timestamp::parse_time(text, timestamp::now_ms()))
 }
 
 /// A password, which is not empty.

@@ -107,7 +107,9 @@ fn read(
     let has_body = operation.has_body();
     let mut fields = match (has_body, body.is_empty()) {
         (_, true) => Map::new(),
-        (true, false) => match serde_json::from_slice(body) {
+        (true, false) => match serde_json::from_slice(
+            &vaylix_settings::utf8(body).map_err(|error| ApiError::field("body", error))?,
+        ) {
             Ok(Fields(fields)) => normalized(fields),
             Err(error) if error.is_data() => return Err(ApiError::field("body", error)),
             Err(error) => return Err(ApiError::field("body", format!("it is no JSON: {error}"))),

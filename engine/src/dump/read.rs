@@ -23,8 +23,6 @@ use crate::op::RestoreEntry;
 const SECONDS: Range<u64> = 1_000_000_000..100_000_000_000;
 /// The year 2001. No clock that showed a later date wrote a deadline of the year 1970.
 const RECENT_MS: u64 = 1_000_000_000_000;
-/// Bytes read from a file at once.
-const BUFFER_BYTES: usize = 256 << 10;
 
 /// The result of checking a document.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -159,7 +157,7 @@ type EntrySink<'a> = &'a mut dyn FnMut(&str, Option<u64>) -> bool;
 fn read(source: impl Read, sink: EntrySink<'_>) -> Result<(DocumentHeader, (u64, String)), DumpError> {
     let source = Source::new(source);
     let mut visitor = DocumentVisitor { sink, budget: source.budget(), among_entries: false };
-    let mut reader = BufReader::with_capacity(BUFFER_BYTES, source);
+    let mut reader = BufReader::new(source);
     let mut parser = serde_json::Deserializer::from_reader(&mut reader);
     let mut members = parser.deserialize_map(&mut visitor).and_then(|members| parser.end().map(|()| members));
     let mut source = reader.into_inner();

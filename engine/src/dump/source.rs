@@ -1,10 +1,11 @@
-//! Reads the bytes of a document for the parser: counts and hashes them, checks that they are UTF-8, and limits them.
+//! Reads the bytes of a document for the parser: counts and hashes them, converts them to UTF-8, and limits them.
 
 use std::cell::Cell;
-use std::io::{self, Read};
+use std::io::{self, BufReader, Read};
 use std::rc::Rc;
 
 use sha2::{Digest as _, Sha256};
+use vaylix_settings::Utf8Reader;
 
 use super::hex;
 
@@ -12,11 +13,28 @@ use super::hex;
 /// them in memory, and no backup writes more.
 const BYTES_AT_ONCE_MAX: u64 = 256 << 20;
 
-/// A reader that counts and hashes the bytes, and rejects what is not UTF-8.
-pub(super) struct Source<R> {
+/// Bytes read from a file at once.
+const BUFFER_BYTES: usize = 256 << 10;
+
+/// A reader that counts and hashes the bytes as they are in the file.
+struct Measured<R> {
     inner: R,
     hash: Sha256,
     byte_len: u64,
+}
+
+impl<R: Read> Read for Measured<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.inner.read(buffer)?;
+        self.hash.update(&buffer[..count]);
+        self.byte_len += count as u64;
+        Ok(count)
+    }
+}
+
+/// A reader that returns UTF-8, also of what editors of Windows save, and rejects everything else.
+pub(super) struct Source<R> {
+    inner: Utf8Reader<BufReader<Measured<R>>>,
     /// The first bytes of a character that is not complete yet.
     partial_character: Vec<u8>,
     budget: Budget,
@@ -42,7 +60,9 @@ impl Budget {
 impl<R: Read> Source<R> {
     pub(super) fn new(inner: R) -> Self {
         let budget = Budget(Rc::new(Cell::new(BYTES_AT_ONCE_MAX)));
-        Self { inner, hash: Sha256::new(), byte_len: 0, partial_character: Vec::new(), budget }
+        let measured = Measured { inner, hash: Sha256::new(), byte_len: 0 };
+        let inner = Utf8Reader::new(BufReader::with_capacity(BUFFER_BYTES, measured));
+        Self { inner, partial_character: Vec::new(), budget }
     }
 
     pub(super) fn budget(&self) -> Budget {
@@ -51,7 +71,8 @@ impl<R: Read> Source<R> {
 
     /// The number of bytes and their SHA-256 in lower-case hexadecimal.
     pub(super) fn finish(self) -> (u64, String) {
-        (self.byte_len, hex(&self.hash.finalize()))
+        let Measured { hash, byte_len, .. } = self.inner.into_inner().into_inner();
+        (byte_len, hex(&hash.finalize()))
     }
 
     /// Checks that the rest of the document is UTF-8 as well.
@@ -91,8 +112,6 @@ impl<R: Read> Read for Source<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.inner.read(buffer)?;
         let bytes = &buffer[..count];
-        self.hash.update(bytes);
-        self.byte_len += count as u64;
         self.check_text(bytes)?;
         if count == 0 && !self.partial_character.is_empty() && !buffer.is_empty() {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "stream did not contain valid UTF-8"));

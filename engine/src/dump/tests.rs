@@ -150,6 +150,30 @@ fn manifest_faults_are_named() {
 }
 
 #[test]
+fn a_document_may_be_saved_as_on_windows() {
+    use sha2::{Digest as _, Sha256};
+
+    let entries_of = |bytes: &[u8]| {
+        let mut found = Vec::new();
+        let measured = entries(bytes, 2, |entry| {
+            found.push(entry);
+            true
+        });
+        assert_eq!(measured.unwrap(), Some((bytes.len() as u64, hex(&Sha256::digest(bytes)))));
+        found
+    };
+    let plain = text("backup-v2.json");
+    let marked = format!("\u{feff}{plain}\r\n");
+    let utf16 = |unit: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(unit).collect();
+    for bytes in [marked.clone().into_bytes(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+        let summary = check(bytes.as_slice(), NOW_MS).unwrap().summary;
+        assert_eq!(entries_of(&bytes), entries_of(plain.as_bytes()));
+        let manifest = format!("\u{feff}{}", Manifest::of(&summary).to_json());
+        Manifest::parse(manifest).unwrap().verify(&summary).unwrap();
+    }
+}
+
+#[test]
 fn reading_rules() {
     let document = |entries: &str| {
         format!(
@@ -160,12 +184,7 @@ fn reading_rules() {
     let verify_code = |text: &str| Document::parse(text).map(|_| ()).map_err(|e| e.code(Purpose::Verify));
     assert_eq!(restore_code(&document("[]")), Ok(()));
     assert_eq!(restore_code(&(document("[]") + " \n")), Ok(()));
-    for broken in [
-        "\u{feff}".to_owned() + &document("[]"),
-        document("[]") + "x",
-        "nonsense".to_owned(),
-        "{}".to_owned(),
-    ] {
+    for broken in [document("[]") + "x", "nonsense".to_owned(), "{}".to_owned()] {
         assert_eq!(restore_code(&broken), Err(Code::SnapshotDeserializationFailure), "{broken}");
         assert_eq!(verify_code(&broken), Err(Code::BackupVerificationFailure), "{broken}");
     }

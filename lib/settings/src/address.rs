@@ -22,7 +22,7 @@ pub struct Address {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AddressError {
     /// Nothing, or only a port.
-    #[error("the address has no host")]
+    #[error("the address has no host: write HOST:PORT, where 127.0.0.1 is this machine")]
     NoHost,
     /// A URL.
     #[error("the address begins with {scheme}://, which does not belong to it: write {instead}")]
@@ -133,6 +133,14 @@ impl fmt::Display for Address {
     }
 }
 
+/// The clean text, with `host` in front if it is a port alone, such as `:9176`.
+#[must_use]
+pub fn with_host(text: &str, host: &str) -> String {
+    let text = clean(text);
+    let is_port = text.strip_prefix(':').is_some_and(|digits| port(digits).is_ok());
+    format!("{}{text}", if is_port { host } else { "" })
+}
+
 /// The clean text, if it can be an address at all.
 fn checked(text: &str) -> Result<&str, AddressError> {
     let text = clean(text);
@@ -237,6 +245,13 @@ mod tests {
         ] {
             let error = Address::parse(text).unwrap_err().to_string();
             assert!(error.contains(expected) && !error.contains("mark"), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn a_port_alone_gets_the_host_of_its_setting() {
+        for (text, expected) in [(" :9176", "here:9176"), ("db:1", "db:1"), ("::1", "::1"), (":x", ":x")] {
+            assert_eq!(with_host(text, "here"), expected);
         }
     }
 }

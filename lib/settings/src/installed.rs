@@ -12,6 +12,19 @@ const PASSWORD_FILE: &str = "/etc/vaylix/password";
 /// Its administrator.
 const USER: &str = "vaylix";
 
+/// The password that the administrator has on a server that was started without credentials.
+pub const DEFAULT_PASSWORD: &str = "vaylix";
+
+/// Whether `user` may have [`DEFAULT_PASSWORD`] at these servers. Servers accept it on loopback only, and the
+/// installed one never: a try would count towards its lockout.
+#[must_use]
+pub fn may_have_default_password(user: &str, servers: &[Address], usual_port: u16) -> bool {
+    // The folder may be closed to the caller.
+    let has_own =
+        || is_installed(user, servers, usual_port) && Path::new(PASSWORD_FILE).try_exists().unwrap_or(true);
+    user == USER && servers.iter().all(Address::is_loopback) && !has_own()
+}
+
 /// The password of `user` at these servers, if they are the one that is installed here, and the caller may read it.
 /// `usual_port` is the default of the program.
 ///
@@ -25,7 +38,7 @@ pub fn installed_password(
     if !is_installed(user, servers, usual_port) {
         return Ok(None);
     }
-    match Secret::read(Path::new(PASSWORD_FILE)) {
+    match Secret::read_password(Path::new(PASSWORD_FILE)) {
         Err(error) if error.is_absent() => Ok(None),
         password => password.map(Some),
     }

@@ -8,37 +8,48 @@
 //! | Module | Reads |
 //! |---|---|
 //! | `text` | bytes as text: byte-order marks, UTF-16, line ends of Windows |
+//! | `utf8` | the same for streams |
 //! | `lookalike` | characters that look like those of the keyboard |
 //! | `value` | names, paths, lists, switches |
 //! | `number` | numbers with units |
 //! | `address` | `host`, `host:port`, IPv6 |
 //! | `secret` | passwords and keys |
 //! | `installed` | the password of the server that is installed on this machine |
+//! | `contexts` | the named clusters of `vaylixctl` |
+//! | `timestamp` | times |
 //! | `pem` | certificates and private keys, with the line of each block |
 //!
 //! Errors never repeat a secret, and what they repeat goes through [`shown`].
 
 mod address;
 #[cfg(feature = "files")]
+mod contexts;
+#[cfg(feature = "files")]
 mod installed;
 mod lookalike;
 mod number;
 pub mod pem;
+mod piped;
 mod secret;
 mod text;
 #[cfg(feature = "files")]
 pub mod timestamp;
 #[cfg(feature = "files")]
 mod toml_file;
+mod utf8;
 mod value;
 
-pub use address::{Address, AddressError};
+pub use address::{Address, AddressError, with_host};
 #[cfg(feature = "files")]
-pub use installed::installed_password;
+pub use contexts::{Context, Contexts};
+#[cfg(feature = "files")]
+pub use installed::{DEFAULT_PASSWORD, installed_password, may_have_default_password};
 pub use lookalike::Lookalike;
 pub use number::{NumberError, Unit, number};
+pub use piped::has_piped_input;
 pub use secret::Secret;
 pub use text::{FileError, TextError, decode, line_of, may_be_secret, read_text};
 #[cfg(feature = "files")]
 pub use toml_file::{parse_toml, read_toml, user_file};
+pub use utf8::{Utf8Reader, utf8};
 pub use value::{Remark, ValueError, boolean, clean, is_set, list, name, path, remark, shown};

@@ -48,6 +48,19 @@ impl Secret {
         Self::decode(&bytes).map_err(|source| FileError::Text { path: path.to_owned(), source })
     }
 
+    /// The password in a file, for servers and clients: as [`Secret::read`], and without empty lines at its end.
+    ///
+    /// # Errors
+    /// [`FileError`].
+    pub fn read_password(path: &Path) -> Result<Self, FileError> {
+        let secret = Self::read(path)?;
+        let mut text = secret.expose();
+        while let Some((before, _)) = text.rsplit_once('\n').filter(|(_, last)| last.trim().is_empty()) {
+            text = before;
+        }
+        Ok(Self::exact(text))
+    }
+
     /// The secret itself. Do not store, print or log it.
     #[must_use]
     pub fn expose(&self) -> &str {
@@ -68,7 +81,11 @@ impl Secret {
         if is_quoted('"') || is_quoted('\'') || text.starts_with('\u{201c}') {
             Some("is in quotes, which belong to it: leave them out if they are not meant")
         } else if text.contains('\n') {
-            Some("has several lines, which all belong to it")
+            Some(
+                "has several lines, which all belong to it; vaylix-client and vaylixctl read only the first line of a file",
+            )
+        } else if text.contains(" # ") {
+            Some("seems to end in a comment, which belongs to it")
         } else if text.trim() != text {
             Some("begins or ends with a blank, which belongs to it")
         } else {
@@ -127,5 +144,16 @@ mod tests {
         assert!(
             Secret::read(Path::new("/tmp/gone-file")).unwrap_err().to_string().contains("/tmp/gone-file")
         );
+    }
+
+    #[test]
+    fn empty_lines_at_the_end_of_a_file_are_no_part_of_a_password() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (content, expected) in
+            [("a \n\n", "a "), ("a\r\n\r\n \r\n", "a"), ("a\nb\n\n", "a\nb"), ("\n\n", "")]
+        {
+            std::fs::write(&file, content).unwrap();
+            assert_eq!(Secret::read_password(file.path()).unwrap().expose(), expected, "{content:?}");
+        }
     }
 }

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 
 use zeroize::Zeroizing;
 
+use crate::utf8::utf8;
+
 /// The largest file of settings or of a secret that is read.
 const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
@@ -81,16 +83,17 @@ impl FileError {
 /// # Errors
 /// [`TextError`].
 pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
-        // Every other byte of Latin text in UTF-16 is zero, and settings have no zeros.
-        [0, _, 0, _, ..] | [_, 0, _, 0, ..] => return Err(TextError::UnmarkedUtf16),
-        _ => std::str::from_utf8(bytes)
-            .map_err(|error| TextError::NotUtf8 { line: line_of(bytes, error.valid_up_to()) })?
-            .to_owned(),
-    };
-    let text = Zeroizing::new(text);
+    let is_utf16 = matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]);
+    // Every other byte of Latin text in UTF-16 is zero, and settings have no zeros.
+    if matches!(bytes, [0, _, 0, _, ..] | [_, 0, _, 0, ..]) {
+        return Err(TextError::UnmarkedUtf16);
+    }
+    let bytes = Zeroizing::new(utf8(bytes)?.into_owned());
+    if is_utf16 && bytes.contains(&0) {
+        return Err(TextError::DamagedUtf16);
+    }
+    let text = std::str::from_utf8(&bytes)
+        .map_err(|error| TextError::NotUtf8 { line: line_of(&bytes, error.valid_up_to()) })?;
     let text = text.trim_start_matches('\u{feff}');
     // Some programs for the Mac end lines with a carriage return alone.
     if text.contains('\n') { Ok(text.replace("\r\n", "\n")) } else { Ok(text.replace('\r', "\n")) }
@@ -100,15 +103,6 @@ pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
 #[must_use]
 pub fn line_of(text: &[u8], at: usize) -> usize {
     text.iter().take(at).filter(|byte| **byte == b'\n').count() + 1
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, TextError> {
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    let units = Zeroizing::new(pairs.iter().map(|pair| unit(*pair)).collect::<Vec<u16>>());
-    match String::from_utf16(&units) {
-        Ok(text) if rest.is_empty() && !text.contains('\0') => Ok(text),
-        _ => Err(TextError::DamagedUtf16),
-    }
 }
 
 /// The text of a file, by the rules of [`decode`]. Blocks.

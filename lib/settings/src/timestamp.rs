@@ -1,8 +1,12 @@
-//! Times in RFC 3339, in UTC.
+//! Times as the programs print them, in RFC 3339 and UTC, and as users give them.
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use time::{Date, Month, OffsetDateTime, Time};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use crate::number::{Unit, number};
+use crate::value::clean;
 
 const MS_PER_SECOND: u64 = 1000;
 
@@ -37,26 +41,40 @@ fn up_to_seconds(ms: u64) -> Option<String> {
     Some(format!("{year:04}-{:02}-{day:02}T{hour:02}:{minute:02}:{second:02}", u8::from(month)))
 }
 
-/// The milliseconds since 1970 of `2026-01-31`, `2026-01-31T08:00` or `2026-01-31T08:00:00Z`, all in UTC; `None` for any
-/// other text, and for times before 1970.
-#[must_use]
-pub fn parse_rfc3339(text: &str) -> Option<u64> {
-    let number = |part: &str| {
-        part.bytes().all(|byte| byte.is_ascii_digit()).then(|| part.parse::<u16>().ok()).flatten()
+/// The milliseconds since 1970 of a time that a user gives: RFC 3339, a short form of it such as `2026-01-31`
+/// or `2026-01-31 08:00`, which is in UTC, or a duration before `now_ms`, such as `1h` or `90 min ago`.
+///
+/// # Errors
+/// A message with the forms.
+pub fn parse_time(text: &str, now_ms: u64) -> Result<u64, &'static str> {
+    let text = clean(text);
+    let before_now = || {
+        let duration = text.strip_suffix("ago").unwrap_or(text).trim_end();
+        // A number without a unit could be a year, seconds, or a time since 1970.
+        let has_unit = duration.ends_with(char::is_alphabetic);
+        now_ms.checked_sub(number(duration, Unit::Milliseconds).ok().filter(|_| has_unit)?)
     };
-    let numbers = |text: &str, separator| text.split(separator).map(number).collect::<Option<Vec<_>>>();
-    let (date, time) = text.split_once('T').unwrap_or((text, "00:00"));
-    let [year, month, day] = numbers(date, '-')?[..] else { return None };
-    let (hour, minute, second) = match numbers(time.strip_suffix('Z').unwrap_or(time), ':')?[..] {
-        [hour, minute] => (hour, minute, 0),
-        [hour, minute, second] => (hour, minute, second),
-        _ => return None,
+    parse_rfc3339(text).or_else(before_now).ok_or(
+        "expected a time such as 2026-01-31T08:00:00Z or 2026-01-31 (UTC, unless it has an offset), or a duration \
+         before now such as 1h",
+    )
+}
+
+/// Completes the short forms for the parser of RFC 3339. None for times before 1970, too.
+fn parse_rfc3339(text: &str) -> Option<u64> {
+    let (date, time) = text.split_once(['T', 't', ' ']).unwrap_or((text, "00:00"));
+    let (clock, offset) = time.split_at(time.find(['Z', 'z', '+', '-']).unwrap_or(time.len()));
+    let padded = |parts: &str, separator| {
+        parts.split(separator).map(|part| format!("{part:0>2}")).collect::<Vec<_>>().join(separator)
     };
-    let small = |number: u16| u8::try_from(number).ok();
-    let month = Month::try_from(small(month)?).ok()?;
-    let date = Date::from_calendar_date(i32::from(year), month, small(day)?).ok()?;
-    let time = Time::from_hms(small(hour)?, small(minute)?, small(second)?).ok()?;
-    u64::try_from(date.with_time(time).assume_utc().unix_timestamp()).ok()?.checked_mul(MS_PER_SECOND)
+    let seconds = if clock.matches(':').count() == 1 { ":00" } else { "" };
+    let offset = match offset.split_at_checked(3) {
+        _ if offset.is_empty() => "Z".to_owned(),
+        Some((hours, minutes)) => format!("{hours}:{:0>2}", minutes.trim_start_matches(':')),
+        None => offset.to_owned(),
+    };
+    let complete = format!("{}T{}{seconds}{offset}", padded(date, "-"), padded(clock.trim_end(), ":"));
+    u64::try_from(OffsetDateTime::parse(&complete, &Rfc3339).ok()?.unix_timestamp_nanos() / 1_000_000).ok()
 }
 
 #[cfg(test)]
@@ -76,6 +94,7 @@ mod tests {
             (253_402_300_799_999, "9999-12-31T23:59:59.999Z"),
         ] {
             assert_eq!(rfc3339(ms).as_deref(), Some(text), "{ms}");
+            assert_eq!(parse_time(text, 0), Ok(ms));
             let seconds = rfc3339_seconds(ms).unwrap();
             assert_eq!(parse_rfc3339(&seconds), Some(ms - ms % MS_PER_SECOND), "{seconds}");
         }
@@ -87,6 +106,22 @@ mod tests {
     fn a_time_may_be_short() {
         assert_eq!(parse_rfc3339("2023-11-14"), Some(1_699_920_000_000));
         assert_eq!(parse_rfc3339("2023-11-14T22:13"), Some(1_699_999_980_000));
+        assert_eq!(parse_rfc3339("2023-1-2T3:04"), parse_rfc3339("2023-01-02T03:04:00Z"));
+    }
+
+    #[test]
+    fn a_time_may_have_an_offset_or_count_back_from_now() {
+        const AT: u64 = 1_700_000_000_000;
+        for text in [
+            "2023-11-14T23:13:20+01:00",
+            "2023-11-14 23:13:20 +0100",
+            "2023-11-14 17:13:20-05",
+            "2023-11-14t22:13:20.000000001z",
+            "1h",
+            "60 min ago",
+        ] {
+            assert_eq!(parse_time(text, AT + 3_600_000), Ok(AT), "{text}");
+        }
     }
 
     #[test]
@@ -94,6 +129,9 @@ mod tests {
         for text in [
             "",
             "now",
+            "3600",
+            "01/02/2023",
+            "2023-01-01T",
             "2023-02-29",
             "2023-13-01",
             "2023-1-1T24:00",
@@ -103,7 +141,7 @@ mod tests {
             "10000-01-01",
             "2023-01-01T00:00:00:00",
         ] {
-            assert_eq!(parse_rfc3339(text), None, "{text}");
+            assert!(parse_time(text, 1_700_000_000_000).is_err(), "{text}");
         }
     }
 }

@@ -23,6 +23,12 @@ pub enum ValueError {
     /// The content of a PEM file where its path belongs.
     #[error("the value is the text of a PEM file: write the text to a file, and give the path of that")]
     PemText,
+    /// `data # on the fast disk`, as `docker --env-file` and systemd leave it.
+    #[error(
+        "the path seems to end in a comment: put the comment on a line of its own, or create the path first if # \
+         belongs to its name"
+    )]
+    Comment,
     /// `~` or `$HOME`, and the environment does not say where that is.
     #[error("the path begins with the home directory, and this process has none: write the path in full")]
     NoHome,
@@ -65,18 +71,27 @@ fn unquoted(value: &str) -> Option<&str> {
     within('"').or_else(|| within('\'')).map(trimmed)
 }
 
-/// What was left out of a value, as the end of a sentence that begins with the name of the setting.
+/// What is unusual about a value, as the end of a sentence that begins with the name of the setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Remark {
     /// Quotes around it.
     #[error("is in quotes, and is taken without them: remove them")]
     Quotes,
+    /// A comment behind it. Names of earlier releases may contain one, so it stays.
+    #[error("seems to end in a comment, which belongs to the value: put the comment on a line of its own")]
+    Comment,
 }
 
-/// What [`clean`] leaves out of `value` that an operator should know of.
+/// What an operator should know of `value`.
 #[must_use]
 pub fn remark(value: &str) -> Option<Remark> {
-    unquoted(value).map(|_| Remark::Quotes)
+    unquoted(value).map(|_| Remark::Quotes).or_else(|| has_comment(value).then_some(Remark::Comment))
+}
+
+/// Whether a word behind the first begins with `#`, and is no number as in `disk #2`.
+fn has_comment(value: &str) -> bool {
+    let mut comments = value.split_whitespace().skip(1).filter_map(|word| word.strip_prefix('#'));
+    comments.any(|rest| !rest.starts_with(|first: char| first.is_ascii_digit()))
 }
 
 /// The name of a user, node or group: clean, and without control characters.
@@ -119,6 +134,9 @@ fn resolve(
     }
     if !text.is_empty() && exists(Path::new(text)) {
         return Ok(text.into());
+    }
+    if remark(text) == Some(Remark::Comment) {
+        return Err(ValueError::Comment);
     }
     let text = checked(text)?;
     let unexpanded = |prefix, who| Err(ValueError::Unexpanded { prefix, who });
@@ -218,6 +236,8 @@ mod tests {
             ("${HOME}", "/home/ops"),
             ("./~x", "./~x"),
             ("a~", "a~"),
+            ("/disk #2/a#b", "/disk #2/a#b"),
+            ("'/a # b'", "/a # b"),
         ] {
             assert_eq!(at_home(value).as_deref(), Ok(Path::new(expected)), "{value}");
         }
@@ -227,7 +247,10 @@ mod tests {
             assert!(at_home(value).is_err(), "{value}");
         }
         assert_eq!(resolve(OsStr::new("~/x"), None, |_| false), Err(ValueError::NoHome));
-        for value in ["~/data", "\"/data\"", "/data "] {
+        for value in ["data # on the fast disk", "\"data\"\t#fast"] {
+            assert_eq!((at_home(value), remark(value)), (Err(ValueError::Comment), Some(Remark::Comment)));
+        }
+        for value in ["~/data", "\"/data\"", "/data ", "data # note"] {
             let kept = resolve(OsStr::new(value), Some("/home/ops".into()), |path| path == Path::new(value));
             assert_eq!(kept.as_deref(), Ok(Path::new(value)), "it exists");
         }

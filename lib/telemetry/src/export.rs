@@ -121,17 +121,17 @@ impl Settings {
             Variable { value: None, .. } => single(&format!("OTEL_EXPORTER_OTLP_{name}")),
             of_traces => of_traces,
         };
-        let (endpoint, exporter) = (otlp("ENDPOINT"), single("OTEL_TRACES_EXPORTER"));
+        let (endpoint, exporter) = (otlp("ENDPOINT"), single("OTEL_TRACES_EXPORTER").word());
         let is_off = read("OTEL_SDK_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true"));
         if endpoint.value.is_none() || is_off || exporter.value.as_deref() == Some("none") {
             return Ok(None);
         }
         exporter.parse("expected otlp or none", |name| (name == "otlp").then_some(()))?;
         let advice = "only grpc is supported; collectors listen for it on port 4317";
-        otlp("PROTOCOL").parse(advice, |name| (name == "grpc").then_some(()))?;
+        otlp("PROTOCOL").word().parse(advice, |name| (name == "grpc").then_some(()))?;
         let endpoint = endpoint.parse("expected http://HOST:PORT or https://HOST:PORT", parse_endpoint)?;
         let headers = otlp("HEADERS").parse("expected NAME=VALUE, separated by commas", parse_headers);
-        let Variable { name, value: compression } = otlp("COMPRESSION");
+        let Variable { name, value: compression } = otlp("COMPRESSION").word();
         let uncompressed =
             |value: String| format!("{name}={}: spans are sent without compression", shown(&value));
         Ok(Some(Self {
@@ -144,7 +144,7 @@ impl Settings {
             delay: single("OTEL_BSP_SCHEDULE_DELAY").time()?,
             queue_size: single("OTEL_BSP_MAX_QUEUE_SIZE").spans()?,
             batch_size: single("OTEL_BSP_MAX_EXPORT_BATCH_SIZE").spans()?,
-            sampler: sampler(single("OTEL_TRACES_SAMPLER"), single("OTEL_TRACES_SAMPLER_ARG"))?,
+            sampler: sampler(single("OTEL_TRACES_SAMPLER").word(), single("OTEL_TRACES_SAMPLER_ARG"))?,
             service_name: read("OTEL_SERVICE_NAME"),
             authorities: otlp("CERTIFICATE").value.map(PathBuf::from),
             warning: compression.filter(|value| value != "none").map(uncompressed),
@@ -205,6 +205,11 @@ struct Variable {
 type Parsed<T> = Result<Option<T>, SettingsError>;
 
 impl Variable {
+    /// For one of several words, which OpenTelemetry takes in any letter case.
+    fn word(self) -> Self {
+        Self { value: self.value.map(|value| value.to_ascii_lowercase()), ..self }
+    }
+
     /// Rejects a value for which `parse` returns nothing.
     fn parse<T>(self, advice: &'static str, parse: impl FnOnce(&str) -> Option<T>) -> Parsed<T> {
         let Self { name: variable, value: Some(value) } = self else { return Ok(None) };
@@ -227,8 +232,8 @@ impl Variable {
 /// The address without `user:password@`, which gRPC has no use for, and which the library would log.
 fn parse_endpoint(text: &str) -> Option<String> {
     let uri: http::Uri = text.parse().ok()?;
-    let (Some("http" | "https"), Some(_)) = (uri.scheme_str(), uri.host()) else { return None };
-    let (scheme, rest) = text.split_once("://")?;
+    let (Some(scheme @ ("http" | "https")), Some(_)) = (uri.scheme_str(), uri.host()) else { return None };
+    let (_, rest) = text.split_once("://")?;
     let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
     let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
     Some(format!("{scheme}://{host}{path}"))
@@ -490,6 +495,21 @@ mod tests {
             let warning = warning(name, "gzip").unwrap();
             assert!(warning.starts_with(name) && warning.contains("gzip"), "{warning}");
         }
+    }
+
+    #[test]
+    fn words_have_any_letter_case() {
+        let settings = read(&[
+            ("OTEL_EXPORTER_OTLP_ENDPOINT", "HTTP://127.0.0.1:4317"),
+            ("OTEL_TRACES_EXPORTER", "OTLP"),
+            ("OTEL_EXPORTER_OTLP_PROTOCOL", "gRPC"),
+            ("OTEL_EXPORTER_OTLP_COMPRESSION", "None"),
+            ("OTEL_TRACES_SAMPLER", "ParentBased_Always_Off"),
+        ]);
+        let settings = settings.unwrap().unwrap();
+        assert_eq!((settings.endpoint.as_str(), settings.warning), (ENDPOINT.1, None));
+        assert_eq!(format!("{:?}", settings.sampler), "Some(ParentBased(AlwaysOff))");
+        assert!(read(&[ENDPOINT, ("OTEL_TRACES_EXPORTER", "NONE")]).unwrap().is_none());
     }
 
     #[test]

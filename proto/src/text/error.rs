@@ -1,6 +1,6 @@
 //! Errors in a line of text.
 
-use super::suggestion;
+use super::{Slip, suggestion};
 use crate::code::Code;
 
 /// An error in a line of text. Displays as the message that belongs to its [`Code`].
@@ -70,6 +70,17 @@ pub enum TextError {
         /// The word that begins like a document.
         start: String,
     },
+    /// A value begins as JSON, its first line ends within the document, and no valid rest follows.
+    #[error(
+        "the JSON document at byte {at} is incomplete or invalid: correct it, or put the value in double quotes"
+    )]
+    OpenDocument {
+        /// Offset of the value in bytes.
+        at: usize,
+    },
+    /// A word was not meant as a key or a value.
+    #[error("{0}; if it is a key or a value, put it in double quotes")]
+    Slip(#[from] Slip),
     /// A closing quote is missing.
     #[error("unterminated quoted string starting at byte {at}")]
     UnterminatedQuote {
@@ -92,10 +103,12 @@ impl TextError {
             Self::UnknownCommand(_) => Code::UnknownCommand,
             Self::Arity(_) | Self::SeveralLines => Code::InvalidCommandArity,
             Self::Integer { .. } => Code::InvalidIntegerArgument,
-            Self::Option { .. } | Self::Form { .. } => Code::InvalidCommandOption,
+            Self::Option { .. } | Self::Form { .. } | Self::Slip(_) => Code::InvalidCommandOption,
             Self::Conflict { .. } => Code::ConflictingCommandOptions,
             Self::BrokenJson { error, .. } => error.code(),
-            Self::UnterminatedQuote { .. } | Self::TextAfterQuote { .. } => Code::UnterminatedQuotedString,
+            Self::UnterminatedQuote { .. } | Self::OpenDocument { .. } | Self::TextAfterQuote { .. } => {
+                Code::UnterminatedQuotedString
+            }
         }
     }
 }

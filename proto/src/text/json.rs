@@ -40,6 +40,43 @@ pub(super) fn document_len(text: &str) -> Option<usize> {
     }
 }
 
+/// Whether the first line of `text` is the beginning of a valid document, and not all of it.
+pub(super) fn is_open(text: &str) -> bool {
+    if !text.starts_with(['{', '[']) {
+        return false;
+    }
+    let line = text.lines().next().unwrap_or_default();
+    let mut due = Vec::new();
+    for bracket in brackets(line) {
+        match bracket {
+            '{' => due.push('}'),
+            '[' => due.push(']'),
+            _ if due.len() == 1 => return false,
+            _ => drop(due.pop()),
+        }
+    }
+    let closing: String = due.iter().rev().collect();
+    // A line can end behind a value, or before a value, a colon or a member.
+    ["", " 0", ":0", "\"\":0"]
+        .iter()
+        .any(|missing| document_len(&format!("{line}{missing}{closing}")).is_some())
+}
+
+/// How many more brackets a line of JSON opens than it closes.
+pub(super) fn opened_brackets(line: &str) -> isize {
+    brackets(line).map(|bracket| if matches!(bracket, '{' | '[') { 1 } else { -1 }).sum()
+}
+
+/// The brackets of a line that stand outside of strings.
+fn brackets(line: &str) -> impl Iterator<Item = char> {
+    let (mut in_string, mut is_escaped) = (false, false);
+    line.chars().filter(move |&c| {
+        in_string ^= c == '"' && !is_escaped;
+        is_escaped = in_string && c == '\\' && !is_escaped;
+        !in_string && matches!(c, '{' | '[' | '}' | ']')
+    })
+}
+
 fn skip_blanks(text: &str) -> &str {
     text.trim_start_matches([' ', '\t', '\n', '\r'])
 }

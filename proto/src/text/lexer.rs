@@ -9,36 +9,60 @@
 //! | `{`, `[` | the end of its JSON document | every character stands for itself, quotes and blanks too |
 //! | anything else | the next separator | every character stands for itself, quotes too |
 //!
-//! Without such an end, a word that begins with `'`, `{` or `[` is one like any other. Something directly behind a
-//! closing `"` is an error: `del "user":42` would else delete two keys.
+//! Without such an end, a word that begins with `'`, `{` or `[` is one like any other, unless it is a value whose line
+//! ends within a JSON document: `set config {` would else store `{`. Something directly behind a closing `"` is an error
+//! too: `del "user":42` would else delete two keys.
 
 use super::{TextError, json};
 
 /// The words of a line.
-pub(super) fn words(line: &str) -> Result<Vec<String>, TextError> {
-    let mut words = Vec::new();
+pub(super) struct Words {
+    pub(super) words: Vec<String>,
+    /// The positions of those in quotes, in rising order.
+    pub(super) quoted: Vec<usize>,
+}
+
+/// Splits a line.
+pub(super) fn words(line: &str) -> Result<Words, TextError> {
+    let (mut words, mut quoted) = (Vec::new(), Vec::new());
+    let offset = |part: &str| line.len().saturating_sub(part.len());
     let mut rest = line;
     loop {
         rest = rest.trim_start_matches(is_separator);
         if rest.is_empty() {
-            return Ok(words);
+            return Ok(Words { words, quoted });
         }
-        let (word, after) = if let Some(quoted) = rest.strip_prefix('"') {
-            let offset = |part: &str| line.len().saturating_sub(part.len());
+        let (word, after) = if let Some(inside) = rest.strip_prefix('"') {
+            quoted.push(words.len());
             let (word, after) =
-                quoted_word(quoted).ok_or_else(|| TextError::UnterminatedQuote { at: offset(rest) })?;
+                quoted_word(inside).ok_or_else(|| TextError::UnterminatedQuote { at: offset(rest) })?;
             if !is_at_end_of_word(after) {
                 return Err(TextError::TextAfterQuote { at: offset(after) });
             }
             (word, after)
+        } else if let Some((word, after)) = document(rest).or_else(|| single_quoted_word(rest)) {
+            quoted.push(words.len());
+            (word.to_owned(), after)
+        } else if takes_value(&words) && json::is_open(rest.strip_prefix('\'').unwrap_or(rest)) {
+            return Err(TextError::OpenDocument { at: offset(rest) });
         } else {
-            let (word, after) = document(rest)
-                .or_else(|| single_quoted_word(rest))
-                .unwrap_or_else(|| rest.split_at(rest.find(is_separator).unwrap_or(rest.len())));
+            let (word, after) = rest.split_at(rest.find(is_separator).unwrap_or(rest.len()));
             (word.to_owned(), after)
         };
         words.push(word);
         rest = after;
+    }
+}
+
+/// Whether a value follows these words.
+fn takes_value(words: &[String]) -> bool {
+    let Some(command) = words.first() else { return false };
+    let is = |name: &str| command.eq_ignore_ascii_case(name);
+    match words.len() {
+        2 if is("set") || is("setnx") => true,
+        count if is("mset") => count.is_multiple_of(2),
+        count if is("if") => count > 2,
+        _ => is("restore") || is("backup"),
     }
 }
 
@@ -87,7 +111,11 @@ fn single_quoted_word(rest: &str) -> Option<(&str, &str)> {
 
 #[cfg(test)]
 mod tests {
-    use super::{TextError, words};
+    use super::TextError;
+
+    fn words(line: &str) -> Result<Vec<String>, TextError> {
+        super::words(line).map(|split| split.words)
+    }
 
     #[track_caller]
     fn check(line: &str, expected: &[&str]) {

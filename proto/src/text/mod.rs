@@ -3,17 +3,22 @@
 //! [`url`] reads the URLs that say where a client connects.
 //!
 //! Only clients parse text; the server never gets it. [`lexer`] splits a line into words, [`parser`] turns words into a
-//! command, [`usage`] is the table for `help` and for errors about the number of arguments.
+//! command, [`usage`] is the table for `help` and for errors about the number of arguments. [`joiner`] joins the lines
+//! of a JSON document, and [`slip`] refuses words that were not meant as keys.
 
 mod error;
+mod joiner;
 mod json;
 mod lexer;
 mod parser;
+mod slip;
 mod suggestion;
 mod url;
 mod usage;
 
 pub use error::TextError;
+pub use joiner::Joiner;
+pub use slip::{Slip, check_words, grant_warning, pattern_warning};
 pub use suggestion::of as suggested_command;
 pub use url::{ConnectionUrl, UrlError};
 pub use usage::{USAGES, Usage};
@@ -51,7 +56,7 @@ pub enum TxnLine {
 /// # Errors
 /// As [`parse_line`].
 pub fn parse_txn_line(line: &str) -> Result<TxnLine, TextError> {
-    parser::txn_line(&lexer::words(line.trim_matches(lexer::is_separator))?)
+    parser::txn_line(&checked_words(line)?)
 }
 
 /// Parses one line. Separators at its start and end are ignored, also in the byte offsets of errors.
@@ -59,13 +64,22 @@ pub fn parse_txn_line(line: &str) -> Result<TxnLine, TextError> {
 /// # Errors
 /// The first error in the line, from left to right.
 pub fn parse_line(line: &str) -> Result<Line, TextError> {
-    let words = lexer::words(line.trim_matches(lexer::is_separator))?;
+    let words = checked_words(line)?;
     parser::parse(&words).map_err(|error| match (&error, broken_document(&words)) {
         (TextError::Arity(_) | TextError::Option { .. }, Some(start)) => {
             TextError::BrokenJson { error: Box::new(error), start: start.clone() }
         }
         _ => error,
     })
+}
+
+/// The words of a line that has no slip.
+fn checked_words(line: &str) -> Result<Vec<String>, TextError> {
+    let lexer::Words { words, quoted } = lexer::words(line.trim_matches(lexer::is_separator))?;
+    let is_quoted = |at| quoted.binary_search(&at).is_ok();
+    slip::check_words(&words, is_quoted)?;
+    slip::check_condition(&words, is_quoted)?;
+    Ok(words)
 }
 
 /// The first word that begins like a JSON document, is none, and has words behind it that may belong to it.
@@ -81,6 +95,7 @@ fn broken_document(words: &[String]) -> Option<&String> {
 /// # Errors
 /// The first error, from left to right; [`TextError::SeveralLines`] for what is no single command.
 pub fn parse_words(words: &[String]) -> Result<Line, TextError> {
+    slip::check_condition(words, |_| false)?;
     match parser::parse(words)? {
         Line::Command(Command::Txn { .. }) => Err(TextError::SeveralLines),
         line => Ok(line),
@@ -95,12 +110,12 @@ mod tests {
     fn broken_json_is_named() {
         for (line, expected) in [
             (
-                r#"set a {"x": 1"#,
-                "invalid option for set: 1; what begins with {\"x\": is no valid JSON, so it ended at the first blank: \
+                r#"set a {"x": one"#,
+                "invalid option for set: one; what begins with {\"x\": is no valid JSON, so it ended at the first blank: \
                  correct or quote it",
             ),
             (
-                "setnx a [1, 2",
+                "setnx a [1, two",
                 "usage: setnx <key> <value>; what begins with [1, is no valid JSON, so it ended at the first blank: \
                  correct or quote it",
             ),

@@ -7,6 +7,7 @@ use std::slice;
 use std::str::FromStr;
 
 use bytes::Bytes;
+use vaylix_settings::{Unit, number};
 
 use super::{Line, TextError, TxnLine, usage};
 use crate::command::{
@@ -62,7 +63,7 @@ pub(super) fn parse(words: &[String]) -> Result<Line, TextError> {
         ["delrange", _, "limit", _] => {
             Command::DelRange { pattern: text(1), limit: integer("limit", word(3))? }
         }
-        ["expire", _, _] => Command::Expire { key: text(1), seconds: integer("seconds", word(2))? },
+        ["expire", _, _] => Command::Expire { key: text(1), seconds: seconds(word(2))? },
         ["rename", _, _] => Command::Rename { source: text(1), destination: text(2) },
         ["renamenx", _, _] => Command::RenameNx { source: text(1), destination: text(2) },
         ["scan", _, ..] => scan(integer("cursor", word(1))?, from(2))?,
@@ -73,9 +74,7 @@ pub(super) fn parse(words: &[String]) -> Result<Line, TextError> {
         ["list"] => Command::List,
         ["clear" | "flushdb"] => Command::Clear,
 
-        ["lease", _] => {
-            Command::GrantLease { ttl_ms: integer::<u64>("seconds", word(1))?.saturating_mul(1000) }
-        }
+        ["lease", _] => Command::GrantLease { ttl_ms: seconds(word(1))?.saturating_mul(1000) },
         ["renew", _] => Command::RenewLease { lease: lease(1)? },
         ["drop", "lease", _] => Command::DropLease { lease: lease(2)? },
         ["lock", _, "lease", _] => Command::Lock { key: text(1), lease: lease(3)?, value: Bytes::new() },
@@ -407,10 +406,20 @@ fn unknown_option(command: &'static str, word: &str) -> TextError {
 
 fn expiration(unit: &str, number: &str) -> Result<Expiration, TextError> {
     if is(unit, "ex") {
-        integer("seconds", number).map(Expiration::Seconds)
+        seconds(number).map(Expiration::Seconds)
     } else {
-        integer("milliseconds", number).map(Expiration::Millis)
+        duration("milliseconds", number, Unit::Milliseconds).map(Expiration::Millis)
     }
+}
+
+fn seconds(text: &str) -> Result<u64, TextError> {
+    duration("seconds", text, Unit::Seconds)
+}
+
+/// A number of `unit`, or a number with a unit of its own: `1h`.
+fn duration(field: &'static str, text: &str, unit: Unit) -> Result<u64, TextError> {
+    let has_unit = text.ends_with(char::is_alphabetic);
+    integer(field, text).or_else(|error| number(text, unit).ok().filter(|_| has_unit).ok_or(error))
 }
 
 /// Decimal digits with an optional `+`, within the range of `T`.

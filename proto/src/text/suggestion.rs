@@ -8,12 +8,12 @@ const SYNONYMS: &[(&str, &str)] = &[
     ("begin", "multi"),
     ("bye", "exit"),
     ("commit", "exec"),
-    ("dir", "scan 0"),
+    ("dir", "range * keys"),
     ("flushall", "clear"),
     ("getset", "set <key> <value> get"),
-    ("keys", "scan 0 match <pattern>"),
+    ("keys", "range <pattern> keys"),
     ("login", "auth <username> <password>"),
-    ("ls", "scan 0"),
+    ("ls", "range * keys"),
     ("passwd", "alter user <username> password <password>"),
     ("pttl", "ttl <key>"),
     ("put", "set <key> <value>"),
@@ -62,8 +62,8 @@ mod tests {
     #[test]
     fn a_wrong_word_leads_to_the_right_command() {
         for (typed, ours) in [
-            ("keys *", "; did you mean: scan 0 match <pattern>"),
-            ("KEYS app:*", "; did you mean: scan 0 match <pattern>"),
+            ("keys *", "; did you mean: range <pattern> keys"),
+            ("KEYS app:*", "; did you mean: range <pattern> keys"),
             ("flushall", "; did you mean: clear"),
             ("gte a", "; did you mean: get"),
             ("delte a", "; did you mean: delete"),

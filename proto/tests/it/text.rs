@@ -89,6 +89,19 @@ fn quotes_and_escapes() {
 }
 
 #[test]
+fn durations_may_have_units() {
+    for (with_unit, plain) in [
+        ("set k v ex 1h", "set k v ex 3600"),
+        ("getex k px 2s", "getex k px 2000"),
+        ("expire k 1m30s", "expire k 90"),
+        ("lease 2min", "lease 120"),
+    ] {
+        assert_eq!(command(with_unit), command(plain));
+    }
+    assert!(error_text("set k v ex 500ms").ends_with("invalid integer for seconds: 500ms"));
+}
+
+#[test]
 fn options_of_set_in_any_order() {
     let options = SetOptions {
         condition: Condition::Always,

@@ -187,10 +187,8 @@ fn every_file_means_the_same_in_every_form() {
             log.contains("listener ready on") && log.contains("clients must present a certificate"),
             "{form}: {log}"
         );
-        // What could belong to a password does, and is named.
-        let is_named = log.contains("--password-file has several lines, which all belong to it");
         let is_new = log.contains("administrator created or updated");
-        assert_eq!(is_new, form == "as it is" || is_named, "{form}: {log}");
+        assert_eq!(is_new, form == "as it is", "{form}: {log}");
         let printed = text(&vaylix(&["--config", &path("vaylix.toml"), "--print-config"], &[]).stdout);
         assert!(printed.contains("max-key-bytes = 77 #"), "{form}: {printed}");
     }
