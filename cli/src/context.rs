@@ -1,81 +1,43 @@
 //! Contexts of `vaylixctl`: named clusters. This program reads them and never changes them.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
-
-use serde::Deserialize;
 use vaylix_client::protocol::{DEFAULT_PORT, Endpoint, Error};
+use vaylix_settings::{Context, Contexts};
 
 /// The port of a control plane whose data plane has [`DEFAULT_PORT`].
 const CONTROL_PORT: u16 = 9174;
 
-/// The file that `vaylixctl context` writes. What this program does not use may be in it too.
-#[derive(Debug, Default, Deserialize)]
-struct Contexts {
-    #[serde(default)]
-    contexts: BTreeMap<String, Context>,
+/// Reads the context of this name. The file may have settings that this release does not know.
+///
+/// # Errors
+/// When there is none, or its file cannot be read.
+pub(crate) fn read(name: &str, get: impl Fn(&str) -> Option<String>) -> Result<Context, Error> {
+    let path = vaylix_settings::user_file(get, Contexts::FILE)
+        .ok_or_else(|| Error::Configuration("there is no home directory with contexts".to_owned()))?;
+    let file = Contexts::read(&path).map_err(|error| Error::Configuration(error.to_string()))?;
+    file.named(name).cloned().map_err(Error::Configuration)
 }
 
-/// How to connect and log in to a cluster.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(default)]
-pub(crate) struct Context {
-    /// The control planes.
-    endpoints: Vec<String>,
-    pub user: Option<String>,
-    pub password_file: Option<PathBuf>,
-    pub ssl: bool,
-    pub tls_ca_cert: Option<PathBuf>,
-    pub tls_cert: Option<PathBuf>,
-    pub tls_key: Option<PathBuf>,
-}
-
-impl Context {
-    /// Reads the context of this name.
-    ///
-    /// # Errors
-    /// When there is none, or its file cannot be read.
-    pub(crate) fn read(name: &str, get: impl Fn(&str) -> Option<String>) -> Result<Self, Error> {
-        let path = vaylix_settings::user_file(get, "ctl.toml")
-            .ok_or_else(|| Error::Configuration("there is no home directory with contexts".to_owned()))?;
-        if !path.exists() {
-            return Err(unknown(name, &BTreeMap::new()));
-        }
-        let file: Contexts =
-            vaylix_settings::read_toml(&path).map_err(|error| Error::Configuration(error.to_string()))?;
-        file.contexts.get(name).cloned().ok_or_else(|| unknown(name, &file.contexts))
-    }
-
-    /// The data planes of the cluster, at `port` if that is given.
-    ///
-    /// # Errors
-    /// When the context does not tell the port.
-    pub(crate) fn servers(&self, port: Option<u16>) -> Result<Vec<Endpoint>, Error> {
-        let server = |endpoint: &String| {
-            let address = vaylix_settings::Address::parse(endpoint)
-                .map_err(|error| Error::Configuration(format!("an endpoint of the context: {error}")))?;
-            let port = match (port, address.port) {
-                (Some(port), _) => port,
-                (None, None | Some(CONTROL_PORT)) => DEFAULT_PORT,
-                (None, Some(_)) => {
-                    let message = format!(
-                        "the context names the control plane {address}, but not the port of the data plane: add --port"
-                    );
-                    return Err(Error::Configuration(message));
-                }
-            };
-            Ok(Endpoint::new(address.host, port))
+/// The data planes of the cluster, at `port` if that is given.
+///
+/// # Errors
+/// When the context does not tell the port.
+pub(crate) fn servers(context: &Context, port: Option<u16>) -> Result<Vec<Endpoint>, Error> {
+    let server = |endpoint: &String| {
+        let address = vaylix_settings::Address::parse(endpoint)
+            .map_err(|error| Error::Configuration(format!("an endpoint of the context: {error}")))?;
+        let port = match (port, address.port) {
+            (Some(port), _) => port,
+            (None, None | Some(CONTROL_PORT)) => DEFAULT_PORT,
+            (None, Some(_)) => {
+                let message = format!(
+                    "the context names the control plane {address}, but not the port of the data plane: add --port"
+                );
+                return Err(Error::Configuration(message));
+            }
         };
-        self.endpoints.iter().map(server).collect()
-    }
-}
-
-fn unknown(name: &str, known: &BTreeMap<String, Context>) -> Error {
-    let known: Vec<_> = known.keys().map(String::as_str).collect();
-    Error::Configuration(match known.is_empty() {
-        true => format!("there is no context {name}: make one with `vaylixctl context set`"),
-        false => format!("there is no context {name}, only {}", known.join(", ")),
-    })
+        Ok(Endpoint::new(address.host, port))
+    };
+    context.endpoints.iter().map(server).collect()
 }
 
 #[cfg(test)]
@@ -86,9 +48,8 @@ mod tests {
                         user = 'ops'\npassword_file = '/p'\nssl = true\n[contexts.east]\nendpoints = ['e1:7']\n";
 
     fn servers(name: &str, port: Option<u16>) -> Result<Vec<String>, String> {
-        let servers = vaylix_settings::parse_toml::<Contexts>(FILE).unwrap().contexts[name]
-            .servers(port)
-            .map_err(|error| error.to_string())?;
+        let file: Contexts = vaylix_settings::parse_toml(FILE).unwrap();
+        let servers = super::servers(&file.contexts[name], port).map_err(|error| error.to_string())?;
         Ok(servers.iter().map(ToString::to_string).collect())
     }
 
@@ -104,11 +65,11 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let get =
             |asked: &str| (asked == "XDG_CONFIG_HOME").then(|| folder.path().to_str().unwrap().to_owned());
-        let message = |name| Context::read(name, get).unwrap_err().to_string();
+        let message = |name| read(name, get).unwrap_err().to_string();
         assert!(message("west").contains("vaylixctl context set"));
         std::fs::create_dir(folder.path().join("vaylix")).unwrap();
         std::fs::write(folder.path().join("vaylix/ctl.toml"), FILE).unwrap();
-        assert_eq!(Context::read("west", get).unwrap().user.as_deref(), Some("ops"));
+        assert_eq!(read("west", get).unwrap().user.as_deref(), Some("ops"));
         assert!(message("north").ends_with("there is no context north, only east, west"));
     }
 }

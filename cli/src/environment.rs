@@ -142,7 +142,7 @@ mod tests {
         for (name, value, reason) in [
             ("VAYLIX_PORT", "x", "expected a number from 0 to 65535"),
             ("VAYLIX_SSL", "perhaps", "expected true or false (also yes and no, on and off, 1 and 0)"),
-            ("VAYLIX_OUTPUT", "xml", "expected one of plain, table, json"),
+            ("VAYLIX_OUTPUT", "xml", "expected one of plain, table, json, jsonl"),
             ("VAYLIX_CONSISTENCY", "strong", "expected one of local, linearizable"),
         ] {
             assert_eq!(

@@ -77,7 +77,7 @@ pub(crate) struct Flags {
     /// VAYLIX_CONSISTENCY]
     #[arg(long, value_enum)]
     pub consistency: Option<Consistency>,
-    /// Format of named values [default: plain] [env: VAYLIX_OUTPUT]
+    /// Format of named values; jsonl also prints a JSON object for each key of range [default: plain] [env: VAYLIX_OUTPUT]
     #[arg(short, long, value_enum)]
     pub output: Option<Output>,
     /// Print every reply as a JSON document on one line; log lines go to standard error
@@ -86,6 +86,12 @@ pub(crate) struct Flags {
     /// Exit with status 1 after the first command that fails
     #[arg(long)]
     pub exit_on_error: bool,
+    /// Exit with status 1 if COMMAND answers false, as when its condition does not hold
+    #[arg(long, requires = "command")]
+    pub exit_on_false: bool,
+    /// Take the value of `set KEY` or `setnx KEY` from this file, unchanged; - is standard input
+    #[arg(long, value_name = "FILE", requires = "command")]
+    pub value_file: Option<PathBuf>,
     /// TOML file with default settings [default: $XDG_CONFIG_HOME/vaylix/client.toml, else
     /// ~/.config/vaylix/client.toml, if it exists]
     #[arg(long, value_name = "FILE")]
@@ -96,6 +102,9 @@ pub(crate) struct Flags {
     /// Delete all keys without a question at a terminal
     #[arg(long)]
     pub yes: bool,
+    /// The process id of the guard, if this process is the holder of a lock.
+    #[arg(long, hide = true)]
+    pub internal_guard: Option<i32>,
     /// Single command to execute, one argument per word: set city paris
     #[arg(trailing_var_arg = true, value_name = "COMMAND")]
     pub command: Vec<String>,
@@ -152,6 +161,7 @@ pub(crate) enum Output {
     Plain,
     Table,
     Json,
+    Jsonl,
 }
 
 #[cfg(test)]
@@ -223,7 +233,7 @@ mod tests {
         let error = Flags::try_parse_from(["vaylix-client", "--output", "xml"]).unwrap_err();
         assert_eq!(
             error.render().to_string(),
-            "error: invalid value 'xml' for '--output <OUTPUT>'\n  [possible values: plain, table, json]\n\n\
+            "error: invalid value 'xml' for '--output <OUTPUT>'\n  [possible values: plain, table, json, jsonl]\n\n\
              For more information, try '--help'.\n"
         );
     }

@@ -1,79 +1,75 @@
-//! Stops the program of a lock when the client ends without doing so: SIGKILL or a crash gives it no chance.
+//! The two processes of `lock NAME -- PROGRAM`.
 //!
-//! The watchdog is a second process of the client. The client writes the program's id into a pipe and keeps that open. The system
-//! closes the pipe however the client ends, and the watchdog then stops the program as the client would have.
+//! The process that the user has started is the guard. It starts the client again as the holder, which takes
+//! the lock, starts the program, and then leaves the session of the terminal. So Ctrl-Z stops the guard and the
+//! program as one job, while the holder goes on renewing the lock.
+//!
+//! The guard passes signals on to the holder, and ends as the holder does. When one of the two is killed, the
+//! other one stops the program.
 
-use std::io::{self, Write};
-use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, ExitCode, Stdio};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::ffi::OsString;
+use std::io;
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+use std::process::{Command, ExitCode};
+use std::time::Duration;
 
-use rustix::process::{Pid, Signal};
+use rustix::process::{Signal, getppid, kill_process};
+use signal_hook::iterator::SignalsInfo;
+use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 
-use crate::program::{Program, Target};
+use crate::family::Family;
+use crate::output::warn;
+use crate::program::{end_like, has_terminal, passed_on, status_of};
 
-/// The only argument of a watchdog.
-const ARGUMENT: &str = "--internal-watchdog";
+/// Tells the holder that the terminal has sent SIGINT or SIGQUIT to the job. Processes ignore this signal until
+/// they catch it.
+pub(crate) const INTERRUPTED: Signal = Signal::URG;
 
-/// How often the watchdog looks whether the program has ended.
-const POLL: Duration = Duration::from_millis(10);
+/// The guard, for the holder: its process id.
+#[derive(Clone, Copy)]
+pub(crate) struct Guard(pub(crate) i32);
 
-/// The watchdog, for the client. When this is dropped, the watchdog stops the program.
-pub(crate) struct Watchdog(Child);
-
-impl Watchdog {
-    /// Starts it, before there is a program that could be left behind.
-    pub(crate) fn start() -> io::Result<Self> {
-        // The link also leads to a file that an upgrade has replaced while the client waited.
-        let client =
-            if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { std::env::current_exe()? };
-        let mut command = Command::new(client);
-        // In a group of its own, so that a signal for the client's group does not end it too.
-        command.arg0("vaylix-client").arg(ARGUMENT).process_group(0);
-        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().map(Self)
-    }
-
-    /// Names the program, and the time that it has between SIGTERM and SIGKILL.
-    pub(crate) fn watch(&mut self, program: &Program, grace: Duration) -> io::Result<()> {
-        let Target { id, is_group } = program.target();
-        let order = format!("{} {is_group} {}", id.as_raw_pid(), grace.as_millis());
-        self.0.stdin.as_mut().ok_or(io::ErrorKind::BrokenPipe)?.write_all(order.as_bytes())
-    }
-
-    /// Ends the watchdog. That must come before [`Program::finish`], which frees the program's id for other processes.
-    pub(crate) fn dismiss(mut self) -> io::Result<()> {
-        self.0.kill()?;
-        self.0.wait().map(drop)
+impl Guard {
+    pub(crate) fn is_gone(self) -> bool {
+        getppid().is_none_or(|parent| parent.as_raw_pid() != self.0)
     }
 }
 
-/// Whether this process was started as a watchdog.
-pub(crate) fn is_this_process() -> bool {
-    std::env::args_os().skip(1).eq([ARGUMENT])
-}
-
-/// The life of a watchdog.
-pub(crate) fn run() -> ExitCode {
-    let Some((target, grace)) = io::read_to_string(io::stdin()).ok().as_deref().and_then(parse_order) else {
-        // The client has started no program.
-        return ExitCode::FAILURE;
-    };
-    let terminated = Instant::now();
-    target.send(Signal::TERM);
-    while target.exists() {
-        if terminated.elapsed() >= grace {
-            target.send(Signal::KILL);
-            break;
+/// The life of the guard. `grace` is the time that the program has between SIGTERM and SIGKILL.
+pub(crate) fn run(arguments: &[OsString], grace: Duration) -> io::Result<ExitCode> {
+    let caught = passed_on().chain([Signal::CHILD, Signal::CONT]);
+    let mut signals = SignalsInfo::<WithRawSiginfo>::new(caught.map(Signal::as_raw))?;
+    let mut family = Family::adopt()?;
+    // The link gives the holder another name, so that a SIGKILL by name leaves one of the two.
+    let client = if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { std::env::current_exe()? };
+    let mut command = Command::new(client);
+    command.arg0("vaylix-client").arg(format!("--internal-guard={}", std::process::id()));
+    let holder = family.found(&command.args(arguments.iter().skip(1)).spawn()?, false);
+    let mut received = Vec::new();
+    let status = loop {
+        if let Some(status) = family.status() {
+            break status;
         }
-        sleep(POLL);
+        for info in signals.wait() {
+            let Some(signal) =
+                Signal::from_named_raw(info.si_signo).filter(|signal| *signal != Signal::CHILD)
+            else {
+                continue;
+            };
+            if !received.contains(&info.si_signo) {
+                received.push(info.si_signo);
+            }
+            // Linux gives the signals of processes a code of 0 or less. Elsewhere the sender is unknown.
+            let is_typed = matches!(signal, Signal::INT | Signal::QUIT)
+                && if cfg!(target_os = "linux") { info.si_code > 0 } else { has_terminal() };
+            // The id is still that of the holder, which has not been reaped. Some systems refuse signals for a
+            // process that has ended.
+            let _ = kill_process(holder, if is_typed { INTERRUPTED } else { signal });
+        }
+    };
+    let Some(signal) = status.signal() else { return Ok(status_of(status).into()) };
+    for problem in family.stop(grace) {
+        warn("client.lock", &problem)?;
     }
-    ExitCode::SUCCESS
-}
-
-fn parse_order(order: &str) -> Option<(Target, Duration)> {
-    let [id, is_group, grace_ms] = *order.split(' ').collect::<Vec<_>>() else { return None };
-    // A signal for the group 1 would reach all processes of the user.
-    let id = Pid::from_raw(id.parse().ok().filter(|id| *id > 1)?)?;
-    Some((Target { id, is_group: is_group.parse().ok()? }, Duration::from_millis(grace_ms.parse().ok()?)))
+    Ok(if received.contains(&signal) { end_like(status) } else { status_of(status).into() })
 }

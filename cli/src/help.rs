@@ -52,7 +52,7 @@ mod tests {
         check("help set", &["set <key> <value>", "[keepttl]"]);
         check("HELP Scan", &["scan <cursor> [match <pattern>] [count <n>]"]);
         check("help show grants", &["show grants for user <username>", "show grants for role <role>"]);
-        check("help keys", &["[CMD-002]", "scan 0 match"]);
+        check("help keys", &["[CMD-002]", "range <pattern> keys"]);
         check("help show nothing", &["[CMD-003]", "usage: help"]);
         check("help x", &["[CMD-003]", "usage: help"]);
         check("help", &[]);

@@ -3,6 +3,7 @@
 use std::io::{self, BufRead, Read};
 
 use rustyline::error::ReadlineError;
+use vaylix_settings::Utf8Reader;
 
 use crate::error::Error;
 
@@ -20,6 +21,14 @@ pub(crate) enum Event {
     Interrupted,
     /// End of input.
     End,
+}
+
+/// Standard input as UTF-8.
+pub(crate) type Input = Utf8Reader<io::StdinLock<'static>>;
+
+/// Standard input from its present position. The caller keeps it for as long as it reads text.
+pub(crate) fn standard() -> Input {
+    Utf8Reader::new(io::stdin().lock())
 }
 
 /// Reads the next line of a script.
@@ -42,11 +51,6 @@ pub(crate) fn next_line(input: &mut impl BufRead) -> Result<Event, Error> {
         Ok(line) => Event::Line(line),
         Err(_) => unreadable("the line is not UTF-8: save the script as UTF-8".to_owned()),
     })
-}
-
-/// The same line without the byte-order mark that editors of Windows put at the beginning of a file.
-pub(crate) fn without_mark(line: &str) -> &str {
-    line.trim_start_matches('\u{feff}')
 }
 
 fn unreadable(message: String) -> Event {

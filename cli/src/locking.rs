@@ -1,17 +1,32 @@
 //! `lock NAME -- PROGRAM`: runs a program while the client has a lock.
 
 use std::io;
-use std::process::Command as Process;
+use std::process::ExitStatus;
 use std::time::Duration;
 
+use rustix::process::{Signal, setsid};
 use tokio::runtime::Handle;
+use tokio::signal::unix::{self, SignalKind};
 use tokio::time::{sleep, timeout};
-use vaylix_client::{ErrorKind, Lock, Options};
+use vaylix_client::{Client, ErrorKind, Lock, Options};
 
 use crate::error::TaskError;
+use crate::family::{ADOPTS, Family};
+use crate::guard::{Guard, INTERRUPTED};
 use crate::output::{print_error, warn};
-use crate::program::{Program, Signals, status_after, status_of, status_of_failed_start};
-use crate::watchdog::Watchdog;
+use crate::program::{Program, Signals, exited, status_after, status_of, status_of_failed_start};
+
+/// The exit status when the wait is over: `EX_TEMPFAIL` of `sysexits.h`.
+const NOT_TAKEN: u8 = 75;
+
+/// How often the holder looks whether its guard is still there.
+const TICK: Duration = Duration::from_millis(100);
+
+/// After how many ticks the client names the processes that outlive the program.
+const REMAINING_TICKS: u32 = 20;
+
+/// How long the client waits to learn whether another client has the lock.
+const LOOK_MAX: Duration = Duration::from_secs(2);
 
 /// The time that the program has to end by itself when the lock may be lost: this part of the TTL, half of what is left by then. The other half is for
 /// ending it.
@@ -24,27 +39,51 @@ const PAUSE: Duration = Duration::from_secs(1);
 const FAREWELL_MAX: Duration = Duration::from_secs(5);
 
 /// A lock, and the program that needs it.
-pub(crate) struct Job<'a> {
-    pub(crate) name: &'a str,
+pub(crate) struct Job {
+    pub(crate) name: String,
     /// The value of the key while the client has the lock.
-    pub(crate) value: &'a str,
+    pub(crate) value: String,
     pub(crate) ttl: Duration,
-    pub(crate) program: &'a [String],
+    /// How long to wait for the lock; none for no limit.
+    pub(crate) wait: Option<Duration>,
+    pub(crate) program: Vec<String>,
 }
 
-impl Job<'_> {
+/// Why the holder stops looking after the program.
+enum End {
+    /// The program and all that it has started have ended.
+    Done(ExitStatus),
+    LockLost,
+    GuardGone,
+}
+
+impl Job {
+    /// The time that the program has between SIGTERM and SIGKILL.
+    pub(crate) fn grace(&self) -> Duration {
+        self.ttl / GRACE_PART
+    }
+
     /// Waits for the lock, runs the program, and gives the lock back. Returns the exit status: that of the program, if it was started.
-    pub(crate) async fn run(self, options: Options) -> Result<u8, TaskError> {
+    pub(crate) async fn run(self, options: Options, guard: Guard) -> Result<ExitStatus, TaskError> {
         let mut signals = Signals::catch()?;
+        let interrupts = unix::signal(SignalKind::from_raw(INTERRUPTED.as_raw()))?;
         let lock = tokio::select! {
-            lock = self.wait(options) => lock?,
+            lock = self.take(options) => lock?,
             signal = signals.next_ending() => return Ok(status_after(signal)),
+            () = async { while !guard.is_gone() { sleep(TICK).await } } => return Ok(exited(1)),
+        };
+        let Some(lock) = lock else {
+            print_error(&format!("{} is still locked: the program was not started", self.name))?;
+            return Ok(exited(NOT_TAKEN));
         };
         let (status, is_lost) = match self.start(&lock) {
-            Ok((program, watchdog)) => self.guard(program, watchdog, &lock, &mut signals).await?,
+            Ok(mut program) => {
+                let end = self.attend(&mut program, &lock, guard, signals, interrupts).await;
+                self.finish(program, end)?
+            }
             Err(error) => {
                 print_error(&format!("cannot start {}: {error}", self.program.join(" ")))?;
-                (status_of_failed_start(&error), false)
+                (exited(status_of_failed_start(&error)), false)
             }
         };
         if !is_lost && let Err(error) = lock.release().await {
@@ -53,11 +92,20 @@ impl Job<'_> {
         Ok(status)
     }
 
-    /// Waits for the lock, also while no server can be reached.
-    async fn wait(&self, options: Options) -> Result<Lock, TaskError> {
+    /// The lock; none when the wait is over.
+    async fn take(&self, options: Options) -> Result<Option<Lock>, TaskError> {
         let client = options.connect().await?;
+        tokio::select! {
+            biased;
+            lock = self.queue(&client) => lock.map(Some),
+            () = self.wait_is_over(&client) => Ok(None),
+        }
+    }
+
+    /// Waits for the lock, also while no server can be reached.
+    async fn queue(&self, client: &Client) -> Result<Lock, TaskError> {
         loop {
-            match client.lock(self.name).value(self.value).ttl(self.ttl).await {
+            match client.lock(&self.name).value(self.value.as_str()).ttl(self.ttl).await {
                 Err(error) if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::OutcomeUnknown) => {
                     warn("client.lock", &format!("still waiting for {}: {error}", self.name))?;
                     sleep(PAUSE).await;
@@ -67,50 +115,85 @@ impl Job<'_> {
         }
     }
 
-    fn start(&self, lock: &Lock) -> io::Result<(Program, Watchdog)> {
-        let [program, arguments @ ..] = self.program else { return Err(io::ErrorKind::NotFound.into()) };
-        let mut process = Process::new(program);
-        process.args(arguments).env("VAYLIX_LOCK", self.name);
-        process.env("VAYLIX_LOCK_TOKEN", lock.token().to_string());
-        process.env("VAYLIX_LEASE", lock.lease().id().to_string());
-        let watchdog =
-            Watchdog::start().map_err(|error| io::Error::other(format!("no watchdog: {error}")))?;
-        Ok((Program::start(&mut process)?, watchdog))
+    /// Returns after the time of `--wait`, but not while the lock is free: taking it needs some time too. One look
+    /// could find the key that this client has just got, before the answer that says so.
+    async fn wait_is_over(&self, client: &Client) {
+        let Some(wait) = self.wait else { return std::future::pending().await };
+        sleep(wait).await;
+        let mut times_taken = 0;
+        while times_taken < 2 {
+            let is_free = matches!(timeout(LOOK_MAX, client.entry(&self.name)).await, Ok(Ok(None)));
+            times_taken = if is_free { 0 } else { times_taken + 1 };
+            sleep(TICK).await;
+        }
     }
 
-    /// Waits for the end of the program, and ends it before another client can have the lock. Returns its exit status, and whether the lock may be lost.
-    async fn guard(
+    fn start(&self, lock: &Lock) -> io::Result<Program> {
+        Program::start(&self.program, Family::adopt()?, None, |process| {
+            process.env("VAYLIX_LOCK", &self.name);
+            process.env("VAYLIX_LOCK_TOKEN", lock.token().to_string());
+            process.env("VAYLIX_LEASE", lock.lease().id().to_string());
+        })
+    }
+
+    /// Passes signals on until the program and all that it has started have ended, or have to.
+    async fn attend(
         &self,
-        mut program: Program,
-        mut watchdog: Watchdog,
+        program: &mut Program,
         lock: &Lock,
-        signals: &mut Signals,
-    ) -> io::Result<(u8, bool)> {
-        let grace = self.ttl / GRACE_PART;
-        if let Err(error) = watchdog.watch(&program, grace) {
-            warn(
-                "client.lock",
-                &format!("the program goes on if the client is killed: no watchdog: {error}"),
-            )?;
+        guard: Guard,
+        mut signals: Signals,
+        mut interrupts: unix::Signal,
+    ) -> End {
+        // A closed standard error is no reason to leave the program alone.
+        let tell = |message: &String| drop(warn("client.lock", message));
+        if let Err(error) = setsid() {
+            tell(&format!("Ctrl-Z lets the lock pass on: the client cannot leave the terminal: {error}"));
         }
-        let is_lost = loop {
+        let mut ticks = tokio::time::interval(TICK);
+        let mut ticks_after_end = 0_u32;
+        loop {
             tokio::select! {
-                () = program.ended() => break false,
-                signal = signals.next() => program.pass_on(signal),
-                () = lock.lost() => break true,
+                status = program.all_ended() => return End::Done(status),
+                () = lock.lost() => return End::LockLost,
+                signal = signals.next() => program.pass_on(signal).iter().for_each(tell),
+                // Shells start `command &` with SIGINT ignored, and other process groups do not get it.
+                _ = interrupts.recv() => if ticks_after_end >= REMAINING_TICKS {
+                    program.pass_on(Signal::TERM).iter().for_each(tell);
+                },
+                _ = ticks.tick() => {
+                    if guard.is_gone() {
+                        return End::GuardGone;
+                    }
+                    ticks_after_end = ticks_after_end.saturating_add(program.family.status().is_some().into());
+                    if ticks_after_end == REMAINING_TICKS {
+                        let ids: Vec<_> = program.family.ids().iter().map(i32::to_string).collect();
+                        let ids = ids.join(" ");
+                        tell(&format!("{} stays locked until these processes of the program have ended: {ids}", self.name));
+                    } else if !ADOPTS {
+                        // The family learns of its members while their parents live.
+                        program.family.ids();
+                    }
+                }
             }
-        };
-        if is_lost {
-            program.stop(grace).await;
         }
-        watchdog.dismiss()?;
-        let status = status_of(program.finish()?);
-        if !is_lost {
+    }
+
+    /// Stops what still runs. Returns the exit status, and whether the lock must not be given back.
+    fn finish(&self, mut program: Program, end: End) -> io::Result<(ExitStatus, bool)> {
+        if let End::Done(status) = end {
             return Ok((status, false));
         }
-        warn("client.lock", &format!("the program was stopped: {} may pass to another client", self.name))?;
+        let problems = program.family.stop(self.grace());
         // The work is not complete, whatever the program says.
-        Ok((status.max(1), true))
+        let status = exited(program.family.status().map_or(1, status_of).max(1));
+        if problems.is_empty() && matches!(end, End::GuardGone) {
+            return Ok((status, false));
+        }
+        problems.iter().try_for_each(|problem| warn("client.lock", problem))?;
+        let state = if problems.is_empty() { "was stopped" } else { "still runs" };
+        warn("client.lock", &format!("the program {state}: {} may pass to another client", self.name))?;
+        Ok((status, true))
     }
 }
 

@@ -1,10 +1,13 @@
 //! `vaylix-client`: interactive prompt, scripts from standard input, or a single command.
 
+mod arguments;
 mod changes;
 mod context;
 mod environment;
 mod error;
+mod family;
 mod flags;
+mod guard;
 mod help;
 mod input;
 mod locking;
@@ -16,7 +19,6 @@ mod repl;
 mod session;
 mod settings;
 mod settings_file;
-mod watchdog;
 mod watching;
 mod words;
 
@@ -25,13 +27,13 @@ use std::process::ExitCode;
 
 use clap::CommandFactory;
 use vaylix_client::protocol as client;
-use vaylix_proto::text::{Line, parse_line};
+use vaylix_proto::text::{Joiner, Line, parse_line};
+use vaylix_settings::Context;
 
-use context::Context;
 use environment::Environment;
 use error::Error;
 use flags::{Flags, Output};
-use input::Event;
+use input::{Event, Input};
 use oneshot::Invocation;
 use output::{Log, print_error, warn};
 use render::Renderer;
@@ -39,11 +41,9 @@ use repl::Prompt;
 use session::{Outcome, Session};
 use settings::Settings;
 use settings_file::SettingsFile;
+use words::Task;
 
 fn main() -> ExitCode {
-    if watchdog::is_this_process() {
-        return watchdog::run();
-    }
     run().unwrap_or_else(|error| {
         if !error.is_broken_pipe() {
             // If standard error is gone too, the error cannot be reported.
@@ -61,12 +61,20 @@ fn exit_with_usage_error(error: impl std::fmt::Display) -> ! {
 fn run() -> Result<ExitCode, Error> {
     let arguments: Vec<_> = std::env::args_os().collect();
     let flags = &Flags::read(arguments.clone()).unwrap_or_else(|error| error.exit());
+    let has_separator = flags.has_separator(&arguments);
+    if flags.internal_guard.is_none()
+        && !has_separator
+        && let Ok(Some(Task::Lock(job))) = Task::read(&flags.command)
+    {
+        return Ok(guard::run(&arguments, job.grace())?);
+    }
     let variable = |name: &str| std::env::var(name).ok();
     let environment = Environment::read(variable).unwrap_or_else(|error| exit_with_usage_error(error));
     let file = SettingsFile::read(flags.config.as_deref(), variable)
         .unwrap_or_else(|error| exit_with_usage_error(error));
     let context = context(flags, &environment)?;
-    let mut settings = Settings::resolve(flags, &environment, context, &file, password(flags)?)?;
+    let mut input = input::standard();
+    let mut settings = Settings::resolve(flags, &environment, context, &file, password(flags, &mut input)?)?;
     settings.use_installed_password()?;
     for warning in &settings.warnings {
         warn("client.config", warning)?;
@@ -79,19 +87,21 @@ fn run() -> Result<ExitCode, Error> {
         gives_advice: terminal || !flags.command.is_empty(),
     };
     if !flags.command.is_empty() {
-        let has_separator = flags.has_separator(&arguments);
-        return Invocation { words: &flags.command, has_separator, yes: flags.yes, renderer }.run(settings);
+        drop(input);
+        return Invocation { flags, has_separator, renderer }.run(settings);
     }
 
-    let log = if flags.json_replies || settings.output == Output::Json { Log::Stderr } else { Log::Stdout };
+    let is_json = flags.json_replies || matches!(settings.output, Output::Json | Output::Jsonl);
+    let log = if is_json { Log::Stderr } else { Log::Stdout };
     let (mut session, login) = Session::open(settings, renderer, log)?;
     if login == Outcome::Refused && flags.exit_on_error {
         return Ok(ExitCode::FAILURE);
     }
     if terminal && io::stdin().is_terminal() {
+        drop(input);
         run_prompt(&mut session, flags)
     } else {
-        read_script(&mut session, flags.exit_on_error)
+        read_script(&mut session, input, flags.exit_on_error)
     }
 }
 
@@ -99,16 +109,16 @@ fn run() -> Result<ExitCode, Error> {
 fn context(flags: &Flags, environment: &Environment) -> Result<Option<Context>, Error> {
     let is_elsewhere = flags.url.is_some() || flags.host.is_some();
     let name = flags.context.as_ref().or(environment.context.as_ref().filter(|_| !is_elsewhere));
-    Ok(name.map(|name| Context::read(name, |variable| std::env::var(variable).ok())).transpose()?)
+    Ok(name.map(|name| context::read(name, |variable| std::env::var(variable).ok())).transpose()?)
 }
 
 /// The password from a file, standard input or the terminal, if the options ask for that.
-fn password(flags: &Flags) -> Result<Option<String>, Error> {
+fn password(flags: &Flags, input: &mut Input) -> Result<Option<String>, Error> {
     if let Some(path) = &flags.password_file {
         return Ok(Some(settings::password_of(path)?));
     }
     if flags.password_stdin {
-        return match input::next_line(&mut io::stdin().lock())? {
+        return match input::next_line(input)? {
             Event::Line(line) => Ok(Some(vaylix_settings::Secret::new(&line).expose().to_owned())),
             Event::Unreadable(error) => Err(error),
             Event::Interrupted | Event::End => {
@@ -172,27 +182,30 @@ fn reconnect(session: &mut Session, prompt: &mut Prompt) -> Result<bool, Error> 
 }
 
 /// Executes lines from a pipe or a file.
-fn read_script(session: &mut Session, exit_on_error: bool) -> Result<ExitCode, Error> {
-    let mut input = io::stdin().lock();
-    let mut is_first = true;
+fn read_script(session: &mut Session, mut input: Input, exit_on_error: bool) -> Result<ExitCode, Error> {
+    let mut joiner = Joiner::default();
     loop {
-        let is_first = std::mem::take(&mut is_first);
-        let outcome = match input::next_line(&mut input)? {
-            Event::Line(line) if is_first => session.run_in_script(input::without_mark(&line))?,
-            Event::Line(line) => session.run_in_script(&line)?,
-            other => {
-                let is_cut_short = matches!(other, Event::End) && session.report_unfinished_txn()?;
-                match handle_other_event(other, session)? {
-                    Some(_) if is_cut_short && exit_on_error => return Ok(ExitCode::FAILURE),
-                    Some(status) => return Ok(status),
-                    None => Outcome::Refused,
-                }
-            }
+        let event = input::next_line(&mut input)?;
+        let commands = match &event {
+            Event::Line(line) => joiner.push(line),
+            // A document that lacks a line must not be written.
+            _ => Vec::from_iter(joiner.finish()),
         };
-        match outcome {
-            Outcome::Exit => return leave(session.log),
-            Outcome::Refused if exit_on_error => return Ok(ExitCode::FAILURE),
-            Outcome::Refused | Outcome::Done => {}
+        for command in commands {
+            match session.run_in_script(&command)? {
+                Outcome::Exit => return leave(session.log),
+                Outcome::Refused if exit_on_error => return Ok(ExitCode::FAILURE),
+                Outcome::Refused | Outcome::Done => {}
+            }
+        }
+        if matches!(event, Event::Line(_)) {
+            continue;
+        }
+        let is_cut_short = matches!(event, Event::End) && session.report_unfinished_txn()?;
+        match handle_other_event(event, session)? {
+            Some(status) if !(is_cut_short && exit_on_error) => return Ok(status),
+            None if !exit_on_error => {}
+            _ => return Ok(ExitCode::FAILURE),
         }
     }
 }

@@ -7,18 +7,23 @@
 //! `NOT_FOUND` with status 0, and every failure has status 1. Without `--`, a missing key prints nothing and has status 1,
 //! so that a script can tell it from a value, and failures have the status that `vaylixctl` gives them.
 
-use std::io::{self, IsTerminal};
+use std::io::{self, IsTerminal, Read as _};
+use std::path::Path;
 use std::process::ExitCode;
 
 use vaylix_client::ErrorKind;
 use vaylix_client::protocol::is_retryable;
 use vaylix_proto::text::{Line, TextError, USAGES, parse_line, parse_words};
-use vaylix_proto::{Command, Reply, Retry};
+use vaylix_proto::{Code, Command, Reply, Retry};
 
+use crate::arguments;
 use crate::error::{Error, TaskError};
+use crate::flags::{Flags, Output};
+use crate::guard::Guard;
 use crate::help;
-use crate::locking::{Job, settle};
-use crate::output::{Log, print, print_error};
+use crate::locking::settle;
+use crate::output::{Log, print, print_error, warn};
+use crate::program::end_like;
 use crate::render::Renderer;
 use crate::repl;
 use crate::session::{Answer, Outcome, Session};
@@ -33,13 +38,14 @@ const OUTCOME_UNKNOWN: u8 = 4;
 /// The command is not understood.
 const USAGE: u8 = 2;
 
+/// The longest file of `--value-file`, in bytes: more than a request can carry.
+const VALUE_BYTES_MAX: u64 = 64 * 1024 * 1024;
+
 /// A command, and how it was given.
 pub(crate) struct Invocation<'a> {
-    pub words: &'a [String],
+    pub flags: &'a Flags,
     /// Whether it stands behind `--`.
     pub has_separator: bool,
-    /// Whether to delete everything without a question.
-    pub yes: bool,
     pub renderer: Renderer,
 }
 
@@ -55,10 +61,14 @@ impl Invocation<'_> {
         Ok(self.failure(status))
     }
 
+    fn refuse_usage(&self, message: &str) -> Result<ExitCode, Error> {
+        self.refuse(&self.renderer.failure(Code::InvalidCommandOption, message), USAGE)
+    }
+
     /// Parses and executes the words of one command.
     pub(crate) fn run(self, settings: Settings) -> Result<ExitCode, Error> {
         if !self.has_separator {
-            match Task::read(self.words) {
+            match Task::read(&self.flags.command) {
                 Ok(Some(task)) => return self.work(task, settings),
                 Ok(None) => {}
                 Err(error) => {
@@ -67,20 +77,51 @@ impl Invocation<'_> {
                 }
             }
         }
-        let words: Vec<_> = self.words.iter().map(String::as_str).collect();
-        match help::about(&words, self.renderer) {
+        let words: Vec<_> = self.flags.command.iter().map(String::as_str).collect();
+        let topic = match words[..] {
+            [command, "--help" | "-h"] if !self.has_separator => &["help", command][..],
+            _ => &words,
+        };
+        match help::about(topic, self.renderer) {
             Some(Ok(text)) => return succeed(&text),
             Some(Err(text)) => return self.refuse(&text, USAGE),
             None => {}
         }
-        match parse(self.words) {
-            Ok(Line::Command(command)) => match Subject::of(&command) {
+        let words = if self.has_separator {
+            Ok(self.flags.command.clone())
+        } else {
+            arguments::checked(&self.flags.command)
+        };
+        let mut words = match words {
+            Ok(words) => words,
+            Err(message) => return self.refuse_usage(&message),
+        };
+        if self.flags.value_file.is_some() {
+            if !matches!(&words[..], [command, _, ..] if ["set", "setnx"].contains(&&*command.to_ascii_lowercase()))
+            {
+                return self.refuse_usage("--value-file goes with set KEY or setnx KEY");
+            }
+            words.insert(2, String::new());
+        }
+        match parse(&words) {
+            Ok(Line::Command(mut command)) => match Subject::of(&command) {
                 Some(subject) => {
                     let task =
                         Task::Watch { subject, json_replies: false, for_state: false, program: Vec::new() };
                     self.work(task, settings)
                 }
-                None => self.execute(&command, settings),
+                None => {
+                    match (arguments::value_of(&mut command), &self.flags.value_file) {
+                        (Some(value), Some(file)) => *value = read_value(file)?.into(),
+                        (Some(value), None) if !self.has_separator => {
+                            if let Err(message) = arguments::check_value(value) {
+                                return self.refuse_usage(&message);
+                            }
+                        }
+                        _ => {}
+                    }
+                    self.execute(&command, settings)
+                }
             },
             Ok(Line::Help) => succeed(&self.renderer.help(&USAGES)),
             Ok(Line::Exit) => Ok(ExitCode::SUCCESS),
@@ -107,15 +148,16 @@ impl Invocation<'_> {
                 Task::Watch { subject, for_state, program, .. } => {
                     subject.run_programs(options, &program, for_state).await
                 }
-                Task::Lock { name, value, ttl, program } => {
-                    Job { name: &name, value: &value, ttl, program: &program }.run(options).await
+                Task::Lock(job) => {
+                    let guard = self.flags.internal_guard.expect("without a guard, `main` becomes one");
+                    job.run(options, Guard(guard)).await
                 }
             };
             settle().await;
             end
         });
         match end {
-            Ok(status) => Ok(ExitCode::from(status)),
+            Ok(status) => Ok(end_like(status)),
             Err(TaskError::Io(error)) => Err(error.into()),
             Err(TaskError::Library(error)) => {
                 let is_lost = matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::OutcomeUnknown);
@@ -139,10 +181,13 @@ impl Invocation<'_> {
 
     /// The end of the message, if an option of the client has been taken for a part of the command.
     fn advice(&self, error: &TextError) -> &'static str {
-        let has_option = self.words.iter().any(|word| word.starts_with("--"));
+        let has_option = self.flags.command.iter().any(|word| word.starts_with("--"));
         match error {
             TextError::Arity(usage) if usage.starts_with("lock ") && !self.has_separator => {
                 "; to run a program while the client has the lock: lock NAME -- PROGRAM"
+            }
+            TextError::Arity(_) | TextError::Option { .. } if self.flags.value_file.is_some() => {
+                "; with --value-file, leave the value out"
             }
             TextError::Arity(_) | TextError::Option { .. } if has_option && !self.has_separator => {
                 "; options of the client stand before the command"
@@ -158,7 +203,7 @@ impl Invocation<'_> {
             Err(status) => return Ok(status),
         };
         if !self.has_separator
-            && !self.yes
+            && !self.flags.yes
             && is_terminal
             && let Some(question) = repl::question_before(command, &session.address())
             && !repl::confirm(&question)
@@ -184,7 +229,48 @@ impl Invocation<'_> {
             }
             return Ok(ExitCode::FAILURE);
         }
-        succeed(&text)
+        print(&text)?;
+        if let Some(warning) = self.renderer.warning(command, &answer) {
+            warn("client.command", &warning)?;
+        }
+        if self.ignores_output(command, &answer) {
+            let hint = "--output does not change this answer: --json prints each answer as JSON, and --output jsonl \
+                        an object for each key of range";
+            warn("client.command", hint)?;
+        }
+        Ok(if self.flags.exit_on_false && is_false(&answer) { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+    }
+
+    /// Whether the user has asked for a format that a list does not have.
+    fn ignores_output(&self, command: &Command, answer: &Answer) -> bool {
+        matches!(self.flags.output, Some(Output::Json | Output::Table))
+            && !self.renderer.json_replies
+            && matches!(command, Command::Range { .. })
+            && matches!(answer, Answer::Received { reply: Ok(Reply::Strings(_)), .. })
+    }
+}
+
+/// Whether the answer is `false`, or says that the conditions of a transaction do not hold.
+fn is_false(answer: &Answer) -> bool {
+    match answer {
+        Answer::Received { reply: Ok(Reply::Exec(results)), .. } => {
+            results.first() == Some(&Reply::Bool(false))
+        }
+        answer => matches!(answer, Answer::Received { reply: Ok(Reply::Bool(false)), .. }),
+    }
+}
+
+fn read_value(file: &Path) -> io::Result<Vec<u8>> {
+    let mut value = Vec::new();
+    let limit = VALUE_BYTES_MAX + 1;
+    let read = match file == Path::new("-") {
+        true => io::stdin().take(limit).read_to_end(&mut value),
+        false => std::fs::File::open(file).and_then(|opened| opened.take(limit).read_to_end(&mut value)),
+    };
+    match read {
+        Ok(_) if value.len() as u64 <= VALUE_BYTES_MAX => Ok(value),
+        Ok(_) => Err(io::Error::other(format!("{} is longer than any value", file.display()))),
+        Err(error) => Err(io::Error::new(error.kind(), format!("{}: {error}", file.display()))),
     }
 }
 

@@ -1,21 +1,24 @@
 //! Programs that the client runs, and the signals that it passes on to them.
 //!
-//! Without a terminal a program leads a process group of its own, so that its children get its signals too. At a terminal it stays in the group
-//! of the client: otherwise it could not read what the user types, and Ctrl-Z would stop the client alone.
+//! Without a controlling terminal a program leads a process group of its own. With one it stays in the group of
+//! the client: otherwise it could not read what the user types, and Ctrl-Z would stop the client alone.
 
 use std::future::poll_fn;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, Write};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitCode, ExitStatus, Stdio};
 use std::task::Poll;
 use std::time::Duration;
 
-use rustix::process::{
-    Pid, Signal, WaitId, WaitIdOptions, kill_process, kill_process_group, test_kill_process,
-    test_kill_process_group, waitid,
-};
+use rustix::io::Errno;
+use rustix::process::Signal;
 use tokio::signal::unix::{self, SignalKind};
-use tokio::time::timeout;
+use tokio::time::sleep;
+
+use crate::family::{ADOPTS, Family};
+
+/// How often the client looks for the end of processes that are not its children.
+const POLL: Duration = Duration::from_millis(100);
 
 /// The signals that the client passes on.
 const PASSED_ON: [Signal; 6] =
@@ -37,9 +40,7 @@ pub(crate) struct Signals(Vec<(Signal, unix::Signal)>);
 impl Signals {
     /// From now on, signals do not end the client. What it ignored before, as under `nohup`, is still ignored.
     pub(crate) fn catch() -> io::Result<Self> {
-        let ignored = ignored_signals();
-        let caught = PASSED_ON.into_iter().filter(|signal| ignored & 1 << (signal.as_raw() - 1) == 0);
-        let caught = caught.map(|signal| {
+        let caught = passed_on().map(|signal| {
             let received = unix::signal(SignalKind::from_raw(signal.as_raw()))?;
             Ok((signal, received))
         });
@@ -70,6 +71,17 @@ impl Signals {
     }
 }
 
+/// The signals to pass on, without those that this process ignores.
+pub(crate) fn passed_on() -> impl Iterator<Item = Signal> {
+    let ignored = ignored_signals();
+    PASSED_ON.into_iter().filter(move |signal| ignored & 1 << (signal.as_raw() - 1) == 0)
+}
+
+/// Whether this process has a controlling terminal. Job control follows that, and not the standard streams.
+pub(crate) fn has_terminal() -> bool {
+    std::fs::File::open("/dev/tty").is_ok()
+}
+
 /// The signals that this process ignores, as bits. None where the system does not tell.
 fn ignored_signals() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
@@ -83,8 +95,28 @@ pub(crate) fn is_ending(signal: Signal) -> bool {
 }
 
 /// The exit status of a client that a signal has ended.
-pub(crate) fn status_after(signal: Signal) -> u8 {
-    u8::try_from(SIGNALED + signal.as_raw()).unwrap_or(1)
+pub(crate) fn status_after(signal: Signal) -> ExitStatus {
+    ExitStatus::from_raw(signal.as_raw())
+}
+
+/// The exit status of a process that ends by itself.
+pub(crate) fn exited(code: u8) -> ExitStatus {
+    ExitStatus::from_raw(i32::from(code) << 8)
+}
+
+/// Ends the client by the signal in `status`, or returns the exit code for it. A shell ends its script after
+/// Ctrl-C only if the command has died of the signal, and service managers count 143 as a failure.
+pub(crate) fn end_like(status: ExitStatus) -> ExitCode {
+    // SIGQUIT would write a core file, and no signal ends the first process of a container.
+    let is_raised = |signal: &i32| {
+        [Signal::HUP, Signal::INT, Signal::TERM].map(Signal::as_raw).contains(signal)
+            && std::process::id() != 1
+    };
+    if let Some(signal) = status.signal().filter(is_raised) {
+        // This returns only for a signal that it does not know.
+        drop(signal_hook::low_level::emulate_default_handler(signal));
+    }
+    status_of(status).into()
 }
 
 /// The exit status that a shell gives a program.
@@ -98,93 +130,82 @@ pub(crate) fn status_of_failed_start(error: &io::Error) -> u8 {
     if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { NOT_EXECUTABLE }
 }
 
-/// What gets the signals for a program: its process, or the group that it leads.
-#[derive(Clone, Copy)]
-pub(crate) struct Target {
-    pub(crate) id: Pid,
-    pub(crate) is_group: bool,
-}
-
-impl Target {
-    pub(crate) fn send(self, signal: Signal) {
-        let send = if self.is_group { kill_process_group } else { kill_process };
-        // It fails only if the program has ended.
-        let _ = send(self.id, signal);
-    }
-
-    pub(crate) fn exists(self) -> bool {
-        let test = if self.is_group { test_kill_process_group } else { test_kill_process };
-        test(self.id).is_ok()
-    }
-}
-
 /// A running program.
 pub(crate) struct Program {
-    child: Child,
+    pub(crate) family: Family,
     /// Some child of this process has ended.
     child_ended: unix::Signal,
-    leads_group: bool,
 }
 
 impl Program {
-    /// Starts it.
-    pub(crate) fn start(command: &mut Command) -> io::Result<Self> {
-        let at_terminal =
-            io::stdin().is_terminal() || io::stdout().is_terminal() || io::stderr().is_terminal();
-        if !at_terminal {
-            command.process_group(0);
-        }
+    /// Starts it as the head of `family`. `input` replaces the standard input of the client.
+    pub(crate) fn start(
+        words: &[String],
+        mut family: Family,
+        input: Option<Vec<u8>>,
+        set_environment: impl Fn(&mut Command),
+    ) -> io::Result<Self> {
+        let [program, arguments @ ..] = words else { return Err(io::ErrorKind::NotFound.into()) };
+        let leads_group = !has_terminal();
+        let spawn = |command: &mut Command| {
+            set_environment(command);
+            if leads_group {
+                command.process_group(0);
+            }
+            command
+                .args(arguments)
+                .stdin(if input.is_some() { Stdio::piped() } else { Stdio::inherit() })
+                .spawn()
+        };
         // Before there is a child that can end.
         let child_ended = unix::signal(SignalKind::child())?;
-        Ok(Self { child: command.spawn()?, child_ended, leads_group: !at_terminal })
-    }
-
-    /// The same, with `input` as its standard input.
-    pub(crate) fn start_with_input(command: &mut Command, input: Vec<u8>) -> io::Result<Self> {
-        let mut program = Self::start(command.stdin(Stdio::piped()))?;
-        if let Some(mut stdin) = program.child.stdin.take() {
+        let mut child = match spawn(&mut Command::new(program)) {
+            // A shell runs a script without `#!`, and finds it on the path.
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::NOEXEC) => {
+                spawn(Command::new("/bin/sh").args(["-c", r#"exec "$0" "$@""#, program])).or(Err(error))?
+            }
+            child => child?,
+        };
+        family.found(&child, leads_group);
+        if let (Some(mut stdin), Some(input)) = (child.stdin.take(), input) {
             // The program may read late, or close its input without reading it.
             std::thread::spawn(move || drop(stdin.write_all(&input)));
         }
-        Ok(program)
+        Ok(Self { family, child_ended })
     }
 
-    /// Waits until the program has ended. Its process id stays its own until [`finish`](Self::finish).
-    pub(crate) async fn ended(&mut self) {
-        let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
-        while let Ok(None) = waitid(WaitId::Pid(self.id()), options) {
+    /// Waits until the program has ended.
+    pub(crate) async fn ended(&mut self) -> ExitStatus {
+        loop {
+            if let Some(status) = self.family.status() {
+                return status;
+            }
             self.child_ended.recv().await;
         }
     }
 
-    /// The exit status. Waits for the end of the program.
-    pub(crate) fn finish(mut self) -> io::Result<ExitStatus> {
-        self.child.wait()
-    }
-
-    /// Passes on a signal that the client has received.
-    pub(crate) fn pass_on(&self, signal: Signal) {
-        // A terminal sends these to the whole group.
-        if self.leads_group || signal != Signal::INT && signal != Signal::QUIT {
-            self.target().send(signal);
+    /// Waits until all processes that it has started have ended too.
+    pub(crate) async fn all_ended(&mut self) -> ExitStatus {
+        let status = self.ended().await;
+        while !self.family.is_gone() {
+            if ADOPTS {
+                self.child_ended.recv().await;
+            } else {
+                sleep(POLL).await;
+            }
         }
+        status
     }
 
-    /// Ends the program: it has this time to do so by itself.
-    pub(crate) async fn stop(&mut self, grace: Duration) {
-        self.target().send(Signal::TERM);
-        let _ = timeout(grace, self.ended()).await;
-        // Also for what the program has started, and left behind.
-        self.target().send(Signal::KILL);
-        self.ended().await;
-    }
-
-    pub(crate) fn target(&self) -> Target {
-        Target { id: self.id(), is_group: self.leads_group }
-    }
-
-    fn id(&self) -> Pid {
-        Pid::from_child(&self.child)
+    /// Passes on a signal that the client has received. Returns what has failed.
+    pub(crate) fn pass_on(&mut self, signal: Signal) -> Vec<String> {
+        if !is_ending(signal) {
+            return Vec::from_iter(self.family.send_to_program(signal));
+        }
+        let problems = self.family.send(signal);
+        // A stopped process acts on a signal only when it continues. What fails here has failed above.
+        self.family.send(Signal::CONT);
+        problems
     }
 }
 
@@ -196,7 +217,8 @@ mod tests {
     fn exit_statuses_are_those_of_shells() {
         assert_eq!(status_of(ExitStatus::from_raw(3 << 8)), 3);
         assert_eq!(status_of(ExitStatus::from_raw(9)), 137);
-        assert_eq!(status_after(Signal::INT), 130);
+        assert_eq!(status_of(status_after(Signal::INT)), 130);
+        assert_eq!(exited(75).code(), Some(75));
         assert_eq!(status_of_failed_start(&io::ErrorKind::NotFound.into()), 127);
         assert_eq!(status_of_failed_start(&io::ErrorKind::PermissionDenied.into()), 126);
     }

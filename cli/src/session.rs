@@ -12,8 +12,8 @@ use vaylix_proto::{Code, Command, Compare, ErrorReply, Reply};
 use crate::error::{Error, TaskError};
 use crate::help;
 use crate::locking::settle;
-use crate::output::{Log, print, print_error};
-use crate::program::status_after;
+use crate::output::{Log, print, print_error, warn};
+use crate::program::{end_like, status_after, status_of};
 use crate::render::Renderer;
 use crate::settings::Settings;
 use crate::watching::Subject;
@@ -186,6 +186,7 @@ impl Session {
         let answer = self.call(command)?;
         self.last_refusal = answer.refusal();
         print(&self.renderer.show(command, &answer))?;
+        self.renderer.warning(command, &answer).map_or(Ok(()), |warning| warn("client.command", &warning))?;
         Ok(answer.outcome())
     }
 
@@ -283,7 +284,11 @@ impl Session {
         let answer = if self.handles_interrupts {
             let answer = self.runtime.block_on(until_interrupt(self.cluster.call(command)))?;
             // Ctrl-C ends the client, as it did before the watch.
-            let Some(answer) = answer else { std::process::exit(status_after(Signal::INT).into()) };
+            let Some(answer) = answer else {
+                let status = status_after(Signal::INT);
+                end_like(status);
+                std::process::exit(status_of(status).into())
+            };
             answer
         } else {
             self.runtime.block_on(self.cluster.call(command))

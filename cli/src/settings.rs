@@ -10,9 +10,9 @@ use vaylix_client::protocol::{
     ClientIdentity, ClusterConfig, Config, Credentials, DEFAULT_HOST, DEFAULT_PORT, Endpoint, Error,
     TlsOptions, Url,
 };
-use vaylix_settings::{Address, AddressError, Secret};
+use vaylix_settings::{Address, AddressError, Context, Secret};
 
-use crate::context::Context;
+use crate::context;
 use crate::environment::Environment;
 use crate::flags::{Consistency, Flags, Output};
 use crate::settings_file::SettingsFile;
@@ -45,7 +45,7 @@ impl Settings {
         let (mut environment, mut file) = (environment.clone(), file.clone());
         let mut servers = None;
         if let Some(context) = context {
-            servers = Some(context.servers(flags.port)?);
+            servers = Some(context::servers(&context, flags.port)?);
             environment = Environment {
                 url: None,
                 ssl: Some(context.ssl),
@@ -168,7 +168,7 @@ fn url<'a>(flags: &'a Flags, environment: &'a Environment) -> Result<Option<&'a 
 /// The address in a setting of this name; none for a URL, which is read elsewhere.
 fn address(name: &str, text: Option<&String>) -> Result<Option<Address>, Error> {
     let Some(text) = text.filter(|text| !text.contains("://")) else { return Ok(None) };
-    Address::parse(text).map(Some).map_err(|error| {
+    Address::parse(&vaylix_settings::with_host(text, DEFAULT_HOST)).map(Some).map_err(|error| {
         let more = match error {
             AddressError::Several => "; a URL can name several: --url vaylix://a,b,c",
             AddressError::Login => "; a URL can have them: --url vaylix://user:password@host",
@@ -180,8 +180,8 @@ fn address(name: &str, text: Option<&String>) -> Result<Option<Address>, Error> 
 
 /// The password in a file.
 pub(crate) fn password_of(path: &std::path::Path) -> Result<String, Error> {
-    let secret =
-        Secret::read(path).map_err(|error| Error::Configuration(format!("the password file {error}")))?;
+    let secret = Secret::read_password(path)
+        .map_err(|error| Error::Configuration(format!("the password file {error}")))?;
     let empty = || Error::Configuration(format!("the first line of {} has no password", path.display()));
     secret.first_line().ok_or_else(empty)
 }
@@ -324,6 +324,7 @@ mod tests {
         let host = |value: &str| Environment { host: text(value), port: Some(3), ..Environment::default() };
         for (given, with_port, without) in [
             ("db:7", "db:7", "db:7"),
+            (":7", "127.0.0.1:7", "127.0.0.1:7"),
             ("127.0.0.1", "127.0.0.1:9173", "127.0.0.1:3"),
             ("::1", "[::1]:9173", "[::1]:3"),
             ("[::1]", "[::1]:9173", "[::1]:3"),
@@ -361,9 +362,10 @@ mod tests {
 
     #[test]
     fn a_context_says_where_to_connect_and_how() {
-        let context: Context =
-            toml::from_str("endpoints = ['w1', 'w2:9174']\nuser = 'ops'\nssl = true\ntls_ca_cert = '/ca'\n")
-                .unwrap();
+        let context: Context = vaylix_settings::parse_toml(
+            "endpoints = ['w1', 'w2:9174']\nuser = 'ops'\nssl = true\ntls_ca_cert = '/ca'\n",
+        )
+        .unwrap();
         let environment = Environment {
             url: text("vaylix://elsewhere?ssl=false"),
             user: text("eu"),

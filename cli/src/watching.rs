@@ -2,14 +2,16 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::process::Command as Process;
+use std::process::ExitStatus;
 
+use rustix::process::Signal;
 use vaylix_client::{Error, Options};
 use vaylix_proto::watch::WatchOptions;
 use vaylix_proto::{Command, Text};
 
 use crate::changes::{Change, Changes, Notice, Told};
 use crate::error::TaskError;
+use crate::family::Family;
 use crate::output::{print, warn};
 use crate::program::{Program, Signals, is_ending, status_after, status_of};
 use crate::render::{Renderer, notice_for_program};
@@ -33,7 +35,7 @@ impl Subject {
     }
 
     /// Prints the state, and then each change, until that fails.
-    pub(crate) async fn print(self, options: Options, renderer: Renderer) -> Result<u8, TaskError> {
+    pub(crate) async fn print(self, options: Options, renderer: Renderer) -> Result<ExitStatus, TaskError> {
         let mut changes = Changes::open(options, &self, !self.options.skip_state).await?;
         loop {
             for (notice, token) in changes.next().await? {
@@ -49,7 +51,7 @@ impl Subject {
         options: Options,
         words: &[String],
         for_state: bool,
-    ) -> Result<u8, TaskError> {
+    ) -> Result<ExitStatus, TaskError> {
         let mut signals = Signals::catch()?;
         let mut changes = tokio::select! {
             changes = Changes::open(options, &self, for_state) => changes?,
@@ -77,17 +79,19 @@ impl Subject {
                 }
             };
             let mut ending = None;
-            loop {
+            let status = loop {
                 tokio::select! {
-                    () = program.ended() => break,
+                    status = program.ended() => break status,
                     signal = signals.next() => {
-                        program.pass_on(signal);
+                        // A terminal sends these to the whole group.
+                        if program.family.leads_group() || !matches!(signal, Signal::INT | Signal::QUIT) {
+                            program.pass_on(signal).iter().try_for_each(|problem| warn("client.watch", problem))?;
+                        }
                         ending = ending.or(Some(signal).filter(|signal| is_ending(*signal)));
                     }
                     told = changes.next(), if end.is_none() && queue.has_room() => end = queue.push(told)?,
                 }
-            }
-            let status = program.finish()?;
+            };
             if !status.success() {
                 let status = status_of(status);
                 warn("client.watch", &format!("{what}: the program ended with status {status}"))?;
@@ -157,20 +161,19 @@ struct Call {
 
 impl Call {
     fn start(self, words: &[String]) -> io::Result<Program> {
-        let [program, arguments @ ..] = words else { return Err(io::ErrorKind::NotFound.into()) };
-        let mut process = Process::new(program);
-        process.args(arguments).env("VAYLIX_WATCH_CAUSE", self.cause);
         let variables = [
+            ("VAYLIX_WATCH_CAUSE", Some(self.cause.to_owned())),
             ("VAYLIX_WATCH_KEY", Some(self.key)),
             ("VAYLIX_WATCH_REVISION", self.revision.map(|revision| revision.to_string())),
             ("VAYLIX_WATCH_TOKEN", self.token),
         ];
-        for (name, value) in variables {
-            match value.filter(|value| !value.contains('\0')) {
-                Some(value) => process.env(name, value),
-                None => process.env_remove(name),
-            };
-        }
-        Program::start_with_input(&mut process, (self.document + "\n").into_bytes())
+        Program::start(words, Family::default(), Some((self.document + "\n").into_bytes()), |process| {
+            for (name, value) in &variables {
+                match value.as_ref().filter(|value| !value.contains('\0')) {
+                    Some(value) => process.env(name, value),
+                    None => process.env_remove(name),
+                };
+            }
+        })
     }
 }

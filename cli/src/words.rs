@@ -7,7 +7,9 @@ use std::time::Duration;
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser};
 use vaylix_proto::text::{Line, parse_words};
+use vaylix_settings::Unit;
 
+use crate::locking::Job;
 use crate::watching::Subject;
 
 /// Show keys, and each change as it happens; with a program, run it for each change
@@ -50,13 +52,13 @@ struct WatchWords {
 #[command(
     name = "vaylix-client lock",
     bin_name = "vaylix-client lock",
-    override_usage = "vaylix-client [OPTIONS] lock NAME [--ttl SECONDS] [--value TEXT] -- PROGRAM [ARGUMENT]...",
-    after_help = "The client waits for the lock, starts the program, gives the lock back when the program ends, and returns its exit status. It passes \
-                  signals on to the program. If the client cannot renew the lock, it stops the program before another client can have the lock: with \
-                  SIGTERM when a tenth of the TTL is left, and with SIGKILL half of that time later. The exit status is then not 0. If the client is killed, \
-                  a watchdog process stops the program in the same way. Without a terminal \
-                  all signals also reach what the program has started and what is still in its process group.\n\n\
-                  The exit status is 127 for a program that does not exist, 126 for one that cannot be executed, and 128 plus the number of the signal \
+    override_usage = "vaylix-client [OPTIONS] lock NAME [--ttl SECONDS] [--wait SECONDS] [--value TEXT] -- PROGRAM [ARGUMENT]...",
+    after_help = "The client waits for the lock, starts the program, and returns its exit status. It gives the lock back when the program and all \
+                  processes that it has started have ended, and keeps it while the job is suspended. It passes signals on. If the client cannot renew the \
+                  lock, it stops all these processes before another client can have the lock: with SIGTERM when a tenth of the TTL is left, and with \
+                  SIGKILL half of that time later. The exit status is then not 0. If the client is killed, its second process stops them in the same \
+                  way.\n\n\
+                  The exit status is 75 when the time of --wait is over, 127 for a program that does not exist, 126 for one that cannot be executed, and 128 plus the number of the signal \
                   that ended the program.\n\n\
                   The environment of the program has VAYLIX_LOCK, the name; VAYLIX_LOCK_TOKEN, a number that rises each time the lock passes on; and \
                   VAYLIX_LEASE, with which other keys can end:\n  \
@@ -66,15 +68,26 @@ struct WatchWords {
 struct LockWords {
     /// The key that stands for the lock
     name: String,
-    /// How long the lock stays with a client that has died, in seconds
-    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
-    ttl: u32,
+    /// How long the lock stays with a client that has died, in seconds or with a unit: 2m
+    #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = |text: &str| duration(text, 1))]
+    ttl: Duration,
+    /// Give up after this time; 0: if another client has the lock [default: no limit]
+    #[arg(long, value_name = "SECONDS", value_parser = |text: &str| duration(text, 0))]
+    wait: Option<Duration>,
     /// The value of the key while the client has the lock
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     value: String,
     /// The program and its arguments
     #[arg(last = true, required = true)]
     program: Vec<String>,
+}
+
+fn duration(text: &str, seconds_min: u32) -> Result<Duration, String> {
+    let seconds = vaylix_settings::number(text, Unit::Seconds).map_err(|error| error.to_string())?;
+    match u32::try_from(seconds) {
+        Ok(seconds) if seconds >= seconds_min => Ok(Duration::from_secs(seconds.into())),
+        _ => Err(format!("expected {seconds_min} to {} seconds", u32::MAX)),
+    }
 }
 
 /// What the client does by itself.
@@ -88,7 +101,7 @@ pub(crate) enum Task {
         program: Vec<String>,
     },
     /// Runs a program while the client has a lock.
-    Lock { name: String, value: String, ttl: Duration, program: Vec<String> },
+    Lock(Job),
 }
 
 impl Task {
@@ -104,9 +117,8 @@ impl Task {
         }
         let has_program = arguments.iter().any(|word| word == "--");
         if command.eq_ignore_ascii_case("lock") && (has_program || asks_for_help) {
-            let LockWords { name, ttl, value, program } = LockWords::try_parse_from(words)?;
-            let ttl = Duration::from_secs(ttl.into());
-            return Ok(Some(Self::Lock { name, value, ttl, program }));
+            let LockWords { name, ttl, wait, value, program } = LockWords::try_parse_from(words)?;
+            return Ok(Some(Self::Lock(Job { name, value, ttl, wait, program })));
         }
         Ok(None)
     }
@@ -170,12 +182,13 @@ mod tests {
 
     #[test]
     fn a_lock_with_a_program_is_no_command_of_the_server() {
-        let Ok(Some(Task::Lock { name, value, ttl, program })) =
-            read("lock job --ttl 30 --value me -- a -- --ttl 1")
+        let Ok(Some(Task::Lock(Job { name, value, ttl, wait, program }))) =
+            read("lock job --ttl 30 --wait 2m --value me -- a -- --ttl 1")
         else {
             panic!()
         };
         assert_eq!((&*name, &*value, ttl), ("job", "me", Duration::from_secs(30)));
+        assert_eq!(wait, Some(Duration::from_secs(120)));
         assert_eq!(program, ["a", "--", "--ttl", "1"]);
         for line in ["lock job lease 5", "set lock --", "get watch", "unlock job lease 5", "set k v"] {
             assert!(matches!(read(line), Ok(None)), "{line}");

@@ -1,7 +1,8 @@
 //! What to do about a refusal. The advice follows from its code and the command, never from its message.
 
 use vaylix_proto::table::Needs;
-use vaylix_proto::{Code, Command, ErrorReply, Permission};
+use vaylix_proto::text::{grant_warning, pattern_warning};
+use vaylix_proto::{Code, Command, ErrorReply, Permission, Reply};
 
 /// The permissions that a role may have.
 const PERMISSIONS: &str =
@@ -15,11 +16,27 @@ pub(super) fn about(command: &Command, refusal: &ErrorReply) -> String {
             format!("; this takes a lease that you have granted{also}")
         }
         (Some(Code::PermissionDenied), Some(permission)) => {
-            format!("; this takes the permission {permission}, and show grants lists yours")
+            let keys: Vec<&str> = command.keys().map(|key| &**key).collect();
+            let on = if keys.is_empty() { String::new() } else { format!(" on {}", keys.join(" and ")) };
+            format!("; this takes the permission {permission}{on}, and show grants lists yours")
         }
         (Some(Code::InvalidPermission), _) => format!("; there are {PERMISSIONS}"),
         (Some(Code::AuthenticationRequired), _) => "; log in with auth <username> <password>".to_owned(),
         _ => String::new(),
+    }
+}
+
+/// Why a command that has succeeded may not have done what the user meant.
+pub(super) fn warning(command: &Command, reply: &Reply) -> Option<String> {
+    // The first two slots of a range are about the page.
+    let is_empty =
+        matches!(reply, Reply::Count(0)) || matches!(reply, Reply::Strings(slots) if slots.len() <= 2);
+    match command {
+        Command::GrantPermission { permission, pattern, .. } => grant_warning(permission, pattern),
+        Command::Range { pattern, .. } | Command::DelRange { pattern, .. } if is_empty => {
+            pattern_warning(pattern)
+        }
+        _ => None,
     }
 }
 
@@ -53,11 +70,11 @@ mod tests {
             let expected = format!("; this takes the permission {permission}, and show grants lists yours");
             check(line, Code::PermissionDenied, "permission denied", &expected);
         };
-        denied("set a 1", "write");
-        denied("mget a b", "read");
+        denied("set a 1", "write on a");
+        denied("mget a b", "read on a and b");
         denied("create user a password b", "user_admin");
         denied("snapshot", "snapshot");
-        let of_write = "; this takes the permission write, and show grants lists yours";
+        let of_write = "; this takes the permission write on a, and show grants lists yours";
         check("set a 1", Code::PermissionDenied, "permission denied: write on a", of_write);
         denied("show cluster", "admin");
         let of_lease = "; this takes a lease that you have granted";

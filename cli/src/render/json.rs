@@ -25,7 +25,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::ser::{Serialize, Serializer};
 use vaylix_proto::text::Usage;
-use vaylix_proto::{ErrorReply, NamedValue, Reply};
+use vaylix_proto::{Command, ErrorReply, NamedValue, Reply};
 
 use super::escape::{self, Escape};
 use super::text;
@@ -128,6 +128,37 @@ pub(super) fn entries(entries: &[&NamedValue], escape: Escape) -> String {
         .map(|entry| Entry { key: &entry.name, value: text::value(&entry.value, Escape::Off) })
         .collect();
     finished(serde_json::to_string_pretty(&rows), escape)
+}
+
+/// Entries as `--output jsonl` prints them: an object on each line.
+pub(super) fn entry_lines(entries: &[&NamedValue], escape: Escape) -> String {
+    let line = |entry: &&NamedValue| {
+        finished(serde_json::to_string(&Entry { key: &entry.name, value: Value(&entry.value) }), escape)
+    };
+    entries.iter().map(line).collect::<Vec<_>>().join("\n")
+}
+
+/// The answer to `RANGE` in the same form. A last line `{"after":KEY}` says where more keys follow.
+pub(super) fn range<B: AsRef<[u8]>>(command: &Command, slots: &[Option<B>], escape: Escape) -> String {
+    let object = |names: &[&str], slots: &[Option<B>]| {
+        let members = names.iter().zip(slots).map(|(&name, slot)| {
+            let json = match slot.as_ref().map(AsRef::as_ref) {
+                Some(bytes) if matches!(name, "key" | "value" | "after") => {
+                    serde_json::to_string(&Value(bytes))
+                }
+                digits => serde_json::to_string(
+                    &digits.and_then(|digits| str::from_utf8(digits).ok()?.parse::<u64>().ok()),
+                ),
+            };
+            format!("\"{name}\":{}", finished(json, escape))
+        });
+        format!("{{{}}}", members.collect::<Vec<_>>().join(","))
+    };
+    let fields = text::range_fields(command);
+    // The first two are about the page.
+    let (page, keys) = slots.split_at(slots.len().min(2));
+    let more = page.get(1..).filter(|last| matches!(last, [Some(_)])).map(|last| object(&["after"], last));
+    keys.chunks(fields.len()).map(|key| object(fields, key)).chain(more).collect::<Vec<_>>().join("\n")
 }
 
 pub(super) fn finished(json: serde_json::Result<String>, escape: Escape) -> String {

@@ -46,6 +46,14 @@ impl Renderer {
         }
     }
 
+    /// A warning for people about a command that has succeeded, and has not done what it seems to.
+    pub(crate) fn warning(&self, command: &Command, answer: &Answer) -> Option<String> {
+        let Answer::Received { reply: Ok(reply), .. } = answer else { return None };
+        advice::warning(command, reply)
+            .filter(|_| self.gives_advice)
+            .map(|text| Escape::All.apply(&text).into_owned())
+    }
+
     /// The answer to `command`, without a final line feed. `queued`: it was queued in a transaction.
     pub(crate) fn answer(
         &self,
@@ -66,9 +74,10 @@ impl Renderer {
         match answer {
             Ok(Reply::Entries(entries)) => self.entries(&sorted(entries), escape),
             Ok(Reply::Scan(page)) => text::scan(page, "(empty)", escape),
-            Ok(Reply::Strings(slots)) if matches!(command, Command::Range { .. }) => {
-                text::range(command, slots, escape)
-            }
+            Ok(Reply::Strings(slots)) if matches!(command, Command::Range { .. }) => match self.output {
+                Output::Jsonl => json::range(command, slots, escape),
+                _ => text::range(command, slots, escape),
+            },
             Ok(reply) => text::nested(reply, escape),
             Err(error) => {
                 // Servers of the releases 0.9 and 0.10 speak of their command line when they refuse a request.
@@ -120,6 +129,7 @@ impl Renderer {
         match self.output {
             Output::Plain => text::pairs(entries.iter().copied(), escape),
             Output::Json => json::entries(entries, escape),
+            Output::Jsonl => json::entry_lines(entries, escape),
             Output::Table => {
                 let rows: Vec<_> = entries
                     .iter()

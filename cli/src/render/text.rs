@@ -34,12 +34,17 @@ pub(super) fn nested(reply: &Reply, escape: Escape) -> String {
 /// What `RANGE` says about a key, in the order of its answer.
 const RANGE_FIELDS: [&str; 6] = ["key", "value", "version", "created", "modified", "ttl_ms"];
 
-/// The answer to `RANGE`: a line for each key, and one that says how to continue.
-pub(super) fn range<B: AsRef<[u8]>>(command: &Command, slots: &[Option<B>], escape: Escape) -> String {
-    let fields = match command {
+/// Those that `command` asks for.
+pub(super) fn range_fields(command: &Command) -> &'static [&'static str] {
+    match command {
         Command::Range { output: RangeOutput::Keys, .. } => &RANGE_FIELDS[..1],
         _ => &RANGE_FIELDS[..],
-    };
+    }
+}
+
+/// The answer to `RANGE`: a line for each key, and one that says how to continue.
+pub(super) fn range<B: AsRef<[u8]>>(command: &Command, slots: &[Option<B>], escape: Escape) -> String {
+    let fields = range_fields(command);
     // The first two are about the page.
     let (page, keys) = slots.split_at(slots.len().min(2));
     let field = |(name, slot): (&&str, &Option<B>)| {

@@ -21,7 +21,7 @@ const NORMAL: &str = "\x1b[0m";
 pub(super) enum Helper {
     /// A command.
     Command,
-    /// The answer to a question.
+    /// The answer to a question, or a line of a document.
     Answer,
     /// A password, which is not displayed.
     Password,

@@ -12,6 +12,7 @@ use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 use rustyline::{ColorMode, CompletionType, Config, EditMode, Editor};
 use vaylix_proto::Command;
+use vaylix_proto::text::Joiner;
 
 use crate::error::Error;
 use crate::input::Event;
@@ -22,27 +23,29 @@ use helper::Helper;
 pub(crate) struct Prompt {
     editor: Editor<Helper, FileHistory>,
     history: Option<PathBuf>,
-    /// The remaining lines of a multi-line paste.
+    /// The remaining commands of a multi-line paste.
     pasted: VecDeque<String>,
+    joiner: Joiner,
 }
 
 impl Prompt {
     /// Opens the prompt. It reports an unusable history, and works without it.
     pub(crate) fn open() -> Result<Self, Error> {
-        let mut prompt = Self { editor: editor(Helper::Command)?, history: None, pasted: VecDeque::new() };
+        let mut prompt = Self {
+            editor: editor(Helper::Command)?,
+            history: None,
+            pasted: VecDeque::new(),
+            joiner: Joiner::default(),
+        };
         if let Err(error) = prompt.load_history() {
             print_error(&error.line())?;
         }
         Ok(prompt)
     }
 
-    /// Waits for the next line.
+    /// Waits for the next command.
     pub(crate) fn next(&mut self) -> Result<Event, Error> {
-        let line = match self.pasted.pop_front() {
-            Some(line) => Ok(line),
-            None => self.editor.readline("vaylix> ").map(|text| self.first_line(&text)),
-        };
-        Ok(match line {
+        Ok(match self.next_command() {
             Ok(line) => {
                 if let Err(error) = self.record(&line) {
                     // The error is reported only once: from here on nothing is recorded.
@@ -57,21 +60,30 @@ impl Prompt {
         })
     }
 
-    /// The first of several pasted lines; `next` returns the others. Executed as one command they would have a
-    /// different meaning.
-    fn first_line(&mut self, text: &str) -> String {
-        let mut lines = text.lines().map(str::to_owned);
-        let first = lines.next().unwrap_or_default();
-        self.pasted.extend(lines);
-        first
+    /// Pasted lines are commands of their own, but for those of a JSON document.
+    fn next_command(&mut self) -> Result<String, ReadlineError> {
+        loop {
+            if let Some(command) = self.pasted.pop_front() {
+                return Ok(command);
+            }
+            let (helper, prompt) = if self.joiner.is_open() {
+                (Helper::Answer, "   ...> ")
+            } else {
+                (Helper::Command, "vaylix> ")
+            };
+            self.editor.set_helper(Some(helper));
+            match self.editor.readline(prompt) {
+                Ok(text) => self.pasted.extend(text.split('\n').flat_map(|line| self.joiner.push(line))),
+                // Ctrl-C or Ctrl-D within a document ends only that, and the parser refuses it.
+                Err(error) => return self.joiner.finish().ok_or(error),
+            }
+        }
     }
 
     /// Asks a yes-or-no question. Enter means `default`.
     pub(crate) fn confirm(&mut self, question: &str, default: bool) -> bool {
         self.editor.set_helper(Some(Helper::Answer));
-        let answer = ask(&mut self.editor, question, default);
-        self.editor.set_helper(Some(Helper::Command));
-        answer
+        ask(&mut self.editor, question, default)
     }
 
     fn load_history(&mut self) -> Result<(), Error> {

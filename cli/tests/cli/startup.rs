@@ -192,10 +192,10 @@ fn a_command_needs_no_dashes() {
     for (words, status, expected) in [
         (&["get"][..], 2, "usage: get <key>"),
         (&["gte", "k"], 2, "did you mean: get"),
-        (&["keys", "*"], 2, "did you mean: scan 0 match <pattern>"),
+        (&["keys", "*"], 2, "did you mean: range <pattern> keys"),
         (&["get", "k", "--json-replies"], 2, "options of the client stand before the command"),
         (&["help", "nope"], 2, "usage: help"),
-        (&["help", "keys"], 2, "did you mean: scan 0 match <pattern>"),
+        (&["help", "keys"], 2, "did you mean: range <pattern> keys"),
         (&["get", "k"], 3, "[CLI-003]"),
     ] {
         let run = client(&[&["--port", &port], words].concat(), &[], "");

@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::{Command as Program, Stdio};
 
@@ -155,7 +156,7 @@ fn a_program_runs_for_one_change_after_the_other() {
     expect(&watch, &["begin created app/c"]);
     watch.signal("TERM").unwrap();
     expect(&watch, &["[WARN] [client.watch] \"app/c\" created: the program ended with status 143"]);
-    assert_eq!(watch.wait().unwrap().code(), Some(143));
+    assert_eq!(watch.wait().unwrap().signal(), Some(15));
 }
 
 #[test]
@@ -173,7 +174,7 @@ fn a_program_has_the_lock_while_it_runs() {
     let mut third = start(&server, &["lock", "job", "--", "echo", "never"]);
     wait::until("both wait", || (waiting(&server) == 2).then_some(()));
     third.signal("TERM").unwrap();
-    assert_eq!(third.wait().unwrap().code(), Some(143));
+    assert_eq!(third.wait().unwrap().signal(), Some(15));
     assert_eq!(third.take_lines(), [""; 0]);
     assert_eq!(waiting(&server), 1, "who leaves makes room");
     assert_eq!(second.take_lines(), [""; 0]);
@@ -225,18 +226,124 @@ fn a_program_is_stopped_when_its_lock_may_be_lost() {
     wait::until("the lock passes on", || get(&server, "job").is_none().then_some(()));
 }
 
-/// The program ignores SIGTERM, and has a child. The output ends when both have.
+/// The program ignores SIGTERM, and has an orphan in another process group. The output ends when all have.
 #[test]
 fn a_program_does_not_outlive_a_client_that_is_killed() {
     let server = Server::start(&[]).unwrap();
-    let script = "trap '' TERM USR1; sleep 1000 & trap 'echo guarded' USR1; echo ready; wait; wait";
-    let holder = start(&server, &["lock", "job", "--", "sh", "-c", script]);
+    let script = "trap '' TERM; (timeout 1000 sleep 1000 &); echo $PPID; sleep 1000";
+    for kills_holder in [false, true] {
+        let guard = start(&server, &["lock", "job", "--ttl", "4", "--", "sh", "-c", script]);
+        let holder = guard.next_line().unwrap().unwrap().parse().unwrap();
+        Process::signal_id(if kills_holder { holder } else { guard.id() }, "KILL").unwrap();
+        assert_eq!(guard.next_line().unwrap(), None);
+    }
+}
+
+#[test]
+fn a_lock_is_kept_until_all_descendants_have_ended() {
+    let server = Server::start(&[]).unwrap();
+    // `timeout` makes a process group of its own. Its child outlives the program, and then SIGTERM.
+    let child = "exec 2>/dev/null; trap 'echo ending; read line <&3; exit' TERM; while :; do sleep 0.1; done";
+    let script = "exec 3<&0; timeout 1000 sh -c \"$0\" & exit 6";
+    let mut first = client(&server, &["lock", "job", "--", "sh", "-c", script, child]);
+    first.stdin(Stdio::piped());
+    let mut first = Process::spawn(first).unwrap();
+    let notice = first.next_line().unwrap().unwrap();
+    assert!(notice.contains("job stays locked until these processes"), "{notice}");
+    first.signal("TERM").unwrap();
+    expect(&first, &["ending"]);
+    let attempt = || run(client(&server, &["lock", "job", "--wait", "0", "--", "echo", "next"]));
+    assert_eq!(attempt(), ("job is still locked: the program was not started\n".to_owned(), Some(75)));
+    assert_eq!(waiting(&server), 0, "who gives up leaves the queue");
+    drop(first.take_stdin());
+    assert_eq!(first.wait().unwrap().code(), Some(6));
+    assert_eq!(attempt(), ("next\n".to_owned(), Some(0)));
+}
+
+#[test]
+fn a_script_needs_no_line_with_its_shell() {
+    let server = Server::start(&[]).unwrap();
+    let script = tempfile::NamedTempFile::new().unwrap().into_temp_path();
+    // A file that this process has open for writing cannot be executed, and other tests start processes meanwhile.
+    let mut write = isolated("sh");
+    write.args(["-c", "echo 'echo got $1' > \"$0\"; chmod +x \"$0\""]).arg(&script);
+    assert_eq!(run(write).1, Some(0));
+    let words = ["lock", "job", "--", script.to_str().unwrap(), "it"];
+    assert_eq!(run(client(&server, &words)), ("got it\n".to_owned(), Some(0)));
+}
+
+/// Runs a line of `sh` with job control at a terminal; `"$@"` in it is the client with these words.
+fn in_shell(server: &Server, line: &str, words: &[&str]) -> (Process, impl FnMut(&str) + use<>) {
+    let mut shell = isolated("sh");
+    shell.args(["-m", "-c", line, "sh"]);
+    let mut terminal = at_terminal(&run_under(shell, &client(server, words)));
+    terminal.stdin(Stdio::piped());
+    let mut terminal = Process::spawn(terminal).unwrap();
+    let mut keyboard = terminal.take_stdin().unwrap();
+    (terminal, move |keys: &str| keyboard.write_all(keys.as_bytes()).unwrap())
+}
+
+/// The rest of the next line that has this text.
+#[track_caller]
+fn after(terminal: &Process, text: &str) -> String {
+    let mut lines = std::iter::from_fn(|| terminal.next_line().unwrap());
+    lines.find_map(|line| Some(line.split_once(text)?.1.trim().to_owned())).expect(text)
+}
+
+#[test]
+fn a_job_at_a_terminal_keeps_its_lock_while_it_is_suspended() {
+    let server = Server::start(&[]).unwrap();
+    let script = "exec <>/dev/tty >&0; echo ready; read line; echo read $line";
+    let line = "\"$@\" </dev/null >/dev/null 2>&1; echo suspended; read line; fg >/dev/null; echo status $?";
+    let (terminal, mut press) =
+        in_shell(&server, line, &["lock", "job", "--ttl", "4", "--", "sh", "-c", script]);
+    after(&terminal, "ready");
+    press("\x1a");
+    after(&terminal, "suspended");
+    assert_eq!(run(client(&server, &["lock", "job", "--wait", "5", "--", "true"])).1, Some(75));
+    press("go on\nthe answer\n");
+    assert_eq!(after(&terminal, "read "), "the answer");
+    assert_eq!(after(&terminal, "status"), "0");
+}
+
+#[test]
+fn an_interrupt_at_a_terminal_reaches_the_program_once() {
+    let server = Server::start(&[]).unwrap();
+    let script = "n=0; trap 'n=$((n + 1)); echo interrupted' INT; trap 'echo count $n; exit' USR1; \
+                  echo guard $(cut -d ' ' -f 4 /proc/$PPID/stat); while :; do sleep 0.05; done";
+    let (terminal, mut press) = in_shell(&server, "\"$@\"; exit", &["lock", "job", "--", "sh", "-c", script]);
+    let guard = after(&terminal, "guard").parse().unwrap();
+    press("\x03");
+    after(&terminal, "interrupted");
+    Process::signal_id(guard, "INT").unwrap();
+    after(&terminal, "interrupted");
+    Process::signal_id(guard, "USR1").unwrap();
+    assert_eq!(after(&terminal, "count"), "2");
+}
+
+/// Otherwise a shell goes on with its script.
+#[test]
+fn the_client_dies_of_the_signal_that_has_ended_its_program() {
+    let server = Server::start(&[]).unwrap();
+    let mut holder = start(&server, &["lock", "job", "--", "sh", "-c", "echo ready; exec sleep 1000"]);
     expect(&holder, &["ready"]);
-    // The client passes signals on only after it has named the program to its watchdog.
-    holder.signal("USR1").unwrap();
-    expect(&holder, &["guarded"]);
-    holder.signal("KILL").unwrap();
-    assert_eq!(holder.next_line().unwrap(), None);
+    holder.signal("TERM").unwrap();
+    assert_eq!(holder.wait().unwrap().signal(), Some(15));
+    assert_eq!(get(&server, "job"), None);
+    let by_itself = run(client(&server, &["lock", "job", "--", "sh", "-c", "kill $$"]));
+    assert_eq!(by_itself, (String::new(), Some(143)));
+}
+
+#[test]
+fn a_lost_lock_stops_the_children_of_a_program_at_a_terminal() {
+    let server = Server::start(&[]).unwrap();
+    let script = "trap '' TERM HUP; sleep 1000 & echo child $!; wait";
+    let (terminal, _keyboard) =
+        in_shell(&server, "\"$@\"; read line", &["lock", "job", "--ttl", "4", "--", "sh", "-c", script]);
+    let child = after(&terminal, "child");
+    call(&server, &Command::Del { keys: vec!["job".into()] });
+    after(&terminal, "the program was stopped");
+    assert!(!Path::new("/proc").join(child).exists());
 }
 
 #[test]

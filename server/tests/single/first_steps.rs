@@ -68,7 +68,7 @@ fn a_command_that_is_not_understood_leads_to_the_right_one() {
     // It is parsed before the client connects.
     let nowhere = support::refusing_address();
     for (line, expected) in [
-        ("ls", "did you mean: scan"),
+        ("ls", "did you mean: range"),
         ("put a 1", "did you mean: set <key> <value>"),
         ("flushall", "did you mean: clear"),
         ("hget a b", "did you mean: get"),
@@ -126,7 +126,7 @@ fn refusals_say_which_permissions_there_are_and_which_one_is_missing() {
     for (line, missing) in [("get app:a", "read"), ("del app:a", "write"), ("show users", "user_admin")] {
         let login = ["--user", "app", "--password", "sample-pass-1"];
         let words: Vec<_> = login.into_iter().chain(line.split(' ')).collect();
-        client(server.address(), &words).fails(1, &[&format!("takes the permission {missing},")]);
+        client(server.address(), &words).fails(1, &[&format!("takes the permission {missing}")]);
     }
 }
 

@@ -1,11 +1,12 @@
-//! The prompt of `vaylix-client` at a terminal.
+//! What users type: at the prompt of `vaylix-client`, in its scripts, and as its arguments.
 
-use std::io::{Read as _, Write as _};
+use std::io::{Read as _, Seek as _, Write as _};
 use std::process::Stdio;
 
+use serde_json::json;
 use vaylix_testkit::{Server, session};
 
-use crate::support::{at_terminal, get};
+use crate::support::{at_terminal, get, run};
 
 /// Types lines at a terminal, each at a new prompt, and ends the client.
 fn type_lines(server: &Server, lines: &[&str]) {
@@ -24,7 +25,7 @@ fn type_lines(server: &Server, lines: &[&str]) {
         let text = String::from_utf8_lossy(&shown);
         assert!(!text.contains("unknown command"), "{text}");
         // While a line is edited, its prompt is drawn again and again.
-        if text.contains('\n') && text.ends_with("vaylix> ") {
+        if text.contains('\n') && (text.ends_with("vaylix> ") || text.ends_with("...> ")) {
             shown.clear();
             if let Some(line) = lines.next() {
                 input.write_all(format!("{line}\r").as_bytes()).unwrap();
@@ -57,4 +58,84 @@ fn a_script_that_ends_within_a_transaction_says_so() {
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(text.contains("SRV-100") && text.contains("before `commit`"), "{text}");
     assert_eq!(get(&server, "stock"), None);
+}
+
+/// Runs the client with these words and this input. Returns all its output, and its exit status.
+fn client(server: &Server, words: &str, input: &[u8]) -> (String, i32) {
+    let port = server.address().port().to_string();
+    let words: Vec<_> = ["--port", &port].into_iter().chain(words.split_whitespace()).collect();
+    let mut program = session::command(&words).unwrap();
+    let mut file = tempfile::tempfile().unwrap();
+    file.write_all(input).and_then(|()| file.rewind()).unwrap();
+    program.stdin(file);
+    let (output, status) = run(program);
+    (output, status.unwrap())
+}
+
+#[test]
+fn a_slip_changes_nothing() {
+    let server = Server::start(&[]).unwrap();
+    client(&server, "mset k live note live job live", b"");
+    for (words, input, status, advice) in [
+        ("del k --help", "", 2, "put -- before the command"),
+        ("del k --port 1", "", 2, "stand before the command"),
+        ("mset k test --port 1", "", 2, "stand before the command"),
+        ("set k --dry-run", "", 2, "looks like an option"),
+        ("del k # note", "", 2, "looks like a comment"),
+        ("del k if lock job 5", "", 2, "delif"),
+        ("-- del k if lock job 5", "", 1, "delif"),
+        ("set k -", "piped", 2, "--value-file - set KEY"),
+        ("set k @/proc/self/status", "", 2, "--value-file /proc/self/status"),
+        ("del --help", "", 0, "del <key> [key ...]"),
+        ("--exit-on-error", "del k # note\n", 1, "double quotes"),
+        ("--exit-on-error", "set k {\n\"a\": 1,\n}\ndel note\n", 1, "CMD-008"),
+        ("--exit-on-error", "set k '{\n\"a\": 1\n", 1, "CMD-008"),
+        ("--exit-on-false set k test if version 99", "", 1, "false"),
+        ("--exit-on-false set k test if lock job 1", "", 1, "false"),
+        ("delrange k/", "", 0, "write k/*"),
+    ] {
+        let (output, found) = client(&server, words, input.as_bytes());
+        assert!(found == status && output.contains(advice), "{words} {input}: {found} {output}");
+    }
+    let all = client(&server, "list", b"");
+    assert_eq!(all, ("job=live, k=live, note=live\n".to_owned(), 0));
+}
+
+#[test]
+fn a_value_is_written_as_it_was_meant() {
+    let server = Server::start(&[]).unwrap();
+    let document = "{\n  \"city\": \"Zürich\"\n}";
+    let script = format!("\u{feff}vaylix\nset k {document}\n").replace('\n', "\r\n");
+    let utf16: Vec<_> = script.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for (words, input, value) in [
+        ("--password-stdin --exit-on-error", script.as_bytes(), document.as_bytes()),
+        ("-- set k --help", b"", b"--help"),
+        ("--password-stdin --exit-on-error", &utf16, document.as_bytes()),
+        ("set k -- --port", b"", b"--port"),
+        ("set k -", b"", b"-"),
+        ("--exit-on-false --value-file - set k xx ex 1h", b"\xff\n", b"\xff\n"),
+    ] {
+        let (output, status) = client(&server, words, input);
+        assert_eq!((status, get(&server, "k").as_deref()), (0, Some(value)), "{words}: {output}");
+    }
+    // Typed line by line, and pasted as terminals mark it.
+    type_lines(
+        &server,
+        &["set typed {", "\"a\": 1", "}", &format!("\x1b[200~set pasted {document}\x1b[201~")],
+    );
+    assert_eq!(get(&server, "typed").as_deref(), Some(&b"{\n\"a\": 1\n}"[..]));
+    assert_eq!(get(&server, "pasted").as_deref(), Some(document.as_bytes()));
+}
+
+#[test]
+fn a_range_can_be_an_object_for_each_key() {
+    let server = Server::start(&[]).unwrap();
+    client(&server, "mset a 1 b 2", b"");
+    let (output, _) = client(&server, "-o jsonl range * limit 1", b"");
+    let lines: Vec<serde_json::Value> =
+        output.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let revision = lines[0]["created"].as_u64().unwrap();
+    let first = json!({ "key": "a", "value": "1", "version": 1, "created": revision, "modified": revision, "ttl_ms": null });
+    assert_eq!(lines, [first, json!({ "after": "a" })]);
+    assert!(client(&server, "-o json range *", b"").0.contains("--output jsonl"));
 }
