@@ -147,6 +147,11 @@ impl Client {
         &self.endpoints
     }
 
+    /// The address of the node that has answered, or else all endpoints.
+    pub(crate) fn address(&self) -> String {
+        self.node.as_ref().map_or_else(|| self.endpoints.join(","), |node| node.address.clone())
+    }
+
     /// Authenticates all further requests with a token.
     pub(crate) fn use_token(&mut self, token: &str) -> Result<(), Error> {
         self.authorization = Some(sensitive(&format!("Bearer {token}"))?);

@@ -190,7 +190,13 @@ impl fmt::Display for ServerError {
         if !self.code.is_empty() {
             write!(f, "{} ", self.code)?;
         }
-        f.write_str(&self.message)?;
+        // A missing object has the code of invalid arguments, whose name would mislead.
+        let start =
+            self.field.as_ref().map(|field| format!("{}: {field}: ", Stable::InvalidArguments.name()));
+        let missing = start
+            .filter(|_| self.status == Code::NotFound)
+            .and_then(|start| self.message.strip_prefix(&start));
+        f.write_str(missing.unwrap_or(&self.message))?;
         match self.advice() {
             Some(advice) => write!(f, " ({advice})"),
             None => Ok(()),

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
+use vaylix_settings::Unit;
 
 /// Administers a Vaylix server or cluster through its control plane
 #[derive(Debug, Parser)]
@@ -17,7 +18,8 @@ use clap_complete::Shell;
     propagate_version = true,
     after_help = "Options win over the context that --context names, that over the environment, the environment \
                   over the current context, and that over the defaults.\n\
-                  Without an endpoint, the hosts of VAYLIX_URL or VAYLIX_HOST are used, with port 9174.\n\
+                  Without an endpoint, the hosts of VAYLIX_URL or VAYLIX_HOST are used, with port 9174. While they \
+                  name a server that the current context does not have, --context or --endpoint must choose.\n\
                   SSL_CERT_FILE names a PEM bundle to trust instead of the authorities of the system.\n\
                   Exit status: 0 done, 1 refused or failed, 2 wrong usage, 3 no endpoint can be reached, 4 the \
                   outcome is unknown."
@@ -45,7 +47,7 @@ pub(crate) struct Global {
     #[arg(long, global = true, value_name = "NAME")]
     pub(crate) user: Option<String>,
     /// Password; visible to other users of this machine: prefer the environment, a file or the prompt
-    /// [default: that of the installed server] [env: VAYLIX_PASSWORD]
+    /// [default: that of the installed server, or vaylix on loopback] [env: VAYLIX_PASSWORD]
     #[arg(long, global = true, value_name = "PASSWORD")]
     pub(crate) password: Option<String>,
     /// File whose first line is the password [env: VAYLIX_PASSWORD_FILE]
@@ -57,6 +59,9 @@ pub(crate) struct Global {
     /// Ask for the password at the terminal
     #[arg(long, global = true, conflicts_with_all = ["password", "password_file", "password_stdin"])]
     pub(crate) ask_password: bool,
+    /// Do not log in
+    #[arg(long, global = true)]
+    pub(crate) disable_auth: bool,
     /// Use TLS [env: VAYLIX_SSL]
     #[arg(long, global = true, num_args = 0..=1, require_equals = true, default_missing_value = "true",
           value_name = "true|false", value_parser = |value: &str| vaylix_settings::boolean(value))]
@@ -80,9 +85,12 @@ pub(crate) struct Global {
     /// Output format
     #[arg(short, long, global = true, value_enum, default_value_t)]
     pub(crate) output: Output,
-    /// Request timeout in seconds [default: slightly longer than that of the server]
+    /// The same as --output json
+    #[arg(long, global = true, conflicts_with = "output")]
+    pub(crate) json: bool,
+    /// Request timeout, in seconds or with a unit [default: slightly longer than that of the server]
     #[arg(long, global = true, value_name = "SECONDS",
-          value_parser = clap::value_parser!(u64).range(1..=86_400))]
+          value_parser = seconds(86_400))]
     pub(crate) timeout: Option<u64>,
     /// Skip confirmation prompts
     #[arg(long, global = true)]
@@ -94,6 +102,7 @@ pub(crate) struct Global {
 pub(crate) enum Output {
     /// Text for people
     #[default]
+    #[value(alias = "plain")]
     Table,
     /// JSON form of the protocol's messages
     Json,
@@ -328,8 +337,8 @@ pub(crate) enum KeyVerb {
     Expire {
         /// Key
         key: String,
-        /// TTL in seconds
-        #[arg(value_parser = clap::value_parser!(u64).range(1..=SECONDS_MAX))]
+        /// TTL, in seconds or with a unit: 90s, 1h
+        #[arg(value_parser = seconds(SECONDS_MAX))]
         seconds: u64,
     },
     /// Remove the TTL
@@ -348,6 +357,14 @@ const TXN_HELP: &str = "Example:\n  if version stock 4\n  if missing order/17\n 
 
 /// The longest time that the protocol can represent in milliseconds.
 const SECONDS_MAX: u64 = u64::MAX / 1000;
+
+/// Reads a duration as seconds, from 1 to `max`.
+fn seconds(max: u64) -> impl Fn(&str) -> Result<u64, String> + Clone {
+    move |text| match vaylix_settings::number(text, Unit::Seconds).map_err(|error| error.to_string())? {
+        seconds if (1..=max).contains(&seconds) => Ok(seconds),
+        _ => Err(format!("expected 1 to {max} seconds")),
+    }
+}
 
 /// Selects keys.
 #[derive(Debug, Args)]
@@ -432,9 +449,9 @@ pub(crate) struct KeyChange {
     /// Only if the key has this version; 0: only if there is no such key
     #[arg(long, value_name = "N")]
     pub(crate) expected_version: Option<u64>,
-    /// TTL in seconds [default: none]
+    /// TTL, in seconds or with a unit: 90s, 1h [default: none]
     #[arg(long, value_name = "SECONDS", conflicts_with = "keep_ttl",
-          value_parser = clap::value_parser!(u64).range(1..=SECONDS_MAX))]
+          value_parser = seconds(SECONDS_MAX))]
     pub(crate) ttl: Option<u64>,
     /// Keep the current TTL
     #[arg(long)]
@@ -448,7 +465,7 @@ pub(crate) struct NewValue {
     /// Value, as text; at most --max-value-bytes of the server, and 1 MiB
     #[arg(allow_negative_numbers = true)]
     pub(crate) value: Option<String>,
-    /// Read the value from this file, unchanged
+    /// Read the value from this file, unchanged; - is standard input
     #[arg(long, value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
     /// Read the value from standard input, unchanged
@@ -466,10 +483,15 @@ pub(crate) enum BackupVerb {
     },
     /// List backups
     List,
-    /// Verify a backup against its manifest
+    /// Verify a backup of the node against its manifest, or check a local file
+    #[command(override_usage = "vaylixctl backup verify [OPTIONS] <NAME|--file <LOCAL>>")]
     Verify {
-        /// Backup name
-        name: String,
+        /// Name of a backup on the node
+        #[arg(required_unless_present = "file")]
+        name: Option<String>,
+        /// Local backup file, uploaded for the check and deleted from the server afterwards; - is standard input
+        #[arg(long, value_name = "LOCAL", conflicts_with = "name")]
+        file: Option<PathBuf>,
     },
     /// Restore a backup: replaces all keys of the cluster
     // Without this, the usage of clap does not show the alternative.
@@ -478,7 +500,7 @@ pub(crate) enum BackupVerb {
         /// Name of a backup on the leader
         #[arg(required_unless_present = "file")]
         name: Option<String>,
-        /// Local backup file, uploaded for the restore and deleted from the server afterwards
+        /// Local backup file, uploaded for the restore and deleted from the server afterwards; - is standard input
         #[arg(long, value_name = "LOCAL", conflicts_with = "name")]
         file: Option<PathBuf>,
     },
@@ -491,12 +513,15 @@ pub(crate) enum BackupVerb {
     Download {
         /// Backup name
         name: String,
-        /// Target file; must not exist
+        /// Target file; - is standard output
         file: PathBuf,
+        /// Replace the target file if it exists
+        #[arg(long)]
+        replace: bool,
     },
     /// Upload a backup, and replace the one of that name
     Upload {
-        /// Backup file
+        /// Backup file; - is standard input
         file: PathBuf,
         /// Backup name
         name: String,
@@ -659,7 +684,7 @@ pub(crate) enum AuditVerb {
         /// Maximum number of events
         #[arg(long, value_name = "N", default_value_t = 100)]
         limit: u64,
-        /// Start time (RFC 3339), for example 2026-01-31T08:00:00Z
+        /// Start time: 2026-01-31T08:00:00Z, 2026-01-31 (UTC), or 1h (ago)
         #[arg(long, value_name = "TIME", value_parser = crate::render::time::parse)]
         since: Option<u64>,
         /// End time, exclusive
@@ -767,6 +792,13 @@ mod tests {
         assert_eq!(parse("key list --limit 0").unwrap_err(), ErrorKind::ValueValidation);
         assert_eq!(parse("watch").unwrap_err(), ErrorKind::MissingRequiredArgument);
         assert_eq!(parse("lease end one").unwrap_err(), ErrorKind::ValueValidation);
+    }
+
+    #[test]
+    fn durations_may_have_units() {
+        let flags = parse("key put k v --ttl 1h --timeout 2m").unwrap();
+        let Command::Key(KeyVerb::Put(change)) = flags.command else { panic!() };
+        assert_eq!((change.ttl, flags.global.timeout), (Some(3600), Some(120)));
     }
 
     #[test]

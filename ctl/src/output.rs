@@ -66,13 +66,13 @@ impl Ui {
     }
 
     /// Tells the effect of an operation, and asks for a confirmation. Connections are kept alive meanwhile.
-    pub(crate) async fn confirm(self, effect: &str, question: &str) -> Result<(), Error> {
+    pub(crate) async fn confirm(self, cluster: &str, effect: &str, question: &str) -> Result<(), Error> {
+        if self.yes {
+            return Ok(print_status(&format!("at {cluster}:\n{effect}"))?);
+        }
         print_status(effect)?;
         self.check_can_confirm(question)?;
-        if self.yes {
-            return Ok(());
-        }
-        let question = question.to_owned();
+        let question = format!("{question} at {cluster}");
         let answer = tokio::task::spawn_blocking(move || password::confirm(&question)).await;
         if answer.map_err(io::Error::from)?? {
             Ok(())
@@ -82,7 +82,8 @@ impl Ui {
     }
 }
 
-fn can_ask() -> bool {
+/// Whether there is a terminal for a question.
+pub(crate) fn can_ask() -> bool {
     io::stdin().is_terminal() && io::stderr().is_terminal()
 }
 

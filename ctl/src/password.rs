@@ -96,7 +96,7 @@ fn read_line(mut keys: impl Iterator<Item = io::Result<u8>>) -> Result<String, E
 /// The first line of standard input, without what editors of Windows put around it.
 pub(crate) fn from_input() -> Result<String, Error> {
     let mut bytes = Vec::new();
-    io::stdin().lock().read_until(b'\n', &mut bytes)?;
+    vaylix_settings::Utf8Reader::new(io::stdin().lock()).read_until(b'\n', &mut bytes)?;
     first_line(&bytes)
 }
 

@@ -1,7 +1,7 @@
 //! Merges options, contexts, environment and defaults into consistent settings.
 //!
 //! The variables of `vaylix-client` say where to connect when nothing else does. The ports in them are those of the data
-//! plane, so only their hosts count.
+//! plane, so only their hosts count. While they and the current context lead to different clusters, neither is used.
 
 use std::ffi::OsStr;
 use std::io::IsTerminal as _;
@@ -9,18 +9,25 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use vaylix_proto::text::ConnectionUrl;
-use vaylix_settings::{Address, AddressError, Secret};
+use vaylix_settings::{
+    Address, AddressError, Context, Contexts, DEFAULT_PASSWORD, Secret, installed_password,
+    may_have_default_password, with_host,
+};
 use vaylix_tls::ClientFiles;
 
-use crate::contexts::{Context, Contexts};
+use crate::contexts;
 use crate::error::Error;
 use crate::flags::Global;
 use crate::password;
 
 /// The default address of a server's control plane.
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:9174";
+/// The host of an address that is a port alone.
+const LOOPBACK: &str = "127.0.0.1";
 /// The default port of an endpoint.
 const DEFAULT_PORT: u16 = 9174;
+/// The default port of a data plane.
+const DATA_PORT: u16 = 9173;
 /// The default user.
 const DEFAULT_USER: &str = "vaylix";
 
@@ -29,6 +36,8 @@ const DEFAULT_USER: &str = "vaylix";
 pub(crate) struct Settings {
     /// Control planes, in the order in which they are tried. Never empty.
     pub(crate) endpoints: Vec<String>,
+    /// The name of the context that the endpoints come from.
+    pub(crate) context: Option<String>,
     /// The trusted authorities and the client certificate; none without TLS.
     pub(crate) tls: Option<ClientFiles>,
     pub(crate) timeout: Option<Duration>,
@@ -47,7 +56,7 @@ enum Password {
     Input,
     /// It is asked for, whatever else there is.
     Asked,
-    /// That of the server that is installed on this machine, or else it is asked for.
+    /// That of the server that is installed on this machine, or the default one, or else it is asked for.
     Unset,
 }
 
@@ -81,16 +90,23 @@ impl Settings {
         };
         let is_elsewhere = !flags.endpoint.is_empty() || flags.url.is_some();
         // The current context has the lowest precedence, and is ignored if another one was selected.
-        let (selected, current) =
+        let (name, selected, current) =
             match flags.context.clone().or(text("VAYLIX_CONTEXT").filter(|_| !is_elsewhere)) {
                 Some(name) => {
-                    let contexts = Contexts::read(&config_path(flags, &variable)?)?;
-                    (contexts.named(&name)?.clone(), Context::default())
+                    let contexts = contexts::read(&config_path(flags, &variable)?)?;
+                    let selected = contexts.named(&name).map_err(Error::Usage)?.clone();
+                    (name, selected, Context::default())
                 }
-                None => (Context::default(), current(flags, &variable)?),
+                None => {
+                    let (name, current) = current(flags, &variable)?.unwrap_or_default();
+                    (name, Context::default(), current)
+                }
             };
 
         let Target { given, url, is_from_context } = Target::find(flags, &selected, &current, &text)?;
+        if is_from_context && !current.endpoints.is_empty() {
+            check_same_cluster(&name, &given, &text)?;
+        }
         let endpoints = given.iter().map(|endpoint| parse_endpoint(endpoint)).collect::<Result<_, _>>()?;
 
         let user = flags.user.clone().or(url.user).or(selected.user).or(text("VAYLIX_USER")).or(current.user);
@@ -143,6 +159,7 @@ impl Settings {
         }
         Ok(Self {
             endpoints,
+            context: is_from_context.then_some(name),
             tls: tls(ssl, ca_cert, cert, key)?,
             timeout: flags.timeout.map(Duration::from_secs),
             user: user.unwrap_or_else(|| DEFAULT_USER.to_owned()),
@@ -156,33 +173,37 @@ impl Settings {
         &self.user
     }
 
-    /// The login. Asks for the password if none is configured and there is a terminal. None if only a client
-    /// certificate is configured: then it identifies the user.
-    pub(crate) fn login(&self) -> Result<Option<Login>, Error> {
+    /// The login. Asks for the password if none is configured, `accepts` refuses the default one, and there is a
+    /// terminal. None if only a client certificate is configured: then it identifies the user.
+    pub(crate) fn login(
+        &self,
+        accepts: impl FnOnce(&Login) -> Result<bool, Error>,
+    ) -> Result<Option<Login>, Error> {
         let has_certificate = self.tls.as_ref().is_some_and(|tls| tls.identity.is_some());
         if has_certificate && !self.has_credentials {
             return Ok(None);
         }
+        let login = |password: &str| Login { user: self.user.clone(), password: password.to_owned() };
         let password = match &self.password {
             Password::Given(password) => password.clone(),
             Password::File(file) => first_line(file)?,
             Password::Input => password::from_input()?,
             Password::Asked => self.ask()?,
-            Password::Unset => match self.installed_password()? {
-                Some(password) => password,
-                None => self.ask()?,
-            },
+            Password::Unset => {
+                let servers = self.endpoints.iter().map(|endpoint| Address::parse(endpoint));
+                let servers: Vec<_> = servers.collect::<Result<_, _>>().map_err(Error::usage)?;
+                match installed_password(&self.user, &servers, DEFAULT_PORT).map_err(Error::usage)? {
+                    Some(password) => password.expose().to_owned(),
+                    None if may_have_default_password(&self.user, &servers, DEFAULT_PORT)
+                        && accepts(&login(DEFAULT_PASSWORD))? =>
+                    {
+                        DEFAULT_PASSWORD.to_owned()
+                    }
+                    None => self.ask()?,
+                }
+            }
         };
-        Ok(Some(Login { user: self.user.clone(), password }))
-    }
-
-    /// The password of the server that is installed on this machine, if that is the endpoint and the user may read it.
-    fn installed_password(&self) -> Result<Option<String>, Error> {
-        let servers = self.endpoints.iter().map(|endpoint| Address::parse(endpoint));
-        let servers: Vec<_> = servers.collect::<Result<_, _>>().map_err(Error::usage)?;
-        let password =
-            vaylix_settings::installed_password(&self.user, &servers, DEFAULT_PORT).map_err(Error::usage)?;
-        Ok(password.map(|password| password.expose().to_owned()))
+        Ok(Some(login(&password)))
     }
 
     fn ask(&self) -> Result<String, Error> {
@@ -192,6 +213,63 @@ impl Settings {
         let message = "a password is needed: set VAYLIX_PASSWORD, or name a file with --password-file";
         Err(Error::usage(message))
     }
+}
+
+/// Refuses the current context while the variables of `vaylix-client` name a server that it does not have. They may
+/// name the same cluster in another way, so they do not replace the context and its login either.
+fn check_same_cluster(
+    context: &str,
+    endpoints: &[String],
+    variable: &impl Fn(&str) -> Option<String>,
+) -> Result<(), Error> {
+    let Some((name, url)) = client_url(variable)? else { return Ok(()) };
+    let usual_port = variable("VAYLIX_PORT").and_then(|port| port.parse().ok()).unwrap_or(DATA_PORT);
+    // The control plane has the port behind that of the data plane, or one that cannot be known here.
+    let control_port = |port: Option<u16>| match url.scheme.starts_with("http") {
+        true => Some(port.unwrap_or(DEFAULT_PORT)),
+        false => port.unwrap_or(usual_port).checked_add(1),
+    };
+    let servers = url
+        .servers
+        .iter()
+        .filter_map(|(host, port)| Some(Address { host: host.clone()?, port: control_port(*port) }));
+    let known: Vec<_> = endpoints
+        .iter()
+        .filter_map(|endpoint| Address::parse(&parse_endpoint(endpoint).ok()?).ok())
+        .collect();
+    for server in servers {
+        let is_same_host = |other: &Address| {
+            other.host.eq_ignore_ascii_case(&server.host) || other.is_loopback() && server.is_loopback()
+        };
+        if known.iter().any(|endpoint| is_same_host(endpoint) && endpoint.port == server.port) {
+            return Ok(());
+        }
+    }
+    Err(Error::Usage(format!(
+        "{name} does not name a server of the current context {context} ({}): say which cluster you mean, with \
+         --context {context} or with --endpoint",
+        endpoints.join(",")
+    )))
+}
+
+/// The variable of `vaylix-client` that names servers, and its value as a URL.
+fn client_url(
+    variable: &impl Fn(&str) -> Option<String>,
+) -> Result<Option<(&'static str, ConnectionUrl)>, Error> {
+    let mut url =
+        variable("VAYLIX_URL").map(|text| parse_url("VAYLIX_URL", &text)).transpose()?.unwrap_or_default();
+    if !endpoints_of(&url).is_empty() {
+        return Ok(Some(("VAYLIX_URL", url)));
+    }
+    let Some(host) = variable("VAYLIX_HOST") else { return Ok(None) };
+    if host.contains("://") {
+        url = parse_url("VAYLIX_HOST", &host)?;
+    } else {
+        let Address { host, port } = Address::parse(&with_host(&host, LOOPBACK))
+            .map_err(|error| Error::Usage(format!("VAYLIX_HOST: {error}")))?;
+        url.servers = vec![(Some(host), port)];
+    }
+    Ok((!endpoints_of(&url).is_empty()).then_some(("VAYLIX_HOST", url)))
 }
 
 /// Where to connect.
@@ -234,21 +312,13 @@ impl Target {
                 return Ok(own(endpoints.clone(), is_from_context));
             }
         }
-        let mut url = match variable("VAYLIX_URL") {
-            Some(text) => parse_url("VAYLIX_URL", &text)?,
-            None => ConnectionUrl::default(),
+        // A URL without a host may still have a login.
+        let url = match (client_url(variable)?, variable("VAYLIX_URL")) {
+            (Some((_, url)), _) => url,
+            (None, Some(text)) => parse_url("VAYLIX_URL", &text)?,
+            (None, None) => ConnectionUrl::default(),
         };
         let mut given = endpoints_of(&url);
-        if let (true, Some(host)) = (given.is_empty(), variable("VAYLIX_HOST")) {
-            if host.contains("://") {
-                url = parse_url("VAYLIX_HOST", &host)?;
-                given = endpoints_of(&url);
-            } else {
-                let address =
-                    Address::parse(&host).map_err(|error| Error::Usage(format!("VAYLIX_HOST: {error}")))?;
-                given = vec![Address { port: None, ..address }.to_string()];
-            }
-        }
         if given.is_empty() {
             given = vec![DEFAULT_ENDPOINT.to_owned()];
         }
@@ -264,13 +334,16 @@ pub(crate) fn config_path(
     flags
         .config
         .clone()
-        .or_else(|| vaylix_settings::user_file(variable, "ctl.toml"))
+        .or_else(|| vaylix_settings::user_file(variable, Contexts::FILE))
         .ok_or_else(|| Error::usage("there is no home directory; name the contexts file with --config"))
 }
 
-/// The current context; an empty one if there is none.
-fn current(flags: &Global, variable: &impl Fn(&str) -> Option<String>) -> Result<Context, Error> {
-    let Ok(path) = config_path(flags, variable) else { return Ok(Context::default()) };
+/// The current context and its name.
+fn current(
+    flags: &Global,
+    variable: &impl Fn(&str) -> Option<String>,
+) -> Result<Option<(String, Context)>, Error> {
+    let Ok(path) = config_path(flags, variable) else { return Ok(None) };
     // An explicitly configured file must exist; the default one may be missing.
     if flags.config.is_some() && !path.exists() {
         return Err(Error::Usage(format!("{}: no such contexts file", path.display())));
@@ -280,10 +353,11 @@ fn current(flags: &Global, variable: &impl Fn(&str) -> Option<String>) -> Result
     let is_unreadable =
         std::fs::File::open(&path).is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied);
     if flags.config.is_none() && is_unreadable {
-        return Ok(Context::default());
+        return Ok(None);
     }
-    let contexts = Contexts::read(&path)?;
-    contexts.current.as_deref().map_or(Ok(Context::default()), |name| contexts.named(name).cloned())
+    let contexts = contexts::read(&path)?;
+    let Some(name) = &contexts.current else { return Ok(None) };
+    Ok(Some((name.clone(), contexts.named(name).map_err(Error::Usage)?.clone())))
 }
 
 /// `host:port`, with the default port if there is only a host. A URL of the control plane is one, too.
@@ -300,7 +374,7 @@ pub(crate) fn parse_endpoint(endpoint: &str) -> Result<String, Error> {
     let wrong = |error: &dyn std::fmt::Display| {
         Error::Usage(format!("{} is not an endpoint: {error}", vaylix_settings::shown(endpoint)))
     };
-    let Address { host, port } = Address::parse(text).map_err(|error| match error {
+    let Address { host, port } = Address::parse(&with_host(text, LOOPBACK)).map_err(|error| match error {
         // What stands before the @ may be a password with anything in it.
         AddressError::Login | AddressError::Path if text.contains('@') => Error::usage(
             "an endpoint holds no login: write HOST:PORT, and the login as --user and --password-file",
@@ -359,7 +433,7 @@ fn tls(
 }
 
 fn first_line(path: &Path) -> Result<String, Error> {
-    let secret = Secret::read(path).map_err(Error::usage)?;
+    let secret = Secret::read_password(path).map_err(Error::usage)?;
     let empty = || Error::Usage(format!("{}: no password on the first line", path.display()));
     secret.first_line().ok_or_else(empty)
 }
@@ -379,6 +453,7 @@ mod tests {
         for (given, expected) in [
             ("db", "db:9174"),
             ("db:1", "db:1"),
+            (":9", "127.0.0.1:9"),
             ("[::1]:5", "[::1]:5"),
             ("[::1]", "[::1]:9174"),
             ("::1", "[::1]:9174"),
@@ -389,8 +464,7 @@ mod tests {
         ] {
             assert_eq!(parse_endpoint(given).unwrap(), expected);
         }
-        for wrong in ["", "db:", "db:x", ":9", "a b", "db:0", "db:99999", "[::1", "ftp://db", "http://db/v1"]
-        {
+        for wrong in ["", "db:", "db:x", "a b", "db:0", "db:99999", "[::1", "ftp://db", "http://db/v1"] {
             assert!(parse_endpoint(wrong).is_err(), "{wrong}");
         }
     }
@@ -468,11 +542,38 @@ mod tests {
     }
 
     #[test]
+    fn the_current_context_is_refused_while_the_client_goes_elsewhere() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "current = 'prod'\n[contexts.prod]\nendpoints = ['p1', '127.0.0.1:9274']\n")
+            .unwrap();
+        let mut flags = Global { config: Some(file.path().to_owned()), ..Global::default() };
+        for same in [
+            &[("VAYLIX_URL", "vaylix://ops@p0,P1")][..],
+            &[("VAYLIX_URL", "vaylix://?ssl=false")],
+            &[("VAYLIX_HOST", "localhost:9273")],
+            &[("VAYLIX_HOST", "127.0.0.1"), ("VAYLIX_PORT", "9273")],
+        ] {
+            assert_eq!(resolve(&flags, same).unwrap().context.as_deref(), Some("prod"), "{same:?}");
+        }
+        for other in [("VAYLIX_URL", "vaylix://ops:mark@staging"), ("VAYLIX_HOST", "127.0.0.1")] {
+            let message = resolve(&flags, &[other]).unwrap_err().to_string();
+            assert!(message.starts_with(other.0) && message.contains("--context prod"), "{message}");
+            assert!(!message.contains("mark"), "{message}");
+        }
+        flags.context = Some("prod".to_owned());
+        assert_eq!(resolve(&flags, &[("VAYLIX_HOST", "staging")]).unwrap().endpoints[0], "p1:9174");
+    }
+
+    #[test]
     fn a_certificate_is_a_login_unless_there_are_credentials() {
         let with = |variables: &[(&str, &str)]| {
             let (cert, key) = (Some(PathBuf::from("c.pem")), Some(PathBuf::from("c.key")));
             let flags = Global { ssl: Some(true), tls_cert: cert, tls_key: key, ..Global::default() };
-            resolve(&flags, variables).unwrap().login().unwrap().map(|login| (login.user, login.password))
+            resolve(&flags, variables)
+                .unwrap()
+                .login(|_| Ok(false))
+                .unwrap()
+                .map(|login| (login.user, login.password))
         };
         assert_eq!(with(&[]), None);
         assert_eq!(with(&[("VAYLIX_PASSWORD", "x")]), Some((DEFAULT_USER.to_owned(), "x".to_owned())));

@@ -1,11 +1,14 @@
 //! Users, roles, permissions and sessions.
 
 use vaylix_admin_proto::v1::*;
+use vaylix_proto::Code;
+use vaylix_proto::text::grant_warning;
 
 use super::Session;
 use crate::connection::Kind;
 use crate::error::Error;
 use crate::flags::{GrantOf, GrantVerb, RoleVerb, SessionVerb, UserVerb};
+use crate::output::print_status;
 use crate::password;
 use crate::render::table::{fields, table};
 use crate::render::{or_none, time, yes_or_no};
@@ -45,7 +48,7 @@ pub(super) async fn user(mut session: Session, verb: &UserVerb, caller: &str) ->
         }
         UserVerb::Drop { name } => {
             let effect = format!("user {name} is deleted, and its open sessions lose all permissions");
-            session.ui.confirm(&effect, &format!("Drop user {name}")).await?;
+            session.confirm(&effect, &format!("Drop user {name}")).await?;
             session.change(DropUserRequest { name: name.clone() }, &format!("user {name} dropped")).await
         }
         UserVerb::Rights { name, permission, key } => {
@@ -86,7 +89,7 @@ pub(super) async fn role(mut session: Session, verb: &RoleVerb) -> Result<(), Er
         }
         RoleVerb::Drop { name } => {
             let effect = format!("role {name} is deleted, and revoked from all its users");
-            session.ui.confirm(&effect, &format!("Drop role {name}")).await?;
+            session.confirm(&effect, &format!("Drop role {name}")).await?;
             session.change(DropRoleRequest { name: name.clone() }, &format!("role {name} dropped")).await
         }
         RoleVerb::Grant { holder, role } => {
@@ -94,8 +97,17 @@ pub(super) async fn role(mut session: Session, verb: &RoleVerb) -> Result<(), Er
             session.change(message, &format!("user {holder} has role {role}")).await
         }
         RoleVerb::Revoke { holder, role } => {
-            let message = RevokeRoleRequest { role: role.clone(), user: holder.clone() };
-            session.change(message, &format!("user {holder} no longer has role {role}")).await
+            let users =
+                session.client.list(|page| ListUsersRequest { page }, |all| &mut all.next_token).await;
+            let has_role = |user: &User| user.name == *holder && user.roles.contains(role);
+            let had_role = unless_denied(users)?.map(|all| all.users.iter().any(has_role));
+            let text = match had_role {
+                Some(true) => format!("user {holder} no longer has role {role}"),
+                Some(false) => format!("nothing was removed: user {holder} did not have role {role}"),
+                None => format!("user {holder} does not have role {role}"),
+            };
+            session.change(RevokeRoleRequest { role: role.clone(), user: holder.clone() }, &text).await?;
+            repeat_for_programs(&session, had_role == Some(false), &text)
         }
     }
 }
@@ -121,13 +133,53 @@ pub(super) async fn grant(mut session: Session, verb: &GrantVerb) -> Result<(), 
     match verb {
         GrantVerb::Add(_) => {
             let message = GrantPermissionRequest { role: role.clone(), grant };
-            session.change(message, &format!("role {role} has {permission} on {pattern}")).await
+            session.change(message, &format!("role {role} has {permission} on {pattern}")).await?;
+            let warning = grant_warning(permission, pattern);
+            Ok(warning.map_or(Ok(()), |warning| print_status(&format!("warning: {warning}")))?)
         }
         GrantVerb::Remove(_) => {
-            let message = RevokePermissionRequest { role: role.clone(), grant };
-            session.change(message, &format!("role {role} no longer has {permission} on {pattern}")).await
+            let all = session.client.list(|page| ListRolesRequest { page }, |all| &mut all.next_token).await;
+            // The revocation needs the same permission, and its refusal belongs into the audit log.
+            let all = unless_denied(all)?.unwrap_or_default();
+            let grants =
+                all.roles.into_iter().filter(|other| other.name == *role).flat_map(|role| role.grants);
+            let is_related = |grant: &Grant| {
+                grant.permission.eq_ignore_ascii_case(permission) || grant.permission == "admin"
+            };
+            let (removed, others): (Vec<_>, Vec<_>) = grants.filter(is_related).partition(|grant| {
+                grant.permission.eq_ignore_ascii_case(permission) && grant.pattern == *pattern
+            });
+            let text = match removed.is_empty() {
+                true => format!("nothing was removed: role {role} has no grant of {permission} on {pattern}"),
+                false => format!("role {role} no longer has {permission} on {pattern}"),
+            };
+            session.change(RevokePermissionRequest { role: role.clone(), grant }, &text).await?;
+            repeat_for_programs(&session, removed.is_empty(), &text)?;
+            // A grant on a wider pattern still allows what the removed one did.
+            let others: Vec<_> =
+                others.iter().map(|grant| format!("{} on {}", grant.permission, grant.pattern)).collect();
+            if !others.is_empty() {
+                print_status(&format!("role {role} still has {}", others.join(", ")))?;
+            }
+            Ok(())
         }
     }
+}
+
+/// None if the user may not ask for it.
+pub(super) fn unless_denied<T>(answer: Result<T, Error>) -> Result<Option<T>, Error> {
+    match answer {
+        Err(error) if error.is(Code::PermissionDenied) => Ok(None),
+        answer => answer.map(Some),
+    }
+}
+
+/// Says on standard error that nothing was removed: JSON and YAML do not tell.
+fn repeat_for_programs(session: &Session, is_unchanged: bool, text: &str) -> Result<(), Error> {
+    if is_unchanged && !session.ui.is_table() {
+        print_status(text)?;
+    }
+    Ok(())
 }
 
 pub(super) async fn session(mut session: Session, verb: &SessionVerb) -> Result<(), Error> {
@@ -136,7 +188,7 @@ pub(super) async fn session(mut session: Session, verb: &SessionVerb) -> Result<
     let is_one = user.is_empty();
     let what = if is_one { format!("session {id}") } else { format!("all sessions of {user}") };
     let effect = format!("{what} on this node will have to log in again");
-    session.ui.confirm(&effect, &format!("End {what}")).await?;
+    session.confirm(&effect, &format!("End {what}")).await?;
     let answer = session.client.call(Kind::CHANGE, EndSessionsRequest { id, user }).await?;
     if is_one && answer.ended_count == 0 {
         return Err(Error::Local(format!("there is no {what} on this node")));

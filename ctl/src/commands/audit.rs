@@ -89,12 +89,13 @@ fn to_proto(filter: &EventFilter) -> AuditFilter {
 }
 
 fn show(session: &Session, event: &AuditEvent) -> Result<(), Error> {
+    let is_plan = event.status == "ok" && event.details.contains_key("validate_only");
     let cells = [
         time::timestamp_millis(event.timestamp_ms),
         event.sequence.to_string(),
         event.event_type.clone(),
         or_none(&event.user),
-        event.status.clone(),
+        if is_plan { "plan".to_owned() } else { event.status.clone() },
         or_none(&event.error_code),
         or_none(&event.opcode),
         or_none(&event.peer),

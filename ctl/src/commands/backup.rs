@@ -1,6 +1,5 @@
 //! Backups, with download and upload.
 
-use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::path::Path;
 
@@ -9,11 +8,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use vaylix_admin_proto::v1::backup_service_client::BackupServiceClient;
 use vaylix_admin_proto::v1::*;
 
-use super::Session;
+use super::access::unless_denied;
+use super::maintenance::node;
+use super::{STANDARD_STREAM, Session, open};
 use crate::connection::{Client, Kind};
 use crate::error::{Effect, Error, file_error};
 use crate::flags::BackupVerb;
-use crate::output::Progress;
+use crate::output::{Progress, can_ask, print_status, write};
 use crate::render::table::{fields, table};
 use crate::render::{bytes, time, yes_or_no};
 
@@ -25,30 +26,79 @@ pub(super) async fn run(mut session: Session, verb: &BackupVerb) -> Result<(), E
     match verb {
         BackupVerb::List => list(session).await,
         BackupVerb::Create { name } => {
+            confirm_replacement(&mut session, name).await?;
             let answer =
                 session.client.call(Kind::LONG_CHANGE, CreateBackupRequest { name: name.clone() }).await?;
-            session.ui.show(&answer, &summary(name, answer.backup.as_ref()))
+            session.ui.show(&answer, &summary(&on_node(name, answer.header.as_ref()), answer.backup.as_ref()))
         }
-        BackupVerb::Verify { name } => {
+        BackupVerb::Verify { file: Some(file), .. } => verify_file(session, file).await,
+        BackupVerb::Verify { name, file: None } => {
+            let name = &name.clone().unwrap_or_default();
             let answer =
                 session.client.call(Kind::LONG_READ, VerifyBackupRequest { name: name.clone() }).await?;
-            session.ui.show(&answer, &summary(name, answer.backup.as_ref()))
+            session.ui.show(&answer, &summary(&on_node(name, answer.header.as_ref()), answer.backup.as_ref()))
         }
         BackupVerb::Restore { name: Some(name), file: None } => restore(session, name).await,
         BackupVerb::Restore { file: Some(file), .. } => restore_file(session, file).await,
         BackupVerb::Restore { name: None, file: None } => Err(Error::usage("name the backup to restore")),
         BackupVerb::Delete { name } => {
             let effect = format!("backup {name} of this node is deleted");
-            session.ui.confirm(&effect, &format!("Delete {name}")).await?;
+            session.confirm(&effect, &format!("Delete {name}")).await?;
             let message = DeleteBackupRequest { name: name.clone() };
             session.change(message, &format!("backup {name} deleted")).await
         }
-        BackupVerb::Download { name, file } => download(session, name, file).await,
+        BackupVerb::Download { name, file, replace } => download(session, name, file, *replace).await,
         BackupVerb::Upload { file, name } => {
+            confirm_replacement(&mut session, name).await?;
             let answer = upload(&mut session.client, file, name).await?;
-            session.ui.show(&answer, &summary(name, answer.backup.as_ref()))
+            session.ui.show(&answer, &summary(&on_node(name, answer.header.as_ref()), answer.backup.as_ref()))
         }
     }
+}
+
+/// Refuses the name of a backup on the node if it means a file of this machine, or a standard stream.
+pub(super) fn check_name(name: &str, instead: &str) -> Result<(), Error> {
+    let is_local = (name.starts_with("./") || name.starts_with("../")) && Path::new(name).is_file();
+    if !is_local && name != STANDARD_STREAM {
+        return Ok(());
+    }
+    Err(Error::Usage(format!(
+        "this takes the name of a backup on the node, as in `backup list`, and {name} is on this machine: {instead}"
+    )))
+}
+
+/// Asks before a backup replaces another one. Scripts replace their backups without `--yes`.
+async fn confirm_replacement(session: &mut Session, name: &str) -> Result<(), Error> {
+    if !can_ask() {
+        return Ok(());
+    }
+    let all = session.client.list(|page| ListBackupsRequest { page }, |all| &mut all.next_token).await;
+    let all = unless_denied(all)?.unwrap_or_default();
+    let Some(old) = all.backups.iter().find(|backup| backup.name == name.trim_start_matches("./")) else {
+        return Ok(());
+    };
+    let effect = format!("backup {name} of {} is replaced", time::timestamp(old.modified_at_ms));
+    session.confirm(&effect, &format!("Replace {name}")).await
+}
+
+fn on_node(name: &str, header: Option<&ResponseHeader>) -> String {
+    format!("{name} on the node {}", node(header))
+}
+
+/// A name for a local file while the node has it.
+fn temporary_name() -> String {
+    format!("vaylixctl-{}-{}.vdbk", time::now_ms(), std::process::id())
+}
+
+/// The node checks each upload. The file has no manifest, so the user compares its SHA-256 with that of the backup.
+async fn verify_file(mut session: Session, file: &Path) -> Result<(), Error> {
+    let name = temporary_name();
+    let answer = upload(&mut session.client, file, &name).await?;
+    session.ui.show(&answer, &summary(&file.display().to_string(), answer.backup.as_ref()))?;
+    let deleted = session.client.call(Kind::CHANGE, DeleteBackupRequest { name: name.clone() }).await;
+    deleted
+        .map(drop)
+        .map_err(|error| Error::Local(format!("the uploaded backup {name} could not be deleted: {error}")))
 }
 
 fn summary(name: &str, backup: Option<&BackupSummary>) -> String {
@@ -85,7 +135,7 @@ async fn restore(mut session: Session, name: &str) -> Result<(), Error> {
 
 async fn restore_file(mut session: Session, file: &Path) -> Result<(), Error> {
     session.client.switch_to_leader().await?;
-    let name = format!("vaylixctl-{}-{}.vdbk", time::now_ms(), std::process::id());
+    let name = temporary_name();
     upload(&mut session.client, file, &name).await?;
     let restored = restore_with_confirmation(&mut session, &name, &file.display().to_string()).await;
     // The uploaded file is deleted, unless the outcome is unknown. An error of the restore is reported first.
@@ -114,30 +164,52 @@ async fn restore_with_confirmation(
     let plan = session.client.call(Kind::LONG_READ, message.clone()).await?;
     let effect =
         format!("all keys of the cluster are replaced by the {} of {label}", entries(plan.entry_count));
-    session.ui.confirm(&effect, "Continue").await?;
+    session.confirm(&effect, "Continue").await?;
     message.validate_only = false;
     // If another node leads by now, a backup of this name there is not the one that was checked.
     session.client.call(Kind::LONG_CHANGE_HERE, message).await
 }
 
 /// Downloads into a temporary file, which is renamed when it is complete. Only its owner can read it.
-async fn download(mut session: Session, name: &str, file: &Path) -> Result<(), Error> {
-    if file.exists() {
-        return Err(Error::file(file, "already exists"));
+async fn download(mut session: Session, name: &str, file: &Path, replaces: bool) -> Result<(), Error> {
+    if file == Path::new(STANDARD_STREAM) {
+        // A reader that has gone has no backup, so this is a failure.
+        let to_output = |chunk: &[u8]| write(chunk).map_err(|error| Error::file(file, error));
+        let answer = receive(&mut session, name, file, to_output).await?;
+        return Ok(print_status(&format!("{} to standard output", bytes(answer.size_bytes)))?);
+    }
+    if file.exists() && !replaces {
+        return Err(Error::file(file, "already exists; --replace replaces it"));
     }
     let file_name = file.file_name().ok_or_else(|| Error::file(file, "is not a file name"))?;
-    let mut stream = session.client.open(DownloadBackupRequest { name: name.to_owned() }).await?;
-    let mut first = stream.next().await?.unwrap_or_default();
     let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut draft = tempfile::Builder::new()
         .prefix(file_name)
         .suffix(".draft")
         .tempfile_in(directory)
         .map_err(file_error(directory))?;
+    let answer =
+        receive(&mut session, name, file, |chunk| draft.write_all(chunk).map_err(file_error(file))).await?;
+    draft.as_file().sync_all().map_err(file_error(file))?;
+    // Without `--replace`, a file that has been created meanwhile stays too.
+    let renamed = if replaces { draft.persist(file) } else { draft.persist_noclobber(file) };
+    renamed.map_err(|failed| file_error(file)(failed.error))?;
+    session.ui.show(&answer, &format!("{} in {}", bytes(answer.size_bytes), file.display()))
+}
+
+/// Passes all bytes of a backup to `write`. Returns the first response, which describes the backup.
+async fn receive(
+    session: &mut Session,
+    name: &str,
+    file: &Path,
+    mut write: impl FnMut(&[u8]) -> Result<(), Error>,
+) -> Result<DownloadBackupResponse, Error> {
+    let mut stream = session.client.open(DownloadBackupRequest { name: name.to_owned() }).await?;
+    let mut first = stream.next().await?.unwrap_or_default();
     let mut progress = Progress::new(name.to_owned(), first.size_bytes);
     let mut count = 0;
     while let Some(response) = stream.next().await? {
-        draft.write_all(&response.chunk).map_err(file_error(file))?;
+        write(&response.chunk)?;
         count += response.chunk.len() as u64;
         progress.add(response.chunk.len() as u64)?;
     }
@@ -145,16 +217,14 @@ async fn download(mut session: Session, name: &str, file: &Path) -> Result<(), E
         let problem = format!("{count} of {} bytes arrived", first.size_bytes);
         return Err(Error::file(file, problem));
     }
-    draft.as_file().sync_all().map_err(file_error(file))?;
-    // A file that has been created meanwhile is not replaced.
-    draft.persist_noclobber(file).map_err(|failed| file_error(file)(failed.error))?;
     first.chunk.clear();
-    session.ui.show(&first, &format!("{} in {}", bytes(first.size_bytes), file.display()))
+    Ok(first)
 }
 
 async fn upload(client: &mut Client, file: &Path, name: &str) -> Result<UploadBackupResponse, Error> {
-    let mut input = File::open(file).map_err(file_error(file))?;
-    let total = input.metadata().map_err(file_error(file))?.len();
+    let mut input = open(file)?;
+    // The length of standard input is unknown.
+    let total = file.metadata().map_or(0, |metadata| metadata.len());
     let node = client.connected_node().await?;
     let (sender, receiver) = mpsc::channel(CHUNKS_BUFFERED_MAX);
     let request = client.request(ReceiverStream::new(receiver));
@@ -165,7 +235,7 @@ async fn upload(client: &mut Client, file: &Path, name: &str) -> Result<UploadBa
         let mut count = 0;
         // A server that refuses the upload stops reading; its response contains the reason.
         while sender.send(message).await.is_ok() {
-            if count > 0 {
+            if count > 0 && total > 0 {
                 progress.add(count as u64)?;
             }
             let mut chunk = vec![0; CHUNK_BYTES];

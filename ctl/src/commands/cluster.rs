@@ -18,6 +18,9 @@ use crate::render::{bytes, or_none, time, yes_or_no};
 /// The health service that reports whether clients are served.
 const DATA_SERVICE: &str = "vaylix.data";
 
+/// A member that has not answered for longer counts as down, as in the console.
+const SILENCE_MS_MAX: u64 = 1000;
+
 /// Headings and widths of `status --watch`.
 const WATCH_HEADS: [&str; 8] = ["TIME", "NODE", "ROLE", "TERM", "LEADER", "READY", "VOTERS", "REASON"];
 const WATCH_WIDTHS: [usize; 8] = [20, 8, 9, 6, 8, 5, 6, 0];
@@ -134,9 +137,20 @@ fn members_table(members: &[Member]) -> String {
             known(member.lag_entries),
             known(member.silence_ms),
             member.node_id.clone(),
+            state(member).to_owned(),
         ]
     });
-    table(&["NAME", "ROLE", "ADDRESS", "MATCH", "LAG", "SILENCE-MS", "ID"], rows)
+    table(&["NAME", "ROLE", "ADDRESS", "MATCH", "LAG", "SILENCE-MS", "ID", "STATE"], rows)
+}
+
+/// Whether a member answers, as far as the node that was asked knows.
+fn state(member: &Member) -> &'static str {
+    match member.silence_ms {
+        Some(silence_ms) if silence_ms > SILENCE_MS_MAX => "down",
+        // A new leader counts the silence from its election.
+        _ if member.leader || member.match_index.is_some() => "up",
+        _ => "unknown",
+    }
 }
 
 pub(super) async fn watch(mut session: Session) -> Result<(), Error> {
@@ -215,9 +229,9 @@ pub(super) async fn member(mut session: Session, verb: &MemberVerb) -> Result<()
             let plan = planning.plan.clone().unwrap_or_default();
             let effect = plan_text(&format!("add {name} at {} as a voter", message.address), &plan);
             if only_plan {
-                return session.ui.show(&planning, &effect);
+                return session.show_plan(&planning, &effect);
             }
-            print_status(&effect)?;
+            print_status(&format!("at {}:\n{effect}", session.cluster()))?;
             message.validate_only = false;
             message.expected_config_version = plan.config_version;
             let answer = session.client.call(Kind::LONG_CHANGE, message).await?;
@@ -230,9 +244,9 @@ pub(super) async fn member(mut session: Session, verb: &MemberVerb) -> Result<()
             let plan = planning.plan.clone().unwrap_or_default();
             let effect = plan_text(&format!("remove {name} from the cluster"), &plan);
             if only_plan {
-                return session.ui.show(&planning, &effect);
+                return session.show_plan(&planning, &effect);
             }
-            session.ui.confirm(&effect, &format!("Remove {name}")).await?;
+            session.confirm(&effect, &format!("Remove {name}")).await?;
             message.validate_only = false;
             message.expected_config_version = plan.config_version;
             let answer = session.client.call(Kind::LONG_CHANGE, message).await?;
@@ -256,7 +270,7 @@ pub(super) async fn transfer(mut session: Session, to: Option<&str>) -> Result<(
     let target = to.unwrap_or("the most up-to-date voter");
     let effect =
         format!("transferring leadership from {} to {target}; writes pause briefly", leader(&status));
-    session.ui.confirm(&effect, "Continue").await?;
+    session.confirm(&effect, "Continue").await?;
     message.validate_only = false;
     let answer = session.client.call(Kind::LONG_CHANGE, message).await?;
     // Right after the election, the former leader may not know the new one yet.
@@ -272,5 +286,21 @@ fn verification(last: Option<&StorageVerification>) -> String {
     match last {
         None => "-".to_owned(),
         Some(last) => format!("{}, {} findings", time::timestamp(last.ended_at_ms), last.finding_count),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_silent_member_is_down() {
+        let member = |match_index, silence_ms| Member { match_index, silence_ms, ..Member::default() };
+        let leader = Member { leader: true, ..Member::default() };
+        let members =
+            [leader, member(Some(9), Some(90)), member(Some(9), Some(5000)), member(None, Some(90))];
+        let table = members_table(&members);
+        let states: Vec<_> = table.lines().filter_map(|line| line.split_whitespace().last()).collect();
+        assert_eq!(states, ["STATE", "up", "up", "down", "unknown"]);
     }
 }

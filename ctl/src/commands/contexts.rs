@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use serde::Serialize;
+use vaylix_settings::{Context, Contexts};
 
-use crate::contexts::{Context, Contexts};
+use crate::contexts;
 use crate::error::Error;
 use crate::flags::{ContextVerb, Global};
 use crate::output::Ui;
@@ -19,11 +20,11 @@ struct Done<'a> {
 }
 
 pub(super) fn run(verb: &ContextVerb, flags: &Global, path: &Path, ui: Ui) -> Result<(), Error> {
-    let mut contexts = Contexts::read(path)?;
+    let mut contexts = contexts::read(path)?;
     let (name, message) = match verb {
         ContextVerb::List => return ui.show(&contexts, &contexts_table(&contexts)),
         ContextVerb::Use { name } => {
-            contexts.named(name)?;
+            contexts.named(name).map_err(Error::Usage)?;
             contexts.current = Some(name.clone());
             (name, format!("{name} is the current context"))
         }
@@ -37,13 +38,13 @@ pub(super) fn run(verb: &ContextVerb, flags: &Global, path: &Path, ui: Ui) -> Re
             }
         }
         ContextVerb::Remove { name } => {
-            contexts.named(name)?;
+            contexts.named(name).map_err(Error::Usage)?;
             contexts.contexts.remove(name);
             contexts.current.take_if(|current| current == name);
             (name, format!("context {name} is removed"))
         }
     };
-    contexts.write(path)?;
+    contexts::write(&contexts, path)?;
     ui.show(&Done { context: name }, &message)
 }
 
@@ -68,6 +69,7 @@ fn context_from(flags: &Global) -> Result<Context, Error> {
         tls_ca_cert: absolute(&flags.tls_ca_cert)?,
         tls_cert: absolute(&flags.tls_cert)?,
         tls_key: absolute(&flags.tls_key)?,
+        ..Context::default()
     })
 }
 

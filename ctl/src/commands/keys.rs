@@ -1,18 +1,17 @@
 //! Keys and their values.
 
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::io::{self, Read as _};
 
 use vaylix_admin_proto::v1::*;
 
-use super::{Session, maintenance, txn};
+use super::{Session, maintenance, open, txn};
 use crate::connection::{Kind, PAGE_SIZE};
 use crate::error::{Error, file_error};
 use crate::flags::{KeyChange, KeyChoice, KeyVerb, NewValue};
 use crate::output::{print_status, write};
 use crate::render::table::{fields, table};
-use crate::render::{bytes, quoted, time};
+use crate::render::{bytes, keys, quoted, time};
 
 /// The longest value that the control plane accepts in a message.
 const VALUE_BYTES_MAX: u64 = 1024 * 1024;
@@ -31,7 +30,7 @@ pub(super) async fn run(mut session: Session, verb: &KeyVerb) -> Result<(), Erro
             let key = key.clone().unwrap_or_default();
             if expected_version.is_none() {
                 let effect = format!("key {key} is deleted, even if its value has changed");
-                session.ui.confirm(&effect, &format!("Delete {key}")).await?;
+                session.confirm(&effect, &format!("Delete {key}")).await?;
             }
             let done = format!("key {key} deleted");
             session.change(DeleteKeyRequest { key, expected_version: *expected_version }, &done).await
@@ -141,13 +140,19 @@ fn entry_text(entry: &KeyEntry) -> String {
         Some(text) if text.contains(['\n', '\t']) => ("(below)", Some(text)),
         Some(text) => (text, None),
     };
-    let mut text = fields(&[
-        ("Key", entry.key.clone()),
-        ("Version", entry.version.to_string()),
-        ("Ends", time::timestamp(entry.expires_at_ms)),
-        ("Size", bytes(entry.value.len() as u64)),
-        ("Value", line.to_owned()),
-    ]);
+    let mut rows = vec![("Key", entry.key.clone()), ("Version", entry.version.to_string())];
+    if entry.modified_revision > 0 {
+        rows.push(("Created", format!("revision {}", entry.created_revision)));
+        rows.push(("Changed", format!("revision {}", entry.modified_revision)));
+    }
+    if entry.lease == 0 {
+        rows.push(("Ends", time::timestamp(entry.expires_at_ms)));
+    } else {
+        rows.push(("Ends", format!("with lease {}", entry.lease)));
+        rows.push(("Lock", format!("held with token {}", entry.created_revision)));
+    }
+    rows.extend([("Size", bytes(entry.value.len() as u64)), ("Value", line.to_owned())]);
+    let mut text = fields(&rows);
     if let Some(lines) = lines {
         text.push_str("\n\n");
         text.push_str(lines.strip_suffix('\n').unwrap_or(lines));
@@ -184,8 +189,7 @@ fn read_value(value: &NewValue) -> Result<Vec<u8>, Error> {
     if let Some(text) = &value.value {
         bytes.extend_from_slice(text.as_bytes());
     } else if let Some(path) = &value.file {
-        let read = File::open(path).and_then(|file| file.take(limit).read_to_end(&mut bytes));
-        read.map_err(file_error(path))?;
+        open(path)?.take(limit).read_to_end(&mut bytes).map_err(file_error(path))?;
     } else {
         io::stdin().lock().take(limit).read_to_end(&mut bytes)?;
     }
@@ -201,18 +205,22 @@ async fn delete_prefix(mut session: Session, prefix: &str, only_plan: bool) -> R
     let mut message =
         DeleteKeysRequest { prefix: prefix.to_owned(), validate_only: true, ..Default::default() };
     let planning = session.client.call(Kind::READ, message.clone()).await?;
-    let what = format!("{} keys begin with {prefix}", planning.count());
+    let what = format!(
+        "{} {} with {prefix}",
+        keys(planning.count()),
+        if planning.count() == 1 { "begins" } else { "begin" }
+    );
     if only_plan || planning.count() == 0 {
-        return session.ui.show(&planning, &what);
+        return session.show_plan(&planning, &what);
     }
-    session.ui.confirm(&what, "Delete them").await?;
+    session.confirm(&what, "Delete them").await?;
     message.validate_only = false;
     let mut all = DeleteKeysResponse::default();
     loop {
         let answer = session.client.call(Kind::CHANGE, message.clone()).await?;
         all = DeleteKeysResponse { count: Some(all.count() + answer.count()), ..answer };
         if !all.more {
-            return session.ui.show(&all, &format!("{} keys deleted", all.count()));
+            return session.ui.show(&all, &format!("{} deleted", keys(all.count())));
         }
     }
 }
@@ -232,6 +240,13 @@ mod tests {
         let (head, value) = text.split_once("Value:").unwrap();
         assert!(head.starts_with("Key:      k\nVersion:  3\nEnds:     -\nSize:     "), "{text}");
         value.to_owned()
+    }
+
+    #[test]
+    fn a_lock_is_shown_with_its_lease_and_token() {
+        let entry = KeyEntry { created_revision: 8, modified_revision: 9, lease: 7, ..KeyEntry::default() };
+        let rows = "Created:  revision 8\nChanged:  revision 9\nEnds:     with lease 7\nLock:     held with token 8\n";
+        assert!(entry_text(&entry).contains(rows), "{}", entry_text(&entry));
     }
 
     #[test]

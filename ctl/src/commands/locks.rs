@@ -6,8 +6,8 @@ use super::Session;
 use super::keys::value_cell;
 use crate::connection::Kind;
 use crate::error::Error;
-use crate::render::or_none;
 use crate::render::table::{fields, table};
+use crate::render::{keys, or_none};
 
 pub(super) async fn list(mut session: Session) -> Result<(), Error> {
     let all = session.client.list(|page| ListLocksRequest { page }, |all| &mut all.next_token).await?;
@@ -48,9 +48,9 @@ pub(super) async fn break_lock(mut session: Session, key: &str, only_plan: bool)
     let lock = planning.lock.clone().unwrap_or_default();
     let what = lock_text(&lock);
     if only_plan {
-        return session.ui.show(&planning, &what);
+        return session.show_plan(&planning, &what);
     }
-    session.ui.confirm(&what, &format!("Break the lock {key}")).await?;
+    session.confirm(&what, &format!("Break the lock {key}")).await?;
     message.validate_only = false;
     message.expected_token = Some(lock.token);
     session.change(message, &format!("lock {key} broken")).await
@@ -74,12 +74,11 @@ fn lock_text(lock: &Lock) -> String {
 pub(super) async fn end_lease(mut session: Session, id: u64, only_plan: bool) -> Result<(), Error> {
     let planning = session.client.call(Kind::READ, EndLeaseRequest { id, validate_only: true }).await?;
     let lease = planning.lease.clone().unwrap_or_default();
-    let what =
-        format!("lease {id} of {} has {} keys, which are deleted", or_none(&lease.owner), lease.key_count);
+    let what = format!("lease {id} of {} ends with its {}", or_none(&lease.owner), keys(lease.key_count));
     if only_plan {
-        return session.ui.show(&planning, &what);
+        return session.show_plan(&planning, &what);
     }
-    session.ui.confirm(&what, &format!("End lease {id}")).await?;
+    session.confirm(&what, &format!("End lease {id}")).await?;
     session.change(EndLeaseRequest { id, validate_only: false }, &format!("lease {id} ended")).await
 }
 

@@ -17,7 +17,7 @@ pub(super) async fn mode(mut session: Session, action: MaintenanceAction) -> Res
     }
     if action == MaintenanceAction::On {
         let effect = "all nodes reject writes until `vaylixctl maintenance off`; to service one machine, see `vaylixctl drain`";
-        session.ui.confirm(effect, "Turn maintenance mode on").await?;
+        session.confirm(effect, "Turn maintenance mode on").await?;
     }
     let enabled = Some(action == MaintenanceAction::On);
     let answer = session.client.call(Kind::CHANGE, SetMaintenanceModeRequest { enabled }).await?;
@@ -36,7 +36,7 @@ pub(super) async fn drain(mut session: Session, state: Switch) -> Result<(), Err
         let name = node(status.header.as_ref());
         let effect =
             format!("{name} fails readiness, transfers leadership, and does not become leader again");
-        session.ui.confirm(&effect, &format!("Drain {name}")).await?;
+        session.confirm(&effect, &format!("Drain {name}")).await?;
     }
     let answer = session.client.call(Kind::CHANGE, message).await?;
     let state = if answer.draining { "is draining" } else { "is not draining" };

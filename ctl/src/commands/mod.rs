@@ -15,27 +15,52 @@ mod txn;
 mod upgrade;
 mod watch;
 
+use std::io::Read;
 use std::path::Path;
 
 use serde::Serialize;
 use vaylix_admin_proto::Unary;
+use vaylix_admin_proto::v1::GetSessionRequest;
+use vaylix_proto::Code;
 
 use crate::connection::{Client, Kind};
 use crate::error::Error;
 use crate::flags::{
     BackupVerb, Command, Flags, KeyVerb, LeaderVerb, LeaseVerb, LockVerb, MaintenanceAction, MemberVerb,
-    RoleVerb, SessionVerb, StorageVerb, Switch, UpgradeVerb, UserVerb,
+    Output, RoleVerb, SessionVerb, StorageVerb, Switch, UpgradeVerb, UserVerb,
 };
-use crate::output::Ui;
+use crate::output::{Ui, can_ask, print_status};
 use crate::settings::{self, Settings};
+
+/// The file name of standard input and standard output.
+const STANDARD_STREAM: &str = "-";
 
 /// The state that all commands need.
 struct Session {
     client: Client,
     ui: Ui,
+    /// The name of the context that the endpoints come from.
+    context: Option<String>,
 }
 
 impl Session {
+    /// The cluster, for questions and plans.
+    fn cluster(&self) -> String {
+        let address = self.client.address();
+        self.context.as_ref().map_or_else(|| address.clone(), |name| format!("context {name} ({address})"))
+    }
+
+    /// Tells the effect of an operation, and asks for a confirmation.
+    async fn confirm(&self, effect: &str, question: &str) -> Result<(), Error> {
+        self.ui.confirm(&self.cluster(), effect, question).await
+    }
+
+    /// Prints what an operation would do; `text` is its form for people.
+    fn show_plan(&self, plan: &impl Serialize, text: &str) -> Result<(), Error> {
+        print_status(&format!("at {}; nothing is changed:", self.cluster()))?;
+        self.ui.show(plan, text)
+    }
+
     /// Requests a change and prints the response; `done` is its form for people.
     async fn change(&mut self, message: impl Unary<Response: Serialize>, done: &str) -> Result<(), Error> {
         self.ui.show(&self.client.call(Kind::CHANGE, message).await?, done)
@@ -45,7 +70,7 @@ impl Session {
 /// Runs the command.
 pub(crate) fn run(flags: &Flags) -> Result<(), Error> {
     let variable = |name: &str| std::env::var(name).ok();
-    let ui = Ui::new(flags.global.output, flags.global.yes);
+    let ui = Ui::new(if flags.global.json { Output::Json } else { flags.global.output }, flags.global.yes);
     match &flags.command {
         Command::Completions { shell } => return shell::completions(*shell),
         Command::Man { dir } => return shell::man(dir),
@@ -57,15 +82,27 @@ pub(crate) fn run(flags: &Flags) -> Result<(), Error> {
     }
     let settings = Settings::resolve(&flags.global, variable)?;
     let mut client = Client::new(&settings)?;
-    let login = match &flags.command {
-        Command::Health => None,
-        _ => settings.login()?,
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let login = match flags.global.disable_auth || matches!(flags.command, Command::Health) {
+        true => None,
+        false => settings.login(|login| runtime.block_on(accepts(client.clone(), login)))?,
     };
     if let Some(login) = &login {
         client.log_in(login)?;
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(dispatch(&flags.command, Session { client, ui }, settings.user(), login.as_ref()))
+    let session = Session { client, ui, context: settings.context.clone() };
+    runtime.block_on(dispatch(&flags.command, session, settings.user(), login.as_ref()))
+}
+
+/// Whether the server accepts a login.
+async fn accepts(mut client: Client, login: &settings::Login) -> Result<bool, Error> {
+    client.log_in(login)?;
+    match client.call(Kind::READ, GetSessionRequest {}).await {
+        Ok(_) => Ok(true),
+        // No password helps, so the user is not asked for one. A script is told what it lacks.
+        Err(error) if can_ask() && !error.is(Code::AuthenticationFailed) => Err(error),
+        Err(_) => Ok(false),
+    }
 }
 
 /// Refuses commands that could not be completed, before asking for a password.
@@ -73,6 +110,13 @@ fn check_preconditions(command: &Command, ui: Ui) -> Result<(), Error> {
     match command {
         Command::Key(KeyVerb::Get { raw: true, .. }) if !ui.is_table() => {
             Err(Error::usage("--raw and --output exclude each other"))
+        }
+        Command::Key(KeyVerb::Put(change))
+            if change.value.value.as_deref() == Some("-") && vaylix_settings::has_piped_input() =>
+        {
+            Err(Error::usage(
+                "the value would be the text -: write --stdin to read it, or add < /dev/null to store -",
+            ))
         }
         Command::Key(KeyVerb::Put(change)) => change.value.file.as_deref().map_or(Ok(()), check_readable),
         Command::Key(KeyVerb::Txn { file }) => txn::check(file),
@@ -85,12 +129,23 @@ fn check_preconditions(command: &Command, ui: Ui) -> Result<(), Error> {
         Command::Member(MemberVerb::Remove { plan: false, .. }) => ui.check_can_confirm("member remove"),
         Command::Leader(LeaderVerb::Transfer { .. }) => ui.check_can_confirm("leader transfer"),
         Command::Upgrade(UpgradeVerb::Finalize { plan: false }) => ui.check_can_confirm("upgrade finalize"),
-        Command::Backup(BackupVerb::Restore { file, .. }) => {
+        Command::Backup(BackupVerb::Create { name }) => {
+            backup::check_name(name, "use backup download afterwards")
+        }
+        Command::Backup(BackupVerb::Verify { name: Some(name), .. }) => {
+            backup::check_name(name, "use --file")
+        }
+        Command::Backup(BackupVerb::Verify { file: Some(file), .. }) => check_readable(file),
+        Command::Backup(BackupVerb::Restore { name, file }) => {
+            name.as_deref().map_or(Ok(()), |name| backup::check_name(name, "use --file"))?;
             file.as_deref().map_or(Ok(()), check_readable)?;
             ui.check_can_confirm("backup restore")
         }
         Command::Backup(BackupVerb::Upload { file, .. }) => check_readable(file),
-        Command::Backup(BackupVerb::Delete { .. }) => ui.check_can_confirm("backup delete"),
+        Command::Backup(BackupVerb::Delete { name }) => {
+            backup::check_name(name, "use rm")?;
+            ui.check_can_confirm("backup delete")
+        }
         Command::User(UserVerb::Drop { .. }) => ui.check_can_confirm("user drop"),
         Command::Role(RoleVerb::Drop { .. }) => ui.check_can_confirm("role drop"),
         Command::Session(SessionVerb::End { .. }) => ui.check_can_confirm("session end"),
@@ -101,7 +156,15 @@ fn check_preconditions(command: &Command, ui: Ui) -> Result<(), Error> {
 }
 
 fn check_readable(path: &Path) -> Result<(), Error> {
-    std::fs::File::open(path).map(drop).map_err(crate::error::file_error(path))
+    open(path).map(drop)
+}
+
+/// Opens a file that the user has named; `-` is standard input.
+fn open(path: &Path) -> Result<Box<dyn Read>, Error> {
+    if path == Path::new(STANDARD_STREAM) {
+        return Ok(Box::new(std::io::stdin()));
+    }
+    Ok(Box::new(std::fs::File::open(path).map_err(crate::error::file_error(path))?))
 }
 
 async fn dispatch(

@@ -1,23 +1,20 @@
 //! Transactions with conditions, from a file with the lines that `vaylix-client` takes between `txn` and `commit`.
 
-use std::io::{self, Read as _};
+use std::io::Read as _;
 use std::path::Path;
 
 use vaylix_admin_proto::v1::txn_condition::Operand as WantedOperand;
 use vaylix_admin_proto::v1::txn_step::Action;
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::command::Condition;
-use vaylix_proto::text::{TxnLine, parse_txn_line};
+use vaylix_proto::text::{Joiner, TxnLine, parse_txn_line};
 use vaylix_proto::{Command, Compare, Operand, Relation, SetOptions, Text};
 
-use super::Session;
 use super::keys::value_cell;
+use super::{STANDARD_STREAM, Session, open};
 use crate::connection::Kind;
 use crate::error::{Error, file_error};
 use crate::render::table::table;
-
-/// The name of standard input.
-const STDIN: &str = "-";
 
 /// The longest file. The control plane takes no longer request.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
@@ -41,30 +38,38 @@ pub(super) async fn execute(mut session: Session, file: &Path) -> Result<(), Err
 /// Checks a transaction before anything else is done for it.
 pub(super) fn check(file: &Path) -> Result<(), Error> {
     // What is read from standard input is gone.
-    if file == Path::new(STDIN) { Ok(()) } else { read(file).map(drop) }
+    if file == Path::new(STANDARD_STREAM) { Ok(()) } else { read(file).map(drop) }
 }
 
 fn read(file: &Path) -> Result<TxnRequest, Error> {
-    let mut text = String::new();
-    let limit = FILE_BYTES_MAX + 1;
-    if file == Path::new(STDIN) {
-        io::stdin().lock().take(limit).read_to_string(&mut text)?;
-    } else {
-        let read = std::fs::File::open(file).and_then(|opened| opened.take(limit).read_to_string(&mut text));
-        read.map_err(file_error(file))?;
-    }
-    if text.len() as u64 > FILE_BYTES_MAX {
+    let mut bytes = Vec::new();
+    open(file)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(file_error(file))?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(Error::file(file, "it is longer than 1 MiB, the maximum of the control plane"));
     }
+    let text = vaylix_settings::decode(&bytes).map_err(|error| Error::file(file, error))?;
     parse(&text).map_err(|problem| Error::file(file, problem))
+}
+
+/// The commands of a text, each with the number of its first line.
+fn commands(text: &str) -> Vec<(usize, String)> {
+    let mut joiner = Joiner::default();
+    let mut commands: Vec<_> = text.lines().flat_map(|line| joiner.push(line)).collect();
+    commands.extend(joiner.finish());
+    let mut next = 1;
+    let numbered = commands.into_iter().map(|command| {
+        let number = next;
+        next += command.split('\n').count();
+        (number, command.trim().to_owned())
+    });
+    numbered.filter(|(_, command)| !command.is_empty()).collect()
 }
 
 /// The transaction in a file, or what is wrong with it. `txn` and `commit` around the lines may be missing.
 fn parse(text: &str) -> Result<TxnRequest, String> {
     let mut request = TxnRequest::default();
     let (mut is_otherwise, mut is_complete) = (false, false);
-    let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
-    for (number, line) in lines.filter(|(_, line)| !line.is_empty()) {
+    for (number, line) in commands(text) {
         let at_line = |problem: &dyn std::fmt::Display| format!("line {number}: {problem}");
         if is_complete {
             return Err(at_line(&"the transaction ended with commit"));
@@ -73,7 +78,7 @@ fn parse(text: &str) -> Result<TxnRequest, String> {
         if is_first && line.eq_ignore_ascii_case("txn") {
             continue;
         }
-        match parse_txn_line(line).map_err(|error| at_line(&error))? {
+        match parse_txn_line(&line).map_err(|error| at_line(&error))? {
             TxnLine::Condition(compare) => request.conditions.push(condition(compare)),
             TxnLine::Step(command) => {
                 let branch = if is_otherwise { &mut request.otherwise } else { &mut request.then };
@@ -193,7 +198,7 @@ mod tests {
         assert_eq!(described(&request.then), ["set stock", "set a", "set b"]);
         assert_eq!((request.then[0].ttl_ms, request.then[1].value()), (5000, &b"1"[..]));
         assert_eq!(described(&request.otherwise), ["get stock"]);
-        assert_eq!(parse(&format!("\u{feff}txn\n{ORDER}commit\n")).unwrap(), request, "as in a script");
+        assert_eq!(parse(&format!("txn\n{ORDER}commit\n")).unwrap(), request, "as in a script");
     }
 
     #[test]
@@ -207,6 +212,8 @@ mod tests {
             ("set a 1\ndiscard", "line 2: the transaction is discarded"),
             ("commit\nset a 1", "line 2: the transaction ended with commit"),
             ("set a 1\ntxn", "line 2: "),
+            ("set a {\n\n}\ndel old # note", "line 4: # looks like a comment"),
+            ("set a 1\nset b [\n1,", "line 2: the JSON document"),
         ] {
             let problem = parse(text).unwrap_err();
             assert!(problem.starts_with(expected), "{text}: {problem}");

@@ -17,10 +17,10 @@ pub(super) async fn finalize(mut session: Session, only_plan: bool) -> Result<()
     let planning = session.client.call(Kind::READ, FinalizeUpgradeRequest { validate_only: true }).await?;
     let upgrade = planning.upgrade.clone().unwrap_or_default();
     if only_plan || upgrade.feature_level == upgrade.next_feature_level {
-        return session.ui.show(&planning, &text(&upgrade));
+        return session.show_plan(&planning, &text(&upgrade));
     }
     let question = "No node can go back to an earlier release afterwards. Finalize the upgrade";
-    session.ui.confirm(&text(&upgrade), question).await?;
+    session.confirm(&text(&upgrade), question).await?;
     let answer =
         session.client.call(Kind::LONG_CHANGE, FinalizeUpgradeRequest { validate_only: false }).await?;
     session.ui.show(&answer, &text(&answer.upgrade.clone().unwrap_or_default()))

@@ -1,7 +1,7 @@
-//! Times as the tables show them, and as options take them: RFC 3339 in UTC.
+//! Times as the tables show them, in RFC 3339 and UTC, and as options take them.
 
 pub(crate) use vaylix_settings::timestamp::now_ms;
-use vaylix_settings::timestamp::{parse_rfc3339, rfc3339, rfc3339_seconds};
+use vaylix_settings::timestamp::{parse_time, rfc3339, rfc3339_seconds};
 
 /// A time in seconds; `-` for 0, which means never.
 pub(crate) fn timestamp(ms: u64) -> String {
@@ -14,9 +14,8 @@ pub(crate) fn timestamp_millis(ms: u64) -> String {
 }
 
 /// The milliseconds since 1970 of a time.
-pub(crate) fn parse(text: &str) -> Result<u64, String> {
-    let expected = "expected an RFC 3339 time in UTC, for example 2026-01-31T08:00:00Z";
-    parse_rfc3339(text).ok_or_else(|| expected.to_owned())
+pub(crate) fn parse(text: &str) -> Result<u64, &'static str> {
+    parse_time(text, now_ms())
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use vaylix_testkit::certificates::{Authority, DAY, Directory, Validity};
 use vaylix_testkit::process::{Process, TIMEOUT};
 use vaylix_testkit::stall::Stall;
 use vaylix_testkit::wire::{Connection, set_command};
-use vaylix_testkit::{Cluster, Server, binary, cluster, server, wait};
+use vaylix_testkit::{Cluster, Server, binary, cluster, http, server, wait};
 
 use crate::support::{at_terminal, refusing_address};
 
@@ -106,9 +106,14 @@ fn errors_have_an_exit_status_and_a_code() {
     let mut wrong = program(&at, &["whoami"]);
     wrong.env("VAYLIX_PASSWORD", "wrong");
     assert_eq!(outcome(wrong).failed(1, "vaylixctl: SRV-008 ").lines().count(), 1);
-    let mut without = program(&at, &["whoami"]);
-    without.env_remove("VAYLIX_PASSWORD");
-    outcome(without).failed(2, "VAYLIX_PASSWORD");
+    let without_password = |at: &str| {
+        let mut without = program(at, &["whoami", "--json"]);
+        without.env_remove("VAYLIX_PASSWORD");
+        outcome(without)
+    };
+    assert_eq!(without_password(&at).json()["user"], "vaylix");
+    ctl(&at, &["whoami", "--disable-auth"]).failed(1, "log in with --user");
+    ctl(&at, &["key", "get", "absent"]).failed(1, "vaylixctl: SRV-030 there is no such key");
     ctl(&at, &["no-such-verb"]).failed(2, "no-such-verb");
     ctl(&refusing_address().to_string(), &["status"]).failed(3, "cannot reach any endpoint");
     ctl(&server.address().to_string(), &["status"]).failed(3, "is that the control plane?");
@@ -127,6 +132,87 @@ fn errors_have_an_exit_status_and_a_code() {
         ctl(&at, dangerous).failed(2, "--yes");
     }
     ctl(&at, &["user", "drop", "absent", "--yes"]).failed(1, "vaylixctl: SRV-");
+    ctl(&at, &["user", "password", "--new-password", "sample-pass-1"]).ok();
+    without_password(&at).failed(2, "VAYLIX_PASSWORD");
+}
+
+#[test]
+fn an_answer_says_what_has_happened() {
+    let server = Server::start(&[]).unwrap();
+    let at = admin_address(&server);
+    let says = |line: &str, expected: &str| {
+        let Outcome { status, stdout, stderr } = ctl(&at, &line.split(' ').collect::<Vec<_>>());
+        assert_eq!((status, stderr + &stdout), (0, expected.to_owned()), "{line}");
+    };
+    says("role create r", "role r created\n");
+    says("grant add read app/* r", "role r has read on app/*\n");
+    let wider = "role r still has read on app/*\n";
+    says(
+        "grant remove read app/db/* r",
+        &format!("{wider}nothing was removed: role r has no grant of read on app/db/*\n"),
+    );
+    says("grant remove READ app/* r", "role r no longer has READ on app/*\n");
+    ctl(&at, &["grant", "remove", "read", "app/*", "r", "--json"]).failed(0, "nothing was removed");
+    ctl(&at, &["grant", "add", "read", "app/", "r"]).failed(0, "write app/*");
+    ctl(&at, &["grant", "add", "backup", "app/*", "r"]).failed(0, "allows nothing");
+    says("role revoke vaylix r", "nothing was removed: user vaylix did not have role r\n");
+    says("role grant vaylix r", "user vaylix has role r\n");
+    says("role revoke vaylix r", "user vaylix no longer has role r\n");
+
+    says("key put app/a 1 --ttl 1h", "key app/a is written\n");
+    says(
+        "key delete --prefix app/ --plan",
+        &format!("at {at}; nothing is changed:\n1 key begins with app/\n"),
+    );
+    says("key delete --prefix app/ --yes", &format!("at {at}:\n1 key begins with app/\n1 key deleted\n"));
+    wait::until("the audit log has both plans and the deletion", || {
+        let list = ctl(&at, &["audit", "list", "--type", "delete_range", "--since", "1h"]).ok();
+        let statuses: Vec<_> = list.lines().filter_map(|line| line.split_whitespace().nth(4)).collect();
+        (statuses == ["STATUS", "plan", "plan", "ok"]).then_some(())
+    });
+}
+
+#[test]
+fn a_local_file_is_not_taken_for_a_backup_of_the_node() {
+    let server = Server::start(&["--node-id", "n1"]).unwrap();
+    let (at, here) = (admin_address(&server), TempDir::new().unwrap());
+    let with_input = |line: &str, input: &[u8]| {
+        std::fs::write(here.path().join("input"), input).unwrap();
+        let mut command = program(&at, &line.split(' ').collect::<Vec<_>>());
+        command.current_dir(&here).stdin(std::fs::File::open(here.path().join("input")).unwrap());
+        outcome(command)
+    };
+    let run = |line: &str| with_input(line, b"");
+    let utf16 =
+        |text: &str| format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>();
+    with_input("key put city -", b"Rome").failed(2, "--stdin");
+    with_input("key put city --file -", b"Rome").ok();
+    assert!(run("backup create b").ok().contains("b on the node n1"));
+    let backup = run("backup download b -").ok();
+    assert!(backup.contains("\"city\"") && !here.path().join("-").exists(), "{backup}");
+
+    std::fs::write(here.path().join("b"), &backup[..40]).unwrap();
+    for line in
+        ["backup verify ./b", "backup restore ./b --yes", "backup delete ./b --yes", "backup create -"]
+    {
+        run(line).failed(2, "is on this machine");
+    }
+    run("backup verify --file b").failed(1, "not a backup");
+    run("backup download b b --replace").ok();
+    assert!(run("backup verify --file b").ok().contains("1 (1 live)"));
+
+    with_input("key txn -", &utf16("set city [\r\n1\r\n]\r\n")).ok();
+    assert_eq!(run("key get city --raw").ok(), "[\n1\n]");
+    with_input("backup restore --file - --yes", &utf16(&backup)).ok();
+    assert_eq!(run("key get city --raw").ok(), "Rome");
+    assert_eq!(run("backup list").ok().lines().count(), 2, "no upload is left");
+
+    let headers =
+        [("authorization", &*http::basic("vaylix", PASSWORD)), ("content-type", "application/json")];
+    let put =
+        http::request(at.parse().unwrap(), "PUT", "/v1/keys/city", &headers, &utf16(r#"{"text":"Köln"}"#));
+    assert_eq!(put.unwrap().status, 200);
+    assert_eq!(run("key get city --raw").ok(), "Köln");
 }
 
 #[test]
@@ -241,7 +327,8 @@ fn keys_are_written_and_read_as_text_and_as_bytes() {
     let file = folder.path().join("value");
     assert_eq!(ctl(&at, &["key", "put", "app:text", "grüße"]).ok(), "key app:text is written\n");
     let text = ctl(&at, &["key", "get", "app:text"]).ok();
-    assert_eq!(text, "Key:      app:text\nVersion:  1\nEnds:     -\nSize:     7 B\nValue:    grüße\n");
+    assert!(text.starts_with("Key:      app:text\nVersion:  1\nCreated:  revision "), "{text}");
+    assert!(text.ends_with("\nEnds:     -\nSize:     7 B\nValue:    grüße\n"), "{text}");
     assert_eq!(raw(&at, &["key", "get", "app:text", "--raw"]), "grüße".as_bytes());
 
     let bytes = [0, 255, b'\n', 27, b'x'];
