@@ -53,9 +53,14 @@ pub(crate) fn value_of(command: &mut Command) -> Option<&mut bytes::Bytes> {
     }
 }
 
-/// Refuses a value that names input, as other programs take it, while that input exists.
+/// Refuses a value that is the first line of a pasted document, or that names input which exists.
 pub(crate) fn check_value(value: &[u8]) -> Result<(), String> {
     let text = std::str::from_utf8(value).unwrap_or_default();
+    if matches!(text, "{" | "[") {
+        return Err(format!(
+            "the shell has cut the document behind {text}: put it in single quotes; {AS_DATA}"
+        ));
+    }
     let file = match text.strip_prefix('@') {
         Some(path) if Path::new(path).is_file() => path,
         None if text == "-" && vaylix_settings::has_piped_input() => text,

@@ -25,6 +25,9 @@ const TICK: Duration = Duration::from_millis(100);
 /// After how many ticks the client names the processes that outlive the program.
 const REMAINING_TICKS: u32 = 20;
 
+/// After how many ticks the client lists the processes again, where it cannot adopt orphans.
+const LISTING_TICKS: u32 = 10;
+
 /// How long the client waits to learn whether another client has the lock.
 const LOOK_MAX: Duration = Duration::from_secs(2);
 
@@ -151,7 +154,7 @@ impl Job {
             tell(&format!("Ctrl-Z lets the lock pass on: the client cannot leave the terminal: {error}"));
         }
         let mut ticks = tokio::time::interval(TICK);
-        let mut ticks_after_end = 0_u32;
+        let (mut tick_count, mut ticks_after_end) = (0_u32, 0_u32);
         loop {
             tokio::select! {
                 status = program.all_ended() => return End::Done(status),
@@ -165,12 +168,13 @@ impl Job {
                     if guard.is_gone() {
                         return End::GuardGone;
                     }
+                    tick_count = tick_count.wrapping_add(1);
                     ticks_after_end = ticks_after_end.saturating_add(program.family.status().is_some().into());
                     if ticks_after_end == REMAINING_TICKS {
                         let ids: Vec<_> = program.family.ids().iter().map(i32::to_string).collect();
                         let ids = ids.join(" ");
                         tell(&format!("{} stays locked until these processes of the program have ended: {ids}", self.name));
-                    } else if !ADOPTS {
+                    } else if !ADOPTS && tick_count.is_multiple_of(LISTING_TICKS) {
                         // The family learns of its members while their parents live.
                         program.family.ids();
                     }

@@ -229,7 +229,10 @@ impl Invocation<'_> {
             }
             return Ok(ExitCode::FAILURE);
         }
-        print(&text)?;
+        // An empty line is no JSON.
+        if !(text.is_empty() && self.renderer.output == Output::Jsonl) {
+            print(&text)?;
+        }
         if let Some(warning) = self.renderer.warning(command, &answer) {
             warn("client.command", &warning)?;
         }

@@ -183,6 +183,18 @@ async fn put(mut session: Session, change: &KeyChange) -> Result<(), Error> {
     session.ui.show(&answer, &text)
 }
 
+/// Refuses a value that is the first line of a pasted document, or that names input which exists. Behind `--`
+/// every value is text.
+pub(super) fn check_value(value: &str) -> Result<(), Error> {
+    let problem = match value {
+        _ if std::env::args_os().any(|argument| argument == "--") => return Ok(()),
+        "{" | "[" => "put a document in single quotes",
+        "-" if vaylix_settings::has_piped_input() => "write --stdin to read standard input",
+        _ => return Ok(()),
+    };
+    Err(Error::Usage(format!("the value would be the text {value}: {problem}, or put -- before the value")))
+}
+
 fn read_value(value: &NewValue) -> Result<Vec<u8>, Error> {
     let mut bytes = Vec::new();
     let limit = VALUE_BYTES_MAX + 1;

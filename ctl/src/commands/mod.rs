@@ -111,14 +111,10 @@ fn check_preconditions(command: &Command, ui: Ui) -> Result<(), Error> {
         Command::Key(KeyVerb::Get { raw: true, .. }) if !ui.is_table() => {
             Err(Error::usage("--raw and --output exclude each other"))
         }
-        Command::Key(KeyVerb::Put(change))
-            if change.value.value.as_deref() == Some("-") && vaylix_settings::has_piped_input() =>
-        {
-            Err(Error::usage(
-                "the value would be the text -: write --stdin to read it, or add < /dev/null to store -",
-            ))
+        Command::Key(KeyVerb::Put(change)) => {
+            change.value.value.as_deref().map_or(Ok(()), keys::check_value)?;
+            change.value.file.as_deref().map_or(Ok(()), check_readable)
         }
-        Command::Key(KeyVerb::Put(change)) => change.value.file.as_deref().map_or(Ok(()), check_readable),
         Command::Key(KeyVerb::Txn { file }) => txn::check(file),
         // With an expected version, the user has already seen the key.
         Command::Key(KeyVerb::Delete { expected_version: None, plan: false, .. }) => {

@@ -186,6 +186,8 @@ fn a_local_file_is_not_taken_for_a_backup_of_the_node() {
     let utf16 =
         |text: &str| format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>();
     with_input("key put city -", b"Rome").failed(2, "--stdin");
+    run("key put city {").failed(2, "single quotes");
+    run("key put city -- {").ok();
     with_input("key put city --file -", b"Rome").ok();
     assert!(run("backup create b").ok().contains("b on the node n1"));
     let backup = run("backup download b -").ok();

@@ -276,6 +276,7 @@ fn options_and_variables_that_are_not_understood_end_with_status_2() {
         (&["--port", "abc"][..], &[][..], "expected a whole number"),
         (&["--port", "99999"], &[], "--port"),
         (&["--max-connections", "0"], &[], "expected at least 1"),
+        (&[], &[("VAYLIX_BACKUP_DIR", "backups # on the slow disk")], "seems to end in a comment"),
         (&["--memory-limit-bytes", "lots"], &[], "such as 64MiB"),
         (&["--log-format", "xml"], &[], "possible values: text, json"),
         (&["start"], &[], "start"),

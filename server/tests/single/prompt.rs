@@ -84,6 +84,7 @@ fn a_slip_changes_nothing() {
         ("del k # note", "", 2, "looks like a comment"),
         ("del k if lock job 5", "", 2, "delif"),
         ("-- del k if lock job 5", "", 1, "delif"),
+        ("set k {", "", 2, "single quotes"),
         ("set k -", "piped", 2, "--value-file - set KEY"),
         ("set k @/proc/self/status", "", 2, "--value-file /proc/self/status"),
         ("del --help", "", 0, "del <key> [key ...]"),
