@@ -161,6 +161,8 @@ pub(crate) enum Output {
     Plain,
     Table,
     Json,
+    // The help of the option explains it, and the message about a wrong format stays as scripts know it.
+    #[value(hide = true)]
     Jsonl,
 }
 
@@ -233,7 +235,7 @@ mod tests {
         let error = Flags::try_parse_from(["vaylix-client", "--output", "xml"]).unwrap_err();
         assert_eq!(
             error.render().to_string(),
-            "error: invalid value 'xml' for '--output <OUTPUT>'\n  [possible values: plain, table, json, jsonl]\n\n\
+            "error: invalid value 'xml' for '--output <OUTPUT>'\n  [possible values: plain, table, json]\n\n\
              For more information, try '--help'.\n"
         );
     }

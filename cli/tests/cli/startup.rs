@@ -100,7 +100,7 @@ fn wrong_options() {
     assert_eq!(run.stdout, "");
     assert_eq!(
         run.stderr,
-        "error: invalid value 'xml' for '--output <OUTPUT>'\n  [possible values: plain, table, json, jsonl]\n\n\
+        "error: invalid value 'xml' for '--output <OUTPUT>'\n  [possible values: plain, table, json]\n\n\
          For more information, try '--help'.\n"
     );
     assert_eq!(run.status, Some(2));

@@ -75,7 +75,7 @@ fn a_command_that_is_not_understood_leads_to_the_right_one() {
         ("set a", "usage: set <key> <value>"),
         ("create user bob", "usage: create user <username> password <password>"),
         ("grant app to bob", "grant role <role> to <username>"),
-        ("expire a 1h", "invalid integer for seconds: 1h"),
+        ("expire a soon", "invalid integer for seconds: soon"),
     ] {
         let words: Vec<_> = line.split(' ').collect();
         client(nowhere, &words).fails(2, &[expected]);
