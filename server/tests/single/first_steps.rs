@@ -68,14 +68,14 @@ fn a_command_that_is_not_understood_leads_to_the_right_one() {
     // It is parsed before the client connects.
     let nowhere = support::refusing_address();
     for (line, expected) in [
-        ("ls", "did you mean: scan"),
+        ("ls", "did you mean: range"),
         ("put a 1", "did you mean: set <key> <value>"),
         ("flushall", "did you mean: clear"),
         ("hget a b", "did you mean: get"),
         ("set a", "usage: set <key> <value>"),
         ("create user bob", "usage: create user <username> password <password>"),
         ("grant app to bob", "grant role <role> to <username>"),
-        ("expire a 1h", "invalid integer for seconds: 1h"),
+        ("expire a soon", "invalid integer for seconds: soon"),
     ] {
         let words: Vec<_> = line.split(' ').collect();
         client(nowhere, &words).fails(2, &[expected]);
@@ -126,7 +126,7 @@ fn refusals_say_which_permissions_there_are_and_which_one_is_missing() {
     for (line, missing) in [("get app:a", "read"), ("del app:a", "write"), ("show users", "user_admin")] {
         let login = ["--user", "app", "--password", "sample-pass-1"];
         let words: Vec<_> = login.into_iter().chain(line.split(' ')).collect();
-        client(server.address(), &words).fails(1, &[&format!("takes the permission {missing},")]);
+        client(server.address(), &words).fails(1, &[&format!("takes the permission {missing}")]);
     }
 }
 
@@ -276,6 +276,7 @@ fn options_and_variables_that_are_not_understood_end_with_status_2() {
         (&["--port", "abc"][..], &[][..], "expected a whole number"),
         (&["--port", "99999"], &[], "--port"),
         (&["--max-connections", "0"], &[], "expected at least 1"),
+        (&[], &[("VAYLIX_BACKUP_DIR", "backups # on the slow disk")], "seems to end in a comment"),
         (&["--memory-limit-bytes", "lots"], &[], "such as 64MiB"),
         (&["--log-format", "xml"], &[], "possible values: text, json"),
         (&["start"], &[], "start"),

@@ -1,0 +1,75 @@
+//! The two processes of `lock NAME -- PROGRAM`.
+//!
+//! The process that the user has started is the guard. It starts the client again as the holder, which takes
+//! the lock, starts the program, and then leaves the session of the terminal. So Ctrl-Z stops the guard and the
+//! program as one job, while the holder goes on renewing the lock.
+//!
+//! The guard passes signals on to the holder, and ends as the holder does. When one of the two is killed, the
+//! other one stops the program.
+
+use std::ffi::OsString;
+use std::io;
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+use std::process::{Command, ExitCode};
+use std::time::Duration;
+
+use rustix::process::{Signal, getppid, kill_process};
+use signal_hook::iterator::SignalsInfo;
+use signal_hook::iterator::exfiltrator::WithRawSiginfo;
+
+use crate::family::Family;
+use crate::output::warn;
+use crate::program::{end_like, has_terminal, passed_on, status_of};
+
+/// Tells the holder that the terminal has sent SIGINT or SIGQUIT to the job. Processes ignore this signal until
+/// they catch it.
+pub(crate) const INTERRUPTED: Signal = Signal::URG;
+
+/// The guard, for the holder: its process id.
+#[derive(Clone, Copy)]
+pub(crate) struct Guard(pub(crate) i32);
+
+impl Guard {
+    pub(crate) fn is_gone(self) -> bool {
+        getppid().is_none_or(|parent| parent.as_raw_pid() != self.0)
+    }
+}
+
+/// The life of the guard. `grace` is the time that the program has between SIGTERM and SIGKILL.
+pub(crate) fn run(arguments: &[OsString], grace: Duration) -> io::Result<ExitCode> {
+    let caught = passed_on().chain([Signal::CHILD, Signal::CONT]);
+    let mut signals = SignalsInfo::<WithRawSiginfo>::new(caught.map(Signal::as_raw))?;
+    let mut family = Family::adopt()?;
+    // The link gives the holder another name, so that a SIGKILL by name leaves one of the two.
+    let client = if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { std::env::current_exe()? };
+    let mut command = Command::new(client);
+    command.arg0("vaylix-client").arg(format!("--internal-guard={}", std::process::id()));
+    let holder = family.found(&command.args(arguments.iter().skip(1)).spawn()?, false);
+    let mut received = Vec::new();
+    let status = loop {
+        if let Some(status) = family.status() {
+            break status;
+        }
+        for info in signals.wait() {
+            let Some(signal) =
+                Signal::from_named_raw(info.si_signo).filter(|signal| *signal != Signal::CHILD)
+            else {
+                continue;
+            };
+            if !received.contains(&info.si_signo) {
+                received.push(info.si_signo);
+            }
+            // Linux gives the signals of processes a code of 0 or less. Elsewhere the sender is unknown.
+            let is_typed = matches!(signal, Signal::INT | Signal::QUIT)
+                && if cfg!(target_os = "linux") { info.si_code > 0 } else { has_terminal() };
+            // The id is still that of the holder, which has not been reaped. Some systems refuse signals for a
+            // process that has ended.
+            let _ = kill_process(holder, if is_typed { INTERRUPTED } else { signal });
+        }
+    };
+    let Some(signal) = status.signal() else { return Ok(status_of(status).into()) };
+    for problem in family.stop(grace) {
+        warn("client.lock", &problem)?;
+    }
+    Ok(if received.contains(&signal) { end_like(status) } else { status_of(status).into() })
+}
