@@ -106,6 +106,8 @@ operations! {
         DELETE "/v1/locks/{key}" [Leader] => break_lock(BreakLockRequest) = locks::break_lock;
         GET "/v1/leases" [Leader] => list_leases(ListLeasesRequest) = locks::list_leases;
         DELETE "/v1/leases/{id}" [Leader] => end_lease(EndLeaseRequest) = locks::end_lease;
+        GET "/v1/waiters/{key}" [Leader] => list_waiters(ListWaitersRequest) = locks::list_waiters;
+        GET "/v1/usage" [Leader] => list_usage(ListUsageRequest) = locks::list_usage;
     }
     service AccessService {
         POST "/v1/login" [Open] => login(LoginRequest) = access::login;

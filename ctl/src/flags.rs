@@ -318,7 +318,7 @@ pub(crate) enum KeyVerb {
         #[arg(required_unless_present = "prefix")]
         key: Option<String>,
         /// Delete all keys with this prefix
-        #[arg(long, value_name = "TEXT", conflicts_with_all = ["key", "expected_version"])]
+        #[arg(long, value_name = "TEXT", conflicts_with_all = ["key", "expected_version", "expected_revision"])]
         prefix: Option<String>,
         /// With --prefix: only count the keys
         #[arg(long, requires = "prefix")]
@@ -326,6 +326,10 @@ pub(crate) enum KeyVerb {
         /// Only if the key has this version
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
         expected_version: Option<u64>,
+        /// Only if the key was last changed at this revision
+        #[arg(long, value_name = "N", conflicts_with = "expected_version",
+              value_parser = clap::value_parser!(u64).range(1..))]
+        expected_revision: Option<u64>,
     },
     /// Execute a transaction from a file (exit status 0: the conditions held, 1: they did not)
     #[command(after_help = TXN_HELP)]
@@ -414,6 +418,11 @@ pub(crate) struct WatchChoice {
 pub(crate) enum LockVerb {
     /// List locks, their holders and who waits for them
     List,
+    /// List the leases that wait for a lock, the next one first
+    Queue {
+        /// Key
+        key: String,
+    },
     /// Delete the key of a lock: the next lease that waits gets it
     Break {
         /// Key
@@ -429,6 +438,8 @@ pub(crate) enum LockVerb {
 pub(crate) enum LeaseVerb {
     /// List leases
     List,
+    /// List what each user holds: leases, places in queues, writers
+    Usage,
     /// End a lease and delete its keys
     End {
         /// Lease id, as in the list
@@ -449,6 +460,9 @@ pub(crate) struct KeyChange {
     /// Only if the key has this version; 0: only if there is no such key
     #[arg(long, value_name = "N")]
     pub(crate) expected_version: Option<u64>,
+    /// Only if the key was last changed at this revision; 0: only if there is no such key
+    #[arg(long, value_name = "N", conflicts_with = "expected_version")]
+    pub(crate) expected_revision: Option<u64>,
     /// TTL, in seconds or with a unit: 90s, 1h [default: none]
     #[arg(long, value_name = "SECONDS", conflicts_with = "keep_ttl",
           value_parser = seconds(SECONDS_MAX))]

@@ -5,7 +5,6 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use rustix::process::{Resource, getrlimit};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -20,6 +19,7 @@ use vaylix_tls::SharedTlsConfig;
 
 use crate::error::{ServerError, refuse};
 use crate::flags::Flags;
+use crate::open_files;
 
 const NAME: &str = "the control plane";
 const ADVICE: &str = "choose another --admin-port, or disable the control plane with --disable-admin";
@@ -52,6 +52,12 @@ impl BoundListeners {
         };
         let streams_max = if admin.is_some() { streams_max(flags)? } else { 0 };
         Ok(Self { admin, metrics, streams_max })
+    }
+
+    /// The connections that they can have together.
+    pub(crate) fn connections_max(&self) -> usize {
+        let admin = self.admin.as_ref().map_or(0, |_| connections_max(self.streams_max));
+        admin + self.metrics.as_ref().map_or(0, |_| connections_max(0))
     }
 
     /// The advertised address of this node's control plane: the configured one, or else its port on the host in
@@ -102,8 +108,7 @@ impl BoundListeners {
 /// The streams that the control plane serves at once. Its connections leave half of the open files to the
 /// data plane and the log.
 fn streams_max(flags: &Flags) -> Result<usize, ServerError> {
-    let files_max = getrlimit(Resource::Nofile).current.and_then(|files| files.try_into().ok());
-    let files_max = files_max.unwrap_or(usize::MAX);
+    let files_max = open_files::limit();
     let default = default_streams_max(files_max);
     match flags.admin_max_streams {
         Some(given) if given > default && connections_max(given) > files_max / 2 => refuse(format!(

@@ -52,8 +52,10 @@ pub(crate) struct Flags {
     #[arg(long, default_value_t = 9173, help_heading = NETWORK, value_parser = port)]
     pub(crate) port: u16,
 
-    /// Sessions served at once; further clients are refused with TRN-014.
-    #[arg(long, default_value_t = 256, help_heading = NETWORK, value_parser = positive::<usize>(Count))]
+    /// Sessions served at once; further clients are refused with TRN-014. The default is lower if the process
+    /// may open too few files.
+    #[arg(long, default_value_t = crate::open_files::SESSIONS_DEFAULT, help_heading = NETWORK,
+          value_parser = positive::<usize>(Count))]
     pub(crate) max_connections: usize,
 
     /// Close a connection that has not finished its hello after this many milliseconds.

@@ -13,6 +13,7 @@ mod flags;
 mod kek;
 mod logging;
 mod offline;
+mod open_files;
 mod settings_file;
 mod signals;
 mod startup;

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tracing::{info, warn};
@@ -36,6 +35,7 @@ use crate::flags::{
 };
 use crate::kek::KekSource;
 use crate::logging::ALWAYS_LOGGED;
+use crate::open_files;
 use crate::signals::Signals;
 
 /// Replies of at least this many bytes are compressed, where compression was negotiated.
@@ -296,7 +296,7 @@ pub(crate) async fn serve(
     for warning in config.warnings.iter().map(String::as_str).chain(of_telemetry) {
         warn!("{warning}");
     }
-    raise_file_limit();
+    open_files::raise_limit();
     let reload = Arc::new(Notify::new());
     let mut signals =
         Signals::register(config.tls.is_some().then(|| Arc::clone(&reload))).map_err(ServerError::Runtime)?;
@@ -310,6 +310,8 @@ pub(crate) async fn serve(
     let socket = bind(&config.flags.bind, config.flags.port).await?;
     let address = socket.local_addr().map_err(|source| BindError::new(&config.flags.bind, source))?;
     let bound = BoundListeners::bind(&config.flags)?;
+    let other_connections = bound.connections_max();
+    config.flags.max_connections = open_files::sessions_max(config.flags.max_connections, other_connections);
 
     let tls = reloader.as_ref().map(tls::CertReloader::current);
     let (cluster_config, transport): (_, Arc<dyn PeerTransport>) = match &config.cluster {
@@ -411,7 +413,7 @@ pub(crate) async fn serve(
         lifecycle.stop();
         transfer_leadership(&stopping_node).await;
     };
-    let drained = socket.listen(gateway.clone(), settings).serve(stop).await;
+    let drained = socket.listen(gateway.clone(), settings).beside(other_connections).serve(stop).await;
     if drained.aborted > 0 {
         warn!(connections = drained.aborted, "closed connections that exceeded the shutdown timeout");
     }
@@ -474,17 +476,6 @@ async fn transfer_leadership(node: &Node) {
         Ok(Err(error)) => warn!(%error, "stopping as leader without a transfer: an election follows"),
         Err(_elapsed) => {
             warn!("leadership transfer timed out, stopping as leader: an election follows")
-        }
-    }
-}
-
-/// Raises the limit of open files as far as the system permits: each connection needs one.
-fn raise_file_limit() {
-    let mut limit = getrlimit(Resource::Nofile);
-    if limit.current != limit.maximum {
-        limit.current = limit.maximum;
-        if let Err(error) = setrlimit(Resource::Nofile, limit) {
-            warn!(%error, "failed to raise the open-file limit, which also limits connections");
         }
     }
 }

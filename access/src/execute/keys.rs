@@ -15,6 +15,7 @@ use crate::errors;
 use crate::execute::{answer_write, plain_proposal, proposal_error};
 use crate::gateway::Gateway;
 use crate::limits::ADMISSIONS_MAX;
+use crate::limits::size_limits;
 use crate::rbac::grant::EVERYWHERE;
 use crate::request::admin_operation::Operation;
 use crate::request::admission::{AuthorizedCommand, AuthorizedRequest};
@@ -169,6 +170,9 @@ impl Gateway {
 
     async fn list(&self, client: &ClientContext, choice: KeyChoice) -> Result<KeyPage, ErrorReply> {
         let identity = client.identity().cloned().ok_or_else(errors::login_required)?;
+        if let Some(glob) = &choice.glob {
+            size_limits::check_pattern(glob, &self.0.limits)?;
+        }
         let view = self.view(client.has_linearizable_reads()).await?;
         // How many keys it examines is not known beforehand.
         self.0.work.long_reads.run(move || page(&view.reader.root(), &identity, &choice, view.now_ms)).await

@@ -1,8 +1,9 @@
 //! Locks and leases: who holds them, who waits, and how an operator ends them.
 
 use prost::Message;
-use vaylix_access::{BrokenLock, LeaseView, LockView};
+use vaylix_access::{BrokenLock, LeaseView, LockView, Usage};
 use vaylix_admin_proto::v1::*;
+use vaylix_proto::Text;
 
 use super::keys::text_of;
 use crate::auth::{RequestAuth, header};
@@ -21,14 +22,33 @@ pub(crate) async fn list_locks(auth: RequestAuth, request: ListLocksRequest) -> 
 
 pub(crate) async fn list_leases(auth: RequestAuth, request: ListLeasesRequest) -> Result<ListLeasesResponse> {
     let PageRequest { size, token } = request.page.unwrap_or_default();
-    let after: u64 = match token.as_str() {
-        "" => 0,
-        token => token.parse().map_err(|_| invalid_page_token())?,
-    };
+    let after = number_of_token(&token)?;
     let mut caller = auth.identify().await?;
     let rest = caller.leases(after, page_size(size) + 1).await?.into_iter();
     let (leases, next_token) = page(rest, size, lease, |last| last.id.to_string());
     Ok(ListLeasesResponse { header: header(&caller), leases, next_token })
+}
+
+pub(crate) async fn list_waiters(
+    auth: RequestAuth,
+    request: ListWaitersRequest,
+) -> Result<ListWaitersResponse> {
+    let PageRequest { size, token } = request.page.unwrap_or_default();
+    let after = number_of_token(&token)?;
+    let mut caller = auth.identify().await?;
+    let rest = caller.queue(request.key.into(), after, page_size(size) + 1).await?.into_iter();
+    let waiter = |(since_revision, view)| Waiter { lease: Some(lease(view)), since_revision };
+    let (waiters, next_token) = page(rest, size, waiter, |last| last.since_revision.to_string());
+    Ok(ListWaitersResponse { header: header(&caller), waiters, next_token })
+}
+
+pub(crate) async fn list_usage(auth: RequestAuth, request: ListUsageRequest) -> Result<ListUsageResponse> {
+    let PageRequest { size, token } = request.page.unwrap_or_default();
+    let after = key_of_token(&token)?;
+    let mut caller = auth.identify().await?;
+    let rest = caller.usage().await?.into_iter().filter(|(user, _)| after.as_ref() < Some(user));
+    let (users, next_token) = page(rest, size, user_usage, |last| token_of_key(&last.user));
+    Ok(ListUsageResponse { header: header(&caller), users, next_token })
 }
 
 pub(crate) async fn break_lock(auth: RequestAuth, request: BreakLockRequest) -> Result<BreakLockResponse> {
@@ -69,6 +89,20 @@ fn lock(view: LockView) -> Lock {
 fn lease(view: LeaseView) -> Lease {
     let LeaseView { id, owner, ttl_ms, left_ms, keys } = view;
     Lease { id, owner, ttl_ms, left_ms, key_count: keys as u64 }
+}
+
+fn user_usage((user, usage): (Text, Usage)) -> UserUsage {
+    UserUsage {
+        user: user.into(),
+        lease_count: usage.leases as u64,
+        waiter_count: usage.waiters as u64,
+        writer_count: usage.writers as u64,
+        memory_bytes: usage.bytes as u64,
+    }
+}
+
+fn number_of_token(token: &str) -> Result<u64> {
+    if token.is_empty() { Ok(0) } else { token.parse().map_err(|_| invalid_page_token()) }
 }
 
 /// The messages of a page from `rest`, and the token of the next page; empty after the last one.

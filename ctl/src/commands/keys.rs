@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::io::{self, Read as _};
 
+use vaylix_admin_proto::v1::txn_condition::Operand;
+use vaylix_admin_proto::v1::txn_step::Action;
 use vaylix_admin_proto::v1::*;
 
 use super::{Session, maintenance, open, txn};
@@ -26,6 +28,11 @@ pub(super) async fn run(mut session: Session, verb: &KeyVerb) -> Result<(), Erro
         }
         KeyVerb::Put(change) => put(session, change).await,
         KeyVerb::Delete { prefix: Some(prefix), plan, .. } => delete_prefix(session, prefix, *plan).await,
+        KeyVerb::Delete { key: Some(key), expected_revision: Some(revision), .. } => {
+            let step = TxnStep { action: Some(Action::Delete(key.clone())), ..Default::default() };
+            let answer = at_revision(&mut session, key, *revision, step).await?;
+            session.ui.show(&answer, &format!("key {key} deleted"))
+        }
         KeyVerb::Delete { key, expected_version, .. } => {
             let key = key.clone().unwrap_or_default();
             if expected_version.is_none() {
@@ -172,12 +179,21 @@ fn printable(value: &[u8]) -> Option<&str> {
 }
 
 async fn put(mut session: Session, change: &KeyChange) -> Result<(), Error> {
+    let KeyChange { key, expected_version, keep_ttl, .. } = change;
+    let (value, ttl_ms, keep_ttl) =
+        (Some(read_value(&change.value)?), change.ttl.map_or(0, millis), *keep_ttl);
+    if let Some(revision) = change.expected_revision {
+        let step =
+            TxnStep { action: Some(Action::Put(key.clone())), value, ttl_ms, keep_ttl, ..Default::default() };
+        let answer = at_revision(&mut session, key, revision, step).await?;
+        return session.ui.show(&answer, &format!("key {key} is written at revision {}", answer.revision));
+    }
     let message = PutKeyRequest {
-        key: change.key.clone(),
-        value: Some(read_value(&change.value)?),
-        expected_version: change.expected_version,
-        ttl_ms: change.ttl.map_or(0, millis),
-        keep_ttl: change.keep_ttl,
+        key: key.clone(),
+        value,
+        expected_version: *expected_version,
+        ttl_ms,
+        keep_ttl,
         ..Default::default()
     };
     let answer = session.client.call(Kind::CHANGE, message).await?;
@@ -186,6 +202,27 @@ async fn put(mut session: Session, change: &KeyChange) -> Result<(), Error> {
         version => format!("key {} is written and has version {version}", change.key),
     };
     session.ui.show(&answer, &text)
+}
+
+/// Executes a step if the key was last changed at `revision`. It is a transaction, because servers up to 0.11
+/// ignore `expected_revision` of a single request.
+async fn at_revision(
+    session: &mut Session,
+    key: &str,
+    revision: u64,
+    step: TxnStep,
+) -> Result<TxnResponse, Error> {
+    let operand = if revision == 0 { Operand::Exists(false) } else { Operand::ModifiedRevision(revision) };
+    let condition = TxnCondition { key: key.to_owned(), operand: Some(operand), ..Default::default() };
+    let request = TxnRequest { conditions: vec![condition], then: vec![step], otherwise: Vec::new() };
+    let answer = session.client.call(Kind::CHANGE, request).await?;
+    match (answer.succeeded(), revision) {
+        (true, _) => Ok(answer),
+        (false, 0) => Err(Error::Local(format!("key {key} already exists; nothing is changed"))),
+        (false, _) => Err(Error::Local(format!(
+            "key {key} was not last changed at revision {revision}, or is gone; read it again first"
+        ))),
+    }
 }
 
 /// Refuses a value that is the first line of a pasted document, or that names input which exists. Behind `--`

@@ -7,7 +7,7 @@ use super::keys::value_cell;
 use crate::connection::Kind;
 use crate::error::Error;
 use crate::render::table::{fields, table};
-use crate::render::{keys, or_none};
+use crate::render::{bytes, keys, or_none};
 
 pub(super) async fn list(mut session: Session) -> Result<(), Error> {
     let all = session.client.list(|page| ListLocksRequest { page }, |all| &mut all.next_token).await?;
@@ -29,6 +29,16 @@ pub(super) async fn list(mut session: Session) -> Result<(), Error> {
 
 pub(super) async fn leases(mut session: Session) -> Result<(), Error> {
     let all = session.client.list(|page| ListLeasesRequest { page }, |all| &mut all.next_token).await?;
+    session.ui.show(&all, &lease_table(&all.leases))
+}
+
+pub(super) async fn queue(mut session: Session, key: &str) -> Result<(), Error> {
+    let request = |page| ListWaitersRequest { key: key.to_owned(), page };
+    let all = session.client.list(request, |all| &mut all.next_token).await?;
+    session.ui.show(&all, &lease_table(all.waiters.iter().filter_map(|waiter| waiter.lease.as_ref())))
+}
+
+fn lease_table<'a>(leases: impl IntoIterator<Item = &'a Lease>) -> String {
     let row = |lease: &Lease| {
         vec![
             lease.id.to_string(),
@@ -38,7 +48,22 @@ pub(super) async fn leases(mut session: Session) -> Result<(), Error> {
             lease.key_count.to_string(),
         ]
     };
-    session.ui.show(&all, &table(&["ID", "OWNER", "TTL", "LEFT", "KEYS"], all.leases.iter().map(row)))
+    table(&["ID", "OWNER", "TTL", "LEFT", "KEYS"], leases.into_iter().map(row))
+}
+
+pub(super) async fn usage(mut session: Session) -> Result<(), Error> {
+    let all = session.client.list(|page| ListUsageRequest { page }, |all| &mut all.next_token).await?;
+    let row = |usage: &UserUsage| {
+        vec![
+            or_none(&usage.user),
+            usage.lease_count.to_string(),
+            usage.waiter_count.to_string(),
+            usage.writer_count.to_string(),
+            bytes(usage.memory_bytes),
+        ]
+    };
+    let heads = ["USER", "LEASES", "WAITING", "WRITERS", "MEMORY"];
+    session.ui.show(&all, &table(&heads, all.users.iter().map(row)))
 }
 
 /// Breaks a lock, if the lease that has it is still the one that was shown.

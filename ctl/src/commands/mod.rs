@@ -188,6 +188,8 @@ async fn dispatch(
         Command::Watch(choice) => watch::run(session, choice).await,
         Command::Lock(LockVerb::List) => locks::list(session).await,
         Command::Lock(LockVerb::Break { key, plan }) => locks::break_lock(session, key, *plan).await,
+        Command::Lock(LockVerb::Queue { key }) => locks::queue(session, key).await,
+        Command::Lease(LeaseVerb::Usage) => locks::usage(session).await,
         Command::Lease(LeaseVerb::List) => locks::leases(session).await,
         Command::Lease(LeaseVerb::End { id, plan }) => locks::end_lease(session, *id, *plan).await,
         Command::Backup(verb) => backup::run(session, verb).await,

@@ -57,13 +57,11 @@ pub(crate) const PEERS_MAX: usize = 256;
 /// Connections that the operating system may queue before the server accepts them.
 pub(crate) const ACCEPT_BACKLOG: u32 = 1024;
 
-/// Most connections of the control plane: it has a listener and a limit of its own, and shares the file descriptors of
-/// the process.
-pub(crate) const CONTROL_CONNECTIONS_MAX: usize = 256;
+/// File descriptors that connections leave to the log, snapshots and other files.
+pub(crate) const FILES_RESERVED: usize = 256;
 
-/// File descriptors that connections leave to the control plane, the log, snapshots and everything else; three quarters
-/// of all if the process may have few.
-pub(crate) const FILES_RESERVED: usize = 256 + CONTROL_CONNECTIONS_MAX;
+/// File descriptors that connections leave to the other listeners of the process, unless it names their number.
+pub(crate) const OTHER_CONNECTIONS_DEFAULT: usize = 256;
 
 /// Failed accepts are reported once in this time.
 pub(crate) const ACCEPT_WARNING_EVERY: Duration = Duration::from_secs(1);

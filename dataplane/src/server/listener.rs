@@ -22,6 +22,7 @@ use crate::peers::RejectionLog;
 
 use super::limits::{
     ACCEPT_BACKLOG, ACCEPT_PAUSE_MAX, ACCEPT_PAUSE_MIN, ACCEPT_WARNING_EVERY, FILES_RESERVED,
+    OTHER_CONNECTIONS_DEFAULT, PEERS_MAX,
 };
 use super::registry::Registry;
 use super::serve::{Server, serve_connection};
@@ -82,6 +83,7 @@ impl Socket {
         Listener {
             socket: self.0,
             server: Arc::new(Server { gateway, settings, rejections: RejectionLog::default() }),
+            other_connections: OTHER_CONNECTIONS_DEFAULT,
         }
     }
 }
@@ -90,6 +92,7 @@ impl Socket {
 pub struct Listener {
     socket: TcpListener,
     server: Arc<Server>,
+    other_connections: usize,
 }
 
 /// How serving ended.
@@ -117,6 +120,12 @@ impl Listener {
         self.socket.local_addr()
     }
 
+    /// Leaves file descriptors for so many connections of the other listeners of the process.
+    #[must_use]
+    pub fn beside(self, other_connections: usize) -> Self {
+        Self { other_connections, ..self }
+    }
+
     /// Serves connections until `shutdown` completes. Then no connection is accepted, idle sessions are closed, and
     /// requests that have arrived completely are answered, within [`Settings::shutdown_grace`]. Connections that have
     /// not ended by then are aborted.
@@ -127,14 +136,14 @@ impl Listener {
     /// Not generic: the code of the whole server is compiled in this crate, not in each one that calls [`serve`](Self::serve).
     fn serve_until(self, mut shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, ShutdownSummary> {
         Box::pin(async move {
-            let Self { socket, server } = self;
+            let Self { socket, server, other_connections } = self;
             let settings = &server.settings;
             let registry = Registry::new(settings.sessions_max, settings.handshakes_max, Instant::now());
             let mut tasks = JoinSet::new();
             let mut backoff = Backoff::default();
             let mut warned_at = None::<Instant>;
             let files_max = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
-            let connections_max = connections_max(files_max.unwrap_or(usize::MAX));
+            let connections_max = connections_max(files_max.unwrap_or(usize::MAX), other_connections);
             loop {
                 if tasks.len() >= connections_max {
                     registry.evict_oldest_handshake();
@@ -181,9 +190,16 @@ impl Listener {
     }
 }
 
-/// How many connections a process that may have so many open files has file descriptors for, beside its own files.
-fn connections_max(files_max: usize) -> usize {
-    files_max - FILES_RESERVED.min(files_max / 4 * 3)
+/// How many connections a process that may have so many open files has file descriptors for. They get a
+/// quarter of all if the process may have few.
+fn connections_max(files_max: usize, other_connections: usize) -> usize {
+    files_max - FILES_RESERVED.saturating_add(other_connections).min(files_max / 4 * 3)
+}
+
+/// The [`Settings::sessions_max`] that leaves file descriptors for other nodes and for a refusal.
+#[must_use]
+pub fn sessions_within(files_max: usize, other_connections: usize) -> usize {
+    connections_max(files_max, other_connections).saturating_sub(PEERS_MAX)
 }
 
 /// A panic in the task of a connection is a bug. That connection is gone, the others are not affected.
@@ -219,17 +235,14 @@ impl Backoff {
 
 #[cfg(test)]
 mod tests {
-    use super::super::limits::CONTROL_CONNECTIONS_MAX;
-    use super::connections_max;
+    use super::{connections_max, sessions_within};
 
     #[test]
-    fn connections_of_both_planes_leave_file_descriptors_to_the_log() {
-        let limits = include_str!("../../../controlplane/src/limits.rs");
-        let limit = format!(" CONNECTIONS_MAX: usize = {CONTROL_CONNECTIONS_MAX};");
-        assert!(limits.contains(&limit), "the control plane has another limit");
-        for (files_max, own) in [(512, 128), (1024, 256), (1 << 20, 256)] {
-            assert!(connections_max(files_max) + CONTROL_CONNECTIONS_MAX + own <= files_max, "{files_max}");
+    fn connections_of_all_listeners_leave_file_descriptors_to_the_log() {
+        for (files_max, others, own) in [(512, 256, 128), (1024, 512, 256), (1 << 20, 4288, 256)] {
+            assert!(connections_max(files_max, others) + others + own <= files_max, "{files_max}");
+            assert!(sessions_within(files_max, others) < connections_max(files_max, others), "{files_max}");
         }
-        assert!(connections_max(64) > 0);
+        assert!(connections_max(64, 256) > 0);
     }
 }

@@ -25,5 +25,5 @@ mod session;
 mod settings;
 mod transaction;
 
-pub use listener::{BindError, Listener, ShutdownSummary, Socket};
+pub use listener::{BindError, Listener, ShutdownSummary, Socket, sessions_within};
 pub use settings::Settings;

@@ -120,6 +120,34 @@ fn a_broken_lock_goes_to_the_next_in_the_queue() {
 }
 
 #[test]
+fn a_queue_and_the_holdings_of_users_come_in_pages() {
+    let server = Server::start(&[]).unwrap();
+    let mut client = Holder::at(&server);
+    let leases = [(); 6].map(|()| client.grant());
+    // The queue has another order than the leases.
+    for lease in leases.iter().rev() {
+        client.lock("jobs/nightly", *lease);
+    }
+    let (mut queue, mut token) = (Vec::new(), String::new());
+    for size in [2, 2, 1] {
+        let (_, page) =
+            call(&server, "GET", &format!("/v1/waiters/jobs/nightly?page.size=2&page.token={token}"), "");
+        let waiters = page["waiters"].as_array().unwrap_or_else(|| panic!("{page}"));
+        assert_eq!(waiters.len(), size, "{page}");
+        queue.extend(waiters.iter().map(|waiter| number(&waiter["lease"]["id"])));
+        token = page["nextToken"].as_str().unwrap_or_default().to_owned();
+    }
+    assert_eq!((queue, token), (leases.into_iter().rev().skip(1).collect(), String::new()));
+    assert_eq!(listed(&server, "/v1/waiters/other", "waiters"), [] as [Value; 0]);
+
+    let users = listed(&server, "/v1/usage", "users");
+    let [user] = &*users else { panic!("{users:?}") };
+    let counts = (number(&user["leaseCount"]), number(&user["waiterCount"]));
+    assert_eq!((&user["user"], counts), (&json!("vaylix"), (6, 5)));
+    assert_eq!(listed(&server, "/v1/usage?page.token=%3Dvaylix", "users"), [] as [Value; 0]);
+}
+
+#[test]
 fn a_lease_ends_with_its_keys() {
     let server = Server::start(&[]).unwrap();
     let mut client = Holder::at(&server);

@@ -292,6 +292,9 @@ fn after(terminal: &Process, text: &str) -> String {
 
 #[test]
 fn a_job_at_a_terminal_keeps_its_lock_while_it_is_suspended() {
+    if !skip::can_run(skip::TERMINAL) {
+        return;
+    }
     let server = Server::start(&[]).unwrap();
     let script = "exec <>/dev/tty >&0; echo ready; read line; echo read $line";
     let line = "\"$@\" </dev/null >/dev/null 2>&1; echo suspended; read line; fg >/dev/null; echo status $?";
@@ -308,6 +311,9 @@ fn a_job_at_a_terminal_keeps_its_lock_while_it_is_suspended() {
 
 #[test]
 fn an_interrupt_at_a_terminal_reaches_the_program_once() {
+    if !skip::can_run(skip::TERMINAL) {
+        return;
+    }
     let server = Server::start(&[]).unwrap();
     let script = "n=0; trap 'n=$((n + 1)); echo interrupted' INT; trap 'echo count $n; exit' USR1; \
                   echo guard $(cut -d ' ' -f 4 /proc/$PPID/stat); while :; do sleep 0.05; done";
@@ -336,6 +342,9 @@ fn the_client_dies_of_the_signal_that_has_ended_its_program() {
 
 #[test]
 fn a_lost_lock_stops_the_children_of_a_program_at_a_terminal() {
+    if !skip::can_run(skip::TERMINAL) {
+        return;
+    }
     let server = Server::start(&[]).unwrap();
     let script = "trap '' TERM HUP; sleep 1000 & echo child $!; wait";
     let (terminal, _keyboard) =

@@ -366,6 +366,27 @@ fn keys_are_written_and_read_as_text_and_as_bytes() {
 }
 
 #[test]
+fn an_expected_revision_tells_a_key_from_its_successor() {
+    let server = Server::start(&[]).unwrap();
+    let at = admin_address(&server);
+    let create = || {
+        ctl(&at, &["key", "put", "k", "first", "--expected-revision", "0"]).ok();
+        let entry = ctl(&at, &["key", "get", "k", "--output", "json"]).json()["entry"].clone();
+        entry["modifiedRevision"].as_str().unwrap().to_owned()
+    };
+    let old = create();
+    ctl(&at, &["key", "put", "k", "x", "--expected-revision", "0"]).failed(1, "already exists");
+    assert_eq!(ctl(&at, &["key", "delete", "k", "--expected-revision", &old]).ok(), "key k deleted\n");
+    let new = create();
+    ctl(&at, &["key", "put", "k", "x", "--expected-revision", &old]).failed(1, "read it again first");
+    ctl(&at, &["key", "delete", "k", "--expected-revision", &old]).failed(1, "read it again first");
+    assert_eq!(ctl(&at, &["key", "get", "k", "--raw"]).ok(), "first");
+    ctl(&at, &["key", "put", "k", "second", "--ttl", "1h", "--expected-revision", &new]).ok();
+    let entry = ctl(&at, &["key", "get", "k", "--output", "json"]).json()["entry"].clone();
+    assert!(entry["text"] == "second" && entry["expiresAtMs"].is_string(), "{entry}");
+}
+
+#[test]
 fn keys_change_only_from_the_version_that_is_expected() {
     let server = Server::start(&[]).unwrap();
     let at = admin_address(&server);

@@ -123,6 +123,9 @@ fn a_value_is_written_as_it_was_meant() {
         assert_eq!((status, get(&server, "k").as_deref()), (0, Some(value)), "{words}: {output}");
     }
     // Typed line by line, and pasted as terminals mark it.
+    if !skip::can_run(skip::TERMINAL) {
+        return;
+    }
     type_lines(
         &server,
         &["set typed {", "\"a\": 1", "}", &format!("\x1b[200~set pasted {document}\x1b[201~")],

@@ -1,0 +1,60 @@
+//! The open files of the process: each connection takes one.
+
+use rustix::process::{Resource, getrlimit, setrlimit};
+use tracing::{info, warn};
+use vaylix_dataplane::server::sessions_within;
+
+/// The default of `--max-connections`, where the open files allow it.
+pub(crate) const SESSIONS_DEFAULT: usize = 10_000;
+
+/// The default is never lower than that of earlier releases.
+const SESSIONS_DEFAULT_MIN: usize = 256;
+
+/// Raises the limit as far as the system permits.
+pub(crate) fn raise_limit() {
+    let mut limit = getrlimit(Resource::Nofile);
+    if limit.current != limit.maximum {
+        limit.current = limit.maximum;
+        if let Err(error) = setrlimit(Resource::Nofile, limit) {
+            warn!(%error, "failed to raise the open-file limit, which also limits connections");
+        }
+    }
+}
+
+/// How many files the process may have open.
+pub(crate) fn limit() -> usize {
+    getrlimit(Resource::Nofile).current.and_then(|files| files.try_into().ok()).unwrap_or(usize::MAX)
+}
+
+/// The sessions that the data plane serves at once. Only the default adapts to the open files.
+pub(crate) fn sessions_max(configured: usize, other_connections: usize) -> usize {
+    let files_max = limit();
+    let sessions = adapted(configured, sessions_within(files_max, other_connections));
+    if sessions < configured {
+        info!(
+            "--max-connections is {sessions}, because the process may open {files_max} files \
+             (ulimit -n, LimitNOFILE)"
+        );
+    }
+    sessions
+}
+
+fn adapted(configured: usize, possible: usize) -> usize {
+    if configured == SESSIONS_DEFAULT {
+        possible.clamp(SESSIONS_DEFAULT_MIN, SESSIONS_DEFAULT)
+    } else {
+        configured
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_default_adapts_to_the_open_files() {
+        let sessions = |configured, files_max| adapted(configured, sessions_within(files_max, 256));
+        assert_eq!([512, 1024, 4096, 65_536].map(|files| sessions(10_000, files)), [256, 256, 3328, 10_000]);
+        assert_eq!([3, 20_000].map(|given| sessions(given, 4096)), [3, 20_000]);
+    }
+}
