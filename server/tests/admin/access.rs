@@ -36,7 +36,7 @@ const PASSWORD: &str = "correct horse 7 battery";
 
 /// The methods, and the permission on `*` that each needs; none: a login is enough. Written down apart from the code, in the
 /// words of the data plane's table.
-const REQUIRED_PERMISSIONS: [(&str, Option<&str>); 54] = [
+const REQUIRED_PERMISSIONS: [(&str, Option<&str>); 56] = [
     ("GetStatus", Some("admin")),
     ("ListMembers", Some("admin")),
     ("AddMember", Some("admin")),
