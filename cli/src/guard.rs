@@ -35,6 +35,31 @@ impl Guard {
     }
 }
 
+/// The holder's only argument, before the id of its guard.
+const HOLDER_OPTION: &str = "--internal-guard=";
+
+/// The holder gets the user's arguments in these variables, so that a SIGKILL by command line leaves one of the
+/// two.
+fn argument_names() -> impl Iterator<Item = String> {
+    (1_u32..).map(|position| format!("_VAYLIX_ARGUMENT_{position}"))
+}
+
+/// The arguments of this process; for a holder, also those of its guard.
+pub(crate) fn arguments() -> Vec<OsString> {
+    let mut arguments: Vec<_> = std::env::args_os().collect();
+    if matches!(&*arguments, [_, only] if only.as_encoded_bytes().starts_with(HOLDER_OPTION.as_bytes())) {
+        arguments.extend(argument_names().map_while(std::env::var_os));
+    }
+    arguments
+}
+
+/// Keeps the holder's arguments from its program: they can have a password.
+pub(crate) fn hide_arguments(program: &mut Command) {
+    for name in argument_names().take_while(|name| std::env::var_os(name).is_some()) {
+        program.env_remove(name);
+    }
+}
+
 /// The life of the guard. `grace` is the time that the program has between SIGTERM and SIGKILL.
 pub(crate) fn run(arguments: &[OsString], grace: Duration) -> io::Result<ExitCode> {
     let caught = passed_on().chain([Signal::CHILD, Signal::CONT]);
@@ -43,8 +68,9 @@ pub(crate) fn run(arguments: &[OsString], grace: Duration) -> io::Result<ExitCod
     // The link gives the holder another name, so that a SIGKILL by name leaves one of the two.
     let client = if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { std::env::current_exe()? };
     let mut command = Command::new(client);
-    command.arg0("vaylix-client").arg(format!("--internal-guard={}", std::process::id()));
-    let holder = family.found(&command.args(arguments.iter().skip(1)).spawn()?, false);
+    command.arg0("vaylix-holder").arg(format!("{HOLDER_OPTION}{}", std::process::id()));
+    command.envs(argument_names().zip(arguments.iter().skip(1)));
+    let holder = family.found(&command.spawn()?, false);
     let mut received = Vec::new();
     let status = loop {
         if let Some(status) = family.status() {

@@ -12,9 +12,11 @@ use vaylix_client::{Client, ErrorKind, Lock, Options};
 
 use crate::error::TaskError;
 use crate::family::{ADOPTS, Family};
-use crate::guard::{Guard, INTERRUPTED};
+use crate::guard::{self, Guard, INTERRUPTED};
 use crate::output::{print_error, warn};
-use crate::program::{Program, Signals, exited, status_after, status_of, status_of_failed_start};
+use crate::program::{
+    Program, Signals, catch_suspensions, exited, status_after, status_of, status_of_failed_start,
+};
 
 /// The exit status when the wait is over: `EX_TEMPFAIL` of `sysexits.h`.
 const NOT_TAKEN: u8 = 75;
@@ -76,9 +78,11 @@ impl Job {
             () = async { while !guard.is_gone() { sleep(TICK).await } } => return Ok(exited(1)),
         };
         let Some(lock) = lock else {
-            print_error(&format!("{} is still locked: the program was not started", self.name))?;
+            print_error(&format!("{} could not be locked in time: the program was not started", self.name))?;
             return Ok(exited(NOT_TAKEN));
         };
+        // Until the holder has left the terminal, what suspends the job must not suspend the holder.
+        let _suspensions = catch_suspensions()?;
         let (status, is_lost) = match self.start(&lock) {
             Ok(mut program) => {
                 let end = self.attend(&mut program, &lock, guard, signals, interrupts).await;
@@ -123,16 +127,21 @@ impl Job {
     async fn wait_is_over(&self, client: &Client) {
         let Some(wait) = self.wait else { return std::future::pending().await };
         sleep(wait).await;
-        let mut times_taken = 0;
-        while times_taken < 2 {
-            let is_free = matches!(timeout(LOOK_MAX, client.entry(&self.name)).await, Ok(Ok(None)));
-            times_taken = if is_free { 0 } else { times_taken + 1 };
-            sleep(TICK).await;
-        }
+        let looks = async {
+            let mut times_taken = 0;
+            while times_taken < 2 {
+                let is_free = matches!(timeout(LOOK_MAX, client.entry(&self.name)).await, Ok(Ok(None)));
+                times_taken = if is_free { 0 } else { times_taken + 1 };
+                sleep(TICK).await;
+            }
+        };
+        // A free lock may be impossible to take, as in maintenance mode.
+        timeout(2 * LOOK_MAX, looks).await.unwrap_or(());
     }
 
     fn start(&self, lock: &Lock) -> io::Result<Program> {
         Program::start(&self.program, Family::adopt()?, None, |process| {
+            guard::hide_arguments(process);
             process.env("VAYLIX_LOCK", &self.name);
             process.env("VAYLIX_LOCK_TOKEN", lock.token().to_string());
             process.env("VAYLIX_LEASE", lock.lease().id().to_string());
@@ -148,8 +157,11 @@ impl Job {
         mut signals: Signals,
         mut interrupts: unix::Signal,
     ) -> End {
-        // A closed standard error is no reason to leave the program alone.
-        let tell = |message: &String| drop(warn("client.lock", message));
+        // A standard error that is closed or blocked must not stop the renewals.
+        let tell = |message: &String| {
+            let message = message.clone();
+            drop(std::thread::Builder::new().spawn(move || drop(warn("client.lock", &message))));
+        };
         if let Err(error) = setsid() {
             tell(&format!("Ctrl-Z lets the lock pass on: the client cannot leave the terminal: {error}"));
         }

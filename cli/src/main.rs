@@ -59,7 +59,7 @@ fn exit_with_usage_error(error: impl std::fmt::Display) -> ! {
 }
 
 fn run() -> Result<ExitCode, Error> {
-    let arguments: Vec<_> = std::env::args_os().collect();
+    let arguments = guard::arguments();
     let flags = &Flags::read(arguments.clone()).unwrap_or_else(|error| error.exit());
     let has_separator = flags.has_separator(&arguments);
     if flags.internal_guard.is_none()
@@ -73,8 +73,10 @@ fn run() -> Result<ExitCode, Error> {
     let file = SettingsFile::read(flags.config.as_deref(), variable)
         .unwrap_or_else(|error| exit_with_usage_error(error));
     let context = context(flags, &environment)?;
-    let mut input = input::standard();
-    let mut settings = Settings::resolve(flags, &environment, context, &file, password(flags, &mut input)?)?;
+    // The prompt for a password locks standard input itself.
+    let mut input = flags.password_stdin.then(input::standard);
+    let mut settings =
+        Settings::resolve(flags, &environment, context, &file, password(flags, input.as_mut())?)?;
     settings.use_installed_password()?;
     for warning in &settings.warnings {
         warn("client.config", warning)?;
@@ -101,7 +103,7 @@ fn run() -> Result<ExitCode, Error> {
         drop(input);
         run_prompt(&mut session, flags)
     } else {
-        read_script(&mut session, input, flags.exit_on_error)
+        read_script(&mut session, input.unwrap_or_else(input::standard), flags.exit_on_error)
     }
 }
 
@@ -113,11 +115,11 @@ fn context(flags: &Flags, environment: &Environment) -> Result<Option<Context>, 
 }
 
 /// The password from a file, standard input or the terminal, if the options ask for that.
-fn password(flags: &Flags, input: &mut Input) -> Result<Option<String>, Error> {
+fn password(flags: &Flags, input: Option<&mut Input>) -> Result<Option<String>, Error> {
     if let Some(path) = &flags.password_file {
         return Ok(Some(settings::password_of(path)?));
     }
-    if flags.password_stdin {
+    if let Some(input) = input {
         return match input::next_line(input)? {
             Event::Line(line) => Ok(Some(vaylix_settings::Secret::new(&line).expose().to_owned())),
             Event::Unreadable(error) => Err(error),

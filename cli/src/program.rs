@@ -89,6 +89,14 @@ fn ignored_signals() -> u64 {
     mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0)
 }
 
+/// Keeps the signals of job control from suspending this process. Programs that it starts are not affected.
+pub(crate) fn catch_suspensions() -> io::Result<Vec<unix::Signal>> {
+    let ignored = ignored_signals();
+    let signals = [Signal::TSTP, Signal::TTIN, Signal::TTOU].map(Signal::as_raw).into_iter();
+    let heeded = signals.filter(|signal| ignored & 1 << (signal - 1) == 0);
+    heeded.map(|signal| unix::signal(SignalKind::from_raw(signal))).collect()
+}
+
 /// Whether a signal ends a process that does nothing about it, and is meant to.
 pub(crate) fn is_ending(signal: Signal) -> bool {
     ENDING.contains(&signal)

@@ -6,7 +6,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use vaylix_client::Options;
 use vaylix_client::protocol::{self as client, CallError, Cluster, ClusterConfig, Endpoint, Transaction};
 use vaylix_proto::reply::QUEUED;
-use vaylix_proto::text::{self, Line, TxnLine, USAGES};
+use vaylix_proto::text::{self, Line, TextError, TxnLine, USAGES};
 use vaylix_proto::{Code, Command, Compare, ErrorReply, Reply};
 
 use crate::error::{Error, TaskError};
@@ -33,6 +33,8 @@ pub(crate) struct Session {
     /// Whether the rest of a transaction that has expired is still to come. Only scripts have one: at the prompt the user
     /// sees the refusal first.
     skips_transaction: bool,
+    /// Whether the open `multi` lacks a line that was refused as a slip. Its `exec` must not commit the others.
+    is_multi_aborted: bool,
     /// The refusal of the last command, if it was refused.
     last_refusal: Option<Code>,
     /// The transaction whose lines are being collected, after `txn`.
@@ -89,6 +91,7 @@ impl Session {
             cluster,
             has_password,
             skips_transaction: false,
+            is_multi_aborted: false,
             last_refusal: None,
             draft: None,
             handles_interrupts: false,
@@ -172,7 +175,15 @@ impl Session {
                 Ok(Outcome::Done)
             }
             Ok(Line::Exit) => Ok(Outcome::Exit),
-            Err(error) => self.refuse(error.code(), &error.to_string()),
+            Err(error) => {
+                self.is_multi_aborted |= matches!(
+                    error,
+                    TextError::Slip(_)
+                        | TextError::OpenDocument { .. }
+                        | TextError::Conflict { command: "del" | "mset", .. }
+                );
+                self.refuse(error.code(), &error.to_string())
+            }
         }
     }
 
@@ -183,6 +194,11 @@ impl Session {
     }
 
     fn execute(&mut self, command: &Command) -> Result<Outcome, Error> {
+        self.is_multi_aborted &= self.in_transaction();
+        if self.is_multi_aborted && matches!(command, Command::Exec) {
+            self.call(&Command::Discard)?;
+            return self.refuse(Code::TransactionAborted, "transaction aborted: a line of it was refused");
+        }
         let answer = self.call(command)?;
         self.last_refusal = answer.refusal();
         print(&self.renderer.show(command, &answer))?;

@@ -321,7 +321,7 @@ pub(crate) enum KeyVerb {
         #[arg(long, value_name = "TEXT", conflicts_with_all = ["key", "expected_version", "expected_revision"])]
         prefix: Option<String>,
         /// With --prefix: only count the keys
-        #[arg(long, requires = "prefix")]
+        #[arg(long, requires = "prefix", conflicts_with_all = ["key", "expected_version", "expected_revision"])]
         plan: bool,
         /// Only if the key has this version
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]

@@ -246,7 +246,7 @@ fn check_same_cluster(
         }
     }
     Err(Error::Usage(format!(
-        "{name} does not name a server of the current context {context} ({}): say which cluster you mean, with \
+        "{name} seems to name no server of the current context {context} ({}): say which cluster you mean, with \
          --context {context} or with --endpoint",
         endpoints.join(",")
     )))
@@ -295,6 +295,7 @@ impl Target {
         if let Some(text) = &flags.url {
             let url = parse_url("--url", text)?;
             let given = endpoints_of(&url);
+            warn_of_port(&url)?;
             if given.is_empty() {
                 return Err(Error::usage("--url names no host"));
             }
@@ -318,6 +319,7 @@ impl Target {
             (None, Some(text)) => parse_url("VAYLIX_URL", &text)?,
             (None, None) => ConnectionUrl::default(),
         };
+        warn_of_port(&url)?;
         let mut given = endpoints_of(&url);
         if given.is_empty() {
             given = vec![DEFAULT_ENDPOINT.to_owned()];
@@ -399,6 +401,15 @@ fn parse_url(name: &str, text: &str) -> Result<ConnectionUrl, Error> {
         return Ok(url);
     }
     Err(Error::Usage(format!("{name}: unsupported URL scheme: write vaylix://, or vaylixs:// for TLS")))
+}
+
+/// A host can have several servers, and the URL of one with another port leads to the control plane of the first.
+fn warn_of_port(url: &ConnectionUrl) -> Result<(), Error> {
+    let unusual = url.servers.iter().filter_map(|(_, port)| *port).find(|port| *port != DATA_PORT);
+    let Some(port) = unusual.filter(|_| !url.scheme.starts_with("http")) else { return Ok(()) };
+    Ok(crate::output::print_status(&format!(
+        "warning: the URL has port {port}, and vaylixctl asks port {DEFAULT_PORT}; --endpoint names another"
+    ))?)
 }
 
 /// The control planes of the servers in a URL: those of the data plane have another port.

@@ -29,8 +29,14 @@ pub(crate) fn limit() -> usize {
 /// The sessions that the data plane serves at once. Only the default adapts to the open files.
 pub(crate) fn sessions_max(configured: usize, other_connections: usize) -> usize {
     let files_max = limit();
-    let sessions = adapted(configured, sessions_within(files_max, other_connections));
-    if sessions < configured {
+    let possible = sessions_within(files_max, other_connections);
+    let sessions = adapted(configured, possible);
+    if possible < sessions {
+        warn!(
+            "the process may open {files_max} files, too few for {sessions} sessions: clients may get no answer. \
+             Raise ulimit -n or LimitNOFILE"
+        );
+    } else if sessions < configured {
         info!(
             "--max-connections is {sessions}, because the process may open {files_max} files \
              (ulimit -n, LimitNOFILE)"

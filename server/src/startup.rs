@@ -325,7 +325,10 @@ pub(crate) async fn serve(
     };
     let mut settings = config.node(kek, cluster_config.clone());
     let progress = settings.progress.clone();
-    let all_settings = std::mem::take(&mut config.all_settings);
+    let mut all_settings = std::mem::take(&mut config.all_settings);
+    if let Some(adapted) = all_settings.iter_mut().find(|setting| setting.name == "max-connections") {
+        adapted.value = config.flags.max_connections.to_string();
+    }
     let lifecycle = Lifecycle::starting(all_settings, move || control_plane::startup_progress(&progress));
     let control = bound.serve(control, &lifecycle, tls.as_ref(), &config.flags);
     // A stop signal does not wait for the end of a long recovery.

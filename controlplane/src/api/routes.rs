@@ -82,7 +82,7 @@ pub(super) fn others() -> [(Route, MethodRouter); 7] {
 }
 
 /// The services of the gRPC library, and paths that do not exist. `*` stands for any rest.
-static UNNAMED: [(&str, Route); 7] = [
+static UNNAMED: [(&str, Route); 8] = [
     ("/grpc.health.v1.Health/Check", PROBE),
     ("/grpc.health.v1.Health/List", PROBE),
     ("/grpc.health.v1.Health/*", Route { is_traced: false, ..PUBLIC }),
@@ -91,6 +91,7 @@ static UNNAMED: [(&str, Route); 7] = [
     ("/console/*", Route { audience: Audience::Public, ..UNKNOWN }),
     ("/v1/keys/*", Route { has_key: true, ..UNKNOWN }),
     ("/v1/locks/*", Route { has_key: true, ..UNKNOWN }),
+    ("/v1/waiters/*", Route { has_key: true, ..UNKNOWN }),
 ];
 
 static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
@@ -166,7 +167,7 @@ pub(crate) fn with_escaped_key(uri: &Uri) -> Option<Uri> {
     let split = |(start, end): (&'static str, &'static str)| {
         Some((start, uri.path().strip_prefix(start)?.strip_suffix(end)?, end))
     };
-    let forms = [("/v1/keys/", "/expiry"), ("/v1/keys/", ""), ("/v1/locks/", "")];
+    let forms = [("/v1/keys/", "/expiry"), ("/v1/keys/", ""), ("/v1/locks/", ""), ("/v1/waiters/", "")];
     let (start, key, end) = forms.into_iter().find_map(split).filter(|(_, key, _)| key.contains('/'))?;
     let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     let mut parts = uri.clone().into_parts();

@@ -223,7 +223,10 @@ pub(crate) async fn delete_matching(
             return Err(ApiError::field("prefix", "it or a pattern is required; CLEAR deletes all keys"));
         }
         (prefix, "") if prefix.contains(['*', '?']) => {
-            return Err(ApiError::field("prefix", "with * or ? in it, use a pattern"));
+            return Err(ApiError::field(
+                "prefix",
+                "a prefix is literal text: leave out * and ?, or use a pattern (`glob`, `delrange`)",
+            ));
         }
         (prefix, "") => Text::from(format!("{prefix}*")),
         ("", glob) => Text::from(glob),

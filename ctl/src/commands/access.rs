@@ -47,7 +47,9 @@ pub(super) async fn user(mut session: Session, verb: &UserVerb, caller: &str) ->
             session.change(message, &format!("password of user {name} changed")).await
         }
         UserVerb::Drop { name } => {
-            let effect = format!("user {name} is deleted, and its open sessions lose all permissions");
+            let effect = format!(
+                "user {name} is deleted: its sessions lose all permissions, its leases end with their keys and locks"
+            );
             session.confirm(&effect, &format!("Drop user {name}")).await?;
             session.change(DropUserRequest { name: name.clone() }, &format!("user {name} dropped")).await
         }

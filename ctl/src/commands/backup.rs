@@ -178,6 +178,13 @@ async fn download(mut session: Session, name: &str, file: &Path, replaces: bool)
         let answer = receive(&mut session, name, file, to_output).await?;
         return Ok(print_status(&format!("{} to standard output", bytes(answer.size_bytes)))?);
     }
+    // The rename would replace a link, a pipe or a device, and not write to it.
+    if file.symlink_metadata().is_ok_and(|found| !found.is_file()) {
+        return Err(Error::file(
+            file,
+            "already exists, and is no regular file: name one, or - for standard output",
+        ));
+    }
     if file.exists() && !replaces {
         return Err(Error::file(file, "already exists; --replace replaces it"));
     }

@@ -99,6 +99,7 @@ async fn accepts(mut client: Client, login: &settings::Login) -> Result<bool, Er
     client.log_in(login)?;
     match client.call(Kind::READ, GetSessionRequest {}).await {
         Ok(_) => Ok(true),
+        Err(error) if error.is(Code::ServerFilesystemIoFailure) => Err(error),
         // No password helps, so the user is not asked for one. A script is told what it lacks.
         Err(error) if can_ask() && !error.is(Code::AuthenticationFailed) => Err(error),
         Err(_) => Ok(false),
@@ -116,10 +117,13 @@ fn check_preconditions(command: &Command, ui: Ui) -> Result<(), Error> {
             change.value.file.as_deref().map_or(Ok(()), check_readable)
         }
         Command::Key(KeyVerb::Txn { file }) => txn::check(file),
-        // With an expected version, the user has already seen the key.
-        Command::Key(KeyVerb::Delete { expected_version: None, plan: false, .. }) => {
-            ui.check_can_confirm("key delete")
-        }
+        // With an expected version or revision, the user has already seen the key.
+        Command::Key(KeyVerb::Delete {
+            expected_version: None,
+            expected_revision: None,
+            plan: false,
+            ..
+        }) => ui.check_can_confirm("key delete"),
         Command::Lock(LockVerb::Break { plan: false, .. }) => ui.check_can_confirm("lock break"),
         Command::Lease(LeaseVerb::End { plan: false, .. }) => ui.check_can_confirm("lease end"),
         Command::Member(MemberVerb::Remove { plan: false, .. }) => ui.check_can_confirm("member remove"),

@@ -9,6 +9,13 @@ use crate::permission::Permission;
 /// Options that no command takes for a value either.
 const NO_VALUES: [&str; 4] = ["--help", "--dry-run", "--plan", "--stdin"];
 
+/// Options that other programs take with one dash.
+const LONG_OPTIONS: [&str; 5] = ["help", "dry-run", "plan", "yes", "force"];
+
+/// What follows `if` in `set`, `delif` and `txn`.
+const CONDITIONS: [&str; 8] =
+    ["lock", "revision", "version", "exists", "missing", "value", "created", "modified"];
+
 /// A word that was not meant as a key or a value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Slip {
@@ -41,11 +48,11 @@ pub fn check_words(words: &[String], is_literal: impl Fn(usize) -> bool) -> Resu
     // `del #general #random` names two keys, and `del old #replaced by banner` has a comment.
     let last_plain = keys.iter().rfind(|(_, key)| !key.starts_with('#')).map_or(0, |&(at, _)| at);
     for &(at, key) in keys.iter().filter(|(at, _)| keys.len() > 1 && !is_literal(*at)) {
-        if key == "#" || key.starts_with('#') && 1 < at && at < last_plain {
+        if key == "#" || key == "//" && 1 < at || key.starts_with('#') && 1 < at && at < last_plain {
             return Err(Slip::Comment(key.clone()));
         }
-        let name =
-            key.strip_prefix("--").or_else(|| key.strip_prefix('-').filter(|letters| letters.len() <= 2));
+        let is_option = |name: &&str| name.len() <= 2 || LONG_OPTIONS.contains(name);
+        let name = key.strip_prefix("--").or_else(|| key.strip_prefix('-').filter(is_option));
         if name.is_some_and(|name| name.starts_with(|first: char| first.is_ascii_alphabetic())) {
             return Err(Slip::Option(key.clone()));
         }
@@ -62,11 +69,12 @@ pub(super) fn check_condition(words: &[String], is_literal: impl Fn(usize) -> bo
     let keywords: Vec<_> = keywords.iter().map(String::as_str).collect();
     // What follows does not count: a shell may have put an empty variable there.
     let has_condition =
-        |rest: &[&str]| rest.windows(2).any(|pair| matches!(pair, ["if", "lock" | "revision" | "version"]));
+        |rest: &[&str]| rest.windows(2).any(|pair| pair[0] == "if" && CONDITIONS.contains(&pair[1]));
     let ends_in_number = words.last().is_some_and(|last| last.parse::<u64>().is_ok());
     let (command, detail) = match keywords.as_slice() {
         ["del" | "delete", _, rest @ ..]
-            if has_condition(rest) || ends_in_number && matches!(rest, [.., "lock", _, _]) =>
+            if has_condition(rest)
+                || ends_in_number && matches!(rest, [.., "lock", _, _] | [.., "revision", _]) =>
         {
             (
                 "del",
@@ -118,6 +126,8 @@ mod tests {
             ("DELETE # note", "# looks like a comment"),
             ("del old #replaced by banner", "#replaced looks like a comment"),
             ("mset a 1 # note", "double quotes"),
+            ("del old // note", "// looks like a comment"),
+            ("del k -dry-run", "-dry-run looks like an option"),
             ("del k --help", "--help looks like an option"),
             ("del -rf app/", "-rf looks like an option"),
             ("del k --port 9273", "--port looks like an option"),
@@ -129,7 +139,10 @@ mod tests {
             ("del k if lock job", "delif <key> lock"),
             ("del k lock job 5", "delif <key> lock"),
             ("del k if revision 5", "delif <key> revision"),
+            ("del k revision 5", "delif <key> revision"),
+            ("del k if missing flag", "no condition"),
             ("mset a 1 if lock job 5", "txn"),
+            ("mset a 1 if exists b x", "txn"),
         ] {
             for error in [parse_line(line).unwrap_err(), parse_txn_line(line).unwrap_err()] {
                 assert!(error.to_string().contains(expected), "{line}: {error}");

@@ -131,7 +131,7 @@ fn a_queue_and_the_holdings_of_users_come_in_pages() {
     let (mut queue, mut token) = (Vec::new(), String::new());
     for size in [2, 2, 1] {
         let (_, page) =
-            call(&server, "GET", &format!("/v1/waiters/jobs/nightly?page.size=2&page.token={token}"), "");
+            call(&server, "GET", &format!("/v1/waiters/jobs/nightly?pageSize=2&pageToken={token}"), "");
         let waiters = page["waiters"].as_array().unwrap_or_else(|| panic!("{page}"));
         assert_eq!(waiters.len(), size, "{page}");
         queue.extend(waiters.iter().map(|waiter| number(&waiter["lease"]["id"])));
@@ -144,7 +144,7 @@ fn a_queue_and_the_holdings_of_users_come_in_pages() {
     let [user] = &*users else { panic!("{users:?}") };
     let counts = (number(&user["leaseCount"]), number(&user["waiterCount"]));
     assert_eq!((&user["user"], counts), (&json!("vaylix"), (6, 5)));
-    assert_eq!(listed(&server, "/v1/usage?page.token=%3Dvaylix", "users"), [] as [Value; 0]);
+    assert_eq!(listed(&server, "/v1/usage?pageToken=%3Dvaylix", "users"), [] as [Value; 0]);
 }
 
 #[test]

@@ -240,6 +240,13 @@ fn a_program_does_not_outlive_a_client_that_is_killed() {
 }
 
 #[test]
+fn neither_the_holder_nor_the_program_shows_the_arguments_of_lock() {
+    let server = Server::start(&[]).unwrap();
+    let script = r#"echo "$(tr '\0' ' ' </proc/$PPID/cmdline | grep -c job) $(env | grep -c _ARGUMENT_)""#;
+    expect(&start(&server, &["lock", "job", "--", "sh", "-c", script]), &["0 0"]);
+}
+
+#[test]
 fn a_lock_is_kept_until_all_descendants_have_ended() {
     let server = Server::start(&[]).unwrap();
     // `timeout` makes a process group of its own. Its child outlives the program, and then SIGTERM.
@@ -253,7 +260,10 @@ fn a_lock_is_kept_until_all_descendants_have_ended() {
     first.signal("TERM").unwrap();
     expect(&first, &["ending"]);
     let attempt = || run(client(&server, &["lock", "job", "--wait", "0", "--", "echo", "next"]));
-    assert_eq!(attempt(), ("job is still locked: the program was not started\n".to_owned(), Some(75)));
+    assert_eq!(
+        attempt(),
+        ("job could not be locked in time: the program was not started\n".to_owned(), Some(75))
+    );
     assert_eq!(waiting(&server), 0, "who gives up leaves the queue");
     drop(first.take_stdin());
     assert_eq!(first.wait().unwrap().code(), Some(6));

@@ -380,6 +380,8 @@ fn an_expected_revision_tells_a_key_from_its_successor() {
     let new = create();
     ctl(&at, &["key", "put", "k", "x", "--expected-revision", &old]).failed(1, "read it again first");
     ctl(&at, &["key", "delete", "k", "--expected-revision", &old]).failed(1, "read it again first");
+    ctl(&at, &["key", "delete", "k", "--plan", "--yes"]).failed(2, "--plan");
+    ctl(&at, &["key", "delete", "k", "--plan", "--expected-revision", &new]).failed(2, "--plan");
     assert_eq!(ctl(&at, &["key", "get", "k", "--raw"]).ok(), "first");
     ctl(&at, &["key", "put", "k", "second", "--ttl", "1h", "--expected-revision", &new]).ok();
     let entry = ctl(&at, &["key", "get", "k", "--output", "json"]).json()["entry"].clone();

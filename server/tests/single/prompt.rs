@@ -106,6 +106,16 @@ fn a_slip_changes_nothing() {
 }
 
 #[test]
+fn a_slip_aborts_its_transaction() {
+    let server = Server::start(&[]).unwrap();
+    let script = b"set old 1\nmulti\ndel old # moved\nset new 1\nexec\nmulti\nset next 1\nexec\n";
+    let (output, _) = client(&server, "", script);
+    assert!(output.contains("SRV-100"), "{output}");
+    let exists = ["old", "new", "next"].map(|key| client(&server, &format!("exists {key}"), b"").0);
+    assert_eq!(exists, ["true\n", "false\n", "true\n"]);
+}
+
+#[test]
 fn a_value_is_written_as_it_was_meant() {
     let server = Server::start(&[]).unwrap();
     let document = "{\n  \"city\": \"Zürich\"\n}";
