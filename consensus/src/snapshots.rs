@@ -105,15 +105,30 @@ impl Snapshots {
                 }
                 tracing::error!(%error, "snapshot failed; will retry (the log is complete, no data is lost)");
                 let failed_at = Instant::now();
-                tokio::time::sleep(SPACE_RETRY_AFTER).await;
-                while failed_at.elapsed() < RETRY_AFTER && !self.is_log_space_low() {
-                    tokio::time::sleep(SPACE_RETRY_AFTER).await;
-                }
+                let lacks_space = error.trouble() == Some(DiskErrorKind::NoSpace);
+                while !self.pause(lacks_space).await
+                    && failed_at.elapsed() < RETRY_AFTER
+                    && !self.is_log_space_low()
+                {}
             }
-            if self.is_log_space_low() {
-                tokio::time::sleep(SPACE_RETRY_AFTER).await;
+            if self.is_log_space_low() && self.pause(true).await {
+                self.node.applied_state.snapshot_due.notify_one();
             }
         }
+    }
+
+    /// Pauses between two attempts. With `lacks_space` it returns early, with `true`, when space has been freed:
+    /// the log of a follower that lags behind would take all of it within a second.
+    async fn pause(&self, lacks_space: bool) -> bool {
+        let (begun, before) = (Instant::now(), self.usable_bytes().await);
+        while begun.elapsed() < SPACE_RETRY_AFTER {
+            tokio::time::sleep(SPACE_CHECK_INTERVAL_MIN).await;
+            let has_grown = |(now, before): (u64, u64)| now > before + LOG_BYTES_MIN;
+            if lacks_space && self.usable_bytes().await.zip(before).is_some_and(has_grown) {
+                return true;
+            }
+        }
+        false
     }
 
     fn is_due(&self) -> bool {

@@ -211,6 +211,10 @@ impl Memory {
         let thresholds = Thresholds::new(limit, available);
         match self.thresholds.lock().replace(thresholds) {
             Some(before) if before == thresholds => {}
+            _ if limit < PROCESS_BYTES => tracing::warn!(
+                limit,
+                "the memory limit is less than a server without keys needs: it is in bytes, or has a unit"
+            ),
             _ if available.is_some_and(|available| limit > available) => tracing::warn!(
                 limit,
                 available,

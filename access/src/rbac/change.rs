@@ -10,6 +10,7 @@ use vaylix_engine::op::SystemChange;
 use vaylix_proto::permission::Permission;
 use vaylix_proto::{Command, ErrorReply, Text};
 
+use crate::auth::identity::ANONYMOUS;
 use crate::errors;
 use crate::rbac::grant::{EVERYWHERE, Grant, Rights};
 use crate::rbac::policy::{ADMIN_ROLE, Policy, role_record};
@@ -136,6 +137,11 @@ impl<'a> PolicyUpdate<'a> {
         match command {
             Command::CreateUser { user, .. } => {
                 check_name(user)?;
+                if &**user == ANONYMOUS {
+                    return Err(errors::membership(format_args!(
+                        "{ANONYMOUS} is the name of clients without a login"
+                    )));
+                }
                 self.create_user(user, password_hash)?;
             }
             Command::AlterUserPassword { user, .. } => {

@@ -11,12 +11,15 @@ use super::entry::Entry;
 use super::leases::Leases;
 use super::tree::{Builder, Tree};
 
+/// The longest value whose hash costs no more than its removal.
+const HASHED_AT_ONCE_BYTES_MAX: usize = 1024;
+
 /// The keys, and the order in which they expire.
 ///
 /// Invariants:
 /// - `deadlines` holds exactly the entries of `entries` that have a deadline.
 /// - `overdue` is the number of entries whose deadline is at or before `time_ms`.
-/// - `sum` is that over `entries`.
+/// - `sum` is that over `entries` and `unsettled`.
 #[derive(Clone, Default)]
 pub(super) struct Keyspace {
     entries: Tree,
@@ -24,6 +27,9 @@ pub(super) struct Keyspace {
     time_ms: u64,
     overdue: usize,
     sum: Sum,
+    /// Large entries that the present operation has removed. A transaction that fails never hashes them, so it
+    /// cannot be repeated at that cost.
+    unsettled: Vec<Entry>,
     base_revision: u64,
     /// Beside the keys, so that a transaction that fails restores both.
     pub(super) leases: Leases,
@@ -91,7 +97,7 @@ impl Keyspace {
         self.sum.add(hash_of_entry(&entry));
         let replaced = self.entries.insert(entry);
         if let Some(replaced) = &replaced {
-            self.sum.subtract(hash_of_entry(replaced));
+            self.subtract(replaced);
             self.forget_deadline(replaced);
             self.leases.on_replaced(replaced);
         }
@@ -105,7 +111,7 @@ impl Keyspace {
     /// Removes a key, whether or not it has expired.
     pub(super) fn remove(&mut self, key: &str) -> Option<Entry> {
         let removed = self.entries.remove(key.as_bytes())?;
-        self.sum.subtract(hash_of_entry(&removed));
+        self.subtract(&removed);
         self.forget_deadline(&removed);
         self.leases.on_removed(&removed);
         Some(removed)
@@ -131,7 +137,25 @@ impl Keyspace {
 
     /// The sum over all entries, expired ones included.
     pub(super) fn sum(&self) -> Sum {
-        self.sum
+        let mut sum = self.sum;
+        self.unsettled.iter().for_each(|entry| sum.subtract(hash_of_entry(entry)));
+        sum
+    }
+
+    /// Ends an operation: what it has removed stays removed.
+    pub(super) fn settle(&mut self) {
+        if !self.unsettled.is_empty() {
+            self.sum = self.sum();
+            self.unsettled = Vec::new();
+        }
+    }
+
+    fn subtract(&mut self, entry: &Entry) {
+        if entry.value().len() > HASHED_AT_ONCE_BYTES_MAX {
+            self.unsettled.push(entry.clone());
+        } else {
+            self.sum.subtract(hash_of_entry(entry));
+        }
     }
 
     /// The number of entries, expired ones included.

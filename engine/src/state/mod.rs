@@ -146,6 +146,7 @@ impl State {
             let (shared, changes, recorder) = (&*self.shared, &mut self.changes, &mut self.recorder);
             let mut context = OpContext { view: &mut view, changes, recorder, shared };
             let (outcome, revision) = context.apply(op, batch.access_revision);
+            view.keys.settle();
             outcomes.push(outcome);
             self.revisions.push(revision);
             self.shared.index.publish(&mut self.changes, &view.keys);

@@ -117,6 +117,24 @@ fn every_node_knows_the_members_and_has_the_leader_make_changes(cluster: &Cluste
     });
 }
 
+/// A snapshot may take ten minutes, which is longer than the test waits for an answer.
+#[test]
+fn a_forwarded_request_ends_when_the_leader_hangs() {
+    let mut cluster = stable_cluster();
+    let leader = caught_up_leader(&cluster);
+    let followers = [1, 2].map(|step| cluster.admin_address((leader + step) % 3).unwrap());
+    let authorization = http::basic(ADMIN.0, ADMIN.1);
+    let headers = [("authorization", authorization.as_str())];
+    let post = |follower| http::request(follower, "POST", "/v1/snapshots", &headers, b"{}").unwrap().status;
+    assert_eq!(followers.map(post), [200, 200]);
+    cluster.freeze(leader).unwrap();
+    std::thread::scope(|scope| {
+        for follower in followers {
+            scope.spawn(move || assert!([200, 307, 503].contains(&post(follower))));
+        }
+    });
+}
+
 #[test]
 fn a_leader_without_a_listener_for_them_executes_the_changes_of_others() {
     let flags = |node| if node == 0 { vec!["--disable-admin".to_owned()] } else { Vec::new() };

@@ -232,6 +232,34 @@ fn a_follower_frees_a_disk_that_is_full_of_its_own_log() {
     cluster.nodes[small].expect("k", b"w");
 }
 
+/// Its log would take all of that space, and leave none for the snapshot that lets it delete the log.
+#[test]
+fn a_follower_takes_its_snapshot_as_soon_as_space_is_freed() {
+    let Some(mount) = Mount::new(32) else { return };
+    let mut cluster = Cluster::start(3, &SLOW_ELECTIONS);
+    let (leader, followers) = cluster.roles();
+    let small = followers[0];
+    cluster.nodes[small].stop();
+    copy(cluster.nodes[small].dir(), &mount.data_dir());
+    cluster.nodes[small].move_to(mount.data_dir());
+    cluster.nodes[small].start();
+    let mut client = cluster.nodes[leader].login();
+    let mut overwrite = |count: u64| {
+        for number in 0..count {
+            let write = set_command(&format!("k{}", number % 30), noise(100_000, number));
+            until("a write", || client.call(&write).unwrap().ok());
+        }
+    };
+    overwrite(100);
+    cluster.set("k", b"v");
+    cluster.nodes[small].expect("k", b"v");
+    mount.fill();
+    overwrite(400);
+    cluster.set("k", b"w");
+    mount.free();
+    cluster.nodes[small].expect("k", b"w");
+}
+
 /// Checks that a node reports the loss of its data directory, and fails at its stop.
 fn stop_after_loss(node: &mut Node) {
     until("it says so", || {

@@ -232,6 +232,16 @@ impl Trial {
         self.send("del", &Command::Del { keys: (KEYS - BATCH..KEYS).map(key).collect() }, None);
     }
 
+    fn large_values(&mut self) {
+        let keys: Vec<Text> = (0..BATCH).map(|number| format!("large/{number}").into()).collect();
+        for key in &keys {
+            self.send("set", &set_command(key, vec![b'v'; VALUE_BYTES]), None);
+        }
+        let undone = txn(vec![Command::Del { keys }, line("incr large")]);
+        self.send("deletions of large values that are undone", &undone, Some("ENG-015"));
+        self.send("delrange of 64 MiB", &delrange("large/*"), None);
+    }
+
     /// Random mixes of steps. Each is refused if and only if their sum exceeds a part of the budget.
     fn mixes(&mut self, mut seed: u64) {
         let mut below = |bound: usize| {
@@ -287,6 +297,7 @@ fn no_request_of_an_ordinary_user_exceeds_its_budget_or_the_memory_limit() {
     trial.mixes(1);
     trial.leases();
     trial.deletions();
+    trial.large_values();
     for text in
         ["auth ann abcdefghijk1", "multi", "discard", "whoami", "show grants", "maintenance status", "health"]
     {

@@ -1,5 +1,6 @@
 //! What a follower learns from the leader for its clients, and the requests that it has the leader execute.
 
+use std::convert::Infallible;
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -11,6 +12,9 @@ use super::Cluster;
 use crate::identity::NodeId;
 use crate::status::LeaderReport;
 use crate::transport::{ForwardHandler, ForwardTarget, PeerCall, Unreachable};
+
+/// A leader is silent after so many intervals without a message.
+const HEARTBEATS_MISSED_MAX: u32 = 2;
 
 #[derive(Default)]
 pub(super) struct Forwarding {
@@ -27,12 +31,15 @@ impl Cluster {
         self.query_member(self.leader()?).await.map(LeaderReport::from)
     }
 
-    /// The leader, if it is another node that executes forwarded requests. Asks it once in a term.
+    /// The leader, if it is another node that executes forwarded requests. Asks it once in a term, and while
+    /// it is silent: the outcome of a request to a leader that hangs would be unknown.
     pub(crate) async fn forward_target(&self) -> Option<ForwardTarget> {
         let leader = self.leader().filter(|leader| *leader != self.id())?;
         let term = self.0.raft.server_metrics().borrow().vote.leader_id.term;
         let known = self.0.forwarding.target.lock().clone();
+        let is_heard = |silence| silence < self.0.timing.heartbeat * HEARTBEATS_MISSED_MAX;
         if let Some((known_term, target)) = known
+            && self.contact().since_last_contact().is_some_and(is_heard)
             && (known_term, target.peer.node) == (term, NodeId::new(leader))
         {
             return Some(target);
@@ -57,11 +64,24 @@ impl Cluster {
         request: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, Unreachable> {
-        let response = self.0.peers.transport.call(&leader.peer, PeerCall::Forward, request, timeout).await;
+        let response = tokio::select! {
+            response = self.0.peers.transport.call(&leader.peer, PeerCall::Forward, request, timeout) => response,
+            never = self.probe(leader) => match never {},
+        };
         if let (Err(_), Some(node)) = (&response, leader.peer.node) {
             self.forget_forward_target(node);
         }
         response
+    }
+
+    /// The transport ends all calls to a peer when a query gets no answer, and a follower sends no other query.
+    async fn probe(&self, leader: &ForwardTarget) -> Infallible {
+        loop {
+            tokio::time::sleep(self.0.timing.election_min).await;
+            if let Err(error) = self.query(&leader.peer, self.quorum_timeout()).await {
+                tracing::debug!(%error, "the leader does not answer during a forwarded request");
+            }
+        }
     }
 
     /// Sends the commit index to the followers now, and not with the next entry: one of them waits for it.
