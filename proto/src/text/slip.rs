@@ -69,7 +69,7 @@ pub(super) fn check_condition(words: &[String], is_literal: impl Fn(usize) -> bo
     let keywords: Vec<_> = keywords.iter().map(String::as_str).collect();
     // What follows does not count: a shell may have put an empty variable there.
     let has_condition =
-        |rest: &[&str]| rest.windows(2).any(|pair| pair[0] == "if" && CONDITIONS.contains(&pair[1]));
+        |rest: &[&str]| rest.windows(2).any(|pair| matches!(pair, ["if", what] if CONDITIONS.contains(what)));
     let ends_in_number = words.last().is_some_and(|last| last.parse::<u64>().is_ok());
     let (command, detail) = match keywords.as_slice() {
         ["del" | "delete", _, rest @ ..]
