@@ -179,7 +179,10 @@ fn rows() -> Vec<Row> {
 /// What the table says about a user with these grants.
 fn is_expected(row: &Row, grants: &[(&str, &str)]) -> bool {
     let has = |permission: &str, pattern: &str| grants.contains(&(permission, pattern));
-    has("admin", "*") || row.needs.iter().all(|needed| has(needed, "*") || (row.scoped && has(needed, "k*")))
+    let is_granted = |needed: &&str| has(needed, "*") || (row.scoped && has(needed, "k*"));
+    // The user could read a value under its new name.
+    let shows_value = row.line == "rename x1 k1" && has("read", "k*") && !has("read", "*");
+    has("admin", "*") || row.needs.iter().all(is_granted) && !shows_value
 }
 
 fn decision(session: &mut Session, line: &str) -> Result<(), Code> {
