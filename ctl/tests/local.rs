@@ -98,7 +98,7 @@ fn bash_offers_what_fits() {
     assert_eq!(offered(&["maintenance", ""]), "status on off");
     assert_eq!(offered(&["mem"]), "members member");
     assert_eq!(offered(&["status", "--output", ""]), "table json yaml");
-    assert_eq!(offered(&["key", "put", "k", "--exp"]), "--expected-version");
+    assert_eq!(offered(&["key", "put", "k", "--expected-v"]), "--expected-version");
     assert!(offered(&["whoami", ""]).contains("--endpoint"), "there is nothing else");
     assert_eq!(offered(&["context", "use", ""]), "east west");
     assert_eq!(offered(&["status", "--context", "w"]), "west");

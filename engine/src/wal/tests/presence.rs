@@ -12,7 +12,20 @@ type Loss = fn(&Path);
 fn replace_by_copy(path: &Path) {
     let away = path.with_file_name("away");
     fs::rename(path, &away).unwrap();
-    assert!(std::process::Command::new("cp").arg("-R").args([&away, path]).status().unwrap().success());
+    copy(&away, path);
+}
+
+/// Not by `cp`: a child process has the locks of other tests until it runs its program.
+fn copy(from: &Path, to: &Path) {
+    if from.is_file() {
+        fs::copy(from, to).unwrap();
+        return;
+    }
+    fs::create_dir(to).unwrap();
+    for entry in fs::read_dir(from).unwrap() {
+        let name = entry.unwrap().file_name();
+        copy(&from.join(&name), &to.join(&name));
+    }
 }
 
 fn active(root: &Path) -> PathBuf {
