@@ -1,9 +1,9 @@
 //! The gateway: the one way for clients to a node.
 //!
-//! A request takes four steps, each in a module of its own: [`authentication`](crate::auth::authentication) knows who sends
-//! it, [`authorization`](crate::request::authorization) refuses it or returns it as authorized, [`execute`](crate::execute)
-//! executes only what was authorized, and [`recorder`](crate::request::recorder) takes its audit events and metrics when it is
-//! answered.
+//! A request takes four steps, each in a module of its own: [`authentication`](crate::auth::authentication)
+//! knows who sends it, [`authorization`](crate::request::authorization) refuses it or returns it as
+//! authorized, [`execute`](crate::execute) executes only what was authorized, and
+//! [`recorder`](crate::request::recorder) takes its audit events and metrics when it is answered.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

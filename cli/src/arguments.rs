@@ -11,8 +11,8 @@ use crate::flags::Flags;
 /// How to write a word that is data.
 const AS_DATA: &str = "if it is a key or a value, put -- before the command";
 
-/// Refuses comments, and options of the client. Returns the words without a `--` that stands before a word with
-/// a dash: from there on, all words are data.
+/// Refuses comments, and options of the client. Returns the words without a `--` that stands before a word
+/// with a dash: from there on, all words are data.
 pub(crate) fn checked(words: &[String]) -> Result<Vec<String>, String> {
     let mut words = words.to_vec();
     let separator = words.windows(2).position(|pair| pair[0] == "--" && pair[1].starts_with('-'));

@@ -1,7 +1,8 @@
 //! A program and all processes that descend from it.
 //!
-//! On Linux, a process whose parent ends becomes a child of the client, so none gets lost. Other systems give it
-//! to `init`. There the family consists of the program's process group and the descendants that `ps` has shown.
+//! On Linux, a process whose parent ends becomes a child of the client, so none gets lost. Other systems give
+//! it to `init`. There the family consists of the program's process group and the descendants that `ps` has
+//! shown.
 
 use std::collections::BTreeSet;
 use std::os::unix::process::ExitStatusExt as _;
@@ -98,8 +99,8 @@ impl Family {
                 return self.send_to_program(signal).into_iter().chain([problem]).collect();
             }
         };
-        // A signal for the group also reaches a child that was started after the list was read. It fails only if
-        // it reaches no process, so SIGKILL goes to each member too.
+        // A signal for the group also reaches a child that was started after the list was read. It fails only
+        // if it reaches no process, so SIGKILL goes to each member too.
         let group =
             self.group.filter(|group| members.iter().any(|member| member.group == group.as_raw_pid()));
         let mut problems =
@@ -114,8 +115,8 @@ impl Family {
         problems
     }
 
-    /// Ends all members, which have `grace` to do so by themselves. Blocks until they have ended, or returns why
-    /// some cannot be ended.
+    /// Ends all members, which have `grace` to do so by themselves. Blocks until they have ended, or returns
+    /// why some cannot be ended.
     pub(crate) fn stop(&mut self, grace: Duration) -> Vec<String> {
         let began = Instant::now();
         // What fails here fails again below.
@@ -155,7 +156,8 @@ impl Family {
 
     /// The members in a process table.
     fn select(&self, table: &[Process], client: i32) -> Vec<Process> {
-        // The id of a group is free for other processes once the group is empty, so it counts only without adoption.
+        // The id of a group is free for other processes once the group is empty, so it counts only without
+        // adoption.
         let group = self.group.filter(|_| !ADOPTS).map(Pid::as_raw_pid);
         let mut ids = BTreeSet::from([client]);
         let mut members = Vec::new();

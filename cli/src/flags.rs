@@ -77,7 +77,8 @@ pub(crate) struct Flags {
     /// VAYLIX_CONSISTENCY]
     #[arg(long, value_enum)]
     pub consistency: Option<Consistency>,
-    /// Format of named values; jsonl also prints a JSON object for each key of range [default: plain] [env: VAYLIX_OUTPUT]
+    /// Format of named values; jsonl also prints a JSON object for each key of range [default: plain] [env:
+    /// VAYLIX_OUTPUT]
     #[arg(short, long, value_enum)]
     pub output: Option<Output>,
     /// Print every reply as a JSON document on one line; log lines go to standard error

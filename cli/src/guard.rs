@@ -1,8 +1,8 @@
 //! The two processes of `lock NAME -- PROGRAM`.
 //!
 //! The process that the user has started is the guard. It starts the client again as the holder, which takes
-//! the lock, starts the program, and then leaves the session of the terminal. So Ctrl-Z stops the guard and the
-//! program as one job, while the holder goes on renewing the lock.
+//! the lock, starts the program, and then leaves the session of the terminal. So Ctrl-Z stops the guard and
+//! the program as one job, while the holder goes on renewing the lock.
 //!
 //! The guard passes signals on to the holder, and ends as the holder does. When one of the two is killed, the
 //! other one stops the program.
@@ -21,8 +21,8 @@ use crate::family::Family;
 use crate::output::warn;
 use crate::program::{end_like, has_terminal, passed_on, status_of};
 
-/// Tells the holder that the terminal has sent SIGINT or SIGQUIT to the job. Processes ignore this signal until
-/// they catch it.
+/// Tells the holder that the terminal has sent SIGINT or SIGQUIT to the job. Processes ignore this signal
+/// until they catch it.
 pub(crate) const INTERRUPTED: Signal = Signal::URG;
 
 /// The guard, for the holder: its process id.
@@ -38,8 +38,8 @@ impl Guard {
 /// The holder's only argument, before the id of its guard.
 const HOLDER_OPTION: &str = "--internal-guard=";
 
-/// The holder gets the user's arguments in these variables, so that a SIGKILL by command line leaves one of the
-/// two.
+/// The holder gets the user's arguments in these variables, so that a SIGKILL by command line leaves one of
+/// the two.
 fn argument_names() -> impl Iterator<Item = String> {
     (1_u32..).map(|position| format!("_VAYLIX_ARGUMENT_{position}"))
 }
@@ -88,8 +88,8 @@ pub(crate) fn run(arguments: &[OsString], grace: Duration) -> io::Result<ExitCod
             // Linux gives the signals of processes a code of 0 or less. Elsewhere the sender is unknown.
             let is_typed = matches!(signal, Signal::INT | Signal::QUIT)
                 && if cfg!(target_os = "linux") { info.si_code > 0 } else { has_terminal() };
-            // The id is still that of the holder, which has not been reaped. Some systems refuse signals for a
-            // process that has ended.
+            // The id is still that of the holder, which has not been reaped. Some systems refuse signals for
+            // a process that has ended.
             let _ = kill_process(holder, if is_typed { INTERRUPTED } else { signal });
         }
     };

@@ -122,8 +122,8 @@ impl Job {
         }
     }
 
-    /// Returns after the time of `--wait`, but not while the lock is free: taking it needs some time too. One look
-    /// could find the key that this client has just got, before the answer that says so.
+    /// Returns after the time of `--wait`, but not while the lock is free: taking it needs some time too. One
+    /// look could find the key that this client has just got, before the answer that says so.
     async fn wait_is_over(&self, client: &Client) {
         let Some(wait) = self.wait else { return std::future::pending().await };
         sleep(wait).await;

@@ -1,7 +1,7 @@
 //! Programs that the client runs, and the signals that it passes on to them.
 //!
-//! Without a controlling terminal a program leads a process group of its own. With one it stays in the group of
-//! the client: otherwise it could not read what the user types, and Ctrl-Z would stop the client alone.
+//! Without a controlling terminal a program leads a process group of its own. With one it stays in the group
+//! of the client: otherwise it could not read what the user types, and Ctrl-Z would stop the client alone.
 
 use std::future::poll_fn;
 use std::io::{self, Write};

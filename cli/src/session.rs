@@ -33,7 +33,8 @@ pub(crate) struct Session {
     /// Whether the rest of a transaction that has expired is still to come. Only scripts have one: at the prompt the user
     /// sees the refusal first.
     skips_transaction: bool,
-    /// Whether the open `multi` lacks a line that was refused as a slip. Its `exec` must not commit the others.
+    /// Whether the open `multi` lacks a line that was refused as a slip. Its `exec` must not commit the
+    /// others.
     is_multi_aborted: bool,
     /// The refusal of the last command, if it was refused.
     last_refusal: Option<Code>,

@@ -114,7 +114,8 @@ impl Table {
         leases
     }
 
-    /// Forgets leases that their owners have ended, once they are most of the table: their TTL can be 30 days.
+    /// Forgets leases that their owners have ended, once they are most of the table: their TTL can be 30
+    /// days.
     fn forget_dropped(&mut self, reader: &Reader) {
         if self.ends.len() > 2 * reader.usage().leases + LEASES_AT_ONCE_MAX {
             self.ends.retain(|lease, _| reader.lease(*lease).is_some());

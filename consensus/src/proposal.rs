@@ -180,7 +180,8 @@ impl Change {
         }
     }
 
-    /// See [`Op::work`]. The node's own changes count as none: it makes one at a time, and they must not wait.
+    /// See [`Op::work`]. The node's own changes count as none: it makes one at a time, and they must not
+    /// wait.
     pub(crate) fn work(&self) -> usize {
         match self {
             Self::Proposed(Payload::Restore(_) | Payload::System { .. }, _) => 0,

@@ -3,7 +3,8 @@
 //! The state is viewed in O(1) and written on a separate thread, so writes continue meanwhile. A snapshot that fails,
 //! as on a full disk, costs nothing but the attempt: the log is complete without it.
 //!
-//! Only a snapshot lets the log be deleted, and it needs space beside that log. So one is taken while it still fits.
+//! Only a snapshot lets the log be deleted, and it needs space beside that log. So one is taken while it
+//! still fits.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,11 +32,12 @@ const SPACE_RETRY_AFTER: Duration = Duration::from_secs(5);
 const SPACE_CHECK_INTERVAL_MIN: Duration = Duration::from_millis(20);
 const SPACE_CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-/// The log grows by no more than this in a millisecond. Fast writers fill some 50 MB in a second, a follower that catches
-/// up more.
+/// The log grows by no more than this in a millisecond. Fast writers fill some 50 MB in a second, a follower
+/// that catches up more.
 const LOG_BYTES_PER_MS_MAX: u64 = 500_000;
 
-/// The space that the log may take between a check and the beginning of a snapshot: it allocates this much at once.
+/// The space that the log may take between a check and the beginning of a snapshot: it allocates this much at
+/// once.
 const SPACE_MARGIN_BYTES: u64 = 4 << 20;
 
 /// On a disk that stays short of space, the log between two snapshots is at least this part of their size.
@@ -74,8 +76,8 @@ pub(crate) struct Snapshots {
 }
 
 impl Snapshots {
-    /// Takes a snapshot whenever the log has grown enough, the interval has passed, the disk runs short, or the last one is
-    /// encrypted under an older key. Runs until the node stops.
+    /// Takes a snapshot whenever the log has grown enough, the interval has passed, the disk runs short, or
+    /// the last one is encrypted under an older key. Runs until the node stops.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut ticks = self.interval.map(|period| interval_at(Instant::now() + period, period));
         if let Some(ticks) = &mut ticks {
@@ -117,8 +119,8 @@ impl Snapshots {
         }
     }
 
-    /// Pauses between two attempts. With `lacks_space` it returns early, with `true`, when space has been freed:
-    /// the log of a follower that lags behind would take all of it within a second.
+    /// Pauses between two attempts. With `lacks_space` it returns early, with `true`, when space has been
+    /// freed: the log of a follower that lags behind would take all of it within a second.
     async fn pause(&self, lacks_space: bool) -> bool {
         let (begun, before) = (Instant::now(), self.usable_bytes().await);
         while begun.elapsed() < SPACE_RETRY_AFTER {
@@ -157,8 +159,8 @@ impl Snapshots {
         self.node.applied_state.stored().map_or(0, |stored| stored.info.size_bytes)
     }
 
-    /// The space that the next snapshot should find. At most, it holds the last one and the log since then; half as much
-    /// again as the last one is for the log that is written meanwhile.
+    /// The space that the next snapshot should find. At most, it holds the last one and the log since then;
+    /// half as much again as the last one is for the log that is written meanwhile.
     fn needed_bytes(&self) -> u64 {
         self.stored_bytes() * 3 / 2 + self.node.applied_state.log_bytes_since_snapshot() + SPACE_MARGIN_BYTES
     }
@@ -291,18 +293,20 @@ impl Snapshots {
 
     /// The state to store; `None` before anything was applied, and while it is known to be wrong.
     async fn view(&self) -> Result<Option<Arc<View>>, SnapshotError> {
-        // `view` waits for the entry that is being applied, which must not block the threads that serve clients.
+        // `view` waits for the entry that is being applied, which must not block the threads that serve
+        // clients.
         let applied_state = self.node.applied_state.clone();
         let view = blocking(move || applied_state.view()).await?;
-        // A check that the view covers may have failed meanwhile, and no later start would apply that check again.
+        // A check that the view covers may have failed meanwhile, and no later start would apply that check
+        // again.
         Ok(view.filter(|_| !self.node.applied_state.quarantine.is_imposed()).map(Arc::new))
     }
 
     /// Lets the next snapshot cover the whole active segment: the log frees space only by whole segments.
     async fn close_segment(&self) {
         let wal = self.node.wal.clone();
-        // A leader with a full disk takes no writes that could outrun the snapshot, and the segment holds the space
-        // that it has promised to deletes.
+        // A leader with a full disk takes no writes that could outrun the snapshot, and the segment holds the
+        // space that it has promised to deletes.
         if wal.is_stuck() || wal.stats().is_disk_full && raft::is_leader(&self.node.raft) {
             return;
         }
@@ -381,7 +385,8 @@ impl Snapshots {
         }
     }
 
-    /// Tells openraft what was purged without it: it has to know before this node can lead and read those entries.
+    /// Tells openraft what was purged without it: it has to know before this node can lead and read those
+    /// entries.
     async fn report_purge(&self) -> Result<(), SnapshotError> {
         let mut reported = None;
         while let Some(purged) = self.node.wal.purged().filter(|purged| Some(*purged) != reported) {
@@ -411,8 +416,8 @@ impl Snapshots {
         raft::purge(&self.node.raft, up_to.unwrap_or(0).min(needed_after)).await
     }
 
-    /// Purges the log where openraft cannot, because it waits for an append: a follower asks for space first, but some
-    /// file systems report the lack of it only at the sync.
+    /// Purges the log where openraft cannot, because it waits for an append: a follower asks for space first,
+    /// but some file systems report the lack of it only at the sync.
     async fn purge_without_openraft(&self) -> Result<(), SnapshotError> {
         if !self.is_log_space_low() || !self.node.wal.is_stuck() || raft::is_leader(&self.node.raft) {
             return Ok(());

@@ -13,8 +13,8 @@
 //! - Every waiter of a batch is answered before the next batch is closed.
 //! - Timestamps never go back: each is at least the last timestamp and the time of the state.
 //! - A command authorized under another access revision than the current one never enters the log.
-//! - An entry has at most one operation that can use its whole budget, and others that together can use one more.
-//!   Cheap commands pass the costly ones of other callers.
+//! - An entry has at most one operation that can use its whole budget, and others that together can use one
+//!   more. Cheap commands pass the costly ones of other callers.
 //! - No entry is proposed that the log has no space for.
 //! - No entry has an operation above the feature level of the cluster.
 

@@ -503,7 +503,8 @@ pub(crate) enum BackupVerb {
         /// Name of a backup on the node
         #[arg(required_unless_present = "file")]
         name: Option<String>,
-        /// Local backup file, uploaded for the check and deleted from the server afterwards; - is standard input
+        /// Local backup file, uploaded for the check and deleted from the server afterwards; - is standard
+        /// input
         #[arg(long, value_name = "LOCAL", conflicts_with = "name")]
         file: Option<PathBuf>,
     },
@@ -514,7 +515,8 @@ pub(crate) enum BackupVerb {
         /// Name of a backup on the leader
         #[arg(required_unless_present = "file")]
         name: Option<String>,
-        /// Local backup file, uploaded for the restore and deleted from the server afterwards; - is standard input
+        /// Local backup file, uploaded for the restore and deleted from the server afterwards; - is standard
+        /// input
         #[arg(long, value_name = "LOCAL", conflicts_with = "name")]
         file: Option<PathBuf>,
     },

@@ -1,7 +1,8 @@
 //! Merges options, contexts, environment and defaults into consistent settings.
 //!
 //! The variables of `vaylix-client` say where to connect when nothing else does. The ports in them are those of the data
-//! plane, so only their hosts count. While they and the current context lead to different clusters, neither is used.
+//! plane, so only their hosts count. While they and the current context lead to different clusters, neither
+//! is used.
 
 use std::ffi::OsStr;
 use std::io::IsTerminal as _;
@@ -173,8 +174,8 @@ impl Settings {
         &self.user
     }
 
-    /// The login. Asks for the password if none is configured, `accepts` refuses the default one, and there is a
-    /// terminal. None if only a client certificate is configured: then it identifies the user.
+    /// The login. Asks for the password if none is configured, `accepts` refuses the default one, and there
+    /// is a terminal. None if only a client certificate is configured: then it identifies the user.
     pub(crate) fn login(
         &self,
         accepts: impl FnOnce(&Login) -> Result<bool, Error>,
@@ -215,8 +216,8 @@ impl Settings {
     }
 }
 
-/// Refuses the current context while the variables of `vaylix-client` name a server that it does not have. They may
-/// name the same cluster in another way, so they do not replace the context and its login either.
+/// Refuses the current context while the variables of `vaylix-client` name a server that it does not have.
+/// They may name the same cluster in another way, so they do not replace the context and its login either.
 fn check_same_cluster(
     context: &str,
     endpoints: &[String],
@@ -403,7 +404,8 @@ fn parse_url(name: &str, text: &str) -> Result<ConnectionUrl, Error> {
     Err(Error::Usage(format!("{name}: unsupported URL scheme: write vaylix://, or vaylixs:// for TLS")))
 }
 
-/// A host can have several servers, and the URL of one with another port leads to the control plane of the first.
+/// A host can have several servers, and the URL of one with another port leads to the control plane of the
+/// first.
 fn warn_of_port(url: &ConnectionUrl) -> Result<(), Error> {
     let unusual = url.servers.iter().filter_map(|(_, port)| *port).find(|port| *port != DATA_PORT);
     let Some(port) = unusual.filter(|_| !url.scheme.starts_with("http")) else { return Ok(()) };

@@ -1,13 +1,13 @@
 //! Patterns over keys: `*` is any run of characters, `?` exactly one, everything else stands for itself.
 //!
 //! There are no classes and no escapes, and a pattern always matches the whole key. Matching takes time in
-//! proportion to the lengths of key and pattern, if the pattern [is linear](Pattern::is_linear). Old log entries
-//! can hold other patterns, which take the product of both lengths.
+//! proportion to the lengths of key and pattern, if the pattern [is linear](Pattern::is_linear). Old log
+//! entries can hold other patterns, which take the product of both lengths.
 
 use arrayvec::ArrayVec;
 
-/// The most characters between two stars that can have `?` among them and still be found in linear time. A `?`
-/// next to one of the stars does not count.
+/// The most characters between two stars that can have `?` among them and still be found in linear time. A
+/// `?` next to one of the stars does not count.
 pub const GAPPED_CHARS_MAX: usize = u64::BITS as usize;
 
 /// Matching this many bytes, or searching for this many parts between stars, takes about as long as fetching

@@ -152,8 +152,9 @@ impl DataDir {
         &self.0.root
     }
 
-    /// Whether the directory, or the log in it, was found deleted, moved, replaced or unmounted. Nothing in it is changed
-    /// from then on. Does not access the disk: an open log checks with every append, and once a second.
+    /// Whether the directory, or the log in it, was found deleted, moved, replaced or unmounted. Nothing in
+    /// it is changed from then on. Does not access the disk: an open log checks with every append, and once a
+    /// second.
     #[must_use]
     pub fn is_gone(&self) -> bool {
         self.0.disk.presence().is_gone()

@@ -1,11 +1,12 @@
 //! Whether the data directory is still the one that this process has opened.
 //!
-//! An open file takes writes and syncs after it was deleted, moved or unmounted, and no later start finds them. So the
-//! log checks, before it completes an append, that the path of its active segment still leads to that file. No file is
-//! created, renamed or removed unless the path of the directory still leads to the directory.
+//! An open file takes writes and syncs after it was deleted, moved or unmounted, and no later start finds
+//! them. So the log checks, before it completes an append, that the path of its active segment still leads to
+//! that file. No file is created, renamed or removed unless the path of the directory still leads to the
+//! directory.
 //!
-//! A loss is final for the process. The path may by then lead to the files of another node, or to nothing: a snapshot or
-//! a vote there would damage those files, or look like data to the next start.
+//! A loss is final for the process. The path may by then lead to the files of another node, or to nothing: a
+//! snapshot or a vote there would damage those files, or look like data to the next start.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;

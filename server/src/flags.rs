@@ -297,8 +297,8 @@ pub(crate) struct Flags {
           value_parser = positive::<usize>(Count))]
     pub(crate) max_watches_per_user: usize,
 
-    /// Most watches of one user that read a large state at once; further ones wait. All users together have four
-    /// times as many.
+    /// Most watches of one user that read a large state at once; further ones wait. All users together have
+    /// four times as many.
     #[arg(long, default_value_t = Limits::default().transfers_per_user_max, help_heading = LIMITS,
           value_parser = positive::<usize>(Count))]
     pub(crate) max_state_transfers_per_user: usize,

@@ -72,7 +72,8 @@ impl Caller {
         })
     }
 
-    /// The first `count` leases that were queued for a key after a revision, each with the revision of its place.
+    /// The first `count` leases that were queued for a key after a revision, each with the revision of its
+    /// place.
     pub fn queue(&mut self, key: Text, after: u64, count: usize) -> Call<'_, Vec<(u64, LeaseView)>> {
         self.operate(Operation::new(OperationKind::ListLeases), move |gateway| {
             gateway.read_leases(move |gateway, root| {
@@ -183,7 +184,8 @@ impl Gateway {
     }
 }
 
-/// The first `count` keys with a lease after a key, in order. The state has them in the order of their leases.
+/// The first `count` keys with a lease after a key, in order. The state has them in the order of their
+/// leases.
 fn leased_keys<'v>(view: &'v StateView, after: Option<&str>, count: usize) -> Vec<&'v Entry> {
     let mut first = BinaryHeap::new();
     let entries = view.leases_from(0).flat_map(|(id, _)| view.keys_of_lease(id));

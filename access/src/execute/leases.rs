@@ -35,8 +35,8 @@ pub enum BrokenLock {
 }
 
 impl Caller {
-    /// Deletes a key with a lease of any client, so that the next lease in its queue gets it. With a `token`, it must have
-    /// that one.
+    /// Deletes a key with a lease of any client, so that the next lease in its queue gets it. With a `token`,
+    /// it must have that one.
     pub fn break_lock(&mut self, key: Text, token: Option<u64>, is_dry_run: bool) -> Call<'_, BrokenLock> {
         Box::pin(async move {
             let operation = Operation::new(OperationKind::BreakLock).event("lock_break", &[("key", &key)]);
@@ -57,8 +57,8 @@ impl Caller {
         })
     }
 
-    /// Ends a lease of any user with its keys, and returns it as it was. Without such a lease the error is `SRV-105`, and
-    /// a dry run returns none.
+    /// Ends a lease of any user with its keys, and returns it as it was. Without such a lease the error is
+    /// `SRV-105`, and a dry run returns none.
     pub fn end_lease(&mut self, lease: u64, is_dry_run: bool) -> Call<'_, Option<LeaseView>> {
         Box::pin(async move {
             let id = lease.to_string();
@@ -89,7 +89,8 @@ impl Caller {
             if *token.get_or_insert(lock.token) != lock.token {
                 return Ok(BrokenLock::OtherHolder);
             }
-            // Only this holder's key: another one has another revision. A new value of the same holder has one too.
+            // Only this holder's key: another one has another revision. A new value of the same holder has
+            // one too.
             let delete = Command::DelIf { key: key.clone(), revision: modified };
             if self.change_as(operation, delete).await? == Reply::Bool(true) {
                 return Ok(BrokenLock::Lock(lock));
@@ -124,8 +125,8 @@ impl Caller {
 }
 
 impl Gateway {
-    /// Refuses a command about a lease of another user, and one that exceeds a limit of the user. Requests that are
-    /// in flight do not count towards the limits.
+    /// Refuses a command about a lease of another user, and one that exceeds a limit of the user. Requests
+    /// that are in flight do not count towards the limits.
     pub(crate) fn check_lease(&self, command: &mut Command, identity: &Identity) -> Result<(), ErrorReply> {
         match command {
             Command::GrantLease { ttl_ms } => {
@@ -150,8 +151,8 @@ impl Gateway {
         }
     }
 
-    /// Whether the log can still grant this id, perhaps to another user and before the command that names it. An
-    /// id is the revision of its grant, so a lower one that is unknown is gone for good.
+    /// Whether the log can still grant this id, perhaps to another user and before the command that names it.
+    /// An id is the revision of its grant, so a lower one that is unknown is gone for good.
     fn is_future(&self, lease: u64) -> bool {
         lease > self.0.reader.revision()
     }
@@ -200,8 +201,8 @@ impl Gateway {
         }
     }
 
-    /// Ends the leases and writers of users who were dropped. The caller holds the lock for changes of the access
-    /// rules, so that no user of the same name is created meanwhile.
+    /// Ends the leases and writers of users who were dropped. The caller holds the lock for changes of the
+    /// access rules, so that no user of the same name is created meanwhile.
     pub(crate) async fn end_orphans(&self) -> Result<(), ProposeError> {
         // Leases from a time without logins end by their TTL, as their holders expect.
         let is_gone = |state: &StateView, owner: &str| {

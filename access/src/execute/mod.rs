@@ -35,8 +35,8 @@ use crate::status::counters::Metric;
 const EXEC_ANSWER_BYTES: usize = 4;
 const EXEC_TAG_BYTES: usize = 1;
 
-/// How often a transaction that only reads may examine all keys, beyond the budget of one that writes. It delays
-/// no write, but other long reads wait for it.
+/// How often a transaction that only reads may examine all keys, beyond the budget of one that writes. It
+/// delays no write, but other long reads wait for it.
 const READ_PASSES_MAX: usize = 4;
 
 /// A write in flight. Dropping it does not cancel the write.
@@ -128,8 +128,8 @@ impl Gateway {
         Some(view.reader.get(key, view.now_ms).map_or(0, |value| value.len()))
     }
 
-    /// About how many bytes the answer to a transaction with conditions takes, by the values as they are now; 0
-    /// for other commands.
+    /// About how many bytes the answer to a transaction with conditions takes, by the values as they are now;
+    /// 0 for other commands.
     #[must_use]
     pub fn transaction_answer_len(&self, admitted: &AuthorizedRequest) -> usize {
         let answer_bytes_max = admitted.authorized.answer_bytes_max;

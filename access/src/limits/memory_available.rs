@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-/// The kinds of control groups: the type of their file system, and the files with limits. Above `memory.high` the
-/// kernel throttles a process so much that it serves no client.
+/// The kinds of control groups: the type of their file system, and the files with limits. Above `memory.high`
+/// the kernel throttles a process so much that it serves no client.
 const KINDS: [(&str, &[&str]); 2] =
     [("cgroup2", &["memory.max", "memory.high"]), ("cgroup", &["memory.limit_in_bytes"])];
 

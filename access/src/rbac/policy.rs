@@ -50,7 +50,8 @@ impl Policy {
         Ok(policy)
     }
 
-    /// A user as these records have it, without decoding those of other users. None also if one is unreadable.
+    /// A user as these records have it, without decoding those of other users. None also if one is
+    /// unreadable.
     pub(crate) fn identity_in(records: &SystemRecords, name: &str) -> Option<Identity> {
         let record = |key: String| records.get_key_value(&*key).map(|(key, bytes)| (&**key, &**bytes));
         let own = record(format!("{USER_PREFIX}{name}"))?;

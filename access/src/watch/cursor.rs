@@ -124,8 +124,8 @@ impl WatchCursor {
         }
     }
 
-    /// The next frame, for a client that accepts frames of `frame_len_max` bytes. Adds the keys and events that it
-    /// has examined to `spent`.
+    /// The next frame, for a client that accepts frames of `frame_len_max` bytes. Adds the keys and events
+    /// that it has examined to `spent`.
     ///
     /// # Errors
     /// Why the watch cannot go on.

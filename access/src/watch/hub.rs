@@ -48,8 +48,8 @@ const COVERED_TIME_MIN: Duration = Duration::from_secs(2);
 /// The ticks of twice that time: recording begins again only when writes are clearly slower.
 const COVERED_TICKS: usize = 16;
 
-/// What the hub spends on matching one pattern with the events of one stretch. Beyond that it wakes the watch,
-/// whose own task does the rest: costly patterns of one user must not delay the watches of others.
+/// What the hub spends on matching one pattern with the events of one stretch. Beyond that it wakes the
+/// watch, whose own task does the rest: costly patterns of one user must not delay the watches of others.
 const MATCH_WORK_MAX: usize = 8;
 
 /// Hashing this many bytes of a prefix counts as examining one key.
@@ -337,8 +337,8 @@ impl Hub {
 }
 
 impl Registry {
-    /// Finds the watches whose prefixes the keys of events have, for as many events as one turn takes. `first` is
-    /// the number of the first event. Also returns the number of the first one that is left.
+    /// Finds the watches whose prefixes the keys of events have, for as many events as one turn takes.
+    /// `first` is the number of the first event. Also returns the number of the first one that is left.
     fn look_up<'e>(&self, entries: &'e [Entry], first: u64) -> (u64, Vec<Candidates<'e>>) {
         let mut found = HashMap::<&str, Candidates<'e>>::new();
         let (mut next, mut work) = (first, 0);

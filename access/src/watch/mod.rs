@@ -1,8 +1,8 @@
 //! Watches: a client gets the keys that match a pattern, and then every change of them.
 //!
 //! - [`hub`] wakes the clients that an event matters to.
-//! - [`cursor`] is one watch, and decides what it sends next. [`batch`] chooses its changes, and [`transfers`] lets it
-//!   hold a large state.
+//! - [`cursor`] is one watch, and decides what it sends next. [`batch`] chooses its changes, and
+//!   [`transfers`] lets it hold a large state.
 //! - [`Watches`] are those of one client. Only they make frames, and none without a check of the client's rights: a frame is made of
 //!   events first, and then the access rules are compared with those under which the watch was authorized. So no change is sent
 //!   that came after the right to see it had ended.
@@ -130,8 +130,8 @@ impl Gateway {
         Ok(if is_ahead() { Err(ResyncReason::HistoryLost) } else { Ok(revision) })
     }
 
-    /// Whether the user had the right to read these keys at every revision after this one. A token is easy to make
-    /// up, and must not show what was deleted before the grant.
+    /// Whether the user had the right to read these keys at every revision after this one. A token is easy to
+    /// make up, and must not show what was deleted before the grant.
     fn could_read_since(&self, revision: u64, identity: &Identity, pattern: &str) -> bool {
         let could_read = |records: &SystemRecords| {
             let then =

@@ -1,7 +1,7 @@
 //! Which watches may hold a view of the whole state while their clients read it.
 //!
-//! Writes copy what a held view shares, so only a limited number of watches hold one, and each for a limited time.
-//! Each user has a share; the other watches of that user wait, the oldest first.
+//! Writes copy what a held view shares, so only a limited number of watches hold one, and each for a limited
+//! time. Each user has a share; the other watches of that user wait, the oldest first.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::Ordering;
@@ -59,8 +59,8 @@ impl Transfers {
         }
     }
 
-    /// Ends transfers, and wakes as many waiting watches as there is room for. A watch whose client does not read
-    /// takes no permit, so the hub repeats this.
+    /// Ends transfers, and wakes as many waiting watches as there is room for. A watch whose client does not
+    /// read takes no permit, so the hub repeats this.
     fn end(&self, share: usize, is_over: impl Fn(u64, Instant) -> bool) {
         let mut permits = self.0.lock();
         let Permits { running, waiting, .. } = &mut *permits;

@@ -1,4 +1,5 @@
-//! Watches that are far behind, with values of all sizes: the frames divide and merge the changes, and lose none.
+//! Watches that are far behind, with values of all sizes: the frames divide and merge the changes, and lose
+//! none.
 
 use std::collections::BTreeMap;
 
@@ -42,8 +43,8 @@ async fn change(session: &mut Session, changes: BTreeMap<String, Option<usize>>)
     changed.map(|((key, len), _)| (session.gateway.revision(), key, len.map(|_| name.clone()))).collect()
 }
 
-/// Reads the changes after `start` up to the present revision, and loses its connection now and then. Also returns the
-/// keys of a client that applies each frame at once, as the Python client does.
+/// Reads the changes after `start` up to the present revision, and loses its connection now and then. Also
+/// returns the keys of a client that applies each frame at once, as the Python client does.
 async fn follow(
     server: &Server,
     start: u64,

@@ -90,7 +90,8 @@ fn temporary_name() -> String {
     format!("vaylixctl-{}-{}.vdbk", time::now_ms(), std::process::id())
 }
 
-/// The node checks each upload. The file has no manifest, so the user compares its SHA-256 with that of the backup.
+/// The node checks each upload. The file has no manifest, so the user compares its SHA-256 with that of the
+/// backup.
 async fn verify_file(mut session: Session, file: &Path) -> Result<(), Error> {
     let name = temporary_name();
     let answer = upload(&mut session.client, file, &name).await?;

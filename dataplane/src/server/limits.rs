@@ -40,8 +40,8 @@ pub(crate) const HOUSEKEEPING_EVERY: Duration = Duration::from_secs(1);
 /// A connection whose client accepts no data during this time is closed.
 pub(crate) const WRITE_STALL_MAX: Duration = Duration::from_secs(60);
 
-/// How long a client may accept none of a backlog of answers while the memory is full: each can take a frame, and no
-/// delete frees it.
+/// How long a client may accept none of a backlog of answers while the memory is full: each can take a frame,
+/// and no delete frees it.
 pub(crate) const FULL_MEMORY_STALL_MAX: Duration = Duration::from_secs(2);
 
 /// How long a connection that is being closed waits for its peer to close too, so that the last replies are
@@ -60,7 +60,8 @@ pub(crate) const ACCEPT_BACKLOG: u32 = 1024;
 /// File descriptors that connections leave to the log, snapshots and other files.
 pub(crate) const FILES_RESERVED: usize = 256;
 
-/// File descriptors that connections leave to the other listeners of the process, unless it names their number.
+/// File descriptors that connections leave to the other listeners of the process, unless it names their
+/// number.
 pub(crate) const OTHER_CONNECTIONS_DEFAULT: usize = 256;
 
 /// Failed accepts are reported once in this time.

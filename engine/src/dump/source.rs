@@ -1,4 +1,5 @@
-//! Reads the bytes of a document for the parser: counts and hashes them, converts them to UTF-8, and limits them.
+//! Reads the bytes of a document for the parser: counts and hashes them, converts them to UTF-8, and limits
+//! them.
 
 use std::cell::Cell;
 use std::io::{self, BufReader, Read};

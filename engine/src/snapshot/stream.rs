@@ -219,7 +219,8 @@ impl Writer {
         Ok(writer)
     }
 
-    /// Takes space for the expected size at once, if the disk has it: otherwise the log may take it in the meantime.
+    /// Takes space for the expected size at once, if the disk has it: otherwise the log may take it in the
+    /// meantime.
     pub(super) fn preallocate(&mut self, bytes: u64) {
         self.preallocated_bytes = bytes;
         if let Err(error) = self.file.allocate_if_cheap(0, bytes) {

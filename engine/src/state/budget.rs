@@ -1,8 +1,8 @@
 //! What one operation may cost on the thread that applies the log, from feature level 4 on.
 //!
-//! Each factor of a request has a limit of its own, but their product has none: 1,024 steps can each look at all
-//! keys. So the steps of an operation share one budget. An operation that exceeds it fails and changes nothing.
-//! The client's frame limits the bytes of the answer.
+//! Each factor of a request has a limit of its own, but their product has none: 1,024 steps can each look at
+//! all keys. So the steps of an operation share one budget. An operation that exceeds it fails and changes
+//! nothing. The client's frame limits the bytes of the answer.
 //!
 //! Every node must refuse the same operations, so these numbers belong to the feature level.
 

@@ -345,8 +345,8 @@ impl History {
         }
     }
 
-    /// The earlier versions of the system records under which revisions after this one were made; none if some
-    /// of them are forgotten.
+    /// The earlier versions of the system records under which revisions after this one were made; none if
+    /// some of them are forgotten.
     #[must_use]
     pub fn records_after(&self, revision: u64) -> Option<Vec<SystemRecords>> {
         let events = self.events.read();

@@ -27,8 +27,8 @@ pub(super) struct Keyspace {
     time_ms: u64,
     overdue: usize,
     sum: Sum,
-    /// Large entries that the present operation has removed. A transaction that fails never hashes them, so it
-    /// cannot be repeated at that cost.
+    /// Large entries that the present operation has removed. A transaction that fails never hashes them, so
+    /// it cannot be repeated at that cost.
     unsettled: Vec<Entry>,
     base_revision: u64,
     /// Beside the keys, so that a transaction that fails restores both.

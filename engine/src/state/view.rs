@@ -196,8 +196,8 @@ impl StateView {
         self.keys.leases.keys_of(lease).filter_map(|key| self.keys.get(key))
     }
 
-    /// The leases that were queued for a key after a revision, the next one first, each after the revision of its
-    /// place.
+    /// The leases that were queued for a key after a revision, the next one first, each after the revision of
+    /// its place.
     pub fn queued_after(&self, key: &str, revision: u64) -> impl Iterator<Item = (u64, u64)> {
         let places = self.keys.leases.queued_from(&key.into(), revision.saturating_add(1));
         places.map(|(since, waiting)| (since, waiting.lease))

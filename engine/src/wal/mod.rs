@@ -379,8 +379,8 @@ impl Wal {
         self.submit(self.0.shared.state.lock(), Work::Renew)
     }
 
-    /// Closes the active segment unless it is small, so that a purge of the records written so far frees their space. The
-    /// space that was filled with zeros ahead of use is free on return.
+    /// Closes the active segment unless it is small, so that a purge of the records written so far frees
+    /// their space. The space that was filled with zeros ahead of use is free on return.
     ///
     /// # Errors
     /// `ENG-002` when the disk returns an error. `ENG-011` when the log is closed or has failed.

@@ -47,8 +47,8 @@ pub struct Stats {
 }
 
 impl Stats {
-    /// Whether the disk returns errors for writes, or has not completed one for more than a second, or the data
-    /// directory is gone.
+    /// Whether the disk returns errors for writes, or has not completed one for more than a second, or the
+    /// data directory is gone.
     #[must_use]
     pub fn is_failing(&self) -> bool {
         self.is_stuck || self.is_directory_gone || self.writing_for > WRITE_TIME_MAX

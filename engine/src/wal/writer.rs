@@ -19,8 +19,8 @@
 //! part before it is repeated: cutting, renaming and removing twice has the effect of once, and a new segment has no
 //! name before it is complete.
 //!
-//! When the data directory is gone ([`presence`](crate::presence)), the caller waits until the log is closed. The process
-//! goes on, because its memory may have the only copy of the data.
+//! When the data directory is gone ([`presence`](crate::presence)), the caller waits until the log is closed.
+//! The process goes on, because its memory may have the only copy of the data.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -56,7 +56,8 @@ const PART_BYTES: usize = 4 << 20;
 const FLUSH_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the thread tries to allocate space while there is none.
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// How often an idle thread checks that its segment still exists, and whether an essential write has released the reserve.
+/// How often an idle thread checks that its segment still exists, and whether an essential write has released
+/// the reserve.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A smaller segment is not closed to free space.
 const ROTATION_BYTES_MIN: u64 = 256 << 10;

@@ -48,7 +48,8 @@ impl Secret {
         Self::decode(&bytes).map_err(|source| FileError::Text { path: path.to_owned(), source })
     }
 
-    /// The password in a file, for servers and clients: as [`Secret::read`], and without empty lines at its end.
+    /// The password in a file, for servers and clients: as [`Secret::read`], and without empty lines at its
+    /// end.
     ///
     /// # Errors
     /// [`FileError`].

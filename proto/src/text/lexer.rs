@@ -9,9 +9,9 @@
 //! | `{`, `[` | the end of its JSON document | every character stands for itself, quotes and blanks too |
 //! | anything else | the next separator | every character stands for itself, quotes too |
 //!
-//! Without such an end, a word that begins with `'`, `{` or `[` is one like any other, unless it is a value whose line
-//! ends within a JSON document: `set config {` would else store `{`. Something directly behind a closing `"` is an error
-//! too: `del "user":42` would else delete two keys.
+//! Without such an end, a word that begins with `'`, `{` or `[` is one like any other, unless it is a value
+//! whose line ends within a JSON document: `set config {` would else store `{`. Something directly behind a
+//! closing `"` is an error too: `del "user":42` would else delete two keys.
 
 use super::{TextError, json};
 

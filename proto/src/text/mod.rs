@@ -3,8 +3,8 @@
 //! [`url`] reads the URLs that say where a client connects.
 //!
 //! Only clients parse text; the server never gets it. [`lexer`] splits a line into words, [`parser`] turns words into a
-//! command, [`usage`] is the table for `help` and for errors about the number of arguments. [`joiner`] joins the lines
-//! of a JSON document, and [`slip`] refuses words that were not meant as keys.
+//! command, [`usage`] is the table for `help` and for errors about the number of arguments. [`joiner`] joins
+//! the lines of a JSON document, and [`slip`] refuses words that were not meant as keys.
 
 mod error;
 mod joiner;

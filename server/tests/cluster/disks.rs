@@ -1,5 +1,5 @@
-//! Nodes that come back with an empty data directory, an old one or that of another cluster, a disk that hangs or is
-//! full, and a data directory that is lost while its node runs.
+//! Nodes that come back with an empty data directory, an old one or that of another cluster, a disk that
+//! hangs or is full, and a data directory that is lost while its node runs.
 
 use std::path::Path;
 

@@ -274,7 +274,8 @@ fn a_lock_is_kept_until_all_descendants_have_ended() {
 fn a_script_needs_no_line_with_its_shell() {
     let server = Server::start(&[]).unwrap();
     let script = tempfile::NamedTempFile::new().unwrap().into_temp_path();
-    // A file that this process has open for writing cannot be executed, and other tests start processes meanwhile.
+    // A file that this process has open for writing cannot be executed, and other tests start processes
+    // meanwhile.
     let mut write = isolated("sh");
     write.args(["-c", "echo 'echo got $1' > \"$0\"; chmod +x \"$0\""]).arg(&script);
     assert_eq!(run(write).1, Some(0));

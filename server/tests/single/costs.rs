@@ -1,5 +1,6 @@
-//! The costliest requests that the limits allow, of every command that a user with `read` and `write` may send, over a
-//! million keys. Each is refused or stays within its budget, and the server stays below its memory limit.
+//! The costliest requests that the limits allow, of every command that a user with `read` and `write` may
+//! send, over a million keys. Each is refused or stays within its budget, and the server stays below its
+//! memory limit.
 
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
@@ -319,7 +320,8 @@ fn no_request_of_an_ordinary_user_exceeds_its_budget_or_the_memory_limit() {
     assert!(server.peak_resident_bytes().unwrap() < MEMORY_LIMIT, "{:?}", server.peak_resident_bytes());
 }
 
-/// Many requests at once, each within its budget: their answers and copies do not add up, also not at the next start.
+/// Many requests at once, each within its budget: their answers and copies do not add up, also not at the
+/// next start.
 #[test]
 fn pipelined_requests_stay_below_the_memory_limit() {
     const LIMIT: u64 = 160 << 20;

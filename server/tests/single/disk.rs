@@ -1,6 +1,6 @@
 //! A disk that fills up, with real processes on a small file system in memory: writes are refused with a code, reads and
-//! deletes work, snapshots free space, and when there is space again everything works without a restart. And a data
-//! directory that is lost.
+//! deletes work, snapshots free space, and when there is space again everything works without a restart. And
+//! a data directory that is lost.
 //!
 //! Most tests need the right to mount; without it each says so and passes.
 

@@ -13,8 +13,8 @@
 //! | Previous value, creation | a change that does not fit the state before it |
 //! | Complete state | a state that another watcher, which followed the changes up to its revision, does not have |
 //!
-//! A watcher with `latest` may miss a change that a later one replaces. At each complete revision it must have the
-//! last value of every key, and no key that is gone.
+//! A watcher with `latest` may miss a change that a later one replaces. At each complete revision it must
+//! have the last value of every key, and no key that is gone.
 
 use std::collections::BTreeMap;
 

@@ -8,9 +8,9 @@ use tokio::net::TcpSocket;
 
 use crate::wait;
 
-/// A port of this machine for one program of a test, in IPv4 and in IPv6. As long as this lives, the system gives the port to no
-/// other program that asks for any, also while nothing listens there. The program it is for can listen there all the same, with
-/// `SO_REUSEADDR`, which servers set.
+/// A port of this machine for one program of a test, in IPv4 and in IPv6. As long as this lives, the system
+/// gives the port to no other program that asks for any, also while nothing listens there. The program it is
+/// for can listen there all the same, with `SO_REUSEADDR`, which servers set.
 #[derive(Debug)]
 pub struct Port {
     /// The number of the port.
@@ -50,7 +50,8 @@ impl Port {
     }
 }
 
-/// A host that only this process has: all of 127.0.0.0/8 is this machine. No other program takes the port of a node that is down.
+/// A host that only this process has: all of 127.0.0.0/8 is this machine. No other program takes the port of
+/// a node that is down.
 fn host(number: u8) -> Ipv4Addr {
     assert!(number < 4, "two bits are left beside the process id");
     let [_, rest @ ..] = (std::process::id() << 2 | u32::from(number)).to_be_bytes();
@@ -58,7 +59,8 @@ fn host(number: u8) -> Ipv4Addr {
     Ipv4Addr::new(127, a, b, c)
 }
 
-/// One port on the first few of these hosts. No other test gets it, and no program that listens on every address has it.
+/// One port on the first few of these hosts. No other test gets it, and no program that listens on every
+/// address has it.
 #[must_use]
 pub fn one_port_on_hosts(count: u8) -> Vec<SocketAddr> {
     // Below those that the system gives to connections.

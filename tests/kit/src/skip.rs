@@ -17,8 +17,8 @@ pub const TERMINAL: &[&str] = &["script", "--quiet", "--return", "--command", "t
 /// A command that succeeds where `strace` may trace a program that it starts.
 pub const STRACE: &[&str] = &["strace", "-o", "/dev/null", "true"];
 
-/// Prints `SKIPPED: `, the reason and the name of the running test, as one line. The test then returns, or leaves
-/// out a part.
+/// Prints `SKIPPED: `, the reason and the name of the running test, as one line. The test then returns, or
+/// leaves out a part.
 ///
 /// # Panics
 /// When standard error is closed.

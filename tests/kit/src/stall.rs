@@ -22,8 +22,8 @@ pub struct Stall {
 }
 
 impl Stall {
-    /// Whether `strace` is installed and may trace a process that runs already, which Ubuntu lets only root do. If
-    /// not, that is [reported](skip::report).
+    /// Whether `strace` is installed and may trace a process that runs already, which Ubuntu lets only root
+    /// do. If not, that is [reported](skip::report).
     ///
     /// # Panics
     /// When `strace` fails for another reason.

@@ -74,7 +74,8 @@ impl Cluster {
         response
     }
 
-    /// The transport ends all calls to a peer when a query gets no answer, and a follower sends no other query.
+    /// The transport ends all calls to a peer when a query gets no answer, and a follower sends no other
+    /// query.
     async fn probe(&self, leader: &ForwardTarget) -> Infallible {
         loop {
             tokio::time::sleep(self.0.timing.election_min).await;

@@ -240,8 +240,8 @@ impl Cluster {
         ReadError::NotLeader { leader: self.leader_hint() }
     }
 
-    /// Gives up leadership without openraft, which would have to store a vote first. The followers elect another leader
-    /// when the heartbeats have ended.
+    /// Gives up leadership without openraft, which would have to store a vote first. The followers elect
+    /// another leader when the heartbeats have ended.
     fn abandon_leadership(&self, leadership: LeaderId) {
         tracing::warn!(term = leadership.term, "the data directory is gone: stepping down");
         self.0.leadership_state.record_vote(LeaderId { term: leadership.term + 1, node: 0 });

@@ -1,8 +1,8 @@
 //! A follower takes only the entries that its log has space for.
 //!
-//! openraft does nothing else until an append is on disk. If it waited for a full disk, it would not apply the entries
-//! before that append, no snapshot could cover them, and their segment would never be deleted. So the follower leaves
-//! out what does not fit, and the leader sends it again.
+//! openraft does nothing else until an append is on disk. If it waited for a full disk, it would not apply
+//! the entries before that append, no snapshot could cover them, and their segment would never be deleted. So
+//! the follower leaves out what does not fit, and the leader sends it again.
 
 use openraft::raft::AppendEntriesRequest;
 use tokio::sync::oneshot;
@@ -14,7 +14,8 @@ use super::Cluster;
 use crate::limits::BATCH_BYTES_MAX;
 use crate::snapshots::LOG_BYTES_MIN;
 
-/// Removes the entries for which there is no space from the end of a request. Returns the reason if it has removed any.
+/// Removes the entries for which there is no space from the end of a request. Returns the reason if it has
+/// removed any.
 pub(super) async fn trim(
     cluster: &Cluster,
     request: &mut AppendEntriesRequest<TypeConfig>,

@@ -54,8 +54,8 @@
 //!   repaired. Its log and its vote stay valid all the while.
 //! - **Heartbeats prove that the disk works.** The leader sends them only while openraft, which waits for the disk,
 //!   responds or the log makes progress.
-//! - **A node whose data directory is gone takes no part.** It answers no other node, is no candidate, and ends its
-//!   leadership.
+//! - **A node whose data directory is gone takes no part.** It answers no other node, is no candidate, and
+//!   ends its leadership.
 
 mod bootstrap;
 mod commit_notifier;

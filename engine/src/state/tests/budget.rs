@@ -1,4 +1,5 @@
-//! An operation stays within its budget to the key and the byte, or changes nothing. Earlier levels have none.
+//! An operation stays within its budget to the key and the byte, or changes nothing. Earlier levels have
+//! none.
 
 use super::*;
 use crate::op::Pair;
