@@ -3,7 +3,7 @@
 import { get, path, post, put, query, remove } from "./api.js";
 import { fill, h } from "./dom.js";
 import { moment, relative, visible } from "./format.js";
-import { badge, busy, button, card, confirm, empty, failed, field, formDialog, loading, markCurrent, pagedList, pageHead, table, toast } from "./parts.js";
+import { badge, busy, button, card, confirm, empty, failed, field, formDialog, loading, markCurrent, pagedList, table, toast } from "./parts.js";
 import { may, session } from "./session.js";
 
 const PERMISSIONS = ["read", "write", "clear", "backup", "restore", "snapshot", "metrics", "user_admin", "role_admin", "admin"];
@@ -59,7 +59,7 @@ export function access(root, parameters) {
   return { update, recovered: () => reload() };
 }
 
-// ---- Users -----------------------------------------------------------------------------------------------------
+// ---- Users
 
 function users(body, actions) {
   const list = table({
@@ -166,7 +166,7 @@ function users(body, actions) {
   return shown.reload;
 }
 
-// ---- Roles -----------------------------------------------------------------------------------------------------
+// ---- Roles
 
 const grantText = (grant) => [grant.permission, h("span", { class: "muted" }, " on "), h("span", { class: "mono" }, visible(grant.pattern))];
 
@@ -257,7 +257,7 @@ function roles(body, actions) {
   return shown.reload;
 }
 
-// ---- Sessions --------------------------------------------------------------------------------------------------
+// ---- Sessions
 
 function sessions(body, actions) {
   const list = table({
@@ -302,7 +302,7 @@ function sessions(body, actions) {
   return shown.reload;
 }
 
-// ---- Rights ----------------------------------------------------------------------------------------------------
+// ---- Rights
 
 function rights(body, _actions, wanted) {
   const user = textInput({ id: "rights-user", value: wanted.get("user") ?? session.user ?? "", list: "rights-users" });

@@ -47,7 +47,7 @@ function closePage() {
   current = null;
 }
 
-// ---- The shell -------------------------------------------------------------------------------------------------
+// ---- The shell
 
 let shell = null;
 
@@ -250,7 +250,7 @@ function sessionChanged() {
   liveView.start();
 }
 
-// ---- Beginning -------------------------------------------------------------------------------------------------
+// ---- Beginning
 
 liveView.subscribe(() => {
   drawShell();

@@ -154,7 +154,7 @@ function spanOf(text) {
   return ms;
 }
 
-// ---- The list --------------------------------------------------------------------------------------------------
+// ---- The list
 
 export function keys(root, parameters) {
   const prefix = h("input", { type: "search", id: "keys-prefix", placeholder: "app:", spellcheck: "false", autocapitalize: "none" });
@@ -502,7 +502,7 @@ function newKey(prefix, created) {
   });
 }
 
-// ---- One key ---------------------------------------------------------------------------------------------------
+// ---- One key
 
 /** Whether two records of a key have one version of one life: after a deletion, versions begin at 1 again. */
 const isSameVersion = (one, other) => one.version === other.version && one.createdRevision === other.createdRevision;
@@ -517,15 +517,12 @@ async function ifUnchanged(key, seen, send) {
   } catch (refusal) {
     // SRV-104: the leader runs an earlier release. 409: perhaps only the expiry is new.
     if (refusal.status !== 409 && refusal.code !== "SRV-104") throw refusal;
-    const { entry: now } = await get(path`/v1/keys/${key}`).catch((missing) => {
-      if (missing.status !== 404) throw missing;
-      return {};
-    });
+    const { entry: now } = await get(path`/v1/keys/${key}`).catch((missing) => (missing.status === 404 ? {} : Promise.reject(missing)));
     if (now !== undefined && isSameVersion(now, seen) && now.value === seen.value) {
       return send(refusal.status === 409 ? { expectedRevision: now.modifiedRevision } : byVersion);
     }
-    if (refusal.status === 409) throw refusal;
-    throw new Refusal({ status: 409, code: "SRV-030", title: "Changed Meanwhile", detail: "the key was changed or deleted", retry: "never", advice: "Nothing was changed." });
+    // The page shows a conflict for this status.
+    throw Object.assign(refusal, { status: 409 });
   }
 }
 
@@ -582,7 +579,7 @@ function keyPanel(root, key, { close, changed }) {
     const size = found?.sizeBytes ?? fromBase64(found?.value).length;
     const isSame = found !== undefined && isSameVersion(found, entry) && Number(size) === data.length;
     if (isSame) entry.expiresAtMs = found.expiresAtMs;
-    const now = isSame || (found === undefined && Number(entry.version) === 0) ? "" : found === undefined ? "This key was deleted or has expired." : found.createdRevision !== entry.createdRevision ? "This key was changed: it was written anew." : `This key was changed: it is at version ${whole(found.version)} now.`;
+    const now = isSame || (found === undefined && Number(entry.version) === 0) ? "" : found === undefined ? "This key was deleted or has expired." : `This key was changed: ${found.createdRevision === entry.createdRevision ? `it is at version ${whole(found.version)} now` : "it was written anew"}.`;
     if (now !== "" && !isEdited()) return load();
     if (news.dataset.text === now) return;
     news.dataset.text = now;
@@ -779,12 +776,7 @@ function keyPanel(root, key, { close, changed }) {
     // Indented, so that what differs in a document of one line can be seen.
     const indented = (side) => (mode === "hex" ? null : prettyJson(side)) ?? side;
     const [mine, other_] = compare(indented(text), indented(other));
-    const since =
-      theirs === null
-        ? "the key has been deleted since"
-        : theirs.createdRevision !== based.createdRevision
-          ? "the key has been written anew since"
-          : `it is at version ${whole(now)} now`;
+    const since = theirs && theirs.createdRevision === based.createdRevision ? `it is at version ${whole(now)} now` : `the key has been ${theirs ? "written anew" : "deleted"} since`;
     const again = () => {
       if (theirs === null) entry = { key, version: "0" };
       drafts.set(key, { text, mode, based: entry, isTyped: true });

@@ -455,6 +455,7 @@ fn users_roles_and_permissions_are_managed() {
     browser.type_into("dialog input", "reports");
     browser.click(SUBMIT);
     browser.click("[aria-label='Grant a permission to reports']");
+    browser.await_element("dialog select");
     // Nothing is chosen beforehand, so nothing is granted by pressing Enter.
     assert_eq!(browser.script("return document.querySelector('dialog form').checkValidity()", &[]), false);
     assert_eq!(browser.script("return document.querySelector('dialog select').value", &[]), "");
@@ -465,6 +466,7 @@ fn users_roles_and_permissions_are_managed() {
     browser.await_element("[aria-label='Remove read on report:* from reports']");
     browser.click("#tab-users");
     browser.click("[aria-label='Grant a role to reporter']");
+    browser.await_element("dialog select");
     assert_eq!(browser.script("return document.querySelector('dialog select').value", &[]), "");
     assert_eq!(browser.script("return document.querySelector('dialog form').checkValidity()", &[]), false);
     browser.choose("dialog select", "reports");
