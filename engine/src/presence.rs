@@ -26,6 +26,19 @@ pub(crate) struct FileId {
 
 impl FileId {
     pub(crate) fn of(path: &Path) -> io::Result<Self> {
+        // After a query of its times, Linux gives a file new ones at the next write, and each sync of the log
+        // would write its inode too. A system without `statx` fails here, and any other error is repeated
+        // below.
+        #[cfg(target_os = "linux")]
+        {
+            use rustix::fs::{AtFlags, CWD, StatxFlags, makedev, statx};
+            if let Ok(found) = statx(CWD, path, AtFlags::empty(), StatxFlags::INO) {
+                return Ok(Self {
+                    device: makedev(found.stx_dev_major, found.stx_dev_minor),
+                    inode: found.stx_ino,
+                });
+            }
+        }
         path.metadata().map(|found| Self { device: found.dev(), inode: found.ino() })
     }
 }
