@@ -158,6 +158,9 @@ fn a_certificate_that_is_not_trusted_ends_the_first_attempt() {
         let connecting = options.timeout(TIMEOUT * 60).connect();
         let error = tokio::time::timeout(TIMEOUT, connecting).await.expect("no repetition").unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Invalid, "{error}");
+        if error.to_string().contains("no usable certificate authority on this system") {
+            return vaylix_testkit::skip::report("this system has no certificate authorities");
+        }
         assert!(error.to_string().contains("?ca_cert="), "{error}");
     });
 }

@@ -136,6 +136,7 @@ fn client_certificates_are_verified_where_required() {
     server.wait_for_log("SRV-011").unwrap();
     // With TLS 1.3 a client is done before the server has judged it, and OpenSSL may be gone by then: our client
     // above waits for the verdict.
+    let mut refused = 4;
     for (version, hears) in [("-tls1_2", true), ("-tls1_3", false)] {
         if !skip::can_run(skip::OPENSSL) {
             break;
@@ -143,6 +144,7 @@ fn client_certificates_are_verified_where_required() {
         let (output, _) = openssl(&server, &["-CAfile", &ca, version]);
         assert!(!hears || output.contains("SSL alert number"), "{output}");
         server.wait_for_log("SRV-011").unwrap();
+        refused += 1;
     }
 
     // The certificate permits the connection; only the login names the user.
@@ -150,7 +152,7 @@ fn client_certificates_are_verified_where_required() {
     let mut client = Client::connect(&server, &site, Some(identity.clone()));
     assert_eq!(client.call(&Request::DbSize).unwrap_err().code, "SRV-007");
     let mut user = Client::login(&server, &site, Some(identity));
-    assert_eq!(user.metric("vaylix.server.tls.handshake.failure.count"), 6);
+    assert_eq!(user.metric("vaylix.server.tls.handshake.failure.count"), refused);
     assert_eq!(user.info("security.mtls_enabled"), "true");
 }
 
