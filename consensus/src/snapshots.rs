@@ -307,11 +307,13 @@ impl Snapshots {
         let wal = self.node.wal.clone();
         // A leader with a full disk takes no writes that could outrun the snapshot, and the segment holds the
         // space that it has promised to deletes.
-        if wal.is_stuck() || wal.stats().is_disk_full && raft::is_leader(&self.node.raft) {
+        let is_leader = raft::is_leader(&self.node.raft);
+        if wal.is_stuck() || wal.stats().is_disk_full && is_leader {
             return;
         }
         let close = async {
-            let closed = blocking(move || wal.rotate().map(|()| wal.last_before_newest(0))).await??;
+            let closed =
+                blocking(move || wal.rotate(!is_leader).map(|()| wal.last_before_newest(0))).await??;
             while closed > Some(self.node.applied_state.applied_record_index()) {
                 tokio::time::sleep(SPACE_CHECK_INTERVAL_MIN).await;
             }

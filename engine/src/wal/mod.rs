@@ -382,10 +382,13 @@ impl Wal {
     /// Closes the active segment unless it is small, so that a purge of the records written so far frees
     /// their space. The space that was filled with zeros ahead of use is free on return.
     ///
+    /// The segment holds the reserve for deletes. If the disk has no space for that of the next one, the
+    /// segment stays open, unless `may_lose_reserve` is set.
+    ///
     /// # Errors
     /// `ENG-002` when the disk returns an error. `ENG-011` when the log is closed or has failed.
-    pub fn rotate(&self) -> Result<()> {
-        self.submit(self.0.shared.state.lock(), Work::Rotate)
+    pub fn rotate(&self, may_lose_reserve: bool) -> Result<()> {
+        self.submit(self.0.shared.state.lock(), |reply| Work::Rotate(may_lose_reserve, reply))
     }
 
     /// Queues work for the thread, unlocks the state and waits for the result.

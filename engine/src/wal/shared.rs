@@ -43,7 +43,7 @@ pub(super) enum Work {
     Truncate(u64, Reply),
     Purge(RecordId, Reply),
     Renew(Reply),
-    Rotate(Reply),
+    Rotate(bool, Reply),
     ReserveSpace(u64, Purpose, ReserveCompletion),
 }
 
@@ -53,7 +53,7 @@ pub(super) enum Next {
     Truncate(u64, Reply),
     Purge(RecordId, Reply),
     Renew(Reply),
-    Rotate(Reply),
+    Rotate(bool, Reply),
     ReserveSpace(u64, Purpose, ReserveCompletion),
     /// There was no work until the deadline.
     Deadline,
@@ -190,7 +190,7 @@ impl Shared {
                 Some(Work::Truncate(index, reply)) => return Next::Truncate(index, reply),
                 Some(Work::Purge(up_to, reply)) => return Next::Purge(up_to, reply),
                 Some(Work::Renew(reply)) => return Next::Renew(reply),
-                Some(Work::Rotate(reply)) => return Next::Rotate(reply),
+                Some(Work::Rotate(may_lose_reserve, reply)) => return Next::Rotate(may_lose_reserve, reply),
                 Some(Work::ReserveSpace(bytes, purpose, done)) => {
                     return Next::ReserveSpace(bytes, purpose, done);
                 }

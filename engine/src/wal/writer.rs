@@ -129,7 +129,9 @@ impl Writer {
                 Next::Truncate(index, reply) => self.truncate(index).map(|()| send_reply(&reply, Ok(()))),
                 Next::Purge(up_to, reply) => reply_unless_fatal(&reply, self.purge(up_to)),
                 Next::Renew(reply) => reply_unless_fatal(&reply, self.renew()),
-                Next::Rotate(reply) => reply_unless_fatal(&reply, self.rotate()),
+                Next::Rotate(may_lose_reserve, reply) => {
+                    reply_unless_fatal(&reply, self.rotate(may_lose_reserve))
+                }
                 Next::ReserveSpace(bytes, purpose, done) => {
                     done(self.reserve_space(bytes, purpose));
                     Ok(())
@@ -737,7 +739,7 @@ impl Writer {
     }
 
     /// See [`Wal::rotate`](super::Wal::rotate).
-    fn rotate(&mut self) -> Result<()> {
+    fn rotate(&mut self, may_lose_reserve: bool) -> Result<()> {
         self.check_presence()?;
         if self.active.ordinal == 0 || self.active.end.max(self.active.zeroed) < ROTATION_BYTES_MIN {
             return Ok(());
@@ -747,10 +749,11 @@ impl Writer {
             preallocator.release_fn(self.dir.disk().clone())();
         }
         let next = self.after_written()?;
-        match self.replace_active(next, 0, true) {
+        match self.replace_active(next, 0, may_lose_reserve) {
             Err(error) if error.is_transient() && self.active.closed => {
                 self.retry_until_done(|writer| writer.replace_active(next, 0, true))
             }
+            Err(error) if error.is_out_of_space() && !may_lose_reserve => Ok(()),
             outcome => outcome,
         }
     }

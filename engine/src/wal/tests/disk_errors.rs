@@ -568,10 +568,10 @@ fn after_a_rotation_a_purge_frees_what_was_written_before_it() {
     fixture.config.segment_size_bytes = 64 << 20;
     let log = fixture.open();
     log.append(vec![record(1, 40)]);
-    log.wal.rotate().unwrap();
+    log.wal.rotate(true).unwrap();
     assert_eq!(segment_names(fixture.path()), ["active-1.wal"], "too small to be worth it");
     log.append(vec![record(2, 300 << 10)]);
-    log.wal.rotate().unwrap();
+    log.wal.rotate(true).unwrap();
     log.append(vec![record(3, 40)]);
     log.wal.purge_to(id(1, 2)).unwrap();
     assert_eq!(segment_names(fixture.path()), ["active-3.wal"]);
