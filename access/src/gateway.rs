@@ -208,6 +208,12 @@ impl Gateway {
         self.0.reader.revision()
     }
 
+    /// The id of the cluster; all zero while this node has not joined one.
+    #[must_use]
+    pub fn cluster_id(&self) -> [u8; 16] {
+        self.0.node.identity().cluster.to_bytes()
+    }
+
     /// The metrics of this server.
     #[must_use]
     pub fn counters(&self) -> &Counters {

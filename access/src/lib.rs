@@ -60,9 +60,9 @@ pub use request::admission::{
     Admission, AuthorizedRequest, DeferredCommand, Login, Queued, SessionState, Transaction,
 };
 pub use request::caller::{Call, CallError, Caller, ErrorDetail};
-pub use request::forwarded_command::{Execution, Executor, LeaderAnswer};
+pub use request::forwarded_command::{Execution, Executor};
 pub use request::forwarding::ForwardedLogin;
-pub use request::{AuditedResponse, ClientContext, RequestContext};
+pub use request::{AuditedResponse, ClientContext, ForwardedRequests, RequestContext};
 pub use settings::{Administrator, Authentication, Limits, Settings};
 pub use status::counters::{Counters, Metric};
 pub use status::latency::{RequestClass, RequestTimes};

@@ -148,6 +148,7 @@ codes! {
     FeatureNotActive, "SRV-104", "Feature Not Active", Never;
     LeaseNotFound, "SRV-105", "Lease Not Found", Never;
     LeaseConflict, "SRV-106", "Lease Conflict", Never;
+    AnotherCluster, "SRV-107", "Another Cluster", Backoff;
     ClientFilesystemIoFailure, "CLI-003", "Filesystem I/O Failure", Never;
     ReadlineFailure, "CLI-004", "Readline Failure", Never;
     ClientProjectDirectoriesUnavailable, "CLI-005", "Project Directories Unavailable", Never;

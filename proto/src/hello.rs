@@ -60,10 +60,22 @@ impl Capabilities {
     /// Responses have revisions, requests may be [numbered writes](crate::request::WriteNumber), and the opcodes from `0x80`
     /// on exist.
     pub const REVISIONS: Self = Self(1 << 17);
+    /// A follower has the leader execute writes and renewals, and answers `SRV-037` only if no leader takes
+    /// them. That does not hold for `MULTI`, nor for commands that take long or are about one node.
+    pub const FORWARDING: Self = Self(1 << 18);
+    /// [`ServerHello::server_id`] is the id of the cluster; all zero while the node has not joined one.
+    pub const CLUSTER_ID: Self = Self(1 << 19);
+    /// The message of `SRV-017` names the permission that is missing, and the key.
+    pub const EXPLAINED_DENIALS: Self = Self(1 << 20);
     /// The capabilities of the published protocol, and the default offer of a client.
     pub const ALL: Self = Self(0b1_1111);
     /// All capabilities that a server accepts.
-    const KNOWN: Self = Self(Self::ALL.0 | Self::LINEARIZABLE_FOLLOWER_READS.0 | Self::REVISIONS.0);
+    const KNOWN: Self = Self::ALL
+        .union(Self::LINEARIZABLE_FOLLOWER_READS)
+        .union(Self::REVISIONS)
+        .union(Self::FORWARDING)
+        .union(Self::CLUSTER_ID)
+        .union(Self::EXPLAINED_DENIALS);
     /// The bits for capabilities of our own.
     const OWN: Self = Self(0xffff << 16);
 
@@ -202,7 +214,7 @@ pub struct ServerHello {
     pub compression: Compression,
     /// Largest payload and body in either direction, in bytes.
     pub max_frame_len: u32,
-    /// The id of this connection.
+    /// The id of this connection; with [`Capabilities::CLUSTER_ID`] that of the cluster.
     pub server_id: ServerId,
     /// [`Status::Ok`] when the server accepts the connection.
     pub status: Status,

@@ -132,7 +132,10 @@ impl Gateway {
     /// 0 for other commands.
     #[must_use]
     pub fn transaction_answer_len(&self, admitted: &AuthorizedRequest) -> usize {
-        let answer_bytes_max = admitted.authorized.answer_bytes_max;
+        self.steps_answer_len(admitted.command(), admitted.authorized.answer_bytes_max)
+    }
+
+    pub(crate) fn steps_answer_len(&self, command: &Command, answer_bytes_max: usize) -> usize {
         let value_len =
             |key: &Text| self.0.reader.record(key, 0).map_or(0, |found| found.entry.value().len());
         let step_len = |step: &Command| match step {
@@ -141,7 +144,7 @@ impl Gateway {
             Command::Get { key } => value_len(key),
             _ => step.returned_key().map_or(0, value_len),
         };
-        admitted.command().steps().map(step_len).fold(0, usize::saturating_add).min(answer_bytes_max)
+        command.steps().map(step_len).fold(0, usize::saturating_add).min(answer_bytes_max)
     }
 
     /// Does what [`submit`](Self::submit) does if that takes no waiting; returns the write otherwise.

@@ -112,7 +112,10 @@ impl Gateway {
             }
             _ => {}
         }
-        check!(check_permission(rules.needs, identity, &command));
+        check!(
+            check_permission(rules.needs, identity, &command)
+                .map_err(|refusal| client.explain(refusal, &command))
+        );
         if let Some(identity) = identity {
             check!(self.check_lease(&mut command, identity));
         }

@@ -16,8 +16,8 @@ use crate::errors;
 use crate::gateway::Gateway;
 use crate::request::admin_operation::Operation;
 use crate::request::admission::{Admission, AuthorizedRequest, SessionState};
-use crate::request::forwarded_command::{Execution, Executor};
-use crate::request::{AuditOperation, ClientContext, RequestContext};
+use crate::request::forwarded_command::{Execution, Executor, Forwarded};
+use crate::request::{AuditOperation, AuditedResponse, ClientContext, RequestContext};
 use crate::watch::Watches;
 
 /// The result of a method of [`Caller`].
@@ -62,7 +62,9 @@ impl From<CallError> for ErrorReply {
 pub struct Caller {
     pub(crate) gateway: Gateway,
     pub(crate) client: ClientContext,
-    request_id: RequestId,
+    pub(super) request_id: RequestId,
+    /// Whether `SRV-037` comes with the address of the leader's control plane, which costs a query.
+    pub(super) names_control_plane: bool,
     span: Span,
     login_check: LoginCheck,
     /// How long the leader may take for a command; `None` if this node executes the commands.
@@ -79,6 +81,7 @@ impl Caller {
             gateway,
             client,
             request_id,
+            names_control_plane: true,
             span: Span::none(),
             login_check: Box::new(|_| Ok(())),
             leader_time_max: None,
@@ -175,35 +178,48 @@ impl Caller {
     pub fn execute(&mut self, command: Command, execution: Execution) -> Call<'_, (Reply, Option<u64>)> {
         Box::pin(async move {
             self.executor = None;
-            if let Some(time_max) = self.leader_time_max {
-                let (client, id) = (&mut self.client, self.request_id);
-                if let Some(answer) =
-                    self.gateway.forward_command(client, id, &command, execution, time_max).await
-                {
-                    self.executor = answer.executor;
-                    return answer.result;
-                }
+            let commands = [Forwarded { id: self.request_id, command, execution }];
+            if let Some(time_max) = self.leader_time_max
+                && let Some(mut answer) =
+                    self.gateway.forward_commands(&mut self.client, &commands, true, time_max).await
+                && let Some(result) = answer.results.pop()
+            {
+                self.executor = answer.executor;
+                return result;
             }
-            self.execute_here(command, execution).await
+            let [Forwarded { command, .. }] = commands;
+            let admitted = self.authorize_for(command, execution).await?;
+            self.execute_authorized(admitted, execution).await
         })
     }
 
-    pub(crate) async fn execute_here(
+    pub(super) async fn authorize_for(
         &mut self,
         command: Command,
         execution: Execution,
+    ) -> Result<AuthorizedRequest, CallError> {
+        let bytes_max = execution.answer_bytes_max.unwrap_or(self.gateway.0.server_info.frame_len_max);
+        Ok(self.authorize(command).await?.for_client(execution.write, bytes_max))
+    }
+
+    pub(super) async fn execute_authorized(
+        &self,
+        admitted: AuthorizedRequest,
+        execution: Execution,
     ) -> Result<(Reply, Option<u64>), CallError> {
-        let Execution { write, answer_bytes_max, is_dry_run, if_version } = execution;
-        let bytes_max = answer_bytes_max.unwrap_or(self.gateway.0.server_info.frame_len_max);
-        let admitted = self.authorize(command).await?.for_client(write, bytes_max);
-        if is_dry_run {
+        if execution.is_dry_run {
             admitted.context.finish_dry_run();
             return Ok((Reply::Ok, None));
         }
-        let answer = match if_version {
+        let answer = match execution.if_version {
             Some(version) => self.gateway.delete_at_version(admitted, version).await,
             None => self.gateway.execute(admitted).await,
         };
+        self.outcome(answer).await
+    }
+
+    /// Completes an answer. After a write, also returns the revision.
+    pub(super) async fn outcome(&self, answer: AuditedResponse) -> Result<(Reply, Option<u64>), CallError> {
         let revision = answer.revision();
         Ok((self.or_leader(answer.complete()).await?, revision))
     }
@@ -287,6 +303,7 @@ impl Caller {
         let mut result = result.map_err(E::into);
         if let Err(CallError { reply, detail }) = &mut result
             && reply.known_code() == Some(Code::FollowerWriteRejected)
+            && self.names_control_plane
         {
             let address = self.gateway.query_leader().await.and_then(|report| report.admin_address);
             *detail = address.map(ErrorDetail::Leader);

@@ -1,9 +1,11 @@
-//! Commands that a follower has the leader execute, in one round trip.
+//! Commands of one client that a follower has the leader execute, in their order and in one round trip.
 //!
 //! Request and answer are [`MARKER`] and then MessagePack with structs as maps, so their fields keep their
 //! names and types. Commands and replies inside them are encoded as in VTP2. A leader refuses a request with
 //! a field that it does not know: the field could be a condition.
 
+use std::fmt::Display;
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -15,6 +17,7 @@ use vaylix_proto::hello::Capabilities;
 use vaylix_proto::{Code, Command, ErrorReply, Metadata, Reply, Request, RequestId, WriteId};
 
 use crate::errors;
+use crate::execute::Pending;
 use crate::gateway::Gateway;
 use crate::request::ClientContext;
 use crate::request::caller::{CallError, Caller, ErrorDetail};
@@ -58,24 +61,43 @@ impl From<NodeHealth> for Executor {
     }
 }
 
-/// The result of a command that was sent to the leader. The leader has written its audit events.
+/// A command for the leader.
+pub(crate) struct Forwarded {
+    pub(crate) id: RequestId,
+    pub(crate) command: Command,
+    pub(crate) execution: Execution,
+}
+
+/// The reply, and after a write the revision of the state.
+type Outcome = Result<(Reply, Option<u64>), CallError>;
+
+/// The results of commands that were sent to the leader. The leader has written their audit events.
 #[derive(Debug)]
-pub struct LeaderAnswer {
-    /// The reply, and after a write the revision of the state. With `SRV-036` the outcome is unknown.
-    pub result: Result<(Reply, Option<u64>), CallError>,
+pub(crate) struct LeaderAnswer {
+    /// One for each command. With `SRV-036` the outcome is unknown.
+    pub(crate) results: Vec<Outcome>,
     /// The leader; `None` if it has not answered, or is stopping.
-    pub executor: Option<Executor>,
+    pub(crate) executor: Option<Executor>,
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct WireRequest {
     login: ForwardedLogin,
+    commands: Vec<WireCommand>,
+    timeout_ms: u64,
+    linearizable: bool,
+    explained_denials: bool,
+    /// Whether `SRV-037` comes with the address of the leader's control plane.
+    names_control_plane: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct WireCommand {
     /// The body of a request frame: id, write number and command.
     #[serde(with = "serde_bytes")]
     request: Vec<u8>,
-    timeout_ms: u64,
-    linearizable: bool,
     answer_bytes_max: Option<usize>,
     is_dry_run: bool,
     if_version: Option<u64>,
@@ -83,7 +105,8 @@ struct WireRequest {
 
 #[derive(Serialize, Deserialize)]
 struct WireAnswer {
-    result: WireResult,
+    /// One for each command, or one failure that holds for all.
+    results: Vec<WireResult>,
     executor: Option<Executor>,
 }
 
@@ -103,46 +126,48 @@ enum WireResult {
 }
 
 impl Gateway {
-    /// Has the leader authorize, execute and audit a command as one of this client, and waits until this node
-    /// has applied the result. The command is sent once at most.
+    /// Has the leader authorize, execute and audit commands as those of this client, and waits until this node
+    /// has applied the results. The commands are sent once at most.
     ///
-    /// `None` if no leader has executed it: this node leads, no leader that takes commands is reachable, or
-    /// the client has no login. The listener then passes the command to [`admit`](Self::admit) as usual.
-    pub fn forward_command<'a>(
+    /// `None` if no leader has executed any: this node leads, no leader that takes commands is reachable, or
+    /// the client has no login.
+    pub(crate) fn forward_commands<'a>(
         &'a self,
         client: &'a mut ClientContext,
-        request_id: RequestId,
-        command: &'a Command,
-        execution: Execution,
+        commands: &'a [Forwarded],
+        names_control_plane: bool,
         time_max: Duration,
     ) -> BoxFuture<'a, Option<LeaderAnswer>> {
         Box::pin(async move {
             // No password travels between nodes for a login.
-            if matches!(command, Command::Auth { .. }) {
+            if commands.iter().any(|forwarded| matches!(forwarded.command, Command::Auth { .. })) {
                 return None;
             }
             let leader = self.forward_target().await.filter(|leader| leader.takes_commands())?;
             client.apply_revocation();
-            // `admit` refuses the command for the same reasons for which these two steps fail.
-            let login = self.forwarded_login(client).ok()??;
-            let request = frame_body(request_id, execution.write, command)?;
+            // A login that a new password has ended must not reach the leader with the digest of that password.
+            client.renew(&*self.policy().ok()?);
             let request = WireRequest {
-                login,
-                request,
+                login: self.forwarded_login(client).ok()??,
+                commands: commands.iter().map(WireCommand::of).collect::<Option<_>>()?,
                 timeout_ms: time_max.as_millis().try_into().unwrap_or(u64::MAX),
                 linearizable: client.has_linearizable_reads(),
-                answer_bytes_max: execution.answer_bytes_max,
-                is_dry_run: execution.is_dry_run,
-                if_version: execution.if_version,
+                explained_denials: client.explained_denials,
+                names_control_plane,
             };
-            let failed = |error: ErrorReply| LeaderAnswer { result: Err(error.into()), executor: None };
+            let failed = |error: ErrorReply| {
+                let results = commands.iter().map(|_| Err(error.clone().into())).collect();
+                LeaderAnswer { results, executor: None }
+            };
             let response = match self.send_to_leader(&leader, encode(&request), time_max).await {
                 // Without the marker, it is the refusal of a leader that has gone back to release 0.11.
                 Ok(response) => response.filter(|response| is_command(response))?,
                 Err(error) => return Some(failed(error)),
             };
-            let answer = read_answer(&response).unwrap_or_else(|error| failed(no_answer(&leader, error)));
-            if let Some(executor) = answer.executor.as_ref().filter(|_| is_logged(command)) {
+            let answer = read_answer(&response, commands.len());
+            let answer = answer.unwrap_or_else(|error| failed(no_answer(&leader, error)));
+            let has_logged = commands.iter().any(|forwarded| is_logged(&forwarded.command));
+            if let Some(executor) = answer.executor.as_ref().filter(|_| has_logged) {
                 // The client reads here next. A node that cannot catch up answers from the past, as followers
                 // do.
                 if timeout(CATCH_UP_TIME_MAX, self.0.node.catch_up_to(executor.applied_index)).await
@@ -166,62 +191,136 @@ fn is_logged(command: &Command) -> bool {
     command.rules().leader_only && !matches!(command, Command::RenewLease { .. })
 }
 
-/// `None` for a command with an argument that is too long for its field.
-fn frame_body(id: RequestId, write: Option<WriteId>, command: &Command) -> Option<Vec<u8>> {
-    let (metadata, mut body) = (Metadata::default(), BytesMut::new());
-    let encoded = match write {
-        Some(write) => Request::encode_write(id, &metadata, write, command, &mut body),
-        None => Request::encode(id, &metadata, command, &mut body),
-    };
-    encoded.is_ok().then(|| body.into())
-}
-
-fn read_answer(response: &[u8]) -> Result<LeaderAnswer, ErrorReply> {
-    let WireAnswer { result, executor } = decode(response)?;
-    let result = match result {
-        WireResult::Done { reply, revision } => Ok((Reply::from_tagged(&reply.into())?, revision)),
-        WireResult::Failed { code, name, message, detail } => {
-            let reply = ErrorReply { code: code.into(), name: name.into(), message: message.into() };
-            Err(CallError { reply, detail })
-        }
-    };
-    Ok(LeaderAnswer { result, executor })
-}
-
-/// Executes a command that a follower has forwarded. There is no `gateway` when the server has ended.
-pub(super) async fn answer(gateway: Option<Gateway>, request: Bytes) -> Bytes {
-    let result = match &gateway {
-        Some(gateway) => execute(gateway, &request).await,
-        None => Err(errors::closed().into()),
-    };
-    let result = result.unwrap_or_else(|CallError { reply, detail }| {
-        let ErrorReply { code, name, message } = reply;
-        WireResult::Failed { code: code.into(), name: name.into(), message: message.into(), detail }
-    });
-    encode(&WireAnswer { result, executor: gateway.map(|gateway| gateway.node_health().into()) })
-}
-
-async fn execute(gateway: &Gateway, request: &[u8]) -> Result<WireResult, CallError> {
-    let WireRequest { login, request, timeout_ms, linearizable, answer_bytes_max, is_dry_run, if_version } =
-        decode(request)?;
-    let request = Request::decode_with(request.into(), Capabilities::ALL.union(Capabilities::REVISIONS));
-    let request = request.map_err(|failed| ErrorReply::from(failed.error))?;
-    let command = request.command().map_err(ErrorReply::from)?;
-    let mut client = gateway.client_from_forwarded(&login)?;
-    if linearizable {
-        client.set_linearizable_reads();
+impl WireCommand {
+    /// `None` for a command with an argument that is too long for its field.
+    fn of(Forwarded { id, command, execution }: &Forwarded) -> Option<Self> {
+        let Execution { write, answer_bytes_max, is_dry_run, if_version } = *execution;
+        let (metadata, mut body) = (Metadata::default(), BytesMut::new());
+        let encoded = match write {
+            Some(write) => Request::encode_write(*id, &metadata, write, command, &mut body),
+            None => Request::encode(*id, &metadata, command, &mut body),
+        };
+        encoded.is_ok().then(|| Self { request: body.into(), answer_bytes_max, is_dry_run, if_version })
     }
-    let execution = Execution { write: request.write, answer_bytes_max, is_dry_run, if_version };
-    let mut caller = Caller::new(gateway.clone(), client, request.id);
-    let follower_waits = is_logged(&command);
-    let result = timeout(Duration::from_millis(timeout_ms), caller.execute_here(command, execution)).await;
-    let (reply, revision) = result.map_err(|_elapsed| errors::outcome_unknown())??;
-    if follower_waits {
+
+    fn read(self) -> Result<Forwarded, ErrorReply> {
+        let Self { request, answer_bytes_max, is_dry_run, if_version } = self;
+        let request = Request::decode_with(request.into(), Capabilities::ALL.union(Capabilities::REVISIONS));
+        let request = request.map_err(|failed| failed.error)?;
+        let execution = Execution { write: request.write, answer_bytes_max, is_dry_run, if_version };
+        Ok(Forwarded { id: request.id, command: request.command()?, execution })
+    }
+}
+
+impl WireResult {
+    fn of(outcome: Outcome) -> Self {
+        let done = outcome.and_then(|(reply, revision)| {
+            let mut encoded = BytesMut::new();
+            reply.encode_tagged(&mut encoded).map_err(ErrorReply::from)?;
+            Ok(Self::Done { reply: encoded.into(), revision })
+        });
+        done.unwrap_or_else(|CallError { reply: ErrorReply { code, name, message }, detail }| Self::Failed {
+            code: code.into(),
+            name: name.into(),
+            message: message.into(),
+            detail,
+        })
+    }
+
+    /// The outer error says that the result cannot be read.
+    fn read(self) -> Result<Outcome, ErrorReply> {
+        Ok(match self {
+            Self::Done { reply, revision } => Ok((Reply::from_tagged(&reply.into())?, revision)),
+            Self::Failed { code, name, message, detail } => {
+                let reply = ErrorReply { code: code.into(), name: name.into(), message: message.into() };
+                Err(CallError { reply, detail })
+            }
+        })
+    }
+}
+
+fn read_answer(response: &[u8], count: usize) -> Result<LeaderAnswer, ErrorReply> {
+    let WireAnswer { results, executor } = decode(response)?;
+    let mut results: Vec<_> = results.into_iter().map(WireResult::read).collect::<Result<_, _>>()?;
+    if let [Err(CallError { reply, .. })] = results.as_slice() {
+        let reply = reply.clone();
+        results.resize_with(count, || Err(reply.clone().into()));
+    }
+    if results.len() != count {
+        return Err(corrupted(format_args!("{} results for {count} commands", results.len())));
+    }
+    Ok(LeaderAnswer { results, executor })
+}
+
+/// Executes commands that a follower has forwarded. There is no `gateway` when the server has ended.
+pub(super) async fn answer(gateway: Option<Gateway>, request: Bytes) -> Bytes {
+    let outcomes = match &gateway {
+        Some(gateway) => execute(gateway, &request).await,
+        None => Err(errors::closed()),
+    };
+    let outcomes = outcomes.unwrap_or_else(|refusal| vec![Err(refusal.into())]);
+    let results = outcomes.into_iter().map(WireResult::of).collect();
+    encode(&WireAnswer { results, executor: gateway.map(|gateway| gateway.node_health().into()) })
+}
+
+async fn execute(gateway: &Gateway, request: &[u8]) -> Result<Vec<Outcome>, ErrorReply> {
+    let request: WireRequest = decode(request)?;
+    let commands: Vec<_> = request.commands.into_iter().map(WireCommand::read).collect::<Result<_, _>>()?;
+    let mut client = gateway.client_from_forwarded(&request.login)?;
+    client.linearizable_reads = request.linearizable;
+    client.explained_denials = request.explained_denials;
+    let mut caller = Caller::new(gateway.clone(), client, RequestId::default());
+    caller.names_control_plane = request.names_control_plane;
+    let follower_waits = commands.iter().any(|forwarded| is_logged(&forwarded.command));
+    let outcomes =
+        timeout(Duration::from_millis(request.timeout_ms), execute_in_order(caller, commands)).await;
+    let outcomes = outcomes.map_err(|_elapsed| errors::outcome_unknown())?;
+    if follower_waits && outcomes.iter().any(Result::is_ok) {
         gateway.0.node.announce_commit();
     }
-    let mut encoded = BytesMut::new();
-    reply.encode_tagged(&mut encoded).map_err(ErrorReply::from)?;
-    Ok(WireResult::Done { reply: encoded.into(), revision })
+    Ok(outcomes)
+}
+
+/// As in a session, writes that follow each other share a log entry, and all else waits for those before.
+async fn execute_in_order(mut caller: Caller, commands: Vec<Forwarded>) -> Vec<Outcome> {
+    let gateway = caller.gateway.clone();
+    let (mut outcomes, mut writes, mut access_revision) = (Vec::new(), Vec::new(), 0);
+    for Forwarded { id, command, execution } in commands {
+        caller.request_id = id;
+        let last = match caller.authorize_for(command, execution).await {
+            Ok(admitted)
+                if admitted.is_write() && !execution.is_dry_run && execution.if_version.is_none() =>
+            {
+                // Under new access rules it could overtake a write that has to be authorized again.
+                if std::mem::replace(&mut access_revision, admitted.authorized.revision) != access_revision {
+                    finish(&caller, &mut writes, &mut outcomes).await;
+                }
+                match gateway.submit(admitted, None).await {
+                    ControlFlow::Continue(write) => {
+                        writes.push(write);
+                        continue;
+                    }
+                    ControlFlow::Break(answer) => ControlFlow::Break(caller.outcome(answer).await),
+                }
+            }
+            Ok(admitted) => ControlFlow::Continue(admitted),
+            Err(error) => ControlFlow::Break(Err(error)),
+        };
+        finish(&caller, &mut writes, &mut outcomes).await;
+        outcomes.push(match last {
+            ControlFlow::Continue(admitted) => caller.execute_authorized(admitted, execution).await,
+            ControlFlow::Break(outcome) => outcome,
+        });
+    }
+    finish(&caller, &mut writes, &mut outcomes).await;
+    outcomes
+}
+
+/// Waits for the writes in flight.
+async fn finish(caller: &Caller, writes: &mut Vec<Pending>, outcomes: &mut Vec<Outcome>) {
+    for mut write in writes.drain(..) {
+        outcomes.push(caller.outcome(caller.gateway.finish(&mut write).await).await);
+    }
 }
 
 fn encode(message: &impl Serialize) -> Bytes {
@@ -231,7 +330,9 @@ fn encode(message: &impl Serialize) -> Bytes {
 }
 
 fn decode<T: DeserializeOwned>(message: &[u8]) -> Result<T, ErrorReply> {
-    rmp_serde::from_slice(message.get(1..).unwrap_or_default()).map_err(|error| {
-        ErrorReply::new(Code::CorruptedPayload, format!("corrupted payload: between nodes: {error}"))
-    })
+    rmp_serde::from_slice(message.get(1..).unwrap_or_default()).map_err(corrupted)
+}
+
+fn corrupted(reason: impl Display) -> ErrorReply {
+    ErrorReply::new(Code::CorruptedPayload, format!("corrupted payload: between nodes: {reason}"))
 }

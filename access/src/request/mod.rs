@@ -9,7 +9,9 @@ pub(crate) mod admin_operation;
 pub(crate) mod admission;
 pub(crate) mod authorization;
 pub(crate) mod caller;
+mod denial;
 pub(crate) mod forwarded_command;
+mod forwarded_requests;
 pub(crate) mod forwarding;
 pub(crate) mod recorder;
 
@@ -42,6 +44,8 @@ use crate::request::recorder::Recorder;
 use crate::status::counters::Metric;
 use crate::status::latency::RequestClass;
 
+pub use forwarded_requests::ForwardedRequests;
+
 /// A client: where it connects from, and its current identity.
 #[derive(Debug)]
 pub struct ClientContext {
@@ -49,6 +53,8 @@ pub struct ClientContext {
     identity: Option<Identity>,
     /// Whether its reads must be linearizable, on a follower too.
     linearizable_reads: bool,
+    /// Whether `SRV-017` tells it which permission is missing.
+    explained_denials: bool,
 }
 
 /// The connection of a client.
@@ -149,7 +155,7 @@ impl ClientContext {
             terminations: AtomicU64::new(0),
             watches: AtomicUsize::new(0),
         });
-        let mut client = Self { info, identity: None, linearizable_reads: false };
+        let mut client = Self { info, identity: None, linearizable_reads: false, explained_denials: false };
         client.set_identity(identity);
         client
     }
@@ -163,6 +169,11 @@ impl ClientContext {
     /// Makes all later reads linearizable, whichever node leads the cluster.
     pub fn set_linearizable_reads(&mut self) {
         self.linearizable_reads = true;
+    }
+
+    /// Makes the message of `SRV-017` name the permission that is missing, and the key.
+    pub fn set_explained_denials(&mut self) {
+        self.explained_denials = true;
     }
 
     pub(crate) fn has_linearizable_reads(&self) -> bool {
@@ -256,7 +267,16 @@ impl ClientContext {
 
     fn operation_entry(&self, id: RequestId, operation: AuditOperation, begun: Instant) -> Entry {
         let client = Arc::clone(&self.info);
-        Entry { client, id, operation, begun, span: None, reservation: None, audit_details: None }
+        Entry {
+            client,
+            id,
+            operation,
+            begun,
+            span: None,
+            reservation: None,
+            audit_details: None,
+            is_forwarded: false,
+        }
     }
 }
 
@@ -312,6 +332,8 @@ struct Entry {
     span: Option<Box<Span>>,
     reservation: Option<AuditReservation>,
     audit_details: Option<Box<AuditDetails>>,
+    /// Whether the leader has executed the request, and so writes its events.
+    is_forwarded: bool,
 }
 
 impl RequestContext {
@@ -356,6 +378,14 @@ impl RequestContext {
         let entry = self.0.take();
         let latency = entry.as_ref().map_or(Duration::ZERO, |entry| entry.begun.elapsed());
         AuditedResponse { entry, latency, result, revision: None }
+    }
+
+    /// Answers with what the leader has answered and audited.
+    fn answer_forwarded(mut self, result: Result<Reply, ErrorReply>) -> AuditedResponse {
+        if let Some(entry) = &mut self.0 {
+            entry.is_forwarded = true;
+        }
+        self.answer(result)
     }
 
     /// Answers a request that needed no waiting, without reading the clock.
@@ -467,6 +497,9 @@ impl Entry {
     fn record(mut self, result: &Result<Reply, ErrorReply>, latency: Duration) {
         if let Some(span) = &self.span {
             finish(span, result);
+        }
+        if self.is_forwarded {
+            return;
         }
         let recorder = &*self.client.recorder;
         recorder.latencies.count(self.operation.class(), latency, result.is_ok());

@@ -7,6 +7,8 @@
 //! - Answers leave in the order of the requests. Frames of watches stand between them, as long as the client reads.
 //! - Writes that follow each other are submitted without waiting, so that they share a batch. Everything else
 //!   waits until the connection's earlier writes have ended: a client sees its own program order.
+//! - A follower collects the writes that have arrived for the leader, and sends them before it does anything
+//!   else.
 //! - Memory is bounded: requests are not handled while [`Replies::is_full`], and bytes are not read while
 //!   there are requests to handle.
 //! - Requests that arrived completely are answered before the connection ends, unless the client does not read the
@@ -27,7 +29,8 @@ use tokio::time::Sleep;
 use tracing::Span;
 use tracing::field::Empty;
 use vaylix_access::{
-    AuditedResponse, AuthorizedRequest, Login, MemoryLevel, Metric, RequestContext, Watches,
+    AuditedResponse, AuthorizedRequest, ForwardedRequests, Login, MemoryLevel, Metric, RequestContext,
+    Watches,
 };
 use vaylix_proto::Command;
 use vaylix_proto::error::WireError;
@@ -85,6 +88,8 @@ pub(crate) struct Connection<'a, S> {
     read_bytes: usize,
     replies: Replies,
     session: Session,
+    /// Empty while the connection waits for its client.
+    forwarded: ForwardedRequests,
     /// Its watches, once there was one.
     watches: Option<Box<Watches>>,
     /// Whether requests have the next turn, because watches had the last one.
@@ -137,12 +142,16 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         let mut replies = Replies::new(compression, max_frame_len, read_revision);
         let answer_bytes_max = replies.outbox().answer_bytes_max();
         let gateway = server.gateway.clone();
-        let mut session = Session::new(gateway, slot.id().0, peer, now, answer_bytes_max);
+        let forwards = capabilities.contains(Capabilities::FORWARDING);
+        let mut session = Session::new(gateway, slot.id().0, peer, now, answer_bytes_max, forwards);
         if session.is_authenticated() {
             slot.mark_authenticated();
         }
         if capabilities.contains(Capabilities::LINEARIZABLE_FOLLOWER_READS) {
             session.client().set_linearizable_reads();
+        }
+        if capabilities.contains(Capabilities::EXPLAINED_DENIALS) {
+            session.client().set_explained_denials();
         }
         Self {
             stream,
@@ -153,6 +162,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             read_bytes: READ_BYTES_MIN,
             replies,
             session,
+            forwarded: ForwardedRequests::default(),
             watches: None,
             slot,
             server,
@@ -182,6 +192,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     async fn step(&mut self) -> Result<(), End> {
         self.slot.mark_busy();
         let needs_more = self.handle().await?;
+        self.forward().await?;
         if needs_more && self.replies.is_done() && self.ending.is_some() {
             return self.ending.take().map_or(Ok(()), Err);
         }
@@ -254,6 +265,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                     self.fail_decoding(refused.error);
                     return Ok(());
                 };
+                self.forward().await?;
                 let answer = match self.request_context(id, None, now).await {
                     ControlFlow::Break(answer) => answer,
                     ControlFlow::Continue(context) => match self.session.take_token(context, None, now) {
@@ -273,13 +285,19 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         // Nearly all requests get their context at once, and need no second look at the clock.
         let (context, now) = match self.session.client().context(request.id, opcode, now) {
             Some(context) => (context, now),
-            None => match self.request_context(request.id, opcode, now).await {
-                ControlFlow::Continue(context) => (context, Instant::now()),
-                ControlFlow::Break(answer) => return self.answer(opcode, answer),
-            },
+            None => {
+                self.forward().await?;
+                match self.request_context(request.id, opcode, now).await {
+                    ControlFlow::Continue(context) => (context, Instant::now()),
+                    ControlFlow::Break(answer) => return self.answer(opcode, answer),
+                }
+            }
         };
         let (context, has_writes) = (context.within(span), self.replies.has_writes());
         let action = self.session.decide(&request, context, self.clock.received_at, now, has_writes);
+        if !matches!(action, Action::Forward(_)) || self.forwarded.is_full() {
+            self.forward().await?;
+        }
         let answer = match self.try_execute(&request, action) {
             ControlFlow::Break(answer) => answer,
             // Boxed: this future is large, and every request would have to carry it along.
@@ -349,6 +367,11 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             Action::Serial(admitted) if !self.replies.has_writes() => {
                 gateway.read_now(admitted).map_break(Some).map_continue(Action::Serial)
             }
+            Action::Forward(deferred) => {
+                let bytes_max = self.replies.outbox().answer_bytes_max();
+                self.forwarded.push(gateway, deferred, request.write, request.payload.len(), bytes_max);
+                ControlFlow::Break(None)
+            }
             action => ControlFlow::Continue(action),
         }
     }
@@ -384,8 +407,25 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             Action::Serial(admitted) => self.execute_serial(admitted).await,
             Action::Login(login) => self.login(login).await,
             Action::Commit(context) => self.commit(context, request.write).await,
-            action @ Action::AfterWrites(_) => action.refuse(vaylix_access::errors::contended()),
+            action @ (Action::AfterWrites(_) | Action::Forward(_)) => {
+                action.refuse(vaylix_access::errors::contended())
+            }
         }))
+    }
+
+    /// Has the leader execute the requests that were collected for it, and answers them.
+    async fn forward(&mut self) -> Result<(), End> {
+        if self.forwarded.is_empty() {
+            return Ok(());
+        }
+        // This node may have led until a moment ago. Boxed: every request would have to carry this future along.
+        Box::pin(self.drain_writes()).await?;
+        let requests = std::mem::take(&mut self.forwarded);
+        let answers = self.server.gateway.forward_requests(self.session.client(), requests);
+        for answer in flush_while(self.stream, self.replies.outbox(), answers).await {
+            self.replies.answer(answer)?;
+        }
+        Ok(())
     }
 
     /// Submits a write. An answer means that it was rejected.

@@ -9,9 +9,12 @@ use std::time::Instant;
 
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use vaylix_access::Gateway;
 use vaylix_proto::error::WireError;
 use vaylix_proto::frame::{Compression, FRAME_LEN_MAX, FrameEncoder};
-use vaylix_proto::hello::{Agreement, ClientHello, Rejection, ServerHello, ServerPolicy, negotiate};
+use vaylix_proto::hello::{
+    Agreement, Capabilities, ClientHello, Rejection, ServerHello, ServerPolicy, negotiate,
+};
 use vaylix_proto::{Code, Text};
 
 use crate::input::Input;
@@ -78,12 +81,20 @@ impl Hello {
     }
 
     /// Decides about the hello, and takes a session slot if it is accepted. A node needs none.
-    pub(crate) fn decide(&self, slot: &mut ConnectionSlot, settings: &Settings) -> ServerHello {
+    pub(crate) fn decide(
+        &self,
+        slot: &mut ConnectionSlot,
+        settings: &Settings,
+        gateway: &Gateway,
+    ) -> ServerHello {
         let policy = ServerPolicy {
             compression: if settings.compression { Compression::Zstd } else { Compression::None },
             max_frame_len: settings.frame_len_max,
         };
-        let answer = negotiate(&self.client, &policy, uuid::Uuid::now_v7().into_bytes());
+        let mut answer = negotiate(&self.client, &policy, uuid::Uuid::now_v7().into_bytes());
+        if answer.accepted_capabilities.contains(Capabilities::CLUSTER_ID) {
+            answer.server_id = gateway.cluster_id();
+        }
         if answer.agreement().is_some()
             && !self.is_peer(settings)
             && slot.acquire_session(Instant::now()) == Err(Full)

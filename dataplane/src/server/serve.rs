@@ -148,7 +148,7 @@ impl ConnectionContext<'_> {
 
     async fn handshake(&mut self, stream: &mut impl Stream) -> Result<(Hello, Agreement), HandshakeError> {
         let hello = self.in_time(handshake::receive(stream)).await.ok_or(HandshakeError::Late)??;
-        let answer = hello.decide(self.slot, &self.server.settings);
+        let answer = hello.decide(self.slot, &self.server.settings, &self.server.gateway);
         let agreement =
             self.in_time(handshake::send(stream, &answer)).await.ok_or(HandshakeError::Late)??;
         Ok((hello, agreement))

@@ -30,11 +30,12 @@ use vaylix_access::{
     Admission, AuditedResponse, AuthorizedRequest, Bucket, ClientContext, DeferredCommand, Gateway, Login,
     Metric, Queued, RequestContext, SessionState, errors,
 };
-use vaylix_proto::ErrorReply;
 use vaylix_proto::error::WireError;
 use vaylix_proto::opcode::Opcode;
 use vaylix_proto::request::Request;
+use vaylix_proto::{Command, ErrorReply};
 
+use super::reply_len::{PREFIX_LEN, value_body_len};
 use super::transaction::{TooLarge, Transaction};
 
 /// What to do about a request.
@@ -52,6 +53,8 @@ pub(crate) enum Action {
     Commit(RequestContext),
     /// Wait until earlier writes have ended, then ask [`Session::admit`] again.
     AfterWrites(DeferredCommand),
+    /// Have the leader execute it, together with the like requests that follow.
+    Forward(DeferredCommand),
 }
 
 impl Action {
@@ -65,7 +68,7 @@ impl Action {
             Self::Login(login) => login.refuse(refusal),
             Self::Write(admitted) | Self::Serial(admitted) => admitted.refuse(refusal),
             Self::Commit(context) => context.refuse(refusal),
-            Self::AfterWrites(deferred) => deferred.context.refuse(refusal),
+            Self::AfterWrites(deferred) | Self::Forward(deferred) => deferred.context.refuse(refusal),
         }
     }
 }
@@ -79,6 +82,8 @@ pub(crate) struct Session {
     bucket: Bucket,
     /// Bytes that an answer may take as the payload of a response.
     answer_bytes_max: usize,
+    /// Whether the client has asked a follower to pass its writes on.
+    forwards: bool,
 }
 
 /// There is no transaction where the client expects one: see the module's documentation.
@@ -97,10 +102,11 @@ impl Session {
         peer: SocketAddr,
         now: Instant,
         answer_bytes_max: usize,
+        forwards: bool,
     ) -> Self {
         let bucket = Bucket::new(gateway.limits().request_rate, now);
         let client = gateway.session(connection_id, peer);
-        Self { client, transaction: None, stranded: None, bucket, gateway, answer_bytes_max }
+        Self { client, transaction: None, stranded: None, bucket, gateway, answer_bytes_max, forwards }
     }
 
     /// Whether a user has logged in, or no login is needed.
@@ -212,10 +218,22 @@ impl Session {
                     self.drop_transaction();
                 }
                 let deferred = DeferredCommand { command, context };
+                if self.forwards && self.is_for_leader(&deferred.command) {
+                    return Action::Forward(deferred);
+                }
                 self.admit(deferred, request, now, writes_in_flight)
             }
             Err(error) => Action::Answer(context.refuse_undecodable(error)),
         }
+    }
+
+    fn is_for_leader(&self, command: &Command) -> bool {
+        // Only the leader knows whether a value that the write destroys fits in this client's small frames.
+        let may_lose_value = || {
+            command.returned_key().is_some()
+                && value_body_len(self.gateway.limits().value_bytes_max) > self.answer_bytes_max + PREFIX_LEN
+        };
+        self.gateway.is_for_leader(&self.client, command) && self.transaction.is_none() && !may_lose_value()
     }
 
     /// Takes a token of the rate limit for a request.
