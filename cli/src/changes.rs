@@ -1,9 +1,10 @@
 //! The keys of a pattern as changes that always lead to the state of the database.
 //!
-//! The library's watch tells when changes are missing, and then brings the state again. This module remembers the revision of each key and tells what is
+//! The library's watch tells when changes are missing, and then brings the state again. This module remembers a fingerprint of each key and tells what is
 //! different. So a program that applies all changes in their order ends up with what the database has.
 
 use std::collections::{HashMap, HashSet};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use vaylix_client::{Cause, Entry, Error, Event, Options, ResyncReason, Value, Watch};
 use vaylix_proto::Text;
@@ -100,14 +101,19 @@ fn asked_for(causes: Causes) -> impl Iterator<Item = Cause> {
     Cause::ALL.into_iter().filter(move |cause| causes.contains(*cause) || is_needed(*cause))
 }
 
+/// Changes with every change of a key. The revision alone is not enough: another cluster counts from 1 again.
+fn fingerprint(entry: &Entry) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one((entry.revision(), entry.value()))
+}
+
 /// The keys, as far as they are known.
 #[derive(Default)]
 struct Known {
     /// The causes of interest.
     causes: Causes,
     shows_state: bool,
-    /// The revision at which each key was last modified.
-    revisions: HashMap<String, u64>,
+    /// The [`fingerprint`] of each key.
+    fingerprints: HashMap<String, u64>,
     /// The keys of the state, while it arrives.
     arriving: HashSet<String>,
     is_synced: bool,
@@ -124,10 +130,10 @@ impl Known {
             Event::Synced => {
                 let arrived = std::mem::take(&mut self.arriving);
                 let mut gone: Vec<_> =
-                    self.revisions.keys().filter(|key| !arrived.contains(*key)).cloned().collect();
+                    self.fingerprints.keys().filter(|key| !arrived.contains(*key)).cloned().collect();
                 gone.sort_unstable();
                 for key in gone {
-                    self.revisions.remove(&key);
+                    self.fingerprints.remove(&key);
                     if self.causes.contains(Cause::Deleted) {
                         let cause = Cause::Deleted.name();
                         let change = Change { cause, key, entry: None, previous: None, revision: None };
@@ -135,13 +141,13 @@ impl Known {
                     }
                 }
                 self.is_synced = true;
-                notices.push(Notice::Synced { keys: self.revisions.len() });
+                notices.push(Notice::Synced { keys: self.fingerprints.len() });
             }
             Event::Changed(change) => {
-                if change.entry.is_some() {
-                    self.revisions.insert(change.key.clone(), change.revision);
+                if let Some(entry) = &change.entry {
+                    self.fingerprints.insert(change.key.clone(), fingerprint(entry));
                 } else {
-                    self.revisions.remove(&change.key);
+                    self.fingerprints.remove(&change.key);
                 }
                 if self.causes.contains(change.cause) {
                     notices.push(Notice::Change(Change {
@@ -160,9 +166,9 @@ impl Known {
     fn arrive(&mut self, entry: Entry) -> Option<Change> {
         let key = entry.key().to_owned();
         self.arriving.insert(key.clone());
-        let before = self.revisions.insert(key.clone(), entry.revision());
+        let before = self.fingerprints.insert(key.clone(), fingerprint(&entry));
         let (cause, is_wanted) = match before {
-            Some(revision) if revision == entry.revision() => return None,
+            Some(before) if before == fingerprint(&entry) => return None,
             Some(_) => (Cause::Updated.name(), self.causes.contains(Cause::Updated)),
             None if self.is_synced => (Cause::Created.name(), self.causes.contains(Cause::Created)),
             None => (EXISTING, self.shows_state),

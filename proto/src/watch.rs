@@ -274,6 +274,12 @@ impl PushFrame {
     /// Bytes of a frame besides its keys or changes.
     pub const OVERHEAD_BYTES: usize = 128;
 
+    /// Whether the body of a frame is that of a watch, and no response.
+    #[must_use]
+    pub fn is_one(body: &[u8]) -> bool {
+        matches!(body.get(size_of::<RequestId>()), Some(&(STATUS_MORE | STATUS_ENDED)))
+    }
+
     /// Appends the body of the frame.
     ///
     /// # Errors

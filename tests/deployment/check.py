@@ -206,7 +206,8 @@ def the_manifests_match_the_server_and_each_other(binary: pathlib.Path) -> None:
         require(not unknown, f"{overlay}: the server does not know {unknown}")
         names = [f"vaylix-{number}" for number in range(stateful["spec"]["replicas"])]
         governing = stateful["spec"]["serviceName"]
-        peers = ",".join(f"{name}@{name}.{governing}:9173" for name in names)
+        peers = ",".join(f"{name}@{name}.{governing}.$(POD_NAMESPACE).svc:9173" for name in names)
+        require(list(settings).index("POD_NAMESPACE") < list(settings).index("VAYLIX_CLUSTER_PEERS"), "Kubernetes expands earlier variables only")
         require(settings["VAYLIX_CLUSTER_PEERS"] == peers, f"the peers are not {peers}")
         require(stateful["spec"]["podManagementPolicy"] == "Parallel", "nodes that wait for each other must start at once")
         labels = pod["metadata"]["labels"]
@@ -238,14 +239,15 @@ def the_documented_certificate_is_valid_for_every_node(binary: pathlib.Path) -> 
     command = first(r"(?<=<!-- run by tests/deployment/check.py -->\n```sh\n)vaylix provision .*?(?=```)", text)
     found = rendered(DEPLOY / "kubernetes/leader-service")
     settings = {one["name"]: one.get("value") for one in of_kind(found, "StatefulSet")["vaylix"]["spec"]["template"]["spec"]["containers"][0]["env"]}
-    hosts = {peer.split("@")[1].split(":")[0] for peer in settings["VAYLIX_CLUSTER_PEERS"].split(",")}
+    hosts = {peer.split("@")[1].split(":")[0] for peer in settings["VAYLIX_CLUSTER_PEERS"].replace("$(POD_NAMESPACE)", "default").split(",")}
+    hosts |= {host.removesuffix(".default.svc") for host in hosts}
     hosts |= {name for name, service in of_kind(found, "Service").items() if service["spec"].get("clusterIP") != "None"}
     with tempfile.TemporaryDirectory() as folder:
         done = run("bash", "-c", command.replace("vaylix provision", f"'{binary}' provision", 1), cwd=folder)
         require(done.returncode == 0, f"{command}{done.stderr}")
         named = run("openssl", "x509", "-noout", "-ext", "subjectAltName", "-in", f"{folder}/certificates/vaylix.pem").stdout
     missing = hosts - set(re.findall(r"DNS:([^,\s]+)", named))
-    require(len(hosts) == 5 and not missing, f"the certificate is not for {missing}")
+    require(len(hosts) == 8 and not missing, f"the certificate is not for {missing}")
 
 
 class MockServer(http.server.ThreadingHTTPServer):

@@ -11,7 +11,7 @@ use vaylix_proto::{Command, Reply};
 
 use crate::client::Client;
 use crate::error::Error;
-use crate::lane::Request;
+use crate::lane::{Request, Terms};
 
 /// A call, which happens when it is awaited.
 ///
@@ -26,7 +26,7 @@ type Answer = oneshot::Receiver<Result<Reply, Error>>;
 
 enum Stage {
     /// Nothing was done yet.
-    New(Client, Result<Command, Error>),
+    New(Client, Result<Command, Error>, Terms),
     /// The queue is full: waits for a place in it, then for the answer.
     Queueing(Pin<Box<dyn Future<Output = Result<Reply, Error>> + Send>>),
     /// The lane has it. Whether it is a write.
@@ -41,7 +41,15 @@ impl<T> Call<T> {
         command: Result<Command, Error>,
         read: fn(Reply) -> Result<T, Error>,
     ) -> Self {
-        Self { stage: Stage::New(client.clone(), command), read }
+        Self { stage: Stage::New(client.clone(), command, Terms::default()), read }
+    }
+
+    /// The same call on these terms.
+    pub(crate) fn on(mut self, terms: Terms) -> Self {
+        if let Stage::New(.., usual) = &mut self.stage {
+            *usual = terms;
+        }
+        self
     }
 }
 
@@ -55,10 +63,10 @@ impl<T> Future for Call<T> {
                 ready!(Pin::new(answer).poll(cx)).unwrap_or_else(|_| Err(Error::stopped(*is_write)))
             }
             stage => {
-                let Stage::New(client, command) = std::mem::replace(stage, Stage::Done) else {
+                let Stage::New(client, command, terms) = std::mem::replace(stage, Stage::Done) else {
                     panic!("a call was polled after it had ended")
                 };
-                *stage = begin(&client, command?)?;
+                *stage = begin(&client, command?, terms)?;
                 return self.poll(cx);
             }
         };
@@ -67,11 +75,12 @@ impl<T> Future for Call<T> {
     }
 }
 
-fn begin(client: &Client, command: Command) -> Result<Stage, Error> {
+fn begin(client: &Client, command: Command, terms: Terms) -> Result<Stage, Error> {
     let is_write = command.rules().leader_only;
-    let lane = client.lane(is_write);
+    let lane = client.lane(&command);
     let (answer, receiver) = oneshot::channel();
-    let request = Request { command, deadline: Instant::now() + client.timeout(), answer };
+    let request =
+        Request { command, deadline: Instant::now() + client.timeout(), answer: Some(answer), terms };
     match lane.try_send(request) {
         Ok(()) => Ok(Stage::Waiting(receiver, is_write)),
         Err(mpsc::error::TrySendError::Full(request)) => {

@@ -4,25 +4,31 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use vaylix_proto::{Command, Reply, Text};
 
 use crate::call::Call;
+use crate::dial::Servers;
 use crate::entry::Entry;
 use crate::error::Error;
-use crate::lane::{Lane, REQUESTS_MAX, Request, Settings};
+use crate::feed::Feed;
+use crate::lane::{Lane, Request, Terms};
 use crate::lease::Lease;
 use crate::lock::Locking;
+use crate::members::Members;
 use crate::mirror::Mirror;
+use crate::protocol::Credentials;
 use crate::range::{DELETED_AT_ONCE, Range, prefix_pattern};
 use crate::set::Set;
 use crate::txn::{Txn, key};
 use crate::value::Value;
-use crate::watch::{self, Watch};
+use crate::watch::Watch;
 
 /// A client of one server, or of the servers of a cluster.
 ///
-/// Clones are cheap and share the same two connections, so a program needs one client, however many tasks it has. They need
+/// Clones are cheap and share the same connections, so a program needs one client, however many tasks it has. They need
 /// the runtime of tokio on which the client was created.
 ///
 /// Each call waits until it is done, at most as long as the [timeout](crate::Options::timeout). A lost connection, or the end of a
@@ -30,11 +36,17 @@ use crate::watch::{self, Watch};
 #[derive(Clone)]
 pub struct Client(Arc<Shared>);
 
+#[derive(Clone)]
 struct Shared {
+    servers: Arc<Servers>,
     reads: mpsc::Sender<Request>,
     writes: mpsc::Sender<Request>,
+    /// Whether the lane for reads stays at any node.
+    has_stale_reads: bool,
+    feed: Feed,
     timeout: Duration,
-    watches: watch::Settings,
+    /// The runtime of the lanes.
+    runtime: Handle,
 }
 
 impl fmt::Debug for Client {
@@ -44,36 +56,58 @@ impl fmt::Debug for Client {
 }
 
 impl Client {
-    /// Starts the lanes. They connect with their first request.
-    pub(crate) fn start(reads: Settings, writes: Settings) -> Self {
-        let timeout = reads.timeout;
-        let watches =
-            watch::Settings { config: Arc::new(reads.config.clone()), route: reads.route.for_watches() };
-        let start = |settings| {
-            let (sender, receiver) = mpsc::channel(REQUESTS_MAX);
-            tokio::spawn(Lane::new(settings, receiver).run());
-            sender
-        };
-        Self(Arc::new(Shared { reads: start(reads), writes: start(writes), timeout, watches }))
+    /// Starts the tasks of the connections. Each connects with its first request.
+    pub(crate) fn start(servers: Servers, has_stale_reads: bool, timeout: Duration) -> Self {
+        let servers = Arc::new(servers);
+        Self(Arc::new(Shared {
+            reads: Lane::start(&servers, !has_stale_reads),
+            writes: Lane::start(&servers, true),
+            feed: Feed::start(&servers),
+            servers,
+            has_stale_reads,
+            timeout,
+            runtime: Handle::current(),
+        }))
     }
 
-    pub(crate) fn lane(&self, is_write: bool) -> &mpsc::Sender<Request> {
+    pub(crate) fn lane(&self, command: &Command) -> &mpsc::Sender<Request> {
+        // A renewal must not wait until the disks have the writes before it.
+        let is_write = command.rules().leader_only && !matches!(command, Command::RenewLease { .. });
         if is_write { &self.0.writes } else { &self.0.reads }
     }
 
-    /// The same client with its reads on the connection to the leader, also where the program allows stale reads.
+    /// The same client with linearizable reads, also where the program allows stale ones.
     pub(crate) fn at_leader(&self) -> Self {
-        let Shared { writes, timeout, watches, .. } = &*self.0;
-        Self(Arc::new(Shared {
-            reads: writes.clone(),
-            writes: writes.clone(),
-            timeout: *timeout,
-            watches: watches.clone(),
-        }))
+        if !self.0.has_stale_reads {
+            return self.clone();
+        }
+        Self(Arc::new(Shared { reads: self.0.writes.clone(), has_stale_reads: false, ..(*self.0).clone() }))
     }
 
     pub(crate) fn timeout(&self) -> Duration {
         self.0.timeout
+    }
+
+    pub(crate) fn members(&self) -> &Members {
+        &self.0.servers.members
+    }
+
+    /// Sends a command whose answer nobody waits for. It needs no runtime on this thread.
+    pub(crate) fn send_detached(&self, command: Command, terms: Terms) {
+        let lane = self.lane(&command);
+        let request = Request { command, deadline: Instant::now() + self.timeout(), answer: None, terms };
+        if let Err(mpsc::error::TrySendError::Full(request)) = lane.try_send(request) {
+            let lane = lane.clone();
+            self.0.runtime.spawn(async move { lane.send(request).await.is_ok() });
+        }
+    }
+
+    /// Has the client log in as this user from now on: after a change of the password, or with a new token.
+    ///
+    /// Its connections are replaced, and [mirrors](Mirror) that a refusal has stopped go on. Leases and locks
+    /// stay if the user is the same, and no renewal was refused meanwhile.
+    pub fn set_login(&self, user: impl Into<String>, password: impl Into<String>) {
+        self.0.servers.login.set(Credentials::new(user.into(), password.into()));
     }
 
     /// The value of a key; none if there is no such key.
@@ -220,13 +254,13 @@ impl Client {
     /// Watches the keys that begin with `prefix`: their present state, and then every change. See [`Watch`].
     #[must_use]
     pub fn watch(&self, prefix: impl AsRef<str>) -> Watch {
-        Watch::new(self.0.watches.clone(), prefix_pattern(prefix.as_ref()))
+        Watch::new(self.0.feed.clone(), prefix_pattern(prefix.as_ref()))
     }
 
     /// The same for the keys that match a pattern, in which `*` is any text and `?` one character.
     #[must_use]
     pub fn watch_matching(&self, pattern: impl AsRef<str>) -> Watch {
-        Watch::new(self.0.watches.clone(), Ok(text(pattern)))
+        Watch::new(self.0.feed.clone(), Ok(text(pattern)))
     }
 
     /// A copy of the keys that begin with `prefix`, which is kept up to date. Waits until it is complete. See [`Mirror`].
@@ -234,7 +268,7 @@ impl Client {
     /// # Errors
     /// Those of [`Watch::next`].
     pub async fn mirror(&self, prefix: impl AsRef<str>) -> Result<Mirror, Error> {
-        Mirror::start(self.watch(prefix)).await
+        Mirror::start(self.watch(prefix), self.0.servers.login.changes()).await
     }
 
     /// Takes the lock with this name, a key, and waits for its turn. See [`Lock`].

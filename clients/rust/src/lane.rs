@@ -9,10 +9,9 @@
 //!   cluster executes each once.
 //! - **A client has two lanes**, one for reads and one for writes. A server answers in the order of the requests, so on one
 //!   connection every read would wait until the disks have the writes before it.
-//! - **Both lanes go to the leader.** It alone executes writes, and it answers linearizable reads from its memory, where
-//!   another node has to ask it first.
-
-mod route;
+//! - **Both lanes prefer the leader.** It executes the writes, and it answers linearizable reads from its
+//!   memory, where another node has to ask it first. While the lane cannot reach it, a follower passes the
+//!   writes on.
 
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
@@ -23,26 +22,33 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
-use tokio::time::{Instant, Sleep, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep};
 use vaylix_proto::response::Shape;
 use vaylix_proto::{Code, Command, ErrorReply, Reply};
 
+use crate::alarm::Alarm;
+use crate::dial::{Dial, Link, Servers, Setback};
 use crate::error::{Error, ErrorKind};
-use crate::protocol::cluster::{NextStep, is_final, next_step};
+use crate::generation::{Generation, outdate};
+use crate::members::{Failure, Whereabouts};
+use crate::protocol::cluster::{NextStep, RetryBackoff, next_step};
 use crate::protocol::numbering::{NumberedWrite, Numbering, OutcomeUnknown, Preparation};
-use crate::protocol::{self, Answer, Config, Connection, Endpoint, IN_FLIGHT_MAX, is_retryable, late};
-
-pub(crate) use route::Route;
-use route::Whereabouts;
+use crate::protocol::{
+    self, Answer, Connection, Credentials, Endpoint, IN_FLIGHT_MAX, Message, is_retryable, late,
+};
 
 /// The maximum number of requests that callers have made and the lane has not yet taken.
-pub(crate) const REQUESTS_MAX: usize = 1024;
+const REQUESTS_MAX: usize = 1024;
 
 /// The maximum number of requests that wait in the lane to be sent.
 const WAITING_MAX: usize = 4096;
 
-/// How long a server may send nothing while an answer is due, before the lane asks another one.
-const SILENCE_MAX: Duration = Duration::from_secs(4);
+/// How long requests wait at a follower for the hello of the leader. A slower leader is reached later, beside
+/// the requests.
+const LEADER_WAIT: Duration = Duration::from_millis(500);
+
+/// How long a leader that could not be reached is not tried again.
+const LEADER_PAUSE: Duration = Duration::from_secs(10);
 
 /// The pause before a request is sent again on the same connection.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -52,7 +58,18 @@ pub(crate) struct Request {
     pub(crate) command: Command,
     /// When the caller gives up.
     pub(crate) deadline: Instant,
-    pub(crate) answer: oneshot::Sender<Result<Reply, Error>>,
+    /// None for a request that is sent although nobody waits for it.
+    pub(crate) answer: Option<oneshot::Sender<Result<Reply, Error>>>,
+    pub(crate) terms: Terms,
+}
+
+/// What is special about a request.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Terms {
+    /// The generation of the lease ids and tokens in the command; by default the present one.
+    pub(crate) generation: Option<Generation>,
+    /// How long a server may be silent before this request is answered, if that is less than usual.
+    pub(crate) patience: Option<Duration>,
 }
 
 /// A request within the lane.
@@ -61,6 +78,10 @@ struct Pending {
     deadline: Instant,
     /// None once the caller has been told that it took too long.
     answer: Option<oneshot::Sender<Result<Reply, Error>>>,
+    /// Whether it is sent although nobody waits for it.
+    is_detached: bool,
+    generation: Generation,
+    patience: Option<Duration>,
     write: NumberedWrite<Error>,
 }
 
@@ -74,19 +95,11 @@ enum Sent {
     Health,
 }
 
-/// What a lane needs to know.
-pub(crate) struct Settings {
-    pub(crate) config: Config,
-    pub(crate) route: Route,
-    /// How long a call may take.
-    pub(crate) timeout: Duration,
-}
-
 /// The state of a lane.
 pub(crate) struct Lane {
-    config: Arc<Config>,
-    /// How long a server may be silent.
-    silence_max: Duration,
+    servers: Arc<Servers>,
+    /// Whether the lane goes to the leader, or stays at the first server that answers.
+    follows_leader: bool,
     callers: mpsc::Receiver<Request>,
     /// Whether all callers have gone.
     is_closed: bool,
@@ -97,9 +110,12 @@ pub(crate) struct Lane {
     /// What was sent on the present connection, in order, and when.
     sent: VecDeque<(Sent, Instant)>,
     numbering: Numbering,
-    route: Route,
-    /// Whether nothing more is sent on the present connection: it ends when everything is answered.
-    is_leaving: bool,
+    /// Set when nothing more is sent on the present connection: it ends when everything is answered.
+    leaving: Option<Leaving>,
+    /// The attempt to reach the leader, while a follower serves the lane.
+    probe: Option<Pin<Box<dyn Future<Output = Option<Link>> + Send>>>,
+    /// Spaces out connections on which no request was answered.
+    backoff: RetryBackoff,
     /// Whether a request was answered since the lane last asked where the leader is.
     is_used: bool,
     /// Nothing is sent before.
@@ -109,95 +125,135 @@ pub(crate) struct Lane {
     alarm: Alarm,
 }
 
+/// Why the lane leaves a connection.
+enum Leaving {
+    /// The server cannot do what is asked. It may have named the leader.
+    Refused(Option<Endpoint>),
+    /// The connection is lost, or [not current](Servers::is_current).
+    Ended,
+    /// There is a connection to the leader.
+    ForLeader(Box<Link>),
+}
+
 /// What happened on a connection.
 enum Event {
     Answer(Answer),
     Lost(protocol::Error),
     Received,
     Alarm,
+    Probed(Option<Box<Link>>),
+}
+
+/// A lane with its connection. A runtime that ends drops it, and what was given back at the end of `main` is
+/// sent then.
+struct Running {
+    lane: Lane,
+    link: Option<Link>,
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let Self { lane, link: Some(link) } = self else { return };
+        while let Ok(request) = lane.callers.try_recv() {
+            lane.received.push(request);
+        }
+        lane.take_received();
+        let sent = lane
+            .waiting
+            .iter()
+            .filter(|pending| pending.is_detached && pending.generation == link.generation)
+            .try_for_each(|pending| link.connection.send(&pending.command));
+        if sent.is_err() || !matches!(link.connection.write_now(), Poll::Ready(Ok(()))) {
+            tracing::debug!("the runtime has ended before all was sent");
+        }
+    }
 }
 
 impl Lane {
-    pub(crate) fn new(settings: Settings, callers: mpsc::Receiver<Request>) -> Self {
-        Self {
-            config: Arc::new(settings.config),
-            silence_max: SILENCE_MAX.min(settings.timeout / 2),
+    /// Starts a lane, which connects with its first request.
+    pub(crate) fn start(servers: &Arc<Servers>, follows_leader: bool) -> mpsc::Sender<Request> {
+        let (sender, callers) = mpsc::channel(REQUESTS_MAX);
+        let lane = Self {
+            servers: Arc::clone(servers),
+            follows_leader,
             callers,
             is_closed: false,
             received: Vec::new(),
             waiting: VecDeque::new(),
             sent: VecDeque::new(),
             numbering: Numbering::default(),
-            route: settings.route,
-            is_leaving: false,
+            leaving: None,
+            probe: None,
+            backoff: RetryBackoff::default(),
             is_used: false,
             paused_until: None,
             trouble: None,
             alarm: Alarm::default(),
-        }
+        };
+        tokio::spawn(lane.run());
+        sender
     }
 
     /// Serves the callers until all have gone.
-    pub(crate) async fn run(mut self) {
+    async fn run(self) {
+        let mut running = Running { lane: self, link: None };
+        let Running { lane, link } = &mut running;
         loop {
-            while self.waiting.is_empty() {
-                if self.is_closed {
-                    return;
+            *link = match lane.leaving.take() {
+                Some(Leaving::ForLeader(link)) => Some(*link),
+                leaving => {
+                    while lane.waiting.is_empty() {
+                        if lane.is_closed {
+                            return;
+                        }
+                        poll_fn(|cx| lane.poll_callers(cx)).await;
+                    }
+                    lane.connect(leaving).await
                 }
-                poll_fn(|cx| self.poll_callers(cx)).await;
+            };
+            if let Some(link) = link {
+                tracing::info!(server = %link.server, "connected");
+                lane.serve(link).await;
             }
-            if let Some(connection) = self.connect().await {
-                self.serve(connection).await;
-            }
+            (*link, lane.probe) = (None, None);
         }
     }
 
-    /// Connects to the leader, or to another server if there is none. Returns nothing when no request waits any more.
-    async fn connect(&mut self) -> Option<Connection> {
-        self.is_leaving = false;
-        loop {
-            let pause = self.route.take_pause();
-            if !pause.is_zero() {
-                self.meanwhile(sleep(pause)).await;
-            }
-            if self.waiting.is_empty() {
-                return None;
-            }
-            let server = self.route.next();
-            let has_choice = self.route.len() > 1;
-            let opening =
-                Box::pin(open(Arc::clone(&self.config), server.clone(), has_choice, self.silence_max));
-            match self.meanwhile(opening).await {
-                Ok(Opened { connection, login: Ok(_), whereabouts }) => {
-                    if self.route.arrive(&server, whereabouts) {
-                        tracing::info!(%server, "connected");
-                        return Some(connection);
-                    }
+    /// Connects to the leader, or else to another server. Returns nothing when no request waits any more.
+    async fn connect(&mut self, leaving: Option<Leaving>) -> Option<Link> {
+        let named = match leaving {
+            Some(Leaving::Refused(leader)) => Some(leader),
+            Some(Leaving::Ended) if self.trouble.is_some() => Some(None),
+            _ => None,
+        };
+        if let Some(leader) = &named {
+            let pause = self.backoff.next_pause(leader.is_some(), self.servers.members.len());
+            self.meanwhile(sleep(pause)).await;
+        }
+        let mut dial = Dial::new(&self.servers, named.flatten(), self.follows_leader);
+        while !self.waiting.is_empty() {
+            match self.meanwhile(Box::pin(dial.next())).await {
+                Ok((link, whereabouts)) => {
+                    let Some(leader) = self.leader_to_try(whereabouts) else { return Some(link) };
+                    let at_leader = Arc::clone(&self.servers).open_at_leader(leader, LEADER_WAIT);
+                    return self.meanwhile(Box::pin(at_leader)).await.or(Some(link));
                 }
-                Ok(Opened { login: Err(refusal), .. }) => {
-                    let error = Error::refused(refusal, false);
-                    tracing::warn!(%server, %error, "login refused");
-                    self.route.fail(&server, false);
-                    if error.kind() != ErrorKind::Unavailable {
-                        self.fail_all(&error);
-                        return None;
-                    }
-                    self.trouble = Some(error);
-                }
-                Err(error) => {
-                    self.route.fail(&server, error.is_unusable_address());
-                    let is_final = is_final(&error) || self.route.is_hopeless();
-                    let error = Error::connection(error);
-                    tracing::warn!(%server, %error, "cannot connect");
-                    if is_final {
-                        self.fail_all(&error);
-                        return None;
-                    }
-                    // The error of a server says more than that others cannot be reached.
-                    self.trouble.get_or_insert(error);
-                }
+                // The error of a server says more than that others cannot be reached.
+                Err(Setback::Unreachable(error)) => drop(self.trouble.get_or_insert(error)),
+                Err(Setback::NotReady(error)) => self.trouble = Some(error),
+                Err(Setback::Final(error)) => self.fail_all(&error),
             }
         }
+        None
+    }
+
+    /// The leader that a follower has named, if the lane should go there.
+    fn leader_to_try(&self, whereabouts: Whereabouts) -> Option<Endpoint> {
+        // A node that has refused a request during the election may have won it.
+        let is_recent =
+            |(at, failure): (Instant, _)| failure != Failure::Refused && at.elapsed() < LEADER_PAUSE;
+        let has_failed = |leader: &Endpoint| self.servers.members.failure(leader).is_some_and(is_recent);
+        whereabouts.leader.filter(|leader| self.follows_leader && !has_failed(leader))
     }
 
     /// Waits for `work`, and meanwhile takes requests and tells callers whose time is over.
@@ -212,19 +268,36 @@ impl Lane {
     }
 
     /// Sends and answers requests until the connection is lost, or the lane leaves it for another server.
-    async fn serve(&mut self, mut connection: Connection) {
+    async fn serve(&mut self, link: &mut Link) {
         loop {
-            self.send_waiting(&mut connection);
-            if self.sent.is_empty() && (self.is_leaving || self.is_closed && self.waiting.is_empty()) {
-                return;
+            if !self.waiting.is_empty() && !self.servers.is_current(link) {
+                self.leave(Leaving::Ended);
             }
-            match poll_fn(|cx| self.poll_event(&mut connection, cx)).await {
-                Event::Answer(answer) => self.on_answer(answer),
+            self.send_waiting(link);
+            if self.sent.is_empty() && (self.leaving.is_some() || self.is_closed && self.waiting.is_empty()) {
+                break;
+            }
+            match poll_fn(|cx| self.poll_event(&mut link.connection, cx)).await {
+                Event::Answer(answer) => self.on_answer(link, answer),
                 Event::Received => self.gather().await,
-                Event::Alarm if self.is_silent(&connection) => return self.on_lost(late().into()),
-                Event::Alarm => self.ask_for_leader(&mut connection),
-                Event::Lost(error) => return self.on_lost(error),
+                Event::Alarm if self.is_silent(&link.connection) => {
+                    self.servers.members.fail(&link.server, Failure::Silent);
+                    return self.on_lost(late().into());
+                }
+                Event::Alarm => self.ask_for_leader(&mut link.connection),
+                Event::Probed(leader) => {
+                    leader.into_iter().for_each(|link| self.leave(Leaving::ForLeader(link)))
+                }
+                Event::Lost(error) => {
+                    if !self.sent.is_empty() {
+                        self.servers.members.fail(&link.server, Failure::Refused);
+                    }
+                    return self.on_lost(error);
+                }
             }
+        }
+        if matches!(self.leaving, Some(Leaving::Refused(_))) {
+            self.servers.members.fail(&link.server, Failure::Refused);
         }
     }
 
@@ -239,12 +312,20 @@ impl Lane {
     }
 
     fn poll_event(&mut self, connection: &mut Connection, cx: &mut Context<'_>) -> Poll<Event> {
-        match connection.poll_answer(cx) {
-            Poll::Ready(Ok(answer)) => Poll::Ready(Event::Answer(answer)),
-            Poll::Ready(Err(error)) => Poll::Ready(Event::Lost(error)),
-            Poll::Pending if self.poll_alarm(cx).is_ready() => Poll::Ready(Event::Alarm),
-            Poll::Pending => self.poll_requests(cx).map(|()| Event::Received),
+        match connection.poll_message(cx) {
+            Poll::Ready(Ok(Message::Answer(answer))) => return Poll::Ready(Event::Answer(answer)),
+            Poll::Ready(Ok(Message::Push(..))) => {
+                return Poll::Ready(Event::Lost(protocol::Error::ResponseId));
+            }
+            Poll::Ready(Err(error)) => return Poll::Ready(Event::Lost(error)),
+            Poll::Pending if self.poll_alarm(cx).is_ready() => return Poll::Ready(Event::Alarm),
+            Poll::Pending => {}
         }
+        if let Some(Poll::Ready(leader)) = self.probe.as_mut().map(|probe| probe.as_mut().poll(cx)) {
+            self.probe = None;
+            return Poll::Ready(Event::Probed(leader.map(Box::new)));
+        }
+        self.poll_requests(cx).map(|()| Event::Received)
     }
 
     /// Ready when something has changed for the waiting requests.
@@ -260,12 +341,25 @@ impl Lane {
         }
         let count = ready!(self.callers.poll_recv_many(cx, &mut self.received, space));
         self.is_closed = count == 0;
-        for Request { command, deadline, answer } in self.received.drain(..) {
-            self.alarm.ring_at(deadline);
-            let write = NumberedWrite::of(&command);
-            self.waiting.push_back(Pending { command, deadline, answer: Some(answer), write });
-        }
+        self.take_received();
         Poll::Ready(())
+    }
+
+    fn take_received(&mut self) {
+        let present = self.servers.members.generation();
+        for Request { command, deadline, answer, terms } in self.received.drain(..) {
+            self.alarm
+                .ring_at(terms.patience.map_or(deadline, |patience| deadline.min(Instant::now() + patience)));
+            self.waiting.push_back(Pending {
+                write: NumberedWrite::of(&command),
+                command,
+                deadline,
+                is_detached: answer.is_none(),
+                answer,
+                generation: terms.generation.unwrap_or(present),
+                patience: terms.patience,
+            });
+        }
     }
 
     /// Ready when the alarm has rung, after the callers whose time is over have been told.
@@ -303,7 +397,13 @@ impl Lane {
         if matches!(sent, Sent::Request(pending) if pending.command.rules().is_long) {
             return false;
         }
-        let until = (*at).max(connection.received_at()) + self.silence_max;
+        let sent = self.sent.iter().filter_map(|(sent, _)| match sent {
+            Sent::Request(pending) => Some(pending),
+            Sent::Registration | Sent::Health => None,
+        });
+        let patiences = sent.chain(&self.waiting).filter_map(|pending| pending.patience);
+        let until =
+            (*at).max(connection.received_at()) + patiences.fold(self.servers.silence_max, Duration::min);
         self.alarm.ring_at(until);
         until <= Instant::now()
     }
@@ -311,7 +411,8 @@ impl Lane {
     /// Asks whether the server still leads: reads are answered, but more slowly, where it does not.
     fn ask_for_leader(&mut self, connection: &mut Connection) {
         if std::mem::take(&mut self.is_used)
-            && self.route.len() > 1
+            && self.servers.members.len() > 1
+            && self.leaving.is_none()
             && connection.send(&Command::Health).is_ok()
         {
             self.remember(Sent::Health);
@@ -319,16 +420,20 @@ impl Lane {
     }
 
     /// Sends what waits, as far as possible. The connection writes it when it is polled.
-    fn send_waiting(&mut self, connection: &mut Connection) {
-        while !self.is_leaving
+    fn send_waiting(&mut self, Link { connection, generation, .. }: &mut Link) {
+        while self.leaving.is_none()
             && self.paused_until.is_none()
             && self.sent.len() < IN_FLIGHT_MAX
             && !connection.has_backlog()
             && let Some(mut pending) = self.waiting.pop_front()
         {
-            if pending.answer.as_ref().is_none_or(oneshot::Sender::is_closed) {
+            if !pending.is_detached && pending.answer.as_ref().is_none_or(oneshot::Sender::is_closed) {
                 self.confirm(&pending);
                 continue;
+            }
+            // A write that the last cluster may have executed is not repeated here: this one does not know its writer.
+            if pending.generation != *generation {
+                outdate(&mut pending.command);
             }
             match pending.write.prepare(&mut self.numbering, connection.has_revisions()) {
                 Ok(Preparation::Ready) => {}
@@ -357,11 +462,12 @@ impl Lane {
 
     fn remember(&mut self, sent: Sent) {
         let now = Instant::now();
-        self.alarm.ring_at(now + self.silence_max);
+        let patience = if let Sent::Request(pending) = &sent { pending.patience } else { None };
+        self.alarm.ring_at(now + patience.unwrap_or(Duration::MAX).min(self.servers.silence_max));
         self.sent.push_back((sent, now));
     }
 
-    fn on_answer(&mut self, answer: Answer) {
+    fn on_answer(&mut self, link: &Link, answer: Answer) {
         match self.sent.pop_front() {
             Some((Sent::Request(pending), _)) => self.judge(pending, answer),
             Some((Sent::Registration, _)) => {
@@ -373,9 +479,10 @@ impl Lane {
                 }
             }
             Some((Sent::Health, _)) => {
-                let leader = answer.ok().and_then(|reply| self.route.learn(Whereabouts::read(&reply)));
-                if leader.is_some() {
-                    self.leave(leader);
+                let leader = self.leader_to_try(self.servers.learn(link, &answer));
+                if let Some(leader) = leader.filter(|_| self.probe.is_none()) {
+                    self.probe =
+                        Some(Box::pin(Arc::clone(&self.servers).open_at_leader(leader, Duration::MAX)));
                 }
             }
             None => {}
@@ -393,7 +500,7 @@ impl Lane {
         match next_step(&pending.command, is_repeatable, &answer) {
             NextStep::AskLeader(leader) => {
                 self.trouble = answer.err().map(|refusal| Error::refused(refusal, false));
-                self.leave(leader);
+                self.leave(Leaving::Refused(leader));
             }
             NextStep::AskAnother => {
                 let error = answer.err().map(|refusal| Error::refused(refusal, is_numbered));
@@ -401,13 +508,13 @@ impl Lane {
                     pending.write.record_unanswered(error.clone());
                 }
                 self.trouble = error;
-                self.leave(None);
+                self.leave(Leaving::Refused(None));
             }
             // The login was ended, or its user has another password.
             NextStep::Deliver
-                if code == Some(Code::AuthenticationRequired) && self.config.credentials.is_some() =>
+                if code == Some(Code::AuthenticationRequired) && !self.servers.login.is(None) =>
             {
-                self.leave(None);
+                self.leave(Leaving::Refused(None));
             }
             NextStep::Deliver
                 if code == Some(Code::RateLimitExceeded) || !pending.write.is_settled_by(&answer) =>
@@ -423,9 +530,14 @@ impl Lane {
 
     fn deliver(&mut self, pending: Pending, answer: Answer) {
         self.confirm(&pending);
-        self.route.succeed();
+        self.backoff = RetryBackoff::default();
         self.trouble = None;
         self.is_used = true;
+        if let (Command::AlterUserPassword { user, password }, Ok(_)) = (&pending.command, &answer)
+            && self.servers.login.credentials().is_some_and(|own| own.user == *user)
+        {
+            self.servers.login.set(Credentials::new(user.clone(), password.clone()));
+        }
         let Some(caller) = pending.answer else { return };
         let result = match answer {
             // It was executed, and its answer is always the same.
@@ -441,16 +553,14 @@ impl Lane {
         drop(caller.send(result));
     }
 
-    /// Nothing more is sent here; the lane goes to the leader, or to the next server.
-    fn leave(&mut self, leader: Option<Endpoint>) {
-        if !self.is_leaving {
-            self.is_leaving = true;
-            self.route.redirect(leader);
-        }
+    /// Nothing more is sent here. The first reason counts.
+    fn leave(&mut self, reason: Leaving) {
+        self.leaving.get_or_insert(reason);
     }
 
     /// The connection has ended. What was not answered is sent again on the next one, if that is safe.
     fn on_lost(&mut self, error: protocol::Error) {
+        self.leave(Leaving::Ended);
         let lost = Error::connection(error).with_kind(ErrorKind::Unavailable);
         if self.sent.is_empty() {
             tracing::debug!(error = %lost, "idle connection closed");
@@ -494,58 +604,6 @@ impl Lane {
             self.numbering.confirm(id);
         }
     }
-}
-
-/// A timer that rings at the earliest of several times.
-#[derive(Default)]
-struct Alarm {
-    at: Option<Instant>,
-    sleep: Option<Pin<Box<Sleep>>>,
-}
-
-impl Alarm {
-    fn ring_at(&mut self, at: Instant) {
-        if self.at.is_some_and(|earlier| earlier <= at) {
-            return;
-        }
-        self.at = Some(at);
-        match &mut self.sleep {
-            Some(sleep) => sleep.as_mut().reset(at),
-            None => self.sleep = Some(Box::pin(sleep_until(at))),
-        }
-    }
-
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let (Some(_), Some(sleep)) = (self.at, &mut self.sleep) else { return Poll::Pending };
-        ready!(sleep.as_mut().poll(cx));
-        self.at = None;
-        Poll::Ready(())
-    }
-}
-
-/// A new connection, and the first answers on it.
-pub(crate) struct Opened {
-    pub(crate) connection: Connection,
-    pub(crate) login: Answer,
-    pub(crate) whereabouts: Whereabouts,
-}
-
-/// Connects to `server`, logs in, and asks where the leader is.
-pub(crate) async fn open(
-    config: Arc<Config>,
-    server: Endpoint,
-    has_choice: bool,
-    silence_max: Duration,
-) -> Result<Opened, protocol::Error> {
-    let config = config.for_server(&server, has_choice);
-    let mut connection = Connection::connect_with_revisions(&config).await?;
-    let greeting = async {
-        let login = connection.log_in(&config).await?;
-        let health = if login.is_ok() { connection.call(&Command::Health).await?.ok() } else { None };
-        Ok::<_, protocol::Error>((login, health.as_ref().map(Whereabouts::read).unwrap_or_default()))
-    };
-    let (login, whereabouts) = timeout(silence_max, greeting).await.map_err(|_| late())??;
-    Ok(Opened { connection, login, whereabouts })
 }
 
 #[cfg(test)]

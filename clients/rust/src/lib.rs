@@ -23,10 +23,12 @@
 //!
 //! # What the client promises
 //!
-//! - **One client is enough.** All tasks share two connections, one for reads and one for writes, and each watch has its own. Dropping a call
-//!   disturbs no other.
-//! - **It finds the leader**, connects to another server when it loses one, and logs in again. One address of a cluster is
-//!   enough to begin with; with several it also begins when one server is down.
+//! - **One client is enough.** All tasks share three connections: for reads, for writes, and for watches.
+//!   Dropping a call disturbs no other.
+//! - **It finds the leader**, connects to another server when it loses one, and logs in again. One reachable
+//!   address of a cluster is enough; with several it also begins when one server is down.
+//! - **It stays in its cluster.** It uses another one only when most addresses of its URL lead there. Its
+//!   locks are lost then, and its watches bring the whole state again.
 //! - **Each write happens once.** A write whose answer was lost is sent again under its number, by which the cluster knows it.
 //!   So the end of a leader is a pause and no error. There are two exceptions, and both are
 //!   [`ErrorKind::OutcomeUnknown`]: no server answers until the [timeout](Options::timeout), and a cluster that still waits for
@@ -45,13 +47,19 @@
     allow(rustdoc::broken_intra_doc_links, reason = "JSON needs the feature")
 )]
 
+mod alarm;
 mod call;
 mod client;
+mod dial;
 mod entry;
 mod error;
+mod feed;
+mod generation;
 mod lane;
 mod lease;
 mod lock;
+mod login;
+mod members;
 mod mirror;
 mod options;
 pub mod protocol;

@@ -8,21 +8,24 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
-use vaylix_proto::{Command, Compare, Operand, Relation, Reply, Text};
+use vaylix_proto::{Code, Command, Compare, Operand, Relation, Reply, Text};
 
 use crate::client::Client;
-use crate::entry::number;
+use crate::entry::{Entry, number};
 use crate::error::{Error, ErrorKind};
-use crate::lease::{Lease, RENEWAL_PART};
+use crate::lease::{Lease, RENEWAL_PART, unless};
 use crate::txn::When;
 use crate::value::Value;
-use crate::watch::{Event, Watch};
+use crate::watch::{Change, Event, Watch};
 
 /// The TTL of a lock's lease, unless the program sets another one.
 const TTL: Duration = Duration::from_secs(10);
 
-/// A program that waits for a lock asks again in this time, even if its watch has told it nothing.
-const ASK_EVERY: Duration = Duration::from_secs(5);
+/// A program that waits for a lock reads the key in this time, in case its watch has no connection.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+
+/// A program that may not watch the key asks for the lock in this time.
+const POLL_EVERY: Duration = Duration::from_secs(1);
 
 /// Takes a lock when it is awaited, and waits for its turn.
 #[derive(Debug)]
@@ -59,11 +62,16 @@ pub struct Lock {
     /// Whether the key has gone or passed on although the lease lives.
     is_broken: watch::Receiver<bool>,
     checks: AbortHandle,
+    is_released: bool,
 }
 
 impl Drop for Lock {
     fn drop(&mut self) {
         self.checks.abort();
+        // Otherwise the end of the lease gives it back.
+        if !self.is_released && self.lease.is_shared() {
+            self.client.send_detached(self.unlock(), self.lease.terms());
+        }
     }
 }
 
@@ -86,24 +94,58 @@ impl Locking {
     }
 
     async fn take(self) -> Result<Lock, Error> {
-        let Self { client, key, value, ttl } = self;
         loop {
-            let lease = Lease::grant(&client, ttl).await?;
-            let mut watch = client.watch_matching(&key);
-            while !lease.is_lost() {
-                let command =
-                    Command::Lock { key: key.clone(), lease: lease.id(), value: value.clone().into_bytes() };
-                if let Some(token) = client.command(command, token).await? {
-                    let (broken, is_broken) = watch::channel(false);
-                    let checks = check(client.at_leader(), key.clone(), token, ttl / RENEWAL_PART, broken);
-                    let checks = tokio::spawn(checks).abort_handle();
-                    return Ok(Lock { client, key, token, lease, is_broken, checks });
+            let lease = Lease::grant(&self.client, self.ttl).await?;
+            let token = match until_lost(&lease, self.turn(&lease)).await {
+                Some(Ok(token)) if !lease.is_lost() => token,
+                Some(Err(error)) if error.code() != Code::LeaseNotFound.code() => return Err(error),
+                _ => continue,
+            };
+            let Self { client, key, ttl, .. } = self;
+            let (broken, is_broken) = watch::channel(false);
+            let checks = check(client.at_leader(), key.clone(), token, ttl / RENEWAL_PART, broken);
+            let checks = tokio::spawn(checks).abort_handle();
+            return Ok(Lock { client, key, token, lease, is_broken, checks, is_released: false });
+        }
+    }
+
+    /// Queues the lease, and returns the token when the lock has passed to it. Each `LOCK` is a write, so a
+    /// waiter sends one only when it may have lost its place.
+    async fn turn(&self, lease: &Lease) -> Result<u64, Error> {
+        let Self { client, key, value, .. } = self;
+        let command =
+            Command::Lock { key: key.clone(), lease: lease.id(), value: value.clone().into_bytes() };
+        let ask = || client.command(command.clone(), token).on(lease.terms());
+        if let Some(token) = ask().await? {
+            return Ok(token);
+        }
+        let mut watch = client.watch_matching(key);
+        let mut may_have_left = false;
+        loop {
+            let holder = match timeout(LOOK_EVERY, next_holder(&mut watch, lease.id())).await {
+                Ok(Ok(holder)) => Ok(holder),
+                Ok(Err(error)) => {
+                    tracing::debug!(%key, %error, "a lock cannot be watched");
+                    sleep(POLL_EVERY).await;
+                    Ok(None)
                 }
-                let turn = timeout(ASK_EVERY, passes_to(&mut watch, lease.id()));
-                if let Some(Ok(passed)) = until_lost(&lease, turn).await {
-                    passed?;
-                }
+                Err(_) => client.entry(key).await,
+            };
+            match holder {
+                Ok(Some(entry)) if entry.lease() == Some(lease.id()) => return Ok(entry.created()),
+                Ok(Some(entry)) if entry.lease().is_some() && !may_have_left => continue,
+                Err(error) if error.kind() == ErrorKind::Unavailable && !may_have_left => continue,
+                _ => {}
             }
+            may_have_left = match ask().await {
+                Ok(Some(token)) => return Ok(token),
+                Ok(None) => false,
+                // The queue outlasts maintenance mode and elections.
+                Err(error) if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::OutcomeUnknown) => {
+                    true
+                }
+                Err(error) => return Err(error),
+            };
         }
     }
 }
@@ -141,15 +183,17 @@ async fn until_lost<F: Future>(lease: &Lease, work: F) -> Option<F::Output> {
     .await
 }
 
-/// Waits until the lock belongs to this lease.
-async fn passes_to(watch: &mut Watch, lease: u64) -> Result<(), Error> {
+/// Waits until the key belongs to this lease, and returns it. Returns nothing when the lease may have left the
+/// queue unseen, before the state that the watch has brought.
+async fn next_holder(watch: &mut Watch, lease: u64) -> Result<Option<Entry>, Error> {
     loop {
         match watch.next().await? {
-            Event::Present(entry) if entry.lease() == Some(lease) => return Ok(()),
-            Event::Changed(change) if change.entry.as_ref().and_then(crate::Entry::lease) == Some(lease) => {
-                return Ok(());
+            Event::Present(entry) | Event::Changed(Change { entry: Some(entry), .. })
+                if entry.lease() == Some(lease) =>
+            {
+                return Ok(Some(entry));
             }
-            Event::Reset(_) => return Ok(()),
+            Event::Synced => return Ok(None),
             _ => {}
         }
     }
@@ -190,7 +234,7 @@ impl Lock {
     /// The condition of a [transaction](crate::Txn) that the lock is still this program's.
     pub fn is_held(&self) -> When {
         let operand = Operand::Lock(self.token);
-        When::from(Compare { key: self.key.clone(), relation: Relation::Equal, operand })
+        When::from(Compare { key: self.key.clone(), relation: Relation::Equal, operand }).of(&self.lease)
     }
 
     /// Waits until the lock may pass to another program. The program has a tenth of the TTL to stop its work.
@@ -209,19 +253,20 @@ impl Lock {
                 std::future::pending::<()>().await;
             }
         };
-        let (mut broken, mut work) = (pin!(broken), pin!(until_lost(&self.lease, work)));
-        poll_fn(
-            |cx| if broken.as_mut().poll(cx).is_ready() { Poll::Ready(None) } else { work.as_mut().poll(cx) },
-        )
-        .await
+        unless(broken, until_lost(&self.lease, work)).await.flatten()
     }
 
     /// Gives the lock back and waits until that is done.
     ///
     /// # Errors
     /// As every call. The lock passes on with its TTL then.
-    pub async fn release(self) -> Result<(), Error> {
-        let command = Command::Unlock { key: self.key.clone(), lease: self.lease.id() };
-        self.client.command(command, crate::client::flag).await.map(drop)
+    pub async fn release(mut self) -> Result<(), Error> {
+        self.client.command(self.unlock(), crate::client::flag).on(self.lease.terms()).await?;
+        self.is_released = true;
+        Ok(())
+    }
+
+    fn unlock(&self) -> Command {
+        Command::Unlock { key: self.key.clone(), lease: self.lease.id() }
     }
 }

@@ -1,13 +1,14 @@
 //! A copy of some keys that is always current.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock};
 
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 use crate::entry::Entry;
 use crate::error::Error;
+use crate::protocol::Credentials;
 use crate::watch::{Event, Watch};
 
 /// The keys that begin with a prefix, in memory and kept up to date: for configuration that every request needs.
@@ -25,17 +26,18 @@ use crate::watch::{Event, Watch};
 #[derive(Debug)]
 pub struct Mirror {
     shared: Arc<Shared>,
-    changes: watch::Receiver<u64>,
+    /// Reports each change, and has the error that has stopped the mirror.
+    changes: watch::Receiver<Option<Error>>,
     task: AbortHandle,
 }
+
+type Logins = watch::Receiver<Option<Credentials>>;
 
 type Entries = BTreeMap<String, Entry>;
 
 #[derive(Debug, Default)]
 struct Shared {
     entries: RwLock<Entries>,
-    /// Why the mirror is not kept up to date any more.
-    error: OnceLock<Error>,
 }
 
 impl Shared {
@@ -69,11 +71,11 @@ impl Shared {
 
 impl Mirror {
     /// Waits until the state is complete.
-    pub(crate) async fn start(mut watch: Watch) -> Result<Self, Error> {
+    pub(crate) async fn start(mut watch: Watch, logins: Logins) -> Result<Self, Error> {
         let (shared, mut incoming) = (Arc::new(Shared::default()), None);
         while !shared.apply(watch.next_together().await?, &mut incoming) {}
-        let (sender, changes) = watch::channel(0);
-        let task = tokio::spawn(follow(watch, Arc::clone(&shared), sender)).abort_handle();
+        let (sender, changes) = watch::channel(None);
+        let task = tokio::spawn(follow(watch, Arc::clone(&shared), sender, logins)).abort_handle();
         Ok(Self { shared, changes, task })
     }
 
@@ -91,12 +93,14 @@ impl Mirror {
     /// Waits until something has changed since the last call, or since the start.
     ///
     /// # Errors
-    /// The mirror has ended: the user may not read these keys any more.
+    /// The mirror has stopped: the login was refused, or the user may not read these keys any more. It goes on
+    /// after [`Client::set_login`](crate::Client::set_login).
     pub async fn changed(&mut self) -> Result<(), Error> {
-        if self.changes.changed().await.is_ok() {
-            return Ok(());
+        let has_news = self.changes.has_changed().unwrap_or(false);
+        if has_news || self.changes.borrow().is_none() {
+            self.changes.changed().await.map_err(|_| Error::stopped(false))?;
         }
-        Err(self.shared.error.get().cloned().unwrap_or_else(|| Error::stopped(false)))
+        self.changes.borrow().clone().map_or(Ok(()), Err)
     }
 }
 
@@ -106,19 +110,31 @@ impl Drop for Mirror {
     }
 }
 
-async fn follow(mut watch: Watch, shared: Arc<Shared>, changes: watch::Sender<u64>) {
+async fn follow(
+    mut watch: Watch,
+    shared: Arc<Shared>,
+    changes: watch::Sender<Option<Error>>,
+    mut logins: Logins,
+) {
     let mut incoming = None;
     loop {
         match watch.next_together().await {
             Ok(events) => {
                 if shared.apply(events, &mut incoming) {
-                    changes.send_modify(|count| *count += 1);
+                    changes.send_replace(None);
                 }
             }
             Err(error) => {
-                tracing::warn!(%error, "a mirror has ended");
-                shared.error.get_or_init(|| error);
-                return;
+                tracing::warn!(%error, "a mirror has stopped");
+                changes.send_replace(Some(error));
+                if logins.changed().await.is_err() {
+                    return;
+                }
+                // Nothing has changed yet, so nobody is woken.
+                changes.send_if_modified(|error| {
+                    *error = None;
+                    false
+                });
             }
         }
     }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use vaylix_proto::Command;
 
 use crate::client::Client;
+use crate::dial::Servers;
 use crate::error::Error;
-use crate::lane::{Route, Settings};
 use crate::protocol::{
     ClientIdentity, ClusterConfig, Config, Credentials, DEFAULT_HOST, DEFAULT_PORT, Endpoint, TlsOptions, Url,
 };
@@ -116,13 +116,9 @@ impl Options {
     /// # Panics
     /// Outside of a runtime of tokio.
     pub async fn connect(self) -> Result<Client, Error> {
-        let is_linearizable = self.config.linearizable_reads;
-        let lane = |follows_leader, is_patient| Settings {
-            config: self.config.clone(),
-            route: Route::new(self.seeds.clone(), follows_leader, is_patient),
-            timeout: self.timeout,
-        };
-        let client = Client::start(lane(is_linearizable, false), lane(true, true));
+        let has_stale_reads = !self.config.linearizable_reads;
+        let servers = Servers::new(&self.seeds, self.config, self.timeout);
+        let client = Client::start(servers, has_stale_reads, self.timeout);
         client.call(Command::Ping { message: None }).await?;
         Ok(client)
     }

@@ -8,6 +8,7 @@ use vaylix_proto::{Command, Condition, Expiration, Reply, SetOptions, Text};
 use crate::call::Call;
 use crate::client::{Client, done, flag, value};
 use crate::error::Error;
+use crate::lane::Terms;
 use crate::lease::Lease;
 use crate::value::Value;
 
@@ -33,7 +34,7 @@ pub struct Set<T = ()> {
     value: Value,
     options: SetOptions,
     if_revision: Option<u64>,
-    lease: Option<u64>,
+    lease: Option<(u64, Terms)>,
     read: fn(Reply) -> Result<T, Error>,
 }
 
@@ -79,7 +80,7 @@ impl<T> Set<T> {
 
     /// The key ends with this lease. It can have no TTL then, and no condition on its revision.
     pub fn lease(mut self, lease: &Lease) -> Self {
-        self.lease = Some(lease.id());
+        self.lease = Some((lease.id(), lease.terms()));
         self
     }
 
@@ -116,10 +117,10 @@ impl<T> IntoFuture for Set<T> {
                 Err(Error::invalid("a key has a lease or a TTL"))
             }
             (Some(revision), None) => Ok(Command::SetIf { key, revision, value, options }),
-            (None, Some(lease)) => Ok(Command::SetLease { key, lease, value, options }),
+            (None, Some((lease, _))) => Ok(Command::SetLease { key, lease, value, options }),
             (None, None) => Ok(Command::Set { key, value, options }),
         };
-        Call::new(&client, command, read)
+        Call::new(&client, command, read).on(lease.map(|(_, terms)| terms).unwrap_or_default())
     }
 }
 

@@ -8,6 +8,9 @@ use vaylix_proto::{Command, Compare, Operand, Relation, Reply, SetOptions, Text}
 use crate::call::Call;
 use crate::client::{Client, text};
 use crate::error::Error;
+use crate::generation::Generation;
+use crate::lane::Terms;
+use crate::lease::Lease;
 use crate::set::expiration;
 use crate::value::Value;
 
@@ -41,11 +44,20 @@ pub struct Txn {
     compares: Vec<Compare>,
     then: Vec<Command>,
     otherwise: Vec<Command>,
+    /// The oldest generation of the tokens in its conditions.
+    generation: Option<Generation>,
 }
 
 /// A condition of a transaction, made by [`key`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct When(Compare);
+pub struct When(Compare, Option<Generation>);
+
+impl When {
+    /// The same condition, about the token of a lock with this lease.
+    pub(crate) fn of(self, lease: &Lease) -> Self {
+        Self(self.0, lease.terms().generation)
+    }
+}
 
 /// A step of a transaction, made by [`key`]. Every [`Command`] that reads or changes keys is one, too.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,7 +71,7 @@ impl From<Command> for Step {
 
 impl From<Compare> for When {
     fn from(compare: Compare) -> Self {
-        Self(compare)
+        Self(compare, None)
     }
 }
 
@@ -104,7 +116,7 @@ impl Key {
     }
 
     fn when(&self, operand: Operand) -> When {
-        When(Compare { key: self.0.clone(), relation: Relation::Equal, operand })
+        Compare { key: self.0.clone(), relation: Relation::Equal, operand }.into()
     }
 
     /// Reads the value.
@@ -148,12 +160,20 @@ impl Key {
 
 impl Txn {
     pub(crate) fn new(client: &Client) -> Self {
-        Self { client: client.clone(), compares: Vec::new(), then: Vec::new(), otherwise: Vec::new() }
+        Self {
+            client: client.clone(),
+            compares: Vec::new(),
+            then: Vec::new(),
+            otherwise: Vec::new(),
+            generation: None,
+        }
     }
 
     /// Adds a condition.
     pub fn when(mut self, condition: impl Into<When>) -> Self {
-        self.compares.push(condition.into().0);
+        let When(compare, generation) = condition.into();
+        self.compares.push(compare);
+        self.generation = self.generation.into_iter().chain(generation).min();
         self
     }
 
@@ -179,8 +199,8 @@ impl IntoFuture for Txn {
     type IntoFuture = Call<TxnResult>;
 
     fn into_future(self) -> Call<TxnResult> {
-        let client = self.client.clone();
-        client.command(self.into_command(), TxnResult::read)
+        let (client, terms) = (self.client.clone(), Terms { generation: self.generation, patience: None });
+        client.command(self.into_command(), TxnResult::read).on(terms)
     }
 }
 

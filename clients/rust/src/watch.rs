@@ -1,31 +1,20 @@
 //! Watching keys: their present state, and then every change in order.
 //!
-//! A watch has a connection of its own, to any node. When that is lost, it goes to another node and resumes after the last change that the
-//! program has: no change is missing, and none comes twice.
+//! The watches of a client share a [connection](crate::feed) to any node. When that is lost, each resumes after
+//! the last change that the program has: no change is missing, and none comes twice.
 
 use std::collections::VecDeque;
-use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout, timeout_at};
-use vaylix_proto::watch::{Causes, Push, PushFrame, WatchOptions, WatchedKey};
-use vaylix_proto::{Code, Command, Text};
+use vaylix_proto::watch::{Causes, Push, WatchOptions, WatchedKey};
+use vaylix_proto::{Command, Text};
 
 use crate::entry::Entry;
-use crate::error::{Error, ErrorKind};
-use crate::lane::{Opened, Route, open};
-use crate::protocol::cluster::is_final;
-use crate::protocol::{Config, Connection};
+use crate::error::Error;
+use crate::feed::{Feed, Item, Subscription};
 use crate::value::Value;
 
 pub use vaylix_proto::watch::{Cause, ResyncReason};
-
-/// How long a server may take to answer while the watch begins.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(8);
-
-/// A server sends something at least every 30 seconds. After this time without anything, the watch goes to another one.
-const SILENCE_MAX: Duration = Duration::from_secs(45);
 
 /// What a watch brings.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,12 +62,12 @@ pub struct Change {
 /// ```
 #[derive(Debug)]
 pub struct Watch {
-    settings: Settings,
+    feed: Feed,
     pattern: Result<Text, Error>,
     options: WatchOptions,
     /// Where it resumes.
     token: Option<Text>,
-    connection: Option<Connection>,
+    subscription: Option<Subscription>,
     events: VecDeque<Event>,
     /// Changes of a revision that is not complete.
     partial: Vec<Event>,
@@ -86,27 +75,14 @@ pub struct Watch {
     is_within_state: bool,
 }
 
-/// How a client's watches connect.
-#[derive(Clone)]
-pub(crate) struct Settings {
-    pub(crate) config: Arc<Config>,
-    pub(crate) route: Route,
-}
-
-impl std::fmt::Debug for Settings {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Settings").finish_non_exhaustive()
-    }
-}
-
 impl Watch {
-    pub(crate) fn new(settings: Settings, pattern: Result<Text, Error>) -> Self {
+    pub(crate) fn new(feed: Feed, pattern: Result<Text, Error>) -> Self {
         Self {
-            settings,
+            feed,
             pattern,
             options: WatchOptions::default(),
             token: None,
-            connection: None,
+            subscription: None,
             events: VecDeque::new(),
             partial: Vec::new(),
             is_within_state: false,
@@ -179,88 +155,39 @@ impl Watch {
         Ok(std::mem::take(&mut self.events).into())
     }
 
-    /// Receives a frame, on a new connection if need be.
+    /// Takes the next item of the subscription, of a new one if need be.
     async fn receive(&mut self) -> Result<(), Error> {
-        let Some(connection) = &mut self.connection else {
-            self.connection = Some(self.connect().await?);
-            return Ok(());
+        let subscription = match &mut self.subscription {
+            Some(subscription) => subscription,
+            none => {
+                let (pattern, after) = (self.pattern.clone()?, self.token.clone());
+                none.insert(self.feed.subscribe(Command::Watch { pattern, after, options: self.options }))
+            }
         };
-        let silent = || Err(io::Error::from(io::ErrorKind::TimedOut).into());
-        // The program may give up waiting again and again: the silence is the server's.
-        let silence_end = connection.received_at() + SILENCE_MAX;
-        match timeout_at(silence_end, connection.receive_push()).await.unwrap_or_else(|_| silent()) {
-            Ok(PushFrame { content: Ok(push), .. }) => {
-                self.settings.route.succeed();
-                self.take(push);
-                Ok(())
+        match subscription.next().await {
+            Item::Push(push, _) => self.take(push),
+            // The state is sent again, and keys of the first part may be gone by now.
+            Item::Begun if std::mem::take(&mut self.is_within_state) => {
+                self.events.push_back(Event::Reset(ResyncReason::HistoryLost));
             }
-            Ok(PushFrame { content: Err(refusal), .. }) => {
+            Item::Begun => {}
+            Item::Interrupted => self.leave(),
+            Item::Discredited => {
                 self.leave();
-                let code = refusal.known_code();
-                let error = Error::refused(refusal, false);
-                if code == Some(Code::EngineWorkerClosed) {
-                    // The state of that server may have been wrong.
-                    self.reset(ResyncReason::HistoryLost);
-                }
-                // A session that was ended may log in again.
-                let may_log_in =
-                    code == Some(Code::AuthenticationRequired) && self.settings.config.credentials.is_some();
-                if error.kind() == ErrorKind::Unavailable || may_log_in { Ok(()) } else { Err(error) }
+                self.reset(ResyncReason::HistoryLost);
             }
-            Err(error) => {
-                tracing::debug!(%error, "connection of a watch lost");
+            Item::Failed(error) => {
                 self.leave();
-                Ok(())
-            }
-        }
-    }
-
-    /// The next connection begins after the last complete revision.
-    fn leave(&mut self) {
-        self.connection = None;
-        self.partial.clear();
-    }
-
-    /// Begins the watch on a server.
-    async fn connect(&mut self) -> Result<Connection, Error> {
-        let pattern = self.pattern.clone()?;
-        loop {
-            let Settings { config, route } = &mut self.settings;
-            sleep(route.take_pause()).await;
-            let server = route.next();
-            let has_choice = route.len() > 1;
-            let opened = open(Arc::clone(config), server.clone(), has_choice, ANSWER_TIME_MAX).await;
-            let refusal = match opened {
-                Ok(Opened { mut connection, login: Ok(_), whereabouts }) => {
-                    route.arrive(&server, whereabouts);
-                    let command = Command::Watch {
-                        pattern: pattern.clone(),
-                        after: self.token.clone(),
-                        options: self.options,
-                    };
-                    match timeout(ANSWER_TIME_MAX, connection.call(&command)).await {
-                        Ok(Ok(Ok(_))) => {
-                            // The state is sent again, and keys of the first part may be gone by now.
-                            if std::mem::take(&mut self.is_within_state) {
-                                self.events.push_back(Event::Reset(ResyncReason::HistoryLost));
-                            }
-                            return Ok(connection);
-                        }
-                        Ok(Ok(Err(refusal))) => Some(refusal),
-                        Ok(Err(_)) | Err(_) => None,
-                    }
-                }
-                Ok(Opened { login: Err(refusal), .. }) => Some(refusal),
-                Err(error) if is_final(&error) => return Err(Error::connection(error)),
-                Err(_) => None,
-            };
-            self.settings.route.fail(&server, false);
-            if let Some(error) = refusal.map(|refusal| Error::refused(refusal, false))
-                && error.kind() != ErrorKind::Unavailable
-            {
                 return Err(error);
             }
         }
+        Ok(())
+    }
+
+    /// The next subscription begins after the last complete revision.
+    fn leave(&mut self) {
+        self.subscription = None;
+        self.partial.clear();
     }
 
     /// Changes are missing: the state follows, also if the connection is lost before.

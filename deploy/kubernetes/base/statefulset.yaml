@@ -58,11 +58,16 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
+            # Clients learn these names. Without the namespace, they would lead into the cluster of the client's own.
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.namespace
             - name: VAYLIX_CLUSTER_PEERS
-              value: vaylix-0@vaylix-0.vaylix-nodes:9173,vaylix-1@vaylix-1.vaylix-nodes:9173,vaylix-2@vaylix-2.vaylix-nodes:9173
+              value: vaylix-0@vaylix-0.vaylix-nodes.$(POD_NAMESPACE).svc:9173,vaylix-1@vaylix-1.vaylix-nodes.$(POD_NAMESPACE).svc:9173,vaylix-2@vaylix-2.vaylix-nodes.$(POD_NAMESPACE).svc:9173
             # Also for pods that the list does not have, when there are more replicas.
             - name: VAYLIX_REPLICATION_ADVERTISE_ADDR
-              value: $(VAYLIX_NODE_ID).vaylix-nodes:9173
+              value: $(VAYLIX_NODE_ID).vaylix-nodes.$(POD_NAMESPACE).svc:9173
             - name: VAYLIX_CLUSTER_SECRET_FILE
               value: /run/vaylix/cluster-secret
             - name: VAYLIX_USER

@@ -5,9 +5,8 @@ use std::sync::Arc;
 
 use rustls::InconsistentKeys;
 use rustls::sign::CertifiedKey;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
-use vaylix_client::protocol::certificates::{self, FileError};
-use vaylix_settings::pem::{self, KeyForm, PrivateKey};
+use rustls_pki_types::CertificateDer;
+use vaylix_client::protocol::certificates;
 
 use crate::certificate::CertInfo;
 use crate::config::provider;
@@ -33,13 +32,11 @@ impl Pair {
         for certificate in certificates::parse(cert_path, cert)? {
             chain.push((CertInfo::read(&certificate, cert_path)?, certificate.der));
         }
-        let keys =
-            pem::private_keys(key).map_err(|source| FileError::Pem { path: key_path.to_owned(), source })?;
         let mut refused = None;
-        for key in keys {
+        for key in certificates::private_keys(key_path, key)? {
             let line = key.line;
             let found = key.algorithm().unwrap_or("of an unknown kind, or damaged");
-            let Ok(key) = provider().key_provider.load_private_key(to_der(&key)) else {
+            let Ok(key) = provider().key_provider.load_private_key(certificates::key_der(&key)) else {
                 refused = refused.or(Some(Error::BadKey { path: key_path.to_owned(), line, found }));
                 continue;
             };
@@ -79,13 +76,4 @@ fn by_issuer(leaf: &CertInfo, mut rest: Chain) -> Chain {
     }
     ordered.extend(rest);
     ordered
-}
-
-fn to_der(key: &PrivateKey) -> PrivateKeyDer<'static> {
-    let der = key.der.to_vec();
-    match key.form {
-        KeyForm::Pkcs8 => PrivateKeyDer::Pkcs8(der.into()),
-        KeyForm::Pkcs1 => PrivateKeyDer::Pkcs1(der.into()),
-        KeyForm::Sec1 => PrivateKeyDer::Sec1(der.into()),
-    }
 }

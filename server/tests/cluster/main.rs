@@ -9,6 +9,7 @@ mod divergence;
 mod failover;
 mod followers;
 mod forming;
+mod forwarding;
 mod membership;
 mod programming;
 mod support;

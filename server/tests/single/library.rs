@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 use vaylix_client::protocol::Command;
-use vaylix_client::{Client, Error, ErrorKind, Options, Page, Value, key};
+use vaylix_client::{Client, Error, ErrorKind, Event, Options, Page, Value, Watch, key};
 use vaylix_testkit::Server;
 use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::wire::DEFAULT_LOGIN;
@@ -177,4 +177,68 @@ fn a_program_that_blocks_the_client_learns_that_its_lease_is_lost() {
         vaylix_testkit::wait::until("the lease is lost", || lock.lease().is_lost().then_some(()));
         assert_eq!(lock.during(async { "a step" }).await, None);
     });
+}
+
+/// The next changes of a watch, as their keys.
+async fn changes(watch: &mut Watch, count: usize) -> Result<Vec<String>, Error> {
+    let mut keys = Vec::new();
+    while keys.len() < count {
+        match tokio::time::timeout(TIMEOUT, watch.next()).await.unwrap()? {
+            Event::Changed(change) => keys.push(change.key),
+            other => panic!("{other:?}"),
+        }
+    }
+    Ok(keys)
+}
+
+#[test]
+fn a_watch_that_is_not_read_holds_up_no_other_and_misses_nothing() {
+    with_client(async |db| {
+        let (mut idle, mut busy) = (db.watch("large/"), db.watch("small/"));
+        assert_eq!((idle.next().await?, busy.next().await?), (Event::Synced, Event::Synced));
+        // More than the client keeps for one watch.
+        let keys: Vec<_> = (0..30).map(|number| format!("large/{number}")).collect();
+        for key in &keys {
+            db.set(key, vec![7; 200_000]).await?;
+            db.set("small/a", key.as_str()).await?;
+            assert_eq!(changes(&mut busy, 1).await?, ["small/a"]);
+        }
+        assert_eq!(changes(&mut idle, keys.len()).await?, keys);
+
+        // Alone on the connection, it makes the server wait.
+        drop(busy);
+        for key in &keys {
+            db.set(key, vec![8; 200_000]).await?;
+        }
+        assert_eq!(changes(&mut idle, keys.len()).await?, keys);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_lock_is_given_back_while_its_lease_lives_on() {
+    with_client(async |db| {
+        let lock = db.lock("job").ttl(Duration::from_secs(600)).await?;
+        let lease = lock.lease().clone();
+        drop(lock);
+        let next = tokio::time::timeout(TIMEOUT, db.lock("job")).await.unwrap()?;
+        assert_ne!(next.lease().id(), lease.id());
+        db.set("worker", "1").lease(&lease).await
+    });
+}
+
+#[test]
+fn a_lock_that_is_dropped_as_the_runtime_ends_is_given_back() {
+    let server = Server::start(&[]).unwrap();
+    let (user, password) = DEFAULT_LOGIN;
+    let options = Options::new(&format!("vaylix://{user}:{password}@{}", server.address())).unwrap();
+    // Each round waits for the lock of the one before.
+    for _ in 0..3 {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(async {
+            let db = options.clone().timeout(TIMEOUT).connect().await.unwrap();
+            let lock = db.lock("job").ttl(Duration::from_secs(600));
+            drop(tokio::time::timeout(TIMEOUT, lock).await.unwrap().unwrap());
+        });
+    }
 }

@@ -8,6 +8,7 @@ use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 use vaylix_proto::frame::{Compression, FRAME_LEN_MAX, FrameDecoder, FrameEncoder};
 use vaylix_proto::hello::{ClientHello, ServerPolicy, negotiate};
 use vaylix_proto::{NamedValue, Request, WriteId, encode_reply};
@@ -72,7 +73,7 @@ async fn serve(
         while let Some(body) = decoder.decode(&mut input).unwrap() {
             let Some(capabilities) = agreement else {
                 let policy = ServerPolicy { compression: Compression::None, max_frame_len: FRAME_LEN_MAX };
-                let hello = negotiate(&ClientHello::decode(&body).unwrap(), &policy, [0; 16]);
+                let hello = negotiate(&ClientHello::decode(&body).unwrap(), &policy, [1; 16]);
                 encoder.encode(&mut output, |out| hello.encode(out)).unwrap();
                 agreement = Some(hello.accepted_capabilities);
                 continue;
@@ -234,7 +235,7 @@ async fn writes_go_to_the_leader_that_a_follower_names() {
 }
 
 #[tokio::test]
-async fn both_lanes_go_to_the_leader_that_health_names_and_know_the_other_members() {
+async fn both_lanes_go_to_the_leader_that_health_names() {
     let leader = Server::start(|command, _| usual(command)).await;
     let address = leader.address;
     let follower = Server::start(move |command, _| {
@@ -245,14 +246,19 @@ async fn both_lanes_go_to_the_leader_that_health_names_and_know_the_other_member
                 entry("leader", address.to_string()),
                 entry("members", address.to_string()),
             ]))),
-            Command::Auth { .. } => usual(command),
-            _ => panic!("{command:?} was sent to a follower"),
+            Command::Auth { .. } | Command::Ping { .. } => usual(command),
+            _ => refuse(Code::InvalidArguments, "this was sent to a follower"),
         }
     });
     let follower = follower.await;
     let db = connect(&[&follower]).await;
-    within(db.set("a", "1").into_future()).await.unwrap();
-    assert_eq!(within(db.get("a")).await.unwrap().unwrap(), "a");
+    // The first calls do not wait for a leader that is slow to answer.
+    within(async {
+        while db.set("a", "1").await.is_err() || db.get("a").await.is_err() {
+            sleep(PAUSE).await;
+        }
+    })
+    .await;
 }
 
 /// A server that has ended the writers registered before `ended` counts down.
@@ -331,6 +337,21 @@ async fn a_silent_server_is_left() {
     let db = within(options.connect()).await.unwrap();
     let (read, write) = within(async { tokio::join!(db.get("a"), db.increment("a")) }).await;
     assert_eq!((read.unwrap().unwrap(), write.unwrap()), ("a".into(), 1));
+}
+
+#[tokio::test]
+async fn an_address_that_never_answers_its_hello_holds_up_nobody() {
+    // It accepts connections, as a frozen node does.
+    let frozen = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let server = Server::start(|command, _| usual(command)).await;
+    let seeds = [frozen.local_addr().unwrap(), server.address].map(Endpoint::from);
+    let config = protocol::Config { connect_timeout: PATIENCE * 2, ..protocol::Config::default() };
+    let servers = Arc::new(Servers::new(&seeds, config, PATIENCE));
+    let Ok((link, _)) = within(Dial::new(&servers, None, false).next()).await else {
+        panic!("no connection")
+    };
+    assert_eq!(link.server, seeds[1]);
+    assert_eq!(servers.members.in_order(), [seeds[1].clone(), seeds[0].clone()]);
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Certificates in PEM files, and the authorities that a client trusts.
+//! Certificates and keys in PEM files, and the authorities that a client trusts.
 //!
 //! The programs of a node read their files with it too, so that all of them accept the same forms and name the same causes.
 
@@ -7,8 +7,8 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use rustls::RootCertStore;
-use rustls_pki_types::CertificateDer;
-use vaylix_settings::pem::{self, PemError};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use vaylix_settings::pem::{self, KeyForm, PemError, PrivateKey};
 
 /// The largest file that is read: a bundle of all public authorities has a quarter of it.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
@@ -88,6 +88,25 @@ pub fn parse(path: &Path, bytes: &[u8]) -> Result<Vec<PemCertificate>, FileError
     let found =
         pem::certificates(bytes).map_err(|source| FileError::Pem { path: path.to_owned(), source })?;
     Ok(found.into_iter().map(|found| PemCertificate { line: found.line, der: found.der.into() }).collect())
+}
+
+/// The private keys in the content of the file `path`, of which there is at least one.
+///
+/// # Errors
+/// [`FileError::Pem`].
+pub fn private_keys(path: &Path, bytes: &[u8]) -> Result<Vec<PrivateKey>, FileError> {
+    pem::private_keys(bytes).map_err(|source| FileError::Pem { path: path.to_owned(), source })
+}
+
+/// A private key as the TLS library takes it.
+#[must_use]
+pub fn key_der(key: &PrivateKey) -> PrivateKeyDer<'static> {
+    let der = key.der.to_vec();
+    match key.form {
+        KeyForm::Pkcs8 => PrivateKeyDer::Pkcs8(der.into()),
+        KeyForm::Pkcs1 => PrivateKeyDer::Pkcs1(der.into()),
+        KeyForm::Sec1 => PrivateKeyDer::Sec1(der.into()),
+    }
 }
 
 /// The authorities in a file, or those of the system. Blocks.

@@ -5,6 +5,8 @@
 //! - goes to the leader when a node answers `SRV-037`: by the address in the answer, else by trying the other seeds.
 //!   The command had no effect there, so it is sent again whatever it is. Commands about one node (`PROMOTE FOLLOWER`,
 //!   `PAUSE` and `RESUME REPLICATION`, `SAVE`, files of backups) are not: the error is the answer;
+//! - uses no server of [another cluster](crate::members). If the leader's address is of no use and no seed,
+//!   it has the next seed pass its writes on;
 //! - connects to another server when a connection breaks, and logs in as before. A request in flight is sent again if it
 //!   changes nothing ([`is_retryable`]), or if it changes keys: the client [numbers](super::numbering) such writes, so that
 //!   the cluster executes each once. The outcome of any other is *unknown*, which the caller gets as
@@ -16,9 +18,11 @@
 //!
 //! With one seed it does none of this: it is a connection to that server.
 
+use std::io;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until, timeout_at};
+use vaylix_proto::hello::Capabilities;
 use vaylix_proto::{Code, Command, ErrorReply, Reply, WriteId};
 
 use super::Answer;
@@ -30,6 +34,7 @@ use super::numbering::{NumberedWrite, Numbering, OutcomeUnknown, Preparation};
 use super::redirect::leader_address;
 use super::retry::{is_out_of_service, is_retryable};
 use super::transaction::Transaction;
+use crate::members::{Members, NO_CLUSTER};
 
 /// The pause before the seeds are tried again; doubles from the first value to the second.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(320));
@@ -91,6 +96,9 @@ pub struct Cluster {
     /// The login for the next connection: the last one that was accepted.
     login: Option<Credentials>,
     numbering: Numbering,
+    members: Members,
+    /// Whether the next connection asks a follower to pass writes on.
+    wants_forwarding: bool,
 }
 
 /// What to do with an answer.
@@ -116,8 +124,16 @@ impl Cluster {
             return Err(Error::Configuration("no server is given".to_owned()));
         };
         let mut attempts = Attempts::new(&config);
-        let numbering = Numbering::default();
-        let mut cluster = Self { config, connection: None, at: first, next: 0, login: None, numbering };
+        let mut cluster = Self {
+            members: Members::new(&config.seeds),
+            config,
+            connection: None,
+            at: first,
+            next: 0,
+            login: None,
+            numbering: Numbering::default(),
+            wants_forwarding: false,
+        };
         let (mut has_found_any, mut tls_mismatch) = (false, None);
         loop {
             let seed = cluster.next_seed();
@@ -354,7 +370,20 @@ impl Cluster {
             let left = deadline.saturating_duration_since(Instant::now());
             config.connect_timeout = config.connect_timeout.min(left);
         }
-        let connection = Connection::connect_with_revisions(&config).await?;
+        let is_seed = self.config.seeds.contains(target);
+        let mut wanted = if self.has_choice() { Capabilities::CLUSTER_ID } else { Capabilities::default() };
+        if self.wants_forwarding {
+            wanted = wanted.union(Capabilities::FORWARDING);
+        }
+        self.wants_forwarding |= !is_seed;
+        let connection = Connection::connect_with_revisions(&config, wanted).await?;
+        // A seed without a cluster still answers questions about itself.
+        if (connection.cluster_id() != NO_CLUSTER || !is_seed)
+            && let Err(refusal) = self.members.admit(target, connection.cluster_id())
+        {
+            return Err(Error::Connect { address: target.to_string(), source: io::Error::other(refusal) });
+        }
+        self.wants_forwarding = false;
         self.at = target.clone();
         Ok(connection)
     }

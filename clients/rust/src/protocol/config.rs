@@ -35,7 +35,7 @@ impl Credentials {
     }
 
     /// The command that logs in with them.
-    pub(super) fn command(&self) -> Command {
+    pub(crate) fn command(&self) -> Command {
         Command::Auth { user: self.user.clone(), password: self.password.clone() }
     }
 }

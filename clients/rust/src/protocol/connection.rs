@@ -12,7 +12,7 @@ use std::fmt;
 use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::{Pin, pin};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWrite};
@@ -53,6 +53,7 @@ const READ_AHEAD_BYTES_MAX: usize = 2 * FRAME_LEN_MAX as usize;
 pub struct Connection {
     stream: Stream,
     agreement: Agreement,
+    cluster_id: Option<[u8; 16]>,
     encoder: FrameEncoder,
     decoder: FrameDecoder,
     input: BytesMut,
@@ -93,6 +94,13 @@ struct InFlight {
     effect: Effect,
 }
 
+/// What a server sends.
+pub(crate) enum Message {
+    Answer(Answer),
+    /// A frame of a watch, and its length in bytes.
+    Push(PushFrame, usize),
+}
+
 /// A connection taken apart, for programs that speak frames themselves.
 #[derive(Debug)]
 pub struct Parts {
@@ -115,12 +123,13 @@ impl Connection {
         Ok(Self::connect_until(config, offer(config), deadline).await?.ok_or(LINEARIZABLE_READS_MISSING)?)
     }
 
-    /// The same; the answers have revisions if the server offers that. Programs that take a connection apart read answers
-    /// without them.
-    pub(crate) async fn connect_with_revisions(config: &Config) -> Result<Self, Error> {
+    /// The same with revisions in the answers and with the `wanted` capabilities, as far as the server has them.
+    /// Programs that take a connection apart read answers without revisions.
+    pub(crate) async fn connect_with_revisions(config: &Config, wanted: Capabilities) -> Result<Self, Error> {
         let deadline = Instant::now() + config.connect_timeout;
         let plain = offer(config);
-        let supported_capabilities = plain.supported_capabilities.union(Capabilities::REVISIONS);
+        let supported_capabilities =
+            plain.supported_capabilities.union(Capabilities::REVISIONS).union(wanted);
         let offer = ClientHello { supported_capabilities, ..plain.clone() };
         if let Some(connection) = Self::connect_until(config, offer, deadline).await? {
             return Ok(connection);
@@ -163,6 +172,7 @@ impl Connection {
                 compression: Compression::None,
                 max_frame_len: FRAME_LEN_MAX,
             },
+            cluster_id: None,
             encoder: FrameEncoder::new(Compression::None, COMPRESSION_THRESHOLD_BYTES, FRAME_LEN_MAX),
             decoder: FrameDecoder::new(FRAME_LEN_MAX),
             input: BytesMut::new(),
@@ -177,7 +187,10 @@ impl Connection {
         connection.encoder.encode(&mut connection.output, |out| offer.encode(out))?;
         connection.flush().await?;
         let hello = connection.next_frame().await.map_err(|error| connection.or_needs_tls(error))?;
-        let agreement = ServerHello::decode(&hello)?.accept(&offer)?;
+        let hello = ServerHello::decode(&hello)?;
+        let agreement = hello.accept(&offer)?;
+        connection.cluster_id =
+            agreement.capabilities.contains(Capabilities::CLUSTER_ID).then_some(hello.server_id);
         connection.encoder =
             FrameEncoder::new(agreement.compression, COMPRESSION_THRESHOLD_BYTES, agreement.max_frame_len);
         connection.decoder.set_max_frame_len(agreement.max_frame_len);
@@ -236,7 +249,7 @@ impl Connection {
         if self.in_flight.len() >= IN_FLIGHT_MAX {
             return Err(Error::PipelineFull);
         }
-        let id = self.next_id.to_be_bytes();
+        let id = self.next_request_id();
         let metadata = Metadata::default();
         self.encoder.encode(&mut self.output, |out| match write {
             Some(write) => Request::encode_write(id, &metadata, write, command, out),
@@ -276,32 +289,27 @@ impl Connection {
         self.track_usability(result)
     }
 
-    /// Waits for the next frame of a watch, on a connection that has no other use.
+    /// Ready with the next answer, in the order of sending, or with the next frame of a watch. Meanwhile it
+    /// writes what is queued, and reads what comes also when no answer is due: so it notices when the server
+    /// closes the connection.
     ///
     /// # Errors
     /// As [`receive`](Self::receive).
-    pub(crate) async fn receive_push(&mut self) -> Result<PushFrame, Error> {
-        let body = self.next_frame().await?;
-        let frame = PushFrame::decode(&body).map_err(Error::from);
-        self.track_usability(frame)
+    pub(crate) fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Result<Message, Error>> {
+        let message = self.poll_next_message(cx);
+        self.usable &= !matches!(message, Poll::Ready(Err(_)));
+        message
     }
 
-    /// Ready with the next answer, in the order of sending. Meanwhile it writes what is queued, and reads what comes also
-    /// when no answer is due: so it notices when the server closes the connection.
-    ///
-    /// # Errors
-    /// As [`receive`](Self::receive).
-    pub(crate) fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<Result<Answer, Error>> {
-        let answer = self.poll_next_answer(cx);
-        self.usable &= !matches!(answer, Poll::Ready(Err(_)));
-        answer
-    }
-
-    fn poll_next_answer(&mut self, cx: &mut Context<'_>) -> Poll<Result<Answer, Error>> {
+    fn poll_next_message(&mut self, cx: &mut Context<'_>) -> Poll<Result<Message, Error>> {
         self.check_usable()?;
         loop {
             if let Some(body) = self.decoder.decode(&mut self.input)? {
-                return Poll::Ready(self.answer(body));
+                return Poll::Ready(Ok(if PushFrame::is_one(&body) {
+                    Message::Push(PushFrame::decode(&body)?, body.len())
+                } else {
+                    Message::Answer(self.answer(body)?)
+                }));
             }
             // What cannot be written yet does not keep the answers waiting: the server may wait for them to be read.
             if let Poll::Ready(Err(error)) = self.poll_write(cx) {
@@ -309,6 +317,21 @@ impl Connection {
             }
             ready!(pin!(self.fill()).poll(cx))?;
         }
+    }
+
+    /// Writes as much of what is queued as the socket takes without waiting.
+    pub(crate) fn write_now(&mut self) -> Poll<Result<(), Error>> {
+        self.poll_write(&mut Context::from_waker(Waker::noop()))
+    }
+
+    /// The id that the next request gets.
+    pub(crate) fn next_request_id(&self) -> RequestId {
+        self.next_id.to_be_bytes()
+    }
+
+    /// The id of the server's cluster, if the server has named it.
+    pub(crate) fn cluster_id(&self) -> Option<[u8; 16]> {
+        self.cluster_id
     }
 
     /// Whether much waits to be written: then it is better to wait than to queue more.

@@ -46,6 +46,7 @@ mod url;
 
 pub use cluster::{CallError, Cluster, ClusterConfig};
 pub use config::{Config, Credentials, DEFAULT_HOST, DEFAULT_PORT};
+pub(crate) use connection::Message;
 pub use connection::{Connection, IN_FLIGHT_MAX, Parts};
 pub use endpoint::Endpoint;
 pub use error::Error;

@@ -1,13 +1,12 @@
 //! TLS for the client: rustls with the ring provider, system roots unless a CA file replaces them.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
-use rustls_pki_types::pem::{self, PemObject};
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
@@ -54,19 +53,19 @@ fn client_config(options: &TlsOptions) -> Result<ClientConfig, Error> {
         // The authorities of the system are not needed, and may be missing.
         builder.dangerous().with_custom_certificate_verifier(Arc::new(NoServerVerification(provider)))
     } else {
-        let authorities =
-            certificates::authorities(options.ca_cert.as_deref()).map_err(|error| match error {
-                FileError::Unreadable { path, source } => Error::File { path, source },
-                error => Error::Configuration(error.to_string()),
-            })?;
+        let authorities = certificates::authorities(options.ca_cert.as_deref()).map_err(file_error)?;
         builder.with_root_certificates(authorities)
     };
     let Some(ClientIdentity { cert, key }) = &options.identity else {
         return Ok(builder.with_no_client_auth());
     };
+    let chain = certificates::read(cert).and_then(|bytes| certificates::parse(cert, &bytes));
+    let chain = chain.map_err(file_error)?.into_iter().map(|certificate| certificate.der).collect();
+    let keys = certificates::read(key).and_then(|bytes| certificates::private_keys(key, &bytes));
+    let key = certificates::key_der(&keys.map_err(file_error)?[0]);
     // Whether the certificate is good is for the server to say.
     builder
-        .with_client_auth_cert(chain(cert)?, private_key(key)?)
+        .with_client_auth_cert(chain, key)
         .map_err(|error| Error::Configuration(format!("client certificate: {error}")))
 }
 
@@ -109,30 +108,18 @@ impl ServerCertVerifier for NoServerVerification {
     }
 }
 
-fn chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let certificates: Vec<_> = CertificateDer::pem_file_iter(path)
-        .and_then(Iterator::collect)
-        .map_err(|error| pem_error(path, error))?;
-    if certificates.is_empty() {
-        return Err(Error::Configuration(format!("{}: no certificate found", path.display())));
-    }
-    Ok(certificates)
-}
-
-fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
-    PrivateKeyDer::from_pem_file(path).map_err(|error| pem_error(path, error))
-}
-
-fn pem_error(path: &Path, error: pem::Error) -> Error {
+/// The error of a file, whose message has nothing of its content.
+fn file_error(error: FileError) -> Error {
     match error {
-        pem::Error::Io(source) => Error::File { path: path.to_owned(), source },
-        other => Error::Configuration(format!("{}: {other}", path.display())),
+        FileError::Unreadable { path, source } => Error::File { path, source },
+        error => Error::Configuration(error.to_string()),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use std::io;
+    use std::path::Path;
 
     use super::*;
 
@@ -145,6 +132,28 @@ mod tests {
         let error = client_config(&ca(Path::new("/nonexistent/ca.pem"))).unwrap_err();
         assert!(matches!(&error, Error::File { path, source }
             if path.ends_with("ca.pem") && source.kind() == io::ErrorKind::NotFound));
+    }
+
+    #[test]
+    fn a_key_without_line_ends_is_read_and_a_damaged_one_is_not_shown() {
+        let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/tls");
+        let key = std::fs::read_to_string(data.join("client.key")).unwrap();
+        let with_key = |text: String| {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(&file, text).unwrap();
+            let identity = ClientIdentity { cert: data.join("client.pem"), key: file.path().to_owned() };
+            client_config(&TlsOptions { identity: Some(identity), ..ca(&data.join("ca.pem")) })
+        };
+        assert!(with_key(key.replace('\n', " ")).is_ok());
+        let content = key.lines().nth(1).unwrap();
+        for damaged in [key.replace("END", ""), key.replace(content, &format!("{content}!"))] {
+            let error = with_key(damaged.replace('\n', " ")).unwrap_err();
+            let message = format!("{error} {error:?}");
+            assert!(
+                message.contains("is not a PEM file") && !message.contains(&content[20..40]),
+                "{message}"
+            );
+        }
     }
 
     #[test]

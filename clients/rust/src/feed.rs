@@ -1,0 +1,434 @@
+//! The connection that all watches of a client share, and the task that drives it.
+//!
+//! A [`Subscription`] is one `WATCH` on one connection. It ends with that connection, and its
+//! [watch](crate::watch) then subscribes again after its last token. So the feed keeps no position.
+//!
+//! A program that does not read one of its watches must not hold up the others. Above [`BACKLOG_BYTES_MAX`],
+//! the feed therefore ends that subscription after a complete revision. If it is the only one, the feed stops
+//! reading instead, and the server waits.
+
+use std::collections::{HashMap, VecDeque};
+use std::future::{Future, poll_fn};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+use vaylix_proto::request::RequestId;
+use vaylix_proto::watch::{Push, PushFrame};
+use vaylix_proto::{Code, Command, ErrorReply};
+
+use crate::alarm::Alarm;
+use crate::dial::{Dial, Link, Servers, Setback};
+use crate::error::{Error, ErrorKind};
+use crate::members::Failure;
+use crate::protocol::cluster::RetryBackoff;
+use crate::protocol::{Answer, IN_FLIGHT_MAX, Message};
+
+/// The frames that may wait for the program, for each watch. The state, and one revision, may exceed it.
+const BACKLOG_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+/// After this time without a frame, the feed asks whether the server is still there.
+const QUIET_MAX: Duration = Duration::from_secs(3);
+
+/// The pause before a request is sent again that the server had no room for.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// A handle of the task. The task ends with the last one.
+#[derive(Clone, Debug)]
+pub(crate) struct Feed(mpsc::UnboundedSender<Order>);
+
+/// Each watch has at most one order of each kind under way.
+enum Order {
+    Subscribe(Command, Subscriber),
+    /// A subscription was dropped.
+    Sweep,
+    /// A backlog has shrunk below its limit.
+    Read,
+}
+
+/// What a subscription brings.
+#[derive(Debug)]
+pub(crate) enum Item {
+    /// The server has accepted it.
+    Begun,
+    /// A frame, and its length in bytes.
+    Push(Push, usize),
+    /// It has ended, and may begin again.
+    Interrupted,
+    /// The same, and the state of its server may have been wrong.
+    Discredited,
+    /// It has ended for a reason that waiting does not mend.
+    Failed(Error),
+}
+
+/// The receiving end of a `WATCH`.
+#[derive(Debug)]
+pub(crate) struct Subscription {
+    items: mpsc::UnboundedReceiver<Item>,
+    backlog_bytes: Arc<AtomicUsize>,
+    feed: Feed,
+}
+
+/// The sending end.
+struct Subscriber {
+    items: mpsc::UnboundedSender<Item>,
+    backlog_bytes: Arc<AtomicUsize>,
+    /// Whether its last frame has completed the state or a revision.
+    can_resume: bool,
+}
+
+impl Feed {
+    /// Starts the task, which connects for the first subscription.
+    pub(crate) fn start(servers: &Arc<Servers>) -> Self {
+        let (sender, orders) = mpsc::unbounded_channel();
+        let task = Task {
+            servers: Arc::clone(servers),
+            orders,
+            is_closed: false,
+            waiting: VecDeque::new(),
+            sent: VecDeque::new(),
+            open: HashMap::new(),
+            paused_until: None,
+            backoff: RetryBackoff::default(),
+            alarm: Alarm::default(),
+        };
+        tokio::spawn(task.run());
+        Self(sender)
+    }
+
+    /// Sends a `WATCH`, as soon as there is a connection.
+    pub(crate) fn subscribe(&self, command: Command) -> Subscription {
+        let (sender, items) = mpsc::unbounded_channel();
+        let backlog_bytes = Arc::default();
+        let subscriber =
+            Subscriber { items: sender, backlog_bytes: Arc::clone(&backlog_bytes), can_resume: false };
+        self.order(Order::Subscribe(command, subscriber));
+        Subscription { items, backlog_bytes, feed: self.clone() }
+    }
+
+    fn order(&self, order: Order) {
+        // Without the task, every subscription reports that its runtime has ended.
+        drop(self.0.send(order));
+    }
+}
+
+impl Subscription {
+    /// The next item. Dropping the future loses none.
+    pub(crate) async fn next(&mut self) -> Item {
+        let item = self.items.recv().await.unwrap_or_else(|| Item::Failed(Error::stopped(false)));
+        if let Item::Push(_, bytes) = item {
+            let before = self.backlog_bytes.fetch_sub(bytes, Ordering::AcqRel);
+            if before > BACKLOG_BYTES_MAX && before - bytes <= BACKLOG_BYTES_MAX {
+                self.feed.order(Order::Read);
+            }
+        }
+        item
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        self.items.close();
+        self.feed.order(Order::Sweep);
+    }
+}
+
+impl Subscriber {
+    fn send(&self, item: Item) {
+        // A subscription that was dropped has ordered a sweep.
+        drop(self.items.send(item));
+    }
+
+    fn is_behind(&self) -> bool {
+        self.backlog_bytes.load(Ordering::Acquire) > BACKLOG_BYTES_MAX
+    }
+}
+
+/// A request of the feed.
+enum Request {
+    Watch(Command, Subscriber),
+    Unwatch(RequestId),
+    Health,
+}
+
+/// Why the feed leaves a connection.
+enum Leaving {
+    /// It is not needed any more, or not [current](Servers::is_current).
+    Done,
+    Failed(Failure),
+    /// The server has refused a watch, and another one may not.
+    Refused(ErrorReply),
+}
+
+struct Task {
+    servers: Arc<Servers>,
+    orders: mpsc::UnboundedReceiver<Order>,
+    /// Whether the client and all its watches have gone.
+    is_closed: bool,
+    waiting: VecDeque<Request>,
+    /// The requests that were not answered, in order, with their ids and when they were sent.
+    sent: VecDeque<(Request, RequestId, Instant)>,
+    /// The subscriptions that the server has accepted.
+    open: HashMap<RequestId, Subscriber>,
+    /// Nothing is sent before.
+    paused_until: Option<Instant>,
+    /// Spaces out connections on which no watch has brought anything.
+    backoff: RetryBackoff,
+    alarm: Alarm,
+}
+
+impl Task {
+    async fn run(mut self) {
+        while !self.is_closed {
+            if self.waiting.is_empty() {
+                poll_fn(|cx| self.poll_order(cx)).await;
+            } else if let Some(mut link) = self.connect().await {
+                let leaving = self.serve(&mut link).await;
+                if let Some(failure) = self.leave(leaving) {
+                    self.servers.members.fail(&link.server, failure);
+                    drop(link);
+                    sleep(self.backoff.next_pause(false, self.servers.members.len())).await;
+                }
+            }
+        }
+    }
+
+    /// Connects to any server. Returns nothing when no subscription waits any more.
+    async fn connect(&mut self) -> Option<Link> {
+        let mut dial = Dial::new(&self.servers, None, false);
+        while !self.waiting.is_empty() {
+            let mut attempt = Box::pin(dial.next());
+            let result = poll_fn(|cx| {
+                while self.poll_order(cx).is_ready() {}
+                attempt.as_mut().poll(cx)
+            });
+            match result.await {
+                Ok((link, _)) => return Some(link),
+                Err(Setback::Unreachable(_) | Setback::NotReady(_)) => {}
+                Err(Setback::Final(error)) => {
+                    for request in self.waiting.drain(..) {
+                        if let Request::Watch(_, subscriber) = request {
+                            subscriber.send(Item::Failed(error.clone()));
+                        }
+                    }
+                }
+            }
+        }
+        None
+    }
+
+    /// Ready when it has taken an order, or when all handles have just gone.
+    fn poll_order(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.is_closed {
+            return Poll::Pending;
+        }
+        match ready!(self.orders.poll_recv(cx)) {
+            Some(Order::Subscribe(command, subscriber)) => {
+                self.waiting.push_back(Request::Watch(command, subscriber));
+            }
+            Some(Order::Sweep) => {
+                let is_dropped = |subscriber: &Subscriber| subscriber.items.is_closed();
+                self.waiting
+                    .retain(|request| !matches!(request, Request::Watch(_, waiting) if is_dropped(waiting)));
+                self.end_where(is_dropped);
+            }
+            Some(Order::Read) => {}
+            None => self.is_closed = true,
+        }
+        Poll::Ready(())
+    }
+
+    /// Ends these subscriptions here and at the server.
+    fn end_where(&mut self, is_ended: impl Fn(&Subscriber) -> bool) {
+        for (id, subscriber) in self.open.extract_if(|_, subscriber| is_ended(subscriber)) {
+            subscriber.send(Item::Interrupted);
+            self.waiting.push_front(Request::Unwatch(id));
+        }
+    }
+
+    async fn serve(&mut self, link: &mut Link) -> Leaving {
+        // Since then the feed has been reading.
+        let mut reads_since = Instant::now();
+        while !self.is_closed {
+            if !self.waiting.is_empty() && !self.servers.is_current(link) {
+                break;
+            }
+            self.send_waiting(link);
+            let is_alone = self.open.len() == 1
+                && self.waiting.is_empty()
+                && self.sent.iter().all(|(request, ..)| matches!(request, Request::Health));
+            if is_alone && self.open.values().all(Subscriber::is_behind) {
+                poll_fn(|cx| self.poll_order(cx)).await;
+                reads_since = Instant::now();
+                continue;
+            }
+            let heard_at = link.connection.received_at().max(reads_since);
+            self.alarm.ring_at(self.due(heard_at));
+            let step = poll_fn(|cx| {
+                if self.poll_order(cx).is_ready() {
+                    return Poll::Ready(None);
+                }
+                Poll::Ready(match link.connection.poll_message(cx) {
+                    Poll::Ready(Ok(Message::Answer(answer))) => self.on_answer(link, answer),
+                    Poll::Ready(Ok(Message::Push(frame, bytes))) => self.on_push(frame, bytes, is_alone),
+                    Poll::Ready(Err(error)) => {
+                        tracing::debug!(%error, "connection of the watches lost");
+                        Some(Leaving::Failed(Failure::Refused))
+                    }
+                    Poll::Pending => {
+                        ready!(self.alarm.poll(cx));
+                        self.on_alarm(link, link.connection.received_at().max(reads_since))
+                    }
+                })
+            });
+            if let Some(leaving) = step.await {
+                return leaving;
+            }
+        }
+        Leaving::Done
+    }
+
+    /// When the server has been silent, or quiet, for too long.
+    fn due(&self, heard_at: Instant) -> Instant {
+        match self.sent.front() {
+            Some((.., sent_at)) => heard_at.max(*sent_at) + self.servers.silence_max,
+            None => heard_at + QUIET_MAX,
+        }
+    }
+
+    fn on_alarm(&mut self, link: &Link, heard_at: Instant) -> Option<Leaving> {
+        if !self.servers.is_current(link) {
+            return Some(Leaving::Done);
+        }
+        if self.due(heard_at) > Instant::now() {
+            return None;
+        }
+        if !self.sent.is_empty() {
+            tracing::warn!(server = %link.server, "the server of the watches is silent");
+            return Some(Leaving::Failed(Failure::Silent));
+        }
+        if self.open.is_empty() && self.waiting.is_empty() {
+            return Some(Leaving::Done);
+        }
+        self.waiting.push_front(Request::Health);
+        None
+    }
+
+    fn send_waiting(&mut self, Link { connection, .. }: &mut Link) {
+        if let Some(until) = self.paused_until.take().filter(|until| *until > Instant::now()) {
+            self.paused_until = Some(until);
+            return self.alarm.ring_at(until);
+        }
+        while self.sent.len() < IN_FLIGHT_MAX
+            && let Some(request) = self.waiting.pop_front()
+        {
+            let id = connection.next_request_id();
+            let sent = match &request {
+                Request::Watch(command, _) => connection.send(command),
+                Request::Unwatch(watch) => connection.send(&Command::Unwatch { watch: *watch }),
+                Request::Health => connection.send(&Command::Health),
+            };
+            match (sent, request) {
+                (Ok(()), request) => self.sent.push_back((request, id, Instant::now())),
+                // A connection that has failed is left before anything is sent, so the pattern is too long.
+                (Err(error), Request::Watch(_, subscriber)) => {
+                    subscriber.send(Item::Failed(Error::connection(error)))
+                }
+                (Err(error), _) => tracing::debug!(%error, "a request about watches was not sent"),
+            }
+        }
+    }
+
+    fn on_answer(&mut self, link: &Link, answer: Answer) -> Option<Leaving> {
+        let (request, id, _) = self.sent.pop_front()?;
+        let is_too_fast =
+            answer.as_ref().is_err_and(|refusal| refusal.known_code() == Some(Code::RateLimitExceeded));
+        match (request, answer) {
+            (Request::Health, health) => drop(self.servers.learn(link, &health)),
+            (request, _) if is_too_fast => {
+                self.waiting.push_back(request);
+                self.paused_until = Some(Instant::now() + PAUSE);
+            }
+            (Request::Unwatch(_), _) => {}
+            (Request::Watch(_, subscriber), Ok(_)) if subscriber.items.is_closed() => {
+                self.waiting.push_front(Request::Unwatch(id));
+            }
+            (Request::Watch(_, subscriber), Ok(_)) => {
+                subscriber.send(Item::Begun);
+                self.open.insert(id, subscriber);
+            }
+            (Request::Watch(_, subscriber), Err(refusal)) => return self.on_refusal(&subscriber, refusal),
+        }
+        None
+    }
+
+    fn on_push(&mut self, frame: PushFrame, bytes: usize, is_alone: bool) -> Option<Leaving> {
+        let push = match frame.content {
+            Ok(push) => push,
+            Err(refusal) => {
+                let subscriber = self.open.remove(&frame.id)?;
+                if is_discrediting(&refusal) {
+                    subscriber.send(Item::Discredited);
+                }
+                return self.on_refusal(&subscriber, refusal);
+            }
+        };
+        self.backoff = RetryBackoff::default();
+        // Frames of a subscription that has ended here may still come.
+        let subscriber = self.open.get_mut(&frame.id)?;
+        subscriber.can_resume = matches!(
+            push,
+            Push::Synced { .. } | Push::Progress { .. } | Push::Changes { continued: false, .. }
+        );
+        let bytes = bytes + PushFrame::OVERHEAD_BYTES;
+        subscriber.backlog_bytes.fetch_add(bytes, Ordering::AcqRel);
+        subscriber.send(Item::Push(push, bytes));
+        if subscriber.can_resume && subscriber.is_behind() && !is_alone {
+            self.end_where(|subscriber| subscriber.can_resume && subscriber.is_behind());
+        }
+        None
+    }
+
+    /// The server has refused or ended a subscription.
+    fn on_refusal(&mut self, subscriber: &Subscriber, refusal: ErrorReply) -> Option<Leaving> {
+        let code = refusal.known_code();
+        let error = Error::refused(refusal.clone(), false);
+        // A session that was ended may log in again.
+        let may_log_in = code == Some(Code::AuthenticationRequired) && !self.servers.login.is(None);
+        if error.kind() != ErrorKind::Unavailable && !may_log_in {
+            subscriber.send(Item::Failed(error));
+            return None;
+        }
+        subscriber.send(Item::Interrupted);
+        if code == Some(Code::MemoryLimitReached) && !self.open.is_empty() {
+            // The server has no room for this state, and serves the other watches.
+            self.paused_until = Some(Instant::now() + PAUSE);
+            return None;
+        }
+        Some(Leaving::Refused(refusal))
+    }
+
+    /// Ends the subscriptions of the connection. Returns the failure of its server, if it has failed.
+    fn leave(&mut self, leaving: Leaving) -> Option<Failure> {
+        let is_discredited = matches!(&leaving, Leaving::Refused(refusal) if is_discrediting(refusal));
+        for (_, subscriber) in self.open.drain() {
+            subscriber.send(if is_discredited { Item::Discredited } else { Item::Interrupted });
+        }
+        self.waiting.extend(self.sent.drain(..).map(|(request, ..)| request));
+        self.waiting
+            .retain(|request| matches!(request, Request::Watch(_, waiting) if !waiting.items.is_closed()));
+        match leaving {
+            Leaving::Done => None,
+            Leaving::Failed(failure) => Some(failure),
+            Leaving::Refused(_) => Some(Failure::Refused),
+        }
+    }
+}
+
+/// Whether the refusal may be that of a node whose state has diverged.
+fn is_discrediting(refusal: &ErrorReply) -> bool {
+    refusal.known_code() == Some(Code::EngineWorkerClosed)
+}

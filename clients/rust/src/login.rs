@@ -1,0 +1,54 @@
+//! The credentials of a client. A program can replace them while the client runs.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+
+use crate::protocol::Credentials;
+
+/// The pause after a refused login. Servers count refusals, and lock out the address that they come from.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// What all connections of a client log in with.
+pub(crate) struct Login {
+    credentials: watch::Sender<Option<Credentials>>,
+    /// The credentials that were refused last, and when.
+    refused: Mutex<Option<(Option<Credentials>, Instant)>>,
+}
+
+impl Login {
+    pub(crate) fn new(credentials: Option<Credentials>) -> Self {
+        Self { credentials: watch::Sender::new(credentials), refused: Mutex::default() }
+    }
+
+    pub(crate) fn credentials(&self) -> Option<Credentials> {
+        self.credentials.borrow().clone()
+    }
+
+    pub(crate) fn is(&self, credentials: Option<&Credentials>) -> bool {
+        self.credentials.borrow().as_ref() == credentials
+    }
+
+    pub(crate) fn set(&self, credentials: Credentials) {
+        self.credentials.send_replace(Some(credentials));
+    }
+
+    /// Reports each later [`set`](Self::set).
+    pub(crate) fn changes(&self) -> watch::Receiver<Option<Credentials>> {
+        self.credentials.subscribe()
+    }
+
+    pub(crate) fn record_refusal(&self, credentials: Option<Credentials>) {
+        *self.refused.lock().unwrap_or_else(PoisonError::into_inner) = Some((credentials, Instant::now()));
+    }
+
+    /// Waits for the end of the pause after a refusal, or for other credentials.
+    pub(crate) async fn pause(&self) {
+        let refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        if let Some((refused, at)) = refused {
+            drop(timeout_at(at + PAUSE, self.changes().wait_for(|present| *present != refused)).await);
+        }
+    }
+}

@@ -1,0 +1,271 @@
+//! The servers that a client knows, and the cluster that they must belong to. All its connections share this.
+//!
+//! The *seeds* are the addresses of the URL. The other members are learnt from the servers, by names that may
+//! lead nowhere from here, or into another cluster. So only the seeds say which cluster is the client's: the
+//! first one that answers, and later more than half of them. A client that *adopts* another cluster in this
+//! way begins a new [`Generation`].
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::watch;
+use tokio::time::Instant;
+use vaylix_proto::{Code, ErrorReply, NamedValue, Reply};
+
+use crate::generation::Generation;
+use crate::protocol::Endpoint;
+
+/// The maximum number of members that are remembered besides the seeds.
+const MEMBERS_MAX: usize = 16;
+
+/// The id of a cluster; none for servers of releases that do not name it.
+pub(crate) type ClusterId = Option<[u8; 16]>;
+
+/// What a node names before it has joined a cluster.
+pub(crate) const NO_CLUSTER: ClusterId = Some([0; 16]);
+
+/// See the module's documentation.
+#[derive(Debug)]
+pub(crate) struct Members {
+    state: Mutex<State>,
+    /// Changes only while `state` is locked.
+    generation: watch::Sender<Generation>,
+}
+
+#[derive(Debug)]
+struct State {
+    /// The seeds first.
+    servers: Vec<Server>,
+    cluster: ClusterId,
+    /// Whether all nodes of the cluster name its id.
+    is_finalized: bool,
+}
+
+#[derive(Debug)]
+struct Server {
+    address: Endpoint,
+    is_seed: bool,
+    has_answered: bool,
+    /// The last failure since it has answered, and when that was.
+    failure: Option<(Instant, Failure)>,
+    /// The other cluster that it has named last.
+    foreign: Option<ClusterId>,
+}
+
+/// Why a server is of no use now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Failure {
+    /// It has refused the connection or a request.
+    Refused,
+    /// Another server has named it as the leader, and no leader is at this address.
+    Misnamed,
+    /// It has not answered in time.
+    Silent,
+}
+
+/// What a server says about its cluster.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Whereabouts {
+    /// The address of the leader, if that is another node and the server knows it.
+    pub(crate) leader: Option<Endpoint>,
+    /// Whether the server executes writes.
+    pub(crate) is_leader: bool,
+    members: Vec<Endpoint>,
+    is_finalized: bool,
+}
+
+impl Whereabouts {
+    /// Reads the answer to `HEALTH`. Earlier releases say less.
+    pub(crate) fn read(reply: &Reply) -> Self {
+        let Reply::Entries(entries) = reply else { return Self::default() };
+        let field = |name: &str| {
+            let entry = entries.iter().find(|NamedValue { name: found, .. }| found == name)?;
+            std::str::from_utf8(&entry.value).ok()
+        };
+        let members = field("members").unwrap_or_default().split(',');
+        let is_leader = matches!(field("role"), Some("leader" | "standalone"));
+        Self {
+            leader: field("leader").and_then(Endpoint::parse).filter(|_| !is_leader),
+            is_leader,
+            members: members.filter_map(Endpoint::parse).take(MEMBERS_MAX).collect(),
+            is_finalized: field("feature_level").is_none(),
+        }
+    }
+}
+
+impl Server {
+    fn new(address: Endpoint, is_seed: bool) -> Self {
+        Self { address, is_seed, has_answered: false, failure: None, foreign: None }
+    }
+}
+
+impl Members {
+    pub(crate) fn new(seeds: &[Endpoint]) -> Self {
+        let mut servers: Vec<Server> = Vec::new();
+        for seed in seeds {
+            if servers.iter().all(|server| server.address != *seed) {
+                servers.push(Server::new(seed.clone(), true));
+            }
+        }
+        let state = State { servers, cluster: None, is_finalized: false };
+        Self { state: Mutex::new(state), generation: watch::Sender::default() }
+    }
+
+    /// The number of known servers.
+    pub(crate) fn len(&self) -> usize {
+        self.state().servers.len()
+    }
+
+    /// The servers in the order in which to try them. Those that have failed come last, the silent ones behind
+    /// the others, and at the very end learnt addresses that have never led to a server.
+    pub(crate) fn in_order(&self) -> Vec<Endpoint> {
+        let state = self.state();
+        let mut servers: Vec<_> = state.servers.iter().collect();
+        servers.sort_by_key(|server| {
+            server.failure.map(|(at, failure)| (!server.is_seed && !server.has_answered, failure, at))
+        });
+        servers.into_iter().map(|server| server.address.clone()).collect()
+    }
+
+    pub(crate) fn generation(&self) -> Generation {
+        *self.generation.borrow()
+    }
+
+    /// Waits until the client has adopted another cluster than that of `generation`.
+    pub(crate) async fn end_of(&self, generation: Generation) {
+        // The sender lives as long as `self`.
+        drop(self.generation.subscribe().wait_for(|present| *present != generation).await);
+    }
+
+    /// The server at `address` has named its cluster. Returns the generation that it belongs to.
+    ///
+    /// # Errors
+    /// `SRV-107` if the client must not use it.
+    pub(crate) fn admit(&self, address: &Endpoint, cluster: ClusterId) -> Result<Generation, ErrorReply> {
+        let mut state = self.state();
+        let is_own =
+            state.cluster.is_none() || cluster == state.cluster || cluster.is_none() && !state.is_finalized;
+        let mut is_seed = false;
+        if let Some(server) = state.find(address) {
+            server.foreign = (!is_own).then_some(cluster);
+            is_seed = server.is_seed;
+        }
+        if !is_own {
+            let seeds = state.servers.iter().filter(|server| server.is_seed);
+            if seeds.clone().filter(|seed| seed.foreign == Some(cluster)).count() * 2 <= seeds.count() {
+                let message = format!("the server at {address} belongs to another cluster");
+                return Err(ErrorReply::new(Code::AnotherCluster, message));
+            }
+            tracing::warn!(server = %address, "the servers of the URL have become another cluster");
+            state.servers.retain(|server| server.is_seed);
+            state.servers.iter_mut().for_each(|seed| seed.foreign = None);
+            (state.cluster, state.is_finalized) = (cluster, false);
+            self.generation.send_modify(Generation::advance);
+        } else if is_seed {
+            state.cluster = state.cluster.or(cluster);
+        }
+        if let Some(server) = state.find(address) {
+            (server.has_answered, server.failure) = (true, None);
+        }
+        Ok(self.generation())
+    }
+
+    /// Remembers what a server of `generation` has said. `names_cluster`: it has named the id of its cluster.
+    pub(crate) fn learn(&self, generation: Generation, names_cluster: bool, whereabouts: &Whereabouts) {
+        let mut state = self.state();
+        if generation != self.generation() {
+            return;
+        }
+        state.is_finalized |= names_cluster && whereabouts.is_finalized;
+        if whereabouts.members.is_empty() {
+            return;
+        }
+        state.servers.retain(|server| server.is_seed || whereabouts.members.contains(&server.address));
+        for member in &whereabouts.members {
+            if state.find(member).is_none() {
+                state.servers.push(Server::new(member.clone(), false));
+            }
+        }
+    }
+
+    /// The server at `address` is of no use now.
+    pub(crate) fn fail(&self, address: &Endpoint, failure: Failure) {
+        if let Some(server) = self.state().find(address) {
+            server.failure = Some((Instant::now(), failure));
+        }
+    }
+
+    /// The last failure of the server at `address` since it has answered, and when that was.
+    pub(crate) fn failure(&self, address: &Endpoint) -> Option<(Instant, Failure)> {
+        self.state().find(address)?.failure
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    fn find(&mut self, address: &Endpoint) -> Option<&mut Server> {
+        self.servers.iter_mut().find(|server| server.address == *address)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OWN: ClusterId = Some([1; 16]);
+    const OTHER: ClusterId = Some([2; 16]);
+
+    fn at(port: u16) -> Endpoint {
+        Endpoint::new("10.0.0.1", port)
+    }
+
+    /// The seeds 1 to `seeds`, of which the first has answered and has named the members 2, 8 and 9.
+    fn members(seeds: u16, is_finalized: bool) -> Members {
+        let members = Members::new(&(1..=seeds).map(at).collect::<Vec<_>>());
+        let generation = members.admit(&at(1), OWN).unwrap();
+        let entry =
+            |name: &'static str, value: &'static str| NamedValue { name: name.into(), value: value.into() };
+        let mut entries = vec![entry("members", "10.0.0.1:2,10.0.0.1:8,nonsense,10.0.0.1:9")];
+        entries.extend((!is_finalized).then(|| entry("feature_level", "3")));
+        members.learn(generation, true, &Whereabouts::read(&Reply::Entries(entries)));
+        members
+    }
+
+    fn order(members: &Members) -> Vec<u16> {
+        members.in_order().iter().map(|server| server.port).collect()
+    }
+
+    #[test]
+    fn seeds_come_first_and_what_has_failed_comes_last() {
+        let members = members(2, true);
+        assert_eq!(order(&members), [1, 2, 8, 9]);
+        members.fail(&at(8), Failure::Refused);
+        members.fail(&at(1), Failure::Silent);
+        members.fail(&at(2), Failure::Refused);
+        assert_eq!(order(&members), [9, 2, 1, 8]);
+        members.admit(&at(1), OWN).unwrap();
+        assert_eq!(order(&members), [1, 9, 2, 8]);
+    }
+
+    #[test]
+    fn only_most_of_the_seeds_lead_into_another_cluster() {
+        let members = members(3, true);
+        let first = members.generation();
+        for port in [8, 9, 7, 2, 2] {
+            assert_eq!(members.admit(&at(port), OTHER).unwrap_err().code, "SRV-107", "{port}");
+        }
+        assert_eq!(members.admit(&at(2), OWN), Ok(first));
+        assert!(members.admit(&at(3), OTHER).is_err(), "the second seed has come back");
+        assert_ne!(members.admit(&at(1), OTHER).unwrap(), first);
+        assert_eq!(order(&members), [1, 2, 3]);
+        assert!(members.admit(&at(2), OWN).is_err());
+    }
+
+    #[test]
+    fn a_server_of_an_earlier_release_is_a_member_until_the_upgrade_is_finalized() {
+        assert!(members(1, false).admit(&at(8), None).is_ok());
+        assert!(members(1, true).admit(&at(8), None).is_err());
+    }
+}
