@@ -3,7 +3,6 @@
 //! A request is a line of JSON on standard input, and its answer one on standard output with the same `id`.
 
 use std::collections::{BTreeMap, HashMap};
-use std::future::IntoFuture;
 use std::io::{self, BufRead, Write};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -121,6 +120,15 @@ impl Opened {
             }
             "changes" => return self.changes(request).await,
             "followed" => return self.followed(request).await,
+            "is_lost" => {
+                let locks = guard(&self.locks);
+                let lock = locks.get(text(request, "name")?).ok_or_else(|| missing("name"))?;
+                return Ok(json!({ "is_lost": lock.lease().is_lost() }));
+            }
+            "drop" => {
+                guard(&self.locks).remove(text(request, "name")?).ok_or_else(|| missing("name"))?;
+                return Ok(json!({}));
+            }
             "unlock" => {
                 let lock = guard(&self.locks).remove(text(request, "name")?);
                 lock.ok_or_else(|| missing("name"))?.release().await?;
@@ -142,7 +150,10 @@ impl Opened {
                 guard(&self.watches).insert(text(request, "name")?.to_owned(), watch);
             }
             "lock" => {
-                let locking = client.lock(text(request, "key")?).into_future();
+                let mut locking = client.lock(text(request, "key")?);
+                if let Some(ttl) = request["ttl_ms"].as_u64() {
+                    locking = locking.ttl(Duration::from_millis(ttl));
+                }
                 let lock = match request["timeout"].as_f64() {
                     Some(seconds) => tokio::time::timeout(Duration::from_secs_f64(seconds), locking)
                         .await
@@ -153,6 +164,11 @@ impl Opened {
                 guard(&self.locks).insert(text(request, "name")?.to_owned(), lock);
             }
             "guarded" => return self.guarded(&client, request).await,
+            "set_login" => client.set_login(text(request, "user")?, text(request, "password")?),
+            "change_password" => {
+                let (user, password) = (text(request, "user")?.into(), text(request, "password")?.into());
+                client.call(Command::AlterUserPassword { user, password }).await?;
+            }
             "clear" => drop(client.call(Command::Clear).await?),
             _ => return call(&client, what, request).await,
         }
