@@ -75,7 +75,7 @@ fn a_forwarded_write_has_the_rights_and_the_password_of_its_user() {
         ("mset shop/a 2 bank/a 2", r#"write on the key "bank/a""#),
         ("getdel shop/a", r#"read on the key "shop/a""#),
         ("range shop/*", r#"read on the keys "shop/*""#),
-        ("create role other", "user_admin"),
+        ("create role other", "role_admin"),
     ] {
         let message = format!("permission denied: the user ann lacks the permission {missing}");
         assert_eq!(call(line).unwrap_err().message, message);
