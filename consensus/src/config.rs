@@ -40,6 +40,8 @@ pub struct Config {
     pub pitr: Retention,
     /// Memory for the latest changes of keys, from which watches are served; 0: there are no watches.
     pub watch_history_bytes: usize,
+    /// Whether snapshots keep that history, so that it survives a restart.
+    pub has_durable_history: bool,
     /// The interval between sweeps for expired keys.
     pub sweep_interval: Duration,
     /// How often the engine worker lets other tasks run before it closes a batch.
@@ -145,6 +147,7 @@ impl Config {
             retained_segments: 0,
             pitr: Retention::NONE,
             watch_history_bytes: WATCH_HISTORY_BYTES_DEFAULT,
+            has_durable_history: false,
             sweep_interval: Duration::from_secs(1),
             gather_yields: GATHER_YIELDS_DEFAULT,
             stuck_timeout: STUCK_TIMEOUT_DEFAULT,

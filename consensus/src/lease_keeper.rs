@@ -6,6 +6,7 @@
 //!   absence: a process that was frozen finds all leases as it left them.
 //! - **A renewal is confirmed like a linearizable read.** So the leader still led when the renewal arrived, and each later leader gives every lease its
 //!   full TTL from a later time on.
+//! - **It knows a lease by the revision of its grant.** Ids that clients choose come in any order, and come back.
 //! - **A lease that has ended here is never renewed**, also while the log does not have its end yet.
 //!
 //! A lease ends no earlier than its TTL after its owner has sent the last renewal that was confirmed, and with the same leader no
@@ -20,7 +21,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use vaylix_engine::state::{Reader, StateView};
+use vaylix_engine::state::{Lease, StateView};
 
 use crate::BoxFuture;
 use crate::clock::{self, millis};
@@ -36,7 +37,7 @@ const TICK: Duration = Duration::from_millis(125);
 
 const LOG_TARGET: &str = "server.leases";
 
-/// Leases that one log entry ends, and about how many keys at most: a lease can have 1,024.
+/// Leases that one log entry ends, and about how many keys at most: one lease may have more.
 const LEASES_AT_ONCE_MAX: usize = 256;
 const KEYS_AT_ONCE_MAX: usize = 4096;
 
@@ -54,7 +55,7 @@ pub(crate) struct Table {
     observed: Duration,
     begun: Instant,
     ticked: Instant,
-    /// Leases from this id on are not known yet.
+    /// Leases that were granted from this revision on are not known yet.
     next: u64,
     ends: HashMap<u64, Duration>,
     /// The same, each perhaps earlier than it is by now.
@@ -95,16 +96,15 @@ impl Table {
     /// Gives the leases that are new to this leader their full TTL.
     fn add_new(&mut self, state: &StateView) {
         let is_first = self.next == 0;
-        for (id, lease) in state.leases_from(self.next) {
-            let ttl = Duration::from_millis(lease.ttl_ms);
+        for lease in state.leases_granted_from(self.next) {
+            let (id, ttl) = (lease.granted, Duration::from_millis(lease.ttl_ms));
             let spread =
                 if is_first { ttl / SPREAD_PART * (scattered(id) % 1000) / 1000 } else { Duration::ZERO };
             if !self.ends.contains_key(&id) {
                 self.set(id, self.observed + ttl + spread);
             }
-            self.next = id + 1;
         }
-        self.next = self.next.max(1);
+        self.next = state.revision() + 1;
     }
 
     /// The leases that the next log entry ends.
@@ -116,9 +116,10 @@ impl Table {
 
     /// Forgets leases that their owners have ended, once they are most of the table: their TTL can be 30
     /// days.
-    fn forget_dropped(&mut self, reader: &Reader) {
-        if self.ends.len() > 2 * reader.usage().leases + LEASES_AT_ONCE_MAX {
-            self.ends.retain(|lease, _| reader.lease(*lease).is_some());
+    fn forget_dropped(&mut self, state: &StateView, leases: usize) {
+        if self.ends.len() > 2 * leases + LEASES_AT_ONCE_MAX {
+            self.ends
+                .retain(|lease, _| *lease > state.revision() || state.lease_granted_at(*lease).is_some());
             self.order.retain(|Reverse((_, lease))| self.ends.contains_key(lease));
         }
     }
@@ -196,7 +197,8 @@ impl LeaseKeeper {
             let Some(state) = current_state(&self.node.reader).await else { return };
             let leases = self.count(leadership, &state);
             if !leases.is_empty() {
-                commit = Some(Box::pin(self.node.queue.commit(Change::EndLeases(leases, leadership))));
+                let change = Change::end_grants(leases, state.feature_level(), leadership);
+                commit = Some(Box::pin(self.node.queue.commit(change)));
             }
         }
     }
@@ -209,9 +211,9 @@ impl LeaseKeeper {
         }
         table.advance();
         table.add_new(state);
-        table.forget_dropped(&self.node.reader);
+        table.forget_dropped(state, self.node.reader.usage().leases);
         for lease in table.take_ended() {
-            if self.node.reader.lease(lease).is_some() {
+            if lease > state.revision() || state.lease_granted_at(lease).is_some() {
                 table.ended.push_back(lease);
             } else {
                 // Its owner has ended it already.
@@ -249,7 +251,7 @@ impl LeaseKeeper {
         }
         let mut table = self.table.lock();
         // Under the lock of the table, which forgets a lease only after the state has.
-        let Some(ttl_ms) = self.node.reader.lease(lease).map(|lease| lease.ttl_ms) else {
+        let Some(Lease { ttl_ms, granted: lease, .. }) = self.node.reader.lease(lease) else {
             return Some(false);
         };
         if table.leadership != Some(leadership) {
@@ -266,17 +268,18 @@ impl LeaseKeeper {
     /// How long a lease lives if it is not renewed; none on other nodes than the leader.
     pub(crate) fn time_left(&self, lease: u64) -> Option<Duration> {
         let table = self.table.lock();
-        let end = table.ends.get(&lease)?;
+        let end = table.ends.get(&self.node.reader.lease(lease)?.granted)?;
         table.leadership.is_some().then(|| end.saturating_sub(table.now()))
     }
 }
 
-/// The first of these leases, as many as one log entry ends.
+/// The first of these leases, by the revisions of their grants, as many as one log entry ends.
 pub(crate) fn for_one_entry(state: &StateView, leases: impl Iterator<Item = u64>) -> Vec<u64> {
     let mut keys = 0;
     let fits = |lease: &u64| {
         let is_first = keys == 0;
-        keys += state.keys_of_lease(*lease).count() + state.places_of_lease(*lease);
+        let id = state.lease_granted_at(*lease);
+        keys += id.map_or(0, |id| state.key_count_of_lease(id) + state.places_of_lease(id));
         is_first || keys <= KEYS_AT_ONCE_MAX
     };
     leases.take(LEASES_AT_ONCE_MAX).take_while(fits).collect()
@@ -290,6 +293,10 @@ fn scattered(id: u64) -> u32 {
 
 #[cfg(test)]
 mod tests {
+    use vaylix_engine::op::{Batch, Op};
+    use vaylix_engine::sequence::Sequence;
+    use vaylix_engine::state::State;
+
     use super::*;
 
     const TTL: Duration = Duration::from_secs(3);
@@ -340,7 +347,13 @@ mod tests {
     fn the_table_does_not_keep_leases_that_were_dropped_until_their_ttl_is_over() {
         let mut table = Table::default();
         (1..=1000).for_each(|lease| table.set(lease, TTL));
-        table.forget_dropped(&vaylix_engine::state::State::new().reader());
+        table.forget_dropped(&StateView::default(), 0);
+        assert_eq!(table.ends.len(), 1000, "they were granted after this state");
+        let mut state = State::new();
+        let ops =
+            std::iter::once(Op::Activate { level: 1 }).chain(vec![Op::Incr { key: "n" }; 1000]).collect();
+        state.apply(Sequence::FIRST, &Batch { time_ms: 1, access_revision: 0, ops });
+        table.forget_dropped(&state.root(), 0);
         assert_eq!((table.ends.len(), table.order.len()), (0, 0));
     }
 

@@ -271,7 +271,8 @@ impl Node {
                     None => return Ok(()),
                     Some((owner, Usage { leases: 0, .. })) => Change::EndWriters(owner.to_string()),
                     Some((owner, _)) => {
-                        Change::EndLeases(for_one_entry(&state, state.leases_of(&owner)), leadership)
+                        let grants = state.leases_of(&owner).filter_map(|id| Some(state.lease(id)?.granted));
+                        Change::end_grants(for_one_entry(&state, grants), state.feature_level(), leadership)
                     }
                 };
                 drop(state);

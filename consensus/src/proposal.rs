@@ -4,9 +4,9 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use tracing::Span;
-use vaylix_engine::FeatureLevel;
 use vaylix_engine::op::{Op, RestoreEntry, SystemChange};
 use vaylix_engine::state::{ApplyError, Mark};
+use vaylix_engine::{FeatureLevel, kv};
 use vaylix_proto::{Command, WriteId};
 
 use crate::error::ProposeError;
@@ -73,6 +73,8 @@ pub enum Payload {
         /// The user.
         owner: String,
     },
+    /// A change of etcd's data model. [`kv::Answer::from_reply`] reads its reply.
+    Kv(Arc<kv::Write>),
 }
 
 /// A payload that can be written to the log.
@@ -99,6 +101,8 @@ pub(crate) enum Change {
     Activate(FeatureLevel),
     /// See [`Op::EndLeases`]. Valid only under the leadership that has counted their time: a later leader may renew them.
     EndLeases(Vec<u64>, LeaderId),
+    /// The same for [`Op::EndGrants`].
+    EndGrants(Vec<u64>, LeaderId),
     /// See [`Op::EndWriters`].
     EndWriters(String),
 }
@@ -112,7 +116,8 @@ impl Change {
             Payload::Restore(_)
             | Payload::System { .. }
             | Payload::RegisterWriter { .. }
-            | Payload::GrantLease { .. } => &[],
+            | Payload::GrantLease { .. }
+            | Payload::Kv(_) => &[],
         };
         if commands.iter().all(|command| Op::from_command(command).is_some()) {
             let is_numbered = !commands.is_empty() || matches!(payload, Payload::GrantLease { .. });
@@ -120,6 +125,15 @@ impl Change {
             Ok(Self::Proposed(payload, write))
         } else {
             Err(ProposeError::Failed(ApplyError::NotAStep))
+        }
+    }
+
+    /// Ends the leases that these revisions have granted. Below level 4 they are their ids.
+    pub(crate) fn end_grants(grants: Vec<u64>, level: FeatureLevel, counted_by: LeaderId) -> Self {
+        if level >= FeatureLevel::BUDGETS {
+            Self::EndGrants(grants, counted_by)
+        } else {
+            Self::EndLeases(grants, counted_by)
         }
     }
 
@@ -139,6 +153,7 @@ impl Change {
             Self::Check(mark) => Op::Check { at: mark.at.get(), digest: mark.digest.as_bytes() },
             Self::Activate(level) => Op::Activate { level: level.get() },
             Self::EndLeases(leases, _) => Op::EndLeases { leases: leases.clone() },
+            Self::EndGrants(grants, _) => Op::EndGrants { grants: grants.clone() },
             Self::EndWriters(owner) => Op::EndWriters { owner },
         }
     }
@@ -146,7 +161,7 @@ impl Change {
     /// Whether it may enter the log at this feature level and under this leadership.
     pub(crate) fn check(&self, current: FeatureLevel, leadership: LeaderId) -> Result<(), ProposeError> {
         match self {
-            Self::EndLeases(_, counted_by) if *counted_by != leadership => {
+            Self::EndLeases(_, counted_by) | Self::EndGrants(_, counted_by) if *counted_by != leadership => {
                 Err(ProposeError::NotLeader { leader: None })
             }
             Self::Activate(_) => Ok(()),
@@ -168,7 +183,8 @@ impl Change {
             Self::Proposed(Payload::System { changes, .. }, _) => {
                 changes.iter().all(|change| matches!(change, SystemChange::Delete { .. }))
             }
-            Self::Sweep { .. } | Self::EndLeases(..) | Self::EndWriters(_) => true,
+            Self::Proposed(Payload::Kv(write), _) => !write.change.adds_data(),
+            Self::Sweep { .. } | Self::EndLeases(..) | Self::EndGrants(..) | Self::EndWriters(_) => true,
             // A new client could not delete anything otherwise.
             Self::Proposed(Payload::RegisterWriter { .. }, _) => true,
             Self::Proposed(Payload::Restore(_) | Payload::GrantLease { .. }, _)
@@ -221,6 +237,7 @@ impl Payload {
             },
             Self::RegisterWriter { writer, owner } => Op::RegisterWriter { writer: *writer, owner },
             Self::GrantLease { ttl_ms, owner } => Op::GrantLease { ttl_ms: *ttl_ms, owner },
+            Self::Kv(write) => Op::Kv(Cow::Borrowed(write)),
         }
     }
 }

@@ -17,6 +17,7 @@ pub mod glob;
 pub mod histogram;
 pub mod kek;
 pub mod keyring;
+pub mod kv;
 pub mod layout;
 pub mod lock;
 pub mod op;

@@ -19,11 +19,13 @@
 //! of serde).
 
 use std::borrow::Cow;
+use std::cmp::Ordering;
 
 use serde::{Deserialize, Serialize};
 use vaylix_proto::{Command, Condition, Expiration, SetOptions, WriteId};
 
 use crate::feature_level::FeatureLevel;
+use crate::kv;
 
 #[cfg(test)]
 mod tests;
@@ -36,7 +38,7 @@ pub use work::WORK_MAX;
 pub const FORMAT: u8 = 1;
 
 /// How deeply the values of an encoded batch may nest.
-pub const DEPTH_MAX: usize = 16;
+pub const DEPTH_MAX: usize = 16 + 3 * kv::DEPTH_MAX;
 
 /// The maximum number of keys that [`Op::DelRange`] removes: other writes wait for it.
 const DELETED_KEYS_MAX: u32 = 10_000;
@@ -348,6 +350,16 @@ pub enum Op<'a> {
         /// Their ids.
         leases: Vec<u64>,
     },
+    /// The same for the leases that these revisions have granted: an id that a client has chosen may belong to
+    /// a later lease by now.
+    #[serde(rename = "LX")]
+    EndGrants {
+        /// The revisions.
+        grants: Vec<u64>,
+    },
+    /// A change of etcd's data model. [`kv::Answer::from_reply`] reads its reply.
+    #[serde(rename = "KV")]
+    Kv(Cow<'a, kv::Write>),
     /// Creates a key with a lease, or queues the lease for it. May be repeated: it then returns the token or the place again.
     #[serde(rename = "LK")]
     Lock {
@@ -428,6 +440,18 @@ pub enum Relation {
     Less,
     #[serde(rename = ">")]
     Greater,
+}
+
+impl Relation {
+    /// Whether it holds between two things of this order.
+    pub(crate) fn holds(self, order: Ordering) -> bool {
+        match self {
+            Self::Equal => order.is_eq(),
+            Self::NotEqual => order.is_ne(),
+            Self::Less => order.is_lt(),
+            Self::Greater => order.is_gt(),
+        }
+    }
 }
 
 /// See [`vaylix_proto::Operand`].
@@ -725,7 +749,9 @@ impl<'a> Op<'a> {
             }
             Op::RegisterWriter { .. } | Op::Numbered { .. } => (Level::REVISIONS, Alone, Few),
             Op::Activate { .. } => (Level::REVISIONS, Alone, Many),
-            Op::EndWriters { .. } => (Level::BUDGETS, Alone, Many),
+            Op::EndWriters { .. } | Op::EndGrants { .. } => (Level::BUDGETS, Alone, Many),
+            Op::Kv(write) if write.change.visits_many_keys() => (Level::BUDGETS, Alone, Many),
+            Op::Kv(_) => (Level::BUDGETS, Alone, Few),
         };
         Rules { level, nesting, reach }
     }
@@ -816,7 +842,8 @@ impl<'a> Op<'a> {
             Op::GrantLease { owner, .. } | Op::RegisterWriter { owner, .. } | Op::EndWriters { owner } => {
                 owner.len()
             }
-            Op::EndLeases { leases } => leases.len() * OVERHEAD_BYTES,
+            Op::EndLeases { leases } | Op::EndGrants { grants: leases } => leases.len() * OVERHEAD_BYTES,
+            Op::Kv(write) => write.user.len() + write.change.size_estimate_bytes(OVERHEAD_BYTES),
             Op::GetDel { key }
             | Op::DelIf { key, .. }
             | Op::GetEx { key, .. }

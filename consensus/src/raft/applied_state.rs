@@ -409,15 +409,15 @@ impl AppliedState {
         self.log_bytes.load(Ordering::Acquire) - stored
     }
 
-    /// The state as it is now; `None` before anything was applied. Takes no time however large the state is.
+    /// The state as it is now; `None` before anything was applied. Takes no time however large the state is, but
+    /// a durable history is copied.
     pub(crate) fn view(&self) -> Option<View> {
         let core = self.core.lock();
-        let last = core.last_applied?;
-        Some(View {
-            meta: codec::snapshot_meta(last, core.membership.clone()),
-            root: core.state.root(),
-            log_bytes: self.log_bytes.load(Ordering::Relaxed),
-        })
+        let meta = codec::snapshot_meta(core.last_applied?, core.membership.clone());
+        let (root, reader, log_bytes) =
+            (core.state.root(), core.state.reader(), self.log_bytes.load(Ordering::Relaxed));
+        drop(core);
+        Some(View { meta, root: root.with_history(reader.history()), log_bytes })
     }
 
     /// The snapshot for nodes that are too far behind for the log, whose first record is, or would be, `log_begins`. It

@@ -219,6 +219,7 @@ fn open(config: Config) -> Result<Opened, StartError> {
         log_bytes_max,
     )?;
     applied_state.reader().history().set_bytes_max(config.watch_history_bytes);
+    applied_state.reader().history().set_durable(config.has_durable_history);
     let snapshot_index = applied_state.applied_record_index();
     tracker.begin("reading the log");
     // A snapshot may free space. On a follower nothing else triggers one: it does not check for space before it writes.

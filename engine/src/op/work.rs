@@ -4,6 +4,7 @@
 
 use super::Op;
 use crate::glob::Pattern;
+use crate::kv::Change;
 use crate::state::KEYS_PER_LEASE_MAX;
 use crate::state::budget::KEYS_CHANGED_MAX;
 
@@ -14,7 +15,7 @@ pub const WORK_MAX: usize = KEYS_CHANGED_MAX;
 const COPY_WORK: usize = 400;
 /// Finding a place in a queue of some ten thousand leases.
 const QUEUE_WORK: usize = 500;
-/// Counting the keys of a full lease.
+/// Counting the places of a lease that waits for many keys.
 const LEASE_ROOM_WORK: usize = 20;
 
 impl Op<'_> {
@@ -25,6 +26,12 @@ impl Op<'_> {
             Op::DelRange { pattern, limit } if Pattern::new(pattern).is_prefix() => *limit as usize,
             Op::DelRange { .. } | Op::Scan { .. } | Op::List => WORK_MAX,
             Op::EndLeases { leases } => leases.len() * KEYS_PER_LEASE_MAX,
+            Op::Kv(write) => match &write.change {
+                Change::Revoke { .. } => KEYS_PER_LEASE_MAX,
+                change if change.visits_many_keys() => WORK_MAX,
+                Change::Txn(txn) => txn.puts().filter(|put| put.value.is_none()).count() * COPY_WORK,
+                Change::Compact(_) | Change::Grant { .. } => 0,
+            },
             Op::Lock { .. } => QUEUE_WORK,
             Op::SetLeased { .. } => LEASE_ROOM_WORK,
             _ if self.copies_value() => COPY_WORK,

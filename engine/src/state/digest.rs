@@ -147,7 +147,11 @@ pub(super) fn hash_of_entry(entry: &Entry) -> u128 {
 }
 
 pub(super) fn hash_of_lease(id: u64, lease: &Lease) -> u128 {
-    hash_of_numbers(b'l', [id, lease.ttl_ms, 0], XxHash3_128::oneshot(lease.owner.as_bytes()))
+    hash_of_numbers(
+        b'l',
+        [id, lease.ttl_ms, id ^ lease.granted],
+        XxHash3_128::oneshot(lease.owner.as_bytes()),
+    )
 }
 
 pub(super) fn hash_of_waiting(key: &str, since: u64, waiting: &Waiting) -> u128 {

@@ -18,7 +18,7 @@ use super::read_budget::{Exceeded, ReadBudget};
 use super::scan;
 use crate::feature_level::FeatureLevel;
 use crate::glob::Pattern;
-use crate::op::{Compare, Op, Operand, Pair, Relation, When};
+use crate::op::{Compare, Op, Operand, Pair, When};
 
 /// The version of a new key.
 pub(super) const FIRST_VERSION: u64 = 1;
@@ -418,12 +418,7 @@ impl<'a> WriteSet<'a> {
                 (is_held && revision(Entry::created) == token).cmp(&true)
             }
         };
-        match compare.relation {
-            Relation::Equal => order.is_eq(),
-            Relation::NotEqual => order.is_ne(),
-            Relation::Less => order.is_lt(),
-            Relation::Greater => order.is_gt(),
-        }
+        compare.relation.holds(order)
     }
 
     /// Writes an entry whose value is a copy of a stored one.

@@ -9,6 +9,7 @@
 //! - **The events of a log entry appear together.** So a watcher that reads to the end has complete revisions.
 //! - **It can be suspended** while no one watches and writes are so fast that it would hold no more than an instant. That leaves a gap.
 //! - **What replaces all keys leaves a gap**, with its reason: `CLEAR`, a restore, the snapshot of another node.
+//! - **It can be durable**: snapshots then [keep it](super::past), and the log adds the rest at a start.
 //! - **An expired key ends with the event that removes it**, not at its deadline. So the state at a revision is what the events up to it
 //!   make, on every node.
 
@@ -21,6 +22,7 @@ use vaylix_proto::watch::{Cause, ResyncReason};
 
 use super::entry::Entry;
 use super::index::{Changes, discard};
+use super::past::Past;
 use super::view::SystemRecords;
 
 /// What an entry takes besides its key and value: its counters, attributes, and the allocator's own bytes.
@@ -185,6 +187,7 @@ pub struct History {
     /// 0: nothing is kept.
     bytes_max: AtomicUsize,
     is_suspended: AtomicBool,
+    is_durable: AtomicBool,
     on_change: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
 
@@ -232,6 +235,18 @@ impl Events {
         self.skip(1, revision, discarded);
     }
 
+    /// Forgets the oldest events until the others fit.
+    fn fit(&mut self, bytes_max: usize, discarded: &mut Vec<Event>) {
+        while self.bytes > bytes_max
+            && let Some(event) = self.kept.pop_front()
+        {
+            self.first += 1;
+            self.bytes -= event.bytes();
+            self.floor = event.revision;
+            discarded.push(event);
+        }
+    }
+
     /// Forgets all events, and leaves out the numbers of `count` more, up to this revision.
     fn skip(&mut self, count: u64, revision: u64, discarded: &mut Vec<Event>) {
         self.first = self.end() + count;
@@ -256,6 +271,20 @@ impl History {
     /// Sets how much memory the events may keep in use. 0 disables the history; only before the first log entry is applied.
     pub fn set_bytes_max(&self, bytes_max: usize) {
         self.bytes_max.store(bytes_max, Ordering::Relaxed);
+        // A snapshot may have brought more.
+        let mut discarded = Vec::new();
+        self.events.write().fit(bytes_max, &mut discarded);
+    }
+
+    /// Has snapshots keep the history. It is then never suspended.
+    pub fn set_durable(&self, is_durable: bool) {
+        self.is_durable.store(is_durable, Ordering::Relaxed);
+    }
+
+    /// See [`set_durable`](Self::set_durable).
+    #[must_use]
+    pub fn is_durable(&self) -> bool {
+        self.is_durable.load(Ordering::Relaxed)
     }
 
     /// The limit of its memory.
@@ -272,7 +301,7 @@ impl History {
 
     /// Stops recording, or begins again with the next log entry.
     pub fn suspend(&self, is_suspended: bool) {
-        self.is_suspended.store(is_suspended, Ordering::Relaxed);
+        self.is_suspended.store(is_suspended && !self.is_durable(), Ordering::Relaxed);
     }
 
     /// Has this called after each log entry that adds events, replaces keys or changes the system part. It delays writes. Only
@@ -307,25 +336,29 @@ impl History {
             events.access_revision = access_revision;
             events.bytes += std::mem::take(&mut recorder.bytes);
             events.kept.append(&mut recorder.events);
-            while events.bytes > bytes_max
-                && let Some(event) = events.kept.pop_front()
-            {
-                events.first += 1;
-                events.bytes -= event.bytes();
-                events.floor = event.revision;
-                recorder.discarded.push(event);
-            }
+            events.fit(bytes_max, &mut recorder.discarded);
         }
         recorder.discarded.clear();
         discard(replaced.len(), replaced);
         self.notify();
     }
 
-    /// The whole state was replaced by one at this revision.
-    pub(super) fn restart(&self, recorder: &mut Recorder, revision: u64, access_revision: u64) {
+    /// The whole state was replaced by one at this revision, which may have come with its history.
+    pub(super) fn restart(
+        &self,
+        recorder: &mut Recorder,
+        revision: u64,
+        access_revision: u64,
+        past: Option<Past>,
+    ) {
+        let past = past.unwrap_or(Past { floor: revision, records_floor: revision, events: VecDeque::new() });
+        let bytes = past.events.iter().map(Event::bytes).sum();
         {
             let mut events = self.events.write();
-            events.leave_gap(ResyncReason::HistoryLost, revision, &mut recorder.discarded);
+            events.leave_gap(ResyncReason::HistoryLost, past.floor, &mut recorder.discarded);
+            (events.kept, events.bytes) = (past.events, bytes);
+            events.past_records.clear();
+            events.records_floor = past.records_floor;
             events.revision = revision;
             events.access_revision = access_revision;
         }
@@ -352,6 +385,14 @@ impl History {
         let events = self.events.read();
         let later = events.past_records.iter().filter(|(until, _)| *until > revision);
         (revision >= events.records_floor).then(|| later.map(|(_, records)| records.clone()).collect())
+    }
+
+    /// The earlier versions of the system records, each with the last revision that was made under it, and the
+    /// revision after which none is forgotten.
+    #[must_use]
+    pub fn past_records(&self) -> (u64, Vec<(u64, SystemRecords)>) {
+        let events = self.events.read();
+        (events.records_floor, events.past_records.iter().cloned().collect())
     }
 
     fn notify(&self) {

@@ -1,24 +1,28 @@
 //! The encoding of a whole state: the content of a snapshot.
 //!
 //! ```text
-//! image      magic "VXSTATE" (7), format u8 = 3 to 5,
+//! image      magic "VXSTATE" (7), format u8 = 3 to 6,
 //!            applied u64 (0: nothing yet), time_ms u64, access_revision u64,
-//!            record count u64, records, from format 4 on: revisions, in format 5: leases, keys, prepared u8 (0 or 1), restore if it is 1,
-//!            flag u8 (0 or 1), checkpoint if it is 1, digest (33), end "END." (4)
+//!            record count u64, records, from format 4 on: revisions, from format 5 on: leases, keys, prepared u8 (0 or 1), restore if it is 1,
+//!            flag u8 (0 or 1), checkpoint if it is 1, digest (33),
+//!            in format 6: flag u8 (0 or 1), history if it is 1; end "END." (4)
 //! revisions  feature level u8, revision u64, base revision of the keys u64, writer count u64, writers
 //! record     name length u32, content length u32, name, content
 //! keys       key count u64, that many times key
 //! restore    identity u64, parts u32, entries counted u64, time of the last part u64, keys
 //! checkpoint log entry u64, digest (33)
 //! key        key length u32, value length u32, version u64, deadline u64 (0: none),
-//!            from format 4 on: created u64, modified u64, in format 5: lease u64 (0: none); key, value
-//! leases     lease count u64, that many times: id u64, TTL u64, owner length u32, owner,
+//!            from format 4 on: created u64, modified u64, from format 5 on: lease u64 (0: none); key, value
+//! leases     lease count u64, that many times: id u64, TTL u64, in format 6: its revision u64; owner length u32, owner,
 //!            waiting count u64, that many times: lease u64, its revision u64, key length u32, value length u32, key, value
 //! writer     id u64, time of the last write u64, confirmed u64, owner length u32, owner, answer count u32, answers
 //! answer     number u64, revision u64, length u32, content
+//! history    floor u64, floor of the records u64, event count u64, events
+//! event      revision u64, cause u8, flag u8: 1 and the previous entry as a key, or 0, key length u32, key
 //! ```
 //! Numbers are little-endian, lengths are in bytes, names and keys are UTF-8 and strictly ascending, and a version is
-//! at least 1. The format follows from the [feature level](crate::feature_level). Equal states have equal bytes. The [digest](super::digest) is the one that was updated with every
+//! at least 1. The format follows from the [feature level](crate::feature_level). Equal states have equal bytes, but for the
+//! [history](super::past), which the digest leaves out. The [digest](super::digest) is the one that was updated with every
 //! change: writing and reading compare it with the content. Two more formats can be read: format 1 has neither
 //! checkpoint nor digest, and format 2 has digests of 32 bytes by another algorithm, which are ignored.
 //!
@@ -26,14 +30,17 @@
 
 use std::io::{self, Read, Write};
 use std::num::NonZeroU64;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use bytestring::ByteString;
+use vaylix_proto::watch::Cause;
 
 use super::digest::{self, Counted, Mark, StateDigest, Sum, hash_of_entry};
 use super::entry::{Attributes, Entry, KEY_BYTES_MAX};
 use super::keyspace::Keyspace;
 use super::leases::{Lease, Leases, Waiting};
+use super::past::{Past, StoredEvent};
 use super::restore::StagedRestore;
 use super::view::StateView;
 use super::writers::{KeptAnswer, Writer, Writers};
@@ -41,7 +48,9 @@ use crate::feature_level::FeatureLevel;
 use crate::sequence::Sequence;
 
 const MAGIC: &[u8; 7] = b"VXSTATE";
-const FORMAT: u8 = 5;
+const FORMAT: u8 = 6;
+/// Without the history, and without ids of leases that clients have chosen.
+const FORMAT_5: u8 = 5;
 /// Without leases.
 const FORMAT_4: u8 = 4;
 /// Without revisions.
@@ -80,11 +89,7 @@ impl StateView {
     /// or of this program.
     pub fn encode(&self, sink: &mut impl Write) -> io::Result<()> {
         sink.write_all(MAGIC)?;
-        let format = match self.level {
-            FeatureLevel::BASE => FORMAT_3,
-            level if level < FeatureLevel::LEASES => FORMAT_4,
-            _ => FORMAT,
-        };
+        let format = format_of(self.level);
         sink.write_all(&[format])?;
         write_numbers(sink, [self.applied.map_or(0, Sequence::get), self.time_ms(), self.access_revision])?;
         write_numbers(sink, [self.system.len() as u64])?;
@@ -96,8 +101,8 @@ impl StateView {
             write_numbers(sink, [self.revision, self.keys.base_revision()])?;
             write_writers(sink, &self.writers)?;
         }
-        if format == FORMAT {
-            write_leases(sink, &self.keys.leases)?;
+        if format >= FORMAT_5 {
+            write_leases(sink, &self.keys.leases, format)?;
         }
         write_keys(sink, &self.keys, format)?;
         sink.write_all(&[u8::from(self.staged.is_some())])?;
@@ -113,6 +118,10 @@ impl StateView {
             sink.write_all(checkpoint.digest.as_bytes())?;
         }
         sink.write_all(self.digest().as_bytes())?;
+        if format == FORMAT {
+            sink.write_all(&[u8::from(self.past.is_some())])?;
+            self.past.iter().try_for_each(|past| write_past(sink, past))?;
+        }
         sink.write_all(END)
     }
 
@@ -160,9 +169,8 @@ impl StateView {
         let mut leases = Leases::default();
         if format >= FORMAT_4 {
             let [level] = image.array()?;
-            let has_leases = level >= FeatureLevel::LEASES.get();
             let is_known = (FeatureLevel::REVISIONS.get()..=FeatureLevel::LATEST.get()).contains(&level);
-            if !is_known || has_leases != (format == FORMAT) {
+            if !is_known || format != format_of(FeatureLevel::new(level)) {
                 return Err(DecodeError::Level(level));
             }
             view.level = FeatureLevel::new(level);
@@ -170,7 +178,7 @@ impl StateView {
             base_revision = image.u64()?;
             image.writers(&mut view.writers)?;
         }
-        if format == FORMAT {
+        if format >= FORMAT_5 {
             image.leases(&mut leases)?;
         }
         let (keys, counted) = image.keys(view.keys.time_ms(), key_mode, leases)?;
@@ -189,7 +197,19 @@ impl StateView {
                 reject_if(image.array()? != digest.0, "state digest mismatch")?;
             }
         }
+        if format == FORMAT && image.flag("invalid flag of the history")? {
+            view.past = image.past(&view, key_mode)?.map(Arc::new);
+        }
         if image.array()? == *END { Ok(view) } else { Err(DecodeError::Malformed("end marker missing")) }
+    }
+}
+
+fn format_of(level: FeatureLevel) -> u8 {
+    match level {
+        FeatureLevel::BASE => FORMAT_3,
+        level if level < FeatureLevel::LEASES => FORMAT_4,
+        FeatureLevel::LEASES => FORMAT_5,
+        _ => FORMAT,
     }
 }
 
@@ -275,7 +295,7 @@ impl<R: Read> Image<R> {
         let (key_len, value_len) = (self.u32()?, self.u32()?);
         let (version, expires_at_ms) = (self.u64()?, self.u64()?);
         let (created, modified) = if self.format >= FORMAT_4 { (self.u64()?, self.u64()?) } else { (0, 0) };
-        let lease = if self.format == FORMAT { NonZeroU64::new(self.u64()?) } else { None };
+        let lease = if self.format >= FORMAT_5 { NonZeroU64::new(self.u64()?) } else { None };
         reject_if(lease.is_some() && expires_at_ms > 0, "a key has a deadline and a lease")?;
         reject_if(key_len > KEY_BYTES_MAX, "a key is too long")?;
         reject_if(created > modified, "a key was modified before it was created")?;
@@ -310,10 +330,12 @@ impl<R: Read> Image<R> {
     fn leases(&mut self, leases: &mut Leases) -> Result<(), DecodeError> {
         let mut last = None;
         for _ in 0..self.u64()? {
-            let (id, ttl_ms, owner_len) = (self.u64()?, self.u64()?, self.u32()?);
+            let (id, ttl_ms) = (self.u64()?, self.u64()?);
+            let granted = if self.format == FORMAT { self.u64()? } else { id };
+            let owner_len = self.u32()?;
             reject_if(last.replace(id).is_some_and(|last| last >= id), "leases are not in order")?;
             let owner = self.text(owner_len, "a name or key is not UTF-8")?;
-            leases.insert(id, Lease { owner, ttl_ms });
+            leases.insert(id, Lease { owner, ttl_ms, granted });
         }
         let mut last = None;
         for _ in 0..self.u64()? {
@@ -330,6 +352,41 @@ impl<R: Read> Image<R> {
             leases.enqueue(key, since, Waiting { lease, value });
         }
         Ok(())
+    }
+
+    /// The history that leads to `view`, if its keys are kept.
+    fn past(&mut self, view: &StateView, key_mode: KeyMode) -> Result<Option<Past>, DecodeError> {
+        let (floor, records_floor) = (self.u64()?, self.u64()?);
+        let (mut stored, mut last) = (Vec::new(), floor.saturating_add(1));
+        for _ in 0..self.u64()? {
+            let (revision, [cause]) = (self.u64()?, self.array()?);
+            reject_if(revision < last || revision > view.revision, "events are not in order")?;
+            last = revision;
+            let cause = *Cause::ALL
+                .get(usize::from(cause))
+                .ok_or(DecodeError::Malformed("unknown cause of an event"))?;
+            let previous = self.flag("invalid flag of an event")?.then(|| self.entry()).transpose()?;
+            let key = match &previous {
+                Some(entry) => entry.key().into(),
+                None => {
+                    let len = self.u32()?;
+                    (*self.text(len, "a key is not UTF-8")?).into()
+                }
+            };
+            stored.extend((key_mode == KeyMode::Keep).then_some(StoredEvent {
+                revision,
+                cause,
+                key,
+                previous,
+            }));
+        }
+        reject_if(floor > view.revision, "the history begins after the state")?;
+        let events = Past::link(stored, &view.keys);
+        if events.is_none() {
+            // The state is whole without it.
+            tracing::error!("the history in a snapshot does not lead to its keys, and is left out");
+        }
+        Ok(events.filter(|_| key_mode == KeyMode::Keep).map(|events| Past { floor, records_floor, events }))
     }
 
     fn text(&mut self, len: u32, problem: &'static str) -> Result<ByteString, DecodeError> {
@@ -383,10 +440,13 @@ fn write_writers(sink: &mut impl Write, writers: &Writers) -> io::Result<()> {
     Ok(())
 }
 
-fn write_leases(sink: &mut impl Write, leases: &Leases) -> io::Result<()> {
+fn write_leases(sink: &mut impl Write, leases: &Leases, format: u8) -> io::Result<()> {
     write_numbers(sink, [leases.iter().len() as u64])?;
     for (id, lease) in leases.iter() {
         write_numbers(sink, [id, lease.ttl_ms])?;
+        if format == FORMAT {
+            write_numbers(sink, [lease.granted])?;
+        }
         write_parts(sink, [lease.owner.as_bytes()])?;
     }
     write_numbers(sink, [leases.queue().len() as u64])?;
@@ -402,22 +462,39 @@ fn write_keys(sink: &mut impl Write, keys: &Keyspace, format: u8) -> io::Result<
     let mut sum = Sum::default();
     for entry in keys.iter() {
         sum.add(hash_of_entry(entry));
-        write_len(sink, entry.key_bytes().len())?;
-        write_len(sink, entry.value().len())?;
-        write_numbers(sink, [entry.version(), entry.expires_at_ms().unwrap_or(0)])?;
-        if format >= FORMAT_4 {
-            write_numbers(sink, [entry.created(), entry.modified()])?;
-        }
-        if format == FORMAT {
-            write_numbers(sink, [entry.lease().map_or(0, NonZeroU64::get)])?;
-        }
-        sink.write_all(entry.key_and_value())?;
+        write_entry(sink, entry, format)?;
     }
     if sum != keys.sum() {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
             "state digest mismatch: keys in memory differ from those that were written",
         ));
+    }
+    Ok(())
+}
+
+fn write_entry(sink: &mut impl Write, entry: &Entry, format: u8) -> io::Result<()> {
+    write_len(sink, entry.key_bytes().len())?;
+    write_len(sink, entry.value().len())?;
+    write_numbers(sink, [entry.version(), entry.expires_at_ms().unwrap_or(0)])?;
+    if format >= FORMAT_4 {
+        write_numbers(sink, [entry.created(), entry.modified()])?;
+    }
+    if format >= FORMAT_5 {
+        write_numbers(sink, [entry.lease().map_or(0, NonZeroU64::get)])?;
+    }
+    sink.write_all(entry.key_and_value())
+}
+
+fn write_past(sink: &mut impl Write, past: &Past) -> io::Result<()> {
+    write_numbers(sink, [past.floor, past.records_floor, past.events.len() as u64])?;
+    for event in &past.events {
+        write_numbers(sink, [event.revision])?;
+        sink.write_all(&[event.cause as u8, u8::from(event.previous.is_some())])?;
+        match &event.previous {
+            Some(entry) => write_entry(sink, entry, FORMAT)?,
+            None => write_parts(sink, [event.key().as_bytes()])?,
+        }
     }
     Ok(())
 }

@@ -10,6 +10,7 @@ use super::digest::{Sum, hash_of_entry};
 use super::entry::Entry;
 use super::leases::Leases;
 use super::tree::{Builder, Tree};
+use crate::kv::Span;
 
 /// The longest value whose hash costs no more than its removal.
 const HASHED_AT_ONCE_BYTES_MAX: usize = 1024;
@@ -187,6 +188,14 @@ impl Keyspace {
     /// The entries from a key on, in order, expired ones included.
     pub(super) fn iter_from<'s>(&'s self, from: Bound<&'s str>) -> impl Iterator<Item = &'s Entry> {
         self.entries.iter_from(from.map(str::as_bytes))
+    }
+
+    /// The entries of a span, in order, expired ones included.
+    pub(super) fn span<'s>(&'s self, span: &'s Span) -> impl Iterator<Item = &'s Entry> {
+        let one = span.is_one().then(|| self.entries.get(&span.key)).flatten();
+        let many = (!span.is_one()).then(|| self.entries.iter_from(Bound::Included(&span.key)));
+        let is_before_end = |entry: &&Entry| span.bound().is_none_or(|end| entry.key_bytes() < end);
+        one.into_iter().chain(many.into_iter().flatten().take_while(is_before_end))
     }
 
     fn note_deadline(&mut self, entry: &Entry) {

@@ -1,6 +1,7 @@
 //! Leases: what ends together with a client that has died.
 //!
-//! A lease has an id, which is the revision that granted it, a TTL and an owner. A key can have one; when the lease ends, its keys go. The state
+//! A lease has an id, a TTL and an owner. The id is the revision that granted it, unless a client of etcd's API
+//! has chosen another. A key can have one; when the lease ends, its keys go. The state
 //! does not know how much time a lease has left: the leader counts it, and ends the lease through the log.
 //!
 //! A *lock* is a key with a lease and a queue. The queue has the leases that want the key next. When the key goes, for whatever reason,
@@ -15,7 +16,7 @@ use super::entry::Entry;
 use super::outcome::ApplyError;
 use super::usage::Usage;
 
-/// The maximum number of keys that a lease has or waits for: they all go with one log entry.
+/// The maximum number of keys that native commands give a lease or have it wait for: they all go with one log entry.
 pub(crate) const KEYS_PER_LEASE_MAX: usize = 1024;
 
 /// Memory of a lease, with the leader's count of its time; of a place in a queue, besides its key and value;
@@ -29,6 +30,8 @@ const LEASED_KEY_BYTES: usize = 96;
 /// Invariants:
 /// - `keys` has exactly the keys of the keyspace whose entries name a lease, and all these leases exist.
 /// - `places` has exactly the places in `queue`, by lease.
+/// - `key_counts` has the number of keys of each lease that has any.
+/// - `chosen` has exactly the leases whose id is not the revision of their grant, by that revision.
 /// - `owners` has exactly the owners of the leases in `each`.
 /// - `lease_sum` is the sum over `each`, and `queue_sum` that over `queue`.
 /// - `vacant` is empty between two operations.
@@ -37,6 +40,8 @@ pub(super) struct Leases {
     each: OrdMap<u64, Lease>,
     /// The keys of each lease.
     keys: OrdSet<(u64, ByteString)>,
+    key_counts: OrdMap<u64, usize>,
+    chosen: OrdMap<u64, u64>,
     /// By key and the revision at which the lease was queued.
     queue: OrdMap<(ByteString, u64), Waiting>,
     /// By lease and key, the revision at which the lease was queued.
@@ -90,6 +95,8 @@ pub struct Lease {
     pub owner: ByteString,
     /// How long it lives without a renewal, in milliseconds.
     pub ttl_ms: u64,
+    /// The revision that granted it. Unlike an id that a client has chosen, it never comes back.
+    pub granted: u64,
 }
 
 /// A lease that waits for a key.
@@ -119,6 +126,24 @@ impl Leases {
     /// The leases with an id of at least `first`, in order.
     pub(super) fn iter_from(&self, first: u64) -> impl Iterator<Item = (u64, &Lease)> {
         self.each.range(first..).map(|(id, lease)| (*id, lease))
+    }
+
+    /// The id of the lease that this revision has granted, if that lives.
+    pub(super) fn granted_at(&self, revision: u64) -> Option<u64> {
+        let own = || self.each.get(&revision).filter(|lease| lease.granted == revision).map(|_| revision);
+        self.chosen.get(&revision).copied().or_else(own)
+    }
+
+    /// The leases that revisions from this one up to `last` have granted, in no order.
+    pub(super) fn granted_from(&self, first: u64, last: u64) -> impl Iterator<Item = &Lease> {
+        let own = self.each.range(first..).take_while(move |(id, _)| **id <= last);
+        let chosen = self.chosen.range(first..).filter_map(|(_, id)| self.each.get(id));
+        own.filter(|(id, lease)| **id == lease.granted).map(|(_, lease)| lease).chain(chosen)
+    }
+
+    /// The number of keys of a lease.
+    pub(super) fn key_count(&self, id: u64) -> usize {
+        self.key_counts.get(&id).copied().unwrap_or_default()
     }
 
     /// All leases, in order.
@@ -187,6 +212,9 @@ impl Leases {
     pub(super) fn insert(&mut self, id: u64, lease: Lease) {
         self.lease_sum.add(hash_of_lease(id, &lease));
         self.owners.entry(lease.owner.clone()).or_default().leases.insert(id);
+        if id != lease.granted {
+            self.chosen.insert(lease.granted, id);
+        }
         self.each.insert(id, lease);
     }
 
@@ -197,6 +225,7 @@ impl Leases {
         }
         let Some(lease) = self.each.remove(&id) else { return false };
         self.lease_sum.subtract(hash_of_lease(id, &lease));
+        self.chosen.remove(&lease.granted);
         if let Some(owned) = self.owners.get_mut(&lease.owner) {
             owned.leases.remove(&id);
             if owned.leases.is_empty() {
@@ -215,7 +244,7 @@ impl Leases {
         if !self.each.contains_key(&id) {
             return Err(ApplyError::UnknownLease { lease: id });
         }
-        if self.keys_of(id).count() + self.awaited_by(id).count() >= KEYS_PER_LEASE_MAX {
+        if self.key_count(id) + self.awaited_by(id).count() >= KEYS_PER_LEASE_MAX {
             return Err(ApplyError::LeaseFull { keys_max: KEYS_PER_LEASE_MAX });
         }
         Ok(())
@@ -260,6 +289,7 @@ impl Leases {
     pub(super) fn on_put(&mut self, entry: &Entry) {
         if let Some(lease) = entry.lease() {
             self.keys.insert((lease.get(), entry.key().into()));
+            *self.key_counts.entry(lease.get()).or_default() += 1;
             self.bytes += LEASED_KEY_BYTES + entry.key_bytes().len();
         }
     }
@@ -268,6 +298,10 @@ impl Leases {
     pub(super) fn on_replaced(&mut self, entry: &Entry) {
         if let Some(lease) = entry.lease() {
             self.keys.remove(&(lease.get(), entry.key().into()));
+            match self.key_counts.get_mut(&lease.get()) {
+                Some(count @ 2..) => *count -= 1,
+                _ => drop(self.key_counts.remove(&lease.get())),
+            }
             self.bytes -= LEASED_KEY_BYTES + entry.key_bytes().len();
         }
     }
@@ -302,6 +336,12 @@ impl Leases {
         };
         let owners =
             if self.queue.is_empty() { self.owners.clone() } else { self.owners.iter().map(idle).collect() };
-        Self { each: self.each.clone(), owners, lease_sum: self.lease_sum, ..Self::default() }
+        Self {
+            each: self.each.clone(),
+            chosen: self.chosen.clone(),
+            owners,
+            lease_sum: self.lease_sum,
+            ..Self::default()
+        }
     }
 }

@@ -36,6 +36,7 @@
 //!   two million keys, and the tree 2.0 to 2.3: most of that time goes into reading entries to compare them.
 //! - An image of a million keys (104 MB) is written at 435 MB/s and read at 796 MB/s.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -45,6 +46,7 @@ use vaylix_proto::watch::ResyncReason;
 use vaylix_proto::{Reply, WriteId};
 
 use crate::feature_level::FeatureLevel;
+use crate::kv::{Answer, Change};
 use crate::op::{Batch, Op, SystemChange};
 use crate::sequence::Sequence;
 
@@ -56,8 +58,11 @@ mod history;
 mod image;
 mod index;
 mod keyspace;
+mod kv_read;
+mod kv_write;
 mod leases;
 mod outcome;
+mod past;
 mod range;
 mod read_budget;
 mod reader;
@@ -74,6 +79,7 @@ pub use digest::{Mark, StateDigest};
 pub use entry::Entry;
 pub use history::{Event, History, Stretch};
 pub use image::DecodeError;
+pub use kv_read::KvError;
 pub(crate) use leases::KEYS_PER_LEASE_MAX;
 pub use leases::Lease;
 pub use outcome::{ApplyError, Outcome};
@@ -121,7 +127,7 @@ impl State {
     #[must_use]
     pub fn from_root(view: StateView) -> Self {
         Self {
-            shared: Arc::new(Shared::new(view)),
+            shared: Arc::new(Shared::new(StateView { past: None, ..view })),
             changes: Changes::default(),
             recorder: Recorder::default(),
             revisions: Vec::new(),
@@ -206,7 +212,8 @@ impl State {
 
     /// Replaces the whole state by `view`, as when a snapshot of another node is installed. Existing readers see it
     /// from then on.
-    pub fn replace(&mut self, view: StateView) {
+    pub fn replace(&mut self, mut view: StateView) {
+        let past = view.past.take().map(Arc::unwrap_or_clone);
         let mut current = self.shared.view.lock();
         let replaced = std::mem::replace(&mut *current, view);
         self.changes.replace_all(replaced.keys);
@@ -214,7 +221,7 @@ impl State {
         self.shared.publish_stats(&current);
         *self.shared.leases.write() =
             current.keys.leases.iter().map(|(id, lease)| (id, lease.clone())).collect();
-        self.shared.history.restart(&mut self.recorder, current.revision, current.access_revision);
+        self.shared.history.restart(&mut self.recorder, current.revision, current.access_revision, past);
     }
 }
 
@@ -245,9 +252,8 @@ impl OpContext<'_> {
     /// Returns the outcome, and the revision of the state after it.
     fn apply(&mut self, op: &Op<'_>, authorized_under: u64) -> (Outcome, u64) {
         let current = match op {
-            Op::Sweep { .. } | Op::Mark | Op::Check { .. } | Op::Activate { .. } | Op::EndLeases { .. } => {
-                true
-            }
+            Op::Sweep { .. } | Op::Mark | Op::Check { .. } | Op::Activate { .. } => true,
+            Op::EndLeases { .. } | Op::EndGrants { .. } => true,
             Op::System { expect_revision, .. } => *expect_revision == self.view.access_revision,
             _ => authorized_under == self.view.access_revision,
         };
@@ -295,31 +301,37 @@ impl OpContext<'_> {
         }
     }
 
-    /// Executes an operation that changes leases or queues, and takes a revision if it has.
-    fn change_leases(&mut self, op: &Op<'_>) -> Result<Reply, ApplyError> {
+    /// Grants a lease at a revision of its own, and returns its id: the chosen one, or else that revision.
+    fn grant_lease(&mut self, chosen: Option<NonZeroU64>, owner: &str, ttl_ms: u64) -> u64 {
+        // A revision whose number a client has chosen is left out: an id that is a revision never comes back.
+        while chosen.is_none() && self.view.keys.leases.get(self.next_revision()).is_some() {
+            self.view.revision += 1;
+        }
+        let granted = self.next_revision();
+        let id = chosen.map_or(granted, NonZeroU64::get);
+        let lease = Lease { owner: owner.into(), ttl_ms, granted };
+        self.shared.leases.write().insert(id, lease.clone());
+        self.view.keys.leases.insert(id, lease);
+        self.view.revision = granted;
+        id
+    }
+
+    /// Ends leases with their keys, and returns how many there were.
+    fn end_leases(&mut self, leases: &[u64]) -> u64 {
+        let mut known = self.shared.leases.write();
+        leases.iter().for_each(|lease| drop(known.remove(lease)));
+        drop(known);
+        self.change_leases(|write_set| write_set.end_leases(leases))
+    }
+
+    /// Executes a change of leases or queues, and takes a revision if it has changed them and no key.
+    fn change_leases<T>(&mut self, change: impl FnOnce(&mut WriteSet<'_>) -> T) -> T {
         let before = self.view.keys.leases.sum();
-        let reply = match op {
-            Op::GrantLease { ttl_ms, owner } => {
-                let id = self.next_revision();
-                let lease = Lease { owner: (*owner).into(), ttl_ms: *ttl_ms };
-                self.shared.leases.write().insert(id, lease.clone());
-                self.view.keys.leases.insert(id, lease);
-                Reply::Count(id)
-            }
-            Op::EndLeases { leases } => {
-                let mut known = self.shared.leases.write();
-                leases.iter().for_each(|lease| drop(known.remove(lease)));
-                drop(known);
-                Reply::Count(self.write_set().end_leases(leases))
-            }
-            Op::Lock { key, lease, value } => self.write_set().lock(key, *lease, value)?,
-            Op::Unlock { key, lease } => Reply::Bool(self.write_set().unlock(key, *lease)),
-            _ => return Err(ApplyError::NotAStep),
-        };
+        let result = change(&mut self.write_set());
         if self.view.keys.leases.sum() != before && self.changes.is_empty() {
             self.view.revision = self.next_revision();
         }
-        Ok(reply)
+        result
     }
 
     /// Adds the changes of the operation to the history.
@@ -334,7 +346,10 @@ impl OpContext<'_> {
                 revision: self.view.revision,
                 now_ms: keys.time_ms(),
                 base_revision: keys.base_revision(),
-                ends_leases: matches!(op, Op::EndLeases { .. }),
+                ends_leases: match op {
+                    Op::Kv(write) => matches!(write.change, Change::Revoke { .. }),
+                    _ => matches!(op, Op::EndLeases { .. } | Op::EndGrants { .. }),
+                },
             };
             self.recorder.record(self.changes, origin);
         }
@@ -408,9 +423,15 @@ impl OpContext<'_> {
                 self.view.writers.register(*writer, owner, now_ms, self.view.level)
             }
             Op::EndWriters { owner } => Ok(Reply::Count(self.view.writers.end_all_of(owner))),
-            Op::GrantLease { .. } | Op::EndLeases { .. } | Op::Lock { .. } | Op::Unlock { .. } => {
-                self.change_leases(op)
+            Op::GrantLease { ttl_ms, owner } => Ok(Reply::Count(self.grant_lease(None, owner, *ttl_ms))),
+            Op::EndLeases { leases } => Ok(Reply::Count(self.end_leases(leases))),
+            Op::EndGrants { grants } => {
+                let leases = grants.iter().filter_map(|grant| self.view.keys.leases.granted_at(*grant));
+                Ok(Reply::Count(self.end_leases(&leases.collect::<Vec<_>>())))
             }
+            Op::Lock { key, lease, value } => self.change_leases(|keys| keys.lock(key, *lease, value)),
+            Op::Unlock { key, lease } => Ok(Reply::Bool(self.change_leases(|keys| keys.unlock(key, *lease)))),
+            Op::Kv(write) => Ok(Answer::into_reply(self.write_kv(write))),
             single => self.write_set().run(single),
         }
     }

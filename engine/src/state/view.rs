@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use bytestring::ByteString;
@@ -13,6 +14,7 @@ use super::entry::Entry;
 use super::execute;
 use super::keyspace::Keyspace;
 use super::leases::Lease;
+use super::past::Past;
 use super::read_budget::{Exceeded, ReadBudget};
 use super::restore::StagedRestore;
 use super::scan::{self, ScanCursors};
@@ -45,6 +47,8 @@ pub struct StateView {
     /// The number of changes; 0 at feature level 0. It survives everything that replaces the keys, and so never decreases.
     pub(super) revision: u64,
     pub(super) writers: Writers,
+    /// Only in a view for a snapshot, or from one.
+    pub(super) past: Option<Arc<Past>>,
 }
 
 /// The records of the system part at one time, by name. Cloning is O(1).
@@ -173,6 +177,29 @@ impl StateView {
     /// The leases with an id of at least `first`, in order.
     pub fn leases_from(&self, first: u64) -> impl Iterator<Item = (u64, &Lease)> {
         self.keys.leases.iter_from(first)
+    }
+
+    /// The lease with this id.
+    #[must_use]
+    pub fn lease(&self, id: u64) -> Option<&Lease> {
+        self.keys.leases.get(id)
+    }
+
+    /// The id of the lease that this revision has granted, if that lives.
+    #[must_use]
+    pub fn lease_granted_at(&self, revision: u64) -> Option<u64> {
+        self.keys.leases.granted_at(revision)
+    }
+
+    /// The leases that this revision and later ones have granted, in no order.
+    pub fn leases_granted_from(&self, revision: u64) -> impl Iterator<Item = &Lease> {
+        self.keys.leases.granted_from(revision, self.revision)
+    }
+
+    /// The number of keys of a lease.
+    #[must_use]
+    pub fn key_count_of_lease(&self, lease: u64) -> usize {
+        self.keys.leases.key_count(lease)
     }
 
     /// The leases of a user, in order.

@@ -272,7 +272,7 @@ pub(crate) async fn send(
 ) -> Result<SnapshotResponse<u64>, SendError> {
     let Snapshot { meta, snapshot } = snapshot;
     let Some(root) = snapshot.0 else { return Err(broken("the snapshot is empty")) };
-    let id = transfer_id(&meta, is_repair);
+    let id = transfer_id(&meta, &root, is_repair);
     let last = meta.last_log_id.map_or(0, |last| last.index);
     let sender = SnapshotSender { transport, peer };
     let mut acked = 0;
@@ -313,10 +313,11 @@ pub(crate) async fn send(
     }
 }
 
-/// The id of a transfer. Two snapshots of this process at the same log position are the same, byte for byte.
-fn transfer_id(meta: &super::super::applied_state::Meta, is_repair: bool) -> u64 {
+/// The id of a transfer. Two snapshots of this process at the same log position and with as much history are the same,
+/// byte for byte.
+fn transfer_id(meta: &super::super::applied_state::Meta, root: &StateView, is_repair: bool) -> u64 {
     static PROCESS: OnceLock<RandomState> = OnceLock::new();
-    PROCESS.get_or_init(RandomState::new).hash_one((&meta.snapshot_id, is_repair))
+    PROCESS.get_or_init(RandomState::new).hash_one((&meta.snapshot_id, root.history_extent(), is_repair))
 }
 
 /// Sends the messages of a transfer to one peer.

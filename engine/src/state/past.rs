@@ -1,0 +1,142 @@
+//! What the [history](super::history) tells about earlier revisions, and how a snapshot keeps it.
+//!
+//! No view is kept for a revision: each write would copy a path of the tree. The entry of a key at an earlier
+//! revision is the previous entry of its first later event.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+
+use vaylix_proto::watch::Cause;
+
+use super::entry::Entry;
+use super::history::{Event, History};
+use super::keyspace::Keyspace;
+use super::kv_read::KvError;
+use super::read_budget::ReadBudget;
+use super::view::StateView;
+use crate::kv::{Refusal, Span};
+
+/// Events that are read under one lock of the history: writers wait meanwhile.
+const EVENTS_AT_ONCE: usize = 256;
+
+/// The history up to the revision of a view. It is no part of the state, and differs between nodes.
+#[derive(Clone, Default)]
+pub(super) struct Past {
+    /// Every event after this revision is here, and no other.
+    pub(super) floor: u64,
+    /// All revisions after this one were made under the system records of the view.
+    pub(super) records_floor: u64,
+    pub(super) events: VecDeque<Event>,
+}
+
+/// An event as a snapshot has it. The entry after it follows from later events, or from the state.
+pub(super) struct StoredEvent {
+    pub(super) revision: u64,
+    pub(super) cause: Cause,
+    pub(super) key: Box<str>,
+    pub(super) previous: Option<Entry>,
+}
+
+impl Past {
+    /// The events of a snapshot with these keys, the oldest first. None if they do not lead to the keys.
+    pub(super) fn link(stored: Vec<StoredEvent>, keys: &Keyspace) -> Option<VecDeque<Event>> {
+        let (mut events, mut later) = (VecDeque::with_capacity(stored.len()), HashMap::new());
+        for StoredEvent { revision, cause, key, previous } in stored.into_iter().rev() {
+            let present = keys.get(&key).cloned();
+            let current = later.insert(key, previous.clone()).unwrap_or(present);
+            let is_end = matches!(cause, Cause::Deleted | Cause::Expired | Cause::LeaseEnded);
+            let fits =
+                current.as_ref().map_or(is_end && previous.is_some(), |entry| entry.modified() == revision);
+            events.push_front(fits.then_some(Event { revision, cause, current, previous })?);
+        }
+        Some(events)
+    }
+}
+
+/// The keys of a span that have changed since a revision, each with its entry at that revision.
+pub(super) struct Undone(BTreeMap<Entry, Option<Entry>>);
+
+impl Undone {
+    /// The entries of the span at that revision, in order, from those that it has now.
+    pub(super) fn apply_to<'e>(
+        &'e self,
+        present: impl Iterator<Item = &'e Entry>,
+    ) -> impl Iterator<Item = &'e Entry> {
+        let (mut present, mut changed) = (present.peekable(), self.0.iter().peekable());
+        let merged = std::iter::from_fn(move || {
+            let Some((key, then)) = changed.next_if(|(key, _)| present.peek().is_none_or(|next| key <= next))
+            else {
+                return present.next().map(Some);
+            };
+            present.next_if(|next| next.key_bytes() == key.key_bytes());
+            Some(then.as_ref())
+        });
+        merged.flatten()
+    }
+}
+
+impl History {
+    /// Calls `visit` for the events after the first revision up to the second. Returns their number; none if
+    /// some of them are gone.
+    fn visit(&self, revisions: Range<u64>, mut visit: impl FnMut(&Event)) -> Option<u64> {
+        let first = self.position_after(revisions.start).ok()?;
+        let mut position = first;
+        loop {
+            let is_wanted = |event: &Event| (event.revision <= revisions.end).then(|| visit(event)).is_some();
+            let stretch = self.read(position, EVENTS_AT_ONCE, is_wanted).ok()?;
+            if stretch.complete >= revisions.end || stretch.is_end {
+                return Some(stretch.next - first);
+            }
+            position = stretch.next;
+        }
+    }
+
+    /// What has changed in a span after the first revision, up to the second.
+    pub(super) fn undo(
+        &self,
+        span: &Span,
+        revisions: Range<u64>,
+        budget: &mut ReadBudget,
+    ) -> Result<Undone, KvError> {
+        let mut undone = BTreeMap::new();
+        let count = self.visit(revisions, |event| {
+            if span.contains(event.entry().key_bytes()) {
+                undone.entry(event.entry().clone()).or_insert_with(|| event.previous.clone());
+            }
+        });
+        budget.take_keys(usize::try_from(count.ok_or(Refusal::Compacted)?).unwrap_or(usize::MAX))?;
+        Ok(Undone(undone))
+    }
+}
+
+impl StateView {
+    /// This view with the history up to its revision, for a snapshot, if the history is
+    /// [durable](History::set_durable). The time grows with the number of events.
+    #[must_use]
+    pub fn with_history(mut self, history: &History) -> Self {
+        if !history.is_durable() {
+            return self;
+        }
+        let (records_floor, records) = history.past_records();
+        let records_floor = records.last().map_or(records_floor, |(until, _)| records_floor.max(*until));
+        let (_, _, mut floor) = history.extent();
+        while floor < self.revision {
+            let mut events = VecDeque::new();
+            if history.visit(floor..self.revision, |event| events.push_back(event.clone())).is_some() {
+                self.past =
+                    Some(Arc::new(Past { floor, records_floor: records_floor.min(self.revision), events }));
+                break;
+            }
+            // Writes have pushed the oldest events out meanwhile.
+            floor = history.extent().2.max(floor + (self.revision - floor).div_ceil(8));
+        }
+        self
+    }
+
+    /// Two views of the same state have the same image if this is equal.
+    #[must_use]
+    pub fn history_extent(&self) -> Option<(u64, u64)> {
+        self.past.as_ref().map(|past| (past.floor, past.records_floor))
+    }
+}
