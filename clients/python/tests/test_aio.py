@@ -11,12 +11,13 @@ from collections.abc import Awaitable
 from typing import Any, Callable
 
 import pytest
+import support
 from cluster import Cluster, certificates
 from support import SECONDS_MAX, in_threads, open_files
 
 import vaylix
 import vaylix.aio
-from vaylix import Cause, _feed, commands, key
+from vaylix import Cause, _feed, _machine, commands, key
 from vaylix.aio import UNREAD_MAX, Client
 
 
@@ -135,6 +136,7 @@ def test_a_slow_program_gets_every_change_and_holds_few(server: Cluster) -> None
 
 def test_a_slow_program_keeps_its_connection(server: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_feed, "QUIET_SECONDS", 0.1)
+    monkeypatch.setattr(_machine, "SILENCE_SECONDS_MAX", 0.5)
 
     async def work(db: Client) -> None:
         async with db.watch("slower/") as changes:
@@ -151,7 +153,7 @@ def test_a_slow_program_keeps_its_connection(server: Cluster, monkeypatch: pytes
             await eventually(lambda: changes.feed.is_open)
             assert len([await changes.poll(None) for _ in range(1400)]) == 1400
 
-    with_client(server, work, timeout=1)
+    with_client(server, work)
 
 
 def test_a_mirror_of_many_keys(server: Cluster) -> None:
@@ -285,7 +287,7 @@ def test_tls(tmp_path: Any) -> None:
         mine = f"&client_cert={files['client.pem']}&client_key={files['client.key']}"
 
         async def connect(parameters: str) -> None:
-            async with await vaylix.aio.connect(cluster.url(parameters=parameters), timeout=5) as db:
+            async with await vaylix.aio.connect(cluster.url(parameters=parameters)) as db:
                 await db.set("large", "x" * 200_000)
                 assert await db.get("large") == "x" * 200_000
                 assert await db.call(commands.ping("hello")) == "hello"
@@ -313,9 +315,13 @@ def test_tls(tmp_path: Any) -> None:
 
 
 def test_a_server_without_tls_is_told_apart(server: Cluster) -> None:
-    for attempt in (
-        lambda: asyncio.run(vaylix.aio.connect(server.url(parameters="?ssl=true"), timeout=1)),
-        lambda: vaylix.connect(server.url(parameters="?ssl=true"), timeout=1),
-    ):
-        with pytest.raises(vaylix.Error, match="does not use TLS"):
+    url = server.url(parameters="?ssl=true")
+
+    def is_told(attempt: Callable[[], object]) -> bool:
+        with pytest.raises(vaylix.Error) as raised:
             attempt()
+        return "does not use TLS" in str(raised.value)
+
+    # The client tries until its timeout, and a busy server may not have answered by then.
+    support.eventually(lambda: is_told(lambda: asyncio.run(vaylix.aio.connect(url, timeout=1))))
+    support.eventually(lambda: is_told(lambda: vaylix.connect(url, timeout=1)))

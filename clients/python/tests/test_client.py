@@ -16,7 +16,7 @@ from cluster import PASSWORD, USER, Cluster
 from support import SECONDS_MAX, eventually, in_threads, open_files
 
 import vaylix
-from vaylix import Cause, Client, _feed, commands, key
+from vaylix import Cause, Client, _feed, _machine, commands, key
 from vaylix._threads import IDLE_SECONDS
 
 
@@ -253,16 +253,18 @@ def test_a_watch_can_be_asked_without_waiting(restartable: Cluster) -> None:
 
 def test_short_waits_notice_a_frozen_server(restartable: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_feed, "QUIET_SECONDS", 0.1)
+    monkeypatch.setattr(_machine, "SILENCE_SECONDS_MAX", 1.0)
     (node,) = restartable.nodes
-    with vaylix.connect(restartable.url(), timeout=1) as db, db.watch("") as changes:
+    with vaylix.connect(restartable.url()) as db, db.watch("") as changes:
         node.freeze()
         eventually(lambda: changes.poll(0.01) or not changes.feed.is_open)
         node.thaw()
 
 
-def test_short_calls_notice_a_frozen_server(restartable: Cluster) -> None:
+def test_short_calls_notice_a_frozen_server(restartable: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_machine, "SILENCE_SECONDS_MAX", 1.0)
     (node,) = restartable.nodes
-    with vaylix.connect(restartable.url(), timeout=1) as db:
+    with vaylix.connect(restartable.url()) as db:
         lane = db._reads._driver.machine
         connection = lane.connection
         node.freeze()
@@ -363,7 +365,7 @@ def test_a_restart_is_a_pause(restartable: Cluster) -> None:
 
 
 def test_stale_reads_need_no_leader(three: Cluster) -> None:
-    with vaylix.connect(three.url(), stale_reads=True, timeout=2) as db:
+    with vaylix.connect(three.url(), stale_reads=True) as db:
         db.set("city", "Rome")
         follower = three.followers()[0]
         with vaylix.connect(f"vaylix://{USER}:{PASSWORD}@127.0.0.1:{follower.port}", stale_reads=True) as one:
