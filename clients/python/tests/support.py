@@ -12,12 +12,19 @@ import zlib
 from pathlib import Path
 from typing import Any, Callable, NamedTuple
 
-from vaylix._machine import REVISIONS, Connect, Machine, Settings
+from vaylix._connection import CLUSTER_ID, EXPLAINED_DENIALS, FORWARDING, REVISIONS, Connection, Settings, closed
+from vaylix._lane import Call, Lane
+from vaylix._machine import Machine, Stage
+from vaylix._members import Members
+from vaylix._route import Route
+from vaylix._url import Endpoint
+from vaylix.commands import Command
+from vaylix.errors import Error
 
 REPOSITORY = Path(__file__).parents[3]
 sys.path.insert(0, str(REPOSITORY / "clients" / "conformance"))
 
-ACCEPTS = 0b1_1110 | 1 << 16 | REVISIONS
+ACCEPTS = 0b1_1110 | 1 << 16 | REVISIONS | FORWARDING | CLUSTER_ID | EXPLAINED_DENIALS
 """The capabilities of a present server."""
 
 SECONDS_MAX = 60.0
@@ -25,11 +32,18 @@ SECONDS_MAX = 60.0
 
 HEADER = struct.Struct(">4sBBII")
 
+OURS, THEIRS = b"o" * 16, b"t" * 16
+"""The ids of two clusters."""
+
+
+def members_of(servers: int) -> Members:
+    """Those of a client with a login, whose URL has ``db:1`` and so on."""
+    return Members([Endpoint("db", number) for number in range(1, servers + 1)], ("ann", "secret"))
+
 
 def settings(**changed: Any) -> Settings:
-    """Those of a client with a login."""
+    """Those of a client."""
     defaults: dict[str, Any] = {
-        "login": ("ann", "secret"),
         "name": "test",
         "version": "0",
         "has_compression": False,
@@ -65,60 +79,82 @@ def frame(body: bytes) -> bytes:
     return HEADER.pack(b"VTP2", 2, 0, len(body), zlib.crc32(body)) + body
 
 
+def health(**fields: str) -> bytes:
+    """An answer to ``HEALTH``."""
+    entries = b"".join(str16(name) + bytes32(value.encode()) for name, value in fields.items())
+    return struct.pack(">I", len(fields)) + entries
+
+
 class FakeServer:
     """The other end of a machine. The test decides about time and answers."""
 
     def __init__(self, machine: Machine[Any]) -> None:
         self.machine = machine
         self.now = 100.0
-        self.has_revisions = True
+        #: The connection that the server speaks on.
+        self.connection: Connection[Any]
+        self._met: list[Connection[Any]] = []
 
-    def step(self) -> Any:
-        """Has the machine go on."""
-        return self.machine.next(self.now)
+    def step(self) -> float:
+        """Has the machine go on, as a driver does."""
+        while (until := self.machine.next(self.now)) <= self.now:
+            pass
+        return until
 
-    def connecting(self) -> Connect:
-        """Waits until the client wants a connection."""
-        step = self.step()
-        if isinstance(step, float):
-            assert self.now < step < self.now + 1, step
-            self.now = step
-            step = self.step()
-        assert isinstance(step, Connect), step
-        return step
+    def pass_time(self, seconds: float) -> None:
+        """Time passes, and the driver wakes the machine whenever it wants to be woken."""
+        end = self.now + seconds
+        while self.now < end:
+            self.now = min(end, self.step())
+        self.step()
 
-    def accept(self, accepts: int = ACCEPTS, health: str = "leader") -> str:
+    def connecting(self) -> str:
+        """Waits until the client opens another connection, and turns to that. Returns the server that it has asked for."""
+        limit = self.now + 2
+        while True:
+            until = self.step()
+            for attempt in self.machine.attempts:
+                if attempt.stage is Stage.HELLO and attempt.connection not in self._met:
+                    self.connection = attempt.connection
+                    self._met.append(attempt.connection)
+                    return str(attempt.server)
+            assert until < limit, "the client does not connect"
+            self.now = until
+
+    def accept(self, accepts: int = ACCEPTS, cluster: bytes = OURS, role: str = "leader", **fields: str) -> str:
         """Lets the client connect, greet and log in. Returns the server that it has asked for."""
-        step = self.connecting()
-        self.machine.connected(self.now)
-        self.greet(accepts)
-        login, greeting = self.requests()
-        assert (login.opcode, greeting.opcode) in {(0x01, 0x3A), (0x01, 0x87)}
-        self.answer(login)
-        if greeting.opcode == 0x3A:
-            self.answer(greeting, struct.pack(">I", 1) + str16("role") + bytes32(health.encode()))
-        else:
-            self.answer(greeting)
-        return str(step.server)
+        server = self.connecting()
+        self.greet(accepts, cluster)
+        self.log_in(role=role, **fields)
+        return server
 
-    def greet(self, accepts: int = ACCEPTS) -> None:
+    def greet(self, accepts: int = ACCEPTS, cluster: bytes = OURS) -> None:
         """Answers the hello."""
         (hello,) = self.bodies()
         assert hello[0] == 0xF0
         offered = struct.unpack(">Q", hello[-14:-6])[0]
         # Release 0.10.0 accepts nothing but the published capabilities from a client that offers more than it knows.
-        unknown = offered & ~(ACCEPTS | 1) if accepts & REVISIONS else offered & REVISIONS
-        accepted = offered & accepts & (0b1_1111 if unknown else ~0)
-        self.has_revisions = bool(accepted & REVISIONS)
-        answer = b"\xf1\x02" + struct.pack(">QBI", accepted, 0, 8_388_608) + bytes(16) + b"\0\0\0\0"
-        self.send(answer)
+        is_unknown = not accepts & REVISIONS and offered & ~(accepts | 1)
+        accepted = offered & accepts & (0b1_1111 if is_unknown else ~0)
+        self.send(b"\xf1\x02" + struct.pack(">QBI", accepted, 0, 8_388_608) + cluster + b"\0\0\0\0")
+
+    def log_in(self, **fields: str) -> bytes:
+        """Answers the login and ``HEALTH``. Returns the arguments of the login."""
+        login, question = self.requests()
+        assert (login.opcode, question.opcode) == (0x01, 0x3A)
+        self.answer(login)
+        self.answer(question, health(**fields))
+        self.step()
+        return login.arguments
+
+    def lose(self, error: Error | None = None) -> None:
+        """Ends the connection."""
+        self.machine.lost(self.connection, error or closed(), self.now)
 
     def bodies(self) -> list[bytes]:
         """What the client has sent since the last time."""
-        connection = self.machine.connection
-        assert connection is not None
-        data, bodies = bytes(connection.output), []
-        connection.output.clear()
+        data, bodies = bytes(self.connection.output), []
+        self.connection.output.clear()
         while data:
             _, _, _, length, _ = HEADER.unpack_from(data)
             bodies.append(data[HEADER.size : HEADER.size + length])
@@ -138,20 +174,54 @@ class FakeServer:
 
     def send(self, body: bytes) -> None:
         """Sends a frame."""
-        self.machine.received(frame(body), self.now)
+        self.machine.received(self.connection, frame(body), self.now)
 
     def answer(self, request: Request, payload: bytes = b"", status: int = 0) -> None:
         """Answers a request."""
-        revision = struct.pack(">Q", 7) if self.has_revisions else b""
+        revision = struct.pack(">Q", 7) if self.connection.has_revisions else b""
         self.send(request.id + bytes([status]) + revision + payload)
 
     def refuse(self, request: Request, code: str, message: str = "why") -> None:
         """Refuses it."""
         self.answer(request, str16(code) + str16("Name") + bytes32(message.encode()), status=1)
 
-    def push(self, payload: bytes, revision: int = 0, status: int = 3) -> None:
-        """Sends a part of a watch."""
-        self.send(bytes(16) + bytes([status]) + struct.pack(">Q", revision) + payload)
+
+class Caller(FakeServer):
+    """A lane, and the servers that it meets."""
+
+    def __init__(self, servers: int = 2, members: Members | None = None, **changed: Any) -> None:
+        self.members = members_of(servers) if members is None else members
+        self.lane = Lane(settings(**changed), Route(self.members, follows_leader=True))
+        super().__init__(self.lane)
+
+    def call(self, command: Command[Any], patience: float = float("inf")) -> Call:
+        """Begins a call."""
+        call = Call(command, self.now, self.lane.settings.timeout, self.members.era)
+        call.patience = patience
+        self.lane.submit(call)
+        return call
+
+    def register(self) -> None:
+        """Answers the registration of the writer."""
+        (registration,) = self.requests()
+        assert registration.opcode == 0x83
+        self.answer(registration)
+
+    def sent(self, command: Command[Any], **fields: Any) -> tuple[Call, Request]:
+        """Has the first server get a command. Returns the call, and the request that arrives."""
+        call = self.call(command)
+        self.accept(**fields)
+        if command.kind.is_numbered:
+            self.register()
+        (request,) = self.requests()
+        return call, request
+
+    def sent_again(self) -> Request:
+        """Loses the connection, and returns the request that the next server gets."""
+        self.lose()
+        self.accept()
+        (request,) = self.requests()
+        return request
 
 
 def open_files() -> int:

@@ -17,8 +17,8 @@ from support import SECONDS_MAX, in_threads, open_files
 
 import vaylix
 import vaylix.aio
-from vaylix import Cause, _feed, _machine, commands, key
-from vaylix.aio import UNREAD_MAX, Client
+from vaylix import Cause, _feed, _feeds, commands, key
+from vaylix.aio import Client
 
 
 def with_client(
@@ -134,24 +134,20 @@ def test_a_slow_program_gets_every_change_and_holds_few(server: Cluster) -> None
     with_client(server, work)
 
 
-def test_a_slow_program_keeps_its_connection(server: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_feed, "QUIET_SECONDS", 0.1)
-    monkeypatch.setattr(_machine, "SILENCE_SECONDS_MAX", 0.5)
+def test_a_watch_that_is_not_read_holds_little_and_misses_nothing(
+    server: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_feed, "UNREAD_BYTES_MAX", 1000)
 
     async def work(db: Client) -> None:
-        async with db.watch("slower/") as changes:
-            await db.set_many({f"slower/{number}": 1 for number in range(200)})
-            for _ in range(6):
-                await db.txn(then=[key(f"slower/{number}").set(2) for number in range(200)])
-            await eventually(lambda: len(changes.feed.changes) > UNREAD_MAX)
-            connection = changes.feed.connection
-            # The question, and the time for its answer.
-            await asyncio.sleep(0.8)
-            assert changes.feed.connection is connection
-            assert changes._driver
-            changes._driver.lose(None)
-            await eventually(lambda: changes.feed.is_open)
-            assert len([await changes.poll(None) for _ in range(1400)]) == 1400
+        async with db.watch("slower/") as unread, db.watch("slower/") as read:
+            for number in range(30):
+                await db.set("slower/n", f"{number:400}")
+                change = await read.poll(None)
+                assert change
+                assert int(change.value or b"") == number
+            assert len(unread.feed.changes) < 30
+            assert [int((await unread.__anext__()).value or b"") for _ in range(30)] == list(range(30))
 
     with_client(server, work)
 
@@ -169,7 +165,9 @@ def test_a_mirror_of_many_keys(server: Cluster) -> None:
     with_client(server, work, parameters="?compression=none")
 
 
-def test_nothing_is_left_of_what_was_forgotten_or_cancelled(server: Cluster) -> None:
+def test_nothing_is_left_of_what_was_forgotten_or_cancelled(server: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_feeds, "LINGER_SECONDS", 0.0)
+
     async def work(db: Client) -> None:
         await db.set("left/a", 0)
         await db.get("left/a")
@@ -179,12 +177,12 @@ def test_nothing_is_left_of_what_was_forgotten_or_cancelled(server: Cluster) -> 
             async for _ in db.watch("left/", existing=True):
                 break
             assert await db.mirror("left/") == {"left/a": b"%d" % number}
-        await eventually(lambda: open_files() == before)
+        await eventually(lambda: open_files() <= before)
         async with db.watch("left/") as changes:
             for _ in range(10):
                 with pytest.raises(asyncio.TimeoutError):
                     await asyncio.wait_for(changes.poll(None), 0.001)
-            assert not changes._waiting
+            assert not changes._news._waiting
 
     with_client(server, work)
 

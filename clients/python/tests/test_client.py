@@ -16,7 +16,7 @@ from cluster import PASSWORD, USER, Cluster
 from support import SECONDS_MAX, eventually, in_threads, open_files
 
 import vaylix
-from vaylix import Cause, Client, _feed, _machine, commands, key
+from vaylix import Cause, Client, _feeds, _machine, commands, key
 from vaylix._threads import IDLE_SECONDS
 
 
@@ -44,6 +44,12 @@ def test_calls(db: Client) -> None:
     assert db.take("calls/json")
     db.set_many({"calls/a": 1, "calls/b": b"\xff", "calls/c": True})
     assert db.get("calls/c") == "true"
+    db.set("calls/off", False)
+    assert [db.get_bool("calls/c"), db.get_bool("calls/off", True), db.get_bool("calls/none", True)] == [
+        True,
+        False,
+        True,
+    ]
     assert [db.increment("calls/a"), db.decrement("calls/a")] == [2, 1]
     assert db.compare_and_set("calls/a", 1, 7)
     assert db.delete("calls/new")
@@ -62,8 +68,10 @@ def test_ranges_are_read_in_pages(db: Client) -> None:
     for call in (db.range, db.keys, db.count, db.watch, db.mirror):
         with pytest.raises(vaylix.InvalidError, match="a meaning in patterns"):
             call("range/*")
+    for call in (db.range, db.keys, db.watch, db.mirror):
         with pytest.raises(vaylix.InvalidError, match="a prefix or a pattern"):
             call()
+    assert db.count() == db.call(commands.dbsize())
 
 
 def test_transactions(db: Client) -> None:
@@ -85,8 +93,9 @@ def test_errors(db: Client, server: Cluster) -> None:
     assert (invalid.value.code, invalid.value.name) == ("ENG-015", "Invalid Integer Value")
     assert isinstance(invalid.value, ValueError)
     db.call(commands.create_user("reader", PASSWORD))
-    with vaylix.connect(server.url(), user="reader", password=PASSWORD) as reader, pytest.raises(vaylix.DeniedError):
-        reader.get("errors/text")
+    with vaylix.connect(server.url(), user="reader", password=PASSWORD) as reader:
+        with pytest.raises(vaylix.DeniedError, match="read.*errors/text"):
+            reader.get("errors/text")
     with pytest.raises(vaylix.DeniedError, match="SRV-008"):
         vaylix.connect(server.url(password="wrong-password-1"))
     with pytest.raises(vaylix.UnavailableError, match="cannot connect to 127.0.0.1:1"):
@@ -252,7 +261,7 @@ def test_a_watch_can_be_asked_without_waiting(restartable: Cluster) -> None:
 
 
 def test_short_waits_notice_a_frozen_server(restartable: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_feed, "QUIET_SECONDS", 0.1)
+    monkeypatch.setattr(_feeds, "QUIET_SECONDS", 0.1)
     monkeypatch.setattr(_machine, "SILENCE_SECONDS_MAX", 1.0)
     (node,) = restartable.nodes
     with vaylix.connect(restartable.url()) as db, db.watch("") as changes:
@@ -265,7 +274,7 @@ def test_short_calls_notice_a_frozen_server(restartable: Cluster, monkeypatch: p
     monkeypatch.setattr(_machine, "SILENCE_SECONDS_MAX", 1.0)
     (node,) = restartable.nodes
     with vaylix.connect(restartable.url()) as db:
-        lane = db._reads._driver.machine
+        lane = db._runtime.read_lane
         connection = lane.connection
         node.freeze()
 
@@ -280,13 +289,14 @@ def test_short_calls_notice_a_frozen_server(restartable: Cluster, monkeypatch: p
         node.thaw()
 
 
-def test_forgotten_mirrors_and_watches_leave_nothing(db: Client) -> None:
+def test_forgotten_mirrors_and_watches_leave_nothing(db: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_feeds, "LINGER_SECONDS", 0.0)
     db.get("forgotten/a")
     before = open_files(), threading.active_count()
     for _ in range(5):
         assert db.mirror("forgotten/") == {}
         db.watch("forgotten/")
-    eventually(lambda: (open_files(), threading.active_count()) == before)
+    eventually(lambda: open_files() <= before[0] and threading.active_count() <= before[1])
     seen: list[str] = []
     db.mirror("forgotten/", on_change=lambda change: seen.append(change.key))
     gc.collect()

@@ -6,16 +6,15 @@ import struct
 from typing import Any
 
 import pytest
-from support import FakeServer, bytes32, settings, str16
+from support import THEIRS, FakeServer, Request, bytes32, health, members_of, settings, str16
 
 from vaylix import Cause, DeniedError
-from vaylix._feed import Feed
-from vaylix._machine import FOREVER, Connect, closed
+from vaylix._feed import UNREAD_BYTES_MAX, Feed
+from vaylix._feeds import LINGER_SECONDS, Feeds
 from vaylix._route import Route
-from vaylix._url import Endpoint
-from vaylix.errors import InvalidError
+from vaylix.errors import InvalidError, local
 
-HEALTH = 0x3A
+HEALTH, WATCH, UNWATCH = 0x3A, 0x87, 0x88
 CREATED, UPDATED, DELETED = 0, 1, 3
 
 
@@ -43,26 +42,33 @@ def changes(token: str, *listed: tuple[int, int, str, str | None], continued: bo
 class Watcher(FakeServer):
     """A watch, and the servers that it meets."""
 
-    def __init__(self, existing: bool = False, causes: Any = None) -> None:
-        route = Route([Endpoint("db", 1), Endpoint("db", 2)], follows_leader=False, is_patient=False)
-        self.feed = Feed(settings(), route, "app/*", existing=existing, latest=False, previous=False, causes=causes)
-        super().__init__(self.feed)
+    def __init__(self, existing: bool = False, causes: Any = None, servers: int = 2) -> None:
+        self.feeds = Feeds(settings(), Route(members_of(servers), follows_leader=False))
+        self.feed = Feed("app/*", existing=existing, causes=causes)
+        self.feeds.add(self.feed)
+        super().__init__(self.feeds)
         self.after: str | None = None
         self.options = 0
+        self.request: Request
 
-    def begin(self) -> str:
-        """Lets it begin, or resume; remembers where."""
-        answered = self.answer
+    def begin(self, **fields: Any) -> str:
+        """Lets it connect, and begin or resume."""
+        server = self.accept(**fields)
+        self.watch()
+        return server
 
-        def answer(request: Any, payload: bytes = b"", status: int = 0) -> None:
-            if request.opcode == 0x87:
-                rest = request.arguments[len(str16("app/*")) :]
-                self.after = rest[3:-2].decode() if rest[0] else None
-                self.options = struct.unpack(">H", rest[-2:])[0]
-            answered(request, payload, status)
+    def watch(self) -> None:
+        """Answers ``WATCH``, and remembers where it begins."""
+        (self.request,) = self.requests()
+        assert self.request.opcode == WATCH
+        rest = self.request.arguments[len(str16("app/*")) :]
+        self.after = rest[3:-2].decode() if rest[0] else None
+        self.options = struct.unpack(">H", rest[-2:])[0]
+        self.answer(self.request)
 
-        self.answer = answer  # type: ignore[method-assign]
-        return self.accept()
+    def push(self, payload: bytes, revision: int = 0, status: int = 3, to: Request | None = None) -> None:
+        """Sends a part of a watch."""
+        self.send((to or self.request).id + bytes([status]) + struct.pack(">Q", revision) + payload)
 
     def seen(self) -> list[tuple[str, str, str | None, bool]]:
         taken = [
@@ -92,7 +98,7 @@ def test_it_resumes_behind_the_last_change() -> None:
     watcher.push(b"\1" + str16("c-5"), revision=5)
     watcher.push(changes("c-6", (6, DELETED, "app/a", None)), revision=6)
     assert watcher.seen() == [("existing", "app/a", "1", False), ("deleted", "app/a", None, False)]
-    watcher.feed.lost(closed(), watcher.now)
+    watcher.lose()
     assert watcher.begin() == "db:2"
     assert watcher.after == "c-6"
 
@@ -104,7 +110,7 @@ def test_a_part_of_a_revision_that_comes_again_is_not_seen_twice() -> None:
     watcher.push(changes("c-5", (6, CREATED, "app/a", "1"), (6, CREATED, "app/b", "1"), continued=True), revision=5)
     watcher.push(changes("c-5", (6, CREATED, "app/c", "1"), continued=True), revision=5)
     consistent = [watcher.feed.is_consistent]
-    watcher.feed.lost(closed(), watcher.now)
+    watcher.lose()
     watcher.begin()
     assert watcher.after == "c-5"
     every = [(6, CREATED, f"app/{key}", "1") for key in "abcd"]
@@ -131,43 +137,98 @@ def test_what_is_different_after_a_gap_is_found_by_comparing() -> None:
     assert (watcher.feed.revision, watcher.feed.is_consistent) == (9, True)
 
 
-def test_a_watch_that_is_read_in_short_turns_notices_a_silent_server() -> None:
-    watcher = Watcher(existing=True)
+def test_a_watch_that_is_not_read_pauses_and_the_others_go_on() -> None:
+    watcher = Watcher()
     watcher.begin()
-    feed, asked_after, lost_after = watcher.feed, 0.0, 0.0
-    # The program reads for half of the time.
-    while not lost_after:
-        feed.attend(watcher.now)
-        watcher.now += 0.5
-        if isinstance(watcher.step(), Connect):
-            lost_after = watcher.now - 100
-        elif feed.connection and feed.connection.sent:
-            asked_after = asked_after or watcher.now - 100
-        feed.rest(watcher.now)
-        watcher.now += 0.5
-    assert asked_after == pytest.approx(9.5, abs=1)
-    assert lost_after == pytest.approx(17.5, abs=1.5)
+    unread = watcher.request
+    other = Feed("app/*", existing=False)
+    watcher.feeds.add(other)
+    watcher.watch()
+    for request in (unread, watcher.request):
+        watcher.push(b"\1" + str16("c-0"), to=request)
+    value = "x" * (UNREAD_BYTES_MAX // 4)
+    for revision in range(1, 21):
+        for request in (unread, watcher.request):
+            watcher.push(changes(f"c-{revision}", (revision, CREATED, "app/a", value)), revision, to=request)
+        assert [change.revision for change in other.take_all()] == [revision]
+    (end,) = watcher.requests()
+    assert (end.opcode, end.arguments) == (UNWATCH, unread.id)
+    watcher.answer(end, b"\1")
+    assert [change.revision for change in watcher.feed.take_all()] == [1, 2, 3, 4]
+    assert watcher.feed.is_drained
+    watcher.feeds.review(watcher.feed)
+    watcher.watch()
+    assert watcher.after == "c-4"
 
 
-def test_the_server_is_not_silent_while_the_client_does_not_read() -> None:
-    watcher = Watcher(existing=True)
+def test_the_connection_ends_a_while_after_the_last_watch() -> None:
+    watcher = Watcher()
     watcher.begin()
-    watcher.now += 3
-    watcher.feed.rest(watcher.now)
-    watcher.now += 1000
-    assert watcher.step() == FOREVER
-    watcher.feed.attend(watcher.now)
-    assert watcher.step() == pytest.approx(watcher.now + 2)
-    watcher.now += 2
-    (question,) = watcher.requests()
-    assert question.opcode == HEALTH
+    watcher.feed.is_closed = True
+    watcher.feeds.review(watcher.feed)
+    assert [request.opcode for request in watcher.requests()] == [UNWATCH]
+    watcher.pass_time(LINGER_SECONDS - 0.1)
+    assert watcher.feeds.connections() == [watcher.connection]
+    watcher.pass_time(0.2)
+    assert watcher.feeds.is_idle
+
+
+def test_a_watch_that_the_rate_limit_refuses_begins_later() -> None:
+    watcher = Watcher(existing=True)
+    watcher.accept()
+    watcher.refuse(watcher.requests()[0], "SRV-012")
+    assert watcher.requests() == []
+    watcher.pass_time(0.2)
+    watcher.watch()
+    assert watcher.feed.is_open
+
+
+def test_equal_revisions_of_two_clusters_say_nothing() -> None:
+    watcher = Watcher(servers=1)
+    watcher.begin()
+    watcher.push(state(("app/a", "old", 1), ("app/b", "old", 2)))
+    watcher.push(b"\1" + str16("c-2"), revision=2)
+    watcher.lose()
+    watcher.begin(cluster=THEIRS)
+    assert watcher.after is None
+    watcher.push(state(("app/a", "new", 1)))
+    watcher.push(b"\1" + str16("d-2"), revision=2)
+    assert watcher.seen() == [("updated", "app/a", "new", True), ("deleted", "app/b", None, True)]
+
+
+def test_a_refused_login_stops_a_watch_until_the_client_has_another() -> None:
+    watcher = Watcher()
+    watcher.begin()
+    watcher.push(b"\1" + str16("c-1"), revision=1)
+    watcher.lose()
+    watcher.connecting()
+    watcher.greet()
+    watcher.refuse(watcher.requests()[0], "SRV-008")
+    watcher.pass_time(60)
+    errors = [watcher.feed.error]
+    assert watcher.feeds.connections() == []
+    watcher.feeds.members.login.replace(("ann", "new"))
+    watcher.begin()
+    assert [type(error) for error in (*errors, watcher.feed.error)] == [DeniedError, type(None)]
+    assert watcher.after == "c-1"
+
+
+def test_a_watch_goes_on_when_a_certificate_is_renewed_late() -> None:
+    watcher = Watcher(servers=1)
+    watcher.begin()
+    watcher.lose()
+    watcher.connecting()
+    watcher.lose(local(InvalidError, "SRV-011", "the certificate has ended"))
+    errors = [watcher.feed.error]
+    watcher.begin()
+    assert [type(error) for error in (*errors, watcher.feed.error)] == [InvalidError, type(None)]
 
 
 def test_a_state_that_breaks_off_begins_again() -> None:
     watcher = Watcher(existing=True)
     watcher.begin()
     watcher.push(state(("app/a", "1", 1), ("app/b", "1", 2)))
-    watcher.feed.lost(closed(), watcher.now)
+    watcher.lose()
     watcher.begin()
     assert watcher.after is None
     watcher.push(state(("app/b", "1", 2), ("app/c", "1", 3)))
@@ -195,7 +256,7 @@ def test_a_lost_right_ends_the_watch() -> None:
     watcher.push(b"\1" + str16("c-1"), revision=1)
     watcher.push(str16("SRV-017") + str16("Permission Denied") + bytes32(b"why"), status=4)
     assert isinstance(watcher.feed.error, DeniedError)
-    assert watcher.step() == float("inf")
+    assert watcher.requests() == []
 
 
 def test_a_login_that_was_ended_is_repeated() -> None:
@@ -211,12 +272,12 @@ def test_a_quiet_server_is_asked_whether_it_is_there() -> None:
     watcher = Watcher()
     watcher.begin()
     watcher.push(b"\1" + str16("c-1"), revision=1)
-    watcher.now += 5
-    (health,) = watcher.requests()
-    assert health.opcode == HEALTH
-    watcher.answer(health, struct.pack(">I", 0))
+    watcher.now += 3
+    (question,) = watcher.requests()
+    assert question.opcode == HEALTH
+    watcher.answer(question, struct.pack(">I", 0))
     assert watcher.feed.is_open
-    watcher.now += 5
+    watcher.now += 3
     assert len(watcher.requests()) == 1
     watcher.now += 4
     assert watcher.begin() == "db:2"
@@ -226,9 +287,9 @@ def test_a_paused_server_is_left() -> None:
     watcher = Watcher()
     watcher.begin()
     watcher.push(b"\1" + str16("c-1"), revision=1)
-    watcher.now += 5
-    (health,) = watcher.requests()
-    watcher.answer(health, struct.pack(">I", 1) + str16("replication") + bytes32(b"paused"))
+    watcher.now += 3
+    (question,) = watcher.requests()
+    watcher.answer(question, health(replication="paused"))
     assert watcher.begin() == "db:2"
 
 
@@ -252,9 +313,9 @@ def test_nonsense_ends_the_connection_and_not_the_watch() -> None:
     watcher.begin()
     watcher.push(b"\1" + str16("c-1"), revision=1)
     watcher.push(b"\7")
-    assert watcher.feed.connection is None
-    assert isinstance(watcher.feed.trouble, Exception)
-    assert not isinstance(watcher.feed.trouble, InvalidError)
+    assert watcher.feeds.connection is None
+    assert isinstance(watcher.feeds.trouble, Exception)
+    assert not isinstance(watcher.feeds.trouble, InvalidError)
     watcher.begin()
 
 
@@ -288,7 +349,7 @@ def test_a_client_that_applies_the_changes_has_what_the_database_has(existing: b
             database[key] = (str(revision), revision)
         event = random(12)
         if event == 0:
-            watcher.feed.lost(closed(), watcher.now)
+            watcher.lose()
             watcher.begin()
             assert watcher.after == f"c-{revision - 1}"
         if event == 1:

@@ -6,63 +6,15 @@ import struct
 from typing import Any
 
 import pytest
-from support import ACCEPTS, FakeServer, Request, bytes32, settings, str16
+from support import ACCEPTS, Caller, bytes32, health
 
-from vaylix import DeniedError, Error, InvalidError, OutcomeUnknownError, UnavailableError, commands
-from vaylix._lane import Call, Lane
-from vaylix._machine import REVISIONS, AbsentError, Connect, closed
-from vaylix._route import Route
-from vaylix._url import Endpoint
+from vaylix import DeniedError, InvalidError, OutcomeUnknownError, UnavailableError, commands
+from vaylix._connection import AbsentError, closed
 from vaylix.errors import local
 
 INCR, GET, REGISTER, HEALTH = 0x0C, 0x03, 0x83, 0x3A
 
-
-class Client(FakeServer):
-    """A lane, and the servers that it meets."""
-
-    def __init__(self, servers: int = 2, **changed: Any) -> None:
-        seeds = [Endpoint("db", number) for number in range(1, servers + 1)]
-        self.lane = Lane(settings(**changed), Route(seeds, follows_leader=True, is_patient=False))
-        super().__init__(self.lane)
-
-    def call(self, command: commands.Command[Any]) -> Call:
-        call = Call(command, self.now + self.lane.settings.timeout)
-        self.lane.submit(call)
-        return call
-
-    def register(self) -> None:
-        (registration,) = self.requests()
-        assert registration.opcode == REGISTER
-        self.answer(registration)
-
-    def sent(self, command: commands.Command[Any], health: str = "leader") -> tuple[Call, Request]:
-        """Has the first server get a command. Returns the call, and the request that arrives."""
-        call = self.call(command)
-        self.accept(health=health)
-        if command.kind.is_numbered:
-            self.register()
-        (request,) = self.requests()
-        return call, request
-
-    def sent_again(self) -> Request:
-        """Loses the connection, and returns the request that the next server gets."""
-        self.lose()
-        self.accept()
-        (request,) = self.requests()
-        return request
-
-    def lose(self, error: Error | None = None) -> None:
-        self.lane.lost(error or closed(), self.now)
-
-    def pass_time(self, seconds: float) -> None:
-        """Time passes, and the driver wakes the lane whenever it wants to be woken."""
-        end = self.now + seconds
-        while self.now < end:
-            step = self.step()
-            assert not isinstance(step, Connect)
-            self.now = min(end, max(step, self.now))
-        self.step()
+RELEASE_0_10 = ACCEPTS & (1 << 17) - 1
 
 
 def number(value: int) -> bytes:
@@ -70,7 +22,7 @@ def number(value: int) -> bytes:
 
 
 def test_a_write_whose_answer_was_lost_is_sent_again_under_its_number() -> None:
-    client = Client()
+    client = Caller()
     call = client.call(commands.incr("n"))
     assert client.accept() == "db:1"
     client.register()
@@ -91,7 +43,7 @@ def test_a_write_whose_answer_was_lost_is_sent_again_under_its_number() -> None:
 
 
 def test_a_command_without_a_number_is_not_repeated() -> None:
-    client = Client()
+    client = Caller()
     call, _ = client.sent(commands.create_role("r"))
     client.lose()
     with pytest.raises(OutcomeUnknownError):
@@ -99,7 +51,7 @@ def test_a_command_without_a_number_is_not_repeated() -> None:
 
 
 def test_what_was_not_sent_is_sent_on_the_next_connection() -> None:
-    client = Client()
+    client = Caller()
     call = client.call(commands.create_role("r"))
     client.connecting()
     client.lose(local(UnavailableError, "TRN-013", "refused"))
@@ -110,7 +62,7 @@ def test_what_was_not_sent_is_sent_on_the_next_connection() -> None:
 
 
 def test_a_refusal_does_not_say_that_an_earlier_attempt_did_nothing() -> None:
-    client = Client()
+    client = Caller()
     call, _ = client.sent(commands.incr("n"))
     client.refuse(client.sent_again(), "SRV-033")
     assert not call.is_done, "maintenance mode says nothing about the first attempt"
@@ -121,8 +73,31 @@ def test_a_refusal_does_not_say_that_an_earlier_attempt_did_nothing() -> None:
         call.result()
 
 
+def test_an_unknown_outcome_replaces_a_milder_error() -> None:
+    client = Caller()
+    call, request = client.sent(commands.incr("n"))
+    client.refuse(request, "SRV-005")
+    client.accept()
+    assert len(client.requests()) == 1
+    client.refuse(client.sent_again(), "SRV-005")
+    client.pass_time(15)
+    with pytest.raises(OutcomeUnknownError):
+        call.result()
+
+
+def test_a_registration_that_the_leader_has_not_answered_is_repeated() -> None:
+    client = Caller()
+    call = client.call(commands.incr("n"))
+    client.accept()
+    client.refuse(client.requests()[0], "SRV-036")
+    assert client.accept() == "db:2"
+    client.register()
+    client.answer(client.requests()[0], number(1))
+    assert call.result() == 1
+
+
 def test_a_write_that_was_never_sent_is_simply_refused() -> None:
-    client = Client()
+    client = Caller()
     call, request = client.sent(commands.incr("n"))
     client.refuse(request, "SRV-033")
     with pytest.raises(UnavailableError):
@@ -130,7 +105,7 @@ def test_a_write_that_was_never_sent_is_simply_refused() -> None:
 
 
 def test_a_writer_that_the_cluster_has_ended_begins_again() -> None:
-    client = Client()
+    client = Caller()
     call, first = client.sent(commands.incr("n"))
     client.refuse(first, "SRV-102")
     client.register()
@@ -143,7 +118,7 @@ def test_a_writer_that_the_cluster_has_ended_begins_again() -> None:
 
 
 def test_a_writer_that_has_ended_while_an_answer_was_lost_is_unknown() -> None:
-    client = Client()
+    client = Caller()
     call, _ = client.sent(commands.incr("n"))
     client.refuse(client.sent_again(), "SRV-102")
     with pytest.raises(OutcomeUnknownError):
@@ -153,7 +128,7 @@ def test_a_writer_that_has_ended_while_an_answer_was_lost_is_unknown() -> None:
 def test_an_answer_that_was_not_kept_is_known_where_there_is_only_one() -> None:
     cases: list[tuple[commands.Command[Any], object]] = [(commands.set("k", "v"), True), (commands.incr("n"), None)]
     for command, expected in cases:
-        client = Client()
+        client = Caller()
         call, _ = client.sent(command)
         client.refuse(client.sent_again(), "SRV-103")
         if expected:
@@ -164,7 +139,7 @@ def test_an_answer_that_was_not_kept_is_known_where_there_is_only_one() -> None:
 
 
 def test_a_cluster_that_takes_no_numbers_gets_none() -> None:
-    client = Client()
+    client = Caller()
     call = client.call(commands.incr("n"))
     client.accept()
     client.refuse(client.requests()[0], "SRV-104")
@@ -176,8 +151,8 @@ def test_a_cluster_that_takes_no_numbers_gets_none() -> None:
 
 
 def test_a_follower_redirects_to_the_leader() -> None:
-    client = Client()
-    call, request = client.sent(commands.create_role("r"), health="follower")
+    client = Caller()
+    call, request = client.sent(commands.create_role("r"), role="follower")
     client.refuse(request, "SRV-037", "writes are rejected on follower nodes; leader=n9 address=10.0.0.9:9173")
     assert client.accept() == "10.0.0.9:9173"
     client.answer(client.requests()[0])
@@ -185,16 +160,16 @@ def test_a_follower_redirects_to_the_leader() -> None:
 
 
 def test_a_leader_that_cannot_be_reached_is_passed_over() -> None:
-    client = Client()
-    _, request = client.sent(commands.create_role("r"), health="follower")
+    client = Caller()
+    _, request = client.sent(commands.create_role("r"), role="follower")
     client.refuse(request, "SRV-037", "address=10.0.0.9:9173")
-    assert client.connecting().server == Endpoint("10.0.0.9", 9173)
+    assert client.connecting() == "10.0.0.9:9173"
     client.lose(local(UnavailableError, "TRN-013", "refused"))
     assert client.accept() == "db:2"
 
 
 def test_no_address_is_a_redirect_but_that_of_the_leader() -> None:
-    client = Client()
+    client = Caller()
     call, request = client.sent(commands.get("k"))
     client.refuse(request, "SRV-017", "no; leader=n2 address=10.0.0.2:9173")
     with pytest.raises(DeniedError):
@@ -202,7 +177,7 @@ def test_no_address_is_a_redirect_but_that_of_the_leader() -> None:
 
 
 def test_a_silent_server_is_left_and_reads_are_repeated() -> None:
-    client = Client()
+    client = Caller()
     call, _ = client.sent(commands.get("k"))
     client.pass_time(3.9)
     assert client.lane.connection is not None
@@ -215,7 +190,7 @@ def test_a_silent_server_is_left_and_reads_are_repeated() -> None:
 
 
 def test_a_caller_is_told_when_its_time_is_over() -> None:
-    client = Client(servers=1, timeout=1.0)
+    client = Caller(servers=1, timeout=1.0)
     read, write = client.call(commands.get("k")), client.call(commands.incr("n"))
     client.accept()
     requests = client.requests()
@@ -238,7 +213,7 @@ def test_a_caller_is_told_when_its_time_is_over() -> None:
 
 
 def test_a_write_that_took_too_long_may_have_happened() -> None:
-    client = Client(servers=1, timeout=1.0)
+    client = Caller(servers=1, timeout=1.0)
     call, _ = client.sent(commands.incr("n"))
     client.lose()
     client.now += 1
@@ -248,7 +223,7 @@ def test_a_write_that_took_too_long_may_have_happened() -> None:
 
 
 def test_no_server_at_any_address_is_an_error_at_once() -> None:
-    client = Client()
+    client = Caller()
     call = client.call(commands.get("k"))
     for _ in range(2):
         client.connecting()
@@ -259,7 +234,7 @@ def test_no_server_at_any_address_is_an_error_at_once() -> None:
 
 
 def test_a_server_that_is_starting_is_waited_for() -> None:
-    client = Client(servers=1)
+    client = Caller(servers=1)
     call = client.call(commands.get("k"))
     client.connecting()
     client.lose(closed())
@@ -270,7 +245,7 @@ def test_a_server_that_is_starting_is_waited_for() -> None:
 
 
 def test_what_fails_for_good_at_each_server_is_an_error_at_once() -> None:
-    client = Client()
+    client = Caller()
     call = client.call(commands.get("k"))
     for _ in range(2):
         client.connecting()
@@ -280,27 +255,26 @@ def test_what_fails_for_good_at_each_server_is_an_error_at_once() -> None:
 
 
 def test_a_refused_login_fails_all_calls_and_a_server_without_users_none() -> None:
-    client = Client()
+    client = Caller()
     call = client.call(commands.get("k"))
     for code in ("SRV-005", "SRV-008"):
         client.connecting()
-        client.lane.connected(client.now)
         client.greet()
         login, _ = client.requests()
         assert not call.is_done
         client.refuse(login, code)
+    client.step()
     with pytest.raises(DeniedError):
         call.result()
 
 
 def test_a_server_of_an_earlier_release_is_asked_without_revisions() -> None:
-    client = Client(servers=1)
+    client = Caller(servers=1)
     call = client.call(commands.incr("n"))
     client.connecting()
-    client.lane.connected(client.now)
-    client.greet(ACCEPTS & ~REVISIONS)
+    client.greet(RELEASE_0_10)
     assert client.lane.connection is None
-    client.accept(ACCEPTS & ~REVISIONS)
+    client.accept(RELEASE_0_10)
     (request,) = client.requests()
     assert request.write is None
     client.answer(request, number(1))
@@ -308,7 +282,7 @@ def test_a_server_of_an_earlier_release_is_asked_without_revisions() -> None:
 
 
 def test_a_request_that_is_too_large_harms_no_other() -> None:
-    client = Client()
+    client = Caller()
     calls = [client.call(commands.set("k", b"x" * 8_388_600)), client.call(commands.get("k"))]
     client.accept()
     client.register()
@@ -319,7 +293,7 @@ def test_a_request_that_is_too_large_harms_no_other() -> None:
 
 
 def test_an_answer_to_another_request_ends_the_connection() -> None:
-    client = Client()
+    client = Caller()
     _, request = client.sent(commands.get("k"))
     client.answer(request._replace(id=bytes(16)), bytes32(b"v"))
     assert client.lane.connection is None
@@ -328,24 +302,22 @@ def test_an_answer_to_another_request_ends_the_connection() -> None:
 
 
 def test_the_lane_goes_to_the_leader_when_it_has_changed() -> None:
-    client = Client()
+    client = Caller()
     _, request = client.sent(commands.get("k"))
     client.answer(request, bytes32(b"v"))
     client.now += 5
     client.call(commands.get("k"))
-    health, read = client.requests()
-    assert health.opcode == HEALTH
-    fields = {"role": "follower", "leader": "db:2", "members": "db:1,db:2,db:3"}
-    entries = b"".join(str16(name) + bytes32(value.encode()) for name, value in fields.items())
-    client.answer(health, struct.pack(">I", 3) + entries)
+    question, read = client.requests()
+    assert question.opcode == HEALTH
+    client.answer(question, health(role="follower", leader="db:2", members="db:1,db:2,db:3"))
     client.answer(read, bytes32(b"v"))
-    client.call(commands.get("k"))
     assert client.accept() == "db:2"
-    assert len(client.lane.route) == 3
+    assert client.lane.connections() == [client.connection]
+    assert len(client.members) == 3
 
 
 def test_no_more_writes_are_open_than_the_cluster_remembers() -> None:
-    client = Client()
+    client = Caller()
     for _ in range(1500):
         client.call(commands.incr("n"))
     client.accept()
@@ -357,7 +329,7 @@ def test_no_more_writes_are_open_than_the_cluster_remembers() -> None:
 
 
 def test_many_calls_of_which_some_are_lost_are_each_answered_once() -> None:
-    client = Client(servers=3)
+    client = Caller(servers=3)
     calls = [client.call(commands.incr("n")) for _ in range(100)]
     executed: dict[int, int] = {}
     seed = 7

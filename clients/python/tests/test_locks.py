@@ -16,6 +16,7 @@ from support import SECONDS_MAX, eventually
 import vaylix
 import vaylix.aio
 from vaylix import Client, commands, key
+from vaylix._era import Era
 from vaylix._term import Term
 
 TTL = 2.0
@@ -26,7 +27,7 @@ KEPT_TTL = 10.0
 
 
 def test_a_lease_is_lost_before_it_can_end() -> None:
-    term = Term(10, begun=100)
+    term = Term(10, begun=100, era=Era())
     assert term.renew_at == pytest.approx(103.33, abs=0.01)
     assert term.lost_at == 109
     assert not term.is_lost(108.9)
@@ -56,8 +57,9 @@ def test_keys_end_with_their_lease(db: Client) -> None:
     assert db.get("lease/a") is None
     forgotten = db.lease(KEPT_TTL)
     db.set("lease/b", 1, lease=forgotten)
-    del forgotten
-    gc.collect()
+    with pytest.warns(RuntimeWarning, match="no reference"):  # noqa: PT031 - the collection gives the warning
+        del forgotten
+        gc.collect()
     eventually(lambda: db.get("lease/b") is None)
 
 
@@ -137,9 +139,7 @@ def test_a_task_is_cancelled_when_its_lock_is_deleted(server: Cluster) -> None:
 
 def test_the_lock_of_a_program_that_was_killed_passes_on(db: Client, server: Cluster) -> None:
     connect = f"vaylix.connect({server.url()!r})"
-    program = (
-        f"import sys, vaylix; {connect}.lock('locks/dead', ttl={TTL}); print('mine', flush=True); sys.stdin.read()"
-    )
+    program = f"import sys, vaylix; lock = {connect}.lock('locks/dead', ttl={TTL}); print('mine', flush=True); sys.stdin.read()"
     with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
         assert holder.stdout
         assert holder.stdout.readline() == b"mine\n"
@@ -215,7 +215,8 @@ def test_what_a_task_forgets_is_given_back(server: Cluster) -> None:
             # Neither ends by itself within the time of this test.
             lease = await db.lease(2 * SECONDS_MAX)
             await db.set("aio-locks/leased", 1, lease=lease)
-            del lease
+            with pytest.warns(RuntimeWarning, match="no reference"):
+                del lease
             await db.lock("aio-locks/forgotten", ttl=2 * SECONDS_MAX)
             gc.collect()
             async with db.lock("aio-locks/forgotten"):

@@ -9,7 +9,8 @@ import pytest
 from support import REPOSITORY, settings
 
 from vaylix import Value, _wire, commands
-from vaylix._machine import Connection
+from vaylix._connection import Connection
+from vaylix._url import Endpoint
 from vaylix._wire import FrameReader
 from vaylix.errors import Error, InvalidError
 
@@ -227,7 +228,10 @@ def test_what_is_malformed_has_the_code_of_the_server(vector: Any) -> None:
         assert reader.next() is None, "more may follow on a connection"
         return
     connection = Connection[None](
-        settings(login=None, is_linearizable=False, has_compression=True), offers_revisions=False, now=0
+        settings(is_linearizable=False, has_compression=True),
+        Endpoint("db", 1),
+        has_login=False,
+        offers_revisions=False,
     )
     if what == "server_hello" or fields["stage"] == "frame":
         with pytest.raises(Error) as raised:
@@ -282,3 +286,14 @@ def test_values_equal_bytes_and_text() -> None:
         commands.set("k", 1.5)  # type: ignore[arg-type]
     with pytest.raises(TypeError, match="a key is a str"):
         commands.get(b"k")  # type: ignore[arg-type]
+
+
+def test_values_give_their_text_in_f_strings_and_are_read_as_flags() -> None:
+    host, binary = Value("dü-1".encode()), Value(b"\xff")
+    assert f"//{host}/{host:>5}/{host!r}/{binary}" == "//dü-1/ dü-1/b'd\\xc3\\xbc-1'/\\xff"
+    assert [Value(word).as_bool() for word in (b"true", b"ON", b"1\n", b"false", b"No", b"0")] == [True] * 3 + [
+        False
+    ] * 3
+    for word in (b"", b"2", b"maybe"):
+        with pytest.raises(InvalidError, match="no flag"):
+            Value(word).as_bool()

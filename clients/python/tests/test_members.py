@@ -1,0 +1,213 @@
+"""How a client chooses its servers, its cluster and its login, without sockets and without waiting."""
+
+from __future__ import annotations
+
+import struct
+from typing import Any
+
+import pytest
+from support import ACCEPTS, THEIRS, Caller, bytes32, members_of, str16
+
+from vaylix import DeniedError, OutcomeUnknownError, UnavailableError, commands, key
+from vaylix._connection import CLUSTER_ID
+from vaylix._era import Era, Issued
+from vaylix.txn import txn
+
+NEVER = 2**64 - 1
+
+
+def reading(servers: int = 2, **fields: str) -> Caller:
+    """A client that has read at its first server."""
+    client = Caller(servers)
+    _, request = client.sent(commands.get("k"), **fields)
+    client.answer(request, bytes32(b"v"))
+    return client
+
+
+def test_a_server_that_hangs_holds_up_the_next_for_a_moment_only() -> None:
+    client = Caller(servers=3)
+    client.call(commands.get("k"))
+    begun = client.now
+    assert client.connecting() == "db:1"
+    slow = client.connection
+    assert (client.connecting(), client.now - begun) == ("db:2", 0.25)
+    client.greet()
+    winner, client.connection = client.connection, slow
+    client.step()
+    client.greet()
+    assert client.requests() == [], "only the winner gets a login"
+    client.connection = winner
+    client.log_in(role="leader")
+    assert client.lane.connections() == [winner]
+    assert [str(server) for server in client.members.in_order(False, 0)] == ["db:2", "db:3", "db:1"]
+
+
+def test_an_address_that_hangs_is_tried_again_and_a_slow_one_still_wins() -> None:
+    client = Caller(servers=1)
+    client.call(commands.get("k"))
+    client.connecting()
+    first, begun = client.connection, client.now
+    for _ in range(4):
+        client.connecting()
+        assert 1 <= client.now - begun < 1.5
+        assert client.lane.connections() == [first, client.connection]
+        begun = client.now
+    client.connection = first
+    client.greet()
+    client.log_in(role="leader")
+    assert client.lane.connections() == [first]
+
+
+def test_a_renewal_leaves_a_silent_server_early_and_tries_it_last() -> None:
+    client = reading(servers=1, members="db:1,db:2,db:3")
+    client.call(commands.renew_lease(7), patience=1.25)
+    client.pass_time(1.2)
+    assert client.lane.connection is client.connection
+    client.pass_time(0.06)
+    assert [client.connecting() for _ in range(3)] == ["db:2", "db:3", "db:1"]
+
+
+def test_both_lanes_know_the_members_and_the_leader() -> None:
+    reads = reading(servers=1, role="follower", leader="db:3", members="db:1,db:2,db:3")
+    assert reads.accept() == "db:3"
+    writes = Caller(members=reads.members)
+    writes.call(commands.incr("n"))
+    assert [writes.connecting() for _ in range(3)] == ["db:3", "db:1", "db:2"]
+
+
+def test_a_leader_that_cannot_be_reached_delays_no_call() -> None:
+    client = reading(role="follower", leader="db:9")
+    follower = client.connection
+    for _ in range(30):
+        call = client.call(commands.get("k"))
+        for request in client.requests():
+            client.answer(request, bytes32(b"v") if request.opcode == 0x03 else struct.pack(">I", 0))
+        assert call.result() == b"v"
+        client.pass_time(1)
+    assert client.lane.connection is follower
+
+
+def test_a_command_about_one_node_waits_for_the_leader() -> None:
+    client = Caller()
+    client.call(commands.save())
+    client.accept(role="follower", leader="db:2")
+    assert client.requests() == []
+    assert client.accept() == "db:2"
+    assert [request.opcode for request in client.requests()] == [commands.SAVE.opcode]
+
+
+def test_another_cluster_gets_no_login() -> None:
+    client = reading(servers=1, members="db:1,db:2")
+    call = client.call(commands.incr("n"))
+    client.step()
+    client.lose()
+    assert client.connecting() == "db:2"
+    client.greet(cluster=THEIRS)
+    assert client.requests() == []
+    client.pass_time(15)
+    with pytest.raises(UnavailableError, match="SRV-107.*db:2"):
+        call.result()
+
+
+def test_a_node_that_has_not_joined_is_not_ready_and_an_earlier_release_is_accepted() -> None:
+    client = Caller(servers=2)
+    client.call(commands.get("k"))
+    client.connecting()
+    client.greet(cluster=bytes(16))
+    assert client.requests() == []
+    client.accept()
+    client.lose()
+    client.accept(ACCEPTS & ~CLUSTER_ID, cluster=THEIRS)
+    assert len(client.requests()) == 1
+    assert not client.members.era.is_over
+
+
+def test_more_than_half_of_the_url_make_another_cluster_the_own() -> None:
+    client = Caller(servers=4)
+    sent, first = client.sent(commands.incr("sent"), members="db:1,db:9")
+    old = client.members.era
+    client.lose()
+    unsent = client.call(commands.set("unsent", 1, if_revision=5))
+    for _ in range(2):
+        client.connecting()
+        client.greet(cluster=THEIRS)
+        assert client.requests() == []
+    assert client.members.era is old
+    client.accept(cluster=THEIRS)
+    assert (old.is_over, len(client.members)) == (True, 4)
+    with pytest.raises(OutcomeUnknownError):
+        sent.result()
+    client.register()
+    (request,) = client.requests()
+    assert request.arguments == commands.set("unsent", 1, if_revision=NEVER).arguments
+    assert first.write
+    assert request.write
+    assert request.write[0] != first.write[0]
+    client.answer(request, b"\0")
+    assert unsent.result() is False
+
+
+def test_leases_and_tokens_of_another_cluster_never_match() -> None:
+    def transaction(lease: int, token: int) -> commands.Command[Any]:
+        when = [key("a").value_is("x"), key("lock").is_lock(token), key("b").revision_is(5), key("c").revision_is(0)]
+        steps: list[commands.Command[Any]] = [commands.get("a"), commands.set("b", 1, lease=lease)]
+        return txn(when, steps, steps)
+
+    ended = Era()
+    ended.is_over = True
+    for era, lease, token in [(ended, 0, NEVER), (Era(THEIRS), 0, NEVER), (None, 7, 9)]:
+        client = reading()
+        issued = [Issued.of(number, era or client.members.era) for number in (7, 9)]
+        client.call(transaction(*issued))
+        client.call(commands.renew_lease(issued[0]))
+        client.register()
+        expected = [transaction(lease, token), commands.renew_lease(lease)]
+        assert [request.arguments for request in client.requests()] == [command.arguments for command in expected]
+
+
+def refuse_login(client: Caller) -> None:
+    client.connecting()
+    client.greet()
+    client.refuse(client.requests()[0], "SRV-008")
+    client.step()
+
+
+def test_calls_share_a_login_and_a_second_passes_before_the_next() -> None:
+    members = members_of(1)
+    reads, writes = Caller(members=members), Caller(members=members)
+    reads.call(commands.get("k"))
+    refuse_login(reads)
+    refused_at = reads.now
+    calls = [reads.call(commands.get("k")), reads.call(commands.get("k")), writes.call(commands.incr("n"))]
+    for client in (reads, writes):
+        client.connecting()
+        assert 1 <= client.now - refused_at < 1.1
+        client.greet()
+    login, _ = reads.requests()
+    assert writes.requests() == []
+    reads.refuse(login, "SRV-008")
+    reads.step()
+    writes.step()
+    assert [type(call.error) for call in calls] == [DeniedError] * 3
+
+
+@pytest.mark.parametrize("is_answered", [True, False])
+def test_a_client_takes_the_password_that_it_gives_itself(is_answered: bool) -> None:
+    client = Caller()
+    _, request = client.sent(commands.alter_user_password("bob", "other"))
+    client.answer(request)
+    client.call(commands.alter_user_password("ann", "weak"))
+    client.refuse(client.requests()[0], "SRV-032")
+    assert client.members.login.credentials == ("ann", "secret")
+    client.call(commands.alter_user_password("ann", "new"))
+    (request,) = client.requests()
+    if is_answered:
+        client.answer(request)
+    client.lose()
+    call = client.call(commands.get("k"))
+    if not is_answered:
+        refuse_login(client)
+    client.connecting()
+    client.greet()
+    assert client.log_in(role="leader") == str16("ann") + bytes32(b"new")
+    assert not call.is_done
