@@ -1,21 +1,20 @@
-"""The servers under test, and faults around them: full disks, lost answers.
+"""The servers under test, and what they need around them: small disks, certificates.
 
 The tests of the Python client use it, too. Everything that is started ends with the ``with`` block, or with this process.
 """
 
 from __future__ import annotations
 
-import contextlib
 import os
-import socket
+import re
 import subprocess
 import sys
 import tempfile
-import threading
 from collections.abc import Sequence
 from pathlib import Path
 
-from harness.servers import LOOPBACK, Vaylix
+from harness.processes import wait_for
+from harness.servers import LOOPBACK, Server, Vaylix, request
 
 USER, PASSWORD = "vaylix", "conformance-1"
 
@@ -35,8 +34,10 @@ def server_program() -> str:
 class Cluster(Vaylix):
     """Servers of one cluster, with the password of this suite. One node is a standalone server."""
 
-    def __init__(self, nodes: int = 1, flags: Sequence[str] = (), parent: Path | None = None) -> None:
-        super().__init__(server_program(), [LOOPBACK] * nodes, flags, parent)
+    def __init__(
+        self, nodes: int = 1, flags: Sequence[str] = (), parent: Path | None = None, hosts: Sequence[str] = ()
+    ) -> None:
+        super().__init__(server_program(), hosts or [LOOPBACK] * nodes, flags, parent)
         for node in self.nodes:
             node.variables = {"VAYLIX_USER": USER, "VAYLIX_PASSWORD": PASSWORD}
 
@@ -44,91 +45,10 @@ class Cluster(Vaylix):
         return super().url(user, password, parameters)
 
 
-def _is_write(data: bytes) -> bool:
-    """Whether this begins with a request that has the number of a write. Behind the header of the frame are its flags."""
-    return len(data) > 14 and data.startswith(b"VTP2") and bool(data[14] & 8)
-
-
-class Proxy:
-    """Forwards connections to a server, and can lose its answers: the server executes a write, and the client never hears of it."""
-
-    def __init__(self, port: int) -> None:
-        self._target = ("127.0.0.1", port)
-        self._listener = socket.create_server(("127.0.0.1", 0))
-        self.port: int = self._listener.getsockname()[1]
-        self._to_lose = 0
-        #: How many answers were lost.
-        self.lost = 0
-        self._is_blocked = False
-        self._lock = threading.Lock()
-        self._sockets: set[socket.socket] = set()
-        threading.Thread(target=self._accept, daemon=True).start()
-
-    def __enter__(self) -> Proxy:
-        return self
-
-    def __exit__(self, *failure: object) -> None:
-        self._listener.close()
-        self.cut()
-
-    def lose_answers(self, count: int) -> None:
-        """From now on, this often a connection ends when it should bring the answer to a write."""
-        with self._lock:
-            self._to_lose += count
-
-    def block(self) -> None:
-        """Ends all connections, and refuses new ones."""
-        self._is_blocked = True
-        self.cut()
-
-    def unblock(self) -> None:
-        """Forwards connections again."""
-        self._is_blocked = False
-
-    def cut(self) -> None:
-        """Ends all connections."""
-        with self._lock:
-            sockets, self._sockets = self._sockets, set()
-        for end in sockets:
-            with contextlib.suppress(OSError):
-                end.shutdown(socket.SHUT_RDWR)
-            end.close()
-
-    def _accept(self) -> None:
-        while True:
-            try:
-                client, _ = self._listener.accept()
-                if self._is_blocked:
-                    client.close()
-                    continue
-                server = socket.create_connection(self._target)
-            except OSError:
-                return
-            with self._lock:
-                self._sockets |= {client, server}
-            sent = [b""]
-            threading.Thread(target=self._forward, args=(client, server, sent, False), daemon=True).start()
-            threading.Thread(target=self._forward, args=(server, client, sent, True), daemon=True).start()
-
-    def _forward(self, source: socket.socket, target: socket.socket, sent: list[bytes], has_answers: bool) -> None:
-        with contextlib.suppress(OSError):
-            while data := source.recv(65536):
-                if not has_answers:
-                    sent[0] = data
-                elif _is_write(sent[0]) and self._loses():
-                    break
-                target.sendall(data)
-        for end in (source, target):
-            with contextlib.suppress(OSError):
-                end.shutdown(socket.SHUT_RDWR)
-
-    def _loses(self) -> bool:
-        with self._lock:
-            if not self._to_lose:
-                return False
-            self._to_lose -= 1
-            self.lost += 1
-            return True
+def metric(node: Server, name: str) -> float:
+    """The value of the metric ``vaylix_NAME``."""
+    line = re.compile(rf"^vaylix_{name} (\S+)$", re.MULTILINE)
+    return float(wait_for(f"the metric {name}", lambda: line.search(request(node.http, "GET", "/metrics").text))[1])
 
 
 class SmallDisk:
