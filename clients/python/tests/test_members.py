@@ -115,10 +115,17 @@ def test_a_node_that_has_not_joined_is_not_ready_and_an_earlier_release_is_accep
     client.connecting()
     client.greet(cluster=bytes(16))
     assert client.requests() == []
-    client.accept()
+    client.accept(feature_level="3")
     client.lose()
     client.accept(ACCEPTS & ~CLUSTER_ID, cluster=THEIRS)
     assert len(client.requests()) == 1
+    # A finalized cluster has no server of an earlier release.
+    client.lose()
+    client.accept()
+    client.lose()
+    client.connecting()
+    client.greet(ACCEPTS & ~CLUSTER_ID)
+    assert client.requests() == []
     assert not client.members.era.is_over
 
 
@@ -211,3 +218,13 @@ def test_a_client_takes_the_password_that_it_gives_itself(is_answered: bool) -> 
     client.greet()
     assert client.log_in(role="leader") == str16("ann") + bytes32(b"new")
     assert not call.is_done
+
+
+def test_the_next_call_has_the_new_login() -> None:
+    client = reading()
+    client.members.login.replace(("bob", "other"))
+    client.call(commands.get("k"))
+    assert client.requests() == []
+    assert client.connecting() == "db:1"
+    client.greet()
+    assert client.log_in(role="leader") == str16("bob") + bytes32(b"other")

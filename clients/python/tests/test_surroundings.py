@@ -208,7 +208,9 @@ def test_a_lock_is_given_back_wherever_its_task_is_cancelled(server: Cluster) ->
 def test_a_lease_is_lost_after_a_suspend(db: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     with db.lease(LONG_TTL) as lease:
         read = time.clock_gettime
-        monkeypatch.setattr(time, "clock_gettime", lambda clock: read(clock) + LONG_TTL * (clock == time.CLOCK_BOOTTIME))
+        monkeypatch.setattr(
+            time, "clock_gettime", lambda clock: read(clock) + LONG_TTL * (clock == time.CLOCK_BOOTTIME)
+        )
         assert lease.is_lost
 
 

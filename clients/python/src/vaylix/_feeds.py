@@ -71,6 +71,8 @@ class Feeds(Machine[Optional[Feed]]):
         """Does what is due. Returns when that is the case again."""
         self._follow_era()
         self.follow_login()
+        if self.connection is not None and self._has_old_login:
+            self.disconnect(local(UnavailableError, _codes.LOST, "the client has other credentials"))
         until = self._tend(now) if self.attempts else FOREVER
         if self._limited and now >= self._limited_until:
             self._changed.extend(self._limited)
@@ -160,7 +162,7 @@ class Feeds(Machine[Optional[Feed]]):
         if feed is None:
             if connection is not None and isinstance(answer.answer, list):
                 whereabouts = Whereabouts.read(answer.answer)
-                self.members.learn(connection.server, whereabouts, connection.era)
+                self.members.learn(connection, whereabouts)
                 if whereabouts.is_paused and len(self.members) > 1:
                     self._leave(local(UnavailableError, _codes.STATE_UNSAFE, "the server is paused"), now)
         elif feed.request == answer.id:

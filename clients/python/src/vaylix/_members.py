@@ -1,7 +1,8 @@
 """What all connections of a client know about its cluster: which one it is, where its members are, and which of them have failed.
 
 The cluster is that of the first server of the URL that names one. The client leaves every address where another cluster answers, before
-it logs in. It adopts the other cluster only when more than half of the addresses of the URL lead there.
+it logs in. It adopts the other cluster only when more than half of the addresses of the URL lead there. A server of an earlier release
+names no cluster. The client accepts it, unless its own cluster is finalized and so has no such server.
 """
 
 from __future__ import annotations
@@ -10,9 +11,10 @@ import logging
 import threading
 import weakref
 from dataclasses import dataclass, field
-from typing import Protocol
+from typing import Any, Protocol
 
 from vaylix import _codes
+from vaylix._connection import Connection
 from vaylix._era import Era
 from vaylix._forks import after_fork
 from vaylix._login import Credentials, Login
@@ -34,6 +36,8 @@ class Whereabouts:
     is_leader: bool = False
     #: Whether it shows its clients an old state, because an operator has paused it.
     is_paused: bool = False
+    #: Whether all its nodes are of this release.
+    is_finalized: bool = False
     leader: Endpoint | None = None
     members: list[Endpoint] = field(default_factory=list)
 
@@ -45,6 +49,7 @@ class Whereabouts:
         return cls(
             fields.get("role") in {"leader", "standalone"},
             fields.get("replication") == "paused",
+            bool(fields) and "feature_level" not in fields,
             parse_endpoint(fields.get("leader", "")),
             [member for member in members if member][:MEMBERS_MAX],
         )
@@ -91,8 +96,9 @@ class Members:
         self._leader: Endpoint | None = None
         self._failed_at: dict[Endpoint, float] = {}
         self._reached: set[Endpoint] = set()
-        #: The cluster that each seed has last answered with.
-        self._clusters: dict[Endpoint, bytes | None] = {}
+        #: The seeds that have last answered with another cluster, and its id.
+        self._foreign: dict[Endpoint, bytes | None] = {}
+        self._is_finalized = False
         self.reset()
         after_fork(self)
 
@@ -125,26 +131,30 @@ class Members:
             raise local(UnavailableError, _codes.STATE_UNSAFE, f"the server at {server} has not joined a cluster yet")
         with self._mutex:
             era = self.era
-            if server in self.seeds:
-                self._clusters[server] = cluster
-                era.cluster = era.cluster or cluster
-            if cluster is None or era.cluster in {None, cluster}:
+            if era.cluster in {None, cluster} or (cluster is None and not self._is_finalized):
+                self._foreign.pop(server, None)
+                if server in self.seeds:
+                    era.cluster = era.cluster or cluster
                 return era
-            if 2 * list(self._clusters.values()).count(cluster) <= len(self.seeds):
+            if server in self.seeds:
+                self._foreign[server] = cluster
+            if 2 * list(self._foreign.values()).count(cluster) <= len(self.seeds):
                 message = f"the server at {server} belongs to another cluster"
                 raise local(UnavailableError, _codes.ANOTHER_CLUSTER, message)
-            self._learnt, self._leader = [], None
+            self._learnt, self._leader, self._foreign, self._is_finalized = [], None, {}, False
             adopted = self.era = Era(cluster)
             era.is_over = True
         log.warning("the servers of the URL have become another cluster: all leases and locks are lost")
         self.listeners.ring()
         return adopted
 
-    def learn(self, server: Endpoint, whereabouts: Whereabouts, era: Era) -> None:
+    def learn(self, connection: Connection[Any], whereabouts: Whereabouts) -> None:
         """A server has answered ``HEALTH``."""
+        server = connection.server
         with self._mutex:
-            if era.is_over:
+            if connection.era.is_over:
                 return
+            self._is_finalized |= whereabouts.is_finalized and connection.cluster is not None
             if whereabouts.members:
                 self._learnt = [member for member in dict.fromkeys(whereabouts.members) if member not in self.seeds]
             if whereabouts.is_leader or self._leader == server:
