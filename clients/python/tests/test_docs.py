@@ -73,21 +73,29 @@ def test_the_readme_with_one_server(installed: Path, server: Cluster, tmp_path: 
 def test_the_readme_with_three_while_leaders_are_killed(installed: Path, three: Cluster, tmp_path: Path) -> None:
     (program,) = blocks(HERE / "README.md")
     connect, calls = program.replace("vaylix://vaylix:vaylix@127.0.0.1", three.url()).split("db.set", 1)
-    loop = f"{connect}\nfor _ in range(150):\n" + textwrap.indent(f"db.set{calls}", "    ")
+    loop = f"{connect}\nwhile not db.get('stop'):\n" + textwrap.indent(f"db.set{calls}", "    ")
     outputs: list[str] = []
     program_thread = threading.Thread(target=lambda: outputs.append(run(installed, loop, tmp_path)))
     program_thread.start()
     with vaylix.connect(three.url()) as db:
-        for goal in (20, 60, 100):
-            while int(db.get("reports") or b"0") < goal:
-                assert program_thread.is_alive()
+
+        def reports() -> int:
+            return int(db.get("reports") or b"0")
+
+        def go_on() -> None:
+            goal = reports() + 5
+            eventually(lambda: reports() >= goal or not program_thread.is_alive())
+
+        for _ in range(3):
+            go_on()
             leader = three.leader()
             leader.end()
             leader.start()
             leader.wait_until_ready()
+        go_on()
+        db.set("stop", True)
         program_thread.join(SECONDS_MAX)
-        assert outputs == ["b'Rome'\n" * 150]
-        assert db.get("reports") == "150"
+        assert outputs == ["b'Rome'\n" * reports()]
 
 
 def test_the_manual(db: vaylix.Client, server: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
