@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytestring::ByteString;
 use vaylix_consensus::LeaderHint;
+use vaylix_proto::api_token::redact;
 use vaylix_proto::{Code, ErrorReply};
 
 macro_rules! fixed {
@@ -30,6 +31,20 @@ fixed! {
     /// The token is not valid.
     token_expired, AuthenticationRequired,
         "client authentication is required: the token is unknown or has expired; log in again";
+    /// The API token of a request is not valid.
+    api_token_invalid, AuthenticationRequired,
+        "client authentication is required: the API token is unknown, revoked or expired";
+    /// The same for a login.
+    token_login_failed, AuthenticationFailed,
+        "client authentication failed: the API token is unknown, revoked, expired or that of another user";
+    /// A login by an API token must not get credentials that outlive the token.
+    by_token, PermissionDenied,
+        "permission denied: a login with an API token cannot create tokens or change passwords; log in with a password";
+    /// A login would take this password for a token.
+    token_as_password, PasswordPolicyViolation,
+        "password does not satisfy the configured policy: it is an API token, which only clients can use as a password";
+    /// A user creates too many API tokens in a short time.
+    tokens_too_fast, RateLimitExceeded, "request rate limit exceeded: a user creates at most one API token a second";
     /// The node keeps no more tokens.
     too_many_tokens, RateLimitExceeded, "request rate limit exceeded: too many tokens are valid; try again later";
     /// Only the tokens of browsers can be renewed.
@@ -125,6 +140,7 @@ pub(crate) fn user_limit(max: usize, what: &str, option: &str) -> ErrorReply {
 /// The token is none that a watch has sent.
 #[must_use]
 pub fn invalid_token(token: &str) -> ErrorReply {
+    let token = redact(token);
     ErrorReply::new(Code::InvalidArguments, format!("invalid arguments: {token:?} is no token of a watch"))
 }
 
@@ -177,7 +193,7 @@ macro_rules! named {
     ($($(#[$doc:meta])+ $name:ident, $code:ident, $message:literal;)+) => {$(
         $(#[$doc])+
         pub(crate) fn $name(what: impl Display) -> ErrorReply {
-            ErrorReply::new(Code::$code, format!($message, what))
+            ErrorReply::new(Code::$code, &*redact(&format!($message, what)))
         }
     )+};
 }
@@ -238,7 +254,7 @@ pub(crate) fn locked(user: impl Display, left: Duration) -> ErrorReply {
     // Rounded up: a client that retries after this time must not be too early.
     let seconds = left.as_secs() + u64::from(left.subsec_nanos() > 0);
     let message = format!("authentication lockout active for {user}; try again in {seconds} s");
-    ErrorReply::new(Code::AuthenticationLocked, message)
+    ErrorReply::new(Code::AuthenticationLocked, &*redact(&message))
 }
 
 /// An error of the engine; the message says so.

@@ -15,7 +15,7 @@ use tokio::task::AbortHandle;
 use vaylix_consensus::{BoxFuture, MemberRelease, NODE_ITSELF, Node, Payload, ProposeError};
 use vaylix_engine::BackupDir;
 use vaylix_engine::state::Reader;
-use vaylix_proto::ErrorReply;
+use vaylix_proto::{ErrorReply, api_token};
 
 use crate::audit;
 use crate::auth::authentication::Authenticator;
@@ -29,6 +29,8 @@ use crate::execute::plain_proposal;
 use crate::execute::scrub::ScrubSummary;
 use crate::limits::concurrency_limit::WorkLimits;
 use crate::limits::memory::Memory;
+use crate::limits::rate_limit::Buckets;
+use crate::limits::{TOKEN_CREATIONS, TOKEN_LOGIN_EVENTS};
 use crate::rbac::change::Edit;
 use crate::request::ClientContext;
 use crate::request::authorization::AccessRules;
@@ -121,6 +123,10 @@ impl Gateway {
             }
             Authentication::Disabled => (None, true),
         };
+        // Clients read the same variables as the server. A token must not make its user an administrator.
+        if administrator.as_ref().is_some_and(|given| api_token::id_of(given.password.expose()).is_some()) {
+            return Err(errors::token_as_password().into());
+        }
         let gateway = Self(Arc::new(Inner {
             limits,
             server_info: report,
@@ -131,6 +137,8 @@ impl Gateway {
                 hasher: Hasher::new().await?,
                 failures: Failures::new(lockout),
                 tokens: Tokens::default(),
+                token_logins: Buckets::new(TOKEN_LOGIN_EVENTS),
+                token_creations: Buckets::new(TOKEN_CREATIONS),
                 has_applied_administrator: AtomicBool::new(false),
             },
             rules: AccessRules::default(),
@@ -200,6 +208,13 @@ impl Gateway {
     /// The releases of the members of the cluster.
     pub fn releases(&self) -> BoxFuture<'_, Vec<MemberRelease>> {
         self.0.node.releases()
+    }
+
+    /// The addresses of the data planes of all members, and whether this node's has TLS.
+    #[must_use]
+    pub fn data_plane(&self) -> (Vec<String>, bool) {
+        let members = self.members(&self.0.node.status());
+        (members.into_iter().map(|member| member.address).collect(), self.0.server_info.tls)
     }
 
     /// The revision of the state. What is read afterwards is at least as new.

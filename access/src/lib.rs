@@ -56,6 +56,7 @@ pub use execute::scrub::{Finding, ScrubSummary, Verification};
 pub use gateway::{Gateway, OpenError};
 pub use limits::memory::MemoryLevel;
 pub use limits::rate_limit::{Bucket, Rate};
+pub use rbac::credentials::{NewToken, TokenRequest, TokenView};
 pub use request::admission::{
     Admission, AuthorizedRequest, DeferredCommand, Login, Queued, SessionState, Transaction,
 };

@@ -32,7 +32,7 @@ use crate::error::{ApiError, Result};
 use crate::lifecycle::Lifecycle;
 use crate::limits::SAMPLE_TIME_MAX;
 use crate::query::{self, parameters, switch};
-use crate::service::{access, audit, backup, cluster, keys, locks, maintenance, txn};
+use crate::service::{access, audit, backup, cluster, keys, locks, maintenance, tokens, txn};
 use crate::{console, events, metrics, openapi, probes};
 
 /// The [marks](Mark) in brackets say what is special about an operation.
@@ -125,6 +125,11 @@ operations! {
         PUT "/v1/users/{user}/roles/{role}" [Leader] => grant_role(GrantRoleRequest) = access::grant_role;
         DELETE "/v1/users/{user}/roles/{role}" [Leader] =>
             revoke_role(RevokeRoleRequest) = access::revoke_role;
+        GET "/v1/tokens" => list_tokens(ListTokensRequest) = tokens::list;
+        POST "/v1/tokens" [Leader] => create_token(CreateTokenRequest) = tokens::create;
+        DELETE "/v1/tokens/{id}" [Leader] => revoke_token(RevokeTokenRequest) = tokens::revoke;
+        POST "/v1/applications" [Leader] =>
+            create_application(CreateApplicationRequest) = tokens::create_application;
         GET "/v1/roles" => list_roles(ListRolesRequest) = access::list_roles;
         POST "/v1/roles" [Leader] => create_role(CreateRoleRequest) = access::create_role;
         DELETE "/v1/roles/{name}" [Leader] => drop_role(DropRoleRequest) = access::drop_role;

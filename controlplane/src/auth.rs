@@ -204,7 +204,7 @@ impl RequestAuth {
             Credentials::Missing | Credentials::Password { .. } => gateway.new_client(id, peer),
             Credentials::Cookie { is_csrf_safe: false, .. } => return Err(ApiError::missing_csrf_token()),
             Credentials::Token(token) | Credentials::Cookie { token, is_csrf_safe: true } => {
-                gateway.client_from_token(id, peer, token)?
+                gateway.client_from_bearer(id, peer, token).await?
             }
             Credentials::Certificate(certificate) => {
                 let user = certificate.user.as_deref().ok_or_else(ApiError::certificate_without_user)?;

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use tonic::{Code as GrpcCode, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 use vaylix_access::{CallError, ErrorDetail};
+use vaylix_proto::api_token::redact;
 use vaylix_proto::code::Retry;
 use vaylix_proto::{Code, ErrorReply};
 
@@ -61,7 +62,7 @@ pub(crate) struct ApiError {
 
 impl From<ErrorReply> for ApiError {
     fn from(reply: ErrorReply) -> Self {
-        let text = &*reply.message;
+        let text = redact(&reply.message);
         let (kept, rest) = text.split_at(text.floor_char_boundary(MESSAGE_BYTES_MAX));
         let message = if rest.is_empty() { kept.to_owned() } else { format!("{kept}…") };
         Self { code: reply.code.into(), name: reply.name.into(), message, ..Self::default() }
@@ -129,6 +130,10 @@ fixed! {
     revision_condition_too_new, FeatureNotActive,
         "expected_revision needs a leader of release 0.12 or later, and a cluster with revisions; nothing was done: \
          finish the upgrade, or use expected_version";
+    /// The leader does not know the operation.
+    leader_too_old, FeatureNotActive,
+        "the leader runs an earlier release without this operation; nothing was done: upgrade all nodes, and run \
+         vaylixctl upgrade finalize";
     /// The `authorization` header cannot be read.
     unreadable_credentials, AuthenticationRequired,
         "client authentication is required: the authorization header is neither Basic nor Bearer, or there is more than one";
@@ -197,6 +202,12 @@ impl ApiError {
     /// The object that this field names is not in the expected state (`SRV-030`).
     pub(crate) fn conflict(field: &'static str, problem: &str) -> Self {
         Self { kind: Some(GrpcCode::Aborted.into()), ..Self::field(field, problem) }
+    }
+
+    /// Whether it is [`no_such_path`](Self::no_such_path), of this node or another one.
+    pub(crate) fn is_no_such_path(&self) -> bool {
+        self.code() == Some(Code::UnsupportedRemoteCommand)
+            && self.status == Some(StatusCode::NOT_FOUND.as_u16())
     }
 
     fn with_status(self, status: StatusCode) -> Self {

@@ -89,7 +89,7 @@ impl Middleware {
         let protocol = protocol_of(&request, &route);
         let span = tracing::debug_span!(
             target: "admin.request", "request", request_id = %id_text, peer = %conn.peer,
-            method = %request.method(), path = api::describe(&route, request.uri().path())
+            method = %request.method(), path = &*api::describe(&route, request.uri().path())
         );
         let trace_span = request_span(&request, &route, protocol, &conn);
         let head = (request.method(), request.headers());

@@ -46,7 +46,7 @@ pub(crate) struct Global {
     /// User to log in as [default: vaylix] [env: VAYLIX_USER]
     #[arg(long, global = true, value_name = "NAME")]
     pub(crate) user: Option<String>,
-    /// Password; visible to other users of this machine: prefer the environment, a file or the prompt
+    /// Password or API token; visible to other users of this machine: prefer the environment, a file or the prompt
     /// [default: that of the installed server, or vaylix on loopback] [env: VAYLIX_PASSWORD]
     #[arg(long, global = true, value_name = "PASSWORD")]
     pub(crate) password: Option<String>,
@@ -177,6 +177,12 @@ pub(crate) enum Command {
     /// Manage logical backups in the node's backup directory
     #[command(subcommand)]
     Backup(BackupVerb),
+    /// Give an application access
+    #[command(subcommand)]
+    App(AppVerb),
+    /// Manage API tokens: credentials for applications
+    #[command(subcommand)]
+    Token(TokenVerb),
     /// Manage users
     #[command(subcommand)]
     User(UserVerb),
@@ -553,6 +559,85 @@ pub(crate) struct NewPassword {
     /// Read the new password from the first line of standard input
     #[arg(long)]
     pub(crate) new_password_stdin: bool,
+    /// No password: the user logs in with API tokens or certificates only
+    #[arg(long, conflicts_with_all = ["new_password", "new_password_stdin"])]
+    pub(crate) no_password: bool,
+}
+
+/// The commands for applications.
+#[derive(Debug, Subcommand)]
+pub(crate) enum AppVerb {
+    /// Create a user, a role with grants on prefixes and an API token, and print the URL for clients
+    Create {
+        /// Name of the user and of the role
+        name: String,
+        #[command(flatten)]
+        prefixes: Prefixes,
+        /// Life of the token, with a unit: 12h, 90d [default: for ever]
+        #[arg(long, value_name = "DURATION", value_parser = life)]
+        expires: Option<u64>,
+    },
+}
+
+/// The keys of an application, as patterns.
+#[derive(Debug, Args)]
+#[group(required = true, multiple = true)]
+pub(crate) struct Prefixes {
+    /// It may read the keys with this prefix; * is every key. Can be repeated
+    #[arg(long, value_name = "PREFIX", value_parser = prefix_pattern)]
+    pub(crate) read: Vec<String>,
+    /// It may read and write the keys with this prefix. Can be repeated
+    #[arg(long, value_name = "PREFIX", value_parser = prefix_pattern)]
+    pub(crate) write: Vec<String>,
+}
+
+/// The pattern of the keys with a prefix, which may end in `*` already.
+fn prefix_pattern(text: &str) -> Result<String, &'static str> {
+    match text.strip_suffix('*').unwrap_or(text) {
+        // An empty variable in a script must not grant everything.
+        _ if text.is_empty() => Err("it is empty; * is every key"),
+        prefix if prefix.contains(['*', '?']) => Err("a prefix is literal text; `grant add` takes patterns"),
+        prefix => Ok(format!("{prefix}*")),
+    }
+}
+
+/// Reads the life of a token as milliseconds. A number alone could mean seconds or days.
+fn life(text: &str) -> Result<u64, String> {
+    if !text.trim_end().ends_with(char::is_alphabetic) {
+        return Err("expected a duration with a unit, such as 12h or 90d".to_owned());
+    }
+    seconds(SECONDS_MAX)(text).map(|seconds| seconds * 1000)
+}
+
+/// The commands for API tokens.
+#[derive(Debug, Subcommand)]
+pub(crate) enum TokenVerb {
+    /// List API tokens
+    List {
+        /// Only those of this user [default: all, or without user_admin your own]
+        #[arg(value_name = "USER", value_parser = NonEmptyStringValueParser::new())]
+        holder: Option<String>,
+    },
+    /// Create an API token with the rights of a user, and print it
+    Create {
+        /// User name
+        #[arg(value_name = "USER")]
+        holder: String,
+        /// What the token is for
+        #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+        name: String,
+        /// Life of the token, with a unit: 12h, 90d [default: for ever]
+        #[arg(long, value_name = "DURATION", value_parser = life)]
+        expires: Option<u64>,
+        /// Print the URL for clients instead of the token alone
+        #[arg(long)]
+        print_url: bool,
+    },
+    /// Revoke an API token: its sessions and watches end on all nodes
+    Revoke {
+        /// Its id, as in the list, or the token itself
+        id: String,
+    },
 }
 
 /// The commands for users.
@@ -806,6 +891,10 @@ mod tests {
         assert_eq!(parse("key expire k 18446744073709552").unwrap_err(), ErrorKind::ValueValidation);
         assert_eq!(parse("key delete k --expected-version 0").unwrap_err(), ErrorKind::ValueValidation);
         assert_eq!(parse("key list --limit 0").unwrap_err(), ErrorKind::ValueValidation);
+        assert_eq!(parse("app create shop").unwrap_err(), ErrorKind::MissingRequiredArgument);
+        assert_eq!(parse("app create shop --read=").unwrap_err(), ErrorKind::ValueValidation);
+        assert_eq!(parse("app create shop --write a*/b").unwrap_err(), ErrorKind::ValueValidation);
+        assert_eq!(parse("token create shop --expires 90").unwrap_err(), ErrorKind::ValueValidation);
         assert_eq!(parse("watch").unwrap_err(), ErrorKind::MissingRequiredArgument);
         assert_eq!(parse("lease end one").unwrap_err(), ErrorKind::ValueValidation);
     }

@@ -109,8 +109,11 @@ fn first_line(bytes: &[u8]) -> Result<String, Error> {
     }
 }
 
-/// The new password of a user: from the options, or asked for twice.
+/// The new password of a user: from the options, or asked for twice. Empty with `--no-password`.
 pub(crate) fn new_password(given: &NewPassword, user: &str) -> Result<String, Error> {
+    if given.no_password {
+        return Ok(String::new());
+    }
     if let Some(password) = &given.new_password {
         return Ok(password.clone());
     }

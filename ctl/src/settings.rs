@@ -43,6 +43,8 @@ pub(crate) struct Settings {
     pub(crate) tls: Option<ClientFiles>,
     pub(crate) timeout: Option<Duration>,
     user: String,
+    /// Whether a user was configured.
+    pub(crate) has_user: bool,
     password: Password,
     /// Whether a user or a password was configured.
     has_credentials: bool,
@@ -163,6 +165,7 @@ impl Settings {
             context: is_from_context.then_some(name),
             tls: tls(ssl, ca_cert, cert, key)?,
             timeout: flags.timeout.map(Duration::from_secs),
+            has_user: user.is_some(),
             user: user.unwrap_or_else(|| DEFAULT_USER.to_owned()),
             password,
             has_credentials,

@@ -5,6 +5,7 @@
 
 #![deny(clippy::indexing_slicing, clippy::arithmetic_side_effects)]
 
+pub mod api_token;
 pub mod code;
 pub mod command;
 mod compress;

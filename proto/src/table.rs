@@ -827,6 +827,15 @@ operations! {
     ShowSettings "SHOW_SETTINGS" shows(Everywhere(Permission::Admin));
     ListSessions "LIST_SESSIONS" shows(Everywhere(Permission::UserAdmin));
     EndSessions "END_SESSIONS" acts(Permission::UserAdmin).in_maintenance();
+    // The commands of these names need a password.
+    CreateUser "CREATE_USER" Opcode::CreateUser.rules();
+    RemovePassword "ALTER_USER_PASSWORD" Opcode::AlterUserPassword.rules();
+    // Users need no permission for their own tokens.
+    CreateToken "CREATE_TOKEN" changes(Permission::UserAdmin);
+    RevokeToken "REVOKE_TOKEN" changes(Permission::UserAdmin);
+    ListTokens "LIST_TOKENS" shows(Everywhere(Permission::UserAdmin));
+    // It needs `role_admin` too.
+    CreateApplication "CREATE_APPLICATION" changes(Permission::UserAdmin);
     // The commands of these names are for holders. An administrator needs neither a right on the key nor the lease.
     BreakLock "UNLOCK" writes(Everywhere(Permission::Admin)).in_maintenance().audited();
     EndLease "DROP_LEASE" writes(Everywhere(Permission::Admin)).in_maintenance().audited();

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use uuid::Uuid;
+use vaylix_proto::api_token::redact;
 use vaylix_proto::request::RequestId;
 
 use super::chain::{ALGORITHM, Line};
@@ -23,6 +24,8 @@ pub(crate) struct EventHeader<'a> {
     pub(crate) connection_id: u64,
     pub(crate) peer: Option<SocketAddr>,
     pub(crate) username: Option<&'a str>,
+    /// The id of the API token of the session.
+    pub(crate) token: Option<&'a str>,
     pub(crate) request_id: RequestId,
     pub(crate) opcode: &'static str,
     /// `ok`, `not_found` or `error`.
@@ -37,7 +40,7 @@ pub(crate) struct Event {
 }
 
 impl Event {
-    /// An event of a request at `now_ms`. Long `details` are truncated.
+    /// An event of a request at `now_ms`. Long `details` are truncated, and tokens in them lose their secret.
     pub(crate) fn new(
         now_ms: u64,
         header: &EventHeader<'_>,
@@ -45,6 +48,8 @@ impl Event {
         event_type: &str,
         details: &[(&str, &str)],
     ) -> Self {
+        let token = header.token.map(|id| ("token", id));
+        let details = token.iter().chain(details);
         let line = Line {
             hash_algorithm: ALGORITHM.into(),
             timestamp_ms: now_ms,
@@ -57,7 +62,7 @@ impl Event {
             error_code: error_code.map(Cow::Borrowed),
             latency_ms: millis(header.latency),
             event_type: event_type.into(),
-            details: details.iter().map(|(name, value)| (Cow::Borrowed(*name), truncate(value))).collect(),
+            details: details.map(|(name, value)| (Cow::Borrowed(*name), truncate(value))).collect(),
             ..Line::default()
         };
         Self { body: line.body() }
@@ -71,8 +76,9 @@ impl Event {
 }
 
 fn truncate(text: &str) -> Cow<'_, str> {
+    let text = redact(text);
     if text.len() <= DETAIL_BYTES_MAX {
-        return text.into();
+        return text;
     }
     format!("{}{ELLIPSIS}", &text[..text.floor_char_boundary(DETAIL_BYTES_MAX)]).into()
 }

@@ -45,6 +45,8 @@ kinds! {
     NoLogin, "no_login";
     /// A login during a lockout.
     Locked, "locked";
+    /// A login with an API token, which costs no password hash.
+    TokenLogin, "token_login";
     /// A slow command while the queue was full.
     Slow, "slow_command";
     /// A command while the log could not be written.

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use vaylix_consensus::{BoxFuture, Consistency};
 use vaylix_proto::request::RequestId;
-use vaylix_proto::{ErrorReply, Opcode, Reply};
+use vaylix_proto::{ErrorReply, Opcode, Reply, Text, api_token};
 
 use crate::audit::audit_details::AuditDetails;
 use crate::auth::identity::Identity;
@@ -18,6 +18,7 @@ use crate::auth::token::Tokens;
 use crate::errors;
 use crate::gateway::Gateway;
 use crate::limits::LOGIN_CONFIRMATION_TIMEOUT;
+use crate::limits::rate_limit::Buckets;
 use crate::request::admission::Login;
 use crate::request::{AuditOperation, AuditedResponse, ClientContext};
 use crate::settings::{Administrator, are_default_credentials};
@@ -35,6 +36,10 @@ pub(crate) struct Authenticator {
     pub(crate) failures: Arc<Failures>,
     /// Logins of clients without a lasting connection.
     pub(crate) tokens: Tokens,
+    /// The audit events of logins, by API token.
+    pub(crate) token_logins: Buckets,
+    /// The API tokens that users create for themselves, by user.
+    pub(crate) token_creations: Buckets,
     /// Whether the configured administrator was created, or got the configured password, since the gateway was opened.
     pub(crate) has_applied_administrator: AtomicBool,
 }
@@ -108,7 +113,7 @@ impl Gateway {
         })
     }
 
-    /// Checks a password. On success the client context gets the identity of that user. On a server without
+    /// Checks a password, or an API token in its place. On success the client context gets the identity of that user. On a server without
     /// authentication every client is `anonymous`.
     ///
     /// A wrong password and an unknown or disabled user take the same time and get the same answer (`SRV-008`). After
@@ -120,6 +125,9 @@ impl Gateway {
         login: Login,
     ) -> BoxFuture<'a, AuditedResponse> {
         Box::pin(async move {
+            if let Some(id) = api_token::id_of(&login.password).filter(|_| self.0.auth.requires_login) {
+                return self.login_by_token(client, &Text::from(id), login).await;
+            }
             let Login { user, password, context, is_awaited } = login;
             match self.authenticate(&user, &password, client.peer(), is_awaited).await {
                 Ok(identity) => {

@@ -28,33 +28,42 @@ struct Login {
     user: Text,
     /// The access revision that created the user; none for `anonymous`, which is not a user.
     created_revision: Option<u64>,
-    /// See [`Identity::new`].
-    required_hash: Option<String>,
+    proof: Proof,
     /// The scan cursors of this login. Logins do not share them: the keys may have changed between the pages of another
     /// client's scan.
     scans: Mutex<ScanCursors>,
+}
+
+/// What a login depends on, besides its user.
+pub(crate) enum Proof {
+    /// Nothing.
+    Lasting,
+    /// That the user's password has this hash.
+    Password(String),
+    /// That this API token is valid.
+    Token { id: Text, expires_at_ms: Option<u64> },
 }
 
 /// The user name of all sessions on a server without authentication.
 pub(crate) const ANONYMOUS: &str = "anonymous";
 
 impl Identity {
-    /// A new login. With a `required_hash` it is valid only while that is the hash of the user's password.
+    /// A new login.
     pub(crate) fn new(
         user: Text,
         created_revision: Option<u64>,
-        required_hash: Option<String>,
+        proof: Proof,
         revision: u64,
         rights: Rights,
     ) -> Self {
         let scans = Mutex::new(ScanCursors::new(SCAN_CURSORS_MAX));
-        let login = Arc::new(Login { user, created_revision, required_hash, scans });
+        let login = Arc::new(Login { user, created_revision, proof, scans });
         Self(Arc::new(Resolved { login, revision, rights }))
     }
 
     /// A new session on a server without authentication: it has all permissions.
     pub(crate) fn anonymous(revision: u64) -> Self {
-        Self::new(Text::from_static(ANONYMOUS), None, None, revision, Rights::all())
+        Self::new(Text::from_static(ANONYMOUS), None, Proof::Lasting, revision, Rights::all())
     }
 
     /// The same login at another revision of the rules.
@@ -78,9 +87,25 @@ impl Identity {
         self.0.login.created_revision
     }
 
-    /// Whether the login still holds for a user whose password has this hash.
-    pub(crate) fn holds_for(&self, password_hash: &str) -> bool {
-        self.0.login.required_hash.as_deref().is_none_or(|needed| needed == password_hash)
+    pub(crate) fn proof(&self) -> &Proof {
+        &self.0.login.proof
+    }
+
+    /// The id of the API token with which the user has logged in.
+    #[must_use]
+    pub fn token_id(&self) -> Option<&Text> {
+        match self.proof() {
+            Proof::Token { id, .. } => Some(id),
+            _ => None,
+        }
+    }
+
+    /// When that token expires, in unix milliseconds by the time of the log.
+    pub(crate) fn expires_at_ms(&self) -> Option<u64> {
+        match self.proof() {
+            Proof::Token { expires_at_ms, .. } => *expires_at_ms,
+            _ => None,
+        }
     }
 
     /// The revision of the access rules that the rights belong to.

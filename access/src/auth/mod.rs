@@ -1,6 +1,7 @@
 //! Who a client is: logins, passwords, tokens and sessions.
 
 pub(crate) mod administrator;
+pub(crate) mod api_token;
 pub(crate) mod authentication;
 pub(crate) mod identity;
 pub(crate) mod lockout;

@@ -34,6 +34,8 @@ pub struct SessionView {
     pub id: String,
     /// The user; none before a login.
     pub user: Option<String>,
+    /// The id of the API token with which the user has logged in.
+    pub token: Option<String>,
     /// The address of the client; for a token, the one that logged in.
     pub peer: SocketAddr,
     /// When it began, in unix milliseconds.
@@ -97,6 +99,14 @@ impl Gateway {
     pub(crate) fn sessions(&self) -> Vec<SessionView> {
         let mut views: Vec<_> = self.0.sessions.connected().iter().map(|client| client.view()).collect();
         views.extend(self.0.auth.tokens.views());
+        // A session learns of the end of its API token only with its next request.
+        if let Ok(policy) = self.policy() {
+            let now_ms = self.0.node.local().now_ms;
+            let has_ended = |id: &str| policy.tokens.get(id).is_none_or(|token| token.has_expired(now_ms));
+            for view in views.iter_mut().filter(|view| view.token.as_deref().is_some_and(has_ended)) {
+                (view.user, view.token) = (None, None);
+            }
+        }
         views.sort_by(|a, b| a.id.cmp(&b.id));
         views
     }

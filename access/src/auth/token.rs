@@ -2,16 +2,16 @@
 //!
 //! A token is 32 random bytes. Only its digest is kept, in memory, on the node that issued it: a restart ends all of
 //! them. The permissions of its bearer are determined for every request, by the current rules. It ends early when its
-//! user is removed or disabled, or gets another password.
+//! user is removed or disabled, or gets another password. That of a login by an [API token](super::api_token) ends
+//! with that token instead of the password.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
-use vaylix_proto::ErrorReply;
+use vaylix_proto::{ErrorReply, api_token};
 
 use crate::auth::identity::Identity;
 use crate::auth::session::SessionView;
@@ -19,7 +19,6 @@ use crate::convert::{hex, unix_ms};
 use crate::errors;
 use crate::gateway::Gateway;
 use crate::request::ClientContext;
-use crate::status::counters::Metric;
 
 /// How long a token is good for.
 pub const TOKEN_LIFE: Duration = Duration::from_secs(15 * 60);
@@ -58,6 +57,7 @@ impl TokenRecord {
         SessionView {
             id: format!("token-{}", hex(&digest[..ID_BYTES])),
             user: Some(self.identity.user().to_string()),
+            token: self.identity.token_id().map(ToString::to_string),
             peer: self.peer,
             since_ms: unix_ms(self.issued),
             ends_at_ms: Some(self.ends_at_ms()),
@@ -150,6 +150,9 @@ impl Gateway {
     /// `SRV-007` when it is not valid, or cannot be extended any further; `SRV-030` for one that is not renewable.
     pub fn renew_token(&self, token: &str) -> Result<u64, ErrorReply> {
         self.check_token(token)?;
+        if api_token::id_of(token).is_some() {
+            return Err(errors::not_renewable());
+        }
         let now = Instant::now();
         let mut tokens = self.0.auth.tokens.0.lock();
         let record = tokens.get_mut(&digest_of(token)).ok_or_else(errors::token_expired)?;
@@ -158,48 +161,40 @@ impl Gateway {
         Ok(record.ends_at_ms())
     }
 
-    /// When a token expires, in unix milliseconds; none if it is not valid.
+    /// When a token expires, in unix milliseconds; none if it is not valid, or never does.
     #[must_use]
     pub fn token_ends_at_ms(&self, token: &str) -> Option<u64> {
+        if api_token::id_of(token).is_some() {
+            return self.api_token_identity(token).ok()??.expires_at_ms();
+        }
         let tokens = self.0.auth.tokens.0.lock();
         let record = tokens.get(&digest_of(token)).filter(|record| record.ends_at > Instant::now());
         record.map(TokenRecord::ends_at_ms)
     }
 
-    /// The context of a client that authenticates with a token.
-    ///
-    /// # Errors
-    /// `SRV-007` when it is not valid.
-    pub fn client_from_token(
-        &self,
-        connection_id: u64,
-        peer: SocketAddr,
-        token: &str,
-    ) -> Result<ClientContext, ErrorReply> {
-        let Some(identity) = self.token_identity(token)? else {
-            self.0.recorder.counters.increment(Metric::LoginsFailed);
-            return Err(errors::token_expired());
-        };
-        Ok(ClientContext::new(Arc::clone(&self.0.recorder), connection_id, peer, Some(identity)))
-    }
-
-    /// Checks that a token is still valid.
+    /// Checks that a token or an API token is still valid.
     ///
     /// # Errors
     /// `SRV-007` when it is not.
     pub fn check_token(&self, token: &str) -> Result<(), ErrorReply> {
+        if api_token::id_of(token).is_some() {
+            return self.api_token_identity(token)?.map(drop).ok_or_else(errors::api_token_invalid);
+        }
         self.token_identity(token)?.map(drop).ok_or_else(errors::token_expired)
     }
 
     /// The identity of the token's user, if the token is valid.
-    fn token_identity(&self, token: &str) -> Result<Option<Identity>, ErrorReply> {
+    pub(super) fn token_identity(&self, token: &str) -> Result<Option<Identity>, ErrorReply> {
         let policy = self.policy()?;
         let mut tokens = self.0.auth.tokens.0.lock();
         let digest = digest_of(token);
         let record = tokens.get(&digest).filter(|record| record.ends_at > Instant::now());
         let identity = record.and_then(|record| {
-            let is_same = policy.password_hash(record.identity.user()) == record.password_hash.as_deref();
-            policy.renew(&record.identity).filter(|_| is_same)
+            let holds = match record.identity.token_id() {
+                Some(_) => !self.has_expired(&record.identity),
+                None => policy.password_hash(record.identity.user()) == record.password_hash.as_deref(),
+            };
+            policy.renew(&record.identity).filter(|_| holds)
         });
         if identity.is_none() {
             tokens.remove(&digest);

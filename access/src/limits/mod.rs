@@ -8,12 +8,26 @@ pub(crate) mod size_limits;
 
 use std::time::Duration;
 
+use self::rate_limit::Rate;
+
 /// How often one request is authorized again because the access rules changed in between.
 pub(crate) const ADMISSIONS_MAX: usize = 16;
 
 /// How long a login waits for the leader to confirm that the user's password is current. An unconfirmed login is valid
 /// until this node sees that the password has changed.
 pub(crate) const LOGIN_CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// How long a login with an API token that this node does not know waits for the newest access rules.
+pub(crate) const TOKEN_CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// API tokens of one user.
+pub(crate) const API_TOKENS_PER_USER_MAX: usize = 32;
+
+/// How fast a user without `user_admin` may create API tokens.
+pub(crate) const TOKEN_CREATIONS: Rate = Rate { per_second: 1, burst: 64 };
+
+/// Logins with one API token that the audit log has in full: as many as passwords could cause.
+pub(crate) const TOKEN_LOGIN_EVENTS: Rate = Rate { per_second: 50, burst: 5_000 };
 
 /// Scan cursors that are kept for one login. Each costs at most a key and a pattern.
 pub(crate) const SCAN_CURSORS_MAX: usize = 16;

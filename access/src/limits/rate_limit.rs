@@ -3,7 +3,10 @@
 //! The bucket starts full, holds at most `burst` tokens and is refilled continuously with `rate` tokens per
 //! second; each request takes one. It is a plain value: the clock is handed in, nothing waits.
 
+use std::collections::HashMap;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// How many requests one connection may send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,6 +67,36 @@ impl Bucket {
 
     fn capacity_nano(rate: Rate) -> u64 {
         u64::from(rate.burst) * NANOS_PER_SECOND
+    }
+}
+
+/// The number of [`Buckets`] from which those that are full again are removed.
+const SWEEP_AT_MIN: usize = 1024;
+
+/// A bucket for each name. The names must be those of things that exist, not any input of clients.
+pub(crate) struct Buckets {
+    rate: Rate,
+    by_name: Mutex<HashMap<String, Bucket>>,
+}
+
+impl Buckets {
+    pub(crate) fn new(rate: Rate) -> Self {
+        Self { rate, by_name: Mutex::default() }
+    }
+
+    /// Takes one token from the bucket of this name; false when there is none.
+    pub(crate) fn take(&self, name: &str) -> bool {
+        let (mut by_name, now) = (self.by_name.lock(), Instant::now());
+        if let Some(bucket) = by_name.get_mut(name) {
+            return bucket.take(now);
+        }
+        if by_name.len() >= SWEEP_AT_MIN.max(by_name.capacity()) {
+            by_name.retain(|_, bucket| {
+                bucket.refill(now);
+                bucket.level_nano < Bucket::capacity_nano(self.rate)
+            });
+        }
+        by_name.entry(name.to_owned()).or_insert(Bucket::new(self.rate, now)).take(now)
     }
 }
 

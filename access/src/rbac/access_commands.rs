@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use arc_swap::Guard;
 use vaylix_consensus::ProposeError;
-use vaylix_proto::{Command, ErrorReply, Reply};
+use vaylix_engine::FeatureLevel;
+use vaylix_proto::{Command, ErrorReply, Reply, api_token};
 
 use crate::auth::password;
 use crate::auth::secret::Secret;
@@ -14,7 +15,7 @@ use crate::gateway::Gateway;
 use crate::limits::ADMISSIONS_MAX;
 use crate::rbac::change::{self, Edit};
 use crate::rbac::policy::Policy;
-use crate::rbac::record::{self, MAINTENANCE_KEY, Maintenance};
+use crate::rbac::record::{self, MAINTENANCE_KEY, Maintenance, USER_PREFIX};
 use crate::request::admission::AuthorizedCommand;
 
 impl Gateway {
@@ -59,32 +60,48 @@ impl Gateway {
         let _lock = self.0.rules.change_lock.lock().await;
         for _ in 0..ADMISSIONS_MAX {
             self.reauthorize(&mut authorized)?;
-            let (revision, edits) = {
-                let policy = self.policy()?;
-                (policy.revision(), plan(&policy, &authorized)?)
-            };
-            if revision != authorized.revision {
-                continue;
-            }
-            if edits.is_empty() {
+            let policy = Guard::into_inner(self.policy()?);
+            if policy.revision() == authorized.revision
+                && self.commit_edits(&policy, plan(&policy, &authorized)?).await?
+            {
                 return Ok(Reply::Ok);
             }
-            // A new user must not get the leases of an earlier one of that name.
-            if matches!(authorized.command, Command::CreateUser { .. }) {
-                self.end_orphans().await.map_err(proposal_error)?;
-            }
-            match self.propose_edits(revision, edits).await {
-                Err(ProposeError::Stale) => continue,
-                answer => answer.map_err(proposal_error)?,
-            }
-            if matches!(authorized.command, Command::DropUser { .. })
-                && let Err(error) = self.end_orphans().await
-            {
-                tracing::warn!(%error, "the user is dropped; the leader will end its remaining leases");
-            }
-            return Ok(Reply::Ok);
         }
         Err(errors::contended())
+    }
+
+    /// Commits edits that were made from `policy`; false if the rules have changed since. The caller holds the
+    /// lock for changes.
+    pub(super) async fn commit_edits(&self, policy: &Policy, edits: Vec<Edit>) -> Result<bool, ErrorReply> {
+        if edits.is_empty() {
+            return Ok(true);
+        }
+        self.check_feature_level(&edits)?;
+        let creates_user = edits.iter().any(|edit| {
+            edit.key.strip_prefix(USER_PREFIX).is_some_and(|name| !policy.users.contains_key(name))
+        });
+        let drops_user = edits.iter().any(|edit| edit.key.starts_with(USER_PREFIX) && edit.record.is_none());
+        // A new user must not get the leases of an earlier one of that name.
+        if creates_user {
+            self.end_orphans().await.map_err(proposal_error)?;
+        }
+        match self.propose_edits(policy.revision(), edits).await {
+            Err(ProposeError::Stale) => return Ok(false),
+            answer => answer.map_err(proposal_error)?,
+        }
+        if drops_user && let Err(error) = self.end_orphans().await {
+            tracing::warn!(%error, "the user is dropped; the leader will end its remaining leases");
+        }
+        Ok(true)
+    }
+
+    /// Refuses records that not all nodes of the cluster may understand.
+    pub(super) fn check_feature_level(&self, edits: &[Edit]) -> Result<(), ErrorReply> {
+        let (needed, current) = (FeatureLevel::BUDGETS, self.0.reader.feature_level());
+        if current < needed && edits.iter().any(Edit::needs_level_4) {
+            return Err(proposal_error(ProposeError::FeatureNotActive { needed, current }));
+        }
+        Ok(())
     }
 
     /// The hash of the password that the command sets; empty for commands that set none. The cheap refusals
@@ -95,11 +112,19 @@ impl Gateway {
         else {
             return Ok(String::new());
         };
+        if api_token::id_of(password).is_some() {
+            return Err(errors::token_as_password());
+        }
         if let Some(missing) = password::weakness(password) {
             return Err(errors::weak_password(missing));
         }
         if let Some(identity) = &authorized.identity {
-            change::plan(&authorized.command, "", &*self.policy_with_users()?, identity.rights())?;
+            change::plan(
+                &authorized.command,
+                "not hashed yet",
+                &*self.policy_with_users()?,
+                identity.rights(),
+            )?;
         }
         self.0.auth.hasher.hash(Secret::from(&**password)).await
     }

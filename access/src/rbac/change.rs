@@ -1,4 +1,4 @@
-//! Changes of users, roles and grants: which are allowed, and which records they write.
+//! Changes of users, tokens, roles and grants: which are allowed, and which records they write.
 //!
 //! A change is computed from one [`Policy`] and is valid only for its revision: if the rules have changed since, the
 //! state refuses it, and it is computed again. This module has no access to a node; it neither waits nor hashes.
@@ -8,13 +8,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use vaylix_engine::op::SystemChange;
 use vaylix_proto::permission::Permission;
-use vaylix_proto::{Command, ErrorReply, Text};
+use vaylix_proto::{Command, ErrorReply, Text, api_token};
 
 use crate::auth::identity::ANONYMOUS;
 use crate::errors;
+use crate::limits::API_TOKENS_PER_USER_MAX;
 use crate::rbac::grant::{EVERYWHERE, Grant, Rights};
 use crate::rbac::policy::{ADMIN_ROLE, Policy, role_record};
-use crate::rbac::record::{self, BOOTSTRAP_KEY, Bootstrap, ROLE_PREFIX, USER_PREFIX, User};
+use crate::rbac::record::{
+    self, BOOTSTRAP_KEY, Bootstrap, ROLE_PREFIX, TOKEN_PREFIX, Token, USER_PREFIX, User,
+};
 
 /// The new content of one system record.
 #[derive(Clone, PartialEq, Eq)]
@@ -32,10 +35,18 @@ impl Edit {
             None => SystemChange::Delete { key },
         }
     }
+
+    /// Whether it writes what nodes below feature level 4 do not understand.
+    pub(crate) fn needs_level_4(&self) -> bool {
+        let Self { key, record: Some(bytes) } = self else { return false };
+        let lacks_password = |user: User| user.password_hash.is_empty();
+        key.starts_with(TOKEN_PREFIX)
+            || key.starts_with(USER_PREFIX) && record::decode(key, bytes).is_ok_and(lacks_password)
+    }
 }
 
 /// The edits that a command for users, roles or grants makes in `policy`; none if nothing would change.
-/// `password_hash` is the hash of its password, if it has one.
+/// `password_hash` is the hash of its password; empty for none.
 ///
 /// # Errors
 /// `SRV-017` when the command touches administrators and `actor` is not one; the error of an invalid change; and
@@ -46,14 +57,8 @@ pub(crate) fn plan(
     policy: &Policy,
     actor: &Rights,
 ) -> Result<Vec<Edit>, ErrorReply> {
-    if touches_administrators(command, policy) && !actor.allow_everywhere(Permission::Admin.into()) {
-        return Err(errors::denied());
-    }
     let mut update = PolicyUpdate::new(policy);
-    update.apply(command, password_hash)?;
-    if policy.has_administrator() && !update.next.has_administrator() {
-        return Err(errors::last_admin());
-    }
+    update.execute(command, password_hash, actor)?;
     update.edits()
 }
 
@@ -115,6 +120,9 @@ fn check_name(name: &str) -> Result<(), ErrorReply> {
             "a name has 1 to {NAME_BYTES_MAX} bytes, no control characters, and no blanks at its ends"
         )));
     }
+    if api_token::redact(name) != name {
+        return Err(errors::membership("a name must not contain an API token: lists and backups show it"));
+    }
     Ok(())
 }
 
@@ -123,14 +131,56 @@ fn parse_permission(name: &Text) -> Result<Permission, ErrorReply> {
 }
 
 /// The next policy, and the one that it is made from.
-struct PolicyUpdate<'a> {
-    policy: &'a Policy,
-    next: Policy,
+pub(crate) struct PolicyUpdate<'a> {
+    pub(super) policy: &'a Policy,
+    pub(super) next: Policy,
 }
 
 impl<'a> PolicyUpdate<'a> {
-    fn new(policy: &'a Policy) -> Self {
+    pub(super) fn new(policy: &'a Policy) -> Self {
         Self { policy, next: policy.clone() }
+    }
+
+    /// Adds the change of a command; see [`plan`].
+    pub(super) fn execute(
+        &mut self,
+        command: &Command,
+        password_hash: &str,
+        actor: &Rights,
+    ) -> Result<(), ErrorReply> {
+        if touches_administrators(command, &self.next) && !actor.allow_everywhere(Permission::Admin.into()) {
+            return Err(errors::denied());
+        }
+        self.apply(command, password_hash)
+    }
+
+    /// Adds a token, and removes the expired ones of its user.
+    pub(super) fn add_token(&mut self, id: &Text, token: Token, actor: &Rights) -> Result<(), ErrorReply> {
+        self.check_tokens_of(&token.user, actor)?;
+        self.user(&token.user.as_str().into())?;
+        if !token.name.is_empty() {
+            check_name(&token.name)?;
+        }
+        let tokens = &mut self.next.tokens;
+        tokens.retain(|_, other| other.user != token.user || !other.has_expired(token.created_at_ms));
+        if tokens.values().filter(|other| other.user == token.user).count() >= API_TOKENS_PER_USER_MAX {
+            return Err(errors::quota_exceeded(format_args!(
+                "a user has at most {API_TOKENS_PER_USER_MAX} API tokens; revoke one"
+            )));
+        }
+        if tokens.insert(id.clone(), token).is_some() { Err(errors::contended()) } else { Ok(()) }
+    }
+
+    /// Removes a token, and returns it.
+    pub(super) fn remove_token(&mut self, id: &str, actor: &Rights) -> Result<Option<Token>, ErrorReply> {
+        let removed = self.next.tokens.remove(id);
+        removed.map(|token| self.check_tokens_of(&token.user, actor).map(|()| token)).transpose()
+    }
+
+    /// Without this check, `user_admin` could log in as an administrator.
+    fn check_tokens_of(&self, user: &str, actor: &Rights) -> Result<(), ErrorReply> {
+        let is_allowed = !self.next.is_privileged(user) || actor.allow_everywhere(Permission::Admin.into());
+        if is_allowed { Ok(()) } else { Err(errors::denied()) }
     }
 
     fn apply(&mut self, command: &Command, password_hash: &str) -> Result<(), ErrorReply> {
@@ -150,6 +200,7 @@ impl<'a> PolicyUpdate<'a> {
             Command::DropUser { user } => {
                 self.user(user)?;
                 self.next.users.remove(user);
+                self.next.tokens.retain(|_, token| *user != token.user);
             }
             Command::CreateRole { role } => {
                 check_name(role)?;
@@ -222,9 +273,16 @@ impl<'a> PolicyUpdate<'a> {
     }
 
     /// The records that have changed.
-    fn edits(self) -> Result<Vec<Edit>, ErrorReply> {
+    ///
+    /// # Errors
+    /// `SRV-024` when no administrator would be left.
+    pub(super) fn edits(&self) -> Result<Vec<Edit>, ErrorReply> {
+        if self.policy.has_administrator() && !self.next.has_administrator() {
+            return Err(errors::last_admin());
+        }
         let mut edits = differences(USER_PREFIX, &self.policy.users, &self.next.users, User::clone)?;
         edits.extend(differences(ROLE_PREFIX, &self.policy.roles, &self.next.roles, role_record)?);
+        edits.extend(differences(TOKEN_PREFIX, &self.policy.tokens, &self.next.tokens, Token::clone)?);
         Ok(edits)
     }
 }

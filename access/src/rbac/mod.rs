@@ -2,6 +2,7 @@
 
 pub(crate) mod access_commands;
 pub(crate) mod change;
+pub(crate) mod credentials;
 pub(crate) mod grant;
 pub(crate) mod policy;
 pub(crate) mod record;

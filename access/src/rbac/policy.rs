@@ -6,22 +6,25 @@ use vaylix_engine::state::SystemRecords;
 use vaylix_proto::permission::Permission;
 use vaylix_proto::{ErrorReply, Text};
 
-use crate::auth::identity::Identity;
+use crate::auth::identity::{Identity, Proof};
 use crate::errors;
 use crate::rbac::grant::{Grant, Rights};
 use crate::rbac::record::{
-    self, BOOTSTRAP_KEY, Bootstrap, MAINTENANCE_KEY, Maintenance, ROLE_PREFIX, USER_PREFIX, User,
+    self, BOOTSTRAP_KEY, Bootstrap, MAINTENANCE_KEY, Maintenance, ROLE_PREFIX, TOKEN_PREFIX, Token,
+    USER_PREFIX, User,
 };
 
 /// The built-in role: it always exists and always holds `admin` on `*`.
 pub(crate) const ADMIN_ROLE: &str = "admin";
 
-/// Users, roles and their grants.
+/// Users, their API tokens, roles and their grants.
 #[derive(Clone, Default)]
 pub(crate) struct Policy {
     revision: u64,
     pub(crate) users: BTreeMap<Text, User>,
     pub(crate) roles: BTreeMap<Text, BTreeSet<Grant>>,
+    /// By id.
+    pub(crate) tokens: BTreeMap<Text, Token>,
     pub(crate) bootstrap: Option<Bootstrap>,
     in_maintenance: bool,
 }
@@ -41,6 +44,8 @@ impl Policy {
                 policy.users.insert(name.into(), record::decode(key, bytes)?);
             } else if let Some(name) = key.strip_prefix(ROLE_PREFIX) {
                 policy.roles.insert(name.into(), grants_of(key, record::decode(key, bytes)?)?);
+            } else if let Some(id) = key.strip_prefix(TOKEN_PREFIX) {
+                policy.tokens.insert(id.into(), record::decode(key, bytes)?);
             } else if key == BOOTSTRAP_KEY {
                 policy.bootstrap = Some(record::decode(key, bytes)?);
             } else if key == MAINTENANCE_KEY {
@@ -70,41 +75,51 @@ impl Policy {
         self.in_maintenance
     }
 
-    /// The hash to compare a password with, if this user may log in at all.
+    /// The hash to compare a password with, if this user has one and may log in at all.
     pub(crate) fn password_hash(&self, user: &str) -> Option<&str> {
-        self.enabled_user(user).map(|(_, user)| user.password_hash.as_str())
+        self.enabled_user(user).map(|(_, user)| user.password_hash.as_str()).filter(|hash| !hash.is_empty())
     }
 
     /// A new login of a user who may log in.
     pub(crate) fn identify(&self, name: &str) -> Option<Identity> {
-        self.identify_with(name, false)
+        self.identify_with(name, Proof::Lasting)
     }
 
     /// The same for rules that may be out of date: the login ends when the password changes, which may have happened
     /// already.
     pub(crate) fn identify_unconfirmed(&self, name: &str) -> Option<Identity> {
-        self.identify_with(name, true)
+        self.identify_with(name, Proof::Password(self.password_hash(name)?.to_owned()))
     }
 
-    fn identify_with(&self, name: &str, ends_with_password: bool) -> Option<Identity> {
+    /// A new login with the API token of this id, if that is valid. The caller has checked the secret.
+    pub(crate) fn identify_by_token(&self, id: &str, now_ms: u64) -> Option<Identity> {
+        let (id, token) = self.tokens.get_key_value(id).filter(|(_, token)| !token.has_expired(now_ms))?;
+        self.identify_with(&token.user, Proof::Token { id: id.clone(), expires_at_ms: token.expires_at_ms })
+    }
+
+    fn identify_with(&self, name: &str, proof: Proof) -> Option<Identity> {
         let (name, user) = self.enabled_user(name)?;
-        let required_hash = ends_with_password.then(|| user.password_hash.clone());
         let rights = Rights::of(self.grants(user));
-        Some(Identity::new(name.clone(), Some(user.created_revision), required_hash, self.revision, rights))
+        Some(Identity::new(name.clone(), Some(user.created_revision), proof, self.revision, rights))
     }
 
     /// The same login under these rules. None if its user was removed, disabled or replaced by one of the same name, or
-    /// if the login is bound to a password hash that has changed.
+    /// if the login is bound to a password hash that has changed, or to a token that was revoked.
     pub(crate) fn renew(&self, identity: &Identity) -> Option<Identity> {
         let Some(created_revision) = identity.created_revision() else {
             return Some(identity.renewed(self.revision, Rights::all()));
         };
-        let (_, user) = self.enabled_user(identity.user())?;
-        let is_same = user.created_revision == created_revision && identity.holds_for(&user.password_hash);
+        let (name, user) = self.enabled_user(identity.user())?;
+        let holds = match identity.proof() {
+            Proof::Lasting => true,
+            Proof::Password(hash) => *hash == user.password_hash,
+            Proof::Token { id, .. } => self.tokens.get(id).is_some_and(|token| *name == token.user),
+        };
+        let is_same = user.created_revision == created_revision && holds;
         is_same.then(|| identity.renewed(self.revision, Rights::of(self.grants(user))))
     }
 
-    fn enabled_user(&self, name: &str) -> Option<(&Text, &User)> {
+    pub(crate) fn enabled_user(&self, name: &str) -> Option<(&Text, &User)> {
         self.users.get_key_value(name).filter(|(_, user)| !user.disabled)
     }
 
@@ -123,10 +138,12 @@ impl Policy {
         self.users.get(user).is_some_and(|user| user.roles.iter().any(|role| self.is_admin_role(role)))
     }
 
-    /// Whether any enabled user holds `admin` on `*`.
+    /// Whether any enabled user with a password holds `admin` on `*`. A token does not count: it can expire,
+    /// and cannot create another one.
     pub(crate) fn has_administrator(&self) -> bool {
         self.users.values().any(|user| {
             !user.disabled
+                && !user.password_hash.is_empty()
                 && self
                     .grants(user)
                     .any(|grant| grant.permission() == Permission::Admin && grant.is_everywhere())

@@ -7,12 +7,14 @@
 //! |---|---|
 //! | `access/user/<name>` | [`User`] |
 //! | `access/role/<name>` | [`Role`] |
+//! | `access/token/<id>` | [`Token`] |
 //! | `access/bootstrap` | [`Bootstrap`] |
 //! | `access/maintenance` | [`Maintenance`] |
 //!
 //! A record is one byte of format version ([`VERSION`]) followed by a MessagePack map with named fields.
 //! Fields may be added with a default; everything else takes a new version. An unknown version or permission
-//! is refused (`SRV-026`): access rules are never applied in part.
+//! is refused (`SRV-026`): access rules are never applied in part. Tokens and users without a password need
+//! feature level 4.
 
 use std::collections::BTreeSet;
 
@@ -31,6 +33,8 @@ pub(crate) const PREFIX: &str = "access/";
 pub(crate) const USER_PREFIX: &str = "access/user/";
 /// Prefix of the keys of roles.
 pub(crate) const ROLE_PREFIX: &str = "access/role/";
+/// Prefix of the keys of API tokens.
+pub(crate) const TOKEN_PREFIX: &str = "access/token/";
 /// Key of the maintenance record.
 pub(crate) const MAINTENANCE_KEY: &str = "access/maintenance";
 /// Key of the bootstrap record.
@@ -41,7 +45,7 @@ pub(crate) const BOOTSTRAP_KEY: &str = "access/bootstrap";
 pub(crate) struct User {
     /// The access revision that created the user: it distinguishes the user from a dropped one of the same name.
     pub(crate) created_revision: u64,
-    /// Argon2id hash as a PHC string.
+    /// Argon2id hash as a PHC string; empty for a user without a password.
     pub(crate) password_hash: String,
     /// Names of the user's roles, sorted.
     pub(crate) roles: BTreeSet<String>,
@@ -54,6 +58,28 @@ pub(crate) struct User {
 pub(crate) struct Role {
     /// (permission name, pattern), sorted.
     pub(crate) grants: Vec<(String, String)>,
+}
+
+/// An API token. An unknown field is refused, because it could limit what the token allows.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Token {
+    /// The user whose rights it has. A change that drops the user removes the token too.
+    pub(crate) user: String,
+    /// What its creator calls it; may be empty.
+    pub(crate) name: String,
+    /// SHA-256 of its text, in hexadecimal digits.
+    pub(crate) sha256: String,
+    /// Time of the log, in unix milliseconds.
+    pub(crate) created_at_ms: u64,
+    /// The same; none if it never expires.
+    pub(crate) expires_at_ms: Option<u64>,
+}
+
+impl Token {
+    pub(crate) fn has_expired(&self, now_ms: u64) -> bool {
+        self.expires_at_ms.is_some_and(|at| at <= now_ms)
+    }
 }
 
 /// The administrator's credentials that were last applied from the configuration.

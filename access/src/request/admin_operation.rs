@@ -25,11 +25,18 @@ pub(crate) struct Operation {
     pub(crate) pattern: Option<Text>,
     /// The sessions that it ends.
     pub(crate) sessions: Option<SessionChoice>,
+    /// The user whose credentials it is about, and who needs no permission for it.
+    pub(crate) owner: Option<Text>,
 }
 
 impl Operation {
     pub(crate) fn new(kind: OperationKind) -> Self {
-        Self { kind, details: None, pattern: None, sessions: None }
+        Self { kind, details: None, pattern: None, sessions: None, owner: None }
+    }
+
+    /// Sets its [owner](Self::owner).
+    pub(crate) fn of_user(self, owner: Option<Text>) -> Self {
+        Self { owner, ..self }
     }
 
     /// Sets its audit event.

@@ -14,6 +14,7 @@ use crate::auth::session::SessionChoice;
 use crate::errors;
 use crate::gateway::Gateway;
 use crate::limits::size_limits;
+use crate::rbac::credentials::check_not_by_token;
 use crate::rbac::grant::EVERYWHERE;
 use crate::rbac::policy::Policy;
 use crate::rbac::record::{self, MAINTENANCE_KEY};
@@ -58,6 +59,7 @@ impl Gateway {
         context.set_audit_details(AuditDetails::of(&command));
         // A login after this starts a new session, not the terminated one.
         client.apply_revocation();
+        self.apply_expiry(client);
         let mut command = match command {
             Command::Auth { user, password } => {
                 return Admission::Login(Login { user, password, context, is_awaited: false });
@@ -155,9 +157,12 @@ impl Gateway {
     /// Authorizes a command again, because the access rules have changed since.
     ///
     /// # Errors
-    /// `SRV-007` when the user is gone, `SRV-033` when maintenance mode has been turned on, `SRV-017` when the
+    /// `SRV-007` when the user or its API token is gone, `SRV-033` when maintenance mode has been turned on, `SRV-017` when the
     /// permission is gone.
     pub(crate) fn reauthorize(&self, authorized: &mut AuthorizedCommand) -> Result<(), ErrorReply> {
+        if authorized.identity.as_ref().is_some_and(|identity| self.has_expired(identity)) {
+            return Err(errors::login_required());
+        }
         let policy = self.policy()?;
         if authorized.revision == policy.revision() {
             return Ok(());
@@ -212,6 +217,7 @@ impl Gateway {
     ) -> Result<(), ErrorReply> {
         let policy = self.policy()?;
         client.renew(&policy);
+        self.apply_expiry(client);
         let Some(identity) = client.identity() else {
             self.counters().increment(Metric::LoginsFailed);
             return Err(errors::login_required());
@@ -228,6 +234,7 @@ impl Gateway {
             Some(choice) if self.touches_administrators(choice, &policy) => {
                 Needs::Everywhere(Permission::Admin)
             }
+            _ if operation.owner.as_ref() == Some(identity.user()) => Needs::Login,
             _ => rules.needs,
         };
 
@@ -269,6 +276,9 @@ fn check_permission(needs: Needs, identity: Option<&Identity>, command: &Command
         matches!(command, Command::AlterUserPassword { user, .. } if identity.user() == user);
     if !is_own_password && !is_covered(needs, identity, command.keys(), command.pattern()) {
         return Err(errors::denied());
+    }
+    if matches!(command, Command::AlterUserPassword { .. }) {
+        check_not_by_token(identity)?;
     }
     if let Command::Rename { source, destination } | Command::RenameNx { source, destination } = command {
         // The user could read the value under its new name.

@@ -2,7 +2,7 @@
 //!
 //! The follower authenticates the client. The leader authorizes, executes and audits the request as one of the same user,
 //! from the same address. No password travels between them: the leader is told who logged in, and which password that user
-//! had then, as a digest of its stored hash. So a login ends for the leader when it ends for every other node.
+//! had then, as a digest of its stored hash, or the id of the API token. So a login ends for the leader when it ends for every other node.
 //!
 //! There are two kinds of requests. A [command](forwarded_command) serves any listener. An operation of the
 //! control plane is opaque here; it serves what is no command, and nodes of release 0.11.
@@ -18,6 +18,7 @@ use sha2::{Digest as _, Sha256};
 use vaylix_consensus::{BoxFuture, Consistency, ForwardHandler, ForwardTarget};
 use vaylix_proto::{Code, ErrorReply};
 
+use crate::auth::identity::Identity;
 use crate::errors;
 use crate::gateway::Gateway;
 use crate::rbac::policy::Policy;
@@ -42,14 +43,25 @@ struct ForwardedUser {
     name: String,
     /// Tells the user from a later one of the same name.
     created_revision: u64,
+    /// All zeros for a login by an API token, which a new password does not end.
     password_digest: [u8; 32],
+    /// The id of that token. Nodes that do not know the field belong to no cluster that has tokens.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    token: Option<String>,
 }
 
 impl ForwardedUser {
-    fn of(policy: &Policy, name: &str, created_revision: u64) -> Option<Self> {
-        let hash = policy.password_hash(name)?;
-        let password_digest = Sha256::digest(hash.as_bytes()).into();
-        Some(Self { name: name.to_owned(), created_revision, password_digest })
+    fn of(policy: &Policy, identity: &Identity) -> Option<Self> {
+        let (name, user) = policy.enabled_user(identity.user())?;
+        let token = identity.token_id().map(ToString::to_string);
+        let password_digest =
+            if token.is_some() { [0; 32] } else { Sha256::digest(user.password_hash.as_bytes()).into() };
+        Some(Self {
+            name: name.to_string(),
+            created_revision: identity.created_revision()?,
+            password_digest,
+            token,
+        })
     }
 }
 
@@ -86,8 +98,8 @@ impl Gateway {
     pub fn forwarded_login(&self, client: &ClientContext) -> Result<Option<ForwardedLogin>, ErrorReply> {
         let Some(identity) = client.identity() else { return Ok(None) };
         let user = match identity.created_revision() {
-            Some(created_revision) => {
-                let user = ForwardedUser::of(&*self.policy()?, identity.user(), created_revision);
+            Some(_) => {
+                let user = ForwardedUser::of(&*self.policy()?, identity);
                 if user.is_none() {
                     return Ok(None);
                 }
@@ -106,10 +118,12 @@ impl Gateway {
         let mut client = self.new_client(login.connection_id, login.peer);
         if let Some(user) = &login.user {
             let policy = self.policy()?;
-            let identity = policy.identify(&user.name).filter(|identity| {
-                let created_revision = identity.created_revision().unwrap_or_default();
-                ForwardedUser::of(&policy, &user.name, created_revision).as_ref() == Some(user)
-            });
+            let identity = match &user.token {
+                Some(id) => policy.identify_by_token(id, self.0.node.local().now_ms),
+                None => policy.identify(&user.name),
+            };
+            let identity =
+                identity.filter(|identity| ForwardedUser::of(&policy, identity).as_ref() == Some(user));
             client.set_identity(Some(identity.ok_or_else(errors::login_required)?));
         }
         Ok(client)

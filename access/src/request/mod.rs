@@ -62,8 +62,8 @@ pub(crate) struct ClientInfo {
     recorder: Arc<Recorder>,
     connection_id: u64,
     peer: SocketAddr,
-    /// The current user, for events of requests that are answered later.
-    user: Mutex<Option<Text>>,
+    /// The current user and the id of its API token, for events of requests that are answered later.
+    login: Mutex<(Option<Text>, Option<Text>)>,
     since_ms: u64,
     /// Whether an administrator has terminated the session: the client must log in again.
     is_terminated: AtomicBool,
@@ -74,16 +74,13 @@ pub(crate) struct ClientInfo {
 }
 
 impl ClientInfo {
-    /// The current user; none before a login.
-    pub(crate) fn user(&self) -> Option<Text> {
-        self.user.lock().clone()
-    }
-
     /// The session, as administrators see it.
     pub(crate) fn view(&self) -> SessionView {
+        let (user, token) = self.login.lock().clone();
         SessionView {
             id: self.connection_id.to_string(),
-            user: self.user().map(|user| user.to_string()),
+            user: user.map(Into::into),
+            token: token.map(Into::into),
             peer: self.peer,
             since_ms: self.since_ms,
             ends_at_ms: None,
@@ -93,7 +90,7 @@ impl ClientInfo {
 
     /// Terminates the session: until the next login, the client acts as no user.
     pub(crate) fn terminate(&self) {
-        *self.user.lock() = None;
+        *self.login.lock() = (None, None);
         self.is_terminated.store(true, Ordering::Release);
         self.terminations.fetch_add(1, Ordering::Release);
     }
@@ -113,11 +110,12 @@ impl ClientInfo {
         if !audit.settings().commands {
             return;
         }
-        let user = self.user();
+        let (user, token) = self.login.lock().clone();
         let header = EventHeader {
             connection_id: self.connection_id,
             peer: Some(self.peer),
             username: user.as_deref(),
+            token: token.as_deref(),
             request_id: id,
             opcode: Opcode::Watch.name(),
             status: "ok",
@@ -149,7 +147,7 @@ impl ClientContext {
             recorder,
             connection_id,
             peer,
-            user: Mutex::default(),
+            login: Mutex::default(),
             since_ms: now_ms(),
             is_terminated: AtomicBool::new(false),
             terminations: AtomicU64::new(0),
@@ -211,7 +209,8 @@ impl ClientContext {
     }
 
     pub(crate) fn set_identity(&mut self, identity: Option<Identity>) {
-        *self.info.user.lock() = identity.as_ref().map(|identity| identity.user().clone());
+        let user = identity.as_ref().map(|identity| identity.user().clone());
+        *self.info.login.lock() = (user, identity.as_ref().and_then(Identity::token_id).cloned());
         self.identity = identity;
     }
 
@@ -511,11 +510,12 @@ impl Entry {
         if self.audit_details.is_none() && suppression.is_none() && slow.is_none() && !settings.commands {
             return;
         }
-        let user = self.client.user.lock().clone();
+        let (user, token) = self.client.login.lock().clone();
         let header = EventHeader {
             connection_id: self.client.connection_id,
             peer: Some(self.client.peer),
             username: user.as_deref(),
+            token: token.as_deref(),
             request_id: self.id,
             opcode: self.operation.name(),
             status: match result {

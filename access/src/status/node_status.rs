@@ -73,6 +73,8 @@ pub struct UserView {
     pub name: String,
     /// Whether the user may log in.
     pub enabled: bool,
+    /// Whether the user has a password.
+    pub has_password: bool,
     /// The roles, by name.
     pub roles: Vec<String>,
 }
@@ -140,6 +142,7 @@ impl Caller {
         let view = |(name, user): (&Text, &User)| UserView {
             name: name.to_string(),
             enabled: !user.disabled,
+            has_password: !user.password_hash.is_empty(),
             roles: user.roles.iter().map(ToString::to_string).collect(),
         };
         self.query(Command::ShowUsers, move |gateway, _| {

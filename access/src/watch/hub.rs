@@ -365,6 +365,8 @@ impl Registry {
 /// What the hub has to remember between two checks.
 struct Checks {
     access_revision: u64,
+    /// The number of expired API tokens at the last tick: an expiry raises no access revision.
+    expired_tokens: usize,
     leaderless_since: Option<Instant>,
     /// When quiet watches gave a sign of life last, and the number of the next event then.
     progress: (Instant, u64),
@@ -396,6 +398,7 @@ impl Gateway {
         });
         let mut checks = Checks {
             access_revision,
+            expired_tokens: 0,
             leaderless_since: None,
             progress: (Instant::now(), end),
             ends: VecDeque::new(),
@@ -437,6 +440,8 @@ impl Gateway {
         let mut has_news = access_revision != checks.access_revision;
         checks.access_revision = access_revision;
         if is_tick {
+            let expired_tokens = self.expired_token_count();
+            has_news |= std::mem::replace(&mut checks.expired_tokens, expired_tokens) != expired_tokens;
             let obstacle = self.watch_obstacle(&mut checks.leaderless_since);
             let mut known = hub.obstacle.lock();
             has_news |= *known != obstacle;

@@ -133,6 +133,7 @@ where
                 Err(error) if !operation.may_change() && is_without_answer(&error) => {
                     handler(auth, request).await?
                 }
+                Err(error) if error.is_no_such_path() => return Err(ApiError::leader_too_old()),
                 Err(error) => return Err(error),
             },
             None => handler(auth, request).await?,

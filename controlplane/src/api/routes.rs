@@ -1,10 +1,12 @@
 //! What the middleware has to know of a request before its handler runs: one row for each route.
 
+use std::borrow::Cow;
 use std::sync::LazyLock;
 use std::time::Duration;
 
 use axum::routing::{MethodRouter, get, put};
 use http::{Method, Uri};
+use vaylix_proto::api_token;
 
 use super::operation::{Mark, Operation};
 use super::{AUDIT_EVENTS, BACKUP_CONTENT, EVENTS, WATCH, grpc, table};
@@ -175,9 +177,9 @@ pub(crate) fn with_escaped_key(uri: &Uri) -> Option<Uri> {
     Uri::from_parts(parts).ok()
 }
 
-/// A path for logs: they must not contain keys.
-pub(crate) fn describe<'a>(route: &Route, path: &'a str) -> &'a str {
-    if route.has_key { route.path } else { path }
+/// A path for logs: they must not contain keys or tokens.
+pub(crate) fn describe<'a>(route: &Route, path: &'a str) -> Cow<'a, str> {
+    if route.has_key { route.path.into() } else { api_token::redact(path) }
 }
 
 #[cfg(test)]
@@ -254,7 +256,7 @@ mod tests {
         assert_eq!(route("/v1/backups/secret/verify"), "/v1/backups/{name}/verify");
         assert_eq!(route("/v1/backups"), "/v1/backups");
         assert_eq!(route("/v1/keys/secret/expiry"), "/v1/keys/{key}/expiry");
-        let described = |path: &str| describe(&find(&Method::GET, path), path).to_owned();
+        let described = |path: &str| describe(&find(&Method::GET, path), path).into_owned();
         assert_eq!(described("/v1/keys/secret"), "/v1/keys/{key}");
         assert_eq!(described("/v1/locks/secret"), "/v1/locks/{key}");
         assert_eq!(described("/v1/users/al"), "/v1/users/al");

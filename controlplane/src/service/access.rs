@@ -2,7 +2,7 @@
 
 use vaylix_access::{Permission, RightView, SessionChoice, Token, WhoAmI};
 use vaylix_admin_proto::v1::*;
-use vaylix_proto::{Code, Command, Text};
+use vaylix_proto::{Code, Command, Text, api_token};
 
 use crate::auth::{RequestAuth, header};
 use crate::cookie;
@@ -81,6 +81,9 @@ pub(crate) async fn logout(auth: RequestAuth, _: LogoutRequest) -> Result<Logout
     auth.clear_cookie();
     let caller = auth.identify().await?;
     match auth.token() {
+        Some(token) if api_token::id_of(token).is_some() => {
+            return Err(ApiError::field("authorization", "an API token has no logout; revoke it"));
+        }
         Some(token) => caller.gateway().end_token(token),
         None => return Err(ApiError::field("authorization", "the request has no token to revoke")),
     }
@@ -96,8 +99,12 @@ pub(crate) async fn who_am_i(auth: RequestAuth, _: WhoAmIRequest) -> Result<WhoA
 pub(crate) async fn list_users(auth: RequestAuth, request: ListUsersRequest) -> Result<ListUsersResponse> {
     let mut caller = auth.identify().await?;
     let (items, next_token) = page(caller.users().await?, |user| &user.name, request.page);
-    let users =
-        items.into_iter().map(|user| User { name: user.name, enabled: user.enabled, roles: user.roles });
+    let users = items.into_iter().map(|user| User {
+        name: user.name,
+        enabled: user.enabled,
+        roles: user.roles,
+        no_password: !user.has_password,
+    });
     Ok(ListUsersResponse { header: header(&caller), users: users.collect(), next_token })
 }
 
@@ -114,6 +121,7 @@ pub(crate) async fn list_sessions(
         since_ms: session.since_ms,
         ends_at_ms: session.ends_at_ms.unwrap_or(0),
         watches: session.watches as u64,
+        api_token_id: session.token.unwrap_or_default(),
     });
     Ok(ListSessionsResponse { header: header(&caller), sessions: sessions.collect(), next_token })
 }
@@ -142,6 +150,37 @@ pub(crate) async fn list_roles(auth: RequestAuth, request: ListRolesRequest) -> 
     Ok(ListRolesResponse { header: header(&caller), roles: roles.collect(), next_token })
 }
 
+pub(crate) async fn create_user(auth: RequestAuth, request: CreateUserRequest) -> Result<CreateUserResponse> {
+    let mut caller = auth.identify().await?;
+    let user = required("name", request.name)?;
+    match password(request.password, request.no_password)? {
+        Some(password) => drop(caller.run(Command::CreateUser { user, password }).await?),
+        None => caller.create_user_without_password(user).await?,
+    }
+    Ok(CreateUserResponse { header: header(&caller) })
+}
+
+pub(crate) async fn set_password(
+    auth: RequestAuth,
+    request: SetPasswordRequest,
+) -> Result<SetPasswordResponse> {
+    let mut caller = auth.identify().await?;
+    let user = required("name", request.name)?;
+    match password(request.password, request.no_password)? {
+        Some(password) => drop(caller.run(Command::AlterUserPassword { user, password }).await?),
+        None => caller.remove_password(user).await?,
+    }
+    Ok(SetPasswordResponse { header: header(&caller) })
+}
+
+/// The new password. An empty one does not mean none: it may come from an empty variable in a script.
+fn password(password: String, no_password: bool) -> Result<Option<Text>> {
+    if no_password && !password.is_empty() {
+        return Err(ApiError::field("no_password", "exclusive with password"));
+    }
+    Ok((!no_password).then(|| password.into()))
+}
+
 /// Handlers that execute one command and return an empty response.
 macro_rules! changes {
     ($($handler:ident($request:ident: $Request:ident) -> $Response:ident = $command:expr;)+) => {$(
@@ -155,14 +194,6 @@ macro_rules! changes {
 }
 
 changes! {
-    create_user(request: CreateUserRequest) -> CreateUserResponse = Command::CreateUser {
-        user: required("name", request.name)?,
-        password: request.password.into(),
-    };
-    set_password(request: SetPasswordRequest) -> SetPasswordResponse = Command::AlterUserPassword {
-        user: required("name", request.name)?,
-        password: request.password.into(),
-    };
     drop_user(request: DropUserRequest) -> DropUserResponse = Command::DropUser {
         user: required("name", request.name)?,
     };
@@ -191,13 +222,13 @@ changes! {
 }
 
 /// A field that must not be empty.
-fn required(field: &'static str, text: String) -> Result<Text> {
+pub(super) fn required(field: &'static str, text: String) -> Result<Text> {
     if text.is_empty() { Err(ApiError::field(field, "it is missing")) } else { Ok(text.into()) }
 }
 
 /// Permission and pattern. A missing pattern does not mean every key: an empty variable in a script would grant
 /// everything.
-fn required_grant(grant: Option<Grant>) -> Result<(Text, Text)> {
+pub(super) fn required_grant(grant: Option<Grant>) -> Result<(Text, Text)> {
     let Grant { permission, pattern } = grant.unwrap_or_default();
     if pattern.is_empty() {
         return Err(ApiError::field("grant.pattern", "it is missing; * is every key"));

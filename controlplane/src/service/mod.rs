@@ -7,5 +7,6 @@ pub(crate) mod cluster;
 pub(crate) mod keys;
 pub(crate) mod locks;
 pub(crate) mod maintenance;
+pub(crate) mod tokens;
 pub(crate) mod txn;
 pub(crate) mod watch;

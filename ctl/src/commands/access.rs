@@ -37,18 +37,20 @@ pub(super) async fn user(mut session: Session, verb: &UserVerb, caller: &str) ->
         UserVerb::List => users(session).await,
         UserVerb::Create { name, new_password } => {
             let password = password::new_password(new_password, name)?;
-            let message = CreateUserRequest { name: name.clone(), password };
+            let message =
+                CreateUserRequest { name: name.clone(), password, no_password: new_password.no_password };
             session.change(message, &format!("user {name} created")).await
         }
         UserVerb::Password { name, new_password } => {
             let name = name.as_deref().unwrap_or(caller);
             let password = password::new_password(new_password, name)?;
-            let message = SetPasswordRequest { name: name.to_owned(), password };
-            session.change(message, &format!("password of user {name} changed")).await
+            let no_password = new_password.no_password;
+            let done = format!("password of user {name} {}", if no_password { "removed" } else { "changed" });
+            session.change(SetPasswordRequest { name: name.to_owned(), password, no_password }, &done).await
         }
         UserVerb::Drop { name } => {
             let effect = format!(
-                "user {name} is deleted: its sessions lose all permissions, its leases end with their keys and locks"
+                "user {name} is deleted with its API tokens: its sessions lose all permissions, its leases end with their keys and locks"
             );
             session.confirm(&effect, &format!("Drop user {name}")).await?;
             session.change(DropUserRequest { name: name.clone() }, &format!("user {name} dropped")).await
@@ -62,8 +64,15 @@ pub(super) async fn user(mut session: Session, verb: &UserVerb, caller: &str) ->
 
 async fn users(mut session: Session) -> Result<(), Error> {
     let all = session.client.list(|page| ListUsersRequest { page }, |all| &mut all.next_token).await?;
-    let row = |user: &User| vec![user.name.clone(), yes_or_no(user.enabled), or_none(&user.roles.join(","))];
-    session.ui.show(&all, &table(&["NAME", "ENABLED", "ROLES"], all.users.iter().map(row)))
+    let row = |user: &User| {
+        vec![
+            user.name.clone(),
+            yes_or_no(user.enabled),
+            or_none(&user.roles.join(",")),
+            yes_or_no(!user.no_password),
+        ]
+    };
+    session.ui.show(&all, &table(&["NAME", "ENABLED", "ROLES", "PASSWORD"], all.users.iter().map(row)))
 }
 
 /// Shows the permissions of a user, or checks one of them; then "no" is a failure.
@@ -208,8 +217,9 @@ async fn sessions(mut session: Session) -> Result<(), Error> {
             time::timestamp(session.since_ms),
             time::timestamp(session.ends_at_ms),
             session.watches.to_string(),
+            or_none(&session.api_token_id),
         ]
     };
-    let heads = ["ID", "USER", "PEER", "SINCE", "ENDS", "WATCHES"];
+    let heads = ["ID", "USER", "PEER", "SINCE", "ENDS", "WATCHES", "TOKEN"];
     session.ui.show(&all, &table(&heads, all.sessions.iter().map(row)))
 }

@@ -40,6 +40,7 @@ const TYPES: &[&str] = &[
     "lock_break",
     "maintenance_mode",
     "rbac_alter_user_password",
+    "rbac_create_application",
     "rbac_create_role",
     "rbac_create_user",
     "rbac_drop_role",
@@ -61,6 +62,8 @@ const TYPES: &[&str] = &[
     "storage_verified",
     "suppressed",
     "tls_reload",
+    "token_create",
+    "token_revoke",
     "upgrade_finalized",
     "watch_ended",
 ];

@@ -10,6 +10,7 @@ mod locks;
 mod maintenance;
 mod shell;
 mod storage;
+mod tokens;
 mod top;
 mod txn;
 mod upgrade;
@@ -21,13 +22,13 @@ use std::path::Path;
 use serde::Serialize;
 use vaylix_admin_proto::Unary;
 use vaylix_admin_proto::v1::GetSessionRequest;
-use vaylix_proto::Code;
+use vaylix_proto::{Code, api_token};
 
 use crate::connection::{Client, Kind};
 use crate::error::Error;
 use crate::flags::{
     BackupVerb, Command, Flags, KeyVerb, LeaderVerb, LeaseVerb, LockVerb, MaintenanceAction, MemberVerb,
-    Output, RoleVerb, SessionVerb, StorageVerb, Switch, UpgradeVerb, UserVerb,
+    Output, RoleVerb, SessionVerb, StorageVerb, Switch, TokenVerb, UpgradeVerb, UserVerb,
 };
 use crate::output::{Ui, can_ask, print_status};
 use crate::settings::{self, Settings};
@@ -83,10 +84,16 @@ pub(crate) fn run(flags: &Flags) -> Result<(), Error> {
     let settings = Settings::resolve(&flags.global, variable)?;
     let mut client = Client::new(&settings)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let login = match flags.global.disable_auth || matches!(flags.command, Command::Health) {
+    let mut login = match flags.global.disable_auth || matches!(flags.command, Command::Health) {
         true => None,
         false => settings.login(|login| runtime.block_on(accepts(client.clone(), login)))?,
     };
+    // An API token needs no user name.
+    if let Some(token) =
+        login.take_if(|login| !settings.has_user && api_token::id_of(&login.password).is_some())
+    {
+        client.use_token(&token.password)?;
+    }
     if let Some(login) = &login {
         client.log_in(login)?;
     }
@@ -146,6 +153,7 @@ fn check_preconditions(command: &Command, ui: Ui) -> Result<(), Error> {
             backup::check_name(name, "use rm")?;
             ui.check_can_confirm("backup delete")
         }
+        Command::Token(TokenVerb::Revoke { .. }) => ui.check_can_confirm("token revoke"),
         Command::User(UserVerb::Drop { .. }) => ui.check_can_confirm("user drop"),
         Command::Role(RoleVerb::Drop { .. }) => ui.check_can_confirm("role drop"),
         Command::Session(SessionVerb::End { .. }) => ui.check_can_confirm("session end"),
@@ -197,6 +205,8 @@ async fn dispatch(
         Command::Lease(LeaseVerb::List) => locks::leases(session).await,
         Command::Lease(LeaseVerb::End { id, plan }) => locks::end_lease(session, *id, *plan).await,
         Command::Backup(verb) => backup::run(session, verb).await,
+        Command::App(verb) => tokens::app(session, verb).await,
+        Command::Token(verb) => tokens::token(session, verb).await,
         Command::User(verb) => access::user(session, verb, user).await,
         Command::Role(verb) => access::role(session, verb).await,
         Command::Grant(verb) => access::grant(session, verb).await,

@@ -215,10 +215,18 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
         "GetRights" => call!(access.get_rights(GetRightsRequest { name: name(), ..Default::default() })),
         "ListUsers" => call!(access.list_users(ListUsersRequest::default())),
         "CreateUser" => {
-            call!(access.create_user(CreateUserRequest { name: name(), password: "weak".to_owned() }))
+            call!(access.create_user(CreateUserRequest {
+                name: name(),
+                password: "weak".to_owned(),
+                no_password: false
+            }))
         }
         "SetPassword" => {
-            call!(access.set_password(SetPasswordRequest { name: name(), password: PASSWORD.to_owned() }))
+            call!(access.set_password(SetPasswordRequest {
+                name: name(),
+                password: PASSWORD.to_owned(),
+                no_password: false
+            }))
         }
         "DropUser" => call!(access.drop_user(DropUserRequest { name: name() })),
         "ListRoles" => call!(access.list_roles(ListRolesRequest::default())),
@@ -326,8 +334,11 @@ fn tokens_end_with_a_logout_a_new_password_or_a_dropped_user() {
         access.logout(logout).await.unwrap();
         assert_eq!(who_am_i(&first).await, Err("SRV-007".to_owned()));
         assert_eq!(who_am_i(&second).await, Ok(()));
-        let changed =
-            SetPasswordRequest { name: "al".to_owned(), password: "another horse 8 battery".to_owned() };
+        let changed = SetPasswordRequest {
+            name: "al".to_owned(),
+            password: "another horse 8 battery".to_owned(),
+            no_password: false,
+        };
         access.set_password(by_admin(changed)).await.unwrap();
         assert_eq!(who_am_i(&second).await, Err("SRV-007".to_owned()));
         let third = log_in(&channel, "al", "another horse 8 battery").await;

@@ -80,7 +80,7 @@ fn a_certificate_has_the_current_permissions_of_the_user_it_names() {
 
         let mut access = AccessServiceClient::new(by_ann.clone());
         let ann = || "ann".to_owned();
-        let create = CreateUserRequest { name: ann(), password: PASSWORD.to_owned() };
+        let create = CreateUserRequest { name: ann(), password: PASSWORD.to_owned(), no_password: false };
         // The header decides, whatever certificate it comes with.
         access.create_user(by_admin(create)).await.unwrap();
         assert_eq!(current_user(&by_ann).await.unwrap(), "ann");
@@ -215,7 +215,8 @@ fn the_login_of_a_browser_overrides_its_certificate() {
     run(async {
         let by_ann = fixture.with_uri("urn:vaylix:user:ann").await;
         let mut access = AccessServiceClient::new(by_ann.clone());
-        let create = CreateUserRequest { name: "ann".to_owned(), password: PASSWORD.to_owned() };
+        let create =
+            CreateUserRequest { name: "ann".to_owned(), password: PASSWORD.to_owned(), no_password: false };
         access.create_user(by_admin(create)).await.unwrap();
         let session = ("GET", "/v1/session");
         let (_, session_info) = http(&by_ann, session, &[], "").await;

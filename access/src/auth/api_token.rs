@@ -1,0 +1,145 @@
+//! Logins with API tokens: long-lived credentials that are valid on every node.
+//!
+//! The replicated [record](crate::rbac::record::Token) has the SHA-256 of a token. A token cannot be guessed, so
+//! a login needs neither a password hash nor the lockout. A login ends when its node applies the revocation, or
+//! when the time of the log reaches the expiry.
+
+use std::net::SocketAddr;
+
+use sha2::{Digest as _, Sha256};
+use tokio::time::timeout;
+use vaylix_consensus::{BoxFuture, Consistency};
+use vaylix_proto::api_token::{ID_BYTES, SECRET_BYTES, compose, id_of};
+use vaylix_proto::{ErrorReply, Reply, Text};
+use zeroize::Zeroizing;
+
+use crate::audit::SuppressionKind;
+use crate::audit::audit_details::AuditDetails;
+use crate::auth::identity::Identity;
+use crate::auth::secret::Secret;
+use crate::convert::hex;
+use crate::errors;
+use crate::gateway::Gateway;
+use crate::limits::TOKEN_CONFIRMATION_TIMEOUT;
+use crate::request::admission::Login;
+use crate::request::{AuditedResponse, ClientContext};
+use crate::status::counters::Metric;
+
+/// The id and the text of a new token.
+///
+/// # Errors
+/// `SRV-009` when the system has no randomness.
+pub(crate) fn generate() -> Result<(Text, Secret), ErrorReply> {
+    let mut random = Zeroizing::new([0; ID_BYTES + SECRET_BYTES]);
+    getrandom::fill(&mut *random).map_err(|_| errors::hashing_failed())?;
+    let (id, secret) = (hex(&random[..ID_BYTES]), Secret::new(hex(&random[ID_BYTES..])));
+    let text = Secret::new(compose(&id, secret.expose()));
+    Ok((id.into(), text))
+}
+
+/// What the record of a token has of its text. The time that comparing two takes reveals nothing about a token.
+pub(crate) fn digest(text: &str) -> String {
+    hex(&Sha256::digest(text.as_bytes()))
+}
+
+impl Gateway {
+    /// The context of a client that sends an API token, or the token of a login, with its request.
+    ///
+    /// # Errors
+    /// `SRV-007` when it is not valid, `SRV-005` when this node cannot tell.
+    pub fn client_from_bearer<'a>(
+        &'a self,
+        connection_id: u64,
+        peer: SocketAddr,
+        token: &'a str,
+    ) -> BoxFuture<'a, Result<ClientContext, ErrorReply>> {
+        Box::pin(async move {
+            let mut client = self.new_client(connection_id, peer);
+            let identity = match id_of(token) {
+                None => self.token_identity(token)?.ok_or_else(errors::token_expired),
+                Some(_) if !self.0.auth.requires_login => return Ok(client),
+                Some(_) => self.confirm_api_token(token).await?.ok_or_else(errors::api_token_invalid),
+            };
+            let counters = &self.0.recorder.counters;
+            client.set_identity(Some(identity.inspect_err(|_| counters.increment(Metric::LoginsFailed))?));
+            Ok(client)
+        })
+    }
+
+    /// Answers a login whose password is the API token with this id. The token must be one of the named user.
+    pub(super) async fn login_by_token(
+        &self,
+        client: &mut ClientContext,
+        id: &Text,
+        login: Login,
+    ) -> AuditedResponse {
+        let Login { user, password, mut context, .. } = login;
+        let details = [("method", "token"), ("token", id), ("username", &user)];
+        context.set_audit_details(Some(AuditDetails::new("auth", &details)));
+        let identity = self.confirm_api_token(&password).await.and_then(|identity| {
+            identity.filter(|identity| *identity.user() == user).ok_or_else(errors::token_login_failed)
+        });
+        // These logins cost next to nothing, and must not push other events out of the audit log.
+        let (audit, counters) = (&self.0.recorder.audit, &self.0.recorder.counters);
+        let is_written = match identity {
+            Ok(_) => self.0.auth.token_logins.take(id),
+            Err(_) => audit.allows_event(SuppressionKind::TokenLogin),
+        };
+        if !is_written {
+            audit.suppress(SuppressionKind::TokenLogin);
+            context = context.without_audit_details();
+        }
+        counters.increment(if identity.is_ok() { Metric::LoginsSucceeded } else { Metric::LoginsFailed });
+        context.answer(identity.map(|identity| client.set_identity(Some(identity))).map(|()| Reply::Ok))
+    }
+
+    /// The login of an API token; none if the cluster has no such valid token.
+    ///
+    /// # Errors
+    /// `SRV-005` when this node cannot tell: clients then try again, or ask another one.
+    async fn confirm_api_token(&self, token: &str) -> Result<Option<Identity>, ErrorReply> {
+        if !self.0.node.has_current_access_rules() {
+            return Err(errors::users_unknown());
+        }
+        // The leader may have created the token a moment ago.
+        if !self.policy()?.tokens.contains_key(id_of(token).unwrap_or_default()) {
+            let read = timeout(TOKEN_CONFIRMATION_TIMEOUT, self.0.node.read(Consistency::Linearizable)).await;
+            if !read.is_ok_and(|read| read.is_ok()) {
+                return self.api_token_identity(token)?.map(Some).ok_or_else(errors::users_unknown);
+            }
+        }
+        self.api_token_identity(token)
+    }
+
+    /// The login of an API token that is valid by the rules of this node.
+    pub(super) fn api_token_identity(&self, token: &str) -> Result<Option<Identity>, ErrorReply> {
+        let policy = self.policy()?;
+        if !self.0.auth.requires_login {
+            return Ok(Some(Identity::anonymous(policy.revision())));
+        }
+        let is_right =
+            |id: &&str| policy.tokens.get(*id).is_some_and(|record| record.sha256 == digest(token));
+        Ok(id_of(token)
+            .filter(is_right)
+            .and_then(|id| policy.identify_by_token(id, self.0.node.local().now_ms)))
+    }
+
+    /// Whether the API token of a login has expired. That changes no access rule, so each request asks.
+    pub(crate) fn has_expired(&self, identity: &Identity) -> bool {
+        identity.expires_at_ms().is_some_and(|at| at <= self.0.node.local().now_ms)
+    }
+
+    /// Removes the identity of a client whose API token has expired.
+    pub(crate) fn apply_expiry(&self, client: &mut ClientContext) {
+        if client.identity().is_some_and(|identity| self.has_expired(identity)) {
+            client.set_identity(None);
+        }
+    }
+
+    /// The number of API tokens that have expired; 0 while the access rules are unreadable.
+    pub(crate) fn expired_token_count(&self) -> usize {
+        let now_ms = self.0.node.local().now_ms;
+        self.policy()
+            .map_or(0, |policy| policy.tokens.values().filter(|token| token.has_expired(now_ms)).count())
+    }
+}
