@@ -6,7 +6,7 @@ import { moment, relative, visible } from "./format.js";
 import { badge, busy, button, card, confirm, empty, failed, field, formDialog, loading, markCurrent, pagedList, table, toast } from "./parts.js";
 import { may, session } from "./session.js";
 
-const PERMISSIONS = ["read", "write", "clear", "backup", "restore", "snapshot", "metrics", "user_admin", "role_admin", "admin"];
+const PERMISSIONS = ["read", "write", "clear", "backup", "restore", "snapshot", "metrics", "inspect", "user_admin", "role_admin", "admin"];
 
 const TABS = [
   ["users", "Users"],

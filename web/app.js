@@ -18,13 +18,13 @@ import { load, logout, mayAnywhere, onSession, session } from "./session.js";
 
 /** Routes in the order of the navigation: name, title, page, permissions of which one is needed. */
 const PAGES = [
-  ["overview", "Overview", overview, ["admin"]],
+  ["overview", "Overview", overview, ["inspect"]],
   ["keys", "Keys", keys, ["read"]],
-  ["locks", "Locks", locks, ["admin"]],
-  ["cluster", "Cluster", cluster, ["admin"]],
+  ["locks", "Locks", locks, ["inspect"]],
+  ["cluster", "Cluster", cluster, ["inspect"]],
   ["backups", "Backups", backups, ["backup"]],
   ["access", "Access", access, ["user_admin", "role_admin"]],
-  ["audit", "Audit", audit, ["admin"]],
+  ["audit", "Audit", audit, ["inspect"]],
   ["config", "Configuration", config, ["admin"]],
 ];
 

@@ -14,6 +14,7 @@ const LAST = 100;
 const RETRY_MS = 2000;
 const DAY_S = 86_400;
 
+const NEEDS = "the permission inspect on *";
 const KINDS = { ok: "good", error: "bad", not_found: "plain" };
 
 /** The types of events, for suggestions; docs/access.md explains them. */
@@ -149,7 +150,7 @@ export function audit(root) {
         } catch (refusal) {
           if (signal.aborted || refusal.signedOut) return;
           if (!refusal.unreachable && refusal.code !== "SRV-005") {
-            fill(state, failed(refusal, "the permission admin on *", "the audit log", begin));
+            fill(state, failed(refusal, NEEDS, "the audit log", begin));
             return;
           }
           fill(state, h("p", { class: "muted" }, "The node does not answer; trying again."));
@@ -173,7 +174,7 @@ export function audit(root) {
       fill(state, events.length === 0 ? empty(page.more ? "Nothing in this part" : "No event matches", page.more ? "Load more to go on." : "Change the filter or the times.") : null);
       drawMore(more, list.node, page.more ? button("Load more", (event) => busy(event.target, () => readPage(page.nextSequence, own))) : events.length > 0 && h("p", { class: "muted" }, "End of log"));
     } catch (refusal) {
-      if (own === turn) fill(state, failed(refusal, "the permission admin on *", "the audit log", () => readPage(after, own)));
+      if (own === turn) fill(state, failed(refusal, NEEDS, "the audit log", () => readPage(after, own)));
     }
   }
 
@@ -192,7 +193,7 @@ export function audit(root) {
         h("p", { class: "hint" }, "Keep a copy of the last number and hash elsewhere: they prove later that no event before them was changed."),
       );
     } catch (refusal) {
-      fill(chain, refusal.forbidden ? failed(refusal, "the permission admin on *", "the audit log") : problem(refusal));
+      fill(chain, refusal.forbidden ? failed(refusal, NEEDS, "the audit log") : problem(refusal));
     }
   }
 

@@ -6,7 +6,9 @@ import { many, relative, visible, whole } from "./format.js";
 import { live, subscribe } from "./live.js";
 import { leaderOf, memberColumns, memberRows, tolerance } from "./overview.js";
 import { badge, button, busy, card, confirm, dialog, elapsed, empty, facts, field, forbidden, loading, pageHead, problem, table, toast } from "./parts.js";
-import { session } from "./session.js";
+import { may, session } from "./session.js";
+
+const dialogActions = (...buttons) => h("div", { class: "dialog-actions" }, buttons);
 
 /** The effect of a change on the quorum. */
 function planTable(plan) {
@@ -65,11 +67,11 @@ async function carryOut({ show, state, close }, { under, act, follow, done }) {
     show(
       h("p", { class: "outcome good", role: "status", id: "outcome" }, done(answer)),
       answer.plan && planTable(answer.plan),
-      h("div", { class: "dialog-actions" }, button("Close", close, { kind: "primary", autofocus: true })),
+      dialogActions(button("Close", close, { kind: "primary", autofocus: true })),
     );
   } catch (refusal) {
     state.hold = false;
-    show(problem(refusal), h("div", { class: "dialog-actions" }, button("Close", close)));
+    show(problem(refusal), dialogActions(button("Close", close)));
   } finally {
     progress?.unsubscribe();
   }
@@ -90,7 +92,7 @@ function addMember() {
           field("Name", name, "Node name (--node-id)"),
           field("Address", address, "Data plane address, as the other nodes reach it"),
           trouble,
-          h("div", { class: "dialog-actions" }, button("Cancel", box.close), plan),
+          dialogActions(button("Cancel", box.close), plan),
         ),
       );
     const submit = (event) => {
@@ -103,9 +105,7 @@ function addMember() {
           box.show(
             h("p", {}, h("strong", {}, visible(wanted.name)), ` at ${visible(wanted.address)} becomes a voter when it has caught up.`),
             planTable(answer.plan ?? {}),
-            h(
-              "div",
-              { class: "dialog-actions" },
+            dialogActions(
               button("Back", first, { kind: (answer.plan?.warnings ?? []).length > 0 ? "primary" : "" }),
               button(
                 (answer.plan?.warnings ?? []).length > 0 ? "Add it all the same" : "Add it",
@@ -139,9 +139,7 @@ function planned({ title, plan, explain, label, danger, under, act, done }) {
         box.show(
           explain(answer),
           answer.plan && planTable(answer.plan),
-          h(
-            "div",
-            { class: "dialog-actions" },
+          dialogActions(
             button("Cancel", box.close),
             button(label, () => carryOut(box, { under, act: () => act(answer), done }), {
               kind: danger ? "danger" : "primary",
@@ -150,7 +148,7 @@ function planned({ title, plan, explain, label, danger, under, act, done }) {
           ),
         );
       } catch (refusal) {
-        box.show(problem(refusal), h("div", { class: "dialog-actions" }, button("Close", box.close)));
+        box.show(problem(refusal), dialogActions(button("Close", box.close)));
       }
     };
     void ask();
@@ -228,9 +226,7 @@ function snapshot() {
   dialog("Snapshot", (box) =>
     box.show(
       h("p", {}, "The leader writes its state to disk in the background, so that its restart replays less of the log."),
-      h(
-        "div",
-        { class: "dialog-actions" },
+      dialogActions(
         button("Cancel", box.close),
         button(
           "Take snapshot",
@@ -241,6 +237,8 @@ function snapshot() {
     ),
   );
 }
+
+const actions = (...buttons) => may("admin") && h("div", { class: "actions left" }, buttons);
 
 export function cluster(root) {
   const body = h("div", { class: "stack" });
@@ -255,7 +253,7 @@ export function cluster(root) {
         title: "Actions",
         kind: "actions",
         // The only member cannot be removed.
-        cell: (member) => live.status.clustered && [
+        cell: (member) => may("admin") && live.status.clustered && [
           member.voter && !member.leader && button("Make leader", () => transfer(member), { kind: "quiet", "aria-label": `Make ${visible(member.name)} the leader` }),
           button("Remove", () => removeMember(member), { kind: "danger-quiet", "aria-label": `Remove ${visible(member.name)}` }),
         ],
@@ -274,8 +272,8 @@ export function cluster(root) {
     fill(body, nodes);
   }
   function draw() {
-    add.hidden = live.state === "forbidden" || live.status === null || !live.status.clustered;
-    if (live.state === "forbidden") return show("forbidden", forbidden(live.refusal, "the permission admin on *", "the cluster"));
+    add.hidden = !may("admin") || !live.status?.clustered;
+    if (live.state === "forbidden") return show("forbidden", forbidden(live.refusal, "the permission inspect on *", "the cluster"));
     const { status } = live;
     if (status === null) {
       return live.state === "away" ? show("away", empty("The node does not answer", "The page retries automatically.")) : show("loading", loading("Waiting for the node"));
@@ -296,9 +294,7 @@ export function cluster(root) {
         ["Feature level", status.featureLevel < status.supportedFeatureLevel ? badge(`${whole(status.featureLevel)}: the upgrade is not finalized`, "warn") : whole(status.supportedFeatureLevel)],
         ["Maintenance mode", status.maintenanceMode ? badge("on", "warn") : "off"],
       ]),
-      h(
-        "div",
-        { class: "actions left" },
+      actions(
         status.clustered && button("Change the leader", () => transfer(null), { id: "transfer" }),
         button("Take a snapshot", snapshot, { id: "snapshot" }),
         button(status.maintenanceMode ? "Turn maintenance mode off" : "Turn maintenance mode on", () => maintenance(!status.maintenanceMode), { id: "maintenance" }),
@@ -311,11 +307,7 @@ export function cluster(root) {
         ["Clients", status.draining ? badge("drained", "warn") : status.ready ? "served" : badge("not served", "bad")],
         ["Snapshot", relative(status.snapshot?.takenAtMs)],
       ]),
-      h(
-        "div",
-        { class: "actions left" },
-        button(status.draining ? "Stop draining" : "Drain", () => drain(!status.draining), { id: "drain" }),
-      ),
+      actions(button(status.draining ? "Stop draining" : "Drain", () => drain(!status.draining), { id: "drain" })),
     );
   }
   const unsubscribe = subscribe(draw);

@@ -4,6 +4,7 @@ import { get, path, query, remove } from "./api.js";
 import { fill, h } from "./dom.js";
 import { asText, fromBase64, many, span, visible, whole } from "./format.js";
 import { button, card, confirm, empty, pagedList, pageHead, table, toast } from "./parts.js";
+import { may } from "./session.js";
 
 /** How often the page asks who holds what. */
 const LOAD_EVERY_MS = 3000;
@@ -23,7 +24,7 @@ export function locks(root) {
     loadedAt = Date.now();
     return { rows: answer[list] ?? [], nextToken: answer.nextToken };
   };
-  const permission = "the permission admin on *";
+  const permission = "the permission inspect on *";
   const holders = table({
     caption: "Locks",
     key: (lock) => lock.key ?? "",
@@ -37,7 +38,7 @@ export function locks(root) {
       {
         title: "Actions",
         kind: "actions",
-        cell: (lock) => button("Break", () => breakLock(lock), { kind: "danger-quiet", "aria-label": `Break the lock ${visible(lock.key ?? "")}` }),
+        cell: (lock) => may("admin") && button("Break", () => breakLock(lock), { kind: "danger-quiet", "aria-label": `Break the lock ${visible(lock.key ?? "")}` }),
         text: (lock) => `${lock.token} ${lock.waiting?.[0]}`,
       },
     ],
@@ -54,7 +55,7 @@ export function locks(root) {
       {
         title: "Actions",
         kind: "actions",
-        cell: (lease) => button("End", () => endLease(lease), { kind: "danger-quiet", "aria-label": `End the lease ${lease.id}` }),
+        cell: (lease) => may("admin") && button("End", () => endLease(lease), { kind: "danger-quiet", "aria-label": `End the lease ${lease.id}` }),
         text: (lease) => `${lease.id} ${lease.keyCount}`,
       },
     ],

@@ -334,7 +334,7 @@ export function overview(root) {
   }
   function draw() {
     if (live.state === "forbidden") {
-      return show("forbidden", forbidden(live.refusal, "the permission admin on *", "the cluster"));
+      return show("forbidden", forbidden(live.refusal, "the permission inspect on *", "the cluster"));
     }
     const { status } = live;
     if (status === null) {

@@ -45,6 +45,9 @@ fixed! {
         "password does not satisfy the configured policy: it is an API token, which only clients can use as a password";
     /// A user creates too many API tokens in a short time.
     tokens_too_fast, RateLimitExceeded, "request rate limit exceeded: a user creates at most one API token a second";
+    /// The client wants the users of a backup that has none.
+    backup_without_users, InvalidArguments,
+        "invalid arguments: this backup was made without users, roles and tokens; nothing was restored";
     /// The node keeps no more tokens.
     too_many_tokens, RateLimitExceeded, "request rate limit exceeded: too many tokens are valid; try again later";
     /// Only the tokens of browsers can be renewed.
@@ -179,6 +182,13 @@ pub fn transaction_not_begun(refusal: &ErrorReply) -> ErrorReply {
 /// The refusal of EXEC because of the command at `position`, in the words of the engine.
 pub(crate) fn in_transaction(position: usize, mut refusal: ErrorReply) -> ErrorReply {
     refusal.message = format!("{} (command {position} of the transaction)", refusal.message).into();
+    refusal
+}
+
+/// The failure to restore the users of a backup whose keys are restored.
+pub(crate) fn after_keys(mut refusal: ErrorReply) -> ErrorReply {
+    refusal.message =
+        format!("the keys are restored, but the restore of the users failed: {}", refusal.message).into();
     refusal
 }
 

@@ -46,7 +46,7 @@ pub use auth::lockout::{Lockout, network};
 pub use auth::secret::Secret;
 pub use auth::session::{SessionChoice, SessionView};
 pub use auth::token::{RENEWALS_TIME_MAX, TOKEN_LIFE, Token};
-pub use backup::backup_operations::{Download, Upload};
+pub use backup::backup_operations::{Download, Restored, Upload};
 pub use execute::Pending;
 pub use execute::cluster;
 pub use execute::keys::{KeyChoice, KeyOutput, KeyPage};
@@ -56,6 +56,7 @@ pub use execute::scrub::{Finding, ScrubSummary, Verification};
 pub use gateway::{Gateway, OpenError};
 pub use limits::memory::MemoryLevel;
 pub use limits::rate_limit::{Bucket, Rate};
+pub use rbac::backup::{AccessChanges, NameChanges};
 pub use rbac::credentials::{NewToken, TokenRequest, TokenView};
 pub use request::admission::{
     Admission, AuthorizedRequest, DeferredCommand, Login, Queued, SessionState, Transaction,
@@ -63,7 +64,9 @@ pub use request::admission::{
 pub use request::caller::{Call, CallError, Caller, ErrorDetail};
 pub use request::forwarded_command::{Execution, Executor};
 pub use request::forwarding::ForwardedLogin;
-pub use request::{AuditedResponse, ClientContext, ForwardedRequests, RequestContext};
+pub use request::{
+    AuditedResponse, CONTROL_PLANE_CONNECTION_ID_MIN, ClientContext, ForwardedRequests, RequestContext,
+};
 pub use settings::{Administrator, Authentication, Limits, Settings};
 pub use status::counters::{Counters, Metric};
 pub use status::latency::{RequestClass, RequestTimes};

@@ -124,7 +124,7 @@ pub(crate) const LEADERS_KEPT_MAX: usize = 100;
 /// Connection ids of the control plane start here, which distinguishes them in the audit log from those of the data
 /// plane.
 /// Below 2^53, which is as far as numbers of JSON are exact.
-pub(crate) const CONNECTION_ID_BASE: u64 = 1 << 48;
+pub(crate) const CONNECTION_ID_BASE: u64 = vaylix_access::CONTROL_PLANE_CONNECTION_ID_MIN;
 
 const _: () = assert!(
     STREAMS_DEFAULT_MIN + CONSOLE_WATCHES_MAX + MONITOR_STREAMS_MAX + REQUESTS_MAX < CONNECTIONS_MAX,
@@ -146,3 +146,6 @@ const _: () = assert!(
     AUTHORIZATION_BYTES_MAX + REQUEST_ID_BYTES_MAX < Limits::DEFAULT.head_bytes_max as usize,
     "a header must fit in a head"
 );
+
+/// Names in one list of the plan of a restore.
+pub(crate) const RESTORED_NAMES_LISTED_MAX: usize = 100;

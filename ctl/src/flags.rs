@@ -500,6 +500,9 @@ pub(crate) enum BackupVerb {
     Create {
         /// Backup name
         name: String,
+        /// Add users, roles and API tokens, as hashes; needs admin
+        #[arg(long)]
+        with_users: bool,
     },
     /// List backups
     List,
@@ -509,8 +512,7 @@ pub(crate) enum BackupVerb {
         /// Name of a backup on the node
         #[arg(required_unless_present = "file")]
         name: Option<String>,
-        /// Local backup file, uploaded for the check and deleted from the server afterwards; - is standard
-        /// input
+        /// Local backup file, checked without a server; - is standard input
         #[arg(long, value_name = "LOCAL", conflicts_with = "name")]
         file: Option<PathBuf>,
     },
@@ -525,6 +527,12 @@ pub(crate) enum BackupVerb {
         /// input
         #[arg(long, value_name = "LOCAL", conflicts_with = "name")]
         file: Option<PathBuf>,
+        /// Also replace all users, roles and API tokens by those of the backup; you keep your password
+        #[arg(long)]
+        with_users: bool,
+        /// Dry run
+        #[arg(long)]
+        plan: bool,
     },
     /// Delete a backup
     Delete {
@@ -757,6 +765,9 @@ pub(crate) struct EventFilter {
     /// Only events of this type, for example auth
     #[arg(long = "type", value_name = "TYPE")]
     pub(crate) event_type: Option<String>,
+    /// Only changes of this key
+    #[arg(long, value_name = "KEY", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) key: Option<String>,
     /// Only events with this status
     #[arg(long, value_name = "STATUS", value_parser = ["ok", "error", "not_found"])]
     pub(crate) status: Option<String>,

@@ -1,4 +1,4 @@
-//! The ten permissions, and sets of them as bits.
+//! The permissions, and sets of them as bits.
 
 use std::fmt;
 
@@ -32,6 +32,7 @@ permissions! {
     Clear, "clear", "Removing all keys at once.";
     UserAdmin, "user_admin", "Creating, changing, dropping and listing users.";
     RoleAdmin, "role_admin", "Creating, changing, dropping, granting and listing roles.";
+    Inspect, "inspect", "Looking at status, members, locks, leases and the audit log.";
 }
 
 impl Permission {
@@ -67,6 +68,8 @@ impl Permissions {
     pub const NONE: Self = Self(0);
     /// Every permission.
     pub const ALL: Self = Self((1 << Permission::ALL.len()) - 1);
+    /// Those that an administrator has by name. `admin` implies later ones, which earlier releases cannot read.
+    pub const OF_ADMIN: Self = Self::ALL.without(Self::of(&[Permission::Inspect]));
 
     /// The set of exactly these.
     #[must_use]
@@ -142,7 +145,7 @@ mod tests {
     fn the_full_set_lists_every_name_in_order() {
         assert_eq!(
             Permissions::ALL.to_string(),
-            "read,write,admin,backup,restore,metrics,snapshot,clear,user_admin,role_admin"
+            "read,write,admin,backup,restore,metrics,snapshot,clear,user_admin,role_admin,inspect"
         );
         assert_eq!(Permissions::NONE.to_string(), "");
     }

@@ -546,7 +546,7 @@ commands! {
         => Entries;
 
     ShowCluster 0x3B "SHOW_CLUSTER" "show cluster" (C::ShowCluster) {}
-        shows(Everywhere(Permission::Admin)).stateless()
+        shows(Everywhere(Permission::Inspect)).stateless()
         => Entries;
     ClusterJoin 0x3C "CLUSTER_JOIN" "cluster join <node-id> <host:port>"
         (C::ClusterJoin { node, address }) { node: str16, address: address } changes(Permission::Admin).long()
@@ -555,7 +555,7 @@ commands! {
         changes(Permission::Admin).long()
         => Empty;
     ShowReplication 0x3E "SHOW_REPLICATION" "show replication" (C::ShowReplication) {}
-        shows(Everywhere(Permission::Admin)).stateless()
+        shows(Everywhere(Permission::Inspect)).stateless()
         => Entries;
     PromoteFollower 0x3F "PROMOTE_FOLLOWER" "promote follower" (C::PromoteFollower) {}
         acts(Permission::Admin).in_maintenance()
@@ -609,7 +609,7 @@ commands! {
     DropLease 0x8B "DROP_LEASE" "drop lease <lease>" (C::DropLease { lease }) { lease: u64 }
         writes(Login).not_in_transaction().in_maintenance().frees()
         => Count;
-    ShowLeases 0x8C "SHOW_LEASES" "show leases" (C::ShowLeases) {} shows(Everywhere(Permission::Admin))
+    ShowLeases 0x8C "SHOW_LEASES" "show leases" (C::ShowLeases) {} shows(Everywhere(Permission::Inspect))
         => Entries;
     Lock 0x8D "LOCK" "lock <key> lease <lease> [value <value>]"
         (C::Lock { key, lease, value }) { key: str16, lease: u64, value: bytes32 }
@@ -618,7 +618,7 @@ commands! {
     Unlock 0x8E "UNLOCK" "unlock <key> lease <lease>" (C::Unlock { key, lease }) { key: str16, lease: u64 }
         writes(Keys(WRITE)).not_in_transaction().in_maintenance().frees()
         => Bool;
-    ShowLocks 0x8F "SHOW_LOCKS" "show locks" (C::ShowLocks) {} shows(Everywhere(Permission::Admin))
+    ShowLocks 0x8F "SHOW_LOCKS" "show locks" (C::ShowLocks) {} shows(Everywhere(Permission::Inspect))
         => Entries;
     SetLease 0x90 "SETLEASE" "set <key> <value> lease <lease> [nx|xx] [get]"
         (C::SetLease { key, lease, value, options })
@@ -817,12 +817,14 @@ operations! {
     RotateStorageKey "ROTATE_STORAGE_KEY" acts(Permission::Admin);
     ListBackups "LIST_BACKUPS" shows(Everywhere(Permission::Backup));
     CreateBackup "CREATE_BACKUP" acts(Permission::Backup);
+    CreateBackupWithUsers "CREATE_BACKUP" acts(Permission::Admin);
+    RestoreWithUsers "RESTORE_FROM" changes(Permission::Admin).long().node_local();
     ReadBackup "READ_BACKUP" shows(Everywhere(Permission::Backup)).audited();
     WriteBackup "WRITE_BACKUP" acts(Permission::Restore);
     VerifyBackup "VERIFY_BACKUP" shows(Everywhere(Permission::Backup));
     DeleteBackup "DELETE_BACKUP" acts(Permission::Backup);
-    ReadAudit "READ_AUDIT" shows(Everywhere(Permission::Admin)).audited();
-    VerifyAudit "VERIFY_AUDIT" shows(Everywhere(Permission::Admin));
+    ReadAudit "READ_AUDIT" shows(Everywhere(Permission::Inspect)).audited();
+    VerifyAudit "VERIFY_AUDIT" shows(Everywhere(Permission::Inspect));
     VerifyStorage "VERIFY_STORAGE" shows(Everywhere(Permission::Admin)).audited();
     ShowSettings "SHOW_SETTINGS" shows(Everywhere(Permission::Admin));
     ListSessions "LIST_SESSIONS" shows(Everywhere(Permission::UserAdmin));

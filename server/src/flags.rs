@@ -228,7 +228,7 @@ pub(crate) struct Flags {
     #[arg(long, help_heading = AUDIT, value_parser = path())]
     pub(crate) audit_log_path: Option<PathBuf>,
 
-    /// Write all commands to the audit log, not only those that matter for security.
+    /// Write all commands to the audit log, with the keys that they change, not only those that matter for security.
     #[arg(long, help_heading = AUDIT, value_parser = boolean)]
     pub(crate) audit_commands: bool,
 

@@ -12,7 +12,7 @@ use super::chain::{ALGORITHM, Line};
 use crate::convert::millis;
 
 /// Longest detail, in bytes. Details contain client input, which may be as long as a key or a value.
-const DETAIL_BYTES_MAX: usize = 1024;
+pub(super) const DETAIL_BYTES_MAX: usize = 1024;
 /// Marks the end of a truncated detail.
 const ELLIPSIS: &str = "…";
 /// The opcode of events of the server itself.

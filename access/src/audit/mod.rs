@@ -51,6 +51,7 @@
 
 pub(crate) mod audit_details;
 mod chain;
+pub(crate) mod changed_keys;
 mod event;
 mod files;
 mod log;

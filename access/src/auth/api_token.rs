@@ -143,3 +143,52 @@ impl Gateway {
             .map_or(0, |policy| policy.tokens.values().filter(|token| token.has_expired(now_ms)).count())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use vaylix_consensus::{Config, Node};
+    use vaylix_proto::{Command, api_token};
+
+    use crate::limits::TOKEN_LOGIN_EVENTS;
+    use crate::request::tests::{call, settings};
+    use crate::{Administrator, Authentication, Caller, Gateway, Settings, TokenRequest};
+
+    #[tokio::test]
+    async fn tokens_cost_no_hash_cause_no_lockout_and_do_not_flood_the_audit_log() {
+        let dir = tempfile::tempdir().unwrap();
+        let node = Node::start(Config::new(dir.path())).await.unwrap();
+        let administrator = Administrator::default();
+        let authentication = Authentication::Required { administrator, accepts_well_known: true };
+        let settings = Settings { authentication, ..settings(&node, dir.path()) };
+        let gateway = Gateway::open(node, settings).await.unwrap();
+        let client = || gateway.new_client(1, "127.0.0.1:1".parse().unwrap());
+        let mut caller = Caller::new(gateway.clone(), client(), [1; 16]);
+        caller.log_in("vaylix", "vaylix").await.unwrap();
+        let request = TokenRequest { user: "vaylix".into(), name: String::new(), ttl_ms: None };
+        let valid = caller.create_token(request.clone()).await.unwrap();
+        let revoked = caller.create_token(request).await.unwrap();
+        caller.revoke_token(revoked.view.id).await.unwrap().unwrap();
+        let forged = api_token::compose(&valid.view.id, &"0".repeat(64));
+
+        gateway.0.auth.hasher.close();
+        let log_in = async |user: &str, password: &str| {
+            let auth = Command::Auth { user: user.into(), password: password.into() };
+            call(&gateway, &mut client(), auth).await.map(drop).map_err(|refusal| refusal.code.to_string())
+        };
+        assert_eq!(log_in("vaylix", "vaylix").await, Err("SRV-005".into()), "a password needs the hasher");
+        let audit = &gateway.0.recorder.audit;
+        while audit.suppressed() == 0 {
+            for (user, token) in
+                [("vaylix", revoked.text.expose()), ("vaylix", &forged), ("al", valid.text.expose())]
+            {
+                assert_eq!(log_in(user, token).await, Err("SRV-008".into()));
+            }
+        }
+        let (refused, mut logins) = (audit.suppressed(), 0);
+        while audit.suppressed() == refused {
+            assert_eq!(log_in("vaylix", valid.text.expose()).await, Ok(()));
+            logins += 1;
+        }
+        assert!(logins > TOKEN_LOGIN_EVENTS.burst, "refused logins hide no valid one: {logins}");
+    }
+}

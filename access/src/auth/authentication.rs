@@ -166,6 +166,8 @@ impl Gateway {
         let policy = self.policy()?;
         let knows_users = is_caught_up && !policy.users.is_empty();
         let hash = policy.password_hash(user).map(str::to_owned);
+        let previous_hash =
+            policy.enabled_user(user).and_then(|(_, user)| user.previous_password_hash.clone());
         drop(policy);
         // Refused default credentials count as a wrong password, and take as long.
         let is_acceptable =
@@ -185,10 +187,9 @@ impl Gateway {
         let policy = self.policy()?;
         let identity = if is_confirmed { policy.identify(user) } else { policy.identify_unconfirmed(user) };
         let identity = identity.filter(|_| policy.password_hash(user) == hash.as_deref());
-        let now = Instant::now();
         match identity {
             Some(identity) if is_right => {
-                attempt.succeeded(now);
+                attempt.succeeded(Instant::now());
                 self.0.recorder.counters.increment(Metric::LoginsSucceeded);
                 Ok(identity)
             }
@@ -198,8 +199,13 @@ impl Gateway {
             }
             _ => {
                 // Clients send the default password by themselves when they have none: it is no guess.
-                let is_guess = !are_default_credentials(password, password);
-                let has_locked = is_guess && attempt.failed(now);
+                let is_default = are_default_credentials(password, password);
+                // Nor is the previous password. A user without one costs the same hash, so the time tells nothing.
+                let hasher = &self.0.auth.hasher;
+                let is_previous =
+                    hasher.verify_for(peer.ip(), Secret::from(password), previous_hash, is_awaited);
+                let is_guess = !is_default && !is_right && !attempt.excuse(is_previous).await?;
+                let has_locked = is_guess && attempt.failed(Instant::now());
                 self.0.recorder.counters.increment(Metric::LoginsFailed);
                 tracing::warn!(peer = %peer.ip(), locked = has_locked, "login failed");
                 Err(errors::login_failed())

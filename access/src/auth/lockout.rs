@@ -14,6 +14,7 @@
 //!   has logged in within [`TRUST_TIME`] keeps the full limit.
 //! - A lock is about one password: when the user gets another one, failures and locks that began before are forgotten, on
 //!   every node. An administrator ends a lockout this way.
+//! - The password before the present one is no failure: clients that have not got the new one yet send it.
 //! - An attempt counts as a failure while it is being checked, so that concurrent attempts get no more tries than
 //!   sequential ones. An attempt that has no try left because of that waits for the others to end.
 //! - An address is never locked as a whole: behind a proxy or network address translation that would lock out all its
@@ -133,6 +134,8 @@ pub(crate) struct Attempt {
     pair: UserAtAddress,
     /// Whether it counts as one that is being checked.
     is_in_flight: bool,
+    /// Whether it counts as a failure if it is dropped.
+    is_suspect: bool,
 }
 
 impl Failures {
@@ -209,7 +212,7 @@ impl Failures {
         }
         record.in_flight += 1;
         drop(state);
-        Begin::Go(Attempt { failures: Arc::clone(self), pair, is_in_flight: true })
+        Begin::Go(Attempt { failures: Arc::clone(self), pair, is_in_flight: true, is_suspect: false })
     }
 
     /// How long the name stays locked for this address, if it is.
@@ -346,6 +349,19 @@ impl Attempt {
 
     /// The password was wrong, or the user may not log in. True if this has locked the name.
     pub(crate) fn failed(mut self, now: Instant) -> bool {
+        self.count_failure(now)
+    }
+
+    /// Waits for the check whether a wrong password is harmless. If the client leaves meanwhile, the attempt
+    /// counts as a failure: the delay has told it that the password is wrong.
+    pub(crate) async fn excuse<T>(&mut self, check: impl Future<Output = T>) -> T {
+        self.is_suspect = true;
+        let result = check.await;
+        self.is_suspect = false;
+        result
+    }
+
+    fn count_failure(&mut self, now: Instant) -> bool {
         let was_in_flight = std::mem::take(&mut self.is_in_flight);
         let failures = &self.failures;
         let settings = failures.settings;
@@ -393,6 +409,9 @@ impl Attempt {
 
 impl Drop for Attempt {
     fn drop(&mut self) {
+        if self.is_suspect {
+            self.count_failure(Instant::now());
+        }
         self.release();
     }
 }

@@ -58,6 +58,13 @@ pub(crate) fn weakness(password: &str) -> Option<String> {
     (!broken.is_empty()).then(|| broken.join(" and "))
 }
 
+/// Whether a hash from elsewhere can be verified, at not much more than the cost of this release's own.
+pub(crate) fn is_usable_hash(hash: &str) -> bool {
+    let is_bounded = |params: Params| params.m_cost() <= 4 * MEMORY_KIB && params.t_cost() <= 4 * PASSES;
+    PasswordHash::new(hash)
+        .is_ok_and(|hash| hash.hash.is_some() && Params::try_from(&hash).is_ok_and(is_bounded))
+}
+
 /// Creates and verifies password hashes.
 pub(crate) struct Hasher {
     permits: Arc<Semaphore>,
@@ -214,6 +221,12 @@ impl Hasher {
         Ok(is_right)
     }
 
+    /// Makes every later hash fail.
+    #[cfg(test)]
+    pub(crate) fn close(&self) {
+        self.permits.close();
+    }
+
     async fn acquire(&self) -> Result<OwnedSemaphorePermit, ErrorReply> {
         Arc::clone(&self.permits).acquire_owned().await.map_err(|_| errors::closed())
     }
@@ -280,7 +293,7 @@ mod tests {
     use tokio::task::{JoinSet, yield_now};
     use vaylix_proto::Code;
 
-    use super::{Hasher, run_job, weakness};
+    use super::{Hasher, is_usable_hash, run_job, weakness};
     use crate::auth::secret::Secret;
 
     const PATIENCE: Duration = Duration::from_secs(60);
@@ -326,6 +339,8 @@ mod tests {
         let hash = hasher.hash("correct horse".into()).await.unwrap();
         assert!(hash.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"), "{hash}");
         assert_ne!(hash, hasher.hash("correct horse".into()).await.unwrap(), "salted");
+        assert!(is_usable_hash(&hash) && !is_usable_hash("$argon2id$x"));
+        assert!(!is_usable_hash(&hash.replace("m=19456", "m=19456000")), "it would take 19 GB");
         assert!(hasher.verify("correct horse".into(), Some(hash.clone())).await.unwrap());
         assert!(!hasher.verify("correct hors".into(), Some(hash)).await.unwrap());
         assert!(!hasher.verify("".into(), None).await.unwrap(), "not even with the decoy's password");

@@ -22,6 +22,7 @@ use crate::errors;
 use crate::execute::proposal_error;
 use crate::gateway::Gateway;
 use crate::limits::ADMISSIONS_MAX;
+use crate::rbac::backup::access_of;
 use crate::request::admission::AuthorizedCommand;
 use crate::request::caller::{CallError, ErrorDetail};
 
@@ -62,12 +63,22 @@ impl Gateway {
     }
 
     /// Writes a backup, and returns what it contains.
-    pub(crate) async fn write_backup(&self, path: &Text, linearizable: bool) -> Result<Summary, ErrorReply> {
+    pub(crate) async fn write_backup(
+        &self,
+        path: &Text,
+        linearizable: bool,
+        with_users: bool,
+    ) -> Result<Summary, ErrorReply> {
         let View { reader, now_ms } = self.view(linearizable).await?;
         let write = self.with_file(path, FileWork::Local, move |dir, path, should_continue| {
-            dir.write(path, &reader.root(), now_ms, should_continue)
+            // Keys and users come from one state.
+            let root = reader.root();
+            match with_users.then(|| access_of(&root)).transpose() {
+                Ok(access) => dir.write(path, &root, access, now_ms, should_continue).map(Ok),
+                Err(unreadable) => Ok(Err(unreadable)),
+            }
         });
-        let summary = write.await?;
+        let summary = write.await??;
         self.0.last_backup_ms.fetch_max(now_ms, Ordering::Relaxed);
         Ok(summary)
     }
@@ -75,10 +86,21 @@ impl Gateway {
     /// RESTORE FROM: the document's entries replace all keys in one step. RESTORE CHECK FROM: how many they would be.
     pub(crate) async fn restore_from(
         &self,
-        mut authorized: AuthorizedCommand,
+        authorized: AuthorizedCommand,
         path: &Text,
     ) -> Result<Reply, CallError> {
         let (backup, checked) = self.open_checked(path, Purpose::Restore).await?;
+        self.restore_checked(authorized, path, backup, checked).await
+    }
+
+    /// The same for a backup that has been checked.
+    pub(super) async fn restore_checked(
+        &self,
+        mut authorized: AuthorizedCommand,
+        path: &Text,
+        backup: BackupReader,
+        checked: Checked,
+    ) -> Result<Reply, CallError> {
         self.check_memory_for_restore(checked.summary.byte_len).await?;
         if !matches!(authorized.command, Command::Restore(_)) {
             return Ok(Reply::Count(checked.live_count));

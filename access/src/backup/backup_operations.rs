@@ -4,15 +4,20 @@ use std::io::{self, Cursor, Read};
 
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
-use vaylix_engine::backups::{BackupDir, BackupFile, ContinueCheck};
-use vaylix_engine::dump::{Checked, Purpose, Summary};
-use vaylix_proto::{Command, Dump, ErrorReply, OperationKind, Reply, Text};
+use vaylix_engine::backups::{BackupDir, BackupError, BackupFile, ContinueCheck};
+use vaylix_engine::dump::access::has_access;
+use vaylix_engine::dump::{Access, Checked, Purpose, Summary};
+use vaylix_proto::{Command, Dump, ErrorReply, OperationKind, Permission, Reply, Text};
 
+use crate::audit::audit_details::AuditDetails;
 use crate::backup::backup_files::FileWork;
 use crate::errors;
+use crate::rbac::backup::AccessChanges;
+use crate::rbac::change::PolicyUpdate;
+use crate::rbac::credentials::check_not_by_token;
 use crate::request::RequestContext;
 use crate::request::admin_operation::Operation;
-use crate::request::admission::AuthorizedRequest;
+use crate::request::admission::{AuthorizedCommand, AuthorizedRequest};
 use crate::request::caller::{Call, CallError, Caller};
 
 /// Bytes of one chunk of a backup.
@@ -27,6 +32,17 @@ pub struct Download {
     pub size_bytes: u64,
     /// Its bytes in chunks; an error ends them.
     pub chunks: mpsc::Receiver<Result<Vec<u8>, CallError>>,
+}
+
+/// What a restore has done, or would do.
+#[derive(Debug)]
+pub struct Restored {
+    /// The reply of the command: the number of entries.
+    pub reply: Reply,
+    /// What the backup contains.
+    pub summary: Summary,
+    /// None if users, roles and tokens stay as they are.
+    pub changes: Option<AccessChanges>,
 }
 
 /// A backup that a client uploads.
@@ -49,10 +65,19 @@ impl Caller {
         })
     }
 
-    /// Writes a backup into the backup directory.
-    pub fn create_backup(&mut self, path: Text) -> Call<'_, Summary> {
-        let operation = Operation::new(OperationKind::CreateBackup).event("backup", &[("path", &path)]);
-        self.operate(operation, |gateway| async move { Ok(gateway.write_backup(&path, false).await?) })
+    /// Writes a backup into the backup directory; `with_users`, it has users, roles and API tokens too.
+    pub fn create_backup(&mut self, path: Text, with_users: bool) -> Call<'_, Summary> {
+        let operation = match with_users {
+            true => Operation::new(OperationKind::CreateBackupWithUsers)
+                .event("backup", &[("path", &path), ("with_users", "true")]),
+            false => Operation::new(OperationKind::CreateBackup).event("backup", &[("path", &path)]),
+        };
+        self.operate(operation, move |gateway| async move {
+            if with_users {
+                gateway.policy_with_users()?;
+            }
+            Ok(gateway.write_backup(&path, false, with_users).await?)
+        })
     }
 
     /// Reads a backup and checks that it is intact.
@@ -62,14 +87,65 @@ impl Caller {
         })
     }
 
-    /// Executes RESTORE FROM, or RESTORE CHECK FROM.
-    pub fn restore_backup(&mut self, path: Text, is_check: bool) -> Call<'_, Reply> {
+    /// Executes RESTORE FROM, or RESTORE CHECK FROM. `with_users`, the users, roles and API tokens of the backup
+    /// then replace those of the cluster.
+    pub fn restore_backup(&mut self, path: Text, is_check: bool, with_users: bool) -> Call<'_, Restored> {
         Box::pin(async move {
             let dump = Dump::File(path.clone());
             let command = if is_check { Command::RestoreCheck(dump) } else { Command::Restore(dump) };
-            let AuthorizedRequest { authorized, context } = self.authorize(command).await?;
-            self.or_leader(context.conclude(self.gateway.restore_from(authorized, &path).await)).await
+            let AuthorizedRequest { authorized, mut context } = self.authorize(command).await?;
+            if with_users && !is_check {
+                let details = [("path", &*path), ("with_users", "true")];
+                context.set_audit_details(Some(AuditDetails::new("restore", &details)));
+            }
+            let restored = context.conclude(self.restore(authorized, &path, with_users).await);
+            self.or_leader(restored).await
         })
+    }
+
+    async fn restore(
+        &mut self,
+        authorized: AuthorizedCommand,
+        path: &Text,
+        with_users: bool,
+    ) -> Result<Restored, CallError> {
+        let operation = Operation::new(OperationKind::RestoreWithUsers);
+        if with_users {
+            self.gateway.check_operation(&mut self.client, &operation)?;
+        }
+        let (backup, checked) = self.gateway.open_checked(path, Purpose::Restore).await?;
+        let summary = checked.summary.clone();
+        let access = with_users
+            .then(|| summary.access.as_ref().ok_or_else(errors::backup_without_users))
+            .transpose()?;
+        // Whatever refuses the users does so before the keys are replaced.
+        let mut changes = access.map(|access| self.plan_users(access)).transpose()?;
+        let is_check = matches!(authorized.command, Command::RestoreCheck(_));
+        let reply = self.gateway.restore_checked(authorized, path, backup, checked).await?;
+        // The keys come first, so that no application logs in and finds none.
+        if let Some(access) = access.filter(|_| !is_check) {
+            let restored =
+                self.change_rules(&operation, |update, actor| update.restore(access, actor.user()));
+            changes = Some(restored.await.map_err(errors::after_keys)?);
+        }
+        Ok(Restored { reply, summary, changes })
+    }
+
+    /// What a restore of these users would change.
+    fn plan_users(&self, access: &Access) -> Result<AccessChanges, ErrorReply> {
+        let policy = self.gateway.policy_with_users()?;
+        let actor = self.client.identity().ok_or_else(errors::login_required)?;
+        check_not_by_token(actor)?;
+        let mut update = PolicyUpdate::new(&policy);
+        let changes = update.restore(access, actor.user())?;
+        self.gateway.check_feature_level(&update.edits()?).map(|()| changes)
+    }
+
+    /// Whether the caller may transfer backups with users. With their hashes it could guess passwords, and with
+    /// a forged backup become an administrator.
+    fn may_transfer_users(&mut self) -> Result<bool, ErrorReply> {
+        self.client.renew(&*self.gateway.policy()?);
+        Ok(self.client.identity().is_some_and(|own| own.rights().allow_everywhere(Permission::Admin.into())))
     }
 
     /// Removes a backup.
@@ -85,12 +161,17 @@ impl Caller {
     pub fn download_backup(&mut self, path: Text) -> Call<'_, Download> {
         let operation =
             Operation::new(OperationKind::ReadBackup).event("backup_download", &[("path", &path)]);
+        let with_users = self.may_transfer_users();
         self.operate(operation, |gateway| async {
+            let with_users = with_users?;
             let (chunks, mut received) = mpsc::channel(CHUNKS_AHEAD_MAX);
             let (opened, length) = oneshot::channel();
             let (gateway, failed) = (gateway.clone(), chunks.clone());
             let read = move |dir: &BackupDir, path: &str, should_continue: ContinueCheck<'_>| {
                 let backup = dir.open(path)?;
+                if !with_users && has_access(backup.content(should_continue))? {
+                    return Err(BackupError::HasAccess);
+                }
                 _ = opened.send(backup.len()?);
                 let mut content = backup.content(should_continue);
                 loop {
@@ -117,12 +198,13 @@ impl Caller {
     /// Starts an upload.
     pub fn upload_backup(&mut self, path: Text) -> Call<'_, Upload> {
         Box::pin(async move {
+            let with_users = self.may_transfer_users()?;
             let context = self.authorize_operation(&upload_of(&path)).await?;
             let (chunks, received) = mpsc::channel(CHUNKS_AHEAD_MAX);
             let (gateway, now_ms) = (self.gateway.clone(), self.gateway.0.node.local().now_ms);
             let mut document = ChunkReader { received, chunk: Cursor::default() };
             let receive = move |dir: &BackupDir, path: &str, should_continue: ContinueCheck<'_>| {
-                dir.receive(path, &mut document, now_ms, should_continue)
+                dir.receive(path, &mut document, with_users, now_ms, should_continue)
             };
             let mut receiver = JoinSet::new();
             receiver.spawn(async move { Ok(gateway.with_file(&path, FileWork::Transfer, receive).await?) });

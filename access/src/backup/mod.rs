@@ -37,7 +37,7 @@ impl Gateway {
         let len_max = self.0.server_info.frame_len_max;
         let written = self.0.work.documents.run(move || {
             let mut document = LimitedBuffer { bytes: Vec::new(), len_max };
-            match dump::write(&reader.root(), now_ms, &mut document) {
+            match dump::write(&reader.root(), None, now_ms, &mut document) {
                 Ok(_) => Ok(Reply::Value(document.bytes.into())),
                 Err(error) if error.kind() == ErrorKind::FileTooLarge => {
                     Err(errors::backup_too_large(len_max))

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use vaylix_engine::state::{Entry, StateView, Usage};
-use vaylix_proto::{ErrorReply, NamedValue, OperationKind, Reply, Text};
+use vaylix_proto::{ErrorReply, NamedValue, OperationKind, Permission, Reply, Text};
 
 use crate::convert::millis;
 use crate::errors;
@@ -41,8 +41,8 @@ pub struct LeaseView {
 pub struct LockView {
     /// The key.
     pub key: Text,
-    /// Its value.
-    pub value: Bytes,
+    /// Its value; none for a user who may not read it.
+    pub value: Option<Bytes>,
     /// The revision at which it was created.
     pub token: u64,
     /// Its lease.
@@ -54,11 +54,21 @@ pub struct LockView {
 impl Caller {
     /// The first `count` keys with a lease after a key.
     pub fn locks(&mut self, after: Option<Text>, count: usize) -> Call<'_, Vec<LockView>> {
-        self.operate(Operation::new(OperationKind::ListLocks), move |gateway| {
-            gateway.read_leases(move |gateway, root| {
+        Box::pin(async move {
+            let read = move |gateway: &Gateway, root: &StateView| {
                 let locks = leased_keys(root, after.as_deref(), count);
                 locks.into_iter().map(|entry| gateway.lock_view(root, entry)).collect()
-            })
+            };
+            let operation = Operation::new(OperationKind::ListLocks);
+            let mut locks: Vec<LockView> =
+                self.operate(operation, |gateway| gateway.read_leases(read)).await?;
+            // The state that the read waited for may have revoked a permission.
+            self.client.renew(&*self.gateway.policy()?);
+            let rights = self.client.identity().ok_or_else(errors::login_required)?.rights();
+            for lock in &mut locks {
+                lock.value.take_if(|_| !rights.allow_key(Permission::Read.into(), &lock.key));
+            }
+            Ok(locks)
         })
     }
 
@@ -159,7 +169,7 @@ impl Gateway {
     fn lock_view(&self, view: &StateView, entry: &Entry) -> LockView {
         LockView {
             key: entry.key().into(),
-            value: entry.value_shared(),
+            value: Some(entry.value_shared()),
             token: view.revisions_of(entry).0,
             lease: self.lease_view(view, entry.lease().map_or(0, NonZeroU64::get)),
             waiting: view.waiting_for(entry.key()).collect(),

@@ -254,6 +254,7 @@ impl Gateway {
     ) -> BoxFuture<'_, AuditedResponse> {
         Box::pin(async move {
             context.set_audit_details(queue.iter().find_map(|queued| AuditDetails::of(&queued.0.command)));
+            context.name_changes(queue.iter().map(|queued| &queued.0.command));
             if context.lacks_audit_slot()
                 && let Err(refusal) = context.reserve_required_event().await
             {
@@ -417,7 +418,7 @@ impl Gateway {
                 Ok(document)
             }
             Command::BackupTo { path } => {
-                self.write_backup(path, authorized.linearizable).await.map(|_| Reply::Ok)
+                self.write_backup(path, authorized.linearizable, false).await.map(|_| Reply::Ok)
             }
             Command::BackupVerify(Dump::Inline(document)) => self.verify_backup(document).await,
             Command::BackupVerify(Dump::File(path)) => {

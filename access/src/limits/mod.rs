@@ -49,6 +49,9 @@ pub(crate) const KEYS_INLINE_MAX: usize = 512;
 /// Audit events that wait to be written. Each is some hundred bytes, and at most a few dozen KiB.
 pub(crate) const AUDIT_QUEUE_EVENTS: usize = 4096;
 
+/// Slots that one request reserves for the keys that it changes: enough for 32 MiB of them.
+pub(crate) const AUDIT_KEY_EVENTS_MAX: u32 = 1024;
+
 /// Audit events that are written with one call.
 pub(crate) const AUDIT_BATCH_EVENTS_MAX: usize = 512;
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 use vaylix_engine::op::SystemChange;
-use vaylix_proto::permission::Permission;
+use vaylix_proto::permission::{Permission, Permissions};
 use vaylix_proto::{Command, ErrorReply, Text, api_token};
 
 use crate::auth::identity::ANONYMOUS;
@@ -16,7 +16,7 @@ use crate::limits::API_TOKENS_PER_USER_MAX;
 use crate::rbac::grant::{EVERYWHERE, Grant, Rights};
 use crate::rbac::policy::{ADMIN_ROLE, Policy, role_record};
 use crate::rbac::record::{
-    self, BOOTSTRAP_KEY, Bootstrap, ROLE_PREFIX, TOKEN_PREFIX, Token, USER_PREFIX, User,
+    self, BOOTSTRAP_KEY, Bootstrap, ROLE_PREFIX, Role, TOKEN_PREFIX, Token, USER_PREFIX, User,
 };
 
 /// The new content of one system record.
@@ -40,7 +40,9 @@ impl Edit {
     pub(crate) fn needs_level_4(&self) -> bool {
         let Self { key, record: Some(bytes) } = self else { return false };
         let lacks_password = |user: User| user.password_hash.is_empty();
+        let inspects = |role: Role| role.grants.iter().any(|(name, _)| name == Permission::Inspect.name());
         key.starts_with(TOKEN_PREFIX)
+            || key.starts_with(ROLE_PREFIX) && record::decode(key, bytes).is_ok_and(inspects)
             || key.starts_with(USER_PREFIX) && record::decode(key, bytes).is_ok_and(lacks_password)
     }
 }
@@ -89,15 +91,16 @@ fn touches_administrators(command: &Command, policy: &Policy) -> bool {
 pub(crate) fn bootstrap(policy: &Policy, user: &Text, password_hash: &str) -> Result<Vec<Edit>, ErrorReply> {
     let mut update = PolicyUpdate::new(policy);
     if !policy.roles.contains_key(ADMIN_ROLE) {
-        let everything =
-            Permission::ALL.iter().map(|permission| Grant::new(*permission, Text::from_static(EVERYWHERE)));
+        let everything = Permissions::OF_ADMIN
+            .iter()
+            .map(|permission| Grant::new(permission, Text::from_static(EVERYWHERE)));
         update.next.roles.insert(Text::from_static(ADMIN_ROLE), everything.collect());
     }
     if !policy.users.contains_key(user) {
         update.create_user(user, password_hash)?;
     }
     let administrator = update.user(user)?;
-    password_hash.clone_into(&mut administrator.password_hash);
+    administrator.set_password_hash(password_hash);
     administrator.roles.insert(ADMIN_ROLE.to_owned());
     administrator.disabled = false;
     let bootstrap = Bootstrap { user: user.to_string(), password_hash: password_hash.to_owned() };
@@ -137,7 +140,7 @@ pub(crate) struct PolicyUpdate<'a> {
 }
 
 impl<'a> PolicyUpdate<'a> {
-    pub(super) fn new(policy: &'a Policy) -> Self {
+    pub(crate) fn new(policy: &'a Policy) -> Self {
         Self { policy, next: policy.clone() }
     }
 
@@ -195,7 +198,7 @@ impl<'a> PolicyUpdate<'a> {
                 self.create_user(user, password_hash)?;
             }
             Command::AlterUserPassword { user, .. } => {
-                password_hash.clone_into(&mut self.user(user)?.password_hash);
+                self.user(user)?.set_password_hash(password_hash);
             }
             Command::DropUser { user } => {
                 self.user(user)?;
@@ -247,15 +250,7 @@ impl<'a> PolicyUpdate<'a> {
         if self.next.users.contains_key(name) {
             return Err(errors::user_exists(name));
         }
-        // The revision that this change creates: it distinguishes users of the same name that were created one after
-        // the other.
-        let created_revision = self.policy.revision() + 1;
-        let user = User {
-            created_revision,
-            password_hash: password_hash.to_owned(),
-            roles: BTreeSet::new(),
-            disabled: false,
-        };
+        let user = User { password_hash: password_hash.to_owned(), ..User::new(self.policy.revision()) };
         self.next.users.insert(name.clone(), user);
         Ok(())
     }
@@ -276,7 +271,7 @@ impl<'a> PolicyUpdate<'a> {
     ///
     /// # Errors
     /// `SRV-024` when no administrator would be left.
-    pub(super) fn edits(&self) -> Result<Vec<Edit>, ErrorReply> {
+    pub(crate) fn edits(&self) -> Result<Vec<Edit>, ErrorReply> {
         if self.policy.has_administrator() && !self.next.has_administrator() {
             return Err(errors::last_admin());
         }

@@ -71,7 +71,7 @@ struct Scoped {
 impl Rights {
     /// Everything, for a server without authentication.
     pub(crate) fn all() -> Self {
-        Self { held: Permissions::ALL, everywhere: Permissions::ALL, scoped: Vec::new() }
+        Self { held: Permissions::OF_ADMIN, everywhere: Permissions::ALL, scoped: Vec::new() }
     }
 
     /// The union of `grants`.

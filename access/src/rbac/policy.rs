@@ -156,7 +156,7 @@ impl Policy {
     }
 }
 
-fn grants_of(key: &str, record: record::Role) -> Result<BTreeSet<Grant>, ErrorReply> {
+pub(super) fn grants_of(key: &str, record: record::Role) -> Result<BTreeSet<Grant>, ErrorReply> {
     record
         .grants
         .into_iter()

@@ -13,8 +13,8 @@
 //!
 //! A record is one byte of format version ([`VERSION`]) followed by a MessagePack map with named fields.
 //! Fields may be added with a default; everything else takes a new version. An unknown version or permission
-//! is refused (`SRV-026`): access rules are never applied in part. Tokens and users without a password need
-//! feature level 4.
+//! is refused (`SRV-026`): access rules are never applied in part. Tokens, users without a password and the
+//! permission `inspect` need feature level 4.
 
 use std::collections::BTreeSet;
 
@@ -51,6 +51,30 @@ pub(crate) struct User {
     pub(crate) roles: BTreeSet<String>,
     /// Whether login is refused.
     pub(crate) disabled: bool,
+    /// The hash of the password before this one. It allows no login, and does not count for the lockout.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) previous_password_hash: Option<String>,
+}
+
+impl User {
+    /// A user without password and roles, for the change that follows this access revision.
+    pub(crate) fn new(revision: u64) -> Self {
+        Self {
+            created_revision: revision + 1,
+            password_hash: String::new(),
+            roles: BTreeSet::new(),
+            disabled: false,
+            previous_password_hash: None,
+        }
+    }
+
+    /// Replaces the hash of the password; an empty one removes the password.
+    pub(crate) fn set_password_hash(&mut self, hash: &str) {
+        let previous = std::mem::replace(&mut self.password_hash, hash.to_owned());
+        if !previous.is_empty() && previous != hash {
+            self.previous_password_hash = Some(previous);
+        }
+    }
 }
 
 /// A role.
@@ -136,6 +160,7 @@ mod tests {
             password_hash: "$argon2id$x".into(),
             roles: ["admin".into()].into(),
             disabled: false,
+            previous_password_hash: None,
         }
     }
 

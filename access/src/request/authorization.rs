@@ -82,6 +82,7 @@ impl Gateway {
             self.0.recorder.counters.increment(Metric::LoginsFailed);
             return refuse(context, errors::login_required());
         }
+        context.name_changes([&command]);
         let queued = check!(self.check_transaction_time(session.transaction));
         if in_maintenance && !rules.in_maintenance {
             return refuse(context, errors::in_maintenance());

@@ -29,15 +29,17 @@ use tracing::Span;
 use vaylix_proto::error::WireError;
 use vaylix_proto::opcode::Opcode;
 use vaylix_proto::request::RequestId;
-use vaylix_proto::{Code, ErrorReply, OperationKind, Reply, Text};
+use vaylix_proto::table::Class;
+use vaylix_proto::{Code, Command, ErrorReply, OperationKind, Reply, Text};
 
 use crate::audit::audit_details::AuditDetails;
+use crate::audit::changed_keys::ChangedKeys;
 use crate::audit::{AuditReservation, Event, EventHeader, SuppressionKind};
 use crate::auth::identity::Identity;
 use crate::auth::session::SessionView;
 use crate::convert::now_ms;
 use crate::errors;
-use crate::limits::AUDIT_WAIT_MAX;
+use crate::limits::{AUDIT_KEY_EVENTS_MAX, AUDIT_WAIT_MAX};
 use crate::rbac::policy::Policy;
 use crate::request::caller::CallError;
 use crate::request::recorder::Recorder;
@@ -45,6 +47,9 @@ use crate::status::counters::Metric;
 use crate::status::latency::RequestClass;
 
 pub use forwarded_requests::ForwardedRequests;
+
+/// The connection ids of the control plane begin here, on every node. Their changes of keys are always audited.
+pub const CONTROL_PLANE_CONNECTION_ID_MIN: u64 = 1 << 48;
 
 /// A client: where it connects from, and its current identity.
 #[derive(Debug)]
@@ -275,6 +280,7 @@ impl ClientContext {
             reservation: None,
             audit_details: None,
             is_forwarded: false,
+            changed_keys: None,
         }
     }
 }
@@ -333,6 +339,7 @@ struct Entry {
     audit_details: Option<Box<AuditDetails>>,
     /// Whether the leader has executed the request, and so writes its events.
     is_forwarded: bool,
+    changed_keys: Option<Box<ChangedKeys>>,
 }
 
 impl RequestContext {
@@ -376,7 +383,8 @@ impl RequestContext {
     pub(crate) fn answer(mut self, result: Result<Reply, ErrorReply>) -> AuditedResponse {
         let entry = self.0.take();
         let latency = entry.as_ref().map_or(Duration::ZERO, |entry| entry.begun.elapsed());
-        AuditedResponse { entry, latency, result, revision: None }
+        let latency_ns = latency.as_nanos().try_into().unwrap_or(u64::MAX);
+        AuditedResponse { entry, latency_ns, result, revision: None }
     }
 
     /// Answers with what the leader has answered and audited.
@@ -389,7 +397,7 @@ impl RequestContext {
 
     /// Answers a request that needed no waiting, without reading the clock.
     pub(crate) fn answer_without_timing(mut self, result: Result<Reply, ErrorReply>) -> AuditedResponse {
-        AuditedResponse { entry: self.0.take(), latency: Duration::ZERO, result, revision: None }
+        AuditedResponse { entry: self.0.take(), latency_ns: 0, result, revision: None }
     }
 
     /// Answers a request that returns something other than a reply.
@@ -410,26 +418,36 @@ impl RequestContext {
         }
     }
 
+    /// Has the audit event of the request, if it gets one, name what these commands change.
+    pub(crate) fn name_changes<'a>(&mut self, commands: impl IntoIterator<Item = &'a Command>) {
+        if let Some(entry) = self.0.as_mut().filter(|entry| entry.has_command_event()) {
+            entry.changed_keys = ChangedKeys::of(commands).map(Box::new);
+        }
+    }
+
     /// Ends a dry run: the audit event says that the command was authorized and not executed.
     pub(crate) fn finish_dry_run(mut self) {
         if let Some(audit_details) = self.0.as_mut().and_then(|entry| entry.audit_details.as_mut()) {
             audit_details.details.push(("validate_only", Text::from_static("true")));
         }
+        self.name_changes([]);
         drop(self.answer(Ok(Reply::Ok)));
     }
 
     /// Removes the audit details: another request audits the command.
     pub(crate) fn without_audit_details(mut self) -> Self {
         if let Some(entry) = &mut self.0 {
-            entry.audit_details = None;
+            (entry.audit_details, entry.changed_keys) = (None, None);
         }
         self
     }
 
     /// Whether the request has an event that its opcode does not require, so that no slot was reserved for it: a
-    /// transaction with a step that is always audited.
+    /// transaction with a step that is always audited, or a change of more keys than one event names.
     pub(crate) fn lacks_audit_slot(&self) -> bool {
-        self.0.as_ref().is_some_and(|entry| entry.audit_details.is_some() && !entry.operation.is_audited())
+        self.0.as_ref().is_some_and(|entry| {
+            entry.audit_details.is_some() && !entry.operation.is_audited() || entry.key_events_max() > 1
+        })
     }
 
     /// Waits for the slots of a request that [lacks](Self::lacks_audit_slot) one.
@@ -489,7 +507,21 @@ impl Entry {
 
     /// The number of events that need a reserved slot.
     fn events_max(&self) -> u32 {
-        u32::from(self.is_always_audited()) + u32::from(self.client.recorder.audit.settings().commands)
+        u32::from(self.is_always_audited()) + u32::from(self.has_command_event()).max(self.key_events_max())
+    }
+
+    fn key_events_max(&self) -> u32 {
+        let count = self.changed_keys.as_ref().map_or(0, |changed| changed.events_max());
+        u32::try_from(count).unwrap_or(u32::MAX).min(AUDIT_KEY_EVENTS_MAX)
+    }
+
+    /// Whether the request gets an event of the type `command`, whatever its outcome. Unlike those that are always
+    /// audited, it is executed while the log cannot be written: a delete must be possible on a full disk.
+    fn has_command_event(&self) -> bool {
+        let is_write = |opcode: Opcode| opcode.rules().class == Class::Write && !opcode.rules().is_audited;
+        self.client.recorder.audit.settings().commands
+            || self.client.connection_id >= CONTROL_PLANE_CONNECTION_ID_MIN
+                && matches!(self.operation, AuditOperation::Command(opcode) if is_write(opcode))
     }
 
     /// Writes the audit events of the request.
@@ -507,7 +539,9 @@ impl Entry {
         let slow = settings.slow_command_threshold.filter(|threshold| latency >= *threshold);
         let code = result.as_ref().err().map(|refusal| &*refusal.code);
         let suppression = code.and_then(|code| self.suppression_kind(code));
-        if self.audit_details.is_none() && suppression.is_none() && slow.is_none() && !settings.commands {
+        // A refusal of a change through the control plane has the rate limit of other refusals.
+        let has_command_event = settings.commands || self.changed_keys.is_some() && suppression.is_none();
+        if self.audit_details.is_none() && suppression.is_none() && slow.is_none() && !has_command_event {
             return;
         }
         let (user, token) = self.client.login.lock().clone();
@@ -534,8 +568,20 @@ impl Entry {
         if !is_written && let Some(suppression) = suppression {
             audit.suppress(suppression);
         }
-        if settings.commands || (self.audit_details.is_none() && suppression.is_some() && is_written) {
-            audit.write(event(code, "command", &[]), reservation.as_mut(), SuppressionKind::Command);
+        if has_command_event || (self.audit_details.is_none() && suppression.is_some() && is_written) {
+            let mut write = |details: &[(&str, &str)]| {
+                audit.write(event(code, "command", details), reservation.as_mut(), SuppressionKind::Command);
+            };
+            match &self.changed_keys {
+                None => write(&[]),
+                // A refusal costs its client little, so it gets one event at most.
+                Some(changed) => {
+                    let count = if suppression.is_some() { 1 } else { usize::MAX };
+                    for details in changed.details(result.as_ref().ok()).iter().take(count) {
+                        write(&details.iter().map(|(name, value)| (&**name, *value)).collect::<Vec<_>>());
+                    }
+                }
+            }
         }
         if let Some(audit_details) = self.audit_details.filter(|_| is_written) {
             let mut details: Vec<(&str, &str)> =
@@ -596,7 +642,8 @@ fn finish(span: &Span, result: &Result<Reply, ErrorReply>) {
 pub struct AuditedResponse {
     /// None once it has been audited.
     entry: Option<Entry>,
-    latency: Duration,
+    /// Half the size of a `Duration`: sessions move an answer several times.
+    latency_ns: u64,
     result: Result<Reply, ErrorReply>,
     revision: Option<u64>,
 }
@@ -641,7 +688,7 @@ impl AuditedResponse {
 
     fn record(&mut self) {
         if let Some(entry) = self.entry.take() {
-            entry.record(&self.result, self.latency);
+            entry.record(&self.result, Duration::from_nanos(self.latency_ns));
         }
     }
 }

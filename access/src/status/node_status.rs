@@ -127,6 +127,14 @@ impl Caller {
         self.query(Command::ShowCluster, |gateway, _| gateway.node_report())
     }
 
+    /// The same for the plan of a change of the cluster, which needs `admin` as the change does.
+    pub fn overview_for_change(&mut self) -> Call<'_, NodeReport> {
+        self.query(Command::ShowCluster, |gateway, identity| {
+            let is_allowed = identity.rights().allow_everywhere(Permission::Admin.into());
+            if is_allowed { gateway.node_report() } else { Err(errors::denied()) }
+        })
+    }
+
     /// Executes METRICS PROM.
     pub fn metrics(&mut self) -> Call<'_, MetricsReport> {
         self.query(Command::MetricsProm, |gateway, _| gateway.unauthenticated_metrics())

@@ -135,13 +135,13 @@ fn with_commands_every_request_has_an_event_before_its_security_event() {
         let expected = r#"
 AUTH ok - root command {}
 AUTH ok - root auth {"result":"ok","username":"root"}
-SET ok - root command {}
+SET ok - root command {"key":"a"}
 GET ok - root command {}
 GET not_found - root command {}
 MULTI ok - root command {}
 INCR ok - root command {}
 CLEAR ok - root command {}
-EXEC ok - root command {}
+EXEC ok - root command {"key":"a"}
 EXEC ok - root clear {"result":"ok"}
 EXEC error SRV-015 root command {}"#;
         assert_eq!(reported(&dir), expected.trim().lines().collect::<Vec<_>>());
@@ -338,8 +338,8 @@ fn every_always_audited_command_has_an_event() {
         server.stop().await;
         let lines = reported(&dir);
         let always_audited = lines[1..].iter().filter(|line| line.contains("SRV-034")).count();
-        // flushdb and 3 deletions by pattern, also as steps of a transaction, 2 backups, 2 restores, 3 of users, 6 of roles, 2 of maintenance, 2 of members, 3 of replication.
-        assert_eq!(always_audited, 2 + 3 + 2 + 2 + 3 + 6 + 2 + 2 + 3, "{lines:#?}");
+        // flushdb and 3 deletions by pattern, also as steps of a transaction, 2 backups, 2 restores, 4 of users, 6 of roles, 2 of maintenance, 2 of members, 3 of replication.
+        assert_eq!(always_audited, 2 + 3 + 2 + 2 + 4 + 6 + 2 + 2 + 3, "{lines:#?}");
     });
 }
 

@@ -6,10 +6,10 @@
 
 use std::time::Duration;
 
-use vaylix_access::{Admission, SessionState, Transaction};
+use vaylix_access::{Admission, Caller, SessionState, TokenRequest, Transaction};
 use vaylix_proto::Code;
 
-use crate::support::{Server, Session, parse, required, root, run};
+use crate::support::{ID, Server, Session, parse, required, root, run};
 
 const TABLE: &str = "
 ping                                     | free       | -  | queued      | yes
@@ -38,8 +38,8 @@ drop lease 1                             | -          | -  | refused     | yes
 lock k1 lease 1                          | write      | k* | refused     | no
 lock x1 lease 1                          | write      | *  | refused     | no
 unlock k1 lease 1                        | write      | k* | refused     | yes
-show leases                              | admin      | *  | refused     | yes
-show locks                               | admin      | *  | refused     | yes
+show leases                              | inspect    | *  | refused     | yes
+show locks                               | inspect    | *  | refused     | yes
 watch k*                                 | read       | k* | refused     | yes
 watch *                                  | read       | *  | refused     | yes
 delrange k*                              | write      | k* | queued      | no
@@ -105,6 +105,7 @@ restore from f                           | restore    | *  | refused     | no
 restore check {}                         | restore    | *  | refused     | yes
 restore check from f                     | restore    | *  | refused     | yes
 create user u password abcdefghijk1      | user_admin | *  | refused     | no
+alter user u password abcdefghijk1       | -          | -  | refused     | no
 alter user v password abcdefghijk1       | user_admin | *  | refused     | no
 drop user u                              | user_admin | *  | refused     | no
 show users                               | user_admin | *  | refused     | yes
@@ -123,8 +124,8 @@ health                                   | -          | -  | refused     | yes
 maintenance status                       | -          | -  | refused     | yes
 maintenance on                           | admin      | *  | refused     | yes
 maintenance off                          | admin      | *  | refused     | yes
-show cluster                             | admin      | *  | refused     | yes
-show replication                         | admin      | *  | refused     | yes
+show cluster                             | inspect    | *  | refused     | yes
+show replication                         | inspect    | *  | refused     | yes
 cluster join n h:1                       | admin      | *  | refused     | no
 cluster remove n                         | admin      | *  | refused     | no
 promote follower                         | admin      | *  | refused     | yes
@@ -132,7 +133,7 @@ pause replication                        | admin      | *  | refused     | no
 resume replication                       | admin      | *  | refused     | no
 ";
 
-const PERMISSIONS: [&str; 10] = [
+const PERMISSIONS: [&str; 11] = [
     "read",
     "write",
     "admin",
@@ -143,6 +144,7 @@ const PERMISSIONS: [&str; 10] = [
     "clear",
     "user_admin",
     "role_admin",
+    "inspect",
 ];
 
 struct Row {
@@ -205,12 +207,13 @@ fn grant_sets() -> Vec<Vec<(&'static str, &'static str)>> {
 }
 
 /// What the table says about a command of a user with these grants, who has a transaction open or not, while
-/// maintenance mode is on or off.
+/// maintenance mode is on or off, after a login by password or by token.
 fn oracle(
     row: &Row,
     grants: &[(&str, &str)],
     is_open: bool,
     in_maintenance: bool,
+    is_by_token: bool,
 ) -> Result<&'static str, Code> {
     if row.line.starts_with("auth ") {
         return Ok("done");
@@ -221,13 +224,14 @@ fn oracle(
     if is_open && row.in_transaction == "refused" {
         return Err(Code::UnsupportedRemoteCommand);
     }
-    if !row.needs_no_login && !is_expected(row, grants) {
+    if !row.needs_no_login && !is_expected(row, grants) || is_by_token && row.line.starts_with("alter user") {
         return Err(Code::PermissionDenied);
     }
     Ok(if is_open { "queued" } else { "run" })
 }
 
-/// Every command × every kind of grants × in and out of a transaction × in and out of maintenance mode.
+/// Every command × every kind of grants × in and out of a transaction × in and out of maintenance mode × a login
+/// by password or by token.
 #[test]
 fn every_command_with_every_kind_of_grants() {
     run(async |dir| {
@@ -235,7 +239,10 @@ fn every_command_with_every_kind_of_grants() {
         let mut main = server.login("root", "rootpw").await;
         let open = Transaction::Open { queued: 0, age: Duration::ZERO };
         // One user with one set of grants after the other: a login costs more than all the rest.
-        let mut session = server.user_with(&mut main, "u", &[]).await;
+        let by_password = server.user_with(&mut main, "u", &[]).await;
+        let mut caller = Caller::new(server.gateway.clone(), server.login("root", "rootpw").await.client, ID);
+        let token = caller.create_token(TokenRequest { user: "u".into(), name: String::new(), ttl_ms: None });
+        let mut sessions = [by_password, server.login("u", token.await.unwrap().text.expose()).await];
         let mut checked = 0;
         for grants in grant_sets() {
             for (permission, pattern) in &grants {
@@ -245,9 +252,12 @@ fn every_command_with_every_kind_of_grants() {
             for in_maintenance in [false, true] {
                 let mode = if in_maintenance { "maintenance on" } else { "maintenance off" };
                 assert_eq!(main.line(mode).await, "OK");
-                for (row, transaction) in
-                    rows().iter().flat_map(|row| [(row, Transaction::Closed), (row, open)])
+                let kinds = [Transaction::Closed, open]
+                    .map(|transaction| [(transaction, false), (transaction, true)]);
+                for (row, (transaction, is_by_token)) in
+                    rows().iter().flat_map(|row| kinds.concat().into_iter().map(move |kind| (row, kind)))
                 {
+                    let session = &mut sessions[usize::from(is_by_token)];
                     let is_open = matches!(transaction, Transaction::Open { .. });
                     let state = SessionState { transaction, writes_in_flight: false };
                     let decision = match session.admit_as(state, parse(row.line)) {
@@ -257,8 +267,12 @@ fn every_command_with_every_kind_of_grants() {
                         Ok(other) => panic!("{}: {other:?}", row.line),
                         Err(refusal) => Err(refusal.known_code().unwrap()),
                     };
-                    let expected = oracle(row, &grants, is_open, in_maintenance);
-                    assert_eq!(decision, expected, "{} with {grants:?}, {state:?}", row.line);
+                    let expected = oracle(row, &grants, is_open, in_maintenance, is_by_token);
+                    assert_eq!(
+                        decision, expected,
+                        "{} with {grants:?}, {state:?}, token: {is_by_token}",
+                        row.line
+                    );
                     checked += 1;
                 }
             }
@@ -268,7 +282,7 @@ fn every_command_with_every_kind_of_grants() {
                 assert_eq!(main.line(&revoke).await, "OK");
             }
         }
-        assert_eq!(checked, rows().len() * grant_sets().len() * 4);
+        assert_eq!(checked, rows().len() * grant_sets().len() * 8);
     });
 }
 

@@ -100,7 +100,10 @@ fn matches_filter(filter: &AuditFilter, event: &LoggedEvent) -> bool {
         let names = |detail| event.details.get(detail).is_some_and(|value| value == user);
         event.username.as_deref() == Some(user) || names("username") || names("target_user")
     };
+    let is_key =
+        |(name, value): (&String, &String)| name.split('.').next() == Some("key") && *value == filter.key;
     (filter.user.is_empty() || is_about(&filter.user))
+        && (filter.key.is_empty() || event.details.iter().any(is_key))
         && is(&filter.event_type, &event.event_type)
         && is(&filter.status, &event.status)
         && event.timestamp_ms >= filter.since_ms

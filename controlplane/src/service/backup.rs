@@ -6,13 +6,13 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::Status;
-use vaylix_access::{CallError, Caller, Download, Upload};
+use vaylix_access::{AccessChanges, CallError, Caller, Download, NameChanges, Upload};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::{Code, Command, Dump, Reply, Text};
 
 use crate::auth::{RequestAuth, header};
 use crate::error::{ApiError, Result};
-use crate::limits::BODY_TIME_MAX;
+use crate::limits::{BODY_TIME_MAX, RESTORED_NAMES_LISTED_MAX};
 use crate::pagination::page;
 
 pub(crate) async fn list(auth: RequestAuth, request: ListBackupsRequest) -> Result<ListBackupsResponse> {
@@ -31,7 +31,7 @@ pub(crate) async fn list(auth: RequestAuth, request: ListBackupsRequest) -> Resu
 pub(crate) async fn create(auth: RequestAuth, request: CreateBackupRequest) -> Result<CreateBackupResponse> {
     let path = path(request.name)?;
     let mut caller = auth.identify().await?;
-    let summary = caller.create_backup(path).await?;
+    let summary = caller.create_backup(path, request.with_users).await?;
     let live_count = summary.entry_count;
     Ok(CreateBackupResponse { header: header(&caller), backup: Some(to_proto(&summary, live_count)) })
 }
@@ -48,7 +48,7 @@ pub(crate) async fn restore(
     auth: RequestAuth,
     request: RestoreBackupRequest,
 ) -> Result<RestoreBackupResponse> {
-    let RestoreBackupRequest { name, validate_only } = request;
+    let RestoreBackupRequest { name, validate_only, with_users } = request;
     let path = path(name)?;
     let mut caller = auth.identify().await?;
     let health = caller.gateway().node_health();
@@ -57,9 +57,34 @@ pub(crate) async fn restore(
         let refused = caller.dry_run(Command::Restore(Dump::File(path.clone()))).await;
         refused.map_err(|error| of_follower(error).with_leader_address(None))?;
     }
-    let answer = caller.restore_backup(path, validate_only).await.map_err(of_follower)?;
-    let Reply::Count(entry_count) = answer else { return Err(ApiError::unexpected_reply()) };
-    Ok(RestoreBackupResponse { header: header(&caller), entry_count, done: !validate_only })
+    let restored = caller.restore_backup(path, validate_only, with_users).await.map_err(of_follower)?;
+    let Reply::Count(entry_count) = restored.reply else { return Err(ApiError::unexpected_reply()) };
+    Ok(RestoreBackupResponse {
+        header: header(&caller),
+        entry_count,
+        done: !validate_only,
+        access: access(&restored.summary),
+        access_changes: restored.changes.map(access_changes).unwrap_or_default(),
+    })
+}
+
+fn access_changes(AccessChanges { users, roles, tokens }: AccessChanges) -> Vec<AccessChange> {
+    let mut all = Vec::new();
+    for (kind, NameChanges { added, changed, removed }) in
+        [("user", users), ("role", roles), ("token", tokens)]
+    {
+        for (action, mut names) in [("added", added), ("changed", changed), ("removed", removed)] {
+            let count = names.len() as u64;
+            names.truncate(RESTORED_NAMES_LISTED_MAX);
+            all.extend((count > 0).then(|| AccessChange {
+                kind: kind.into(),
+                action: action.into(),
+                count,
+                names,
+            }));
+        }
+    }
+    all
 }
 
 /// The leader cannot read the files of this node.
@@ -151,5 +176,14 @@ fn to_proto(summary: &vaylix_access::BackupContent, live_count: u64) -> BackupSu
         live_count,
         size_bytes: summary.byte_len,
         sha256: summary.sha256.clone(),
+        access: access(summary),
     }
+}
+
+fn access(summary: &vaylix_access::BackupContent) -> Option<BackupAccess> {
+    summary.access.as_ref().map(|access| BackupAccess {
+        user_count: access.users.len() as u64,
+        role_count: access.roles.len() as u64,
+        token_count: access.tokens.len() as u64,
+    })
 }

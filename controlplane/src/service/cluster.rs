@@ -69,7 +69,7 @@ pub(crate) async fn list_members(
 pub(crate) async fn add_member(auth: RequestAuth, request: AddMemberRequest) -> Result<AddMemberResponse> {
     let AddMemberRequest { name, address, validate_only, expected_config_version } = request;
     let mut caller = auth.identify().await?;
-    let overview = caller.overview().await?;
+    let overview = caller.overview_for_change().await?;
     check_config_version(&overview, expected_config_version)?;
     // An operator would approve a plan that cannot be executed.
     vaylix_access::cluster::check_name(&name)
@@ -96,7 +96,7 @@ pub(crate) async fn remove_member(
 ) -> Result<RemoveMemberResponse> {
     let RemoveMemberRequest { name, validate_only, expected_config_version } = request;
     let mut caller = auth.identify().await?;
-    let overview = caller.overview().await?;
+    let overview = caller.overview_for_change().await?;
     check_config_version(&overview, expected_config_version)?;
     let Some(member) = overview.members.iter().find(|member| member.name == name) else {
         return Err(ApiError::missing("name", &format!("there is no member called {name}")));
@@ -117,7 +117,7 @@ pub(crate) async fn transfer_leadership(
 ) -> Result<TransferLeadershipResponse> {
     let TransferLeadershipRequest { to, validate_only, expected_config_version } = request;
     let mut caller = auth.identify().await?;
-    let overview = caller.overview().await?;
+    let overview = caller.overview_for_change().await?;
     check_config_version(&overview, expected_config_version)?;
     if !to.is_empty() && !overview.members.iter().any(|member| member.name == to && member.voter) {
         return Err(ApiError::field("to", format!("there is no voter called {to}")));

@@ -74,11 +74,13 @@ pub(crate) async fn end_lease(auth: RequestAuth, request: EndLeaseRequest) -> Re
 }
 
 fn lock(view: LockView) -> Lock {
-    let value = Some(view.value).filter(|value| value.len() <= LOCK_VALUE_BYTES_MAX);
+    let value_denied = view.value.is_none();
+    let value = view.value.filter(|value| value.len() <= LOCK_VALUE_BYTES_MAX);
     Lock {
         key: view.key.into(),
         text: value.as_deref().and_then(text_of),
         value: value.map(Into::into),
+        value_denied,
         token: view.token,
         lease: Some(lease(view.lease)),
         waiting_count: view.waiting.len() as u64,

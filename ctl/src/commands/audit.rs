@@ -13,8 +13,8 @@ use crate::render::table::{fields, line};
 use crate::render::{or_none, time};
 
 /// Headings and fixed widths: events are printed as they arrive, so the widest cell is unknown.
-const HEADS: [&str; 8] = ["TIME", "SEQUENCE", "TYPE", "USER", "STATUS", "CODE", "COMMAND", "PEER"];
-const WIDTHS: [usize; 8] = [24, 8, 24, 10, 6, 7, 19, 0];
+const HEADS: [&str; 9] = ["TIME", "SEQUENCE", "TYPE", "USER", "STATUS", "CODE", "COMMAND", "PEER", "KEY"];
+const WIDTHS: [usize; 9] = [24, 8, 24, 10, 6, 7, 19, 21, 0];
 
 /// How many events to search backwards at first, and the factor by which this distance grows.
 const SEARCH_STEP: u64 = 1000;
@@ -34,6 +34,7 @@ const TYPES: &[&str] = &[
     "cluster_join",
     "cluster_remove",
     "command",
+    "delete_range",
     "drain",
     "leadership_transfer",
     "lease_end",
@@ -86,6 +87,7 @@ fn to_proto(filter: &EventFilter) -> AuditFilter {
         user: text(&filter.of_user),
         event_type: text(&filter.event_type),
         status: text(&filter.status),
+        key: text(&filter.key),
         since_ms: 0,
         until_ms: 0,
     }
@@ -102,8 +104,21 @@ fn show(session: &Session, event: &AuditEvent) -> Result<(), Error> {
         or_none(&event.error_code),
         or_none(&event.opcode),
         or_none(&event.peer),
+        or_none(&keys(event)),
     ];
     session.ui.show_next(event, &line(&WIDTHS, &cells))
+}
+
+/// The first key or pattern that an event changes, and how many more it names.
+fn keys(event: &AuditEvent) -> String {
+    let is_key = |name: &str| matches!(name.split('.').next(), Some("key" | "pattern"));
+    let is_change = matches!(&*event.event_type, "command" | "delete_range" | "lock_break");
+    let keys = event.details.iter().filter(|(name, _)| is_change && is_key(name));
+    let first = keys.clone().min_by_key(|(name, _)| (name.len(), *name)).map_or("", |(_, key)| key);
+    match keys.count() {
+        0 | 1 => first.to_owned(),
+        count => format!("{first} and {} more", count - 1),
+    }
 }
 
 /// The last events, and then each new one.

@@ -1,12 +1,14 @@
 //! Backups, with download and upload.
 
-use std::io::{Read as _, Write as _};
+use std::io::{ErrorKind, Read as _, Write as _};
 use std::path::Path;
 
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use vaylix_admin_proto::v1::backup_service_client::BackupServiceClient;
 use vaylix_admin_proto::v1::*;
+use vaylix_backup::{Checked, Manifest, Purpose};
+use vaylix_proto::Code;
 
 use super::access::unless_denied;
 use super::maintenance::node;
@@ -14,7 +16,7 @@ use super::{STANDARD_STREAM, Session, open};
 use crate::connection::{Client, Kind};
 use crate::error::{Effect, Error, file_error};
 use crate::flags::BackupVerb;
-use crate::output::{Progress, can_ask, print_status, write};
+use crate::output::{Progress, Ui, can_ask, print_status, write};
 use crate::render::table::{fields, table};
 use crate::render::{bytes, time, yes_or_no};
 
@@ -25,22 +27,34 @@ const CHUNKS_BUFFERED_MAX: usize = 4;
 pub(super) async fn run(mut session: Session, verb: &BackupVerb) -> Result<(), Error> {
     match verb {
         BackupVerb::List => list(session).await,
-        BackupVerb::Create { name } => {
+        BackupVerb::Create { name, with_users } => {
             confirm_replacement(&mut session, name).await?;
-            let answer =
-                session.client.call(Kind::LONG_CHANGE, CreateBackupRequest { name: name.clone() }).await?;
+            let message = CreateBackupRequest { name: name.clone(), with_users: *with_users };
+            let answer = session.client.call(Kind::LONG_CHANGE, message).await?;
+            // An earlier release ignores the option.
+            if *with_users && answer.backup.as_ref().is_none_or(|backup| backup.access.is_none()) {
+                return Err(Error::Local(format!(
+                    "backup {name} has no users: the node runs an earlier release"
+                )));
+            }
             session.ui.show(&answer, &summary(&on_node(name, answer.header.as_ref()), answer.backup.as_ref()))
         }
-        BackupVerb::Verify { file: Some(file), .. } => verify_file(session, file).await,
-        BackupVerb::Verify { name, file: None } => {
+        BackupVerb::Verify { name, .. } => {
             let name = &name.clone().unwrap_or_default();
             let answer =
                 session.client.call(Kind::LONG_READ, VerifyBackupRequest { name: name.clone() }).await?;
             session.ui.show(&answer, &summary(&on_node(name, answer.header.as_ref()), answer.backup.as_ref()))
         }
-        BackupVerb::Restore { name: Some(name), file: None } => restore(session, name).await,
-        BackupVerb::Restore { file: Some(file), .. } => restore_file(session, file).await,
-        BackupVerb::Restore { name: None, file: None } => Err(Error::usage("name the backup to restore")),
+        BackupVerb::Restore { name, file, with_users, plan } => {
+            let name = name.clone().unwrap_or_else(temporary_name);
+            let message = RestoreBackupRequest { name, validate_only: *plan, with_users: *with_users };
+            // On another node, the same name may mean a different backup.
+            session.client.switch_to_leader().await?;
+            match file {
+                Some(file) => restore_file(session, file, message).await,
+                None => restore(&mut session, &message.name.clone(), message).await,
+            }
+        }
         BackupVerb::Delete { name } => {
             let effect = format!("backup {name} of this node is deleted");
             session.confirm(&effect, &format!("Delete {name}")).await?;
@@ -90,16 +104,54 @@ fn temporary_name() -> String {
     format!("vaylixctl-{}-{}.vdbk", time::now_ms(), std::process::id())
 }
 
-/// The node checks each upload. The file has no manifest, so the user compares its SHA-256 with that of the
-/// backup.
-async fn verify_file(mut session: Session, file: &Path) -> Result<(), Error> {
-    let name = temporary_name();
-    let answer = upload(&mut session.client, file, &name).await?;
-    session.ui.show(&answer, &summary(&file.display().to_string(), answer.backup.as_ref()))?;
-    let deleted = session.client.call(Kind::CHANGE, DeleteBackupRequest { name: name.clone() }).await;
-    deleted
-        .map(drop)
-        .map_err(|error| Error::Local(format!("the uploaded backup {name} could not be deleted: {error}")))
+/// Checks a local file as a restore would, and compares it with its manifest if that lies beside it.
+pub(super) fn verify_file(file: &Path, ui: Ui) -> Result<(), Error> {
+    let damaged = |code: Code, message: String| Error::file(file, format_args!("{} {message}", code.code()));
+    let Checked { summary: found, live_count } = vaylix_backup::check(open(file)?, time::now_ms())
+        .map_err(|error| damaged(error.code(Purpose::Verify), error.message(Purpose::Verify)))?;
+    let manifest = file.with_added_extension("manifest.json");
+    let note = match std::fs::read(&manifest) {
+        Ok(text) => {
+            Manifest::parse(text).and_then(|read| read.verify(&found)).map_err(|error| {
+                damaged(Code::BackupVerificationFailure, format!("backup verification failed: {error}"))
+            })?;
+            format!("it matches {}", manifest.display())
+        }
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            "it is well-formed, and has no manifest: to rule out a changed value, compare the SHA-256"
+                .to_owned()
+        }
+        Err(error) => return Err(file_error(&manifest)(error)),
+    };
+    let backup = BackupSummary {
+        version: found.header.version,
+        created_at_ms: found.header.created_at_ms,
+        entry_count: found.entry_count,
+        live_count,
+        size_bytes: found.byte_len,
+        sha256: found.sha256,
+        access: found.access.map(|access| BackupAccess {
+            user_count: access.users.len() as u64,
+            role_count: access.roles.len() as u64,
+            token_count: access.tokens.len() as u64,
+        }),
+    };
+    let text = summary(&file.display().to_string(), Some(&backup));
+    ui.show(&VerifyBackupResponse { header: None, backup: Some(backup) }, &text)?;
+    Ok(print_status(&note)?)
+}
+
+fn access_text(BackupAccess { user_count, role_count, token_count }: BackupAccess) -> String {
+    format!(
+        "{}, {}, {}",
+        counted(user_count, "user"),
+        counted(role_count, "role"),
+        counted(token_count, "token")
+    )
+}
+
+fn counted(count: u64, what: &str) -> String {
+    format!("{count} {what}{}", if count == 1 { "" } else { "s" })
 }
 
 fn summary(name: &str, backup: Option<&BackupSummary>) -> String {
@@ -109,6 +161,7 @@ fn summary(name: &str, backup: Option<&BackupSummary>) -> String {
         ("Version", backup.version.to_string()),
         ("Created", time::timestamp(backup.created_at_ms)),
         ("Entries", format!("{} ({} live)", backup.entry_count, backup.live_count)),
+        ("Access", backup.access.map_or_else(|| "no users, roles or tokens".to_owned(), access_text)),
         ("Size", bytes(backup.size_bytes)),
         ("SHA-256", backup.sha256),
     ])
@@ -127,27 +180,18 @@ async fn list(mut session: Session) -> Result<(), Error> {
     session.ui.show(&all, &table(&["NAME", "SIZE", "WRITTEN", "MANIFEST"], all.backups.iter().map(row)))
 }
 
-/// Restores a backup of the leader: on another node, the same name may mean a different backup.
-async fn restore(mut session: Session, name: &str) -> Result<(), Error> {
-    session.client.switch_to_leader().await?;
-    let answer = restore_with_confirmation(&mut session, name, name).await?;
-    session.ui.show(&answer, &format!("{} restored from {name}", entries(answer.entry_count)))
-}
-
-async fn restore_file(mut session: Session, file: &Path) -> Result<(), Error> {
-    session.client.switch_to_leader().await?;
-    let name = temporary_name();
+async fn restore_file(mut session: Session, file: &Path, message: RestoreBackupRequest) -> Result<(), Error> {
+    let (name, done) = (message.name.clone(), if message.validate_only { "checked" } else { "restored" });
     upload(&mut session.client, file, &name).await?;
-    let restored = restore_with_confirmation(&mut session, &name, &file.display().to_string()).await;
+    let restored = restore(&mut session, &file.display().to_string(), message).await;
     // The uploaded file is deleted, unless the outcome is unknown. An error of the restore is reported first.
     let deleted = match &restored {
         Err(Error::OutcomeUnknown(_)) => Ok(()),
         _ => session.client.call(Kind::CHANGE, DeleteBackupRequest { name: name.clone() }).await.map(drop),
     };
-    let answer = restored?;
-    session.ui.show(&answer, &format!("{} restored from {}", entries(answer.entry_count), file.display()))?;
+    restored?;
     deleted.map_err(|error| {
-        Error::Local(format!("restored, but the uploaded backup {name} could not be deleted: {error}"))
+        Error::Local(format!("{done}, but the uploaded backup {name} could not be deleted: {error}"))
     })
 }
 
@@ -155,20 +199,48 @@ fn entries(count: u64) -> String {
     if count == 1 { "1 entry".to_owned() } else { format!("{count} entries") }
 }
 
-/// Shows what would be restored, asks for a confirmation, and restores. `label` names the backup in the question.
-async fn restore_with_confirmation(
-    session: &mut Session,
-    name: &str,
-    label: &str,
-) -> Result<RestoreBackupResponse, Error> {
-    let mut message = RestoreBackupRequest { name: name.to_owned(), validate_only: true };
-    let plan = session.client.call(Kind::LONG_READ, message.clone()).await?;
-    let effect =
-        format!("all keys of the cluster are replaced by the {} of {label}", entries(plan.entry_count));
+/// Shows what would be restored, asks for a confirmation, and restores. `label` names the backup.
+async fn restore(session: &mut Session, label: &str, message: RestoreBackupRequest) -> Result<(), Error> {
+    let planning = RestoreBackupRequest { validate_only: true, ..message.clone() };
+    let plan = session.client.call(Kind::LONG_READ, planning).await?;
+    // An earlier release ignores the option.
+    if message.with_users && plan.access.is_none() {
+        return Err(Error::Local("the leader runs an earlier release, which restores no users".to_owned()));
+    }
+    let effect = plan_text(&plan, label, message.with_users);
+    if message.validate_only {
+        return session.show_plan(&plan, &effect);
+    }
     session.confirm(&effect, "Continue").await?;
-    message.validate_only = false;
+    let access =
+        plan.access.filter(|_| message.with_users).map(|access| format!(", {}", access_text(access)));
     // If another node leads by now, a backup of this name there is not the one that was checked.
-    session.client.call(Kind::LONG_CHANGE_HERE, message).await
+    let answer = session.client.call(Kind::LONG_CHANGE_HERE, message).await?;
+    let done = format!("{}{} restored from {label}", entries(answer.entry_count), access.unwrap_or_default());
+    session.ui.show(&answer, &done)
+}
+
+fn plan_text(plan: &RestoreBackupResponse, label: &str, with_users: bool) -> String {
+    let keys =
+        format!("all keys of the cluster are replaced by the {} of {label}", entries(plan.entry_count));
+    let Some(access) = plan.access.map(access_text) else {
+        return format!("{keys}\nusers, roles and tokens stay as they are");
+    };
+    if !with_users {
+        return format!(
+            "{keys}\nusers, roles and tokens stay as they are; --with-users restores its {access}"
+        );
+    }
+    let change = |AccessChange { kind, action, count, names }: &AccessChange| {
+        let names: Vec<_> = names.iter().map(|name| name.escape_debug().to_string()).collect();
+        let more = if names.len() as u64 == *count { "" } else { ", …" };
+        format!("\n  {} {action}: {}{more}", counted(*count, kind), names.join(", "))
+    };
+    format!(
+        "{keys}\nall users, roles and tokens are replaced by its {access}{}\n\
+         you keep your password and have the role admin; passwords and tokens that have ended since the backup are valid again",
+        plan.access_changes.iter().map(change).collect::<String>()
+    )
 }
 
 /// Downloads into a temporary file, which is renamed when it is complete. Only its owner can read it.

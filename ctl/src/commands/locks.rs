@@ -13,6 +13,7 @@ pub(super) async fn list(mut session: Session) -> Result<(), Error> {
     let all = session.client.list(|page| ListLocksRequest { page }, |all| &mut all.next_token).await?;
     let row = |lock: &Lock| {
         let lease = lock.lease.clone().unwrap_or_default();
+        let missing = if lock.value_denied { "(needs read)" } else { "(too long: use key get)" };
         vec![
             lock.key.clone(),
             lock.token.to_string(),
@@ -20,7 +21,7 @@ pub(super) async fn list(mut session: Session) -> Result<(), Error> {
             or_none(&lease.owner),
             time_left(&lease),
             lock.waiting_count.to_string(),
-            lock.value.as_deref().map_or_else(|| "(too long: use key get)".to_owned(), value_cell),
+            lock.value.as_deref().map_or_else(|| missing.to_owned(), value_cell),
         ]
     };
     let heads = ["KEY", "TOKEN", "LEASE", "OWNER", "LEFT", "WAITING", "VALUE"];

@@ -79,6 +79,7 @@ pub(crate) fn run(flags: &Flags) -> Result<(), Error> {
             let path = settings::config_path(&flags.global, &variable)?;
             return contexts::run(verb, &flags.global, &path, ui);
         }
+        Command::Backup(BackupVerb::Verify { file: Some(file), .. }) => return backup::verify_file(file, ui),
         command => check_preconditions(command, ui)?,
     }
     let settings = Settings::resolve(&flags.global, variable)?;
@@ -136,17 +137,16 @@ fn check_preconditions(command: &Command, ui: Ui) -> Result<(), Error> {
         Command::Member(MemberVerb::Remove { plan: false, .. }) => ui.check_can_confirm("member remove"),
         Command::Leader(LeaderVerb::Transfer { .. }) => ui.check_can_confirm("leader transfer"),
         Command::Upgrade(UpgradeVerb::Finalize { plan: false }) => ui.check_can_confirm("upgrade finalize"),
-        Command::Backup(BackupVerb::Create { name }) => {
+        Command::Backup(BackupVerb::Create { name, .. }) => {
             backup::check_name(name, "use backup download afterwards")
         }
         Command::Backup(BackupVerb::Verify { name: Some(name), .. }) => {
             backup::check_name(name, "use --file")
         }
-        Command::Backup(BackupVerb::Verify { file: Some(file), .. }) => check_readable(file),
-        Command::Backup(BackupVerb::Restore { name, file }) => {
+        Command::Backup(BackupVerb::Restore { name, file, plan, .. }) => {
             name.as_deref().map_or(Ok(()), |name| backup::check_name(name, "use --file"))?;
             file.as_deref().map_or(Ok(()), check_readable)?;
-            ui.check_can_confirm("backup restore")
+            if *plan { Ok(()) } else { ui.check_can_confirm("backup restore") }
         }
         Command::Backup(BackupVerb::Upload { file, .. }) => check_readable(file),
         Command::Backup(BackupVerb::Delete { name }) => {

@@ -25,6 +25,9 @@ pub enum BackupError {
     /// The document was modified after it had been checked.
     #[error("backup verification failed: the file changed while it was being read")]
     Changed,
+    /// The backup has users, and its client may not transfer them.
+    #[error("permission denied: this backup has users, roles and tokens, so it needs the permission admin")]
+    HasAccess,
     /// The operation was cancelled, because its caller no longer waits for it.
     #[error("backup cancelled")]
     Stopped,
@@ -45,6 +48,7 @@ impl BackupError {
             Self::Io(_) => Code::ServerFilesystemIoFailure,
             Self::Document(error) => error.code(purpose),
             Self::Manifest(_) | Self::Changed => Code::BackupVerificationFailure,
+            Self::HasAccess => Code::PermissionDenied,
             Self::Stopped => Code::EngineWorkerClosed,
         }
     }

@@ -44,7 +44,7 @@ pub use listing::BackupFile;
 pub use reader::BackupReader;
 
 use crate::disk::{Operation, Probe, if_exists, resolve_path};
-use crate::dump::{self, Checked, Summary};
+use crate::dump::{self, Access, Checked, Summary};
 use crate::error::{Result, StorageError, failed_to};
 use crate::layout::DataDir;
 use crate::state::StateView;
@@ -112,7 +112,7 @@ impl BackupDir {
         &self.0.path
     }
 
-    /// Writes the keys of `view` that are live at `created_at_ms` (unix milliseconds), and the manifest. Replaces a
+    /// Writes the keys of `view` that are live at `created_at_ms` (unix milliseconds), `access`, and the manifest. Replaces a
     /// backup of that name. Durable on return. The time it takes grows with the size of the keys and values; it stops
     /// soon after `should_continue` returns false.
     ///
@@ -124,12 +124,13 @@ impl BackupDir {
         &self,
         path: &str,
         view: &StateView,
+        access: Option<Access>,
         created_at_ms: u64,
         should_continue: ContinueCheck<'_>,
     ) -> Result<Summary, BackupError> {
         let location = self.0.locate_output(path)?;
         let mut writer = self.0.begin(&location)?;
-        let summary = writer.fill(should_continue, |sink| dump::write(view, created_at_ms, sink))?;
+        let summary = writer.fill(should_continue, |sink| dump::write(view, access, created_at_ms, sink))?;
         let _guard = self.0.lock_directory(&location.directory);
         writer.publish(&summary)?;
         Ok(summary)
@@ -140,12 +141,13 @@ impl BackupDir {
     /// live.
     ///
     /// # Errors
-    /// [`BackupError::Rejected`], [`BackupError::Io`], [`BackupError::Stopped`], or the error in the document. The
-    /// previous backup is unchanged, as for [`write`](Self::write).
+    /// [`BackupError::Rejected`], [`BackupError::Io`], [`BackupError::Stopped`], the error in the document, or
+    /// [`BackupError::HasAccess`] without `accepts_access`. The previous backup is unchanged, as for [`write`](Self::write).
     pub fn receive(
         &self,
         path: &str,
         source: &mut impl Read,
+        accepts_access: bool,
         now_ms: u64,
         should_continue: ContinueCheck<'_>,
     ) -> Result<Checked, BackupError> {
@@ -153,6 +155,9 @@ impl BackupDir {
         let mut writer = self.0.begin(&location)?;
         writer.fill(should_continue, |sink| io::copy(source, sink))?;
         let checked = writer.open()?.check(now_ms, should_continue)?;
+        if checked.summary.access.is_some() && !accepts_access {
+            return Err(BackupError::HasAccess);
+        }
         let _guard = self.0.lock_directory(&location.directory);
         writer.publish(&checked.summary)?;
         Ok(checked)

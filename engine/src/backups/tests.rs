@@ -39,7 +39,7 @@ fn open_with_probe(path: &Path, probe: Arc<dyn Probe>) -> BackupDir {
 }
 
 fn write(dir: &BackupDir, path: &str, word: &str) -> Result<Summary, BackupError> {
-    dir.write(path, &view(word, 40), NOW_MS, CONTINUE)
+    dir.write(path, &view(word, 40), None, NOW_MS, CONTINUE)
 }
 
 /// Reads the only key of a backup, which must be complete and match its manifest.
@@ -382,7 +382,7 @@ fn a_backup_whose_caller_is_gone_is_cancelled() {
     let parent = scratch();
     let dir = open(parent.path());
     write(&dir, "x.json", "old").unwrap();
-    let result = dir.write("x.json", &view("new", 1 << 20), NOW_MS, &|| false);
+    let result = dir.write("x.json", &view("new", 1 << 20), None, NOW_MS, &|| false);
     assert!(matches!(result, Err(BackupError::Stopped)));
     assert_eq!(names(parent.path()), ["x.json", "x.json.manifest.json"]);
     assert_eq!(read(&dir, "x.json").unwrap(), "old");
@@ -492,7 +492,7 @@ fn a_received_backup_gets_its_name_only_when_it_is_complete() {
     let backups = open(dir.path());
     write(&backups, "one.json", "one").unwrap();
     let document = fs::read(dir.path().join("one.json")).unwrap();
-    let receive = |bytes: &[u8]| backups.receive("two.json", &mut &*bytes, NOW_MS, CONTINUE);
+    let receive = |bytes: &[u8]| backups.receive("two.json", &mut &*bytes, false, NOW_MS, CONTINUE);
     for bytes in [&document[..document.len() - 1], b"".as_slice(), b"{}".as_slice(), b"text".as_slice()] {
         assert!(receive(bytes).is_err());
         assert_eq!(names(dir.path()), ["one.json", "one.json.manifest.json"], "nothing is left of it");

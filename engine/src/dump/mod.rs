@@ -1,94 +1,94 @@
-//! Logical backups: the keys as a JSON document that people and other programs can read.
-//!
-//! # Document, version 2 (written)
-//! One compact JSON object without a final newline, members in this order:
-//! ```text
-//! version                2
-//! created_at_ms          unix milliseconds
-//! source_engine_version  3
-//! source_sequence        the last log entry contained, 0 when there is none
-//! entries                array, ascending by the bytes of the key, of objects:
-//!   key                  string
-//!   value_base64         standard alphabet, padded
-//!   expires_at_ms        unix milliseconds or null
-//!   version              at least 1
-//! ```
-//! Entries that have expired when the backup is made are left out.
-//!
-//! # Reading
-//! Version 1 is read too: its entries have `value`, a string, in the place of `value_base64`, and no `version`.
-//! Order, spacing and unknown members do not matter; `expires_at_ms` may be missing. Everything else must be present
-//! and valid, base64 included, or the whole document is rejected. A version of 0 counts as 1, and of entries with the
-//! same key the last one is used.
-//!
-//! Documents are written and read entry by entry: neither needs memory in proportion to the document.
-//!
-//! The [`Manifest`] beside a backup file shows whether the file is still the one that was written.
+//! Logical backups of the state. [`vaylix_backup`] has their format.
 
-mod error;
-mod manifest;
-mod read;
-mod source;
 #[cfg(test)]
 mod tests;
-mod write;
 
-use std::borrow::Cow;
+use std::io::{self, Read, Write};
 
-use serde::{Deserialize, Serialize};
+pub use vaylix_backup::{
+    Access, Checked, DumpError, ENTRY_BYTES_MAX, Header, Manifest, ManifestError, Purpose, Summary, access,
+    check,
+};
+use vaylix_backup::{Entry, is_live};
 
-pub use error::{DumpError, Purpose};
-pub use manifest::{Manifest, ManifestError};
-pub use read::{Checked, Document, check, entries};
-pub use write::write;
+use crate::op::RestoreEntry;
+use crate::sequence::Sequence;
+use crate::state::StateView;
 
-/// The document version that is written.
-pub const VERSION: u64 = 2;
-
-/// Bytes that key and value of one entry may have together: more than any frame carries, less than any log entry.
-pub const ENTRY_BYTES_MAX: usize = 32 << 20;
-
-/// The value of `source_engine_version` in new documents: the generation of the data model.
-pub const SOURCE_ENGINE_VERSION: u32 = 3;
-
-/// The members of a document beside its entries.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct Header {
-    /// 1 or 2.
-    pub version: u64,
-    /// When it was made, in unix milliseconds.
-    pub created_at_ms: u64,
-    /// The generation of the data model of the engine that made it.
-    pub source_engine_version: u32,
-    /// The last log entry it contains, 0 when there is none.
-    pub source_sequence: u64,
+/// Writes the keys that are live at `created_at_ms` (unix milliseconds), and `access`. Returns what the manifest
+/// records.
+///
+/// # Errors
+/// Those of `sink`.
+pub fn write(
+    view: &StateView,
+    access: Option<Access>,
+    created_at_ms: u64,
+    sink: &mut impl Write,
+) -> io::Result<Summary> {
+    let now_ms = view.now(created_at_ms);
+    let entries =
+        view.iter().filter(|entry| entry.is_live(now_ms) && entry.lease().is_none()).map(|entry| Entry {
+            key: entry.key().into(),
+            value: entry.value().into(),
+            expires_at_ms: entry.expires_at_ms(),
+            version: entry.version(),
+        });
+    vaylix_backup::write(entries, access, created_at_ms, view.applied().map_or(0, Sequence::get), sink)
 }
 
-/// An entry in a document of version 2. The order of the fields is the order of the members.
-#[derive(Serialize, Deserialize)]
-struct EntryV2<'a> {
-    #[serde(borrow)]
-    key: Cow<'a, str>,
-    #[serde(borrow)]
-    value_base64: Cow<'a, str>,
-    expires_at_ms: Option<u64>,
+/// As [`vaylix_backup::entries`], in the form that the log takes.
+///
+/// # Errors
+/// [`DumpError`] when the document has changed since its check.
+pub fn entries(
+    source: impl Read,
     version: u64,
+    mut each: impl FnMut(RestoreEntry<'static>) -> bool,
+) -> Result<Option<(u64, String)>, DumpError> {
+    vaylix_backup::entries(source, version, |Entry { key, value, expires_at_ms, version }| {
+        each(RestoreEntry { key, value, expires_at_ms, version })
+    })
 }
 
-/// The properties of a document that its manifest records.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Summary {
-    /// The members beside the entries.
-    pub header: Header,
-    /// The number of entries, expired ones included.
-    pub entry_count: u64,
-    /// The length of the document in bytes.
-    pub byte_len: u64,
-    /// The SHA-256 of its bytes, in lower-case hexadecimal.
-    pub sha256: String,
+/// A complete and checked logical backup in memory.
+#[derive(Clone, Debug)]
+pub struct Document {
+    summary: Summary,
+    entries: Vec<RestoreEntry<'static>>,
 }
 
-/// Bytes in lower-case hexadecimal.
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+impl Document {
+    /// Reads a document and checks all of it.
+    ///
+    /// # Errors
+    /// [`DumpError`], whose code depends on what it was read for.
+    pub fn parse(text: &str) -> Result<Self, DumpError> {
+        let Checked { summary, .. } = check(text.as_bytes(), 0)?;
+        let mut list = Vec::new();
+        entries(text.as_bytes(), summary.header.version, |entry| {
+            list.push(entry);
+            true
+        })?;
+        Ok(Self { summary, entries: list })
+    }
+
+    /// The properties that its manifest must have.
+    #[must_use]
+    pub fn summary(&self) -> &Summary {
+        &self.summary
+    }
+
+    /// How many entries a restore at `now_ms` would count: all that have not expired, repeated keys included.
+    #[must_use]
+    pub fn live_count(&self, now_ms: u64) -> u64 {
+        self.entries.iter().filter(|entry| is_live(entry.expires_at_ms, now_ms)).count() as u64
+    }
+
+    /// The entries that have not expired at `now_ms`, in the order of the document.
+    #[must_use]
+    pub fn into_entries(mut self, now_ms: u64) -> Vec<RestoreEntry<'static>> {
+        self.entries.retain(|entry| is_live(entry.expires_at_ms, now_ms));
+        self.entries
+    }
 }

@@ -17,6 +17,10 @@ use vaylix_proto::{Code, Reply};
 /// A time between the deadlines that have passed and those that have not.
 const NOW_MS: u64 = 1_800_000_000_000;
 
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
 #[derive(Deserialize)]
 struct Expected {
     accepted: Vec<Accepted>,
@@ -99,7 +103,7 @@ fn a_document_of_the_release_is_written_back_byte_for_byte() {
     let batch = Batch { time_ms: 1, access_revision: 0, ops: vec![Op::Restore { entries }] };
     state.apply(Sequence::new(header.source_sequence).unwrap(), &batch);
     let mut written = Vec::new();
-    let summary = write(&state.root(), header.created_at_ms, &mut written).unwrap();
+    let summary = write(&state.root(), None, header.created_at_ms, &mut written).unwrap();
     assert_eq!(String::from_utf8(written).unwrap(), original);
     assert_eq!(&summary, document.summary());
 }
@@ -264,14 +268,6 @@ fn a_document_that_is_not_utf8_is_a_file_that_cannot_be_read() {
 #[test]
 fn entries_that_could_never_be_read_again_are_refused() {
     let value = "a".repeat(ENTRY_BYTES_MAX);
-    let entry = |key: &'static str| RestoreEntry {
-        key: key.into(),
-        value: value.as_bytes().into(),
-        expires_at_ms: None,
-        version: 1,
-    };
-    assert!(read::check_size(entry(""), 1).is_ok());
-    assert!(read::check_size(entry("k"), 1).is_err());
     let document = format!(
         r#"{{"version":1,"created_at_ms":1,"source_engine_version":1,"source_sequence":1,"entries":[{{"key":"k","value":"{value}"}}]}}"#
     );
@@ -305,7 +301,7 @@ proptest! {
         let ops = vec![Op::Restore { entries: entries.collect() }];
         state.apply(Sequence::FIRST, &Batch { time_ms: NOW_MS, access_revision: 0, ops });
         let mut written = Vec::new();
-        let summary = write(&state.root(), NOW_MS, &mut written).unwrap();
+        let summary = write(&state.root(), None, NOW_MS, &mut written).unwrap();
 
         let checked = check(written.as_slice(), NOW_MS).unwrap();
         prop_assert_eq!(&checked.summary, &summary);
@@ -315,7 +311,40 @@ proptest! {
         prop_assert_eq!(reply, Reply::Count(keys.len() as u64));
         prop_assert_eq!(content(&view), content(&state.root()));
         let mut again = Vec::new();
-        write(&view, NOW_MS, &mut again).unwrap();
+        write(&view, None, NOW_MS, &mut again).unwrap();
         prop_assert_eq!(written, again);
+    }
+}
+
+#[test]
+fn users_come_first_and_fit_together() {
+    let user = r#"{"name":"al","password_hash":null,"roles":["r"],"disabled":false}"#;
+    let token = format!(
+        r#"{{"id":"0123456789abcdef","user":"al","name":"","sha256":"{}","created_at_ms":1,"expires_at_ms":null}}"#,
+        "0".repeat(64)
+    );
+    let users = format!(
+        r#""access":{{"users":[{user}],"roles":[{{"name":"r","grants":[["read","*"]]}}],"tokens":[{token}]}}"#
+    );
+    let keys = r#""version":2,"created_at_ms":1,"source_engine_version":3,"source_sequence":0,"entries":[]"#;
+    let whole = format!("{{{users},{keys}}}");
+    assert_eq!(check(whole.as_bytes(), 0).unwrap().summary.access.unwrap().tokens.len(), 1);
+    let has_access = |document: &str| super::access::has_access(document.as_bytes()).unwrap();
+    assert!(
+        has_access(&whole) && has_access(&whole[..20]) && has_access(&format!("\u{feff} {{\r\n {users}"))
+    );
+    assert!(!has_access(&format!("{{{keys}}}")) && !has_access("") && !has_access("[1"));
+    for (document, problem) in [
+        (format!("{{{keys},{users}}}"), "must be the first member"),
+        (whole.replace(user, &format!("{user},{user}")), "user al is there twice"),
+        (whole.replace(r#"["r"]"#, r#"["q"]"#), "role q, which is missing"),
+        (whole.replace("read", "fly"), "unknown permission fly"),
+        (whole.replace(r#""user":"al""#, r#""user":"bo""#), "user bo, who is missing"),
+        (whole.replace(r#""password_hash":null"#, r#""password_hash":"plain""#), "not one of Argon2id"),
+        (whole.replace("0123", "012"), "malformed id"),
+        (whole.replace(r#""name":"","#, r#""name":"","only":true,"#), "unknown field `only`"),
+    ] {
+        let error = check(document.as_bytes(), 0).unwrap_err().to_string();
+        assert!(error.contains(problem), "{error}");
     }
 }

@@ -19,8 +19,9 @@ use vaylix_testkit::wire::{Connection, DEFAULT_LOGIN};
 use crate::support::{
     admin_address, by_admin, call, call_as, channel, run, shared_server, unused_address, with_authorization,
 };
+use crate::tokens::create_token;
 
-const PERMISSIONS: [&str; 10] = [
+const PERMISSIONS: [&str; 11] = [
     "read",
     "write",
     "admin",
@@ -31,19 +32,20 @@ const PERMISSIONS: [&str; 10] = [
     "clear",
     "user_admin",
     "role_admin",
+    "inspect",
 ];
 const PASSWORD: &str = "correct horse 7 battery";
 
 /// The methods, and the permission on `*` that each needs; none: a login is enough. Written down apart from the code, in the
 /// words of the data plane's table.
-const REQUIRED_PERMISSIONS: [(&str, Option<&str>); 56] = [
-    ("GetStatus", Some("admin")),
-    ("ListMembers", Some("admin")),
+const REQUIRED_PERMISSIONS: [(&str, Option<&str>); 64] = [
+    ("GetStatus", Some("inspect")),
+    ("ListMembers", Some("inspect")),
     ("AddMember", Some("admin")),
     ("RemoveMember", Some("admin")),
-    ("WatchStatus", Some("admin")),
+    ("WatchStatus", Some("inspect")),
     ("TransferLeadership", Some("admin")),
-    ("GetUpgrade", Some("admin")),
+    ("GetUpgrade", Some("inspect")),
     ("FinalizeUpgrade", Some("admin")),
     ("RotateStorageKey", Some("admin")),
     ("VerifyStorage", Some("admin")),
@@ -55,9 +57,9 @@ const REQUIRED_PERMISSIONS: [(&str, Option<&str>); 56] = [
     ("DownloadBackup", Some("backup")),
     ("UploadBackup", Some("restore")),
     ("RestoreBackup", Some("restore")),
-    ("ReadEvents", Some("admin")),
-    ("TailEvents", Some("admin")),
-    ("VerifyAudit", Some("admin")),
+    ("ReadEvents", Some("inspect")),
+    ("TailEvents", Some("inspect")),
+    ("VerifyAudit", Some("inspect")),
     ("ListSessions", Some("user_admin")),
     ("EndSessions", Some("user_admin")),
     ("GetMaintenanceMode", None),
@@ -72,12 +74,12 @@ const REQUIRED_PERMISSIONS: [(&str, Option<&str>); 56] = [
     ("SetExpiry", Some("write")),
     ("Txn", Some("write")),
     ("Watch", Some("read")),
-    ("ListLocks", Some("admin")),
+    ("ListLocks", Some("inspect")),
     ("BreakLock", Some("admin")),
-    ("ListLeases", Some("admin")),
+    ("ListLeases", Some("inspect")),
     ("EndLease", Some("admin")),
-    ("ListWaiters", Some("admin")),
-    ("ListUsage", Some("admin")),
+    ("ListWaiters", Some("inspect")),
+    ("ListUsage", Some("inspect")),
     ("WhoAmI", None),
     ("GetSession", None),
     ("RenewSession", None),
@@ -86,6 +88,15 @@ const REQUIRED_PERMISSIONS: [(&str, Option<&str>); 56] = [
     ("CreateUser", Some("user_admin")),
     ("SetPassword", Some("user_admin")),
     ("DropUser", Some("user_admin")),
+    ("RemovePassword", Some("user_admin")),
+    ("ListTokens", Some("user_admin")),
+    ("CreateToken", Some("user_admin")),
+    ("RevokeToken", Some("user_admin")),
+    // It needs `user_admin` and `role_admin`, and no user here has both.
+    ("CreateApplication", Some("admin")),
+    ("ListOwnTokens", None),
+    ("CreateBackupWithUsers", Some("admin")),
+    ("RestoreBackupWithUsers", Some("admin")),
     ("ListRoles", Some("role_admin")),
     ("CreateRole", Some("role_admin")),
     ("DropRole", Some("role_admin")),
@@ -94,6 +105,10 @@ const REQUIRED_PERMISSIONS: [(&str, Option<&str>); 56] = [
     ("GrantPermission", Some("role_admin")),
     ("RevokePermission", Some("role_admin")),
 ];
+
+/// What the bearer of an API token may not do, whatever its permissions are.
+const NOT_BY_API_TOKEN: [&str; 5] =
+    ["SetPassword", "RemovePassword", "CreateToken", "CreateApplication", "RestoreBackupWithUsers"];
 
 /// Calls a method as the bearer of `token`, with arguments that change nothing where that can be had.
 async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Result<(), Status> {
@@ -151,7 +166,9 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
         }
         "Drain" => call!(maintenance.drain(DrainRequest { draining: Some(false) })),
         "ListBackups" => call!(backup.list_backups(ListBackupsRequest::default())),
-        "CreateBackup" => call!(backup.create_backup(CreateBackupRequest { name: name() })),
+        "CreateBackup" => {
+            call!(backup.create_backup(CreateBackupRequest { name: name(), with_users: false }))
+        }
         "VerifyBackup" => call!(backup.verify_backup(VerifyBackupRequest { name: name() })),
         "DeleteBackup" => call!(backup.delete_backup(DeleteBackupRequest { name: name() })),
         "DownloadBackup" => call!(backup.download_backup(DownloadBackupRequest { name: name() })),
@@ -160,7 +177,11 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
             call!(backup.upload_backup(messages))
         }
         "RestoreBackup" => {
-            call!(backup.restore_backup(RestoreBackupRequest { name: name(), validate_only: true }))
+            call!(backup.restore_backup(RestoreBackupRequest {
+                name: name(),
+                validate_only: true,
+                with_users: false
+            }))
         }
         "ReadEvents" => call!(audit.read_events(ReadEventsRequest::default())),
         "TailEvents" => {
@@ -228,6 +249,32 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
                 no_password: false
             }))
         }
+        "RemovePassword" => {
+            call!(access.set_password(SetPasswordRequest {
+                name: name(),
+                no_password: true,
+                ..Default::default()
+            }))
+        }
+        "ListTokens" => call!(access.list_tokens(ListTokensRequest { user: name(), page: None })),
+        "ListOwnTokens" => call!(access.list_tokens(ListTokensRequest::default())),
+        "CreateToken" => {
+            call!(access.create_token(CreateTokenRequest { user: name(), ..Default::default() }))
+        }
+        "RevokeToken" => call!(access.revoke_token(RevokeTokenRequest { id: "0".repeat(16) })),
+        // The user exists.
+        "CreateApplication" => {
+            let (name, grants) = ("u-read".to_owned(), grant().into_iter().collect());
+            call!(access.create_application(CreateApplicationRequest { name, grants, ttl_ms: 0 }))
+        }
+        "CreateBackupWithUsers" => {
+            call!(backup.create_backup(CreateBackupRequest { name: "users".to_owned(), with_users: true }))
+        }
+        "RestoreBackupWithUsers" => {
+            let request =
+                RestoreBackupRequest { name: "users".to_owned(), validate_only: true, with_users: true };
+            call!(backup.restore_backup(request))
+        }
         "DropUser" => call!(access.drop_user(DropUserRequest { name: name() })),
         "ListRoles" => call!(access.list_roles(ListRolesRequest::default())),
         // It exists.
@@ -276,13 +323,20 @@ fn every_method_needs_the_permission_of_the_data_plane() {
                 "{method}"
             );
         }
-        for permission in PERMISSIONS {
-            let token = log_in(&channel, &format!("u-{permission}"), PASSWORD).await;
+        for (permission, is_api_token) in
+            PERMISSIONS.into_iter().flat_map(|name| [(name, false), (name, true)])
+        {
+            let user = format!("u-{permission}");
+            let token = match is_api_token {
+                true => create_token(&server, &user, 0).1,
+                false => log_in(&channel, &user, PASSWORD).await,
+            };
             for (method, required) in REQUIRED_PERMISSIONS {
                 let answer = call_method(&channel, Some(&token), method).await;
                 let is_denied = answer.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied);
-                let is_allowed =
-                    required.is_none_or(|required| required == permission || permission == "admin");
+                let is_allowed = required
+                    .is_none_or(|required| required == permission || permission == "admin")
+                    && !(is_api_token && NOT_BY_API_TOKEN.contains(&method));
                 assert_eq!(is_denied, !is_allowed, "{method} with {permission}: {answer:?}");
                 let is_unauthenticated =
                     answer.as_ref().is_err_and(|status| status.code() == Code::Unauthenticated);

@@ -273,7 +273,8 @@ fn operations_on_keys_are_audited_as_on_the_data_plane() {
         let event = events.iter().find(is_it).unwrap_or_else(|| panic!("no {opcode}: {log}"));
         assert_eq!((&event["status"], &event["username"]), (&status.into(), &ADMIN.0.into()), "{event}");
     }
-    assert!(!log.contains("secret"), "the log has neither keys nor values");
+    assert_eq!(log.matches("secret").count(), log.matches(r#""key":"secret""#).count());
+    assert!(log.contains("secret") && !log.contains("c2VjcmV0"), "the log has keys, and no values");
 }
 
 #[test]

@@ -7,6 +7,7 @@ mod audit;
 mod backup;
 mod bounds;
 mod certificates;
+mod changes;
 mod cluster;
 mod console;
 mod deploy;
@@ -18,6 +19,7 @@ mod locks;
 mod probes;
 mod storage;
 mod support;
+mod tokens;
 mod txn;
 mod watch;
 

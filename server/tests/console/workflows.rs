@@ -434,6 +434,21 @@ fn missing_permissions_are_shown() {
     browser.await_text("main", "No backups");
     assert_eq!(browser.script(offered, &[]), json!(["nav-backups"]));
     browser.await_none("#backup-upload, main [data-code='SRV-017']");
+    // A user who may only look is offered no change. This one logs in with an API token.
+    let application = json!({ "name": "watcher", "grants": [{ "permission": "inspect", "pattern": "*" }] });
+    let created = node.call("POST", "/v1/applications", &application.to_string());
+    browser.click("#logout");
+    log_in(browser, ("watcher", created["token"].as_str().unwrap()));
+    browser.await_text("#pulse", "Live");
+    assert_eq!(
+        browser.script(offered, &[]),
+        json!(["nav-overview", "nav-locks", "nav-cluster", "nav-audit"])
+    );
+    for (page, text) in [("locks", "No leases"), ("audit", "watcher"), ("cluster", "Feature level")] {
+        browser.route(&format!("#/{page}"));
+        browser.await_text("main", text);
+        browser.await_none("#maintenance, #snapshot, #drain, main [data-code='SRV-017']");
+    }
 }
 
 #[test]

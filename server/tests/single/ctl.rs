@@ -20,7 +20,7 @@ const PASSWORD: &str = "vaylix";
 
 /// What an invocation left behind.
 #[derive(Debug)]
-struct Outcome {
+pub(crate) struct Outcome {
     status: i32,
     stdout: String,
     stderr: String,
@@ -28,31 +28,31 @@ struct Outcome {
 
 impl Outcome {
     #[track_caller]
-    fn ok(self) -> String {
+    pub(crate) fn ok(self) -> String {
         assert_eq!(self.status, 0, "{self:?}");
         self.stdout
     }
 
     #[track_caller]
-    fn json(self) -> Value {
+    pub(crate) fn json(self) -> Value {
         serde_json::from_str(&self.ok()).unwrap()
     }
 
     #[track_caller]
-    fn failed(self, status: i32, expected: &str) -> String {
+    pub(crate) fn failed(self, status: i32, expected: &str) -> String {
         assert_eq!(self.status, status, "{self:?}");
         assert!(self.stderr.contains(expected), "{self:?}");
         self.stderr
     }
 }
 
-fn program(endpoints: &str, arguments: &[&str]) -> Command {
+pub(crate) fn program(endpoints: &str, arguments: &[&str]) -> Command {
     let mut command = binary::CTL.command().unwrap();
     command.env("VAYLIX_PASSWORD", PASSWORD).args(["--endpoint", endpoints]).args(arguments);
     command
 }
 
-fn outcome(mut command: Command) -> Outcome {
+pub(crate) fn outcome(mut command: Command) -> Outcome {
     let output = command.output().unwrap();
     Outcome {
         status: output.status.code().unwrap(),
@@ -61,11 +61,11 @@ fn outcome(mut command: Command) -> Outcome {
     }
 }
 
-fn ctl(endpoints: &str, arguments: &[&str]) -> Outcome {
+pub(crate) fn ctl(endpoints: &str, arguments: &[&str]) -> Outcome {
     outcome(program(endpoints, arguments))
 }
 
-fn admin_address(server: &Server) -> String {
+pub(crate) fn admin_address(server: &Server) -> String {
     server.admin_address().unwrap().to_string()
 }
 
@@ -227,7 +227,7 @@ fn users_roles_and_permissions_are_managed() {
     ctl(&at, &["grant", "add", "read", "app:*", "readers"]).ok();
     ctl(&at, &["role", "grant", "ann", "readers"]).ok();
     let users = ctl(&at, &["user", "list"]).ok();
-    assert!(users.lines().any(|line| line.starts_with("ann") && line.ends_with("readers")), "{users}");
+    assert!(users.lines().any(|line| line.starts_with("ann") && line.ends_with("readers  yes")), "{users}");
     let roles = ctl(&at, &["role", "list"]).ok();
     assert!(roles.contains("app:*"), "{roles}");
     let mut by_ann = program(&at, &["whoami", "--user", "ann", "--output", "json"]);

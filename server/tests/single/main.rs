@@ -11,6 +11,7 @@ mod coordination;
 mod costs;
 mod crash;
 mod crates;
+mod credentials;
 mod crowd;
 mod ctl;
 mod disk;

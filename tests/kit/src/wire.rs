@@ -117,13 +117,21 @@ impl Connection {
     /// # Errors
     /// As [`Connection::login_within`].
     pub fn login_to_watch(server: SocketAddr, timeout: Duration) -> Result<Self> {
+        let (user, password) = DEFAULT_LOGIN;
+        let mut connection = Self::open_to_watch(server, timeout)?;
+        connection.call(&Command::Auth { user: user.into(), password: password.into() })??;
+        Ok(connection)
+    }
+
+    /// The same without a login.
+    ///
+    /// # Errors
+    /// As [`Connection::open_within`].
+    pub fn open_to_watch(server: SocketAddr, timeout: Duration) -> Result<Self> {
         let plain = ClientHello::new("vaylix-test", env!("CARGO_PKG_VERSION"));
         let supported_capabilities = plain.supported_capabilities.union(Capabilities::REVISIONS);
         let offer = ClientHello { desired_compression: Compression::None, supported_capabilities, ..plain };
-        let (user, password) = DEFAULT_LOGIN;
-        let mut connection = Self::open_with(server, &offer, timeout)?;
-        connection.call(&Command::Auth { user: user.into(), password: password.into() })??;
-        Ok(connection)
+        Self::open_with(server, &offer, timeout)
     }
 
     /// Receives the next frame of a watch, when no response is due.

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use vaylix_proto::permission::Permissions;
 use vaylix_proto::{Code, Command};
 
-use super::{Edit, bootstrap, plan};
+use super::{Edit, PolicyUpdate, bootstrap, plan};
 use crate::rbac::grant::Rights;
 use crate::rbac::policy::Policy;
 use crate::rbac::record;
@@ -72,7 +72,7 @@ fn the_first_start_writes_the_administrator_and_its_role() {
     let keys: Vec<&String> = records.records.keys().collect();
     assert_eq!(keys, ["access/bootstrap", "access/role/admin", "access/user/root"]);
     let root = records.policy().identify("root").unwrap();
-    assert_eq!(root.rights().held(), Permissions::ALL);
+    assert_eq!(root.rights().held(), Permissions::OF_ADMIN);
     assert!(records.policy().has_administrator());
 }
 
@@ -176,4 +176,27 @@ fn an_unreadable_record_makes_the_policy_unreadable() {
     records.records.insert("access/role/app".into(), record::encode(&role).unwrap());
     let decoded = Policy::decode(1, records.records.iter().map(|(key, record)| (&**key, &**record)));
     assert_eq!(decoded.err().unwrap().known_code(), Some(Code::AuthStoreDeserializationFailure));
+}
+
+/// A node of an earlier release would refuse all access rules, or could not forward a login.
+#[test]
+fn what_earlier_releases_cannot_read_needs_feature_level_4() {
+    let mut records = Records::new();
+    records.change(&create_role("app"));
+    let (policy, all) = (records.policy(), Rights::all());
+    let needs_level = |edits: Vec<Edit>| edits.iter().any(Edit::needs_level_4);
+    assert!(!needs_level(bootstrap(&Policy::default(), &"root".into(), "a hash").unwrap()));
+    for (command, hash, is_new) in [
+        (create_user("bob"), "a hash", false),
+        (create_user("bob"), "", true),
+        (grant("read", "*", "app"), "", false),
+        (grant("INSPECT", "*", "app"), "", true),
+    ] {
+        assert_eq!(needs_level(plan(&command, hash, &policy, &all).unwrap()), is_new, "{command:?} {hash}");
+    }
+    let (name, sha256) = (String::new(), String::new());
+    let token = record::Token { user: "root".into(), name, sha256, created_at_ms: 1, expires_at_ms: None };
+    let mut update = PolicyUpdate::new(&policy);
+    update.add_token(&"1".into(), token, &all).unwrap();
+    assert!(needs_level(update.edits().unwrap()));
 }

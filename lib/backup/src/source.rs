@@ -12,7 +12,7 @@ use super::hex;
 
 /// The maximum number of bytes that the parser may read for one entry, or for the members beside the entries. It keeps
 /// them in memory, and no backup writes more.
-const BYTES_AT_ONCE_MAX: u64 = 256 << 20;
+pub(super) const BYTES_AT_ONCE_MAX: u64 = 256 << 20;
 
 /// Bytes read from a file at once.
 const BUFFER_BYTES: usize = 256 << 10;

@@ -16,8 +16,7 @@ use serde::de::{DeserializeSeed, Deserializer as _, Error as _, IgnoredAny, MapA
 use serde_json::value::RawValue;
 
 use super::source::{Budget, Source};
-use super::{DumpError, ENTRY_BYTES_MAX, EntryV2, Header, Summary};
-use crate::op::RestoreEntry;
+use super::{Access, DumpError, ENTRY_BYTES_MAX, Entry, EntryV2, Header, Summary, is_live};
 
 /// Deadlines that are dates of our time in seconds, and of the year 1970 in milliseconds.
 const SECONDS: Range<u64> = 1_000_000_000..100_000_000_000;
@@ -75,7 +74,7 @@ pub fn check(source: impl Read, now_ms: u64) -> Result<Checked, DumpError> {
     {
         return Err(DumpError::DeadlineInSeconds { position, expires_at_ms });
     }
-    let summary = Summary { header, entry_count, byte_len, sha256 };
+    let summary = Summary { header, entry_count, byte_len, sha256, access: members.access };
     Ok(Checked { summary, live_count: count.live })
 }
 
@@ -88,7 +87,7 @@ pub fn check(source: impl Read, now_ms: u64) -> Result<Checked, DumpError> {
 pub fn entries(
     source: impl Read,
     version: u64,
-    mut each: impl FnMut(RestoreEntry<'static>) -> bool,
+    mut each: impl FnMut(Entry<'static>) -> bool,
 ) -> Result<Option<(u64, String)>, DumpError> {
     let (mut position, mut continues) = (0, Ok(true));
     let result = read(source, &mut |json, _| {
@@ -97,52 +96,6 @@ pub fn entries(
         matches!(continues, Ok(true))
     });
     if continues? { result.map(|(_, measured)| Some(measured)) } else { Ok(None) }
-}
-
-/// A complete and checked logical backup in memory.
-#[derive(Clone, Debug)]
-pub struct Document {
-    summary: Summary,
-    entries: Vec<RestoreEntry<'static>>,
-}
-
-impl Document {
-    /// Reads a document and checks all of it.
-    ///
-    /// # Errors
-    /// [`DumpError`], whose code depends on what it was read for.
-    pub fn parse(text: &str) -> Result<Self, DumpError> {
-        let Checked { summary, .. } = check(text.as_bytes(), 0)?;
-        let mut list = Vec::new();
-        entries(text.as_bytes(), summary.header.version, |entry| {
-            list.push(entry);
-            true
-        })?;
-        Ok(Self { summary, entries: list })
-    }
-
-    /// The properties that its manifest must have.
-    #[must_use]
-    pub fn summary(&self) -> &Summary {
-        &self.summary
-    }
-
-    /// How many entries a restore at `now_ms` would count: all that have not expired, repeated keys included.
-    #[must_use]
-    pub fn live_count(&self, now_ms: u64) -> u64 {
-        self.entries.iter().filter(|entry| is_live(entry.expires_at_ms, now_ms)).count() as u64
-    }
-
-    /// The entries that have not expired at `now_ms`, in the order of the document.
-    #[must_use]
-    pub fn into_entries(mut self, now_ms: u64) -> Vec<RestoreEntry<'static>> {
-        self.entries.retain(|entry| is_live(entry.expires_at_ms, now_ms));
-        self.entries
-    }
-}
-
-fn is_live(expires_at_ms: Option<u64>, now_ms: u64) -> bool {
-    expires_at_ms.is_none_or(|at| at > now_ms)
 }
 
 fn missing(member: &'static str) -> DumpError {
@@ -177,11 +130,13 @@ struct DocumentHeader {
     source_engine_version: Option<u32>,
     source_sequence: Option<u64>,
     has_entries: bool,
+    access: Option<Access>,
 }
 
 #[derive(Clone, Copy, Deserialize)]
 #[serde(field_identifier, rename_all = "snake_case")]
 enum Member {
+    Access,
     Version,
     CreatedAtMs,
     SourceEngineVersion,
@@ -206,8 +161,15 @@ impl<'de> Visitor<'de> for &mut DocumentVisitor<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<DocumentHeader, A::Error> {
         let mut members = DocumentHeader::default();
+        let mut is_first = true;
         while let Some(member) = map.next_key()? {
             match member {
+                Member::Access if is_first => {
+                    let access: Access = map.next_value()?;
+                    access.check().map_err(A::Error::custom)?;
+                    members.access = Some(access);
+                }
+                Member::Access => return Err(A::Error::custom("access must be the first member")),
                 Member::Version => once(&mut members.version, "version", &mut map)?,
                 Member::CreatedAtMs => once(&mut members.created_at_ms, "created_at_ms", &mut map)?,
                 Member::SourceEngineVersion => {
@@ -226,6 +188,7 @@ impl<'de> Visitor<'de> for &mut DocumentVisitor<'_> {
                     map.next_value::<IgnoredAny>()?;
                 }
             }
+            is_first = false;
         }
         Ok(members)
     }
@@ -284,7 +247,7 @@ struct Findings {
 }
 
 impl Findings {
-    fn add(&mut self, position: u64, entry: Result<RestoreEntry<'_>, DumpError>, now_ms: u64) {
+    fn add(&mut self, position: u64, entry: Result<Entry<'_>, DumpError>, now_ms: u64) {
         match entry {
             Ok(entry) => {
                 self.live += u64::from(is_live(entry.expires_at_ms, now_ms));
@@ -305,7 +268,7 @@ struct EntryV1<'a> {
     expires_at_ms: Option<u64>,
 }
 
-fn entry(json: &str, document_version: u64, position: u64) -> Result<RestoreEntry<'_>, DumpError> {
+fn entry(json: &str, document_version: u64, position: u64) -> Result<Entry<'_>, DumpError> {
     let malformed = |error| DumpError::Entry { position, error };
     let entry = if document_version == 1 {
         let EntryV1 { key, value, expires_at_ms } = serde_json::from_str(json).map_err(malformed)?;
@@ -313,22 +276,40 @@ fn entry(json: &str, document_version: u64, position: u64) -> Result<RestoreEntr
             Cow::Borrowed(text) => Cow::Borrowed(text.as_bytes()),
             Cow::Owned(text) => Cow::Owned(text.into_bytes()),
         };
-        RestoreEntry { key, value, expires_at_ms, version: 1 }
+        Entry { key, value, expires_at_ms, version: 1 }
     } else {
         let EntryV2 { key, value_base64, expires_at_ms, version } =
             serde_json::from_str(json).map_err(malformed)?;
         let value = STANDARD.decode(&*value_base64).map_err(|error| DumpError::Base64 { position, error })?;
-        RestoreEntry { key, value: value.into(), expires_at_ms, version: version.max(1) }
+        Entry { key, value: value.into(), expires_at_ms, version: version.max(1) }
     };
     check_size(entry, position)
 }
 
-pub(super) fn check_size(entry: RestoreEntry<'_>, position: u64) -> Result<RestoreEntry<'_>, DumpError> {
+fn check_size(entry: Entry<'_>, position: u64) -> Result<Entry<'_>, DumpError> {
     let bytes = entry.key.len() + entry.value.len();
     if bytes > ENTRY_BYTES_MAX { Err(DumpError::EntryTooLarge { position, bytes }) } else { Ok(entry) }
 }
 
-fn owned(entry: RestoreEntry<'_>) -> RestoreEntry<'static> {
-    let RestoreEntry { key, value, expires_at_ms, version } = entry;
-    RestoreEntry { key: key.into_owned().into(), value: value.into_owned().into(), expires_at_ms, version }
+fn owned(entry: Entry<'_>) -> Entry<'static> {
+    let Entry { key, value, expires_at_ms, version } = entry;
+    Entry { key: key.into_owned().into(), value: value.into_owned().into(), expires_at_ms, version }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_and_value_count_for_the_size_of_an_entry() {
+        let value = vec![0; ENTRY_BYTES_MAX];
+        let entry = |key: &'static str| Entry {
+            key: key.into(),
+            value: (&value).into(),
+            expires_at_ms: None,
+            version: 1,
+        };
+        assert!(check_size(entry(""), 1).is_ok());
+        assert!(check_size(entry("k"), 1).is_err());
+    }
 }

@@ -1,0 +1,90 @@
+//! What a change of keys names in the audit log: keys, patterns and leases, never a value.
+//!
+//! The details are `key`, `key.2`, `key.3` and so on, and the same for `pattern` and `lease`. What does not fit
+//! in one event continues in further events of the same request.
+
+use vaylix_proto::table::Class;
+use vaylix_proto::{Command, Reply, Text};
+
+use super::event::DETAIL_BYTES_MAX;
+
+/// Bytes of details at which an event is full. With escapes, its line stays well below the longest one.
+const EVENT_BYTES: usize = 32 * 1024;
+/// Bytes of a detail besides its value, at most.
+const NAME_BYTES: usize = 24;
+
+#[derive(Clone, Copy, Debug)]
+enum Kind {
+    Key,
+    Pattern,
+    Lease,
+}
+
+/// What the writes of one request name.
+#[derive(Debug, Default)]
+pub(crate) struct ChangedKeys {
+    named: Vec<(Kind, Text)>,
+    /// For a transaction with conditions: how many of them belong to its first branch.
+    then_count: Option<usize>,
+}
+
+impl ChangedKeys {
+    /// What these commands may change; none if they name nothing.
+    pub(crate) fn of<'a>(commands: impl IntoIterator<Item = &'a Command>) -> Option<Self> {
+        let mut changed = Self::default();
+        commands.into_iter().for_each(|command| changed.add(command));
+        (!changed.named.is_empty()).then_some(changed)
+    }
+
+    fn add(&mut self, command: &Command) {
+        match command {
+            Command::Txn { then, otherwise, .. } => {
+                then.iter().for_each(|step| self.add(step));
+                self.then_count = Some(self.named.len());
+                otherwise.iter().for_each(|step| self.add(step));
+            }
+            Command::DelRange { pattern, .. } => self.named.push((Kind::Pattern, pattern.clone())),
+            Command::DropLease { lease } => self.named.push((Kind::Lease, lease.to_string().into())),
+            _ if command.rules().class == Class::Write && command.rules().leader_only => {
+                self.named.extend(command.keys().map(|key| (Kind::Key, key.clone())));
+            }
+            _ => {}
+        }
+    }
+
+    /// The most events that it takes.
+    pub(crate) fn events_max(&self) -> usize {
+        1 + self.named.iter().map(|(_, text)| size(text)).sum::<usize>() / EVENT_BYTES
+    }
+
+    /// The details of each event; at least one list. Of a transaction with a `reply`, only the executed branch
+    /// counts.
+    pub(crate) fn details(&self, reply: Option<&Reply>) -> Vec<Vec<(String, &str)>> {
+        let (then, otherwise) = self.named.split_at(self.then_count.unwrap_or(0));
+        let named = match (self.then_count, reply) {
+            (Some(_), Some(Reply::Exec(replies))) if replies.first() == Some(&Reply::Bool(true)) => then,
+            (Some(_), Some(Reply::Exec(_))) => otherwise,
+            _ => &self.named,
+        };
+        let (mut events, mut details, mut bytes, mut counts) = (Vec::new(), Vec::new(), 0, [0_usize; 3]);
+        if matches!(reply, Some(Reply::Bool(false) | Reply::Count(0))) {
+            details.push(("changed".to_owned(), "false"));
+        }
+        for (kind, text) in named {
+            if bytes >= EVENT_BYTES {
+                events.push(std::mem::take(&mut details));
+                bytes = 0;
+            }
+            let (name, count) = (["key", "pattern", "lease"][*kind as usize], &mut counts[*kind as usize]);
+            *count += 1;
+            details.push((if *count == 1 { name.to_owned() } else { format!("{name}.{count}") }, &**text));
+            bytes += size(text);
+        }
+        events.push(details);
+        events
+    }
+}
+
+fn size(text: &str) -> usize {
+    NAME_BYTES + text.len().min(DETAIL_BYTES_MAX)
+}

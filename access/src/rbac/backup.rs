@@ -1,0 +1,124 @@
+//! Users, roles and API tokens on their way into a backup, and back.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use vaylix_engine::dump::access::{self, Access};
+use vaylix_engine::state::StateView;
+use vaylix_proto::{Code, ErrorReply, Permission, Text};
+
+use crate::auth::password::is_usable_hash;
+use crate::errors;
+use crate::rbac::change::PolicyUpdate;
+use crate::rbac::grant::{EVERYWHERE, Grant};
+use crate::rbac::policy::{ADMIN_ROLE, Policy, grants_of, role_record};
+use crate::rbac::record::{self, Role, Token, User};
+
+/// What a restore changes of users, roles and tokens.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AccessChanges {
+    /// The users, by name.
+    pub users: NameChanges,
+    /// The roles, by name.
+    pub roles: NameChanges,
+    /// The API tokens, by id.
+    pub tokens: NameChanges,
+}
+
+/// What a restore changes of one kind of records. The names are sorted.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NameChanges {
+    /// Only the backup has them.
+    pub added: Vec<String>,
+    /// They differ.
+    pub changed: Vec<String>,
+    /// Only the cluster has them.
+    pub removed: Vec<String>,
+}
+
+impl NameChanges {
+    fn between<V: PartialEq>(before: &BTreeMap<Text, V>, after: &BTreeMap<Text, V>) -> Self {
+        let mut changes = Self::default();
+        for name in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
+            match (before.get(name), after.get(name)) {
+                (None, _) => changes.added.push(name.to_string()),
+                (_, None) => changes.removed.push(name.to_string()),
+                (old, new) if old != new => changes.changed.push(name.to_string()),
+                _ => {}
+            }
+        }
+        changes
+    }
+}
+
+/// The users, roles and tokens of a state, as a backup has them.
+///
+/// # Errors
+/// `SRV-026` when a record is unreadable.
+pub(crate) fn access_of(state: &StateView) -> Result<Access, ErrorReply> {
+    let records = state.system_iter(record::PREFIX).map(|(key, bytes)| (key, &**bytes));
+    let Policy { users, roles, tokens, .. } = Policy::decode(state.access_revision(), records)?;
+    let user = |(name, user): (Text, User)| access::User {
+        name: name.into(),
+        password_hash: Some(user.password_hash).filter(|hash| !hash.is_empty()),
+        roles: user.roles,
+        disabled: user.disabled,
+    };
+    let role =
+        |(name, grants): (Text, _)| access::Role { name: name.into(), grants: role_record(&grants).grants };
+    let token = |(id, token): (Text, Token)| {
+        let Token { user, name, sha256, created_at_ms, expires_at_ms } = token;
+        access::Token { id: id.into(), user, name, sha256, created_at_ms, expires_at_ms }
+    };
+    Ok(Access {
+        users: users.into_iter().map(user).collect(),
+        roles: roles.into_iter().map(role).collect(),
+        tokens: tokens.into_iter().map(token).collect(),
+    })
+}
+
+impl PolicyUpdate<'_> {
+    /// Replaces all users, roles and tokens by those of a backup. The user `operator` keeps the password and gets
+    /// the role `admin`: the passwords of the backup's administrators may be lost.
+    ///
+    /// A user who exists already stays the same user, with the same sessions and leases.
+    pub(crate) fn restore(&mut self, access: &Access, operator: &Text) -> Result<AccessChanges, ErrorReply> {
+        let (before, next) = (self.policy, &mut self.next);
+        next.roles.clear();
+        for access::Role { name, grants } in &access.roles {
+            next.roles.insert(name.as_str().into(), grants_of(name, Role { grants: grants.clone() })?);
+        }
+        let everything = Grant::new(Permission::Admin, Text::from_static(EVERYWHERE));
+        next.roles.entry(Text::from_static(ADMIN_ROLE)).or_default().insert(everything);
+
+        next.users.retain(|name, _| name == operator);
+        for access::User { name, password_hash, roles, disabled } in &access.users {
+            if password_hash.as_deref().is_some_and(|hash| !is_usable_hash(hash)) {
+                let problem =
+                    format!("backup verification failed: the password_hash of user {name} is not usable");
+                return Err(ErrorReply::new(Code::BackupVerificationFailure, problem));
+            }
+            let mut user =
+                before.users.get(name.as_str()).cloned().unwrap_or_else(|| User::new(before.revision()));
+            user.roles.clone_from(roles);
+            if operator != name {
+                user.set_password_hash(password_hash.as_deref().unwrap_or_default());
+                user.disabled = *disabled;
+            }
+            next.users.insert(name.as_str().into(), user);
+        }
+        let own = &mut next.users.get_mut(operator).ok_or_else(errors::login_required)?.roles;
+        own.retain(|role| next.roles.contains_key(role.as_str()));
+        own.insert(ADMIN_ROLE.to_owned());
+
+        let token = |token: &access::Token| {
+            let access::Token { id, user, name, sha256, created_at_ms, expires_at_ms } = token.clone();
+            (id.into(), Token { user, name, sha256, created_at_ms, expires_at_ms })
+        };
+        next.tokens = access.tokens.iter().map(token).collect();
+        Ok(AccessChanges {
+            users: NameChanges::between(&before.users, &next.users),
+            roles: NameChanges::between(&before.roles, &next.roles),
+            tokens: NameChanges::between(&before.tokens, &next.tokens),
+        })
+    }
+}

@@ -1,0 +1,118 @@
+//! Logical backups: the keys as a JSON document that people and other programs can read.
+//!
+//! # Document, version 2 (written)
+//! One compact JSON object without a final newline, members in this order:
+//! ```text
+//! access                 only in a backup with users: an object of users, roles and tokens, see `access`
+//! version                2
+//! created_at_ms          unix milliseconds
+//! source_engine_version  3
+//! source_sequence        the last log entry contained, 0 when there is none
+//! entries                array, ascending by the bytes of the key, of objects:
+//!   key                  string
+//!   value_base64         standard alphabet, padded
+//!   expires_at_ms        unix milliseconds or null
+//!   version              at least 1
+//! ```
+//! Entries that have expired when the backup is made are left out.
+//!
+//! # Reading
+//! Version 1 is read too: its entries have `value`, a string, in the place of `value_base64`, and no `version`.
+//! Order, spacing and unknown members do not matter; `expires_at_ms` may be missing. Everything else must be present
+//! and valid, base64 included, or the whole document is rejected. A version of 0 counts as 1, and of entries with the
+//! same key the last one is used.
+//!
+//! Only `access` has a fixed place, the first: so the start of a file tells who may read it. Earlier releases ignore it.
+//!
+//! Documents are written and read entry by entry: neither needs memory in proportion to the document.
+//!
+//! The [`Manifest`] beside a backup file shows whether the file is still the one that was written.
+
+pub mod access;
+mod error;
+mod manifest;
+mod read;
+mod source;
+mod write;
+
+use std::borrow::Cow;
+
+use serde::{Deserialize, Serialize};
+
+pub use access::Access;
+pub use error::{DumpError, Purpose};
+pub use manifest::{Manifest, ManifestError};
+pub use read::{Checked, check, entries};
+pub use write::write;
+
+/// The document version that is written.
+pub const VERSION: u64 = 2;
+
+/// Bytes that key and value of one entry may have together: more than any frame carries, less than any log entry.
+pub const ENTRY_BYTES_MAX: usize = 32 << 20;
+
+/// The value of `source_engine_version` in new documents: the generation of the data model.
+pub const SOURCE_ENGINE_VERSION: u32 = 3;
+
+/// The members of a document beside its entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub struct Header {
+    /// 1 or 2.
+    pub version: u64,
+    /// When it was made, in unix milliseconds.
+    pub created_at_ms: u64,
+    /// The generation of the data model of the engine that made it.
+    pub source_engine_version: u32,
+    /// The last log entry it contains, 0 when there is none.
+    pub source_sequence: u64,
+}
+
+/// A key in a document.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry<'a> {
+    /// The key.
+    pub key: Cow<'a, str>,
+    /// Its value.
+    pub value: Cow<'a, [u8]>,
+    /// Deadline in unix milliseconds.
+    pub expires_at_ms: Option<u64>,
+    /// Its version, at least 1.
+    pub version: u64,
+}
+
+/// Whether an entry with this deadline has not expired at `now_ms`.
+#[must_use]
+pub fn is_live(expires_at_ms: Option<u64>, now_ms: u64) -> bool {
+    expires_at_ms.is_none_or(|at| at > now_ms)
+}
+
+/// An entry in a document of version 2. The order of the fields is the order of the members.
+#[derive(Serialize, Deserialize)]
+struct EntryV2<'a> {
+    #[serde(borrow)]
+    key: Cow<'a, str>,
+    #[serde(borrow)]
+    value_base64: Cow<'a, str>,
+    expires_at_ms: Option<u64>,
+    version: u64,
+}
+
+/// The properties of a document that its manifest records.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Summary {
+    /// The members beside the entries.
+    pub header: Header,
+    /// The number of entries, expired ones included.
+    pub entry_count: u64,
+    /// The length of the document in bytes.
+    pub byte_len: u64,
+    /// The SHA-256 of its bytes, in lower-case hexadecimal.
+    pub sha256: String,
+    /// Its users, roles and tokens, if it has them. The manifest covers them by the hash alone.
+    pub access: Option<Access>,
+}
+
+/// Bytes in lower-case hexadecimal.
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}

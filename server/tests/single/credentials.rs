@@ -1,0 +1,141 @@
+//! An operator gives an application its credential, and brings it back after the loss of all nodes.
+
+use std::fs;
+
+use tempfile::TempDir;
+use vaylix_testkit::{Server, binary};
+
+use crate::ctl::{Outcome, admin_address, ctl, outcome, program};
+use crate::support::refusing_address;
+
+const PASSWORD: &str = "correct-horse-7";
+
+/// Runs `vaylixctl` with these words, as the administrator.
+fn run(server: &Server, line: &str) -> Outcome {
+    ctl(&admin_address(server), &line.split(' ').collect::<Vec<_>>())
+}
+
+/// The same with an API token, and without a user name.
+fn run_by(token: &str, server: &Server, line: &str) -> Outcome {
+    let mut command = program(&admin_address(server), &line.split(' ').collect::<Vec<_>>());
+    command.env("VAYLIX_PASSWORD", token);
+    outcome(command)
+}
+
+fn client(url: &str, line: &str) -> Outcome {
+    let mut command = binary::CLIENT.command().unwrap();
+    command.env("VAYLIX_URL", url).args(line.split(' '));
+    outcome(command)
+}
+
+fn create_token(server: &Server, user: &str) -> String {
+    run(server, &format!("token create {user} --expires 90d --name ci")).ok().trim().to_owned()
+}
+
+#[test]
+fn one_command_gives_an_application_its_url() {
+    let server = Server::start(&[]).unwrap();
+    run(&server, "key put config/city Rome").ok();
+    let url = run(&server, "app create shop --read config/ --write shop/*").ok();
+    let url = url.trim();
+    assert!(client(url, "get config/city").ok().contains("Rome"));
+    client(url, "set shop/stock 9").ok();
+    assert!(client(url, "get shop/stock").ok().contains('9'));
+    client(url, "set config/city Oslo").failed(1, "SRV-017");
+    run(&server, "app create shop --read *").failed(1, "SRV-019");
+
+    let second = run(&server, "token create shop --print-url --json").json();
+    let token = second["token"].as_str().unwrap();
+    assert!(run_by(token, &server, "whoami").ok().contains("write on shop/*"));
+    let first = url.split([':', '@']).nth(2).unwrap();
+    assert_eq!(run(&server, "token list shop").ok().lines().count(), 3);
+    run(&server, &format!("token revoke {first}")).failed(2, "use --yes");
+    run(&server, &format!("token revoke {first} --yes")).ok();
+    run(&server, &format!("token revoke {first} --yes")).failed(1, "no such token");
+    client(url, "get config/city").failed(1, "SRV-008");
+    client(second["url"].as_str().unwrap(), "get config/city").ok();
+    assert!(
+        run(&server, "audit list --key config/city").ok().lines().nth(1).unwrap().ends_with("config/city")
+    );
+
+    // A server in the environment of the application must not make it an administrator.
+    let refused = Server::start(&["--user", "shop", "--password", token]).map(drop).unwrap_err();
+    assert!(format!("{refused:?}").contains("is an API token"), "{refused:?}");
+}
+
+#[test]
+fn applications_log_in_as_before_on_new_nodes() {
+    let dir = TempDir::new().unwrap();
+    let [file, plain] = ["all.json", "plain.json"].map(|name| dir.path().join(name).display().to_string());
+    let old = Server::start(&[]).unwrap();
+    for line in [
+        "key put shop/city Rome",
+        "app create shop --read shop/",
+        &format!("user password shop --new-password {PASSWORD}"),
+        "user create nightly --no-password",
+        "role create nightly",
+        "grant add backup * nightly",
+        "grant add restore * nightly",
+        "role grant nightly nightly",
+        "backup create plain.json",
+        &format!("backup download plain.json {plain}"),
+    ] {
+        run(&old, line).ok();
+    }
+    let [shop, nightly] = ["shop", "nightly"].map(|user| create_token(&old, user));
+    assert!(run(&old, "backup create all.json --with-users").ok().contains("3 users, 3 roles, 3 tokens"));
+    run(&old, &format!("backup download all.json {file}")).ok();
+    let start = r#"{"version":2,"created_at_ms":"#;
+    assert!(fs::read_to_string(&plain).is_ok_and(|text| text.starts_with(start) && !text.contains("access")));
+
+    // Only administrators get the hashes, or bring some.
+    for line in ["backup download all.json -", &format!("backup upload {file} forged.json")] {
+        run_by(&nightly, &old, line).failed(1, "needs the permission admin");
+    }
+    run_by(&nightly, &old, "backup download plain.json -").ok();
+    drop(old);
+
+    let new = Server::start(&["--user", "vaylix", "--password", "another-password-1"]).unwrap();
+    let run = |line: &str| run_by("another-password-1", &new, line);
+    let read =
+        |password: &str| client(&format!("vaylix://shop:{password}@{}", new.address()), "get shop/city");
+    run("app create interim --read *").ok();
+    run(&format!("backup restore --file {plain} --with-users --yes")).failed(1, "made without users");
+    let plan = run(&format!("backup restore --file {file} --with-users --plan")).ok();
+    for part in
+        ["2 users added: nightly, shop", "1 user removed: interim", "3 tokens added", "1 token removed"]
+    {
+        assert!(plan.contains(part), "{plan}");
+    }
+    run("key get shop/city").failed(1, "no such key");
+    assert!(
+        run(&format!("backup restore --file {file} --plan")).ok().contains("stay as they are; --with-users")
+    );
+    run(&format!("backup restore --file {file} --yes")).ok();
+    read(&shop).failed(1, "SRV-008");
+    run(&format!("backup restore --file {file} --with-users --yes")).ok();
+    for password in [&shop, PASSWORD] {
+        assert!(read(password).ok().contains("Rome"));
+    }
+    assert!(!run("user list").ok().contains("interim"), "and the operator has kept the password");
+    assert_eq!(run("backup list").ok().lines().count(), 1, "no upload is left");
+}
+
+#[test]
+fn a_local_backup_is_verified_without_a_server() {
+    let mut server = Server::start(&[]).unwrap();
+    run(&server, "key put city Rome").ok();
+    run(&server, "backup create b --with-users").ok();
+    server.stop("TERM").unwrap();
+    let file = server.data_dir().join("backups/b");
+    let verify =
+        || ctl(&refusing_address().to_string(), &["backup", "verify", "--file", file.to_str().unwrap()]);
+    assert!(verify().ok().contains("1 user, 1 role, 0 tokens"));
+    let text = fs::read_to_string(&file).unwrap();
+    fs::write(&file, text.replace("Um9tZQ==", "Um9tYQ==")).unwrap();
+    verify().failed(1, "manifest does not match");
+    fs::remove_file(file.with_extension("manifest.json")).unwrap();
+    verify().failed(0, "has no manifest");
+    fs::write(&file, &text[..text.len() - 2]).unwrap();
+    verify().failed(1, "SRV-029");
+}
