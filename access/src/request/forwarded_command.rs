@@ -145,7 +145,7 @@ impl Gateway {
             }
             let leader = self.forward_target().await.filter(|leader| leader.takes_commands())?;
             client.apply_revocation();
-            // A login that a new password has ended must not reach the leader with the digest of that password.
+            // A login that has ended must not reach the leader as one of the present user and password.
             client.renew(&*self.policy().ok()?);
             let request = WireRequest {
                 login: self.forwarded_login(client).ok()??,

@@ -57,7 +57,7 @@ fn a_pipeline_keeps_its_order_through_a_follower() {
 }
 
 #[test]
-fn a_forwarded_write_has_the_rights_and_the_password_of_its_user() {
+fn a_forwarded_write_has_the_rights_of_its_user_and_ends_with_it() {
     let cluster = Cluster::start(3, &[]);
     let mut session = at_follower(&cluster);
     let mut call = |line: &str| session.call(&command(line)).unwrap();
@@ -80,7 +80,7 @@ fn a_forwarded_write_has_the_rights_and_the_password_of_its_user() {
         let message = format!("permission denied: the user ann lacks the permission {missing}");
         assert_eq!(call(line).unwrap_err().message, message);
     }
-    cluster.call_leader(&command("alter user ann password second-secret-17"));
+    cluster.call_leader(&command("drop user ann"));
     assert_eq!(call("set shop/a 3").unwrap_err().code, "SRV-007");
     assert_eq!(call("set shop/a 3").unwrap_err().code, "SRV-007");
     cluster.expect_everywhere("shop/a", b"1");

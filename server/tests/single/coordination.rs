@@ -333,6 +333,11 @@ fn an_interrupt_at_a_terminal_reaches_the_program_once() {
     let guard = after(&terminal, "guard").parse().unwrap();
     press("\x03");
     after(&terminal, "interrupted");
+    // A second signal merges with one that the guard has not received yet.
+    vaylix_testkit::wait::until("the guard has the signal", || {
+        let status = std::fs::read_to_string(format!("/proc/{guard}/status")).unwrap();
+        status.contains("ShdPnd:\t0000000000000000").then_some(())
+    });
     Process::signal_id(guard, "INT").unwrap();
     after(&terminal, "interrupted");
     Process::signal_id(guard, "USR1").unwrap();
