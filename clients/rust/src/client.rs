@@ -13,7 +13,7 @@ use crate::call::Call;
 use crate::dial::Servers;
 use crate::entry::Entry;
 use crate::error::Error;
-use crate::feed::Feed;
+use crate::feed::Feeds;
 use crate::lane::{Lane, Request, Terms};
 use crate::lease::Lease;
 use crate::lock::Locking;
@@ -41,9 +41,11 @@ struct Shared {
     servers: Arc<Servers>,
     reads: mpsc::Sender<Request>,
     writes: mpsc::Sender<Request>,
+    /// A renewal must wait neither for the disks nor for a long read.
+    renewals: mpsc::Sender<Request>,
     /// Whether the lane for reads stays at any node.
     has_stale_reads: bool,
-    feed: Feed,
+    feeds: Arc<Feeds>,
     timeout: Duration,
     /// The runtime of the lanes.
     runtime: Handle,
@@ -62,7 +64,8 @@ impl Client {
         Self(Arc::new(Shared {
             reads: Lane::start(&servers, !has_stale_reads),
             writes: Lane::start(&servers, true),
-            feed: Feed::start(&servers),
+            renewals: Lane::start(&servers, true),
+            feeds: Arc::new(Feeds::new(&servers)),
             servers,
             has_stale_reads,
             timeout,
@@ -71,9 +74,11 @@ impl Client {
     }
 
     pub(crate) fn lane(&self, command: &Command) -> &mpsc::Sender<Request> {
-        // A renewal must not wait until the disks have the writes before it.
-        let is_write = command.rules().leader_only && !matches!(command, Command::RenewLease { .. });
-        if is_write { &self.0.writes } else { &self.0.reads }
+        match command {
+            Command::RenewLease { .. } => &self.0.renewals,
+            write if write.rules().leader_only => &self.0.writes,
+            _ => &self.0.reads,
+        }
     }
 
     /// The same client with linearizable reads, also where the program allows stale ones.
@@ -254,13 +259,13 @@ impl Client {
     /// Watches the keys that begin with `prefix`: their present state, and then every change. See [`Watch`].
     #[must_use]
     pub fn watch(&self, prefix: impl AsRef<str>) -> Watch {
-        Watch::new(self.0.feed.clone(), prefix_pattern(prefix.as_ref()))
+        Watch::new(Arc::clone(&self.0.feeds), prefix_pattern(prefix.as_ref()))
     }
 
     /// The same for the keys that match a pattern, in which `*` is any text and `?` one character.
     #[must_use]
     pub fn watch_matching(&self, pattern: impl AsRef<str>) -> Watch {
-        Watch::new(self.0.feed.clone(), Ok(text(pattern)))
+        Watch::new(Arc::clone(&self.0.feeds), Ok(text(pattern)))
     }
 
     /// A copy of the keys that begin with `prefix`, which is kept up to date. Waits until it is complete. See [`Mirror`].

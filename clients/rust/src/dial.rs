@@ -49,6 +49,8 @@ pub(crate) struct Link {
     pub(crate) connection: Connection,
     pub(crate) server: Endpoint,
     pub(crate) generation: Generation,
+    /// How long the first request after the login has taken.
+    pub(crate) round_trip: Duration,
     credentials: Option<Credentials>,
 }
 
@@ -145,14 +147,18 @@ impl Servers {
         let generation = admitted
             .map_err(|refusal| failed(Failure::Refused, Setback::NotReady(Error::refused(refusal, false))))?;
         let credentials = self.login.credentials();
-        let mut link = Link { connection, server: server.clone(), generation, credentials };
+        let mut link =
+            Link { connection, server: server.clone(), generation, round_trip: Duration::ZERO, credentials };
         let greeting = async {
             if let Some(credentials) = &link.credentials
                 && let Err(refusal) = link.connection.call(&credentials.command()).await?
             {
                 return Ok(Err(refusal));
             }
-            link.connection.call(&Command::Health).await.map(Ok)
+            let sent = Instant::now();
+            let health = link.connection.call(&Command::Health).await;
+            link.round_trip = sent.elapsed();
+            health.map(Ok)
         };
         let refusal = match timeout(self.silence_max, greeting).await {
             Ok(Ok(Ok(health))) => {
@@ -168,6 +174,9 @@ impl Servers {
                 return Err(failed(Failure::Silent, Setback::Unreachable(Error::connection(late().into()))));
             }
         };
+        if refusal.known_code() == Some(Code::AuthenticationFailed) {
+            self.login.take_proposal();
+        }
         let is_outdated = !self.login.is(link.credentials.as_ref());
         if refusal.known_code() != Some(Code::EngineWorkerClosed) {
             self.login.record_refusal(link.credentials);

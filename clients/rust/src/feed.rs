@@ -1,4 +1,4 @@
-//! The connection that all watches of a client share, and the task that drives it.
+//! The connection that the watches of a client share, and the task that drives it.
 //!
 //! A [`Subscription`] is one `WATCH` on one connection. It ends with that connection, and its
 //! [watch](crate::watch) then subscribes again after its last token. So the feed keeps no position.
@@ -9,8 +9,8 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::future::{Future, poll_fn};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -36,9 +36,42 @@ const QUIET_MAX: Duration = Duration::from_secs(3);
 /// The pause before a request is sent again that the server had no room for.
 const PAUSE: Duration = Duration::from_millis(100);
 
+/// The subscriptions of one feed. A server takes 1,024, and those that have just ended still count there.
+const SUBSCRIPTIONS_MAX: usize = 960;
+
+/// The feeds of a client: as many as its watches need.
+pub(crate) struct Feeds {
+    servers: Arc<Servers>,
+    started: Mutex<Vec<Feed>>,
+}
+
+impl std::fmt::Debug for Feeds {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Feeds").finish_non_exhaustive()
+    }
+}
+
+impl Feeds {
+    pub(crate) fn new(servers: &Arc<Servers>) -> Self {
+        Self { servers: Arc::clone(servers), started: Mutex::new(vec![Feed::start(servers)]) }
+    }
+
+    /// Sends a `WATCH`, as soon as there is a connection.
+    pub(crate) fn subscribe(&self, command: Command) -> Subscription {
+        let mut started = self.started.lock().unwrap_or_else(PoisonError::into_inner);
+        // Each subscription has a handle of its feed.
+        let at =
+            started.iter().position(|feed| feed.0.strong_count() <= SUBSCRIPTIONS_MAX).unwrap_or_else(|| {
+                started.push(Feed::start(&self.servers));
+                started.len() - 1
+            });
+        started[at].subscribe(command)
+    }
+}
+
 /// A handle of the task. The task ends with the last one.
 #[derive(Clone, Debug)]
-pub(crate) struct Feed(mpsc::UnboundedSender<Order>);
+struct Feed(mpsc::UnboundedSender<Order>);
 
 /// Each watch has at most one order of each kind under way.
 enum Order {
@@ -82,7 +115,7 @@ struct Subscriber {
 
 impl Feed {
     /// Starts the task, which connects for the first subscription.
-    pub(crate) fn start(servers: &Arc<Servers>) -> Self {
+    fn start(servers: &Arc<Servers>) -> Self {
         let (sender, orders) = mpsc::unbounded_channel();
         let task = Task {
             servers: Arc::clone(servers),
@@ -99,8 +132,7 @@ impl Feed {
         Self(sender)
     }
 
-    /// Sends a `WATCH`, as soon as there is a connection.
-    pub(crate) fn subscribe(&self, command: Command) -> Subscription {
+    fn subscribe(&self, command: Command) -> Subscription {
         let (sender, items) = mpsc::unbounded_channel();
         let backlog_bytes = Arc::default();
         let subscriber =

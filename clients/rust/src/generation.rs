@@ -3,23 +3,47 @@
 
 use vaylix_proto::{Command, Operand, Relation};
 
+use crate::members::{ClusterId, NO_CLUSTER};
+
 /// No lease has this id.
 const NO_LEASE: u64 = 0;
 
 /// No key has this revision.
 const NO_REVISION: u64 = u64::MAX;
 
-/// How often a client has [adopted](crate::members) another cluster.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Generation(u64);
+/// The cluster that numbers belong to. Two generations of one client are equal until it
+/// [adopts](crate::members) another cluster.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Generation {
+    adoptions: u64,
+    pub(crate) cluster: ClusterId,
+}
 
-impl Generation {
-    pub(crate) fn advance(&mut self) {
-        self.0 += 1;
+impl PartialEq for Generation {
+    fn eq(&self, other: &Self) -> bool {
+        self.adoptions == other.adoptions
     }
 }
 
-/// Replaces the lease ids, tokens and revisions in a command of an earlier generation with ones that nothing
+impl Eq for Generation {}
+
+impl Generation {
+    pub(crate) fn advance(&mut self) {
+        self.adoptions += 1;
+    }
+
+    /// Whether numbers of this generation hold in the other, which may be that of another client.
+    pub(crate) fn fits(self, other: Self) -> bool {
+        self.cluster.zip(other.cluster).map_or(self == other, |(one, other)| one == other)
+    }
+
+    /// The generation of a command with numbers of both. If they differ, it fits no cluster.
+    pub(crate) fn and(self, other: Self) -> Self {
+        if self.fits(other) { self } else { Self { adoptions: u64::MAX, cluster: NO_CLUSTER } }
+    }
+}
+
+/// Replaces the lease ids, tokens and revisions in a command of another generation with ones that nothing
 /// has. The server then answers as it does when a lease has ended or a key has changed.
 pub(crate) fn outdate(command: &mut Command) {
     // The revision 0 stands for a missing key in every cluster.

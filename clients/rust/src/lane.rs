@@ -50,6 +50,9 @@ const LEADER_WAIT: Duration = Duration::from_millis(500);
 /// How long a leader that could not be reached is not tried again.
 const LEADER_PAUSE: Duration = Duration::from_secs(10);
 
+/// A request that is in a hurry still waits so many round trips of its connection.
+const ROUND_TRIPS_MIN: u32 = 3;
+
 /// The pause before a request is sent again on the same connection.
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -161,7 +164,7 @@ impl Drop for Running {
         let sent = lane
             .waiting
             .iter()
-            .filter(|pending| pending.is_detached && pending.generation == link.generation)
+            .filter(|pending| pending.is_detached && pending.generation.fits(link.generation))
             .try_for_each(|pending| link.connection.send(&pending.command));
         if sent.is_err() || !matches!(link.connection.write_now(), Poll::Ready(Ok(()))) {
             tracing::debug!("the runtime has ended before all was sent");
@@ -280,7 +283,7 @@ impl Lane {
             match poll_fn(|cx| self.poll_event(&mut link.connection, cx)).await {
                 Event::Answer(answer) => self.on_answer(link, answer),
                 Event::Received => self.gather().await,
-                Event::Alarm if self.is_silent(&link.connection) => {
+                Event::Alarm if self.is_silent(link) => {
                     self.servers.members.fail(&link.server, Failure::Silent);
                     return self.on_lost(late().into());
                 }
@@ -392,7 +395,7 @@ impl Lane {
     }
 
     /// Whether the server has sent nothing for too long although an answer is due.
-    fn is_silent(&mut self, connection: &Connection) -> bool {
+    fn is_silent(&mut self, Link { connection, round_trip, .. }: &Link) -> bool {
         let Some((sent, at)) = self.sent.front() else { return false };
         if matches!(sent, Sent::Request(pending) if pending.command.rules().is_long) {
             return false;
@@ -402,8 +405,9 @@ impl Lane {
             Sent::Registration | Sent::Health => None,
         });
         let patiences = sent.chain(&self.waiting).filter_map(|pending| pending.patience);
+        let patience = patiences.map(|patience| patience.max(*round_trip * ROUND_TRIPS_MIN));
         let until =
-            (*at).max(connection.received_at()) + patiences.fold(self.servers.silence_max, Duration::min);
+            (*at).max(connection.received_at()) + patience.fold(self.servers.silence_max, Duration::min);
         self.alarm.ring_at(until);
         until <= Instant::now()
     }
@@ -432,7 +436,7 @@ impl Lane {
                 continue;
             }
             // A write that the last cluster may have executed is not repeated here: this one does not know its writer.
-            if pending.generation != *generation {
+            if !pending.generation.fits(*generation) {
                 outdate(&mut pending.command);
             }
             match pending.write.prepare(&mut self.numbering, connection.has_revisions()) {
@@ -503,11 +507,10 @@ impl Lane {
                 self.leave(Leaving::Refused(leader));
             }
             NextStep::AskAnother => {
-                let error = answer.err().map(|refusal| Error::refused(refusal, is_numbered));
-                if let (Some(error), true) = (&error, is_numbered) {
-                    pending.write.record_unanswered(error.clone());
+                if let (Err(refusal), true) = (&answer, is_numbered) {
+                    pending.write.record_refused(Error::refused(refusal.clone(), true), refusal);
                 }
-                self.trouble = error;
+                self.trouble = answer.err().map(|refusal| Error::refused(refusal, is_numbered));
                 self.leave(Leaving::Refused(None));
             }
             // The login was ended, or its user has another password.
@@ -533,10 +536,9 @@ impl Lane {
         self.backoff = RetryBackoff::default();
         self.trouble = None;
         self.is_used = true;
-        if let (Command::AlterUserPassword { user, password }, Ok(_)) = (&pending.command, &answer)
-            && self.servers.login.credentials().is_some_and(|own| own.user == *user)
-        {
-            self.servers.login.set(Credentials::new(user.clone(), password.clone()));
+        if let Some(credentials) = self.new_login(&pending.command) {
+            let login = &self.servers.login;
+            if answer.is_ok() { login.set(credentials) } else { login.propose(credentials) }
         }
         let Some(caller) = pending.answer else { return };
         let result = match answer {
@@ -551,6 +553,13 @@ impl Lane {
         };
         // The caller may have gone.
         drop(caller.send(result));
+    }
+
+    /// The client's own credentials after this command, if it changes them.
+    fn new_login(&self, command: &Command) -> Option<Credentials> {
+        let Command::AlterUserPassword { user, password } = command else { return None };
+        let is_own = self.servers.login.credentials()?.user == *user;
+        is_own.then(|| Credentials::new(user.clone(), password.clone()))
     }
 
     /// Nothing more is sent here. The first reason counts.
@@ -592,6 +601,9 @@ impl Lane {
     /// Ends a request without an answer: with what is known of its outcome, else with `error`, else with the present trouble.
     fn fail(&mut self, pending: Pending, error: Option<Error>) {
         self.confirm(&pending);
+        if let Some(credentials) = self.new_login(&pending.command) {
+            self.servers.login.propose(credentials);
+        }
         let error = pending.write.into_unanswered().or(error).or_else(|| self.trouble.clone());
         if let Some(caller) = pending.answer {
             drop(caller.send(Err(error.unwrap_or_else(|| Error::timed_out(false)))));

@@ -16,11 +16,17 @@ pub(crate) struct Login {
     credentials: watch::Sender<Option<Credentials>>,
     /// The credentials that were refused last, and when.
     refused: Mutex<Option<(Option<Credentials>, Instant)>>,
+    /// The credentials after a change of the password whose success is not known.
+    proposed: Mutex<Option<Credentials>>,
 }
 
 impl Login {
     pub(crate) fn new(credentials: Option<Credentials>) -> Self {
-        Self { credentials: watch::Sender::new(credentials), refused: Mutex::default() }
+        Self {
+            credentials: watch::Sender::new(credentials),
+            refused: Mutex::default(),
+            proposed: Mutex::default(),
+        }
     }
 
     pub(crate) fn credentials(&self) -> Option<Credentials> {
@@ -32,7 +38,19 @@ impl Login {
     }
 
     pub(crate) fn set(&self, credentials: Credentials) {
+        *self.proposed.lock().unwrap_or_else(PoisonError::into_inner) = None;
         self.credentials.send_replace(Some(credentials));
+    }
+
+    /// Has these credentials follow if the present ones are refused.
+    pub(crate) fn propose(&self, credentials: Credentials) {
+        *self.proposed.lock().unwrap_or_else(PoisonError::into_inner) = Some(credentials);
+    }
+
+    /// The present credentials are wrong: goes on with the proposed ones, if there are some.
+    pub(crate) fn take_proposal(&self) {
+        let proposed = self.proposed.lock().unwrap_or_else(PoisonError::into_inner).take();
+        proposed.into_iter().for_each(|credentials| self.set(credentials));
     }
 
     /// Reports each later [`set`](Self::set).

@@ -2,10 +2,11 @@
 //!
 //! The *seeds* are the addresses of the URL. The other members are learnt from the servers, by names that may
 //! lead nowhere from here, or into another cluster. So only the seeds say which cluster is the client's: the
-//! first one that answers, and later more than half of them. A client that *adopts* another cluster in this
-//! way begins a new [`Generation`].
+//! first one that answers, and later more than half of them, if no server of the old cluster answers any more.
+//! A client that *adopts* another cluster in this way begins a new [`Generation`].
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -16,6 +17,15 @@ use crate::protocol::Endpoint;
 
 /// The maximum number of members that are remembered besides the seeds.
 const MEMBERS_MAX: usize = 16;
+
+/// A silent server stays behind those that refuse within this time: an election may be the reason for that. It
+/// is short, because a leader that is cut off from the others refuses for ever.
+const SILENCE_PENALTY: Duration = Duration::from_secs(2);
+
+/// How long the servers of the client's cluster have to answer when the seeds lead into another one, and the
+/// pause after which that time begins anew.
+const OBJECTION_TIME: Duration = Duration::from_secs(2);
+const PROPOSAL_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// The id of a cluster; none for servers of releases that do not name it.
 pub(crate) type ClusterId = Option<[u8; 16]>;
@@ -38,6 +48,8 @@ struct State {
     cluster: ClusterId,
     /// Whether all nodes of the cluster name its id.
     is_finalized: bool,
+    /// The first and the last time at which most seeds were found in another cluster.
+    proposal: Option<(Instant, Instant)>,
 }
 
 #[derive(Debug)]
@@ -52,7 +64,7 @@ struct Server {
 }
 
 /// Why a server is of no use now.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
     /// It has refused the connection or a request.
     Refused,
@@ -106,7 +118,7 @@ impl Members {
                 servers.push(Server::new(seed.clone(), true));
             }
         }
-        let state = State { servers, cluster: None, is_finalized: false };
+        let state = State { servers, cluster: None, is_finalized: false, proposal: None };
         Self { state: Mutex::new(state), generation: watch::Sender::default() }
     }
 
@@ -115,13 +127,16 @@ impl Members {
         self.state().servers.len()
     }
 
-    /// The servers in the order in which to try them. Those that have failed come last, the silent ones behind
+    /// The servers in the order in which to try them. Those that have failed come last, the latest behind
     /// the others, and at the very end learnt addresses that have never led to a server.
     pub(crate) fn in_order(&self) -> Vec<Endpoint> {
         let state = self.state();
         let mut servers: Vec<_> = state.servers.iter().collect();
         servers.sort_by_key(|server| {
-            server.failure.map(|(at, failure)| (!server.is_seed && !server.has_answered, failure, at))
+            let penalty = |failure| if failure == Failure::Silent { SILENCE_PENALTY } else { Duration::ZERO };
+            server
+                .failure
+                .map(|(at, failure)| (!server.is_seed && !server.has_answered, at + penalty(failure)))
         });
         servers.into_iter().map(|server| server.address.clone()).collect()
     }
@@ -150,19 +165,22 @@ impl Members {
             is_seed = server.is_seed;
         }
         if !is_own {
-            let seeds = state.servers.iter().filter(|server| server.is_seed);
-            if seeds.clone().filter(|seed| seed.foreign == Some(cluster)).count() * 2 <= seeds.count() {
+            if !state.may_adopt(cluster) {
                 let message = format!("the server at {address} belongs to another cluster");
                 return Err(ErrorReply::new(Code::AnotherCluster, message));
             }
             tracing::warn!(server = %address, "the servers of the URL have become another cluster");
             state.servers.retain(|server| server.is_seed);
-            state.servers.iter_mut().for_each(|seed| seed.foreign = None);
             (state.cluster, state.is_finalized) = (cluster, false);
             self.generation.send_modify(Generation::advance);
         } else if is_seed {
             state.cluster = state.cluster.or(cluster);
         }
+        state.proposal = None;
+        state.servers.iter_mut().for_each(|server| server.foreign = None);
+        self.generation.send_if_modified(|present| {
+            std::mem::replace(&mut present.cluster, state.cluster) != state.cluster
+        });
         if let Some(server) = state.find(address) {
             (server.has_answered, server.failure) = (true, None);
         }
@@ -205,6 +223,19 @@ impl Members {
 }
 
 impl State {
+    fn may_adopt(&mut self, cluster: ClusterId) -> bool {
+        let names_it = |server: &Server| server.foreign == Some(cluster);
+        let seeds = self.servers.iter().filter(|server| server.is_seed);
+        if seeds.clone().filter(|seed| names_it(seed)).count() * 2 <= seeds.count() {
+            return false;
+        }
+        let now = Instant::now();
+        let since =
+            self.proposal.filter(|(_, last)| now - *last < PROPOSAL_AGE_MAX).map_or(now, |(since, _)| since);
+        self.proposal = Some((since, now));
+        now - since >= OBJECTION_TIME || self.servers.iter().all(names_it)
+    }
+
     fn find(&mut self, address: &Endpoint) -> Option<&mut Server> {
         self.servers.iter_mut().find(|server| server.address == *address)
     }
@@ -250,6 +281,15 @@ mod tests {
     }
 
     #[test]
+    fn a_server_that_keeps_refusing_comes_behind_one_that_was_silent_earlier() {
+        let members = members(2, true);
+        members.fail(&at(1), Failure::Silent);
+        let later = Instant::now() + 2 * SILENCE_PENALTY;
+        members.state().find(&at(2)).unwrap().failure = Some((later, Failure::Refused));
+        assert_eq!(order(&members), [8, 9, 1, 2]);
+    }
+
+    #[test]
     fn only_most_of_the_seeds_lead_into_another_cluster() {
         let members = members(3, true);
         let first = members.generation();
@@ -258,7 +298,16 @@ mod tests {
         }
         assert_eq!(members.admit(&at(2), OWN), Ok(first));
         assert!(members.admit(&at(3), OTHER).is_err(), "the second seed has come back");
-        assert_ne!(members.admit(&at(1), OTHER).unwrap(), first);
+        let wait = || members.state().proposal.iter_mut().for_each(|(since, _)| *since -= OBJECTION_TIME);
+        assert!(members.admit(&at(1), OTHER).is_err(), "the other members may still answer");
+        wait();
+        assert_eq!(members.admit(&at(8), OWN), Ok(first));
+        assert!([3, 1].iter().all(|port| members.admit(&at(*port), OTHER).is_err()), "one has answered");
+        wait();
+        let second = members.admit(&at(1), OTHER).unwrap();
+        assert!(second != first && !second.fits(first));
+        assert!(second.fits(Members::new(&[at(1)]).admit(&at(1), OTHER).unwrap()), "of another client");
+        assert!(!first.fits(Members::new(&[at(1)]).admit(&at(1), OTHER).unwrap()));
         assert_eq!(order(&members), [1, 2, 3]);
         assert!(members.admit(&at(2), OWN).is_err());
     }

@@ -44,7 +44,7 @@ pub struct Txn {
     compares: Vec<Compare>,
     then: Vec<Command>,
     otherwise: Vec<Command>,
-    /// The oldest generation of the tokens in its conditions.
+    /// The generation of the tokens in its conditions.
     generation: Option<Generation>,
 }
 
@@ -173,7 +173,7 @@ impl Txn {
     pub fn when(mut self, condition: impl Into<When>) -> Self {
         let When(compare, generation) = condition.into();
         self.compares.push(compare);
-        self.generation = self.generation.into_iter().chain(generation).min();
+        self.generation = self.generation.into_iter().chain(generation).reduce(Generation::and);
         self
     }
 

@@ -4,6 +4,7 @@
 //! the last change that the program has: no change is missing, and none comes twice.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 use vaylix_proto::watch::{Causes, Push, WatchOptions, WatchedKey};
@@ -11,7 +12,7 @@ use vaylix_proto::{Command, Text};
 
 use crate::entry::Entry;
 use crate::error::Error;
-use crate::feed::{Feed, Item, Subscription};
+use crate::feed::{Feeds, Item, Subscription};
 use crate::value::Value;
 
 pub use vaylix_proto::watch::{Cause, ResyncReason};
@@ -62,7 +63,7 @@ pub struct Change {
 /// ```
 #[derive(Debug)]
 pub struct Watch {
-    feed: Feed,
+    feed: Arc<Feeds>,
     pattern: Result<Text, Error>,
     options: WatchOptions,
     /// Where it resumes.
@@ -76,7 +77,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    pub(crate) fn new(feed: Feed, pattern: Result<Text, Error>) -> Self {
+    pub(crate) fn new(feed: Arc<Feeds>, pattern: Result<Text, Error>) -> Self {
         Self {
             feed,
             pattern,

@@ -320,8 +320,11 @@ impl Cluster {
                             return Ok(answer);
                         }
                         NextStep::AskLeader(hint) => leader = hint,
-                        NextStep::AskAnother if id.is_some() => write.record_unanswered(Ok(answer.clone())),
-                        NextStep::AskAnother => {}
+                        NextStep::AskAnother => {
+                            if let (Err(refusal), Some(_)) = (&answer, id) {
+                                write.record_refused(Ok(answer.clone()), refusal);
+                            }
+                        }
                     }
                     // The first redirect is followed at once; nodes that redirect to each other are given time.
                     if !attempts.wait(leader.is_some()).await {

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 use vaylix_proto::table::Class;
-use vaylix_proto::{Code, Command, ErrorReply, WriteId};
+use vaylix_proto::{Code, Command, ErrorReply, Retry, WriteId};
 
 use super::Answer;
 use super::cluster::CallError;
@@ -43,7 +43,7 @@ pub(crate) struct Numbering {
 pub(crate) struct NumberedWrite<End> {
     is_write: bool,
     id: Option<WriteId>,
-    /// What the first attempt ended with that may have executed it all the same.
+    /// What an attempt ended with that may have executed it all the same.
     unanswered: Option<End>,
 }
 
@@ -168,12 +168,21 @@ impl<End> NumberedWrite<End> {
         self.unanswered.is_none()
     }
 
-    /// An attempt ended without telling whether the write was executed.
+    /// An attempt may have executed the write.
     pub(crate) fn record_unanswered(&mut self, end: End) {
-        self.unanswered.get_or_insert(end);
+        self.unanswered = Some(end);
     }
 
-    /// What the first of these attempts ended with.
+    /// A server that is out of service has refused the write. What an earlier attempt has left open stays so.
+    pub(crate) fn record_refused(&mut self, end: End, answer: &ErrorReply) {
+        if self.unanswered.is_none()
+            || answer.known_code().is_some_and(|code| code.retry() == Retry::OutcomeUnknown)
+        {
+            self.unanswered = Some(end);
+        }
+    }
+
+    /// What the caller is told if no attempt is answered.
     pub(crate) fn into_unanswered(self) -> Option<End> {
         self.unanswered
     }
