@@ -287,6 +287,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             Some(context) => (context, now),
             None => {
                 self.forward().await?;
+                // Writes in progress hold places in the audit log's queue until they are answered.
+                self.drain_writes().await?;
                 match self.request_context(request.id, opcode, now).await {
                     ControlFlow::Continue(context) => (context, Instant::now()),
                     ControlFlow::Break(answer) => return self.answer(opcode, answer),
