@@ -15,6 +15,9 @@ x-environment: &environment
   VAYLIX_METRICS_BIND: 0.0.0.0:9176
   # HAProxy and Prometheus ask there, and do not know whether the nodes speak TLS.
   VAYLIX_METRICS_WITHOUT_TLS: "true"
+  # VAYLIX_ETCD_PORT=2379 in the file .env turns etcd's API on, for containers in the network `vaylix`.
+  VAYLIX_ETCD_PORT: ${VAYLIX_ETCD_PORT:-}
+  VAYLIX_ETCD_BIND: 0.0.0.0
   # The certificate authority that the nodes trust, with TLS.
   SSL_CERT_FILE: /run/vaylix/ca.pem
   VAYLIX_USER: vaylix

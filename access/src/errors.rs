@@ -54,6 +54,10 @@ fixed! {
     not_renewable, InvalidArguments, "this token cannot be renewed; log in again";
     /// The feature level of the cluster is too low for watches.
     without_revisions, FeatureNotActive, "the cluster has no revisions yet: run `vaylixctl upgrade finalize`";
+    /// The feature level of the cluster is too low for etcd's API.
+    without_etcd, FeatureNotActive, "the cluster cannot serve etcd's API yet: run `vaylixctl upgrade finalize`";
+    /// A call of etcd's API exceeds a size limit.
+    key_or_value_too_long, FrameTooLarge, "a key or a value is too long (--max-key-bytes, --max-value-bytes)";
     /// The node cannot tell yet whether its cluster has revisions.
     not_ready_for_watches, ReplicationAcknowledgementUnavailable,
         "replication write acknowledgement is unavailable: this node is starting, or its new cluster waits for a \

@@ -195,7 +195,7 @@ impl Gateway {
         })
     }
 
-    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.0.tasks.lock().push(tokio::spawn(task).abort_handle());
     }
 
@@ -244,7 +244,18 @@ impl Gateway {
         ClientContext::new(Arc::clone(&self.0.recorder), connection_id, peer, identity)
     }
 
-    /// The same for a lasting connection: it is listed among the sessions until it is dropped.
+    /// Another context of the same connection and login.
+    #[must_use]
+    pub fn same_client(&self, client: &ClientContext) -> ClientContext {
+        ClientContext::new(
+            Arc::clone(&self.0.recorder),
+            client.connection_id(),
+            client.peer(),
+            client.identity().cloned(),
+        )
+    }
+
+    /// The context of a new client on a lasting connection: it is listed among the sessions until it is dropped.
     #[must_use]
     pub fn session(&self, connection_id: u64, peer: SocketAddr) -> ClientContext {
         let client = self.new_client(connection_id, peer);

@@ -32,6 +32,7 @@ pub mod convert;
 pub mod errors;
 mod execute;
 mod gateway;
+pub mod kv;
 mod limits;
 pub mod peers;
 mod rbac;

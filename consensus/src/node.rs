@@ -121,6 +121,7 @@ impl Node {
             snapshots: snapshots.clone(),
             gather_yields: config.gather_yields,
             stuck_timeout: config.stuck_timeout,
+            begins_at_second_revision: config.has_durable_history,
         };
         let (stop, stopping) = oneshot::channel();
         let worker = tokio::spawn(no_panic_in_task("engine worker", worker.run(stopping)));
@@ -412,6 +413,12 @@ impl Node {
         if let Some(cluster) = &self.0.cluster {
             cluster.announce_commit();
         }
+    }
+
+    /// The index of the last entry that this node has applied.
+    #[must_use]
+    pub fn applied_index(&self) -> u64 {
+        self.0.node.applied_state.applied_record_index()
     }
 
     /// Whether this follower has applied the entry with this index, after a limited wait for it.

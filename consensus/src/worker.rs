@@ -57,6 +57,8 @@ pub(crate) struct Worker {
     /// How long the disk may keep a write waiting before its callers are told that its outcome is unknown. At this
     /// interval the worker also checks whether it is the disk that the write waits for.
     pub(crate) stuck_timeout: Duration,
+    /// Whether a new cluster is for etcd's clients. Tests of those take the revision 1 for the time before any answer.
+    pub(crate) begins_at_second_revision: bool,
 }
 
 impl Worker {
@@ -161,11 +163,13 @@ impl Worker {
         let Parts { leadership_state, reader, .. } = &*self.node;
         // Before this node serves as leader its state may be too old to judge timestamps and access revisions.
         let leadership = leadership_state.may_write().ok_or_else(|| self.not_leader())?;
-        let activated = self.initial_level().await;
-        let level = activated.unwrap_or_else(|| reader.feature_level());
+        let initial = self.initial_level().await;
+        let level = initial.unwrap_or_else(|| reader.feature_level());
+        let repeats = 1 + usize::from(self.begins_at_second_revision);
+        let activated = initial.map_or_else(Vec::new, |level| vec![level; repeats]);
         self.refuse(jobs, |job| job.change.check(level, leadership).err())?;
         let time_ms = reader.now(leadership_state.log_time.next_stamp_ms());
-        let mut bytes = encode(jobs, activated, time_ms, revision);
+        let mut bytes = encode(jobs, &activated, time_ms, revision);
         if bytes.len() > ENTRY_BYTES_MAX {
             return Err(ProposeError::TooLarge { bytes: bytes.len(), bytes_max: ENTRY_BYTES_MAX });
         }
@@ -173,7 +177,7 @@ impl Worker {
             // A snapshot may free space.
             self.node.applied_state.snapshot_due.notify_one();
             self.refuse(jobs, |job| (!job.change.frees_space()).then(|| error.clone()))?;
-            bytes = encode(jobs, activated, time_ms, revision);
+            bytes = encode(jobs, &activated, time_ms, revision);
             self.reserve_log_space_for_deletes(bytes.len()).await?;
         }
         // Commands that come during a leadership transfer are for the new leader.
@@ -222,8 +226,8 @@ impl Worker {
                         }
                         Ok((sequence, mut outcomes)) => {
                             record_position(&jobs, sequence);
-                            // The first one is that of the activation.
-                            outcomes.drain(..usize::from(activated.is_some()));
+                            // The first ones are those of the activations.
+                            outcomes.drain(..activated.len());
                             assert_eq!(outcomes.len(), jobs.len(), "one outcome per operation of the entry");
                             self.answer(jobs.into_iter().zip(outcomes.into_iter().map(answer)));
                         }
@@ -421,8 +425,8 @@ impl StopSignal {
 /// An entry that may be proposed.
 struct Prepared {
     leadership: LeaderId,
-    /// The feature level that its first operation activates.
-    activated: Option<FeatureLevel>,
+    /// The feature levels that its first operations activate.
+    activated: Vec<FeatureLevel>,
     body: EntryBody,
 }
 
@@ -443,9 +447,9 @@ fn answer((outcome, revision): (Outcome, u64)) -> Answer {
     }
 }
 
-fn encode(jobs: &[Job], activated: Option<FeatureLevel>, time_ms: u64, access_revision: u64) -> Bytes {
-    let activation = activated.map(|level| Op::Activate { level: level.get() });
-    let ops = activation.into_iter().chain(jobs.iter().map(|job| job.change.op())).collect();
+fn encode(jobs: &[Job], activated: &[FeatureLevel], time_ms: u64, access_revision: u64) -> Bytes {
+    let activations = activated.iter().map(|level| Op::Activate { level: level.get() });
+    let ops = activations.chain(jobs.iter().map(|job| job.change.op())).collect();
     let mut bytes = Batch { time_ms, access_revision, ops }.encode();
     bytes.insert(0, KIND_BATCH);
     // The log keeps the bytes in memory for a while, and counts their length, not their capacity.

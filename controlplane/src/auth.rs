@@ -13,9 +13,9 @@ use tracing::Span;
 use uuid::Uuid;
 use vaylix_access::{Caller, ClientContext, Executor, ForwardedLogin, Gateway};
 use vaylix_admin_proto::v1::ResponseHeader;
-use vaylix_http::Permit;
+use vaylix_http::{ClientCertificate, Permit};
 
-use crate::conn_info::{ClientCertificate, ConnInfo};
+use crate::conn_info::ConnInfo;
 use crate::cookie::{self, SessionCookie};
 use crate::error::{ApiError, Result};
 use crate::lifecycle::Lifecycle;

@@ -7,6 +7,8 @@
 
 mod answer;
 
+use std::fmt;
+
 use bytes::Bytes;
 use bytestring::ByteString;
 use serde::{Deserialize, Serialize};
@@ -65,6 +67,18 @@ impl Span {
     }
 }
 
+/// The key, or `first..end`.
+impl fmt::Display for Span {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&String::from_utf8_lossy(&self.key))?;
+        if self.is_one() {
+            Ok(())
+        } else {
+            write!(f, "..{}", String::from_utf8_lossy(self.bound().unwrap_or_default()))
+        }
+    }
+}
+
 /// A change, and who makes it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Write {
@@ -84,10 +98,13 @@ pub enum Change {
     /// Refuses reads and watches below this revision from now on. It frees nothing.
     #[serde(rename = "C")]
     Compact(i64),
+    /// Takes a revision without events, if the state still has this one.
+    #[serde(rename = "P")]
+    Pass(u64),
     /// Grants a lease.
     #[serde(rename = "G")]
     Grant {
-        /// Its id; 0 for the revision of the operation.
+        /// Its id; 0 leaves the choice to the state.
         id: u64,
         /// How long it lives without a renewal, in milliseconds.
         ttl_ms: u64,
@@ -288,7 +305,7 @@ impl Change {
         match self {
             Self::Txn(txn) => txn.puts().next().is_some(),
             Self::Grant { .. } => true,
-            Self::Compact(_) | Self::Revoke { .. } => false,
+            Self::Compact(_) | Self::Pass(_) | Self::Revoke { .. } => false,
         }
     }
 
@@ -297,7 +314,7 @@ impl Change {
         match self {
             Self::Txn(txn) => txn.spans().any(|span| !span.is_one()),
             Self::Revoke { .. } => true,
-            Self::Compact(_) | Self::Grant { .. } => false,
+            Self::Compact(_) | Self::Pass(_) | Self::Grant { .. } => false,
         }
     }
 

@@ -800,6 +800,11 @@ impl<'a> Op<'a> {
                 visit(source);
                 visit(destination);
             }
+            Op::Kv(write) => {
+                if let kv::Change::Txn(txn) = &write.change {
+                    txn.puts().for_each(|put| visit(&put.key));
+                }
+            }
             _ => self.inner().for_each(|step| step.for_each_written_key(visit)),
         }
     }

@@ -787,7 +787,7 @@ impl Command {
 
 macro_rules! operations {
     ($($operation:ident $name:literal $rules:expr;)+) => {
-        /// The kind of an operation of the control plane that is no command of the data plane.
+        /// The kind of an operation of another listener that is no command of the data plane.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[allow(missing_docs, reason = "each variant is the name of its operation")]
         pub enum OperationKind { $($operation,)+ }
@@ -843,4 +843,16 @@ operations! {
     EndLease "DROP_LEASE" writes(Everywhere(Permission::Admin)).in_maintenance().audited();
     ListLocks "SHOW_LOCKS" Opcode::ShowLocks.rules();
     ListLeases "SHOW_LEASES" Opcode::ShowLeases.rules();
+    // The calls of etcd's API. `access/src/kv/rights.rs` has what they need on keys.
+    EtcdRead "ETCD_READ" reads(Login);
+    EtcdWatch "ETCD_WATCH" reads(Login);
+    EtcdWrite "ETCD_WRITE" writes(Login);
+    EtcdCompact "ETCD_COMPACT" writes(Login);
+    EtcdGrant "ETCD_LEASE_GRANT" writes(Login);
+    EtcdRevoke "ETCD_LEASE_REVOKE" writes(Login).in_maintenance();
+    EtcdRenew "ETCD_LEASE_RENEW" reads(Login).leader_only();
+    EtcdTimeToLive "ETCD_LEASE_TTL" reads(Login).leader_only();
+    EtcdLeases "ETCD_LEASE_LIST" reads(Login);
+    EtcdStatus "ETCD_STATUS" shows(Login);
+    EtcdDefragment "ETCD_DEFRAGMENT" shows(Everywhere(Permission::Admin));
 }

@@ -63,13 +63,7 @@ impl BoundListeners {
     /// The advertised address of this node's control plane: the configured one, or else its port on the host in
     /// `advertised`, where other nodes reach this one. None if other nodes cannot connect to it.
     pub(crate) fn advertised(&self, flags: &Flags, advertised: &str) -> Option<String> {
-        let bound = self.admin.as_ref()?.local_addr();
-        if let Some(given) = &flags.admin_advertise_addr {
-            return Some(given.clone());
-        }
-        let (host, _) = advertised.rsplit_once(':')?;
-        let has_loopback_host = is_loopback(host.trim_matches(['[', ']']));
-        (has_loopback_host || !bound.ip().is_loopback()).then(|| format!("{host}:{}", bound.port()))
+        advertised_address(flags.admin_advertise_addr.as_ref(), self.admin.as_ref()?.local_addr(), advertised)
     }
 
     /// Serves them on `runtime` from now on, also during recovery.
@@ -103,6 +97,21 @@ impl BoundListeners {
         }
         RunningListeners { stop, tasks }
     }
+}
+
+/// The advertised address of a listener: the `given` one, or else its port on the host in `advertised`. None if
+/// other machines cannot connect to it there.
+pub(crate) fn advertised_address(
+    given: Option<&String>,
+    bound: SocketAddr,
+    advertised: &str,
+) -> Option<String> {
+    if given.is_some() {
+        return given.cloned();
+    }
+    let (host, _) = advertised.rsplit_once(':')?;
+    let has_loopback_host = is_loopback(host.trim_matches(['[', ']']));
+    (has_loopback_host || !bound.ip().is_loopback()).then(|| format!("{host}:{}", bound.port()))
 }
 
 /// The streams that the control plane serves at once. Its connections leave half of the open files to the
@@ -165,7 +174,9 @@ pub(crate) fn startup_progress(tracker: &ProgressTracker) -> Option<StartupProgr
 
 /// Whether the listeners that accept logins are bound to loopback addresses only.
 pub(crate) fn is_local(flags: &Flags) -> bool {
-    is_loopback(&flags.bind) && (flags.disable_admin || is_loopback(&flags.admin_bind))
+    is_loopback(&flags.bind)
+        && (flags.disable_admin || is_loopback(&flags.admin_bind))
+        && (flags.etcd_port.is_none() || is_loopback(&flags.etcd_bind))
 }
 
 /// Whether only this machine reaches the host.
@@ -196,9 +207,11 @@ pub(crate) fn host(option: &str, port_option: &str, text: &str) -> Result<String
 /// # Errors
 /// [`ServerError::Arguments`] for an invalid address.
 pub(crate) fn check(flags: &Flags) -> Result<(), ServerError> {
-    for (option, address) in
-        [("--metrics-bind", &flags.metrics_bind), ("--admin-advertise-addr", &flags.admin_advertise_addr)]
-    {
+    for (option, address) in [
+        ("--metrics-bind", &flags.metrics_bind),
+        ("--admin-advertise-addr", &flags.admin_advertise_addr),
+        ("--etcd-advertise-addr", &flags.etcd_advertise_addr),
+    ] {
         if let Some(address) = address {
             host_and_port(option, address)?;
         }

@@ -21,6 +21,7 @@ use vaylix_tls::UserRule;
 
 use crate::effective_settings::{self, EffectiveSetting};
 use crate::error::ServerError;
+use crate::etcd;
 use crate::settings_file::SettingsFile;
 use crate::value_parser::{
     any, between, listener, password, path, port, positive, shared_password, text, time, word,
@@ -135,6 +136,20 @@ pub(crate) struct Flags {
     /// Disable TLS on --metrics-bind.
     #[arg(long, help_heading = CONTROL, value_parser = boolean)]
     pub(crate) metrics_without_tls: bool,
+
+    /// Port of a listener for etcd's v3 API (0: any free port); uses the server's TLS settings. Give it to all nodes.
+    /// With it, --max-value-bytes is 1536KiB by default, and --watch-history-bytes 256MiB [default: no listener].
+    #[arg(long, help_heading = ETCD, value_parser = port)]
+    pub(crate) etcd_port: Option<u16>,
+
+    /// Address of the listener for etcd's API.
+    #[arg(long, default_value = "127.0.0.1", help_heading = ETCD, value_parser = text)]
+    pub(crate) etcd_bind: String,
+
+    /// Advertised `host:port` of this node's listener for etcd's API [default: --etcd-port on the node's advertised host,
+    /// unless --etcd-bind is a loopback address].
+    #[arg(long, help_heading = ETCD, value_parser = text)]
+    pub(crate) etcd_advertise_addr: Option<String>,
 
     /// Data directory; created if missing.
     #[arg(long, default_value = "./default.vaylix", help_heading = STORAGE, value_parser = path())]
@@ -652,6 +667,7 @@ pub(crate) const SECONDS_PER_DAY: u64 = 24 * 60 * 60;
 const NETWORK: &str = "Network and sessions";
 const TLS: &str = "TLS";
 const CONTROL: &str = "Control plane";
+const ETCD: &str = "etcd's API";
 const STORAGE: &str = "Storage";
 const ACCESS: &str = "Credentials";
 const AUDIT: &str = "Audit log";
@@ -789,6 +805,10 @@ fn read_options(mut command: clap::Command, arguments: Vec<OsString>) -> Result<
             .map_err(|error| command.error(ErrorKind::ValueValidation, error))?,
         None => SettingsFile::default(),
     };
+    let serves_etcd = |matches: clap::ArgMatches| matches.contains_id("etcd_port");
+    if file.apply(command.clone()).try_get_matches_from(&arguments).is_ok_and(serves_etcd) {
+        command = etcd::with_defaults(command);
+    }
     command = file.apply(command);
     let matches = command
         .try_get_matches_from_mut(&arguments)
@@ -828,7 +848,8 @@ fn holds_secret(option: &clap::Arg, value: &OsStr) -> bool {
 fn without_empty_variables(command: clap::Command) -> clap::Command {
     let is_unset = |name: &OsStr, value: &OsStr| {
         // Container platforms set <SERVICE>_PORT=tcp://… for a service with our name; this is not a port.
-        let is_link = name == "VAYLIX_PORT" && value.to_str().is_some_and(|text| text.contains("://"));
+        let is_link = (name == "VAYLIX_PORT" || name == "VAYLIX_ETCD_PORT")
+            && value.to_str().is_some_and(|text| text.contains("://"));
         is_link || !vaylix_settings::is_set(value)
     };
     let without = |option: clap::Arg| match option.get_env().and_then(|name| Some((name, var_os(name)?))) {

@@ -9,6 +9,7 @@ mod cluster;
 mod control_plane;
 mod effective_settings;
 mod error;
+mod etcd;
 mod flags;
 mod kek;
 mod logging;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tracing::{info, warn};
+use vaylix_access::kv::TokenKey;
 use vaylix_access::{
     Administrator, Authentication, Certificate, Gateway, Limits, Lockout, Rate, Secret, ServerInfo, Settings,
     audit,
@@ -30,6 +31,7 @@ use crate::administrator;
 use crate::cluster::{self, Cluster};
 use crate::control_plane::{self, BoundListeners};
 use crate::error::{ServerError, refuse};
+use crate::etcd;
 use crate::flags::{
     DEFAULT_PASSWORD, DEFAULT_USER, Flags, ParsedSettings, ReadConsistency, SECONDS_PER_DAY, WalSync,
 };
@@ -83,6 +85,7 @@ impl Config {
         let flags = &mut parsed.flags;
         flags.bind = control_plane::host("--bind", "--port", &flags.bind)?;
         flags.admin_bind = control_plane::host("--admin-bind", "--admin-port", &flags.admin_bind)?;
+        flags.etcd_bind = control_plane::host("--etcd-bind", "--etcd-port", &flags.etcd_bind)?;
         if let Some(password) = parsed.password()? {
             if let Some(remark) = password.remark().filter(|_| !parsed.password_configured) {
                 parsed.warnings.push(format!("the password in the file of --password-file {remark}"));
@@ -101,6 +104,7 @@ impl Config {
         let cluster =
             Cluster::check(&parsed.flags, parsed.role_configured, std::env::var_os, &mut parsed.warnings)?;
         control_plane::check(&parsed.flags)?;
+        etcd::check(&parsed.flags)?;
         let credentials = if parsed.flags.disable_auth {
             Credentials::None
         } else if parsed.password_configured {
@@ -146,6 +150,7 @@ impl Config {
         config.key_age_max = self.key_age_max();
         config.snapshot_log_bytes = self.snapshot_log_bytes();
         config.watch_history_bytes = flags.watch_history_bytes;
+        config.has_durable_history = flags.etcd_port.is_some();
         config.snapshot_interval = self.snapshot_interval();
         config.wal.sync = match flags.wal_sync {
             WalSync::Sync => SyncPolicy::Sync,
@@ -310,7 +315,12 @@ pub(crate) async fn serve(
     let socket = bind(&config.flags.bind, config.flags.port).await?;
     let address = socket.local_addr().map_err(|source| BindError::new(&config.flags.bind, source))?;
     let bound = BoundListeners::bind(&config.flags)?;
-    let other_connections = bound.connections_max();
+    let etcd = etcd::Bound::bind(&config.flags)?;
+    let token_key = match &config.cluster {
+        Some(cluster) => TokenKey::shared(cluster.secret.for_tokens()),
+        None => TokenKey::random().map_err(|error| ServerError::Open(error.into()))?,
+    };
+    let other_connections = bound.connections_max() + etcd.connections_max();
     config.flags.max_connections = open_files::sessions_max(config.flags.max_connections, other_connections);
 
     let tls = reloader.as_ref().map(tls::CertReloader::current);
@@ -390,6 +400,7 @@ pub(crate) async fn serve(
     // This comes before the log line that the server is ready.
     vaylix_controlplane::accept_forwarded(&lifecycle, &gateway);
     lifecycle.serve(gateway.clone());
+    let stop_etcd = etcd.serve(&config.flags, &gateway, (tls.clone(), token_key), &advertised);
     announce(&config, address, &gateway, accepts_default_credentials, certificate.as_ref());
     // The certificate reloader also warns before the certificate expires, for the first time now.
     let reload_task = reloader.zip(certificate).map(|(reloader, certificate)| {
@@ -423,7 +434,7 @@ pub(crate) async fn serve(
     if let Some(reload_task) = reload_task {
         reload_task.abort();
     }
-    control.stop().await;
+    tokio::join!(control.stop(), stop_etcd);
     gateway.close().await;
     shut_down(node).await?;
     info!("stopped");

@@ -1,8 +1,9 @@
 //! What a change of keys names in the audit log: keys, patterns and leases, never a value.
 //!
-//! The details are `key`, `key.2`, `key.3` and so on, and the same for `pattern` and `lease`. What does not fit
+//! The details are `key`, `key.2`, `key.3` and so on, and the same for `pattern`, `range` and `lease`. What does not fit
 //! in one event continues in further events of the same request.
 
+use vaylix_engine::kv::{Change, Step};
 use vaylix_proto::table::Class;
 use vaylix_proto::{Command, Reply, Text};
 
@@ -18,6 +19,7 @@ enum Kind {
     Key,
     Pattern,
     Lease,
+    Range,
 }
 
 /// What the writes of one request name.
@@ -34,6 +36,33 @@ impl ChangedKeys {
         let mut changed = Self::default();
         commands.into_iter().for_each(|command| changed.add(command));
         (!changed.named.is_empty()).then_some(changed)
+    }
+
+    /// The same for a change of etcd's data model. A nested transaction names the keys of both its branches.
+    pub(crate) fn of_kv(change: &Change) -> Option<Self> {
+        let mut changed = Self::default();
+        match change {
+            Change::Txn(txn) => {
+                txn.success.iter().for_each(|step| changed.add_step(step));
+                changed.then_count = Some(changed.named.len());
+                txn.failure.iter().for_each(|step| changed.add_step(step));
+            }
+            Change::Revoke { id, .. } => changed.named.push((Kind::Lease, id.to_string().into())),
+            Change::Compact(_) | Change::Pass(_) | Change::Grant { .. } => {}
+        }
+        (!changed.named.is_empty()).then_some(changed)
+    }
+
+    fn add_step(&mut self, step: &Step) {
+        match step {
+            Step::Put(put) => self.named.push((Kind::Key, put.key.clone())),
+            Step::Delete { span, .. } => {
+                self.named
+                    .push((if span.is_one() { Kind::Key } else { Kind::Range }, span.to_string().into()));
+            }
+            Step::Txn(txn) => txn.success.iter().chain(&txn.failure).for_each(|step| self.add_step(step)),
+            Step::Range(_) => {}
+        }
     }
 
     fn add(&mut self, command: &Command) {
@@ -66,7 +95,7 @@ impl ChangedKeys {
             (Some(_), Some(Reply::Exec(_))) => otherwise,
             _ => &self.named,
         };
-        let (mut events, mut details, mut bytes, mut counts) = (Vec::new(), Vec::new(), 0, [0_usize; 3]);
+        let (mut events, mut details, mut bytes, mut counts) = (Vec::new(), Vec::new(), 0, [0_usize; 4]);
         if matches!(reply, Some(Reply::Bool(false) | Reply::Count(0))) {
             details.push(("changed".to_owned(), "false"));
         }
@@ -75,7 +104,8 @@ impl ChangedKeys {
                 events.push(std::mem::take(&mut details));
                 bytes = 0;
             }
-            let (name, count) = (["key", "pattern", "lease"][*kind as usize], &mut counts[*kind as usize]);
+            let (name, count) =
+                (["key", "pattern", "lease", "range"][*kind as usize], &mut counts[*kind as usize]);
             *count += 1;
             details.push((if *count == 1 { name.to_owned() } else { format!("{name}.{count}") }, &**text));
             bytes += size(text);

@@ -9,4 +9,5 @@ pub(crate) mod password;
 pub(crate) mod password_cache;
 pub(crate) mod secret;
 pub(crate) mod session;
+pub(crate) mod signed_token;
 pub(crate) mod token;

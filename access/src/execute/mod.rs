@@ -358,7 +358,7 @@ impl Gateway {
     }
 
     /// The state between two log entries. If one is being applied, another thread waits for it.
-    async fn root(&self) -> Result<StateView, ErrorReply> {
+    pub(crate) async fn root(&self) -> Result<StateView, ErrorReply> {
         let reader = self.0.reader.clone();
         match reader.try_root() {
             Some(root) => Ok(root),

@@ -120,6 +120,20 @@ impl Rights {
                 .any(|grant| grant.permission == permission && covers(&grant.pattern, requested))
         })
     }
+
+    /// Whether the permission holds on every key that begins with these bytes, in which `*` and `?` are literal.
+    pub(crate) fn allow_prefix(&self, permission: Permission, prefix: &[u8]) -> bool {
+        let is_wide_enough = |pattern: &str| {
+            pattern.strip_suffix('*').is_some_and(|literal| {
+                !literal.contains(['*', '?']) && prefix.starts_with(literal.as_bytes())
+            })
+        };
+        self.everywhere.contains(permission)
+            || self
+                .scoped
+                .iter()
+                .any(|grant| grant.permission == permission && is_wide_enough(&grant.pattern))
+    }
 }
 
 /// Whether every key matched by `requested` is provably matched by `granted`.

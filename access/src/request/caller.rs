@@ -62,10 +62,10 @@ impl From<CallError> for ErrorReply {
 pub struct Caller {
     pub(crate) gateway: Gateway,
     pub(crate) client: ClientContext,
-    pub(super) request_id: RequestId,
+    pub(crate) request_id: RequestId,
     /// Whether `SRV-037` comes with the address of the leader's control plane, which costs a query.
-    pub(super) names_control_plane: bool,
-    span: Span,
+    pub(crate) names_control_plane: bool,
+    pub(crate) span: Span,
     login_check: LoginCheck,
     /// How long the leader may take for a command; `None` if this node executes the commands.
     leader_time_max: Option<Duration>,

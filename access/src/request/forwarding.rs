@@ -4,8 +4,8 @@
 //! from the same address. No password travels between them: the leader is told who logged in, and which password that user
 //! had then, as a digest of its stored hash, or the id of the API token. So a login ends for the leader when it ends for every other node.
 //!
-//! There are two kinds of requests. A [command](forwarded_command) serves any listener. An operation of the
-//! control plane is opaque here; it serves what is no command, and nodes of release 0.11.
+//! A [command](forwarded_command) serves any listener, and a [call](kv::forwarding) etcd's API. An operation of
+//! the control plane is opaque here; it serves what is no command, and nodes of release 0.11.
 
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -21,11 +21,12 @@ use vaylix_proto::{Code, ErrorReply};
 use crate::auth::identity::Identity;
 use crate::errors;
 use crate::gateway::Gateway;
+use crate::kv;
 use crate::rbac::policy::Policy;
 use crate::request::{ClientContext, forwarded_command};
 
 /// How long a response waits for this node to catch up with the leader.
-pub(super) const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(1);
+pub(crate) const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// A client that another node has authenticated.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -72,7 +73,9 @@ impl Gateway {
         // The node keeps the handler, and must not be kept by it.
         let gateway = Arc::downgrade(&self.0);
         self.0.node.set_forward_handler(Arc::new(move |request| {
-            if forwarded_command::is_command(&request) {
+            if kv::forwarding::is_call(&request) {
+                Box::pin(kv::forwarding::answer(gateway.upgrade().map(Self), request))
+            } else if forwarded_command::is_command(&request) {
                 Box::pin(forwarded_command::answer(gateway.upgrade().map(Self), request))
             } else {
                 operations(request)
@@ -155,7 +158,7 @@ impl Gateway {
     }
 
     /// Sends a request to the leader, once. `None` if the leader has certainly not executed it.
-    pub(super) async fn send_to_leader(
+    pub(crate) async fn send_to_leader(
         &self,
         leader: &ForwardTarget,
         request: Bytes,
@@ -170,7 +173,7 @@ impl Gateway {
 }
 
 /// The error for a request that the leader may have executed.
-pub(super) fn no_answer(leader: &ForwardTarget, reason: impl Display) -> ErrorReply {
+pub(crate) fn no_answer(leader: &ForwardTarget, reason: impl Display) -> ErrorReply {
     let message = format!(
         "replication write acknowledgement is unavailable: the leader at {} did not answer ({reason}); the outcome is \
          unknown, so read before writing again",

@@ -3,6 +3,7 @@
 //! - [`hub`] wakes the clients that an event matters to.
 //! - [`cursor`] is one watch, and decides what it sends next. [`batch`] chooses its changes, and
 //!   [`transfers`] lets it hold a large state.
+//! - [`spans`] has the watches of etcd's API, which share the hub.
 //! - [`Watches`] are those of one client. Only they make frames, and none without a check of the client's rights: a frame is made of
 //!   events first, and then the access rules are compared with those under which the watch was authorized. So no change is sent
 //!   that came after the right to see it had ended.
@@ -13,6 +14,7 @@
 mod batch;
 mod cursor;
 mod hub;
+pub(crate) mod spans;
 mod transfers;
 
 use std::future::poll_fn;

@@ -11,6 +11,7 @@ use zeroize::Zeroizing;
 const BYTES_MIN: usize = 16;
 const KEY_LEN: usize = 32;
 const FROM_SECRET: &[u8] = b"vaylix peer key v1";
+const FOR_TOKENS: &[u8] = b"vaylix etcd token key v1";
 const FROM_PASSWORD: &[u8] = b"vaylix peer key from a replication password v1";
 
 /// Memory, passes and lanes of the derivation from a password. Once per start.
@@ -36,11 +37,7 @@ impl ClusterSecret {
         if secret.len() < BYTES_MIN {
             return Err(TooShort(secret.len()));
         }
-        let mut key = Zeroizing::new([0; KEY_LEN]);
-        Hkdf::<Sha256>::new(None, secret)
-            .expand(FROM_SECRET, key.as_mut())
-            .expect("a key is shorter than what can be derived");
-        Ok(Self(key))
+        Ok(Self(Self::derive(secret, FROM_SECRET)))
     }
 
     /// From a user and a password, stretched, since a password is easier to guess than a secret.
@@ -58,6 +55,20 @@ impl ClusterSecret {
             key.as_mut(),
         )?;
         Ok(Self(key))
+    }
+
+    /// A key for the tokens of etcd's API, which tells nothing about this one.
+    #[must_use]
+    pub fn for_tokens(&self) -> Zeroizing<[u8; KEY_LEN]> {
+        Self::derive(&*self.0, FOR_TOKENS)
+    }
+
+    fn derive(secret: &[u8], purpose: &[u8]) -> Zeroizing<[u8; KEY_LEN]> {
+        let mut key = Zeroizing::new([0; KEY_LEN]);
+        Hkdf::<Sha256>::new(None, secret)
+            .expand(purpose, key.as_mut())
+            .expect("a key is shorter than what can be derived");
+        key
     }
 
     pub(super) fn key(&self) -> &[u8; KEY_LEN] {

@@ -30,7 +30,7 @@ impl Op<'_> {
                 Change::Revoke { .. } => KEYS_PER_LEASE_MAX,
                 change if change.visits_many_keys() => WORK_MAX,
                 Change::Txn(txn) => txn.puts().filter(|put| put.value.is_none()).count() * COPY_WORK,
-                Change::Compact(_) | Change::Grant { .. } => 0,
+                Change::Compact(_) | Change::Pass(_) | Change::Grant { .. } => 0,
             },
             Op::Lock { .. } => QUEUE_WORK,
             Op::SetLeased { .. } => LEASE_ROOM_WORK,

@@ -21,6 +21,9 @@ const ANSWER_BYTES_MAX: usize = 64 << 20;
 /// A lease gets no more keys once it has so many: they all go with one log entry. Feature level 4 fixes it.
 const KEYS_PER_LEASE_MAX: usize = KEYS_CHANGED_MAX;
 
+/// The ids that the state chooses for leases count from here. Feature level 4 fixes it.
+const LEASE_ID_BASE: u64 = 1 << 62;
+
 impl OpContext<'_> {
     pub(super) fn write_kv(&mut self, Write { user, change }: &Write) -> Result<Answer, Refusal> {
         match *change {
@@ -34,9 +37,19 @@ impl OpContext<'_> {
                 )),
             }),
             Change::Compact(revision) => self.compact(revision),
+            Change::Pass(revision) => {
+                self.view.revision += u64::from(self.view.revision == revision);
+                Ok(Answer::Done)
+            }
             Change::Grant { id, .. } if self.view.keys.leases.get(id).is_some() => Err(Refusal::LeaseExists),
             Change::Grant { id, ttl_ms } => {
-                let id = self.grant_lease(NonZeroU64::new(id), user, ttl_ms);
+                let is_free = |id: &u64| self.view.keys.leases.get(*id).is_none();
+                let free =
+                    || (LEASE_ID_BASE + self.next_revision()..).find(is_free).and_then(NonZeroU64::new);
+                let id = NonZeroU64::new(id).or_else(free);
+                // Only a lease of the native protocol has the revision of its grant as its id.
+                self.view.revision += u64::from(id.is_some_and(|id| id.get() == self.next_revision()));
+                let id = self.grant_lease(id, user, ttl_ms);
                 Ok(Answer::Lease { id, ttl_ms, left_ms: ttl_ms, keys: Vec::new() })
             }
             Change::Revoke { id, of_anybody } => {
@@ -129,11 +142,16 @@ impl OpContext<'_> {
         let previous =
             held.filter(|_| put.returns_previous).map(|held| shown(held, base, Content::All, budget));
         let previous = previous.transpose()?;
+        let lease = put.lease.map_or(held.and_then(Entry::lease), NonZeroU64::new);
+        // A key that leaves a native lease is created anew: that revision is the token of a lock.
+        let is_native =
+            |id: NonZeroU64| self.view.keys.leases.get(id.get()).is_some_and(|of| of.granted == id.get());
+        let same = held.filter(|held| held.lease() == lease || !held.lease().is_some_and(is_native));
         let attributes = Attributes {
-            version: held.map_or(FIRST_VERSION, |held| held.version().saturating_add(1)),
+            version: same.map_or(FIRST_VERSION, |held| held.version().saturating_add(1)),
             deadline: None,
-            lease: put.lease.map_or(held.and_then(Entry::lease), NonZeroU64::new),
-            created: held.map_or(revision, |held| held.revisions(base).0),
+            lease,
+            created: same.map_or(revision, |held| held.revisions(base).0),
             modified: revision,
         };
         let value = put.value.as_deref().unwrap_or_else(|| {

@@ -436,9 +436,12 @@ impl OpContext<'_> {
         }
     }
 
-    /// Raises the feature level.
+    /// Raises the feature level. From level 4 on, a second activation takes a new cluster to the revision 2.
     fn activate(&mut self, level: FeatureLevel) {
         if level <= self.view.level {
+            if self.view.level >= FeatureLevel::BUDGETS {
+                self.view.revision = self.view.revision.max(2);
+            }
             return;
         }
         let had_revisions = self.view.level >= FeatureLevel::REVISIONS;

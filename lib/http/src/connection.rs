@@ -23,6 +23,7 @@ use tokio::time::{timeout, timeout_at};
 use tokio_rustls::TlsAcceptor;
 use vaylix_tls::SharedTlsConfig;
 
+use crate::authority::MendedAuthority;
 use crate::limits::{
     CONNECTION_WINDOW_BYTES, HEAD_BUFFER_BYTES_MIN, HEAD_FIELDS_MAX, LOCAL_RESETS_MAX, Limits,
     PENDING_RESETS_MAX, PING_INTERVAL, PING_TIME_MAX, SEND_BUFFER_BYTES, STREAM_WINDOW_BYTES,
@@ -195,6 +196,7 @@ async fn serve<S: Service>(
         }
     });
     let builder = protocols(limits);
+    let stream = MendedAuthority::new(stream, S::MENDS_AUTHORITY);
     let io = TokioIo::new(WriteTimeout::new(stream, limits.write_stall_max));
     let mut connection = pin!(builder.serve_connection(io, service));
     let ended = tokio::select! {

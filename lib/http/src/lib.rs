@@ -4,6 +4,8 @@
 //! The listener limits connections. Which requests count against which limit depends on the API, so a service
 //! applies [`ShareLimit`] and [`PendingBodies`] itself.
 
+mod authority;
+mod client_certificate;
 mod connection;
 mod limits;
 mod listener;
@@ -12,6 +14,7 @@ mod service;
 mod share_limit;
 mod write_timeout;
 
+pub use client_certificate::ClientCertificate;
 pub use limits::Limits;
 pub use listener::{BindError, Settings, Socket};
 pub use pending_bodies::PendingBodies;

@@ -149,7 +149,7 @@ fn damaged_bytes_are_refused() {
         StateView::decode(&bytes[..]).map(|_| ()).unwrap_err()
     };
     assert!(matches!(with(0, b'x'), DecodeError::Magic));
-    assert!(matches!(with(7, 6), DecodeError::Format(6)));
+    assert!(matches!(with(7, 7), DecodeError::Format(7)));
     assert!(matches!(with(bytes.len() - 1, 0), DecodeError::Malformed(_)));
     // Enormous lengths and counts cost nothing: the bytes are not there.
     for at in 8..bytes.len() {

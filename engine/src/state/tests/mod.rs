@@ -3,6 +3,7 @@
 mod budget;
 mod digest;
 mod image;
+mod kv;
 mod leases;
 mod model;
 mod read_budget;

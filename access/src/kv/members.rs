@@ -1,0 +1,150 @@
+//! What etcd's API tells about the cluster. Each node's URL is a system record, so that all nodes know it, also
+//! while that node is down.
+
+use std::time::Duration;
+
+use vaylix_consensus::{BoxFuture, NODE_ITSELF, Payload};
+use vaylix_engine::FeatureLevel;
+use vaylix_engine::op::SystemChange;
+use vaylix_proto::{ErrorReply, OperationKind};
+
+use super::forwarding::Request;
+use super::{Error, conclude};
+use crate::execute::{plain_proposal, proposal_error};
+use crate::gateway::Gateway;
+use crate::limits::memory::resident_bytes;
+use crate::request::admin_operation::Operation;
+use crate::request::caller::Caller;
+
+/// The name of a node follows.
+const URL_RECORD_PREFIX: &str = "kv/url/";
+
+/// The pause between two attempts to announce a URL.
+const ANNOUNCE_PAUSE: Duration = Duration::from_millis(200);
+
+/// This node and its cluster.
+#[derive(Clone, Debug, Default)]
+pub struct Standing {
+    /// The first half of the cluster's id.
+    pub cluster: u64,
+    /// The id of this node.
+    pub node: u64,
+    /// That of the leader; 0 if there is none.
+    pub leader: u64,
+    /// The term of this node.
+    pub term: u64,
+    /// The last entry that is committed.
+    pub commit_index: u64,
+    /// The last entry that this node has applied.
+    pub applied_index: u64,
+    /// Whether memory or disk are full.
+    pub is_full: bool,
+    /// The members, by name.
+    pub members: Vec<Member>,
+}
+
+/// A member of the cluster.
+#[derive(Clone, Debug)]
+pub struct Member {
+    /// Its id.
+    pub id: u64,
+    /// Its name.
+    pub name: String,
+    /// Where other nodes reach it.
+    pub address: String,
+    /// Whether it votes.
+    pub is_voter: bool,
+}
+
+impl Caller {
+    /// Authorizes a question about the cluster. Returns the memory of this process in bytes.
+    pub fn kv_status(&mut self) -> BoxFuture<'_, Result<u64, Error>> {
+        Box::pin(async move {
+            let context = self.begin_kv(&Operation::new(OperationKind::EtcdStatus)).await?;
+            conclude(context, Ok(resident_bytes().unwrap_or_default()))
+        })
+    }
+
+    /// Authorizes a defragmentation, which has nothing to do.
+    pub fn kv_defragment(&mut self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            conclude(self.begin_kv(&Operation::new(OperationKind::EtcdDefragment)).await?, Ok(()))
+        })
+    }
+}
+
+impl Gateway {
+    /// This node and its cluster, as of now.
+    #[must_use]
+    pub fn kv_standing(&self) -> Standing {
+        let status = self.0.node.status();
+        let members = self.members(&status).into_iter().map(|member| Member {
+            id: member.node.get(),
+            name: member.name,
+            address: member.address,
+            is_voter: member.voter,
+        });
+        Standing {
+            cluster: status.identity.cluster.to_bytes().first_chunk().copied().map_or(0, u64::from_be_bytes),
+            node: status.identity.node.get(),
+            leader: status.leader.map_or(0, |leader| leader.get()),
+            term: status.term,
+            commit_index: status.commit_index,
+            applied_index: status.applied_index,
+            is_full: status.wal.is_disk_full || self.0.memory.is_full(),
+            members: members.collect(),
+        }
+    }
+
+    /// Where the member of this name serves etcd's API, if it has said so.
+    #[must_use]
+    pub fn kv_url_of(&self, name: &str) -> Option<String> {
+        String::from_utf8(self.0.reader.system_get(&format!("{URL_RECORD_PREFIX}{name}"))?.into()).ok()
+    }
+
+    /// Tells the cluster where this node serves etcd's API, or that it does not, as soon as there is a leader.
+    pub fn announce_kv_url(&self, url: Option<String>) {
+        let (gateway, Some(name)) = (self.clone(), self.0.server_info.node_id.clone()) else { return };
+        if self.0.node.rpc_handler().is_none() {
+            return;
+        }
+        self.spawn(async move {
+            let (node, reader) = (&gateway.0.node, &gateway.0.reader);
+            while !node.is_caught_up() || gateway.kv_url_of(&name) != url {
+                if node.is_caught_up() && reader.feature_level() >= FeatureLevel::BUDGETS {
+                    let request = Request::Announce { name: name.clone(), url: url.clone() };
+                    let outcome = if node.is_leader() {
+                        gateway.lead_request(request).await
+                    } else {
+                        gateway.ask_leader(&request).await
+                    };
+                    if let Err(error) = outcome {
+                        tracing::debug!(?error, "cannot announce the URL of etcd's API; will retry");
+                    }
+                }
+                tokio::time::sleep(ANNOUNCE_PAUSE).await;
+            }
+        });
+    }
+
+    /// Stores the URL of a member, on the leader.
+    pub(super) async fn store_url(&self, name: &str, url: Option<String>) -> Result<(), ErrorReply> {
+        let _lock = self.0.rules.change_lock.lock().await;
+        if self.kv_url_of(name) == url {
+            return Ok(());
+        }
+        let key = format!("{URL_RECORD_PREFIX}{name}").into();
+        let change = match url {
+            Some(url) => SystemChange::Put { key, value: url.into_bytes().into() },
+            None => SystemChange::Delete { key },
+        };
+        let revision = self.0.reader.access_revision();
+        let payload = Payload::System { expect_revision: revision, changes: vec![change] };
+        self.0
+            .node
+            .propose(plain_proposal(NODE_ITSELF, revision, payload))
+            .await
+            .map(drop)
+            .map_err(proposal_error)
+    }
+}

@@ -1,0 +1,141 @@
+//! One request: its login, and the way to the gateway.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use http::HeaderMap;
+use http::header::AUTHORIZATION;
+use tokio::sync::OwnedSemaphorePermit;
+use tracing::Span;
+use vaylix_access::kv::{Answer, Txn};
+use vaylix_access::{Caller, ClientContext};
+use vaylix_etcd_proto::etcdserverpb::ResponseHeader;
+use vaylix_proto::ErrorReply;
+
+use crate::limits::CERTIFICATE_AGE_MAX;
+use crate::listener::{Connection, Shared};
+use crate::room::Room;
+use crate::status::{Result, Status};
+
+/// A request whose client has logged in, or needs no login.
+pub(crate) struct Call {
+    pub(crate) origin: Origin,
+    pub(crate) caller: Caller,
+    /// Held from a read of many keys to the end of the call.
+    long_read: Option<OwnedSemaphorePermit>,
+}
+
+/// Where a request comes from.
+#[derive(Clone)]
+pub(crate) struct Origin {
+    pub(crate) shared: Arc<Shared>,
+    connection: Arc<Connection>,
+    pub(crate) span: Span,
+    /// Whether a stream ends when the node has no leader.
+    pub(crate) needs_leader: bool,
+}
+
+impl Origin {
+    pub(crate) fn new(
+        shared: Arc<Shared>,
+        connection: Arc<Connection>,
+        headers: &HeaderMap,
+        span: Span,
+    ) -> Self {
+        let needs_leader = headers.get("hasleader").is_some_and(|value| value == "true");
+        Self { shared, connection, span, needs_leader }
+    }
+
+    pub(crate) fn address(&self) -> std::net::IpAddr {
+        self.connection.peer.ip()
+    }
+
+    /// Counts a message towards the rate limit of its connection.
+    pub(crate) fn check_rate(&self) -> Result<()> {
+        if self.connection.rate.lock().take(Instant::now()) { Ok(()) } else { Err(Status::TOO_MANY_REQUESTS) }
+    }
+
+    /// The call of a client that has no login yet.
+    pub(crate) fn anonymous(&self) -> Call {
+        self.call(self.shared.gateway.new_client(self.connection.id, self.connection.peer), false)
+    }
+
+    /// The call of the user that the token names, or else the certificate.
+    pub(crate) async fn identify(&self, headers: &HeaderMap) -> Result<Call> {
+        let (Shared { gateway, settings, .. }, Connection { id, peer, certificate, .. }) =
+            (&*self.shared, &*self.connection);
+        if !gateway.requires_login() {
+            return Ok(self.anonymous());
+        }
+        if let Some(token) =
+            headers.get("token").or_else(|| headers.get(AUTHORIZATION)).filter(|token| !token.is_empty())
+        {
+            let token = token.to_str().map_err(|_| Status::INVALID_TOKEN)?;
+            let token = token.strip_prefix("Bearer ").unwrap_or(token);
+            return Ok(
+                self.call(gateway.client_from_signed((*id, *peer), &settings.token_key, token).await?, false)
+            );
+        }
+        let certificate = certificate.as_ref().ok_or(Status::NO_USER)?;
+        let user = certificate.user.as_deref().ok_or(Status::NO_USER)?;
+        check_certificate(&self.connection)?;
+        let is_new = !certificate.is_login_audited.load(Ordering::Acquire);
+        let identity = (user, &*certificate.fingerprint);
+        let client = gateway
+            .client_from_certificate(*id, *peer, self.connection.next_request_id(), identity, is_new)
+            .await?;
+        certificate.is_login_audited.store(true, Ordering::Release);
+        Ok(self.call(client, true))
+    }
+
+    fn call(&self, client: ClientContext, is_certified: bool) -> Call {
+        let connection = is_certified.then(|| Arc::clone(&self.connection));
+        let caller = Caller::new(self.shared.gateway.clone(), client, self.connection.next_request_id());
+        let caller = caller.within(
+            self.span.clone(),
+            Box::new(move |_| connection.as_deref().map_or(Ok(()), check_certificate)),
+        );
+        Call { origin: self.clone(), caller, long_read: None }
+    }
+}
+
+impl Call {
+    pub(crate) fn room(&self) -> Room {
+        let user =
+            self.caller.client().identity().map(|identity| identity.user().clone()).unwrap_or_default();
+        Room { shared: Arc::clone(&self.origin.shared), user }
+    }
+
+    /// Executes the one read of a call.
+    pub(crate) async fn read(&mut self, txn: Txn, is_serializable: bool) -> Result<(Answer, u64)> {
+        let room = self.room();
+        let turn = Box::pin(async { self.long_read = room.for_long_read().await });
+        Ok(self.caller.kv_read(txn, is_serializable, turn).await?)
+    }
+
+    /// The header of a response about the state at this revision.
+    pub(crate) fn header(&self, revision: u64) -> Option<ResponseHeader> {
+        self.origin.shared.header(revision)
+    }
+
+    /// The header of a response that is about no keys.
+    pub(crate) fn present_header(&self) -> Option<ResponseHeader> {
+        self.header(self.origin.shared.gateway.revision())
+    }
+
+    /// Another call of the same login, for work beside this one.
+    pub(crate) fn sibling(&self) -> Self {
+        self.origin.call(self.origin.shared.gateway.same_client(self.caller.client()), false)
+    }
+}
+
+/// Verifying a chain takes longer than a call, so a valid one is not verified for each.
+fn check_certificate(connection: &Connection) -> std::result::Result<(), ErrorReply> {
+    let mut certified_at = connection.certified_at.lock();
+    if certified_at.elapsed() > CERTIFICATE_AGE_MAX {
+        connection.certificate.iter().try_for_each(vaylix_http::ClientCertificate::check)?;
+        *certified_at = Instant::now();
+    }
+    Ok(())
+}

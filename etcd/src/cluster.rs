@@ -1,0 +1,120 @@
+//! What etcd's API tells about the cluster, and its logins: the services Cluster, Maintenance and Auth, `/version`
+//! and `/health`.
+
+use axum::body::Body;
+use http::{Response, StatusCode};
+use serde_json::json;
+use vaylix_access::kv::Standing;
+use vaylix_etcd_proto::etcdserverpb::alarm_request::AlarmAction;
+use vaylix_etcd_proto::etcdserverpb::{
+    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, AuthStatusRequest, AuthStatusResponse,
+    AuthenticateRequest, AuthenticateResponse, DefragmentRequest, DefragmentResponse, Member,
+    MemberListRequest, MemberListResponse, StatusRequest, StatusResponse,
+};
+
+use crate::call::Call;
+use crate::listener::Shared;
+use crate::outgoing::Form;
+use crate::status::{Code, Result, Status};
+
+/// The release of etcd whose behaviour is served. Kubernetes sends progress requests only from 3.5.13 on, and
+/// Patroni reads nothing but digits.
+const VERSION: &str = "3.5.16";
+const CLUSTER_VERSION: &str = "3.5.0";
+
+pub(crate) fn version() -> Response<Body> {
+    Form::Json.answer(json!({ "etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION }).to_string().into())
+}
+
+pub(crate) fn health(shared: &Shared) -> Response<Body> {
+    let Standing { leader, is_full, .. } = shared.gateway.kv_standing();
+    let reason = match () {
+        () if leader == 0 || !shared.gateway.node_health().takes_clients() && !is_full => "RAFT NO LEADER",
+        () if is_full => "ALARM NOSPACE",
+        () => "",
+    };
+    let mut response = Form::Json
+        .answer(json!({ "health": reason.is_empty().to_string(), "reason": reason }).to_string().into());
+    if !reason.is_empty() {
+        *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+    }
+    response
+}
+
+/// `etcdctl --cluster` asks without its login. Such a client is not told the addresses between the nodes.
+pub(crate) async fn member_list(call: &mut Call, _: MemberListRequest) -> Result<MemberListResponse> {
+    let has_login = call.caller.client().identity().is_some();
+    if has_login {
+        call.caller.kv_status().await?;
+    }
+    let Shared { gateway, settings, .. } = &*call.origin.shared;
+    let Standing { node, members, .. } = gateway.kv_standing();
+    let members = members.into_iter().map(|member| Member {
+        id: member.id,
+        peer_ur_ls: Vec::from_iter(has_login.then(|| format!("vaylix://{}", member.address))),
+        client_ur_ls: Vec::from_iter(if member.id == node {
+            settings.url.clone()
+        } else {
+            gateway.kv_url_of(&member.name)
+        }),
+        name: member.name,
+        is_learner: !member.is_voter,
+    });
+    Ok(MemberListResponse { header: call.present_header(), members: members.collect() })
+}
+
+pub(crate) async fn status(call: &mut Call, _: StatusRequest) -> Result<StatusResponse> {
+    // Kubernetes takes a size of 0 for a failure.
+    let size = call.caller.kv_status().await?.max(1).cast_signed();
+    let standing = call.origin.shared.gateway.kv_standing();
+    let no_leader = (standing.leader == 0).then(|| Status::NO_LEADER.message.into_owned());
+    let no_space = standing.is_full.then(|| format!("memberID:{} alarm:NOSPACE ", standing.node));
+    Ok(StatusResponse {
+        header: call.present_header(),
+        version: VERSION.to_owned(),
+        db_size: size,
+        db_size_in_use: size,
+        leader: standing.leader,
+        raft_index: standing.commit_index,
+        raft_term: standing.term,
+        raft_applied_index: standing.applied_index,
+        errors: no_leader.into_iter().chain(no_space).collect(),
+        is_learner: standing.members.iter().any(|member| member.id == standing.node && !member.is_voter),
+    })
+}
+
+pub(crate) async fn alarm(call: &mut Call, request: AlarmRequest) -> Result<AlarmResponse> {
+    call.caller.kv_status().await?;
+    if request.action != i32::from(AlarmAction::Get) {
+        let message = "alarms begin and end by themselves, with full memory or disk; see `vaylixctl status`";
+        return Err(Status::own(Code::Unimplemented, message));
+    }
+    let Standing { node, is_full, .. } = call.origin.shared.gateway.kv_standing();
+    let is_asked = is_full && request.alarm != i32::from(AlarmType::Corrupt);
+    let alarms =
+        Vec::from_iter(is_asked.then(|| AlarmMember { member_id: node, alarm: AlarmType::Nospace.into() }));
+    Ok(AlarmResponse { header: call.present_header(), alarms })
+}
+
+pub(crate) async fn defragment(call: &mut Call, _: DefragmentRequest) -> Result<DefragmentResponse> {
+    call.caller.kv_defragment().await?;
+    Ok(DefragmentResponse { header: call.present_header() })
+}
+
+pub(crate) async fn authenticate(
+    call: &mut Call,
+    request: AuthenticateRequest,
+) -> Result<AuthenticateResponse> {
+    let key = &call.origin.shared.settings.token_key;
+    let token =
+        call.caller.sign_in(key, &request.name, &request.password).await?.ok_or(Status::WITHOUT_LOGINS)?;
+    Ok(AuthenticateResponse { header: call.present_header(), token })
+}
+
+pub(crate) async fn auth_status(call: &mut Call, _: AuthStatusRequest) -> Result<AuthStatusResponse> {
+    Ok(AuthStatusResponse {
+        header: call.present_header(),
+        enabled: call.origin.shared.gateway.requires_login(),
+        auth_revision: 1,
+    })
+}

@@ -1,0 +1,248 @@
+//! The services Lock and Election.
+//!
+//! A contender has the key `NAME/LEASE`, with the id in hexadecimal digits, and the key that was created first
+//! wins. Go's client does the same by itself, so both exclude each other. Each contender waits on its own node,
+//! for the key that was created before its own.
+
+use std::future::poll_fn;
+use std::time::Duration;
+
+use bytes::Bytes;
+use vaylix_access::kv::{
+    Answer, Change, Compare, KeyEvent, KeyValue, Notice, Operand, Put, Range, Relation, Sort, Span,
+    SpanWatches, Step, Subject, Txn,
+};
+use vaylix_etcd_proto::etcdserverpb::LeaseGrantRequest;
+use vaylix_etcd_proto::v3electionpb::{
+    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
+    ProclaimResponse, ResignRequest, ResignResponse,
+};
+use vaylix_etcd_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
+
+use crate::call::Call;
+use crate::incoming::Incoming;
+use crate::kv::{change, key_value, unexpected};
+use crate::outgoing::Outgoing;
+use crate::status::{Code, Result, Status};
+use crate::{checks, lease};
+
+/// The TTL of the lease of a contender that names none, as in etcd.
+const TTL_SECONDS: i64 = 60;
+
+/// How often a contender that has gone is withdrawn while there is no leader, and the pause in between.
+const WITHDRAWALS_MAX: usize = 60;
+const WITHDRAWAL_PAUSE: Duration = Duration::from_secs(1);
+
+pub(crate) async fn lock(call: &mut Call, request: LockRequest) -> Result<LockResponse> {
+    let (own, revision) = contend(call, &request.name, request.lease, Bytes::new()).await?;
+    Ok(LockResponse { header: call.header(revision), key: own.key })
+}
+
+pub(crate) async fn unlock(call: &mut Call, request: UnlockRequest) -> Result<UnlockResponse> {
+    let (_, revision) =
+        change(call, Change::Txn(Txn::of(delete(checks::span(request.key, Bytes::new())?)))).await?;
+    Ok(UnlockResponse { header: call.header(revision) })
+}
+
+pub(crate) async fn campaign(call: &mut Call, request: CampaignRequest) -> Result<CampaignResponse> {
+    let (own, revision) = contend(call, &request.name, request.lease, request.value).await?;
+    let leader = LeaderKey {
+        name: request.name,
+        key: own.key,
+        rev: own.created.cast_signed(),
+        lease: own.lease.cast_signed(),
+    };
+    Ok(CampaignResponse { header: call.header(revision), leader: Some(leader) })
+}
+
+pub(crate) async fn proclaim(call: &mut Call, request: ProclaimRequest) -> Result<ProclaimResponse> {
+    let LeaderKey { key, rev, lease, .. } = request.leader.ok_or(Status::NO_LEADER_KEY)?;
+    let step = put(key.clone(), request.value, (lease != 0).then_some(lease))?;
+    // A missing key has the revision 0.
+    if rev == 0 {
+        return Err(Status::NOT_ELECTED);
+    }
+    match change(call, provided(checks::span(key, Bytes::new())?, Operand::Created(rev), step)).await? {
+        (Answer::Txn { succeeded: true, .. }, revision) => {
+            Ok(ProclaimResponse { header: call.header(revision) })
+        }
+        _ => Err(Status::NOT_ELECTED),
+    }
+}
+
+pub(crate) async fn resign(call: &mut Call, request: ResignRequest) -> Result<ResignResponse> {
+    let LeaderKey { key, rev, .. } = request.leader.ok_or(Status::NO_LEADER_KEY)?;
+    let span = checks::span(key, Bytes::new())?;
+    let (_, revision) = change(call, provided(span.clone(), Operand::Created(rev), delete(span))).await?;
+    Ok(ResignResponse { header: call.header(revision) })
+}
+
+pub(crate) async fn leader(call: &mut Call, request: LeaderRequest) -> Result<LeaderResponse> {
+    let ([first], revision) = read(call, [oldest(&request.name)]).await?;
+    Ok(LeaderResponse {
+        header: call.header(revision),
+        kv: Some(key_value(first.ok_or(Status::NO_ELECTED)?)),
+    })
+}
+
+pub(crate) async fn observe(mut call: Call, mut incoming: Incoming, outgoing: &Outgoing) -> Result<()> {
+    let LeaderRequest { name } = incoming.only().await?;
+    let mut told = 0;
+    loop {
+        let ([mut leader], revision) = read(&mut call, [oldest(&name)]).await?;
+        let mut changes = Changes::after(&call, revision, [contenders(&name)]).await?;
+        loop {
+            if let Some(new) = leader.as_ref().filter(|leader| leader.modified != told) {
+                told = new.modified;
+                let header = call.header(revision.max(told));
+                outgoing.send(&LeaderResponse { header, kv: Some(key_value(new.clone())) }).await?;
+            }
+            let Some(KeyEvent { is_delete, current, .. }) = changes.next(&call).await? else { break };
+            match leader.as_ref().is_none_or(|leader| leader.key == current.key) {
+                true if is_delete => break,
+                true => leader = Some(current),
+                false => {}
+            }
+        }
+    }
+}
+
+/// Writes the key of a contender, and waits until no older one is left. Returns the key, and that revision.
+async fn contend(call: &mut Call, name: &[u8], mut lease: i64, value: Bytes) -> Result<(KeyValue, u64)> {
+    if lease == 0 {
+        lease = lease::grant(call, LeaseGrantRequest { ttl: TTL_SECONDS, id: 0 }).await?.id;
+    }
+    let sign = if lease < 0 { "-" } else { "" };
+    let key = Bytes::from([name, format!("/{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat());
+    let own = Range { span: Span { key: key.clone(), end: Bytes::new() }, ..Range::default() };
+    // A call that is repeated keeps its place, and takes the key from the call before.
+    let success = vec![put(key, value, Some(lease))?, Step::Range(own.clone()), Step::Range(oldest(name))];
+    let (mut writer, span) = (call.sibling(), own.span.clone());
+    // A task of its own withdraws also if the client goes during the write.
+    let entered = tokio::spawn(async move {
+        let (answer, _) = change(&mut writer, Change::Txn(Txn { success, ..Txn::default() })).await?;
+        let [_, Some(written), Some(first)] = firsts(answer)? else { return Err(unexpected()) };
+        let was_holder = first.key == written.key && written.created != written.modified;
+        Ok((written.created, Withdrawal((!was_holder).then_some((writer, span, written.modified)))))
+    });
+    let (created, mut withdrawal) = entered.await.map_err(|_| Status::STOPPED)??;
+    let waited = wait_for_turn(call, name, own, created).await;
+    // A client that goes on at another node keeps its place.
+    if !matches!(&waited, Err(status) if status.code != Code::Unavailable) {
+        withdrawal.0 = None;
+    }
+    waited
+}
+
+async fn wait_for_turn(call: &mut Call, name: &[u8], own: Range, created: u64) -> Result<(KeyValue, u64)> {
+    let before = Range { is_descending: true, created: (0, created.cast_signed() - 1), ..oldest(name) };
+    loop {
+        let ([found, before], revision) = read(call, [own.clone(), before.clone()]).await?;
+        let found = found.filter(|found| found.created == created).ok_or(Status::SESSION_EXPIRED)?;
+        let Some(before) = before else { return Ok((found, revision)) };
+        let spans = [own.span.clone(), Span { key: before.key, end: Bytes::new() }];
+        let mut changes = Changes::after(call, revision, spans).await?;
+        while changes.next(call).await?.is_some_and(|event| !event.is_delete) {}
+    }
+}
+
+/// Deletes the key of a contender whose call ends while it waits, if no later call has written the key.
+struct Withdrawal(Option<(Call, Span, u64)>);
+
+impl Drop for Withdrawal {
+    fn drop(&mut self) {
+        let (Some((mut call, span, modified)), Ok(runtime)) =
+            (self.0.take(), tokio::runtime::Handle::try_current())
+        else {
+            return;
+        };
+        runtime.spawn(async move {
+            let withdrawal = provided(span.clone(), Operand::Modified(modified.cast_signed()), delete(span));
+            for _ in 0..WITHDRAWALS_MAX {
+                match change(&mut call, withdrawal.clone()).await {
+                    Err(status) if status.code == Code::Unavailable => tokio::time::sleep(WITHDRAWAL_PAUSE).await,
+                    Err(status) => return tracing::debug!(target: "etcd.lock", ?status, "a contender that has gone keeps its key"),
+                    Ok(_) => return,
+                }
+            }
+        });
+    }
+}
+
+/// The events of some keys.
+struct Changes {
+    watches: SpanWatches,
+    events: std::vec::IntoIter<KeyEvent>,
+}
+
+impl Changes {
+    async fn after<const N: usize>(call: &Call, revision: u64, spans: [Span; N]) -> Result<Self> {
+        let mut watches = call.sibling().caller.span_watches(call.origin.needs_leader);
+        for (id, span) in (0..).zip(spans) {
+            watches
+                .create(id, Subject { span, start: revision.cast_signed() + 1, ..Subject::default() })
+                .await?;
+        }
+        Ok(Self { watches, events: Vec::new().into_iter() })
+    }
+
+    /// The next event; none if some are missing, or may not be read.
+    async fn next(&mut self, call: &Call) -> Result<Option<KeyEvent>> {
+        loop {
+            if let Some(event) = self.events.next() {
+                return Ok(Some(event));
+            }
+            call.caller.check_login()?;
+            match self.watches.next()? {
+                Some(Notice::Events { events, .. }) => self.events = events.into_iter(),
+                Some(_) => return Ok(None),
+                None if self.watches.is_busy() => tokio::task::yield_now().await,
+                None => tokio::select! {
+                    () = poll_fn(|context| self.watches.poll_ready(context)) => {}
+                    () = call.origin.shared.stopping() => return Err(Status::STOPPED),
+                },
+            }
+        }
+    }
+}
+
+/// The first key of each range, and the revision at which they were read.
+async fn read<const N: usize>(call: &mut Call, ranges: [Range; N]) -> Result<([Option<KeyValue>; N], u64)> {
+    let txn = Txn { success: ranges.map(Step::Range).into(), ..Txn::default() };
+    // Each range returns one key, so the answer needs no room.
+    let (answer, revision) = call.caller.kv_read(txn, false, Box::pin(async {})).await?;
+    Ok((firsts(answer)?, revision))
+}
+
+/// The first key that each step of a transaction has read.
+fn firsts<const N: usize>(answer: Answer) -> Result<[Option<KeyValue>; N]> {
+    let Answer::Txn { answers, .. } = answer else { return Err(unexpected()) };
+    let first = |answer| if let Answer::Range { keys, .. } = answer { keys.into_iter().next() } else { None };
+    Ok(<[Answer; N]>::try_from(answers).map_err(|_| unexpected())?.map(first))
+}
+
+fn contenders(name: &[u8]) -> Span {
+    Span { key: [name, b"/"].concat().into(), end: [name, b"0"].concat().into() }
+}
+
+fn oldest(name: &[u8]) -> Range {
+    Range { span: contenders(name), limit: 1, sort: Sort::Created, ..Range::default() }
+}
+
+fn put(key: Bytes, value: Bytes, lease: Option<i64>) -> Result<Step> {
+    Ok(Step::Put(Put {
+        key: checks::key(key)?,
+        value: Some(value),
+        lease: lease.map(i64::cast_unsigned),
+        returns_previous: false,
+    }))
+}
+
+fn delete(span: Span) -> Step {
+    Step::Delete { span, returns_previous: false }
+}
+
+/// A step on condition that the key has this revision.
+fn provided(span: Span, operand: Operand, step: Step) -> Change {
+    Change::Txn(Txn { compares: vec![Compare { span, relation: Relation::Equal, operand }], ..Txn::of(step) })
+}

@@ -1,0 +1,196 @@
+//! The messages of a request, from gRPC or from JSON. Memory grows only with the bytes that have arrived.
+
+use axum::body::Body;
+use bytes::{Buf, Bytes, BytesMut};
+use http_body_util::BodyExt as _;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::timeout;
+
+use crate::limits::{JSON_VALUES_MAX, LARGE_MESSAGE_BYTES, MESSAGE_TIME_MAX};
+use crate::outgoing::{Form, GRPC_PREFIX_LEN};
+use crate::room::{Room, Use};
+use crate::status::{Code, Result, Status};
+
+/// A message that a client sends.
+pub(crate) trait Request: prost::Message + Default + DeserializeOwned {}
+
+impl<T: prost::Message + Default + DeserializeOwned> Request for T {}
+
+/// The body of a request.
+pub(crate) struct Incoming {
+    room: Room,
+    body: Body,
+    form: Form,
+    buffer: BytesMut,
+    has_ended: bool,
+    /// The one message of a call, once it has arrived.
+    only: Option<Bytes>,
+    /// The longest message, on the wire.
+    bytes_max: usize,
+    permit: Option<OwnedSemaphorePermit>,
+}
+
+impl Incoming {
+    /// A body whose messages have at most `bytes_max` bytes in protobuf.
+    pub(crate) fn new(room: Room, body: Body, form: Form, bytes_max: usize) -> Self {
+        // JSON has values in base64.
+        let bytes_max = if form == Form::Json { bytes_max / 3 * 4 } else { bytes_max };
+        Self {
+            room,
+            body,
+            form,
+            buffer: BytesMut::new(),
+            has_ended: false,
+            only: None,
+            bytes_max,
+            permit: None,
+        }
+    }
+
+    /// The one message of a call.
+    pub(crate) async fn only<T: Request>(&mut self) -> Result<T> {
+        self.arrival().await?;
+        self.form.decode(self.only.take().unwrap_or_default())
+    }
+
+    /// Waits until that message has arrived.
+    pub(crate) async fn arrival(&mut self) -> Result<()> {
+        if self.only.is_some() {
+            return Ok(());
+        }
+        let read = async {
+            if self.form == Form::Grpc {
+                return self.next_frame().await?.ok_or_else(|| invalid("the request has no message"));
+            }
+            while self.fill().await? {}
+            Ok(self.buffer.split().freeze())
+        };
+        let late = |_| Status::own(Code::DeadlineExceeded, "the request has not arrived in time");
+        let message = timeout(MESSAGE_TIME_MAX, read).await.map_err(late)??;
+        // The call may take long, and needs only the room of what has arrived.
+        self.permit = self.permit.take().and_then(|mut all| all.split(message.len().min(all.num_permits())));
+        self.only = Some(message);
+        Ok(())
+    }
+
+    /// The next message of a stream; none when the client has closed its half. Dropping the future loses nothing.
+    pub(crate) async fn next<T: Request>(&mut self) -> Result<Option<T>> {
+        let bytes =
+            if self.form == Form::Grpc { self.next_frame().await? } else { self.next_document().await? };
+        bytes.map(|bytes| self.form.decode(bytes)).transpose()
+    }
+
+    async fn next_frame(&mut self) -> Result<Option<Bytes>> {
+        loop {
+            if let Some(&[is_compressed, ref len @ ..]) = self.buffer.first_chunk::<GRPC_PREFIX_LEN>() {
+                let len = u32::from_be_bytes(*len) as usize;
+                if is_compressed != 0 {
+                    return Err(Status::own(Code::Unimplemented, "compressed messages are not served"));
+                }
+                if len > self.bytes_max {
+                    return Err(self.too_large());
+                }
+                if self.buffer.len() >= GRPC_PREFIX_LEN + len {
+                    self.buffer.advance(GRPC_PREFIX_LEN);
+                    return Ok(Some(self.buffer.split_to(len).freeze()));
+                }
+            }
+            if !self.fill().await? {
+                return if self.buffer.is_empty() {
+                    Ok(None)
+                } else {
+                    Err(invalid("the request ends within a message"))
+                };
+            }
+        }
+    }
+
+    async fn next_document(&mut self) -> Result<Option<Bytes>> {
+        loop {
+            let mut documents =
+                serde_json::Deserializer::from_slice(&self.buffer).into_iter::<serde::de::IgnoredAny>();
+            match documents.next() {
+                Some(Ok(_)) => {
+                    let len = documents.byte_offset();
+                    return Ok(Some(self.buffer.split_to(len).freeze()));
+                }
+                Some(Err(error)) if !error.is_eof() || self.has_ended => return Err(invalid(error)),
+                None if self.has_ended => return Ok(None),
+                None => self.buffer.clear(),
+                Some(Err(_)) => {}
+            }
+            self.fill().await?;
+        }
+    }
+
+    /// Reads more, after the buffer was found to have no whole message. `false` at the end of the body.
+    async fn fill(&mut self) -> Result<bool> {
+        if self.buffer.len() > GRPC_PREFIX_LEN + self.bytes_max {
+            return Err(self.too_large());
+        }
+        if self.buffer.len() > LARGE_MESSAGE_BYTES && self.permit.is_none() {
+            self.permit = self.room.for_message(Use::Request, self.bytes_max).await;
+        }
+        while !self.has_ended {
+            match self.body.frame().await.transpose().map_err(invalid)?.map(|frame| frame.into_data()) {
+                Some(Ok(data)) => {
+                    self.buffer.extend_from_slice(&data);
+                    return Ok(true);
+                }
+                Some(Err(_trailers)) => {}
+                None => self.has_ended = true,
+            }
+        }
+        Ok(false)
+    }
+
+    fn too_large(&self) -> Status {
+        Status::own(
+            Code::ResourceExhausted,
+            format_args!("a message has at most {} bytes here", self.bytes_max),
+        )
+    }
+}
+
+impl Form {
+    fn decode<T: Request>(self, bytes: Bytes) -> Result<T> {
+        match self {
+            Self::Grpc => T::decode(bytes).map_err(invalid),
+            Self::Json if bytes.trim_ascii().is_empty() => Ok(T::default()),
+            Self::Json => serde_json::from_slice(&without_nulls(&bytes)?).map_err(invalid),
+        }
+    }
+}
+
+/// The same JSON without the fields that are `null`: they count as missing. Whole numbers lose their `.0`.
+fn without_nulls(json: &[u8]) -> Result<Vec<u8>> {
+    fn strip(value: &mut Value) {
+        match value {
+            Value::Object(fields) => {
+                fields.retain(|_, field| !field.is_null());
+                fields.values_mut().for_each(strip);
+            }
+            Value::Array(items) => items.iter_mut().for_each(strip),
+            Value::Number(number) if number.is_f64() => {
+                if let Some(whole) = number.as_f64().and_then(|float| float.to_string().parse::<i64>().ok()) {
+                    *number = whole.into();
+                }
+            }
+            _ => {}
+        }
+    }
+    if json.iter().filter(|byte| b"{[,".contains(byte)).count() > JSON_VALUES_MAX {
+        return Err(invalid(format_args!("it has more than {JSON_VALUES_MAX} values")));
+    }
+    let mut value = serde_json::from_slice(json).map_err(invalid)?;
+    strip(&mut value);
+    serde_json::to_vec(&value).map_err(invalid)
+}
+
+fn invalid(reason: impl std::fmt::Display) -> Status {
+    // The reason may quote the request.
+    let reason: String = reason.to_string().chars().take(200).collect();
+    Status::own(Code::InvalidArgument, format_args!("cannot read the request: {reason}"))
+}

@@ -1,0 +1,129 @@
+//! The service KV.
+
+use prost::Message;
+use vaylix_access::kv::{self, Answer, Change, KeyValue, Step, Txn};
+use vaylix_etcd_proto::etcdserverpb::response_op::Response;
+use vaylix_etcd_proto::etcdserverpb::{
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
+    RangeRequest, RangeResponse, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
+};
+use vaylix_etcd_proto::mvccpb;
+
+use crate::call::Call;
+use crate::checks;
+use crate::status::{Code, Result, Status};
+
+pub(crate) async fn range(call: &mut Call, request: RangeRequest) -> Result<RangeResponse> {
+    let is_serializable = request.serializable;
+    let (answer, revision) = call.read(Txn::of(checks::range(request)?), is_serializable).await?;
+    match only(call, answer, revision) {
+        Some(Response::ResponseRange(response)) => Ok(response),
+        _ => Err(unexpected()),
+    }
+}
+
+pub(crate) async fn put(call: &mut Call, request: PutRequest) -> Result<PutResponse> {
+    let len = request.encoded_len();
+    match write_one(call, checks::put(request)?, len).await? {
+        Some(Response::ResponsePut(response)) => Ok(response),
+        _ => Err(unexpected()),
+    }
+}
+
+pub(crate) async fn delete_range(
+    call: &mut Call,
+    request: DeleteRangeRequest,
+) -> Result<DeleteRangeResponse> {
+    let len = request.encoded_len();
+    match write_one(call, checks::delete(request)?, len).await? {
+        Some(Response::ResponseDeleteRange(response)) => Ok(response),
+        _ => Err(unexpected()),
+    }
+}
+
+pub(crate) async fn txn(call: &mut Call, request: TxnRequest) -> Result<TxnResponse> {
+    let len = request.encoded_len();
+    let txn = checks::txn(request)?;
+    let (answer, revision) =
+        if txn.writes() { write(call, txn, len).await? } else { call.read(txn, false).await? };
+    match response(answer, call.header(revision)) {
+        Some(Response::ResponseTxn(response)) => Ok(response),
+        _ => Err(unexpected()),
+    }
+}
+
+pub(crate) async fn compact(call: &mut Call, request: CompactionRequest) -> Result<CompactionResponse> {
+    let (_, revision) = change(call, Change::Compact(request.revision)).await?;
+    Ok(CompactionResponse { header: call.header(revision) })
+}
+
+/// Has the leader make a change. Returns the answer and its revision.
+pub(crate) async fn change(call: &mut Call, change: Change) -> Result<(Answer, u64)> {
+    Ok(call.caller.kv_call(&kv::Call::Change(change)).await?)
+}
+
+/// Executes the transaction of a request of `len` bytes.
+async fn write(call: &mut Call, txn: Txn, len: usize) -> Result<(Answer, u64)> {
+    if len > call.origin.shared.request_bytes_max {
+        return Err(Status::TOO_LARGE);
+    }
+    change(call, Change::Txn(txn)).await
+}
+
+async fn write_one(call: &mut Call, step: Step, len: usize) -> Result<Option<Response>> {
+    let (answer, revision) = write(call, Txn::of(step), len).await?;
+    Ok(only(call, answer, revision))
+}
+
+/// The response to the one step of a transaction.
+fn only(call: &Call, answer: Answer, revision: u64) -> Option<Response> {
+    let Answer::Txn { mut answers, .. } = answer else { return None };
+    response(answers.pop()?, call.header(revision))
+}
+
+fn response(answer: Answer, header: Option<ResponseHeader>) -> Option<Response> {
+    let all = |keys: Vec<KeyValue>| keys.into_iter().map(key_value).collect();
+    Some(match answer {
+        Answer::Range { keys, has_more, count } => Response::ResponseRange(RangeResponse {
+            header,
+            kvs: all(keys),
+            more: has_more,
+            count: count.cast_signed(),
+        }),
+        Answer::Put(previous) => {
+            Response::ResponsePut(PutResponse { header, prev_kv: previous.map(key_value) })
+        }
+        Answer::Delete { count, previous } => Response::ResponseDeleteRange(DeleteRangeResponse {
+            header,
+            deleted: count.cast_signed(),
+            prev_kvs: all(previous),
+        }),
+        Answer::Txn { succeeded, answers } => {
+            // Kubernetes takes the revision of a write from the header of its step.
+            let inner = header
+                .map(|header| ResponseHeader { revision: header.revision, ..ResponseHeader::default() });
+            let responses =
+                answers.into_iter().map(|answer| ResponseOp { response: response(answer, inner) });
+            Response::ResponseTxn(TxnResponse { header, succeeded, responses: responses.collect() })
+        }
+        Answer::Lease { .. } | Answer::Done => return None,
+    })
+}
+
+pub(crate) fn key_value(
+    KeyValue { key, value, created, modified, version, lease }: KeyValue,
+) -> mvccpb::KeyValue {
+    mvccpb::KeyValue {
+        key,
+        value,
+        create_revision: created.cast_signed(),
+        mod_revision: modified.cast_signed(),
+        version: version.cast_signed(),
+        lease: lease.cast_signed(),
+    }
+}
+
+/// The gateway has answered something else than was asked.
+pub(crate) fn unexpected() -> Status {
+    Status::own(Code::Internal, "the answer does not fit the call")
+}

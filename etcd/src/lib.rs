@@ -1,0 +1,34 @@
+//! A listener for etcd's v3 API, as gRPC and as JSON on one port. `docs/etcd.md` says what it serves.
+//!
+//! It translates, and holds no state of keys. It reaches the node through [`vaylix_access::kv`] alone, so users,
+//! rights, limits, audit and metrics are those of the other listeners.
+//!
+//! | Module | Is |
+//! |---|---|
+//! | `listener` | the service of a listener of `vaylix_http`, and what its requests share |
+//! | `routes` | the table of methods, by their paths in gRPC and in JSON |
+//! | `call` | one request: its login, and the headers of its responses |
+//! | `incoming`, `outgoing` | messages on the wire, in both forms |
+//! | `room` | the memory of large messages |
+//! | `status` | etcd's errors |
+//! | `checks` | etcd's requests about keys as those of the engine, if they are valid |
+//! | `kv`, `watch`, `lease`, `cluster`, `concurrency` | the services |
+//! | `limits` | every limit |
+
+mod call;
+mod checks;
+mod cluster;
+mod concurrency;
+mod incoming;
+mod kv;
+mod lease;
+mod limits;
+mod listener;
+mod outgoing;
+mod room;
+mod routes;
+mod status;
+mod watch;
+
+pub use limits::{VALUE_BYTES_DEFAULT, connections_within};
+pub use listener::{Settings, serve};

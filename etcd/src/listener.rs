@@ -1,0 +1,182 @@
+//! etcd's API as the service of a listener, and what its requests share.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use axum::body::Body;
+use http::{Request, Response};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use uuid::Uuid;
+use vaylix_access::kv::TokenKey;
+use vaylix_access::{Bucket, Gateway, Metric};
+use vaylix_etcd_proto::etcdserverpb::ResponseHeader;
+use vaylix_http::{
+    Client, ClientCertificate, Failure, Limits, PendingBodies, Permit, Service, ShareLimit, Socket,
+};
+use vaylix_proto::{RequestId, Text};
+use vaylix_tls::{SharedTlsConfig, UserRule};
+
+use crate::limits::{
+    ANONYMOUS_BODIES_MAX, CALLS_MAX, CALLS_PER_CONNECTION_MAX, TERM_AGE_MAX, VALUE_BYTES_DEFAULT,
+};
+use crate::room::Rooms;
+use crate::routes;
+
+/// The ids of connections count from here: above those of the data plane, below those of the control plane.
+const CONNECTION_ID_BASE: u64 = 1 << 47;
+
+/// The settings of the listener.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// The certificate, when it speaks TLS.
+    pub tls: Option<SharedTlsConfig>,
+    /// How certificates of clients name users, if they do.
+    pub user_rule: Option<UserRule>,
+    /// The key of the tokens that `Authenticate` returns.
+    pub token_key: TokenKey,
+    /// Where clients reach this node, if they can from elsewhere.
+    pub url: Option<String>,
+    /// Concurrent connections.
+    pub connections_max: usize,
+}
+
+/// Serves until `shutdown` completes, then gives calls in progress a short time to finish.
+///
+/// # Errors
+/// When the socket cannot be registered with the runtime.
+pub async fn serve(
+    socket: Socket,
+    settings: Settings,
+    gateway: Gateway,
+    shutdown: impl Future<Output = ()>,
+) -> io::Result<()> {
+    let limits = Limits {
+        connections_max: settings.connections_max,
+        streams_per_connection_max: CALLS_PER_CONNECTION_MAX,
+        ..Limits::DEFAULT
+    };
+    let http =
+        vaylix_http::Settings { tls: settings.tls.clone(), limits, connection_id_base: CONNECTION_ID_BASE };
+    let room_bytes = gateway.kv_answer_bytes_max();
+    let shared = Arc::new(Shared {
+        request_bytes_max: gateway.limits().value_bytes_max.max(VALUE_BYTES_DEFAULT),
+        gateway,
+        settings,
+        calls: ShareLimit::new(CALLS_MAX, CALLS_MAX / 4 * 3),
+        anonymous_bodies: PendingBodies::new(ANONYMOUS_BODIES_MAX),
+        rooms: Rooms::default(),
+        room_bytes,
+        header: Mutex::default(),
+        stopping: watch::Sender::new(false),
+    });
+    let shutdown = async {
+        shutdown.await;
+        shared.stopping.send_replace(true);
+    };
+    socket.serve(Listener(Arc::clone(&shared)), http, shutdown).await
+}
+
+/// What all requests share.
+pub(crate) struct Shared {
+    pub(crate) gateway: Gateway,
+    pub(crate) settings: Settings,
+    /// The largest request that writes.
+    pub(crate) request_bytes_max: usize,
+    /// Calls in progress, by user.
+    pub(crate) calls: ShareLimit<Text>,
+    pub(crate) anonymous_bodies: PendingBodies,
+    /// The memory of large messages, and how much of it a user has for each direction.
+    pub(crate) rooms: Rooms,
+    pub(crate) room_bytes: u32,
+    /// The last header, and when its term was read.
+    header: Mutex<Option<(Instant, ResponseHeader)>>,
+    stopping: watch::Sender<bool>,
+}
+
+impl Shared {
+    /// The header of a response about the state at this revision.
+    pub(crate) fn header(&self, revision: u64) -> Option<ResponseHeader> {
+        let mut known = self.header.lock();
+        known.take_if(|(at, header)| at.elapsed() > TERM_AGE_MAX || header.cluster_id == 0);
+        let (_, header) = known.get_or_insert_with(|| {
+            let standing = self.gateway.kv_standing();
+            let (cluster_id, member_id, raft_term) = (standing.cluster, standing.node, standing.term);
+            (Instant::now(), ResponseHeader { cluster_id, member_id, raft_term, revision: 0 })
+        });
+        Some(ResponseHeader { revision: revision.cast_signed(), ..*header })
+    }
+
+    /// Returns when the listener begins to stop.
+    pub(crate) async fn stopping(&self) {
+        // The sender lives as long as `self`.
+        drop(self.stopping.subscribe().wait_for(|is_stopping| *is_stopping).await);
+    }
+}
+
+/// The client of a connection.
+pub(crate) struct Connection {
+    pub(crate) id: u64,
+    pub(crate) peer: SocketAddr,
+    pub(crate) certificate: Option<ClientCertificate>,
+    /// When the certificate was last found valid.
+    pub(crate) certified_at: Mutex<Instant>,
+    pub(crate) rate: Mutex<Bucket>,
+    /// The id of its next request: a UUID, counted up.
+    request_id: Mutex<u128>,
+}
+
+impl Connection {
+    pub(crate) fn next_request_id(&self) -> RequestId {
+        let mut id = self.request_id.lock();
+        *id = id.wrapping_add(1);
+        id.to_be_bytes()
+    }
+}
+
+struct Listener(Arc<Shared>);
+
+impl Service for Listener {
+    type Connection = Arc<Connection>;
+
+    const MENDS_AUTHORITY: bool = true;
+
+    fn connect(&self, client: Client<'_>) -> Self::Connection {
+        let (Shared { gateway, settings, .. }, now) = (&*self.0, Instant::now());
+        Arc::new(Connection {
+            id: client.id,
+            peer: client.peer,
+            certificate: ClientCertificate::of(&client, settings.tls.as_ref(), settings.user_rule),
+            certified_at: Mutex::new(now),
+            rate: Mutex::new(Bucket::new(gateway.limits().request_rate, now)),
+            request_id: Mutex::new(Uuid::now_v7().as_u128()),
+        })
+    }
+
+    async fn handle(
+        &self,
+        request: Request<Body>,
+        connection: Self::Connection,
+    ) -> (Response<Body>, Option<Permit>) {
+        routes::handle(Arc::clone(&self.0), connection, request).await
+    }
+
+    fn report(&self, failure: Failure<'_>) {
+        match failure {
+            Failure::Accept(error) => tracing::warn!(target: "etcd.accept", %error, "accept failed"),
+            Failure::Full(peer) => tracing::warn!(target: "etcd.accept", %peer, "connection limit reached"),
+            Failure::Handshake(peer, reason) => {
+                self.0.gateway.counters().increment(Metric::TlsHandshakeFailures);
+                tracing::warn!(target: "etcd.tls", %peer, "TLS handshake failed: {reason}");
+            }
+            Failure::Connection(peer, error) => {
+                tracing::debug!(target: "etcd.connection", %peer, %error, "connection failed")
+            }
+            Failure::Task(error) => {
+                tracing::error!(target: "etcd.connection", %error, "connection task failed")
+            }
+        }
+    }
+}

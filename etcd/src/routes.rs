@@ -1,0 +1,234 @@
+//! The methods of etcd's API, by their paths in gRPC and in JSON, and the steps that all requests take.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use http::header::{CONTENT_TYPE, ORIGIN};
+use http::{Method as Verb, Request, Response};
+use tracing::Span;
+use tracing::field::Empty;
+use vaylix_access::BoxFuture;
+use vaylix_http::Permit;
+use vaylix_telemetry::Trace;
+
+use crate::call::{Call, Origin};
+use crate::incoming::Incoming;
+use crate::limits::{MESSAGE_SLACK_BYTES, SMALL_MESSAGE_BYTES_MAX};
+use crate::listener::{Connection, Shared};
+use crate::outgoing::Form;
+use crate::status::{Code, Result, Status};
+use crate::{cluster, concurrency, kv, lease, watch};
+
+/// A method that is served.
+struct Method {
+    grpc: &'static str,
+    /// Its paths in JSON, after `/v3/`.
+    json: &'static [&'static str],
+    kind: Kind,
+    run: fn(Call, Incoming, Form) -> BoxFuture<'static, Result<Response<Body>>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    /// One small request, from a client without a login.
+    Open,
+    /// One request, from a client that may have no login.
+    Public,
+    /// One request.
+    Unary,
+    /// Small requests, and any number of responses.
+    Stream,
+}
+
+macro_rules! methods {
+    ($($grpc:literal $json:tt $kind:ident $handler:path;)+) => {
+        const METHODS: &[Method] = &[$(Method { grpc: $grpc, json: &$json, kind: Kind::$kind, run: methods!(@$kind $handler) },)+];
+    };
+    (@Stream $handler:path) => {
+        |call, incoming, form| {
+            let (response, outgoing) = form.stream(call.room());
+            tokio::spawn(async move { outgoing.run($handler(call, incoming, &outgoing)).await });
+            Box::pin(std::future::ready(Ok(response)))
+        }
+    };
+    (@$unary:ident $handler:path) => {
+        |mut call, mut incoming, form| {
+            Box::pin(async move {
+                let request = incoming.only().await?;
+                let response = $handler(&mut call, request).await?;
+                drop(incoming);
+                Ok(form.answer(form.encode(&call.room(), &response, false).await?))
+            })
+        }
+    };
+}
+
+methods! {
+    "/etcdserverpb.KV/Range" ["kv/range"] Unary kv::range;
+    "/etcdserverpb.KV/Put" ["kv/put"] Unary kv::put;
+    "/etcdserverpb.KV/Txn" ["kv/txn"] Unary kv::txn;
+    "/etcdserverpb.KV/DeleteRange" ["kv/deleterange"] Unary kv::delete_range;
+    "/etcdserverpb.KV/Compact" ["kv/compaction"] Unary kv::compact;
+    "/etcdserverpb.Watch/Watch" ["watch"] Stream watch::watch;
+    "/etcdserverpb.Lease/LeaseGrant" ["lease/grant"] Unary lease::grant;
+    "/etcdserverpb.Lease/LeaseRevoke" ["lease/revoke", "kv/lease/revoke"] Unary lease::revoke;
+    "/etcdserverpb.Lease/LeaseKeepAlive" ["lease/keepalive"] Stream lease::keep_alive;
+    "/etcdserverpb.Lease/LeaseTimeToLive" ["lease/timetolive", "kv/lease/timetolive"] Unary lease::time_to_live;
+    "/etcdserverpb.Lease/LeaseLeases" ["lease/leases", "kv/lease/leases"] Unary lease::leases;
+    "/etcdserverpb.Cluster/MemberList" ["cluster/member/list"] Public cluster::member_list;
+    "/etcdserverpb.Maintenance/Status" ["maintenance/status"] Unary cluster::status;
+    "/etcdserverpb.Maintenance/Alarm" ["maintenance/alarm"] Unary cluster::alarm;
+    "/etcdserverpb.Maintenance/Defragment" ["maintenance/defragment"] Unary cluster::defragment;
+    "/etcdserverpb.Auth/Authenticate" ["auth/authenticate"] Open cluster::authenticate;
+    "/etcdserverpb.Auth/AuthStatus" ["auth/status"] Open cluster::auth_status;
+    "/v3lockpb.Lock/Lock" ["lock/lock"] Unary concurrency::lock;
+    "/v3lockpb.Lock/Unlock" ["lock/unlock"] Unary concurrency::unlock;
+    "/v3electionpb.Election/Campaign" ["election/campaign"] Unary concurrency::campaign;
+    "/v3electionpb.Election/Proclaim" ["election/proclaim"] Unary concurrency::proclaim;
+    "/v3electionpb.Election/Leader" ["election/leader"] Unary concurrency::leader;
+    "/v3electionpb.Election/Observe" ["election/observe"] Stream concurrency::observe;
+    "/v3electionpb.Election/Resign" ["election/resign"] Unary concurrency::resign;
+}
+
+/// What is not served, by the beginnings of its paths in gRPC and in JSON, and what to do instead.
+const REFUSED: &[(&str, &str, &str)] = &[
+    ("/etcdserverpb.Auth/User", "auth/user/", "manage users with `vaylixctl user`"),
+    ("/etcdserverpb.Auth/Role", "auth/role/", "manage roles with `vaylixctl role`"),
+    (
+        "/etcdserverpb.Auth/",
+        "auth/",
+        "logins are on unless the server has --disable-auth; see `vaylixctl user`",
+    ),
+    ("/etcdserverpb.Cluster/", "cluster/", "change members with `vaylixctl member`"),
+    (
+        "/etcdserverpb.Maintenance/Snapshot",
+        "maintenance/snapshot",
+        "take a backup with `vaylixctl backup create`",
+    ),
+    (
+        "/etcdserverpb.Maintenance/Hash",
+        "maintenance/hash",
+        "the nodes compare their states by themselves; see `vaylixctl status`",
+    ),
+    ("/etcdserverpb.Maintenance/MoveLeader", "maintenance/transfer", "use `vaylixctl leader transfer`"),
+    ("/etcdserverpb.Maintenance/Downgrade", "maintenance/downgrade", "see `vaylixctl upgrade status`"),
+];
+
+/// Answers a request.
+pub(crate) async fn handle(
+    shared: Arc<Shared>,
+    connection: Arc<Connection>,
+    request: Request<Body>,
+) -> (Response<Body>, Option<Permit>) {
+    let content_type = request.headers().get(CONTENT_TYPE);
+    let is_grpc = content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
+    let form = if is_grpc { Form::Grpc } else { Form::Json };
+    match (request.method(), request.uri().path()) {
+        (&Verb::GET | &Verb::HEAD, "/version") => return (cluster::version(), None),
+        (&Verb::GET | &Verb::HEAD, "/livez") => return (Response::new("ok\n".into()), None),
+        (&Verb::GET | &Verb::HEAD, "/health" | "/readyz") => return (cluster::health(&shared), None),
+        _ => {}
+    }
+    let method = find(&request, form);
+    let span = request_span(&request, method.as_ref().map_or("", |method| method.grpc));
+    let origin = Origin::new(shared, connection, request.headers(), span);
+    let answered = serve(&origin, method, request, form).await;
+    vaylix_telemetry::finish(&origin.span);
+    answered.unwrap_or_else(|status| (form.refusal(&status), None))
+}
+
+async fn serve(
+    origin: &Origin,
+    method: Result<&Method>,
+    request: Request<Body>,
+    form: Form,
+) -> Result<(Response<Body>, Option<Permit>)> {
+    let (shared, (head, body)) = (&origin.shared, request.into_parts());
+    let admitted = async {
+        let method = method?;
+        origin.check_rate()?;
+        if method.kind == Kind::Open {
+            return Ok((method, origin.anonymous(), None));
+        }
+        let call = match origin.identify(&head.headers).await {
+            Err(status) if status == Status::NO_USER && method.kind == Kind::Public => {
+                return Ok((method, origin.anonymous(), None));
+            }
+            call => call?,
+        };
+        let user = call.caller.client().identity().ok_or(Status::NO_USER)?.user().clone();
+        Ok((method, call, Some(shared.calls.acquire(user).map_err(|_| Status::TOO_MANY_REQUESTS)?)))
+    };
+    let (method, call, permit) = match admitted.await {
+        Ok(admitted) => admitted,
+        Err(status) => {
+            if form == Form::Json {
+                // HTTP/1.1 closes a connection whose request was not read, and the client may miss the refusal.
+                let mut unread =
+                    Incoming::new(origin.anonymous().room(), body, form, SMALL_MESSAGE_BYTES_MAX);
+                drop(shared.anonymous_bodies.wait(origin.address(), unread.arrival()).await);
+            }
+            return Err(status);
+        }
+    };
+    let bytes_max = if method.kind == Kind::Unary {
+        shared.request_bytes_max + MESSAGE_SLACK_BYTES
+    } else {
+        SMALL_MESSAGE_BYTES_MAX
+    };
+    let mut incoming = Incoming::new(call.room(), body, form, bytes_max);
+    if permit.is_none() {
+        shared
+            .anonymous_bodies
+            .wait(origin.address(), incoming.arrival())
+            .await
+            .ok_or(Status::TOO_MANY_REQUESTS)??;
+    }
+    Ok(((method.run)(call, incoming, form).await?, permit))
+}
+
+fn find(request: &Request<Body>, form: Form) -> Result<&'static Method> {
+    // Calls in JSON need no content type, so any page could make a browser send them.
+    if request.headers().contains_key(ORIGIN) {
+        return Err(Status::own(Code::PermissionDenied, "etcd's API takes no requests of browsers"));
+    }
+    let path = request.uri().path();
+    let json =
+        ["/v3/", "/v3beta/"].into_iter().find_map(|prefix| path.strip_prefix(prefix)).unwrap_or_default();
+    let is_meant =
+        |method: &&Method| if form == Form::Grpc { method.grpc == path } else { method.json.contains(&json) };
+    if let Some(method) = METHODS.iter().find(is_meant) {
+        let is_post = request.method() == Verb::POST;
+        return if is_post {
+            Ok(method)
+        } else {
+            Err(Status::own(Code::Unimplemented, "this call takes POST"))
+        };
+    }
+    let shown: String = path.chars().take(100).collect();
+    match REFUSED.iter().find(|(of_grpc, of_json, _)| path.starts_with(of_grpc) || json.starts_with(of_json))
+    {
+        Some((.., instead)) => {
+            Err(Status::own(Code::Unimplemented, format_args!("{shown} is not served: {instead}")))
+        }
+        None => {
+            let code = if form == Form::Grpc { Code::Unimplemented } else { Code::NotFound };
+            Err(Status::own(
+                code,
+                format_args!("{shown} is not served: this port has etcd's API of version 3"),
+            ))
+        }
+    }
+}
+
+/// The span of a request, if requests are traced.
+fn request_span(request: &Request<Body>, method: &'static str) -> Span {
+    let span = tracing::info_span!(
+        target: vaylix_telemetry::REQUEST, parent: None, "request", otel.kind = "server", surface = "etcd",
+        http.route = method, error.r#type = Empty, otel.status_code = Empty
+    );
+    if !span.is_disabled() {
+        vaylix_telemetry::join(&span, Trace::of_headers(request.headers()));
+    }
+    span
+}

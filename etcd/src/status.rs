@@ -1,0 +1,157 @@
+//! The errors of etcd's API. Clients match code and message, so both are etcd's wherever it has the error.
+
+use std::borrow::Cow;
+
+use http::StatusCode;
+use vaylix_access::CallError;
+use vaylix_access::kv::{self, Refusal};
+use vaylix_proto::{self as proto, ErrorReply};
+
+pub(crate) type Result<T> = std::result::Result<T, Status>;
+
+/// The codes of gRPC that are used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Code {
+    Unknown = 2,
+    InvalidArgument = 3,
+    DeadlineExceeded = 4,
+    NotFound = 5,
+    PermissionDenied = 7,
+    ResourceExhausted = 8,
+    FailedPrecondition = 9,
+    OutOfRange = 11,
+    Unimplemented = 12,
+    Internal = 13,
+    Unavailable = 14,
+    Unauthenticated = 16,
+}
+
+impl Code {
+    /// The status of the same error in JSON.
+    pub(crate) fn http(self) -> StatusCode {
+        match self {
+            Self::Unknown | Self::Internal => StatusCode::INTERNAL_SERVER_ERROR,
+            Self::InvalidArgument | Self::FailedPrecondition | Self::OutOfRange => StatusCode::BAD_REQUEST,
+            Self::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+            Self::NotFound => StatusCode::NOT_FOUND,
+            Self::PermissionDenied => StatusCode::FORBIDDEN,
+            Self::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+            Self::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+            Self::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Unauthenticated => StatusCode::UNAUTHORIZED,
+        }
+    }
+}
+
+/// Why a call has failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Status {
+    pub(crate) code: Code,
+    pub(crate) message: Cow<'static, str>,
+}
+
+macro_rules! of_etcd {
+    ($($name:ident $code:ident $message:literal;)+) => {
+        $(pub(crate) const $name: Self = Self { code: Code::$code, message: Cow::Borrowed($message) };)+
+    };
+}
+
+impl Status {
+    of_etcd! {
+        EMPTY_KEY InvalidArgument "etcdserver: key is not provided";
+        KEY_NOT_FOUND InvalidArgument "etcdserver: key not found";
+        VALUE_PROVIDED InvalidArgument "etcdserver: value is provided";
+        LEASE_PROVIDED InvalidArgument "etcdserver: lease is provided";
+        TOO_MANY_OPERATIONS InvalidArgument "etcdserver: too many operations in txn request";
+        DUPLICATE_KEY InvalidArgument "etcdserver: duplicate key given in txn request";
+        INVALID_SORT InvalidArgument "etcdserver: invalid sort option";
+        TOO_LARGE InvalidArgument "etcdserver: request is too large";
+        COMPACTED OutOfRange "etcdserver: mvcc: required revision has been compacted";
+        FUTURE_REVISION OutOfRange "etcdserver: mvcc: required revision is a future revision";
+        NO_SPACE ResourceExhausted "etcdserver: mvcc: database space exceeded";
+        TOO_MANY_REQUESTS ResourceExhausted "etcdserver: too many requests";
+        LEASE_NOT_FOUND NotFound "etcdserver: requested lease not found";
+        LEASE_EXISTS FailedPrecondition "etcdserver: lease already exists";
+        TTL_TOO_LARGE OutOfRange "etcdserver: too large lease TTL";
+        NO_USER InvalidArgument "etcdserver: user name is empty";
+        LOGIN_FAILED InvalidArgument "etcdserver: authentication failed, invalid user ID or password";
+        INVALID_TOKEN Unauthenticated "etcdserver: invalid auth token";
+        WITHOUT_LOGINS FailedPrecondition "etcdserver: authentication is not enabled";
+        DENIED PermissionDenied "etcdserver: permission denied";
+        NO_LEADER Unavailable "etcdserver: no leader";
+        TIMED_OUT Unavailable "etcdserver: request timed out";
+        NOT_CAPABLE Unavailable "etcdserver: not capable";
+        STOPPED Unavailable "etcdserver: server stopped";
+        SESSION_EXPIRED Unknown "mutex: session is expired";
+        NO_ELECTED Unknown "election: no leader";
+        NOT_ELECTED Unknown "election: not leader";
+        NO_LEADER_KEY Unknown "\"leader\" field must be provided";
+    }
+
+    /// An error that etcd does not have.
+    pub(crate) fn own(code: Code, message: impl std::fmt::Display) -> Self {
+        Self { code, message: format!("vaylix: {message}").into() }
+    }
+
+    /// The error in the `cancel_reason` of a watch, as Go prints it.
+    pub(crate) fn as_reason(&self) -> String {
+        format!("rpc error: code = {:?} desc = {}", self.code, self.message)
+    }
+}
+
+impl From<Refusal> for Status {
+    fn from(refusal: Refusal) -> Self {
+        match refusal {
+            Refusal::KeyNotFound => Self::KEY_NOT_FOUND,
+            Refusal::LeaseNotFound => Self::LEASE_NOT_FOUND,
+            Refusal::LeaseExists => Self::LEASE_EXISTS,
+            Refusal::ForeignLease => Self::DENIED,
+            Refusal::Compacted => Self::COMPACTED,
+            Refusal::FutureRevision => Self::FUTURE_REVISION,
+            Refusal::Awaited => Self::own(Code::FailedPrecondition, refusal),
+            Refusal::OverBudget(_) => Self::own(Code::ResourceExhausted, refusal),
+        }
+    }
+}
+
+impl From<ErrorReply> for Status {
+    fn from(reply: ErrorReply) -> Self {
+        use proto::Code as Native;
+        match reply.known_code() {
+            Some(
+                Native::FollowerWriteRejected | Native::MaintenanceModeEnabled | Native::EngineWorkerClosed,
+            ) => Self::NO_LEADER,
+            Some(
+                Native::ReplicationAcknowledgementUnavailable | Native::ReplicationAcknowledgementTimeout,
+            ) => Self::TIMED_OUT,
+            Some(Native::MemoryLimitReached) => Self::NO_SPACE,
+            // The log has no room for the write.
+            _ if reply.code == "ENG-002" => Self::NO_SPACE,
+            Some(Native::FrameTooLarge) => Self::TOO_LARGE,
+            Some(Native::AuthenticationRequired) => Self::INVALID_TOKEN,
+            Some(Native::AuthenticationFailed) => Self::LOGIN_FAILED,
+            Some(Native::PermissionDenied) => Self::DENIED,
+            Some(Native::RateLimitExceeded) => Self::TOO_MANY_REQUESTS,
+            Some(Native::FeatureNotActive) => Self::NOT_CAPABLE,
+            Some(Native::QuotaExceeded | Native::AuthenticationLocked) => {
+                Self::own(Code::ResourceExhausted, reply)
+            }
+            _ => Self::own(Code::Internal, reply),
+        }
+    }
+}
+
+impl From<CallError> for Status {
+    fn from(error: CallError) -> Self {
+        error.reply.into()
+    }
+}
+
+impl From<kv::Error> for Status {
+    fn from(error: kv::Error) -> Self {
+        match error {
+            kv::Error::Refused(refusal) => refusal.into(),
+            kv::Error::Failed(reply) => reply.into(),
+        }
+    }
+}

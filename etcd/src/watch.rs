@@ -1,0 +1,188 @@
+//! The service Watch. One task reads the requests of a stream and writes all its responses, so none overtakes
+//! another.
+
+use std::collections::HashSet;
+use std::future::poll_fn;
+use std::pin::pin;
+
+use prost::Message as _;
+use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
+use vaylix_access::kv::{KeyEvent, Notice, Span, SpanWatches, Subject};
+use vaylix_etcd_proto::etcdserverpb::watch_create_request::FilterType;
+use vaylix_etcd_proto::etcdserverpb::watch_request::RequestUnion;
+use vaylix_etcd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use vaylix_etcd_proto::mvccpb::Event;
+use vaylix_etcd_proto::mvccpb::event::EventType;
+
+use crate::call::{Call, Origin};
+use crate::incoming::Incoming;
+use crate::kv::key_value;
+use crate::limits::{NOTIFY_EVERY, PROGRESS_POLL, VALUE_BYTES_DEFAULT};
+use crate::outgoing::Outgoing;
+use crate::status::{Code, Result, Status};
+
+/// The id in a response that is about no single watch.
+const NO_WATCH: i64 = -1;
+
+/// The id by which a client leaves the choice to the server.
+const ANY_ID: i64 = 0;
+
+/// The size of a fragment, unless one event is larger.
+const FRAGMENT_BYTES: usize = VALUE_BYTES_DEFAULT;
+
+pub(crate) async fn watch(
+    Call { origin, caller, .. }: Call,
+    mut incoming: Incoming,
+    outgoing: &Outgoing,
+) -> Result<()> {
+    let watches = caller.span_watches(origin.needs_leader);
+    let mut stream = Stream { origin: &origin, outgoing, watches, next_id: 0, fragmented: HashSet::new() };
+    let mut ticks = interval_at(Instant::now() + NOTIFY_EVERY, NOTIFY_EVERY);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut stopping = pin!(origin.shared.stopping());
+    // A stream goes on after the client has closed its half.
+    let mut is_reading = true;
+    loop {
+        let owes_progress = stream.watches.owes_progress();
+        tokio::select! {
+            request = incoming.next(), if is_reading => match request? {
+                Some(request) => stream.take(request).await?,
+                None => is_reading = false,
+            },
+            () = poll_fn(|context| stream.watches.poll_ready(context)) => {}
+            _ = ticks.tick() => stream.watches.notify(false),
+            () = async { sleep(PROGRESS_POLL).await }, if owes_progress => {}
+            () = &mut stopping => {
+                // Quiet watches resume from a recent revision then.
+                stream.watches.notify(true);
+                while stream.send_next().await? {}
+                return Err(Status::STOPPED);
+            }
+        }
+        if !stream.send_next().await? && stream.watches.is_busy() {
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+struct Stream<'a> {
+    origin: &'a Origin,
+    outgoing: &'a Outgoing,
+    watches: SpanWatches,
+    next_id: i64,
+    /// The watches that take a revision in several responses.
+    fragmented: HashSet<i64>,
+}
+
+impl Stream<'_> {
+    async fn take(&mut self, request: WatchRequest) -> Result<()> {
+        self.origin.check_rate()?;
+        let response = match request.request_union {
+            Some(RequestUnion::CreateRequest(request)) => self.create(request).await?,
+            Some(RequestUnion::CancelRequest(request)) if self.watches.cancel(request.watch_id) => {
+                self.ended(request.watch_id)
+            }
+            Some(RequestUnion::ProgressRequest(_)) => {
+                self.watches.request_progress();
+                return Ok(());
+            }
+            Some(RequestUnion::CancelRequest(_)) | None => return Ok(()),
+        };
+        self.outgoing.send(&response).await
+    }
+
+    async fn create(&mut self, request: WatchCreateRequest) -> Result<WatchResponse> {
+        let key = if request.key.is_empty() { "\0".into() } else { request.key };
+        let span = Span { key, end: request.range_end };
+        if span.bound().is_some_and(|end| *span.key >= *end) {
+            return Ok(self.refused("mvcc: watcher range is empty".to_owned()));
+        }
+        if request.watch_id != ANY_ID
+            && (self.watches.contains(request.watch_id) || request.watch_id == NO_WATCH)
+        {
+            return Ok(self.refused("mvcc: duplicate watch ID provided on the WatchStream".to_owned()));
+        }
+        let skips = |filter: FilterType| request.filters.contains(&filter.into());
+        let subject = Subject {
+            span,
+            start: request.start_revision,
+            with_previous: request.prev_kv,
+            skips_puts: skips(FilterType::Noput),
+            skips_deletes: skips(FilterType::Nodelete),
+            notifies: request.progress_notify,
+        };
+        let watch_id = match request.watch_id {
+            ANY_ID => (self.next_id..).find(|id| !self.watches.contains(*id)).unwrap_or_default(),
+            chosen => chosen,
+        };
+        match self.watches.create(watch_id, subject).await.map_err(Status::from) {
+            Ok(revision) => {
+                if request.watch_id == ANY_ID {
+                    self.next_id = watch_id + 1;
+                }
+                if request.fragment {
+                    self.fragmented.insert(watch_id);
+                }
+                Ok(WatchResponse { created: true, ..self.response(watch_id, revision) })
+            }
+            // Clients try again after the end of a stream, and give up after a refused watch.
+            Err(status) if matches!(status.code, Code::Unavailable | Code::Unauthenticated) => Err(status),
+            Err(status) => Ok(self.refused(status.as_reason())),
+        }
+    }
+
+    /// Sends the next notice. Returns whether there was one.
+    async fn send_next(&mut self) -> Result<bool> {
+        let response = match self.watches.next()? {
+            None => return Ok(false),
+            Some(Notice::Events { id, revision, events }) => {
+                let mut events: Vec<_> = events.into_iter().map(event).collect();
+                while let Some(len) = self.fragmented.contains(&id).then(|| fragment_len(&events)).flatten() {
+                    let rest = events.split_off(len);
+                    self.outgoing
+                        .send(&WatchResponse { events, fragment: true, ..self.response(id, revision) })
+                        .await?;
+                    events = rest;
+                }
+                WatchResponse { events, ..self.response(id, revision) }
+            }
+            Some(Notice::Progress(revision)) => self.response(NO_WATCH, revision),
+            Some(Notice::Compacted { id, floor }) => {
+                WatchResponse { compact_revision: floor.cast_signed(), ..self.ended(id) }
+            }
+            Some(Notice::Denied(id)) => {
+                WatchResponse { cancel_reason: Status::DENIED.as_reason(), ..self.ended(id) }
+            }
+        };
+        self.outgoing.send(&response).await?;
+        Ok(true)
+    }
+
+    fn response(&self, watch_id: i64, revision: u64) -> WatchResponse {
+        WatchResponse { header: self.origin.shared.header(revision), watch_id, ..WatchResponse::default() }
+    }
+
+    fn ended(&mut self, id: i64) -> WatchResponse {
+        self.fragmented.remove(&id);
+        WatchResponse { canceled: true, ..self.response(id, self.origin.shared.gateway.revision()) }
+    }
+
+    fn refused(&mut self, cancel_reason: String) -> WatchResponse {
+        WatchResponse { created: true, cancel_reason, ..self.ended(NO_WATCH) }
+    }
+}
+
+/// The number of events in the first fragment; none if they need no fragments.
+fn fragment_len(events: &[Event]) -> Option<usize> {
+    let mut bytes = 0;
+    let is_beyond = |event: &Event| {
+        bytes += event.encoded_len();
+        bytes > FRAGMENT_BYTES
+    };
+    Some(events.iter().position(is_beyond)?.max(1)).filter(|len| *len < events.len())
+}
+
+fn event(KeyEvent { is_delete, current, previous }: KeyEvent) -> Event {
+    let kind = if is_delete { EventType::Delete } else { EventType::Put };
+    Event { r#type: kind.into(), kv: Some(key_value(current)), prev_kv: previous.map(key_value) }
+}

@@ -1,0 +1,227 @@
+//! Mends the `:authority` of clients that put a comment there.
+//!
+//! etcd's Go client 3.5.0, which programs such as CoreDNS have built in, sends `#initially=[…]`. The library for
+//! HTTP/2 refuses that, so the value is overwritten with `X` before the library reads it. The bytes on the wire
+//! keep their number. The decoded value gets no longer, so HPACK's table here keeps all that the client's has.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+const FRAME_HEAD_LEN: usize = 9;
+const HEADERS: u8 = 1;
+const PADDED_OR_PRIORITY: u8 = 0x28;
+
+/// In HPACK's static table, `:authority` is the first name, and the pseudo-headers of requests end at the seventh.
+const AUTHORITY: u8 = 1;
+const LAST_PSEUDO_HEADER: u8 = 7;
+
+/// The first byte of a value that begins with `#`, and the byte of `X`: as they are, and in Huffman code.
+type Code = (u8, u8);
+const PLAIN: Code = (b'#', b'X');
+const HUFFMAN: Code = (0xff, 0xfc);
+
+/// A stream whose requests are mended while they are read.
+pub(crate) struct MendedAuthority<S> {
+    stream: S,
+    next: Next,
+    /// The bytes that the present frame still has.
+    left: usize,
+}
+
+/// What the next byte is.
+#[derive(Clone, Copy)]
+enum Next {
+    /// All that follows stays as it is.
+    Untouched,
+    Preface(usize),
+    FrameHead([u8; FRAME_HEAD_LEN], usize),
+    Field,
+    /// A further byte of the number in a field without a value.
+    Number,
+    ValueLen {
+        is_authority: bool,
+    },
+    /// The second and third byte of the length of an authority in this code, and the length so far.
+    AuthorityLen(usize, Code, u8),
+    /// The first byte of an authority of this length.
+    Authority(usize, Code),
+    /// One of so many bytes of a value, and what replaces them.
+    Value(usize, Option<u8>),
+    RestOfFrame,
+}
+
+impl<S> MendedAuthority<S> {
+    pub(crate) fn new(stream: S, is_on: bool) -> Self {
+        Self { stream, next: if is_on { Next::Preface(0) } else { Next::Untouched }, left: 0 }
+    }
+
+    fn mend(&mut self, bytes: &mut [u8]) {
+        let mut at = 0;
+        while at < bytes.len() {
+            let taken = match self.next {
+                Next::Untouched => return,
+                Next::RestOfFrame => self.left.min(bytes.len() - at),
+                _ => 1,
+            };
+            let was_in_frame = self.left > 0;
+            self.next = self.take(&mut bytes[at]);
+            at += taken;
+            self.left -= if was_in_frame { taken } else { 0 };
+            if self.left == 0
+                && !matches!(self.next, Next::Untouched | Next::Preface(_) | Next::FrameHead(..))
+            {
+                self.next = Next::FrameHead([0; FRAME_HEAD_LEN], 0);
+            }
+        }
+    }
+
+    /// Takes a byte, and returns what follows it. A form that Go does not write leaves the frame as it is.
+    fn take(&mut self, byte: &mut u8) -> Next {
+        let value = |len, filler| if len == 0 { Next::Field } else { Next::Value(len, filler) };
+        match self.next {
+            Next::Preface(at) if PREFACE[at] != *byte => Next::Untouched,
+            Next::Preface(at) if at + 1 < PREFACE.len() => Next::Preface(at + 1),
+            Next::FrameHead(mut head, at) => {
+                head[at] = *byte;
+                if at + 1 < FRAME_HEAD_LEN {
+                    return Next::FrameHead(head, at + 1);
+                }
+                self.left = u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize;
+                if head[3] == HEADERS && head[4] & PADDED_OR_PRIORITY == 0 {
+                    Next::Field
+                } else {
+                    Next::RestOfFrame
+                }
+            }
+            Next::Field => match *byte {
+                0xff | 0x3f => Next::Number,
+                // An index, or a size of the table.
+                0x80.. | 0x20..0x40 => Next::Field,
+                literal => match literal & if literal < 0x40 { 0x0f } else { 0x3f } {
+                    name @ AUTHORITY..=LAST_PSEUDO_HEADER => {
+                        Next::ValueLen { is_authority: name == AUTHORITY }
+                    }
+                    _ => Next::RestOfFrame,
+                },
+            },
+            Next::Number if *byte >= 0x80 => Next::Number,
+            Next::Number => Next::Field,
+            Next::ValueLen { is_authority } => {
+                let code = if *byte >= 0x80 { HUFFMAN } else { PLAIN };
+                match (usize::from(*byte & 0x7f), is_authority) {
+                    (0x7f, true) => Next::AuthorityLen(0x7f, code, 0),
+                    (0x7f, false) => Next::RestOfFrame,
+                    (len @ 1.., true) => Next::Authority(len, code),
+                    (len, _) => value(len, None),
+                }
+            }
+            Next::AuthorityLen(len, code, shift) => match len + (usize::from(*byte & 0x7f) << shift) {
+                len if *byte < 0x80 => Next::Authority(len, code),
+                len if shift == 0 => Next::AuthorityLen(len, code, 7),
+                _ => Next::RestOfFrame,
+            },
+            Next::Authority(len, (comment, filler)) if *byte == comment => {
+                *byte = filler;
+                value(len - 1, Some(filler))
+            }
+            Next::Value(len, filler) => {
+                *byte = filler.unwrap_or(*byte);
+                value(len - 1, filler)
+            }
+            Next::Untouched | Next::Preface(_) | Next::Authority(..) | Next::RestOfFrame => Next::RestOfFrame,
+        }
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for MendedAuthority<S> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let (this, before) = (self.get_mut(), buffer.filled().len());
+        ready!(Pin::new(&mut this.stream).poll_read(cx, buffer))?;
+        this.mend(&mut buffer.filled_mut()[before..]);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for MendedAuthority<S> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(cx, parts)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn frame(kind: u8, payload: &[u8]) -> Vec<u8> {
+        [&u32::try_from(payload.len()).unwrap().to_be_bytes()[1..], &[kind, 4, 0, 0, 0, 1], payload].concat()
+    }
+
+    /// A connection with settings, a request with this authority, and data that looks the same.
+    fn connection(authority: &[u8]) -> Vec<u8> {
+        let head = [&b"\x3f\xe1\x1f\x83\x86\x44\x02/#\x41"[..], authority, b"\x5f\x02##"].concat();
+        [PREFACE, &frame(4, b""), &frame(HEADERS, &head), &frame(0, b"\x41\x02##"), &frame(HEADERS, &head)]
+            .concat()
+    }
+
+    fn mended(mut bytes: Vec<u8>, piece_len: usize) -> Vec<u8> {
+        let mut stream = MendedAuthority::new((), true);
+        bytes.chunks_mut(piece_len).for_each(|piece| stream.mend(piece));
+        bytes
+    }
+
+    #[test]
+    fn only_an_authority_with_a_comment_changes_however_the_bytes_arrive() {
+        let long = |first, rest| [&[0x7f, 0x81, 0x01, first][..], &[rest; 255]].concat();
+        let cases: [(&[u8], &[u8]); 5] = [
+            (b"\x03#a[", b"\x03XXX"),
+            (b"\x83\xff\xa3\x55", b"\x83\xfc\xfc\xfc"),
+            (b"\x03a:1", b"\x03a:1"),
+            (b"\x00", b"\x00"),
+            (&long(b'#', b';'), &long(b'X', b'X')),
+        ];
+        for (sent, read) in cases {
+            for piece_len in [1, 2, 7, 1000] {
+                assert_eq!(mended(connection(sent), piece_len), connection(read), "{sent:?} by {piece_len}");
+            }
+        }
+        let of_http_1 = [b"POST / HTTP/1.1\r\n", &connection(b"\x01#")[..]].concat();
+        assert_eq!(mended(of_http_1.clone(), 5), of_http_1);
+    }
+
+    #[test]
+    fn a_field_that_is_cut_off_ends_with_its_frame() {
+        for head in (0..=u16::MAX).map(|two| [[0x41].as_slice(), &two.to_be_bytes()].concat()) {
+            let rest = [frame(0, b"####"), frame(HEADERS, b"\x41\x01#")].concat();
+            let read = mended([PREFACE, &frame(HEADERS, &head), &rest].concat(), 64);
+            assert!(read.ends_with(&[frame(0, b"####"), frame(HEADERS, b"\x41\x01X")].concat()), "{head:?}");
+        }
+    }
+}

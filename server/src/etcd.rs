@@ -1,0 +1,95 @@
+//! The listener for etcd's API: bound first, and served when the node is ready. It runs on the threads of the data
+//! plane, because a write then reaches the log without waking another thread.
+
+use std::net::SocketAddr;
+
+use tokio::sync::oneshot;
+use tracing::{error, info, warn};
+use vaylix_access::Gateway;
+use vaylix_access::kv::TokenKey;
+use vaylix_etcd::{Settings, VALUE_BYTES_DEFAULT, connections_within};
+use vaylix_http::Socket;
+use vaylix_tls::SharedTlsConfig;
+
+use crate::control_plane::advertised_address;
+use crate::error::{ServerError, refuse};
+use crate::flags::Flags;
+use crate::open_files;
+
+/// The history for reads at earlier revisions, unless an eighth of the memory limit is less.
+const HISTORY_BYTES_DEFAULT: usize = 256 << 20;
+
+/// The options with the defaults that etcd's clients expect.
+pub(crate) fn with_defaults(command: clap::Command) -> clap::Command {
+    // `mut_arg` would move the option to the end of the list.
+    command.mut_args(|option| match option.get_id().as_str() {
+        "max_value_bytes" => option.default_value(VALUE_BYTES_DEFAULT.to_string()),
+        "watch_history_bytes" => option.default_value(HISTORY_BYTES_DEFAULT.to_string()),
+        _ => option,
+    })
+}
+
+/// Checks the settings, without binding an address.
+pub(crate) fn check(flags: &Flags) -> Result<(), ServerError> {
+    if flags.etcd_port.is_some() && flags.watch_history_bytes == 0 {
+        return refuse("--etcd-port needs a history: leave out --watch-history-bytes 0");
+    }
+    Ok(())
+}
+
+/// The address of the listener, bound; none if it is off.
+pub(crate) struct Bound(Option<Socket>);
+
+impl Bound {
+    /// Clients can connect already; they wait in the kernel's backlog.
+    pub(crate) fn bind(flags: &Flags) -> Result<Self, ServerError> {
+        let bind = |port| Socket::bind("etcd's API", &flags.etcd_bind, port, "choose another --etcd-port");
+        Ok(Self(flags.etcd_port.map(bind).transpose()?))
+    }
+
+    /// The connections that it can have.
+    pub(crate) fn connections_max(&self) -> usize {
+        self.0.as_ref().map_or(0, |_| connections_within(open_files::limit()))
+    }
+
+    /// Serves from now on. `advertised` is where other nodes reach this one. The future that is returned stops the
+    /// listener.
+    pub(crate) fn serve(
+        self,
+        flags: &Flags,
+        gateway: &Gateway,
+        (tls, token_key): (Option<SharedTlsConfig>, TokenKey),
+        advertised: &str,
+    ) -> impl Future<Output = ()> + use<> {
+        let (connections_max, scheme) =
+            (self.connections_max(), if tls.is_some() { "https" } else { "http" });
+        let address = self.0.as_ref().map(Socket::local_addr);
+        let url = address
+            .and_then(|bound| advertised_address(flags.etcd_advertise_addr.as_ref(), bound, advertised));
+        let url = url.map(|address| format!("{scheme}://{address}"));
+        gateway.announce_kv_url(url.clone());
+        let running = self.0.map(|socket| {
+            announce(socket.local_addr(), tls.is_some());
+            let user_rule = flags.admin_cert_user.map(Into::into);
+            let settings = Settings { tls, user_rule, token_key, url, connections_max };
+            let (stop, stopping) = oneshot::channel::<()>();
+            let served =
+                vaylix_etcd::serve(socket, settings, gateway.clone(), async { drop(stopping.await) });
+            (stop, tokio::spawn(served))
+        });
+        async move {
+            let Some((stop, task)) = running else { return };
+            drop(stop);
+            if let Err(error) = task.await.unwrap_or_else(|panic| Err(panic.into())) {
+                error!(%error, "the listener for etcd's API failed");
+            }
+        }
+    }
+}
+
+fn announce(address: SocketAddr, is_encrypted: bool) {
+    if !is_encrypted && !address.ip().is_loopback() {
+        warn!("etcd's API on {address} has no TLS: credentials are sent in clear text");
+    }
+    info!("etcd's API listens on {address} (gRPC and JSON)");
+}
