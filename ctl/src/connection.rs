@@ -143,6 +143,15 @@ impl Client {
         Self { endpoints: vec![endpoint.to_owned()], node: None, ..self.clone() }
     }
 
+    pub(crate) fn tls(&self) -> Option<&Arc<ClientConfig>> {
+        self.tls.as_ref()
+    }
+
+    /// The API token of the login, if that has no user name.
+    pub(crate) fn token(&self) -> Option<&str> {
+        self.authorization.as_ref()?.to_str().ok()?.strip_prefix("Bearer ")
+    }
+
     pub(crate) fn endpoints(&self) -> &[String] {
         &self.endpoints
     }
@@ -387,14 +396,14 @@ async fn with_waiting_time<T>(answer: impl Future<Output = T>) -> T {
     }
 }
 
-fn sensitive(text: &str) -> Result<MetadataValue<Ascii>, Error> {
+pub(crate) fn sensitive(text: &str) -> Result<MetadataValue<Ascii>, Error> {
     let mut value: MetadataValue<Ascii> =
         text.parse().map_err(|_| Error::usage("the login cannot be sent in a header"))?;
     value.set_sensitive(true);
     Ok(value)
 }
 
-fn tls(files: &ClientFiles) -> Result<Arc<ClientConfig>, Error> {
+pub(crate) fn tls(files: &ClientFiles) -> Result<Arc<ClientConfig>, Error> {
     let mut config = files.config(time::now_ms()).map_err(Error::usage)?;
     config.alpn_protocols = vec![HTTP_2.to_vec()];
     Ok(Arc::new(config))

@@ -177,6 +177,9 @@ pub(crate) enum Command {
     /// Manage logical backups in the node's backup directory
     #[command(subcommand)]
     Backup(BackupVerb),
+    /// Copy the keys of another store into an empty cluster
+    #[command(subcommand)]
+    Import(ImportVerb),
     /// Give an application access
     #[command(subcommand)]
     App(AppVerb),
@@ -224,6 +227,51 @@ pub(crate) enum Command {
         /// Directory for the manual pages
         dir: PathBuf,
     },
+}
+
+/// The verbs of `import`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum ImportVerb {
+    /// Copy the keys and leases of a running etcd; stop its clients first
+    Etcd(EtcdImport),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct EtcdImport {
+    /// A member of etcd: http://HOST:PORT or https://HOST:PORT
+    #[arg(id = "source", value_name = "URL")]
+    pub(crate) url: String,
+    /// Only the keys with this prefix; may be repeated
+    #[arg(long, value_name = "PREFIX")]
+    pub(crate) prefix: Vec<String>,
+    /// Show what would be imported, and what cannot be; change nothing
+    #[arg(long, visible_alias = "dry-run")]
+    pub(crate) plan: bool,
+    /// Import although some keys cannot come along
+    #[arg(long)]
+    pub(crate) leave_out: bool,
+    /// User who owns the leases, and so can renew them; with PREFIX, those whose first key has it. Needs write
+    /// permission on their keys; may be repeated [default: you]
+    #[arg(long, value_name = "[PREFIX=]USER")]
+    pub(crate) lease_owner: Vec<String>,
+    /// Listener of the cluster for etcd's API [default: the leader's --etcd-advertise-addr, or its --etcd-port]
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) to: Option<String>,
+    /// User of etcd
+    #[arg(long, value_name = "NAME")]
+    pub(crate) from_user: Option<String>,
+    /// File with the password of that user [default: ask at the terminal]
+    #[arg(long, value_name = "FILE", requires = "from_user")]
+    pub(crate) from_password_file: Option<PathBuf>,
+    /// PEM bundle of the certificate authorities of etcd
+    #[arg(long, value_name = "FILE")]
+    pub(crate) from_ca_cert: Option<PathBuf>,
+    /// PEM client certificate for etcd
+    #[arg(long, value_name = "FILE", requires = "from_key")]
+    pub(crate) from_cert: Option<PathBuf>,
+    /// PEM key of that certificate
+    #[arg(long, value_name = "FILE", requires = "from_cert")]
+    pub(crate) from_key: Option<PathBuf>,
 }
 
 /// On or off.

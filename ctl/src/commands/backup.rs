@@ -1,6 +1,6 @@
 //! Backups, with download and upload.
 
-use std::io::{ErrorKind, Read as _, Write as _};
+use std::io::{ErrorKind, Read, Write as _};
 use std::path::Path;
 
 use tokio::sync::mpsc;
@@ -64,7 +64,7 @@ pub(super) async fn run(mut session: Session, verb: &BackupVerb) -> Result<(), E
         BackupVerb::Download { name, file, replace } => download(session, name, file, *replace).await,
         BackupVerb::Upload { file, name } => {
             confirm_replacement(&mut session, name).await?;
-            let answer = upload(&mut session.client, file, name).await?;
+            let answer = upload(&mut session.client, local(file)?, name).await?;
             session.ui.show(&answer, &summary(&on_node(name, answer.header.as_ref()), answer.backup.as_ref()))
         }
     }
@@ -100,7 +100,7 @@ fn on_node(name: &str, header: Option<&ResponseHeader>) -> String {
 }
 
 /// A name for a local file while the node has it.
-fn temporary_name() -> String {
+pub(super) fn temporary_name() -> String {
     format!("vaylixctl-{}-{}.vdbk", time::now_ms(), std::process::id())
 }
 
@@ -150,7 +150,7 @@ fn access_text(BackupAccess { user_count, role_count, token_count }: BackupAcces
     )
 }
 
-fn counted(count: u64, what: &str) -> String {
+pub(super) fn counted(count: u64, what: &str) -> String {
     format!("{count} {what}{}", if count == 1 { "" } else { "s" })
 }
 
@@ -182,7 +182,7 @@ async fn list(mut session: Session) -> Result<(), Error> {
 
 async fn restore_file(mut session: Session, file: &Path, message: RestoreBackupRequest) -> Result<(), Error> {
     let (name, done) = (message.name.clone(), if message.validate_only { "checked" } else { "restored" });
-    upload(&mut session.client, file, &name).await?;
+    upload(&mut session.client, local(file)?, &name).await?;
     let restored = restore(&mut session, &file.display().to_string(), message).await;
     // The uploaded file is deleted, unless the outcome is unknown. An error of the restore is reported first.
     let deleted = match &restored {
@@ -301,10 +301,18 @@ async fn receive(
     Ok(first)
 }
 
-async fn upload(client: &mut Client, file: &Path, name: &str) -> Result<UploadBackupResponse, Error> {
-    let mut input = open(file)?;
-    // The length of standard input is unknown.
-    let total = file.metadata().map_or(0, |metadata| metadata.len());
+/// What is uploaded: its name in messages, its bytes, and their number; 0 if that is unknown.
+type Upload<'a> = (&'a Path, Box<dyn Read>, u64);
+
+fn local(file: &Path) -> Result<Upload<'_>, Error> {
+    Ok((file, open(file)?, file.metadata().map_or(0, |metadata| metadata.len())))
+}
+
+pub(super) async fn upload(
+    client: &mut Client,
+    (file, mut input, total): Upload<'_>,
+    name: &str,
+) -> Result<UploadBackupResponse, Error> {
     let node = client.connected_node().await?;
     let (sender, receiver) = mpsc::channel(CHUNKS_BUFFERED_MAX);
     let request = client.request(ReceiverStream::new(receiver));

@@ -5,6 +5,7 @@ mod audit;
 mod backup;
 mod cluster;
 mod contexts;
+mod import;
 mod keys;
 mod locks;
 mod maintenance;
@@ -27,8 +28,8 @@ use vaylix_proto::{Code, api_token};
 use crate::connection::{Client, Kind};
 use crate::error::Error;
 use crate::flags::{
-    BackupVerb, Command, Flags, KeyVerb, LeaderVerb, LeaseVerb, LockVerb, MaintenanceAction, MemberVerb,
-    Output, RoleVerb, SessionVerb, StorageVerb, Switch, TokenVerb, UpgradeVerb, UserVerb,
+    BackupVerb, Command, Flags, ImportVerb, KeyVerb, LeaderVerb, LeaseVerb, LockVerb, MaintenanceAction,
+    MemberVerb, Output, RoleVerb, SessionVerb, StorageVerb, Switch, TokenVerb, UpgradeVerb, UserVerb,
 };
 use crate::output::{Ui, can_ask, print_status};
 use crate::settings::{self, Settings};
@@ -153,6 +154,7 @@ fn check_preconditions(command: &Command, ui: Ui) -> Result<(), Error> {
             backup::check_name(name, "use rm")?;
             ui.check_can_confirm("backup delete")
         }
+        Command::Import(ImportVerb::Etcd(import)) if !import.plan => ui.check_can_confirm("import etcd"),
         Command::Token(TokenVerb::Revoke { .. }) => ui.check_can_confirm("token revoke"),
         Command::User(UserVerb::Drop { .. }) => ui.check_can_confirm("user drop"),
         Command::Role(RoleVerb::Drop { .. }) => ui.check_can_confirm("role drop"),
@@ -205,6 +207,7 @@ async fn dispatch(
         Command::Lease(LeaseVerb::List) => locks::leases(session).await,
         Command::Lease(LeaseVerb::End { id, plan }) => locks::end_lease(session, *id, *plan).await,
         Command::Backup(verb) => backup::run(session, verb).await,
+        Command::Import(ImportVerb::Etcd(import)) => import::run(session, import, login).await,
         Command::App(verb) => tokens::app(session, verb).await,
         Command::Token(verb) => tokens::token(session, verb).await,
         Command::User(verb) => access::user(session, verb, user).await,

@@ -1,0 +1,136 @@
+//! A client of etcd's API, for the etcd that is imported and for the listener of Vaylix.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::ClientConfig;
+use tonic::client::Grpc;
+use tonic::codegen::http::uri::PathAndQuery;
+use tonic::metadata::{Ascii, MetadataValue};
+use tonic::transport::Channel;
+use tonic::{Code, Request, Status};
+use tonic_prost::ProstCodec;
+use vaylix_etcd_proto::etcdserverpb::*;
+
+use crate::connect::{ConnectionErrors, dial};
+use crate::connection::sensitive;
+use crate::error::Error;
+
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// A request, and how it is sent.
+pub(super) trait Method: prost::Message + Clone + 'static {
+    const PATH: &str;
+    type Response: prost::Message + Default + 'static;
+}
+
+macro_rules! methods {
+    ($($path:literal $request:ty => $response:ty;)+) => {
+        $(impl Method for $request {
+            const PATH: &str = concat!("/etcdserverpb.", $path);
+            type Response = $response;
+        })+
+    };
+}
+
+methods! {
+    "Auth/Authenticate" AuthenticateRequest => AuthenticateResponse;
+    "KV/Range" RangeRequest => RangeResponse;
+    "Cluster/MemberList" MemberListRequest => MemberListResponse;
+    "KV/Txn" TxnRequest => TxnResponse;
+    "Lease/LeaseKeepAlive" LeaseKeepAliveRequest => LeaseKeepAliveResponse;
+    "Lease/LeaseLeases" LeaseLeasesRequest => LeaseLeasesResponse;
+    "KV/Put" PutRequest => PutResponse;
+    "Lease/LeaseGrant" LeaseGrantRequest => LeaseGrantResponse;
+    "Lease/LeaseTimeToLive" LeaseTimeToLiveRequest => LeaseTimeToLiveResponse;
+}
+
+pub(super) struct Etcd {
+    address: String,
+    grpc: Grpc<Channel>,
+    errors: ConnectionErrors,
+    login: Option<AuthenticateRequest>,
+    token: Option<MetadataValue<Ascii>>,
+    /// Which options to check when the server cannot be reached.
+    advice: &'static str,
+}
+
+impl Etcd {
+    pub(super) async fn connect(
+        address: &str,
+        tls: Option<&Arc<ClientConfig>>,
+        advice: &'static str,
+    ) -> Result<Self, Error> {
+        let (channel, errors) = dial(address, tls, None)
+            .await
+            .map_err(|failure| unreachable(address, &failure.reason, advice))?;
+        let grpc = Grpc::new(channel).max_decoding_message_size(usize::MAX);
+        Ok(Self { address: address.to_owned(), grpc, errors, login: None, token: None, advice })
+    }
+
+    pub(super) async fn log_in_as(&mut self, user: &str, password: String) -> Result<(), Error> {
+        self.login = Some(AuthenticateRequest { name: user.to_owned(), password });
+        self.log_in().await
+    }
+
+    pub(super) async fn call<M: Method>(&mut self, message: M) -> Result<M::Response, Error> {
+        let answer = match self.send(message.clone()).await {
+            // A token ends after some minutes, and a question may have waited for longer.
+            Err(status) if status.code() == Code::Unauthenticated && self.login.is_some() => {
+                self.log_in().await?;
+                self.send(message).await
+            }
+            answer => answer,
+        };
+        answer.map_err(|status| self.error(&status))
+    }
+
+    async fn log_in(&mut self) -> Result<(), Error> {
+        self.token = None;
+        let Some(login) = self.login.clone() else { return Ok(()) };
+        match self.send(login).await {
+            Ok(answer) => self.token = Some(sensitive(&answer.token)?),
+            // The server has no logins.
+            Err(status) if status.code() == Code::FailedPrecondition => {}
+            Err(status) => return Err(self.error(&status)),
+        }
+        Ok(())
+    }
+
+    async fn send<M: Method>(&mut self, message: M) -> Result<M::Response, Status> {
+        let mut request = Request::new(message);
+        if let Some(token) = &self.token {
+            request.metadata_mut().insert("token", token.clone());
+        }
+        let answer = async {
+            self.grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
+            self.grpc.unary(request, PathAndQuery::from_static(M::PATH), ProstCodec::default()).await
+        };
+        let late = |_| Status::deadline_exceeded("no answer within a minute");
+        Ok(tokio::time::timeout(ANSWER_TIME_MAX, answer).await.map_err(late)??.into_inner())
+    }
+
+    fn error(&self, status: &Status) -> Error {
+        let message = status.message().escape_debug();
+        let advice = match status.message() {
+            "etcdserver: mvcc: required revision has been compacted" => {
+                "; a client of etcd still compacts it: stop its clients first"
+            }
+            "etcdserver: user name is empty" => "; it needs a login: --from-user",
+            text if text.starts_with("etcdserver: ") || text.starts_with("vaylix: ") => "",
+            _ => {
+                let reason = self.errors.tls_error().unwrap_or_else(|| message.to_string());
+                return unreachable(&self.address, &reason, self.advice);
+            }
+        };
+        Error::Local(format!("{}: {message}{advice}", self.address))
+    }
+}
+
+/// The reasons of a connection name the options for the control plane, which do not help here.
+fn unreachable(address: &str, reason: &str, advice: &str) -> Error {
+    let reason = [" (", ": --", ": is that"]
+        .iter()
+        .fold(reason, |text, start| text.split(start).next().unwrap_or(text));
+    Error::Local(format!("cannot use etcd's API at {address}: {reason}; {advice}"))
+}

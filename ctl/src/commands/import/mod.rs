@@ -1,0 +1,294 @@
+//! `import etcd`: copies the keys and leases of a running etcd into an empty cluster.
+//!
+//! Keys without a lease come by a restore. That keeps their versions, and lifts the revision far above etcd's: a
+//! client with a revision of etcd gets "compacted", never wrong data. [Leases](leases) and their keys follow.
+
+mod etcd;
+mod leases;
+mod source;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::fs::File;
+use std::io::Seek as _;
+
+use vaylix_admin_proto::v1::*;
+use vaylix_etcd_proto::etcdserverpb::MemberListRequest;
+use vaylix_settings::{Secret, Unit};
+use vaylix_tls::ClientFiles;
+
+use self::etcd::Etcd;
+use self::leases::{Owner, Writer};
+use self::source::{LeftOut, Limits, Report};
+use super::Session;
+use super::backup::{counted, temporary_name, upload};
+use crate::connection::{self, Kind};
+use crate::error::{Error, file_error};
+use crate::flags::EtcdImport;
+use crate::output::print_status;
+use crate::password;
+use crate::render::bytes;
+use crate::settings::Login;
+
+/// The keys that a text names of those that are left out. JSON has all.
+const LEFT_OUT_SHOWN_MAX: usize = 20;
+
+/// How long the token of the leases' owner is valid if it cannot be revoked: a day.
+const TOKEN_TTL_MS: u64 = 24 * 3600 * 1000;
+
+const SOURCE_ADVICE: &str =
+    "check the URL with its http:// or https://, and --from-ca-cert, --from-cert and --from-key";
+const TARGET_ADVICE: &str = "leases need the cluster's listener: start its nodes with --etcd-port and --etcd-bind, or name it with --to";
+
+/// What an import has done to the cluster so far.
+#[derive(Default)]
+struct Traces {
+    tokens: Vec<String>,
+    backup: Option<String>,
+    may_have_keys: bool,
+}
+
+pub(super) async fn run(
+    mut session: Session,
+    import: &EtcdImport,
+    login: Option<&Login>,
+) -> Result<(), Error> {
+    let mut etcd = connect_source(import).await?;
+    session.client.switch_to_leader().await?;
+    check_empty(&mut session).await?;
+    let settings = session.client.call(Kind::READ, ListSettingsRequest {}).await?;
+    let limit = |name| {
+        let unknown = |_| Error::Local(format!("the cluster does not tell its {name}"));
+        vaylix_settings::number(setting(&settings, name), Unit::Bytes).map_err(unknown)
+    };
+    let limits = Limits { key: limit("--max-key-bytes")?, value: limit("--max-value-bytes")? };
+    // It has no name, so no secret of etcd stays on the disk, however this program ends.
+    let mut backup = tempfile::tempfile().map_err(file_error(&std::env::temp_dir()))?;
+    let (mut report, leased, extent) = source::read(&mut etcd, &import.prefix, limits, &mut backup).await?;
+    report.source_changed = extent.has_changed(&mut etcd).await?;
+
+    let owners = leases::owners(&leased, &import.lease_owner);
+    let users: BTreeSet<_> = owners.values().copied().collect();
+    check_users(&mut session, &users).await?;
+    let mut connections = BTreeMap::new();
+    for owner in &users {
+        connections.insert(*owner, connect_target(&session, import, &settings).await?);
+    }
+    let plan = describe(&report, &users);
+    if import.plan {
+        return session.show_plan(&report, &plan);
+    }
+    if !report.left_out.is_empty() && !import.leave_out {
+        return Err(Error::Local(format!("nothing was changed; --leave-out imports the rest\n{plan}")));
+    }
+    session.confirm(&plan, "Import").await?;
+
+    let (writer, mut traces) = (Writer { leased: &leased, owners: &owners, connections }, Traces::default());
+    let written = tokio::select! {
+        written = write(&mut session, login, backup, writer, &mut traces) => written,
+        _ = tokio::signal::ctrl_c() => Err(Error::Local("interrupted".to_owned())),
+    };
+    if written.is_err() && traces.may_have_keys {
+        print_status("the import is incomplete: run `vaylix-client clear`, and import again")?;
+    }
+    clean_up(&mut session, traces).await?;
+    written?;
+    report.done = true;
+    match extent.has_changed(&mut etcd).await {
+        Ok(has_changed) => report.source_changed |= has_changed,
+        Err(error) => print_status(&format!("cannot tell whether etcd has changed meanwhile: {error}"))?,
+    }
+    session.ui.show(&report, &format!("imported {}", contents(&report)))?;
+    if report.source_changed { Err(Error::Local(changed(&report))) } else { Ok(()) }
+}
+
+/// Logs the owners in, checks their rights, and only then changes keys.
+async fn write(
+    session: &mut Session,
+    login: Option<&Login>,
+    mut backup: File,
+    mut writer: Writer<'_>,
+    traces: &mut Traces,
+) -> Result<(), Error> {
+    for (owner, connection) in &mut writer.connections {
+        let (user, password) = match (*owner, login, session.client.token()) {
+            (Some(user), ..) => {
+                let request = CreateTokenRequest {
+                    user: user.into(),
+                    name: "import etcd".into(),
+                    ttl_ms: TOKEN_TTL_MS,
+                };
+                let created = session.client.call(Kind::CHANGE, request).await?;
+                traces.tokens.extend(created.info.map(|info| info.id));
+                (user, created.token)
+            }
+            (None, Some(login), _) => (&*login.user, login.password.clone()),
+            (None, None, Some(token)) => ("", token.to_owned()),
+            (None, None, None) => continue,
+        };
+        connection.log_in_as(user, password).await?;
+    }
+    writer.check().await?;
+    let (name, total) = (temporary_name(), backup.stream_position()?);
+    backup.rewind()?;
+    traces.backup = Some(name.clone());
+    upload(&mut session.client, ("the keys of etcd".as_ref(), Box::new(backup), total), &name).await?;
+    check_empty(session).await?;
+    traces.may_have_keys = true;
+    session.client.call(Kind::LONG_CHANGE_HERE, RestoreBackupRequest { name, ..Default::default() }).await?;
+    writer.write().await
+}
+
+/// Revokes the tokens and deletes the backup, or says what stays.
+async fn clean_up(session: &mut Session, traces: Traces) -> Result<(), Error> {
+    for id in traces.tokens {
+        if let Err(error) = session.client.call(Kind::CHANGE, RevokeTokenRequest { id: id.clone() }).await {
+            print_status(&format!("the token {id} is not revoked, and ends in a day: {error}"))?;
+        }
+    }
+    if let Some(name) = traces.backup
+        && let Err(error) =
+            session.client.call(Kind::CHANGE, DeleteBackupRequest { name: name.clone() }).await
+    {
+        print_status(&format!("the backup {name} may have the keys of etcd, and is not deleted: {error}"))?;
+    }
+    Ok(())
+}
+
+fn setting<'a>(all: &'a ListSettingsResponse, name: &str) -> &'a str {
+    all.settings.iter().find(|setting| setting.name == name).map_or("", |found| &found.value)
+}
+
+async fn check_users(session: &mut Session, owners: &BTreeSet<Owner<'_>>) -> Result<(), Error> {
+    if owners.iter().all(Option::is_none) {
+        return Ok(());
+    }
+    let all = session.client.list(|page| ListUsersRequest { page }, |all| &mut all.next_token).await?;
+    match owners.iter().flatten().find(|owner| all.users.iter().all(|user| user.name != **owner)) {
+        Some(owner) => Err(Error::Local(format!("--lease-owner: the cluster has no user {owner}"))),
+        None => Ok(()),
+    }
+}
+
+/// Connects to the cluster's listener for etcd's API, without a login. The address may lead elsewhere, even to
+/// the etcd that is imported, so the id of the cluster is compared.
+async fn connect_target(
+    session: &Session,
+    import: &EtcdImport,
+    settings: &ListSettingsResponse,
+) -> Result<Etcd, Error> {
+    let leader = session.client.address();
+    let host = leader.rsplit_once(':').map_or(&*leader, |(host, _)| host);
+    let address =
+        match (&import.to, setting(settings, "--etcd-advertise-addr"), setting(settings, "--etcd-port")) {
+            (Some(url), ..) => url.rsplit("://").next().unwrap_or(url).trim_end_matches('/').to_owned(),
+            (None, "", "") => return Err(Error::Local(TARGET_ADVICE.to_owned())),
+            (None, "", port) => format!("{host}:{port}"),
+            (None, advertised, _) => advertised.to_owned(),
+        };
+    let mut listener = Etcd::connect(&address, session.client.tls(), TARGET_ADVICE).await?;
+    let id = listener.call(MemberListRequest::default()).await?.header.unwrap_or_default().cluster_id;
+    if !settings.header.as_ref().is_some_and(|header| header.cluster_id.starts_with(&format!("{id:016x}"))) {
+        return Err(Error::Local(format!(
+            "{address} is not the cluster at {}; {TARGET_ADVICE}",
+            session.cluster()
+        )));
+    }
+    Ok(listener)
+}
+
+async fn connect_source(import: &EtcdImport) -> Result<Etcd, Error> {
+    let files = ClientFiles {
+        ca: import.from_ca_cert.clone(),
+        identity: import.from_cert.clone().zip(import.from_key.clone()),
+    };
+    let (is_encrypted, address) = match import.url.split_once("://") {
+        Some(("https", address)) => (true, address),
+        Some(("http", address)) if files == ClientFiles::default() => (false, address),
+        Some(("http", _)) => return Err(Error::usage("certificates need a URL with https://")),
+        Some(_) => return Err(Error::usage("the URL of etcd begins with http:// or https://")),
+        None => (files != ClientFiles::default(), &*import.url),
+    };
+    let address = address.trim_end_matches('/');
+    if address.contains(['@', ',', '/']) {
+        return Err(Error::usage(
+            "name one member of etcd, as https://HOST:PORT; --from-user takes the login",
+        ));
+    }
+    let has_port = address.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));
+    let address = if has_port { address.to_owned() } else { format!("{address}:2379") };
+    let login = |user: &String| {
+        let password = match &import.from_password_file {
+            Some(file) => Secret::read_password(file).map_err(Error::usage)?.expose().to_owned(),
+            None if crate::output::can_ask() => password::ask(&format!("Password of {user} in etcd: "))?,
+            None => {
+                return Err(Error::usage(
+                    "--from-user needs --from-password-file where there is no terminal",
+                ));
+            }
+        };
+        Ok(Login { user: user.clone(), password })
+    };
+    let login = import.from_user.as_ref().map(login).transpose()?;
+    let tls = is_encrypted.then(|| connection::tls(&files)).transpose()?;
+    let mut etcd = Etcd::connect(&address, tls.as_ref(), SOURCE_ADVICE).await?;
+    if let Some(Login { user, password }) = login {
+        etcd.log_in_as(&user, password).await?;
+    }
+    Ok(etcd)
+}
+
+/// A restore replaces all keys.
+async fn check_empty(session: &mut Session) -> Result<(), Error> {
+    let counting = ListKeysRequest { count: true, ..ListKeysRequest::default() };
+    match session.client.call(Kind::READ, counting).await?.count {
+        Some(0) => Ok(()),
+        Some(count) => Err(Error::Local(format!(
+            "the cluster at {} has {}, and an import needs one without any",
+            session.cluster(),
+            counted(count, "key")
+        ))),
+        None => Err(Error::Local("the leader runs an earlier release".to_owned())),
+    }
+}
+
+fn contents(report: &Report) -> String {
+    format!(
+        "{} without a lease, and {} with {}: {} at revision {} of etcd",
+        counted(report.key_count, "key"),
+        counted(report.leased_key_count, "key"),
+        counted(report.lease_count, "lease"),
+        bytes(report.size_bytes),
+        report.revision
+    )
+}
+
+fn changed(report: &Report) -> String {
+    format!("a client has changed keys of etcd after revision {}, and the import lacks that", report.revision)
+}
+
+fn describe(report: &Report, owners: &BTreeSet<Owner<'_>>) -> String {
+    let mut text =
+        format!("the cluster gets {}\nusers, roles and earlier revisions stay behind", contents(report));
+    let mut line = |line: std::fmt::Arguments<'_>| write!(text, "\n{line}").expect("a string takes all");
+    if report.lease_count > 0 {
+        let names = owners.iter().map(|owner| owner.unwrap_or("you (--lease-owner names another user)"));
+        line(format_args!("the leases belong to {}", names.collect::<Vec<_>>().join(", ")));
+    }
+    if report.expired_key_count > 0 {
+        line(format_args!("the lease of {} has ended", counted(report.expired_key_count, "other key")));
+    }
+    if !report.left_out.is_empty() {
+        line(format_args!("{} cannot come along:", counted(report.left_out.len() as u64, "key")));
+    }
+    for LeftOut { key, reason } in report.left_out.iter().take(LEFT_OUT_SHOWN_MAX) {
+        line(format_args!("  {key:.100}: {reason}"));
+    }
+    if report.left_out.len() > LEFT_OUT_SHOWN_MAX {
+        line(format_args!("  …; --plan --output json lists all"));
+    }
+    if report.source_changed {
+        line(format_args!("warning: {}", changed(report)));
+    }
+    text
+}

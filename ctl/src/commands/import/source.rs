@@ -1,0 +1,253 @@
+//! Reads the keys of an etcd at one revision, into a backup file and a list of leases.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, BufWriter, Write};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use prost::bytes::Bytes;
+use serde::Serialize;
+use serde_json::json;
+use vaylix_etcd_proto::etcdserverpb::{LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest};
+use vaylix_etcd_proto::mvccpb::KeyValue;
+
+use super::etcd::Etcd;
+use crate::error::Error;
+use crate::output::Progress;
+use crate::render::time;
+
+/// Keys of one page. With values of 1.5 MiB it stays below the 2 GiB of a message.
+const PAGE_KEYS: i64 = 500;
+
+/// The longest key and value that the cluster takes, in bytes.
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    pub(super) key: u64,
+    pub(super) value: u64,
+}
+
+/// What an import brings, and what it leaves.
+#[derive(Default, Serialize)]
+pub(super) struct Report {
+    /// The revision of etcd that was read.
+    pub(super) revision: i64,
+    /// Keys without a lease.
+    pub(super) key_count: u64,
+    pub(super) lease_count: u64,
+    pub(super) leased_key_count: u64,
+    /// Keys whose lease has ended since that revision.
+    pub(super) expired_key_count: u64,
+    /// The bytes of keys and values.
+    pub(super) size_bytes: u64,
+    pub(super) left_out: Vec<LeftOut>,
+    /// Whether somebody has written to these keys of etcd since that revision.
+    pub(super) source_changed: bool,
+    pub(super) done: bool,
+}
+
+#[derive(Serialize)]
+pub(super) struct LeftOut {
+    /// With escapes for all that is not printable ASCII.
+    pub(super) key: String,
+    pub(super) reason: String,
+}
+
+/// The keys that have a lease.
+#[derive(Default)]
+pub(super) struct Leased {
+    /// The TTL of each lease, in seconds. It begins anew, as after an election in etcd.
+    pub(super) ttls: BTreeMap<i64, i64>,
+    /// In the order of their creation, which is that of the queues of locks.
+    pub(super) keys: Vec<KeyValue>,
+}
+
+/// What was read.
+pub(super) struct Extent {
+    ranges: Vec<RangeRequest>,
+    revision: i64,
+    count: u64,
+    /// How many of the keys each lease had.
+    keys_by_lease: BTreeMap<i64, u64>,
+}
+
+/// The ranges of the keys with these prefixes, in order and without overlaps.
+fn ranges(prefixes: &[String]) -> Vec<RangeRequest> {
+    let mut prefixes: Vec<_> = prefixes.iter().map(String::as_bytes).collect();
+    prefixes.sort_unstable();
+    prefixes.dedup_by(|later, earlier| later.starts_with(earlier));
+    let range = |prefix: &[u8]| {
+        // No text has the byte 255, and to etcd the byte 0 means "no bound".
+        let (key, range_end) = match prefix.split_last() {
+            Some((last, start)) => (prefix.to_vec(), [start, &[last + 1]].concat()),
+            None => (vec![0], vec![0]),
+        };
+        RangeRequest { key: key.into(), range_end: range_end.into(), ..RangeRequest::default() }
+    };
+    if prefixes.is_empty() { vec![range(&[])] } else { prefixes.into_iter().map(range).collect() }
+}
+
+/// Writes the keys without a lease to `backup`, and returns the others.
+pub(super) async fn read(
+    etcd: &mut Etcd,
+    prefixes: &[String],
+    limits: Limits,
+    backup: impl Write,
+) -> Result<(Report, Leased, Extent), Error> {
+    let (ranges, mut keys_by_lease) = (ranges(prefixes), BTreeMap::new());
+    let (mut report, mut leased, mut total) = (Report::default(), Leased::default(), 0);
+    for range in &ranges {
+        let counted =
+            etcd.call(RangeRequest { count_only: true, revision: report.revision, ..range.clone() }).await?;
+        if report.revision == 0 {
+            report.revision = counted.header.unwrap_or_default().revision;
+        }
+        if counted.count == 0 && !prefixes.is_empty() {
+            return Err(Error::Local(format!("no key of etcd begins with {}", range.key.escape_ascii())));
+        }
+        total += counted.count.unsigned_abs();
+    }
+    let (mut progress, mut backup) =
+        (Progress::new("reading etcd".to_owned(), total), Backup::begin(backup)?);
+    for range in &ranges {
+        let mut request = RangeRequest { revision: report.revision, limit: PAGE_KEYS, ..range.clone() };
+        loop {
+            let page = etcd.call(request.clone()).await?;
+            let next =
+                page.kvs.last().filter(|_| page.more).map(|last| Bytes::from([&last.key, &[0][..]].concat()));
+            progress.add(page.kvs.len() as u64)?;
+            for entry in page.kvs {
+                if entry.lease != 0 {
+                    *keys_by_lease.entry(entry.lease).or_default() += 1;
+                }
+                match check(&entry, limits) {
+                    Err(reason) => {
+                        report.left_out.push(LeftOut { key: entry.key.escape_ascii().to_string(), reason })
+                    }
+                    Ok(key) if entry.lease == 0 => {
+                        backup.add(key, &entry)?;
+                        report.key_count += 1;
+                        report.size_bytes += size(&entry);
+                    }
+                    // A slice would keep the whole page in memory.
+                    Ok(_) => leased.keys.push(KeyValue {
+                        key: entry.key.to_vec().into(),
+                        value: entry.value.to_vec().into(),
+                        ..entry
+                    }),
+                }
+            }
+            let Some(next) = next else { break };
+            request.key = next;
+        }
+    }
+    backup.end()?;
+    let mut ids: BTreeSet<_> = leased.keys.iter().map(|entry| entry.lease).collect();
+    if prefixes.is_empty() {
+        ids.extend(etcd.call(LeaseLeasesRequest {}).await?.leases.iter().map(|lease| lease.id));
+    }
+    for id in ids {
+        let lease = etcd.call(LeaseTimeToLiveRequest { id, keys: false }).await?;
+        leased.ttls.extend((lease.ttl >= 0).then_some((id, lease.granted_ttl)));
+    }
+    report.expired_key_count =
+        leased.keys.extract_if(.., |entry| !leased.ttls.contains_key(&entry.lease)).count() as u64;
+    leased.keys.sort_by_key(|entry| entry.create_revision);
+    (report.lease_count, report.leased_key_count) = (leased.ttls.len() as u64, leased.keys.len() as u64);
+    report.size_bytes += leased.keys.iter().map(size).sum::<u64>();
+    let extent = Extent { ranges, revision: report.revision, count: total, keys_by_lease };
+    Ok((report, leased, extent))
+}
+
+impl Extent {
+    /// Whether a key was written or deleted since, other than by the end of its lease.
+    pub(super) async fn has_changed(&self, etcd: &mut Etcd) -> Result<bool, Error> {
+        let mut count = 0;
+        for range in &self.ranges {
+            let present = etcd.call(RangeRequest { count_only: true, ..range.clone() }).await?;
+            if present.header.unwrap_or_default().revision == self.revision {
+                return Ok(false);
+            }
+            let newer = RangeRequest {
+                min_mod_revision: self.revision + 1,
+                limit: 1,
+                keys_only: true,
+                ..range.clone()
+            };
+            if !etcd.call(newer).await?.kvs.is_empty() {
+                return Ok(true);
+            }
+            count += present.count.unsigned_abs();
+        }
+        for (&id, keys) in &self.keys_by_lease {
+            if count < self.count && etcd.call(LeaseTimeToLiveRequest { id, keys: false }).await?.ttl < 0 {
+                count += keys;
+            }
+        }
+        Ok(count < self.count)
+    }
+}
+
+fn size(entry: &KeyValue) -> u64 {
+    (entry.key.len() + entry.value.len()) as u64
+}
+
+/// The key as text, or why the cluster cannot take the entry.
+fn check(entry: &KeyValue, limits: Limits) -> Result<&str, String> {
+    let key = std::str::from_utf8(&entry.key).map_err(|_| "the key is not UTF-8")?;
+    if key.len() as u64 > limits.key {
+        return Err(format!("the key has {} bytes, and --max-key-bytes is {}", key.len(), limits.key));
+    }
+    if entry.value.len() as u64 > limits.value {
+        return Err(format!(
+            "the value has {} bytes, and --max-value-bytes is {}",
+            entry.value.len(),
+            limits.value
+        ));
+    }
+    Ok(key)
+}
+
+/// A backup of version 2 that is being written.
+struct Backup<W: Write> {
+    sink: BufWriter<W>,
+    separator: &'static str,
+}
+
+impl<W: Write> Backup<W> {
+    fn begin(sink: W) -> io::Result<Self> {
+        let (mut sink, now_ms) = (BufWriter::new(sink), time::now_ms());
+        write!(
+            sink,
+            r#"{{"version":2,"created_at_ms":{now_ms},"source_engine_version":3,"source_sequence":0,"entries":["#
+        )?;
+        Ok(Self { sink, separator: "" })
+    }
+
+    fn add(&mut self, key: &str, entry: &KeyValue) -> io::Result<()> {
+        let entry =
+            json!({ "key": key, "value_base64": STANDARD.encode(&entry.value), "version": entry.version });
+        write!(self.sink, "{}{entry}", std::mem::replace(&mut self.separator, ","))
+    }
+
+    fn end(mut self) -> io::Result<()> {
+        self.sink.write_all(b"]}")?;
+        self.sink.flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn prefixes_become_ranges_that_do_not_overlap() {
+        let bounds = |prefixes: &[&str]| {
+            let ranges = ranges(&prefixes.iter().map(ToString::to_string).collect::<Vec<_>>());
+            ranges.into_iter().map(|range| (range.key, range.range_end)).collect::<Vec<_>>()
+        };
+        let pair = |key: &'static str, end: &'static str| (Bytes::from(key), Bytes::from(end));
+        assert_eq!(bounds(&["/b/x", "/a/", "/b/", "/b/"]), [pair("/a/", "/a0"), pair("/b/", "/b0")]);
+        assert_eq!(bounds(&[]), [pair("\0", "\0")]);
+        assert_eq!(bounds(&["/a", ""]), [pair("\0", "\0")]);
+    }
+}
