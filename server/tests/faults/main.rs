@@ -29,6 +29,7 @@
 //! | A client that repeats what got no answer sees no error, and everything happens once | [`retries`], [`client`] |
 //! | Every change has a revision that fits what clients saw, also of several keys at once | [`revisions`] |
 //! | Watchers get every change in order, or are told to begin again | [`watching`] |
+//! | Calls of the etcd API are linearizable with native ones, and its watches keep their nine guarantees | [`etcd`] |
 //! | A lock stays with its holder, and a late holder writes nothing | [`locks`] |
 //! | A lease ends neither before its TTL nor later than documented | [`locks`], judged by [`lease_times`] |
 //! | Nodes are upgraded one by one, and can go back until the upgrade is finalized | [`upgrade`] |
@@ -53,6 +54,7 @@ mod clocks;
 mod content;
 mod cost;
 mod damage;
+mod etcd;
 mod leader;
 mod lease_times;
 mod locks;

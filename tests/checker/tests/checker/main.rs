@@ -4,6 +4,7 @@
 
 mod atomic;
 mod brute_force;
+mod etcd;
 mod properties;
 #[path = "../../../../proto/tests/it/random.rs"]
 mod random;

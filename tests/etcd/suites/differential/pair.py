@@ -1,0 +1,247 @@
+"""Makes each call on the reference etcd and on the server under test, and compares the answers.
+
+Requests have the revisions and lease ids of the reference. The tested server may count otherwise: the state
+that the reference has at revision r, it has from `low[r]` to `high[r]`. A key that was written at r must
+show exactly `low[r]`. Error codes and messages must be equal.
+"""
+
+import collections
+import copy
+import json
+import random
+from typing import Any, NamedTuple, NoReturn
+
+import grpc
+from aetcd.rpc import rpc_pb2 as pb
+from google.protobuf import json_format, text_format
+from google.protobuf.message import Message
+
+from api import Client, post
+from scenario import FaultError, Options, expect
+from store import EtcdStore, start_store
+
+GATEWAY = {
+    "Range": "kv/range",
+    "Put": "kv/put",
+    "DeleteRange": "kv/deleterange",
+    "Txn": "kv/txn",
+    "Compact": "kv/compaction",
+    "LeaseGrant": "lease/grant",
+    "LeaseRevoke": "lease/revoke",
+    "LeaseTimeToLive": "lease/timetolive",
+    "LeaseLeases": "lease/leases",
+    "LeaseKeepAlive": "lease/keepalive",
+}
+# The header of these has the revision at which they took place.
+KEY_METHODS = "Range", "Put", "DeleteRange", "Txn"
+REVISION_FILTERS = "min_mod_revision", "max_mod_revision", "min_create_revision", "max_create_revision"
+EXACT_REVISIONS = "create_revision", "mod_revision", *REVISION_FILTERS
+LEASE_IDS = "lease", "ID"
+EVERYTHING = {"key": b"\0", "range_end": b"\0"}
+# The key with which a tested etcd takes a revision that changes nothing.
+NOISE = b"\xff\xff\xff"
+
+
+class Refusal(NamedTuple):
+    code: int
+    message: str
+    http_status: int | None
+
+
+def short(thing: object) -> str:
+    text = text_format.MessageToString(thing, as_one_line=True) if isinstance(thing, Message) else str(thing)
+    return text if len(text) < 1500 else text[:1500] + " ..."
+
+
+def to_json(message: Message) -> dict[str, Any]:
+    return json_format.MessageToDict(message, preserving_proto_field_name=True)
+
+
+def ask_by_grpc(client: Client, method: str, request: Message) -> Any:
+    """The response or the Refusal."""
+    try:
+        return client.call(method, request)
+    except grpc.RpcError as error:
+        return Refusal(error.code().value[0], error.details(), None)
+
+
+def ask_by_json(client: Client, method: str, request: Message) -> Any:
+    """The response or the Refusal."""
+    answer = post(client.address, GATEWAY[method], to_json(request))
+    body = json.load(answer)
+    if answer.status != 200:
+        message = body.get("message")
+        expect(body.get("error", message) == message, "`error` and `message` are equal", body)
+        return Refusal(body.get("code"), message, answer.status)
+    if method == "LeaseKeepAlive":
+        body = body["result"]
+    response = json_format.ParseDict(
+        body, getattr(pb, type(request).__name__.replace("Request", "Response"))()
+    )
+    if to_json(response) != body:
+        raise FaultError(f"the JSON of {method} is {short(body)}, and not {short(to_json(response))}")
+    return response
+
+
+class Pair:
+    def __init__(self, options: Options) -> None:
+        self.reference = start_store(Options(server="etcd", nodes=1, server_options="", busy=False))
+        self.etcd = self.reference.clients[0]
+        self.store = start_store(options)
+        self.clients, self.has_gateway = self.store.clients, True
+        self.low: dict[int, int] = {}
+        self.high: dict[int, int] = {}
+        # The tested server's id for each id that the reference has chosen.
+        self.leases: dict[int, int] = {}
+        self.now = self.compacted = 0
+        self.random = random.Random(0)
+        self.recent: collections.deque[str] = collections.deque(maxlen=12)
+        self.counts: collections.Counter[str] = collections.Counter()
+        for _ in range(7):
+            self._skip_revision()
+        self.observe()
+
+    def call(
+        self, method: str, request: Message, *, as_json: bool = False, client: Client | None = None
+    ) -> Any:
+        """Makes the call on both servers. Returns the answer of the reference."""
+        client, as_json = client or self.random.choice(self.clients), as_json and self.has_gateway
+        self.recent.append(f"at {self.now}: {method}{' as JSON' if as_json else ''} {short(request)[:600]}")
+        # These calls may show an older state, so the node catches up first.
+        if method not in KEY_METHODS or getattr(request, "serializable", False):
+            self.observe(client)
+        ask, translated = ask_by_json if as_json else ask_by_grpc, self.translate(request)
+        expected, seen = ask(self.etcd, method, request), ask(client, method, translated)
+        self.counts[expected.message if isinstance(expected, Refusal) else method] += 1
+        if isinstance(expected, Refusal) or isinstance(seen, Refusal):
+            if expected != seen:
+                self.differ(f"the outcome of {method}", expected, seen)
+            return expected
+        if not (seen.header.cluster_id and seen.header.member_id and seen.header.raft_term):
+            self.differ(f"the header of {method}", expected.header, seen.header)
+        if method in KEY_METHODS:
+            self._learn(expected.header.revision, seen.header.revision)
+        else:
+            self.observe(client)
+        if method == "LeaseGrant" and not request.ID:
+            if seen.ID <= 0:
+                self.differ("the id of a new lease", expected, seen)
+            self.leases[expected.ID] = seen.ID
+        if method == "Compact":
+            self.compacted = request.revision
+        views = self.view(expected, is_tested=False), self.view(seen, is_tested=True)
+        if views[0] != views[1]:
+            self.differ(f"the answer to {method}", *views)
+        if method in ("LeaseGrant", "LeaseRevoke"):
+            self._skip_revision()
+            self.observe()
+        return expected
+
+    def range(self, key: bytes, **fields: Any) -> Any:
+        return self.call("Range", pb.RangeRequest(key=key, **fields))
+
+    def put(self, key: bytes, value: bytes = b"", **fields: Any) -> Any:
+        return self.call("Put", pb.PutRequest(key=key, value=value, **fields))
+
+    def delete(self, key: bytes, **fields: Any) -> Any:
+        return self.call("DeleteRange", pb.DeleteRangeRequest(key=key, **fields))
+
+    def txn(self, **fields: Any) -> Any:
+        return self.call("Txn", pb.TxnRequest(**fields))
+
+    def grant(self, ttl: int) -> int:
+        return self.call("LeaseGrant", pb.LeaseGrantRequest(TTL=ttl)).ID
+
+    def revoke(self, lease: int) -> None:
+        self.call("LeaseRevoke", pb.LeaseRevokeRequest(ID=lease))
+
+    def compact(self, revision: int) -> None:
+        self.call("Compact", pb.CompactionRequest(revision=revision))
+
+    def reset(self) -> None:
+        """Leaves no key, no lease and no history: what follows does not depend on what was before."""
+        for lease in self.call("LeaseLeases", pb.LeaseLeasesRequest()).leases:
+            self.revoke(lease.ID)
+        self.delete(**EVERYTHING)
+        for _ in range(2):
+            self.put(b"-")
+            self.delete(b"-")
+        self.compact(self.now)
+        self.recent.clear()
+
+    def differ(self, what: str, expected: object, seen: object) -> NoReturn:
+        lines = [f"{what} differs", f"reference: {short(expected)}", f"tested:    {short(seen)}"]
+        raise FaultError(
+            "\n".join([*lines, "the last calls, with the numbers of the reference:", *self.recent])
+        )
+
+    def observe(self, client: Client | None = None) -> None:
+        """Learns the current revision of both servers."""
+        self._learn(self.etcd.revision(), (client or self.clients[0]).revision())
+
+    def _learn(self, reference: int, tested: int) -> None:
+        if tested < self.high.get(self.now, 1) + (reference > self.now):
+            before = self.high.get(self.now)
+            self.differ("header.revision", f"{self.now}, then {reference}", f"{before}, then {tested}")
+        self.low.setdefault(reference, tested)
+        self.now, self.high[reference] = reference, tested
+
+    def _skip_revision(self) -> None:
+        """Tests the mapping: a tested etcd takes a revision without changes, as Vaylix does for leases."""
+        if isinstance(self.store, EtcdStore):
+            steps = [
+                {"request_put": {"key": NOISE}},
+                {"request_delete_range": {"key": NOISE, "range_end": b"\0"}},
+            ]
+            self.store.clients[0].call("Txn", pb.TxnRequest(success=steps))
+
+    def translate(self, request: Message) -> Message:
+        """The request with the numbers of the tested server."""
+
+        def walk(message: Message) -> None:
+            for field, value in message.ListFields():
+                if field.message_type:
+                    for item in value if field.is_repeated else [value]:
+                        walk(item)
+                elif isinstance(value, int):
+                    setattr(message, field.name, self._outward(message, field.name, value))
+
+        translated = copy.deepcopy(request)
+        walk(translated)
+        return translated
+
+    def _outward(self, message: Message, name: str, number: int) -> int:
+        if name in LEASE_IDS:
+            return self.leases.get(number, number)
+        if name not in (*EXACT_REVISIONS, "revision", "start_revision") or number <= 0:
+            return number
+        if number > self.now:
+            return self.high[self.now] + number - self.now
+        if name == "revision" and isinstance(message, pb.RangeRequest):
+            return self.random.choice((self.low, self.high))[number]
+        if name == "start_revision" and number > self.compacted and self.random.random() < 0.5:
+            return self.high[number - 1] + 1
+        return self.low[number]
+
+    def view(self, message: Message, *, is_tested: bool) -> dict[str, Any]:
+        """An answer without its headers, in the numbers of the tested server."""
+        seen: dict[str, Any] = {}
+        for field, value in message.ListFields():
+            name = field.name
+            if name == "header":
+                continue
+            if field.message_type and field.is_repeated:
+                value = [self.view(item, is_tested=is_tested) for item in value]
+            elif field.message_type:
+                value = self.view(value, is_tested=is_tested)
+            elif field.is_repeated:
+                value = sorted(value)
+            elif not is_tested and name in (*EXACT_REVISIONS, "compact_revision"):
+                value = self.low[value]
+            elif not is_tested and name in LEASE_IDS:
+                value = self.leases.get(value, value)
+            seen[name] = sorted(value, key=str) if name == "leases" else value
+        is_lease = isinstance(message, pb.LeaseTimeToLiveResponse) and message.TTL > 0
+        if is_lease and message.grantedTTL - 500 < message.TTL <= message.grantedTTL * 1.1 + 10:
+            seen["TTL"] = "counts down"
+        return seen

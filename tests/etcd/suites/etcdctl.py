@@ -1,0 +1,197 @@
+"""Runs the commands of etcdctl 3.5, with logins."""
+
+import json
+import signal
+from pathlib import Path
+from typing import Any
+
+import grpc
+from aetcd.rpc import rpc_pb2 as pb
+
+from api import Client
+from scenario import (
+    Options,
+    Program,
+    attempt,
+    becomes,
+    check,
+    expect,
+    main,
+    output,
+    parser,
+    passed,
+    refusal,
+    until,
+)
+from store import ROOT, Store, User, VaylixStore, start_store
+
+DENIED = "etcdserver: permission denied"
+
+
+class Etcdctl:
+    """etcdctl of one user."""
+
+    def __init__(self, store: Store, user: User | None) -> None:
+        self.store, self.user = store, user
+
+    def __call__(self, line: str, *, node: int | None = None, stdin: str = "") -> str:
+        return output(*self.store.etcdctl(self.user, node), *line.split(), stdin=stdin)
+
+    def json(self, line: str) -> Any:
+        return json.loads(self(f"{line} -w json"))
+
+    def refusal(self, line: str, *, node: int | None = None, stdin: str = "") -> str:
+        return refusal(*self.store.etcdctl(self.user, node), *line.split(), stdin=stdin)
+
+    def start(self, name: str, line: str) -> Program:
+        """Each on one node, in turn: etcd refuses a watch whose token another node has just issued."""
+        node = len(Program.started) % len(self.store.nodes)
+        return Program(name, *self.store.etcdctl(self.user, node), *line.split())
+
+
+def sees(watch: Program, words: str, claim: str) -> None:
+    becomes(lambda: watch.output().split(), words.split(), claim)
+    watch.stop()
+
+
+def keys(app: Etcdctl, root: Etcdctl) -> None:
+    nodes = range(len(app.store.nodes))
+    for node in nodes:
+        app(f"put app/k{node} v{node}", node=node)
+    values = app("get --prefix app/ --print-value-only").split()
+    check(values == [f"v{node}" for node in nodes], "put on every node, get --prefix", values)
+    revision = app.json("put app/k0 second")["header"]["revision"]
+    check(app(f"get app/k0 --rev={revision - 1} --print-value-only") == "v0", "get --rev")
+    said = app(
+        "txn", stdin='value("app/k0") = "second"\n\nput app/k0 third\nget app/k0\n\nput app/k0 never\n\n'
+    )
+    check(said.split() == ["SUCCESS", "OK", "app/k0", "third"], "txn", said)
+    check(app("del --prefix app/k") == str(len(nodes)), "del --prefix")
+    watch = app.start("watch", f"watch app/k0 --rev={revision}")
+    sees(watch, "PUT app/k0 second PUT app/k0 third DELETE app/k0", "watch --rev")
+    root(f"compaction {revision}")
+    said = app.refusal(f"get app/k0 --rev={revision - 1}")
+    check(said == "etcdserver: mvcc: required revision has been compacted", "compaction", said)
+
+
+def leases(app: Etcdctl, root: Etcdctl) -> None:
+    lease = app("lease grant 600").split()[1]
+    app(f"put app/leased x --lease={lease}")
+    for node in range(len(app.store.nodes)):
+        said = app(f"lease keep-alive --once {lease}", node=node) + app(
+            f"lease timetolive --keys {lease}", node=node
+        )
+        check(
+            "keepalived with TTL(600)" in said and "keys([app/leased])" in said,
+            f"leases on node {node}",
+            said,
+        )
+    check(lease in root("lease list"), "lease list")
+    check("revoked" in app(f"lease revoke {lease}") and not app("get app/leased"), "lease revoke")
+
+
+def lock_and_elect(app: Etcdctl) -> None:
+    holder = app.start("holder", "lock app/lock --ttl=5")
+    check(until(holder.output).startswith("app/lock/"), "lock", holder.output())
+    waiter = app.start("waiter", "lock app/lock --ttl=5")
+    check(not until(waiter.output, 7), "lock: the second waits for longer than the TTL", waiter.output())
+    holder.stop()
+    check(until(waiter.output).startswith("app/lock/"), "lock: it passes on after a kill", waiter.output())
+    waiter.stop(signal.SIGINT)
+
+    first = app.start("first", "elect app/election one")
+    check(until(first.output), "elect")
+    second = app.start("second", "elect app/election two")
+    listener = app.start("listener", "elect --listen app/election")
+    becomes(lambda: listener.output().split()[1::2], ["one"], "elect --listen")
+    first.stop(signal.SIGINT)
+    becomes(lambda: listener.output().split()[1::2], ["one", "two"], "elect: the next candidate follows")
+    second.stop()
+    listener.stop()
+
+
+def cluster(app: Etcdctl, root: Etcdctl) -> None:
+    members = app.json("member list")["members"]
+    urls = sorted(url for member in members for url in member["clientURLs"])
+    check(urls == sorted(app.store.urls), "member list names the address of every node", members)
+    states = [entry["Status"] for entry in root.json("endpoint status --cluster")]
+    ids = {state["header"]["member_id"] for state in states}
+    leaders = {(state["header"]["cluster_id"], state["leader"]) for state in states}
+    check(ids == {member["ID"] for member in members}, "endpoint status names the members", states)
+    check(
+        len(leaders) == 1 and all(state["dbSize"] for state in states), "they agree, and have sizes", states
+    )
+    status, *said = attempt(*root.store.etcdctl(ROOT), "endpoint", "health")
+    check(not status and "".join(said).count("is healthy") == len(members), "endpoint health", said)
+    check(root("alarm list") == "" and "Finished" in root("defrag"), "alarm list, defrag")
+
+
+def rights(app: Etcdctl) -> None:
+    store = app.store
+    reader = Etcdctl(store, store.add_user("reader", "app/", "literal/a", may_write=False))
+    said = Etcdctl(store, None).refusal("get app/k")
+    check(said == "etcdserver: user name is empty", "a call without a login is refused", said)
+    said = Etcdctl(store, ("app", "wrong-password-1")).refusal("get app/k")
+    check(said == "etcdserver: authentication failed, invalid user ID or password", "a wrong password", said)
+    outside = {
+        app: ["get other", "get --prefix app", "get --from-key app/", "get app/a app1", "del --prefix ap"],
+        reader: ["put app/k v", "get --prefix literal/*", "get literal/a literal/c"],
+    }
+    for user, lines in outside.items():
+        for line in lines:
+            expect((said := user.refusal(line)) == DENIED, f"{line} is denied", said)
+    passed("keys outside a grant are refused")
+    for text in (
+        'mod("other") = "0"\n\nput app/k v\n\n\n',
+        'mod("app/k") = "0"\n\nput app/k v\n\nget other\n\n',
+    ):
+        expect((said := app.refusal("txn", stdin=text)) == DENIED, f"{text!r} is denied", said)
+    passed("a txn needs rights for its conditions and both branches")
+    reader("get app/a app/z")
+    reader("get --prefix app/*?")
+    passed("ranges within a grant are allowed")
+
+
+def tokens(store: Store, user: User) -> None:
+    def outcome(client: Client, token: str) -> str:
+        try:
+            client.call("Range", pb.RangeRequest(key=b"app/k"), token=token)
+        except grpc.RpcError as error:
+            return f"{error.code().name}: {error.details()}"
+        return "OK"
+
+    token = store.clients[0].log_in(*user)
+    becomes(
+        lambda: {outcome(client, token) for client in store.clients}, {"OK"}, "a token is good on all nodes"
+    )
+    said = outcome(store.clients[0], "wrong.1")
+    check(said == "UNAUTHENTICATED: etcdserver: invalid auth token", "a wrong token is refused", said)
+
+
+def beside_native_clients(store: VaylixStore, app: Etcdctl, root: Etcdctl) -> None:
+    revision = app.json("put app/shared from-etcdctl")["header"]["revision"]
+    check("from-etcdctl" in store.native("get", "app/shared"), "vaylix-client reads what etcdctl wrote")
+    watch = app.start("native", f"watch app/native --rev={revision + 1}")
+    store.native("set", "app/native", "from-vaylix", "ex", "2")
+    sees(
+        watch, "PUT app/native from-vaylix DELETE app/native", "etcdctl watches a native key until it expires"
+    )
+    said = root.refusal("snapshot save copy.db", node=0)
+    check("vaylixctl" in said and not Path("copy.db").exists(), "snapshot save refers to vaylixctl", said)
+
+
+def scenario(options: Options) -> None:
+    store = start_store(options, logins=True)
+    user = store.add_user("app", "app/")
+    app, root = Etcdctl(store, user), Etcdctl(store, ROOT)
+    keys(app, root)
+    leases(app, root)
+    lock_and_elect(app)
+    cluster(app, root)
+    rights(app)
+    tokens(store, user)
+    if isinstance(store, VaylixStore):
+        beside_native_clients(store, app, root)
+
+
+main(scenario, parser(__doc__, nodes=3))
