@@ -6,15 +6,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use vaylix_proto::{Code, ErrorReply};
 
 use super::Cluster;
+use super::rpc::NodeInfo;
 use crate::identity::NodeId;
 use crate::status::LeaderReport;
 use crate::transport::{ForwardHandler, ForwardTarget, PeerCall, Unreachable};
 
 /// A leader is silent after so many intervals without a message.
 const HEARTBEATS_MISSED_MAX: u32 = 2;
+
+/// How many leaders in a row a node asks, if each is replaced before it answers.
+const LEADERS_ASKED_MAX: usize = 3;
 
 #[derive(Default)]
 pub(super) struct Forwarding {
@@ -28,14 +33,45 @@ pub(super) struct Forwarding {
 impl Cluster {
     /// What the leader reports now; `None` if there is no leader or it does not answer in time.
     pub(crate) async fn query_leader(&self) -> Option<LeaderReport> {
-        self.query_member(self.leader()?).await.map(LeaderReport::from)
+        self.query_current_leader().await.map(LeaderReport::from)
+    }
+
+    /// Asks the leader, which may be this node. Asks its successor if it is replaced before it answers.
+    async fn query_current_leader(&self) -> Option<NodeInfo> {
+        for _ in 0..LEADERS_ASKED_MAX {
+            let leader = self.leader()?;
+            tokio::select! {
+                biased;
+                info = self.query_member(leader) => return info,
+                _ = self.wait_until_replaced(leader) => {}
+            }
+        }
+        None
+    }
+
+    /// Returns when this node follows another leader or leads itself, with the time at which it last heard
+    /// from `leader`.
+    async fn wait_until_replaced(&self, leader: u64) -> Instant {
+        let mut metrics = self.0.raft.server_metrics();
+        let mut heard = self.contact().last();
+        loop {
+            let current = metrics.borrow_and_update().current_leader;
+            if current.is_some_and(|current| current != leader) {
+                return heard;
+            }
+            heard = self.contact().last();
+            if let Ok(Err(_stopped)) = timeout(self.0.timing.heartbeat, metrics.changed()).await {
+                return heard;
+            }
+        }
     }
 
     /// The leader, if it is another node that executes forwarded requests. Asks it once in a term, and while
     /// it is silent: the outcome of a request to a leader that hangs would be unknown.
     pub(crate) async fn forward_target(&self) -> Option<ForwardTarget> {
-        let leader = self.leader().filter(|leader| *leader != self.id())?;
-        let term = self.0.raft.server_metrics().borrow().vote.leader_id.term;
+        let leader = self.leader()?;
+        let current_term = || self.0.raft.server_metrics().borrow().vote.leader_id.term;
+        let term = current_term();
         let known = self.0.forwarding.target.lock().clone();
         let is_heard = |silence| silence < self.0.timing.heartbeat * HEARTBEATS_MISSED_MAX;
         if let Some((known_term, target)) = known
@@ -44,11 +80,25 @@ impl Cluster {
         {
             return Some(target);
         }
-        let info = self.query_member(leader).await.filter(|info| info.forwards)?;
-        let target =
-            ForwardTarget { peer: self.member(leader)?.peer(), takes_commands: info.forwards_commands };
-        *self.0.forwarding.target.lock() = Some((term, target.clone()));
+        let info = self.query_current_leader().await?;
+        if info.node == self.id() {
+            self.wait_until_taken_over().await;
+            return None;
+        }
+        let peer = self.member(info.node).filter(|_| info.forwards)?.peer();
+        let target = ForwardTarget { peer, takes_commands: info.forwards_commands };
+        *self.0.forwarding.target.lock() = Some((current_term(), target.clone()));
         Some(target)
+    }
+
+    /// A node that has just been elected refuses writes until it has applied its first entry.
+    async fn wait_until_taken_over(&self) {
+        let leadership_state = &self.0.leadership_state;
+        if leadership_state.is_taking_over() {
+            let mut leadership = leadership_state.watch_leadership();
+            // After this time the client gets the refusal.
+            drop(timeout(self.0.timing.election_min, leadership.wait_for(Option::is_some)).await);
+        }
     }
 
     /// Has the next request ask this node again what it executes: it may have ended, and may come back as
@@ -65,8 +115,10 @@ impl Cluster {
         timeout: Duration,
     ) -> Result<Bytes, Unreachable> {
         let response = tokio::select! {
+            biased;
             response = self.0.peers.transport.call(&leader.peer, PeerCall::Forward, request, timeout) => response,
             never = self.probe(leader) => match never {},
+            () = self.wait_until_gone(leader) => Err(Unreachable::new("another node has replaced it")),
         };
         if let (Err(_), Some(node)) = (&response, leader.peer.node) {
             self.forget_forward_target(node);
@@ -74,11 +126,23 @@ impl Cluster {
         response
     }
 
+    /// Returns when the leader has been replaced and is silent. One that has handed its leadership over still
+    /// answers, and only it knows the outcome of the request, which may have been that very transfer.
+    async fn wait_until_gone(&self, leader: &ForwardTarget) {
+        if let Some(node) = leader.peer.node {
+            let silent_at = self.wait_until_replaced(node.get()).await + self.0.timing.election_min;
+            if timeout_at(silent_at, self.query(&leader.peer, self.quorum_timeout())).await.is_err() {
+                return;
+            }
+        }
+        std::future::pending().await
+    }
+
     /// The transport ends all calls to a peer when a query gets no answer, and a follower sends no other
     /// query.
     async fn probe(&self, leader: &ForwardTarget) -> Infallible {
         loop {
-            tokio::time::sleep(self.0.timing.election_min).await;
+            sleep(self.0.timing.election_min).await;
             if let Err(error) = self.query(&leader.peer, self.quorum_timeout()).await {
                 tracing::debug!(%error, "the leader does not answer during a forwarded request");
             }

@@ -1,19 +1,9 @@
 //! A leader whose process has ended is replaced before an election timeout is over.
 
-use std::time::Duration;
-
 use tokio::time::sleep;
 use vaylix_proto::Reply;
 
-use super::trio::{self, Trio, until};
-use crate::config::Timing;
-
-/// No election timeout ends during a test.
-const ENDLESS: Timing = Timing {
-    heartbeat: Duration::from_millis(50),
-    election_min: Duration::from_secs(3_600),
-    election_max: Duration::from_secs(7_200),
-};
+use super::trio::{self, ENDLESS, Trio, until};
 
 async fn start() -> (Trio, usize) {
     let trio = Trio::start([ENDLESS; 3]).await;

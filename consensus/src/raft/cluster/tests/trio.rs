@@ -52,6 +52,13 @@ pub(super) const HASTY: Timing = Timing {
     election_max: Duration::from_millis(1_000),
 };
 
+/// No election timeout ends during a test.
+pub(super) const ENDLESS: Timing = Timing {
+    heartbeat: Duration::from_millis(50),
+    election_min: Duration::from_secs(3_600),
+    election_max: Duration::from_secs(7_200),
+};
+
 pub(super) struct Trio {
     network: Arc<TestNetwork>,
     nodes: Vec<Option<Node>>,
