@@ -14,6 +14,8 @@ pub(crate) enum Fault {
     ReadsUnconfirmed,
     /// It says that it supports no feature level above the first.
     EarlierRelease,
+    /// It stores a snapshot from the leader and gets no further, as if it had crashed there.
+    SnapshotNotInstalled,
     /// It judges expiry by its own clock when it applies an entry, and that clock is so far ahead.
     ExpiryByOwnClock {
         /// Milliseconds.

@@ -11,6 +11,7 @@ pub(crate) mod applied_state;
 mod apply_pause;
 pub(crate) mod cluster;
 pub(crate) mod codec;
+mod conflicting_log;
 mod damaged_log;
 pub(crate) mod hard_state;
 pub(crate) mod log_store;

@@ -17,7 +17,6 @@ use vaylix_proto::Code;
 
 use super::applied_state::AppliedState;
 use super::cluster::time_sync::log_jump;
-use super::codec;
 use super::hard_state::HardState;
 use super::log_store::LogStore;
 use super::membership::is_sole_voter;
@@ -25,7 +24,7 @@ use super::network::{Network, PeerReplicators};
 use super::raft_status::wait_until_stopped;
 use super::snapshot_file::PreviousSnapshot;
 use super::state_machine::StateMachine;
-use super::{Member, Raft};
+use super::{Member, Raft, codec, conflicting_log};
 use crate::clock::{self, millis};
 use crate::config::{Config, Timing};
 use crate::error::StartError;
@@ -225,7 +224,7 @@ fn open(config: Config) -> Result<Opened, StartError> {
     // A snapshot may free space. On a follower nothing else triggers one: it does not check for space before it writes.
     let snapshot_due = applied_state.snapshot_due.clone();
     let log_config = wal::Config { on_disk_full: Arc::new(move || snapshot_due.notify_one()), ..config.wal };
-    let (wal, found) = Wal::open_if(&dir, log_config, keyring.clone(), covered, |found| {
+    let (wal, mut found) = Wal::open_if(&dir, log_config, keyring.clone(), covered, |found| {
         if stored.is_none() {
             require_fresh(&dir, found)?;
         }
@@ -234,6 +233,10 @@ fn open(config: Config) -> Result<Opened, StartError> {
     if stored.is_none() {
         hard_state.store(&dir, &keyring)?;
         tracing::info!(node = %hard_state.identity.node, cluster = %hard_state.identity.cluster, "new node");
+    }
+    // An only voter has received no snapshot, and all of its log is committed.
+    if let Some(snapshot) = applied_state.position().0.filter(|_| !applied_state.is_sole_voter()) {
+        conflicting_log::delete(&wal, &mut found, codec::record_id(&snapshot))?;
     }
     replay(&wal, &applied_state, &dir, &found, &tracker)?;
     if config.cluster.is_none() {

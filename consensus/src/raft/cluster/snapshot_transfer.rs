@@ -6,8 +6,8 @@
 //! transfer continues there. If the follower does not respond for so long that the leader gives up, the leader offers
 //! the same state again, for some minutes, and the follower says how much of it it has. The same state has the same
 //! bytes, so only the rest is sent. The follower passes the state to openraft only when it is complete and has the
-//! length that the leader reports. openraft then has it stored durably, in one step, before the log that it covers is
-//! purged.
+//! length that the leader reports. It is stored durably, in one step, before openraft deletes the log that it
+//! covers or conflicts with. After a crash in between, the next start does that (`conflicting_log`).
 
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Read, Write};
@@ -201,6 +201,10 @@ async fn install(
         cluster.0.applied_state.snapshot_due.notify_one();
         *cluster.0.snapshot_receiver.refused_until.lock() = Some(Instant::now() + SNAPSHOT_REFUSED_FOR);
         return Err(refused(format!("cannot store the snapshot: {error}")));
+    }
+    #[cfg(test)]
+    if cluster.0.leadership_state.injected_fault.is(crate::fault_injection::Fault::SnapshotNotInstalled) {
+        return Err(refused("the node has crashed".to_owned()));
     }
     cluster.0.applied_state.apply_pause.end("the leader has sent a snapshot");
     cluster.0.leadership_state.incoming_snapshot.expect(last);

@@ -1,9 +1,13 @@
 //! Snapshots that do not arrive at the first attempt.
 
+use vaylix_engine::op::{Batch, Op};
 use vaylix_proto::{Command, Reply, SetOptions};
 
-use super::trio::{CALM, Trio, until};
+use super::trio::{CALM, ENDLESS, Trio, set, until};
+use crate::fault_injection::Fault;
 use crate::limits::SNAPSHOT_CHUNK_BYTES;
+use crate::raft::EntryBody;
+use crate::raft::codec::KIND_BATCH;
 
 /// Bytes of each value; they do not compress.
 const VALUE_BYTES: usize = 500_000;
@@ -49,4 +53,48 @@ async fn a_snapshot_that_is_interrupted_at_every_chunk_arrives() {
     for at in 0..VALUES {
         assert!(view.reader.get(&format!("k{at}"), view.now_ms).as_deref() == Some(&*noise(at)), "k{at}");
     }
+}
+
+/// Has a leader that is cut off append entries that set `lost`, and returns the index of the last one.
+async fn append_uncommitted(trio: &Trio, leader: usize, count: u64) -> u64 {
+    let command = set("lost", "x");
+    let batch = Batch { time_ms: 1, access_revision: 0, ops: vec![Op::from_command(&command).unwrap()] };
+    let body = EntryBody { time_ms: 1, bytes: [vec![KIND_BATCH], batch.encode()].concat().into() };
+    let last = trio.node(leader).status().last_index + count;
+    for _ in 0..count {
+        drop(trio.rpc_handler(leader).0.0.raft.client_write_ff(body.clone()).await.unwrap());
+    }
+    until("they are in its log", || (trio.node(leader).status().last_index >= last).then_some(last)).await
+}
+
+#[tokio::test]
+async fn a_crash_between_storing_a_snapshot_and_deleting_a_conflicting_log_is_survived() {
+    let mut trio = Trio::start([ENDLESS; 3]).await;
+    trio.await_applied(0).await;
+    trio.cut_off(0);
+    let conflicts_up_to = append_uncommitted(&trio, 0, 20).await;
+    trio.end_process(0);
+    trio.heal();
+    let leader = trio.set_through(&[1, 2], "before").await;
+    trio.node(leader).snapshot().await.unwrap();
+
+    trio.starve(0);
+    trio.start_node(0).await;
+    trio.node(0).inject(Fault::SnapshotNotInstalled);
+    trio.heal();
+    let stored = until("it has stored the snapshot", || trio.node(0).status().snapshot).await;
+    assert!(stored.index < conflicts_up_to);
+    assert_eq!(trio.node(0).status().last_index, conflicts_up_to, "the conflicting entries are still there");
+    trio.restart(0).await;
+
+    // The leader's log grows beyond the conflicting one.
+    for _ in 0..20 {
+        trio.set_through(&[1, 2], "after").await;
+    }
+    trio.await_applied(leader).await;
+    trio.restart(0).await;
+    trio.await_applied(leader).await;
+    let view = trio.node(0).local();
+    assert_eq!(view.reader.get("k", view.now_ms).as_deref(), Some(&b"after"[..]));
+    assert_eq!(view.reader.get("lost", view.now_ms), None);
 }
