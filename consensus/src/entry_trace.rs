@@ -1,11 +1,12 @@
-//! Tracing of the log entry in flight.
+//! Tracing of the log entries in flight.
 //!
 //! openraft does not carry spans, and reads entries back from the log before it applies or sends them. So the worker
 //! registers the entry that it proposes and its span here, and the code that handles the entry later finds that span.
-//! One entry is in flight at a time. If nothing is traced, all of this costs one load per entry.
+//! If nothing is traced, all of this costs one load per entry.
 
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -13,55 +14,55 @@ use tracing::Span;
 
 #[derive(Default)]
 pub(crate) struct EntryTraces {
-    has_entry: AtomicBool,
-    entry: Mutex<Option<InFlight>>,
+    has_entries: AtomicBool,
+    entries: Mutex<Vec<Weak<TracedEntry>>>,
 }
 
-struct InFlight {
+/// An entry that is traced as long as this lives.
+pub(crate) struct TracedEntry {
     /// The address of these bytes identifies the entry when the log gets it.
     bytes: Bytes,
     /// Known once the log has it.
-    index: Option<u64>,
+    index: OnceLock<u64>,
     span: Span,
 }
 
 impl EntryTraces {
-    /// An entry with these bytes is about to be proposed within `span`.
-    pub(crate) fn begin(&self, bytes: &Bytes, span: &Span) {
+    /// An entry with these bytes is about to be proposed within `span`. `None` if that is not traced.
+    pub(crate) fn begin(&self, bytes: &Bytes, span: &Span) -> Option<Arc<TracedEntry>> {
         if span.is_disabled() {
-            return;
+            return None;
         }
-        *self.entry.lock() = Some(InFlight { bytes: bytes.clone(), index: None, span: span.clone() });
-        self.has_entry.store(true, Ordering::Release);
-    }
-
-    /// The proposal has ended, and with it the tracing of its entry.
-    pub(crate) fn end(&self) {
-        if self.has_entry.load(Ordering::Acquire) {
-            self.has_entry.store(false, Ordering::Release);
-            *self.entry.lock() = None;
-        }
+        let entry =
+            Arc::new(TracedEntry { bytes: bytes.clone(), index: OnceLock::new(), span: span.clone() });
+        let mut entries = self.entries.lock();
+        entries.retain(|entry| entry.strong_count() > 0);
+        entries.push(Arc::downgrade(&entry));
+        self.has_entries.store(true, Ordering::Release);
+        Some(entry)
     }
 
     /// The log gets the entry with these bytes under this index. Returns the span of its proposal, if it is traced.
     pub(crate) fn appended(&self, bytes: &Bytes, index: u64) -> Option<Span> {
-        if !self.has_entry.load(Ordering::Acquire) {
-            return None;
-        }
-        let mut entry = self.entry.lock();
-        let entry = entry.as_mut().filter(|entry| std::ptr::eq(entry.bytes.as_ptr(), bytes.as_ptr()))?;
-        entry.index = Some(index);
+        let entry = self.find(|entry| std::ptr::eq(entry.bytes.as_ptr(), bytes.as_ptr()))?;
+        entry.index.get_or_init(|| index);
         Some(entry.span.clone())
     }
 
     /// The span of the proposal of one of these entries, if it is traced.
     pub(crate) fn span_in(&self, indexes: RangeInclusive<u64>) -> Option<Span> {
-        if !self.has_entry.load(Ordering::Acquire) {
+        let entry = self.find(|entry| entry.index.get().is_some_and(|at| indexes.contains(at)))?;
+        Some(entry.span.clone())
+    }
+
+    fn find(&self, is_wanted: impl Fn(&Arc<TracedEntry>) -> bool) -> Option<Arc<TracedEntry>> {
+        if !self.has_entries.load(Ordering::Acquire) {
             return None;
         }
-        let entry = self.entry.lock();
-        let entry = entry.as_ref().filter(|entry| entry.index.is_some_and(|at| indexes.contains(&at)))?;
-        Some(entry.span.clone())
+        let mut entries = self.entries.lock();
+        entries.retain(|entry| entry.strong_count() > 0);
+        self.has_entries.store(!entries.is_empty(), Ordering::Release);
+        entries.iter().filter_map(Weak::upgrade).find(is_wanted)
     }
 }
 
@@ -92,13 +93,16 @@ mod tests {
             let traces = EntryTraces::default();
             let (bytes, same_text) = (Bytes::from(vec![1, 2]), Bytes::from(vec![1, 2]));
             let span = tracing::info_span!("proposal");
-            traces.begin(&bytes, &span);
+            let next = Bytes::from(vec![3]);
+            let (traced, _next_traced) = (traces.begin(&bytes, &span), traces.begin(&next, &span));
             assert!(traces.span_in(0..=u64::MAX).is_none(), "the log has not got it");
             assert!(traces.appended(&same_text, 6).is_none(), "it is another entry");
             assert!(traces.appended(&bytes, 7).is_some());
             assert!(traces.span_in(5..=7).is_some() && traces.span_in(7..=7).is_some());
             assert!(traces.span_in(8..=9).is_none() && traces.span_in(1..=6).is_none());
-            traces.end();
+            assert!(traces.appended(&next, 8).is_some());
+            drop(traced);
+            assert!(traces.span_in(8..=8).is_some(), "the next one is still in flight");
             assert!(traces.span_in(7..=7).is_none() && traces.appended(&bytes, 7).is_none());
         });
     }
@@ -107,8 +111,8 @@ mod tests {
     fn entries_without_a_span_are_not_kept() {
         let traces = EntryTraces::default();
         let bytes = Bytes::from(vec![1]);
-        traces.begin(&bytes, &Span::none());
+        assert!(traces.begin(&bytes, &Span::none()).is_none());
         assert!(traces.appended(&bytes, 1).is_none());
-        assert!(traces.entry.lock().is_none());
+        assert!(traces.entries.lock().is_empty());
     }
 }

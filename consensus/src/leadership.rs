@@ -114,7 +114,7 @@ pub(crate) struct LeadershipState {
     pub(crate) incoming_snapshot: IncomingSnapshot,
     /// The time of the log.
     pub(crate) log_time: LogTime,
-    /// The entry in flight, for tracing.
+    /// The entries in flight, for tracing.
     pub(crate) entry_traces: EntryTraces,
     /// A fault that a test has injected.
     #[cfg(test)]

@@ -32,6 +32,7 @@ pub mod limits;
 mod log_time;
 mod node;
 pub mod offline;
+mod pace;
 mod parts;
 mod proposal;
 mod queue;
@@ -42,6 +43,7 @@ mod sweeper;
 pub mod throttle;
 mod transport;
 mod view;
+mod window;
 mod worker;
 
 pub use config::{Acknowledge, ClusterConfig, Config, Seed, Timing};

@@ -12,6 +12,9 @@ pub const BATCH_BYTES_MAX: usize = 256 * 1024;
 /// Encoded bytes of one log entry, at most: what a single command, such as a large transaction, may need.
 pub const ENTRY_BYTES_MAX: usize = 64 << 20;
 
+/// Log entries that a leader has in flight, at most, and messages with entries to one peer.
+pub const WINDOW_ENTRIES_MAX: usize = 32;
+
 /// What the queue of the engine worker may hold, in units of [`QUEUE_UNIT_BYTES`].
 pub const QUEUE_UNITS_MAX: u32 = 64 * 1024;
 

@@ -94,9 +94,10 @@ impl LogTime {
         stamp_ms
     }
 
-    /// An entry with this stamp has been applied.
-    pub(crate) fn record_applied(&self, stamp_ms: u64) {
-        if stamp_ms == self.own_stamp_ms.load(Ordering::Acquire) {
+    /// An entry with this stamp has been applied. `is_own`: this process has proposed it.
+    pub(crate) fn record_applied(&self, stamp_ms: u64, is_own: bool) {
+        // A later time is that of the state, which came from another node.
+        if is_own && stamp_ms <= self.own_stamp_ms.load(Ordering::Acquire) {
             // This node knows when it gave the stamp, which was earlier.
             return;
         }
@@ -246,12 +247,21 @@ mod tests {
     }
 
     #[test]
+    fn an_own_entry_that_is_applied_after_later_stamps_does_not_set_the_time() {
+        let time = started();
+        let first = time.stamp(SECOND, START + SECOND);
+        time.stamp(2 * SECOND, START + 2 * SECOND);
+        time.record_applied(first, true);
+        assert_eq!(time.offset_us.load(Ordering::Acquire), START);
+    }
+
+    #[test]
     fn entries_from_before_the_start_do_not_set_the_time() {
         let time = LogTime::default();
         let now_ms = time.now_ms();
-        time.record_applied(1_000);
+        time.record_applied(1_000, false);
         assert!(time.now_ms() >= now_ms && !time.is_known());
-        time.record_applied(now_ms + 60_000);
+        time.record_applied(now_ms + 60_000, false);
         assert!(time.now_ms() >= now_ms + 60_000, "time never goes back");
         time.learn(5_000, 7_000);
         assert!((7_000..now_ms).contains(&time.now_ms()) && time.is_known());

@@ -196,6 +196,31 @@ impl Change {
         }
     }
 
+    /// Whether further entries may be proposed before it is applied: it changes neither the access rules nor the
+    /// feature level, and its [work](Self::work) is small or known.
+    pub(crate) fn may_be_followed(&self) -> bool {
+        match self {
+            Self::Proposed(
+                Payload::Command(_) | Payload::Transaction { .. } | Payload::Txn { .. } | Payload::Kv(_),
+                _,
+            ) => {
+                let op = self.op();
+                op.work() > 0 || !op.visits_many_keys()
+            }
+            Self::Proposed(Payload::RegisterWriter { .. } | Payload::GrantLease { .. }, _)
+            | Self::Sweep { .. }
+            | Self::EndLeases(..)
+            | Self::EndGrants(..)
+            | Self::Mark
+            | Self::Check(_) => true,
+            Self::Proposed(Payload::System { .. } | Payload::Restore(_), _)
+            | Self::RestorePart { .. }
+            | Self::RestoreCommit { .. }
+            | Self::Activate(_)
+            | Self::EndWriters(_) => false,
+        }
+    }
+
     /// See [`Op::work`]. The node's own changes count as none: it makes one at a time, and they must not
     /// wait.
     pub(crate) fn work(&self) -> usize {

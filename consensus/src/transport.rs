@@ -107,6 +107,8 @@ impl ForwardTarget {
 /// Carries calls to peers and brings back their answers. Bodies are opaque to it.
 ///
 /// Calls of different kinds do not wait for each other: a large append or snapshot never delays a vote or a heartbeat.
+/// The peer should get appends in the order of the calls, and answer one after the other: the leader has to send
+/// those again that overtake others.
 pub trait PeerTransport: Send + Sync + 'static {
     /// Delivers `body` to `peer` and returns its answer, within `timeout` of now.
     fn call<'a>(
@@ -169,11 +171,16 @@ pub struct NodeIdentity {
     /// All zero before the node belongs to a cluster.
     #[serde(with = "serde_bytes")]
     cluster: [u8; 16],
+    /// Whether it handles the appends of a connection in the order of their arrival, so that a leader may send
+    /// several at a time. Releases up to 0.11 do not send it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) takes_window: bool,
 }
 
 impl NodeIdentity {
     pub(crate) fn new(name: &str, identity: Identity) -> Self {
-        Self { name: name.to_owned(), node: identity.node.get(), cluster: identity.cluster.to_bytes() }
+        let (node, cluster) = (identity.node.get(), identity.cluster.to_bytes());
+        Self { name: name.to_owned(), node, cluster, takes_window: true }
     }
 
     /// Encodes the identity for the other side.
@@ -235,7 +242,10 @@ mod tests {
     #[test]
     fn the_identity_of_a_node_is_encoded_as_it_was_released() {
         let mut recorded = Recorded::new(include_str!("raft/recorded/identity.txt"));
-        recorded.check("card", &NodeIdentity { name: "n1".into(), node: 7, cluster: [9; 16] });
+        recorded.check(
+            "card",
+            &NodeIdentity { name: "n1".into(), node: 7, cluster: [9; 16], takes_window: false },
+        );
         recorded.finish();
     }
 }

@@ -1,30 +1,48 @@
 //! The engine worker: turns many commands into few log entries.
 //!
-//! One entry is in flight at a time, because one entry costs one sync of the disk whatever it holds: the
-//! commands that arrive meanwhile form the next, larger one. Callers that were just answered are likely to have
-//! something next: before it closes a batch the worker lets other tasks run, a few times at most, until as many
-//! commands are there as were answered and as were waiting. A single caller never waits for others.
+//! An entry costs one sync of the disk whatever it holds, so the commands that arrive while one is in flight
+//! form the next, larger one. Callers that were just answered are likely to have something next: before it
+//! closes a batch the worker lets other tasks run, a few times at most, until as many commands are there as
+//! were answered and as were waiting. A single caller never waits for others.
 //!
-//! An entry that the log has accepted cannot be taken back. So the worker asks the log for space before it proposes
-//! one. If there is none, it rejects the commands that do not free any.
+//! Between distant nodes a commit is mostly time on the network. There the worker *proposes ahead*: it keeps a
+//! [`Window`] of entries in flight, at the rate that [`Pace`] sets.
 //!
-//! Invariants
-//! - Commands of one caller enter the log in the order in which they were enqueued; callers are served round robin.
-//! - Every waiter of a batch is answered before the next batch is closed.
-//! - Timestamps never go back: each is at least the last timestamp and the time of the state.
-//! - A command authorized under another access revision than the current one never enters the log.
-//! - An entry has at most one operation that can use its whole budget, and others that together can use one
-//!   more. Cheap commands pass the costly ones of other callers.
-//! - No entry is proposed that the log has no space for.
-//! - No entry has an operation above the feature level of the cluster.
+//! # Invariants, and why they hold with several entries in flight
+//! The worker decides by the applied state, which lacks the entries in flight. So no entry follows one that
+//! can change what the worker decides by ([`Change::may_be_followed`](crate::proposal::Change)).
+//!
+//! - **Commands of one caller enter the log in the order in which they were enqueued; callers are served round
+//!   robin.** One task takes the batches and hands each to openraft before it takes the next, and openraft
+//!   appends in that order. A leader commits an entry only with all its earlier ones.
+//! - **Every command gets one answer, and a reply only from the application of its own entry.** Each entry in
+//!   the window owns its jobs and its response from openraft, and leaves the window oldest first. When the
+//!   leadership ends, or its own timeout, its outcome is unknown. While the oldest entry is overdue, none is
+//!   proposed, and new commands are refused.
+//! - **Timestamps never go back.** Each is the later of the time of the log and the time of the state. Both
+//!   only advance, and entries are stamped in the order of the log.
+//! - **A command authorized under another access revision than the current one never enters the log.** Nothing
+//!   follows a change of the access rules until it is applied. So the applied revision is also that at the end
+//!   of the log.
+//! - **No entry has an operation above the feature level of the cluster.** The same holds for an activation,
+//!   and for the first entry of a new cluster, which may contain one.
+//! - **An entry has at most one operation that can use its whole budget, and others that together can use one
+//!   more. Cheap commands pass the costly ones of other callers.** Nothing follows entries that together can
+//!   use a tenth of a budget, so a cheap command finds little more than one entry's work ahead of it.
+//! - **No entry is proposed that the log has no space for.** An entry that the log has accepted cannot be
+//!   taken back. So the worker first asks for space: for the new entry and for all in flight, written or not.
+//!   If there is none, it rejects the commands that do not free any. On a disk that is nearly full it does not
+//!   propose ahead.
+//! - **No entry is proposed during a leadership transfer,** and those in flight are answered meanwhile: the
+//!   worker waits for the end of the transfer with an empty window.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tracing::Span;
 use vaylix_engine::FeatureLevel;
 use vaylix_engine::op::{Batch, Op, WORK_MAX};
@@ -34,15 +52,17 @@ use vaylix_engine::wal::{Purpose, single_record_bytes};
 use crate::config::{Acknowledge, ClusterConfig};
 use crate::error::ProposeError;
 use crate::fair_queue::FairQueue;
-use crate::leadership::{LeaderId, LeadershipState};
-use crate::limits::{BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, ENTRY_BYTES_MAX};
+use crate::leadership::LeaderId;
+use crate::limits::{BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, ENTRY_BYTES_MAX, PARALLEL_APPEND_BYTES_MAX};
+use crate::pace::Pace;
 use crate::parts::Parts;
 use crate::queue::{Answer, Committed, Job, Jobs};
 use crate::raft::cluster::Cluster;
 use crate::raft::codec::KIND_BATCH;
-use crate::raft::raft_status::wait_until_replicated_to_all;
+use crate::raft::raft_status::{EntryOutcome, wait_until_replicated_to_all};
 use crate::raft::{self, EntryBody};
 use crate::snapshots::Snapshots;
+use crate::window::{InFlight, Window};
 
 pub(crate) struct Worker {
     pub(crate) jobs: Jobs,
@@ -66,6 +86,7 @@ impl Worker {
     pub(crate) async fn run(mut self, stop: oneshot::Receiver<()>) {
         let mut stop = StopSignal { receiver: stop, is_received: false };
         let mut waiting = FairQueue::default();
+        let (mut window, mut pace) = (Window::default(), Pace::default());
         let mut answered = 0;
         loop {
             // Checked in every round: otherwise a stop would wait for a pause of the callers.
@@ -73,8 +94,20 @@ impl Worker {
                 self.jobs.close();
             }
             // Commands that wait already, and callers that were just answered and may send the next one.
-            let expected = waiting.len() + self.jobs.len() + answered;
-            if waiting.is_empty() {
+            let mut expected = waiting.len() + self.jobs.len() + answered;
+            if !window.is_empty() {
+                match self.next_event(&mut window, &mut waiting, &mut stop).await {
+                    // The entries in flight must not wait while commands are gathered.
+                    Event::Turn => expected = 0,
+                    Event::Ended(outcome) => {
+                        let entry = window.pop().expect("it was waited for");
+                        answered = entry.jobs.len();
+                        self.settle(entry, outcome, &mut pace).await;
+                        continue;
+                    }
+                    Event::Abandoned => return self.refuse_rest(window, waiting),
+                }
+            } else if waiting.is_empty() {
                 let is_stopping = stop.is_received;
                 tokio::select! {
                     biased;
@@ -91,12 +124,74 @@ impl Worker {
             answered = batch.len();
             if answered > 0 {
                 self.wait_for_log_time().await;
-                let result = self.commit(batch, revision, &mut stop).await;
-                if result == CommitResult::Abandoned {
-                    return self.refuse_rest(waiting);
+                self.propose(batch, revision, &mut window, &pace).await;
+            }
+        }
+    }
+
+    /// Waits while entries are in flight, and answers the callers whose time is over.
+    async fn next_event(
+        &mut self,
+        window: &mut Window,
+        waiting: &mut FairQueue,
+        stop: &mut StopSignal,
+    ) -> Event {
+        loop {
+            let (turn, is_stuck) = (self.next_turn(window), window.is_stuck());
+            let is_ready = !waiting.is_empty();
+            if is_ready && turn.is_some_and(|turn| turn <= Instant::now()) {
+                return Event::Turn;
+            }
+            let deadline = window.oldest_awaited().map(|entry| entry.deadline);
+            let InFlight { outcome, leadership, .. } = window.oldest().expect("entries are in flight");
+            tokio::select! {
+                biased;
+                outcome = outcome => return Event::Ended(outcome),
+                // Another leader decides the outcome.
+                () = self.node.leadership_state.wait_until_lost(*leadership), if self.cluster.is_some() => {
+                    return Event::Ended(Err(ProposeError::OutcomeUnknown));
+                }
+                () = stop.wait(), if is_stuck => return Event::Abandoned,
+                () = wait_until(deadline) => self.expire(window.oldest_awaited().expect("it has the deadline")),
+                () = wait_until(turn), if is_ready => {}
+                Some(job) = self.jobs.next(), if is_stuck || turn.is_some() && !is_ready => {
+                    if is_stuck { self.refuse_while_stuck(job).await } else { waiting.push(job) }
                 }
             }
         }
+    }
+
+    /// When the next entry may be proposed ahead. `None` also where it would have to wait for something: the
+    /// worker answers no entry meanwhile.
+    fn next_turn(&self, window: &Window) -> Option<Instant> {
+        let (turn, leadership) = window.next_turn()?;
+        let Parts { leadership_state, wal, .. } = &*self.node;
+        let may_write =
+            leadership_state.may_write() == Some(leadership) && !leadership_state.are_writes_paused();
+        let bytes = window.record_bytes() + single_record_bytes(BATCH_BYTES_MAX);
+        (may_write && wal.has_space(bytes, Purpose::Write)).then_some(turn)
+    }
+
+    /// The timeout of an entry is over. On a standalone node its callers wait on, unless the disk fails.
+    fn expire(&self, entry: &mut InFlight) {
+        if self.node.wal.is_stuck() || self.cluster.is_some() {
+            self.fail(std::mem::take(&mut entry.jobs), &ProposeError::OutcomeUnknown);
+        } else {
+            entry.deadline = Instant::now() + self.write_timeout();
+        }
+    }
+
+    /// Rejects a command that arrives while an entry is stuck: it did not happen.
+    async fn refuse_while_stuck(&self, job: Job) {
+        let error = if self.cluster.is_some() && !self.node.wal.is_stuck() {
+            ProposeError::NoQuorum
+        } else {
+            let error = self.reserve_log_space(single_record_bytes(job.bytes), Purpose::Free).await.err();
+            error.unwrap_or_else(|| {
+                ProposeError::NoSpace("an earlier write was waiting for the disk: try again".to_owned())
+            })
+        };
+        self.fail(vec![job], &error);
     }
 
     /// A new leader may have to learn the time of the log from the other nodes.
@@ -158,8 +253,13 @@ impl Worker {
     }
 
     /// Encodes the entry and makes sure that it can be proposed. Answers the jobs that cannot be part of it, and leaves the
-    /// others in `jobs`; an error is the answer to those.
-    async fn prepare(&self, jobs: &mut Vec<Job>, revision: u64) -> Result<Prepared, ProposeError> {
+    /// others in `jobs`; an error is the answer to those. The entries in flight take `promised_bytes` of the log.
+    async fn prepare(
+        &self,
+        jobs: &mut Vec<Job>,
+        revision: u64,
+        promised_bytes: u64,
+    ) -> Result<Prepared, ProposeError> {
         let Parts { leadership_state, reader, .. } = &*self.node;
         // Before this node serves as leader its state may be too old to judge timestamps and access revisions.
         let leadership = leadership_state.may_write().ok_or_else(|| self.not_leader())?;
@@ -173,12 +273,13 @@ impl Worker {
         if bytes.len() > ENTRY_BYTES_MAX {
             return Err(ProposeError::TooLarge { bytes: bytes.len(), bytes_max: ENTRY_BYTES_MAX });
         }
-        if let Err(error) = self.reserve_log_space(bytes.len(), Purpose::Write).await {
+        let needed = |bytes: &Bytes| promised_bytes + single_record_bytes(bytes.len());
+        if let Err(error) = self.reserve_log_space(needed(&bytes), Purpose::Write).await {
             // A snapshot may free space.
             self.node.applied_state.snapshot_due.notify_one();
             self.refuse(jobs, |job| (!job.change.frees_space()).then(|| error.clone()))?;
             bytes = encode(jobs, &activated, time_ms, revision);
-            self.reserve_log_space_for_deletes(bytes.len()).await?;
+            self.reserve_log_space_for_deletes(needed(&bytes)).await?;
         }
         // Commands that come during a leadership transfer are for the new leader.
         leadership_state.wait_until_writable().await;
@@ -188,77 +289,67 @@ impl Worker {
         Ok(Prepared { leadership, activated, body: EntryBody { time_ms, bytes } })
     }
 
-    /// Makes the batch durable and applied, and answers it.
-    async fn commit(&mut self, mut jobs: Vec<Job>, revision: u64, stop: &mut StopSignal) -> CommitResult {
-        let Prepared { leadership, activated, body } = match self.prepare(&mut jobs, revision).await {
-            Ok(prepared) => prepared,
-            Err(error) => {
-                self.fail(jobs, &error);
-                return CommitResult::Answered;
-            }
+    /// Hands the batch to the log as the newest entry of the window, or answers it.
+    async fn propose(&self, mut jobs: Vec<Job>, revision: u64, window: &mut Window, pace: &Pace) {
+        let Prepared { leadership, activated, body } =
+            match self.prepare(&mut jobs, revision, window.record_bytes()).await {
+                Ok(prepared) => prepared,
+                Err(error) => return self.fail(jobs, &error),
+            };
+        let len = body.bytes.len();
+        let may_be_followed = |_: &Duration| {
+            // The peers get a larger entry only after the leader has written it.
+            len <= PARALLEL_APPEND_BYTES_MAX
+                && activated.is_empty()
+                && !self.node.reader.is_new()
+                && jobs.iter().all(|job| job.change.may_be_followed())
         };
-        self.node.batches.lock().count(jobs.len() as u64, body.bytes.len() as u64);
-        let span = batch_span(&jobs);
-        self.node.leadership_state.entry_traces.begin(&body.bytes, &span);
-        let _trace_guard = EntryTraceGuard(&self.node.leadership_state);
+        let round_trip = self.member.as_ref().and_then(Cluster::quorum_round_trip);
+        let interval = round_trip.and_then(|round_trip| pace.interval(round_trip)).filter(may_be_followed);
+        let work = interval.map_or(0, |_| jobs.iter().map(|job| job.change.work()).sum());
+        self.node.batches.lock().count(jobs.len() as u64, len as u64);
+        let traced = self.node.leadership_state.entry_traces.begin(&body.bytes, &batch_span(&jobs));
+        self.node.applied_state.keep_outcomes_from(leadership.term);
         let proposed_at = Instant::now();
-        let mut proposed = std::pin::pin!(raft::propose(&self.node.raft, body));
-        let mut jobs = Some(jobs);
-        let write_timeout = self.write_timeout();
-        let mut deposed = std::pin::pin!(self.node.leadership_state.wait_until_lost(leadership));
-        loop {
-            tokio::select! {
-                biased;
-                outcome = &mut proposed => {
-                    let jobs = jobs.unwrap_or_default();
-                    if outcome.is_ok() {
-                        self.node.batches.lock().commit_latency.count(proposed_at.elapsed());
-                    }
-                    match outcome {
-                        // All callers were answered before.
-                        _ if jobs.is_empty() => {}
-                        // The results on this node differ from those on the other nodes.
-                        Ok(_) if self.node.applied_state.quarantine.is_imposed() => {
-                            self.fail(jobs, &ProposeError::OutcomeUnknown);
-                        }
-                        Ok((sequence, _)) if !self.is_replicated_to_all(sequence).await => {
-                            self.fail(jobs, &ProposeError::NotReplicatedToAll { sequence });
-                        }
-                        Ok((sequence, mut outcomes)) => {
-                            record_position(&jobs, sequence);
-                            // The first ones are those of the activations.
-                            outcomes.drain(..activated.len());
-                            assert_eq!(outcomes.len(), jobs.len(), "one outcome per operation of the entry");
-                            self.answer(jobs.into_iter().zip(outcomes.into_iter().map(answer)));
-                        }
-                        Err(error) => self.fail(jobs, &error),
-                    }
-                    return CommitResult::Answered;
-                }
-                // Another leader decides the outcome.
-                _ = &mut deposed, if self.cluster.is_some() => {
-                    self.fail(jobs.unwrap_or_default(), &ProposeError::OutcomeUnknown);
-                    return CommitResult::Answered;
-                }
-                // While an entry is stuck, new commands are rejected: they did not happen.
-                Some(job) = self.jobs.next(), if jobs.is_none() => {
-                    if self.cluster.is_some() && !self.node.wal.is_stuck() {
-                        self.fail(vec![job], &ProposeError::NoQuorum);
-                        continue;
-                    }
-                    let error = self.reserve_log_space(job.bytes, Purpose::Free).await.err();
-                    let error = error.unwrap_or_else(|| {
-                        ProposeError::NoSpace("an earlier write was waiting for the disk: try again".to_owned())
-                    });
-                    self.fail(vec![job], &error);
-                }
-                () = stop.wait(), if jobs.is_none() => return CommitResult::Abandoned,
-                () = sleep(write_timeout) => {
-                    if (self.node.wal.is_stuck() || self.cluster.is_some()) && let Some(jobs) = jobs.take() {
-                        self.fail(jobs, &ProposeError::OutcomeUnknown);
-                    }
-                }
+        window.push(InFlight {
+            jobs,
+            traced,
+            outcome: raft::propose(&self.node.raft, body).await,
+            leadership,
+            activations: activated.len(),
+            proposed_at,
+            deadline: proposed_at + self.write_timeout(),
+            record_bytes: single_record_bytes(len),
+            work,
+            interval,
+        });
+    }
+
+    /// Answers the callers of an entry that has left the window.
+    async fn settle(&self, entry: InFlight, outcome: EntryOutcome, pace: &mut Pace) {
+        let InFlight { jobs, traced: _traced, activations, proposed_at, deadline, .. } = entry;
+        if outcome.is_ok() {
+            self.node.batches.lock().commit_latency.count(proposed_at.elapsed());
+        }
+        match outcome {
+            // All callers were answered before.
+            _ if jobs.is_empty() => {}
+            // The results on this node differ from those on the other nodes.
+            Ok(_) if self.node.applied_state.quarantine.is_imposed() => {
+                self.fail(jobs, &ProposeError::OutcomeUnknown);
             }
+            Ok((sequence, _)) if !self.is_replicated_to_all(sequence, deadline).await => {
+                self.fail(jobs, &ProposeError::NotReplicatedToAll { sequence });
+            }
+            Ok((sequence, mut outcomes)) => {
+                pace.record(proposed_at.elapsed(), self.node.wal.last_write_time());
+                record_position(&jobs, sequence);
+                // The first ones are those of the activations.
+                outcomes.drain(..activations);
+                assert_eq!(outcomes.len(), jobs.len(), "one outcome per operation of the entry");
+                self.answer(jobs.into_iter().zip(outcomes.into_iter().map(answer)));
+            }
+            Err(error) => self.fail(jobs, &error),
         }
     }
 
@@ -296,22 +387,19 @@ impl Worker {
     }
 
     /// Whether every voter has the entry, if the configuration asks for that. Returns as soon as it is so or the
-    /// timeout is over.
-    async fn is_replicated_to_all(&self, sequence: u64) -> bool {
+    /// deadline has passed.
+    async fn is_replicated_to_all(&self, sequence: u64, deadline: Instant) -> bool {
         match &self.cluster {
-            Some(ClusterConfig { acknowledge: Acknowledge::All, acknowledge_timeout, .. }) => {
-                timeout(*acknowledge_timeout, wait_until_replicated_to_all(&self.node.raft, sequence))
-                    .await
-                    .is_ok()
+            Some(ClusterConfig { acknowledge: Acknowledge::All, .. }) => {
+                timeout_at(deadline, wait_until_replicated_to_all(&self.node.raft, sequence)).await.is_ok()
                     && self.node.leadership_state.may_write().is_some()
             }
             _ => true,
         }
     }
 
-    /// Makes sure that the log has space for an entry of this size.
-    async fn reserve_log_space(&self, body_len: usize, purpose: Purpose) -> Result<(), ProposeError> {
-        let bytes = single_record_bytes(body_len);
+    /// Makes sure that the log has space for so many bytes.
+    async fn reserve_log_space(&self, bytes: u64, purpose: Purpose) -> Result<(), ProposeError> {
         if self.node.wal.has_space(bytes, purpose) {
             return Ok(());
         }
@@ -328,20 +416,23 @@ impl Worker {
 
     /// The same for an entry that makes the state smaller. A snapshot in progress may hold the last space and free it
     /// when it fails, so this waits for its end.
-    async fn reserve_log_space_for_deletes(&self, body_len: usize) -> Result<(), ProposeError> {
-        let refused = match self.reserve_log_space(body_len, Purpose::Free).await {
+    async fn reserve_log_space_for_deletes(&self, bytes: u64) -> Result<(), ProposeError> {
+        let refused = match self.reserve_log_space(bytes, Purpose::Free).await {
             Err(refused @ ProposeError::NoSpace(_)) => refused,
             found => return found,
         };
         match timeout(self.write_timeout(), self.snapshots.wait_until_idle()).await {
-            Ok(()) => self.reserve_log_space(body_len, Purpose::Free).await,
+            Ok(()) => self.reserve_log_space(bytes, Purpose::Free).await,
             Err(_elapsed) => Err(refused),
         }
     }
 
-    /// Rejects the commands that were not proposed.
-    fn refuse_rest(&mut self, mut waiting: FairQueue) {
+    /// Gives up the entries in flight, and rejects the commands that were not proposed.
+    fn refuse_rest(&mut self, mut window: Window, mut waiting: FairQueue) {
         self.jobs.close();
+        while let Some(entry) = window.pop() {
+            self.fail(entry.jobs, &ProposeError::OutcomeUnknown);
+        }
         while let Some(job) = waiting.pop_if(|_| true).or_else(|| self.jobs.take()) {
             self.fail(vec![job], &ProposeError::Closed);
         }
@@ -392,12 +483,11 @@ fn finish(span: &Span, answer: &Answer) {
     span.in_scope(|| ());
 }
 
-/// Ends the tracing of an entry when it is dropped.
-struct EntryTraceGuard<'a>(&'a LeadershipState);
-
-impl Drop for EntryTraceGuard<'_> {
-    fn drop(&mut self) {
-        self.0.entry_traces.end();
+/// Returns at this time; never without one.
+async fn wait_until(time: Option<Instant>) {
+    match time {
+        Some(time) => sleep_until(time).await,
+        None => std::future::pending().await,
     }
 }
 
@@ -430,12 +520,13 @@ struct Prepared {
     body: EntryBody,
 }
 
-/// The result of [`Worker::commit`].
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum CommitResult {
-    /// All callers of the batch are answered, and the log is ready for the next one.
-    Answered,
-    /// The log is not ready, and the node is to stop.
+/// What the worker has waited for while entries are in flight.
+enum Event {
+    /// Commands wait, and may be proposed ahead.
+    Turn,
+    /// The oldest entry has its outcome.
+    Ended(EntryOutcome),
+    /// The oldest entry is stuck, and the node is to stop.
     Abandoned,
 }
 

@@ -48,6 +48,8 @@ pub(crate) struct AppliedState {
     core: Mutex<Core>,
     reader: Reader,
     node: u64,
+    /// The term in which the worker has proposed last; `u64::MAX` before its first entry.
+    proposing_term: AtomicU64,
     leadership_state: Arc<LeadershipState>,
     dir: DataDir,
     keyring: Arc<Keyring>,
@@ -143,6 +145,7 @@ impl AppliedState {
             reader: state.reader(),
             core: Mutex::new(Core { state, last_applied, membership }),
             node,
+            proposing_term: AtomicU64::new(u64::MAX),
             leadership_state,
             dir,
             keyring,
@@ -182,11 +185,6 @@ impl AppliedState {
         (core.last_applied, core.membership.clone())
     }
 
-    /// The last applied entry.
-    pub(crate) fn last_applied(&self) -> Option<LogId<u64>> {
-        self.core.lock().last_applied
-    }
-
     /// The index of the last applied record, 0 when there is none.
     pub(crate) fn applied_record_index(&self) -> u64 {
         self.leadership_state.applied_index()
@@ -205,10 +203,17 @@ impl AppliedState {
         }
     }
 
-    /// Whether the entry is a batch that this node has proposed.
+    /// The worker is about to propose an entry in this term, and waits for none of an earlier one.
+    pub(crate) fn keep_outcomes_from(&self, term: u64) {
+        self.proposing_term.store(term, Ordering::Release);
+    }
+
+    /// Whether the entry is a batch that the worker has proposed and may still wait for.
     pub(crate) fn has_proposed(&self, entry: &Entry) -> bool {
+        let LeaderId { term, node } = entry.log_id.leader_id.into();
         matches!(entry.payload, EntryPayload::Normal(_))
-            && LeaderId::from(entry.log_id.leader_id).node == self.node
+            && node == self.node
+            && term >= self.proposing_term.load(Ordering::Acquire)
     }
 
     /// Applies one committed entry.
@@ -246,7 +251,7 @@ impl AppliedState {
         let outcomes = match (batch, payload) {
             (Some(batch), _) => {
                 let outcomes = core.state.apply(at, batch);
-                self.leadership_state.log_time.record_applied(batch.time_ms);
+                self.leadership_state.log_time.record_applied(batch.time_ms, self.has_proposed(entry));
                 self.check_digest(&core, at.get(), batch, &outcomes);
                 outcomes.into_iter().zip(core.state.revisions().iter().copied()).collect()
             }

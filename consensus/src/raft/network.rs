@@ -1,7 +1,13 @@
 //! openraft's calls to peers, carried by a [`PeerTransport`] in MessagePack.
+//!
+//! openraft has one request to a peer in flight. The leader sends new entries before openraft asks for them, to
+//! distant peers several at a time, and answers openraft from what the peer has acknowledged. After a failure
+//! or a conflict it gives up those messages and sends what openraft asks for.
 
-use std::collections::HashMap;
-use std::future::Future;
+mod append_state;
+
+use std::collections::{HashMap, HashSet};
+use std::future::{Future, poll_fn};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,12 +24,12 @@ use openraft::raft::{
 use openraft::{LogId, OptionalSend, RaftNetwork, RaftNetworkFactory, Snapshot, Vote};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
-use tokio::task::JoinHandle;
 use tracing::Span;
 use tracing::field::Empty;
 use vaylix_engine::histogram::SharedDurationHistogram;
 use vaylix_proto::Code;
 
+use self::append_state::{AppendAnswer, AppendKey, AppendState, InFlightAppend};
 use super::applied_state::AppliedState;
 use super::cluster::{
     CommitNotifier, PeerCommitIndex, RaftResponse, VoteResponses, VoteRpc, encode, send_snapshot,
@@ -31,7 +37,7 @@ use super::cluster::{
 use super::{Member, TypeConfig, codec};
 use crate::identity::NodeId;
 use crate::leadership::LeaderId;
-use crate::limits::{APPEND_TIME_MAX, PARALLEL_APPEND_BYTES_MAX};
+use crate::limits::{APPEND_TIME_MAX, PARALLEL_APPEND_BYTES_MAX, WINDOW_ENTRIES_MAX};
 use crate::transport::{Peer, PeerCall, PeerTransport};
 
 /// Pauses before a peer that could not be reached is tried again: they double from the first to the second.
@@ -40,10 +46,6 @@ const BACKOFF_MAX: Duration = Duration::from_millis(320);
 
 /// Bytes per second of the slowest link that a cluster can live with. A large message gets that much more time.
 const LINK_BYTES_PER_SECOND_MIN: usize = 1 << 20;
-
-/// How long a peer's last response also answers a message without entries: less than any timeout that relies on it. See
-/// [`AppendState::has_just_answered`].
-const RESPONSE_VALID_FOR: Duration = Duration::from_millis(10);
 
 /// Makes the [`RaftPeer`]s.
 pub(crate) struct Network(pub(crate) Arc<PeerReplicators>);
@@ -73,6 +75,8 @@ pub(crate) struct PeerReplicators {
     pub(crate) applied_state: Arc<AppliedState>,
     pub(crate) votes: Arc<VoteResponses>,
     replicators: Mutex<HashMap<Peer, Arc<PeerReplicator>>>,
+    /// The peers that take several messages with entries at a time.
+    windowed: Mutex<HashSet<u64>>,
 }
 
 /// Replicates the log to one peer.
@@ -84,73 +88,11 @@ pub(crate) struct PeerReplicator {
     votes: Arc<VoteResponses>,
     commit_index: Arc<PeerCommitIndex>,
     append_state: Mutex<AppendState>,
+    /// The highest commit index in a request of openraft.
+    requested_commit: AtomicU64,
     /// Held while entries are sent for openraft. After a membership change openraft starts its replication again before
     /// the old one has ended.
     delivery_lock: tokio::sync::Mutex<()>,
-}
-
-/// The state of the last messages with entries to a peer.
-#[derive(Default)]
-struct AppendState {
-    /// What the peer has acknowledged last, unless a request has failed since.
-    acknowledged: Option<MatchIndex>,
-    /// A message that openraft does not wait for: it was sent before openraft asked for it, or takes longer than
-    /// openraft waits.
-    in_flight: Option<InFlightAppend>,
-    /// The last entry that the peer has ever acknowledged, and the vote of the leader that it was sent by.
-    last_acked: Option<(Vote<u64>, LogId<u64>)>,
-}
-
-/// The peer has everything up to an entry.
-struct MatchIndex {
-    vote: Vote<u64>,
-    last: Option<LogId<u64>>,
-    at: Instant,
-}
-
-/// An AppendEntries request in flight that openraft is about to send, or to send again.
-struct InFlightAppend {
-    key: AppendKey,
-    answer: JoinHandle<Result<AppendEntriesResponse<u64>, CallError>>,
-}
-
-/// Waits for the response to a message. If it is dropped before that, the message is left to the next one that waits.
-struct PendingResponse<'a> {
-    replicator: &'a PeerReplicator,
-    in_flight: Option<InFlightAppend>,
-}
-
-impl PendingResponse<'_> {
-    /// The response, and the entries that it is about.
-    async fn answer(mut self) -> Option<(AppendKey, Result<AppendEntriesResponse<u64>, CallError>)> {
-        let InFlightAppend { key, answer } = self.in_flight.as_mut()?;
-        let (key, answer) = (*key, answer.await);
-        self.in_flight = None;
-        answer.ok().map(|answer| (key, answer))
-    }
-}
-
-impl Drop for PendingResponse<'_> {
-    fn drop(&mut self) {
-        if let Some(in_flight) = self.in_flight.take() {
-            self.replicator.append_state.lock().in_flight.get_or_insert(in_flight);
-        }
-    }
-}
-
-/// Identifies the entries of a message: the same log ids mean the same entries.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct AppendKey {
-    vote: Vote<u64>,
-    previous: Option<LogId<u64>>,
-    last: Option<LogId<u64>>,
-}
-
-impl AppendKey {
-    fn of(request: &AppendEntriesRequest<TypeConfig>) -> Self {
-        let last = request.entries.last().map(|entry| entry.log_id);
-        Self { vote: request.vote, previous: request.prev_log_id, last }
-    }
 }
 
 /// openraft's connection to one peer.
@@ -168,8 +110,22 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 
 impl PeerReplicators {
     pub(crate) fn new(transport: Arc<dyn PeerTransport>, applied_state: Arc<AppliedState>) -> Self {
-        let (appends, commit_notifier, votes, replicators) = Default::default();
-        Self { transport, appends, commit_notifier, applied_state, votes, replicators }
+        let (appends, commit_notifier, votes, replicators, windowed) = Default::default();
+        Self { transport, appends, commit_notifier, applied_state, votes, replicators, windowed }
+    }
+
+    /// Whether the node takes several messages with entries at a time, as far as the last connection has shown.
+    pub(crate) fn takes_window(&self, node: u64) -> bool {
+        self.windowed.lock().contains(&node)
+    }
+
+    pub(crate) fn set_takes_window(&self, node: u64, takes_window: bool) {
+        let mut windowed = self.windowed.lock();
+        if takes_window {
+            windowed.insert(node);
+        } else {
+            windowed.remove(&node);
+        }
     }
 
     fn replicator_for(&self, node: u64, member: &Member) -> Arc<PeerReplicator> {
@@ -185,6 +141,7 @@ impl PeerReplicators {
                 votes: self.votes.clone(),
                 commit_index: self.commit_notifier.of(node),
                 append_state: Mutex::default(),
+                requested_commit: AtomicU64::new(0),
                 delivery_lock: tokio::sync::Mutex::default(),
             })
         });
@@ -192,7 +149,7 @@ impl PeerReplicators {
     }
 
     /// Sends entries that this leader has just handed to its own log after `previous`, to every peer that has
-    /// acknowledged everything before them: in parallel with the write to its own disk (Raft thesis §10.2.1).
+    /// or is getting everything before them: in parallel with the write to its own disk (Raft thesis §10.2.1).
     ///
     /// openraft sends an entry only when it is on the disk of the leader, so that a write takes the time of two disks.
     /// Raft does not require that order: an entry counts for a node when it is on the disk of that node, and openraft
@@ -207,56 +164,29 @@ impl PeerReplicators {
         entries: Vec<codec::Entry>,
     ) {
         let vote = leadership.vote();
-        let is_ready =
-            |replicator: &&Arc<PeerReplicator>| replicator.append_state.lock().accepts_next(vote, previous);
+        // A leader that may write has applied an entry of its own term. The state is locked while it is applied.
+        let committed = self.applied_state.applied_record_index();
+        // Unless the worker proposes ahead, a peer that is behind gets the next entries together, for one sync.
+        let is_ahead = committed < codec::record_id(&previous).index;
+        let is_ready = |replicator: &&Arc<PeerReplicator>| {
+            let takes_window = |node: NodeId| is_ahead && self.takes_window(node.get());
+            let window = if replicator.peer.node.is_some_and(takes_window) { WINDOW_ENTRIES_MAX } else { 1 };
+            replicator.append_state.lock().accepts_next(vote, previous, window)
+        };
         let ready: Vec<_> = self.replicators.lock().values().filter(is_ready).cloned().collect();
         if ready.is_empty() {
             return;
         }
-        let leader_commit = self.applied_state.last_applied();
+        let leader_commit = Some(LogId::new(vote.leader_id, codec::raft_index(committed)));
         let request = AppendEntriesRequest { vote, prev_log_id: Some(previous), entries, leader_commit };
         let body = encode(&request);
-        let committed = codec::record_index(request.leader_commit);
         let (key, count) = (AppendKey::of(&request), request.entries.len());
         for replicator in ready {
             replicator.commit_index.mark_sent(committed);
             let (sender, body) = (Arc::clone(&replicator), body.clone());
             let answer = tokio::spawn(async move { sender.append(key, count, body, APPEND_TIME_MAX).await });
-            replicator.append_state.lock().in_flight = Some(InFlightAppend { key, answer });
+            replicator.append_state.lock().push(InFlightAppend { key, is_large: false, answer });
         }
-    }
-}
-
-impl AppendState {
-    /// Whether the peer has everything up to `previous`, and no later entry is in flight.
-    fn accepts_next(&self, vote: Vote<u64>, previous: LogId<u64>) -> bool {
-        let has_it =
-            |acknowledged: &MatchIndex| acknowledged.vote == vote && acknowledged.last == Some(previous);
-        self.in_flight.is_none() && self.acknowledged.as_ref().is_some_and(has_it)
-    }
-
-    /// The peer has acknowledged everything up to an entry.
-    fn record_ack(&mut self, vote: Vote<u64>, last: LogId<u64>) {
-        let before = self.last_acked.filter(|(sent_under, before)| *sent_under == vote && *before > last);
-        self.last_acked = before.or(Some((vote, last)));
-    }
-
-    /// Whether the peer lacks entries that it had acknowledged. openraft does not expect that and must not see it. The
-    /// next heartbeat tells the peer, which then exits.
-    fn has_log_regressed(&self, vote: Vote<u64>, missing: Option<LogId<u64>>) -> bool {
-        self.last_acked
-            .is_some_and(|(sent_under, last_acked)| sent_under == vote && missing <= Some(last_acked))
-    }
-
-    /// Whether the peer's last response also answers this message, which has no entries. Then only its commit index is
-    /// new, and that can go with the next entry or heartbeat. openraft takes the response for one of this moment; it is
-    /// at most [`RESPONSE_VALID_FOR`] old, and nothing here relies on openraft's clocks more closely than that.
-    fn has_just_answered(&self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
-        self.acknowledged.as_ref().is_some_and(|acknowledged| {
-            acknowledged.vote == request.vote
-                && acknowledged.last >= request.prev_log_id
-                && acknowledged.at.elapsed() < RESPONSE_VALID_FOR
-        })
     }
 }
 
@@ -276,25 +206,15 @@ impl PeerReplicator {
     }
 
     /// Sends `count` entries and returns when the peer has them on its disk, or with the reason why not.
-    async fn append(
-        &self,
-        key: AppendKey,
-        count: usize,
-        body: Bytes,
-        time_max: Duration,
-    ) -> Result<AppendEntriesResponse<u64>, CallError> {
+    async fn append(&self, key: AppendKey, count: usize, body: Bytes, time_max: Duration) -> AppendAnswer {
         let span = self.replication_span(key.last, count);
         let sent = Instant::now();
         let answer = self.call(PeerCall::Append, body, time_max).await;
-        let is_success = matches!(answer, Ok(AppendEntriesResponse::Success));
-        {
-            let mut append_state = self.append_state.lock();
-            append_state.acknowledged =
-                is_success.then_some(MatchIndex { vote: key.vote, last: key.last, at: sent });
-            if is_success && let Some(last) = key.last {
-                append_state.record_ack(key.vote, last);
-            }
-        }
+        self.append_state.lock().record_answer(
+            key,
+            sent,
+            matches!(answer, Ok(AppendEntriesResponse::Success)),
+        );
         self.appends.count(answer.is_ok(), sent.elapsed());
         if answer.is_err() {
             span.record("otel.status_code", "ERROR");
@@ -307,19 +227,11 @@ impl PeerReplicator {
         self: &Arc<Self>,
         request: AppendEntriesRequest<TypeConfig>,
         time_max: Duration,
-    ) -> Result<AppendEntriesResponse<u64>, CallError> {
+    ) -> AppendAnswer {
         let committed = codec::record_index(request.leader_commit);
+        let is_new_commit = self.requested_commit.fetch_max(committed, Ordering::AcqRel) < committed;
         if request.entries.is_empty() {
-            // openraft has found no entries to send. The error makes it look again whether the log begins later now.
-            let next = request.prev_log_id.map_or(1, |id| codec::sequence(id.index).next().get());
-            if next <= self.applied_state.damaged_log.up_to() {
-                return Err(unreachable("the log of this leader is damaged there").into());
-            }
-            if self.append_state.lock().has_just_answered(&request) {
-                self.commit_index.set_commit_index(committed);
-                return Ok(AppendEntriesResponse::Success);
-            }
-            return self.call(PeerCall::Append, encode(&request), time_max).await;
+            return self.deliver_empty(&request, is_new_commit, time_max).await;
         }
         // After a loss of leadership openraft continues to send for a while, and reads the entries from the log at that
         // time. They may be those of the next leader by then, and must not be sent under this leader's vote. This node
@@ -329,30 +241,87 @@ impl PeerReplicator {
             return Err(unreachable("leadership ended").into());
         }
         let _guard = self.delivery_lock.lock().await;
-        self.commit_index.mark_sent(committed);
         let key = AppendKey::of(&request);
-        let in_flight = self.append_state.lock().in_flight.take();
-        // Also if it has other entries: a peer gets one message with entries at a time.
-        if let Some((sent, answer)) = (PendingResponse { replicator: self, in_flight }).answer().await
-            && sent == key
-        {
-            return answer;
+        let mut unsent = Some(request);
+        loop {
+            if let Some(answer) = self.append_state.lock().take_answer(key) {
+                // The messages had an older commit index.
+                self.commit_index.set_commit_index(committed);
+                return Ok(answer);
+            }
+            // Also if it has other entries: the request follows no message that may fail.
+            match poll_fn(|context| self.append_state.lock().poll_oldest(context)).await {
+                Some((sent, answer)) if unsent.is_none() && sent == key => return answer,
+                Some((sent, answer @ Ok(AppendEntriesResponse::HigherVote(_)))) if sent.vote == key.vote => {
+                    return answer;
+                }
+                // A conflict may only mean that this message has overtaken another.
+                Some(_) => {}
+                None => {
+                    let given_up = || NetworkError::new(&io::Error::other("an earlier message has failed"));
+                    self.send(unsent.take().ok_or_else(given_up)?, time_max);
+                }
+            }
         }
-        let count = request.entries.len();
+    }
+
+    /// Begins to send a request of openraft. That goes on if openraft stops waiting.
+    fn send(self: &Arc<Self>, request: AppendEntriesRequest<TypeConfig>, time_max: Duration) {
+        self.commit_index.mark_sent(codec::record_index(request.leader_commit));
+        let (key, count) = (AppendKey::of(&request), request.entries.len());
         let len = request.entries.iter().map(codec::body_len).sum::<usize>();
-        if len <= PARALLEL_APPEND_BYTES_MAX {
-            return self.append(key, count, encode(&request), time_max).await;
-        }
+        let is_large = len > PARALLEL_APPEND_BYTES_MAX;
         let time_max = time_max + Duration::from_secs((len / LINK_BYTES_PER_SECOND_MIN) as u64);
         let sender = Arc::clone(self);
         let answer = tokio::spawn(async move {
-            // Encoding takes a while and must not block the threads that serve connections.
-            let encoded = tokio::task::spawn_blocking(move || encode(&request)).await;
-            let body = encoded.map_err(|error| NetworkError::new(&error))?;
+            let body = if is_large {
+                // Encoding takes a while and must not block the threads that serve connections.
+                let encoded = tokio::task::spawn_blocking(move || encode(&request)).await;
+                encoded.map_err(|error| NetworkError::new(&error))?
+            } else {
+                encode(&request)
+            };
             sender.append(key, count, body, time_max).await
         });
-        let pending = PendingResponse { replicator: self, in_flight: Some(InFlightAppend { key, answer }) };
-        pending.answer().await.ok_or_else(|| NetworkError::new(&io::Error::other("sending failed")))?.1
+        self.append_state.lock().push(InFlightAppend { key, is_large, answer });
+    }
+
+    /// Handles a request without entries: a heartbeat of openraft, or one that has a new commit index.
+    async fn deliver_empty(
+        self: &Arc<Self>,
+        request: &AppendEntriesRequest<TypeConfig>,
+        is_new_commit: bool,
+        time_max: Duration,
+    ) -> AppendAnswer {
+        // openraft has found no entries to send. The error makes it look again whether the log begins later now.
+        let next = request.prev_log_id.map_or(1, |id| codec::sequence(id.index).next().get());
+        if next <= self.applied_state.damaged_log.up_to() {
+            return Err(unreachable("the log of this leader is damaged there").into());
+        }
+        let committed = codec::record_index(request.leader_commit);
+        let (has_previous, has_just_answered) = {
+            let append_state = self.append_state.lock();
+            (append_state.has_previous(AppendKey::of(request)), append_state.has_just_answered())
+        };
+        // In both cases openraft takes an earlier response for one of this moment. Nothing relies on its clocks.
+        if has_previous && has_just_answered {
+            // The commit index can go with the next entry or heartbeat.
+            self.commit_index.set_commit_index(committed);
+        } else if has_previous && is_new_commit {
+            // The peer is far away. openraft would report no acknowledgement for a round trip if it waited, and
+            // reads would wait for a heartbeat with the commit index.
+            self.commit_index.mark_sent(committed);
+            let (sender, body) = (Arc::clone(self), encode(request));
+            tokio::spawn(async move {
+                let answer: AppendAnswer = sender.call(PeerCall::Append, body, time_max).await;
+                if let Err(error) = answer {
+                    tracing::debug!(%error, "commit index was not sent; the next heartbeat has it");
+                }
+            });
+        } else {
+            return self.call(PeerCall::Append, encode(request), time_max).await;
+        }
+        Ok(AppendEntriesResponse::Success)
     }
 
     async fn call<A: DeserializeOwned>(

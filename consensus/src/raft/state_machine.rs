@@ -88,9 +88,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         I::IntoIter: OptionalSend,
     {
         let mut applied: Vec<Applied> = Vec::new();
-        // Only the last batch that this node has proposed can have callers who wait. The other answers are
-        // freed at once: a follower that catches up, or a start, applies many entries in one call.
-        let mut awaited = None;
+        // Only the entries in the worker's window have callers who wait. The other answers are freed at once: a
+        // follower that catches up, or a start, applies many entries in one call.
         let mut content = LogContent { wal: &self.wal, entries: VecDeque::new() };
         for entry in entries {
             self.applied_state.apply_pause.wait_until_over().await;
@@ -104,9 +103,6 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 self.applied_state.try_apply_inline(&entry).map_err(storage_error::apply)?
             };
             let is_own = self.applied_state.has_proposed(&entry);
-            if is_own && let Some(earlier) = awaited.replace(applied.len()) {
-                applied[earlier] = Applied::default();
-            }
             let outcomes = match applied_inline {
                 Some(applied) => applied,
                 None => {

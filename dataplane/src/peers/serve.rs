@@ -6,8 +6,9 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{Semaphore, mpsc};
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
-use vaylix_access::peers::{NodeIdentity, RpcHandler};
+use vaylix_access::peers::{NodeIdentity, PeerCall, RpcHandler};
 use vaylix_proto::error::WireError;
 use vaylix_proto::frame::{Compression, FRAME_LEN_MAX, FrameEncoder};
 use vaylix_proto::opcode::Opcode;
@@ -105,7 +106,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> PeerSession<'a, S> {
 
 type Answer = (RequestId, Result<Bytes, ErrorReply>);
 
-/// Answers all requests, several at a time.
+/// Answers all requests, several at a time. Appends are answered one after the other: each continues the log
+/// where the one before it ends.
 async fn read_requests<R: AsyncRead + Unpin>(
     read: &mut R,
     mut input: Input,
@@ -115,6 +117,7 @@ async fn read_requests<R: AsyncRead + Unpin>(
 ) -> Result<(), End> {
     let permits = Arc::new(Semaphore::new(CALLS_MAX));
     let mut reassembler = Reassembler::default();
+    let mut last_append: Option<JoinHandle<()>> = None;
     loop {
         let request = next_request(&mut input, read).await?;
         let Some(call) = call_of(request.opcode) else {
@@ -126,12 +129,20 @@ async fn read_requests<R: AsyncRead + Unpin>(
         let Some(message) = reassembler.add(id, request.payload)? else { continue };
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return Ok(()) };
         let (handler, caller, answers) = (handler.clone(), Arc::clone(&caller), answers.clone());
-        tokio::spawn(async move {
+        let earlier = last_append.take_if(|_| call == PeerCall::Append);
+        let task = tokio::spawn(async move {
+            if let Some(earlier) = earlier {
+                // Only its end matters: the node checks whether an append continues its log.
+                drop(earlier.await);
+            }
             let answer = handler.answer(&caller, call, message).await;
             // The connection may be gone.
             drop(answers.send((id, answer)).await);
             drop(permit);
         });
+        if call == PeerCall::Append {
+            last_append = Some(task);
+        }
     }
 }
 

@@ -58,7 +58,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 use std::thread::JoinHandle;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tracing::Span;
@@ -184,6 +184,7 @@ impl Wal {
             queue: VecDeque::new(),
             queued_bytes: 0,
             closing: false,
+            last_write_time: Duration::ZERO,
             available_bytes: active.available_bytes(),
             out_of_space: None,
             spin_wait: SpinWait::default(),
@@ -265,7 +266,7 @@ impl Wal {
     }
 
     /// Whether there is space for a record that takes this many bytes alone ([`single_record_bytes`]), for this purpose.
-    /// Only one caller at a time can rely on it, until it appends.
+    /// Only one caller at a time can rely on it, and has to add the records whose appends have not completed.
     #[must_use]
     pub fn has_space(&self, bytes: u64, purpose: Purpose) -> bool {
         if self.0.presence.is_gone() {
@@ -318,6 +319,12 @@ impl Wal {
     #[must_use]
     pub fn last_progress(&self) -> Instant {
         self.0.shared.progress.last_progress()
+    }
+
+    /// How long the last appends took to be written, their sync included.
+    #[must_use]
+    pub fn last_write_time(&self) -> Duration {
+        self.0.shared.state.lock().last_write_time
     }
 
     /// As [`read`](Self::read), if the records are in memory: without waiting for the disk, and without decrypting.

@@ -76,6 +76,8 @@ pub(super) struct State {
     pub(super) queue: VecDeque<Work>,
     pub(super) queued_bytes: usize,
     pub(super) closing: bool,
+    /// How long the last appends took to be written, their sync included.
+    pub(super) last_write_time: Duration,
     pub(super) spin_wait: SpinWait,
     /// Bytes allocated after the last frame.
     pub(super) available_bytes: u64,

@@ -276,11 +276,13 @@ impl Writer {
             }
         }
         self.shared.progress.begin();
+        let begun = Instant::now();
         let written = self.write(&records);
         self.spans.clear();
         self.shared.progress.end();
         let mut state = self.shared.state.lock();
         if written.is_ok() {
+            state.last_write_time = begun.elapsed();
             state.stats.append_batches += count;
             state.stats.appended_records += records.len() as u64;
         }

@@ -78,7 +78,7 @@ fn slow_and_lossy_links_lose_nothing() {
     let kinds = [
         Link::Delay(Duration::from_millis(20)),
         Link::Bandwidth(500_000),
-        Link::Lossy { one_in: 50, stall: Duration::from_millis(200) },
+        Link::Lossy { delay: Duration::ZERO, one_in: 50, stall: Duration::from_millis(200) },
     ];
     for _ in 0..rounds() {
         for kind in kinds {
@@ -131,7 +131,7 @@ fn all_nodes_are_killed_at_once() {
 
 /// Repeats this command at the leader until the node is a member, or is none: the leader refuses a change that the other nodes do not
 /// acknowledge in time.
-fn change(cluster: &Cluster, command: &Command, node: usize, is_member: bool) {
+pub(crate) fn change(cluster: &Cluster, command: &Command, node: usize, is_member: bool) {
     wait::until("the membership changes", || {
         let leader = cluster.leader()?;
         let is_voter = cluster.status(leader)?.get(&format!("member.{}.voter", node_name(node))) == "true";

@@ -54,7 +54,7 @@ fn a_single_node_survives_a_bad_network() {
             link(
                 cluster,
                 Link::Delay(Duration::from_millis(30)),
-                Link::Lossy { one_in: 20, stall: Duration::from_millis(200) },
+                Link::Lossy { delay: Duration::ZERO, one_in: 20, stall: Duration::from_millis(200) },
             );
         });
         trial.load.await_writes(WRITES_BETWEEN, TIMEOUT).unwrap();

@@ -165,7 +165,7 @@ fn links_delay_bytes_as_set() {
     let delay = Duration::from_millis(80);
     assert!(took(Link::Delay(delay), 5) >= delay);
     assert!(took(Link::Bandwidth(100_000), 20_000) >= Duration::from_millis(190));
-    assert!(took(Link::Lossy { one_in: 1, stall: delay }, 5) >= delay);
+    assert!(took(Link::Lossy { delay: Duration::ZERO, one_in: 1, stall: delay }, 5) >= delay);
     // A delay is no limit: what is on its way at the same time arrives at the same time. One after the other, the parts of a megabyte
     // would take longer than any test may.
     assert!(took(Link::Delay(Duration::from_secs(1)), 1 << 20) < TIMEOUT);

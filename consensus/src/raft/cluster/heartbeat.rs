@@ -9,6 +9,7 @@
 //! asks a follower to take over. It steps down after 1.5 election timeouts without a quorum: it moves to the next term
 //! and votes for no node there. When its data directory is gone, it stops for good.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -26,6 +27,7 @@ use super::{Cluster, peer};
 use crate::clock;
 use crate::error::ReadError;
 use crate::leadership::LeaderId;
+use crate::pace::RecentMinimum;
 use crate::transport::{Peer, PeerCall};
 
 /// A leader may go without a majority for this part of the maximum election timeout: 3/2.
@@ -69,6 +71,8 @@ struct PeerHeartbeat {
     read_id: u64,
     /// When the last heartbeat that the peer has acknowledged was sent.
     last_ack: Instant,
+    /// How long its last heartbeats took.
+    round_trip: RecentMinimum,
 }
 
 impl Heartbeats {
@@ -119,7 +123,11 @@ impl Heartbeats {
         state.voters = voters;
         state.peers.retain(|node, _| peers.contains(node));
         for node in peers {
-            state.peers.entry(*node).or_insert(PeerHeartbeat { read_id: 0, last_ack: now });
+            state.peers.entry(*node).or_insert(PeerHeartbeat {
+                read_id: 0,
+                last_ack: now,
+                round_trip: RecentMinimum::default(),
+            });
         }
     }
 
@@ -142,6 +150,7 @@ impl Heartbeats {
         if let Some(peer) = state.peers.get_mut(&node) {
             peer.read_id = peer.read_id.max(read_id);
             peer.last_ack = peer.last_ack.max(sent);
+            peer.round_trip.record(sent.elapsed());
         }
         let read_id = state.quorum_of(|id| {
             if id == own { Some(u64::MAX) } else { state.peers.get(&id).map(|peer| peer.read_id) }
@@ -229,6 +238,17 @@ impl Cluster {
             _ = timeout(self.quorum_timeout(), known).await;
         }
         inner.leadership_state.may_write()
+    }
+
+    /// The round trip to the nearest majority of nodes that take several entries at a time; `None` without one.
+    pub(crate) fn quorum_round_trip(&self) -> Option<Duration> {
+        let state = self.0.heartbeats.state.lock();
+        let own = state.leadership?.node;
+        let round_trip = |node| match state.peers.get(&node) {
+            Some(peer) if self.0.peers.takes_window(node) => peer.round_trip.get(),
+            _ => (node == own).then_some(Duration::ZERO),
+        };
+        state.quorum_of(|node| round_trip(node).map(Reverse)).map(|Reverse(time)| time)
     }
 
     /// How long a leader may go without responses of a majority.

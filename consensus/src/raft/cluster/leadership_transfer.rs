@@ -16,6 +16,7 @@ use super::super::raft_status::matched;
 use super::rpc::{ClusterRequest, ClusterResponse, MemberEntry};
 use super::{Cluster, ClusterError, RpcError};
 use crate::leadership::LeaderId;
+use crate::limits::WINDOW_ENTRIES_MAX;
 use crate::transport::PeerCall;
 
 /// A leader that must not serve keeps its leadership for this many maximum election timeouts, so that another node can
@@ -27,7 +28,7 @@ const TRANSFER_TIME_MAX: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Writes pause when the transfer target lacks no more than this many entries; the rest is sent while no new ones are
 /// added.
-const LAG_ENTRIES_MAX: u64 = 16;
+const LAG_ENTRIES_MAX: u64 = 16 + WINDOW_ENTRIES_MAX as u64;
 /// How long sending that rest may take.
 const FINAL_CATCH_UP_TIME_MAX: Duration = Duration::from_secs(1);
 /// Time between two attempts to reach a transfer target whose connection breaks.

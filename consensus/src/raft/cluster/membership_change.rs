@@ -22,11 +22,11 @@ use super::super::raft_status::matched;
 use super::leadership_transfer::{LogPositions, log_positions};
 use super::rpc::ClusterRequest;
 use super::{Cluster, ClusterError, bootstrap};
-use crate::limits::CATCH_UP_TIME_MAX;
+use crate::limits::{CATCH_UP_TIME_MAX, WINDOW_ENTRIES_MAX};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A learner at most this many entries behind counts as caught up.
-const CAUGHT_UP_ENTRIES: u64 = 64;
+const CAUGHT_UP_ENTRIES: u64 = 64 + WINDOW_ENTRIES_MAX as u64;
 /// A member that has answered within this time counts as reachable.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(2);
 /// How long a majority of the remaining voters may take to write an entry before a removal is refused.

@@ -23,8 +23,8 @@ use crate::identity::NodeId;
 use crate::leadership::LeaderId;
 use crate::transport::{NodeIdentity, PeerCall, refused};
 
-/// How many messages of leaders may wait for openraft. A leader sends a few at a time, but repeats those that are not
-/// answered, so they would pile up while the disk hangs.
+/// How many messages of leaders may wait for openraft. A connection passes on one append at a time, but a leader
+/// repeats those that are not answered, so they would pile up while the disk hangs.
 pub(super) const PENDING_MAX: usize = 16;
 
 /// A heartbeat: an AppendEntries request without entries.
@@ -51,13 +51,18 @@ impl RpcHandler {
         check_node_id(&own, wanted)
     }
 
-    /// Checks the node that answered a connection to `wanted`, or to any node if `None`.
+    /// Checks the node that answered a connection to `wanted`, or to any node if `None`, and notes
+    /// what it supports: it may have come back as another release.
     ///
     /// # Errors
     /// As [`RpcHandler::check_peer`].
     pub fn verify_peer(&self, callee: &NodeIdentity, wanted: Option<NodeId>) -> Result<(), ErrorReply> {
         self.identity().check_same_cluster(callee)?;
-        check_node_id(callee, wanted)
+        check_node_id(callee, wanted)?;
+        if let Some(wanted) = wanted {
+            self.0.0.peers.set_takes_window(wanted.get(), callee.takes_window);
+        }
+        Ok(())
     }
 
     /// Answers one request.

@@ -39,7 +39,8 @@ pub(super) async fn run(
             chunk.truncate(length);
             let delay = match departures.borrow().link {
                 Link::Delay(delay) => Some(delay),
-                Link::Lossy { one_in, stall } if roll(&mut dice, one_in) == 0 => Some(stall),
+                Link::Lossy { delay, one_in, stall } if roll(&mut dice, one_in) == 0 => Some(delay + stall),
+                Link::Lossy { delay, .. } if !delay.is_zero() => Some(delay),
                 _ => None,
             };
             if sender.send((delay.map(|delay| Instant::now() + delay), chunk)).await.is_err() {

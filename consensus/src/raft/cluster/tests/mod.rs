@@ -13,3 +13,4 @@ mod snapshot_transfer;
 mod trio;
 mod upgrade;
 mod vote_round;
+mod window;

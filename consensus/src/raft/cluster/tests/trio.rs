@@ -3,22 +3,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tempfile::TempDir;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use vaylix_engine::StorageError;
 use vaylix_engine::wal::{self, SyncPolicy};
 use vaylix_proto::{Command, Reply, SetOptions};
 
 use super::super::RpcHandler;
+use super::super::rpc::decode;
 use crate::config::{Acknowledge, ClusterConfig, Seed, Timing};
 use crate::error::ProposeError;
 use crate::fatal::end_process;
+use crate::raft::TypeConfig;
 use crate::raft::cluster::vote_round::run_election;
 use crate::transport::{Peer, PeerCall, PeerResponseFuture, PeerTransport, Unreachable};
 use crate::{BoxFuture, Config, Node, Payload, Proposal, StartError};
@@ -90,6 +93,22 @@ struct TestNetwork {
     losses: Mutex<Option<Losses>>,
     /// How many answers each node has got to its requests for votes.
     pre_votes: [AtomicU32; NODES],
+    /// How long each message is on its way.
+    delay: Mutex<Duration>,
+    /// Whether appends overtake each other and get lost.
+    is_erratic: AtomicBool,
+    appends: [Appends; NODES],
+}
+
+/// The appends to one node.
+#[derive(Default)]
+struct Appends {
+    count: AtomicU32,
+    /// For each sender: held while one is answered, as on a connection.
+    turns: [tokio::sync::Mutex<()>; NODES],
+    /// Each message with entries holds a clone while it is in flight.
+    in_flight: Arc<()>,
+    most_in_flight: AtomicUsize,
 }
 
 /// How often each message of a snapshot was sent, by its content.
@@ -253,6 +272,21 @@ impl Trio {
         self.network.starved.lock().insert(node);
     }
 
+    /// From now on every message is on its way for this time.
+    pub(super) fn delay(&self, time: Duration) {
+        *self.network.delay.lock() = time;
+    }
+
+    /// From now on some appends are overtaken by later ones, some get lost, and some answers.
+    pub(super) fn disturb_appends(&self) {
+        self.network.is_erratic.store(true, Ordering::Relaxed);
+    }
+
+    /// The most messages with entries that were in flight to the node at a time, since the last call.
+    pub(super) fn most_appends_in_flight(&self, node: usize) -> usize {
+        self.network.appends[node].most_in_flight.swap(0, Ordering::Relaxed)
+    }
+
     /// From now on every message of a snapshot gets lost on its first way, and its answer on the second.
     pub(super) fn lose_snapshots(&self) {
         *self.network.losses.lock() = Some(Losses::default());
@@ -393,6 +427,15 @@ pub(super) async fn until<T>(what: &str, mut condition: impl FnMut() -> Option<T
     }
 }
 
+impl Appends {
+    /// Counts a message as in flight while the result lives, if it has entries.
+    fn enter(&self, body: &[u8]) -> Option<Arc<()>> {
+        decode::<AppendEntriesRequest<TypeConfig>>(body).unwrap().entries.first()?;
+        self.most_in_flight.fetch_max(Arc::strong_count(&self.in_flight), Ordering::Relaxed);
+        Some(Arc::clone(&self.in_flight))
+    }
+}
+
 impl TestNetwork {
     /// Waits while one of the two is cut off.
     async fn wait_while_cut_off(&self, one: usize, other: usize) {
@@ -446,10 +489,29 @@ impl TestNetwork {
         if self.is_blocked(own, to) {
             return Err(Unreachable::new("connection refused"));
         }
+        let appends = Some(&self.appends[to]).filter(|_| call == PeerCall::Append);
+        let _in_flight = appends.and_then(|appends| appends.enter(&body));
+        let (mut delay, mut lost) = (*self.delay.lock(), None);
+        if let Some(appends) = appends.filter(|_| self.is_erratic.load(Ordering::Relaxed)) {
+            match appends.count.fetch_add(1, Ordering::Relaxed) % 23 {
+                3 | 14 => delay += delay / 2,
+                9 => lost = Some(Lost::Message),
+                19 => lost = Some(Lost::Answer),
+                _ => {}
+            }
+        }
+        let arrival = Instant::now() + delay;
+        let _turn = match appends.filter(|_| !self.is_erratic.load(Ordering::Relaxed)) {
+            Some(appends) => Some(appends.turns[own].lock().await),
+            None => None,
+        };
+        if arrival > Instant::now() {
+            sleep_until(arrival).await;
+        }
         if matches!(call, PeerCall::Append | PeerCall::Snapshot) {
             self.wait_while_starved(to).await;
         }
-        let lost = if call == PeerCall::Snapshot { self.next_loss(&body) } else { None };
+        let lost = if call == PeerCall::Snapshot { self.next_loss(&body) } else { lost };
         if lost == Some(Lost::Message) {
             return Err(Unreachable::new("the connection broke"));
         }

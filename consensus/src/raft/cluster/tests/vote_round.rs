@@ -29,9 +29,14 @@ async fn a_leader_whose_voter_has_voted_for_it_in_a_later_term_is_no_leader_of_t
         sleep(HASTY.heartbeat).await;
     };
     trio.unblock();
-    let next = trio.set_through(&[0, 1, 2], "after").await;
-    assert!(
-        trio.node(next).status().term > later.leader_id.term,
-        "no majority has elected a leader in that term"
-    );
+    // The other follower acknowledges writes in the old term until the leader has heard from the voter.
+    loop {
+        let next = trio.set_through(&[0, 1, 2], "after").await;
+        let term = trio.rpc_handler(next).0.leadership().map_or(0, |leadership| leadership.term);
+        assert_ne!(term, later.leader_id.term, "no majority has elected a leader in that term");
+        if term > later.leader_id.term {
+            break;
+        }
+        assert!(begun.elapsed() < PATIENCE, "no leader is elected in a later term");
+    }
 }

@@ -1,0 +1,108 @@
+//! When the leader proposes an entry although earlier ones are still in flight.
+//!
+//! A commit takes a round trip to the followers, and the *work* of disks and processors. Entries can share the
+//! time on the network, but not the work: openraft syncs each entry separately, on every node. So the leader
+//! proposes an entry each time that the work for one can be done. Nearby nodes get one large entry at a time:
+//! there the round trip is short, and shorter than the work.
+//!
+//! The work is the commit time minus the round trip of heartbeats, which touch no disk. If entries queue up at
+//! a follower, commits take longer and the leader slows down. None of this matters for safety.
+
+use std::time::Duration;
+
+use crate::limits::WINDOW_ENTRIES_MAX;
+
+/// The resolution of the timers.
+const INTERVAL_MIN: Duration = Duration::from_millis(1);
+
+/// A shorter round trip can be the waiting of a busy machine for its processors.
+const DISTANT_FROM: Duration = Duration::from_millis(5);
+
+/// openraft handles no acknowledgement while it waits for the leader's disk, so that disk gets one part in so
+/// many of the time.
+const DISK_PARTS: u32 = 2;
+
+const SAMPLES: usize = 8;
+
+/// The shortest of the last few times. A single delay does not change it; a lasting one does.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct RecentMinimum {
+    samples: [Option<Duration>; SAMPLES],
+    next: usize,
+}
+
+impl RecentMinimum {
+    pub(crate) fn record(&mut self, time: Duration) {
+        self.samples[self.next] = Some(time);
+        self.next = (self.next + 1) % SAMPLES;
+    }
+
+    pub(crate) fn get(&self) -> Option<Duration> {
+        self.samples.iter().flatten().min().copied()
+    }
+}
+
+/// How long the last entries took.
+#[derive(Default)]
+pub(crate) struct Pace {
+    commit: RecentMinimum,
+    own_write: RecentMinimum,
+}
+
+impl Pace {
+    /// An entry took `commit` from its proposal to its answer, and `own_write` on the disk of this node.
+    pub(crate) fn record(&mut self, commit: Duration, own_write: Duration) {
+        self.commit.record(commit);
+        self.own_write.record(own_write);
+    }
+
+    /// The time between two proposals; `None` if each is to wait for the commit of the one before it.
+    pub(crate) fn interval(&self, round_trip: Duration) -> Option<Duration> {
+        let commit = self.commit.get()?;
+        let work = commit.saturating_sub(round_trip).max(self.own_write.get()? * DISK_PARTS);
+        // At a higher rate the window would fill up, and entries would leave in bursts.
+        let evenly = commit / u32::try_from(WINDOW_ENTRIES_MAX).unwrap_or(u32::MAX);
+        let interval = work.max(evenly).max(INTERVAL_MIN);
+        (interval < round_trip || round_trip >= DISTANT_FROM).then_some(interval)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn interval_us(round_trip_us: u64, commit_us: u64, own_write_us: u64) -> Option<u128> {
+        let mut pace = Pace::default();
+        pace.record(Duration::from_micros(commit_us), Duration::from_micros(own_write_us));
+        pace.interval(Duration::from_micros(round_trip_us)).map(|interval| interval.as_micros())
+    }
+
+    #[test]
+    fn nearby_nodes_get_one_entry_at_a_time() {
+        assert_eq!(interval_us(100, 150, 10), None);
+        assert_eq!(interval_us(2_000, 12_000, 300), None, "the disks of the followers take longer");
+        assert_eq!(Pace::default().interval(Duration::from_secs(1)), None, "nothing is known yet");
+    }
+
+    #[test]
+    fn distant_nodes_get_entries_as_fast_as_the_slowest_part_allows() {
+        assert_eq!(interval_us(20_000, 20_400, 300), Some(1_000));
+        assert_eq!(interval_us(2_000, 2_400, 300), Some(1_000));
+        assert_eq!(interval_us(20_000, 50_000, 300), Some(30_000), "the followers");
+        assert_eq!(interval_us(20_000, 20_400, 4_000), Some(8_000), "the leader's disk");
+        assert_eq!(interval_us(160_000, 160_000, 300), Some(5_000), "the window");
+    }
+
+    #[test]
+    fn only_a_lasting_delay_counts() {
+        let (short, long) = (Duration::from_millis(1), Duration::from_secs(1));
+        let mut minimum = RecentMinimum::default();
+        minimum.record(short);
+        for _ in 1..SAMPLES {
+            minimum.record(long);
+        }
+        assert_eq!(minimum.get(), Some(short));
+        minimum.record(long);
+        assert_eq!(minimum.get(), Some(long));
+    }
+}

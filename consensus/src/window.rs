@@ -1,0 +1,86 @@
+//! The log entries that the worker has proposed and whose outcome it waits for, oldest first.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use vaylix_engine::op::WORK_MAX;
+
+use crate::BoxFuture;
+use crate::entry_trace::TracedEntry;
+use crate::leadership::LeaderId;
+use crate::limits::WINDOW_ENTRIES_MAX;
+use crate::queue::Job;
+use crate::raft::raft_status::EntryOutcome;
+
+/// No entry follows those that have this much [work](vaylix_engine::op::Op::work) together.
+const WINDOW_WORK_MAX: usize = WORK_MAX / 10;
+
+/// An entry that has been proposed.
+pub(crate) struct InFlight {
+    /// Empty once the callers have been told that the outcome is unknown.
+    pub(crate) jobs: Vec<Job>,
+    /// Keeps the entry traced.
+    pub(crate) traced: Option<Arc<TracedEntry>>,
+    pub(crate) outcome: BoxFuture<'static, EntryOutcome>,
+    pub(crate) leadership: LeaderId,
+    /// Whether its first operation activates a feature level, and belongs to no job.
+    pub(crate) activations: usize,
+    pub(crate) proposed_at: Instant,
+    /// When its callers stop waiting.
+    pub(crate) deadline: Instant,
+    /// What it takes in the log.
+    pub(crate) record_bytes: u64,
+    pub(crate) work: usize,
+    /// How long after it the next entry may be proposed; `None`: not before it is applied.
+    pub(crate) interval: Option<Duration>,
+}
+
+#[derive(Default)]
+pub(crate) struct Window(VecDeque<InFlight>);
+
+impl Window {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn push(&mut self, entry: InFlight) {
+        self.0.push_back(entry);
+        if self.0.len() == WINDOW_ENTRIES_MAX {
+            tracing::debug!(target: "server.window", entries = self.0.len(), "the window is full");
+        }
+    }
+
+    pub(crate) fn oldest(&mut self) -> Option<&mut InFlight> {
+        self.0.front_mut()
+    }
+
+    pub(crate) fn pop(&mut self) -> Option<InFlight> {
+        self.0.pop_front()
+    }
+
+    /// The oldest entry whose callers still wait.
+    pub(crate) fn oldest_awaited(&mut self) -> Option<&mut InFlight> {
+        self.0.iter_mut().find(|entry| !entry.jobs.is_empty())
+    }
+
+    /// Whether the oldest entry has taken so long that its callers no longer wait.
+    pub(crate) fn is_stuck(&self) -> bool {
+        self.0.front().is_some_and(|oldest| oldest.jobs.is_empty())
+    }
+
+    /// What the entries take in the log. Some may be written already.
+    pub(crate) fn record_bytes(&self) -> u64 {
+        self.0.iter().map(|entry| entry.record_bytes).sum()
+    }
+
+    /// When another entry may follow these, and under which leadership; `None` if one has to end first.
+    pub(crate) fn next_turn(&self) -> Option<(Instant, LeaderId)> {
+        let newest = self.0.back()?;
+        let turn = newest.proposed_at + newest.interval?;
+        let work: usize = self.0.iter().map(|entry| entry.work).sum();
+        let has_room = self.0.len() < WINDOW_ENTRIES_MAX && work < WINDOW_WORK_MAX;
+        (has_room && !self.is_stuck()).then_some((turn, newest.leadership))
+    }
+}
