@@ -9,26 +9,16 @@ use prost::Message;
 use tokio_stream::StreamExt as _;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic_prost::ProstCodec;
 
+use crate::etcd_client::{connect, put};
 use crate::{Flags, Times, key, prefix, value, wait_until_due};
 
 /// Streams on one connection.
 const SESSIONS_PER_CONNECTION: usize = 100;
 
 // The messages that are needed, with the field numbers of etcd's `rpc.proto` and `kv.proto`.
-
-#[derive(Clone, PartialEq, Message)]
-struct PutRequest {
-    #[prost(bytes = "vec", tag = "1")]
-    key: Vec<u8>,
-    #[prost(bytes = "vec", tag = "2")]
-    value: Vec<u8>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct PutResponse {}
 
 #[derive(Clone, PartialEq, Message)]
 struct WatchRequest {
@@ -62,10 +52,6 @@ struct Event {
 struct KeyValue {
     #[prost(bytes = "vec", tag = "5")]
     value: Vec<u8>,
-}
-
-async fn connect(server: SocketAddr) -> Result<Grpc<Channel>> {
-    Ok(Grpc::new(Endpoint::from_shared(format!("http://{server}"))?.tcp_nodelay(true).connect().await?))
 }
 
 pub(crate) async fn watch(flags: &Flags, servers: &[SocketAddr], times: &Arc<Times>) -> Result<()> {
@@ -125,13 +111,9 @@ pub(crate) async fn write(
     let mut client = connect(flags.leader).await?;
     for write in writes {
         wait_until_due(flags, write, begun).await;
-        let request =
-            PutRequest { key: key(flags, write).into_bytes(), value: value(flags, write).into_bytes() };
+        let (key, value) = (key(flags, write).into_bytes(), value(flags, write).into_bytes());
         times.record(&times.sent, write);
-        client.ready().await?;
-        let codec = ProstCodec::<PutRequest, PutResponse>::default();
-        let path = PathAndQuery::from_static("/etcdserverpb.KV/Put");
-        client.unary(tonic::Request::new(request), path, codec).await?;
+        put(&mut client, key, value).await?;
         times.record(&times.acknowledged, write);
     }
     Ok(())

@@ -5,6 +5,8 @@
 //! watcher had it. The sessions and the writers share one process with few threads, because they run beside the server.
 
 mod etcd;
+#[path = "../etcd_client.rs"]
+mod etcd_client;
 mod vaylix;
 
 use std::io::Write;

@@ -1,0 +1,124 @@
+//! Clients that each write, wait for the answer, and think for a random time.
+//!
+//! Clients that do not think would all write in step with the commits, and never wait for the entry of another.
+
+use std::io::Write;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use clap::ValueEnum;
+use hdrhistogram::Histogram;
+use tokio::task::JoinSet;
+use tonic::client::Grpc;
+use tonic::transport::Channel;
+use vaylix_client::protocol::{Config, Connection};
+use vaylix_proto::{Command, SetOptions};
+
+use crate::etcd_client;
+use crate::random::Random;
+
+const KEYS: u64 = 1_000;
+const VALUE: [u8; 64] = [b'x'; 64];
+/// The same load before the measurement.
+const WARMUP: Duration = Duration::from_millis(500);
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Flags {
+    /// What is measured; Vaylix must run with --disable-auth
+    #[arg(long, value_enum)]
+    system: System,
+    /// Server that takes the writes
+    #[arg(long)]
+    leader: SocketAddr,
+    /// Number of clients, each with a connection of its own
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=10_000))]
+    clients: u64,
+    /// Mean milliseconds between an answer and the next write; the times are uniform from 0 to twice that
+    #[arg(long)]
+    think: u32,
+    /// Seconds to measure
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    seconds: u32,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum System {
+    Vaylix,
+    Etcd,
+}
+
+enum Client {
+    Vaylix(Box<Connection>),
+    Etcd(Grpc<Channel>),
+}
+
+impl Client {
+    async fn connect(flags: &Flags) -> Result<Self> {
+        Ok(match flags.system {
+            System::Vaylix => {
+                let (host, port) = (flags.leader.ip().to_string(), flags.leader.port());
+                let config = Config { host, port, ..Config::default() };
+                Self::Vaylix(Box::new(Connection::connect(&config).await?))
+            }
+            System::Etcd => Self::Etcd(etcd_client::connect(flags.leader).await?),
+        })
+    }
+
+    async fn write(&mut self, key: String) -> Result<()> {
+        match self {
+            Self::Vaylix(connection) => {
+                let set =
+                    Command::Set { key: key.into(), value: VALUE[..].into(), options: SetOptions::default() };
+                connection.call(&set).await??;
+                Ok(())
+            }
+            Self::Etcd(client) => etcd_client::put(client, key.into_bytes(), VALUE.into()).await,
+        }
+    }
+}
+
+pub(crate) fn run(flags: &Flags) -> Result<()> {
+    let micros =
+        tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(measure(flags))?;
+    ensure!(!micros.is_empty(), "no write was answered");
+    let millis = |quantile| Duration::from_micros(micros.value_at_quantile(quantile)).as_secs_f64() * 1e3;
+    let report = serde_json::json!({
+        "requests_per_second": micros.len() / u64::from(flags.seconds),
+        "latency_ms": { "p50": millis(0.5), "p99": millis(0.99) },
+    });
+    Ok(writeln!(std::io::stdout(), "{report}")?)
+}
+
+/// The latencies of all writes, in microseconds.
+async fn measure(flags: &Flags) -> Result<Histogram<u64>> {
+    let mut clients = Vec::new();
+    for _ in 0..flags.clients {
+        clients.push(Client::connect(flags).await?);
+    }
+    let begin = Instant::now() + WARMUP;
+    let end = begin + Duration::from_secs(flags.seconds.into());
+    let think_micros_max = u64::from(flags.think) * 2_000;
+    let mut tasks = JoinSet::new();
+    for (mut client, number) in clients.into_iter().zip(0..) {
+        tasks.spawn(async move {
+            let (mut random, mut times) = (Random::new(1, number), Vec::new());
+            while Instant::now() < end {
+                if think_micros_max > 0 {
+                    tokio::time::sleep(Duration::from_micros(random.below(think_micros_max))).await;
+                }
+                let sent = Instant::now();
+                client.write(format!("key:{}", random.below(KEYS))).await?;
+                times.extend((begin..end).contains(&sent).then(|| sent.elapsed()));
+            }
+            anyhow::Ok(times)
+        });
+    }
+    let mut micros = Histogram::new(4)?;
+    while let Some(times) = tasks.join_next().await {
+        for time in times?? {
+            micros.record(time.as_micros().try_into()?)?;
+        }
+    }
+    Ok(micros)
+}
