@@ -1,11 +1,11 @@
 //! The jobs that wait for a batch, in the order in which they get into one.
 //!
 //! Jobs of one caller stay in order; callers are served round robin. So a caller that has sent little does not wait
-//! behind one that has sent a lot, and a flood delays other callers by one batch at most.
+//! behind one that has sent a lot, and a caller that floods delays the others by one job in each round.
 
 use std::collections::{HashMap, VecDeque};
 
-use crate::queue::Job;
+use crate::job::Job;
 
 /// Empty queues that are kept for reuse.
 const SPARE_QUEUES_MAX: usize = 1_024;
@@ -23,7 +23,7 @@ pub(crate) struct FairQueue {
 }
 
 impl FairQueue {
-    /// How many jobs wait.
+    /// How many commands wait.
     pub(crate) fn len(&self) -> usize {
         self.len
     }
@@ -40,8 +40,8 @@ impl FairQueue {
         if queue.is_empty() {
             self.callers.push_back(caller);
         }
+        self.len += job.commands();
         queue.push_back(job);
-        self.len += 1;
     }
 
     /// The job that is next.
@@ -64,7 +64,7 @@ impl FairQueue {
         let caller = *self.callers.front()?;
         let queue = self.queues.get_mut(&caller).expect("each waiting caller has a queue");
         let job = queue.pop_front_if(|job| accepts(job))?;
-        self.len -= 1;
+        self.len -= job.commands();
         self.callers.pop_front();
         if queue.is_empty() {
             let queue = self.queues.remove(&caller).expect("the queue exists");
@@ -80,7 +80,6 @@ impl FairQueue {
 
 #[cfg(test)]
 mod tests {
-    use tokio::sync::oneshot;
     use vaylix_proto::Command;
 
     use super::*;
@@ -89,14 +88,7 @@ mod tests {
     /// A job of this size, which stands for what it is in the tests.
     fn job(caller: u64, bytes: usize) -> Job {
         let change = Change::Proposed(Payload::Command(Command::Incr { key: "n".into() }), None);
-        Job {
-            caller,
-            access_revision: None,
-            change,
-            bytes,
-            span: tracing::Span::none(),
-            answer: oneshot::channel().0,
-        }
+        Job::of_change(caller, None, change, bytes, tracing::Span::none())
     }
 
     fn drain(queue: &mut FairQueue) -> Vec<(u64, usize)> {

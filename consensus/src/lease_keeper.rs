@@ -24,11 +24,11 @@ use parking_lot::Mutex;
 use vaylix_engine::state::{Lease, StateView};
 
 use crate::BoxFuture;
+use crate::answer::Answer;
 use crate::clock::{self, millis};
 use crate::leadership::LeaderId;
 use crate::parts::Parts;
 use crate::proposal::Change;
-use crate::queue::Answer;
 use crate::view::current_state;
 
 /// How often the leader counts. It finds a new lease one tick late and its end one tick late, and each tick counts twice at most:

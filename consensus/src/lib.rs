@@ -14,6 +14,7 @@
 //! Absences: nothing here opens a socket (peers are reached through a [`PeerTransport`]) or touches a file
 //! (the engine does), and nothing knows users or permissions: an access revision is a number here.
 
+mod answer;
 mod clock;
 mod config;
 mod entry_trace;
@@ -24,6 +25,7 @@ mod fatal;
 mod fault_injection;
 mod identity;
 mod incoming_snapshot;
+mod job;
 mod keys;
 mod leader_contact;
 mod leadership;
@@ -46,6 +48,7 @@ mod view;
 mod window;
 mod worker;
 
+pub use answer::{Committed, Pending};
 pub use config::{Acknowledge, ClusterConfig, Config, Seed, Timing};
 pub use error::{
     LeaderHint, MembershipError, ProposeError, ReadError, RotationError, SnapshotError, StartError,
@@ -54,7 +57,7 @@ pub use identity::{ClusterId, Identity, NodeId};
 pub use leadership::Consistency;
 pub use node::Node;
 pub use proposal::{Payload, Proposal};
-pub use queue::{Committed, NODE_ITSELF, Pending, RestoreSession};
+pub use queue::{NODE_ITSELF, RestoreSession};
 pub use raft::cluster::RpcHandler;
 pub use status::{
     BatchStatus, ClusterStatus, KeyStatus, LeaderReport, MemberRelease, MemberReport, MemberStatus,

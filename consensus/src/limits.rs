@@ -9,6 +9,12 @@ pub const BATCH_COMMANDS_MAX: usize = 1_024;
 /// costs about as much as one of 4 KiB; beyond that the disk decides. A single larger command goes alone.
 pub const BATCH_BYTES_MAX: usize = 256 * 1024;
 
+/// Commands of one caller that wait as one job, at most. Callers take turns by jobs.
+pub const BURST_COMMANDS_MAX: usize = 32;
+
+/// Their estimated bytes, at most. A larger command is a job of its own.
+pub const BURST_BYTES_MAX: usize = 8 * 1024;
+
 /// Encoded bytes of one log entry, at most: what a single command, such as a large transaction, may need.
 pub const ENTRY_BYTES_MAX: usize = 64 << 20;
 

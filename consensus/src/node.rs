@@ -12,9 +12,10 @@ use vaylix_engine::FeatureLevel;
 use vaylix_engine::layout::DataDir;
 use vaylix_engine::scrub::{Scrubbed, Watch, scrub};
 use vaylix_engine::state::{StateView, Usage};
-use vaylix_proto::Reply;
+use vaylix_proto::{Command, Reply, WriteId};
 
 use crate::BoxFuture;
+use crate::answer::Pending;
 use crate::clock;
 use crate::config::Config;
 use crate::error::{
@@ -22,6 +23,7 @@ use crate::error::{
 };
 use crate::fatal::{end_process, no_panic_in_task};
 use crate::identity::Identity;
+use crate::job::SmallCommand;
 use crate::keys::KeyRotator;
 use crate::leadership::{Consistency, MayRead, NoRead};
 use crate::lease_keeper::{LeaseKeeper, for_one_entry};
@@ -29,7 +31,7 @@ use crate::limits::LEASE_TTL_MIN;
 use crate::log_time::watch_clock;
 use crate::parts::Parts;
 use crate::proposal::{Change, Proposal};
-use crate::queue::{self, Pending, RestoreSession};
+use crate::queue::{self, RestoreSession};
 use crate::raft::cluster::{Cluster, ClusterError, RpcHandler};
 use crate::raft::offline::RaftContent;
 use crate::raft::start::start;
@@ -196,6 +198,18 @@ impl Node {
     /// The same as [`submit`](Self::submit), if it need not wait. `None`: nothing has happened.
     pub fn try_submit(&self, proposal: Proposal) -> Option<Pending> {
         self.0.node.queue.try_submit(proposal)
+    }
+
+    /// The same for a small command that is not traced, at less cost: those of one caller that follow each other
+    /// reach the worker together. The arguments are those of a [`Proposal`]. `None` also for any other command.
+    pub fn try_submit_small(
+        &self,
+        caller: u64,
+        access_revision: u64,
+        command: &Command,
+        write: Option<WriteId>,
+    ) -> Option<Pending> {
+        self.0.node.queue.try_submit_small(&SmallCommand::new(caller, access_revision, command, write)?)
     }
 
     /// Begins a restore that replaces all keys by entries passed in parts, for data that is too large to be held in

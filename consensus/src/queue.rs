@@ -3,80 +3,56 @@
 //! A caller first acquires capacity for its command, in units of memory, then enqueues. Capacity is granted in the
 //! order of the requests, so commands of one caller stay in order, and is released when the command is answered. So the
 //! queue is bounded by bytes and by count at once, and a flood waits at its source.
+//!
+//! A small command joins the last job of its caller while the worker has not taken that. So the commands that a
+//! connection has read at once reach the worker as one [job](crate::job).
 
+use std::collections::VecDeque;
 use std::fmt;
-use std::future::Future;
-use std::pin::Pin;
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll};
+use std::task::{Poll, Waker};
 
-use tokio::sync::{OwnedMutexGuard, Semaphore, SemaphorePermit, mpsc, oneshot};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::{OwnedMutexGuard, Semaphore, SemaphorePermit};
 use tracing::Span;
 use tracing::field::Empty;
 use vaylix_engine::op::RestoreEntry;
 use vaylix_proto::Reply;
 
 use crate::BoxFuture;
+use crate::answer::{Answer, Pending};
 use crate::clock;
 use crate::error::ProposeError;
-use crate::limits::{QUEUE_UNIT_BYTES, QUEUE_UNITS_MAX};
+use crate::job::{Job, SmallCommand, units};
+use crate::limits::QUEUE_UNITS_MAX;
 use crate::proposal::{Change, Payload, Proposal, restore_parts};
 
-/// The result of a proposal.
-pub(crate) type Answer = Result<Committed, ProposeError>;
-
-/// The answer to a change that was committed and applied.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Committed {
-    /// The reply.
-    pub reply: Reply,
-    /// The revision of the state after the change; 0 at feature level 0.
-    pub revision: u64,
-}
-
-/// A proposal in progress; a future of its answer.
-///
-/// Dropping it cancels nothing: the write happens or not as if the caller had waited.
-#[must_use = "the answer says whether the write happened"]
-#[derive(Debug)]
-pub struct Pending(oneshot::Receiver<Answer>);
-
-impl Future for Pending {
-    type Output = Answer;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Answer> {
-        // A worker that vanished without an answer may have written first.
-        Pin::new(&mut self.0).poll(context).map(|answer| answer.unwrap_or(Err(ProposeError::OutcomeUnknown)))
-    }
-}
+/// How far back a command looks for the last job of its caller: other threads enqueue in between.
+const JOBS_SEARCHED_MAX: usize = 8;
 
 /// The caller of proposals that belong to no client.
 pub const NODE_ITSELF: u64 = 0;
 
-/// A command waiting for its batch.
-pub(crate) struct Job {
-    /// See [`Proposal::caller`].
-    pub(crate) caller: u64,
-    /// The access revision that authorized it; `None` for the node's own housekeeping.
-    pub(crate) access_revision: Option<u64>,
-    pub(crate) change: Change,
-    /// Estimated bytes in the log.
-    pub(crate) bytes: usize,
-    /// From here to its answer; disabled if it is not traced.
-    pub(crate) span: Span,
-    pub(crate) answer: oneshot::Sender<Answer>,
+struct Shared {
+    capacity: Semaphore,
+    enqueued: Mutex<Enqueued>,
 }
 
-/// Memory a job is charged for.
-fn units(bytes: usize) -> u32 {
-    u32::try_from(bytes / QUEUE_UNIT_BYTES).unwrap_or(u32::MAX).saturating_add(1).min(QUEUE_UNITS_MAX)
+#[derive(Default)]
+struct Enqueued {
+    jobs: VecDeque<Job>,
+    /// The number of commands in them.
+    commands: usize,
+    is_closed: bool,
+    /// The worker, while it waits for a job.
+    worker: Option<Waker>,
 }
 
 /// The callers' end.
 pub(crate) struct Queue {
-    capacity: Arc<Semaphore>,
-    jobs: mpsc::UnboundedSender<Job>,
+    shared: Arc<Shared>,
     /// The number of the next restore in parts. It begins with the time, so that no number repeats after a restart.
     next_restore: AtomicU64,
     /// Held by the restore that is being prepared: a second one would discard what the first has prepared.
@@ -84,20 +60,23 @@ pub(crate) struct Queue {
 }
 
 /// The worker's end.
-pub(crate) struct Jobs {
-    capacity: Arc<Semaphore>,
-    jobs: mpsc::UnboundedReceiver<Job>,
-}
+pub(crate) struct Jobs(Arc<Shared>);
 
 pub(crate) fn channel() -> (Queue, Jobs) {
-    let capacity = Arc::new(Semaphore::new(QUEUE_UNITS_MAX as usize));
-    let (sender, receiver) = mpsc::unbounded_channel();
+    let shared =
+        Arc::new(Shared { capacity: Semaphore::new(QUEUE_UNITS_MAX as usize), enqueued: Mutex::default() });
     let next_restore = AtomicU64::new(clock::now_ms() << 16);
-    let restore_lock = Arc::default();
-    (
-        Queue { capacity: capacity.clone(), jobs: sender, next_restore, restore_lock },
-        Jobs { capacity, jobs: receiver },
-    )
+    (Queue { shared: Arc::clone(&shared), next_restore, restore_lock: Arc::default() }, Jobs(shared))
+}
+
+/// Adds a job with one command, and wakes the worker.
+fn push(mut enqueued: MutexGuard<'_, Enqueued>, job: Job) {
+    enqueued.jobs.push_back(job);
+    let worker = enqueued.worker.take();
+    drop(enqueued);
+    if let Some(worker) = worker {
+        worker.wake();
+    }
 }
 
 impl Queue {
@@ -111,7 +90,7 @@ impl Queue {
                 let mut parts = restore_parts(entries);
                 if parts.len() > 1 {
                     let restore = Box::pin(self.restore(&span, access_revision, parts));
-                    return restore.await.unwrap_or_else(refused);
+                    return restore.await.unwrap_or_else(Pending::refused);
                 }
                 let entries = parts.pop().unwrap_or_default();
                 let change = Change::Proposed(Payload::Restore(entries), None);
@@ -119,7 +98,7 @@ impl Queue {
             }
             payload => match Change::new(payload, write) {
                 Ok(change) => self.enqueue(&span, caller, access_revision, change).await,
-                Err(error) => refused(error),
+                Err(error) => Pending::refused(error),
             },
         }
     }
@@ -132,11 +111,35 @@ impl Queue {
         }
         let change = match Change::new(payload, write) {
             Ok(change) => change,
-            Err(error) => return Some(refused(error)),
+            Err(error) => return Some(Pending::refused(error)),
         };
         let bytes = change.bytes();
-        let permits = self.capacity.try_acquire_many(units(bytes)).ok()?;
+        let permits = self.shared.capacity.try_acquire_many(units(bytes)).ok()?;
         Some(self.send(permits, &span, caller, Some(access_revision), change, bytes))
+    }
+
+    /// The same for a small command.
+    pub(crate) fn try_submit_small(&self, command: &SmallCommand<'_>) -> Option<Pending> {
+        let permits = self.shared.capacity.try_acquire_many(units(command.bytes)).ok()?;
+        let mut enqueued = self.enter(permits)?;
+        let mut newest = enqueued.jobs.iter_mut().rev().take(JOBS_SEARCHED_MAX);
+        if let Some(pending) =
+            newest.find(|job| job.caller == command.caller).and_then(|job| job.extend(command))
+        {
+            return Some(pending);
+        }
+        let (job, pending) = Job::of_command(command);
+        push(enqueued, job);
+        Some(pending)
+    }
+
+    /// Counts a command that is about to be enqueued. `None` if the queue is closed.
+    fn enter(&self, permits: SemaphorePermit<'_>) -> Option<MutexGuard<'_, Enqueued>> {
+        let mut enqueued = Some(self.shared.enqueued.lock()).filter(|enqueued| !enqueued.is_closed)?;
+        // The worker releases them when it has answered.
+        permits.forget();
+        enqueued.commands += 1;
+        Some(enqueued)
     }
 
     /// Enqueues the parts of a restore, then the entry that replaces all keys by them.
@@ -174,9 +177,9 @@ impl Queue {
         change: Change,
     ) -> Pending {
         let bytes = change.bytes();
-        match self.capacity.acquire_many(units(bytes)).await {
+        match self.shared.capacity.acquire_many(units(bytes)).await {
             Ok(permits) => self.send(permits, within, caller, access_revision, change, bytes),
-            Err(_closed) => refused(ProposeError::Closed),
+            Err(_closed) => Pending::refused(ProposeError::Closed),
         }
     }
 
@@ -189,19 +192,16 @@ impl Queue {
         change: Change,
         bytes: usize,
     ) -> Pending {
-        let span = proposal_span(within);
-        let (answer, pending) = oneshot::channel();
-        match self.jobs.send(Job { caller, access_revision, change, bytes, span, answer }) {
-            // The worker releases it when it has answered.
-            Ok(()) => permits.forget(),
-            Err(_closed) => return refused(ProposeError::Closed),
-        }
-        Pending(pending)
+        let job = Job::of_change(caller, access_revision, change, bytes, proposal_span(within));
+        let pending = job.answers.pending(0);
+        let Some(enqueued) = self.enter(permits) else { return Pending::refused(ProposeError::Closed) };
+        push(enqueued, job);
+        pending
     }
 
     /// Rejects all further proposals; those that are enqueued are still served.
     pub(crate) fn close(&self) {
-        self.capacity.close();
+        self.shared.capacity.close();
     }
 }
 
@@ -291,47 +291,64 @@ fn proposal_span(within: &Span) -> Span {
     )
 }
 
-fn refused(error: ProposeError) -> Pending {
-    let (answer, pending) = oneshot::channel();
-    drop(answer.send(Err(error)));
-    Pending(pending)
-}
-
 impl Jobs {
-    /// The next job; `None` when all callers are gone.
+    /// The next job; `None` when the queue is closed and empty. Cancel-safe.
     pub(crate) async fn next(&mut self) -> Option<Job> {
-        self.jobs.recv().await
+        poll_fn(|context| {
+            let mut enqueued = self.0.enqueued.lock();
+            let job = enqueued.jobs.pop_front();
+            enqueued.commands -= job.as_ref().map_or(0, Job::commands);
+            if job.is_some() || enqueued.is_closed {
+                return Poll::Ready(job);
+            }
+            enqueued.worker = Some(context.waker().clone());
+            Poll::Pending
+        })
+        .await
     }
 
-    /// The number of waiting jobs.
+    /// The number of waiting commands.
     pub(crate) fn len(&self) -> usize {
-        self.jobs.len()
+        self.0.enqueued.lock().commands
     }
 
-    /// The next job if it is already there.
-    pub(crate) fn take(&mut self) -> Option<Job> {
-        self.jobs.try_recv().ok()
+    /// All jobs that are there.
+    pub(crate) fn take_all(&mut self) -> VecDeque<Job> {
+        let mut enqueued = self.0.enqueued.lock();
+        enqueued.commands = 0;
+        std::mem::take(&mut enqueued.jobs)
     }
 
     /// Rejects all further proposals; `next` ends once the queue is empty.
     pub(crate) fn close(&mut self) {
-        self.capacity.close();
-        self.jobs.close();
+        self.0.capacity.close();
+        self.0.enqueued.lock().is_closed = true;
     }
 
     /// Releases the capacity of answered jobs.
-    pub(crate) fn release_capacity(&self, bytes: impl Iterator<Item = usize>) {
-        self.capacity.add_permits(bytes.map(|bytes| units(bytes) as usize).sum());
+    pub(crate) fn release_capacity(&self, units: impl Iterator<Item = u32>) {
+        self.0.capacity.add_permits(units.map(|units| units as usize).sum());
+    }
+}
+
+impl Drop for Jobs {
+    /// No caller waits for a worker that is gone.
+    fn drop(&mut self) {
+        self.close();
+        drop(self.take_all());
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::task::Waker;
+    use std::pin::Pin;
+    use std::task::Context;
 
-    use vaylix_proto::{Command, SetOptions};
+    use vaylix_proto::{Command, SetOptions, WriteId};
 
     use super::*;
+    use crate::answer::Committed;
+    use crate::limits::{BURST_BYTES_MAX, BURST_COMMANDS_MAX, QUEUE_UNIT_BYTES};
 
     fn shared() -> (Arc<Queue>, Jobs) {
         let (queue, jobs) = channel();
@@ -371,9 +388,9 @@ mod tests {
 
         assert!(queue.try_submit(set(1)).is_none(), "who does not wait does not overtake either");
 
-        let first = jobs.take().unwrap();
+        let first = poll(std::pin::pin!(jobs.next())).flatten().unwrap();
         assert!(poll(fourth.as_mut()).is_none(), "taken is not answered");
-        jobs.release_capacity(std::iter::once(first.bytes));
+        jobs.release_capacity(std::iter::once(first.units));
         assert!(poll(fourth.as_mut()).is_some());
         assert!(poll(small.as_mut()).is_none());
         assert_eq!(jobs.len(), 3);
@@ -410,10 +427,76 @@ mod tests {
         let mut late = poll(std::pin::pin!(queue.submit(set(1)))).unwrap();
         assert_eq!(poll(Pin::new(&mut late)), Some(Err(ProposeError::Closed)));
 
-        let job = jobs.take().expect("what was enqueued is served");
+        let job = jobs.take_all().pop_front().expect("what was enqueued is served");
         let committed = Committed { reply: Reply::Ok, revision: 7 };
-        job.answer.send(Ok(committed.clone())).unwrap();
+        job.answers.send([Ok(committed.clone())]);
         assert_eq!(poll(Pin::new(&mut served)), Some(Ok(committed)));
+    }
+
+    fn small(
+        queue: &Queue,
+        caller: u64,
+        revision: u64,
+        command: &Command,
+        write: Option<WriteId>,
+    ) -> Pending {
+        queue.try_submit_small(&SmallCommand::new(caller, revision, command, write).unwrap()).unwrap()
+    }
+
+    fn sizes(jobs: &mut Jobs) -> Vec<(u64, usize)> {
+        jobs.take_all().iter().map(|job| (job.caller, job.commands())).collect()
+    }
+
+    #[test]
+    fn the_commands_of_a_burst_share_a_job_and_each_gets_its_answer() {
+        let (queue, mut jobs) = shared();
+        let incr = Command::Incr { key: "n".into() };
+        let pending = [7, 8, 7].map(|caller| small(&queue, caller, 0, &incr, None));
+        assert_eq!(jobs.len(), 3);
+        let committed = |revision| Ok(Committed { reply: Reply::Ok, revision });
+        for job in jobs.take_all() {
+            assert_eq!(job.units as usize, job.commands());
+            let answers = (10 * job.caller..).map(committed).take(job.commands());
+            job.answers.send(answers);
+        }
+        let answers = pending.map(|mut pending| poll(Pin::new(&mut pending)).unwrap());
+        assert_eq!(answers, [70, 80, 71].map(committed));
+    }
+
+    #[test]
+    fn a_command_joins_only_the_last_job_of_its_caller_and_only_commands_like_itself() {
+        let (queue, mut jobs) = shared();
+        let (incr, delete) = (Command::Incr { key: "n".into() }, Command::Del { keys: vec!["n".into()] });
+        let numbered = Some(WriteId { writer: 1, number: 1, confirmed_below: 0 });
+        for (revision, command, write) in [(1, &incr, None), (0, &delete, None), (0, &incr, numbered)] {
+            drop(small(&queue, 7, 0, &incr, None));
+            drop(small(&queue, 7, revision, command, write));
+            drop(small(&queue, 7, 0, &incr, None));
+            assert_eq!(sizes(&mut jobs), [(7, 1); 3], "{command:?}");
+        }
+        drop(small(&queue, NODE_ITSELF, 0, &incr, None));
+        drop(queue.try_submit(set(1)));
+        drop(small(&queue, NODE_ITSELF, 0, &incr, None));
+        assert_eq!(sizes(&mut jobs), [(NODE_ITSELF, 1); 3]);
+    }
+
+    #[test]
+    fn a_burst_is_limited_in_count_bytes_and_work() {
+        let (queue, mut jobs) = shared();
+        let set = |len| Command::Set {
+            key: "k".into(),
+            value: vec![0; len].into(),
+            options: SetOptions::default(),
+        };
+        (0..=BURST_COMMANDS_MAX).for_each(|_| drop(small(&queue, 7, 0, &set(1), None)));
+        assert_eq!(sizes(&mut jobs), [(7, BURST_COMMANDS_MAX), (7, 1)]);
+        (0..3).for_each(|_| drop(small(&queue, 7, 0, &set(BURST_BYTES_MAX / 3), None)));
+        assert_eq!(sizes(&mut jobs), [(7, 2), (7, 1)]);
+        for command in
+            [set(BURST_BYTES_MAX), Command::Clear, Command::Persist { key: "k".into() }, Command::Info]
+        {
+            assert!(SmallCommand::new(7, 0, &command, None).is_none(), "{command:?}");
+        }
     }
 
     #[test]

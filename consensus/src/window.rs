@@ -9,9 +9,9 @@ use vaylix_engine::op::WORK_MAX;
 
 use crate::BoxFuture;
 use crate::entry_trace::TracedEntry;
+use crate::job::Job;
 use crate::leadership::LeaderId;
 use crate::limits::WINDOW_ENTRIES_MAX;
-use crate::queue::Job;
 use crate::raft::raft_status::EntryOutcome;
 
 /// No entry follows those that have this much [work](vaylix_engine::op::Op::work) together.
@@ -25,7 +25,7 @@ pub(crate) struct InFlight {
     pub(crate) traced: Option<Arc<TracedEntry>>,
     pub(crate) outcome: BoxFuture<'static, EntryOutcome>,
     pub(crate) leadership: LeaderId,
-    /// Whether its first operation activates a feature level, and belongs to no job.
+    /// How many of its first operations activate a feature level, and belong to no job.
     pub(crate) activations: usize,
     pub(crate) proposed_at: Instant,
     /// When its callers stop waiting.

@@ -10,7 +10,7 @@
 //!
 //! # Invariants, and why they hold with several entries in flight
 //! The worker decides by the applied state, which lacks the entries in flight. So no entry follows one that
-//! can change what the worker decides by ([`Change::may_be_followed`](crate::proposal::Change)).
+//! can change what the worker decides by ([`Job::may_be_followed`]).
 //!
 //! - **Commands of one caller enter the log in the order in which they were enqueued; callers are served round
 //!   robin.** One task takes the batches and hands each to openraft before it takes the next, and openraft
@@ -45,18 +45,20 @@ use tokio::sync::oneshot::error::TryRecvError;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tracing::Span;
 use vaylix_engine::FeatureLevel;
-use vaylix_engine::op::{Batch, Op, WORK_MAX};
+use vaylix_engine::op::{BatchPart, Op, WORK_MAX, encode_batch};
 use vaylix_engine::state::Outcome;
 use vaylix_engine::wal::{Purpose, single_record_bytes};
 
+use crate::answer::{Answer, Committed};
 use crate::config::{Acknowledge, ClusterConfig};
 use crate::error::ProposeError;
 use crate::fair_queue::FairQueue;
+use crate::job::{Job, commands};
 use crate::leadership::LeaderId;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, ENTRY_BYTES_MAX, PARALLEL_APPEND_BYTES_MAX};
 use crate::pace::Pace;
 use crate::parts::Parts;
-use crate::queue::{Answer, Committed, Job, Jobs};
+use crate::queue::Jobs;
 use crate::raft::cluster::Cluster;
 use crate::raft::codec::KIND_BATCH;
 use crate::raft::raft_status::{EntryOutcome, wait_until_replicated_to_all};
@@ -101,7 +103,7 @@ impl Worker {
                     Event::Turn => expected = 0,
                     Event::Ended(outcome) => {
                         let entry = window.pop().expect("it was waited for");
-                        answered = entry.jobs.len();
+                        answered = commands(&entry.jobs);
                         self.settle(entry, outcome, &mut pace).await;
                         continue;
                     }
@@ -121,7 +123,7 @@ impl Worker {
             self.gather(&mut waiting, expected).await;
             let revision = self.node.reader.access_revision();
             let batch = self.take_batch(&mut waiting, revision);
-            answered = batch.len();
+            answered = commands(&batch);
             if answered > 0 {
                 self.wait_for_log_time().await;
                 self.propose(batch, revision, &mut window, &pace).await;
@@ -213,9 +215,7 @@ impl Worker {
         let enough = expected.min(BATCH_COMMANDS_MAX);
         for round in 0..=self.gather_yields {
             // All of them: the caller to be served next may have come last.
-            while let Some(job) = self.jobs.take() {
-                waiting.push(job);
-            }
+            self.jobs.take_all().into_iter().for_each(|job| waiting.push(job));
             if waiting.len() >= enough || round == self.gather_yields {
                 return;
             }
@@ -226,26 +226,27 @@ impl Worker {
     /// Takes as many commands as fit in one entry, round robin among the callers. Those authorized under another
     /// revision are answered at once.
     fn take_batch(&self, waiting: &mut FairQueue, revision: u64) -> Vec<Job> {
-        let mut batch = Vec::with_capacity(waiting.len().min(BATCH_COMMANDS_MAX));
-        let mut bytes = 0;
+        let mut batch = Vec::new();
+        let (mut bytes, mut count) = (0, 0);
         let fits = |job: &Job, bytes: usize, count: usize| {
-            count == 0 || bytes + job.bytes <= BATCH_BYTES_MAX && count < BATCH_COMMANDS_MAX
+            count == 0 || bytes + job.bytes <= BATCH_BYTES_MAX && count + job.commands() <= BATCH_COMMANDS_MAX
         };
         let (mut costly_work, mut other_work) = (0, 0);
         while let Some(next) = waiting.peek() {
-            let work = next.change.work();
+            let work = next.work();
             let taken = if work == WORK_MAX { &mut costly_work } else { &mut other_work };
             if *taken + work > WORK_MAX {
                 waiting.postpone();
                 continue;
             }
-            let Some(job) = waiting.pop_if(|job| fits(job, bytes, batch.len())) else { break };
+            let Some(job) = waiting.pop_if(|job| fits(job, bytes, count)) else { break };
             if job.access_revision.is_some_and(|authorized| authorized != revision) {
-                self.answer(std::iter::once((job, Err(ProposeError::Stale))));
+                self.fail(vec![job], &ProposeError::Stale);
                 continue;
             }
             *taken += work;
             bytes += job.bytes;
+            count += job.commands();
             batch.push(job);
         }
         waiting.resume();
@@ -267,7 +268,7 @@ impl Worker {
         let level = initial.unwrap_or_else(|| reader.feature_level());
         let repeats = 1 + usize::from(self.begins_at_second_revision);
         let activated = initial.map_or_else(Vec::new, |level| vec![level; repeats]);
-        self.refuse(jobs, |job| job.change.check(level, leadership).err())?;
+        self.refuse(jobs, |job| job.check(level, leadership).err())?;
         let time_ms = reader.now(leadership_state.log_time.next_stamp_ms());
         let mut bytes = encode(jobs, &activated, time_ms, revision);
         if bytes.len() > ENTRY_BYTES_MAX {
@@ -277,7 +278,7 @@ impl Worker {
         if let Err(error) = self.reserve_log_space(needed(&bytes), Purpose::Write).await {
             // A snapshot may free space.
             self.node.applied_state.snapshot_due.notify_one();
-            self.refuse(jobs, |job| (!job.change.frees_space()).then(|| error.clone()))?;
+            self.refuse(jobs, |job| (!job.frees_space()).then(|| error.clone()))?;
             bytes = encode(jobs, &activated, time_ms, revision);
             self.reserve_log_space_for_deletes(needed(&bytes)).await?;
         }
@@ -302,12 +303,12 @@ impl Worker {
             len <= PARALLEL_APPEND_BYTES_MAX
                 && activated.is_empty()
                 && !self.node.reader.is_new()
-                && jobs.iter().all(|job| job.change.may_be_followed())
+                && jobs.iter().all(|job| job.may_be_followed())
         };
         let round_trip = self.member.as_ref().and_then(Cluster::quorum_round_trip);
         let interval = round_trip.and_then(|round_trip| pace.interval(round_trip)).filter(may_be_followed);
-        let work = interval.map_or(0, |_| jobs.iter().map(|job| job.change.work()).sum());
-        self.node.batches.lock().count(jobs.len() as u64, len as u64);
+        let work = interval.map_or(0, |_| jobs.iter().map(|job| job.work()).sum());
+        self.node.batches.lock().count(commands(&jobs) as u64, len as u64);
         let traced = self.node.leadership_state.entry_traces.begin(&body.bytes, &batch_span(&jobs));
         self.node.applied_state.keep_outcomes_from(leadership.term);
         let proposed_at = Instant::now();
@@ -346,8 +347,8 @@ impl Worker {
                 record_position(&jobs, sequence);
                 // The first ones are those of the activations.
                 outcomes.drain(..activations);
-                assert_eq!(outcomes.len(), jobs.len(), "one outcome per operation of the entry");
-                self.answer(jobs.into_iter().zip(outcomes.into_iter().map(answer)));
+                assert_eq!(outcomes.len(), commands(&jobs), "one outcome per operation of the entry");
+                self.answer(jobs, outcomes.into_iter().map(answer));
             }
             Err(error) => self.fail(jobs, &error),
         }
@@ -372,7 +373,9 @@ impl Worker {
         let mut last = None;
         for job in jobs.extract_if(.., |job| refusal(job).is_some()) {
             last = refusal(&job);
-            self.answer(last.clone().map(|error| (job, Err(error))).into_iter());
+            if let Some(error) = &last {
+                self.fail(vec![job], error);
+            }
         }
         last.filter(|_| jobs.is_empty()).map_or(Ok(()), Err)
     }
@@ -433,26 +436,27 @@ impl Worker {
         while let Some(entry) = window.pop() {
             self.fail(entry.jobs, &ProposeError::OutcomeUnknown);
         }
-        while let Some(job) = waiting.pop_if(|_| true).or_else(|| self.jobs.take()) {
-            self.fail(vec![job], &ProposeError::Closed);
-        }
+        let rest = std::iter::from_fn(|| waiting.pop_if(|_| true)).chain(self.jobs.take_all()).collect();
+        self.fail(rest, &ProposeError::Closed);
     }
 
     fn fail(&self, jobs: Vec<Job>, error: &ProposeError) {
-        self.answer(jobs.into_iter().map(|job| (job, Err(error.clone()))));
+        self.answer(jobs, std::iter::repeat_with(|| Err(error.clone())));
     }
 
-    fn answer(&self, answers: impl Iterator<Item = (Job, Answer)>) {
-        self.jobs.release_capacity(answers.map(|(job, answer)| {
-            if answer == Err(ProposeError::Stale) {
-                self.node.batches.lock().stale += 1;
-            }
-            if !job.span.is_disabled() {
-                finish(&job.span, &answer);
-            }
-            // The caller may have stopped waiting.
-            drop(job.answer.send(answer));
-            job.bytes
+    /// Gives the commands of the jobs these answers, in their order.
+    fn answer(&self, jobs: Vec<Job>, mut answers: impl Iterator<Item = Answer>) {
+        self.jobs.release_capacity(jobs.into_iter().map(|job| {
+            let own = answers.by_ref().take(job.commands()).inspect(|answer| {
+                if matches!(answer, Err(ProposeError::Stale)) {
+                    self.node.batches.lock().stale += 1;
+                }
+                if !job.span.is_disabled() {
+                    finish(&job.span, answer);
+                }
+            });
+            job.answers.send(own);
+            job.units
         }));
     }
 }
@@ -469,8 +473,9 @@ fn batch_span(jobs: &[Job]) -> Span {
 
 /// Records the position of a batch in its spans.
 fn record_position(jobs: &[Job], sequence: u64) {
+    let count = commands(jobs);
     for job in jobs.iter().filter(|job| !job.span.is_disabled()) {
-        job.span.record("batch.commands", jobs.len());
+        job.span.record("batch.commands", count);
         job.span.record("log.index", sequence);
     }
 }
@@ -539,10 +544,9 @@ fn answer((outcome, revision): (Outcome, u64)) -> Answer {
 }
 
 fn encode(jobs: &[Job], activated: &[FeatureLevel], time_ms: u64, access_revision: u64) -> Bytes {
-    let activations = activated.iter().map(|level| Op::Activate { level: level.get() });
-    let ops = activations.chain(jobs.iter().map(|job| job.change.op())).collect();
-    let mut bytes = Batch { time_ms, access_revision, ops }.encode();
-    bytes.insert(0, KIND_BATCH);
+    let activations = activated.iter().map(|level| BatchPart::Op(Op::Activate { level: level.get() }));
+    let parts: Vec<_> = activations.chain(jobs.iter().map(Job::part)).collect();
+    let mut bytes = encode_batch(&[KIND_BATCH], time_ms, access_revision, &parts);
     // The log keeps the bytes in memory for a while, and counts their length, not their capacity.
     bytes.shrink_to_fit();
     Bytes::from(bytes)
@@ -572,14 +576,8 @@ mod tests {
     fn an_entry_in_memory_is_not_larger_than_its_bytes() {
         let job = || {
             let change = Change::Proposed(Payload::Command(Command::Incr { key: "n".into() }), None);
-            Job {
-                caller: NODE_ITSELF,
-                access_revision: None,
-                bytes: change.bytes(),
-                span: Span::none(),
-                change,
-                answer: oneshot::channel().0,
-            }
+            let bytes = change.bytes();
+            Job::of_change(NODE_ITSELF, None, change, bytes, Span::none())
         };
         let jobs: Vec<_> = std::iter::repeat_with(job).take(BATCH_COMMANDS_MAX).collect();
         let bytes = encode(&jobs, None, 1, 0);

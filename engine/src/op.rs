@@ -27,10 +27,12 @@ use vaylix_proto::{Command, Condition, Expiration, SetOptions, WriteId};
 use crate::feature_level::FeatureLevel;
 use crate::kv;
 
+mod encoding;
 #[cfg(test)]
 mod tests;
 mod work;
 
+pub use encoding::{BatchPart, EncodedOps, encode_batch};
 pub use work::WORK_MAX;
 
 /// The first byte of an encoded batch whose operations all releases know. For others it is higher, so that releases which
@@ -599,12 +601,8 @@ impl Batch<'_> {
     /// The bytes of this batch.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(self.ops.iter().map(Op::size_estimate_bytes).sum::<usize>() + 32);
-        let level = self.ops.iter().map(Op::feature_level).max().unwrap_or_default();
-        bytes.push(FORMAT + level.get());
-        rmp_serde::encode::write(&mut bytes, self)
-            .expect("a vector takes every write, and every field has a form");
-        bytes
+        let parts: Vec<_> = self.ops.iter().cloned().map(BatchPart::Op).collect();
+        encode_batch(&[], self.time_ms, self.access_revision, &parts)
     }
 }
 

@@ -152,7 +152,11 @@ impl Gateway {
         if admitted.context.lacks_audit_slot() {
             return ControlFlow::Continue(admitted);
         }
-        match self.0.node.try_submit(proposal(&admitted.authorized, admitted.context.span())) {
+        let AuthorizedCommand { caller, revision, ref command, write, .. } = admitted.authorized;
+        let (node, span) = (&self.0.node, admitted.context.span());
+        let joined =
+            if span.is_disabled() { node.try_submit_small(caller, revision, command, write) } else { None };
+        match joined.or_else(|| node.try_submit(proposal(&admitted.authorized, span))) {
             Some(answer) => ControlFlow::Break(Pending::new(admitted, answer)),
             None => ControlFlow::Continue(admitted),
         }

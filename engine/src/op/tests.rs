@@ -70,6 +70,19 @@ fn every_op() -> Batch<'static> {
 }
 
 #[test]
+fn operations_that_were_encoded_ahead_make_the_same_batch() {
+    for batch in [every_op(), every_op_of_level_1()] {
+        let (last, others) = batch.ops.split_last().unwrap();
+        let mut encoded = EncodedOps::default();
+        others.iter().for_each(|op| encoded.push(op));
+        let parts = [BatchPart::Encoded(&encoded), BatchPart::Op(last.clone())];
+        let bytes = encode_batch(&[7], batch.time_ms, batch.access_revision, &parts);
+        assert_eq!(bytes, [vec![7], batch.encode()].concat());
+        assert_eq!(bytes[2..], rmp_serde::to_vec(&batch).unwrap());
+    }
+}
+
+#[test]
 fn a_batch_is_decoded_as_it_was_encoded() {
     let batch = every_op();
     let bytes = batch.encode();

@@ -1,0 +1,184 @@
+//! What waits for a batch: one change, or a *burst* of small commands of one caller.
+//!
+//! The worker takes a job into a batch, or refuses it, as a whole. So the commands of a burst are alike in all
+//! that the worker decides by. Each is still an operation of its own, with its own result.
+
+use tracing::Span;
+use vaylix_engine::FeatureLevel;
+use vaylix_engine::op::{BatchPart, EncodedOps, Op};
+use vaylix_proto::{Command, WriteId};
+
+use crate::answer::{Answers, Pending};
+use crate::error::ProposeError;
+use crate::leadership::LeaderId;
+use crate::limits::{BURST_BYTES_MAX, BURST_COMMANDS_MAX, QUEUE_UNIT_BYTES, QUEUE_UNITS_MAX};
+use crate::proposal::Change;
+
+pub(crate) struct Job {
+    /// See [`Proposal::caller`](crate::Proposal::caller).
+    pub(crate) caller: u64,
+    /// The access revision that authorized it; `None` for the node's own housekeeping.
+    pub(crate) access_revision: Option<u64>,
+    content: Content,
+    /// Estimated bytes in the log.
+    pub(crate) bytes: usize,
+    /// The capacity of the queue that it holds.
+    pub(crate) units: u32,
+    /// From here to its answer; disabled if it is not traced.
+    pub(crate) span: Span,
+    pub(crate) answers: Answers,
+}
+
+enum Content {
+    Change(Box<Change>),
+    Burst { ops: EncodedOps, frees_space: bool },
+}
+
+/// A command that can be part of a burst: it is small, and its work follows from its bytes.
+pub(crate) struct SmallCommand<'a> {
+    pub(crate) caller: u64,
+    access_revision: u64,
+    op: Op<'a>,
+    pub(crate) bytes: usize,
+    frees_space: bool,
+}
+
+impl<'a> SmallCommand<'a> {
+    pub(crate) fn new(
+        caller: u64,
+        access_revision: u64,
+        command: &'a Command,
+        write: Option<WriteId>,
+    ) -> Option<Self> {
+        // Their operations need more than the command.
+        if matches!(command, Command::Txn { .. } | Command::GrantLease { .. }) {
+            return None;
+        }
+        let op = Op::from_command(command).filter(|op| op.work() == 0 && !op.visits_many_keys())?;
+        let op = match write {
+            Some(write) => op.numbered(write),
+            None => op,
+        };
+        let (bytes, frees_space) = (op.size_estimate_bytes(), command.rules().frees_space);
+        (bytes <= BURST_BYTES_MAX).then_some(Self { caller, access_revision, op, bytes, frees_space })
+    }
+}
+
+/// The capacity of the queue that a command is charged for.
+pub(crate) fn units(bytes: usize) -> u32 {
+    u32::try_from(bytes / QUEUE_UNIT_BYTES).unwrap_or(u32::MAX).saturating_add(1).min(QUEUE_UNITS_MAX)
+}
+
+impl Job {
+    /// `bytes` are those of the change.
+    pub(crate) fn of_change(
+        caller: u64,
+        access_revision: Option<u64>,
+        change: Change,
+        bytes: usize,
+        span: Span,
+    ) -> Self {
+        let content = Content::Change(Box::new(change));
+        Self {
+            caller,
+            access_revision,
+            content,
+            bytes,
+            units: units(bytes),
+            span,
+            answers: Answers::default(),
+        }
+    }
+
+    /// A burst that begins with this command.
+    pub(crate) fn of_command(command: &SmallCommand<'_>) -> (Self, Pending) {
+        let SmallCommand { caller, access_revision, bytes, frees_space, .. } = *command;
+        let mut ops = EncodedOps::default();
+        ops.push(&command.op);
+        let (content, answers) = (Content::Burst { ops, frees_space }, Answers::default());
+        let (access_revision, pending) = (Some(access_revision), answers.pending(0));
+        (
+            Self {
+                caller,
+                access_revision,
+                content,
+                bytes,
+                units: units(bytes),
+                span: Span::none(),
+                answers,
+            },
+            pending,
+        )
+    }
+
+    /// Adds the next command of the same caller, if this is a burst of such commands and has room.
+    pub(crate) fn extend(&mut self, command: &SmallCommand<'_>) -> Option<Pending> {
+        let Content::Burst { ops, frees_space } = &mut self.content else { return None };
+        let is_alike = self.access_revision == Some(command.access_revision)
+            && *frees_space == command.frees_space
+            && ops.feature_level() == command.op.feature_level();
+        if !is_alike || ops.count() == BURST_COMMANDS_MAX || self.bytes + command.bytes > BURST_BYTES_MAX {
+            return None;
+        }
+        let pending = self.answers.pending(ops.count());
+        ops.push(&command.op);
+        self.bytes += command.bytes;
+        self.units += units(command.bytes);
+        Some(pending)
+    }
+
+    /// The number of its commands, and of its operations in a batch.
+    pub(crate) fn commands(&self) -> usize {
+        match &self.content {
+            Content::Change(_) => 1,
+            Content::Burst { ops, .. } => ops.count(),
+        }
+    }
+
+    pub(crate) fn part(&self) -> BatchPart<'_> {
+        match &self.content {
+            Content::Change(change) => BatchPart::Op(change.op()),
+            Content::Burst { ops, .. } => BatchPart::Encoded(ops),
+        }
+    }
+
+    /// See [`Change::check`].
+    pub(crate) fn check(&self, current: FeatureLevel, leadership: LeaderId) -> Result<(), ProposeError> {
+        match &self.content {
+            Content::Change(change) => change.check(current, leadership),
+            Content::Burst { ops, .. } if ops.feature_level() > current => {
+                Err(ProposeError::FeatureNotActive { needed: ops.feature_level(), current })
+            }
+            Content::Burst { .. } => Ok(()),
+        }
+    }
+
+    /// See [`Change::frees_space`].
+    pub(crate) fn frees_space(&self) -> bool {
+        match &self.content {
+            Content::Change(change) => change.frees_space(),
+            Content::Burst { frees_space, .. } => *frees_space,
+        }
+    }
+
+    /// See [`Change::may_be_followed`].
+    pub(crate) fn may_be_followed(&self) -> bool {
+        match &self.content {
+            Content::Change(change) => change.may_be_followed(),
+            Content::Burst { .. } => true,
+        }
+    }
+
+    /// See [`Change::work`].
+    pub(crate) fn work(&self) -> usize {
+        match &self.content {
+            Content::Change(change) => change.work(),
+            Content::Burst { .. } => 0,
+        }
+    }
+}
+
+/// The number of commands in these jobs.
+pub(crate) fn commands(jobs: &[Job]) -> usize {
+    jobs.iter().map(Job::commands).sum()
+}
