@@ -1,7 +1,7 @@
 //! One key with its value and attributes, in one allocation.
 //!
-//! Most entries have neither deadline nor lease and were changed not long after they were created. So a deadline or lease, and a
-//! revision of creation that is far back, take their eight bytes only in the entries that have them.
+//! Most entries have neither deadline nor lease, a short key and a low version, and were changed not long after
+//! they were created. Whatever departs from that takes its eight bytes only in the entries that have it.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -36,52 +36,62 @@ pub(super) struct Attributes {
 
 /// What precedes the bytes of the optional attributes, the key and the value.
 struct Head {
-    version: u64,
     modified: u64,
     /// How many revisions passed from the creation to the last modification.
     age: u32,
+    version: u16,
     /// The length of the key and, in the upper bits, which optional attributes precede it.
-    key_len: u32,
+    key_len: u16,
 }
 
-const _: () = assert!(size_of::<Head>() == 24, "each key has one");
+const _: () = assert!(size_of::<Head>() == 16, "each key has one");
 
-/// Flags in [`Head::key_len`]: the deadline, the lease, and the revision of creation, precede the key.
-const HAS_DEADLINE: u32 = 1 << 31;
-const HAS_LEASE: u32 = 1 << 30;
-const HAS_CREATED: u32 = 1 << 29;
+/// Flags in [`Head::key_len`]. The optional attributes precede the key in this order. The last three stand in
+/// for a field of the head that is too small.
+const HAS_DEADLINE: u16 = 1 << 15;
+const HAS_LEASE: u16 = 1 << 14;
+const HAS_CREATED: u16 = 1 << 13;
+const HAS_VERSION: u16 = 1 << 12;
+const HAS_KEY_LEN: u16 = 1 << 11;
+const SHORT_KEY_BYTES_MAX: u16 = HAS_KEY_LEN - 1;
 const OPTIONAL_BYTES: usize = 8;
 
 /// Keys are shorter than this, because frames and records are.
-pub(super) const KEY_BYTES_MAX: u32 = HAS_CREATED - 1;
+pub(super) const KEY_BYTES_MAX: u32 = (1 << 29) - 1;
 
 impl Entry {
     /// A key with a value. A deadline of 0 has always passed, so it cannot be represented: such a key is not stored.
     pub(super) fn new(key: &[u8], value: &[u8], attributes: Attributes) -> Self {
         let Attributes { version, deadline, lease, created, modified } = attributes;
         assert!(deadline.is_none() || lease.is_none(), "a key with a deadline and a lease");
-        let mut key_len = u32::try_from(key.len()).unwrap_or(u32::MAX);
-        assert!(key_len <= KEY_BYTES_MAX, "a key of {key_len} bytes");
+        assert!(key.len() <= KEY_BYTES_MAX as usize, "a key of {} bytes", key.len());
         let mut bytes = [0; STACK_BYTES];
-        let mut start = 0;
-        let mut put = |number: u64| {
+        let (mut start, mut flags) = (0, 0);
+        let mut put = |flag: u16, number: u64| {
             bytes[start..start + OPTIONAL_BYTES].copy_from_slice(&number.to_le_bytes());
             start += OPTIONAL_BYTES;
+            flags |= flag;
         };
         if let Some(deadline) = deadline {
-            key_len |= HAS_DEADLINE;
-            put(deadline.get());
+            put(HAS_DEADLINE, deadline.get());
         }
         if let Some(lease) = lease {
-            key_len |= HAS_LEASE;
-            put(lease.get());
+            put(HAS_LEASE, lease.get());
         }
         let age = u32::try_from(modified.saturating_sub(created)).unwrap_or_else(|_| {
-            key_len |= HAS_CREATED;
-            put(created);
+            put(HAS_CREATED, created);
             0
         });
-        let head = Head { version, modified, age, key_len };
+        let version = u16::try_from(version).unwrap_or_else(|_| {
+            put(HAS_VERSION, version);
+            0
+        });
+        let key_len =
+            u16::try_from(key.len()).ok().filter(|len| *len <= SHORT_KEY_BYTES_MAX).unwrap_or_else(|| {
+                put(HAS_KEY_LEN, key.len() as u64);
+                0
+            });
+        let head = Head { modified, age, version, key_len: key_len | flags };
         let len = start + key.len() + value.len();
         if len <= STACK_BYTES {
             bytes[start..start + key.len()].copy_from_slice(key);
@@ -129,7 +139,7 @@ impl Entry {
     /// The version: 1 for a new key, one more with each new value.
     #[must_use]
     pub fn version(&self) -> u64 {
-        self.0.header.header.version
+        self.optional(HAS_VERSION).unwrap_or(self.0.header.header.version.into())
     }
 
     /// The deadline in unix milliseconds. From then on the key does not exist.
@@ -185,22 +195,25 @@ impl Entry {
         self.optional(HAS_LEASE).and_then(NonZeroU64::new)
     }
 
-    /// The optional attribute with this flag. The deadline or the lease comes first, the revision of creation last.
-    fn optional(&self, flag: u32) -> Option<u64> {
-        (self.0.header.header.key_len & flag != 0).then(|| {
-            let start = if flag == HAS_CREATED { self.optional_len() - OPTIONAL_BYTES } else { 0 };
+    /// The optional attribute with this flag. Those with higher flags precede it.
+    fn optional(&self, flag: u16) -> Option<u64> {
+        let flags = self.0.header.header.key_len;
+        (flags & flag != 0).then(|| {
+            let start = (flags / flag / 2).count_ones() as usize * OPTIONAL_BYTES;
             u64::from_le_bytes(*self.0.slice[start..].first_chunk().expect("eight bytes"))
         })
     }
 
     /// The length of the optional attributes.
     fn optional_len(&self) -> usize {
-        let flags = self.0.header.header.key_len & (HAS_DEADLINE | HAS_LEASE | HAS_CREATED);
-        flags.count_ones() as usize * OPTIONAL_BYTES
+        (self.0.header.header.key_len & !SHORT_KEY_BYTES_MAX).count_ones() as usize * OPTIONAL_BYTES
     }
 
     fn key_len(&self) -> usize {
-        (self.0.header.header.key_len & KEY_BYTES_MAX) as usize
+        match self.optional(HAS_KEY_LEN) {
+            Some(len) => usize::try_from(len).expect("it was the length of a slice"),
+            None => (self.0.header.header.key_len & SHORT_KEY_BYTES_MAX).into(),
+        }
     }
 }
 
@@ -242,5 +255,31 @@ struct Value(Entry);
 impl AsRef<[u8]> for Value {
     fn as_ref(&self) -> &[u8] {
         self.0.value()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_attribute_is_kept_on_both_sides_of_what_the_head_holds() {
+        let short = usize::from(SHORT_KEY_BYTES_MAX);
+        let modified = 1 << 40;
+        for (deadline, lease) in [(0, 0), (77, 0), (0, 88)] {
+            let (deadline, lease) = (NonZeroU64::new(deadline), NonZeroU64::new(lease));
+            for created in [modified, modified - u64::from(u32::MAX), modified - (1 << 32)] {
+                for version in [1, u16::MAX.into(), 1 << 16, u64::MAX] {
+                    for key in [0, 3, short, short + 1, 1 << 16].map(|len| "k".repeat(len)) {
+                        let attributes = Attributes { version, deadline, lease, created, modified };
+                        let entry = Entry::new(key.as_bytes(), b"value", attributes);
+                        assert_eq!(
+                            (entry.key(), entry.value(), entry.attributes()),
+                            (&*key, &b"value"[..], attributes)
+                        );
+                    }
+                }
+            }
+        }
     }
 }
