@@ -20,7 +20,8 @@ use vaylix_proto::{RequestId, Text};
 use vaylix_tls::{SharedTlsConfig, UserRule};
 
 use crate::limits::{
-    ANONYMOUS_BODIES_MAX, CALLS_MAX, CALLS_PER_CONNECTION_MAX, TERM_AGE_MAX, VALUE_BYTES_DEFAULT,
+    ANONYMOUS_BODIES_MAX, CALLS_MAX, CALLS_PER_CONNECTION_MAX, CONNECTION_WINDOW_BYTES, TERM_AGE_MAX,
+    VALUE_BYTES_DEFAULT,
 };
 use crate::room::Rooms;
 use crate::routes;
@@ -56,6 +57,7 @@ pub async fn serve(
     let limits = Limits {
         connections_max: settings.connections_max,
         streams_per_connection_max: CALLS_PER_CONNECTION_MAX,
+        connection_window_bytes: CONNECTION_WINDOW_BYTES,
         ..Limits::DEFAULT
     };
     let http =

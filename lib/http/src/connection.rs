@@ -25,8 +25,8 @@ use vaylix_tls::SharedTlsConfig;
 
 use crate::authority::MendedAuthority;
 use crate::limits::{
-    CONNECTION_WINDOW_BYTES, HEAD_BUFFER_BYTES_MIN, HEAD_FIELDS_MAX, LOCAL_RESETS_MAX, Limits,
-    PENDING_RESETS_MAX, PING_INTERVAL, PING_TIME_MAX, SEND_BUFFER_BYTES, STREAM_WINDOW_BYTES,
+    HEAD_BUFFER_BYTES_MIN, HEAD_FIELDS_MAX, LOCAL_RESETS_MAX, Limits, PENDING_RESETS_MAX, PING_INTERVAL,
+    PING_TIME_MAX, SEND_BUFFER_BYTES, STREAM_WINDOW_BYTES,
 };
 use crate::service::{Client, Failure, Service};
 use crate::share_limit::Permit;
@@ -236,7 +236,7 @@ fn protocols(limits: &Limits) -> auto::Builder<TokioExecutor> {
         .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
         .max_local_error_reset_streams(LOCAL_RESETS_MAX)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .initial_connection_window_size(limits.connection_window_bytes)
         .max_send_buf_size(SEND_BUFFER_BYTES)
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIME_MAX);

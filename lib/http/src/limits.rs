@@ -10,6 +10,9 @@ pub struct Limits {
     pub connections_max: usize,
     /// Requests in progress at once on one HTTP/2 connection.
     pub streams_per_connection_max: u32,
+    /// What a client of HTTP/2 may send on a connection before the service reads it. The library closes a
+    /// connection with more unread small frames than one for every 512 bytes of this.
+    pub connection_window_bytes: u32,
     /// Size of the head of a request; for HTTP/2 after decompression.
     pub head_bytes_max: u32,
     /// Timeout of the TLS handshake, and then of the head of the first request.
@@ -29,6 +32,7 @@ impl Limits {
     pub const DEFAULT: Self = Self {
         connections_max: 256,
         streams_per_connection_max: 32,
+        connection_window_bytes: 256 * 1024,
         head_bytes_max: 16 * 1024,
         handshake_time_max: Duration::from_secs(10),
         head_time_max: Duration::from_secs(60),
@@ -55,9 +59,8 @@ pub(crate) const HEAD_BUFFER_BYTES_MIN: usize = 8 * 1024;
 pub(crate) const PENDING_RESETS_MAX: usize = 20;
 pub(crate) const LOCAL_RESETS_MAX: usize = 64;
 
-/// Flow control windows of a stream and of a connection: what a client may send before the service reads it.
+/// Flow control window of a stream: what a client may send before the service reads it.
 pub(crate) const STREAM_WINDOW_BYTES: u32 = 64 * 1024;
-pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 256 * 1024;
 
 /// Bytes of responses that are buffered for a stream.
 pub(crate) const SEND_BUFFER_BYTES: usize = 64 * 1024;
