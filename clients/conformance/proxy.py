@@ -6,6 +6,7 @@ import contextlib
 import socket
 import struct
 import threading
+import time
 import zlib
 from collections.abc import Iterator
 
@@ -47,6 +48,7 @@ class Proxy:
         #: Takes connections and never answers, like an address behind a firewall.
         self._void = socket.create_server(("127.0.0.1", 0))
         self._hidden: list[bytes] = []
+        self._slow: dict[bytes, float] = {}
         self._to_lose = 0
         self._has_just_lost = False
         #: How many answers were lost.
@@ -74,6 +76,10 @@ class Proxy:
     def hide(self, ports: list[int]) -> None:
         """Where an answer names one of these servers, the client gets an address that hangs. It must not ask for compression."""
         self._hidden = [b"127.0.0.1:%d" % port for port in ports]
+
+    def slow_down(self, key: bytes, seconds: float) -> None:
+        """Each request with this key takes so much longer, and holds up those behind it. The client must not ask for compression."""
+        self._slow = {**self._slow, key: seconds}
 
     def lose_answers(self, count: int) -> None:
         """From now on, this often a connection ends when it should bring the answer to a write."""
@@ -134,6 +140,9 @@ class Proxy:
                         client.sendall(_frame(0, _stopping(body)))
                         continue
                     writes.add(body[1:17])
+                for key, seconds in self._slow.items():
+                    if key in body:
+                        time.sleep(seconds)
                 server.sendall(_frame(flags, body))
 
     def _forward_answers(self, client: socket.socket, server: socket.socket, writes: set[bytes]) -> None:

@@ -274,7 +274,7 @@ def test_short_calls_notice_a_frozen_server(restartable: Cluster, monkeypatch: p
     monkeypatch.setattr(_machine, "SILENCE_SECONDS_MAX", 1.0)
     (node,) = restartable.nodes
     with vaylix.connect(restartable.url()) as db:
-        lane = db._runtime.read_lane
+        lane = db._runtime.reads.lane
         connection = lane.connection
         node.freeze()
 

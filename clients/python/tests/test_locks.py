@@ -8,16 +8,18 @@ import subprocess
 import sys
 import threading
 import time
+from typing import Any
 
 import pytest
-from cluster import Cluster
-from support import SECONDS_MAX, eventually
+from cluster import Cluster, metric
+from support import SECONDS_MAX, eventually, in_threads
 
 import vaylix
 import vaylix.aio
 from vaylix import Client, commands, key
 from vaylix._era import Era
 from vaylix._term import Term
+from vaylix._turns import Turn
 
 TTL = 2.0
 """The shortest that a server allows by default: for leases that are to end."""
@@ -97,6 +99,71 @@ def test_a_lock_that_another_program_has(db: Client) -> None:
         bool(lock.is_held())
 
 
+@pytest.mark.parametrize("is_task", [False, True])
+def test_a_waiter_that_gives_up_does_not_wait_for_a_frozen_server(
+    db: Client, server: Cluster, monkeypatch: pytest.MonkeyPatch, is_task: bool
+) -> None:
+    """Neither a call nor a lease ends by itself within the time of this test."""
+    (node,), long, place = server.nodes, 10 * SECONDS_MAX, Turn._place
+    frozen = threading.Event()
+
+    def freeze_in_queue(*arguments: Any) -> Any:
+        node.freeze()
+        frozen.set()
+        return place(*arguments)
+
+    def is_place_free() -> bool:
+        return not metric(node, "server_lock_waiter_active")
+
+    def in_thread() -> None:
+        with vaylix.connect(server.url(), timeout=long) as waiter:
+            with pytest.raises(vaylix.UnavailableError, match="another program has the lock"):
+                waiter.lock("locks/frozen", ttl=long, timeout=1)
+            node.thaw()
+            eventually(is_place_free)
+
+    async def in_task() -> None:
+        async with await vaylix.aio.connect(server.url(), timeout=long) as waiter:
+            task = asyncio.ensure_future(waiter.lock("locks/frozen", ttl=long))
+            await asyncio.to_thread(frozen.wait, SECONDS_MAX)
+            task.cancel()
+            with pytest.raises(asyncio.CancelledError):
+                await task
+            node.thaw()
+            await asyncio.to_thread(eventually, is_place_free)
+
+    monkeypatch.setattr(Turn, "_place", freeze_in_queue)
+    with db.lock("locks/frozen", ttl=long):
+        try:
+            in_threads(1, lambda _: asyncio.run(in_task()) if is_task else in_thread())
+        finally:
+            node.thaw()
+
+
+def test_a_client_has_more_watches_than_a_connection(db: Client, server: Cluster) -> None:
+    """A waiter for a lock needs a watch, too."""
+    count = 1025
+    watches = [db.watch(f"many/{number}/") for number in range(count)]
+    with db.lock("many-lock"), pytest.raises(vaylix.UnavailableError, match="another program has the lock"):
+        db.lock("many-lock", timeout=0.1)
+    for number in (0, count - 1):
+        db.set(f"many/{number}/k", 1)
+        assert watches[number].poll(SECONDS_MAX)
+    for watch in watches:
+        watch.close()
+
+    async def work() -> None:
+        async with await vaylix.aio.connect(server.url()) as client:
+            begun = [await client.watch(f"many/{number}/") for number in range(count)]
+            for number in (0, count - 1):
+                await client.set(f"many/{number}/k", 2)
+                assert await begun[number].poll(SECONDS_MAX)
+            for one in begun:
+                await one.close()
+
+    asyncio.run(work())
+
+
 def test_each_block_takes_the_lock_itself(db: Client) -> None:
     lock = db.lock("locks/once")
     with lock:
@@ -153,7 +220,7 @@ def test_the_end_of_a_leader_does_not_end_a_lock(three: Cluster) -> None:
         waiting: list[vaylix.Lock] = []
         waiter = threading.Thread(target=lambda: waiting.append(db.lock("job")))
         waiter.start()
-        eventually(lambda: "waiting" in str(db.call(commands.show_locks())))
+        eventually(lambda: metric(three.leader(), "server_lock_waiter_active"))
         leader = three.leader()
         leader.end()
         assert db.txn(when=[lock.is_held()], then=[key("n").increment()]).results == [1]

@@ -6,11 +6,12 @@ import struct
 from typing import Any
 
 import pytest
-from support import ACCEPTS, THEIRS, Caller, bytes32, members_of, str16
+from support import ACCEPTS, OURS, THEIRS, Caller, bytes32, health, members_of, str16
 
 from vaylix import DeniedError, OutcomeUnknownError, UnavailableError, commands, key
 from vaylix._connection import CLUSTER_ID
 from vaylix._era import Era, Issued
+from vaylix._url import Endpoint
 from vaylix.txn import txn
 
 NEVER = 2**64 - 1
@@ -65,6 +66,30 @@ def test_a_renewal_leaves_a_silent_server_early_and_tries_it_last() -> None:
     assert client.lane.connection is client.connection
     client.pass_time(0.06)
     assert [client.connecting() for _ in range(3)] == ["db:2", "db:3", "db:1"]
+
+
+def test_a_renewal_waits_three_round_trips_of_a_slow_link() -> None:
+    client = Caller(servers=1)
+    client.call(commands.renew_lease(7), patience=0.5)
+    client.connecting()
+    client.greet()
+    client.step()
+    client.pass_time(0.6)
+    client.log_in(role="leader")
+    client.pass_time(1.75)
+    assert client.lane.connection is client.connection
+    client.pass_time(0.1)
+    assert client.connection not in client.lane.connections()
+
+
+def test_a_slow_login_does_not_make_renewals_patient_for_good() -> None:
+    client = reading()
+    client.lane.round_trip = 1.0
+    client.pass_time(3.1)
+    client.call(commands.renew_lease(7), patience=0.5)
+    client.answer(client.requests()[0], health(role="leader"))
+    client.pass_time(0.6)
+    assert client.connection not in client.lane.connections()
 
 
 def test_both_lanes_know_the_members_and_the_leader() -> None:
@@ -139,7 +164,10 @@ def test_more_than_half_of_the_url_make_another_cluster_the_own() -> None:
         client.connecting()
         client.greet(cluster=THEIRS)
         assert client.requests() == []
+    client.connecting()
+    client.greet(cluster=THEIRS)
     assert client.members.era is old
+    client.now += 2
     client.accept(cluster=THEIRS)
     assert (old.is_over, len(client.members)) == (True, 4)
     with pytest.raises(OutcomeUnknownError):
@@ -152,6 +180,54 @@ def test_more_than_half_of_the_url_make_another_cluster_the_own() -> None:
     assert request.write[0] != first.write[0]
     client.answer(request, b"\0")
     assert unsent.result() is False
+
+
+@pytest.mark.parametrize(
+    "hellos",
+    [
+        pytest.param([(0, 1, THEIRS), (1.9, 1, THEIRS), (2, 1, THEIRS)], id="the proposal has stood"),
+        pytest.param([(0, 1, THEIRS), (0, 2, THEIRS), (0, 3, THEIRS)], id="all servers"),
+        pytest.param([(0, 2, THEIRS), (3, 3, THEIRS), (3, 1, THEIRS)], id="members propose nothing"),
+        pytest.param([(0, 1, THEIRS), (1, 2, OURS), (2, 1, THEIRS), (4, 1, THEIRS)], id="own hello"),
+        pytest.param([(0, 2, THEIRS), (0, 3, THEIRS), (0, 1, OURS), (0, 1, THEIRS), (2, 1, THEIRS)], id="old votes"),
+        pytest.param([(0, 1, THEIRS), (11, 1, THEIRS), (13, 1, THEIRS)], id="old proposal"),
+        pytest.param([(0, 1, THEIRS), (1, 1, b"x" * 16), (2, 1, THEIRS), (4, 1, THEIRS)], id="a third cluster"),
+    ],
+)
+def test_only_the_last_hello_makes_another_cluster_the_own(hellos: list[tuple[float, int, bytes]]) -> None:
+    members = reading(servers=1, members="db:1,db:2,db:3").members
+    old = members.era
+    for now, port, cluster in hellos[:-1]:
+        if cluster == OURS:
+            assert members.admit(Endpoint("db", port), cluster, now) is old
+            continue
+        with pytest.raises(UnavailableError, match="SRV-107"):
+            members.admit(Endpoint("db", port), cluster, now)
+    now, port, cluster = hellos[-1]
+    assert members.admit(Endpoint("db", port), cluster, now).cluster == THEIRS
+    assert old.is_over
+
+
+def test_a_client_stays_with_a_follower_when_the_address_of_the_leader_leads_elsewhere() -> None:
+    fields = {"role": "follower", "leader": "db:1", "members": "db:1,db:2"}
+    client = reading(servers=1, members="db:1,db:2")
+    client.lose()
+    client.members.fail(Endpoint("db", 1), client.now)
+    client.call(commands.get("k"))
+    assert client.accept(ACCEPTS, OURS, **fields) == "db:2"
+    follower = client.connection
+    for _ in range(3):
+        assert client.connecting() == "db:1"
+        client.greet(cluster=THEIRS)
+        client.connection = follower
+        for request in client.requests():
+            client.answer(request, bytes32(b"v"))
+        client.pass_time(3.1)
+        client.call(commands.get("k"))
+        question, read = client.requests()
+        client.answer(question, health(**fields))
+        client.answer(read, bytes32(b"v"))
+    assert client.members.era.cluster == OURS
 
 
 def test_leases_and_tokens_of_another_cluster_never_match() -> None:

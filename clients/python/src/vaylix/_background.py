@@ -10,9 +10,11 @@ import weakref
 from collections.abc import Coroutine, Iterator
 from typing import Any, TypeVar
 
-from vaylix._feeds import Feeds
+from vaylix._feed import Feed
+from vaylix._feeds import Feeds, Pool
 from vaylix._forks import after_fork, mutex_for_forks
-from vaylix._lane import Call, Lane
+from vaylix._lane import Call
+from vaylix._machine import FOREVER
 from vaylix._options import Options
 from vaylix._runtime import Runtime
 from vaylix._tenure import Tenure
@@ -50,12 +52,12 @@ class Alarm:
 
 
 class SharedFeeds:
-    """The watches of a client. A thread reads their connection as long as there is one of them."""
+    """The watches on one connection. A thread reads it as long as there is one of them."""
 
-    def __init__(self, options: Options) -> None:
+    def __init__(self, options: Options, mutex: threading.RLock) -> None:
         self.machine = options.feeds()
-        #: Guards the machine and its watches.
-        self.mutex = mutex_for_forks()
+        #: Guards the machine and its watches. All connections of a client have the same.
+        self.mutex = mutex
         self._options = options
         self._driver: Driver[Feeds] | None = None
         after_fork(self)
@@ -111,7 +113,9 @@ class Threads(Runtime):
         super().__init__(options)
         self.reads = SharedLane(options.read_lane, options.tls)
         self.writes = SharedLane(options.write_lane, options.tls)
-        self.watches = SharedFeeds(options)
+        self.leases = SharedLane(options.write_lane, options.tls)
+        self.watch_mutex = mutex = mutex_for_forks()
+        self.watches = Pool(lambda: SharedFeeds(options, mutex))
         _ALL[id(self)] = self
 
     def close(self) -> None:
@@ -120,23 +124,21 @@ class Threads(Runtime):
         try:
             complete(self.give_back())
         finally:
-            self.reads.close()
-            self.writes.close()
-            self.watches.machine.lingers = False
-            self.watches.ring()
-
-    @property
-    def read_lane(self) -> Lane:
-        """The lane for reads."""
-        return self.reads.lane
+            for lane in (self.reads, self.writes, self.leases):
+                lane.close()
+            for shared in self.watches.all:
+                shared.machine.lingers = False
+                shared.ring()
 
     async def execute(self, call: Call, is_write: bool) -> Any:
         """Blocks until the call is done."""
-        return (self.writes if is_write else self.reads).call(call)
+        return (self.leases if call.patience < FOREVER else self.writes if is_write else self.reads).call(call)
 
-    def feeds(self) -> contextlib.AbstractContextManager[Feeds]:
-        """The watches, for a change."""
-        return self.watches.changing()
+    @contextlib.contextmanager
+    def feeds(self, feed: Feed) -> Iterator[Feeds]:
+        """The connection of this watch, for a change."""
+        with self.watch_mutex, self.watches.of(feed).changing() as feeds:
+            yield feeds
 
     def alarm(self) -> Alarm:
         """A new alarm."""

@@ -1,4 +1,4 @@
-"""The connection that all watches, mirrors and waiters of a client share, without input and output.
+"""The connections that the watches, mirrors and waiters of a client share, without input and output.
 
 Each watch is one ``WATCH``, whose id its frames have. The client always reads the connection. So that a watch whose program does not read
 neither blocks the others nor grows, the client ends it at the server, and resumes it when the program has taken its changes.
@@ -7,7 +7,7 @@ neither blocks the others nor grows, the client ends it at the server, and resum
 from __future__ import annotations
 
 from collections import deque
-from typing import Optional
+from typing import Callable, Generic, Optional, Protocol, TypeVar
 
 from vaylix import _codes, _wire
 from vaylix._connection import Answer, Connection, Push, Settings, late
@@ -17,6 +17,9 @@ from vaylix._members import Whereabouts
 from vaylix._route import Route
 from vaylix.commands import HEALTH, UNWATCH, Command
 from vaylix.errors import Error, InvalidError, Refusal, UnavailableError, local
+
+WATCHES_MAX = 1024
+"""How many watches a server allows on one connection."""
 
 QUIET_SECONDS = 3.0
 """After this time without a frame, the client asks whether the server is still there."""
@@ -246,3 +249,30 @@ class Feeds(Machine[Optional[Feed]]):
             if feed.may_recover:
                 feed.error, feed.may_recover = None, False
         self._changed.extend(self.feeds)
+
+
+class Driven(Protocol):
+    """What does the input and output of one connection for watches."""
+
+    machine: Feeds
+
+
+D = TypeVar("D", bound=Driven)
+
+
+class Pool(Generic[D]):
+    """The connections for the watches of a client. There is a further one when all are full."""
+
+    def __init__(self, create: Callable[[], D]) -> None:
+        self._create = create
+        self.all = [create()]
+
+    def of(self, feed: Feed) -> D:
+        """The connection of this watch. A new watch gets one with room, and has to be added there before the next one asks."""
+        if feed.home is None:
+            if all(len(one.machine.feeds) >= WATCHES_MAX for one in self.all):
+                further = self._create()
+                further.machine.lingers = self.all[0].machine.lingers
+                self.all.append(further)
+            feed.home = next(at for at, one in enumerate(self.all) if len(one.machine.feeds) < WATCHES_MAX)
+        return self.all[feed.home]

@@ -1,8 +1,10 @@
 """What all connections of a client know about its cluster: which one it is, where its members are, and which of them have failed.
 
 The cluster is that of the first server of the URL that names one. The client leaves every address where another cluster answers, before
-it logs in. It adopts the other cluster only when more than half of the addresses of the URL lead there. A server of an earlier release
-names no cluster. The client accepts it, unless its own cluster is finalized and so has no such server.
+it logs in. When more than half of the addresses of the URL lead there, that is a *proposal*. The client adopts the other cluster when all
+servers that it knows have named it, or when the proposal has stood for a while. Any sign of its own cluster ends the proposal.
+
+A server of an earlier release names no cluster. The client accepts it, unless its own cluster is finalized and so has no such server.
 """
 
 from __future__ import annotations
@@ -26,6 +28,21 @@ log = logging.getLogger("vaylix")
 
 MEMBERS_MAX = 16
 """The maximum number of members that are remembered besides the seeds."""
+
+PROPOSAL_SECONDS = 2.0
+"""How long a proposal stands before the client adopts its cluster. In that time the client tries the other members of its own."""
+
+VOTE_SECONDS = 10.0
+"""A proposal begins anew when no server has named its cluster for this time."""
+
+
+@dataclass
+class Proposal:
+    """More than half of the seeds have named this other cluster."""
+
+    cluster: bytes | None
+    begun: float
+    voted_at: float
 
 
 @dataclass
@@ -96,8 +113,9 @@ class Members:
         self._leader: Endpoint | None = None
         self._failed_at: dict[Endpoint, float] = {}
         self._reached: set[Endpoint] = set()
-        #: The seeds that have last answered with another cluster, and its id.
+        #: The servers that have last answered with another cluster, and its id.
         self._foreign: dict[Endpoint, bytes | None] = {}
+        self._proposal: Proposal | None = None
         self._is_finalized = False
         self.reset()
         after_fork(self)
@@ -124,7 +142,7 @@ class Members:
 
         return sorted(servers, key=rank)
 
-    def admit(self, server: Endpoint, cluster: bytes | None) -> Era:
+    def admit(self, server: Endpoint, cluster: bytes | None, now: float) -> Era:
         """A server has named its cluster, or none if it is of an earlier release. Raises the reason not to use it."""
         self.has_found_any = True
         if cluster is not None and not any(cluster):
@@ -133,20 +151,45 @@ class Members:
             era = self.era
             if era.cluster in {None, cluster} or (cluster is None and not self._is_finalized):
                 self._foreign.pop(server, None)
+                if cluster == era.cluster:
+                    self._forget_votes()
                 if server in self.seeds:
                     era.cluster = era.cluster or cluster
                 return era
-            if server in self.seeds:
-                self._foreign[server] = cluster
-            if 2 * list(self._foreign.values()).count(cluster) <= len(self.seeds):
+            if not self._vote(server, cluster, now):
                 message = f"the server at {server} belongs to another cluster"
                 raise local(UnavailableError, _codes.ANOTHER_CLUSTER, message)
-            self._learnt, self._leader, self._foreign, self._is_finalized = [], None, {}, False
+            self._learnt, self._leader, self._is_finalized = [], None, False
+            self._forget_votes()
             adopted = self.era = Era(cluster)
             era.is_over = True
         log.warning("the servers of the URL have become another cluster: all leases and locks are lost")
         self.listeners.ring()
         return adopted
+
+    def _vote(self, server: Endpoint, cluster: bytes | None, now: float) -> bool:
+        """A server has named another cluster. Returns whether the client adopts it."""
+        if self._proposal is not None and now - self._proposal.voted_at > VOTE_SECONDS:
+            self._forget_votes()
+        known = {*self.seeds, *self._learnt}
+        if server in known:
+            self._foreign[server] = cluster
+        if self._proposal is not None and not self._has_majority(self._proposal.cluster):
+            self._proposal = None
+        if not self._has_majority(cluster):
+            return False
+        proposal = self._proposal = self._proposal or Proposal(cluster, now, now)
+        proposal.voted_at = now
+        return known <= self._voters(cluster) or now - proposal.begun >= PROPOSAL_SECONDS
+
+    def _voters(self, cluster: bytes | None) -> set[Endpoint]:
+        return {server for server, named in self._foreign.items() if named == cluster}
+
+    def _has_majority(self, cluster: bytes | None) -> bool:
+        return 2 * len(self._voters(cluster).intersection(self.seeds)) > len(self.seeds)
+
+    def _forget_votes(self) -> None:
+        self._foreign, self._proposal = {}, None
 
     def learn(self, connection: Connection[Any], whereabouts: Whereabouts) -> None:
         """A server has answered ``HEALTH``."""
@@ -154,6 +197,9 @@ class Members:
         with self._mutex:
             if connection.era.is_over:
                 return
+            if connection.cluster == self.era.cluster:
+                # A lane that works at a follower gets no hello of its own cluster while it tries the address of the leader.
+                self._forget_votes()
             self._is_finalized |= whereabouts.is_finalized and connection.cluster is not None
             if whereabouts.members:
                 self._learnt = [member for member in dict.fromkeys(whereabouts.members) if member not in self.seeds]

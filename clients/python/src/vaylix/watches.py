@@ -8,7 +8,7 @@ import weakref
 from collections.abc import Iterator
 from typing import Callable
 
-from vaylix._background import SharedFeeds
+from vaylix._background import SharedFeeds, Threads
 from vaylix._blocks import Closing, when_forgotten
 from vaylix._feed import Feed
 from vaylix._forks import after_fork
@@ -24,15 +24,15 @@ RESUME_SECONDS = 0.1
 class Watch(Iterator[Change], Closing):
     """The changes of some keys: see :meth:`Client.watch`. ``with`` or :meth:`close` ends it."""
 
-    def __init__(self, feed: Feed, shared: SharedFeeds) -> None:
+    def __init__(self, feed: Feed, runtime: Threads) -> None:
         self.feed = feed
-        self._shared = shared
-        self._news = threading.Condition(shared.mutex)
-        feed.notify = self._news.notify_all
-        when_forgotten(self, _forget, feed, shared)
+        with runtime.feeds(feed) as feeds:
+            self._shared = shared = runtime.watches.of(feed)
+            self._news = threading.Condition(shared.mutex)
+            feed.notify = self._news.notify_all
+            when_forgotten(self, _forget, feed, shared)
+            feeds.add(feed)
         try:
-            with shared.changing() as feeds:
-                feeds.add(feed)
             with shared.mutex:
                 self._wait(lambda: feed.has_begun or feed.error is not None, feeds.settings.timeout)
                 if feed.error is not None or not feed.has_begun:
@@ -101,16 +101,16 @@ class Mirror(Copy, Closing):
     tells. While it may not go on, for example because the user has lost the right to read, every access raises that error.
     """
 
-    def __init__(self, feed: Feed, shared: SharedFeeds, on_change: Callable[[Change], object] | None) -> None:
+    def __init__(self, feed: Feed, runtime: Threads, on_change: Callable[[Change], object] | None) -> None:
         super().__init__(feed)
-        self._shared = shared
         self._on_change = on_change
         self._thread: threading.Thread | None = None
         #: Whether this is a child process, and the mirror still has the values of the parent.
         self._is_old = False
         #: Until then, reads wait for the present values.
         self._old_until = 0.0
-        self._watch = watch = Watch(feed, shared)
+        self._watch = watch = Watch(feed, runtime)
+        self._shared = shared = watch._shared
         when_forgotten(self, _forget, feed, shared)
         try:
             with shared.mutex:
