@@ -377,7 +377,12 @@ fn connect(runtime: &Runtime, config: &ClusterConfig, log: Log) -> Result<Cluste
     let seeds: Vec<_> = config.seeds.iter().map(Endpoint::to_string).collect();
     let ssl = config.connection.tls.is_some();
     log.info("client.startup", &format!("connecting to {} ssl={ssl}", seeds.join(",")))?;
-    let cluster = runtime.block_on(Cluster::connect(config.clone())).map_err(Error::connecting)?;
+    // A job under `lock` has got the lock through this address, and must be able to record its work there.
+    let cluster = match config.seeds.len() == 1 && std::env::var_os("VAYLIX_LOCK").is_some() {
+        true => runtime.block_on(Cluster::connect_with_forwarding(config.clone())),
+        false => runtime.block_on(Cluster::connect(config.clone())),
+    };
+    let cluster = cluster.map_err(Error::connecting)?;
     let at = if cluster.has_choice() { format!(" to {}", cluster.at()) } else { String::new() };
     log.info("client.startup", &format!("connection established{at}"))?;
     Ok(cluster)

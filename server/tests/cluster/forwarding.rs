@@ -85,3 +85,19 @@ fn a_forwarded_write_has_the_rights_of_its_user_and_ends_with_it() {
     assert_eq!(call("set shop/a 3").unwrap_err().code, "SRV-007");
     cluster.expect_everywhere("shop/a", b"1");
 }
+
+#[test]
+fn a_job_under_a_lock_writes_through_the_follower_that_gave_it_the_lock() {
+    let cluster = Cluster::start(3, &[]);
+    drop(at_follower(&cluster));
+    let url = format!("vaylix://vaylix:vaylix@{}", cluster.nodes[cluster.followers()[0]].address());
+    let client = || vaylix_testkit::binary::CLIENT.command().unwrap();
+    let mut job = client();
+    job.env("VAYLIX_URL", &url)
+        .args(["lock", "job", "--"])
+        .arg(client().get_program())
+        .args(["set", "day", "1"]);
+    let output = job.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    cluster.expect_everywhere("day", b"1");
+}

@@ -99,6 +99,7 @@ pub struct Cluster {
     members: Members,
     /// Whether the next connection asks a follower to pass writes on.
     wants_forwarding: bool,
+    always_forwards: bool,
 }
 
 /// What to do with an answer.
@@ -120,6 +121,18 @@ impl Cluster {
     /// certificates that cannot be read. TLS settings that fit none of the running servers are reported after one attempt
     /// at each seed.
     pub async fn connect(config: ClusterConfig) -> Result<Self, Error> {
+        Self::start(config, false).await
+    }
+
+    /// The same, and a follower passes writes on to its leader instead of refusing them.
+    ///
+    /// # Errors
+    /// As [`connect`](Self::connect).
+    pub async fn connect_with_forwarding(config: ClusterConfig) -> Result<Self, Error> {
+        Self::start(config, true).await
+    }
+
+    async fn start(config: ClusterConfig, always_forwards: bool) -> Result<Self, Error> {
         let Some(first) = config.seeds.first().cloned() else {
             return Err(Error::Configuration("no server is given".to_owned()));
         };
@@ -133,6 +146,7 @@ impl Cluster {
             login: None,
             numbering: Numbering::default(),
             wants_forwarding: false,
+            always_forwards,
         };
         let (mut has_found_any, mut tls_mismatch) = (false, None);
         loop {
@@ -375,7 +389,7 @@ impl Cluster {
         }
         let is_seed = self.config.seeds.contains(target);
         let mut wanted = if self.has_choice() { Capabilities::CLUSTER_ID } else { Capabilities::default() };
-        if self.wants_forwarding {
+        if self.wants_forwarding || self.always_forwards {
             wanted = wanted.union(Capabilities::FORWARDING);
         }
         self.wants_forwarding |= !is_seed;
