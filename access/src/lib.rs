@@ -82,6 +82,7 @@ pub use vaylix_consensus::{
 pub use vaylix_engine::FeatureLevel;
 pub use vaylix_engine::backups::BackupFile;
 pub use vaylix_engine::dump::Summary as BackupContent;
+pub use vaylix_engine::glob::Pattern;
 pub use vaylix_engine::histogram::{DurationHistogram, SizeHistogram};
 pub use vaylix_engine::state::{KeyRecord, Usage};
 pub use vaylix_proto::{Permission, Permissions};

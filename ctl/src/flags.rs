@@ -813,7 +813,7 @@ pub(crate) struct EventFilter {
     /// Only events of this type, for example auth
     #[arg(long = "type", value_name = "TYPE")]
     pub(crate) event_type: Option<String>,
-    /// Only changes of this key
+    /// Only changes of this key that this node has led; those of clients need --audit-commands on the server
     #[arg(long, value_name = "KEY", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) key: Option<String>,
     /// Only events with this status

@@ -834,7 +834,7 @@ operations! {
     RemovePassword "ALTER_USER_PASSWORD" Opcode::AlterUserPassword.rules();
     // Users need no permission for their own tokens.
     CreateToken "CREATE_TOKEN" changes(Permission::UserAdmin);
-    RevokeToken "REVOKE_TOKEN" changes(Permission::UserAdmin);
+    RevokeToken "REVOKE_TOKEN" changes(Permission::UserAdmin).in_maintenance();
     ListTokens "LIST_TOKENS" shows(Everywhere(Permission::UserAdmin));
     // It needs `role_admin` too.
     CreateApplication "CREATE_APPLICATION" changes(Permission::UserAdmin);

@@ -13,6 +13,7 @@ use vaylix_consensus::limits::RESTORE_PART_BYTES_MAX;
 use vaylix_consensus::throttle::{self, Throttle};
 use vaylix_consensus::{ProposeError, RestoreSession, View};
 use vaylix_engine::backups::{BackupDir, BackupError, BackupReader, ContinueCheck};
+use vaylix_engine::dump::access::has_access;
 use vaylix_engine::dump::{Checked, Purpose, Summary};
 use vaylix_engine::op::RestoreEntry;
 use vaylix_proto::{Command, ErrorReply, Reply, Text};
@@ -43,6 +44,18 @@ pub(crate) enum FileWork {
 /// Parts of a restore that are read before the log has taken the previous ones.
 const PARTS_AHEAD_MAX: usize = 1;
 
+/// Only an administrator replaces or deletes a backup with users. A file that cannot be read has none.
+pub(super) fn check_replacement(
+    dir: &BackupDir,
+    path: &str,
+    is_admin: bool,
+    should_continue: ContinueCheck<'_>,
+) -> Result<(), BackupError> {
+    let has_users =
+        || dir.open(path).is_ok_and(|old| has_access(old.content(should_continue)).unwrap_or(false));
+    if !is_admin && has_users() { Err(BackupError::HasAccess) } else { Ok(()) }
+}
+
 impl Gateway {
     /// Finds out when the newest backup in the directory was written, in the background: the directory may be on a slow
     /// network file system.
@@ -68,9 +81,11 @@ impl Gateway {
         path: &Text,
         linearizable: bool,
         with_users: bool,
+        is_admin: bool,
     ) -> Result<Summary, ErrorReply> {
         let View { reader, now_ms } = self.view(linearizable).await?;
         let write = self.with_file(path, FileWork::Local, move |dir, path, should_continue| {
+            check_replacement(dir, path, is_admin, should_continue)?;
             // Keys and users come from one state.
             let root = reader.root();
             match with_users.then(|| access_of(&root)).transpose() {

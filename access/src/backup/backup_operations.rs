@@ -10,7 +10,7 @@ use vaylix_engine::dump::{Access, Checked, Purpose, Summary};
 use vaylix_proto::{Command, Dump, ErrorReply, OperationKind, Permission, Reply, Text};
 
 use crate::audit::audit_details::AuditDetails;
-use crate::backup::backup_files::FileWork;
+use crate::backup::backup_files::{FileWork, check_replacement};
 use crate::errors;
 use crate::rbac::backup::AccessChanges;
 use crate::rbac::change::PolicyUpdate;
@@ -72,11 +72,12 @@ impl Caller {
                 .event("backup", &[("path", &path), ("with_users", "true")]),
             false => Operation::new(OperationKind::CreateBackup).event("backup", &[("path", &path)]),
         };
+        let is_admin = self.may_transfer_users();
         self.operate(operation, move |gateway| async move {
             if with_users {
                 gateway.policy_with_users()?;
             }
-            Ok(gateway.write_backup(&path, false, with_users).await?)
+            Ok(gateway.write_backup(&path, false, with_users, is_admin?).await?)
         })
     }
 
@@ -152,8 +153,14 @@ impl Caller {
     pub fn delete_backup(&mut self, path: Text) -> Call<'_, ()> {
         let operation =
             Operation::new(OperationKind::DeleteBackup).event("backup_delete", &[("path", &path)]);
+        let is_admin = self.may_transfer_users();
         self.operate(operation, |gateway| async move {
-            gateway.with_file(&path, FileWork::Local, |dir, path, _| dir.remove(path)).await
+            let is_admin = is_admin?;
+            let remove = move |dir: &BackupDir, path: &str, should_continue: ContinueCheck<'_>| {
+                check_replacement(dir, path, is_admin, should_continue)?;
+                dir.remove(path)
+            };
+            gateway.with_file(&path, FileWork::Local, remove).await
         })
     }
 
@@ -204,6 +211,7 @@ impl Caller {
             let (gateway, now_ms) = (self.gateway.clone(), self.gateway.0.node.local().now_ms);
             let mut document = ChunkReader { received, chunk: Cursor::default() };
             let receive = move |dir: &BackupDir, path: &str, should_continue: ContinueCheck<'_>| {
+                check_replacement(dir, path, with_users, should_continue)?;
                 dir.receive(path, &mut document, with_users, now_ms, should_continue)
             };
             let mut receiver = JoinSet::new();

@@ -422,7 +422,10 @@ impl Gateway {
                 Ok(document)
             }
             Command::BackupTo { path } => {
-                self.write_backup(path, authorized.linearizable, false).await.map(|_| Reply::Ok)
+                let rights = authorized.identity.as_ref().map(|own| own.rights());
+                let is_admin = rights
+                    .is_some_and(|rights| rights.allow_everywhere(vaylix_proto::Permission::Admin.into()));
+                self.write_backup(path, authorized.linearizable, false, is_admin).await.map(|_| Reply::Ok)
             }
             Command::BackupVerify(Dump::Inline(document)) => self.verify_backup(document).await,
             Command::BackupVerify(Dump::File(path)) => {

@@ -126,6 +126,15 @@ impl Gateway {
                 identity.rights(),
             )?;
         }
+        // A repeated change must not displace the previous password.
+        if let Command::AlterUserPassword { user, .. } = &authorized.command {
+            let present = self.policy()?.password_hash(user).map(str::to_owned);
+            if let Some(hash) = present
+                && self.0.auth.hasher.verify(Secret::from(&**password), Some(hash.clone())).await?
+            {
+                return Ok(hash);
+            }
+        }
         self.0.auth.hasher.hash(Secret::from(&**password)).await
     }
 

@@ -80,7 +80,7 @@ impl PolicyUpdate<'_> {
     /// Replaces all users, roles and tokens by those of a backup. The user `operator` keeps the password and gets
     /// the role `admin`: the passwords of the backup's administrators may be lost.
     ///
-    /// A user who exists already stays the same user, with the same sessions and leases.
+    /// A user who exists already keeps the leases, and the sessions if the password stays the same.
     pub(crate) fn restore(&mut self, access: &Access, operator: &Text) -> Result<AccessChanges, ErrorReply> {
         let (before, next) = (self.policy, &mut self.next);
         next.roles.clear();
@@ -101,7 +101,12 @@ impl PolicyUpdate<'_> {
                 before.users.get(name.as_str()).cloned().unwrap_or_else(|| User::new(before.revision()));
             user.roles.clone_from(roles);
             if operator != name {
-                user.set_password_hash(password_hash.as_deref().unwrap_or_default());
+                let hash = password_hash.as_deref().unwrap_or_default();
+                if user.password_hash != hash {
+                    // It may be another person of that name, whose sessions must not get these rights.
+                    user.created_revision = before.revision() + 1;
+                }
+                user.set_password_hash(hash);
                 user.disabled = *disabled;
             }
             next.users.insert(name.as_str().into(), user);
@@ -114,7 +119,15 @@ impl PolicyUpdate<'_> {
             let access::Token { id, user, name, sha256, created_at_ms, expires_at_ms } = token.clone();
             (id.into(), Token { user, name, sha256, created_at_ms, expires_at_ms })
         };
-        next.tokens = access.tokens.iter().map(token).collect();
+        // A token that has ended must not come back with more rights than it ever had.
+        let was_admin = access
+            .users
+            .iter()
+            .any(|user| *operator == user.name && !user.disabled && user.roles.contains(ADMIN_ROLE));
+        let may_return = |token: &&access::Token| {
+            was_admin || *operator != token.user || before.tokens.contains_key(&*token.id)
+        };
+        next.tokens = access.tokens.iter().filter(may_return).map(token).collect();
         Ok(AccessChanges {
             users: NameChanges::between(&before.users, &next.users),
             roles: NameChanges::between(&before.roles, &next.roles),

@@ -134,8 +134,15 @@ impl Caller {
             let operation = Operation::new(OperationKind::RevokeToken).event("token_revoke", &details);
             let operation = operation.of_user(user);
             let context = self.authorize_operation(&operation).await?;
-            let removed =
-                self.change_rules(&operation, |update, actor| update.remove_token(&id, actor.rights())).await;
+            let removed = self.change_rules(&operation, |update, actor| {
+                // The thief of a token could otherwise revoke its replacement.
+                let is_other = actor.token_id().is_some_and(|own| *own != *id);
+                if is_other && !actor.rights().allow_everywhere(Permission::UserAdmin.into()) {
+                    return Err(errors::denied());
+                }
+                update.remove_token(&id, actor.rights())
+            });
+            let removed = removed.await;
             let reply = if matches!(removed, Ok(None)) { Reply::NotFound } else { Reply::Ok };
             let removed = self.or_leader(context.conclude_as(reply, removed.map_err(Into::into))).await?;
             Ok(removed.map(|token| TokenView::of(&id, &token, self.gateway.0.node.local().now_ms)))

@@ -1,5 +1,6 @@
 //! The audit log of the node.
 
+use vaylix_access::Pattern;
 use vaylix_access::audit::AuditEvent as LoggedEvent;
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::OperationKind;
@@ -100,10 +101,21 @@ fn matches_filter(filter: &AuditFilter, event: &LoggedEvent) -> bool {
         let names = |detail| event.details.get(detail).is_some_and(|value| value == user);
         event.username.as_deref() == Some(user) || names("username") || names("target_user")
     };
-    let is_key =
-        |(name, value): (&String, &String)| name.split('.').next() == Some("key") && *value == filter.key;
+    let key = &*filter.key;
+    let is_change = matches!(&*event.event_type, "command" | "delete_range");
+    let covers_key = |(name, value): (&String, &String)| match name.split('.').next() {
+        Some("key") => value == key,
+        Some("pattern") => is_change && Pattern::new(value).matches(key),
+        Some("range") => value
+            .split(' ')
+            .filter_map(|range| range.split_once(".."))
+            .any(|(first, end)| first <= key && (end.is_empty() || key < end)),
+        _ => false,
+    };
+    let replaces_all =
+        matches!(&*event.event_type, "clear" | "restore") && !event.details.contains_key("validate_only");
     (filter.user.is_empty() || is_about(&filter.user))
-        && (filter.key.is_empty() || event.details.iter().any(is_key))
+        && (filter.key.is_empty() || replaces_all || event.details.iter().any(covers_key))
         && is(&filter.event_type, &event.event_type)
         && is(&filter.status, &event.status)
         && event.timestamp_ms >= filter.since_ms

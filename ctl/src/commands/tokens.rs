@@ -44,7 +44,7 @@ pub(super) async fn token(mut session: Session, verb: &TokenVerb) -> Result<(), 
             // The server refuses an unknown id, and audits the attempt.
             if let Some(token) = tokens.iter().find(|token| token.id == id) {
                 let effect =
-                    format!("{} is revoked: its sessions and watches end on all nodes", describe(token));
+                    format!("{} will be revoked: its sessions and watches end on all nodes", describe(token));
                 session.confirm(&effect, &format!("Revoke token {id}")).await?;
             } else {
                 session.confirm(&format!("token {id} is not in the list"), "Revoke it all the same").await?;

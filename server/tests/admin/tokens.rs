@@ -237,10 +237,22 @@ fn users_manage_their_own_tokens_and_no_one_gains_rights_by_them() {
 }
 
 #[test]
+fn a_token_revokes_only_itself_and_maintenance_mode_prevents_no_revocation() {
+    let server = Server::start(&[]).unwrap();
+    let (stolen_id, stolen) = create_application(&server, "shop", &[("read", "*")]);
+    let (next_id, _) = create_token(&server, "shop", 0);
+    let revoke = |id: &str| by_token(&server, &stolen, "DELETE", &format!("/v1/tokens/{id}"), "").0;
+    session(&server, "vaylix", "vaylix").unwrap().call(&Command::MaintenanceOn).unwrap().unwrap();
+    assert_eq!([revoke(&next_id), revoke(&stolen_id), revoke(&stolen_id)], [403, 200, 401]);
+}
+
+#[test]
 fn the_previous_password_locks_no_one_out_and_guesses_still_do() {
     let server = Server::start(&["--auth-failure-limit", "2"]).unwrap();
     change(&server, "POST", "/v1/users", json!({ "name": "al", "password": "the old password 1" }));
-    change(&server, "PUT", "/v1/users/al/password", json!({ "password": PASSWORD }));
+    for _repeated in 0..2 {
+        change(&server, "PUT", "/v1/users/al/password", json!({ "password": PASSWORD }));
+    }
     let over_http =
         |password| call_as(&server, Some(("al", password)), "GET", "/v1/whoami", "").1["code"].clone();
     for _ in 0..2 {

@@ -89,7 +89,13 @@ fn applications_log_in_as_before_on_new_nodes() {
     assert!(fs::read_to_string(&plain).is_ok_and(|text| text.starts_with(start) && !text.contains("access")));
 
     // Only administrators get the hashes, or bring some.
-    for line in ["backup download all.json -", &format!("backup upload {file} forged.json")] {
+    for line in [
+        "backup download all.json -",
+        &format!("backup upload {file} forged.json"),
+        &format!("backup upload {plain} all.json"),
+        "backup create all.json",
+        "backup delete all.json --yes",
+    ] {
         run_by(&nightly, &old, line).failed(1, "needs the permission admin");
     }
     run_by(&nightly, &old, "backup download plain.json -").ok();
@@ -119,6 +125,33 @@ fn applications_log_in_as_before_on_new_nodes() {
     }
     assert!(!run("user list").ok().contains("interim"), "and the operator has kept the password");
     assert_eq!(run("backup list").ok().lines().count(), 1, "no upload is left");
+}
+
+#[test]
+fn a_restore_gives_no_ended_token_the_rights_of_its_operator() {
+    let server = Server::start(&[]).unwrap();
+    run(&server, &format!("user create ann --new-password {PASSWORD}")).ok();
+    let token = create_token(&server, "ann");
+    for line in [
+        "backup create all.json --with-users",
+        &format!("token revoke {token} --yes"),
+        "role grant admin ann",
+    ] {
+        run(&server, line).ok();
+    }
+    run_by(PASSWORD, &server, "backup restore all.json --with-users --yes --user ann").ok();
+    run_by(&token, &server, "whoami").failed(1, "SRV-008");
+}
+
+#[test]
+fn the_changes_of_a_key_include_deletions_by_pattern() {
+    let server = Server::start(&[]).unwrap();
+    for line in ["key put shop/price 5", "key delete --prefix shop/pr --yes"] {
+        run(&server, line).ok();
+    }
+    let changes = |key: &str| run(&server, &format!("audit list --key {key}")).ok();
+    vaylix_testkit::wait::until("the event", || changes("shop/price").contains("shop/pr*").then_some(()));
+    assert!(!changes("shop/other").contains("shop/pr*"));
 }
 
 #[test]
