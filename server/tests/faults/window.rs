@@ -16,9 +16,14 @@ use vaylix_testkit::{Cluster, Link, wait};
 use crate::members::change;
 use crate::trial::{STABLE_ELECTIONS, TIMEOUT, Trial, call, rounds};
 
-/// A stall lasts longer than the leader takes to fill its window.
 const DISTANT: Link =
     Link::Lossy { delay: Duration::from_millis(40), one_in: 100, stall: Duration::from_millis(400) };
+
+/// How long the links of a leader stall for its window to fill, before the next attempt.
+const STALL_MAX: Duration = Duration::from_secs(3);
+
+/// More than the clients can have had in flight during a stall.
+const WRITES_FOR_PACE: u64 = 30;
 
 /// The logs get snapshots, so that a former leader can get one over the end of its window.
 const FLAGS: [&str; 3] = ["--snapshot-log-bytes", "262144", "RUST_LOG=info,server.window=debug"];
@@ -134,13 +139,23 @@ fn counter(cluster: &Cluster) -> u64 {
     }
 }
 
-/// Returns the leader as soon as it has filled its window once more.
+/// Returns the leader as soon as it has filled its window once more. Its links stall until then: on a busy
+/// machine it proposes so slowly that their own stalls are too short.
 fn await_full_window(trial: &mut Trial) -> usize {
-    let leader = trial.leader();
-    let mut times =
-        || trial.cluster.log(leader).iter().filter(|line| line.contains("the window is full")).count();
-    let before = times();
-    wait::until("the window is full", || (times() > before).then_some(leader))
+    wait::until("the window is full", || {
+        // The leader measures its pace anew: the last commits may have waited for a stall.
+        trial.load.await_writes(WRITES_FOR_PACE, TIMEOUT).unwrap();
+        let leader = trial.leader();
+        let times = |cluster: &mut Cluster| {
+            cluster.log(leader).iter().filter(|line| line.contains("the window is full")).count()
+        };
+        let before = times(&mut trial.cluster);
+        trial.cluster.network().isolate(leader, Link::Drop);
+        let filled =
+            wait::within("it fills", STALL_MAX, || (times(&mut trial.cluster) > before).then_some(leader));
+        trial.cluster.network().set_between_nodes(DISTANT);
+        filled.ok()
+    })
 }
 
 /// No increment happens after the user has lost its role, whatever was in flight.
