@@ -22,6 +22,7 @@ from support import REPOSITORY, SECONDS_MAX, eventually
 import vaylix
 import vaylix.aio
 from vaylix import Client, _tenure, _term, commands
+from vaylix._feed import Feed
 
 LONG_TTL = 600
 """No lock with it passes on by itself within a test."""
@@ -294,3 +295,37 @@ def test_an_intermediate_authority_can_be_the_trusted_one(tmp_path: Path) -> Non
     with Cluster(flags=["--ssl", "--tls-cert", files["server.pem"], "--tls-key", files["server.key"]]) as cluster:
         with vaylix.connect(cluster.url(parameters=f"?ssl=true&ca_cert={tmp_path}/between.pem")) as db:
             assert db.get("k") is None
+
+
+def fail(*_: object) -> None:
+    raise RuntimeError("unexpected")
+
+
+@pytest.mark.parametrize("step", ["take_all", "read"], ids=["its own", "that of the connection"])
+def test_a_mirror_whose_thread_has_failed_says_so(db: Client, monkeypatch: pytest.MonkeyPatch, step: str) -> None:
+    ended: list[object] = []
+    monkeypatch.setattr(threading, "excepthook", ended.append)
+    with db.mirror(f"failed/{step}/") as mirror:
+        with monkeypatch.context() as patch:
+            patch.setattr(Feed, step, fail)
+            db.set(f"failed/{step}/k", "v")
+            eventually(lambda: ended)
+        with pytest.raises(vaylix.UnavailableError, match="unexpected"):
+            mirror.get(f"failed/{step}/k")
+        assert not mirror.is_connected
+        with db.mirror(f"failed/{step}/") as another:
+            assert another[f"failed/{step}/k"] == "v"
+
+
+def test_a_mirror_whose_task_has_failed_says_so(server: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def program() -> None:
+        async with await vaylix.aio.connect(server.url()) as db, db.mirror("failed/task/") as mirror:
+            monkeypatch.setattr(Feed, "take_all", fail)
+            await db.set("failed/task/k", "v")
+            assert mirror._task is not None
+            with pytest.raises(RuntimeError, match="unexpected"):
+                await asyncio.wait_for(mirror._task, SECONDS_MAX)
+            with pytest.raises(vaylix.UnavailableError, match="unexpected"):
+                mirror.get("failed/task/k")
+
+    asyncio.run(program())
