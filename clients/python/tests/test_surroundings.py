@@ -329,3 +329,34 @@ def test_a_mirror_whose_task_has_failed_says_so(server: Cluster, monkeypatch: py
                 mirror.get("failed/task/k")
 
     asyncio.run(program())
+
+
+def test_variables_give_what_url_and_arguments_lack(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def login(url: str, **arguments: Any) -> tuple[str, str] | None:
+        monkeypatch.setenv("VAYLIX_URL", url)
+        with vaylix.connect_from_env(**arguments) as db:
+            return db._runtime.options.members.login.credentials
+
+    async def read() -> None:
+        async with await vaylix.aio.connect_from_env() as db:
+            assert await db.get("k") is None
+
+    files = certificates(tmp_path)
+    with Cluster(flags=["--ssl", "--tls-cert", files["server.pem"], "--tls-key", files["server.key"]]) as cluster:
+        address = f"127.0.0.1:{cluster.nodes[0].port}"
+        monkeypatch.setenv("VAYLIX_USER", USER)
+        monkeypatch.setenv("VAYLIX_PASSWORD", f"{PASSWORD}\n")
+        monkeypatch.setenv("VAYLIX_TLS_CA_CERT", files["ca.pem"])
+        assert login(f"vaylixs://{address}") == (USER, PASSWORD)
+        asyncio.run(read())
+        with pytest.raises(vaylix.InvalidError, match="VAYLIX_TLS_CA_CERT"):
+            login(f"vaylix://{address}")
+        monkeypatch.setenv("VAYLIX_USER", "other")
+        assert login(f"vaylixs://{USER}@{address}") == (USER, PASSWORD)
+        monkeypatch.setenv("VAYLIX_PASSWORD", "other")
+        assert login(f"vaylixs://{address}", user=USER, password=PASSWORD) == (USER, PASSWORD)
+        monkeypatch.setenv("VAYLIX_TLS_CA_CERT", files["other.pem"])
+        assert login(cluster.url(parameters=f"?ssl=true&ca_cert={files['ca.pem']}")) == (USER, PASSWORD)
+        monkeypatch.delenv("VAYLIX_PASSWORD")
+        with pytest.raises(vaylix.InvalidError, match="VAYLIX_PASSWORD"):
+            login(f"vaylixs://{address}")
