@@ -304,3 +304,18 @@ def test_the_next_call_has_the_new_login() -> None:
     assert client.connecting() == "db:1"
     client.greet()
     assert client.log_in(role="leader") == str16("bob") + bytes32(b"other")
+
+
+def test_an_address_gets_one_warning_until_it_has_answered(caplog: pytest.LogCaptureFixture) -> None:
+    client = reading(servers=1)
+    for outages in (1, 2):
+        client.lose()
+        client.call(commands.get("k"))
+        for _ in range(3):
+            client.connecting()
+            client.lose()
+        client.accept()
+        (request,) = client.requests()
+        client.answer(request, bytes32(b"v"))
+        warnings = [record for record in caplog.records if record.levelname == "WARNING"]
+        assert sum("cannot connect to db:1" in record.getMessage() for record in warnings) == outages
