@@ -580,7 +580,7 @@ mod tests {
             Job::of_change(NODE_ITSELF, None, change, bytes, Span::none())
         };
         let jobs: Vec<_> = std::iter::repeat_with(job).take(BATCH_COMMANDS_MAX).collect();
-        let bytes = encode(&jobs, None, 1, 0);
+        let bytes = encode(&jobs, &[], 1, 0);
         let len = bytes.len();
         let capacity = bytes.try_into_mut().expect("the only reference").capacity();
         assert!(capacity < len + len / 8, "{capacity} bytes hold {len}");

@@ -90,7 +90,7 @@ fn a_forwarded_write_has_the_rights_of_its_user_and_ends_with_it() {
 fn a_job_under_a_lock_writes_through_the_follower_that_gave_it_the_lock() {
     let cluster = Cluster::start(3, &[]);
     drop(at_follower(&cluster));
-    let url = format!("vaylix://vaylix:vaylix@{}", cluster.nodes[cluster.followers()[0]].address());
+    let url = format!("vaylix://vaylix:vaylix@{}", cluster.nodes[cluster.followers()[0]].address);
     let client = || vaylix_testkit::binary::CLIENT.command().unwrap();
     let mut job = client();
     job.env("VAYLIX_URL", &url)
