@@ -255,7 +255,8 @@ impl Gateway {
         )
     }
 
-    /// The context of a new client on a lasting connection: it is listed among the sessions until it is dropped.
+    /// The context of a new client on a lasting connection: it is listed among the sessions until it is
+    /// dropped.
     #[must_use]
     pub fn session(&self, connection_id: u64, peer: SocketAddr) -> ClientContext {
         let client = self.new_client(connection_id, peer);

@@ -1,7 +1,8 @@
 //! The keys of a pattern as changes that always lead to the state of the database.
 //!
-//! The library's watch tells when changes are missing, and then brings the state again. This module remembers a fingerprint of each key and tells what is
-//! different. So a program that applies all changes in their order ends up with what the database has.
+//! The library's watch tells when changes are missing, and then brings the state again. This module remembers
+//! a fingerprint of each key and tells what is different. So a program that applies all changes in their
+//! order ends up with what the database has.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};

@@ -1,7 +1,7 @@
 //! What waits for a batch: one change, or a *burst* of small commands of one caller.
 //!
-//! The worker takes a job into a batch, or refuses it, as a whole. So the commands of a burst are alike in all
-//! that the worker decides by. Each is still an operation of its own, with its own result.
+//! The worker takes a job into a batch, or refuses it, as a whole. So the commands of a burst are alike in
+//! all that the worker decides by. Each is still an operation of its own, with its own result.
 
 use tracing::Span;
 use vaylix_engine::FeatureLevel;

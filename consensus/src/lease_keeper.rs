@@ -6,7 +6,8 @@
 //!   absence: a process that was frozen finds all leases as it left them.
 //! - **A renewal is confirmed like a linearizable read.** So the leader still led when the renewal arrived, and each later leader gives every lease its
 //!   full TTL from a later time on.
-//! - **It knows a lease by the revision of its grant.** Ids that clients choose come in any order, and come back.
+//! - **It knows a lease by the revision of its grant.** Ids that clients choose come in any order, and come
+//!   back.
 //! - **A lease that has ended here is never renewed**, also while the log does not have its end yet.
 //!
 //! A lease ends no earlier than its TTL after its owner has sent the last renewal that was confirmed, and with the same leader no

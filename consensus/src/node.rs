@@ -200,8 +200,9 @@ impl Node {
         self.0.node.queue.try_submit(proposal)
     }
 
-    /// The same for a small command that is not traced, at less cost: those of one caller that follow each other
-    /// reach the worker together. The arguments are those of a [`Proposal`]. `None` also for any other command.
+    /// The same for a small command that is not traced, at less cost: those of one caller that follow each
+    /// other reach the worker together. The arguments are those of a [`Proposal`]. `None` also for any other
+    /// command.
     pub fn try_submit_small(
         &self,
         caller: u64,

@@ -1,12 +1,12 @@
 //! When the leader proposes an entry although earlier ones are still in flight.
 //!
-//! A commit takes a round trip to the followers, and the *work* of disks and processors. Entries can share the
-//! time on the network, but not the work: openraft syncs each entry separately, on every node. So the leader
-//! proposes an entry each time that the work for one can be done. Nearby nodes get one large entry at a time:
-//! there the round trip is short, and shorter than the work.
+//! A commit takes a round trip to the followers, and the *work* of disks and processors. Entries can share
+//! the time on the network, but not the work: openraft syncs each entry separately, on every node. So the
+//! leader proposes an entry each time that the work for one can be done. Nearby nodes get one large entry at
+//! a time: there the round trip is short, and shorter than the work.
 //!
-//! The work is the commit time minus the round trip of heartbeats, which touch no disk. If entries queue up at
-//! a follower, commits take longer and the leader slows down. None of this matters for safety.
+//! The work is the commit time minus the round trip of heartbeats, which touch no disk. If entries queue up
+//! at a follower, commits take longer and the leader slows down. None of this matters for safety.
 
 use std::time::Duration;
 

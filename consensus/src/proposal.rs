@@ -196,8 +196,8 @@ impl Change {
         }
     }
 
-    /// Whether further entries may be proposed before it is applied: it changes neither the access rules nor the
-    /// feature level, and its [work](Self::work) is small or known.
+    /// Whether further entries may be proposed before it is applied: it changes neither the access rules nor
+    /// the feature level, and its [work](Self::work) is small or known.
     pub(crate) fn may_be_followed(&self) -> bool {
         match self {
             Self::Proposed(

@@ -4,8 +4,8 @@
 //! order of the requests, so commands of one caller stay in order, and is released when the command is answered. So the
 //! queue is bounded by bytes and by count at once, and a flood waits at its source.
 //!
-//! A small command joins the last job of its caller while the worker has not taken that. So the commands that a
-//! connection has read at once reach the worker as one [job](crate::job).
+//! A small command joins the last job of its caller while the worker has not taken that. So the commands that
+//! a connection has read at once reach the worker as one [job](crate::job).
 
 use std::collections::VecDeque;
 use std::fmt;

@@ -107,8 +107,8 @@ impl ForwardTarget {
 /// Carries calls to peers and brings back their answers. Bodies are opaque to it.
 ///
 /// Calls of different kinds do not wait for each other: a large append or snapshot never delays a vote or a heartbeat.
-/// The peer should get appends in the order of the calls, and answer one after the other: the leader has to send
-/// those again that overtake others.
+/// The peer should get appends in the order of the calls, and answer one after the other: the leader has to
+/// send those again that overtake others.
 pub trait PeerTransport: Send + Sync + 'static {
     /// Delivers `body` to `peer` and returns its answer, within `timeout` of now.
     fn call<'a>(
@@ -171,8 +171,8 @@ pub struct NodeIdentity {
     /// All zero before the node belongs to a cluster.
     #[serde(with = "serde_bytes")]
     cluster: [u8; 16],
-    /// Whether it handles the appends of a connection in the order of their arrival, so that a leader may send
-    /// several at a time. Releases up to 0.11 do not send it.
+    /// Whether it handles the appends of a connection in the order of their arrival, so that a leader may
+    /// send several at a time. Releases up to 0.11 do not send it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) takes_window: bool,
 }

@@ -5,25 +5,25 @@
 //! closes a batch the worker lets other tasks run, a few times at most, until as many commands are there as
 //! were answered and as were waiting. A single caller never waits for others.
 //!
-//! Between distant nodes a commit is mostly time on the network. There the worker *proposes ahead*: it keeps a
-//! [`Window`] of entries in flight, at the rate that [`Pace`] sets.
+//! Between distant nodes a commit is mostly time on the network. There the worker *proposes ahead*: it keeps
+//! a [`Window`] of entries in flight, at the rate that [`Pace`] sets.
 //!
 //! # Invariants, and why they hold with several entries in flight
 //! The worker decides by the applied state, which lacks the entries in flight. So no entry follows one that
 //! can change what the worker decides by ([`Job::may_be_followed`]).
 //!
-//! - **Commands of one caller enter the log in the order in which they were enqueued; callers are served round
-//!   robin.** One task takes the batches and hands each to openraft before it takes the next, and openraft
-//!   appends in that order. A leader commits an entry only with all its earlier ones.
+//! - **Commands of one caller enter the log in the order in which they were enqueued; callers are served
+//!   round robin.** One task takes the batches and hands each to openraft before it takes the next, and
+//!   openraft appends in that order. A leader commits an entry only with all its earlier ones.
 //! - **Every command gets one answer, and a reply only from the application of its own entry.** Each entry in
 //!   the window owns its jobs and its response from openraft, and leaves the window oldest first. When the
 //!   leadership ends, or its own timeout, its outcome is unknown. While the oldest entry is overdue, none is
 //!   proposed, and new commands are refused.
 //! - **Timestamps never go back.** Each is the later of the time of the log and the time of the state. Both
 //!   only advance, and entries are stamped in the order of the log.
-//! - **A command authorized under another access revision than the current one never enters the log.** Nothing
-//!   follows a change of the access rules until it is applied. So the applied revision is also that at the end
-//!   of the log.
+//! - **A command authorized under another access revision than the current one never enters the log.**
+//!   Nothing follows a change of the access rules until it is applied. So the applied revision is also that
+//!   at the end of the log.
 //! - **No entry has an operation above the feature level of the cluster.** The same holds for an activation,
 //!   and for the first entry of a new cluster, which may contain one.
 //! - **An entry has at most one operation that can use its whole budget, and others that together can use one
@@ -31,8 +31,8 @@
 //!   use a tenth of a budget, so a cheap command finds little more than one entry's work ahead of it.
 //! - **No entry is proposed that the log has no space for.** An entry that the log has accepted cannot be
 //!   taken back. So the worker first asks for space: for the new entry and for all in flight, written or not.
-//!   If there is none, it rejects the commands that do not free any. On a disk that is nearly full it does not
-//!   propose ahead.
+//!   If there is none, it rejects the commands that do not free any. On a disk that is nearly full it does
+//!   not propose ahead.
 //! - **No entry is proposed during a leadership transfer,** and those in flight are answered meanwhile: the
 //!   worker waits for the end of the transfer with an empty window.
 
@@ -79,7 +79,8 @@ pub(crate) struct Worker {
     /// How long the disk may keep a write waiting before its callers are told that its outcome is unknown. At this
     /// interval the worker also checks whether it is the disk that the write waits for.
     pub(crate) stuck_timeout: Duration,
-    /// Whether a new cluster is for etcd's clients. Tests of those take the revision 1 for the time before any answer.
+    /// Whether a new cluster is for etcd's clients. Tests of those take the revision 1 for the time before
+    /// any answer.
     pub(crate) begins_at_second_revision: bool,
 }
 
@@ -254,7 +255,8 @@ impl Worker {
     }
 
     /// Encodes the entry and makes sure that it can be proposed. Answers the jobs that cannot be part of it, and leaves the
-    /// others in `jobs`; an error is the answer to those. The entries in flight take `promised_bytes` of the log.
+    /// others in `jobs`; an error is the answer to those. The entries in flight take `promised_bytes` of the
+    /// log.
     async fn prepare(
         &self,
         jobs: &mut Vec<Job>,

@@ -46,8 +46,8 @@ pub(crate) struct Global {
     /// User to log in as [default: vaylix] [env: VAYLIX_USER]
     #[arg(long, global = true, value_name = "NAME")]
     pub(crate) user: Option<String>,
-    /// Password or API token; visible to other users of this machine: prefer the environment, a file or the prompt
-    /// [default: that of the installed server, or vaylix on loopback] [env: VAYLIX_PASSWORD]
+    /// Password or API token; visible to other users of this machine: prefer the environment, a file or the
+    /// prompt [default: that of the installed server, or vaylix on loopback] [env: VAYLIX_PASSWORD]
     #[arg(long, global = true, value_name = "PASSWORD")]
     pub(crate) password: Option<String>,
     /// File whose first line is the password [env: VAYLIX_PASSWORD_FILE]
@@ -250,11 +250,12 @@ pub(crate) struct EtcdImport {
     /// Import although some keys cannot come along
     #[arg(long)]
     pub(crate) leave_out: bool,
-    /// User who owns the leases, and so can renew them; with PREFIX, those whose first key has it. Needs write
-    /// permission on their keys; may be repeated [default: you]
+    /// User who owns the leases, and so can renew them; with PREFIX, those whose first key has it. Needs
+    /// write permission on their keys; may be repeated [default: you]
     #[arg(long, value_name = "[PREFIX=]USER")]
     pub(crate) lease_owner: Vec<String>,
-    /// Listener of the cluster for etcd's API [default: the leader's --etcd-advertise-addr, or its --etcd-port]
+    /// Listener of the cluster for etcd's API [default: the leader's --etcd-advertise-addr, or its
+    /// --etcd-port]
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) to: Option<String>,
     /// User of etcd

@@ -352,8 +352,8 @@ pub enum Op<'a> {
         /// Their ids.
         leases: Vec<u64>,
     },
-    /// The same for the leases that these revisions have granted: an id that a client has chosen may belong to
-    /// a later lease by now.
+    /// The same for the leases that these revisions have granted: an id that a client has chosen may belong
+    /// to a later lease by now.
     #[serde(rename = "LX")]
     EndGrants {
         /// The revisions.

@@ -1,5 +1,5 @@
-//! etcd's requests about keys as those of the engine. What etcd refuses by its form is refused here, in the same
-//! order.
+//! etcd's requests about keys as those of the engine. What etcd refuses by its form is refused here, in the
+//! same order.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -1,5 +1,5 @@
-//! What etcd's API tells about the cluster, and its logins: the services Cluster, Maintenance and Auth, `/version`
-//! and `/health`.
+//! What etcd's API tells about the cluster, and its logins: the services Cluster, Maintenance and Auth,
+//! `/version` and `/health`.
 
 use axum::body::Body;
 use http::{Response, StatusCode};

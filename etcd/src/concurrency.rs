@@ -1,8 +1,8 @@
 //! The services Lock and Election.
 //!
-//! A contender has the key `NAME/LEASE`, with the id in hexadecimal digits, and the key that was created first
-//! wins. Go's client does the same by itself, so both exclude each other. Each contender waits on its own node,
-//! for the key that was created before its own.
+//! A contender has the key `NAME/LEASE`, with the id in hexadecimal digits, and the key that was created
+//! first wins. Go's client does the same by itself, so both exclude each other. Each contender waits on its
+//! own node, for the key that was created before its own.
 
 use std::future::poll_fn;
 use std::time::Duration;

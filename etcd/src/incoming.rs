@@ -75,7 +75,8 @@ impl Incoming {
         Ok(())
     }
 
-    /// The next message of a stream; none when the client has closed its half. Dropping the future loses nothing.
+    /// The next message of a stream; none when the client has closed its half. Dropping the future loses
+    /// nothing.
     pub(crate) async fn next<T: Request>(&mut self) -> Result<Option<T>> {
         let bytes =
             if self.form == Form::Grpc { self.next_frame().await? } else { self.next_document().await? };

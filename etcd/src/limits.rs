@@ -37,8 +37,8 @@ pub(crate) const TTL_SECONDS_MAX: i64 = 9_000_000_000;
 pub(crate) const CALLS_MAX: usize = 32_768;
 pub(crate) const CALLS_PER_CONNECTION_MAX: u32 = 4096;
 
-/// Go's client sends the renewals of all its leases at once, each in a frame. This window has room for as many
-/// of them as two streams can have unread.
+/// Go's client sends the renewals of all its leases at once, each in a frame. This window has room for as
+/// many of them as two streams can have unread.
 pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 6 << 20;
 
 /// How often a quiet watch tells its revision, if it asks for that.

@@ -163,7 +163,8 @@ async fn serve(
         Ok(admitted) => admitted,
         Err(status) => {
             if form == Form::Json {
-                // HTTP/1.1 closes a connection whose request was not read, and the client may miss the refusal.
+                // HTTP/1.1 closes a connection whose request was not read, and the client may miss the
+                // refusal.
                 let mut unread =
                     Incoming::new(origin.anonymous().room(), body, form, SMALL_MESSAGE_BYTES_MAX);
                 drop(shared.anonymous_bodies.wait(origin.address(), unread.arrival()).await);

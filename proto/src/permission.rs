@@ -68,7 +68,8 @@ impl Permissions {
     pub const NONE: Self = Self(0);
     /// Every permission.
     pub const ALL: Self = Self((1 << Permission::ALL.len()) - 1);
-    /// Those that an administrator has by name. `admin` implies later ones, which earlier releases cannot read.
+    /// Those that an administrator has by name. `admin` implies later ones, which earlier releases cannot
+    /// read.
     pub const OF_ADMIN: Self = Self::ALL.without(Self::of(&[Permission::Inspect]));
 
     /// The set of exactly these.

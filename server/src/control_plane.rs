@@ -99,8 +99,8 @@ impl BoundListeners {
     }
 }
 
-/// The advertised address of a listener: the `given` one, or else its port on the host in `advertised`. None if
-/// other machines cannot connect to it there.
+/// The advertised address of a listener: the `given` one, or else its port on the host in `advertised`. None
+/// if other machines cannot connect to it there.
 pub(crate) fn advertised_address(
     given: Option<&String>,
     bound: SocketAddr,

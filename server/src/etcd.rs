@@ -1,5 +1,5 @@
-//! The listener for etcd's API: bound first, and served when the node is ready. It runs on the threads of the data
-//! plane, because a write then reaches the log without waking another thread.
+//! The listener for etcd's API: bound first, and served when the node is ready. It runs on the threads of the
+//! data plane, because a write then reaches the log without waking another thread.
 
 use std::net::SocketAddr;
 
@@ -52,8 +52,8 @@ impl Bound {
         self.0.as_ref().map_or(0, |_| connections_within(open_files::limit()))
     }
 
-    /// Serves from now on. `advertised` is where other nodes reach this one. The future that is returned stops the
-    /// listener.
+    /// Serves from now on. `advertised` is where other nodes reach this one. The future that is returned
+    /// stops the listener.
     pub(crate) fn serve(
         self,
         flags: &Flags,

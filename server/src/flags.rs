@@ -137,8 +137,9 @@ pub(crate) struct Flags {
     #[arg(long, help_heading = CONTROL, value_parser = boolean)]
     pub(crate) metrics_without_tls: bool,
 
-    /// Port of a listener for etcd's v3 API (0: any free port); uses the server's TLS settings. Give it to all nodes.
-    /// With it, --max-value-bytes is 1536KiB by default, and --watch-history-bytes 256MiB [default: no listener].
+    /// Port of a listener for etcd's v3 API (0: any free port); uses the server's TLS settings. Give it to
+    /// all nodes. With it, --max-value-bytes is 1536KiB by default, and --watch-history-bytes 256MiB
+    /// [default: no listener].
     #[arg(long, help_heading = ETCD, value_parser = port)]
     pub(crate) etcd_port: Option<u16>,
 
@@ -146,8 +147,8 @@ pub(crate) struct Flags {
     #[arg(long, default_value = "127.0.0.1", help_heading = ETCD, value_parser = text)]
     pub(crate) etcd_bind: String,
 
-    /// Advertised `host:port` of this node's listener for etcd's API [default: --etcd-port on the node's advertised host,
-    /// unless --etcd-bind is a loopback address].
+    /// Advertised `host:port` of this node's listener for etcd's API [default: --etcd-port on the node's
+    /// advertised host, unless --etcd-bind is a loopback address].
     #[arg(long, help_heading = ETCD, value_parser = text)]
     pub(crate) etcd_advertise_addr: Option<String>,
 
@@ -243,7 +244,8 @@ pub(crate) struct Flags {
     #[arg(long, help_heading = AUDIT, value_parser = path())]
     pub(crate) audit_log_path: Option<PathBuf>,
 
-    /// Write all commands to the audit log, with the keys that they change, not only those that matter for security.
+    /// Write all commands to the audit log, with the keys that they change, not only those that matter for
+    /// security.
     #[arg(long, help_heading = AUDIT, value_parser = boolean)]
     pub(crate) audit_commands: bool,
 

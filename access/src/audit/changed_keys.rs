@@ -1,7 +1,7 @@
 //! What a change of keys names in the audit log: keys, patterns and leases, never a value.
 //!
-//! The details are `key`, `key.2`, `key.3` and so on, and the same for `pattern`, `range` and `lease`. What does not fit
-//! in one event continues in further events of the same request.
+//! The details are `key`, `key.2`, `key.3` and so on, and the same for `pattern`, `range` and `lease`. What
+//! does not fit in one event continues in further events of the same request.
 
 use vaylix_engine::kv::{Change, Step};
 use vaylix_proto::table::Class;
@@ -86,8 +86,8 @@ impl ChangedKeys {
         1 + self.named.iter().map(|(_, text)| size(text)).sum::<usize>() / EVENT_BYTES
     }
 
-    /// The details of each event; at least one list. Of a transaction with a `reply`, only the executed branch
-    /// counts.
+    /// The details of each event; at least one list. Of a transaction with a `reply`, only the executed
+    /// branch counts.
     pub(crate) fn details(&self, reply: Option<&Reply>) -> Vec<Vec<(String, &str)>> {
         let (then, otherwise) = self.named.split_at(self.then_count.unwrap_or(0));
         let named = match (self.then_count, reply) {

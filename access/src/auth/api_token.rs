@@ -1,8 +1,8 @@
 //! Logins with API tokens: long-lived credentials that are valid on every node.
 //!
-//! The replicated [record](crate::rbac::record::Token) has the SHA-256 of a token. A token cannot be guessed, so
-//! a login needs neither a password hash nor the lockout. A login ends when its node applies the revocation, or
-//! when the time of the log reaches the expiry.
+//! The replicated [record](crate::rbac::record::Token) has the SHA-256 of a token. A token cannot be guessed,
+//! so a login needs neither a password hash nor the lockout. A login ends when its node applies the
+//! revocation, or when the time of the log reaches the expiry.
 
 use std::net::SocketAddr;
 
@@ -37,7 +37,8 @@ pub(crate) fn generate() -> Result<(Text, Secret), ErrorReply> {
     Ok((id.into(), text))
 }
 
-/// What the record of a token has of its text. The time that comparing two takes reveals nothing about a token.
+/// What the record of a token has of its text. The time that comparing two takes reveals nothing about a
+/// token.
 pub(crate) fn digest(text: &str) -> String {
     hex(&Sha256::digest(text.as_bytes()))
 }

@@ -113,8 +113,8 @@ impl Gateway {
         })
     }
 
-    /// Checks a password, or an API token in its place. On success the client context gets the identity of that user. On a server without
-    /// authentication every client is `anonymous`.
+    /// Checks a password, or an API token in its place. On success the client context gets the identity of
+    /// that user. On a server without authentication every client is `anonymous`.
     ///
     /// A wrong password and an unknown or disabled user take the same time and get the same answer (`SRV-008`). After
     /// too many of them the answer is `SRV-031` for a while, without hashing; see [`Lockout`](crate::Lockout). Hashing
@@ -200,7 +200,8 @@ impl Gateway {
             _ => {
                 // Clients send the default password by themselves when they have none: it is no guess.
                 let is_default = are_default_credentials(password, password);
-                // Nor is the previous password. A user without one costs the same hash, so the time tells nothing.
+                // Nor is the previous password. A user without one costs the same hash, so the time tells
+                // nothing.
                 let hasher = &self.0.auth.hasher;
                 let is_previous =
                     hasher.verify_for(peer.ip(), Secret::from(password), previous_hash, is_awaited);

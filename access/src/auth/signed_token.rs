@@ -1,9 +1,10 @@
-//! The tokens of etcd's API. Its clients spread their calls, so a token holds on every node, and none stores it.
+//! The tokens of etcd's API. Its clients spread their calls, so a token holds on every node, and none stores
+//! it.
 //!
-//! A token is `vxe_USER_REVISION_END_MAC`: the user in hexadecimal digits, the access revision and the end of the
-//! login, and a MAC of these and of the user's creation and password hash. So a new password ends the token. The
-//! hash has a secret salt, so a token does not help to guess the cluster secret, from which the key comes. No
-//! backup has that key.
+//! A token is `vxe_USER_REVISION_END_MAC`: the user in hexadecimal digits, the access revision and the end of
+//! the login, and a MAC of these and of the user's creation and password hash. So a new password ends the
+//! token. The hash has a secret salt, so a token does not help to guess the cluster secret, from which the
+//! key comes. No backup has that key.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -64,8 +65,8 @@ impl fmt::Debug for TokenKey {
 }
 
 impl Caller {
-    /// Logs in, and returns a token for later calls. An API token is its own, and so lasts as long as it does.
-    /// None if the server has no logins.
+    /// Logs in, and returns a token for later calls. An API token is its own, and so lasts as long as it
+    /// does. None if the server has no logins.
     pub fn sign_in<'a>(
         &'a mut self,
         key: &'a TokenKey,

@@ -2,8 +2,8 @@
 //!
 //! A token is 32 random bytes. Only its digest is kept, in memory, on the node that issued it: a restart ends all of
 //! them. The permissions of its bearer are determined for every request, by the current rules. It ends early when its
-//! user is removed or disabled, or gets another password. That of a login by an [API token](super::api_token) ends
-//! with that token instead of the password.
+//! user is removed or disabled, or gets another password. That of a login by an [API token](super::api_token)
+//! ends with that token instead of the password.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;

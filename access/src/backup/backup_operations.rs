@@ -88,8 +88,8 @@ impl Caller {
         })
     }
 
-    /// Executes RESTORE FROM, or RESTORE CHECK FROM. `with_users`, the users, roles and API tokens of the backup
-    /// then replace those of the cluster.
+    /// Executes RESTORE FROM, or RESTORE CHECK FROM. `with_users`, the users, roles and API tokens of the
+    /// backup then replace those of the cluster.
     pub fn restore_backup(&mut self, path: Text, is_check: bool, with_users: bool) -> Call<'_, Restored> {
         Box::pin(async move {
             let dump = Dump::File(path.clone());
@@ -142,8 +142,8 @@ impl Caller {
         self.gateway.check_feature_level(&update.edits()?).map(|()| changes)
     }
 
-    /// Whether the caller may transfer backups with users. With their hashes it could guess passwords, and with
-    /// a forged backup become an administrator.
+    /// Whether the caller may transfer backups with users. With their hashes it could guess passwords, and
+    /// with a forged backup become an administrator.
     fn may_transfer_users(&mut self) -> Result<bool, ErrorReply> {
         self.client.renew(&*self.gateway.policy()?);
         Ok(self.client.identity().is_some_and(|own| own.rights().allow_everywhere(Permission::Admin.into())))

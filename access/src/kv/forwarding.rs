@@ -64,8 +64,8 @@ impl Caller {
 }
 
 impl Gateway {
-    /// Sends a request once, and waits until this node has applied its result: as on etcd, a serializable read
-    /// here sees the client's own write. `SRV-037` if no leader has executed it.
+    /// Sends a request once, and waits until this node has applied its result: as on etcd, a serializable
+    /// read here sees the client's own write. `SRV-037` if no leader has executed it.
     pub(super) async fn ask_leader(&self, request: &Request<'_>) -> Outcome {
         let no_leader = || errors::not_leader(None);
         let leader =

@@ -1,5 +1,5 @@
-//! What etcd's API tells about the cluster. Each node's URL is a system record, so that all nodes know it, also
-//! while that node is down.
+//! What etcd's API tells about the cluster. Each node's URL is a system record, so that all nodes know it,
+//! also while that node is down.
 
 use std::time::Duration;
 
@@ -102,7 +102,8 @@ impl Gateway {
         String::from_utf8(self.0.reader.system_get(&format!("{URL_RECORD_PREFIX}{name}"))?.into()).ok()
     }
 
-    /// Tells the cluster where this node serves etcd's API, or that it does not, as soon as there is a leader.
+    /// Tells the cluster where this node serves etcd's API, or that it does not, as soon as there is a
+    /// leader.
     pub fn announce_kv_url(&self, url: Option<String>) {
         let (gateway, Some(name)) = (self.clone(), self.0.server_info.node_id.clone()) else { return };
         if self.0.node.rpc_handler().is_none() {

@@ -70,8 +70,8 @@ impl Gateway {
         Err(errors::contended())
     }
 
-    /// Commits edits that were made from `policy`; false if the rules have changed since. The caller holds the
-    /// lock for changes.
+    /// Commits edits that were made from `policy`; false if the rules have changed since. The caller holds
+    /// the lock for changes.
     pub(super) async fn commit_edits(&self, policy: &Policy, edits: Vec<Edit>) -> Result<bool, ErrorReply> {
         if edits.is_empty() {
             return Ok(true);

@@ -77,8 +77,8 @@ pub(crate) fn access_of(state: &StateView) -> Result<Access, ErrorReply> {
 }
 
 impl PolicyUpdate<'_> {
-    /// Replaces all users, roles and tokens by those of a backup. The user `operator` keeps the password and gets
-    /// the role `admin`: the passwords of the backup's administrators may be lost.
+    /// Replaces all users, roles and tokens by those of a backup. The user `operator` keeps the password and
+    /// gets the role `admin`: the passwords of the backup's administrators may be lost.
     ///
     /// A user who exists already keeps the leases, and the sessions if the password stays the same.
     pub(crate) fn restore(&mut self, access: &Access, operator: &Text) -> Result<AccessChanges, ErrorReply> {

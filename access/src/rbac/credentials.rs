@@ -149,7 +149,8 @@ impl Caller {
         })
     }
 
-    /// The API tokens of a user, by id. Without one: those of all users, or without `user_admin` the caller's own.
+    /// The API tokens of a user, by id. Without one: those of all users, or without `user_admin` the caller's
+    /// own.
     pub fn tokens(&mut self, user: Option<Text>) -> Call<'_, Vec<TokenView>> {
         let user = user.or_else(|| self.without_user_admin().map(|own| own.user().clone()));
         self.operate(Operation::new(OperationKind::ListTokens).of_user(user.clone()), |gateway| async move {

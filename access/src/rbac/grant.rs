@@ -121,7 +121,8 @@ impl Rights {
         })
     }
 
-    /// Whether the permission holds on every key that begins with these bytes, in which `*` and `?` are literal.
+    /// Whether the permission holds on every key that begins with these bytes, in which `*` and `?` are
+    /// literal.
     pub(crate) fn allow_prefix(&self, permission: Permission, prefix: &[u8]) -> bool {
         let is_wide_enough = |pattern: &str| {
             pattern.strip_suffix('*').is_some_and(|literal| {

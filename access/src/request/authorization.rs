@@ -158,8 +158,8 @@ impl Gateway {
     /// Authorizes a command again, because the access rules have changed since.
     ///
     /// # Errors
-    /// `SRV-007` when the user or its API token is gone, `SRV-033` when maintenance mode has been turned on, `SRV-017` when the
-    /// permission is gone.
+    /// `SRV-007` when the user or its API token is gone, `SRV-033` when maintenance mode has been turned on,
+    /// `SRV-017` when the permission is gone.
     pub(crate) fn reauthorize(&self, authorized: &mut AuthorizedCommand) -> Result<(), ErrorReply> {
         if authorized.identity.as_ref().is_some_and(|identity| self.has_expired(identity)) {
             return Err(errors::login_required());

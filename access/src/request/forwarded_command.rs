@@ -126,8 +126,8 @@ enum WireResult {
 }
 
 impl Gateway {
-    /// Has the leader authorize, execute and audit commands as those of this client, and waits until this node
-    /// has applied the results. The commands are sent once at most.
+    /// Has the leader authorize, execute and audit commands as those of this client, and waits until this
+    /// node has applied the results. The commands are sent once at most.
     ///
     /// `None` if no leader has executed any: this node leads, no leader that takes commands is reachable, or
     /// the client has no login.

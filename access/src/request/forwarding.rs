@@ -2,10 +2,11 @@
 //!
 //! The follower authenticates the client. The leader authorizes, executes and audits the request as one of the same user,
 //! from the same address. No password travels between them: the leader is told who logged in, and which password that user
-//! had then, as a digest of its stored hash, or the id of the API token. So a login ends for the leader when it ends for every other node.
+//! had then, as a digest of its stored hash, or the id of the API token. So a login ends for the leader when
+//! it ends for every other node.
 //!
-//! A [command](forwarded_command) serves any listener, and a [call](kv::forwarding) etcd's API. An operation of
-//! the control plane is opaque here; it serves what is no command, and nodes of release 0.11.
+//! A [command](forwarded_command) serves any listener, and a [call](kv::forwarding) etcd's API. An operation
+//! of the control plane is opaque here; it serves what is no command, and nodes of release 0.11.
 
 use std::fmt::Display;
 use std::net::SocketAddr;

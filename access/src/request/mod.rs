@@ -49,7 +49,8 @@ use crate::status::latency::RequestClass;
 
 pub use forwarded_requests::ForwardedRequests;
 
-/// The connection ids of the control plane begin here, on every node. Their changes of keys are always audited.
+/// The connection ids of the control plane begin here, on every node. Their changes of keys are always
+/// audited.
 pub const CONTROL_PLANE_CONNECTION_ID_MIN: u64 = 1 << 48;
 
 /// A client: where it connects from, and its current identity.
@@ -523,8 +524,9 @@ impl Entry {
         u32::try_from(count).unwrap_or(u32::MAX).min(AUDIT_KEY_EVENTS_MAX)
     }
 
-    /// Whether the request gets an event of the type `command`, whatever its outcome. Unlike those that are always
-    /// audited, it is executed while the log cannot be written: a delete must be possible on a full disk.
+    /// Whether the request gets an event of the type `command`, whatever its outcome. Unlike those that are
+    /// always audited, it is executed while the log cannot be written: a delete must be possible on a full
+    /// disk.
     fn has_command_event(&self) -> bool {
         let is_write = |opcode: Opcode| opcode.rules().class == Class::Write && !opcode.rules().is_audited;
         self.client.recorder.audit.settings().commands

@@ -1,9 +1,10 @@
-//! The watches of one stream of etcd's API. Each is a position in the history, which the [hub](super::hub) wakes
-//! by the common prefix of its keys. It sends no state, and ends where the history has a gap.
+//! The watches of one stream of etcd's API. Each is a position in the history, which the [hub](super::hub)
+//! wakes by the common prefix of its keys. It sends no state, and ends where the history has a gap.
 //!
 //! - **A notice has whole revisions**, and each watch gets them in order.
-//! - **Progress is exact.** A request notes the revision of the history. All watches then read up to that revision
-//!   and no further, and only then the answer follows. So no event up to it comes later, and none above it before.
+//! - **Progress is exact.** A request notes the revision of the history. All watches then read up to that
+//!   revision and no further, and only then the answer follows. So no event up to it comes later, and none
+//!   above it before.
 //! - **Rights are checked after the events were read**, so none is sent that came after the right had ended.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -180,8 +181,8 @@ impl SpanWatches {
         Box::pin(async move {
             let context = self.caller.begin_kv(&Operation::new(OperationKind::EtcdWatch)).await?;
             let revision = conclude(context, self.begin(id, subject).await.map_err(Error::from))?;
-            // The events of the present revision are gone, as after `clear`. A client that reads and then watches
-            // from that revision would fail again and again, until the next write.
+            // The events of the present revision are gone, as after `clear`. A client that reads and then
+            // watches from that revision would fail again and again, until the next write.
             let is_stuck =
                 matches!(self.decided.back(), Some(Notice::Compacted { floor, .. }) if *floor > revision);
             if is_stuck && let Err(error) = self.caller.kv_call(&Call::Change(Change::Pass(revision))).await {
@@ -234,7 +235,8 @@ impl SpanWatches {
                     must_notify: false,
                 };
                 self.each.insert(id, watch);
-                // The round that is under way may have passed this id, and the rules may have changed meanwhile.
+                // The round that is under way may have passed this id, and the rules may have changed
+                // meanwhile.
                 (self.is_unfinished, self.is_due, self.checked) = (true, true, 0);
                 // It may be below the start of this watch.
                 self.target = None;
@@ -256,8 +258,8 @@ impl SpanWatches {
         self.each.remove(&id).map(|watch| self.caller.gateway.0.watches.remove(&watch.slot)).is_some()
     }
 
-    /// Asks for a [`Notice::Progress`]. It waits until the state has reached the starts of all watches: a client
-    /// resumes each of them after that revision.
+    /// Asks for a [`Notice::Progress`]. It waits until the state has reached the starts of all watches: a
+    /// client resumes each of them after that revision.
     pub fn request_progress(&mut self) {
         self.requests += 1;
     }
@@ -268,7 +270,8 @@ impl SpanWatches {
         self.requests > 0
     }
 
-    /// Has the watches that ask for it tell their revision: those that were quiet since the last call, or `all`.
+    /// Has the watches that ask for it tell their revision: those that were quiet since the last call, or
+    /// `all`.
     pub fn notify(&mut self, all: bool) {
         for watch in self.each.values_mut().filter(|watch| watch.subject.notifies) {
             watch.must_notify |= std::mem::replace(&mut watch.is_quiet, true) || all;

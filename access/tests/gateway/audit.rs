@@ -338,7 +338,8 @@ fn every_always_audited_command_has_an_event() {
         server.stop().await;
         let lines = reported(&dir);
         let always_audited = lines[1..].iter().filter(|line| line.contains("SRV-034")).count();
-        // flushdb and 3 deletions by pattern, also as steps of a transaction, 2 backups, 2 restores, 4 of users, 6 of roles, 2 of maintenance, 2 of members, 3 of replication.
+        // flushdb and 3 deletions by pattern, also as steps of a transaction, 2 backups, 2 restores, 4 of
+        // users, 6 of roles, 2 of maintenance, 2 of members, 3 of replication.
         assert_eq!(always_audited, 2 + 3 + 2 + 2 + 4 + 6 + 2 + 2 + 3, "{lines:#?}");
     });
 }

@@ -230,8 +230,8 @@ fn oracle(
     Ok(if is_open { "queued" } else { "run" })
 }
 
-/// Every command × every kind of grants × in and out of a transaction × in and out of maintenance mode × a login
-/// by password or by token.
+/// Every command × every kind of grants × in and out of a transaction × in and out of maintenance mode × a
+/// login by password or by token.
 #[test]
 fn every_command_with_every_kind_of_grants() {
     run(async |dir| {

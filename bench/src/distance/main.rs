@@ -1,5 +1,5 @@
-//! `vaylix-bench-distance`: puts a distance between the nodes of a cluster, and measures the writes of clients
-//! that think for random times. `bench/distance` runs both.
+//! `vaylix-bench-distance`: puts a distance between the nodes of a cluster, and measures the writes of
+//! clients that think for random times. `bench/distance` runs both.
 
 #[path = "../etcd_client.rs"]
 mod etcd_client;

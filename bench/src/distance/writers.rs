@@ -1,6 +1,7 @@
 //! Clients that each write, wait for the answer, and think for a random time.
 //!
-//! Clients that do not think would all write in step with the commits, and never wait for the entry of another.
+//! Clients that do not think would all write in step with the commits, and never wait for the entry of
+//! another.
 
 use std::io::Write;
 use std::net::SocketAddr;

@@ -28,8 +28,8 @@ use crate::watch::Watch;
 
 /// A client of one server, or of the servers of a cluster.
 ///
-/// Clones are cheap and share the same connections, so a program needs one client, however many tasks it has. They need
-/// the runtime of tokio on which the client was created.
+/// Clones are cheap and share the same connections, so a program needs one client, however many tasks it has.
+/// They need the runtime of tokio on which the client was created.
 ///
 /// Each call waits until it is done, at most as long as the [timeout](crate::Options::timeout). A lost connection, or the end of a
 /// leader, makes a call take longer and does not make it fail: see the [crate's documentation](crate#what-the-client-promises).

@@ -1,7 +1,8 @@
 //! Opens the connections of a client: to the first server of its cluster that answers.
 //!
 //! A frozen node accepts a connection and says nothing, and so does a firewall that drops packets. So an
-//! attempt never holds up the next one for long: the attempts race, and the client logs in at the winner only.
+//! attempt never holds up the next one for long: the attempts race, and the client logs in at the winner
+//! only.
 
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};

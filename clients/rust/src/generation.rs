@@ -1,5 +1,5 @@
-//! Keeps the numbers of one cluster from matching in the next: each counts its revisions from 1, and lease ids
-//! and the tokens of locks are revisions.
+//! Keeps the numbers of one cluster from matching in the next: each counts its revisions from 1, and lease
+//! ids and the tokens of locks are revisions.
 
 use vaylix_proto::{Command, Operand, Relation};
 

@@ -435,7 +435,8 @@ impl Lane {
                 self.confirm(&pending);
                 continue;
             }
-            // A write that the last cluster may have executed is not repeated here: this one does not know its writer.
+            // A write that the last cluster may have executed is not repeated here: this one does not know
+            // its writer.
             if !pending.generation.fits(*generation) {
                 outdate(&mut pending.command);
             }

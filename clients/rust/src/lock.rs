@@ -183,8 +183,8 @@ async fn until_lost<F: Future>(lease: &Lease, work: F) -> Option<F::Output> {
     .await
 }
 
-/// Waits until the key belongs to this lease, and returns it. Returns nothing when the lease may have left the
-/// queue unseen, before the state that the watch has brought.
+/// Waits until the key belongs to this lease, and returns it. Returns nothing when the lease may have left
+/// the queue unseen, before the state that the watch has brought.
 async fn next_holder(watch: &mut Watch, lease: u64) -> Result<Option<Entry>, Error> {
     loop {
         match watch.next().await? {

@@ -2,8 +2,8 @@
 //!
 //! The *seeds* are the addresses of the URL. The other members are learnt from the servers, by names that may
 //! lead nowhere from here, or into another cluster. So only the seeds say which cluster is the client's: the
-//! first one that answers, and later more than half of them, if no server of the old cluster answers any more.
-//! A client that *adopts* another cluster in this way begins a new [`Generation`].
+//! first one that answers, and later more than half of them, if no server of the old cluster answers any
+//! more. A client that *adopts* another cluster in this way begins a new [`Generation`].
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -18,8 +18,8 @@ use crate::protocol::Endpoint;
 /// The maximum number of members that are remembered besides the seeds.
 const MEMBERS_MAX: usize = 16;
 
-/// A silent server stays behind those that refuse within this time: an election may be the reason for that. It
-/// is short, because a leader that is cut off from the others refuses for ever.
+/// A silent server stays behind those that refuse within this time: an election may be the reason for that.
+/// It is short, because a leader that is cut off from the others refuses for ever.
 const SILENCE_PENALTY: Duration = Duration::from_secs(2);
 
 /// How long the servers of the client's cluster have to answer when the seeds lead into another one, and the

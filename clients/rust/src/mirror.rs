@@ -93,8 +93,8 @@ impl Mirror {
     /// Waits until something has changed since the last call, or since the start.
     ///
     /// # Errors
-    /// The mirror has stopped: the login was refused, or the user may not read these keys any more. It goes on
-    /// after [`Client::set_login`](crate::Client::set_login).
+    /// The mirror has stopped: the login was refused, or the user may not read these keys any more. It goes
+    /// on after [`Client::set_login`](crate::Client::set_login).
     pub async fn changed(&mut self) -> Result<(), Error> {
         let has_news = self.changes.has_changed().unwrap_or(false);
         if has_news || self.changes.borrow().is_none() {

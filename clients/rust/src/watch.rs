@@ -1,7 +1,7 @@
 //! Watching keys: their present state, and then every change in order.
 //!
-//! The watches of a client share a [connection](crate::feed) to any node. When that is lost, each resumes after
-//! the last change that the program has: no change is missing, and none comes twice.
+//! The watches of a client share a [connection](crate::feed) to any node. When that is lost, each resumes
+//! after the last change that the program has: no change is missing, and none comes twice.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

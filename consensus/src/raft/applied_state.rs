@@ -414,8 +414,8 @@ impl AppliedState {
         self.log_bytes.load(Ordering::Acquire) - stored
     }
 
-    /// The state as it is now; `None` before anything was applied. Takes no time however large the state is, but
-    /// a durable history is copied.
+    /// The state as it is now; `None` before anything was applied. Takes no time however large the state is,
+    /// but a durable history is copied.
     pub(crate) fn view(&self) -> Option<View> {
         let core = self.core.lock();
         let meta = codec::snapshot_meta(core.last_applied?, core.membership.clone());

@@ -1,8 +1,8 @@
 //! At a start, deletes a log that conflicts with the snapshot.
 //!
-//! A follower stores a snapshot from the leader first, and openraft deletes a conflicting log afterwards. After
-//! a crash in between, openraft only purges what the snapshot covers, and only if the log ends with a lower
-//! id. Entries would survive that the cluster has replaced.
+//! A follower stores a snapshot from the leader first, and openraft deletes a conflicting log afterwards.
+//! After a crash in between, openraft only purges what the snapshot covers, and only if the log ends with a
+//! lower id. Entries would survive that the cluster has replaced.
 //!
 //! The snapshot ends with a committed entry. If the log has another one there, or ends earlier, then all that
 //! it has is either in the snapshot or can never be committed (Raft thesis §5.1).

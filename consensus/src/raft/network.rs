@@ -1,8 +1,8 @@
 //! openraft's calls to peers, carried by a [`PeerTransport`] in MessagePack.
 //!
-//! openraft has one request to a peer in flight. The leader sends new entries before openraft asks for them, to
-//! distant peers several at a time, and answers openraft from what the peer has acknowledged. After a failure
-//! or a conflict it gives up those messages and sends what openraft asks for.
+//! openraft has one request to a peer in flight. The leader sends new entries before openraft asks for them,
+//! to distant peers several at a time, and answers openraft from what the peer has acknowledged. After a
+//! failure or a conflict it gives up those messages and sends what openraft asks for.
 
 mod append_state;
 
@@ -114,7 +114,8 @@ impl PeerReplicators {
         Self { transport, appends, commit_notifier, applied_state, votes, replicators, windowed }
     }
 
-    /// Whether the node takes several messages with entries at a time, as far as the last connection has shown.
+    /// Whether the node takes several messages with entries at a time, as far as the last connection has
+    /// shown.
     pub(crate) fn takes_window(&self, node: u64) -> bool {
         self.windowed.lock().contains(&node)
     }
@@ -149,7 +150,8 @@ impl PeerReplicators {
     }
 
     /// Sends entries that this leader has just handed to its own log after `previous`, to every peer that has
-    /// or is getting everything before them: in parallel with the write to its own disk (Raft thesis §10.2.1).
+    /// or is getting everything before them: in parallel with the write to its own disk (Raft thesis
+    /// §10.2.1).
     ///
     /// openraft sends an entry only when it is on the disk of the leader, so that a write takes the time of two disks.
     /// Raft does not require that order: an entry counts for a node when it is on the disk of that node, and openraft
@@ -164,9 +166,11 @@ impl PeerReplicators {
         entries: Vec<codec::Entry>,
     ) {
         let vote = leadership.vote();
-        // A leader that may write has applied an entry of its own term. The state is locked while it is applied.
+        // A leader that may write has applied an entry of its own term. The state is locked while it is
+        // applied.
         let committed = self.applied_state.applied_record_index();
-        // Unless the worker proposes ahead, a peer that is behind gets the next entries together, for one sync.
+        // Unless the worker proposes ahead, a peer that is behind gets the next entries together, for one
+        // sync.
         let is_ahead = committed < codec::record_id(&previous).index;
         let is_ready = |replicator: &&Arc<PeerReplicator>| {
             let takes_window = |node: NodeId| is_ahead && self.takes_window(node.get());
@@ -293,7 +297,8 @@ impl PeerReplicator {
         is_new_commit: bool,
         time_max: Duration,
     ) -> AppendAnswer {
-        // openraft has found no entries to send. The error makes it look again whether the log begins later now.
+        // openraft has found no entries to send. The error makes it look again whether the log begins later
+        // now.
         let next = request.prev_log_id.map_or(1, |id| codec::sequence(id.index).next().get());
         if next <= self.applied_state.damaged_log.up_to() {
             return Err(unreachable("the log of this leader is damaged there").into());
@@ -303,13 +308,14 @@ impl PeerReplicator {
             let append_state = self.append_state.lock();
             (append_state.has_previous(AppendKey::of(request)), append_state.has_just_answered())
         };
-        // In both cases openraft takes an earlier response for one of this moment. Nothing relies on its clocks.
+        // In both cases openraft takes an earlier response for one of this moment. Nothing relies on its
+        // clocks.
         if has_previous && has_just_answered {
             // The commit index can go with the next entry or heartbeat.
             self.commit_index.set_commit_index(committed);
         } else if has_previous && is_new_commit {
-            // The peer is far away. openraft would report no acknowledgement for a round trip if it waited, and
-            // reads would wait for a heartbeat with the commit index.
+            // The peer is far away. openraft would report no acknowledgement for a round trip if it waited,
+            // and reads would wait for a heartbeat with the commit index.
             self.commit_index.mark_sent(committed);
             let (sender, body) = (Arc::clone(self), encode(request));
             tokio::spawn(async move {

@@ -115,15 +115,15 @@ pub(crate) async fn wait_until_replicated_to_all(raft: &Raft, record_index: u64)
 /// The index of an entry, and the result of each of its operations with the revision after it.
 pub(crate) type EntryOutcome = Result<(u64, Vec<(Outcome, u64)>), ProposeError>;
 
-/// Hands one entry to openraft, which appends entries in the order of these calls. The returned future ends when
-/// the entry is durable on a quorum and applied here.
+/// Hands one entry to openraft, which appends entries in the order of these calls. The returned future ends
+/// when the entry is durable on a quorum and applied here.
 pub(crate) async fn propose(raft: &Raft, body: EntryBody) -> BoxFuture<'static, EntryOutcome> {
     let written = raft.client_write_ff(body).await;
     Box::pin(async move {
         match written.map_err(|_stopped| ProposeError::Closed)?.await {
             Ok(Ok(response)) => Ok((codec::sequence(response.log_id.index).get(), response.data.0)),
-            // The entry may never have been appended. But a new leader may also have truncated it here while another
-            // node still has it: if that node leads next, the entry is committed after all.
+            // The entry may never have been appended. But a new leader may also have truncated it here while
+            // another node still has it: if that node leads next, the entry is committed after all.
             Ok(Err(ClientWriteError::ForwardToLeader(_) | ClientWriteError::ChangeMembershipError(_)))
             | Err(_) => Err(ProposeError::OutcomeUnknown),
         }

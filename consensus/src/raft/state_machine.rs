@@ -88,8 +88,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         I::IntoIter: OptionalSend,
     {
         let mut applied: Vec<Applied> = Vec::new();
-        // Only the entries in the worker's window have callers who wait. The other answers are freed at once: a
-        // follower that catches up, or a start, applies many entries in one call.
+        // Only the entries in the worker's window have callers who wait. The other answers are freed at once:
+        // a follower that catches up, or a start, applies many entries in one call.
         let mut content = LogContent { wal: &self.wal, entries: VecDeque::new() };
         for entry in entries {
             self.applied_state.apply_pause.wait_until_over().await;

@@ -420,7 +420,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         if self.forwarded.is_empty() {
             return Ok(());
         }
-        // This node may have led until a moment ago. Boxed: every request would have to carry this future along.
+        // This node may have led until a moment ago. Boxed: every request would have to carry this future
+        // along.
         Box::pin(self.drain_writes()).await?;
         let requests = std::mem::take(&mut self.forwarded);
         let answers = self.server.gateway.forward_requests(self.session.client(), requests);

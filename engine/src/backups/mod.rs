@@ -112,9 +112,9 @@ impl BackupDir {
         &self.0.path
     }
 
-    /// Writes the keys of `view` that are live at `created_at_ms` (unix milliseconds), `access`, and the manifest. Replaces a
-    /// backup of that name. Durable on return. The time it takes grows with the size of the keys and values; it stops
-    /// soon after `should_continue` returns false.
+    /// Writes the keys of `view` that are live at `created_at_ms` (unix milliseconds), `access`, and the
+    /// manifest. Replaces a backup of that name. Durable on return. The time it takes grows with the size of
+    /// the keys and values; it stops soon after `should_continue` returns false.
     ///
     /// # Errors
     /// [`BackupError::Rejected`], [`BackupError::Io`] or [`BackupError::Stopped`]. The previous backup is unchanged,
@@ -141,8 +141,9 @@ impl BackupDir {
     /// live.
     ///
     /// # Errors
-    /// [`BackupError::Rejected`], [`BackupError::Io`], [`BackupError::Stopped`], the error in the document, or
-    /// [`BackupError::HasAccess`] without `accepts_access`. The previous backup is unchanged, as for [`write`](Self::write).
+    /// [`BackupError::Rejected`], [`BackupError::Io`], [`BackupError::Stopped`], the error in the document,
+    /// or [`BackupError::HasAccess`] without `accepts_access`. The previous backup is unchanged, as for
+    /// [`write`](Self::write).
     pub fn receive(
         &self,
         path: &str,

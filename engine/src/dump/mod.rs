@@ -15,8 +15,8 @@ use crate::op::RestoreEntry;
 use crate::sequence::Sequence;
 use crate::state::StateView;
 
-/// Writes the keys that are live at `created_at_ms` (unix milliseconds), and `access`. Returns what the manifest
-/// records.
+/// Writes the keys that are live at `created_at_ms` (unix milliseconds), and `access`. Returns what the
+/// manifest records.
 ///
 /// # Errors
 /// Those of `sink`.

@@ -1,7 +1,8 @@
 //! One key with its value and attributes, in one allocation.
 //!
-//! Most entries have neither deadline nor lease, a short key and a low version, and were changed not long after
-//! they were created. Whatever departs from that takes its eight bytes only in the entries that have it.
+//! Most entries have neither deadline nor lease, a short key and a low version, and were changed not long
+//! after they were created. Whatever departs from that takes its eight bytes only in the entries that have
+//! it.
 
 use std::cmp::Ordering;
 use std::fmt;

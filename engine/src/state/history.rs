@@ -387,8 +387,8 @@ impl History {
         (revision >= events.records_floor).then(|| later.map(|(_, records)| records.clone()).collect())
     }
 
-    /// The earlier versions of the system records, each with the last revision that was made under it, and the
-    /// revision after which none is forgotten.
+    /// The earlier versions of the system records, each with the last revision that was made under it, and
+    /// the revision after which none is forgotten.
     #[must_use]
     pub fn past_records(&self) -> (u64, Vec<(u64, SystemRecords)>) {
         let events = self.events.read();

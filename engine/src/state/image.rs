@@ -3,8 +3,8 @@
 //! ```text
 //! image      magic "VXSTATE" (7), format u8 = 3 to 6,
 //!            applied u64 (0: nothing yet), time_ms u64, access_revision u64,
-//!            record count u64, records, from format 4 on: revisions, from format 5 on: leases, keys, prepared u8 (0 or 1), restore if it is 1,
-//!            flag u8 (0 or 1), checkpoint if it is 1, digest (33),
+//!            record count u64, records, from format 4 on: revisions, from format 5 on: leases, keys,
+//!            prepared u8 (0 or 1), restore if it is 1, flag u8 (0 or 1), checkpoint if it is 1, digest (33),
 //!            in format 6: flag u8 (0 or 1), history if it is 1; end "END." (4)
 //! revisions  feature level u8, revision u64, base revision of the keys u64, writer count u64, writers
 //! record     name length u32, content length u32, name, content
@@ -13,7 +13,8 @@
 //! checkpoint log entry u64, digest (33)
 //! key        key length u32, value length u32, version u64, deadline u64 (0: none),
 //!            from format 4 on: created u64, modified u64, from format 5 on: lease u64 (0: none); key, value
-//! leases     lease count u64, that many times: id u64, TTL u64, in format 6: its revision u64; owner length u32, owner,
+//! leases     lease count u64, that many times: id u64, TTL u64, in format 6: its revision u64; owner length
+//! u32, owner,
 //!            waiting count u64, that many times: lease u64, its revision u64, key length u32, value length u32, key, value
 //! writer     id u64, time of the last write u64, confirmed u64, owner length u32, owner, answer count u32, answers
 //! answer     number u64, revision u64, length u32, content
@@ -21,10 +22,11 @@
 //! event      revision u64, cause u8, flag u8: 1 and the previous entry as a key, or 0, key length u32, key
 //! ```
 //! Numbers are little-endian, lengths are in bytes, names and keys are UTF-8 and strictly ascending, and a version is
-//! at least 1. The format follows from the [feature level](crate::feature_level). Equal states have equal bytes, but for the
-//! [history](super::past), which the digest leaves out. The [digest](super::digest) is the one that was updated with every
-//! change: writing and reading compare it with the content. Two more formats can be read: format 1 has neither
-//! checkpoint nor digest, and format 2 has digests of 32 bytes by another algorithm, which are ignored.
+//! at least 1. The format follows from the [feature level](crate::feature_level). Equal states have equal
+//! bytes, but for the [history](super::past), which the digest leaves out. The [digest](super::digest) is the
+//! one that was updated with every change: writing and reading compare it with the content. Two more formats
+//! can be read: format 1 has neither checkpoint nor digest, and format 2 has digests of 32 bytes by another
+//! algorithm, which are ignored.
 //!
 //! Decoding trusts no length: memory grows only with the bytes that arrive.
 

@@ -1,7 +1,8 @@
 //! Writes of [etcd's data model](crate::kv).
 //!
-//! A transaction has three phases: it evaluates all conditions, checks the chosen puts, and executes the chosen
-//! steps. Only the budget can fail the last one, so a transaction of plain puts needs no copy for a rollback.
+//! A transaction has three phases: it evaluates all conditions, checks the chosen puts, and executes the
+//! chosen steps. Only the budget can fail the last one, so a transaction of plain puts needs no copy for a
+//! rollback.
 
 use std::num::NonZeroU64;
 

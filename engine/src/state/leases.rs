@@ -1,8 +1,8 @@
 //! Leases: what ends together with a client that has died.
 //!
-//! A lease has an id, a TTL and an owner. The id is the revision that granted it, unless a client of etcd's API
-//! has chosen another. A key can have one; when the lease ends, its keys go. The state
-//! does not know how much time a lease has left: the leader counts it, and ends the lease through the log.
+//! A lease has an id, a TTL and an owner. The id is the revision that granted it, unless a client of etcd's
+//! API has chosen another. A key can have one; when the lease ends, its keys go. The state does not know how
+//! much time a lease has left: the leader counts it, and ends the lease through the log.
 //!
 //! A *lock* is a key with a lease and a queue. The queue has the leases that want the key next. When the key goes, for whatever reason,
 //! the same log entry gives it to the first of them, at a revision of its own.
@@ -16,7 +16,8 @@ use super::entry::Entry;
 use super::outcome::ApplyError;
 use super::usage::Usage;
 
-/// The maximum number of keys that native commands give a lease or have it wait for: they all go with one log entry.
+/// The maximum number of keys that native commands give a lease or have it wait for: they all go with one log
+/// entry.
 pub(crate) const KEYS_PER_LEASE_MAX: usize = 1024;
 
 /// Memory of a lease, with the leader's count of its time; of a place in a queue, besides its key and value;

@@ -17,12 +17,13 @@
 //! Entries that have expired when the backup is made are left out.
 //!
 //! # Reading
-//! Version 1 is read too: its entries have `value`, a string, in the place of `value_base64`, and no `version`.
-//! Order, spacing and unknown members do not matter; `expires_at_ms` may be missing. Everything else must be present
-//! and valid, base64 included, or the whole document is rejected. A version of 0 counts as 1, and of entries with the
-//! same key the last one is used.
+//! Version 1 is read too: its entries have `value`, a string, in the place of `value_base64`, and no
+//! `version`. Order, spacing and unknown members do not matter; `expires_at_ms` may be missing. Everything
+//! else must be present and valid, base64 included, or the whole document is rejected. A version of 0 counts
+//! as 1, and of entries with the same key the last one is used.
 //!
-//! Only `access` has a fixed place, the first: so the start of a file tells who may read it. Earlier releases ignore it.
+//! Only `access` has a fixed place, the first: so the start of a file tells who may read it. Earlier releases
+//! ignore it.
 //!
 //! Documents are written and read entry by entry: neither needs memory in proportion to the document.
 //!
@@ -48,7 +49,8 @@ pub use write::write;
 /// The document version that is written.
 pub const VERSION: u64 = 2;
 
-/// Bytes that key and value of one entry may have together: more than any frame carries, less than any log entry.
+/// Bytes that key and value of one entry may have together: more than any frame carries, less than any log
+/// entry.
 pub const ENTRY_BYTES_MAX: usize = 32 << 20;
 
 /// The value of `source_engine_version` in new documents: the generation of the data model.

@@ -11,8 +11,8 @@ use super::{Access, Entry, EntryV2, Header, SOURCE_ENGINE_VERSION, Summary, VERS
 /// The size of writes to the sink.
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// Writes the `entries` of the state after the log entry `source_sequence`, and `access`. Returns what the manifest
-/// records.
+/// Writes the `entries` of the state after the log entry `source_sequence`, and `access`. Returns what the
+/// manifest records.
 ///
 /// # Errors
 /// Those of `sink`.

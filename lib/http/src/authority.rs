@@ -1,8 +1,9 @@
 //! Mends the `:authority` of clients that put a comment there.
 //!
-//! etcd's Go client 3.5.0, which programs such as CoreDNS have built in, sends `#initially=[…]`. The library for
-//! HTTP/2 refuses that, so the value is overwritten with `X` before the library reads it. The bytes on the wire
-//! keep their number. The decoded value gets no longer, so HPACK's table here keeps all that the client's has.
+//! etcd's Go client 3.5.0, which programs such as CoreDNS have built in, sends `#initially=[…]`. The library
+//! for HTTP/2 refuses that, so the value is overwritten with `X` before the library reads it. The bytes on
+//! the wire keep their number. The decoded value gets no longer, so HPACK's table here keeps all that the
+//! client's has.
 
 use std::io;
 use std::pin::Pin;
@@ -15,7 +16,8 @@ const FRAME_HEAD_LEN: usize = 9;
 const HEADERS: u8 = 1;
 const PADDED_OR_PRIORITY: u8 = 0x28;
 
-/// In HPACK's static table, `:authority` is the first name, and the pseudo-headers of requests end at the seventh.
+/// In HPACK's static table, `:authority` is the first name, and the pseudo-headers of requests end at the
+/// seventh.
 const AUTHORITY: u8 = 1;
 const LAST_PSEUDO_HEADER: u8 = 7;
 

@@ -14,7 +14,8 @@ pub trait Service: Send + Sync + 'static {
     /// What the service keeps about a connection. Each request gets a clone.
     type Connection: Clone + Send + Sync + 'static;
 
-    /// Whether requests of HTTP/2 pass whose `:authority` begins with `#`. The service must not use the authority.
+    /// Whether requests of HTTP/2 pass whose `:authority` begins with `#`. The service must not use the
+    /// authority.
     const MENDS_AUTHORITY: bool = false;
 
     /// Called once for each connection, after its TLS handshake.

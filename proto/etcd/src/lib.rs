@@ -1,6 +1,7 @@
 //! The messages of etcd's v3 API that Vaylix serves, and their JSON form.
 //!
-//! The `.proto` files beside this crate have the names and field numbers of etcd 3.5. This crate has no logic.
+//! The `.proto` files beside this crate have the names and field numbers of etcd 3.5. This crate has no
+//! logic.
 
 #![forbid(unsafe_code)]
 #![allow(missing_docs, unreachable_pub, clippy::all, reason = "generated; the .proto files are the source")]

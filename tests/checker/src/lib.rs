@@ -10,8 +10,8 @@
 //! Operations have three outcomes ([`Outcome`]). *Acknowledged* ones must be in the order, *refused* ones must not,
 //! and *unknown* ones may be anywhere after their invocation, however late, or nowhere.
 //!
-//! [`replay`] judges histories whose answers have revisions, also of operations on several keys. [`etcd`] adds
-//! the writes without an answer and the watches of etcd's API.
+//! [`replay`] judges histories whose answers have revisions, also of operations on several keys. [`etcd`]
+//! adds the writes without an answer and the watches of etcd's API.
 //!
 //! Keys are independent, so each is checked on its own, which makes this fast. The search for one key is that of Wing
 //! and Gong with Lowe's cache of configurations: each combination of completed operations and state is examined once.

@@ -45,7 +45,8 @@ pub enum Link {
     Delay(Duration),
     /// At most this many bytes are delivered per second.
     Bandwidth(u32),
-    /// About one write in `one_in` is delayed further, with everything after it, as when a lost packet has to be sent again.
+    /// About one write in `one_in` is delayed further, with everything after it, as when a lost packet has to
+    /// be sent again.
     Lossy {
         /// How long all writes are on their way.
         delay: Duration,

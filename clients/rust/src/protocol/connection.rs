@@ -123,8 +123,8 @@ impl Connection {
         Ok(Self::connect_until(config, offer(config), deadline).await?.ok_or(LINEARIZABLE_READS_MISSING)?)
     }
 
-    /// The same with revisions in the answers and with the `wanted` capabilities, as far as the server has them.
-    /// Programs that take a connection apart read answers without revisions.
+    /// The same with revisions in the answers and with the `wanted` capabilities, as far as the server has
+    /// them. Programs that take a connection apart read answers without revisions.
     pub(crate) async fn connect_with_revisions(config: &Config, wanted: Capabilities) -> Result<Self, Error> {
         let deadline = Instant::now() + config.connect_timeout;
         let plain = offer(config);

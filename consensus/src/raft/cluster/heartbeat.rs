@@ -240,7 +240,8 @@ impl Cluster {
         inner.leadership_state.may_write()
     }
 
-    /// The round trip to the nearest majority of nodes that take several entries at a time; `None` without one.
+    /// The round trip to the nearest majority of nodes that take several entries at a time; `None` without
+    /// one.
     pub(crate) fn quorum_round_trip(&self) -> Option<Duration> {
         let state = self.0.heartbeats.state.lock();
         let own = state.leadership?.node;

@@ -32,8 +32,8 @@
 //!   `PeerReplicators::append_in_parallel`). If the leader crashes before its own write, it loses that entry and its
 //!   leadership. It never gives another entry the same log id, because it can lead again only in a later term.
 //! - **Several appends to one follower may be in flight.** Each names the entry before it, and the follower
-//!   acknowledges it only if it has that entry. So an acknowledgement covers all earlier entries, in whatever order
-//!   messages arrive or get lost. openraft learns only of the conflicts that its own requests meet.
+//!   acknowledges it only if it has that entry. So an acknowledgement covers all earlier entries, in whatever
+//!   order messages arrive or get lost. openraft learns only of the conflicts that its own requests meet.
 //! - **A node that has lost its disk gets a new id.** Ids are random, drawn on the first start and kept in the same
 //!   file as the vote. A connection is bound to the id it wants to reach, so no node reaches one without its data under
 //!   its old id: that node can neither vote twice nor acknowledge entries that it does not have. Its old id counts as a

@@ -23,8 +23,8 @@ use crate::identity::NodeId;
 use crate::leadership::LeaderId;
 use crate::transport::{NodeIdentity, PeerCall, refused};
 
-/// How many messages of leaders may wait for openraft. A connection passes on one append at a time, but a leader
-/// repeats those that are not answered, so they would pile up while the disk hangs.
+/// How many messages of leaders may wait for openraft. A connection passes on one append at a time, but a
+/// leader repeats those that are not answered, so they would pile up while the disk hangs.
 pub(super) const PENDING_MAX: usize = 16;
 
 /// A heartbeat: an AppendEntries request without entries.

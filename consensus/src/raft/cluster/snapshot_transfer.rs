@@ -317,8 +317,8 @@ pub(crate) async fn send(
     }
 }
 
-/// The id of a transfer. Two snapshots of this process at the same log position and with as much history are the same,
-/// byte for byte.
+/// The id of a transfer. Two snapshots of this process at the same log position and with as much history are
+/// the same, byte for byte.
 fn transfer_id(meta: &super::super::applied_state::Meta, root: &StateView, is_repair: bool) -> u64 {
     static PROCESS: OnceLock<RandomState> = OnceLock::new();
     PROCESS.get_or_init(RandomState::new).hash_one((&meta.snapshot_id, root.history_extent(), is_repair))

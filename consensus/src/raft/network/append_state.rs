@@ -14,8 +14,8 @@ use tokio::task::JoinHandle;
 use super::CallError;
 use crate::raft::TypeConfig;
 
-/// How long a peer's last response also answers a message without entries: less than any timeout that relies on
-/// it.
+/// How long a peer's last response also answers a message without entries: less than any timeout that relies
+/// on it.
 const RESPONSE_VALID_FOR: Duration = Duration::from_millis(10);
 
 pub(super) type AppendAnswer = Result<AppendEntriesResponse<u64>, CallError>;
@@ -55,8 +55,8 @@ struct MatchIndex {
 pub(super) struct AppendState {
     /// What the peer has acknowledged, unless a request has failed since.
     acknowledged: Option<MatchIndex>,
-    /// The window: the messages whose answers openraft has not got, oldest first. Only the holder of the delivery
-    /// lock removes any, because it waits for the oldest.
+    /// The window: the messages whose answers openraft has not got, oldest first. Only the holder of the
+    /// delivery lock removes any, because it waits for the oldest.
     in_flight: VecDeque<InFlightAppend>,
     /// The last entry that the peer has ever acknowledged, and the vote of the leader that it was sent by.
     last_acked: Option<(Vote<u64>, LogId<u64>)>,
@@ -81,8 +81,8 @@ impl AppendState {
         self.in_flight.push_back(append);
     }
 
-    /// Removes the oldest message once it has its answer. After a failure it gives up the later ones too: they
-    /// depend on it. `None` if no message is in flight.
+    /// Removes the oldest message once it has its answer. After a failure it gives up the later ones too:
+    /// they depend on it. `None` if no message is in flight.
     pub(super) fn poll_oldest(
         &mut self,
         context: &mut Context<'_>,
@@ -99,8 +99,8 @@ impl AppendState {
         Poll::Ready(Some((key, answer)))
     }
 
-    /// The answer to a request of openraft, if the peer has acknowledged at least its first entry. Removes the
-    /// messages that are acknowledged.
+    /// The answer to a request of openraft, if the peer has acknowledged at least its first entry. Removes
+    /// the messages that are acknowledged.
     pub(super) fn take_answer(&mut self, request: AppendKey) -> Option<AppendEntriesResponse<u64>> {
         let last = self.acknowledged(request.vote)?.last;
         self.in_flight.retain(|append| append.key.vote != request.vote || append.key.last > last);
@@ -130,8 +130,8 @@ impl AppendState {
         self.last_acked = before.or(Some((vote, last)));
     }
 
-    /// Whether the peer lacks entries that it had acknowledged. openraft does not expect that and must not see it. The
-    /// next heartbeat tells the peer, which then exits.
+    /// Whether the peer lacks entries that it had acknowledged. openraft does not expect that and must not
+    /// see it. The next heartbeat tells the peer, which then exits.
     pub(super) fn has_log_regressed(&self, vote: Vote<u64>, missing: Option<LogId<u64>>) -> bool {
         self.last_acked
             .is_some_and(|(sent_under, last_acked)| sent_under == vote && missing <= Some(last_acked))

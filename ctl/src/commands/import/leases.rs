@@ -1,5 +1,5 @@
-//! Grants the leases of an import and writes their keys, as their owners, through the cluster's own listener for
-//! etcd's API.
+//! Grants the leases of an import and writes their keys, as their owners, through the cluster's own listener
+//! for etcd's API.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};

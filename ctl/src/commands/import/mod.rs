@@ -1,7 +1,8 @@
 //! `import etcd`: copies the keys and leases of a running etcd into an empty cluster.
 //!
-//! Keys without a lease come by a restore. That keeps their versions, and lifts the revision far above etcd's: a
-//! client with a revision of etcd gets "compacted", never wrong data. [Leases](leases) and their keys follow.
+//! Keys without a lease come by a restore. That keeps their versions, and lifts the revision far above
+//! etcd's: a client with a revision of etcd gets "compacted", never wrong data. [Leases](leases) and their
+//! keys follow.
 
 mod etcd;
 mod leases;
@@ -170,8 +171,8 @@ async fn check_users(session: &mut Session, owners: &BTreeSet<Owner<'_>>) -> Res
     }
 }
 
-/// Connects to the cluster's listener for etcd's API, without a login. The address may lead elsewhere, even to
-/// the etcd that is imported, so the id of the cluster is compared.
+/// Connects to the cluster's listener for etcd's API, without a login. The address may lead elsewhere, even
+/// to the etcd that is imported, so the id of the cluster is compared.
 async fn connect_target(
     session: &Session,
     import: &EtcdImport,

@@ -30,7 +30,8 @@ const ANSWERS_BETWEEN: u64 = 20;
 struct Shared {
     epoch: Instant,
     stop: AtomicBool,
-    /// The answers that the etcd client of each node has got, and in the last place those of the native client.
+    /// The answers that the etcd client of each node has got, and in the last place those of the native
+    /// client.
     answers: [AtomicU64; NODES + 1],
     /// The last value that was written. Each write has its own.
     value: AtomicU64,
