@@ -15,7 +15,7 @@ from typing import Any, Callable
 
 import pytest
 import uvloop
-from cluster import PASSWORD, Cluster, certificates, metric
+from cluster import PASSWORD, USER, Cluster, certificates, metric
 from harness.processes import environment
 from support import REPOSITORY, SECONDS_MAX, eventually
 

@@ -7,11 +7,11 @@ from pathlib import Path
 from typing import Any
 
 from aetcd.rpc import rpc_pb2 as pb
+from suites.kubernetes import apiserver
 
 from harness.processes import to_flags
 from scenario import Options, attempt, check, expect, main, output, parser, until
 from store import ROOT, Store, start_store
-from suites.kubernetes import apiserver
 
 OWNER = "kube-apiserver-etcd-client"
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}
@@ -111,7 +111,7 @@ def move_kubernetes(source: Store, target: Store) -> None:
     server.call("PATCH", "/api/v1/namespaces/shop/events/seen", {"count": 2})
     watch = server.watch(apiserver.maps("shop"), version)
     until(lambda: watch.events)
-    check([event.get("code") for _, event in watch.events] == [410], "a watch from etcd's time must list again")
+    check([event.get("code") for _, event in watch.events] == [410], "a watch from before must list again")
     server.check_log()
 
 
