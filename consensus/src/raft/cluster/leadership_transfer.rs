@@ -29,6 +29,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Writes pause when the transfer target lacks no more than this many entries; the rest is sent while no new ones are
 /// added.
 const LAG_ENTRIES_MAX: u64 = 16 + WINDOW_ENTRIES_MAX as u64;
+/// A member that gets an entry within this time keeps up, however many others follow meanwhile.
+const ROUND_TIME_MAX: Duration = Duration::from_millis(400);
 /// How long sending that rest may take.
 const FINAL_CATCH_UP_TIME_MAX: Duration = Duration::from_secs(1);
 /// Time between two attempts to reach a transfer target whose connection breaks.
@@ -201,9 +203,10 @@ pub(super) async fn transfer_leadership_to(cluster: &Cluster, target: u64) -> Re
 
 /// Returns when the transfer target has the log but for the last few entries.
 async fn wait_until_nearly_caught_up(cluster: &Cluster, target: u64) {
+    let mut catch_up = CatchUp::default();
     loop {
         let LogPositions { last, matched, .. } = log_positions(cluster, target);
-        if matched.is_some_and(|matched| last.is_none_or(|last| last <= matched + LAG_ENTRIES_MAX)) {
+        if catch_up.is_near(last, matched, LAG_ENTRIES_MAX, Instant::now()) {
             return;
         }
         sleep(POLL_INTERVAL).await;
@@ -222,6 +225,29 @@ async fn wait_until_caught_up(cluster: &Cluster, target: u64) {
     }
 }
 
+/// Judges whether a member has nearly caught up. A distant one always lacks the entries of a round trip, so it
+/// is enough that it gets what the log had at some time within [`ROUND_TIME_MAX`].
+#[derive(Default)]
+pub(super) struct CatchUp {
+    /// The end of the log when the present round began, and that time.
+    round: Option<(u64, Instant)>,
+}
+
+impl CatchUp {
+    pub(super) fn is_near(
+        &mut self,
+        last: Option<u64>,
+        matched: Option<u64>,
+        lag_max: u64,
+        now: Instant,
+    ) -> bool {
+        let (last, Some(matched)) = (last.unwrap_or(0), matched) else { return false };
+        self.round.take_if(|(_, since)| now - *since > ROUND_TIME_MAX);
+        let (goal, _) = *self.round.get_or_insert((last, now));
+        last <= matched + lag_max || goal <= matched
+    }
+}
+
 /// Log positions, as openraft counts them (from 0).
 pub(super) struct LogPositions {
     pub(super) last: Option<u64>,
@@ -237,5 +263,27 @@ pub(super) fn log_positions(cluster: &Cluster, target: u64) -> LogPositions {
         last: metrics.last_log_index,
         applied: metrics.last_applied.map(|id| id.index),
         matched: matched(&metrics, target).map(|id| id.index),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_distant_member_has_caught_up_and_a_slow_one_has_not() {
+        // The log gets an entry each millisecond, and the member has them this much later.
+        let catches_up = |delay_ms: u64| {
+            let (mut catch_up, start) = (CatchUp::default(), Instant::now());
+            (1000..4000).any(|ms| {
+                catch_up.is_near(
+                    Some(ms),
+                    Some(ms - delay_ms),
+                    LAG_ENTRIES_MAX,
+                    start + Duration::from_millis(ms),
+                )
+            })
+        };
+        assert_eq!([10, 300, 600].map(catches_up), [true, true, false]);
     }
 }

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::super::Member;
 use super::super::raft_status::matched;
-use super::leadership_transfer::{LogPositions, log_positions};
+use super::leadership_transfer::{CatchUp, LogPositions, log_positions};
 use super::rpc::ClusterRequest;
 use super::{Cluster, ClusterError, bootstrap};
 use crate::limits::{CATCH_UP_TIME_MAX, WINDOW_ENTRIES_MAX};
@@ -175,12 +175,13 @@ impl Cluster {
 
     async fn wait_until_caught_up(&self, node: u64, member: &Member) -> Result<(), ClusterError> {
         let deadline = Instant::now() + CATCH_UP_TIME_MAX;
+        let mut catch_up = CatchUp::default();
         loop {
             let LogPositions { last, matched, .. } = log_positions(self, node);
-            let last = last.unwrap_or(0);
-            if matched.is_some_and(|matched| matched + CAUGHT_UP_ENTRIES >= last) {
+            if catch_up.is_near(last, matched, CAUGHT_UP_ENTRIES, Instant::now()) {
                 return Ok(());
             }
+            let last = last.unwrap_or(0);
             if !self.is_elected() {
                 return Err(ClusterError::LeadershipLost);
             }
