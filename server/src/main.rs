@@ -28,10 +28,6 @@ use vaylix_telemetry::Telemetry;
 use crate::error::ServerError;
 use crate::startup::Ended;
 
-/// Small allocations take less time than with glibc, and have no header.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 fn main() -> ExitCode {
     let mut parsed = flags::read(std::env::args_os()).unwrap_or_else(|error| error.exit());
     let serves = parsed.flags.command.is_none();

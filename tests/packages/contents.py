@@ -78,8 +78,8 @@ def every_contained_crate_has_its_licence(documents: pathlib.Path) -> None:
     for crate in json.loads((documents / "vaylix.cdx.json").read_text(encoding="utf-8"))["components"]:
         is_named = f"\n{crate['name']} {crate['version']} (" in texts
         require(is_named or crate["name"].startswith("vaylix"), f"{documents} has no licence of {crate['name']}")
-    # Those of imbl, and of the C code in zstd-sys and libmimalloc-sys.
-    for words in ("Mozilla Public License", "For Zstandard software", "Daan Leijen"):
+    # Those of imbl, and of the C code in zstd-sys.
+    for words in ("Mozilla Public License", "For Zstandard software"):
         require(words in texts, f"{documents} has no licence with the words {words}")
 
 

@@ -7,7 +7,7 @@
 //! What counts is the resident memory of the process. One task reads it, several times a second and more often near the
 //! limit; requests only look at its verdict.
 //!
-//! Deletes must make room again, but the allocator returns only whole pages to the system: it keeps the rest
+//! Deletes must make room again, but the allocator returns hardly any memory to the system: it keeps the rest
 //! for later writes. So near the limit the keys themselves are counted, with leases, queues and writers. What
 //! they needed when the process reached the limit is the *capacity*, and below it writes go on, however large
 //! the process is. They may not find the free memory usable, for example when large values follow many small
