@@ -100,6 +100,8 @@ impl Snapshots {
             if was_asked && !self.is_due() {
                 continue;
             }
+            // Before each attempt: space can be freed while that fails.
+            let mut usable = self.usable_bytes().await;
             while let Err(error) = self.take().await {
                 let SnapshotError::Storage(error) = error else { return };
                 if self.node.dir.is_gone() {
@@ -108,21 +110,23 @@ impl Snapshots {
                 tracing::error!(%error, "snapshot failed; will retry (the log is complete, no data is lost)");
                 let failed_at = Instant::now();
                 let lacks_space = error.trouble() == Some(DiskErrorKind::NoSpace);
-                while !self.pause(lacks_space).await
+                while !self.pause(lacks_space, usable).await
                     && failed_at.elapsed() < RETRY_AFTER
                     && !self.is_log_space_low()
                 {}
+                usable = self.usable_bytes().await;
             }
-            if self.is_log_space_low() && self.pause(true).await {
+            if self.is_log_space_low() && self.pause(true, usable).await {
                 self.node.applied_state.snapshot_due.notify_one();
             }
         }
     }
 
     /// Pauses between two attempts. With `lacks_space` it returns early, with `true`, when space has been
-    /// freed: the log of a follower that lags behind would take all of it within a second.
-    async fn pause(&self, lacks_space: bool) -> bool {
-        let (begun, before) = (Instant::now(), self.usable_bytes().await);
+    /// freed since there was `earlier`: the log of a follower that lags behind would take all of it within a
+    /// second.
+    async fn pause(&self, lacks_space: bool, earlier: Option<u64>) -> bool {
+        let (begun, before) = (Instant::now(), self.usable_bytes().await.into_iter().chain(earlier).min());
         while begun.elapsed() < SPACE_RETRY_AFTER {
             tokio::time::sleep(SPACE_CHECK_INTERVAL_MIN).await;
             let has_grown = |(now, before): (u64, u64)| now > before + LOG_BYTES_MIN;

@@ -3,6 +3,7 @@
 use vaylix_proto::hello::Capabilities;
 use vaylix_proto::text::{Line, parse_line};
 use vaylix_proto::{Command, Reply};
+use vaylix_testkit::binary::CLIENT;
 use vaylix_testkit::wire::{Connection, set_command};
 
 use crate::support::{Cluster, until};
@@ -91,11 +92,10 @@ fn a_job_under_a_lock_writes_through_the_follower_that_gave_it_the_lock() {
     let cluster = Cluster::start(3, &[]);
     drop(at_follower(&cluster));
     let url = format!("vaylix://vaylix:vaylix@{}", cluster.nodes[cluster.followers()[0]].address);
-    let client = || vaylix_testkit::binary::CLIENT.command().unwrap();
-    let mut job = client();
+    let mut job = CLIENT.command().unwrap();
     job.env("VAYLIX_URL", &url)
         .args(["lock", "job", "--"])
-        .arg(client().get_program())
+        .arg(CLIENT.path().unwrap())
         .args(["set", "day", "1"]);
     let output = job.output().unwrap();
     assert!(output.status.success(), "{output:?}");
