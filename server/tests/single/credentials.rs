@@ -135,12 +135,12 @@ fn a_restore_gives_no_ended_token_the_rights_of_its_operator() {
     for line in [
         "backup create all.json --with-users",
         &format!("token revoke {token} --yes"),
-        "role grant admin ann",
+        "role grant ann admin",
     ] {
         run(&server, line).ok();
     }
     run_by(PASSWORD, &server, "backup restore all.json --with-users --yes --user ann").ok();
-    run_by(&token, &server, "whoami").failed(1, "SRV-008");
+    run_by(&token, &server, "whoami").failed(1, "SRV-007");
 }
 
 #[test]
