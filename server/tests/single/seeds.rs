@@ -1,8 +1,9 @@
-//! The client library and several real servers, which are killed and frozen. They are not a cluster: each has its own data, which is
-//! how a test can tell them apart.
+//! The client library and several real servers, which are killed and frozen. They have the id of one cluster,
+//! and each has its own data, which is how a test can tell them apart.
 
 use std::time::Duration;
 
+use tempfile::TempDir;
 use vaylix_client::protocol::{CallError, Cluster, ClusterConfig, Config, Credentials, Endpoint};
 use vaylix_proto::{Command, Reply};
 use vaylix_testkit::process::TIMEOUT;
@@ -16,13 +17,27 @@ fn config(servers: &[&Server]) -> ClusterConfig {
     ClusterConfig { deadline: TIMEOUT, attempt_timeout: TIMEOUT, ..ClusterConfig::new(seeds, connection) }
 }
 
+/// Servers on copies of one data directory.
+fn copies<const N: usize>(parent: &TempDir) -> [Server; N] {
+    let original = parent.path().join("original");
+    Server::start_in(&original, &[]).unwrap().stop("TERM").unwrap();
+    std::array::from_fn(|number| {
+        let copy = parent.path().join(number.to_string());
+        assert!(
+            std::process::Command::new("cp").arg("-a").arg(&original).arg(&copy).status().unwrap().success()
+        );
+        Server::start_in(&copy, &[]).unwrap()
+    })
+}
+
 fn get() -> Command {
     Command::Get { key: "who".into() }
 }
 
 #[tokio::test]
 async fn a_client_switches_to_the_next_server_and_logs_in_there() {
-    let mut servers = [Server::start(&[]).unwrap(), Server::start(&[]).unwrap(), Server::start(&[]).unwrap()];
+    let parent = TempDir::new().unwrap();
+    let mut servers = copies::<3>(&parent);
     for (number, server) in servers.iter().enumerate() {
         wire::set(server.address(), "who", number.to_string().as_bytes()).unwrap();
     }
@@ -43,7 +58,8 @@ async fn a_client_switches_to_the_next_server_and_logs_in_there() {
 
 #[tokio::test]
 async fn a_write_to_a_frozen_server_has_an_unknown_outcome_and_the_next_uses_another_server() {
-    let servers = [Server::start(&[]).unwrap(), Server::start(&[]).unwrap()];
+    let parent = TempDir::new().unwrap();
+    let servers = copies::<2>(&parent);
     // Long enough for the logins, too.
     let settings = ClusterConfig { deadline: Duration::from_secs(5), ..config(&servers.each_ref()) };
     let mut cluster = Cluster::connect(settings).await.unwrap();
