@@ -177,9 +177,12 @@ fn a_forwarded_login_holds_as_long_as_the_user_has_the_same_password() {
         assert_eq!(client.identity().unwrap().user(), "bob");
         assert_eq!(login.peer, PEER);
 
-        // The same password again has another hash: the leader may know of a change that the follower has not seen.
+        assert_eq!(main.line("alter user bob password abcdefghijk1").await, "OK");
+        server.gateway.client_from_forwarded(&login).expect("the password is the same");
+
+        // The leader may know of a change that the follower has not seen.
         for line in
-            ["alter user bob password abcdefghijk1", "drop user bob", "create user bob password abcdefghijk1"]
+            ["alter user bob password abcdefghijk2", "drop user bob", "create user bob password abcdefghijk1"]
         {
             assert_eq!(main.line(line).await, "OK", "{line}");
             let refusal = server.gateway.client_from_forwarded(&login).unwrap_err();

@@ -75,7 +75,7 @@ mod tests {
         denied("snapshot", "snapshot");
         let of_write = "; this takes the permission write on a, and show grants lists yours";
         check("set a 1", Code::PermissionDenied, "permission denied: write on a", of_write);
-        denied("show cluster", "admin");
+        denied("show cluster", "inspect");
         let of_lease = "; this takes a lease that you have granted";
         check("renew 7", Code::PermissionDenied, "x", of_lease);
         check("lock a lease 7", Code::PermissionDenied, "x", &format!("{of_lease} and the permission write"));
