@@ -156,15 +156,16 @@ pub(super) fn counted(count: u64, what: &str) -> String {
 
 fn summary(name: &str, backup: Option<&BackupSummary>) -> String {
     let backup = backup.cloned().unwrap_or_default();
-    fields(&[
+    let mut rows = vec![
         ("Backup", name.to_owned()),
         ("Version", backup.version.to_string()),
         ("Created", time::timestamp(backup.created_at_ms)),
         ("Entries", format!("{} ({} live)", backup.entry_count, backup.live_count)),
-        ("Access", backup.access.map_or_else(|| "no users, roles or tokens".to_owned(), access_text)),
         ("Size", bytes(backup.size_bytes)),
         ("SHA-256", backup.sha256),
-    ])
+    ];
+    rows.extend(backup.access.map(|access| ("Access", access_text(access))));
+    fields(&rows)
 }
 
 async fn list(mut session: Session) -> Result<(), Error> {
