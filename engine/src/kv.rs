@@ -115,7 +115,7 @@ pub enum Change {
         /// Its id.
         id: u64,
         /// Whether the lease may be that of another user.
-        of_anybody: bool,
+        of_any_user: bool,
     },
 }
 

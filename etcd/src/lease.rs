@@ -35,7 +35,7 @@ pub(crate) async fn grant(call: &mut Call, request: LeaseGrantRequest) -> Result
 
 pub(crate) async fn revoke(call: &mut Call, request: LeaseRevokeRequest) -> Result<LeaseRevokeResponse> {
     let (_, revision) =
-        change(call, Change::Revoke { id: request.id.cast_unsigned(), of_anybody: false }).await?;
+        change(call, Change::Revoke { id: request.id.cast_unsigned(), of_any_user: false }).await?;
     Ok(LeaseRevokeResponse { header: call.header(revision) })
 }
 

@@ -94,7 +94,7 @@ impl Caller {
             }
             Change::Revoke { id, .. } => Change::Revoke {
                 id,
-                of_anybody: identity.rights().allow_everywhere(Permission::Admin.into()),
+                of_any_user: identity.rights().allow_everywhere(Permission::Admin.into()),
             },
         };
         if change.adds_data() && gateway.0.memory.is_full() { Err(errors::memory_full()) } else { Ok(change) }

@@ -406,7 +406,7 @@ impl Watch {
     fn take_turn(&mut self, gateway: &Gateway, target: Option<u64>, work: &mut usize) -> Turn {
         *work += 1;
         // First: every event before this number has marked the slot if it matters. The mark is taken in each
-        // turn, because the hub wakes nobody for a slot that has one.
+        // turn, because the hub wakes no stream for a slot that has one.
         let (examined, due) = (gateway.0.watches.examined(), self.slot.take_due());
         if !self.is_reading {
             if due.is_none() && target.is_none() && !self.must_notify {

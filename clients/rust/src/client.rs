@@ -97,7 +97,7 @@ impl Client {
         &self.0.servers.members
     }
 
-    /// Sends a command whose answer nobody waits for. It needs no runtime on this thread.
+    /// Sends a command whose answer no caller waits for. It needs no runtime on this thread.
     pub(crate) fn send_detached(&self, command: Command, terms: Terms) {
         let lane = self.lane(&command);
         let request = Request { command, deadline: Instant::now() + self.timeout(), answer: None, terms };

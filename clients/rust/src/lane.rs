@@ -61,7 +61,7 @@ pub(crate) struct Request {
     pub(crate) command: Command,
     /// When the caller gives up.
     pub(crate) deadline: Instant,
-    /// None for a request that is sent although nobody waits for it.
+    /// None for a request that the lane sends although no caller waits for it.
     pub(crate) answer: Option<oneshot::Sender<Result<Reply, Error>>>,
     pub(crate) terms: Terms,
 }
@@ -81,7 +81,7 @@ struct Pending {
     deadline: Instant,
     /// None once the caller has been told that it took too long.
     answer: Option<oneshot::Sender<Result<Reply, Error>>>,
-    /// Whether it is sent although nobody waits for it.
+    /// Whether the lane sends it although no caller waits for it.
     is_detached: bool,
     generation: Generation,
     patience: Option<Duration>,

@@ -130,7 +130,7 @@ async fn follow(
                 if logins.changed().await.is_err() {
                     return;
                 }
-                // Nothing has changed yet, so nobody is woken.
+                // Nothing has changed yet, so the mirror wakes no reader.
                 changes.send_if_modified(|error| {
                     *error = None;
                     false

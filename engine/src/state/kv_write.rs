@@ -53,8 +53,8 @@ impl OpContext<'_> {
                 let id = self.grant_lease(id, user, ttl_ms);
                 Ok(Answer::Lease { id, ttl_ms, left_ms: ttl_ms, keys: Vec::new() })
             }
-            Change::Revoke { id, of_anybody } => {
-                self.check_owner(id, (!of_anybody).then_some(user))?;
+            Change::Revoke { id, of_any_user } => {
+                self.check_owner(id, (!of_any_user).then_some(user))?;
                 self.end_leases(&[id]);
                 Ok(Answer::Done)
             }

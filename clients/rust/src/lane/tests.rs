@@ -340,7 +340,7 @@ async fn a_silent_server_is_left() {
 }
 
 #[tokio::test]
-async fn an_address_that_never_answers_its_hello_holds_up_nobody() {
+async fn an_address_that_never_answers_its_hello_holds_up_no_call() {
     // It accepts connections, as a frozen node does.
     let frozen = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let server = Server::start(|command, _| usual(command)).await;

@@ -40,7 +40,7 @@ pub(super) struct Report {
     /// The bytes of keys and values.
     pub(super) size_bytes: u64,
     pub(super) left_out: Vec<LeftOut>,
-    /// Whether somebody has written to these keys of etcd since that revision.
+    /// Whether a client has changed these keys of etcd since that revision.
     pub(super) source_changed: bool,
     pub(super) done: bool,
 }

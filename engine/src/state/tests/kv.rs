@@ -78,7 +78,7 @@ fn the_end_of_a_grant_spares_a_later_lease_with_the_same_id() {
     change(&mut fixture, "ann", grant.clone()).unwrap();
     let first = fixture.state.root().revision();
     assert_eq!(change(&mut fixture, "ann", grant.clone()), Err(Refusal::LeaseExists));
-    change(&mut fixture, "ann", Change::Revoke { id: u64::MAX, of_anybody: false }).unwrap();
+    change(&mut fixture, "ann", Change::Revoke { id: u64::MAX, of_any_user: false }).unwrap();
     change(&mut fixture, "ann", grant).unwrap();
     let second = fixture.state.root().revision();
     steps(&mut fixture, vec![put("a", "1", u64::MAX)]).unwrap();
@@ -161,7 +161,7 @@ proptest! {
                 1 => steps(&mut fixture, vec![put(key, value, 9)]),
                 2 => steps(&mut fixture, vec![erase(key, "\0")]),
                 3 => change(&mut fixture, "ann", Change::Grant { id: 9, ttl_ms: 5000 }),
-                4 => change(&mut fixture, "ann", Change::Revoke { id: 9, of_anybody: false }),
+                4 => change(&mut fixture, "ann", Change::Revoke { id: 9, of_any_user: false }),
                 native => {
                     fixture.outcome(&if *native == 5 { set(key, value) } else { rename(key, "b") });
                     Ok(Answer::Done)
