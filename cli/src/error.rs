@@ -72,12 +72,18 @@ impl Error {
     }
 }
 
-/// Why a watch or a program under a lock has ended early.
+/// Why a [task](crate::words::Task) has ended early.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TaskError {
     /// The client library has given up. The client reports this like a refused command.
     #[error(transparent)]
     Library(#[from] vaylix_client::Error),
+    /// The keys give no variables or no file.
+    #[error("{0}")]
+    Configuration(String),
+    /// The servers have stopped answering after the login.
+    #[error("no server has sent the keys within {0:?}")]
+    NoState(std::time::Duration),
     /// The output failed, or the system refuses to tell about signals and children.
     #[error(transparent)]
     Io(#[from] io::Error),

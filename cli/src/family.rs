@@ -90,6 +90,11 @@ impl Family {
         )
     }
 
+    /// Sends a signal to the program, and not to its children. Returns what has failed.
+    pub(crate) fn send_to_program_alone(&self, signal: Signal) -> Option<String> {
+        self.program.and_then(|id| failure(id, kill_process(id, signal)))
+    }
+
     /// Sends a signal to each member once. Returns what has failed.
     pub(crate) fn send(&mut self, signal: Signal) -> Vec<String> {
         let members = match self.members() {

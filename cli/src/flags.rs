@@ -11,6 +11,8 @@ use clap::{ArgGroup, Parser, ValueEnum};
 use serde::Deserialize;
 use vaylix_proto::text::{TextError, parse_words};
 
+use crate::words::is_task_only;
+
 /// Vaylix client: interactive prompt, scripts from standard input, or a single command.
 #[derive(Debug, Default, Parser)]
 #[command(
@@ -19,8 +21,10 @@ use vaylix_proto::text::{TextError, parse_words};
     group = ArgGroup::new("password_source"),
     override_usage = "vaylix-client [OPTIONS] [COMMAND [ARGUMENT]...]",
     after_help = "Commands:\n  \
-                  watch  Show keys, and each change as it happens; with a program, run it for each change\n  \
-                  lock   Run a program while the client has a lock\n\n\
+                  watch   Show keys, and each change as it happens; with a program, run it for each change\n  \
+                  lock    Run a program while the client has a lock\n  \
+                  run     Start a program with the keys of a prefix as its variables\n  \
+                  render  Keep a file current from a template and the keys of a prefix\n\n\
                   `vaylix-client help` lists the commands of the server, and `vaylix-client watch --help` explains one of these.\n\n\
                   Options win over the URL, the URL over the environment, the environment over the settings file, that over the \
                   defaults.\n\
@@ -151,7 +155,7 @@ impl Flags {
 }
 
 fn is_command(word: &str) -> bool {
-    !matches!(parse_words(&[word.to_owned()]), Err(TextError::UnknownCommand(_)))
+    is_task_only(word) || !matches!(parse_words(&[word.to_owned()]), Err(TextError::UnknownCommand(_)))
 }
 
 /// The formats of named values.
@@ -206,6 +210,7 @@ mod tests {
             (&["--port=1", "--", "get", "-k"], &["get", "-k"], true),
             (&["set", "k", "--", "-5"], &["set", "k", "--", "-5"], false),
             (&["--ssl", "get", "k"], &["get", "k"], false),
+            (&["--ssl", "run", "--", "a"], &["run", "--", "a"], false),
             (&["--ssl", "--", "get", "--ssl", "get"], &["get", "--ssl", "get"], true),
         ] {
             let flags = Flags::read(words(arguments)).unwrap();

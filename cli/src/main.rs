@@ -2,6 +2,7 @@
 
 mod arguments;
 mod changes;
+mod configuration;
 mod context;
 mod environment;
 mod error;
@@ -64,6 +65,8 @@ fn run() -> Result<ExitCode, Error> {
     let has_separator = flags.has_separator(&arguments);
     if flags.internal_guard.is_none()
         && !has_separator
+        // Reading another task would read its template, which may be a pipe.
+        && flags.command.first().is_some_and(|word| word.eq_ignore_ascii_case("lock"))
         && let Ok(Some(Task::Lock(job))) = Task::read(&flags.command)
     {
         return Ok(guard::run(&arguments, job.grace())?);

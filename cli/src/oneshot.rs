@@ -24,12 +24,12 @@ use crate::help;
 use crate::locking::settle;
 use crate::output::{Log, print, print_error, warn};
 use crate::program::end_like;
-use crate::render::Renderer;
+use crate::render::{Escape, Renderer};
 use crate::repl;
 use crate::session::{Answer, Outcome, Session};
 use crate::settings::Settings;
 use crate::watching::Subject;
-use crate::words::Task;
+use crate::words::{Task, is_task_only};
 
 /// No server can be reached.
 const UNREACHABLE: u8 = 3;
@@ -68,7 +68,13 @@ impl Invocation<'_> {
     /// Parses and executes the words of one command.
     pub(crate) fn run(self, settings: Settings) -> Result<ExitCode, Error> {
         if !self.has_separator {
-            match Task::read(&self.flags.command) {
+            let words = match &self.flags.command[..] {
+                [help, task] if help.eq_ignore_ascii_case("help") && is_task_only(task) => {
+                    &[task.clone(), "--help".to_owned()]
+                }
+                words => words,
+            };
+            match Task::read(words) {
                 Ok(Some(task)) => return self.work(task, settings),
                 Ok(None) => {}
                 Err(error) => {
@@ -132,7 +138,7 @@ impl Invocation<'_> {
         }
     }
 
-    /// Watches, or runs a program under a lock.
+    /// Does what takes more than one command.
     fn work(mut self, task: Task, settings: Settings) -> Result<ExitCode, Error> {
         let session = match self.open(settings)? {
             Ok(session) => session,
@@ -152,6 +158,8 @@ impl Invocation<'_> {
                     let guard = self.flags.internal_guard.expect("without a guard, `main` becomes one");
                     job.run(options, Guard(guard)).await
                 }
+                Task::Run(run) => run.run(options).await,
+                Task::Render(render) => render.run(options).await,
             };
             settle().await;
             end
@@ -159,6 +167,13 @@ impl Invocation<'_> {
         match end {
             Ok(status) => Ok(end_like(status)),
             Err(TaskError::Io(error)) => Err(error.into()),
+            Err(TaskError::Configuration(message)) => {
+                let message = Escape::All.apply(&message);
+                self.refuse(&self.renderer.failure(Code::InvalidClientConfiguration, &message), 1)
+            }
+            Err(error @ TaskError::NoState(_)) => {
+                self.refuse(&self.renderer.failure(Code::TransportIoFailure, &error.to_string()), UNREACHABLE)
+            }
             Err(TaskError::Library(error)) => {
                 let is_lost = matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::OutcomeUnknown);
                 self.refuse(&self.renderer.library_error(&error), if is_lost { UNREACHABLE } else { 1 })

@@ -1,6 +1,8 @@
 //! Standard output and standard error: no other module writes to them.
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal as _, Write};
+
+use crate::render::Escape;
 
 /// The destination of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +34,16 @@ impl Log {
 /// Writes one reply to standard output.
 pub(crate) fn print(text: &str) -> io::Result<()> {
     writeln!(io::stdout().lock(), "{text}")
+}
+
+/// Writes a text to standard output, and adds nothing. At a terminal, control characters are escapes.
+pub(crate) fn print_document(text: &str) -> io::Result<()> {
+    let mut stdout = io::stdout().lock();
+    let escape = if stdout.is_terminal() { Escape::KeepLines } else { Escape::Off };
+    // Tabs are layout, as line feeds are.
+    let parts: Vec<_> = text.split('\t').map(|part| escape.apply(part)).collect();
+    stdout.write_all(parts.join("\t").as_bytes())?;
+    stdout.flush()
 }
 
 /// Writes one line to standard error.

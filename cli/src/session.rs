@@ -215,6 +215,7 @@ impl Session {
         let (text, outcome) = match end {
             Some(Err(TaskError::Io(error))) => return Err(error.into()),
             Some(Err(TaskError::Library(error))) => (self.renderer.library_error(&error), Outcome::Refused),
+            Some(Err(error)) => return Err(std::io::Error::other(error).into()),
             // The terminal has shown ^C.
             Some(Ok(_)) | None => (String::new(), Outcome::Done),
         };

@@ -1,4 +1,4 @@
-//! `watch` and `lock` on the command line of the shell, where they have options and run programs.
+//! `watch`, `lock`, `run` and `render` on the command line of the shell, where they have options and run programs.
 //!
 //! `lock` without `--` is the command of the server, as at the prompt.
 
@@ -9,6 +9,8 @@ use clap::{CommandFactory, Parser};
 use vaylix_proto::text::{Line, parse_words};
 use vaylix_settings::Unit;
 
+use crate::configuration::render::Render;
+use crate::configuration::run::Run;
 use crate::locking::Job;
 use crate::watching::Subject;
 
@@ -82,7 +84,8 @@ struct LockWords {
     program: Vec<String>,
 }
 
-fn duration(text: &str, seconds_min: u32) -> Result<Duration, String> {
+/// Seconds, or a time with its unit.
+pub(crate) fn duration(text: &str, seconds_min: u32) -> Result<Duration, String> {
     let seconds = vaylix_settings::number(text, Unit::Seconds).map_err(|error| error.to_string())?;
     match u32::try_from(seconds) {
         Ok(seconds) if seconds >= seconds_min => Ok(Duration::from_secs(seconds.into())),
@@ -102,6 +105,15 @@ pub(crate) enum Task {
     },
     /// Runs a program while the client has a lock.
     Lock(Job),
+    /// Starts a program with keys as its variables.
+    Run(Run),
+    /// Keeps a file current.
+    Render(Box<Render>),
+}
+
+/// Whether a word names a task that is no command of the server.
+pub(crate) fn is_task_only(word: &str) -> bool {
+    ["run", "render"].iter().any(|task| word.eq_ignore_ascii_case(task))
 }
 
 impl Task {
@@ -114,6 +126,12 @@ impl Task {
         let asks_for_help = matches!(arguments, [word] if word == "--help" || word == "-h");
         if command.eq_ignore_ascii_case("watch") {
             return read_watch(words).map(Some);
+        }
+        if command.eq_ignore_ascii_case("run") {
+            return Ok(Some(Self::Run(Run::try_parse_from(words)?)));
+        }
+        if command.eq_ignore_ascii_case("render") {
+            return Ok(Some(Self::Render(Box::new(Render::read(words)?))));
         }
         let has_program = arguments.iter().any(|word| word == "--");
         if command.eq_ignore_ascii_case("lock") && (has_program || asks_for_help) {
@@ -167,6 +185,7 @@ mod tests {
     fn the_definitions_are_consistent() {
         WatchWords::command().debug_assert();
         LockWords::command().debug_assert();
+        Run::command().debug_assert();
     }
 
     #[test]
@@ -190,7 +209,15 @@ mod tests {
         assert_eq!((&*name, &*value, ttl), ("job", "me", Duration::from_secs(30)));
         assert_eq!(wait, Some(Duration::from_secs(120)));
         assert_eq!(program, ["a", "--", "--ttl", "1"]);
-        for line in ["lock job lease 5", "set lock --", "get watch", "unlock job lease 5", "set k v"] {
+        for line in [
+            "lock job lease 5",
+            "set lock --",
+            "get watch",
+            "unlock job lease 5",
+            "set k v",
+            "get run",
+            "set render --prefix",
+        ] {
             assert!(matches!(read(line), Ok(None)), "{line}");
         }
     }
@@ -205,6 +232,16 @@ mod tests {
             ("lock job --", ErrorKind::MissingRequiredArgument),
             ("lock job --ttl 0 -- a", ErrorKind::ValueValidation),
             ("lock job a -- b", ErrorKind::UnknownArgument),
+            ("run -- a", ErrorKind::MissingRequiredArgument),
+            ("run --prefix app/", ErrorKind::MissingRequiredArgument),
+            ("run --prefix app/* -- a", ErrorKind::ValueValidation),
+            ("run --prefix= -- a", ErrorKind::ValueValidation),
+            ("run --prefix app/ --grace 1 -- a", ErrorKind::MissingRequiredArgument),
+            ("render t --prefix app/ --exec a", ErrorKind::MissingRequiredArgument),
+            ("render t --prefix app/ --to f --check true", ErrorKind::ValueValidation),
+            ("render t --prefix app/ --to f --mode 999", ErrorKind::ValueValidation),
+            ("render --help", ErrorKind::DisplayHelp),
+            ("run --help", ErrorKind::DisplayHelp),
             ("lock --help", ErrorKind::DisplayHelp),
             ("watch --help", ErrorKind::DisplayHelp),
         ] {

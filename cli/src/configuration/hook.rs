@@ -1,0 +1,62 @@
+//! The commands of `--check` and `--exec`.
+
+use std::path::Path;
+use std::time::Duration;
+
+use rustix::process::Signal;
+use tokio::time::timeout;
+
+use crate::family::Family;
+use crate::program::{Program, status_of};
+
+/// Stands for the new file in the command of `--check`.
+pub(super) const FILE: &str = "{}";
+
+/// A command that is killed if the client stops waiting for it. What a finished command has left behind goes
+/// on: a reload may start a daemon.
+struct Running(Program);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        if let Some(problem) = self.0.family.send_to_program(Signal::KILL) {
+            super::tell_problem(super::render::LOG, &problem);
+        }
+    }
+}
+
+/// Runs a command of the shell without input. The error completes "the command …".
+pub(super) async fn run(command: &str, time_max: Duration) -> Result<(), String> {
+    let words = ["/bin/sh", "-c", command].map(str::to_owned);
+    let program = Program::start(&words, Family::default(), Some(Vec::new()), |_| {});
+    let mut running = Running(program.map_err(|error| format!("cannot be started: {error}"))?);
+    match timeout(time_max, running.0.ended()).await {
+        Ok(status) if status.success() => Ok(()),
+        Ok(status) => Err(format!("ended with status {}", status_of(status))),
+        Err(_) => Err(format!("did not end within {time_max:?}")),
+    }
+}
+
+/// The command with the path as one word in place of each [`FILE`], also where that stands in quotes.
+pub(super) fn with_file(command: &str, path: &Path) -> String {
+    let path = path.to_string_lossy();
+    let is_plain = path.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
+    if is_plain {
+        return command.replace(FILE, &path);
+    }
+    let word = format!("'{}'", path.replace('\'', r"'\''"));
+    command.replace("'{}'", FILE).replace("\"{}\"", FILE).replace(FILE, &word)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_stays_one_word() {
+        for path in ["/etc/.a.cfg.tmp", "/my files/it's $HOME; \"x\" {}"] {
+            let command = with_file(r#"printf '%s\n' {} '{}' "{}""#, Path::new(path));
+            let output = std::process::Command::new("sh").args(["-c", &command]).output().unwrap();
+            assert_eq!(String::from_utf8(output.stdout).unwrap(), format!("{path}\n").repeat(3));
+        }
+    }
+}

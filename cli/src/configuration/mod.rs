@@ -1,0 +1,22 @@
+//! `run` and `render`: configuration for programs that know only variables or files.
+
+mod hook;
+mod keys;
+pub(crate) mod render;
+pub(crate) mod run;
+mod target;
+mod template;
+mod variables;
+
+use crate::output::{Log, warn};
+use crate::render::Escape;
+
+/// Warns on standard error. A closed standard error must not end the service that the client looks after.
+fn tell_problem(target: &str, message: &str) {
+    drop(warn(target, &Escape::All.apply(message)));
+}
+
+/// As [`tell_problem`], for what has succeeded.
+fn tell(target: &str, message: &str) {
+    drop(Log::Stderr.info(target, &Escape::All.apply(message)));
+}

@@ -1,0 +1,151 @@
+//! Keys as environment variables.
+
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt as _;
+use std::process::Command;
+
+use super::keys::Values;
+
+/// What Linux accepts for one variable, with its name, `=` and the final NUL.
+const VARIABLE_BYTES_MAX: usize = 128 * 1024;
+
+/// Half of what Linux accepts by default for all variables and arguments, with a pointer to each.
+const TOTAL_BYTES_MAX: usize = 1024 * 1024;
+
+/// The variables that say how the client logs in.
+const CREDENTIALS: [&str; 7] = [
+    "VAYLIX_URL",
+    "VAYLIX_USER",
+    "VAYLIX_PASSWORD",
+    "VAYLIX_PASSWORD_FILE",
+    "VAYLIX_TLS_CLIENT_CERT",
+    "VAYLIX_TLS_CLIENT_KEY",
+    "VAYLIX_CONTEXT",
+];
+
+/// What a program gets in addition to the environment of the client.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Variables(BTreeMap<String, OsString>);
+
+impl Variables {
+    /// The variables for the keys of these prefixes, without those for which `is_kept` is true.
+    ///
+    /// # Errors
+    /// Names a key that cannot be a variable, and never its value.
+    pub(super) fn new(layers: &[(&str, &Values)], is_kept: impl Fn(&str) -> bool) -> Result<Self, String> {
+        let mut variables = BTreeMap::new();
+        for (prefix, values) in layers {
+            let mut keys = BTreeMap::new();
+            for (name, value) in *values {
+                let key = format!("{prefix}{name}");
+                let value = value.clone().into_bytes();
+                let name =
+                    checked_name(name, &value).map_err(|reason| format!("the key {key:?} {reason}"))?;
+                if let Some(other) = keys.insert(name.clone(), key.clone()) {
+                    return Err(format!("the keys {other:?} and {key:?} would both be the variable {name}"));
+                }
+                if !is_kept(&name) {
+                    variables.insert(name, OsStr::from_bytes(&value).to_owned());
+                }
+            }
+        }
+        let sizes = variables.iter().map(|(name, value)| size(name, value.len()) + size_of::<usize>());
+        match sizes.sum() {
+            0..=TOTAL_BYTES_MAX => Ok(Self(variables)),
+            total => {
+                Err(format!("the variables would have {total} bytes, and the limit is {TOTAL_BYTES_MAX}"))
+            }
+        }
+    }
+
+    /// Gives a program these variables, and none of the client's credentials.
+    pub(super) fn give_to(&self, program: &mut Command) {
+        for (name, _) in std::env::vars_os().filter(|(name, value)| is_credential(name, value)) {
+            program.env_remove(name);
+        }
+        program.envs(&self.0);
+    }
+}
+
+/// Whether a program gets this variable from the environment of the client.
+pub(super) fn is_inherited(name: &str) -> bool {
+    std::env::var_os(name).is_some_and(|value| !is_credential(name.as_ref(), &value))
+}
+
+fn is_credential(name: &OsStr, value: &OsStr) -> bool {
+    // The host can be a URL with a login.
+    CREDENTIALS.iter().any(|known| name == *known)
+        || name == "VAYLIX_HOST" && value.as_bytes().contains(&b'@')
+}
+
+fn size(name: &str, value_len: usize) -> usize {
+    name.len() + value_len + "=\0".len()
+}
+
+/// `DB_HOST` for `db/host`. The error completes "the key …".
+fn checked_name(key_name: &str, value: &[u8]) -> Result<String, String> {
+    if key_name.is_empty() {
+        return Err("has no name behind the prefix".to_owned());
+    }
+    if !key_name.chars().all(|c| c == ' ' || c.is_ascii_graphic()) {
+        return Err("has a character that the name of a variable cannot have".to_owned());
+    }
+    let name = key_name.to_ascii_uppercase().replace(|c: char| !c.is_ascii_alphanumeric(), "_");
+    let loads_code = ["PATH", "BASH_ENV", "GCONV_PATH"].contains(&&*name)
+        || ["LD_", "DYLD_"].iter().any(|start| name.starts_with(start));
+    if loads_code {
+        Err(format!("would be the variable {name}, which decides what code a program runs"))
+    } else if value.contains(&0) {
+        Err("has a NUL byte in its value, which a variable cannot have".to_owned())
+    } else if size(&name, value.len()) > VARIABLE_BYTES_MAX {
+        Err(format!("is too long: a variable has at most {VARIABLE_BYTES_MAX} bytes with its name"))
+    } else {
+        Ok(name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn variables(layers: &[&[(&str, &str)]]) -> Result<Vec<String>, String> {
+        let values =
+            |keys: &&[(&str, &str)]| keys.iter().map(|&(name, value)| (name.into(), value.into())).collect();
+        let layers: Vec<Values> = layers.iter().map(values).collect();
+        let layers: Vec<_> = layers.iter().map(|values| ("app/", values)).collect();
+        let Variables(variables) = Variables::new(&layers, |name| name == "KEPT")?;
+        Ok(variables.iter().map(|(name, value)| format!("{name}={}", value.display())).collect())
+    }
+
+    #[test]
+    fn names_are_in_capitals_and_the_later_prefix_wins() {
+        let first =
+            [("db/host", "a"), ("log-level.app", " $x\n"), ("kept", "no"), ("a=b", ""), ("ldap", "l")];
+        assert_eq!(
+            variables(&[&first, &[("DB_HOST", "b")]]).unwrap(),
+            ["A_B=", "DB_HOST=b", "LDAP=l", "LOG_LEVEL_APP= $x\n"]
+        );
+    }
+
+    #[test]
+    fn what_cannot_be_a_variable_is_refused_without_its_value() {
+        let long = "mark".repeat(VARIABLE_BYTES_MAX / 4);
+        for (keys, reason) in [
+            (&[("db/host", "mark"), ("db_host", "mark")][..], r#""app/db/host" and "app/db_host""#),
+            (&[("path", "mark")], "the variable PATH"),
+            (&[("ld/preload", "mark")], "the variable LD_PRELOAD"),
+            (&[("bash-env", "mark")], "the variable BASH_ENV"),
+            (&[("a", "mark\0")], "NUL"),
+            (&[("", "mark")], "no name"),
+            (&[("größe", "mark")], "a character"),
+            (&[("a", &long)], "too long"),
+        ] {
+            let message = variables(&[keys]).unwrap_err();
+            assert!(message.contains(reason) && !message.contains("mark"), "{message}");
+        }
+        let many = ["a", "b", "c", "d", "e", "f", "g", "h", "i"].map(|name| (name, &long[3..]));
+        assert_eq!(variables(&[&many[..7]]).unwrap().len(), 7);
+        assert!(variables(&[&many]).unwrap_err().contains("the limit is 1048576"));
+    }
+}

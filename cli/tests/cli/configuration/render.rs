@@ -1,0 +1,133 @@
+//! Keys as a file.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+
+use vaylix_testkit::wait;
+
+use super::{Folder, await_line, finish, server_with, set};
+
+/// The words of a client that keeps `out` current from `template`.
+fn render<'a>(options: &[&'a str]) -> Vec<&'a str> {
+    [&["render", "template", "--prefix", "app/", "--to", "out"], options].concat()
+}
+
+#[test]
+fn the_file_keeps_its_link_and_mode_and_an_equal_one_reloads_nothing() {
+    let (server, mut connection) = server_with(&[("app/a", "1")]);
+    let folder = Folder::new();
+    let path = |name: &str| folder.0.path().join(name);
+    let mode = || fs::metadata(path("out")).unwrap().permissions().mode() & 0o777;
+    let once = |options: &[&str]| {
+        let (output, status) =
+            folder.finish(&server, &render(&[&["--once", "--exec", "cat out >> log"], options].concat()));
+        assert_eq!(status, Some(0), "{output}");
+    };
+    folder.write("template", "\u{feff}a={{ keys.a }}\r\n");
+    assert_eq!(folder.finish(&server, &render(&[])[..4]), ("a=1".to_owned(), Some(0)));
+    once(&[]);
+    once(&[]);
+    assert_eq!((folder.read("log").unwrap(), mode()), ("a=1\n".to_owned(), 0o600));
+    fs::rename(path("out"), path("real")).unwrap();
+    symlink("real", path("out")).unwrap();
+    fs::set_permissions(path("real"), Permissions::from_mode(0o640)).unwrap();
+    set(&mut connection, &[("app/a", "2")]);
+    once(&[]);
+    assert_eq!((folder.read("real").unwrap(), mode()), ("a=2\n".to_owned(), 0o640));
+    once(&["--mode", "644"]);
+    assert_eq!(mode(), 0o644);
+    assert_eq!(folder.names(), ["log", "out", "real", "template"]);
+}
+
+#[test]
+fn after_any_error_the_old_file_stays() {
+    let (mut server, _) = server_with(&[("app/a", "1")]);
+    let folder = Folder::new();
+    folder.write("out", "old");
+    let check = |server: &_, template: &str, words: &[&str], reason: &str, expected: i32| {
+        folder.write("template", template);
+        let (output, status) = folder.finish(server, &[words, &["--exec", "touch reloaded"]].concat());
+        assert!(output.contains(reason) && status == Some(expected), "{status:?}: {output}");
+        assert_eq!(
+            (folder.read("out").unwrap(), folder.read("template").unwrap()),
+            ("old".into(), template.into())
+        );
+        assert_eq!(folder.names(), ["out", "template"]);
+    };
+    check(&server, "half\n{{ keys.b }}", &render(&[]), "template:2: undefined", 1);
+    check(&server, "half\n{{ keys.a ", &render(&[]), "template:2: syntax error", 2);
+    check(&server, "{% for _ in under('b/') %}x{% endfor %}\n", &render(&[]), "is empty", 1);
+    check(&server, "new", &render(&["--prefix", "none/"]), "no key begins", 1);
+    check(&server, "new", &render(&["--check", "grep -q old {}"]), "--check ended with status 1", 1);
+    check(&server, "new", &render(&["--check", "exec sleep 600 < {}", "--timeout", "1"]), "did not end", 1);
+    for (to, reason) in [
+        ("./template", "overwrite"),
+        (".", "no regular file"),
+        ("none/out", "directory"),
+        ("none/", "directory"),
+    ] {
+        check(&server, "new", &["render", "template", "--prefix", "app/", "--to", to], reason, 2);
+    }
+    server.kill().unwrap();
+    check(&server, "new", &render(&[]), "No Connection", 3);
+}
+
+#[test]
+fn a_failed_reload_is_repeated_also_by_the_next_start() {
+    let (server, mut connection) = server_with(&[("app/a", "1")]);
+    let folder = Folder::new();
+    folder.write("template", "{{ keys.a }}");
+    let exec = ["--exec", "rm ready && cat out >> log"];
+    let once = render(&[&exec[..], &["--once"]].concat());
+    for _ in 0..2 {
+        let (output, status) = folder.finish(&server, &once);
+        assert!(output.contains("out is written, but") && status == Some(1), "{output}");
+    }
+    let client = folder.start(&server, &render(&exec));
+    await_line(&client, "--exec ended with status 1");
+    // An emptied prefix is reported, and the reader still gets the last good file.
+    assert_eq!(folder.finish(&server, &["del", "app/a"]).1, Some(0));
+    await_line(&client, "out is unchanged: no key begins");
+    folder.write("ready", "");
+    folder.await_text("log", "1");
+    folder.write("ready", "");
+    set(&mut connection, &[("app/a", "2")]);
+    folder.await_text("log", "12");
+    wait::until("the mark is gone", || (folder.names() == ["log", "out", "template"]).then_some(()));
+}
+
+#[test]
+fn a_signal_leaves_neither_the_check_nor_its_file() {
+    let (server, _) = server_with(&[("app/a", "1")]);
+    let folder = Folder::new();
+    folder.write("template", "{{ keys.a }}");
+    let client =
+        folder.start(&server, &render(&["--check", "echo checking {}; exec sleep 600", "--timeout", "600"]));
+    await_line(&client, "checking");
+    client.signal("TERM").unwrap();
+    // The output ends when the check has ended too.
+    assert_eq!(finish(client).1, None);
+    assert_eq!(folder.names(), ["template"]);
+}
+
+#[test]
+fn changes_without_a_pause_arrive_as_whole_revisions_of_all_prefixes() {
+    let (server, mut connection) = server_with(&[("app/a", "0"), ("app/b", "0"), ("other/c", "0")]);
+    let folder = Folder::new();
+    folder.write("template", "{{ keys.a }} {{ keys.b }} {{ keys.c }}\n");
+    let _client = folder.start(&server, &render(&["--prefix", "other/", "--exec", "cat out >> log"]));
+    let mut number = 0;
+    wait::until("the file has changed three times", || {
+        for _ in 0..10 {
+            number += 1;
+            let value = &*number.to_string();
+            set(&mut connection, &[("app/a", value), ("app/b", value), ("other/c", value)]);
+        }
+        folder.read("log").filter(|log| log.lines().count() >= 3)
+    });
+    folder.await_text("out", &format!("{number} {number} {number}\n"));
+    for line in folder.read("log").unwrap().lines() {
+        let values: Vec<_> = line.split(' ').collect();
+        assert_eq!(values, [values[0]; 3]);
+    }
+}

@@ -1,0 +1,90 @@
+//! Keys as the variables of a program.
+
+use vaylix_testkit::Server;
+use vaylix_testkit::port::Port;
+use vaylix_testkit::process::Process;
+use vaylix_testkit::wire::Connection;
+
+use super::{Folder, await_line, finish, server_with, set};
+
+#[test]
+fn the_program_replaces_the_client_and_has_the_keys_but_no_login() {
+    let keys =
+        [("app/db/host", "base"), ("app/motto", "a 'b' $c"), ("app/tz", "CET"), ("prod/db/host", "prod")];
+    let (server, _) = server_with(&keys);
+    let folder = Folder::new();
+    let script = r#"echo "$$|$DB_HOST|$MOTTO|$TZ|$(env | grep -c ^VAYLIX_)"; exit 7"#;
+    for (options, zone) in [(&[][..], "UTC"), (&["--override"], "CET")] {
+        let words = [&["run", "--prefix", "app/", "--prefix", "prod/"], options, &["--", "sh", "-c", script]];
+        let mut client = folder.client(&[server.address()], &words.concat());
+        client.env("VAYLIX_PASSWORD", "vaylix").env("VAYLIX_HOST", "vaylix://a:b@127.0.0.1");
+        let client = Process::spawn(client).unwrap();
+        let expected = format!("{}|prod|a 'b' $c|{zone}|0", client.id());
+        assert_eq!(finish(client), (expected, Some(7)));
+    }
+}
+
+#[test]
+fn the_program_does_not_start_without_its_keys() {
+    let (mut server, _) = server_with(&[("app/a", "1"), ("bad/path", "/tmp")]);
+    let folder = Folder::new();
+    let run = |server: &_, options: &[&str]| {
+        folder.finish(server, &[&["run", "--prefix"], options, &["--", "touch", "started"]].concat())
+    };
+    for (options, reason) in [
+        (&["app/", "--prefix", "ap/"][..], r#"no key begins with "ap/""#),
+        (&["app"], "write --prefix app/"),
+        (&["bad/", "--restart"], "the variable PATH"),
+    ] {
+        let (output, status) = run(&server, options);
+        assert!(output.starts_with("[CLI-008]") && output.contains(reason), "{output}");
+        assert_eq!((status, folder.read("started")), (Some(1), None));
+    }
+    for options in [&["--allow-empty"][..], &["--allow-empty", "--restart"]] {
+        let words = [&["run", "--prefix", "ap/"], options, &["--", "./missing"]].concat();
+        assert_eq!(folder.finish(&server, &words).1, Some(127));
+    }
+    server.kill().unwrap();
+    assert_eq!((run(&server, &["app/"]).1, folder.read("started")), (Some(3), None));
+}
+
+#[test]
+fn only_another_variable_restarts_the_program() {
+    let port = Port::reserve();
+    let mut server = Server::start(&["--port", &port.number.to_string()]).unwrap();
+    let mut connection = Connection::login(server.address()).unwrap();
+    set(&mut connection, &[("app/a", "1"), ("app/b", "1")]);
+    let folder = Folder::new();
+    let script = r#"trap 'echo stop >> log; exit 9' TERM; trap 'echo hup >> log' HUP
+        echo "start $A $B" >> log; while :; do sleep 1 & wait; done"#;
+    let client = folder.start(&server, &["run", "--prefix", "app/", "--restart", "--", "sh", "-c", script]);
+    folder.await_text("log", "start 1 1\n");
+    client.signal("HUP").unwrap();
+    folder.await_text("log", "start 1 1\nhup\n");
+    // The same value, a variable that the environment has, a lost server, and a key that is refused.
+    set(&mut connection, &[("app/a", "1"), ("app/tz", "CET")]);
+    server.kill().unwrap();
+    server.restart().unwrap();
+    let mut connection = Connection::login(server.address()).unwrap();
+    set(&mut connection, &[("app/ld_preload", "x"), ("app/a", "2"), ("app/b", "2")]);
+    await_line(&client, "the program keeps its variables");
+    assert_eq!(folder.read("log").unwrap(), "start 1 1\nhup\n");
+    assert_eq!(folder.finish(&server, &["del", "app/ld_preload"]).1, Some(0));
+    folder.await_text("log", "start 1 1\nhup\nstop\nstart 2 2\n");
+    client.signal("TERM").unwrap();
+    assert_eq!(finish(client).1, Some(9));
+}
+
+#[test]
+fn a_restart_kills_all_processes_that_ignore_sigterm() {
+    let (server, mut connection) = server_with(&[("app/a", "1")]);
+    let folder = Folder::new();
+    let script = r#"if [ $A = 2 ]; then kill -0 $(cat child) 2>/dev/null; exit $((4 + $?)); fi
+        trap '' TERM; sleep 600 & echo $! > child; echo started; wait"#;
+    let words = ["run", "--prefix", "app/", "--restart", "--grace", "1", "--", "sh", "-c", script];
+    let client = folder.start(&server, &words);
+    await_line(&client, "started");
+    set(&mut connection, &[("app/a", "2")]);
+    let (output, status) = finish(client);
+    assert!(output.contains("killing it") && status == Some(5), "{status:?}: {output}");
+}
