@@ -214,3 +214,32 @@ impl Layer {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use vaylix_client::Cause;
+
+    use super::*;
+
+    #[test]
+    fn a_revision_that_has_just_arrived_waits_for_its_other_parts() {
+        let deletion = |key: &str, revision| {
+            let key = key.to_owned();
+            Event::Changed(Change { key, cause: Cause::Deleted, entry: None, previous: None, revision })
+        };
+        let mut layer = Layer::new("app/");
+        layer.take(Event::Synced);
+        layer.values = ["a", "b", "c"].map(|name| (name.to_owned(), Value::from(1))).into();
+        for (key, revision) in [("app/a", 4), ("app/b", 4), ("app/c", 5)] {
+            layer.take(deletion(key, revision));
+        }
+        let mut keys = Keys { watches: Vec::new(), layers: vec![layer], allows_empty: true, has_news: true };
+        keys.advance(4);
+        assert_eq!(
+            (Vec::from_iter(keys.layers[0].values.keys()), keys.has_news),
+            (vec![&"c".to_owned()], true)
+        );
+        keys.advance(keys.newest());
+        assert_eq!((keys.layers[0].values.len(), keys.has_news), (0, false));
+    }
+}

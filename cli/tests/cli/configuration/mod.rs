@@ -109,3 +109,34 @@ fn the_words_stay_keys_and_values_and_no_commands_behind_two_dashes() {
     let (output, status) = folder.finish(&server, &["help", "render"]);
     assert!(output.contains("--check <COMMAND>") && status == Some(0), "{output}");
 }
+
+#[test]
+fn a_revoked_right_ends_render_and_leaves_file_and_program() {
+    let (server, _) = server_with(&[("app/a", "1")]);
+    let folder = Folder::new();
+    let administer = |line: &str| {
+        let (output, status) = folder.finish(&server, &Vec::from_iter(line.split(' ')));
+        assert_eq!(status, Some(0), "{line}: {output}");
+    };
+    administer("create user app password correct-horse-1");
+    administer("create role app");
+    administer("grant permission read on app/* to app");
+    administer("grant role app to app");
+    let start = |words: &[&str]| {
+        let login = ["--user", "app", "--password", "correct-horse-1"];
+        folder.start(&server, &[&login, words].concat())
+    };
+    folder.write("template", "{{ keys.a }}");
+    let render = start(&["render", "template", "--prefix", "app/", "--to", "out"]);
+    let script = "trap 'exit 9' TERM; echo started; while :; do sleep 1 & wait; done";
+    let run = start(&["run", "--prefix", "app/", "--restart", "--", "sh", "-c", script]);
+    folder.await_text("out", "1");
+    await_line(&run, "started");
+    administer("revoke role app from app");
+    let (output, status) = finish(render);
+    assert!(output.contains("[SRV-017]") && status == Some(1), "{output}");
+    assert_eq!(folder.read("out").unwrap(), "1");
+    await_line(&run, "keeps its variables from now on: [SRV-017]");
+    run.signal("TERM").unwrap();
+    assert_eq!(finish(run).1, Some(9));
+}
