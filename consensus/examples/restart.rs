@@ -49,6 +49,7 @@ async fn fill(config: Config, keys: u64) -> Result<(), Failure> {
                     caller: 0,
                     access_revision: 0,
                     write: None,
+                    author: None,
                     payload: Payload::Command(set),
                 })
                 .await,

@@ -84,6 +84,7 @@ async fn propose(node: Node, enough: Arc<AtomicBool>, proposer: u64) -> Result<V
             caller: 0,
             access_revision: 0,
             write: None,
+            author: None,
             payload: Payload::Command(set),
         })
         .await?;

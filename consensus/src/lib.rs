@@ -56,7 +56,7 @@ pub use error::{
 pub use identity::{ClusterId, Identity, NodeId};
 pub use leadership::Consistency;
 pub use node::Node;
-pub use proposal::{Payload, Proposal};
+pub use proposal::{Author, Payload, Proposal};
 pub use queue::{NODE_ITSELF, RestoreSession};
 pub use raft::cluster::RpcHandler;
 pub use status::{

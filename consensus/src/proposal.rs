@@ -4,10 +4,10 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use tracing::Span;
-use vaylix_engine::op::{Op, RestoreEntry, SystemChange};
+use vaylix_engine::op::{Guard, KeyWrite, Op, RestoreEntry, SystemChange};
 use vaylix_engine::state::{ApplyError, Mark};
 use vaylix_engine::{FeatureLevel, kv};
-use vaylix_proto::{Command, WriteId};
+use vaylix_proto::{Command, Text, WriteId};
 
 use crate::error::ProposeError;
 use crate::leadership::LeaderId;
@@ -28,6 +28,19 @@ pub struct Proposal {
     pub payload: Payload,
     /// Which write of its client it is, if that numbers its writes. Only for commands and transactions.
     pub write: Option<WriteId>,
+    /// Only for changes of keys, and only if one of them may have history.
+    pub author: Option<Arc<Author>>,
+}
+
+/// Who makes a change, and why: see [`Op::Attributed`].
+#[derive(Debug)]
+pub struct Author {
+    /// The user.
+    pub user: Text,
+    /// The id of the user's API token; empty for other logins.
+    pub token: Text,
+    /// Why; may be empty.
+    pub message: Text,
 }
 
 /// What a [`Proposal`] changes.
@@ -75,12 +88,22 @@ pub enum Payload {
     },
     /// A change of etcd's data model. [`kv::Answer::from_reply`] reads its reply.
     Kv(Arc<kv::Write>),
+    /// See [`Op::Apply`].
+    Apply {
+        /// What must not have changed.
+        guard: Guard<'static>,
+        /// The changes.
+        writes: Arc<Vec<KeyWrite<'static>>>,
+    },
+    /// See [`Op::Forget`].
+    Forget(Text),
 }
 
 /// A payload that can be written to the log.
 #[derive(Debug)]
 pub(crate) enum Change {
     Proposed(Payload, Option<WriteId>),
+    Attributed(Arc<Author>, Box<Change>),
     RestorePart {
         restore: u64,
         part: u32,
@@ -117,7 +140,9 @@ impl Change {
             | Payload::System { .. }
             | Payload::RegisterWriter { .. }
             | Payload::GrantLease { .. }
-            | Payload::Kv(_) => &[],
+            | Payload::Kv(_)
+            | Payload::Apply { .. }
+            | Payload::Forget(_) => &[],
         };
         if commands.iter().all(|command| Op::from_command(command).is_some()) {
             let is_numbered = !commands.is_empty() || matches!(payload, Payload::GrantLease { .. });
@@ -125,6 +150,14 @@ impl Change {
             Ok(Self::Proposed(payload, write))
         } else {
             Err(ProposeError::Failed(ApplyError::NotAStep))
+        }
+    }
+
+    /// The same change with its author, if there is one.
+    pub(crate) fn by(self, author: Option<Arc<Author>>) -> Self {
+        match author {
+            Some(author) => Self::Attributed(author, Box::new(self)),
+            None => self,
         }
     }
 
@@ -142,6 +175,10 @@ impl Change {
         match self {
             Self::Proposed(payload, None) => payload.op(),
             Self::Proposed(payload, Some(write)) => payload.op().numbered(*write),
+            Self::Attributed(author, change) => {
+                let Author { user, token, message } = &**author;
+                Op::Attributed { user, token, message, op: Box::new(change.op()) }
+            }
             Self::RestorePart { restore, part, entries } => Op::RestorePart {
                 restore: *restore,
                 part: *part,
@@ -184,6 +221,11 @@ impl Change {
                 changes.iter().all(|change| matches!(change, SystemChange::Delete { .. }))
             }
             Self::Proposed(Payload::Kv(write), _) => !write.change.adds_data(),
+            Self::Proposed(Payload::Apply { writes, .. }, _) => {
+                writes.iter().all(|write| write.value.is_none())
+            }
+            Self::Proposed(Payload::Forget(_), _) => true,
+            Self::Attributed(_, change) => change.frees_space(),
             Self::Sweep { .. } | Self::EndLeases(..) | Self::EndGrants(..) | Self::EndWriters(_) => true,
             // A new client could not delete anything otherwise.
             Self::Proposed(Payload::RegisterWriter { .. }, _) => true,
@@ -207,7 +249,9 @@ impl Change {
                 let op = self.op();
                 op.work() > 0 || !op.visits_many_keys()
             }
+            Self::Attributed(_, change) => change.may_be_followed(),
             Self::Proposed(Payload::RegisterWriter { .. } | Payload::GrantLease { .. }, _)
+            | Self::Proposed(Payload::Apply { .. } | Payload::Forget(_), _)
             | Self::Sweep { .. }
             | Self::EndLeases(..)
             | Self::EndGrants(..)
@@ -227,6 +271,7 @@ impl Change {
         match self {
             Self::Proposed(Payload::Restore(_) | Payload::System { .. }, _) => 0,
             Self::Proposed(payload, _) => payload.op().work(),
+            Self::Attributed(_, change) => change.work(),
             _ => 0,
         }
     }
@@ -263,6 +308,10 @@ impl Payload {
             Self::RegisterWriter { writer, owner } => Op::RegisterWriter { writer: *writer, owner },
             Self::GrantLease { ttl_ms, owner } => Op::GrantLease { ttl_ms: *ttl_ms, owner },
             Self::Kv(write) => Op::Kv(Cow::Borrowed(write)),
+            Self::Apply { guard, writes } => {
+                Op::Apply { guard: guard.clone(), writes: writes.iter().map(KeyWrite::borrowed).collect() }
+            }
+            Self::Forget(key) => Op::Forget { key },
         }
     }
 }

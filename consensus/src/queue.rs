@@ -27,7 +27,7 @@ use crate::clock;
 use crate::error::ProposeError;
 use crate::job::{Job, SmallCommand, units};
 use crate::limits::QUEUE_UNITS_MAX;
-use crate::proposal::{Change, Payload, Proposal, restore_parts};
+use crate::proposal::{Author, Change, Payload, Proposal, restore_parts};
 
 /// How far back a command looks for the last job of its caller: other threads enqueue in between.
 const JOBS_SEARCHED_MAX: usize = 8;
@@ -83,21 +83,21 @@ impl Queue {
     /// Enqueues, and waits for capacity if necessary. Cancel-safe: dropped before it returns, nothing has happened to
     /// any key.
     pub(crate) async fn submit(self: &Arc<Self>, proposal: Proposal) -> Pending {
-        let Proposal { span, caller, access_revision, payload, write } = proposal;
+        let Proposal { span, caller, access_revision, payload, write, author } = proposal;
         let access_revision = Some(access_revision);
         match payload {
             Payload::Restore(entries) => {
                 let mut parts = restore_parts(entries);
                 if parts.len() > 1 {
-                    let restore = Box::pin(self.restore(&span, access_revision, parts));
+                    let restore = Box::pin(self.restore(&span, access_revision, author, parts));
                     return restore.await.unwrap_or_else(Pending::refused);
                 }
                 let entries = parts.pop().unwrap_or_default();
-                let change = Change::Proposed(Payload::Restore(entries), None);
+                let change = Change::Proposed(Payload::Restore(entries), None).by(author);
                 self.enqueue(&span, caller, access_revision, change).await
             }
             payload => match Change::new(payload, write) {
-                Ok(change) => self.enqueue(&span, caller, access_revision, change).await,
+                Ok(change) => self.enqueue(&span, caller, access_revision, change.by(author)).await,
                 Err(error) => Pending::refused(error),
             },
         }
@@ -105,12 +105,12 @@ impl Queue {
 
     /// Enqueues a command or a transaction of them if there is capacity now. `None`: nothing has happened.
     pub(crate) fn try_submit(&self, proposal: Proposal) -> Option<Pending> {
-        let Proposal { span, caller, access_revision, payload, write } = proposal;
+        let Proposal { span, caller, access_revision, payload, write, author } = proposal;
         if matches!(payload, Payload::Restore(_)) {
             return None;
         }
         let change = match Change::new(payload, write) {
-            Ok(change) => change,
+            Ok(change) => change.by(author),
             Err(error) => return Some(Pending::refused(error)),
         };
         let bytes = change.bytes();
@@ -147,13 +147,14 @@ impl Queue {
         self: &Arc<Self>,
         span: &Span,
         access_revision: Option<u64>,
+        author: Option<Arc<Author>>,
         parts: Vec<Vec<RestoreEntry<'static>>>,
     ) -> Result<Pending, ProposeError> {
         let mut session = self.begin_restore().await;
         for entries in parts {
             session.add(entries).await?;
         }
-        Ok(session.enqueue_commit(span, access_revision).await)
+        Ok(session.enqueue_commit(span, access_revision, author).await)
     }
 
     /// Begins a restore in parts once no other one is being prepared.
@@ -244,16 +245,25 @@ impl RestoreSession {
     ///
     /// # Errors
     /// [`ProposeError`].
-    pub fn commit(&self, access_revision: u64) -> BoxFuture<'_, Result<Reply, ProposeError>> {
+    pub fn commit(
+        &self,
+        access_revision: u64,
+        author: Option<Arc<Author>>,
+    ) -> BoxFuture<'_, Result<Reply, ProposeError>> {
         Box::pin(async move {
-            let answer = self.enqueue_commit(&Span::none(), Some(access_revision)).await.await;
+            let answer = self.enqueue_commit(&Span::none(), Some(access_revision), author).await.await;
             answer.map(|committed| committed.reply)
         })
     }
 
-    async fn enqueue_commit(&self, span: &Span, access_revision: Option<u64>) -> Pending {
+    async fn enqueue_commit(
+        &self,
+        span: &Span,
+        access_revision: Option<u64>,
+        author: Option<Arc<Author>>,
+    ) -> Pending {
         let (restore, parts) = (self.restore, self.parts);
-        let change = Change::RestoreCommit { restore, parts };
+        let change = Change::RestoreCommit { restore, parts }.by(author);
         self.queue.enqueue(span, NODE_ITSELF, access_revision, change).await
     }
 
@@ -364,6 +374,7 @@ mod tests {
             access_revision: 0,
             payload: Payload::Command(command),
             write: None,
+            author: None,
         }
     }
 

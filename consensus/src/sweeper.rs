@@ -1,4 +1,4 @@
-//! Removes expired keys, through the log like any other change.
+//! Removes expired keys, and changes that are too old for their history, through the log like any other change.
 //!
 //! Each entry removes a bounded number of keys, so that a mass expiry never holds up other writes for long.
 //!
@@ -20,6 +20,9 @@ use crate::view::current_state;
 
 /// How often a leader compares the next deadline with the time.
 const DEADLINE_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How long after its time a change may stay in its history.
+const HISTORY_DELAY_MS: u64 = 1000;
 
 /// Looks for expired keys at every interval. Only a leader proposes. Runs until the node stops.
 pub(crate) async fn run(node: Arc<Parts>, interval: Duration, in_cluster: bool) {
@@ -46,6 +49,8 @@ pub(crate) async fn run(node: Arc<Parts>, interval: Duration, in_cluster: bool) 
 
 async fn is_due(node: &Parts) -> bool {
     let now_ms = node.reader.now(node.leadership_state.log_time.now_ms());
-    let deadline_ms = current_state(&node.reader).await.and_then(|state| state.first_deadline_ms());
-    deadline_ms.is_some_and(|deadline_ms| deadline_ms <= now_ms)
+    let Some(state) = current_state(&node.reader).await else { return false };
+    // One entry then drops the changes of a whole second, however many revisions that had.
+    let history_ms = state.key_history().first_deadline_ms().map(|at| at.saturating_add(HISTORY_DELAY_MS));
+    state.first_deadline_ms().into_iter().chain(history_ms).any(|deadline_ms| deadline_ms <= now_ms)
 }

@@ -71,6 +71,7 @@ fn proposal(command: Command) -> Proposal {
         caller: 0,
         access_revision: 0,
         write: None,
+        author: None,
         payload: Payload::Command(command),
     }
 }
@@ -279,6 +280,7 @@ fn a_change_authorized_under_an_older_access_revision_is_rejected() {
             caller: 0,
             access_revision: expect,
             write: None,
+            author: None,
             payload: grant(expect),
         };
         // In one batch: the second was authorized before the first took effect.
@@ -298,6 +300,7 @@ fn a_change_authorized_under_an_older_access_revision_is_rejected() {
             caller: 0,
             access_revision: 1,
             write: None,
+            author: None,
             payload: Payload::Command(set("later", "2")),
         };
         assert_eq!(node.propose(current).await, Ok(Reply::Ok));
@@ -332,6 +335,7 @@ fn a_transaction_of_a_mebibyte_is_all_or_nothing_and_survives() {
             caller: 0,
             access_revision: 0,
             write: None,
+            author: None,
             payload: Payload::Transaction { commands, answer_bytes_max: 1 << 20 },
         };
         let Ok(Reply::Exec(replies)) = node.propose(transaction(commands.clone())).await else { panic!() };
@@ -377,6 +381,7 @@ fn a_restore_replaces_everything() {
             caller: 0,
             access_revision: 0,
             write: None,
+            author: None,
             payload: Payload::Restore((0..keys).map(entry).collect()),
         }
     };

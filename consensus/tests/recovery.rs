@@ -92,6 +92,7 @@ async fn write_values(node: &Node, range: std::ops::Range<u32>, bytes: usize) {
             access_revision: 0,
             payload,
             write: None,
+            author: None,
         })
         .await
         .unwrap();

@@ -4,6 +4,7 @@
 pub(crate) mod forwarding;
 mod grpc;
 mod json;
+mod large;
 mod operation;
 mod raw;
 mod routes;
@@ -32,7 +33,9 @@ use crate::error::{ApiError, Result};
 use crate::lifecycle::Lifecycle;
 use crate::limits::SAMPLE_TIME_MAX;
 use crate::query::{self, parameters, switch};
-use crate::service::{access, audit, backup, cluster, keys, locks, maintenance, tokens, txn};
+use crate::service::{
+    access, audit, backup, cluster, configuration, keys, locks, maintenance, prefixes, tokens, txn,
+};
 use crate::{console, events, metrics, openapi, probes};
 
 /// The [marks](Mark) in brackets say what is special about an operation.
@@ -99,6 +102,14 @@ operations! {
         PUT "/v1/keys/{key}/expiry" [Leader Command Value] =>
             set_expiry(SetExpiryRequest) = keys::set_expiry;
         POST "/v1/txn" [Leader Command Value] => txn(TxnRequest) = txn::execute;
+    }
+    service ConfigurationService {
+        POST "/v1/apply" [Leader Large] => apply(ApplyRequest) = configuration::apply;
+        GET "/v1/history" => list_history(ListHistoryRequest) = configuration::list_history;
+        POST "/v1/history/forget" [Leader] => forget_key(ForgetKeyRequest) = configuration::forget;
+        GET "/v1/prefixes" => list_prefixes(ListPrefixesRequest) = prefixes::list;
+        POST "/v1/prefixes" [Leader] => set_prefix(SetPrefixRequest) = prefixes::set;
+        DELETE "/v1/prefixes" [Leader] => delete_prefix(DeletePrefixRequest) = prefixes::delete;
     }
     service LockService {
         // Only the leader knows how much time a lease has left.
@@ -253,6 +264,7 @@ fn watch_request(mut parameters: BTreeMap<String, String>) -> Result<WatchReques
             "previous" => request.previous = switch("previous", &value)?,
             "keysOnly" => request.keys_only = switch("keysOnly", &value)?,
             "skipState" => request.skip_state = switch("skipState", &value)?,
+            "reveal" => request.reveal = switch("reveal", &value)?,
             "causes" => request.causes = value.split(',').map(str::to_owned).collect(),
             _ => return Err(query::unknown(&name)),
         }

@@ -391,7 +391,10 @@ fn grpc_code(code: Code) -> GrpcCode {
         | C::ReplicationPromotionDenied
         | C::InvalidIntegerValue
         | C::NumericOverflow
-        | C::FeatureNotActive => GrpcCode::FailedPrecondition,
+        | C::FeatureNotActive
+        | C::LeaseConflict
+        | C::HistoryUnavailable => GrpcCode::FailedPrecondition,
+        C::PlanConflict => GrpcCode::Aborted,
         C::FrameTooLarge => GrpcCode::OutOfRange,
         C::UnsupportedRemoteCommand => GrpcCode::Unimplemented,
         C::EngineWorkerClosed

@@ -53,6 +53,15 @@ pub(crate) const BODY_BYTES_MAX: usize = 256 * 1024;
 /// The same for requests with a value of the data plane: base64 takes four bytes for three.
 pub(crate) const VALUE_BODY_BYTES_MAX: usize = 1024 * 1024;
 
+/// The same for a plan of 8 MiB, its entries, and how many such bodies are in memory at once.
+pub(crate) const LARGE_BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
+pub(crate) const LARGE_ITEMS_MAX: usize = 50_000;
+pub(crate) const LARGE_BODIES_MAX: usize = 2;
+
+/// Bytes of the old and new values in a plan or a page of the history, and of a change besides its texts.
+pub(crate) const CHANGE_VALUES_BYTES_MAX: usize = 1792 * 1024;
+pub(crate) const CHANGE_BYTES: usize = 100;
+
 /// Size of a value in a response.
 pub(crate) const VALUE_BYTES_MAX: usize = 1024 * 1024;
 
@@ -140,6 +149,10 @@ const _: () = assert!(
 const _: () = assert!(
     CHANGE_WAIT_MAX.as_secs() + REQUEST_TIME_MAX.as_secs() <= WAITING_REQUEST_TIME_MAX.as_secs(),
     "a request that has waited must have the time of any other"
+);
+const _: () = assert!(
+    2 * PAGE_BYTES_MAX + CHANGE_VALUES_BYTES_MAX < RESPONSE_BYTES_MAX,
+    "an executed plan must be answered"
 );
 const _: () = assert!(PAGE_DEFAULT <= PAGE_MAX, "the default page size must be allowed");
 const _: () = assert!(

@@ -14,6 +14,7 @@ use axum::response::Response;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, header};
 use http_body_util::{BodyExt as _, Limited};
 use parking_lot::Mutex;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 use tonic_types::StatusExt as _;
 use tower::ServiceExt as _;
@@ -32,7 +33,8 @@ use crate::error::{ApiError, ErrorSummary, Result};
 use crate::events;
 use crate::lifecycle::Lifecycle;
 use crate::limits::{
-    BODY_TIME_MAX, PENDING_BODIES_MAX, REQUEST_ID_BYTES_MAX, REQUESTS_MAX, UNAUTHENTICATED_SHARE_MAX,
+    BODY_TIME_MAX, LARGE_BODIES_MAX, PENDING_BODIES_MAX, REQUEST_ID_BYTES_MAX, REQUESTS_MAX,
+    UNAUTHENTICATED_SHARE_MAX, VALUE_BODY_BYTES_MAX,
 };
 use crate::request_metrics::Protocol;
 use crate::stream_limits::StreamLimits;
@@ -56,6 +58,8 @@ pub(crate) struct Middleware {
     /// Requests whose bodies have not arrived yet do not count for these limits.
     authenticated_bodies: PendingBodies,
     unauthenticated_bodies: PendingBodies,
+    /// A body takes a permit when it outgrows that of one value.
+    large_bodies: Semaphore,
     streams: Arc<StreamLimits>,
 }
 
@@ -69,6 +73,7 @@ impl Middleware {
             unauthenticated: ShareLimit::new(REQUESTS_MAX, UNAUTHENTICATED_SHARE_MAX),
             authenticated_bodies: PendingBodies::new(PENDING_BODIES_MAX),
             unauthenticated_bodies: PendingBodies::new(PENDING_BODIES_MAX),
+            large_bodies: Semaphore::new(LARGE_BODIES_MAX),
             streams: Arc::new(StreamLimits::new(streams_max)),
         }
     }
@@ -158,8 +163,13 @@ impl Middleware {
             if is_authenticated { &self.authenticated_bodies } else { &self.unauthenticated_bodies };
         // The body is read first: refusing a request before that would end the HTTP/2 stream, so that some clients miss
         // the response. And a client that sends no body must not hold a permit.
+        let mut _large_body = None;
         if let Some(bytes_max) = route.body_bytes_max.filter(|_| protocol != Protocol::Probe) {
-            request = with_whole_body(request, bytes_max, pending_bodies, peer).await?;
+            // The password is checked later, and a stranger must not take that much memory.
+            let needs_login = || self.lifecycle.gateway().is_none_or(|gateway| gateway.requires_login());
+            let large_bodies = (is_authenticated || !needs_login()).then_some(&self.large_bodies);
+            (request, _large_body) =
+                with_whole_body(request, bytes_max, pending_bodies, large_bodies, peer).await?;
         }
         let limit = match audience {
             Audience::Probes => None,
@@ -208,14 +218,28 @@ fn protocol_of(request: &Request<Body>, route: &Route) -> Protocol {
 
 /// The same request with its whole body, which is at most `bytes_max` long. A body that has arrived with the head, as
 /// short ones do, needs no slot in `pending_bodies`.
-async fn with_whole_body(
+async fn with_whole_body<'a>(
     request: Request<Body>,
     bytes_max: usize,
     pending_bodies: &PendingBodies,
+    large_bodies: Option<&'a Semaphore>,
     peer: IpAddr,
-) -> Result<Request<Body>> {
+) -> Result<(Request<Body>, Option<SemaphorePermit<'a>>)> {
     let (parts, body) = request.into_parts();
-    let mut whole = pin!(Limited::new(body, bytes_max).collect());
+    let mut whole = pin!(async {
+        let (mut body, mut whole, mut permit) = (Limited::new(body, bytes_max), Vec::new(), None);
+        while let Some(frame) = body.frame().await {
+            let frame = frame.map_err(|error| ApiError::of_body(&*error, bytes_max))?;
+            whole.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
+            if whole.len() > VALUE_BODY_BYTES_MAX && permit.is_none() {
+                let refusal =
+                    || ApiError::too_large(VALUE_BODY_BYTES_MAX).with_advice("a larger one needs a token");
+                permit =
+                    Some(large_bodies.ok_or_else(refusal)?.acquire().await.map_err(|_| ApiError::busy())?);
+            }
+        }
+        Ok::<_, ApiError>((whole, permit))
+    });
     let arrived = match poll_fn(|context| Poll::Ready(whole.as_mut().poll(context))).await {
         Poll::Ready(arrived) => arrived,
         Poll::Pending => {
@@ -223,8 +247,7 @@ async fn with_whole_body(
             arrived.ok_or_else(ApiError::busy)?.map_err(|_elapsed| ApiError::body_timed_out())?
         }
     };
-    let whole = arrived.map_err(|error| ApiError::of_body(&*error, bytes_max))?;
-    Ok(Request::from_parts(parts, Body::from(whole.to_bytes())))
+    arrived.map(|(whole, permit)| (Request::from_parts(parts, Body::from(whole)), permit))
 }
 
 /// Whether a browser sends this request for a page of another site, and the request would change something. Browsers

@@ -10,7 +10,7 @@
 //! | 1 | 2 | 4 | 3 | revisions, numbered writes |
 //! | 2 | 3 | 4 | 3 | transactions with conditions, deletion by pattern |
 //! | 3 | 4 | 5 | 4 | leases, locks |
-//! | 4 | 5 | 6 | 4 | a budget for each operation, more kept answers, a new token for a key that changes its lease, etcd's data model, the history in snapshots |
+//! | 4 | 5 | 6 | 4 | a budget for each operation, more kept answers, a new token for a key that changes its lease, etcd's data model, the history in snapshots, plans, managed prefixes |
 
 use std::fmt;
 

@@ -22,6 +22,7 @@ pub mod layout;
 pub mod lock;
 pub mod op;
 pub mod pitr;
+pub mod prefixes;
 mod presence;
 pub mod progress;
 #[cfg(test)]

@@ -25,14 +25,17 @@ use serde::{Deserialize, Serialize};
 use vaylix_proto::{Command, Condition, Expiration, SetOptions, WriteId};
 
 use crate::feature_level::FeatureLevel;
+use crate::glob::Pattern;
 use crate::kv;
 
 mod encoding;
+mod plan;
 #[cfg(test)]
 mod tests;
 mod work;
 
 pub use encoding::{BatchPart, EncodedOps, encode_batch};
+pub use plan::{Guard, KeyWrite};
 pub use work::WORK_MAX;
 
 /// The first byte of an encoded batch whose operations all releases know. For others it is higher, so that releases which
@@ -40,7 +43,7 @@ pub use work::WORK_MAX;
 pub const FORMAT: u8 = 1;
 
 /// How deeply the values of an encoded batch may nest.
-pub const DEPTH_MAX: usize = 16 + 3 * kv::DEPTH_MAX;
+pub const DEPTH_MAX: usize = 18 + 3 * kv::DEPTH_MAX;
 
 /// The maximum number of keys that [`Op::DelRange`] removes: other writes wait for it.
 const DELETED_KEYS_MAX: u32 = 10_000;
@@ -381,7 +384,39 @@ pub enum Op<'a> {
         /// The lease.
         lease: u64,
     },
-    /// Changes records of the system part, which are replicated but not interpreted here.
+    /// Executes a plan at one revision, if its guard holds and none of its keys has a lease. Returns whether it
+    /// did.
+    #[serde(rename = "AP")]
+    Apply {
+        /// What must not have changed.
+        #[serde(borrow)]
+        guard: Guard<'a>,
+        /// The changes; no two have the same key.
+        #[serde(borrow)]
+        writes: Vec<KeyWrite<'a>>,
+    },
+    /// Erases the earlier values of a key, in its history and in that of watches. Returns how many records of
+    /// its history had some.
+    #[serde(rename = "FG")]
+    Forget {
+        /// The key.
+        key: &'a str,
+    },
+    /// An operation with its author, for the history of the keys that it changes.
+    #[serde(rename = "AU")]
+    Attributed {
+        /// The user.
+        user: &'a str,
+        /// The id of the user's API token; empty for other logins.
+        token: &'a str,
+        /// Why; may be empty.
+        message: &'a str,
+        /// What it does; it may be a numbered write.
+        #[serde(borrow)]
+        op: Box<Op<'a>>,
+    },
+    /// Changes records of the system part. Only those of [managed prefixes](crate::prefixes) are interpreted
+    /// here.
     #[serde(rename = "SY")]
     System {
         /// The access revision that the changes were derived from.
@@ -749,17 +784,18 @@ impl<'a> Op<'a> {
             Op::Activate { .. } => (Level::REVISIONS, Alone, Many),
             Op::EndWriters { .. } | Op::EndGrants { .. } => (Level::BUDGETS, Alone, Many),
             Op::Kv(write) if write.change.visits_many_keys() => (Level::BUDGETS, Alone, Many),
-            Op::Kv(_) => (Level::BUDGETS, Alone, Few),
+            Op::Kv(_) | Op::Attributed { .. } => (Level::BUDGETS, Alone, Few),
+            Op::Apply { .. } | Op::Forget { .. } => (Level::BUDGETS, Alone, Many),
         };
         Rules { level, nesting, reach }
     }
 
-    /// The operations in it: the steps of a transaction, or what a numbered write does.
+    /// The operations in it: the steps of a transaction, or what a numbered or attributed write does.
     fn inner(&self) -> impl Iterator<Item = &Self> {
         let (steps, otherwise): (&[Self], &[Self]) = match self {
             Op::Exec(steps) | Op::ExecWithin { steps, .. } => (steps, &[]),
             Op::Txn { then, otherwise, .. } => (then, otherwise),
-            Op::Numbered { op, .. } => (std::slice::from_ref(op), &[]),
+            Op::Numbered { op, .. } | Op::Attributed { op, .. } => (std::slice::from_ref(op), &[]),
             _ => (&[], &[]),
         };
         steps.iter().chain(otherwise)
@@ -769,6 +805,17 @@ impl<'a> Op<'a> {
     fn is_well_nested(&self) -> bool {
         match self {
             Op::Numbered { op, .. } => op.rules().nesting != Nesting::Alone && op.is_well_nested(),
+            Op::Attributed { op, .. } => {
+                let changes_keys = matches!(
+                    **op,
+                    Op::Numbered { .. }
+                        | Op::Kv(_)
+                        | Op::Apply { .. }
+                        | Op::Restore { .. }
+                        | Op::RestoreCommit { .. }
+                );
+                (changes_keys || op.rules().nesting != Nesting::Alone) && op.is_well_nested()
+            }
             _ => self.inner().all(Op::is_step),
         }
     }
@@ -803,7 +850,26 @@ impl<'a> Op<'a> {
                     txn.puts().for_each(|put| visit(&put.key));
                 }
             }
+            Op::Apply { writes, .. } => writes.iter().for_each(|write| visit(&write.key)),
             _ => self.inner().for_each(|step| step.for_each_written_key(visit)),
+        }
+    }
+
+    /// Calls `visit` with prefixes that cover all other keys that it may delete or replace, except those with
+    /// a lease and expired ones.
+    pub(crate) fn for_each_deleted_prefix(&self, visit: &mut dyn FnMut(&str)) {
+        match self {
+            Op::DelRange { pattern, .. } => visit(Pattern::new(pattern).literal_prefix()),
+            Op::Clear | Op::Restore { .. } | Op::RestoreCommit { .. } => visit(""),
+            Op::Kv(write) => {
+                let kv::Change::Txn(txn) = &write.change else { return };
+                for step in txn.steps() {
+                    if let kv::Step::Delete { span, .. } = step {
+                        visit(span.prefix().utf8_chunks().next().map_or("", |text| text.valid()));
+                    }
+                }
+            }
+            _ => self.inner().for_each(|step| step.for_each_deleted_prefix(visit)),
         }
     }
 
@@ -857,7 +923,12 @@ impl<'a> Op<'a> {
             | Op::Get { key }
             | Op::Exists { key }
             | Op::Ttl { key }
+            | Op::Forget { key }
             | Op::Unlock { key, .. } => key.len(),
+            Op::Attributed { user, token, message, .. } => user.len() + token.len() + message.len(),
+            Op::Apply { guard, writes } => {
+                guard.prefix().len() + writes.iter().map(KeyWrite::size_estimate_bytes).sum::<usize>()
+            }
             Op::Del { keys } | Op::MGet { keys } => keys.iter().map(|key| key.len() + OVERHEAD_BYTES).sum(),
             Op::MSet { pairs } => {
                 pairs.iter().map(|pair| pair.key.len() + pair.value.len() + OVERHEAD_BYTES).sum()

@@ -149,6 +149,8 @@ codes! {
     LeaseNotFound, "SRV-105", "Lease Not Found", Never;
     LeaseConflict, "SRV-106", "Lease Conflict", Never;
     AnotherCluster, "SRV-107", "Another Cluster", Backoff;
+    PlanConflict, "SRV-108", "Plan Conflict", Never;
+    HistoryUnavailable, "SRV-109", "History Unavailable", Never;
     ClientFilesystemIoFailure, "CLI-003", "Filesystem I/O Failure", Never;
     ReadlineFailure, "CLI-004", "Readline Failure", Never;
     ClientProjectDirectoriesUnavailable, "CLI-005", "Project Directories Unavailable", Never;

@@ -811,6 +811,15 @@ macro_rules! operations {
 operations! {
     // The audit log calls it as the command that reads the same.
     ListKeys "SCAN" reads(Pattern(READ));
+    // `access/src/configuration` has what these need on keys.
+    Plan "PLAN" reads(Login);
+    Apply "APPLY" writes(Login).audited();
+    ListHistory "LIST_HISTORY" reads(Login);
+    ListPrefixes "LIST_PREFIXES" shows(Login);
+    RevealSecrets "REVEAL_SECRETS" reads(Login).audited();
+    SetPrefix "SET_PREFIX" changes(Permission::Admin).in_maintenance();
+    DeletePrefix "DELETE_PREFIX" changes(Permission::Admin).in_maintenance();
+    ForgetKey "FORGET_KEY" changes(Permission::Admin).in_maintenance();
     TransferLeadership "TRANSFER_LEADERSHIP" changes(Permission::Admin).in_maintenance();
     FinalizeUpgrade "FINALIZE_UPGRADE" changes(Permission::Admin).in_maintenance();
     Drain "DRAIN" acts(Permission::Admin).in_maintenance();

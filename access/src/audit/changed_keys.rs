@@ -53,6 +53,12 @@ impl ChangedKeys {
         (!changed.named.is_empty()).then_some(changed)
     }
 
+    /// The same for the keys of a plan.
+    pub(crate) fn of_keys<'a>(keys: impl IntoIterator<Item = &'a str>) -> Option<Self> {
+        let named: Vec<_> = keys.into_iter().map(|key| (Kind::Key, key.into())).collect();
+        (!named.is_empty()).then_some(Self { named, then_count: None })
+    }
+
     fn add_step(&mut self, step: &Step) {
         match step {
             Step::Put(put) => self.named.push((Kind::Key, put.key.clone())),

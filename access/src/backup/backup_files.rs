@@ -168,7 +168,7 @@ impl Gateway {
         authorized: &mut AuthorizedCommand,
     ) -> Result<Reply, ErrorReply> {
         for _ in 0..ADMISSIONS_MAX {
-            match restore.commit(authorized.revision).await {
+            match restore.commit(authorized.revision, authorized.author()).await {
                 Err(ProposeError::Stale) => self.reauthorize(authorized)?,
                 answer => return answer.map_err(proposal_error),
             }

@@ -9,7 +9,7 @@ pub(crate) mod backup_operations;
 use std::io::{self, ErrorKind, Write};
 use std::sync::atomic::Ordering;
 
-use vaylix_consensus::{Payload, ProposeError, SnapshotError, View};
+use vaylix_consensus::{Payload, Proposal, ProposeError, SnapshotError, View};
 use vaylix_engine::dump::{self, Checked, Document, DumpError, Purpose};
 use vaylix_proto::{Code, ErrorReply, Reply, Text};
 
@@ -74,7 +74,8 @@ impl Gateway {
         let document = document.map_err(|error| dump_error(&error, Purpose::Restore))?;
         for _ in 0..ADMISSIONS_MAX {
             let payload = Payload::Restore(document.clone().into_entries(self.0.node.local().now_ms));
-            match self.0.node.propose(plain_proposal(authorized.caller, authorized.revision, payload)).await {
+            let proposal = plain_proposal(authorized.caller, authorized.revision, payload);
+            match self.0.node.propose(Proposal { author: authorized.author(), ..proposal }).await {
                 Err(ProposeError::Stale) => self.reauthorize(&mut authorized)?,
                 answer => return answer.map_err(proposal_error),
             }

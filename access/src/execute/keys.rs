@@ -1,16 +1,20 @@
 //! Keys with their metadata, for the control plane.
 
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use tracing::Span;
 use vaylix_consensus::{Committed, Payload, Proposal, ProposeError};
 use vaylix_engine::glob::Pattern;
-use vaylix_engine::state::{KeyRecord, StateView};
+use vaylix_engine::state::key_history::{At, Origin};
+use vaylix_engine::state::{Entry, KeyRecord, StateView};
 use vaylix_proto::permission::Permission;
 use vaylix_proto::{Command, ErrorReply, Expiration, OperationKind, Reply, SetOptions, Text};
 
 use crate::auth::identity::Identity;
+use crate::configuration::history::check_reached;
+use crate::configuration::unavailable;
 use crate::errors;
 use crate::execute::{answer_write, plain_proposal, proposal_error};
 use crate::gateway::Gateway;
@@ -37,6 +41,10 @@ pub struct KeyChoice {
     pub after: Option<Text>,
     /// What is returned of them.
     pub output: KeyOutput,
+    /// Only the keys with history, as they were at this point; none for the present keys.
+    pub at: Option<At>,
+    /// Whether to leave out the keys whose values at that point are gone.
+    pub skips_gaps: bool,
 }
 
 /// What a list of keys contains.
@@ -72,6 +80,8 @@ impl KeyChoice {
 pub struct KeyPage {
     /// In their order.
     pub keys: Vec<KeyRecord>,
+    /// For each key: who has made it what it is, if the history has that.
+    pub origins: Vec<Option<Arc<Origin>>>,
     /// Whether there are more behind the last one.
     pub more: bool,
     /// The number of keys, for [`KeyOutput::Count`].
@@ -150,7 +160,13 @@ impl Gateway {
                 Some(revision) => Command::DelIf { key, revision },
             };
             let proposal = plain_proposal(authorized.caller, authorized.revision, Payload::Command(command));
-            match self.0.node.submit(Proposal { span: span.clone(), ..proposal }).await.await {
+            match self
+                .0
+                .node
+                .submit(Proposal { span: span.clone(), author: authorized.author(), ..proposal })
+                .await
+                .await
+            {
                 // A new expiry changes the revision, and leaves the version.
                 Ok(Committed { reply: Reply::Bool(false), .. }) | Err(ProposeError::Stale) => {}
                 outcome => return outcome.map_err(proposal_error),
@@ -175,12 +191,16 @@ impl Gateway {
         }
         let view = self.view(client.has_linearizable_reads()).await?;
         // How many keys it examines is not known beforehand.
-        self.0.work.long_reads.run(move || page(&view.reader.root(), &identity, &choice, view.now_ms)).await
+        self.0.work.long_reads.run(move || page(&view.reader.root(), &identity, &choice, view.now_ms)).await?
     }
 }
 
-fn page(root: &StateView, identity: &Identity, choice: &KeyChoice, now_ms: u64) -> KeyPage {
-    let now_ms = root.now(now_ms);
+fn page(
+    root: &StateView,
+    identity: &Identity,
+    choice: &KeyChoice,
+    now_ms: u64,
+) -> Result<KeyPage, ErrorReply> {
     let glob = Pattern::new(choice.glob.as_deref().unwrap_or(EVERYWHERE));
     // A wanted key begins with both prefixes, so the longer one is enough.
     let prefix = [&*choice.prefix, glob.literal_prefix()].into_iter().max_by_key(|text| text.len());
@@ -189,7 +209,26 @@ fn page(root: &StateView, identity: &Identity, choice: &KeyChoice, now_ms: u64) 
         Some(after) if after >= prefix => Bound::Excluded(after),
         _ => Bound::Included(prefix),
     };
-    let wanted = root.iter_from(from).take_while(|entry| entry.key().starts_with(prefix)).filter(|entry| {
+    let history = root.key_history();
+    let present = root.iter_from(from).take_while(|entry| entry.key().starts_with(prefix));
+    let (entries, now_ms): (Box<dyn Iterator<Item = &Entry>>, _) = match choice.at {
+        None => (Box::new(present), root.now(now_ms)),
+        Some(at) => {
+            check_reached(root, at)?;
+            let past = history.past(prefix, at).map_err(|why| unavailable(prefix, why))?;
+            let is_wanted =
+                |key: &str| glob.matches(key) && identity.rights().allow_key(Permission::Read.into(), key);
+            if !choice.skips_gaps {
+                past.check_known(is_wanted).map_err(|why| unavailable(prefix, why))?;
+            }
+            // At a revision, a key exists until the log has removed it.
+            let then_ms = if let At::Time(time_ms) = at { time_ms.min(root.now(now_ms)) } else { 0 };
+            let recorded =
+                |entry: &&Entry| entry.lease().is_none() && history.prefixes().records(entry.key());
+            (Box::new(past.entries(from, present.filter(recorded))), then_ms)
+        }
+    };
+    let wanted = entries.filter(|entry| {
         let key = entry.key();
         let is_chosen = entry.is_live(now_ms) && key.starts_with(&*choice.prefix) && glob.matches(key);
         // A grant covers the pattern already, so this drops nothing unless that check were wrong.
@@ -200,7 +239,7 @@ fn page(root: &StateView, identity: &Identity, choice: &KeyChoice, now_ms: u64) 
         KeyOutput::Page { count_max, value_bytes_max } => (count_max.max(1), value_bytes_max),
         KeyOutput::Count => {
             page.count = Some(wanted.count() as u64);
-            return page;
+            return Ok(page);
         }
     };
     let mut bytes: usize = 0;
@@ -212,9 +251,11 @@ fn page(root: &StateView, identity: &Identity, choice: &KeyChoice, now_ms: u64) 
             page.more = true;
             break;
         }
-        page.keys.push(root.record(entry));
+        let origin = history.origin_of(entry);
+        page.origins.push(origin.cloned());
+        page.keys.push(if choice.at.is_some() { KeyRecord::as_written(entry) } else { root.record(entry) });
     }
-    page
+    Ok(page)
 }
 
 #[cfg(test)]

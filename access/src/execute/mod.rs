@@ -152,10 +152,13 @@ impl Gateway {
         if admitted.context.lacks_audit_slot() {
             return ControlFlow::Continue(admitted);
         }
-        let AuthorizedCommand { caller, revision, ref command, write, .. } = admitted.authorized;
+        let AuthorizedCommand { caller, revision, ref command, write, is_recorded, .. } = admitted.authorized;
         let (node, span) = (&self.0.node, admitted.context.span());
-        let joined =
-            if span.is_disabled() { node.try_submit_small(caller, revision, command, write) } else { None };
+        let joined = if span.is_disabled() && !is_recorded {
+            node.try_submit_small(caller, revision, command, write)
+        } else {
+            None
+        };
         match joined.or_else(|| node.try_submit(proposal(&admitted.authorized, span))) {
             Some(answer) => ControlFlow::Break(Pending::new(admitted, answer)),
             None => ControlFlow::Continue(admitted),
@@ -300,7 +303,9 @@ impl Gateway {
             }
             let commands = queue.iter().map(|authorized| authorized.command.clone()).collect();
             let payload = Payload::Transaction { commands, answer_bytes_max };
-            let proposal = Proposal { span: span.clone(), caller, access_revision: revision, payload, write };
+            let author = queue.iter().find_map(AuthorizedCommand::author);
+            let proposal =
+                Proposal { span: span.clone(), caller, access_revision: revision, payload, write, author };
             match self.0.node.submit(proposal).await.await {
                 Err(ProposeError::Stale) => {}
                 answer => return answer.map_err(|error| write_error(error, &queue)),
@@ -563,12 +568,13 @@ fn proposal(authorized: &AuthorizedCommand, span: Span) -> Proposal {
             command => Payload::Command(command),
         },
         write: authorized.write,
+        author: authorized.author(),
     }
 }
 
-/// A proposal that is neither traced nor numbered by its client.
+/// A proposal that is neither traced nor numbered by its client, and has no author.
 pub(crate) fn plain_proposal(caller: u64, access_revision: u64, payload: Payload) -> Proposal {
-    Proposal { span: Span::none(), caller, access_revision, payload, write: None }
+    Proposal { span: Span::none(), caller, access_revision, payload, write: None, author: None }
 }
 
 fn answer_write(context: RequestContext, outcome: Result<Committed, ErrorReply>) -> AuditedResponse {

@@ -1,15 +1,18 @@
 //! The calls of etcd's data model that the leader executes: changes, and what needs the time of a lease.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use vaylix_consensus::{Payload, Proposal, ProposeError};
 use vaylix_engine::kv::{Answer, Change, Refusal, Step, Txn, Write};
+use vaylix_engine::op::Op;
 use vaylix_engine::state::Lease;
 use vaylix_proto::{ErrorReply, OperationKind, Permission, Reply};
 
 use super::{Call, Outcome, conclude_as};
+use crate::configuration::author;
 use crate::errors;
 use crate::execute::{proposal_error, read_error};
 use crate::limits::ADMISSIONS_MAX;
@@ -53,12 +56,16 @@ impl Caller {
                 self.gateway.check_operation(&mut self.client, operation)?;
             }
             let (change, identity) = (self.authorize_change(change)?, self.logged_in()?);
+            let write = Arc::new(Write { user: identity.user().clone(), change });
+            let prefixes = self.gateway.managed_prefixes()?;
+            let is_recorded = !prefixes.is_empty() && prefixes.may_record(&Op::Kv(Cow::Borrowed(&write)));
             let proposal = Proposal {
                 span: self.span.clone(),
                 caller: self.client.connection_id(),
                 access_revision: identity.revision(),
-                payload: Payload::Kv(Arc::new(Write { user: identity.user().clone(), change })),
+                payload: Payload::Kv(write),
                 write: None,
+                author: is_recorded.then(|| author(identity, None)),
             };
             let committed = match self.gateway.0.node.submit(proposal).await.await {
                 Err(ProposeError::Stale) => continue,

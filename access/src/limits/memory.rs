@@ -350,7 +350,8 @@ async fn count(gateway: Weak<Inner>, throttling: f64) -> Option<Count> {
     let (begun, resident) = (Instant::now(), resident_bytes()?);
     let counted = throttle::run("vaylix-memory", move |throttle| {
         let keys = add_up(|| Some(gateway.upgrade()?.reader.root()), || throttle.pause_if_busy(throttling))?;
-        Some(keys + gateway.upgrade()?.reader.usage().bytes as u64)
+        let reader = gateway.upgrade()?.reader.clone();
+        Some(keys + reader.usage().bytes as u64 + reader.root().key_history().bytes())
     });
     let bytes = match counted.await {
         Ok(bytes) => bytes?,

@@ -79,6 +79,18 @@ pub(crate) fn check(command: &Command, limits: &Limits) -> Result<(), ErrorReply
     }
 }
 
+/// Refuses a key or a value that is too long.
+///
+/// # Errors
+/// `SRV-013`.
+pub(crate) fn check_entry(key: &str, value: &[u8], limits: &Limits) -> Result<(), ErrorReply> {
+    within(key.len(), limits.key_bytes_max, "bytes in a key or name", "max-key-bytes")?;
+    if value.len() <= limits.value_bytes_max {
+        return Ok(());
+    }
+    within(value.len(), limits.value_bytes_max, &format!("bytes in the value of {key:?}"), "max-value-bytes")
+}
+
 /// Refuses a pattern that is too long, or whose match would not take linear time.
 ///
 /// # Errors

@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use vaylix_engine::op::Op;
+use vaylix_engine::prefixes::ManagedPrefixes;
 use vaylix_engine::state::SystemRecords;
 use vaylix_proto::permission::Permission;
-use vaylix_proto::{ErrorReply, Text};
+use vaylix_proto::{Command, ErrorReply, Text};
 
 use crate::auth::identity::{Identity, Proof};
 use crate::errors;
@@ -27,6 +29,8 @@ pub(crate) struct Policy {
     pub(crate) tokens: BTreeMap<Text, Token>,
     pub(crate) bootstrap: Option<Bootstrap>,
     in_maintenance: bool,
+    /// Empty unless the gateway has loaded these rules from its state.
+    pub(crate) prefixes: ManagedPrefixes,
 }
 
 impl Policy {
@@ -73,6 +77,15 @@ impl Policy {
     /// Whether maintenance mode is on.
     pub(crate) fn in_maintenance(&self) -> bool {
         self.in_maintenance
+    }
+
+    /// Whether a command can change a key with history, so that it needs its author.
+    pub(crate) fn may_record(&self, command: &Command) -> bool {
+        match command {
+            _ if self.prefixes.is_empty() || !command.rules().leader_only => false,
+            Command::Restore(_) => self.prefixes.records_under(""),
+            _ => Op::from_command(command).is_some_and(|op| self.prefixes.may_record(&op)),
+        }
     }
 
     /// The hash to compare a password with, if this user has one and may log in at all.

@@ -1,12 +1,15 @@
 //! What the gateway returns to a session: authorized commands, and how to execute them.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
+use vaylix_consensus::Author;
 use vaylix_proto::reply::QUEUED;
 use vaylix_proto::{Command, ErrorReply, Reply, Text, WriteId};
 
 use crate::auth::identity::Identity;
+use crate::configuration;
 use crate::request::{AuditedResponse, RequestContext};
 
 /// A command that passed the size, login, role and permission checks, with the context of its request. Only
@@ -33,6 +36,18 @@ pub(crate) struct AuthorizedCommand {
     pub(crate) write: Option<WriteId>,
     /// Bytes that the answer to a transaction may take as the payload of a response.
     pub(crate) answer_bytes_max: usize,
+    /// Whether it can change a key with history, under the rules of `revision`.
+    pub(crate) is_recorded: bool,
+    /// Why the client makes the change.
+    pub(crate) message: Option<Arc<str>>,
+}
+
+impl AuthorizedCommand {
+    /// Its author, if a history may need one.
+    pub(crate) fn author(&self) -> Option<Arc<Author>> {
+        let identity = self.identity.as_ref().filter(|_| self.is_recorded)?;
+        Some(configuration::author(identity, self.message.as_ref()))
+    }
 }
 
 /// How a command is executed.

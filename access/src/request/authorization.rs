@@ -74,7 +74,7 @@ impl Gateway {
             }
             client.renew(&policy);
         }
-        let in_maintenance = policy.in_maintenance();
+        let (in_maintenance, is_recorded) = (policy.in_maintenance(), policy.may_record(&command));
         drop(policy);
         let identity = client.identity();
         let rules = command.rules();
@@ -138,6 +138,8 @@ impl Gateway {
             kind,
             linearizable,
             write: None,
+            is_recorded,
+            message: client.message.clone(),
             answer_bytes_max: self.0.server_info.frame_len_max,
         };
         let admitted = AuthorizedRequest { authorized, context };
@@ -176,6 +178,7 @@ impl Gateway {
             return Err(errors::in_maintenance());
         }
         check_permission(rules.needs, authorized.identity.as_ref(), &authorized.command)?;
+        authorized.is_recorded = policy.may_record(&authorized.command);
         authorized.revision = policy.revision();
         Ok(())
     }
@@ -200,7 +203,8 @@ impl Gateway {
             let records = root.system_iter(record::PREFIX).map(|(key, bytes)| (key, &**bytes));
             // A server without authentication has no users and no roles, only maintenance mode.
             let records = records.filter(|(key, _)| self.0.auth.requires_login || *key == MAINTENANCE_KEY);
-            let policy = Policy::decode(revision, records)?;
+            let mut policy = Policy::decode(revision, records)?;
+            policy.prefixes = root.key_history().prefixes().clone();
             self.0.rules.policy.store(Arc::new(policy));
         }
         Ok(())

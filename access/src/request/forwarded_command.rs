@@ -90,6 +90,9 @@ struct WireRequest {
     explained_denials: bool,
     /// Whether `SRV-037` comes with the address of the leader's control plane.
     names_control_plane: bool,
+    /// Why the client changes keys.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    message: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -154,6 +157,7 @@ impl Gateway {
                 linearizable: client.has_linearizable_reads(),
                 explained_denials: client.explained_denials,
                 names_control_plane,
+                message: client.message.as_deref().map(str::to_owned),
             };
             let failed = |error: ErrorReply| {
                 let results = commands.iter().map(|_| Err(error.clone().into())).collect();
@@ -271,6 +275,7 @@ async fn execute(gateway: &Gateway, request: &[u8]) -> Result<Vec<Outcome>, Erro
     client.explained_denials = request.explained_denials;
     let mut caller = Caller::new(gateway.clone(), client, RequestId::default());
     caller.names_control_plane = request.names_control_plane;
+    caller.set_message(request.message.as_deref().unwrap_or_default())?;
     let follower_waits = commands.iter().any(|forwarded| is_logged(&forwarded.command));
     let outcomes =
         timeout(Duration::from_millis(request.timeout_ms), execute_in_order(caller, commands)).await;

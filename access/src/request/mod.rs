@@ -62,6 +62,8 @@ pub struct ClientContext {
     linearizable_reads: bool,
     /// Whether `SRV-017` tells it which permission is missing.
     explained_denials: bool,
+    /// Why it changes keys, for their history.
+    pub(crate) message: Option<Arc<str>>,
 }
 
 /// The connection of a client.
@@ -160,7 +162,8 @@ impl ClientContext {
             terminations: AtomicU64::new(0),
             watches: AtomicUsize::new(0),
         });
-        let mut client = Self { info, identity: None, linearizable_reads: false, explained_denials: false };
+        let mut client =
+            Self { info, identity: None, linearizable_reads: false, explained_denials: false, message: None };
         client.set_identity(identity);
         client
     }
@@ -431,6 +434,13 @@ impl RequestContext {
     pub(crate) fn name_kv_change(&mut self, change: &Change) {
         if let Some(entry) = self.0.as_mut().filter(|entry| entry.has_command_event()) {
             entry.changed_keys = ChangedKeys::of_kv(change).map(Box::new);
+        }
+    }
+
+    /// The same for the keys of a plan.
+    pub(crate) fn name_keys<'a>(&mut self, keys: impl IntoIterator<Item = &'a str>) {
+        if let Some(entry) = &mut self.0 {
+            entry.changed_keys = ChangedKeys::of_keys(keys).map(Box::new);
         }
     }
 

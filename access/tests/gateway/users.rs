@@ -155,7 +155,7 @@ fn leases_places_and_writers_end_with_their_user() {
             let (span, access_revision) = (tracing::Span::none(), reader.access_revision());
             server
                 .node
-                .propose(Proposal { span, caller: 1, access_revision, payload, write: None })
+                .propose(Proposal { span, caller: 1, access_revision, payload, write: None, author: None })
                 .await
                 .unwrap()
         };

@@ -376,6 +376,7 @@ mod tests {
             caller: 0,
             access_revision: 0,
             write: None,
+            author: None,
             payload: Payload::Command(set),
         })
         .await

@@ -104,6 +104,7 @@ fn read(
     query: Option<&str>,
     body: &[u8],
 ) -> Result<JsonRequest> {
+    super::large::check_json(body)?;
     let has_body = operation.has_body();
     let mut fields = match (has_body, body.is_empty()) {
         (_, true) => Map::new(),
@@ -130,16 +131,23 @@ fn read(
             }
             "pageToken" => fields.entry("page").or_insert(Value::Null)["token"] = Value::String(value),
             // Read as false, `validateOnly` would execute what was only to be validated.
-            "validateOnly" | "values" | "count" => {
+            "validateOnly" | "values" | "count" | "reveal" | "details" | "skipGaps" | "keysOnly" => {
                 let is_on = switch(&name, &value)?;
                 fields.insert(name, Value::Bool(is_on));
             }
-            "expectedConfigVersion" | "expectedVersion" | "expectedRevision" | "expectedToken" => {
+            "expectedConfigVersion"
+            | "expectedVersion"
+            | "expectedRevision"
+            | "expectedToken"
+            | "atRevision"
+            | "atTimeMs"
+            | "sinceMs"
+            | "revision" => {
                 number::<u64>(&name, &value)?;
                 fields.insert(name, Value::String(value));
             }
             // Fields of messages that are strings.
-            "prefix" | "glob" | "after" | "permission" | "key" => {
+            "prefix" | "glob" | "after" | "permission" | "key" | "user" | "message" => {
                 fields.insert(name, Value::String(value));
             }
             _ => return Err(query::unknown(&name)),

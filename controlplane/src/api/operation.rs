@@ -14,12 +14,13 @@ use vaylix_access::BoxFuture;
 use vaylix_admin_proto::Rpc;
 use vaylix_proto::Code;
 
-use super::forwarding;
 use super::json::{self, JsonRequest};
+use super::{forwarding, large};
 use crate::auth::RequestAuth;
 use crate::error::{ApiError, Result};
 use crate::limits::{
-    BODY_BYTES_MAX, LEADER_READ_TIME_MAX, LONG_REQUEST_TIME_MAX, REQUEST_TIME_MAX, VALUE_BODY_BYTES_MAX,
+    BODY_BYTES_MAX, LARGE_BODY_BYTES_MAX, LEADER_READ_TIME_MAX, LONG_REQUEST_TIME_MAX, REQUEST_TIME_MAX,
+    VALUE_BODY_BYTES_MAX,
 };
 use crate::service::keys;
 
@@ -36,6 +37,8 @@ pub(crate) enum Mark {
     ReadOnly,
     /// Its request may contain the value of a key.
     Value,
+    /// Its request may contain many keys with their values.
+    Large,
     /// It needs no login, and ignores the credentials of the request.
     Open,
     /// With `?raw`, the value is the body.
@@ -91,6 +94,9 @@ impl Operation {
     }
 
     pub(crate) fn body_bytes_max(&self) -> usize {
+        if self.is(Mark::Large) {
+            return LARGE_BODY_BYTES_MAX;
+        }
         if self.is(Mark::Value) { VALUE_BODY_BYTES_MAX } else { BODY_BYTES_MAX }
     }
 }
@@ -117,7 +123,7 @@ where
     let is_json = matches!(request, EncodedRequest::Json(_));
     let decoded = match request {
         EncodedRequest::Json(request) => json::decode::<Q>(&request),
-        EncodedRequest::Protobuf(bytes) => from_protobuf(bytes),
+        EncodedRequest::Protobuf(bytes) => large::check_protobuf(&bytes).and_then(|()| from_protobuf(bytes)),
     };
     Box::pin(async move {
         let request = decoded?;

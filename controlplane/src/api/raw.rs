@@ -32,7 +32,7 @@ pub(super) async fn execute(
     }
     if !operation.has_body() {
         query::refuse_rest(&parameters)?;
-        let response = run(operation, auth, &GetKeyRequest { key }).await?;
+        let response = run(operation, auth, &GetKeyRequest { key, reveal: None }).await?;
         return Ok(value_response(response));
     }
     let mut put = PutKeyRequest { key, value: Some(body.into()), ..PutKeyRequest::default() };
@@ -41,6 +41,7 @@ pub(super) async fn execute(
             "expectedVersion" => put.expected_version = Some(number("expectedVersion", value)?),
             "expectedRevision" => put.expected_revision = Some(number("expectedRevision", value)?),
             "ttlMs" => put.ttl_ms = number("ttlMs", value)?,
+            "message" => put.message.clone_from(value),
             "keepTtl" => put.keep_ttl = switch("keepTtl", value)?,
             _ => return Err(query::unknown(name)),
         }

@@ -31,7 +31,7 @@ pub(super) async fn execute(key: String, query: Option<&str>, auth: &RequestAuth
     let deadline = Instant::now() + wait;
     // A key with * or ? is also a pattern for others.
     let request = WatchRequest { pattern: key.clone(), after: after.clone(), ..WatchRequest::default() };
-    let mut watch = KeyWatch::begin(auth, request).await?;
+    let mut watch = KeyWatch::begin(auth, request).await?.of_named_key();
     let mut server_state = auth.lifecycle.changes();
     let mut found = Found { key, token: after, ..Found::default() };
     loop {

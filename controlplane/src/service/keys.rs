@@ -8,6 +8,8 @@ use vaylix_admin_proto::v1::*;
 use vaylix_proto::command::{Condition, Expiration, SetOptions};
 use vaylix_proto::{Code, Command, RangeOutput, Reply, Text};
 
+use super::configuration::at_of;
+use super::secrets::Secrets;
 use crate::auth::{RequestAuth, header};
 use crate::error::{ApiError, Result};
 use crate::limits::VALUE_BYTES_MAX;
@@ -19,7 +21,9 @@ pub(super) const MILLIS_PER_SECOND: u64 = 1000;
 const DELETED_KEYS_MAX: u32 = 10_000;
 
 pub(crate) async fn list(auth: RequestAuth, request: ListKeysRequest) -> Result<ListKeysResponse> {
-    let ListKeysRequest { prefix, glob, page, after, values, count } = request;
+    let at = at_of(("at_revision", request.at_revision), request.at_time_ms)?;
+    let ListKeysRequest { prefix, glob, page, after, values, count, reveal, details, skip_gaps, .. } =
+        request;
     let PageRequest { size, token } = page.unwrap_or_default();
     let count_max = page_size(size);
     let after = key_of_token(&token)?.or_else(|| (!after.is_empty()).then(|| after.into()));
@@ -29,31 +33,49 @@ pub(crate) async fn list(auth: RequestAuth, request: ListKeysRequest) -> Result<
         (true, false) => KeyOutput::Count,
         (true, true) => return Err(ApiError::field("count", "exclusive with values")),
     };
-    let choice = KeyChoice { prefix: prefix.into(), glob, after, output };
+    let choice = KeyChoice { prefix: prefix.into(), glob, after, output, at, skips_gaps: skip_gaps };
     let mut caller = auth.identify().await?;
     let page = caller.keys(choice).await?;
     let last = page.keys.last().filter(|_| page.more);
+    let next_token = last.map(|last| token_of_key(last.entry.key())).unwrap_or_default();
+    let mut secrets = Secrets::new(&caller, reveal)?;
+    let keys = page.keys.into_iter().zip(page.origins).map(|(record, origin)| {
+        let (secret, is_masked) = secrets.judge(record.entry.key());
+        let lease = record.entry.lease().filter(|_| details).map_or(0, u64::from);
+        let changed = origin.filter(|_| details).map(|origin| (origin.user.to_string(), origin.at.time_ms));
+        let (changed_by, changed_at_ms) = changed.unwrap_or_default();
+        KeySummary { secret, lease, changed_by, changed_at_ms, ..summary(record, values, is_masked) }
+    });
+    let keys = keys.collect();
+    secrets.audit(&mut caller).await?;
     Ok(ListKeysResponse {
         header: header(&caller),
-        next_token: last.map(|last| token_of_key(last.entry.key())).unwrap_or_default(),
+        next_token,
         revision: page.revision,
-        token: caller.gateway().watch_token(page.revision),
+        // A watch after the present would miss the changes since that point.
+        token: if at.is_some() { String::new() } else { caller.gateway().watch_token(page.revision) },
         count: page.count,
-        keys: page.keys.into_iter().map(|record| summary(record, values)).collect(),
+        keys,
     })
 }
 
-fn summary(KeyRecord { entry, created, modified }: KeyRecord, with_value: bool) -> KeySummary {
-    let value = Some(entry.value()).filter(|value| with_value && value.len() <= VALUE_BYTES_MAX);
+fn summary(
+    KeyRecord { entry, created, modified }: KeyRecord,
+    with_value: bool,
+    is_masked: bool,
+) -> KeySummary {
+    let value =
+        Some(entry.value()).filter(|value| with_value && !is_masked && value.len() <= VALUE_BYTES_MAX);
     KeySummary {
         key: entry.key().into(),
         version: entry.version(),
         expires_at_ms: entry.expires_at_ms().unwrap_or(0),
-        size_bytes: entry.value().len() as u64,
+        size_bytes: if is_masked { 0 } else { entry.value().len() as u64 },
         created_revision: created,
         modified_revision: modified,
         text: value.and_then(text_of),
         value: value.map(Into::into),
+        ..KeySummary::default()
     }
 }
 
@@ -84,7 +106,12 @@ pub(super) fn value_of(value: Option<Vec<u8>>, text: Option<String>) -> Result<B
 pub(crate) async fn get(auth: RequestAuth, request: GetKeyRequest) -> Result<GetKeyResponse> {
     let mut caller = auth.identify().await?;
     let found = caller.key(request.key.into()).await?.ok_or_else(no_such_key)?;
-    if found.entry.value().len() > VALUE_BYTES_MAX {
+    let mut secrets = Secrets::new(&caller, request.reveal == Some(true))?;
+    let (secret, is_masked) =
+        if request.reveal.is_some() { secrets.judge(found.entry.key()) } else { (false, false) };
+    secrets.audit(&mut caller).await?;
+    let value = Some(found.entry.value()).filter(|_| !is_masked);
+    if value.is_some_and(|value| value.len() > VALUE_BYTES_MAX) {
         let message = format!(
             "frame too large: the value has {} bytes, and the control plane returns at most {VALUE_BYTES_MAX}; use the data plane",
             found.entry.value().len()
@@ -93,8 +120,9 @@ pub(crate) async fn get(auth: RequestAuth, request: GetKeyRequest) -> Result<Get
     }
     let entry = KeyEntry {
         key: found.entry.key().into(),
-        text: text_of(found.entry.value()),
-        value: found.entry.value().into(),
+        text: value.and_then(text_of),
+        value: value.unwrap_or_default().into(),
+        secret,
         version: found.entry.version(),
         expires_at_ms: found.entry.expires_at_ms().unwrap_or(0),
         created_revision: found.created,
@@ -160,7 +188,8 @@ pub(crate) fn expects_revision(request: &dyn Any) -> bool {
 }
 
 pub(crate) async fn put(auth: RequestAuth, request: PutKeyRequest) -> Result<PutKeyResponse> {
-    let PutKeyRequest { key, value, text, expected_version, expected_revision, ttl_ms, keep_ttl } = request;
+    let PutKeyRequest { key, value, text, expected_version, expected_revision, ttl_ms, keep_ttl, message } =
+        request;
     let value =
         value_of(value, text).map_err(|Invalid { field, problem }| ApiError::field(field, problem))?;
     if keep_ttl && ttl_ms > 0 {
@@ -182,6 +211,7 @@ pub(crate) async fn put(auth: RequestAuth, request: PutKeyRequest) -> Result<Put
     // The new version follows from the expected one.
     let version = expected_version.map_or(0, |version| version.saturating_add(1));
     let mut caller = auth.identify_for_leader().await?;
+    caller.set_message(&message)?;
     match caller.run(command).await.map_err(|error| expected.failure(&caller, error))? {
         Reply::Ok | Reply::Bool(true) => Ok(PutKeyResponse { header: header(&caller), version }),
         Reply::Bool(false) => Err(expected.conflict()),
@@ -190,7 +220,7 @@ pub(crate) async fn put(auth: RequestAuth, request: PutKeyRequest) -> Result<Put
 }
 
 pub(crate) async fn delete(auth: RequestAuth, request: DeleteKeyRequest) -> Result<DeleteKeyResponse> {
-    let DeleteKeyRequest { key, expected_version, expected_revision } = request;
+    let DeleteKeyRequest { key, expected_version, expected_revision, message } = request;
     let expected = Expected::of(expected_version, expected_revision)?;
     let command = match expected {
         Expected::Version(0) | Expected::Revision(0) => {
@@ -204,6 +234,7 @@ pub(crate) async fn delete(auth: RequestAuth, request: DeleteKeyRequest) -> Resu
     };
     let execution = Execution { if_version: expected_version, ..Execution::default() };
     let mut caller = auth.identify_for_leader().await?;
+    caller.set_message(&message)?;
     let result = caller.execute(command, execution).await;
     match result.map_err(|error| expected.failure(&caller, error))?.0 {
         Reply::Count(1) | Reply::Bool(true) => Ok(DeleteKeyResponse { header: header(&caller) }),
@@ -217,7 +248,7 @@ pub(crate) async fn delete_matching(
     auth: RequestAuth,
     request: DeleteKeysRequest,
 ) -> Result<DeleteKeysResponse> {
-    let DeleteKeysRequest { prefix, glob, validate_only } = request;
+    let DeleteKeysRequest { prefix, glob, validate_only, message } = request;
     let pattern = match (prefix.as_str(), glob.as_str()) {
         ("", "") => {
             return Err(ApiError::field("prefix", "it or a pattern is required; CLEAR deletes all keys"));
@@ -233,6 +264,7 @@ pub(crate) async fn delete_matching(
         _ => return Err(ApiError::field("glob", "exclusive with a prefix")),
     };
     let mut caller = auth.identify_for_leader().await?;
+    caller.set_message(&message)?;
     let delete = Command::DelRange { pattern: pattern.clone(), limit: DELETED_KEYS_MAX };
     let command = if validate_only {
         caller.dry_run(delete).await?;
@@ -246,13 +278,14 @@ pub(crate) async fn delete_matching(
 }
 
 pub(crate) async fn set_expiry(auth: RequestAuth, request: SetExpiryRequest) -> Result<SetExpiryResponse> {
-    let SetExpiryRequest { key, ttl_ms } = request;
+    let SetExpiryRequest { key, ttl_ms, message } = request;
     let key = Text::from(key);
     let command = match ttl_ms.div_ceil(MILLIS_PER_SECOND) {
         0 => Command::Persist { key },
         seconds => Command::Expire { key, seconds },
     };
     let mut caller = auth.identify_for_leader().await?;
+    caller.set_message(&message)?;
     match caller.run(command).await? {
         Reply::Bool(false) if ttl_ms > 0 => Err(no_such_key()),
         Reply::Bool(changed) => Ok(SetExpiryResponse { header: header(&caller), changed }),

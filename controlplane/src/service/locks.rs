@@ -1,7 +1,7 @@
 //! Locks and leases: who holds them, who waits, and how an operator ends them.
 
 use prost::Message;
-use vaylix_access::{BrokenLock, LeaseView, LockView, Usage};
+use vaylix_access::{BrokenLock, LeaseView, LockView, ManagedPrefixes, Usage};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::Text;
 
@@ -16,7 +16,8 @@ pub(crate) async fn list_locks(auth: RequestAuth, request: ListLocksRequest) -> 
     let after = key_of_token(&token)?;
     let mut caller = auth.identify().await?;
     let rest = caller.locks(after, page_size(size) + 1).await?.into_iter();
-    let (locks, next_token) = page(rest, size, lock, |last| token_of_key(&last.key));
+    let prefixes = caller.gateway().managed_prefixes()?;
+    let (locks, next_token) = page(rest, size, |view| lock(view, &prefixes), |last| token_of_key(&last.key));
     Ok(ListLocksResponse { header: header(&caller), locks, next_token })
 }
 
@@ -56,7 +57,8 @@ pub(crate) async fn break_lock(auth: RequestAuth, request: BreakLockRequest) -> 
     let mut caller = auth.identify().await?;
     match caller.break_lock(key.into(), expected_token, validate_only).await? {
         BrokenLock::Lock(found) => {
-            Ok(BreakLockResponse { header: header(&caller), done: !validate_only, lock: Some(lock(found)) })
+            let lock = Some(lock(found, &caller.gateway().managed_prefixes()?));
+            Ok(BreakLockResponse { header: header(&caller), done: !validate_only, lock })
         }
         BrokenLock::NoLock => Err(ApiError::missing("key", "there is no such lock")),
         BrokenLock::OtherHolder => {
@@ -73,14 +75,15 @@ pub(crate) async fn end_lease(auth: RequestAuth, request: EndLeaseRequest) -> Re
     Ok(EndLeaseResponse { header: header(&caller), done: !validate_only, lease: Some(lease(ended)) })
 }
 
-fn lock(view: LockView) -> Lock {
-    let value_denied = view.value.is_none();
-    let value = view.value.filter(|value| value.len() <= LOCK_VALUE_BYTES_MAX);
+fn lock(view: LockView, prefixes: &ManagedPrefixes) -> Lock {
+    let (value_denied, secret) = (view.value.is_none(), prefixes.is_secret(&view.key));
+    let value = view.value.filter(|value| !secret && value.len() <= LOCK_VALUE_BYTES_MAX);
     Lock {
         key: view.key.into(),
         text: value.as_deref().and_then(text_of),
         value: value.map(Into::into),
         value_denied,
+        secret,
         token: view.token,
         lease: Some(lease(view.lease)),
         waiting_count: view.waiting.len() as u64,

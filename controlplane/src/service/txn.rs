@@ -12,7 +12,7 @@ use crate::error::{ApiError, Result};
 use crate::limits::TRANSACTION_ANSWER_BYTES_MAX;
 
 pub(crate) async fn execute(auth: RequestAuth, request: TxnRequest) -> Result<TxnResponse> {
-    let TxnRequest { conditions, then, otherwise } = request;
+    let TxnRequest { conditions, then, otherwise, message } = request;
     if conditions.is_empty() && then.is_empty() && otherwise.is_empty() {
         return Err(ApiError::field("then", "it is missing: a transaction has conditions or steps"));
     }
@@ -20,6 +20,7 @@ pub(crate) async fn execute(auth: RequestAuth, request: TxnRequest) -> Result<Tx
     let command =
         Command::Txn { compares, then: each("then", then, step)?, otherwise: each("else", otherwise, step)? };
     let mut caller = auth.identify_for_leader().await?;
+    caller.set_message(&message)?;
     let (reply, revision) = caller.run_transaction(command, TRANSACTION_ANSWER_BYTES_MAX).await?;
     let Reply::Exec(replies) = reply else { return Err(ApiError::unexpected_reply()) };
     let mut replies = replies.into_iter();

@@ -1,7 +1,7 @@
 //! The changes of keys as they happen: the command WATCH of the data plane, as messages.
 
 use tokio::time::sleep;
-use vaylix_access::{Caller, Watches};
+use vaylix_access::{Caller, ManagedPrefixes, Watches};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::watch::{Cause, Causes, Change, Push, PushFrame, WatchOptions, WatchedKey};
 use vaylix_proto::{Command, Text};
@@ -19,16 +19,27 @@ use crate::stream_limits::StreamKind;
 pub(crate) struct KeyWatch {
     caller: Caller,
     watches: Watches,
+    /// Whether the values of secrets are left out; none if they are not even marked.
+    masks: Option<bool>,
 }
 
 impl KeyWatch {
     /// Begins it.
     pub(crate) async fn begin(auth: &RequestAuth, request: WatchRequest) -> Result<Self> {
+        let revealed = (request.reveal && !request.keys_only).then(|| request.pattern.clone());
         let command = command(request)?;
         let mut caller = auth.identify().await?;
         auth.begin_stream(&caller, StreamKind::Watch)?;
         let watches = caller.watch(command).await?;
-        Ok(Self { caller, watches })
+        if let Some(pattern) = &revealed {
+            caller.reveal("pattern", &[pattern]).await?;
+        }
+        Ok(Self { caller, watches, masks: Some(revealed.is_none()) })
+    }
+
+    /// Returns secrets as the read of one named key does.
+    pub(crate) fn of_named_key(self) -> Self {
+        Self { masks: None, ..self }
     }
 
     /// The next message. Dropping the future loses none.
@@ -44,7 +55,27 @@ impl KeyWatch {
             }
         };
         self.caller.check_login()?;
-        Ok(message(header(&self.caller), revision, content?))
+        let mut message = message(header(&self.caller), revision, content?);
+        if let Some(masks) = self.masks {
+            mark_secrets(&mut message, &self.caller.gateway().managed_prefixes()?, masks);
+        }
+        Ok(message)
+    }
+}
+
+fn mark_secrets(message: &mut WatchResponse, prefixes: &ManagedPrefixes, masks: bool) {
+    for change in &mut message.changes {
+        change.secret = prefixes.is_secret(&change.key);
+        if change.secret && masks {
+            (change.previous_value, change.previous_text) = (None, None);
+        }
+    }
+    let changed = message.changes.iter_mut().filter_map(|change| change.entry.as_mut());
+    for entry in message.keys.iter_mut().chain(changed) {
+        entry.secret = prefixes.is_secret(&entry.key);
+        if entry.secret && masks {
+            (entry.value, entry.text) = (Vec::new(), None);
+        }
     }
 }
 
@@ -66,7 +97,7 @@ pub(crate) async fn messages(auth: RequestAuth, request: WatchRequest) -> Result
 }
 
 fn command(request: WatchRequest) -> Result<Command> {
-    let WatchRequest { pattern, after, latest, previous, keys_only, skip_state, causes } = request;
+    let WatchRequest { pattern, after, latest, previous, keys_only, skip_state, causes, .. } = request;
     if pattern.is_empty() {
         return Err(ApiError::field("pattern", "it is empty; * matches every key"));
     }
@@ -113,6 +144,7 @@ fn entry(key: WatchedKey) -> KeyEntry {
         created_revision: key.created,
         modified_revision: key.modified,
         lease: key.lease.unwrap_or(0),
+        secret: false,
     }
 }
 
@@ -125,5 +157,6 @@ fn change(change: Change) -> KeyChange {
         entry: after.map(entry),
         previous_text: previous.as_deref().and_then(text_of),
         previous_value: previous.map(Into::into),
+        secret: false,
     }
 }

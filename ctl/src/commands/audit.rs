@@ -23,6 +23,7 @@ const SEARCH_GROWTH: u64 = 4;
 /// The types of events that servers of this release write, for the message about another one.
 const TYPES: &[&str] = &[
     "administrator_configured",
+    "apply",
     "audit_read",
     "audit_repaired",
     "auth",
@@ -36,10 +37,13 @@ const TYPES: &[&str] = &[
     "command",
     "delete_range",
     "drain",
+    "key_forget",
     "leadership_transfer",
     "lease_end",
     "lock_break",
     "maintenance_mode",
+    "prefix_delete",
+    "prefix_set",
     "rbac_alter_user_password",
     "rbac_create_application",
     "rbac_create_role",
@@ -53,6 +57,7 @@ const TYPES: &[&str] = &[
     "replication_pause",
     "replication_promote",
     "restore",
+    "secret_reveal",
     "session_end",
     "slow_command",
     "state_diverged",
@@ -112,7 +117,10 @@ fn show(session: &Session, event: &AuditEvent) -> Result<(), Error> {
 /// The first key or pattern that an event changes, and how many more it names.
 fn keys(event: &AuditEvent) -> String {
     let is_key = |name: &str| matches!(name.split('.').next(), Some("key" | "pattern"));
-    let is_change = matches!(&*event.event_type, "command" | "delete_range" | "lock_break");
+    let is_change = matches!(
+        &*event.event_type,
+        "command" | "delete_range" | "lock_break" | "key_forget" | "secret_reveal"
+    );
     let keys = event.details.iter().filter(|(name, _)| is_change && is_key(name));
     let first = keys.clone().min_by_key(|(name, _)| (name.len(), *name)).map_or("", |(_, key)| key);
     match keys.count() {

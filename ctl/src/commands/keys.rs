@@ -22,7 +22,8 @@ pub(super) async fn run(mut session: Session, verb: &KeyVerb) -> Result<(), Erro
     match verb {
         KeyVerb::List(choice) => list(session, choice).await,
         KeyVerb::Get { key, raw } => {
-            let answer = session.client.call(Kind::READ, GetKeyRequest { key: key.clone() }).await?;
+            let answer =
+                session.client.call(Kind::READ, GetKeyRequest { key: key.clone(), reveal: None }).await?;
             let entry = answer.entry.clone().unwrap_or_default();
             if *raw { write(entry.value) } else { session.ui.show(&answer, &entry_text(&entry)) }
         }
@@ -42,18 +43,19 @@ pub(super) async fn run(mut session: Session, verb: &KeyVerb) -> Result<(), Erro
             let done = format!("key {key} deleted");
             session
                 .change(
-                    DeleteKeyRequest { key, expected_version: *expected_version, expected_revision: None },
+                    DeleteKeyRequest { key, expected_version: *expected_version, ..Default::default() },
                     &done,
                 )
                 .await
         }
         KeyVerb::Txn { file } => txn::execute(session, file).await,
         KeyVerb::Expire { key, seconds } => {
-            let message = SetExpiryRequest { key: key.clone(), ttl_ms: millis(*seconds) };
+            let message =
+                SetExpiryRequest { key: key.clone(), ttl_ms: millis(*seconds), message: String::new() };
             session.change(message, &format!("key {key} expires in {seconds} s")).await
         }
         KeyVerb::Persist { key } => {
-            let message = SetExpiryRequest { key: key.clone(), ttl_ms: 0 };
+            let message = SetExpiryRequest { key: key.clone(), ..Default::default() };
             let answer = session.client.call(Kind::CHANGE, message).await?;
             let text = match answer.changed {
                 true => format!("key {key} does not expire"),
@@ -214,7 +216,7 @@ async fn at_revision(
 ) -> Result<TxnResponse, Error> {
     let operand = if revision == 0 { Operand::Exists(false) } else { Operand::ModifiedRevision(revision) };
     let condition = TxnCondition { key: key.to_owned(), operand: Some(operand), ..Default::default() };
-    let request = TxnRequest { conditions: vec![condition], then: vec![step], otherwise: Vec::new() };
+    let request = TxnRequest { conditions: vec![condition], then: vec![step], ..Default::default() };
     let answer = session.client.call(Kind::CHANGE, request).await?;
     match (answer.succeeded(), revision) {
         (true, _) => Ok(answer),

@@ -25,6 +25,7 @@ impl Op<'_> {
         let own = match self {
             Op::DelRange { pattern, limit } if Pattern::new(pattern).is_prefix() => *limit as usize,
             Op::DelRange { .. } | Op::Scan { .. } | Op::List => WORK_MAX,
+            Op::Apply { .. } | Op::Forget { .. } => WORK_MAX,
             Op::EndLeases { leases } => leases.len() * KEYS_PER_LEASE_MAX,
             Op::Kv(write) => match &write.change {
                 Change::Revoke { .. } => KEYS_PER_LEASE_MAX,

@@ -28,6 +28,7 @@
 //!                      time of the last part u64, entry count u64, sum of the entries
 //!                      from format 3 on: feature level u8, revision u64, base revision u64, sum of writers and answers
 //!                      in format 4: sum of leases and waiting ones
+//!                      if a prefix has history: sum of its records and floors (see `key_history`)
 //! ```
 //! Numbers are little-endian, the hashes included. The format follows from the [feature level](crate::feature_level).
 //! The bytes of a digest begin with it: digests of different formats cannot be compared.
@@ -258,6 +259,9 @@ pub(super) fn of_counted(view: &StateView, keys: Counted, staged_keys: Counted) 
     }
     if has_leases {
         view.keys.leases.sum().hash_into(&mut hash);
+    }
+    if let Some(sum) = view.key_history.sum() {
+        sum.hash_into(&mut hash);
     }
     let mut digest = [format; DIGEST_BYTES];
     digest[1..].copy_from_slice(&hash.finalize());

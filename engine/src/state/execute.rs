@@ -303,6 +303,17 @@ impl<'a> WriteSet<'a> {
         leased.map_or(Ok(()), |key| Err(ApplyError::Leased { key: key.to_owned() }))
     }
 
+    /// Gives a key without a lease a value and a deadline. Without a value, or after the deadline, the key is
+    /// removed.
+    pub(super) fn write(&mut self, key: &str, value: Option<&[u8]>, deadline: Option<NonZeroU64>) {
+        match value.filter(|_| deadline.is_none_or(|at| at.get() > self.now_ms)) {
+            Some(value) => {
+                self.put(Entry::new(key.as_bytes(), value, self.next_value(self.live(key), deadline)))
+            }
+            None => _ = self.remove(key),
+        }
+    }
+
     /// Replaces every key. The leases remain.
     pub(super) fn replace(&mut self, mut keys: Keyspace) {
         keys.leases = self.keys.leases.without_keys();

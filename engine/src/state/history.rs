@@ -13,7 +13,7 @@
 //! - **An expired key ends with the event that removes it**, not at its deadline. So the state at a revision is what the events up to it
 //!   make, on every node.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -96,6 +96,8 @@ pub(super) struct Recorder {
     overflow: Option<(u64, u64)>,
     /// All keys were replaced before these events, at this revision.
     gap: Option<(ResyncReason, u64)>,
+    /// Keys whose earlier values must go.
+    forgotten: Vec<Box<str>>,
     /// Events that made room, to be freed when no reader waits for the history.
     discarded: Vec<Event>,
 }
@@ -121,8 +123,7 @@ impl Recorder {
     /// Takes the changes that an operation has made.
     pub(super) fn record(&mut self, changes: &Changes, origin: Origin) {
         let revision = origin.revision;
-        let changes = changes.each();
-        if !self.is_enabled || revision == 0 || changes.is_empty() {
+        if !self.is_enabled || revision == 0 || changes.each().is_empty() {
             return;
         }
         let event = |previous: Option<&Entry>, current: Option<&Entry>| Event {
@@ -131,25 +132,18 @@ impl Recorder {
             current: current.cloned(),
             previous: previous.cloned(),
         };
-        if let [change] = changes {
+        if let [change] = changes.each() {
             self.push(event(change.previous.as_ref(), change.current.as_ref()));
             return;
         }
-        // The first change of a key has its previous entry, and the last one its present one.
-        let mut net: Vec<(Option<&Entry>, Option<&Entry>)> = Vec::with_capacity(changes.len());
-        let mut places = HashMap::with_capacity(changes.len());
-        for change in changes {
-            let place = *places.entry(change.key()).or_insert(net.len());
-            match net.get_mut(place) {
-                Some((_, current)) => *current = change.current.as_ref(),
-                None => net.push((change.previous.as_ref(), change.current.as_ref())),
-            }
-        }
-        let has_effect =
-            |(previous, current): &(Option<&Entry>, Option<&Entry>)| previous.is_some() || current.is_some();
-        for (previous, current) in net.into_iter().filter(has_effect) {
+        for (previous, current) in changes.net() {
             self.push(event(previous, current));
         }
+    }
+
+    /// The earlier values of a key must go, with the end of this log entry.
+    pub(super) fn forget(&mut self, key: &str) {
+        self.forgotten.push(key.into());
     }
 
     /// All keys were replaced at `revision`.
@@ -237,7 +231,21 @@ impl Events {
 
     /// Forgets the oldest events until the others fit.
     fn fit(&mut self, bytes_max: usize, discarded: &mut Vec<Event>) {
-        while self.bytes > bytes_max
+        self.drop_while(|events| events.bytes > bytes_max, discarded);
+    }
+
+    /// Forgets all events up to the last one that has an earlier value of a key.
+    fn forget(&mut self, key: &str, discarded: &mut Vec<Event>) {
+        let is_of_key = |entry: &Entry| entry.key_bytes() == key.as_bytes();
+        let Some(last) = self.kept.iter().rposition(|event| event.previous.iter().any(is_of_key)) else {
+            return;
+        };
+        let end = self.first + last as u64;
+        self.drop_while(|events| events.first <= end, discarded);
+    }
+
+    fn drop_while(&mut self, is_too_much: impl Fn(&Self) -> bool, discarded: &mut Vec<Event>) {
+        while is_too_much(self)
             && let Some(event) = self.kept.pop_front()
         {
             self.first += 1;
@@ -314,7 +322,10 @@ impl History {
     /// Adds the events of a log entry. `revision` and `access_revision` are those of the state after it.
     pub(super) fn append(&self, recorder: &mut Recorder, revision: u64, access_revision: u64) {
         let bytes_max = self.bytes_max();
-        let has_news = !recorder.events.is_empty() || recorder.gap.is_some() || recorder.overflow.is_some();
+        let has_news = !recorder.events.is_empty()
+            || recorder.gap.is_some()
+            || recorder.overflow.is_some()
+            || !recorder.forgotten.is_empty();
         // The whole history, if it is lost: freeing it would take long.
         let mut replaced = Vec::new();
         {
@@ -337,6 +348,7 @@ impl History {
             events.bytes += std::mem::take(&mut recorder.bytes);
             events.kept.append(&mut recorder.events);
             events.fit(bytes_max, &mut recorder.discarded);
+            recorder.forgotten.drain(..).for_each(|key| events.forget(&key, &mut replaced));
         }
         recorder.discarded.clear();
         discard(replaced.len(), replaced);

@@ -4,6 +4,7 @@
 //! image      magic "VXSTATE" (7), format u8 = 3 to 6,
 //!            applied u64 (0: nothing yet), time_ms u64, access_revision u64,
 //!            record count u64, records, from format 4 on: revisions, from format 5 on: leases, keys,
+//!            for each prefix with history: its [changes](key_history),
 //!            prepared u8 (0 or 1), restore if it is 1, flag u8 (0 or 1), checkpoint if it is 1, digest (33),
 //!            in format 6: flag u8 (0 or 1), history if it is 1; end "END." (4)
 //! revisions  feature level u8, revision u64, base revision of the keys u64, writer count u64, writers
@@ -29,6 +30,8 @@
 //! algorithm, which are ignored.
 //!
 //! Decoding trusts no length: memory grows only with the bytes that arrive.
+
+mod key_history;
 
 use std::io::{self, Read, Write};
 use std::num::NonZeroU64;
@@ -107,6 +110,7 @@ impl StateView {
             write_leases(sink, &self.keys.leases, format)?;
         }
         write_keys(sink, &self.keys, format)?;
+        key_history::write(sink, &self.key_history)?;
         sink.write_all(&[u8::from(self.staged.is_some())])?;
         if let Some(staged) = &self.staged {
             write_numbers(sink, [staged.restore])?;
@@ -186,6 +190,7 @@ impl StateView {
         let (keys, counted) = image.keys(view.keys.time_ms(), key_mode, leases)?;
         view.keys = keys;
         view.keys.set_base_revision(base_revision);
+        view.key_history = image.key_history(&view, key_mode)?;
         let has_staged = image.flag("invalid flag of the prepared restore")?;
         let (staged, staged_counted) = has_staged.then(|| image.staged(key_mode)).transpose()?.unzip();
         view.staged = staged;

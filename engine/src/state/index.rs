@@ -7,6 +7,7 @@
 //! All changes of one operation become visible at once: their shards are locked together, always in ascending order, by
 //! the writer and by readers of several keys alike.
 
+use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 
 use hashbrown::HashTable;
@@ -67,9 +68,14 @@ impl Changes {
         self.push(Change { previous: Some(entry), current: None });
     }
 
-    /// Every key may have changed; these were the keys before.
-    pub(super) fn replace_all(&mut self, replaced: Keyspace) {
-        self.each.clear();
+    /// Every key may have changed; these were the keys after the changes so far.
+    pub(super) fn replace_all(&mut self, mut replaced: Keyspace) {
+        for change in self.each.drain(..).rev() {
+            match change {
+                Change { previous: Some(previous), .. } => _ = replaced.put(previous),
+                Change { current, .. } => _ = current.and_then(|created| replaced.remove(created.key())),
+            }
+        }
         self.replaced.get_or_insert(replaced);
     }
 
@@ -87,9 +93,25 @@ impl Changes {
         &self.each
     }
 
-    /// Whether every key may have changed.
-    pub(super) fn is_replacement(&self) -> bool {
-        self.replaced.is_some()
+    /// For each key that was there before or is there now: its entry before the first change, and after the
+    /// last.
+    pub(super) fn net(&self) -> Vec<(Option<&Entry>, Option<&Entry>)> {
+        let mut net: Vec<(Option<&Entry>, Option<&Entry>)> = Vec::with_capacity(self.each.len());
+        let mut places = HashMap::with_capacity(self.each.len());
+        for change in &self.each {
+            let place = *places.entry(change.key()).or_insert(net.len());
+            match net.get_mut(place) {
+                Some((_, current)) => *current = change.current.as_ref(),
+                None => net.push((change.previous.as_ref(), change.current.as_ref())),
+            }
+        }
+        net.retain(|(previous, current)| previous.is_some() || current.is_some());
+        net
+    }
+
+    /// The keys before the operation, if every key may have changed.
+    pub(super) fn replaced(&self) -> Option<&Keyspace> {
+        self.replaced.as_ref()
     }
 
     fn push(&mut self, change: Change) {

@@ -190,6 +190,11 @@ impl Keyspace {
         self.entries.iter_from(from.map(str::as_bytes))
     }
 
+    /// The same from bytes on that need not be text.
+    pub(super) fn iter_from_bytes<'s>(&'s self, from: &[u8]) -> impl Iterator<Item = &'s Entry> + use<'s> {
+        self.entries.iter_from(Bound::Included(from))
+    }
+
     /// The entries of a span, in order, expired ones included.
     pub(super) fn span<'s>(&'s self, span: &'s Span) -> impl Iterator<Item = &'s Entry> {
         let one = span.is_one().then(|| self.entries.get(&span.key)).flatten();

@@ -48,6 +48,7 @@ use vaylix_proto::{Reply, WriteId};
 use crate::feature_level::FeatureLevel;
 use crate::kv::{Answer, Change};
 use crate::op::{Batch, Op, SystemChange};
+use crate::prefixes::RECORD_PREFIX;
 use crate::sequence::Sequence;
 
 pub mod budget;
@@ -57,12 +58,14 @@ mod execute;
 mod history;
 mod image;
 mod index;
+pub mod key_history;
 mod keyspace;
 mod kv_read;
 mod kv_write;
 mod leases;
 mod outcome;
 mod past;
+mod plan;
 mod range;
 mod read_budget;
 mod reader;
@@ -92,6 +95,7 @@ pub use view::{StateView, SystemRecords};
 use execute::WriteSet;
 use history::{Origin, Recorder};
 use index::Changes;
+use key_history::Source;
 use keyspace::Keyspace;
 use reader::Shared;
 use restore::StagedRestore;
@@ -150,7 +154,11 @@ impl State {
         self.recorder.begin(&self.shared.history);
         for op in &batch.ops {
             let (shared, changes, recorder) = (&*self.shared, &mut self.changes, &mut self.recorder);
-            let mut context = OpContext { view: &mut view, changes, recorder, shared };
+            let (author, op) = match op {
+                Op::Attributed { user, token, message, op } => ([*user, *token, *message], &**op),
+                op => (NO_AUTHOR, op),
+            };
+            let mut context = OpContext { view: &mut view, changes, recorder, shared, author };
             let (outcome, revision) = context.apply(op, batch.access_revision);
             view.keys.settle();
             outcomes.push(outcome);
@@ -240,7 +248,11 @@ struct OpContext<'a> {
     recorder: &'a mut Recorder,
     /// What readers see: the keys without `changes`, and the leases.
     shared: &'a Shared,
+    /// See [`Source::author`].
+    author: [&'a str; 3],
 }
+
+const NO_AUTHOR: [&str; 3] = [""; 3];
 
 /// Bytes that a transaction's answer takes besides its results, and the maximum for a result without a value.
 const EXEC_ANSWER_BYTES: usize = 4;
@@ -334,10 +346,12 @@ impl OpContext<'_> {
         result
     }
 
-    /// Adds the changes of the operation to the history.
+    /// Adds the changes of the operation to the history of keys, and to that of watches.
     fn record_changes(&mut self, op: &Op<'_>) {
-        if self.changes.is_replacement() {
-            let is_restore = matches!(op, Op::Restore { .. } | Op::RestoreCommit { .. });
+        let is_restore = matches!(op, Op::Restore { .. } | Op::RestoreCommit { .. });
+        let source = Source { at: self.view.moment(), author: self.author, is_restore };
+        self.view.key_history.record(self.changes, &self.view.keys, source);
+        if self.changes.replaced().is_some() {
             let reason = if is_restore { ResyncReason::Restored } else { ResyncReason::Cleared };
             self.recorder.record_gap(reason, self.view.revision);
         } else {
@@ -377,7 +391,9 @@ impl OpContext<'_> {
         });
         if !self.changes.is_empty() {
             self.view.revision = self.next_revision();
+            let author = std::mem::replace(&mut self.author, NO_AUTHOR);
             self.record_changes(op);
+            self.author = author;
             self.shared.index.publish(self.changes, &self.view.keys);
         }
     }
@@ -398,7 +414,15 @@ impl OpContext<'_> {
                 results.insert(0, Reply::Bool(holds));
                 Ok(Reply::Exec(results))
             }
-            Op::Sweep { limit } => Ok(self.write_set().sweep(*limit)),
+            Op::Sweep { limit } => {
+                self.view.key_history.sweep(now_ms, *limit as usize);
+                Ok(self.write_set().sweep(*limit))
+            }
+            Op::Apply { guard, writes } => self.execute_plan(guard, writes),
+            Op::Forget { key } => {
+                self.recorder.forget(key);
+                Ok(Reply::Count(self.view.key_history.forget(key)))
+            }
             Op::Restore { entries } => {
                 let mut restored = StagedRestore::new(0, now_ms);
                 restored.add(entries, now_ms);
@@ -535,14 +559,30 @@ impl OpContext<'_> {
 }
 
 fn change_system(view: &mut StateView, changes: &[SystemChange<'_>]) -> Reply {
+    let mut changes_prefixes = false;
     for change in changes {
+        let (SystemChange::Put { key, .. } | SystemChange::Delete { key }) = change;
+        changes_prefixes |= key.starts_with(RECORD_PREFIX);
         match change {
-            SystemChange::Put { key, value } => {
+            SystemChange::Put { value, .. } => {
                 view.put_record(ByteString::from(&**key), Bytes::copy_from_slice(value));
             }
-            SystemChange::Delete { key } => view.remove_record(key),
+            SystemChange::Delete { .. } => view.remove_record(key),
         }
+    }
+    if changes_prefixes {
+        view.key_history.configure(view.stored_prefixes(), view.moment());
     }
     view.access_revision = view.access_revision.saturating_add(1);
     Reply::Ok
+}
+
+impl StateView {
+    /// The history of keys as it would be after these changes of system records.
+    #[must_use]
+    pub fn key_history_after(&self, changes: &[SystemChange<'_>]) -> key_history::KeyHistory {
+        let mut view = self.clone();
+        change_system(&mut view, changes);
+        view.key_history
+    }
 }

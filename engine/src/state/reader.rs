@@ -91,6 +91,12 @@ pub struct KeyRecord {
 }
 
 impl KeyRecord {
+    /// An entry of an earlier state. Its revisions are 0 if a restore or an upgrade has written it.
+    #[must_use]
+    pub fn as_written(entry: &Entry) -> Self {
+        Self::new(entry, 0)
+    }
+
     pub(super) fn new(entry: &Entry, base_revision: u64) -> Self {
         let (created, modified) = entry.revisions(base_revision);
         Self { entry: entry.clone(), created, modified }

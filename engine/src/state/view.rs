@@ -12,6 +12,7 @@ use vaylix_proto::{Command, Reply, ScanPage};
 use super::digest::{self, Mark, StateDigest, Sum, hash_of_record};
 use super::entry::Entry;
 use super::execute;
+use super::key_history::{KeyHistory, Moment};
 use super::keyspace::Keyspace;
 use super::leases::Lease;
 use super::past::Past;
@@ -23,6 +24,7 @@ use super::writers::Writers;
 use crate::feature_level::FeatureLevel;
 use crate::glob::Pattern;
 use crate::op::Op;
+use crate::prefixes::ManagedPrefixes;
 use crate::sequence::Sequence;
 
 /// See [`StateView::skip_revisions`].
@@ -47,6 +49,7 @@ pub struct StateView {
     /// The number of changes; 0 at feature level 0. It survives everything that replaces the keys, and so never decreases.
     pub(super) revision: u64,
     pub(super) writers: Writers,
+    pub(super) key_history: KeyHistory,
     /// Only in a view for a snapshot, or from one.
     pub(super) past: Option<Arc<Past>>,
 }
@@ -91,6 +94,23 @@ impl StateView {
         if self.level >= FeatureLevel::REVISIONS {
             self.revision = (self.revision + 1).max(now_ms.saturating_mul(REVISIONS_PER_MILLI));
         }
+    }
+
+    /// The revision with the time of the last batch.
+    pub(super) fn moment(&self) -> Moment {
+        Moment { revision: self.revision, time_ms: self.time_ms() }
+    }
+
+    /// The managed prefixes, and the recorded changes of their keys.
+    #[must_use]
+    pub fn key_history(&self) -> &KeyHistory {
+        &self.key_history
+    }
+
+    /// The managed prefixes that the system records describe.
+    pub(super) fn stored_prefixes(&self) -> ManagedPrefixes {
+        let has_them = self.level >= FeatureLevel::BUDGETS;
+        if has_them { ManagedPrefixes::of(&self.system) } else { ManagedPrefixes::default() }
     }
 
     /// Gives all keys that have no revision of their own the current one.

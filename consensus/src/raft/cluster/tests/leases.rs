@@ -12,7 +12,8 @@ const HOUR_MS: u64 = 60 * 60 * 1000;
 
 async fn grant(node: &Node, ttl_ms: u64) -> u64 {
     let payload = Payload::GrantLease { ttl_ms, owner: "user".to_owned() };
-    let proposal = Proposal { span: Span::none(), caller: 1, access_revision: 0, payload, write: None };
+    let proposal =
+        Proposal { span: Span::none(), caller: 1, access_revision: 0, payload, write: None, author: None };
     let Ok(Reply::Count(lease)) = node.propose(proposal).await else { panic!("no lease") };
     lease
 }

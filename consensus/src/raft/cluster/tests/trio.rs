@@ -386,6 +386,7 @@ impl Trio {
                 access_revision,
                 payload: Payload::Command(command),
                 write: None,
+                author: None,
             }),
         )
         .await

@@ -40,7 +40,14 @@ fn proposed_commands(trio: &Trio) -> u64 {
 
 fn submit(trio: &Trio, payload: Payload) -> Pending {
     let access_revision = trio.node(0).status().access_revision;
-    let proposal = Proposal { span: tracing::Span::none(), caller: 1, access_revision, payload, write: None };
+    let proposal = Proposal {
+        span: tracing::Span::none(),
+        caller: 1,
+        access_revision,
+        payload,
+        write: None,
+        author: None,
+    };
     trio.node(0).try_submit(proposal).unwrap()
 }
 

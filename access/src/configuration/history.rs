@@ -1,0 +1,178 @@
+//! Reads the history of keys, and erases values in it.
+
+use std::sync::Arc;
+
+use vaylix_consensus::{Payload, ProposeError};
+use vaylix_engine::state::StateView;
+use vaylix_engine::state::key_history::{At, Moment, Record};
+use vaylix_proto::{ErrorReply, OperationKind, Permission, Reply, Text};
+
+use super::{check_key, check_reads_prefix, invalid, name_some};
+use crate::auth::identity::Identity;
+use crate::errors;
+use crate::execute::{plain_proposal, proposal_error};
+use crate::limits::{ADMISSIONS_MAX, size_limits};
+use crate::request::admin_operation::Operation;
+use crate::request::caller::{Call, Caller};
+
+/// Selects recorded changes.
+#[derive(Clone, Debug, Default)]
+pub struct HistoryChoice {
+    /// A key, or the literal prefix of keys.
+    pub keys: String,
+    /// Whether `keys` is one key.
+    pub is_one_key: bool,
+    /// The revision and the key at which the page begins; none for the newest change.
+    pub from: Option<(u64, String)>,
+    /// Only changes from this time on, in unix milliseconds.
+    pub since_ms: u64,
+    /// Only the changes of this user.
+    pub user: Option<String>,
+    /// Only the changes of this revision.
+    pub revision: Option<u64>,
+    /// At most this many.
+    pub count_max: usize,
+}
+
+/// Recorded changes: the newest revision first, and its keys in order.
+#[derive(Debug)]
+pub struct HistoryPage {
+    /// The changes.
+    pub records: Vec<Arc<Record>>,
+    /// The earliest moment to which the keys can return; none if they have no history.
+    pub earliest: Option<Moment>,
+}
+
+/// What erasing the old values of a key has done, or would do.
+#[derive(Debug)]
+pub struct Forgotten {
+    /// The records that had values.
+    pub erased_count: u64,
+    /// Sentences for the operator: what still holds the values, and what remains to be done.
+    pub warnings: Vec<String>,
+}
+
+impl Caller {
+    /// A page of the history.
+    pub fn history(&mut self, choice: HistoryChoice) -> Call<'_, HistoryPage> {
+        Box::pin(async move {
+            let operation = Operation::new(OperationKind::ListHistory);
+            let context = self.authorize_operation(&operation).await?;
+            let read = move |root: &StateView, identity: &Identity, _| page(root, identity, &choice);
+            context.conclude(self.read_state(&operation, false, read).await)
+        })
+    }
+
+    /// Erases the earlier values of a key on all nodes.
+    pub fn forget(&mut self, key: Text, is_dry_run: bool) -> Call<'_, Forgotten> {
+        Box::pin(async move {
+            let operation = Operation::new(OperationKind::ForgetKey).event("key_forget", &[("key", &key)]);
+            let context = self.authorize_operation(&operation).await?;
+            let forgotten = self.erase(&operation, key, is_dry_run).await;
+            if is_dry_run && forgotten.is_ok() {
+                context.finish_dry_run();
+                return Ok(forgotten?);
+            }
+            self.or_leader(context.conclude(forgotten)).await
+        })
+    }
+
+    async fn erase(
+        &mut self,
+        operation: &Operation,
+        key: Text,
+        is_dry_run: bool,
+    ) -> Result<Forgotten, ErrorReply> {
+        size_limits::check_entry(&key, &[], self.gateway.limits())?;
+        let wanted = key.clone();
+        let (count, is_present) = self
+            .read_state(operation, true, move |root, _, now_ms| {
+                let records = root.key_history().of_key(&wanted).filter(|record| !record.is_erased());
+                Ok((records.count() as u64, root.get(&wanted, now_ms).is_some()))
+            })
+            .await?;
+        let warnings = self.warnings(is_present).await;
+        if is_dry_run {
+            return Ok(Forgotten { erased_count: count, warnings });
+        }
+        for _ in 0..ADMISSIONS_MAX {
+            self.gateway.check_operation(&mut self.client, operation)?;
+            let (revision, payload) = (self.logged_in()?.revision(), Payload::Forget(key.clone()));
+            match self
+                .gateway
+                .0
+                .node
+                .propose(plain_proposal(self.client.connection_id(), revision, payload))
+                .await
+            {
+                Ok(Reply::Count(erased_count)) => return Ok(Forgotten { erased_count, warnings }),
+                Ok(_) => return Err(errors::outcome_unknown()),
+                Err(ProposeError::Stale) => {}
+                Err(error) => return Err(proposal_error(error)),
+            }
+        }
+        Err(errors::contended())
+    }
+
+    async fn warnings(&mut self, is_present: bool) -> Vec<String> {
+        let mut warnings =
+            vec!["Replace the secret where it is issued: clients may have read it.".to_owned()];
+        if is_present {
+            warnings
+                .push("The present value stays. If it is the leaked one, change it and forget again.".into());
+        }
+        let (info, node) = (&self.gateway.0.server_info, self.gateway.node_health().node_name);
+        let (data_dir, backup_dir) =
+            (info.data_dir.display().to_string(), info.backup_dir.display().to_string());
+        warnings.push(format!(
+            "The log and the snapshots of every node hold the old values, encrypted, until the node deletes these \
+             files (on {node}: {data_dir}). A recovery to an earlier time brings them back."
+        ));
+        let own = match self.backups().await {
+            Ok(files) if files.is_empty() => "none".to_owned(),
+            Ok(files) => name_some(files.iter().map(|file| &file.path)),
+            Err(error) => format!("unknown, because {}", error.reply.message),
+        };
+        warnings.push(format!(
+            "Earlier backups hold them unencrypted, on every node and wherever they were copied (on {node}, in \
+             {backup_dir}: {own})."
+        ));
+        warnings.push("An archive holds them, encrypted, until its retention has passed.".to_owned());
+        warnings
+    }
+}
+
+fn page(root: &StateView, identity: &Identity, choice: &HistoryChoice) -> Result<HistoryPage, ErrorReply> {
+    let (history, keys) = (root.key_history(), &*choice.keys);
+    let newest = choice.revision.unwrap_or(u64::MAX);
+    let from = choice.from.as_ref().map(|(revision, key)| (*revision, &**key));
+    let from = from.filter(|(revision, _)| *revision <= newest).unwrap_or((newest, ""));
+    let (records, earliest): (Box<dyn Iterator<Item = &Arc<Record>>>, _) = if choice.is_one_key {
+        check_key(identity, Permission::Read, keys)?;
+        let known_from =
+            |record: &Arc<Record>| record.is_erased().then_some(record.origin.at).or(record.gap_until);
+        let gap = history.of_key(keys).find_map(known_from).unwrap_or_default();
+        let records = history.of_key(keys).skip_while(|record| record.origin.at.revision > from.0);
+        (Box::new(records), history.extent(keys).map(|extent| extent.floor.max(gap)))
+    } else {
+        check_reads_prefix(identity, keys)?;
+        (Box::new(history.under(keys, from)), history.floor_under(keys))
+    };
+    let is_in_time =
+        |at: Moment| at.time_ms >= choice.since_ms && at.revision >= choice.revision.unwrap_or(0);
+    let records = records
+        .take_while(|record| is_in_time(record.origin.at))
+        .filter(|record| choice.user.as_deref().is_none_or(|user| *user == *record.origin.user));
+    Ok(HistoryPage { records: records.take(choice.count_max).cloned().collect(), earliest })
+}
+
+/// Refuses a revision that the state has not reached: it may be one of another cluster, or a slip.
+pub(crate) fn check_reached(root: &StateView, at: At) -> Result<(), ErrorReply> {
+    match at {
+        At::Revision(revision) if revision > root.revision() => Err(invalid(format_args!(
+            "there is no revision {revision} yet; the newest is {}",
+            root.revision()
+        ))),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,367 @@
+//! Makes a plan: the changes that take the keys of one state to a source.
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use sha2::{Digest as _, Sha256};
+use vaylix_engine::op::{Guard, KeyWrite};
+use vaylix_engine::state::key_history::{At, Record};
+use vaylix_engine::state::{Entry, StateView};
+use vaylix_proto::{Code, ErrorReply, Permission};
+
+use super::{check_key, check_reads_prefix, history_unavailable, invalid, name_some, unavailable};
+use crate::auth::identity::Identity;
+use crate::convert::{hex, rfc3339};
+use crate::errors;
+
+/// The changes of a plan from entries, and the bytes of their keys and values.
+const ENTRY_CHANGES_MAX: usize = 10_000;
+pub(super) const ENTRY_BYTES_MAX: usize = 8 << 20;
+
+/// The same for a plan from the history. Every revision in a history of the default size fits.
+const PAST_CHANGES_MAX: usize = 100_000;
+const PAST_BYTES_MAX: usize = 32 << 20;
+
+/// Bytes of the hash in the id of a plan.
+const HASH_BYTES: usize = 6;
+
+/// What the keys are to become.
+#[derive(Debug)]
+pub enum PlanSource {
+    /// These keys get these values.
+    Entries {
+        /// Each has a value.
+        entries: Vec<KeyWrite<'static>>,
+        /// Whether all other keys under the prefix are deleted.
+        prunes: bool,
+    },
+    /// The keys that a revision has changed get their old values.
+    Undo {
+        /// The revision.
+        revision: u64,
+        /// Only this key.
+        key: Option<String>,
+    },
+    /// The keys with history return to this point.
+    Return(At),
+}
+
+/// What a client wants planned.
+#[derive(Debug)]
+pub struct PlanRequest {
+    /// The literal prefix of all keys. For entries, an empty one stands for their common prefix.
+    pub prefix: String,
+    /// What the keys are to become.
+    pub source: PlanSource,
+    /// Whether to write keys that have changed since the undone revision, and to skip those whose old values
+    /// are gone.
+    pub is_forced: bool,
+    /// The id of the plan that the client has seen.
+    pub expected: Option<String>,
+}
+
+/// Changes of keys, and the state that they were planned from.
+#[derive(Debug)]
+pub struct Plan {
+    /// Stands for the state and the changes.
+    pub id: String,
+    /// That of the state; after the execution, that of the changes.
+    pub revision: u64,
+    /// The prefix of all keys.
+    pub prefix: String,
+    /// In the order of their keys.
+    pub writes: Arc<Vec<KeyWrite<'static>>>,
+    /// For each write: the present entry of its key.
+    pub before: Vec<Option<Entry>>,
+    /// Keys of the source that need no change.
+    pub unchanged_count: u64,
+    /// Changes that no history records.
+    pub unrecorded_count: u64,
+    /// Keys that stay as they are, because no history has their old values.
+    pub skipped_count: u64,
+    pub(super) guard: Guard<'static>,
+    /// The revision of the access rules that allow it.
+    pub(super) access_revision: u64,
+}
+
+/// A value with its deadline; none for a missing key.
+type Content<'a> = Option<(&'a [u8], Option<u64>)>;
+
+/// What a source says of the keys.
+struct Wanted<'a> {
+    keys: Vec<(&'a str, Content<'a>)>,
+    /// How many keys under the prefix a [`Guard::Prefix`] counts.
+    present_count: u64,
+    skipped_count: u64,
+}
+
+/// One state, as one user sees it at one time.
+pub(super) struct Planner<'a> {
+    pub(super) root: &'a StateView,
+    pub(super) identity: &'a Identity,
+    pub(super) now_ms: u64,
+    pub(super) cluster_id: [u8; 16],
+}
+
+impl<'a> Planner<'a> {
+    pub(super) fn plan(&self, request: &'a PlanRequest) -> Result<Plan, ErrorReply> {
+        let PlanRequest { prefix, source, is_forced, expected } = request;
+        let prefix = match source {
+            PlanSource::Entries { entries, prunes: false } if prefix.is_empty() => {
+                common_prefix(entries.iter().map(|entry| &*entry.key))
+            }
+            _ => prefix,
+        };
+        let Wanted { mut keys, present_count, skipped_count } = match source {
+            PlanSource::Entries { entries, prunes } => self.entries(prefix, entries, *prunes)?,
+            PlanSource::Undo { revision, key } => self.undo(prefix, *revision, key.as_deref(), *is_forced)?,
+            PlanSource::Return(at) => self.return_to(prefix, *at, *is_forced)?,
+        };
+        let guard = |revision, count| match source {
+            PlanSource::Entries { .. } => Guard::Prefix { prefix: prefix.to_owned().into(), revision, count },
+            PlanSource::Undo { .. } => Guard::Keys { revision },
+            PlanSource::Return(_) => Guard::Recorded { prefix: prefix.to_owned().into(), revision },
+        };
+        let expected = expected.as_deref().map(read_id).transpose()?;
+        if let Some((revision, count, _)) = expected {
+            self.check_unchanged(&guard(revision, count), revision, prefix, &keys)?;
+        }
+
+        let wanted_count = keys.len();
+        keys.retain(|(key, content)| self.present(key) != *content);
+        keys.sort_unstable_by_key(|(key, _)| *key);
+        self.check_changes(&keys, matches!(source, PlanSource::Entries { .. }))?;
+        let hash = self.hash(prefix, &keys);
+        if expected.is_some_and(|(_, _, expected)| expected != hash) {
+            return Err(conflict("the changes are not those of the plan: it was made from other input"));
+        }
+
+        let (revision, prefixes) = (self.root.revision(), self.root.key_history().prefixes());
+        let write = |(key, content): &(&str, Content<'_>)| KeyWrite {
+            key: Cow::Owned((*key).to_owned()),
+            value: content.map(|(value, _)| Cow::Owned(value.to_vec())),
+            expires_at_ms: content.and_then(|(_, deadline)| deadline),
+        };
+        Ok(Plan {
+            id: format!("{revision}-{present_count}-{hash}"),
+            revision,
+            prefix: prefix.to_owned(),
+            writes: Arc::new(keys.iter().map(write).collect()),
+            before: keys.iter().map(|(key, _)| self.root.get(key, self.now_ms).cloned()).collect(),
+            unchanged_count: (wanted_count - keys.len()) as u64,
+            unrecorded_count: keys.iter().filter(|(key, _)| !prefixes.records(key)).count() as u64,
+            skipped_count,
+            guard: guard(revision, present_count),
+            access_revision: self.root.access_revision(),
+        })
+    }
+
+    fn entries(
+        &self,
+        prefix: &str,
+        entries: &'a [KeyWrite<'_>],
+        prunes: bool,
+    ) -> Result<Wanted<'a>, ErrorReply> {
+        check_reads_prefix(self.identity, prefix)?;
+        if prunes && prefix.is_empty() {
+            return Err(invalid("pruning needs a prefix"));
+        }
+        let (mut named, mut keys) = (BTreeSet::new(), Vec::with_capacity(entries.len()));
+        for KeyWrite { key, value, expires_at_ms } in entries {
+            if !key.starts_with(prefix) {
+                return Err(invalid(format_args!("the key {key:?} does not begin with {prefix:?}")));
+            }
+            if expires_at_ms.is_some_and(|at| at <= self.now_ms) {
+                continue;
+            }
+            if !named.insert(&**key) {
+                return Err(invalid(format_args!("the key {key:?} is given twice")));
+            }
+            let value = value.as_deref().unwrap_or_default();
+            // Most formats carry no deadline, and applying an export must change nothing.
+            let kept = self.present(key).filter(|(present, _)| *present == value).and_then(|(_, at)| at);
+            keys.push((&**key, Some((value, expires_at_ms.or(kept)))));
+        }
+        let present = self.root.plain_keys(prefix, self.now_ms).map_err(errors::quota_exceeded)?;
+        let others = present.iter().map(|entry| entry.key()).filter(|key| prunes && !named.contains(key));
+        keys.extend(others.map(|key| (key, None)));
+        Ok(Wanted { keys, present_count: present.len() as u64, skipped_count: 0 })
+    }
+
+    fn undo(
+        &self,
+        prefix: &'a str,
+        revision: u64,
+        only: Option<&str>,
+        is_forced: bool,
+    ) -> Result<Wanted<'a>, ErrorReply> {
+        only.map_or(Ok(()), |key| check_key(self.identity, Permission::Read, key))?;
+        if only.is_none() && !prefix.is_empty() {
+            check_reads_prefix(self.identity, prefix)?;
+        }
+        let records = self.root.key_history().of_revision(prefix, revision);
+        let records: Vec<_> = records.filter(|record| only.is_none_or(|key| record.key == key)).collect();
+        let Some(first) = records.first() else {
+            return Err(history_unavailable(format_args!(
+                "no history has a change of these keys at revision {revision}: it has changed other keys, or is \
+                 too old"
+            )));
+        };
+        // The error names no key: the user may not know them.
+        if records.iter().any(|record| check_key(self.identity, Permission::Read, &record.key).is_err()) {
+            return Err(super::denied(Permission::Read, "all keys of the revision; name a key or a prefix"));
+        }
+        let is_whole = only.is_none() && prefix.is_empty();
+        let unknown =
+            if is_whole { first.origin.changed_count.saturating_sub(records.len() as u64) } else { 0 };
+        let (erased, known): (Vec<_>, Vec<_>) = records.into_iter().partition(|record| record.is_erased());
+        if !erased.is_empty() && (!is_forced || known.is_empty()) {
+            let keys = name_some(erased.iter().map(|record| format!("{:?}", &*record.key)));
+            return Err(history_unavailable(format_args!("the old values of {keys} were erased")));
+        }
+        let has_changed = |record: &&&Arc<Record>| {
+            [&record.new, &record.old]
+                .iter()
+                .all(|then| self.content(then.as_ref()) != self.present(&record.key))
+        };
+        let changed = self.describe(known.iter().filter(has_changed).map(|record| &*record.key));
+        if !changed.is_empty() && !is_forced {
+            return Err(conflict(format_args!("changed since revision {revision}: {changed}")));
+        }
+        let keys = known.iter().map(|record| (&*record.key, self.content(record.old.as_ref()))).collect();
+        Ok(Wanted { keys, present_count: 0, skipped_count: unknown + erased.len() as u64 })
+    }
+
+    fn return_to(&self, prefix: &'a str, at: At, is_forced: bool) -> Result<Wanted<'a>, ErrorReply> {
+        check_reads_prefix(self.identity, prefix)?;
+        super::history::check_reached(self.root, at)?;
+        let past = self.root.key_history().past(prefix, at).map_err(|why| unavailable(prefix, why))?;
+        past.check_known(|_| !is_forced).map_err(|why| unavailable(prefix, why))?;
+        let keys = past.changed.into_iter().map(|(key, then)| (key, self.content(then))).collect();
+        Ok(Wanted { keys, present_count: 0, skipped_count: past.unknown.len() as u64 })
+    }
+
+    /// What a key has now. Plans do not see keys with a lease.
+    fn present(&self, key: &str) -> Content<'a> {
+        self.content(self.root.get(key, self.now_ms).filter(|entry| entry.lease().is_none()))
+    }
+
+    fn content(&self, entry: Option<&'a Entry>) -> Content<'a> {
+        entry.filter(|entry| entry.is_live(self.now_ms)).map(|entry| (entry.value(), entry.expires_at_ms()))
+    }
+
+    /// Refuses a plan from an earlier revision whose guard no longer holds, and names the keys.
+    fn check_unchanged(
+        &self,
+        guard: &Guard<'_>,
+        revision: u64,
+        prefix: &str,
+        keys: &[(&str, Content<'_>)],
+    ) -> Result<(), ErrorReply> {
+        if revision > self.root.revision() {
+            return Err(conflict("the plan was made on another cluster"));
+        }
+        let own = || keys.iter().map(|(key, _)| *key);
+        if self.root.holds(guard, own(), self.now_ms).map_err(errors::quota_exceeded)? {
+            return Ok(());
+        }
+        let recorded = self.root.key_history().after(prefix, At::Revision(revision));
+        let mut changed: BTreeSet<&str> = recorded.map(|record| &*record.key).collect();
+        match guard {
+            Guard::Prefix { .. } => {
+                let present = self.root.plain_keys(prefix, self.now_ms).map_err(errors::quota_exceeded)?;
+                let is_later = |entry: &&Entry| self.root.revisions_of(entry).1 > revision;
+                changed.extend(present.into_iter().filter(is_later).map(Entry::key));
+            }
+            Guard::Keys { .. } => changed = own().filter(|key| changed.contains(key)).collect(),
+            Guard::Recorded { .. } => {}
+        }
+        Err(match self.describe(changed.into_iter()).as_str() {
+            "" => conflict(format_args!("keys under {prefix:?} were deleted or have expired since the plan")),
+            changed => conflict(format_args!("changed since the plan: {changed}")),
+        })
+    }
+
+    /// Some of these keys, each with its last change if the history has that.
+    fn describe<'k>(&self, keys: impl Iterator<Item = &'k str>) -> String {
+        name_some(keys.map(|key| {
+            let Some(last) = self.root.key_history().of_key(key).next() else { return format!("{key:?}") };
+            let (origin, cause) = (&last.origin, last.cause.name());
+            let by = if origin.user.is_empty() { String::new() } else { format!(" by {}", origin.user) };
+            format!(
+                "{key:?} ({cause}{by} at {}, revision {})",
+                rfc3339(origin.at.time_ms),
+                origin.at.revision
+            )
+        }))
+    }
+
+    fn check_changes(&self, keys: &[(&str, Content<'_>)], is_from_entries: bool) -> Result<(), ErrorReply> {
+        let (count_max, bytes_max) = if is_from_entries {
+            (ENTRY_CHANGES_MAX, ENTRY_BYTES_MAX)
+        } else {
+            (PAST_CHANGES_MAX, PAST_BYTES_MAX)
+        };
+        let len =
+            |(key, content): &(&str, Content<'_>)| key.len() + content.map_or(0, |(value, _)| value.len());
+        let (count, bytes) = (keys.len(), keys.iter().map(len).sum::<usize>());
+        if count > count_max || bytes > bytes_max {
+            return Err(errors::quota_exceeded(format_args!(
+                "a plan has at most {count_max} changes and {bytes_max} bytes, not {count} and {bytes}; take longer \
+                 prefixes, one at a time"
+            )));
+        }
+        let is_leased =
+            |key: &&str| self.root.get(key, self.now_ms).is_some_and(|entry| entry.lease().is_some());
+        match keys.iter().map(|(key, _)| *key).find(is_leased) {
+            Some(key) => {
+                let message =
+                    format!("the key {key:?} has a lease, and a plan does not write it; nothing was changed");
+                Err(ErrorReply::new(Code::LeaseConflict, message))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Ties a plan to its cluster and its changes. Ids get into logs, so secret values stay out of it.
+    fn hash(&self, prefix: &str, keys: &[(&str, Content<'_>)]) -> String {
+        let mut hash = Sha256::new_with_prefix(self.cluster_id);
+        let mut add = |part: &[u8]| {
+            hash.update((part.len() as u64).to_le_bytes());
+            hash.update(part);
+        };
+        add(prefix.as_bytes());
+        for (key, content) in keys {
+            add(key.as_bytes());
+            add(&[u8::from(content.is_some())]);
+            if let Some((value, deadline)) = content {
+                add(if self.root.key_history().prefixes().is_secret(key) { &[] } else { value });
+                add(&deadline.unwrap_or(0).to_le_bytes());
+            }
+        }
+        hex(&hash.finalize()[..HASH_BYTES])
+    }
+}
+
+/// The revision, the number of keys and the hash in the id of a plan.
+fn read_id(id: &str) -> Result<(u64, u64, &str), ErrorReply> {
+    let read = || {
+        let (revision, rest) = id.split_once('-')?;
+        let (count, hash) = rest.split_once('-')?;
+        Some((revision.parse().ok()?, count.parse().ok()?, hash)).filter(|_| hash.len() == 2 * HASH_BYTES)
+    };
+    read().ok_or_else(|| invalid("this is not the id of a plan"))
+}
+
+pub(super) fn conflict(problem: impl std::fmt::Display) -> ErrorReply {
+    ErrorReply::new(Code::PlanConflict, format!("plan conflict, nothing was changed: {problem}"))
+}
+
+fn common_prefix<'a>(keys: impl Iterator<Item = &'a str>) -> &'a str {
+    let common = |one: &'a str, other: &'a str| {
+        let len = one.bytes().zip(other.bytes()).take_while(|(one, other)| one == other).count();
+        &one[..one.floor_char_boundary(len)]
+    };
+    keys.reduce(common).unwrap_or_default()
+}

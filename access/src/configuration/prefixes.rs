@@ -1,0 +1,291 @@
+//! Lists and changes managed prefixes.
+
+use std::ops::RangeInclusive;
+
+use vaylix_consensus::ProposeError;
+use vaylix_engine::FeatureLevel;
+use vaylix_engine::glob::Pattern;
+use vaylix_engine::prefixes::{
+    Bucketing, FlagSet, HistoryLimits, ManagedPrefixes, PrefixRules, RECORD_PREFIX,
+};
+use vaylix_engine::state::StateView;
+use vaylix_engine::state::key_history::{Extent, KeyHistory};
+use vaylix_proto::{ErrorReply, OperationKind, Permission};
+
+use super::invalid;
+use crate::auth::identity::Identity;
+use crate::errors;
+use crate::execute::proposal_error;
+use crate::limits::{ADMISSIONS_MAX, size_limits};
+use crate::rbac::change::Edit;
+use crate::request::admin_operation::Operation;
+use crate::request::caller::{Call, Caller};
+use crate::settings::Limits;
+
+const PREFIXES_MAX: usize = 256;
+const SECRETS_MAX: usize = 32;
+/// The longest pattern of secrets, and the longest name of a flag set.
+const TEXT_BYTES_MAX: usize = 128;
+
+const HISTORY_DEFAULT: HistoryLimits = HistoryLimits { age_ms: 365 * 24 * 60 * 60 * 1000, bytes: 16 << 20 };
+/// A change of the rules can move a whole history, on the thread that applies the log.
+const HISTORY_BYTES: RangeInclusive<u64> = (64 << 10)..=(256 << 20);
+/// All prefixes can have the default.
+const ALL_HISTORY_BYTES_MAX: u64 = PREFIXES_MAX as u64 * HISTORY_DEFAULT.bytes;
+const HISTORY_AGE_MS_MIN: u64 = 1000;
+
+/// A managed prefix.
+#[derive(Clone, Debug)]
+pub struct PrefixView {
+    /// Literal text.
+    pub prefix: String,
+    /// Its rules.
+    pub rules: PrefixRules,
+    /// Its history, if it has one.
+    pub extent: Option<Extent>,
+}
+
+/// What a client changes of the rules of a prefix. What is none stays as it is.
+#[derive(Clone, Debug, Default)]
+pub struct PrefixUpdate {
+    /// Whether changes are recorded.
+    pub history: Option<bool>,
+    /// See [`HistoryLimits`].
+    pub history_ms: Option<u64>,
+    /// See [`HistoryLimits`].
+    pub history_bytes: Option<u64>,
+    /// Patterns to add.
+    pub added_secrets: Vec<String>,
+    /// Patterns to remove.
+    pub removed_secrets: Vec<String>,
+    /// The name of the flag set; an empty one ends it.
+    pub flags: Option<String>,
+    /// See [`FlagSet`].
+    pub bucketing: Option<Bucketing>,
+}
+
+/// What a change of a prefix has done, or would do.
+#[derive(Debug)]
+pub struct PrefixChange {
+    /// The prefix afterwards, or before its deletion; none if there was none to delete.
+    pub view: Option<PrefixView>,
+    /// The recorded changes that are lost.
+    pub dropped_count: u64,
+}
+
+impl Caller {
+    /// The managed prefixes that have keys which the user may read; with `inspect` all.
+    pub fn prefixes(&mut self) -> Call<'_, Vec<PrefixView>> {
+        Box::pin(async move {
+            let operation = Operation::new(OperationKind::ListPrefixes);
+            let context = self.authorize_operation(&operation).await?;
+            let read = |root: &StateView, identity: &Identity, _| {
+                let all = root.key_history().prefixes().iter().map(|managed| &*managed.prefix);
+                let shown = all.filter(|prefix| concerns(identity, prefix));
+                Ok(shown.filter_map(|prefix| view_of(root.key_history(), prefix)).collect())
+            };
+            context.conclude(self.read_state(&operation, false, read).await)
+        })
+    }
+
+    /// Changes the rules of a prefix; without an update, ends its management.
+    pub fn change_prefix(
+        &mut self,
+        prefix: String,
+        update: Option<PrefixUpdate>,
+        is_dry_run: bool,
+    ) -> Call<'_, PrefixChange> {
+        Box::pin(async move {
+            let operation = match &update {
+                Some(update) => Operation::new(OperationKind::SetPrefix)
+                    .event("prefix_set", &[("prefix", &prefix), ("settings", &update.describe())]),
+                None => {
+                    Operation::new(OperationKind::DeletePrefix).event("prefix_delete", &[("prefix", &prefix)])
+                }
+            };
+            let context = self.authorize_operation(&operation).await?;
+            let changed = self.store_prefix(&operation, prefix, update, is_dry_run).await;
+            if is_dry_run && changed.is_ok() {
+                context.finish_dry_run();
+                return Ok(changed?);
+            }
+            self.or_leader(context.conclude(changed)).await
+        })
+    }
+
+    async fn store_prefix(
+        &mut self,
+        operation: &Operation,
+        prefix: String,
+        update: Option<PrefixUpdate>,
+        is_dry_run: bool,
+    ) -> Result<PrefixChange, ErrorReply> {
+        let gateway = self.gateway.clone();
+        let _lock = gateway.0.rules.change_lock.lock().await;
+        for _ in 0..ADMISSIONS_MAX {
+            let (prefix, update, limits) = (prefix.clone(), update.clone(), gateway.limits().clone());
+            let plan = move |root: &StateView, _: &Identity, _| {
+                Ok((root.access_revision(), plan(root, &prefix, update.as_ref(), &limits)?))
+            };
+            let (revision, (edit, change)) = self.read_state(operation, true, plan).await?;
+            let Some(edit) = edit.filter(|_| !is_dry_run) else { return Ok(change) };
+            match gateway.propose_edits(revision, vec![edit]).await {
+                Err(ProposeError::Stale) => {}
+                answer => return answer.map(|()| change).map_err(proposal_error),
+            }
+        }
+        Err(errors::contended())
+    }
+}
+
+/// The edit of the record, if something changes, and its effect.
+fn plan(
+    root: &StateView,
+    prefix: &str,
+    update: Option<&PrefixUpdate>,
+    limits: &Limits,
+) -> Result<(Option<Edit>, PrefixChange), ErrorReply> {
+    // Earlier releases ignore the record, and would mask no secret.
+    let (needed, current) = (FeatureLevel::BUDGETS, root.feature_level());
+    if current < needed {
+        return Err(proposal_error(ProposeError::FeatureNotActive { needed, current }));
+    }
+    let before = root.key_history();
+    let present = before.prefixes().get(prefix);
+    let rules = update.map(|update| update.apply_to(present)).transpose()?;
+    if rules.as_ref() == present {
+        return Ok((None, PrefixChange { view: view_of(before, prefix), dropped_count: 0 }));
+    }
+    if let Some(rules) = &rules {
+        check(prefix, rules, before.prefixes(), limits)?;
+    }
+    let edit =
+        Edit { key: format!("{RECORD_PREFIX}{prefix}"), record: rules.as_ref().map(PrefixRules::encode) };
+    let after = root.key_history_after(&[edit.clone().into_change()]);
+    let view = view_of(&after, prefix).or_else(|| view_of(before, prefix));
+    Ok((
+        Some(edit),
+        PrefixChange { view, dropped_count: (before.record_count() - after.record_count()) as u64 },
+    ))
+}
+
+impl PrefixUpdate {
+    fn apply_to(&self, present: Option<&PrefixRules>) -> Result<PrefixRules, ErrorReply> {
+        let mut rules = present.cloned().unwrap_or_default();
+        let has_limits = self.history_ms.is_some() || self.history_bytes.is_some();
+        if has_limits && self.history == Some(false) {
+            return Err(invalid("a prefix without history has no limits of it"));
+        }
+        let makes_flags = self.flags.as_ref().is_some_and(|name| !name.is_empty());
+        let has_history = present.is_none() || rules.history.is_some() || has_limits || makes_flags;
+        let HistoryLimits { age_ms, bytes } = rules.history.unwrap_or(HISTORY_DEFAULT);
+        rules.history = self.history.unwrap_or(has_history).then_some(HistoryLimits {
+            age_ms: self.history_ms.unwrap_or(age_ms),
+            bytes: self.history_bytes.unwrap_or(bytes),
+        });
+
+        if let Some(unknown) = self.removed_secrets.iter().find(|pattern| !rules.secrets.contains(pattern)) {
+            return Err(invalid(format_args!("the prefix has no secret pattern {unknown:?}")));
+        }
+        rules.secrets.retain(|pattern| !self.removed_secrets.contains(pattern));
+        rules.secrets.extend(self.added_secrets.iter().cloned());
+        rules.secrets.sort_unstable();
+        rules.secrets.dedup();
+
+        let bucketing = self.bucketing.or(rules.flags.as_ref().map(|set| set.bucketing)).unwrap_or_default();
+        let name = self.flags.clone().or(rules.flags.map(|set| set.name)).filter(|name| !name.is_empty());
+        if name.is_none() && self.bucketing.is_some() {
+            return Err(invalid("only a flag set has a bucketing"));
+        }
+        rules.flags = name.map(|name| FlagSet { name, bucketing });
+        Ok(rules)
+    }
+
+    /// For the audit log.
+    fn describe(&self) -> String {
+        let parts = [
+            self.history.map(|is_on| format!("history={is_on}")),
+            self.history_ms.map(|age_ms| format!("history_ms={age_ms}")),
+            self.history_bytes.map(|bytes| format!("history_bytes={bytes}")),
+            self.flags.as_ref().map(|name| format!("flags={name:?}")),
+            self.bucketing.map(|bucketing| format!("bucketing={bucketing:?}")),
+        ];
+        // Removals come before additions, which could fill the event.
+        let removed = self.removed_secrets.iter().map(|pattern| format!("remove_secret={pattern:?}"));
+        let added = self.added_secrets.iter().map(|pattern| format!("add_secret={pattern:?}"));
+        removed.chain(parts.into_iter().flatten()).chain(added).collect::<Vec<_>>().join(" ")
+    }
+}
+
+/// Refuses rules that exceed a limit, or contradict those of other prefixes.
+fn check(
+    prefix: &str,
+    rules: &PrefixRules,
+    all: &ManagedPrefixes,
+    limits: &Limits,
+) -> Result<(), ErrorReply> {
+    size_limits::check_entry(prefix, &[], limits)?;
+    if prefix.is_empty() || prefix.contains(['*', '?']) {
+        return Err(invalid(
+            "a managed prefix is literal text, such as shop/: not empty, and without * and ?",
+        ));
+    }
+    let others = || all.iter().filter(|managed| managed.prefix != prefix);
+    if others().count() >= PREFIXES_MAX {
+        return Err(errors::quota_exceeded(format_args!(
+            "there are at most {PREFIXES_MAX} managed prefixes"
+        )));
+    }
+    if let Some(HistoryLimits { age_ms, bytes }) = rules.history {
+        if age_ms < HISTORY_AGE_MS_MIN || !HISTORY_BYTES.contains(&bytes) {
+            return Err(invalid("a history lasts at least a second, and has from 64 KiB to 256 MiB"));
+        }
+        let used: u64 =
+            others().filter_map(|managed| managed.rules.history).map(|history| history.bytes).sum();
+        if used + bytes > ALL_HISTORY_BYTES_MAX {
+            return Err(errors::quota_exceeded(format_args!(
+                "the histories of all prefixes have at most {ALL_HISTORY_BYTES_MAX} bytes; the others have {used}"
+            )));
+        }
+    }
+    let is_fit = |text: &String| (1..=TEXT_BYTES_MAX).contains(&text.len());
+    if rules.secrets.len() > SECRETS_MAX || !rules.secrets.iter().all(is_fit) {
+        return Err(invalid(format_args!(
+            "a prefix has at most {SECRETS_MAX} secret patterns, each of 1 to {TEXT_BYTES_MAX} bytes"
+        )));
+    }
+    rules.secrets.iter().try_for_each(|pattern| size_limits::check_pattern(pattern, limits))?;
+    let Some(FlagSet { name, .. }) = &rules.flags else { return Ok(()) };
+    // A name stands in selectors, between `=` and `,`.
+    if !is_fit(name) || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte)) {
+        return Err(invalid(format_args!(
+            "the name of a flag set has at most {TEXT_BYTES_MAX} letters, digits and -_./"
+        )));
+    }
+    if rules.history.is_none() {
+        return Err(invalid("a flag set has history"));
+    }
+    match others().find(|managed| managed.rules.flags.as_ref().is_some_and(|set| set.name == *name)) {
+        Some(other) => Err(invalid(format_args!("the flag set {name} has the prefix {:?}", &*other.prefix))),
+        None => Ok(()),
+    }
+}
+
+fn view_of(history: &KeyHistory, prefix: &str) -> Option<PrefixView> {
+    let rules = history.prefixes().get(prefix)?.clone();
+    Some(PrefixView { prefix: prefix.to_owned(), rules, extent: history.extent(prefix) })
+}
+
+/// Whether the user may inspect the cluster, or may have a right to read some key with this prefix.
+fn concerns(identity: &Identity, prefix: &str) -> bool {
+    let rights = identity.rights();
+    let overlaps = |pattern: &str| {
+        let literal = Pattern::new(pattern).literal_prefix();
+        literal.starts_with(prefix) || prefix.starts_with(literal) && literal != pattern
+    };
+    rights.allow_everywhere(Permission::Inspect.into())
+        || rights.allow_everywhere(Permission::Read.into())
+        || rights
+            .on_some_keys()
+            .any(|grant| grant.permission() == Permission::Read && overlaps(grant.pattern()))
+}

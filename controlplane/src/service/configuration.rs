@@ -1,0 +1,214 @@
+//! Plans, and the history of keys.
+
+use std::borrow::Cow;
+
+use vaylix_access::{At, HistoryChoice, KeyWrite, PlanRequest, PlanSource, Record};
+use vaylix_admin_proto::v1::shown_value::Content;
+use vaylix_admin_proto::v1::*;
+
+use super::keys::{Invalid, value_of};
+use super::secrets::Secrets;
+use crate::auth::{RequestAuth, header};
+use crate::error::{ApiError, Result};
+use crate::limits::{CHANGE_BYTES, CHANGE_VALUES_BYTES_MAX, PAGE_BYTES_MAX};
+use crate::pagination::{invalid_page_token, page_size};
+
+pub(crate) async fn apply(auth: RequestAuth, request: ApplyRequest) -> Result<ApplyResponse> {
+    let ApplyRequest { validate_only, reveal, keys_only, .. } = request;
+    let mut caller = auth.identify().await?;
+    caller.set_message(&request.message)?;
+    let request = plan_request(request)?;
+    let plan = if validate_only { caller.plan(request).await? } else { caller.apply(request).await? };
+
+    let mut response = ApplyResponse {
+        done: !validate_only,
+        plan_id: plan.id,
+        revision: plan.revision,
+        prefix: plan.prefix,
+        unchanged_count: plan.unchanged_count,
+        unrecorded_count: plan.unrecorded_count,
+        skipped_count: plan.skipped_count,
+        ..ApplyResponse::default()
+    };
+    let mut values = Values::new(Secrets::new(&caller, reveal && !keys_only)?, keys_only);
+    let mut key_bytes = 0;
+    for (KeyWrite { key, value, expires_at_ms }, before) in plan.writes.iter().zip(&plan.before) {
+        *match (before, value) {
+            (None, _) => &mut response.created_count,
+            (Some(_), Some(_)) => &mut response.updated_count,
+            (Some(_), None) => &mut response.deleted_count,
+        } += 1;
+        key_bytes += key.len() + CHANGE_BYTES;
+        if key_bytes <= 2 * PAGE_BYTES_MAX {
+            let before = before.as_ref().map(|entry| (entry.value(), entry.expires_at_ms()));
+            let (secret, [before, after]) =
+                values.show(key, [before, value.as_deref().map(|value| (value, *expires_at_ms))]);
+            response.changes.push(PlannedChange { key: key.to_string(), before, after, secret });
+        }
+    }
+    values.secrets.audit(&mut caller).await?;
+    Ok(ApplyResponse { header: header(&caller), ..response })
+}
+
+fn plan_request(request: ApplyRequest) -> Result<PlanRequest> {
+    let ApplyRequest { prefix, entries, prune, undo_revision, key, force, expected_plan, .. } = request;
+    let at = at_of(("to_revision", request.to_revision), request.to_time_ms)?;
+    if (undo_revision.is_some() || at.is_some()) && (prune || !entries.is_empty()) {
+        return Err(ApiError::field("entries", "they and prune are exclusive with an undo and a return"));
+    }
+    if undo_revision.is_none() && !key.is_empty() {
+        return Err(ApiError::field("key", "only an undo takes one"));
+    }
+    let source = match (undo_revision, at) {
+        (Some(_), Some(_)) => return Err(ApiError::field("undo_revision", "exclusive with a return")),
+        (Some(revision), None) => PlanSource::Undo { revision, key: Some(key).filter(|key| !key.is_empty()) },
+        (None, Some(at)) => PlanSource::Return(at),
+        (None, None) if force => return Err(ApiError::field("force", "only an undo or a return takes it")),
+        (None, None) if entries.is_empty() && prefix.is_empty() => {
+            return Err(ApiError::field("entries", "they or a prefix are required"));
+        }
+        (None, None) => {
+            let entries = entries.into_iter().enumerate().map(key_write).collect::<Result<_>>()?;
+            PlanSource::Entries { entries, prunes: prune }
+        }
+    };
+    Ok(PlanRequest {
+        prefix,
+        source,
+        is_forced: force,
+        expected: Some(expected_plan).filter(|id| !id.is_empty()),
+    })
+}
+
+fn key_write((place, entry): (usize, ApplyEntry)) -> Result<KeyWrite<'static>> {
+    let ApplyEntry { key, value, text, expires_at_ms } = entry;
+    let value = value_of(value, text).map_err(|Invalid { field, problem }| {
+        ApiError::field(format!("entries[{place}].{field}"), problem)
+    })?;
+    let expires_at_ms = Some(expires_at_ms).filter(|at| *at > 0);
+    Ok(KeyWrite { key: key.into(), value: Some(Cow::Owned(value.into())), expires_at_ms })
+}
+
+/// The point in the past that a request gives as a revision, in the field of this name, or as a time.
+pub(super) fn at_of((field, revision): (&str, Option<u64>), time_ms: Option<u64>) -> Result<Option<At>> {
+    match (revision, time_ms) {
+        (Some(_), Some(_)) => Err(ApiError::field(field, "exclusive with a time")),
+        _ => Ok(revision.map(At::Revision).or(time_ms.map(At::Time))),
+    }
+}
+
+pub(crate) async fn list_history(
+    auth: RequestAuth,
+    request: ListHistoryRequest,
+) -> Result<ListHistoryResponse> {
+    let ListHistoryRequest { key, prefix, page, since_ms, user, revision, reveal, keys_only } = request;
+    let PageRequest { size, token } = page.unwrap_or_default();
+    if !key.is_empty() && !prefix.is_empty() {
+        return Err(ApiError::field("key", "exclusive with a prefix"));
+    }
+    let read_token = || token.split_once('=').and_then(|(at, key)| Some((at.parse().ok()?, key.to_owned())));
+    let choice = HistoryChoice {
+        is_one_key: !key.is_empty(),
+        keys: key + &prefix,
+        from: if token.is_empty() { None } else { Some(read_token().ok_or_else(invalid_page_token)?) },
+        since_ms,
+        user: Some(user).filter(|user| !user.is_empty()),
+        revision: Some(revision).filter(|revision| *revision > 0),
+        count_max: page_size(size) + 1,
+    };
+    let mut caller = auth.identify().await?;
+    let found = caller.history(choice).await?;
+
+    let mut values = Values::new(Secrets::new(&caller, reveal && !keys_only)?, keys_only);
+    let (mut changes, mut next_token, mut bytes) = (Vec::new(), String::new(), 0);
+    for record in &found.records {
+        let value_bytes = record.old.iter().chain(&record.new).map(|entry| entry.value().len()).sum();
+        bytes += CHANGE_BYTES + record.key.len() + record.origin.user.len() + record.origin.message.len();
+        bytes += if keys_only { 0 } else { value_bytes };
+        // The first change always has a place, or the pages would not go on.
+        if changes.len() == page_size(size) || bytes > PAGE_BYTES_MAX && !changes.is_empty() {
+            next_token = format!("{}={}", record.origin.at.revision, record.key);
+            break;
+        }
+        changes.push(change(record, &mut values));
+    }
+    values.secrets.audit(&mut caller).await?;
+    let earliest = found.earliest.unwrap_or_default();
+    Ok(ListHistoryResponse {
+        header: header(&caller),
+        changes,
+        next_token,
+        recorded: Some(found.earliest.is_some()),
+        earliest_revision: earliest.revision,
+        earliest_time_ms: earliest.time_ms,
+    })
+}
+
+fn change(record: &Record, values: &mut Values) -> HistoryChange {
+    let entries = [&record.old, &record.new];
+    let contents = entries.map(|entry| entry.as_ref().map(|entry| (entry.value(), entry.expires_at_ms())));
+    let (secret, [before, after]) = values.show(&record.key, contents);
+    HistoryChange {
+        key: record.key.to_string(),
+        revision: record.origin.at.revision,
+        time_ms: record.origin.at.time_ms,
+        cause: record.cause.name().to_owned(),
+        user: record.origin.user.to_string(),
+        token_id: record.origin.token.to_string(),
+        message: record.origin.message.to_string(),
+        before,
+        after,
+        secret,
+        erased: record.is_erased(),
+        follows_gap: record.gap_until.is_some(),
+    }
+}
+
+pub(crate) async fn forget(auth: RequestAuth, request: ForgetKeyRequest) -> Result<ForgetKeyResponse> {
+    let ForgetKeyRequest { key, validate_only } = request;
+    if key.is_empty() {
+        return Err(ApiError::field("key", "it is missing"));
+    }
+    let mut caller = auth.identify().await?;
+    let forgotten = caller.forget(key.into(), validate_only).await?;
+    Ok(ForgetKeyResponse {
+        header: header(&caller),
+        done: !validate_only,
+        erased_count: Some(forgotten.erased_count),
+        warnings: forgotten.warnings,
+    })
+}
+
+/// Decides which values get into one response.
+struct Values {
+    secrets: Secrets,
+    /// None if the client wants no values.
+    room_bytes: Option<usize>,
+}
+
+impl Values {
+    fn new(secrets: Secrets, keys_only: bool) -> Self {
+        Self { secrets, room_bytes: (!keys_only).then_some(CHANGE_VALUES_BYTES_MAX) }
+    }
+
+    /// Whether a key is a secret, and its values before and after a change: both, or neither.
+    fn show(
+        &mut self,
+        key: &str,
+        contents: [Option<(&[u8], Option<u64>)>; 2],
+    ) -> (bool, [Option<ShownValue>; 2]) {
+        let (is_secret, is_masked) = self.secrets.judge(key);
+        let bytes = contents.iter().flatten().map(|(value, _)| value.len()).sum();
+        let left = self.room_bytes.and_then(|room| room.checked_sub(bytes)).filter(|_| !is_masked);
+        self.room_bytes = left.or(self.room_bytes);
+        let show = |(value, deadline): (&[u8], Option<u64>)| ShownValue {
+            content: left.map(|_| match String::from_utf8(value.to_vec()) {
+                Ok(text) => Content::Text(text),
+                Err(error) => Content::Value(error.into_bytes()),
+            }),
+            size_bytes: (!is_masked).then_some(value.len() as u64),
+            expires_at_ms: deadline.unwrap_or(0),
+        };
+        (is_secret, contents.map(|content| content.map(show)))
+    }
+}

@@ -1,0 +1,42 @@
+//! Masks the values of secrets in a response, or has it audited that the client sees them.
+
+use vaylix_access::{Caller, ManagedPrefixes};
+
+use crate::error::Result;
+
+/// The secrets of one response.
+pub(super) struct Secrets {
+    prefixes: ManagedPrefixes,
+    /// The keys whose values the client gets; none if it has not asked for them.
+    revealed: Option<Vec<String>>,
+}
+
+impl Secrets {
+    /// Call it after the read, so that the rules are at least as new as the values.
+    pub(super) fn new(caller: &Caller, reveals: bool) -> Result<Self> {
+        Ok(Self { prefixes: caller.gateway().managed_prefixes()?, revealed: reveals.then(Vec::new) })
+    }
+
+    /// For a key of the response: whether it is a secret, and whether its value is masked.
+    pub(super) fn judge(&mut self, key: &str) -> (bool, bool) {
+        let is_secret = self.prefixes.is_secret(key);
+        if let Some(revealed) = self.revealed.as_mut().filter(|_| is_secret) {
+            revealed.push(key.to_owned());
+        }
+        (is_secret, is_secret && self.revealed.is_none())
+    }
+
+    /// Audits the revealed keys, if there are any.
+    ///
+    /// # Errors
+    /// When the audit log cannot be written: the response must not be sent then.
+    pub(super) async fn audit(self, caller: &mut Caller) -> Result<()> {
+        let mut keys: Vec<&str> = self.revealed.iter().flatten().map(String::as_str).collect();
+        keys.sort_unstable();
+        keys.dedup();
+        if !keys.is_empty() {
+            caller.reveal("key", &keys).await?;
+        }
+        Ok(())
+    }
+}

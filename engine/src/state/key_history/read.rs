@@ -1,0 +1,194 @@
+//! Reads the history: its records, and the keys as they were.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytestring::ByteString;
+
+use super::KeyHistory;
+use super::log::Log;
+use super::record::{Moment, Origin, Record};
+use crate::state::entry::Entry;
+
+/// A point in the past.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum At {
+    /// Just after the changes of this revision.
+    Revision(u64),
+    /// At the end of this unix millisecond, by the time of the log.
+    Time(u64),
+}
+
+impl At {
+    fn is_before(self, moment: Moment) -> bool {
+        match self {
+            Self::Revision(revision) => revision < moment.revision,
+            Self::Time(time_ms) => time_ms < moment.time_ms,
+        }
+    }
+}
+
+/// Why the history does not tell what keys were.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Unavailable {
+    /// None of them has history.
+    NotRecorded,
+    /// It begins only then.
+    Before(Moment),
+    /// It knows this key only from then on, because it has dropped or erased its earlier values.
+    Gap(ByteString, Moment),
+}
+
+/// How much history some keys have.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Extent {
+    /// The earliest moment at which they are known.
+    pub floor: Moment,
+    /// The memory of the records of their prefix.
+    pub bytes: u64,
+    /// The number of these records.
+    pub record_count: usize,
+}
+
+/// The keys with history under a prefix that have changed since a point in the past.
+#[derive(Debug, Default)]
+pub struct Past<'a> {
+    /// Their entries at that point; none if they were missing.
+    pub changed: BTreeMap<&'a str, Option<&'a Entry>>,
+    /// Those whose entries are not known, each with the moment from which on they are.
+    pub unknown: BTreeMap<&'a str, Moment>,
+}
+
+impl<'a> Past<'a> {
+    /// Checks that the entries of all wanted keys are known.
+    ///
+    /// # Errors
+    /// The gap that ends last.
+    pub fn check_known(&self, is_wanted: impl Fn(&str) -> bool) -> Result<(), Unavailable> {
+        let gaps = self.unknown.iter().filter(|(key, _)| is_wanted(key));
+        let last = gaps.max_by_key(|(_, until)| **until);
+        last.map_or(Ok(()), |(key, until)| Err(Unavailable::Gap((*key).into(), *until)))
+    }
+
+    /// The known entries at that point from a key on, in order. `present` are those from the same key on now.
+    pub fn entries(
+        self,
+        from: Bound<&'a str>,
+        present: impl Iterator<Item = &'a Entry>,
+    ) -> impl Iterator<Item = &'a Entry> {
+        let earlier: Vec<_> =
+            self.changed.range::<&str, _>((from, Bound::Unbounded)).filter_map(|(_, then)| *then).collect();
+        let is_same = move |key: &str| !self.changed.contains_key(key) && !self.unknown.contains_key(key);
+        let mut same = present.filter(move |entry| is_same(entry.key())).peekable();
+        let mut earlier = earlier.into_iter().peekable();
+        std::iter::from_fn(move || {
+            earlier.next_if(|then| same.peek().is_none_or(|next| then < next)).or_else(|| same.next())
+        })
+    }
+}
+
+impl KeyHistory {
+    fn log_of(&self, key: &str) -> Option<&Log> {
+        self.logs.get(&self.prefixes.deciding(key)?.prefix)
+    }
+
+    fn logs_under<'a>(&'a self, prefix: &str) -> impl Iterator<Item = &'a Log> {
+        self.prefixes.deciding_under(prefix).filter_map(|managed| self.logs.get(&managed.prefix))
+    }
+
+    /// That of the prefix that decides about a key; none if it has no history.
+    #[must_use]
+    pub fn extent(&self, key: &str) -> Option<Extent> {
+        self.log_of(key).map(|log| Extent { floor: log.floor(), bytes: log.bytes(), record_count: log.len() })
+    }
+
+    /// The earliest moment at which all keys with history under a prefix are known, but for gaps.
+    #[must_use]
+    pub fn floor_under(&self, prefix: &str) -> Option<Moment> {
+        self.logs_under(prefix).map(Log::floor).max()
+    }
+
+    /// The records of a key, the newest first.
+    pub fn of_key(&self, key: &str) -> impl Iterator<Item = &Arc<Record>> + use<'_> {
+        self.log_of(key).map(|log| log.of_key(key).rev()).into_iter().flatten()
+    }
+
+    /// Who has written an entry, present or past.
+    #[must_use]
+    pub fn origin_of(&self, entry: &Entry) -> Option<&Arc<Origin>> {
+        // The entries of a restore have no revision of their own.
+        let has_written = |record: &&Arc<Record>| match &record.new {
+            Some(new) => {
+                new.modified() == entry.modified() && (new.modified() > 0 || new.value() == entry.value())
+            }
+            None => record.origin.at.revision == entry.modified(),
+        };
+        self.of_key(entry.key()).find(has_written).map(|record| &record.origin)
+    }
+
+    /// The records under a prefix from a key of a revision on: the newest revision first, and its keys in
+    /// order.
+    pub fn under<'a>(
+        &'a self,
+        prefix: &'a str,
+        (revision, key): (u64, &str),
+    ) -> impl Iterator<Item = &'a Arc<Record>> + use<'a> {
+        let mut logs: Vec<_> = self.logs_under(prefix).map(|log| log.iter_from(revision, key)).collect();
+        let head = |index: usize, record: &'a Arc<Record>| {
+            ((Reverse(record.origin.at.revision), &*record.key), (index, record))
+        };
+        let firsts = logs.iter_mut().enumerate().filter_map(|(index, log)| Some(head(index, log.next()?)));
+        let mut heads: BTreeMap<_, _> = firsts.collect();
+        let merged = std::iter::from_fn(move || {
+            let (_, (index, record)) = heads.pop_first()?;
+            heads.extend(logs[index].next().map(|next| head(index, next)));
+            Some(record)
+        });
+        merged.filter(move |record| record.key.starts_with(prefix))
+    }
+
+    /// The records of a revision under a prefix.
+    pub fn of_revision<'a>(
+        &'a self,
+        prefix: &'a str,
+        revision: u64,
+    ) -> impl Iterator<Item = &'a Arc<Record>> {
+        let is_wanted = move |record: &&Arc<Record>| {
+            record.origin.at.revision == revision && record.key.starts_with(prefix)
+        };
+        self.logs_under(prefix).flat_map(move |log| log.iter_from(revision, prefix).take_while(is_wanted))
+    }
+
+    /// The records under a prefix after a point, each log's newest first. The work ends with that point.
+    pub fn after<'a>(&'a self, prefix: &'a str, at: At) -> impl Iterator<Item = &'a Arc<Record>> {
+        let later = move |log: &'a Log| log.iter().take_while(move |record| at.is_before(record.origin.at));
+        self.logs_under(prefix).flat_map(later).filter(move |record| record.key.starts_with(prefix))
+    }
+
+    /// What has changed under a prefix since a point in the past.
+    ///
+    /// # Errors
+    /// [`Unavailable`]; never for a gap: see [`Past::check_known`].
+    pub fn past<'a>(&'a self, prefix: &'a str, at: At) -> Result<Past<'a>, Unavailable> {
+        let floor = self.floor_under(prefix).ok_or(Unavailable::NotRecorded)?;
+        if at.is_before(floor) {
+            return Err(Unavailable::Before(floor));
+        }
+        let mut firsts = BTreeMap::new();
+        // The newest come first, so the first one after the point stays.
+        firsts.extend(self.after(prefix, at).map(|record| (&*record.key, record)));
+        let mut past = Past::default();
+        for (key, first) in firsts {
+            let erased = first.is_erased().then(|| self.of_key(key).find(|record| record.is_erased()));
+            let known_from = erased.flatten().map(|record| record.origin.at).or(first.gap_until);
+            if let Some(moment) = known_from.filter(|moment| at.is_before(*moment)) {
+                past.unknown.insert(key, moment);
+            } else {
+                past.changed.insert(key, first.old.as_ref());
+            }
+        }
+        Ok(past)
+    }
+}
