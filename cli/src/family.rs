@@ -46,6 +46,11 @@ impl Family {
     pub(crate) fn adopt() -> io::Result<Self> {
         #[cfg(target_os = "linux")]
         rustix::process::set_child_subreaper(Some(getpid()))?;
+        Self::without_present_children()
+    }
+
+    /// A family to which the processes that the client has by now do not belong.
+    pub(crate) fn without_present_children() -> io::Result<Self> {
         let mut family = Self::default();
         family.strangers =
             family.select(&table()?, getpid().as_raw_pid()).iter().map(|child| child.id).collect();

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, Parser};
 use vaylix_proto::text::{Line, parse_words};
 use vaylix_settings::Unit;
@@ -128,10 +128,10 @@ impl Task {
             return read_watch(words).map(Some);
         }
         if command.eq_ignore_ascii_case("run") {
-            return Ok(Some(Self::Run(Run::try_parse_from(words)?)));
+            return Ok(Some(Self::Run(Run::try_parse_from(words).map_err(with_order)?)));
         }
         if command.eq_ignore_ascii_case("render") {
-            return Ok(Some(Self::Render(Box::new(Render::read(words)?))));
+            return Ok(Some(Self::Render(Box::new(Render::read(words).map_err(with_order)?))));
         }
         let has_program = arguments.iter().any(|word| word == "--");
         if command.eq_ignore_ascii_case("lock") && (has_program || asks_for_help) {
@@ -140,6 +140,15 @@ impl Task {
         }
         Ok(None)
     }
+}
+
+/// Says where the words belong that `run` and `render` do not know.
+fn with_order(mut error: clap::Error) -> clap::Error {
+    if error.kind() == ErrorKind::UnknownArgument {
+        let tip = "options of the client stand before the command, and the program of run behind --";
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
+    error
 }
 
 fn read_watch(words: &[String]) -> Result<Task, clap::Error> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use tokio::time::timeout;
 
+use super::variables::hide_credentials;
 use crate::family::Family;
 use crate::program::{Program, status_of};
 
@@ -18,8 +19,10 @@ struct Running(Program);
 
 impl Drop for Running {
     fn drop(&mut self) {
-        if let Some(problem) = self.0.family.send_to_program(Signal::KILL) {
-            super::tell_problem(super::render::LOG, &problem);
+        let family = &mut self.0.family;
+        if family.status().is_none() {
+            let problems = family.send(Signal::KILL);
+            problems.iter().for_each(|problem| super::tell_problem(super::render::LOG, problem));
         }
     }
 }
@@ -27,7 +30,8 @@ impl Drop for Running {
 /// Runs a command of the shell without input. The error completes "the command …".
 pub(super) async fn run(command: &str, time_max: Duration) -> Result<(), String> {
     let words = ["/bin/sh", "-c", command].map(str::to_owned);
-    let program = Program::start(&words, Family::default(), Some(Vec::new()), |_| {});
+    let program = Family::without_present_children()
+        .and_then(|family| Program::start(&words, family, Some(Vec::new()), hide_credentials));
     let mut running = Running(program.map_err(|error| format!("cannot be started: {error}"))?);
     match timeout(time_max, running.0.ended()).await {
         Ok(status) if status.success() => Ok(()),
@@ -39,12 +43,27 @@ pub(super) async fn run(command: &str, time_max: Duration) -> Result<(), String>
 /// The command with the path as one word in place of each [`FILE`], also where that stands in quotes.
 pub(super) fn with_file(command: &str, path: &Path) -> String {
     let path = path.to_string_lossy();
-    let is_plain = path.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
-    if is_plain {
+    let word = format!("'{}'", path.replace('\'', r"'\''"));
+    let (mut result, mut rest, mut quote) = (String::new(), command, None);
+    // A plain path also fits where the command quotes twice, as for `sh -c`.
+    if path.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c)) {
         return command.replace(FILE, &path);
     }
-    let word = format!("'{}'", path.replace('\'', r"'\''"));
-    command.replace("'{}'", FILE).replace("\"{}\"", FILE).replace(FILE, &word)
+    while let Some((before, after)) = rest.split_once(FILE) {
+        let mut characters = before.chars();
+        while let Some(character) = characters.next() {
+            match (quote, character) {
+                (None | Some('"'), '\\') => drop(characters.next()),
+                (None, '\'' | '"') => quote = Some(character),
+                (Some(open), _) if open == character => quote = None,
+                _ => {}
+            }
+        }
+        let quote = String::from_iter(quote);
+        result.extend([before, &quote, &word, &quote]);
+        rest = after;
+    }
+    result + rest
 }
 
 #[cfg(test)]
@@ -54,9 +73,12 @@ mod tests {
     #[test]
     fn a_path_stays_one_word() {
         for path in ["/etc/.a.cfg.tmp", "/my files/it's $HOME; \"x\" {}"] {
-            let command = with_file(r#"printf '%s\n' {} '{}' "{}""#, Path::new(path));
+            let command = with_file(r#"printf '%s\n' {} '{}' "{}" "it's \"{}""#, Path::new(path));
             let output = std::process::Command::new("sh").args(["-c", &command]).output().unwrap();
-            assert_eq!(String::from_utf8(output.stdout).unwrap(), format!("{path}\n").repeat(3));
+            assert_eq!(
+                String::from_utf8(output.stdout).unwrap(),
+                format!("{path}\n{path}\n{path}\nit's \"{path}\n")
+            );
         }
     }
 }

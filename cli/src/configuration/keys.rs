@@ -100,11 +100,9 @@ impl Keys {
     /// future loses no change.
     ///
     /// # Errors
-    /// Why a watch has ended: waiting does not mend it.
+    /// A server has refused a watch, as after a revoked right. The next call asks again.
     pub(super) async fn changed(&mut self) -> Result<(), Error> {
-        while !self.has_news {
-            self.receive().await?;
-        }
+        self.await_news().await?;
         loop {
             self.await_states().await?;
             if let Some(revision) = self.settle().await? {
@@ -112,6 +110,14 @@ impl Keys {
                 return Ok(());
             }
         }
+    }
+
+    /// Waits until [`changed`](Self::changed) has something to report. Until then, the keys stay as they are.
+    pub(super) async fn await_news(&mut self) -> Result<(), Error> {
+        while !self.has_news {
+            self.receive().await?;
+        }
+        Ok(())
     }
 
     async fn await_states(&mut self) -> Result<(), Error> {

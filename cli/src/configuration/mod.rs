@@ -8,8 +8,14 @@ mod target;
 mod template;
 mod variables;
 
+use std::time::Duration;
+
 use crate::output::{Log, warn};
 use crate::render::Escape;
+
+/// The pause before the client repeats what has failed. It doubles up to [`PAUSE_MAX`].
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// Warns on standard error. A closed standard error must not end the service that the client looks after.
 fn tell_problem(target: &str, message: &str) {

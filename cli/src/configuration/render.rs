@@ -13,7 +13,7 @@ use vaylix_client::Options;
 use super::keys::{Keys, Selection};
 use super::target::Target;
 use super::template::Template;
-use super::{hook, tell, tell_problem};
+use super::{PAUSE_MAX, PAUSE_MIN, hook, tell, tell_problem};
 use crate::error::TaskError;
 use crate::output::print_document;
 use crate::program::{Signals, exited, status_after};
@@ -22,27 +22,26 @@ use crate::words::duration;
 
 pub(super) const LOG: &str = "client.render";
 
-/// The pause before the client repeats a failed update. It doubles up to [`PAUSE_MAX`].
-const PAUSE_MIN: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(60);
-
 /// Keep a file current from a template and the keys of a prefix
 #[derive(Debug, Parser)]
 #[command(
     name = "vaylix-client render",
     bin_name = "vaylix-client render",
     override_usage = "vaylix-client [OPTIONS] render TEMPLATE --prefix PREFIX... [--to FILE [--check COMMAND] [--exec COMMAND] [--once]]",
-    after_help = "The template is in the language of Jinja, and is read once. With --prefix shop/ it has:\n  \
+    after_help = "The template is in the language of Jinja, and is read once, with LF for CRLF. With --prefix shop/ it has:\n  \
                   {{ keys[\"db/host\"] }}                 the text of shop/db/host, unescaped; the key must exist\n  \
                   {{ keys.port | default(80) }}         the same with a default\n  \
                   {% for name, value in under(\"hosts/\") | items %}\n                                        \
-                  the keys below shop/hosts/, in the order of their names\n  \
-                  | int, | bool, | fromjson, | tojson   conversions\n\n\
-                  When the result differs from the file, the client writes a temporary file, runs --check, renames it, and runs --exec. \
-                  The file stays as it is while no server can be reached, and when the template or the check fails. At the start such a \
+                  the keys below shop/hosts/, by name; one must exist\n  \
+                  under(\"hosts/\", allow_empty=true)     the same, also without keys\n  \
+                  | int, | bool, | fromjson, | tojson   conversions\n  \
+                  {% if keys.debug | bool %}            without bool, the text false is true\n\n\
+                  At the start and after each change of keys, the client compares the result with the file. If they differ, the client writes a temporary file, runs --check, renames it, and runs --exec. \
+                  The file stays as it is while no server can be reached, and when a right is missing or the template or the check fails. At the start such a \
                   failure ends the client with status 1; later the client reports it and goes on.\n\n\
                   The client repeats a failed --check or --exec after a pause. Until --exec has succeeded, the file .NAME.reload lies \
-                  beside the file, and the next start repeats the command too."
+                  beside the file, and the next start repeats the command too. The commands do not inherit the variables with the \
+                  client's login. A second client for the same file is refused."
 )]
 struct Words {
     /// The file with the template
@@ -107,6 +106,12 @@ impl Render {
         if let Some(path) = &words.to {
             let target = Target::find(path, words.mode)
                 .map_err(|error| refused(format!("{} cannot be written: {error}", path.display())))?;
+            if path == Path::new("-") || target.is_output() {
+                return Err(refused(format!(
+                    "--to {} is the output: leave out --to to print",
+                    path.display()
+                )));
+            }
             if target.is(&words.template) {
                 return Err(refused(format!("--to {} would overwrite the template", path.display())));
             }
@@ -129,6 +134,9 @@ impl Render {
     }
 
     async fn keep_current(&self, options: Options, path: &Path) -> Result<(), TaskError> {
+        let _claim = Target::find(path, None)
+            .and_then(|target| target.claim())
+            .map_err(|error| TaskError::Configuration(Failure::from(error).message(path)))?;
         let mut keys = Keys::open(options, &self.words.selection).await?;
         let mut written = self.write(&keys, path).await;
         written.as_ref().map_err(|failure| TaskError::Configuration(failure.message(path)))?;
@@ -143,11 +151,20 @@ impl Render {
             // Also after a failure: the reader may still lack an earlier file.
             let reloaded = self.reload(path).await.inspect_err(|problem| tell_problem(LOG, problem));
             let is_repeated = reloaded.is_err() || matches!(written, Err(Failure::File(_)));
-            pause = tokio::select! {
-                changed = keys.changed() => changed.map(|()| PAUSE_MIN)?,
-                () = sleep(pause), if is_repeated => PAUSE_MAX.min(2 * pause),
+            let changed = tokio::select! {
+                biased;
+                news = keys.await_news() => async { news?; keys.changed().await }.await.map(|()| PAUSE_MIN),
+                () = sleep(pause), if is_repeated => Ok(PAUSE_MAX.min(2 * pause)),
             };
-            written = self.write(&keys, path).await;
+            (written, pause) = match changed {
+                Ok(pause) => (self.write(&keys, path).await, pause),
+                // An administrator may give the right back.
+                Err(error) => {
+                    tell_problem(LOG, &Failure::Text(error.to_string()).message(path));
+                    sleep(pause).await;
+                    (Ok(()), PAUSE_MAX.min(2 * pause))
+                }
+            };
         }
     }
 
@@ -163,20 +180,16 @@ impl Render {
     async fn write(&self, keys: &Keys, path: &Path) -> Result<(), Failure> {
         let Words { check, exec, timeout, mode, .. } = &self.words;
         let text = self.text(keys).map_err(Failure::Text)?;
-        let failed = |error: io::Error| Failure::File(format!("it cannot be written: {error}"));
-        let target = Target::find(path, *mode).map_err(failed)?;
-        if target.has(&text).map_err(failed)? {
+        let target = Target::find(path, *mode)?;
+        if target.has(&text)? {
             return Ok(());
         }
-        let draft = target.draft(&text).map_err(failed)?;
+        let draft = target.draft(&text)?;
         if let Some(check) = check {
             let checked = hook::run(&hook::with_file(check, draft.path()), *timeout).await;
             checked.map_err(|reason| Failure::File(format!("the command of --check {reason}")))?;
         }
-        if exec.is_some() {
-            target.set_reload_due(true).map_err(failed)?;
-        }
-        target.replace(draft).map_err(failed)?;
+        target.replace(draft, exec.is_some())?;
         tell(LOG, &format!("wrote {}", path.display()));
         Ok(())
     }
@@ -195,6 +208,12 @@ impl Render {
             target.set_reload_due(false).map_err(failed)?;
         }
         Ok(())
+    }
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Self {
+        Self::File(format!("it cannot be written: {error}"))
     }
 }
 

@@ -9,12 +9,12 @@ use clap::Parser;
 use rustix::process::Signal;
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 use vaylix_client::Options;
 
 use super::keys::{Keys, Selection};
 use super::variables::{Variables, is_inherited};
-use super::{tell, tell_problem};
+use super::{PAUSE_MAX, PAUSE_MIN, tell, tell_problem};
 use crate::error::TaskError;
 use crate::family::Family;
 use crate::locking::settle;
@@ -35,7 +35,8 @@ const LOG: &str = "client.run";
                   LD_*, DYLD_*, BASH_ENV and GCONV_PATH. Other variables can load code too, such as NODE_OPTIONS: a user who may write \
                   the prefix controls the program. The program does not inherit the variables with the client's login.\n\n\
                   Without --restart, the program replaces the client. With it, the client passes signals on, and ends when the program \
-                  ends by itself. The program keeps running while no server can be reached, and when the new keys are refused.\n\n\
+                  ends by itself. The program keeps running while no server can be reached, and when the new keys are refused. \
+                  It outlives a client that gets SIGKILL.\n\n\
                   The exit status is that of the program; 127 if it does not exist, and 126 if it cannot be executed."
 )]
 pub(crate) struct Run {
@@ -61,6 +62,16 @@ impl Run {
     pub(crate) async fn run(self, options: Options) -> Result<ExitStatus, TaskError> {
         let keys = Keys::open(options, &self.selection).await?;
         let variables = self.variables(&keys).map_err(TaskError::Configuration)?;
+        if !self.overrides
+            && let Ok(all) = keys.layers().and_then(|layers| Variables::new(&layers, |_| false))
+            && let names @ [_, ..] = &*all.contested()
+        {
+            let names = names.join(", ");
+            tell_problem(
+                LOG,
+                &format!("the environment wins over the keys for {names}; --override changes that"),
+            );
+        }
         if self.restart {
             return Ok(self.supervise(keys, variables).await?);
         }
@@ -82,9 +93,8 @@ impl Run {
     }
 
     /// Starts the program for each set of variables, until it ends by itself or a signal ends it.
-    async fn supervise(&self, keys: Keys, mut variables: Variables) -> io::Result<ExitStatus> {
+    async fn supervise(&self, mut keys: Keys, mut variables: Variables) -> io::Result<ExitStatus> {
         let mut relay = Relay::catch()?;
-        let mut keys = Some(keys);
         loop {
             let started = Program::start(&self.program, Family::adopt()?, None, |process| {
                 variables.give_to(process);
@@ -93,41 +103,60 @@ impl Run {
                 Ok(program) => program,
                 Err(error) => return self.failed_start(&error),
             };
-            let next = loop {
+            // When a restart is possible. It must not undo a stop that the operator has asked for.
+            let mut restarts_from = Some(Instant::now());
+            let status = loop {
+                let changed = async {
+                    let Some(time) = restarts_from else { return std::future::pending().await };
+                    sleep_until(time).await;
+                    self.update(&mut keys, &mut variables).await;
+                };
                 tokio::select! {
                     biased;
-                    status = program.ended() => break Err(status),
+                    status = program.ended() => break Some(status),
                     signal = relay.signals.next() => if relay.pass_on(&mut program, signal) {
-                        keys = None;
+                        // Programs also survive SIGINT and SIGQUIT: the JVM prints its threads.
+                        let may_survive = restarts_from.is_some() && signal != Signal::TERM;
+                        restarts_from = may_survive.then(|| Instant::now() + self.grace);
                     },
-                    next = self.next_variables(&mut keys, &variables) => break Ok(next),
+                    () = changed => break None,
                 }
             };
-            if next.is_ok() {
-                tell(LOG, "the variables have changed: restarting the program");
+            if let Some(status) = status {
+                self.stop(&mut program, &mut relay).await;
+                return Ok(status);
             }
-            match (next, self.stop(&mut program, &mut relay).await) {
-                (Err(status), _) => return Ok(status),
-                (Ok(_), Some(signal)) => return Ok(status_after(signal)),
-                (Ok(next), None) => variables = next,
+            tell(LOG, "the variables have changed: restarting the program");
+            // The program starts with the variables of the time when its predecessor has ended.
+            let mut stopping = std::pin::pin!(self.stop(&mut program, &mut relay));
+            loop {
+                tokio::select! {
+                    ending = &mut stopping => match ending {
+                        Some(signal) => return Ok(status_after(signal)),
+                        None => break,
+                    },
+                    () = self.update(&mut keys, &mut variables) => tell(LOG, "the variables have changed again"),
+                }
             }
         }
     }
 
-    /// Waits for other variables than `present`; for ever without `keys`.
-    async fn next_variables(&self, keys: &mut Option<Keys>, present: &Variables) -> Variables {
-        while let Some(current) = keys {
-            match current.changed().await.map(|()| self.variables(current)) {
-                Ok(Ok(next)) if next == *present => {}
-                Ok(Ok(next)) => return next,
+    /// Waits until the keys give other variables, and takes those.
+    async fn update(&self, keys: &mut Keys, variables: &mut Variables) {
+        let mut pause = PAUSE_MIN;
+        loop {
+            match keys.changed().await.map(|()| self.variables(keys)) {
+                Ok(Ok(next)) if next == *variables => {}
+                Ok(Ok(next)) => return *variables = next,
                 Ok(Err(reason)) => tell_problem(LOG, &format!("the program keeps its variables: {reason}")),
+                // An administrator may give the right back.
                 Err(error) => {
-                    tell_problem(LOG, &format!("the program keeps its variables from now on: {error}"));
-                    *keys = None;
+                    tell_problem(LOG, &format!("the program keeps its variables: {error}"));
+                    sleep(pause).await;
+                    pause = PAUSE_MAX.min(2 * pause);
                 }
             }
         }
-        std::future::pending().await
     }
 
     /// Ends the program and all that it has started, which may hold its ports. Returns a signal that has asked

@@ -1,18 +1,27 @@
 //! The file that `render` keeps current. A reader finds the old file or the new one, also after a crash.
 
 use std::ffi::OsString;
-use std::fs::{self, File, Metadata, Permissions};
+use std::fs::{self, File, Metadata, Permissions, TryLockError};
 use std::io::{self, Write as _};
+use std::os::fd::AsFd as _;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
-use tempfile::NamedTempFile;
+use rustix::fs::{Mode, OFlags};
+use tempfile::{NamedTempFile, TempPath};
 
 /// The mode of a file that did not exist: values may be secrets.
 const NEW_MODE: u32 = 0o600;
 
 /// The bits of a mode that are permissions.
 const PERMISSION_BITS: u32 = 0o777;
+
+/// The right to write a file. An older client that overtook a newer one would leave outdated text.
+pub(super) struct Claim {
+    /// Dropped first: the name is gone before another client can have the lock.
+    _name: TempPath,
+    _locked: File,
+}
 
 /// A regular file, or the place for one.
 pub(super) struct Target {
@@ -44,6 +53,33 @@ impl Target {
         fs::canonicalize(other).is_ok_and(|other| other == self.path())
     }
 
+    /// Whether the file is where standard output or standard error goes, as for `/dev/stdout`.
+    pub(super) fn is_output(&self) -> bool {
+        let streams = [io::stdout().as_fd().try_clone_to_owned(), io::stderr().as_fd().try_clone_to_owned()];
+        // A closed stream leads to no file.
+        let mut files = streams.into_iter().flatten().flat_map(|stream| File::from(stream).metadata());
+        files.any(|file| self.old.as_ref().is_some_and(|old| is_same_file(old, &file)))
+    }
+
+    /// Keeps other clients from the file, and removes the draft of one that was killed.
+    pub(super) fn claim(&self) -> io::Result<Claim> {
+        let path = self.folder.join(self.hidden("lock"));
+        let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let file = File::from(rustix::fs::open(&path, flags, Mode::RUSR | Mode::WUSR)?);
+        let opened = file.metadata()?;
+        match file.try_lock() {
+            // A client that has just ended has removed the name.
+            Ok(()) if present(fs::metadata(&path))?.is_some_and(|named| is_same_file(&named, &opened)) => {}
+            Ok(()) | Err(TryLockError::WouldBlock) => {
+                return Err(io::Error::other("another client renders it"));
+            }
+            Err(TryLockError::Error(error)) => return Err(error),
+        }
+        let claim = Claim { _name: TempPath::try_from_path(path)?, _locked: file };
+        present(fs::remove_file(self.folder.join(self.hidden("tmp"))))?;
+        Ok(claim)
+    }
+
     /// Whether the file has this text and its mode already.
     pub(super) fn has(&self, text: &str) -> io::Result<bool> {
         let is_alike =
@@ -51,16 +87,20 @@ impl Target {
         Ok(self.old.as_ref().is_some_and(is_alike) && fs::read(self.path())? == text.as_bytes())
     }
 
-    /// Writes a temporary file beside the file, with its owner and group. Dropping it removes it.
+    /// Writes a temporary file beside the file, with its owner, group and ACL. Dropping it removes it.
     pub(super) fn draft(&self, text: &str) -> io::Result<NamedTempFile> {
         // Patterns such as `conf.d/*` and `*.conf` do not match this name.
         let mut draft =
-            tempfile::Builder::new().prefix(&self.hidden("")).suffix(".tmp").tempfile_in(&self.folder)?;
+            tempfile::Builder::new().prefix(&self.hidden("tmp")).rand_bytes(0).tempfile_in(&self.folder)?;
         let new = draft.as_file().metadata()?;
         if let Some(old) = self.old.as_ref().filter(|old| (old.uid(), old.gid()) != (new.uid(), new.gid())) {
             fchown(&draft, Some(old.uid()), Some(old.gid())).map_err(|error| {
                 io::Error::other(format!("the client cannot keep its owner and group: {error}"))
             })?;
+        }
+        #[cfg(target_os = "linux")]
+        if self.old.is_some() {
+            copy_access_rules(&self.path(), draft.path())?;
         }
         draft.write_all(text.as_bytes())?;
         draft.as_file().set_permissions(Permissions::from_mode(self.mode))?;
@@ -68,9 +108,19 @@ impl Target {
         Ok(draft)
     }
 
-    /// Puts the draft in the place of the file.
-    pub(super) fn replace(&self, draft: NamedTempFile) -> io::Result<()> {
-        draft.persist(self.path())?;
+    /// Puts the draft in the place of the file. With `needs_reload`, a reload is due afterwards.
+    pub(super) fn replace(&self, draft: NamedTempFile, needs_reload: bool) -> io::Result<()> {
+        let was_due = self.is_reload_due()?;
+        self.set_reload_due(was_due || needs_reload)?;
+        if let Err(failure) = draft.persist(self.path()) {
+            self.set_reload_due(was_due)?;
+            return Err(match failure.error.kind() {
+                io::ErrorKind::ResourceBusy => {
+                    io::Error::other("it is a mount point: mount its directory instead")
+                }
+                _ => failure.error,
+            });
+        }
         File::open(&self.folder)?.sync_all()
     }
 
@@ -102,9 +152,80 @@ impl Target {
     }
 }
 
+/// Copies the ACL and the label of SELinux. Without its ACL, a mode would open the file to its group.
+#[cfg(target_os = "linux")]
+fn copy_access_rules(from: &Path, to: &Path) -> io::Result<()> {
+    use rustix::fs::{XattrFlags, getxattr, removexattr, setxattr};
+    use rustix::io::Errno;
+
+    /// What Linux accepts for one attribute.
+    const ATTRIBUTE_BYTES_MAX: usize = 64 * 1024;
+    for name in ["system.posix_acl_access", "security.selinux"] {
+        let read = |path: &Path| {
+            let mut value = vec![0; ATTRIBUTE_BYTES_MAX];
+            match getxattr(path, name, &mut value[..]) {
+                Ok(len) => Ok(Some(value[..len].to_vec())),
+                Err(Errno::NODATA | Errno::NOTSUP) => Ok(None),
+                Err(error) => Err(error),
+            }
+        };
+        match (read(from)?, read(to)?) {
+            (old, new) if old == new => {}
+            (Some(old), _) => setxattr(to, name, &old, XattrFlags::empty())?,
+            (None, _) => removexattr(to, name)?,
+        }
+    }
+    Ok(())
+}
+
+fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
+    (one.dev(), one.ino()) == (other.dev(), other.ino())
+}
+
 fn present<T>(found: io::Result<T>) -> io::Result<Option<T>> {
     match found {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         found => found.map(Some),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_replacement_makes_no_reload_due() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("out");
+        let target = Target::find(&path, None).unwrap();
+        fs::create_dir(&path).unwrap();
+        for was_due in [false, true] {
+            target.set_reload_due(was_due).unwrap();
+            target.replace(target.draft("new").unwrap(), true).unwrap_err();
+            assert_eq!(target.is_reload_due().unwrap(), was_due);
+        }
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn the_file_keeps_its_acl() {
+        use rustix::fs::{XattrFlags, getxattr, setxattr};
+
+        const NAME: &str = "system.posix_acl_access";
+        // Version 2; then tag, permissions and id of the owner, user 0, the group, the mask and others.
+        let entries = [(1_u8, 6, 0xff), (2, 4, 0), (4, 0, 0xff), (0x10, 4, 0xff), (0x20, 0, 0xff)];
+        let entries = entries.map(|(tag, permissions, id)| [tag, 0, permissions, 0, id, id, id, id]);
+        let acl = [&[2, 0, 0, 0], entries.as_flattened()].concat();
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("out");
+        fs::write(&path, "old").unwrap();
+        if let Err(error) = setxattr(&path, NAME, &acl, XattrFlags::empty()) {
+            return vaylix_testkit::skip::report(format!("the temporary directory has no ACLs: {error}"));
+        }
+        let target = Target::find(&path, None).unwrap();
+        target.replace(target.draft("new").unwrap(), false).unwrap();
+        let mut kept = [0; 100];
+        let len = getxattr(&path, NAME, &mut kept[..]).unwrap();
+        assert_eq!((&kept[..len], fs::read_to_string(&path).unwrap()), (&acl[..], "new".to_owned()));
     }
 }

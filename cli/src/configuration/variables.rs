@@ -61,10 +61,22 @@ impl Variables {
 
     /// Gives a program these variables, and none of the client's credentials.
     pub(super) fn give_to(&self, program: &mut Command) {
-        for (name, _) in std::env::vars_os().filter(|(name, value)| is_credential(name, value)) {
-            program.env_remove(name);
-        }
+        hide_credentials(program);
         program.envs(&self.0);
+    }
+
+    /// The names that the environment has with another value.
+    pub(super) fn contested(&self) -> Vec<&str> {
+        let differs =
+            |name: &str, value| is_inherited(name) && std::env::var_os(name).as_ref() != Some(value);
+        self.0.iter().filter(|(name, value)| differs(name, *value)).map(|(name, _)| &**name).collect()
+    }
+}
+
+/// Keeps the client's login from a program.
+pub(super) fn hide_credentials(program: &mut Command) {
+    for (name, _) in std::env::vars_os().filter(|(name, value)| is_credential(name, value)) {
+        program.env_remove(name);
     }
 }
 

@@ -111,7 +111,7 @@ fn the_words_stay_keys_and_values_and_no_commands_behind_two_dashes() {
 }
 
 #[test]
-fn a_revoked_right_ends_render_and_leaves_file_and_program() {
+fn file_and_program_stay_while_a_right_is_revoked_and_follow_when_it_is_back() {
     let (server, _) = server_with(&[("app/a", "1")]);
     let folder = Folder::new();
     let administer = |line: &str| {
@@ -128,15 +128,18 @@ fn a_revoked_right_ends_render_and_leaves_file_and_program() {
     };
     folder.write("template", "{{ keys.a }}");
     let render = start(&["render", "template", "--prefix", "app/", "--to", "out"]);
-    let script = "trap 'exit 9' TERM; echo started; while :; do sleep 1 & wait; done";
+    let script = "trap 'exit 9' TERM; echo started $A; while :; do sleep 1 & wait; done";
     let run = start(&["run", "--prefix", "app/", "--restart", "--", "sh", "-c", script]);
     folder.await_text("out", "1");
     await_line(&run, "started");
     administer("revoke role app from app");
-    let (output, status) = finish(render);
-    assert!(output.contains("[SRV-017]") && status == Some(1), "{output}");
+    await_line(&render, "out is unchanged: [SRV-017]");
     assert_eq!(folder.read("out").unwrap(), "1");
-    await_line(&run, "keeps its variables from now on: [SRV-017]");
+    await_line(&run, "keeps its variables: [SRV-017]");
+    administer("set app/a 2");
+    administer("grant role app to app");
+    await_line(&run, "started 2");
+    folder.await_text("out", "2");
     run.signal("TERM").unwrap();
     assert_eq!(finish(run).1, Some(9));
 }

@@ -56,13 +56,20 @@ fn after_any_error_the_old_file_stays() {
     };
     check(&server, "half\n{{ keys.b }}", &render(&[]), "template:2: undefined", 1);
     check(&server, "half\n{{ keys.a ", &render(&[]), "template:2: syntax error", 2);
-    check(&server, "{% for _ in under('b/') %}x{% endfor %}\n", &render(&[]), "is empty", 1);
+    check(
+        &server,
+        "{% for _ in under('b/', allow_empty=true) %}x{% endfor %}\n",
+        &render(&[]),
+        "is empty",
+        1,
+    );
     check(&server, "new", &render(&["--prefix", "none/"]), "no key begins", 1);
     check(&server, "new", &render(&["--check", "grep -q old {}"]), "--check ended with status 1", 1);
     check(&server, "new", &render(&["--check", "exec sleep 600 < {}", "--timeout", "1"]), "did not end", 1);
     for (to, reason) in [
         ("./template", "overwrite"),
         (".", "no regular file"),
+        ("-", "leave out --to"),
         ("none/out", "directory"),
         ("none/", "directory"),
     ] {
@@ -93,7 +100,9 @@ fn a_failed_reload_is_repeated_also_by_the_next_start() {
     folder.write("ready", "");
     set(&mut connection, &[("app/a", "2")]);
     folder.await_text("log", "12");
-    wait::until("the mark is gone", || (folder.names() == ["log", "out", "template"]).then_some(()));
+    wait::until("the mark is gone", || {
+        (folder.names() == [".out.lock", "log", "out", "template"]).then_some(())
+    });
 }
 
 #[test]
@@ -102,7 +111,7 @@ fn a_signal_leaves_neither_the_check_nor_its_file() {
     let folder = Folder::new();
     folder.write("template", "{{ keys.a }}");
     let client =
-        folder.start(&server, &render(&["--check", "echo checking {}; exec sleep 600", "--timeout", "600"]));
+        folder.start(&server, &render(&["--check", "echo checking {}; sleep 600; true", "--timeout", "600"]));
     await_line(&client, "checking");
     client.signal("TERM").unwrap();
     // The output ends when the check has ended too.
@@ -130,4 +139,33 @@ fn changes_without_a_pause_arrive_as_whole_revisions_of_all_prefixes() {
         let values: Vec<_> = line.split(' ').collect();
         assert_eq!(values, [values[0]; 3]);
     }
+}
+
+#[test]
+fn one_client_at_a_time_writes_a_file_and_clears_up_after_a_killed_one() {
+    let (server, _) = server_with(&[("app/a", "1")]);
+    let folder = Folder::new();
+    folder.write("template", "{{ keys.a }}");
+    let check = "echo checking {}; while kill -0 $PPID; do sleep 0.1; done";
+    let mut first = folder.start(&server, &render(&["--check", check, "--timeout", "600"]));
+    await_line(&first, "checking");
+    let once = render(&["--once", "--exec", "! env | grep VAYLIX_URL"]);
+    let (output, status) = folder.finish(&server, &once);
+    assert!(output.contains("another client renders it") && status == Some(1), "{output}");
+    first.kill().unwrap();
+    assert_eq!(folder.names(), [".out.lock", ".out.tmp", "template"]);
+    assert_eq!(folder.finish(&server, &once).1, Some(0));
+    assert_eq!(folder.names(), ["out", "template"]);
+}
+
+#[test]
+fn the_file_of_the_output_is_not_replaced() {
+    let (server, _) = server_with(&[("app/a", "1")]);
+    let folder = Folder::new();
+    folder.write("template", "{{ keys.a }}");
+    folder.write("log", "old");
+    let log = fs::File::options().append(true).open(folder.0.path().join("log")).unwrap();
+    let words = ["render", "template", "--prefix", "app/", "--to", "/dev/stdout", "--once"];
+    let output = folder.client(&[server.address()], &words).stdout(log).output().unwrap();
+    assert_eq!((output.status.code(), folder.read("log").unwrap()), (Some(2), "old".to_owned()));
 }

@@ -14,12 +14,13 @@ fn the_program_replaces_the_client_and_has_the_keys_but_no_login() {
     let (server, _) = server_with(&keys);
     let folder = Folder::new();
     let script = r#"echo "$$|$DB_HOST|$MOTTO|$TZ|$(env | grep -c ^VAYLIX_)"; exit 7"#;
-    for (options, zone) in [(&[][..], "UTC"), (&["--override"], "CET")] {
+    let warning = "[WARN] [client.run] the environment wins over the keys for TZ; --override changes that\n";
+    for (options, zone, warning) in [(&[][..], "UTC", warning), (&["--override"], "CET", "")] {
         let words = [&["run", "--prefix", "app/", "--prefix", "prod/"], options, &["--", "sh", "-c", script]];
         let mut client = folder.client(&[server.address()], &words.concat());
         client.env("VAYLIX_PASSWORD", "vaylix").env("VAYLIX_HOST", "vaylix://a:b@127.0.0.1");
         let client = Process::spawn(client).unwrap();
-        let expected = format!("{}|prod|a 'b' $c|{zone}|0", client.id());
+        let expected = format!("{warning}{}|prod|a 'b' $c|{zone}|0", client.id());
         assert_eq!(finish(client), (expected, Some(7)));
     }
 }
@@ -87,4 +88,35 @@ fn a_restart_kills_all_processes_that_ignore_sigterm() {
     set(&mut connection, &[("app/a", "2")]);
     let (output, status) = finish(client);
     assert!(output.contains("killing it") && status == Some(5), "{status:?}: {output}");
+}
+
+#[test]
+fn a_restart_takes_the_variables_of_the_time_when_the_program_has_ended() {
+    let (server, mut connection) = server_with(&[("app/a", "good")]);
+    let folder = Folder::new();
+    let script = "trap '' TERM; echo start $A; until [ -e end ]; do sleep 0.1; done";
+    let words = ["run", "--prefix", "app/", "--restart", "--grace", "600", "--", "sh", "-c", script];
+    let client = folder.start(&server, &words);
+    await_line(&client, "start good");
+    set(&mut connection, &[("app/a", "typo")]);
+    await_line(&client, "restarting");
+    set(&mut connection, &[("app/a", "mended")]);
+    await_line(&client, "changed again");
+    folder.write("end", "");
+    let (output, status) = finish(client);
+    assert!(output.ends_with("start mended") && status == Some(0), "{output}");
+}
+
+#[test]
+fn a_signal_that_the_program_survives_does_not_end_the_restarts() {
+    let (server, mut connection) = server_with(&[("app/a", "1")]);
+    let folder = Folder::new();
+    let script = "trap 'echo threads' QUIT; echo start $A; [ $A = 2 ] || while :; do sleep 1 & wait; done";
+    let words = ["run", "--prefix", "app/", "--restart", "--grace", "1", "--", "sh", "-c", script];
+    let client = folder.start(&server, &words);
+    await_line(&client, "start 1");
+    client.signal("QUIT").unwrap();
+    await_line(&client, "threads");
+    set(&mut connection, &[("app/a", "2")]);
+    await_line(&client, "start 2");
 }
