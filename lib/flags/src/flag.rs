@@ -1,0 +1,186 @@
+//! One flag as it is stored, and what makes it valid.
+//!
+//! A provider discards the whole document of a set if it cannot read one flag. So a flag is valid only if it
+//! has nothing that flagd's format does not define.
+
+use std::collections::BTreeMap;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+use serde_json::{Map, Value};
+
+use crate::context::extent;
+use crate::limits::{DEPTH_MAX, FLAG_BYTES_MAX, METADATA_BYTES_MAX};
+use crate::{Invalid, refuse, rule};
+
+/// The name of the entry with the rules that flags refer to by `$ref`.
+pub const EVALUATORS: &str = "$evaluators";
+
+/// The name of the entry with the metadata of the set.
+pub const METADATA: &str = "$metadata";
+
+/// Checks one entry of a set. Whether its `$ref`s exist depends on another entry, and is not checked.
+///
+/// # Errors
+/// What is wrong.
+pub fn validate(name: &str, value: &[u8]) -> Result<(), Invalid> {
+    match name {
+        EVALUATORS => evaluators(value).map(drop),
+        METADATA => metadata(value).map(drop),
+        _ => Flag::parse(name, value).map(drop),
+    }
+}
+
+pub(crate) fn evaluators(value: &[u8]) -> Result<Map<String, Value>, Invalid> {
+    let rules: Map<String, Value> = object(value)?;
+    for (name, shared) in &rules {
+        rule::check(shared).map_err(|problem| Invalid::new(format_args!("{name:?}: {problem}")))?;
+    }
+    Ok(rules)
+}
+
+pub(crate) fn metadata(value: &[u8]) -> Result<Map<String, Value>, Invalid> {
+    let metadata = object(value)?;
+    check_metadata(&metadata).map(|()| metadata)
+}
+
+fn check_metadata(metadata: &Map<String, Value>) -> Result<(), Invalid> {
+    let mut bytes = 0;
+    for (name, value) in metadata {
+        if name.is_empty() || !matches!(value, Value::String(_) | Value::Number(_) | Value::Bool(_)) {
+            refuse!("metadata {name:?} needs a name, and a string, a number or a boolean as its value");
+        }
+        bytes += name.len() + value.to_string().len();
+    }
+    if bytes > METADATA_BYTES_MAX {
+        refuse!("metadata has at most {METADATA_BYTES_MAX} bytes");
+    }
+    Ok(())
+}
+
+fn object<T: DeserializeOwned>(value: &[u8]) -> Result<T, Invalid> {
+    if value.len() > FLAG_BYTES_MAX {
+        refuse!("it has {} bytes, and may have {FLAG_BYTES_MAX}", value.len());
+    }
+    // serde would also read a struct from an array.
+    if !value.trim_ascii_start().starts_with(b"{") {
+        refuse!("it must be a JSON object");
+    }
+    serde_json::from_slice(value).map_err(Invalid::new)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "UPPERCASE")]
+pub(crate) enum State {
+    Enabled,
+    Disabled,
+}
+
+/// The fields of a flag.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(crate) struct Definition {
+    pub(crate) state: State,
+    /// As written, so that an edit keeps their order and the text of numbers.
+    pub(crate) variants: Box<RawValue>,
+    /// Required. Null leaves the choice to the application.
+    #[serde(deserialize_with = "Option::deserialize")]
+    pub(crate) default_variant: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) targeting: Option<Value>,
+    #[serde(default, skip_serializing_if = "Map::is_empty")]
+    pub(crate) metadata: Map<String, Value>,
+}
+
+/// A valid flag.
+#[derive(Clone, Debug)]
+pub struct Flag {
+    pub(crate) definition: Definition,
+    pub(crate) variants: BTreeMap<String, Box<RawValue>>,
+}
+
+impl Flag {
+    /// Reads a flag in flagd's format.
+    ///
+    /// # Errors
+    /// What is wrong.
+    pub fn parse(name: &str, value: &[u8]) -> Result<Self, Invalid> {
+        if name.is_empty() || name.starts_with('$') || name.contains(char::is_control) {
+            refuse!("the name of a flag must not be empty, begin with $ or have control characters");
+        }
+        let mut definition: Definition = object(value)?;
+        let variants = variants(&definition.variants)?;
+        let flag_has = |variant: &str| variants.contains_key(variant);
+        let names = || variants.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
+        if let Some(default) = definition.default_variant.as_deref().filter(|default| !flag_has(default)) {
+            refuse!("defaultVariant {default:?} is none of the variants: {}", names());
+        }
+        check_metadata(&definition.metadata)?;
+        definition.targeting.take_if(|targeting| targeting.as_object().is_some_and(Map::is_empty));
+        if let Some(targeting) = &definition.targeting {
+            if !targeting.is_object() {
+                refuse!("targeting must be a JSON object with one operator");
+            }
+            rule::check(targeting).map_err(|problem| Invalid::new(format_args!("targeting: {problem}")))?;
+            if let Some(unknown) = rule::named_variants(targeting).into_iter().find(|name| !flag_has(name)) {
+                refuse!("targeting gives {unknown:?}, which is none of the variants: {}", names());
+            }
+        }
+        Ok(Self { definition, variants })
+    }
+
+    /// Whether its state is `ENABLED`.
+    #[must_use]
+    pub fn is_enabled(&self) -> bool {
+        self.definition.state == State::Enabled
+    }
+
+    /// The names of its variants, sorted.
+    pub fn variants(&self) -> impl Iterator<Item = &str> {
+        self.variants.keys().map(String::as_str)
+    }
+
+    /// The variant of users for whom no rule decides.
+    #[must_use]
+    pub fn default_variant(&self) -> Option<&str> {
+        self.definition.default_variant.as_deref()
+    }
+
+    /// The flag as compact JSON.
+    #[must_use]
+    pub fn to_json(&self) -> String {
+        self.definition.to_json()
+    }
+}
+
+impl Definition {
+    pub(crate) fn to_json(&self) -> String {
+        serde_json::to_string(self).expect("all keys are strings")
+    }
+}
+
+fn variants(json: &RawValue) -> Result<BTreeMap<String, Box<RawValue>>, Invalid> {
+    let variants: BTreeMap<String, Box<RawValue>> = serde_json::from_str(json.get()).unwrap_or_default();
+    if variants.is_empty() || variants.contains_key("") {
+        refuse!("variants must be an object with at least one name and its value, and no empty name");
+    }
+    let mut first = None;
+    for (name, value) in &variants {
+        let value: Value = serde_json::from_str(value.get())
+            .map_err(|error| Invalid::new(format_args!("variant {name:?}: {error}")))?;
+        let kind = match value {
+            Value::Null => refuse!("variant {name:?} is null"),
+            Value::Bool(_) => "a boolean",
+            Value::Number(_) => "a number",
+            Value::String(_) => "a string",
+            _ if extent(&value).1 > DEPTH_MAX => refuse!("variant {name:?} has more than {DEPTH_MAX} levels"),
+            Value::Array(_) | Value::Object(_) => "a structure",
+        };
+        let (first_name, first_kind) = *first.get_or_insert((name, kind));
+        if kind != first_kind {
+            refuse!("variants must have one type: {first_name:?} is {first_kind}, {name:?} is {kind}");
+        }
+    }
+    Ok(variants)
+}

@@ -1,0 +1,54 @@
+//! Feature flags in flagd's format: validation, evaluation and edits. It knows no keys, users or sockets.
+//!
+//! A flag set has one entry for each flag, and two optional ones: [`EVALUATORS`] with rules that flags share,
+//! and [`METADATA`]. [`validate`] checks one entry by itself. [`FlagSet`] combines them.
+//!
+//! | Module | Is |
+//! |---|---|
+//! | `flag` | one flag as it is stored, and what makes it valid |
+//! | `rule` | the syntax of targeting rules, and their `$ref` |
+//! | `logic` | executes a rule within a budget |
+//! | `operators`, `fractional` | the operators that the library for JsonLogic lacks, or defines otherwise |
+//! | `context` | what a client says about its user |
+//! | `set` | all flags of a set: their evaluation, and their document for providers |
+//! | `edit` | creates and switches a flag, and rolls it out |
+//! | `limits` | every limit |
+
+mod context;
+pub mod edit;
+mod flag;
+mod fractional;
+mod limits;
+mod logic;
+mod operators;
+mod rule;
+mod set;
+
+pub use context::Context;
+pub use flag::{EVALUATORS, Flag, METADATA, validate};
+pub use fractional::Bucketing;
+pub use limits::CONTEXT_BYTES_MAX;
+pub use set::{Evaluation, Failure, FlagSet, Reason};
+
+/// What is wrong with a flag, a context or an edit, for the person who wrote it.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct Invalid(String);
+
+impl Invalid {
+    fn new(problem: impl std::fmt::Display) -> Self {
+        // A problem may quote its input.
+        let mut text = problem.to_string();
+        if text.len() > limits::PROBLEM_BYTES_MAX {
+            text.truncate(text.floor_char_boundary(limits::PROBLEM_BYTES_MAX));
+            text.push('…');
+        }
+        Self(text.replace(char::is_control, "?"))
+    }
+}
+
+/// Returns an [`Invalid`] with this text.
+macro_rules! refuse {
+    ($($text:tt)+) => { return Err($crate::Invalid::new(format_args!($($text)+))) };
+}
+use refuse;

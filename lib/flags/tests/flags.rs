@@ -1,0 +1,216 @@
+//! What is valid, what users get, and what edits keep.
+
+#![allow(clippy::unwrap_used, reason = "helpers of tests")]
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+use vaylix_flags::{Bucketing, Context, Failure, Flag, FlagSet, edit, validate};
+
+fn set_of(entries: &[(String, String)], bucketing: Bucketing) -> FlagSet {
+    let entries: Vec<_> = entries.iter().map(|(name, value)| (&**name, value.as_bytes())).collect();
+    FlagSet::new(&entries, bucketing)
+}
+
+fn with_rule(targeting: &Value) -> String {
+    let variants = json!({ "true": true, "false": false, "on": true, "off": false });
+    json!({ "state": "ENABLED", "variants": variants, "defaultVariant": "off", "targeting": targeting })
+        .to_string()
+}
+
+fn variant(set: &FlagSet, name: &str, context: &Value) -> Result<String, Failure> {
+    let found = set.evaluate(name, &Context::parse(&context.to_string()).unwrap(), 1_000)?;
+    Ok(found.variant.unwrap().0.to_owned())
+}
+
+fn result(targeting: &Value, context: &Value) -> Result<String, Failure> {
+    let set = set_of(&[("f".into(), with_rule(targeting))], Bucketing::V3);
+    assert!(set.left_out().is_empty(), "{:?}", set.left_out());
+    variant(&set, "f", context)
+}
+
+#[test]
+fn the_samples_evaluate_as_in_the_providers() {
+    let file: Value = serde_json::from_str(include_str!("data/flags.flagd.json")).unwrap();
+    let cases: Vec<Value> = serde_json::from_str(include_str!("data/expected-flags.json")).unwrap();
+    let flags =
+        file["flags"].as_object().unwrap().iter().map(|(name, flag)| (name.clone(), flag.to_string()));
+    let entries: Vec<_> = flags.chain([("$evaluators".into(), file["$evaluators"].to_string())]).collect();
+    for (bucketing, column) in [(Bucketing::V2, "variant_v2"), (Bucketing::V3, "variant_v3")] {
+        let set = set_of(&entries, bucketing);
+        assert!(!set.document().contains("$ref"));
+        for case in &cases {
+            let context = Context::parse(&case["context"].to_string()).unwrap();
+            let found = set.evaluate(case["flag"].as_str().unwrap(), &context, 0).unwrap();
+            assert_eq!(found.variant.map(|(name, _)| name), case[column].as_str(), "{column} {case}");
+            assert_eq!(found.reason.name(), case["reason"], "{case}");
+        }
+    }
+}
+
+#[test]
+fn an_invalid_entry_is_refused_with_what_is_wrong() {
+    let flag = |rest: &str| format!(r#"{{"state":"ENABLED","variants":{{"on":true,"off":false}}{rest}}}"#);
+    let variants =
+        |variants: &str| format!(r#"{{"state":"ENABLED","variants":{variants},"defaultVariant":"a"}}"#);
+    let deep = (0..40).fold(json!(true), |inner, _| json!({ "!": [inner] }));
+    for (name, value, problem) in [
+        ("f", "true".into(), "must be a JSON object"),
+        ("f", r#"["ENABLED",{"on":true},"on"]"#.into(), "must be a JSON object"),
+        ("f", "{".into(), "line 1"),
+        ("f", flag(""), "missing field `defaultVariant`"),
+        ("f", flag(r#","defaultVariant":"of""#), r#""of" is none of the variants: off, on"#),
+        ("f", flag(r#","defaultVariant":"on","descr":1"#), "unknown field `descr`"),
+        ("f", flag(r#","defaultVariant":"on","metadata":{"a":[]}"#), r#"metadata "a""#),
+        ("f", flag(r#","defaultVariant":"on""#).replace("ENABLED", "on"), "ENABLED"),
+        ("f", variants(r#"{"a":1,"b":"1"}"#), "one type"),
+        ("f", variants(r#"{"a":null}"#), "is null"),
+        ("f", variants(r#"{"a":1e999}"#), "out of range"),
+        ("f", variants("{}"), "at least one"),
+        ("f", variants(&format!(r#"{{"a":{}{}}}"#, "[".repeat(100_000), "]".repeat(100_000))), "variant"),
+        ("f", variants(&format!(r#"{{"a":"{}"}}"#, "x".repeat(300_000))), "may have 262144"),
+        ("f", with_rule(&json!({ "if": [{ "regex": [1, 2] }, "on"] })), r#"unknown operator "regex""#),
+        ("f", with_rule(&json!({ "$charge": [1, 2] })), "unknown operator"),
+        ("f", with_rule(&json!({ "if": [true, "onn"] })), r#"gives "onn""#),
+        ("f", with_rule(&json!({ "==": [1] })), "needs 2 arguments"),
+        ("f", with_rule(&json!({ "==": [1, 1], "!": 1 })), "one operator"),
+        ("f", with_rule(&json!({ "sem_ver": [{ "var": "v" }, "=>", "1.0.0"] })), "compares with"),
+        ("f", with_rule(&json!({ "sem_ver": [{ "var": "v" }, ">", "one"] })), "no semantic version"),
+        ("f", with_rule(&json!({ "fractional": [["on", 0.5], ["off", 99.5]] })), "whole number"),
+        ("f", with_rule(&json!({ "fractional": [["on", 0]] })), "add up"),
+        ("f", with_rule(&deep), "64 levels"),
+        ("", with_rule(&json!({})), "name of a flag"),
+        ("$flags", with_rule(&json!({})), "name of a flag"),
+        ("$evaluators", r#"{"staff":{"nope":1}}"#.into(), r#""staff": unknown operator"#),
+        ("$metadata", r#"{"team":null}"#.into(), r#"metadata "team""#),
+    ] {
+        let found = validate(name, value.as_bytes()).unwrap_err().to_string();
+        assert!(found.contains(problem), "{problem}: {found}");
+    }
+    assert_eq!(validate("a/b c", flag(r#","defaultVariant":null,"targeting":{}"#).as_bytes()), Ok(()));
+}
+
+#[test]
+fn operators_treat_missing_and_mistyped_properties_as_javascript_does() {
+    let (missing, text) = (json!({ "var": "missing" }), json!({ "var": "text" }));
+    for (rule, expected) in [
+        (json!({ "==": [missing, ""] }), "false"),
+        (json!({ "!=": [missing, false] }), "true"),
+        (json!({ "==": [missing, null] }), "true"),
+        (json!({ "==": ["1", 1] }), "true"),
+        (json!({ "==": [text, 1] }), "false"),
+        (json!({ ">": [text, 1] }), "false"),
+        (json!({ "<": [1, "2", 3] }), "true"),
+        (json!({ "<=": [1, 4, 3] }), "false"),
+        (json!({ "in": [missing, ["a"]] }), "false"),
+        (json!({ "some": [missing, { "==": [{ "var": "" }, 1] }] }), "false"),
+        (json!({ "some": [{ "var": "list" }, { "==": [{ "var": "" }, 2] }] }), "true"),
+        (json!({ "starts_with": [missing, "a"] }), "off"),
+        (json!({ "sem_ver": ["v1.2", "~", "1.2.9+b"] }), "true"),
+        (json!({ "sem_ver": ["1.0.0-rc.1", "<", 1] }), "true"),
+        (json!({ "fractional": [["on", 1]] }), "off"),
+        (
+            json!({ "==": [{ "cat": [{ "var": "$flagd.flagKey" }, { "var": "$flagd.timestamp" }] }, "f1000"] }),
+            "true",
+        ),
+    ] {
+        let context = json!({ "text": "abc", "list": [1, 2], "$flagd": { "flagKey": "forged" } });
+        assert_eq!(result(&rule, &context).as_deref(), Ok(expected), "{rule}");
+    }
+    assert_eq!(result(&text, &json!({ "text": "abc" })), Err(Failure::NoVariant));
+}
+
+#[test]
+fn costly_rules_end_and_large_contexts_are_refused() {
+    let (list, all) = (Vec::from_iter(0..1000), json!({ "var": "accumulator" }));
+    let nested = (0..5).fold(json!(false), |inner, _| json!({ "some": [list, inner] }));
+    for rule in [
+        json!({ "reduce": [list, { "cat": [all, all] }, "ab"] }),
+        json!({ "reduce": [list, { "merge": [all, all] }, [1]] }),
+        json!({ "reduce": [list, [all, all], 1] }),
+        json!({ "reduce": [list, [[[[all]]]], 1] }),
+        json!({ "map": [list, [list, { "var": "" }]] }),
+        nested,
+    ] {
+        assert_eq!(result(&rule, &json!({})), Err(Failure::TooCostly));
+    }
+    let deepest = (0..64).fold(json!(true), |inner, _| json!({ "!": inner }));
+    assert_eq!(result(&deepest, &json!({})).as_deref(), Ok("true"));
+    let users = Vec::from_iter((0..15_000).map(|user| format!("user-{user}")));
+    let listed = json!({ "in": [{ "var": "targetingKey" }, users] });
+    assert_eq!(result(&listed, &json!({ "targetingKey": "user-14999" })).as_deref(), Ok("true"));
+
+    let deep = (0..20).fold(json!(1), |inner, _| json!({ "a": inner }));
+    let wide = json!({ "a": Vec::from_iter(0..2000) });
+    for context in [deep, wide, json!({ "a": "x".repeat(20_000) }), json!([]), json!({ "targetingKey": 1 })] {
+        assert!(Context::parse(&context.to_string()).is_err());
+    }
+}
+
+#[test]
+fn a_set_leaves_out_what_it_cannot_serve_and_serves_the_rest() {
+    let mut shared = json!({ "loop": { "!": { "$ref": "loop" } }, "e0": { "var": "x" } });
+    for level in 1..20 {
+        let lower = json!({ "$ref": format!("e{}", level - 1) });
+        shared[format!("e{level}")] = json!({ "or": [lower, lower] });
+    }
+    let refers = |name: &str| (name.to_owned(), with_rule(&json!({ "$ref": name })));
+    let mut entries = vec![("$evaluators".into(), shared.to_string()), ("restored".into(), "1".into())];
+    entries.extend(["e2", "e19", "loop", "absent"].map(refers));
+    let set = set_of(&entries, Bucketing::V3);
+    assert_eq!(Vec::from_iter(set.left_out().keys()), ["absent", "e19", "loop", "restored"]);
+    assert_eq!(variant(&set, "e2", &json!({ "x": "on" })).as_deref(), Ok("on"));
+    assert_eq!(variant(&set, "loop", &json!({})), Err(Failure::LeftOut));
+
+    let large = with_rule(&json!({ "==": [{ "var": "a" }, "x".repeat(200_000)] }));
+    let set =
+        set_of(&Vec::from_iter((0..30).rev().map(|at| (format!("f{at:02}"), large.clone()))), Bucketing::V3);
+    assert!(set.document().len() < 4 << 20);
+    assert!(set.left_out().contains_key("f00") && !set.left_out().contains_key("f29"));
+}
+
+#[test]
+fn a_rising_percentage_drops_no_user_and_keeps_other_rules() {
+    let staff = json!({ "==": [{ "var": "targetingKey" }, "user-7"] });
+    for targeting in [
+        json!({}),
+        json!({ "if": [staff, "on"] }),
+        json!({ "if": [staff, "on", { "fractional": [{ "var": "targetingKey" }, ["off", 9], ["on", 0]] }] }),
+    ] {
+        let mut flag = Flag::parse("f", with_rule(&targeting).as_bytes()).unwrap();
+        let mut before = BTreeSet::from_iter(flag.has_rules().then_some(7));
+        for percent in [0.0, 0.5, 10.0, 33.333, 100.0] {
+            flag.roll_out("on", percent).unwrap();
+            assert!(flag.rollout().contains(&("on".into(), percent)), "{:?}", flag.rollout());
+            let set = set_of(&[("f".into(), flag.to_json())], Bucketing::V3);
+            let is_on = |user: &u32| {
+                variant(&set, "f", &json!({ "targetingKey": format!("user-{user}") })).unwrap() == "on"
+            };
+            let now: BTreeSet<_> = (0..1000).filter(is_on).collect();
+            assert!(now.is_superset(&before), "{percent} {targeting}");
+            assert!((now.len() as f64 - percent * 10.0).abs() < 50.0, "{percent}: {}", now.len());
+            before = now;
+        }
+    }
+}
+
+#[test]
+fn edits_choose_the_evident_variant_or_refuse() {
+    let mut flag = edit::create("f", &[("no", "false"), ("yes", "true")], None).unwrap();
+    flag.switch("on").unwrap();
+    assert_eq!(
+        flag.to_json(),
+        r#"{"state":"ENABLED","variants":{"no":false,"yes":true},"defaultVariant":"yes"}"#
+    );
+    flag.roll_out("on", 10.0).unwrap();
+    assert_eq!((flag.default_variant(), flag.has_rules()), (Some("no"), false));
+    for percent in [-1.0, 100.5, 0.0001, f64::NAN] {
+        assert!(flag.roll_out("on", percent).is_err());
+    }
+    let mut sizes = edit::create("f", &[("s", "1"), ("m", "2.0"), ("l", "3")], None).unwrap();
+    assert!(sizes.switch("on").unwrap_err().to_string().ends_with("l, m, s"));
+    assert!(sizes.roll_out("s", 10.0).is_err());
+    sizes.roll_out("l", 10.0).unwrap();
+    assert!(sizes.roll_out("m", 10.0).is_err(), "the users of l would lose it");
+    assert!(edit::create("f", &[("a", r#"1,"b":2"#)], None).is_err());
+}
