@@ -27,6 +27,7 @@ use crate::auth::token::Tokens;
 use crate::errors;
 use crate::execute::plain_proposal;
 use crate::execute::scrub::ScrubSummary;
+use crate::flags::sets::FlagSets;
 use crate::limits::concurrency_limit::WorkLimits;
 use crate::limits::memory::Memory;
 use crate::limits::rate_limit::Buckets;
@@ -70,6 +71,7 @@ pub(crate) struct Inner {
     /// The connections to the data plane.
     pub(crate) sessions: Sessions,
     pub(crate) watches: Hub,
+    pub(crate) flags: FlagSets,
     /// Whether the node is drained.
     pub(crate) draining: AtomicBool,
     /// Tasks that end when the gateway is closed.
@@ -151,6 +153,7 @@ impl Gateway {
             tls: Tls::default(),
             sessions: Sessions::default(),
             watches: Hub::default(),
+            flags: FlagSets::default(),
             draining: AtomicBool::new(false),
             tasks: Mutex::default(),
             reader: node.local().reader,

@@ -17,7 +17,8 @@
 //! 6. leadership, where only the leader executes it (`SRV-037`); an undiverged state, where it needs one (`SRV-005`),
 //! 7. the transaction: full (`SRV-013`), active or missing (`SRV-014`, `SRV-015`), or not for this command (`SRV-016`),
 //! 8. permission (`SRV-017`); the owner of a lease, and the limits of the user (`SRV-013`),
-//! 9. the memory limit, for commands that add data (`SRV-101`).
+//! 9. the memory limit, for commands that add data (`SRV-101`),
+//! 10. the values that it writes into a flag set (`SRV-110`).
 //!
 //! # Access rules are data
 //! Users, roles and grants are records in the system part of the replicated state (see `record`). Their revision is
@@ -32,6 +33,7 @@ mod configuration;
 pub mod convert;
 pub mod errors;
 mod execute;
+pub mod flags;
 mod gateway;
 pub mod kv;
 mod limits;

@@ -34,7 +34,7 @@ use crate::lifecycle::Lifecycle;
 use crate::limits::SAMPLE_TIME_MAX;
 use crate::query::{self, parameters, switch};
 use crate::service::{
-    access, audit, backup, cluster, configuration, keys, locks, maintenance, prefixes, tokens, txn,
+    access, audit, backup, cluster, configuration, flags, keys, locks, maintenance, prefixes, tokens, txn,
 };
 use crate::{console, events, metrics, openapi, probes};
 
@@ -110,6 +110,15 @@ operations! {
         GET "/v1/prefixes" => list_prefixes(ListPrefixesRequest) = prefixes::list;
         POST "/v1/prefixes" [Leader] => set_prefix(SetPrefixRequest) = prefixes::set;
         DELETE "/v1/prefixes" [Leader] => delete_prefix(DeletePrefixRequest) = prefixes::delete;
+    }
+    service FlagService {
+        // The leader shows the effect of a change that the client has just made.
+        GET "/v1/flag-sets" [Leader] => list_flag_sets(ListFlagSetsRequest) = flags::list_sets;
+        GET "/v1/flags" [Leader] => list_flags(ListFlagsRequest) = flags::list;
+        POST "/v1/flags" [Leader] => create_flag(CreateFlagRequest) = flags::create;
+        POST "/v1/flags/switch" [Leader] => switch_flag(SwitchFlagRequest) = flags::switch;
+        POST "/v1/flags/rollout" [Leader] => roll_out_flag(RollOutFlagRequest) = flags::roll_out;
+        POST "/v1/flags/evaluate" [Leader ReadOnly] => evaluate_flag(EvaluateFlagRequest) = flags::evaluate;
     }
     service LockService {
         // Only the leader knows how much time a lease has left.

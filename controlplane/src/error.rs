@@ -377,6 +377,7 @@ fn grpc_code(code: Code) -> GrpcCode {
         C::QuotaExceeded
         | C::InvalidArguments
         | C::InvalidPermission
+        | C::InvalidFlag
         | C::PasswordPolicyViolation
         | C::BackupPathRejected
         | C::BackupVerificationFailure

@@ -162,6 +162,9 @@ pub(crate) enum Command {
     /// Manage keys and their values
     #[command(subcommand)]
     Key(KeyVerb),
+    /// Switch, roll out and evaluate feature flags
+    #[command(subcommand)]
+    Flag(crate::commands::feature_flags::FlagVerb),
     /// Print the keys that match a pattern, and then every change of them
     #[command(
         after_help = "Needs read permission on all keys that the pattern can match. Continues at the next endpoint when one is \
@@ -633,6 +636,9 @@ pub(crate) enum AppVerb {
         /// Life of the token, with a unit: 12h, 90d [default: for ever]
         #[arg(long, value_name = "DURATION", value_parser = life)]
         expires: Option<u64>,
+        /// Print the token instead of the URL
+        #[arg(long)]
+        print_token: bool,
     },
 }
 
@@ -646,6 +652,9 @@ pub(crate) struct Prefixes {
     /// It may read and write the keys with this prefix. Can be repeated
     #[arg(long, value_name = "PREFIX", value_parser = prefix_pattern)]
     pub(crate) write: Vec<String>,
+    /// It may evaluate the feature flags with this prefix, and sees no rules and no keys. Can be repeated
+    #[arg(long, value_name = "PREFIX", value_parser = prefix_pattern)]
+    pub(crate) evaluate: Vec<String>,
 }
 
 /// The pattern of the keys with a prefix, which may end in `*` already.

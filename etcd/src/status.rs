@@ -132,6 +132,7 @@ impl From<ErrorReply> for Status {
             Some(Native::AuthenticationFailed) => Self::LOGIN_FAILED,
             Some(Native::PermissionDenied) => Self::DENIED,
             Some(Native::RateLimitExceeded) => Self::TOO_MANY_REQUESTS,
+            Some(Native::InvalidFlag) => Self::own(Code::InvalidArgument, reply),
             Some(Native::FeatureNotActive) => Self::NOT_CAPABLE,
             Some(Native::QuotaExceeded | Native::AuthenticationLocked) => {
                 Self::own(Code::ResourceExhausted, reply)

@@ -151,6 +151,7 @@ codes! {
     AnotherCluster, "SRV-107", "Another Cluster", Backoff;
     PlanConflict, "SRV-108", "Plan Conflict", Never;
     HistoryUnavailable, "SRV-109", "History Unavailable", Never;
+    InvalidFlag, "SRV-110", "Invalid Flag", Never;
     ClientFilesystemIoFailure, "CLI-003", "Filesystem I/O Failure", Never;
     ReadlineFailure, "CLI-004", "Readline Failure", Never;
     ClientProjectDirectoriesUnavailable, "CLI-005", "Project Directories Unavailable", Never;

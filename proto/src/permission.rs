@@ -33,6 +33,7 @@ permissions! {
     UserAdmin, "user_admin", "Creating, changing, dropping and listing users.";
     RoleAdmin, "role_admin", "Creating, changing, dropping, granting and listing roles.";
     Inspect, "inspect", "Looking at status, members, locks, leases and the audit log.";
+    Evaluate, "evaluate", "Evaluating feature flags, without seeing their rules.";
 }
 
 impl Permission {
@@ -45,7 +46,7 @@ impl Permission {
     /// Whether it can be granted on some keys; the others hold everywhere or not at all.
     #[must_use]
     pub const fn is_about_keys(self) -> bool {
-        matches!(self, Self::Read | Self::Write)
+        matches!(self, Self::Read | Self::Write | Self::Evaluate)
     }
 
     const fn bit(self) -> u16 {
@@ -70,7 +71,7 @@ impl Permissions {
     pub const ALL: Self = Self((1 << Permission::ALL.len()) - 1);
     /// Those that an administrator has by name. `admin` implies later ones, which earlier releases cannot
     /// read.
-    pub const OF_ADMIN: Self = Self::ALL.without(Self::of(&[Permission::Inspect]));
+    pub const OF_ADMIN: Self = Self::ALL.without(Self::of(&[Permission::Inspect, Permission::Evaluate]));
 
     /// The set of exactly these.
     #[must_use]
@@ -146,7 +147,7 @@ mod tests {
     fn the_full_set_lists_every_name_in_order() {
         assert_eq!(
             Permissions::ALL.to_string(),
-            "read,write,admin,backup,restore,metrics,snapshot,clear,user_admin,role_admin,inspect"
+            "read,write,admin,backup,restore,metrics,snapshot,clear,user_admin,role_admin,inspect,evaluate"
         );
         assert_eq!(Permissions::NONE.to_string(), "");
     }

@@ -852,6 +852,9 @@ operations! {
     EndLease "DROP_LEASE" writes(Everywhere(Permission::Admin)).in_maintenance().audited();
     ListLocks "SHOW_LOCKS" Opcode::ShowLocks.rules();
     ListLeases "SHOW_LEASES" Opcode::ShowLeases.rules();
+    // `access/src/flags` has what they need on the prefix of the set.
+    ReadFlags "READ_FLAGS" reads(Login);
+    EvaluateFlags "EVALUATE_FLAGS" reads(Login);
     // The calls of etcd's API. `access/src/kv/rights.rs` has what they need on keys.
     EtcdRead "ETCD_READ" reads(Login);
     EtcdWatch "ETCD_WATCH" reads(Login);

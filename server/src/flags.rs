@@ -152,6 +152,9 @@ pub(crate) struct Flags {
     #[arg(long, help_heading = ETCD, value_parser = text)]
     pub(crate) etcd_advertise_addr: Option<String>,
 
+    #[command(flatten)]
+    pub(crate) openfeature: crate::openfeature::Options,
+
     /// Data directory; created if missing.
     #[arg(long, default_value = "./default.vaylix", help_heading = STORAGE, value_parser = path())]
     pub(crate) data_dir: PathBuf,
@@ -850,7 +853,7 @@ fn holds_secret(option: &clap::Arg, value: &OsStr) -> bool {
 fn without_empty_variables(command: clap::Command) -> clap::Command {
     let is_unset = |name: &OsStr, value: &OsStr| {
         // Container platforms set <SERVICE>_PORT=tcp://… for a service with our name; this is not a port.
-        let is_link = (name == "VAYLIX_PORT" || name == "VAYLIX_ETCD_PORT")
+        let is_link = (name == "VAYLIX_PORT" || name == "VAYLIX_ETCD_PORT" || name == "VAYLIX_FLAGS_PORT")
             && value.to_str().is_some_and(|text| text.contains("://"));
         is_link || !vaylix_settings::is_set(value)
     };

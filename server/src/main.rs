@@ -15,6 +15,7 @@ mod kek;
 mod logging;
 mod offline;
 mod open_files;
+mod openfeature;
 mod settings_file;
 mod signals;
 mod startup;

@@ -38,6 +38,7 @@ use crate::flags::{
 use crate::kek::KekSource;
 use crate::logging::ALWAYS_LOGGED;
 use crate::open_files;
+use crate::openfeature;
 use crate::signals::Signals;
 
 /// Replies of at least this many bytes are compressed, where compression was negotiated.
@@ -86,6 +87,8 @@ impl Config {
         flags.bind = control_plane::host("--bind", "--port", &flags.bind)?;
         flags.admin_bind = control_plane::host("--admin-bind", "--admin-port", &flags.admin_bind)?;
         flags.etcd_bind = control_plane::host("--etcd-bind", "--etcd-port", &flags.etcd_bind)?;
+        flags.openfeature.flags_bind =
+            control_plane::host("--flags-bind", "--flags-port", &flags.openfeature.flags_bind)?;
         if let Some(password) = parsed.password()? {
             if let Some(remark) = password.remark().filter(|_| !parsed.password_configured) {
                 parsed.warnings.push(format!("the password in the file of --password-file {remark}"));
@@ -316,11 +319,12 @@ pub(crate) async fn serve(
     let address = socket.local_addr().map_err(|source| BindError::new(&config.flags.bind, source))?;
     let bound = BoundListeners::bind(&config.flags)?;
     let etcd = etcd::Bound::bind(&config.flags)?;
+    let openfeature = openfeature::Bound::bind(&config.flags.openfeature)?;
     let token_key = match &config.cluster {
         Some(cluster) => TokenKey::shared(cluster.secret.for_tokens()),
         None => TokenKey::random().map_err(|error| ServerError::Open(error.into()))?,
     };
-    let other_connections = bound.connections_max() + etcd.connections_max();
+    let other_connections = bound.connections_max() + etcd.connections_max() + openfeature.connections_max();
     config.flags.max_connections = open_files::sessions_max(config.flags.max_connections, other_connections);
 
     let tls = reloader.as_ref().map(tls::CertReloader::current);
@@ -401,6 +405,7 @@ pub(crate) async fn serve(
     vaylix_controlplane::accept_forwarded(&lifecycle, &gateway);
     lifecycle.serve(gateway.clone());
     let stop_etcd = etcd.serve(&config.flags, &gateway, (tls.clone(), token_key), &advertised);
+    let stop_openfeature = openfeature.serve(&gateway, tls.clone());
     announce(&config, address, &gateway, accepts_default_credentials, certificate.as_ref());
     // The certificate reloader also warns before the certificate expires, for the first time now.
     let reload_task = reloader.zip(certificate).map(|(reloader, certificate)| {
@@ -434,7 +439,7 @@ pub(crate) async fn serve(
     if let Some(reload_task) = reload_task {
         reload_task.abort();
     }
-    tokio::join!(control.stop(), stop_etcd);
+    tokio::join!(control.stop(), stop_etcd, stop_openfeature);
     gateway.close().await;
     shut_down(node).await?;
     info!("stopped");

@@ -14,6 +14,7 @@ use super::{check_key, check_reads_prefix, history_unavailable, invalid, name_so
 use crate::auth::identity::Identity;
 use crate::convert::{hex, rfc3339};
 use crate::errors;
+use crate::flags::validation;
 
 /// The changes of a plan from entries, and the bytes of their keys and values.
 const ENTRY_CHANGES_MAX: usize = 10_000;
@@ -311,6 +312,9 @@ impl<'a> Planner<'a> {
                 "a plan has at most {count_max} changes and {bytes_max} bytes, not {count} and {bytes}; take longer \
                  prefixes, one at a time"
             )));
+        }
+        for (key, (value, _)) in keys.iter().filter_map(|(key, content)| Some((key, (*content)?))) {
+            validation::check_value(self.root.key_history().prefixes(), key, value)?;
         }
         let is_leased =
             |key: &&str| self.root.get(key, self.now_ms).is_some_and(|entry| entry.lease().is_some());

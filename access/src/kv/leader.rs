@@ -15,6 +15,7 @@ use super::{Call, Outcome, conclude_as};
 use crate::configuration::author;
 use crate::errors;
 use crate::execute::{proposal_error, read_error};
+use crate::flags::validation;
 use crate::limits::ADMISSIONS_MAX;
 use crate::request::admin_operation::Operation;
 use crate::request::caller::Caller;
@@ -84,6 +85,10 @@ impl Caller {
             Change::Txn(ref txn) => {
                 self.check_txn(txn)?;
                 self.check_sizes(txn)?;
+                let prefixes = &gateway.policy()?.prefixes;
+                for (key, value) in txn.puts().filter_map(|put| Some((&put.key, put.value.as_ref()?))) {
+                    validation::check_value(prefixes, key, value)?;
+                }
                 change.clone()
             }
             Change::Compact(_) if !identity.rights().allow_key(Permission::Write.into(), COMPACTION_KEY) => {

@@ -32,6 +32,8 @@ pub(crate) struct WorkLimits {
     pub(crate) long_reads: ConcurrencyLimit,
     /// Metrics samples, which query the file system.
     pub(crate) samples: ConcurrencyLimit,
+    /// Compilations of flag sets.
+    pub(crate) flag_sets: ConcurrencyLimit,
 }
 
 impl Default for WorkLimits {
@@ -44,6 +46,7 @@ impl Default for WorkLimits {
             scrubs: ConcurrencyLimit::new(1),
             long_reads: ConcurrencyLimit::new(LONG_READS_AT_ONCE_MAX),
             samples: ConcurrencyLimit::new(1),
+            flag_sets: ConcurrencyLimit::new(2),
         }
     }
 }

@@ -40,9 +40,11 @@ impl Edit {
     pub(crate) fn needs_level_4(&self) -> bool {
         let Self { key, record: Some(bytes) } = self else { return false };
         let lacks_password = |user: User| user.password_hash.is_empty();
-        let inspects = |role: Role| role.grants.iter().any(|(name, _)| name == Permission::Inspect.name());
+        let is_new =
+            |name: &str| Permission::parse(name).is_some_and(|own| !Permissions::OF_ADMIN.contains(own));
+        let has_new_permission = |role: Role| role.grants.iter().any(|(name, _)| is_new(name));
         key.starts_with(TOKEN_PREFIX)
-            || key.starts_with(ROLE_PREFIX) && record::decode(key, bytes).is_ok_and(inspects)
+            || key.starts_with(ROLE_PREFIX) && record::decode(key, bytes).is_ok_and(has_new_permission)
             || key.starts_with(USER_PREFIX) && record::decode(key, bytes).is_ok_and(lacks_password)
     }
 }

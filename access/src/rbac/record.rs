@@ -14,7 +14,7 @@
 //! A record is one byte of format version ([`VERSION`]) followed by a MessagePack map with named fields.
 //! Fields may be added with a default; everything else takes a new version. An unknown version or permission
 //! is refused (`SRV-026`): access rules are never applied in part. Tokens, users without a password and the
-//! permission `inspect` need feature level 4.
+//! permissions `inspect` and `evaluate` need feature level 4.
 
 use std::collections::BTreeSet;
 

@@ -12,6 +12,7 @@ use crate::audit::audit_details::AuditDetails;
 use crate::auth::identity::Identity;
 use crate::auth::session::SessionChoice;
 use crate::errors;
+use crate::flags::validation;
 use crate::gateway::Gateway;
 use crate::limits::size_limits;
 use crate::rbac::credentials::check_not_by_token;
@@ -75,7 +76,6 @@ impl Gateway {
             client.renew(&policy);
         }
         let (in_maintenance, is_recorded) = (policy.in_maintenance(), policy.may_record(&command));
-        drop(policy);
         let identity = client.identity();
         let rules = command.rules();
         if identity.is_none() && rules.needs != Needs::Nothing {
@@ -123,6 +123,7 @@ impl Gateway {
             check!(self.check_lease(&mut command, identity));
         }
         check!(self.check_memory(&command));
+        check!(validation::check_command(&policy.prefixes, &command));
         let kind = match rules.in_transaction {
             InTransaction::Queued if rules.leader_only => ExecutionKind::Write,
             InTransaction::Refused if rules.class == Class::Write => ExecutionKind::Write,
@@ -161,7 +162,7 @@ impl Gateway {
     ///
     /// # Errors
     /// `SRV-007` when the user or its API token is gone, `SRV-033` when maintenance mode has been turned on,
-    /// `SRV-017` when the permission is gone.
+    /// `SRV-017` when the permission is gone, `SRV-110` when it would now store an invalid flag.
     pub(crate) fn reauthorize(&self, authorized: &mut AuthorizedCommand) -> Result<(), ErrorReply> {
         if authorized.identity.as_ref().is_some_and(|identity| self.has_expired(identity)) {
             return Err(errors::login_required());
@@ -178,6 +179,7 @@ impl Gateway {
             return Err(errors::in_maintenance());
         }
         check_permission(rules.needs, authorized.identity.as_ref(), &authorized.command)?;
+        validation::check_command(&policy.prefixes, &authorized.command)?;
         authorized.is_recorded = policy.may_record(&authorized.command);
         authorized.revision = policy.revision();
         Ok(())

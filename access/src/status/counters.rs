@@ -116,6 +116,12 @@ metrics! {
         "Clients whose answers are kept for repeated writes.";
     HoldingsMemory, "vaylix.server.holdings.memory", gauge, "byte",
         "Estimated memory of leases, queues and writers.";
+    FlagStreams, "vaylix.server.flag.stream.active", gauge, "stream",
+        "Open streams of flagd's sync protocol.";
+    FlagEvaluations, "vaylix.server.flag.evaluation.count", counter, "request",
+        "Requests to evaluate one flag or all of a set.";
+    FlagsLeftOut, "vaylix.server.flag.omitted", gauge, "flag",
+        "Flags that the listener does not serve, because they are invalid or their set is full.";
 }
 
 /// The metrics of one server. Every operation is one relaxed atomic access: metrics order nothing.
@@ -191,7 +197,7 @@ impl Counters {
 mod tests {
     use super::{Counters, Metric};
 
-    const GAUGES: [&str; 12] = [
+    const GAUGES: [&str; 14] = [
         "vaylix.replication.state.quarantined",
         "vaylix.server.connection.active",
         "vaylix.server.ha.write.batch.max.size",
@@ -204,6 +210,8 @@ mod tests {
         "vaylix.server.lock.waiter.active",
         "vaylix.server.writer.active",
         "vaylix.server.holdings.memory",
+        "vaylix.server.flag.stream.active",
+        "vaylix.server.flag.omitted",
     ];
 
     /// Name and unit of every metric in order, written down apart from the table.
@@ -248,7 +256,10 @@ vaylix.server.watch.history.age second
 vaylix.server.lease.active lease
 vaylix.server.lock.waiter.active lease
 vaylix.server.writer.active writer
-vaylix.server.holdings.memory byte";
+vaylix.server.holdings.memory byte
+vaylix.server.flag.stream.active stream
+vaylix.server.flag.evaluation.count request
+vaylix.server.flag.omitted flag";
 
     #[test]
     fn names_order_kinds_and_units_are_the_contract() {

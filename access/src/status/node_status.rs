@@ -189,7 +189,8 @@ impl Caller {
             let user = policy.users.get(&name).ok_or_else(|| errors::no_such_user(&name))?;
             let is_allowed = |permission: Permission| match policy.identify(&name) {
                 Some(identity) if permission.is_about_keys() && !key.is_empty() => {
-                    identity.rights().allow_key(permission.into(), &key)
+                    let has = |permission: Permission| identity.rights().allow_key(permission.into(), &key);
+                    has(permission) || permission == Permission::Evaluate && has(Permission::Read)
                 }
                 Some(identity) => identity.rights().allow_everywhere(permission.into()),
                 None => false,

@@ -249,7 +249,7 @@ impl Hub {
     }
 
     /// See [`Hub::checks`].
-    pub(super) fn checks(&self) -> u64 {
+    pub(crate) fn checks(&self) -> u64 {
         self.checks.load(Ordering::Acquire)
     }
 
@@ -259,7 +259,7 @@ impl Hub {
     }
 
     /// Why no watch can go on, if that is so.
-    pub(super) fn obstacle(&self) -> Option<ErrorReply> {
+    pub(crate) fn obstacle(&self) -> Option<ErrorReply> {
         self.obstacle.lock().clone()
     }
 

@@ -5,7 +5,7 @@ use vaylix_proto::text::{grant_warning, pattern_warning};
 use vaylix_proto::{Code, Command, ErrorReply, Permission, Reply};
 
 /// The permissions that a role may have.
-const PERMISSIONS: &str = "read, write, admin, backup, restore, metrics, snapshot, clear, user_admin, role_admin and inspect, one at a time";
+const PERMISSIONS: &str = "read, write, admin, backup, restore, metrics, snapshot, clear, user_admin, role_admin, inspect and evaluate, one at a time";
 
 /// The end of the message about `refusal`, which is the answer to `command`.
 pub(super) fn about(command: &Command, refusal: &ErrorReply) -> String {

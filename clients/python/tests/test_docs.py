@@ -112,12 +112,6 @@ def test_the_manual(db: vaylix.Client, server: Cluster, capsys: pytest.CaptureFi
         db.set("config/workers", 7)
         eventually(lambda: shown["workers"](config) == 7)
 
-    with db.mirror("flags/") as flags:
-        assert not shown["has_new_checkout"](flags, 124)
-        db.set("flags/new-checkout", 25)
-        eventually(lambda: shown["has_new_checkout"](flags, 124))
-        assert not shown["has_new_checkout"](flags, 125)
-
     assert shown["write_report"](db, "done")
     assert db.get("report/latest") == "done"
 

@@ -147,7 +147,7 @@ fn read(
                 fields.insert(name, Value::String(value));
             }
             // Fields of messages that are strings.
-            "prefix" | "glob" | "after" | "permission" | "key" | "user" | "message" => {
+            "prefix" | "glob" | "after" | "permission" | "key" | "user" | "message" | "set" => {
                 fields.insert(name, Value::String(value));
             }
             _ => return Err(query::unknown(&name)),

@@ -5,6 +5,7 @@ mod audit;
 mod backup;
 mod cluster;
 mod contexts;
+pub(crate) mod feature_flags;
 mod import;
 mod keys;
 mod locks;
@@ -199,6 +200,7 @@ async fn dispatch(
         Command::Storage(StorageVerb::Verify) => storage::verify(session).await,
         Command::Storage(StorageVerb::RotateKey) => maintenance::rotate_key(session).await,
         Command::Key(verb) => keys::run(session, verb).await,
+        Command::Flag(verb) => feature_flags::run(session, verb).await,
         Command::Watch(choice) => watch::run(session, choice).await,
         Command::Lock(LockVerb::List) => locks::list(session).await,
         Command::Lock(LockVerb::Break { key, plan }) => locks::break_lock(session, key, *plan).await,

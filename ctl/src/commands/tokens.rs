@@ -55,9 +55,11 @@ pub(super) async fn token(mut session: Session, verb: &TokenVerb) -> Result<(), 
 }
 
 pub(super) async fn app(mut session: Session, verb: &AppVerb) -> Result<(), Error> {
-    let AppVerb::Create { name, prefixes, expires } = verb;
+    let AppVerb::Create { name, prefixes, expires, print_token } = verb;
     let reads = prefixes.read.iter().chain(&prefixes.write).map(|pattern| ("read", pattern));
-    let grants: Vec<_> = reads.chain(prefixes.write.iter().map(|pattern| ("write", pattern))).collect();
+    let writes = prefixes.write.iter().map(|pattern| ("write", pattern));
+    let evaluations = prefixes.evaluate.iter().map(|pattern| ("evaluate", pattern));
+    let grants: Vec<_> = reads.chain(writes).chain(evaluations).collect();
     let listed: Vec<_> =
         grants.iter().map(|(permission, pattern)| format!("{permission} on {pattern}")).collect();
     let grant = |(permission, pattern): (&str, &String)| Grant {
@@ -69,7 +71,7 @@ pub(super) async fn app(mut session: Session, verb: &AppVerb) -> Result<(), Erro
     let CreateApplicationResponse { header, token, info, data_plane } =
         session.client.call(Kind::CHANGE, message).await?;
     print_status(&format!("user and role {name} created, with {}", listed.join(", ")))?;
-    show_new(&session, &CreateTokenResponse { header, token, info, data_plane }, true)
+    show_new(&session, &CreateTokenResponse { header, token, info, data_plane }, !print_token)
 }
 
 fn show_new(session: &Session, response: &CreateTokenResponse, as_url: bool) -> Result<(), Error> {

@@ -11,6 +11,7 @@ mod changes;
 mod cluster;
 mod console;
 mod deploy;
+mod feature_flags;
 mod grpc;
 mod json;
 mod keys;

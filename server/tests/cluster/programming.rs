@@ -19,7 +19,7 @@ const SERVER: &str = r#""vaylix://vaylix:vaylix@127.0.0.1""#;
 
 /// What the program of this test does with each recipe, found by its function. `db` is the client; all of it runs while the leader is
 /// killed.
-const EXERCISES: [(&str, &str); 9] = [
+const EXERCISES: [(&str, &str); 8] = [
     (
         "count_visit",
         r#"for visit in 1..=3000 {
@@ -72,12 +72,6 @@ const EXERCISES: [(&str, &str); 9] = [
             end = follow_workers(db, |workers| sender.send(workers).unwrap()) => end?,
             changed = changing => changed?,
         }"#,
-    ),
-    (
-        "has_new_checkout",
-        r#"db.set("flags/new-checkout", 50).await?;
-        let flags = db.mirror("flags/").await?;
-        assert!(has_new_checkout(&flags, 149) && !has_new_checkout(&flags, 150));"#,
     ),
     (
         "write_report",

@@ -1,0 +1,189 @@
+//! Feature flags: the keys of a managed prefix that is a flag set.
+//!
+//! - [`validation`] has the leader refuse a write that would store an invalid flag.
+//! - [`sets`] keeps each set compiled, and follows the state.
+//! - [`stream`] gives one client each version of a set.
+//!
+//! The permission `read` on the prefix gives the rules. The permission `evaluate` gives only an [`Evaluator`].
+//!
+//! Each node answers from its own state, also without a leader: applications need their flags most during an
+//! outage.
+
+pub(crate) mod sets;
+mod stream;
+pub(crate) mod validation;
+
+use std::sync::Arc;
+
+use serde_json::{Map, Value};
+use vaylix_engine::prefixes::ManagedPrefix;
+use vaylix_flags::{Context, Evaluation, Failure};
+use vaylix_proto::{Code, ErrorReply, OperationKind, Permission, Text};
+
+pub use self::sets::Snapshot;
+pub use self::stream::FlagStream;
+use crate::auth::identity::Identity;
+use crate::convert::now_ms;
+use crate::errors;
+use crate::rbac::policy::Policy;
+use crate::request::admin_operation::Operation;
+use crate::request::caller::{Call, Caller};
+use crate::status::counters::Metric;
+use crate::status::entries::comma_list;
+
+/// The name of a flag set, and its prefix.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct SetName {
+    /// By this name clients select it.
+    pub name: String,
+    /// The keys of its flags begin with this.
+    pub prefix: Text,
+}
+
+impl SetName {
+    fn of(managed: &ManagedPrefix) -> Option<Self> {
+        Some(Self { name: managed.rules.flags.as_ref()?.name.clone(), prefix: managed.prefix.clone() })
+    }
+}
+
+/// Evaluates the flags of a set, and shows no rule.
+pub struct Evaluator(Arc<Snapshot>);
+
+impl Evaluator {
+    /// Evaluates one flag.
+    ///
+    /// # Errors
+    /// Why it has no value.
+    pub fn evaluate(&self, flag: &str, context: &Context) -> Result<Evaluation<'_>, Failure> {
+        self.0.flags.evaluate(flag, context, now_seconds())
+    }
+
+    /// Evaluates all flags, by name.
+    #[must_use]
+    pub fn evaluate_all(&self, context: &Context) -> Vec<(&str, Result<Evaluation<'_>, Failure>)> {
+        self.0.flags.evaluate_all(context, now_seconds())
+    }
+
+    /// The metadata of the set.
+    #[must_use]
+    pub fn metadata(&self) -> &Map<String, Value> {
+        self.0.flags.metadata()
+    }
+}
+
+fn now_seconds() -> i64 {
+    (now_ms() / 1000).cast_signed()
+}
+
+/// In each method, an empty `set` means the only one to which the user has the right.
+impl Caller {
+    /// The sets that the user may read, by name.
+    pub fn flag_sets(&mut self) -> Call<'_, Vec<SetName>> {
+        Box::pin(async move {
+            let context = self.authorize_operation(&Operation::new(OperationKind::ReadFlags)).await?;
+            let sets = |policy: &Policy| Ok(permitted(policy, self.logged_in()?, Permission::Read));
+            context.conclude(self.gateway.policy().and_then(|policy| sets(&policy)))
+        })
+    }
+
+    /// The set that has the flag of this name, or would have it. The commands on its key check the rights.
+    ///
+    /// # Errors
+    /// `SRV-030` when there is no such set, or the key belongs to a longer prefix.
+    pub fn set_of_flag(&self, set: &str, flag: &str) -> Result<SetName, ErrorReply> {
+        let policy = self.gateway.policy()?;
+        let set = choose(&policy, self.logged_in()?, set, Permission::Read)?;
+        match policy.prefixes.deciding(&format!("{}{flag}", set.prefix)) {
+            Some(deciding) if deciding.prefix == set.prefix => Ok(set),
+            _ => Err(invalid("the key of this flag would be under another managed prefix")),
+        }
+    }
+
+    /// A set with its rules.
+    pub fn read_flags<'a>(&'a mut self, set: &'a str) -> Call<'a, Arc<Snapshot>> {
+        self.flags(OperationKind::ReadFlags, set, Permission::Read)
+    }
+
+    /// A set without its rules.
+    pub fn evaluate_flags<'a>(&'a mut self, set: &'a str) -> Call<'a, Evaluator> {
+        Box::pin(async move {
+            let snapshot = self.flags(OperationKind::EvaluateFlags, set, Permission::Evaluate).await?;
+            self.gateway.counters().increment(Metric::FlagEvaluations);
+            Ok(Evaluator(snapshot))
+        })
+    }
+
+    fn flags<'a>(
+        &'a mut self,
+        kind: OperationKind,
+        set: &'a str,
+        needed: Permission,
+    ) -> Call<'a, Arc<Snapshot>> {
+        Box::pin(async move {
+            let context = self.authorize_operation(&Operation::new(kind)).await?;
+            let found = async {
+                self.gateway.check_flags_current()?;
+                let set = choose(&*self.gateway.policy()?, self.logged_in()?, set, needed)?;
+                self.check_flags(&set, needed)?;
+                let snapshot = self.gateway.flag_snapshot(&set).await?;
+                // The state that it shows may have revoked the permission.
+                self.check_flags(&set, needed).map(|()| snapshot)
+            };
+            context.conclude(found.await)
+        })
+    }
+
+    fn check_flags(&mut self, set: &SetName, needed: Permission) -> Result<(), ErrorReply> {
+        self.check_permission(OperationKind::ReadFlags)?;
+        if allows(self.logged_in()?, set, needed) {
+            return Ok(());
+        }
+        let message =
+            format!("permission denied: this needs the permission {needed} on the prefix of the flag set");
+        Err(ErrorReply::new(Code::PermissionDenied, message))
+    }
+}
+
+fn allows(identity: &Identity, set: &SetName, needed: Permission) -> bool {
+    let has = |permission| identity.rights().allow_prefix(permission, set.prefix.as_bytes());
+    has(needed) || has(Permission::Read)
+}
+
+fn permitted(policy: &Policy, identity: &Identity, needed: Permission) -> Vec<SetName> {
+    let sets = policy.prefixes.iter().filter_map(SetName::of);
+    let mut sets: Vec<_> = sets.filter(|set| allows(identity, set, needed)).collect();
+    sets.sort_by(|a, b| a.name.cmp(&b.name));
+    sets
+}
+
+/// The set of this name. No error repeats the name: a mistyped selector has its token there.
+fn choose(
+    policy: &Policy,
+    identity: &Identity,
+    name: &str,
+    needed: Permission,
+) -> Result<SetName, ErrorReply> {
+    let is_named =
+        |managed: &&ManagedPrefix| managed.rules.flags.as_ref().is_some_and(|set| set.name == name);
+    if let Some(set) = policy.prefixes.iter().find(is_named).and_then(SetName::of) {
+        return Ok(set);
+    }
+    let sets = permitted(policy, identity, needed);
+    let names = comma_list(sets.iter().map(|set| set.name.clone()));
+    Err(match &*sets {
+        [only] if name.is_empty() => return Ok(only.clone()),
+        [] if identity.rights().allow_everywhere(Permission::Read.into()) => {
+            invalid("there is no flag set; create one with vaylixctl prefix set PREFIX --flags NAME")
+        }
+        [] => ErrorReply {
+            message: format!("permission denied: the user has the permission {needed} on no flag set").into(),
+            ..errors::denied()
+        },
+        _ if name.is_empty() => invalid(format_args!("name one of the flag sets: {names}")),
+        _ => invalid(format_args!("there is no flag set of this name; there are: {names}")),
+    })
+}
+
+fn invalid(problem: impl std::fmt::Display) -> ErrorReply {
+    ErrorReply::new(Code::InvalidArguments, format!("invalid arguments: {problem}"))
+}

@@ -1,0 +1,262 @@
+//! Feature flags. The server edits and evaluates them.
+
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use serde_json::{Map, Value};
+use vaylix_admin_proto::v1::*;
+
+use super::Session;
+use crate::connection::Kind;
+use crate::error::Error;
+use crate::output::print_status;
+use crate::render::or_none;
+use crate::render::table::{fields, line, table};
+
+/// The commands for feature flags.
+#[derive(Debug, Subcommand)]
+pub(crate) enum FlagVerb {
+    /// Create a flag; without variants it has on and off, and is off
+    Create {
+        #[command(flatten)]
+        change: Change,
+        /// A variant. A value that is no JSON is a string. Can be repeated
+        #[arg(long, value_name = "NAME=VALUE", value_parser = assignment)]
+        variant: Vec<(String, String)>,
+        /// Variant of users for whom no rule decides [default: the first]
+        #[arg(long, value_name = "VARIANT")]
+        default: Option<String>,
+    },
+    /// List the flags of a set, or of all sets
+    List {
+        /// Name of the flag set
+        #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+        set: Option<String>,
+    },
+    /// Switch a flag on for all users; this removes its targeting
+    On {
+        #[command(flatten)]
+        change: Change,
+        /// Variant for all users
+        #[arg(long, default_value = "on")]
+        variant: String,
+    },
+    /// Switch a flag off for all users; this removes its targeting
+    Off(Change),
+    /// Give a variant to a percentage of the users that no other rule decides
+    Rollout {
+        #[command(flatten)]
+        change: Change,
+        /// From 0 to 100. A rising percentage drops no user
+        #[arg(value_parser = percentage)]
+        percent: f64,
+        /// Variant for these users
+        #[arg(long, default_value = "on")]
+        variant: String,
+    },
+    /// Show what one user gets
+    Eval {
+        #[command(flatten)]
+        flag: Choice,
+        /// Properties of the user, such as email=a@example.com or app.version=2.10.0. A value that is no JSON is
+        /// a string
+        #[arg(value_name = "PROPERTY=VALUE", value_parser = assignment)]
+        properties: Vec<(String, String)>,
+        /// Id of the user, by which percentages are decided
+        #[arg(long, value_name = "ID")]
+        targeting_key: Option<String>,
+    },
+}
+
+/// One flag.
+#[derive(Debug, Args)]
+pub(crate) struct Choice {
+    /// Name of the flag
+    name: String,
+    /// Name of the flag set [default: the only one]
+    // An empty variable in a script must not choose a set.
+    #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    set: Option<String>,
+}
+
+/// The change of one flag.
+#[derive(Debug, Args)]
+pub(crate) struct Change {
+    #[command(flatten)]
+    flag: Choice,
+    /// Reason, for the history
+    #[arg(short, long, value_name = "TEXT")]
+    message: Option<String>,
+}
+
+impl Change {
+    /// The set, the name and the message of the request.
+    fn parts(&self) -> (String, String, String) {
+        let Self { flag: Choice { name, set }, message } = self;
+        (set.clone().unwrap_or_default(), name.clone(), message.clone().unwrap_or_default())
+    }
+}
+
+fn assignment(text: &str) -> Result<(String, String), &'static str> {
+    let (name, value) =
+        text.split_once('=').filter(|(name, _)| !name.is_empty()).ok_or("expected NAME=VALUE")?;
+    Ok((name.to_owned(), value.to_owned()))
+}
+
+fn percentage(text: &str) -> Result<f64, &'static str> {
+    let percent = text.trim_end_matches('%').parse().ok().filter(|percent| (0.0..=100.0).contains(percent));
+    percent.ok_or("expected a percentage from 0 to 100")
+}
+
+/// The value of an argument. Text that begins as a JSON structure or string must be one.
+fn json(text: &str) -> Result<Value, Error> {
+    serde_json::from_str(text).or_else(|error| match text.starts_with(['{', '[', '"']) {
+        true => Err(Error::Usage(format!("{text:?} is no JSON: {error}"))),
+        false => Ok(text.into()),
+    })
+}
+
+pub(super) async fn run(mut session: Session, verb: &FlagVerb) -> Result<(), Error> {
+    match verb {
+        FlagVerb::Create { change, variant, default } => {
+            let (set, name, message) = change.parts();
+            let variants = variant.iter().map(|(name, value)| {
+                Ok::<_, Error>(FlagVariant { name: name.clone(), value_json: json(value)?.to_string() })
+            });
+            let (variants, default_variant) =
+                (variants.collect::<Result<_, _>>()?, default.clone().unwrap_or_default());
+            let request = CreateFlagRequest { set, name, variants, default_variant, message };
+            let answer = session.client.call(Kind::CHANGE, request).await?;
+            show_change(&session, &answer, answer.flag.clone(), true)
+        }
+        FlagVerb::List { set } => list(session, set.clone()).await,
+        FlagVerb::On { change, variant } => switch(session, change, variant).await,
+        FlagVerb::Off(change) => switch(session, change, "off").await,
+        FlagVerb::Rollout { change, percent, variant } => {
+            let ((set, name, message), variant, percent) = (change.parts(), variant.clone(), Some(*percent));
+            let request =
+                RollOutFlagRequest { set, name, variant, percent, expected_revision: None, message };
+            let answer = session.client.call(Kind::CHANGE, request).await?;
+            show_change(&session, &answer, answer.flag.clone(), answer.changed)
+        }
+        FlagVerb::Eval { flag: Choice { name, set }, properties, targeting_key } => {
+            let context_json = context(properties, targeting_key.as_deref())?.to_string();
+            let request = EvaluateFlagRequest {
+                set: set.clone().unwrap_or_default(),
+                name: name.clone(),
+                context_json,
+            };
+            let answer = session.client.call(Kind::READ, request).await?;
+            let value =
+                if answer.variant.is_empty() { "the application's default" } else { &answer.value_json };
+            let shown = [
+                ("value", value.into()),
+                ("variant", or_none(&answer.variant)),
+                ("reason", answer.reason.clone()),
+            ];
+            session.ui.show(&answer, &fields(&shown))
+        }
+    }
+}
+
+async fn switch(mut session: Session, change: &Change, variant: &str) -> Result<(), Error> {
+    let (set, name, message) = change.parts();
+    let request =
+        SwitchFlagRequest { set, name, variant: variant.to_owned(), expected_revision: None, message };
+    let answer = session.client.call(Kind::CHANGE, request).await?;
+    show_change(&session, &answer, answer.flag.clone(), answer.changed)
+}
+
+fn show_change(
+    session: &Session,
+    answer: &impl Serialize,
+    flag: Option<FlagSummary>,
+    is_changed: bool,
+) -> Result<(), Error> {
+    let flag = flag.unwrap_or_default();
+    let revision = flag.modified_revision;
+    let effect = if is_changed { format!("revision {revision}") } else { "unchanged".to_owned() };
+    session.ui.show(answer, &line(&[0], &[format!("{}: {} ({effect})", flag.key, gives(&flag))]))?;
+    if is_changed && session.ui.is_table() {
+        print_status(&format!("to take it back: vaylixctl key undo {revision}"))?;
+    }
+    Ok(())
+}
+
+/// What users get of a flag.
+fn gives(flag: &FlagSummary) -> String {
+    let share =
+        |share: &FlagShare| format!("{} {} %", share.variant, (share.percent * 1000.0).round() / 1000.0);
+    let shares = flag.rollout.iter().map(share).collect::<Vec<_>>().join(", ");
+    let default =
+        if flag.default_variant.is_empty() { "the application's default" } else { &flag.default_variant };
+    match (flag.has_rules, shares.is_empty()) {
+        _ if !flag.problem.is_empty() => format!("not served: {}", flag.problem),
+        _ if !flag.enabled => "disabled: the application's default".to_owned(),
+        (false, true) => default.to_owned(),
+        (false, false) => shares,
+        (true, true) => format!("by rules; default {default}"),
+        (true, false) => format!("by rules; {shares}"),
+    }
+}
+
+async fn list(mut session: Session, set: Option<String>) -> Result<(), Error> {
+    let mut names = Vec::from_iter(set);
+    if names.is_empty() {
+        let sets = session.client.call(Kind::READ, ListFlagSetsRequest {}).await?.sets;
+        names.extend(sets.into_iter().map(|set| set.name));
+    }
+    if names.is_empty() {
+        print_status(
+            "there is no flag set that you may read; vaylixctl prefix set PREFIX --flags NAME creates one",
+        )?;
+    }
+    let (mut sets, mut rows) = (Vec::new(), Vec::new());
+    for set in names {
+        let request = |page| ListFlagsRequest { set: set.clone(), page };
+        let all = session.client.list(request, |all| &mut all.next_token).await?;
+        let row = |flag: &FlagSummary| {
+            vec![set.clone(), flag.name.clone(), or_none(&flag.variants.join(",")), gives(flag)]
+        };
+        rows.extend(all.flags.iter().map(row));
+        sets.push(all);
+    }
+    session.ui.show(&serde_json::json!({ "sets": sets }), &table(&["SET", "FLAG", "VARIANTS", "GIVES"], rows))
+}
+
+/// The context with these properties. A dot in a name nests, as it does in `var`.
+fn context(properties: &[(String, String)], targeting_key: Option<&str>) -> Result<Value, Error> {
+    const TARGETING_KEY: &str = "targetingKey";
+    let mut context =
+        Value::Object(Map::from_iter(targeting_key.map(|key| (TARGETING_KEY.into(), key.into()))));
+    for (name, text) in properties {
+        let place = name.split('.').try_fold(&mut context, |outer, part| {
+            (outer.is_null() || outer.is_object()).then(|| &mut outer[part])
+        });
+        let twice = || Error::Usage(format!("the property {name} is given twice"));
+        let place = place.filter(|place| place.is_null()).ok_or_else(twice)?;
+        let value = if name == TARGETING_KEY { text.as_str().into() } else { json(text)? };
+        // The version 2.10 is not the number 2.1.
+        let is_altered = value.is_f64() && value.to_string() != *text;
+        *place = if is_altered { text.as_str().into() } else { value };
+    }
+    Ok(context)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn properties_nest_and_keep_their_text() {
+        let of = |texts: &[&str]| {
+            context(&Vec::from_iter(texts.iter().map(|text| assignment(text).unwrap())), None)
+        };
+        let found =
+            of(&["app.version=2.10", "app.beta=true", "age=7", "zip=\"7\"", "targetingKey=7", "a=b=c"]);
+        let expected =
+            r#"{"a":"b=c","age":7,"app":{"beta":true,"version":"2.10"},"targetingKey":"7","zip":"7"}"#;
+        assert_eq!(found.unwrap().to_string(), expected);
+        assert!(of(&["a=1", "a.b=2"]).is_err() && of(&["a=1", "a=2"]).is_err() && of(&["a={b"]).is_err());
+    }
+}

@@ -1,0 +1,31 @@
+//! Every limit of the listener that operators cannot set.
+
+use std::time::Duration;
+
+/// A body: a context, and what surrounds it.
+pub(crate) const BODY_BYTES_MAX: usize = vaylix_flags::CONTEXT_BYTES_MAX + 1024;
+
+/// How long a body may take to arrive.
+pub(crate) const BODY_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// Requests whose bodies have not arrived.
+pub(crate) const PENDING_BODIES_MAX: usize = 4096;
+
+/// Requests and streams of one connection. A proxy puts those of many providers on one.
+pub(crate) const CALLS_PER_CONNECTION_MAX: u32 = 128;
+
+/// Responses of OFREP that have not been sent: all, and those above [`LARGE_RESPONSE_BYTES`].
+pub(crate) const RESPONSES_MAX: usize = 4096;
+pub(crate) const LARGE_RESPONSES_MAX: usize = 128;
+pub(crate) const LARGE_RESPONSE_BYTES: usize = 64 * 1024;
+
+/// What one user may have of the streams, and of the responses. All instances of an application are one user.
+pub(crate) const fn share_of(all: usize) -> usize {
+    all - all / 4
+}
+
+/// The connections of the listener in a process that may open so many files: a quarter of them.
+#[must_use]
+pub fn connections_within(files_max: usize) -> usize {
+    (files_max / 4).clamp(256, 16_384)
+}

@@ -1,0 +1,145 @@
+//! Both protocols as the service of a listener, and what their requests share.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use axum::body::Body;
+use http::header::{CONTENT_TYPE, ORIGIN};
+use http::{Method, Request, Response, StatusCode};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use vaylix_access::{Bucket, Gateway, Metric};
+use vaylix_http::{Client, Failure, Limits, PendingBodies, Permit, Service, ShareLimit, Socket};
+use vaylix_proto::{Code, ErrorReply, Text};
+use vaylix_tls::SharedTlsConfig;
+
+use crate::limits::{
+    CALLS_PER_CONNECTION_MAX, LARGE_RESPONSES_MAX, PENDING_BODIES_MAX, RESPONSES_MAX, share_of,
+};
+use crate::{cors, ofrep, sync};
+
+/// The ids of connections count from here: above those of the data plane, below those of etcd's API.
+const CONNECTION_ID_BASE: u64 = 1 << 46;
+
+/// The settings of the listener.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// The certificate, when it speaks TLS.
+    pub tls: Option<SharedTlsConfig>,
+    /// The pages that may call it, as [`parse_origin`](crate::parse_origin) returns them.
+    pub origins: Vec<String>,
+    /// Concurrent connections, and streams.
+    pub connections_max: usize,
+}
+
+/// Serves until `shutdown` completes, then ends the streams and gives requests a short time to finish.
+///
+/// # Errors
+/// When the socket cannot be registered with the runtime.
+pub async fn serve(
+    socket: Socket,
+    Settings { tls, origins, connections_max }: Settings,
+    gateway: Gateway,
+    shutdown: impl Future<Output = ()>,
+) -> io::Result<()> {
+    let limits =
+        Limits { connections_max, streams_per_connection_max: CALLS_PER_CONNECTION_MAX, ..Limits::DEFAULT };
+    let shared_limit = |all| ShareLimit::new(all, share_of(all));
+    let stopping = watch::Sender::new(false);
+    let listener = Listener {
+        gateway: gateway.clone(),
+        origins,
+        bodies: PendingBodies::new(PENDING_BODIES_MAX),
+        streams: shared_limit(connections_max),
+        responses: shared_limit(RESPONSES_MAX),
+        large_responses: shared_limit(LARGE_RESPONSES_MAX),
+        stopping: stopping.subscribe(),
+    };
+    let shutdown = async {
+        tokio::select! {
+            () = shutdown => {}
+            () = gateway.follow_flags() => {}
+        }
+        stopping.send_replace(true);
+    };
+    socket
+        .serve(
+            listener,
+            vaylix_http::Settings { tls, limits, connection_id_base: CONNECTION_ID_BASE },
+            shutdown,
+        )
+        .await
+}
+
+/// What all requests share.
+pub(crate) struct Listener {
+    pub(crate) gateway: Gateway,
+    origins: Vec<String>,
+    pub(crate) bodies: PendingBodies,
+    /// These three count by user.
+    pub(crate) streams: ShareLimit<Text>,
+    pub(crate) responses: ShareLimit<Text>,
+    pub(crate) large_responses: ShareLimit<Text>,
+    pub(crate) stopping: watch::Receiver<bool>,
+}
+
+/// The client of a connection.
+pub(crate) struct Connection {
+    pub(crate) id: u64,
+    pub(crate) peer: SocketAddr,
+    pub(crate) rate: Mutex<Bucket>,
+}
+
+/// A response, and what it holds until it has been sent.
+pub(crate) type Answer = (Response<Body>, Option<Permit>);
+
+impl Service for Listener {
+    type Connection = Arc<Connection>;
+
+    fn connect(&self, client: Client<'_>) -> Self::Connection {
+        let rate = Mutex::new(Bucket::new(self.gateway.limits().request_rate, Instant::now()));
+        Arc::new(Connection { id: client.id, peer: client.peer, rate })
+    }
+
+    async fn handle(&self, request: Request<Body>, connection: Self::Connection) -> Answer {
+        let content_type = request.headers().get(CONTENT_TYPE);
+        if content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
+            let answer = Box::pin(sync::answer(self, &connection, request)).await;
+            return answer.unwrap_or_else(|refusal| (sync::refusal(&refusal), None));
+        }
+        let origin = request.headers().get(ORIGIN).cloned();
+        if origin.as_ref().is_some_and(|origin| !cors::is_allowed(&self.origins, origin)) {
+            const MESSAGE: &str = "permission denied: the origin of this page is not in --flags-origins";
+            return (ofrep::refusal(&ErrorReply::new(Code::PermissionDenied, MESSAGE)), None);
+        }
+        let (mut response, permit) = if request.method() == Method::OPTIONS {
+            (ofrep::without_body(StatusCode::NO_CONTENT), None)
+        } else {
+            let answer = Box::pin(ofrep::answer(self, &connection, request)).await;
+            answer.unwrap_or_else(|refusal| (ofrep::refusal(&refusal), None))
+        };
+        if let Some(origin) = origin {
+            cors::allow(response.headers_mut(), origin);
+        }
+        (response, permit)
+    }
+
+    fn report(&self, failure: Failure<'_>) {
+        match failure {
+            Failure::Accept(error) => tracing::warn!(target: "flags.accept", %error, "accept failed"),
+            Failure::Full(peer) => tracing::warn!(target: "flags.accept", %peer, "connection limit reached"),
+            Failure::Handshake(peer, reason) => {
+                self.gateway.counters().increment(Metric::TlsHandshakeFailures);
+                tracing::warn!(target: "flags.tls", %peer, "TLS handshake failed: {reason}");
+            }
+            Failure::Connection(peer, error) => {
+                tracing::debug!(target: "flags.connection", %peer, %error, "connection failed");
+            }
+            Failure::Task(error) => {
+                tracing::error!(target: "flags.connection", %error, "connection task failed")
+            }
+        }
+    }
+}

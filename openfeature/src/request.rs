@@ -1,0 +1,106 @@
+//! The body of a request, its selector and its login.
+//!
+//! flagd's providers have no common setting for a header, so a selector may carry the token. No error and no log
+//! line repeats a selector.
+
+use std::time::Instant;
+
+use axum::body::Body;
+use bytes::Bytes;
+use http::HeaderMap;
+use http::header::AUTHORIZATION;
+use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use uuid::Uuid;
+use vaylix_access::{Caller, errors};
+use vaylix_http::{Permit, ShareLimit};
+use vaylix_proto::{Code, ErrorReply, Text, api_token};
+
+use crate::limits::{BODY_BYTES_MAX, BODY_TIME_MAX};
+use crate::listener::{Connection, Listener};
+
+pub(crate) fn invalid(problem: impl std::fmt::Display) -> ErrorReply {
+    ErrorReply::new(Code::InvalidArguments, format!("invalid arguments: {problem}"))
+}
+
+fn busy(reason: &str) -> ErrorReply {
+    ErrorReply::new(Code::RateLimitExceeded, format!("request rate limit exceeded: {reason}"))
+}
+
+/// A permit for the user of the caller; `reason` is for the client if there is none.
+pub(crate) fn permit(limit: &ShareLimit<Text>, caller: &Caller, reason: &str) -> Result<Permit, ErrorReply> {
+    let user = caller.client().identity().ok_or_else(errors::login_required)?.user();
+    limit.acquire(user.clone()).map_err(|_| busy(reason))
+}
+
+impl Listener {
+    /// Reads a body. Every refusal comes after it: HTTP/1.1 closes a connection whose request was not read, and the
+    /// client may miss the response.
+    pub(crate) async fn body(&self, connection: &Connection, body: Body) -> Result<Bytes, ErrorReply> {
+        let read = tokio::time::timeout(BODY_TIME_MAX, Limited::new(body, BODY_BYTES_MAX).collect());
+        let body = match self.bodies.wait(connection.peer.ip(), read).await {
+            Some(Ok(Ok(body))) => body.to_bytes(),
+            Some(Ok(Err(error))) if error.is::<LengthLimitError>() => {
+                let bytes_max = vaylix_flags::CONTEXT_BYTES_MAX;
+                return Err(errors::quota_exceeded(format_args!("a context has at most {bytes_max} bytes")));
+            }
+            Some(Ok(Err(error))) => return Err(invalid(format_args!("the body cannot be read: {error}"))),
+            Some(Err(_elapsed)) => return Err(errors::too_late()),
+            None => return Err(busy("too many requests wait for their bodies")),
+        };
+        if connection.rate.lock().take(Instant::now()) { Ok(body) } else { Err(errors::rate_limited()) }
+    }
+
+    /// The caller of a request, and the name of its set; empty if it names none. The header `Flagd-Selector` wins
+    /// over the `selector` of the message.
+    pub(crate) async fn identify<'r>(
+        &self,
+        connection: &Connection,
+        headers: &'r HeaderMap,
+        selector: &'r str,
+    ) -> Result<(Caller, &'r str), ErrorReply> {
+        let header = |name: &str| {
+            let text = headers.get(name).map(|value| std::str::from_utf8(value.as_bytes())).transpose();
+            text.map_err(|_| invalid(format_args!("the header {name} is not UTF-8")))
+        };
+        let Selector { set, token } = Selector::parse(header("flagd-selector")?.unwrap_or(selector))?;
+        let bearer = header(AUTHORIZATION.as_str())?.and_then(|value| value.split_once(' '));
+        let bearer =
+            bearer.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")).map(|(_, token)| token.trim());
+        let (id, peer) = (connection.id, connection.peer);
+        let client = match bearer.or(header("x-api-key")?).or(token) {
+            _ if !self.gateway.requires_login() => self.gateway.new_client(id, peer),
+            // A stream would outlive the token of a login.
+            Some(token) if api_token::id_of(token).is_some() => {
+                self.gateway.client_from_bearer(id, peer, token).await?
+            }
+            _ => {
+                self.gateway.counters().increment(vaylix_access::Metric::LoginsFailed);
+                const MESSAGE: &str = "client authentication is required: send a whole API token (vxt_…) as \
+                                       Authorization: Bearer, as X-API-Key, or as token=… in the selector";
+                return Err(ErrorReply::new(Code::AuthenticationRequired, MESSAGE));
+            }
+        };
+        Ok((Caller::new(self.gateway.clone(), client, Uuid::now_v7().into_bytes()), set))
+    }
+}
+
+/// `flagSetId=NAME,token=TOKEN`; each part may be missing.
+#[derive(Default)]
+struct Selector<'a> {
+    set: &'a str,
+    token: Option<&'a str>,
+}
+
+impl<'a> Selector<'a> {
+    fn parse(text: &'a str) -> Result<Self, ErrorReply> {
+        let mut selector = Self::default();
+        for part in text.split(',').filter(|part| !part.trim().is_empty()) {
+            match part.split_once('=').map(|(name, value)| (name.trim(), value.trim())) {
+                Some(("flagSetId", set)) if selector.set.is_empty() => selector.set = set,
+                Some(("token", token)) if selector.token.is_none() => selector.token = Some(token),
+                _ => return Err(invalid("a selector is flagSetId=NAME, or flagSetId=NAME,token=TOKEN")),
+            }
+        }
+        Ok(selector)
+    }
+}

@@ -1,0 +1,109 @@
+//! The listener for feature flags: bound first, and served when the node is ready. It has threads of its own, so
+//! that a change for thousands of streams, or a costly rule, delays no client of the other listeners.
+
+use std::io;
+
+use clap::Args;
+use tokio::sync::oneshot;
+use tracing::{error, info, warn};
+use vaylix_access::Gateway;
+use vaylix_http::Socket;
+use vaylix_openfeature::{Settings, connections_within, parse_origin};
+use vaylix_settings::Unit;
+use vaylix_tls::SharedTlsConfig;
+
+use crate::error::{ServerError, refuse};
+use crate::open_files;
+use crate::value_parser::{port, positive, text};
+
+const HEADING: &str = "Feature flags";
+
+/// The options of the listener.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Options {
+    /// Port of a listener for the providers of OpenFeature: flagd's sync protocol and OFREP (0: any free port);
+    /// uses the server's TLS settings. flagd's providers expect 8015 [default: no listener].
+    #[arg(long, help_heading = HEADING, value_parser = port)]
+    pub(crate) flags_port: Option<u16>,
+
+    /// Address of the listener for feature flags.
+    #[arg(long, default_value = "127.0.0.1", help_heading = HEADING, value_parser = text)]
+    pub(crate) flags_bind: String,
+
+    /// Origins of the pages that may evaluate flags from a browser, separated by commas; * is every page
+    /// [default: none].
+    #[arg(long, help_heading = HEADING, value_delimiter = ',', value_parser = parse_origin)]
+    flags_origins: Vec<String>,
+
+    /// Concurrent connections and streams of the listener for feature flags; one user may have three quarters
+    /// of the streams [default: a quarter of the open files, at most 16384].
+    #[arg(long, help_heading = HEADING, value_parser = positive::<usize>(Unit::Count))]
+    flags_max_connections: Option<usize>,
+}
+
+/// The address of the listener, bound; none if it is off.
+pub(crate) struct Bound(Option<(Socket, Settings)>);
+
+impl Bound {
+    /// Clients can connect already; they wait in the kernel's backlog.
+    pub(crate) fn bind(options: &Options) -> Result<Self, ServerError> {
+        let Some(port) = options.flags_port else { return Ok(Self(None)) };
+        let files_max = open_files::limit();
+        let default = connections_within(files_max);
+        let connections_max = options.flags_max_connections.unwrap_or(default);
+        if connections_max > default.max(files_max / 4 * 3) {
+            return refuse(format!(
+                "--flags-max-connections {connections_max} is more than three quarters of the {files_max} files \
+                 that this process may open: raise the limit (ulimit -n, LimitNOFILE)"
+            ));
+        }
+        let socket = Socket::bind("feature flags", &options.flags_bind, port, "choose another --flags-port")?;
+        Ok(Self(Some((
+            socket,
+            Settings { tls: None, origins: options.flags_origins.clone(), connections_max },
+        ))))
+    }
+
+    /// The connections that it can have.
+    pub(crate) fn connections_max(&self) -> usize {
+        self.0.as_ref().map_or(0, |(_, settings)| settings.connections_max)
+    }
+
+    /// Serves from now on. The future that is returned stops the listener.
+    pub(crate) fn serve(
+        self,
+        gateway: &Gateway,
+        tls: Option<SharedTlsConfig>,
+    ) -> impl Future<Output = ()> + use<> {
+        let running = self.0.map(|(socket, settings)| {
+            let address = socket.local_addr();
+            if tls.is_none() && !address.ip().is_loopback() {
+                warn!(
+                    "the listener for feature flags on {address} has no TLS: tokens are sent in clear text"
+                );
+            }
+            info!("feature flags listen on {address} (flagd's sync protocol and OFREP)");
+            let ((stop, stopping), gateway) = (oneshot::channel::<()>(), gateway.clone());
+            let run = move || -> io::Result<()> {
+                let runtime =
+                    tokio::runtime::Builder::new_multi_thread().thread_name("flags").enable_all().build()?;
+                let shutdown = async { drop(stopping.await) };
+                runtime.block_on(vaylix_openfeature::serve(
+                    socket,
+                    Settings { tls, ..settings },
+                    gateway,
+                    shutdown,
+                ))
+            };
+            let report = |error| error!(%error, "the listener for feature flags failed");
+            (stop, tokio::task::spawn_blocking(move || run().unwrap_or_else(report)))
+        });
+        async move {
+            let Some((stop, task)) = running else { return };
+            drop(stop);
+            if let Err(error) = task.await {
+                error!(%error, "the task of the listener for feature flags failed");
+            }
+        }
+    }
+}

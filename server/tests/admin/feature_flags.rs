@@ -1,0 +1,242 @@
+//! Feature flags: what the leader refuses, and who gets what from the listener. `tests/openfeature` has the real
+//! providers.
+
+use std::net::SocketAddr;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use serde_json::{Value, json};
+use tonic::codegen::http::uri::PathAndQuery;
+use tonic::{Code, Status, Streaming};
+use vaylix_proto::Command;
+use vaylix_testkit::server::address_after;
+use vaylix_testkit::wire::{Connection, set_command};
+use vaylix_testkit::{Server, http, wait};
+
+use crate::support::{call, channel, run};
+use crate::tokens::{by_token, change, create_application, create_token};
+
+const FLAG: &str = r#"{"state":"ENABLED","variants":{"on":true,"off":false},"defaultVariant":"off",
+    "targeting":{"if":[{"ends_with":[{"var":"email"},"@staff.example.com"]},"on"]}}"#;
+const ALL: &str = "/ofrep/v1/evaluate/flags";
+const PAGE: &str = "https://shop.example.com";
+
+/// A server with the set `shop`, which has the flag `new/checkout`; and the address of its listener.
+fn shop() -> (Server, SocketAddr) {
+    let server = Server::start(&["--flags-port", "0", "--etcd-port", "0", "--flags-origins", PAGE]).unwrap();
+    change(&server, "POST", "/v1/prefixes", json!({ "prefix": "f/", "flags": "shop" }));
+    change(&server, "PUT", "/v1/keys/f/new/checkout", json!({ "text": FLAG }));
+    let address = address_after(server.startup_log(), "feature flags listen on ").unwrap();
+    (server, address)
+}
+
+fn ofrep(
+    address: SocketAddr,
+    path: &str,
+    headers: &[(&str, &str)],
+    context: &Value,
+) -> (http::Response, Value) {
+    let body = json!({ "context": context }).to_string();
+    let response = http::request(address, "POST", path, headers, body.as_bytes()).unwrap();
+    let answer = serde_json::from_slice(&response.body).unwrap_or_default();
+    (response, answer)
+}
+
+/// The request and the response of the sync protocol.
+#[derive(prost::Message)]
+struct Synced {
+    #[prost(string, tag = "1")]
+    document: String,
+    #[prost(string, tag = "2")]
+    selector: String,
+}
+
+async fn sync(address: SocketAddr, method: &str, selector: &str) -> Result<Streaming<Synced>, Status> {
+    let mut client = tonic::client::Grpc::new(channel(address).await);
+    client.ready().await.unwrap();
+    let path = PathAndQuery::try_from(format!("/flagd.sync.v1.FlagSyncService/{method}")).unwrap();
+    let request = tonic::Request::new(Synced { selector: selector.into(), ..Synced::default() });
+    Ok(client.server_streaming(request, path, tonic_prost::ProstCodec::default()).await?.into_inner())
+}
+
+async fn next_flags(stream: &mut Streaming<Synced>) -> Value {
+    serde_json::from_str::<Value>(&stream.message().await.unwrap().unwrap().document).unwrap()["flags"].take()
+}
+
+#[test]
+fn the_leader_refuses_an_invalid_flag_on_every_port() {
+    let (server, _) = shop();
+    let invalid = FLAG.replace("ends_with", "ends");
+    let (good, bad, key) = (set_command("f/a", FLAG), set_command("f/a", invalid.clone()), || "f/a".into());
+    let mut connection = Connection::login(server.address()).unwrap();
+    connection.call(&set_command("other", "1")).unwrap().unwrap();
+    for command in [
+        bad.clone(),
+        Command::SetNx { key: key(), value: "1".into() },
+        Command::MSet { pairs: vec![("other".into(), "2".into()), (key(), "2".into())] },
+        Command::Incr { key: key() },
+        Command::Decr { key: key() },
+        Command::Rename { source: "other".into(), destination: key() },
+        Command::RenameNx { source: "other".into(), destination: key() },
+    ] {
+        assert_eq!(connection.call(&command).unwrap().unwrap_err().code, "SRV-110", "{command:?}");
+    }
+    let set = |text: &str| json!([{ "put": "f/a", "text": text }]);
+    let entries = json!([{ "key": "f/b", "text": FLAG }, { "key": "f/a", "text": invalid }]);
+    for (method, path, body) in [
+        ("PUT", "/v1/keys/f/a", json!({ "text": invalid })),
+        ("POST", "/v1/txn", json!({ "then": set(&invalid) })),
+        ("POST", "/v1/txn", json!({ "then": set(FLAG), "else": set(&invalid) })),
+        ("POST", "/v1/apply", json!({ "entries": entries })),
+        ("POST", "/v1/apply", json!({ "entries": entries, "validateOnly": true })),
+    ] {
+        let (status, answer) = call(&server, method, path, &body.to_string());
+        let expected = r#"invalid flag "f/a": targeting: unknown operator "ends""#;
+        assert_eq!((status, &answer["code"], &answer["detail"]), (400, &json!("SRV-110"), &json!(expected)));
+    }
+    let etcd = address_after(server.startup_log(), "etcd's API listens on ").unwrap();
+    let put = json!({ "key": BASE64_STANDARD.encode("f/a"), "value": BASE64_STANDARD.encode(&invalid) });
+    let nested = json!({ "failure": [{ "request_txn": { "success": [{ "request_put": put }] } }] });
+    let (_, token) = create_token(&server, "vaylix", 0);
+    for (path, body) in [("/v3/kv/put", put), ("/v3/kv/txn", nested)] {
+        let body = body.to_string();
+        let response =
+            http::request(etcd, "POST", path, &[("authorization", &token)], body.as_bytes()).unwrap();
+        assert!(
+            response.status == 400 && response.text().contains("unknown operator"),
+            "{}",
+            response.text()
+        );
+    }
+    assert_eq!(call(&server, "GET", "/v1/keys?prefix=f/&count=true", "").1["count"], "1");
+    connection.call(&good).unwrap().unwrap();
+
+    // The prefix becomes a set after the write was authorized.
+    connection.call(&Command::Multi).unwrap().unwrap();
+    connection.call_queued(&set_command("g/a", "1")).unwrap();
+    change(&server, "POST", "/v1/prefixes", json!({ "prefix": "g/", "flags": "late" }));
+    assert_eq!(connection.call(&Command::Exec).unwrap().unwrap_err().code, "SRV-110");
+}
+
+#[test]
+fn a_token_for_evaluation_gets_results_and_nothing_else() {
+    let (server, address) = shop();
+    change(&server, "POST", "/v1/prefixes", json!({ "prefix": "g/", "flags": "other" }));
+    let (_, token) = create_application(&server, "page", &[("evaluate", "f/*")]);
+    let (login, staff) = (("x-api-key", &*token), json!({ "email": "al@staff.example.com" }));
+    let (_, one) = ofrep(address, &format!("{ALL}/new/checkout"), &[login], &staff);
+    let on = json!({ "key": "new/checkout", "value": true, "variant": "on", "reason": "TARGETING_MATCH", "metadata": {} });
+    assert_eq!(one, on);
+    let (response, all) = ofrep(address, ALL, &[login, ("origin", PAGE)], &staff);
+    assert_eq!(all, json!({ "flags": [on], "metadata": {} }));
+    assert_eq!(response.header("access-control-allow-origin"), PAGE);
+    let known = [login, ("if-none-match", response.header("etag"))];
+    assert_eq!([&staff, &json!({})].map(|context| ofrep(address, ALL, &known, context).0.status), [304, 200]);
+
+    let mistyped = format!("flagSetId=shop;token={token}");
+    for (headers, status) in [
+        (&[][..], 401),
+        (&[("x-api-key", "vaylix")], 401),
+        (&[login, ("flagd-selector", "flagSetId=other")], 403),
+        (&[login, ("flagd-selector", &mistyped)], 400),
+        (&[login, ("origin", "https://example.org")], 403),
+    ] {
+        let (response, _) = ofrep(address, ALL, headers, &staff);
+        assert!(response.status == status && !response.text().contains(&token[4..20]), "{}", response.text());
+    }
+    assert_eq!(ofrep(address, &format!("{ALL}/$evaluators"), &[login], &staff).0.status, 404);
+    let deep = (0..100).fold(json!(1), |inner, _| json!({ "a": inner }));
+    for context in [deep, json!({ "a": "x".repeat(18_000) }), json!([1])] {
+        let (response, answer) = ofrep(address, ALL, &[login], &context);
+        assert_eq!((response.status, &answer["errorCode"]), (400, &json!("INVALID_CONTEXT")));
+    }
+
+    let switch = r#"{"set":"shop","name":"new/checkout","variant":"on"}"#;
+    for (method, path, body) in [
+        ("GET", "/v1/keys/f/new/checkout", ""),
+        ("GET", "/v1/keys?prefix=f/", ""),
+        ("GET", "/v1/history?prefix=f/", ""),
+        ("GET", "/v1/flags?set=shop", ""),
+        ("POST", "/v1/flags/switch", switch),
+    ] {
+        assert_eq!(by_token(&server, &token, method, path, body).0, 403, "{path}");
+    }
+    run(async {
+        for method in ["SyncFlags", "FetchAllFlags"] {
+            let refused = sync(address, method, &format!("flagSetId=shop,token={token}")).await.unwrap_err();
+            assert_eq!(refused.code(), Code::PermissionDenied);
+        }
+    });
+}
+
+#[test]
+fn a_stream_has_each_change_and_ends_with_its_token_or_its_set() {
+    let (mut server, address) = shop();
+    let (id, token) = create_application(&server, "app", &[("read", "f/*")]);
+    let (selector, admin) =
+        (format!("token={token}"), format!("token={}", create_token(&server, "vaylix", 0).1));
+    run(async {
+        assert_eq!(sync(address, "GetMetadata", "").await.unwrap_err().code(), Code::Unimplemented);
+        assert_eq!(sync(address, "SyncFlags", "").await.unwrap_err().code(), Code::Unauthenticated);
+        let mut fetched = sync(address, "FetchAllFlags", &selector).await.unwrap();
+        let mut stream = sync(address, "SyncFlags", &selector).await.unwrap();
+        let first = json!({ "new/checkout": serde_json::from_str::<Value>(FLAG).unwrap() });
+        assert_eq!([next_flags(&mut fetched).await, next_flags(&mut stream).await], [first.clone(), first]);
+        assert!(fetched.message().await.unwrap().is_none());
+
+        change(&server, "PUT", "/v1/keys/unrelated", json!({ "text": "1" }));
+        change(&server, "POST", "/v1/flags/switch", json!({ "name": "new/checkout", "variant": "on" }));
+        assert_eq!(next_flags(&mut stream).await["new/checkout"]["defaultVariant"], "on");
+        Connection::login(server.address()).unwrap().call(&Command::Clear).unwrap().unwrap();
+        assert_eq!(next_flags(&mut stream).await, json!({}));
+        change(&server, "DELETE", &format!("/v1/tokens/{id}"), Value::Null);
+        assert_eq!(stream.message().await.unwrap_err().code(), Code::Unauthenticated);
+
+        let mut stream = sync(address, "SyncFlags", &admin).await.unwrap();
+        next_flags(&mut stream).await;
+        change(&server, "POST", "/v1/prefixes", json!({ "prefix": "f/", "flags": "renamed" }));
+        assert_eq!(stream.message().await.unwrap_err().code(), Code::InvalidArgument);
+
+        let mut stream = sync(address, "SyncFlags", &admin).await.unwrap();
+        next_flags(&mut stream).await;
+        assert!(server.stop("TERM").unwrap().success());
+        assert_eq!(stream.message().await.unwrap_err().code(), Code::Unavailable);
+    });
+}
+
+#[test]
+fn edits_say_what_they_changed_and_the_list_says_what_is_left_out() {
+    let (server, _) = shop();
+    let edit = |path: &str, body: Value| call(&server, "POST", path, &body.to_string());
+    let name = "new/checkout";
+    let (_, rolled) = edit("/v1/flags/rollout", json!({ "name": name, "percent": 25, "message": "why" }));
+    let shares = json!([{ "variant": "on", "percent": 25.0 }, { "variant": "off", "percent": 75.0 }]);
+    assert_eq!((&rolled["flag"]["rollout"], &rolled["flag"]["hasRules"]), (&shares, &json!(true)));
+    let revision = &rolled["flag"]["modifiedRevision"];
+    let last = &call(&server, "GET", "/v1/history?prefix=f/", "").1["changes"][0];
+    assert_eq!((&last["revision"], &last["message"]), (revision, &json!("why")));
+    let (_, again) = edit("/v1/flags/rollout", json!({ "name": name, "percent": 25 }));
+    assert_eq!((&again["flag"]["modifiedRevision"], again["changed"] == true), (revision, false));
+    for (path, body, status) in [
+        ("/v1/flags", json!({ "name": name }), 409),
+        ("/v1/flags", json!({ "name": "$metadata" }), 400),
+        ("/v1/flags/rollout", json!({ "name": name }), 400),
+        ("/v1/flags/switch", json!({ "name": name, "variant": "on", "expectedRevision": 1 }), 409),
+        ("/v1/flags/switch", json!({ "name": "absent", "variant": "on" }), 404),
+        ("/v1/flags/switch", json!({ "set": "absent", "name": name, "variant": "on" }), 400),
+    ] {
+        assert_eq!(edit(path, body.clone()).0, status, "{body}");
+    }
+
+    let dangling =
+        r#"{"state":"ENABLED","variants":{"a":1},"defaultVariant":"a","targeting":{"$ref":"staff"}}"#;
+    change(&server, "PUT", "/v1/keys/f/z", json!({ "text": dangling }));
+    change(&server, "POST", "/v1/prefixes", json!({ "prefix": "f/other/" }));
+    change(&server, "PUT", "/v1/keys/f/other/count", json!({ "text": "1" }));
+    let flags = wait::until("two flags", || {
+        call(&server, "GET", "/v1/flags", "").1["flags"].as_array().filter(|flags| flags.len() == 2).cloned()
+    });
+    assert_eq!(flags[1]["problem"], r#"$ref "staff" is not in $evaluators"#);
+    let mut connection = Connection::login(server.address()).unwrap();
+    let mut omitted = || connection.entries(&Command::Metrics).unwrap().remove("vaylix.server.flag.omitted");
+    wait::until("the metric", || omitted().filter(|count| count == "1"));
+}

@@ -1,0 +1,172 @@
+"""The providers for flagd and OFREP, the control plane and `vaylixctl flag` give the same flags."""
+
+import http.client
+import json
+import os
+import re
+import sys
+from pathlib import Path
+
+from openfeature import api
+from openfeature.contrib.provider.flagd import FlagdProvider
+from openfeature.contrib.provider.ofrep import OFREPProvider
+from openfeature.evaluation_context import EvaluationContext
+
+from harness.feature_flags import PREFIX, application, flag_cluster, flags_address
+from harness.measuring import script
+from harness.processes import environment, run, wait_for
+
+PROGRAMS = Path(sys.argv[1]).resolve()
+SAMPLES = Path("lib/flags/tests/data")
+USERS = 10_000
+DEFAULTS = {"page-size": -1, "theme": {}}
+
+# Each rule is evaluated for each context, by the provider and by the server.
+X = {"var": "x"}
+RULES = [
+    {"fractional": [X, ["on", 1], ["off", 1]]},
+    {"fractional": [{"cat": [{"var": "$flagd.flagKey"}, {"var": "targetingKey"}]}, ["on"], ["off"]]},
+    {"if": [{"==": [X, "pro"]}, "on"]},
+    {"if": [{"!=": [X, ""]}, "on"]},
+    {"if": [{"===": [X, 7]}, "on"]},
+    {"if": [{">=": [X, 5]}, "on"]},
+    {"if": [{"in": [X, ["pro", 7, "é"]]}, "on"]},
+    {"if": [{"in": ["pro", X]}, "on"]},
+    {"if": [{"!": X}, "on"]},
+    {"if": [{"missing": ["x"]}, "on"]},
+    {"if": [{"some": [X, {"==": [{"var": ""}, "pro"]}]}, "on"]},
+    {"if": [{"starts_with": [X, "é"]}, "on"]},
+    {"if": [{"sem_ver": [X, "^", "2.1"]}, "on"]},
+]
+VALUES = ["pro", "é", "7", "2.10.0-rc.1", 7, 7.0, -300, 2**40, 1.5, 0.1, True, None, ["pro", "x"], {"b": 1, "aa": 2}]
+
+
+def ctl(cluster, *arguments):
+    variables = environment(VAYLIX_PASSWORD=cluster.admin, HOME=str(cluster.nodes.directory))
+    return run([str(PROGRAMS / "vaylixctl"), "--endpoint", cluster.nodes.leader().http, *arguments], env=variables)
+
+
+def details(provider, flag, properties):
+    client, default = api.get_client(provider), DEFAULTS.get(flag, False)
+    get = {bool: client.get_boolean_details, int: client.get_integer_details, dict: client.get_object_details}
+    attributes = {name: value for name, value in properties.items() if name != "targetingKey"}
+    return get[type(default)](flag, default, EvaluationContext(properties.get("targetingKey"), attributes))
+
+
+def poster(address, token):
+    connection = http.client.HTTPConnection(address, timeout=60)
+
+    def post(path, body):
+        headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
+        connection.request("POST", path, json.dumps(body).encode(), headers)
+        return json.loads(connection.getresponse().read())
+
+    return post
+
+
+def await_flag(flag, properties, variant):
+    for provider in ("flagd", "ofrep"):
+        wait_for(f"{provider} has {flag}", lambda at=provider: details(at, flag, properties).variant == variant)
+
+
+def samples(cluster):
+    flags = json.loads((SAMPLES / "flags.flagd.json").read_text())["flags"]
+    ctl(cluster, "key", "apply", str(SAMPLES / "flags.flagd.json"), "--format", "flagd", "--prefix", PREFIX, "--yes")
+    await_flag("theme", {}, "plain")
+    for case in json.loads((SAMPLES / "expected-flags.json").read_text()):
+        flag, variant = case["flag"], case["variant_v3"]
+        value = flags[flag]["variants"].get(variant, False)
+        for provider in ("flagd", "ofrep"):
+            found = details(provider, flag, case["context"])
+            assert (found.value, found.variant or None, found.reason) == (value, variant, case["reason"]), found
+            assert found.flag_metadata == {"team": "shop"}, found
+        properties = [f"{name}={json.dumps(value)}" for name, value in case["context"].items() if name != "targetingKey"]
+        properties += [f"--targeting-key={case['context'].get('targetingKey', '')}"]
+        found = json.loads(ctl(cluster, "flag", "eval", flag, *properties, "--json"))
+        assert (found.get("variant") or None, found["reason"]) == (variant, case["reason"]), (case, found)
+    for provider in ("flagd", "ofrep"):
+        assert details(provider, "absent", {}).error_code == "FLAG_NOT_FOUND"
+
+
+def many_users(cluster, ofrep, control_plane):
+    users = [{"targetingKey": f"user-{number}", "email": "c@example.org"} for number in range(USERS)]
+
+    def chosen():
+        return {user["targetingKey"] for user in users if details("flagd", "new-checkout", user).value}
+
+    before = chosen()
+    for user in users:
+        expected = "on" if user["targetingKey"] in before else "off"
+        assert ofrep("/ofrep/v1/evaluate/flags/new-checkout", {"context": user})["variant"] == expected, user
+        question = {"name": "new-checkout", "contextJson": json.dumps(user)}
+        assert control_plane("/v1/flags/evaluate", question)["variant"] == expected, user
+    assert abs(len(before) - 0.3 * USERS) < 0.02 * USERS, len(before)
+
+    ctl(cluster, "flag", "rollout", "new-checkout", "42.5")
+    ctl(cluster, "flag", "create", "later")
+    await_flag("later", {}, "off")
+    after = chosen()
+    assert after > before and abs(len(after) - 0.425 * USERS) < 0.02 * USERS, len(after)
+
+    staff = {"email": "qa@example.com"}
+    await_flag("new-checkout", staff, "on")
+    revision = re.search(r"revision (\d+)", ctl(cluster, "flag", "off", "new-checkout", "--message", "errors"))[1]
+    await_flag("new-checkout", staff, "off")
+    ctl(cluster, "key", "undo", revision, "--yes")
+    await_flag("new-checkout", staff, "on")
+
+
+def rules(cluster):
+    for number, rule in enumerate(RULES):
+        flag = {"state": "ENABLED", "variants": {"on": True, "off": False}, "defaultVariant": "off", "targeting": rule}
+        cluster.call("PUT", f"/v1/keys/{PREFIX}rules/{number}", {"text": json.dumps(flag)})
+    ctl(cluster, "flag", "create", "last")
+    await_flag("last", {}, "off")
+    differences = []
+    for number, rule in enumerate(RULES):
+        for at, value in enumerate(VALUES):
+            context = {"targetingKey": f"ü{at}"} | ({} if value is None else {"x": value})
+            here, there = (details(provider, f"rules/{number}", context) for provider in ("flagd", "ofrep"))
+            if (here.value, here.reason) != (there.value, there.reason):
+                differences.append((rule, value, here.reason, there.reason))
+    assert not differences, differences
+
+
+def failover(cluster):
+    leader, flag = cluster.nodes.leader(), "maintenance-banner"
+    followers = cluster.nodes.followers()
+    with (
+        application(sys.executable, flag, cluster.settings([leader, *followers])) as moves,
+        application(sys.executable, flag, cluster.settings(followers[:1])) as stays,
+    ):
+        for value, kills in ((False, False), (True, False), (False, True)):
+            if kills:
+                leader.end()
+            cluster.switch(flag, value)
+            moves.sees(value)
+            stays.sees(value)
+    await_flag(flag, {}, "off")
+    # Without a majority, the last node still evaluates.
+    followers[1].end()
+    assert details("ofrep", flag, {}).variant == "off"
+
+
+def main():
+    with flag_cluster(str(PROGRAMS / "vaylix"), 3) as cluster:
+        follower, token = cluster.nodes.followers()[0], cluster.token("browser", "evaluate")
+        os.environ.update(cluster.settings([follower]), FLAGD_DEADLINE_MS="60000")
+        api.set_provider(FlagdProvider(), "flagd")
+        headers = {"Authorization": f"Bearer {token}"}
+        url = f"http://{flags_address(follower)}"
+        api.set_provider(OFREPProvider(url, headers_factory=lambda: headers, timeout=60), "ofrep")
+        try:
+            samples(cluster)
+            many_users(cluster, poster(flags_address(follower), token), poster(cluster.nodes.leader().http, token))
+            rules(cluster)
+            failover(cluster)
+        finally:
+            api.shutdown()
+    print("the providers agree with the server")
+
+
+script(main)
