@@ -7,6 +7,7 @@ use vaylix_admin_proto::v1::access_service_client::AccessServiceClient;
 use vaylix_admin_proto::v1::audit_service_client::AuditServiceClient;
 use vaylix_admin_proto::v1::backup_service_client::BackupServiceClient;
 use vaylix_admin_proto::v1::cluster_service_client::ClusterServiceClient;
+use vaylix_admin_proto::v1::configuration_service_client::ConfigurationServiceClient;
 use vaylix_admin_proto::v1::key_service_client::KeyServiceClient;
 use vaylix_admin_proto::v1::lock_service_client::LockServiceClient;
 use vaylix_admin_proto::v1::maintenance_service_client::MaintenanceServiceClient;
@@ -38,7 +39,7 @@ const PASSWORD: &str = "correct horse 7 battery";
 
 /// The methods, and the permission on `*` that each needs; none: a login is enough. Written down apart from the code, in the
 /// words of the data plane's table.
-const REQUIRED_PERMISSIONS: [(&str, Option<&str>); 64] = [
+const REQUIRED_PERMISSIONS: &[(&str, Option<&str>)] = &[
     ("GetStatus", Some("inspect")),
     ("ListMembers", Some("inspect")),
     ("AddMember", Some("admin")),
@@ -67,6 +68,12 @@ const REQUIRED_PERMISSIONS: [(&str, Option<&str>); 64] = [
     ("TakeSnapshot", Some("snapshot")),
     ("ListSettings", Some("admin")),
     ("ListKeys", Some("read")),
+    ("Apply", Some("read")),
+    ("ListHistory", Some("read")),
+    ("ForgetKey", Some("admin")),
+    ("ListPrefixes", None),
+    ("SetPrefix", Some("admin")),
+    ("DeletePrefix", Some("admin")),
     ("GetKey", Some("read")),
     ("PutKey", Some("write")),
     ("DeleteKey", Some("write")),
@@ -123,6 +130,7 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
     let mut access = AccessServiceClient::new(channel.clone());
     let mut backup = BackupServiceClient::new(channel.clone());
     let mut audit = AuditServiceClient::new(channel.clone());
+    let mut configuration = ConfigurationServiceClient::new(channel.clone());
     let mut keys = KeyServiceClient::new(channel.clone());
     let mut locks = LockServiceClient::new(channel.clone());
     let mut watch = WatchServiceClient::new(channel.clone());
@@ -200,7 +208,20 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
         "TakeSnapshot" => call!(maintenance.take_snapshot(TakeSnapshotRequest {})),
         "ListSettings" => call!(maintenance.list_settings(ListSettingsRequest {})),
         "ListKeys" => call!(keys.list_keys(ListKeysRequest::default())),
-        "GetKey" => call!(keys.get_key(GetKeyRequest { key: name() })),
+        // Without a change, it needs no right to write.
+        "Apply" => call!(configuration.apply(ApplyRequest { prefix: name(), ..Default::default() })),
+        "ListHistory" => call!(configuration.list_history(ListHistoryRequest::default())),
+        "ForgetKey" => {
+            call!(configuration.forget_key(ForgetKeyRequest { key: name(), validate_only: false }))
+        }
+        "ListPrefixes" => call!(configuration.list_prefixes(ListPrefixesRequest {})),
+        "SetPrefix" => {
+            call!(configuration.set_prefix(SetPrefixRequest { prefix: name(), ..Default::default() }))
+        }
+        "DeletePrefix" => {
+            call!(configuration.delete_prefix(DeletePrefixRequest { prefix: name(), validate_only: false }))
+        }
+        "GetKey" => call!(keys.get_key(GetKeyRequest { key: name(), reveal: None })),
         // On condition that the key is there, which it is not.
         "PutKey" => {
             let put = PutKeyRequest {
@@ -215,7 +236,7 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
         "DeleteKeys" => {
             call!(keys.delete_keys(DeleteKeysRequest { prefix: "none/".to_owned(), ..Default::default() }))
         }
-        "SetExpiry" => call!(keys.set_expiry(SetExpiryRequest { key: name(), ttl_ms: 1 })),
+        "SetExpiry" => call!(keys.set_expiry(SetExpiryRequest { key: name(), ttl_ms: 1, message: name() })),
         "Txn" => {
             let delete = TxnStep { action: Some(txn_step::Action::Delete(name())), ..Default::default() };
             call!(keys.txn(TxnRequest { then: vec![delete], ..Default::default() }))
@@ -315,7 +336,7 @@ fn every_method_needs_the_permission_of_the_data_plane() {
     }
     run(async {
         let channel = channel(admin_address(&server)).await;
-        for (method, _) in REQUIRED_PERMISSIONS {
+        for &(method, _) in REQUIRED_PERMISSIONS {
             let refused = call_method(&channel, None, method).await.unwrap_err();
             assert_eq!(
                 (refused.code(), reason(&refused).as_str()),
@@ -331,7 +352,7 @@ fn every_method_needs_the_permission_of_the_data_plane() {
                 true => create_token(&server, &user, 0).1,
                 false => log_in(&channel, &user, PASSWORD).await,
             };
-            for (method, required) in REQUIRED_PERMISSIONS {
+            for &(method, required) in REQUIRED_PERMISSIONS {
                 let answer = call_method(&channel, Some(&token), method).await;
                 let is_denied = answer.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied);
                 let is_allowed = required

@@ -9,6 +9,7 @@ mod bounds;
 mod certificates;
 mod changes;
 mod cluster;
+mod configuration;
 mod console;
 mod deploy;
 mod feature_flags;

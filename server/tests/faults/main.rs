@@ -28,6 +28,7 @@
 //! | A leader that is told to stop transfers leadership, and no write fails that is made twice | [`planned`] |
 //! | A client that repeats what got no answer sees no error, and everything happens once | [`retries`], [`client`] |
 //! | Every change has a revision that fits what clients saw, also of several keys at once | [`revisions`] |
+//! | The history of keys is the same on all nodes, and is what a replay of the writes makes | [`history`] |
 //! | Watchers get every change in order, or are told to begin again | [`watching`] |
 //! | Calls of the etcd API are linearizable with native ones, and its watches keep their nine guarantees | [`etcd`] |
 //! | A lock stays with its holder, and a late holder writes nothing | [`locks`] |
@@ -56,6 +57,7 @@ mod content;
 mod cost;
 mod damage;
 mod etcd;
+mod history;
 mod leader;
 mod lease_times;
 mod locks;

@@ -3,6 +3,7 @@
 mod budget;
 mod digest;
 mod image;
+mod key_history;
 mod kv;
 mod leases;
 mod model;
