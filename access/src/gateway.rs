@@ -6,12 +6,13 @@
 //! [`recorder`](crate::request::recorder) takes its audit events and metrics when it is answered.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
+use vaylix_archive::Archiver;
 use vaylix_consensus::{BoxFuture, MemberRelease, NODE_ITSELF, Node, Payload, ProposeError};
 use vaylix_engine::BackupDir;
 use vaylix_engine::state::Reader;
@@ -65,6 +66,8 @@ pub(crate) struct Inner {
     pub(crate) backups: BackupDir,
     /// Time of the newest known backup, in unix milliseconds; 0 if there is none.
     pub(crate) last_backup_ms: AtomicU64,
+    /// The archive, if the server has one.
+    pub(crate) archiver: OnceLock<Archiver>,
     /// The result of the last verification that was completed.
     pub(crate) last_verified: Mutex<Option<ScrubSummary>>,
     pub(crate) tls: Tls,
@@ -149,6 +152,7 @@ impl Gateway {
             memory: Memory::new(memory_limit_bytes),
             backups,
             last_backup_ms: AtomicU64::new(0),
+            archiver: OnceLock::new(),
             last_verified: Mutex::default(),
             tls: Tls::default(),
             sessions: Sessions::default(),

@@ -26,6 +26,7 @@
 //! authorizes it again. So a revoked permission is gone everywhere at once, and rules and keys have one history.
 //! Maintenance mode is such a record too: no command that was authorized before it is applied after it.
 
+pub mod archive;
 pub mod audit;
 mod auth;
 mod backup;
@@ -61,7 +62,8 @@ pub use execute::lease_lists::{LeaseView, LockView};
 pub use execute::leases::BrokenLock;
 pub use execute::scrub::{Finding, ScrubSummary, Verification};
 pub use gateway::{Gateway, OpenError};
-pub use limits::memory::MemoryLevel;
+pub use limits::memory::{MemoryLevel, resident_bytes};
+pub use limits::memory_available::free_memory_bytes;
 pub use limits::rate_limit::{Bucket, Rate};
 pub use rbac::backup::{AccessChanges, NameChanges};
 pub use rbac::credentials::{NewToken, TokenRequest, TokenView};

@@ -1,14 +1,17 @@
 //! How a node runs.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use vaylix_engine::kek::Kek;
 use vaylix_engine::layout::DataDir;
 use vaylix_engine::progress::ProgressTracker;
 use vaylix_engine::snapshot::Retention;
+use vaylix_engine::state::StateView;
 use vaylix_engine::wal;
 
+use crate::BoxFuture;
 use crate::limits::{
     GATHER_YIELDS_DEFAULT, KEY_AGE_MAX_DEFAULT, SNAPSHOT_LOG_BYTES_DEFAULT, STUCK_TIMEOUT_DEFAULT,
     WATCH_HISTORY_BYTES_DEFAULT,
@@ -54,7 +57,13 @@ pub struct Config {
     pub cluster: Option<ClusterConfig>,
     /// Where the start reports its progress.
     pub progress: ProgressTracker,
+    /// Asked before this node forms a new cluster; `None`: that begins empty.
+    pub origin: Option<Origin>,
 }
+
+/// Returns the state with which a new cluster begins, or `None` for the empty one. No cluster is formed before
+/// it returns.
+pub type Origin = Arc<dyn Fn() -> BoxFuture<'static, Option<StateView>> + Send + Sync>;
 
 /// The settings of a cluster member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -154,6 +163,7 @@ impl Config {
             timing: Timing::default(),
             cluster: None,
             progress: ProgressTracker::default(),
+            origin: None,
         }
     }
 }

@@ -49,7 +49,7 @@ mod window;
 mod worker;
 
 pub use answer::{Committed, Pending};
-pub use config::{Acknowledge, ClusterConfig, Config, Seed, Timing};
+pub use config::{Acknowledge, ClusterConfig, Config, Origin, Seed, Timing};
 pub use error::{
     LeaderHint, MembershipError, ProposeError, ReadError, RotationError, SnapshotError, StartError,
 };
@@ -59,6 +59,7 @@ pub use node::Node;
 pub use proposal::{Author, Payload, Proposal};
 pub use queue::{NODE_ITSELF, RestoreSession};
 pub use raft::cluster::RpcHandler;
+pub use raft::offline::RaftContent;
 pub use status::{
     BatchStatus, ClusterStatus, KeyStatus, LeaderReport, MemberRelease, MemberReport, MemberStatus,
     PeerCounts, Phase, Recovery, Role, SlowDisk, SnapshotCounts, SnapshotStatus, StateCheckCounts, Status,

@@ -8,10 +8,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::task::{AbortHandle, JoinHandle};
-use vaylix_engine::FeatureLevel;
 use vaylix_engine::layout::DataDir;
 use vaylix_engine::scrub::{Scrubbed, Watch, scrub};
 use vaylix_engine::state::{StateView, Usage};
+use vaylix_engine::wal::{Record, RecordId};
+use vaylix_engine::{FeatureLevel, StorageError};
 use vaylix_proto::{Command, Reply, WriteId};
 
 use crate::BoxFuture;
@@ -105,8 +106,11 @@ impl Node {
     async fn open(config: Config, transport: Arc<dyn PeerTransport>) -> Result<Self, StartError> {
         let (queue, jobs) = queue::channel();
         let node = Arc::new(start(&config, transport, queue).await?);
-        let (cluster, tasks) =
-            config.cluster.clone().map(|own| Cluster::start(&node, own, config.timing)).unzip();
+        let (cluster, tasks) = config
+            .cluster
+            .clone()
+            .map(|own| Cluster::start(&node, own, config.timing, config.origin.clone()))
+            .unzip();
         let mut background = tasks.unwrap_or_default();
         let snapshots = Arc::new(Snapshots {
             node: node.clone(),
@@ -168,6 +172,34 @@ impl Node {
     /// says so.
     pub fn scrub(&self, watch: &mut dyn Watch) -> ControlFlow<(), Scrubbed> {
         scrub(&self.0.node.dir, &self.0.node.keyring, &self.0.node.wal, &RaftContent, watch)
+    }
+
+    /// The applied state and its last log entry; `None` before the first entry. Blocks while an entry is applied.
+    #[must_use]
+    pub fn applied_state(&self) -> Option<(RecordId, StateView)> {
+        self.0.node.applied_state.root()
+    }
+
+    /// The log entries from `from` to `last`, until their bodies exceed `bytes_max`. Only applied entries are
+    /// certain to be committed. `None` if the entry `from` is purged. Blocks.
+    ///
+    /// # Errors
+    /// When the log is damaged or cannot be read.
+    pub fn read_log(
+        &self,
+        from: u64,
+        last: u64,
+        bytes_max: usize,
+    ) -> Result<Option<Vec<Record>>, StorageError> {
+        let wal = &self.0.node.wal;
+        let records = wal.read(from, last.saturating_add(1), bytes_max);
+        let is_found =
+            records.as_ref().is_ok_and(|found| found.first().is_some_and(|first| first.id.index == from));
+        // After the read, which a purge may have overtaken.
+        if !is_found && wal.purged().is_some_and(|purged| purged.index >= from) {
+            return Ok(None);
+        }
+        records.map(Some)
     }
 
     /// Injects a fault into this node.

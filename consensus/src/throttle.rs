@@ -58,7 +58,11 @@ pub async fn run<T: Send + 'static>(
     result.await.map_err(|_dropped| io::Error::other(format!("{name} panicked")))
 }
 
-fn spawn_low(name: &str, work: Box<dyn FnOnce(&Throttle) + Send>) -> io::Result<()> {
+/// As [`run`], for a caller that does not wait.
+///
+/// # Errors
+/// When no thread can be started.
+pub fn spawn_low(name: &str, work: Box<dyn FnOnce(&Throttle) + Send>) -> io::Result<()> {
     let run = move || {
         if let Err(error) = set_thread_niceness(NICENESS) {
             tracing::debug!(%error, "cannot lower thread priority: background work runs at normal priority");

@@ -34,7 +34,8 @@ use crate::lifecycle::Lifecycle;
 use crate::limits::SAMPLE_TIME_MAX;
 use crate::query::{self, parameters, switch};
 use crate::service::{
-    access, audit, backup, cluster, configuration, flags, keys, locks, maintenance, prefixes, tokens, txn,
+    access, archive, audit, backup, cluster, configuration, flags, keys, locks, maintenance, prefixes,
+    tokens, txn,
 };
 use crate::{console, events, metrics, openapi, probes};
 
@@ -88,6 +89,11 @@ operations! {
             verify_backup(VerifyBackupRequest) = backup::verify;
         POST "/v1/backups/{name}/restore" [Long] => restore_backup(RestoreBackupRequest) = backup::restore;
         DELETE "/v1/backups/{name}" [Long] => delete_backup(DeleteBackupRequest) = backup::delete;
+    }
+    service ArchiveService {
+        GET "/v1/archive" [Leader] => get_archive(GetArchiveRequest) = archive::get;
+        POST "/v1/archive/flush" [Leader Long] => flush_archive(FlushArchiveRequest) = archive::flush;
+        POST "/v1/archive/drills" [Leader] => start_drill(StartDrillRequest) = archive::start_drill;
     }
     service AuditService {
         POST "/v1/audit/events" [Long ReadOnly] => read_events(ReadEventsRequest) = audit::read;
@@ -360,7 +366,9 @@ async fn metrics_page(report: &vaylix_access::MetricsReport, lifecycle: &Lifecyc
     // If the file system does not answer in time, the page has the other metrics.
     let sample = async { lifecycle.gateway()?.sample_metrics().await.ok() };
     let sample = tokio::time::timeout(SAMPLE_TIME_MAX, sample).await.ok().flatten();
-    let page = metrics::page(report, revision, sample.as_ref(), lifecycle.request_metrics());
+    let archive = lifecycle.gateway().and_then(|gateway| gateway.archive_report());
+    let page =
+        metrics::page(report, revision, sample.as_ref(), archive.as_ref(), lifecycle.request_metrics());
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], page).into_response()
 }
 

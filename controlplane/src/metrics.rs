@@ -3,9 +3,12 @@
 //! Names of the second part contain their unit, or what is counted. Labels have fixed sets of values, except for
 //! `member`, which has one for each member of the cluster.
 
+mod archive;
+
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use vaylix_access::archive::ArchiveReport;
 use vaylix_access::{DurationHistogram, MemoryLevel, MetricsReport, MetricsSample, Role, SizeHistogram};
 
 use crate::request_metrics::{Protocol, RequestMetrics};
@@ -15,6 +18,7 @@ pub(crate) fn page(
     report: &MetricsReport,
     revision: u64,
     sample: Option<&MetricsSample>,
+    archive: Option<&ArchiveReport>,
     request_metrics: &RequestMetrics,
 ) -> String {
     let mut page = Page(report.contract.clone());
@@ -31,6 +35,9 @@ pub(crate) fn page(
     storage(&mut page, report);
     if let Some(sample) = sample {
         resources(&mut page, sample);
+    }
+    if let Some(archive) = archive {
+        archive::write(&mut page, archive);
     }
     let counts = request_metrics.counts();
     page.family(

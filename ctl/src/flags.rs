@@ -180,6 +180,9 @@ pub(crate) enum Command {
     /// Manage logical backups in the node's backup directory
     #[command(subcommand)]
     Backup(BackupVerb),
+    /// Show, flush and drill the continuous archive
+    #[command(subcommand)]
+    Archive(crate::commands::ArchiveVerb),
     /// Copy the keys of another store into an empty cluster
     #[command(subcommand)]
     Import(ImportVerb),

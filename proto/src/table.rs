@@ -832,6 +832,9 @@ operations! {
     WriteBackup "WRITE_BACKUP" acts(Permission::Restore);
     VerifyBackup "VERIFY_BACKUP" shows(Everywhere(Permission::Backup));
     DeleteBackup "DELETE_BACKUP" acts(Permission::Backup);
+    ShowArchive "SHOW_ARCHIVE" shows(Everywhere(Permission::Backup));
+    FlushArchive "FLUSH_ARCHIVE" changes(Permission::Backup).in_maintenance();
+    StartDrill "START_DRILL" changes(Permission::Backup).in_maintenance();
     ReadAudit "READ_AUDIT" shows(Everywhere(Permission::Inspect)).audited();
     VerifyAudit "VERIFY_AUDIT" shows(Everywhere(Permission::Inspect));
     VerifyStorage "VERIFY_STORAGE" shows(Everywhere(Permission::Admin)).audited();

@@ -49,6 +49,9 @@ pub(crate) enum ServerError {
     /// key-encryption key cannot be read.
     #[error("engine failure: {0}")]
     Storage(#[from] StorageError),
+    /// The archive cannot be read, or forbids a new cluster.
+    #[error("{0}")]
+    Archive(vaylix_archive::Error),
     /// A health check found the server not alive or not ready.
     #[error("{0}")]
     Healthcheck(String),
@@ -58,7 +61,7 @@ pub(crate) enum ServerError {
     /// The result cannot be written to standard output.
     #[error("filesystem I/O failed: write to standard output: {0}")]
     Output(io::Error),
-    /// A file that the nodes of a cluster share cannot be written.
+    /// A file that a subcommand makes cannot be written.
     #[error("filesystem I/O failed: {}: {source}", path.display())]
     Provision {
         /// The file.
@@ -101,11 +104,21 @@ impl ServerError {
             Self::Open(OpenError::Node(error)) => error.code(),
             Self::Audit(error) | Self::NoAuditLog(error) => error.code(),
             Self::Storage(error) => error.code(),
+            Self::Archive(error) => error.code(),
             Self::Healthcheck(_) => Code::HealthcheckFailed,
             Self::Probe(error) => error.code(),
             Self::Output(_) | Self::Provision { .. } | Self::Runtime(_) | Self::Randomness(_) => {
                 Code::ServerFilesystemIoFailure
             }
+        }
+    }
+}
+
+impl From<vaylix_archive::Error> for ServerError {
+    fn from(error: vaylix_archive::Error) -> Self {
+        match error {
+            vaylix_archive::Error::Settings(problem) => Self::Arguments(problem),
+            error => Self::Archive(error),
         }
     }
 }

@@ -19,6 +19,7 @@ use vaylix_settings::Unit::{Bytes, Count, Days, Milliseconds, Seconds};
 use vaylix_settings::{Secret, boolean, name};
 use vaylix_tls::UserRule;
 
+use crate::archive::flags::{ArchiveCommand, ArchiveFlags};
 use crate::effective_settings::{self, EffectiveSetting};
 use crate::error::ServerError;
 use crate::etcd;
@@ -39,7 +40,7 @@ use crate::value_parser::{
                   RUST_LOG chooses what is logged: error, warn, info or debug.\n\
                   OTEL_EXPORTER_OTLP_ENDPOINT names a collector of OpenTelemetry that gets spans; docs/observability.md\n\
                   lists the other variables that begin with OTEL_.\n\
-                  VAYLIX_KEK has no option: it can hold the key-encryption key, which belongs on no command line.\n\
+                  VAYLIX_KEK and VAYLIX_ARCHIVE_KEY have no options: they can hold keys, which belong on no command line.\n\
                   Exit status: 0 stopped cleanly or done, 1 could not start or be done, 2 wrong options.\n\
                   Documentation: docs/server.md, docs/operations.md and the other pages of docs/ in the source tree."
 )]
@@ -412,6 +413,9 @@ pub(crate) struct Flags {
     #[arg(long, help_heading = CLUSTER, hide = true, value_parser = any::<usize>(Count))]
     pub(crate) replication_fetch_batch_size: Option<usize>,
 
+    #[command(flatten)]
+    pub(crate) archive: ArchiveFlags,
+
     /// TOML file with settings, named as the options here without `--`.
     #[arg(long, value_name = "FILE", value_parser = path())]
     pub(crate) config: Option<PathBuf>,
@@ -425,7 +429,7 @@ pub(crate) struct Flags {
 }
 
 /// Gives each setting its environment variable: the prefix, and its name in capitals.
-fn with_variable(prefix: &'static str) -> impl Fn(clap::Arg) -> clap::Arg {
+pub(crate) fn with_variable(prefix: &'static str) -> impl Fn(clap::Arg) -> clap::Arg {
     move |option| {
         let variable = format!("{prefix}{}", option.get_id().as_str().to_ascii_uppercase());
         if option.get_id() == "print_config" { option } else { option.env(variable) }
@@ -441,6 +445,9 @@ pub(crate) enum Command {
     /// Point-in-time recovery.
     #[command(subcommand)]
     Pitr(PitrCommand),
+    /// Read an archive; needs its key and credentials, and no server.
+    #[command(subcommand)]
+    Archive(Box<ArchiveCommand>),
     /// Audit log tools.
     #[command(subcommand)]
     Audit(AuditCommand),
@@ -869,7 +876,8 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
 /// Variables that look like settings and are none: `VAYLIX_DATADIR`, or `VAYLIX_USER_FILE`. Those of the other programs,
 /// and those that container platforms make for services, are known.
 fn unknown_variables(command: &clap::Command, names: impl Iterator<Item = OsString>) -> Vec<String> {
-    const OTHERS: [&str; 13] = [
+    const OTHERS: [&str; 14] = [
+        "VAYLIX_ARCHIVE_KEY",
         "VAYLIX_CLUSTER_SECRET",
         "VAYLIX_CONSISTENCY",
         "VAYLIX_HOST",

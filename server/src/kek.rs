@@ -30,6 +30,11 @@ impl<'a> KekSource<'a> {
         Self { option: "--new-kek-file", file, variable: "VAYLIX_NEW_KEK" }
     }
 
+    /// A key of the archive.
+    pub(crate) fn of_archive(file: Option<&'a Path>) -> Self {
+        Self { option: "--archive-key-file", file, variable: "VAYLIX_ARCHIVE_KEY" }
+    }
+
     /// Reads the key; `None` if there is none.
     ///
     /// # Errors
@@ -39,7 +44,8 @@ impl<'a> KekSource<'a> {
     pub(crate) fn read(&self) -> Result<Option<Kek>, ServerError> {
         let Self { option, file, variable } = self;
         let invalid_kek = |source: String, error: InvalidKek| {
-            ServerError::Arguments(format!("invalid key-encryption key in {source}: {error}"))
+            let kind = if option.starts_with("--archive") { "archive" } else { "key-encryption" };
+            ServerError::Arguments(format!("invalid {kind} key in {source}: {error}"))
         };
         // Beside a file, an empty variable counts as not set. Alone it would make a directory that is not protected.
         let text = std::env::var_os(variable).filter(|text| file.is_none() || is_set(text));

@@ -18,7 +18,7 @@ pub(crate) const ALWAYS_LOGGED: &str = "vaylix::shown_always";
 /// exported too; without one, spans for collectors are disabled.
 pub(crate) fn start(format: LogFormat, telemetry: Option<&Telemetry>) {
     // The node logs the events of openraft itself: once, not for every attempt to reach a node that is down.
-    let filter = filter("info,openraft=off", &rust_log())
+    let filter = filter("info,openraft=off,object_store=warn", &rust_log())
         .add_directive(format!("{TARGET}=off").parse().expect("a target and a level"))
         .add_directive(format!("{ALWAYS_LOGGED}=warn").parse().expect("a target and a level"));
     match telemetry {

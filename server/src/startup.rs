@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 use tracing::{info, warn};
 use vaylix_access::kv::TokenKey;
 use vaylix_access::{
@@ -28,6 +28,7 @@ use vaylix_telemetry::Telemetry;
 use vaylix_tls as tls;
 
 use crate::administrator;
+use crate::archive;
 use crate::cluster::{self, Cluster};
 use crate::control_plane::{self, BoundListeners};
 use crate::error::{ServerError, refuse};
@@ -108,6 +109,7 @@ impl Config {
             Cluster::check(&parsed.flags, parsed.role_configured, std::env::var_os, &mut parsed.warnings)?;
         control_plane::check(&parsed.flags)?;
         etcd::check(&parsed.flags)?;
+        archive::check(&parsed.flags)?;
         let credentials = if parsed.flags.disable_auth {
             Credentials::None
         } else if parsed.password_configured {
@@ -309,6 +311,7 @@ pub(crate) async fn serve(
     let mut signals =
         Signals::register(config.tls.is_some().then(|| Arc::clone(&reload))).map_err(ServerError::Runtime)?;
     let kek = KekSource::current(config.flags.kek_file.as_deref()).read()?;
+    let mut archive = archive::Setup::open(&config.flags.archive)?;
     let reloader = match config.tls.clone() {
         Some(files) => Some(tls::CertReloader::open(files).await.map_err(ServerError::Tls)?),
         None => None,
@@ -339,6 +342,7 @@ pub(crate) async fn serve(
     };
     let mut settings = config.node(kek, cluster_config.clone());
     let progress = settings.progress.clone();
+    settings.origin = archive.origin(&progress);
     let mut all_settings = std::mem::take(&mut config.all_settings);
     if let Some(adapted) = all_settings.iter_mut().find(|setting| setting.name == "max-connections") {
         adapted.value = config.flags.max_connections.to_string();
@@ -354,6 +358,7 @@ pub(crate) async fn serve(
     };
     let (node, audit) = tokio::select! {
         started = start => started?,
+        refusal = archive.refusal() => return Err(refusal),
         signal = signals.wait_for_stop() => {
             info!(signal, "stopped during startup; data unchanged");
             return Ok(Ended::BeforeReady);
@@ -390,6 +395,7 @@ pub(crate) async fn serve(
         }
     };
 
+    let archiver = archive.start(&node, &gateway)?;
     if let Some(user) =
         limited_user.filter(|_| gateway.is_administrator_created() || cluster_config.is_some())
     {
@@ -425,9 +431,13 @@ pub(crate) async fn serve(
         ..ListenerSettings::default()
     };
     let stopping_node = node.clone();
+    let (refused, mut refusal) = oneshot::channel();
     let stop = async move {
-        let signal = signals.wait_for_stop().await;
-        info!(signal, "shutdown signal received");
+        tokio::select! {
+            signal = signals.wait_for_stop() => info!(signal, "shutdown signal received"),
+            // The receiver outlives this future.
+            refusal = archive.refusal() => drop(refused.send(refusal)),
+        }
         // First of all, so that load balancers send no more clients.
         lifecycle.stop();
         transfer_leadership(&stopping_node).await;
@@ -440,8 +450,14 @@ pub(crate) async fn serve(
         reload_task.abort();
     }
     tokio::join!(control.stop(), stop_etcd, stop_openfeature);
+    if let Some(archiver) = archiver {
+        archiver.stop().await;
+    }
     gateway.close().await;
     shut_down(node).await?;
+    if let Ok(refusal) = refusal.try_recv() {
+        return Err(refusal);
+    }
     info!("stopped");
     Ok(Ended::Cleanly)
 }

@@ -389,7 +389,8 @@ fn entry_bytes(entry: &Entry) -> u64 {
 }
 
 /// Resident memory of the process; none where the system does not report it.
-pub(crate) fn resident_bytes() -> Option<u64> {
+#[must_use]
+pub fn resident_bytes() -> Option<u64> {
     kibibytes(&std::fs::read_to_string("/proc/self/status").ok()?, "VmRSS:")
 }
 

@@ -13,6 +13,15 @@ pub(crate) fn available_bytes() -> Option<u64> {
     available_below(Path::new("/")).into_iter().chain(machine_bytes()).min()
 }
 
+/// The memory that another process in the same container could take now; none where the system does not tell.
+#[must_use]
+pub fn free_memory_bytes() -> Option<u64> {
+    let unused = available_bytes()?.saturating_sub(super::memory::resident_bytes()?);
+    let of_machine =
+        fs::read_to_string("/proc/meminfo").ok().and_then(|list| kibibytes(&list, "MemAvailable:"));
+    Some(unused.min(of_machine.unwrap_or(u64::MAX)))
+}
+
 /// The memory of the machine by a system call: `ProcSubset=pid` in a unit of systemd hides `/proc/meminfo`.
 #[cfg(target_os = "linux")]
 fn machine_bytes() -> Option<u64> {

@@ -425,6 +425,12 @@ impl AppliedState {
         Some(View { meta, root: root.with_history(reader.history()), log_bytes })
     }
 
+    /// The state without its history, and its last record; `None` before anything was applied. O(1).
+    pub(crate) fn root(&self) -> Option<(wal::RecordId, StateView)> {
+        let core = self.core.lock();
+        Some((codec::record_id(&core.last_applied?), core.state.root()))
+    }
+
     /// The snapshot for nodes that are too far behind for the log, whose first record is, or would be, `log_begins`. It
     /// stays the same for a while, so that an interrupted transfer can resume.
     pub(crate) fn outgoing_snapshot(&self, log_begins: u64) -> Option<openraft::Snapshot<super::TypeConfig>> {

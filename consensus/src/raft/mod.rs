@@ -20,6 +20,7 @@ pub(crate) mod network;
 pub(crate) mod offline;
 #[cfg(test)]
 mod openraft_suite;
+mod origin;
 pub(crate) mod quarantine;
 pub(crate) mod raft_status;
 #[cfg(test)]

@@ -23,7 +23,7 @@ use crate::error::StartError;
 use crate::identity::Identity;
 
 /// The content of files that a node wrote.
-pub(crate) struct RaftContent;
+pub struct RaftContent;
 
 impl Content for RaftContent {
     fn batch<'r>(&self, record: &'r Record) -> Result<Option<Batch<'r>>, StorageError> {

@@ -24,7 +24,7 @@ use super::network::{Network, PeerReplicators};
 use super::raft_status::wait_until_stopped;
 use super::snapshot_file::PreviousSnapshot;
 use super::state_machine::StateMachine;
-use super::{Member, Raft, codec, conflicting_log};
+use super::{Member, Raft, codec, conflicting_log, origin};
 use crate::clock::{self, millis};
 use crate::config::{Config, Timing};
 use crate::error::StartError;
@@ -79,7 +79,7 @@ pub(crate) async fn start(
     let raft =
         Raft::new(node, raft_config, network, log_store.clone(), state_machine).await.map_err(consensus)?;
     log_store.return_full_entries();
-    let elected = elect_single_node(&raft, node, &leadership_state, config.cluster.is_some());
+    let elected = elect_single_node(&raft, node, &applied_state, config);
     if let Err(error) = elected.await {
         return Err(log_store.take_vote_error().map_or(error, StartError::Storage));
     }
@@ -111,16 +111,21 @@ pub(crate) async fn start(
 async fn elect_single_node(
     raft: &Raft,
     node: u64,
-    leadership_state: &LeadershipState,
-    in_cluster: bool,
+    applied_state: &Arc<AppliedState>,
+    config: &Config,
 ) -> Result<(), StartError> {
     let is_new = !raft.is_initialized().await.map_err(consensus)?;
     let is_alone = is_sole_voter(raft.metrics().borrow().membership_config.membership(), node);
-    if in_cluster && (is_new || !is_alone) {
+    if config.cluster.is_some() && (is_new || !is_alone) {
         return Ok(());
     }
     if is_new {
-        raft.initialize(BTreeMap::from([(node, Member::default())])).await.map_err(consensus)?;
+        let state = origin::ask(config.origin.as_ref()).await;
+        let is_restored = state.is_some();
+        origin::form(raft, applied_state, BTreeMap::from([(node, Member::default())]), state).await?;
+        if is_restored {
+            raft.trigger().elect().await.map_err(consensus)?;
+        }
     } else if is_alone {
         // Removed members may have had a say in the end of the log: it is applied once this node is elected.
         raft.trigger().elect().await.map_err(consensus)?;
@@ -128,7 +133,7 @@ async fn elect_single_node(
         return Err(StartError::ClusterMember);
     }
     tokio::select! {
-        () = leadership_state.wait_until_reads_open() => Ok(()),
+        () = applied_state.leadership_state().wait_until_reads_open() => Ok(()),
         reason = wait_until_stopped(raft) => {
             Err(StartError::Consensus(reason.unwrap_or_else(|| "it stopped".to_owned())))
         }

@@ -1,6 +1,7 @@
 //! The commands, in a module for each group.
 
 mod access;
+mod archive;
 mod audit;
 mod backup;
 mod cluster;
@@ -26,6 +27,7 @@ use vaylix_admin_proto::Unary;
 use vaylix_admin_proto::v1::GetSessionRequest;
 use vaylix_proto::{Code, api_token};
 
+pub(crate) use self::archive::ArchiveVerb;
 use crate::connection::{Client, Kind};
 use crate::error::Error;
 use crate::flags::{
@@ -209,6 +211,7 @@ async fn dispatch(
         Command::Lease(LeaseVerb::List) => locks::leases(session).await,
         Command::Lease(LeaseVerb::End { id, plan }) => locks::end_lease(session, *id, *plan).await,
         Command::Backup(verb) => backup::run(session, verb).await,
+        Command::Archive(verb) => archive::run(session, *verb).await,
         Command::Import(ImportVerb::Etcd(import)) => import::run(session, import, login).await,
         Command::App(verb) => tokens::app(session, verb).await,
         Command::Token(verb) => tokens::token(session, verb).await,

@@ -4,6 +4,7 @@
 mod tests;
 
 use std::io::{self, Read, Write};
+use std::ops::Bound;
 
 pub use vaylix_backup::{
     Access, Checked, DumpError, ENTRY_BYTES_MAX, Header, Manifest, ManifestError, Purpose, Summary, access,
@@ -26,14 +27,28 @@ pub fn write(
     created_at_ms: u64,
     sink: &mut impl Write,
 ) -> io::Result<Summary> {
+    write_prefix(view, "", access, created_at_ms, sink)
+}
+
+/// As [`write`], for the keys that begin with `prefix`.
+///
+/// # Errors
+/// Those of `sink`.
+pub fn write_prefix(
+    view: &StateView,
+    prefix: &str,
+    access: Option<Access>,
+    created_at_ms: u64,
+    sink: &mut impl Write,
+) -> io::Result<Summary> {
     let now_ms = view.now(created_at_ms);
-    let entries =
-        view.iter().filter(|entry| entry.is_live(now_ms) && entry.lease().is_none()).map(|entry| Entry {
-            key: entry.key().into(),
-            value: entry.value().into(),
-            expires_at_ms: entry.expires_at_ms(),
-            version: entry.version(),
-        });
+    let below = view.iter_from(Bound::Included(prefix)).take_while(|entry| entry.key().starts_with(prefix));
+    let entries = below.filter(|entry| entry.is_live(now_ms) && entry.lease().is_none()).map(|entry| Entry {
+        key: entry.key().into(),
+        value: entry.value().into(),
+        expires_at_ms: entry.expires_at_ms(),
+        version: entry.version(),
+    });
     vaylix_backup::write(entries, access, created_at_ms, view.applied().map_or(0, Sequence::get), sink)
 }
 

@@ -46,7 +46,7 @@ fn check_end(reader: &mut Reader, applied: Option<Sequence>) -> Result<Info> {
 ///
 /// # Errors
 /// As [`read_state`].
-pub(crate) fn check_state(
+pub fn check_state(
     mut reader: Reader,
     advance: &mut dyn FnMut(u64) -> ControlFlow<()>,
 ) -> Result<Option<Info>> {

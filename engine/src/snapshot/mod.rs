@@ -9,6 +9,7 @@
 
 mod content;
 mod manifest;
+pub mod object;
 mod retention;
 mod scrub;
 mod stream;
@@ -20,7 +21,7 @@ use std::path::Path;
 
 use vaylix_proto::Code;
 
-pub use content::{read_position, read_state};
+pub use content::{check_state, read_position, read_state};
 pub(crate) use manifest::KIND as MANIFEST;
 pub use retention::{Listing, Retention, RetentionPlan, SnapshotFile, list, remove_older, retain};
 pub(crate) use scrub::{files, scrub};
@@ -30,9 +31,10 @@ use crate::disk::{Disk, temporary};
 use crate::error::{Result, StorageError, failed_to};
 use crate::keyring::Keyring;
 use crate::layout::DataDir;
+use crate::seal::FileKey;
 use crate::wal::RecordId;
 use manifest::Manifest;
-use stream::{Header, Writer};
+use stream::{Header, Key, PURPOSE, Sink, Writer};
 
 const READ_BYTES: usize = 256 << 10;
 const RESTORE: &str = "restore snapshot.bin and manifest.bin together from a backup, or rebuild this node from another one (move the directory away and start again: the node gets everything from its leader)";
@@ -123,7 +125,7 @@ fn check_manifest(
         Ordering::Greater => {
             (Code::ManifestDeserializationFailure, "the manifest describes a newer snapshot")
         }
-        Ordering::Equal if *manifest != Manifest::of(&last.header, last.file_len()?) => {
+        Ordering::Equal if *manifest != Manifest::of(&last.header, last.len) => {
             (Code::ChecksumValidationFailure, "the snapshot is not the one that the manifest describes")
         }
         Ordering::Equal | Ordering::Less => return Ok(()),
@@ -161,7 +163,15 @@ pub(crate) fn list_checked(dir: &DataDir, keyring: &Keyring) -> Result<Listing> 
 /// `ENG-002` for I/O.
 pub fn open_file(path: &Path, keyring: &Keyring) -> Result<Reader> {
     let file = File::open(path).map_err(failed_to("open the snapshot", path))?;
-    Reader::new(BufReader::with_capacity(READ_BYTES, file), path, keyring)
+    let len = file.metadata().map_err(failed_to("stat the file", path))?.len();
+    let key_of = |header: &Header, encoded: &[u8]| {
+        let storage_key = keyring.get(header.key_id).ok_or_else(|| {
+            let message = format!("encrypted with the unknown storage key {}", header.key_id);
+            StorageError::new(Code::UnsupportedStorageFormat, message).at(12)
+        })?;
+        Ok(FileKey::derive(storage_key.secret(), &header.salt, PURPOSE, encoded))
+    };
+    Reader::new(Box::new(BufReader::with_capacity(READ_BYTES, file)), len, path, &key_of)
         .map_err(|error| error.in_file(path).or_advise(RESTORE))
 }
 
@@ -207,7 +217,9 @@ fn fill(
     expected_bytes: u64,
     body: impl FnOnce(&mut dyn Write) -> io::Result<()>,
 ) -> Result<(Header, Info)> {
-    let mut writer = Writer::new(disk.create(path)?, keyring, head, number)?;
+    let storage_key = keyring.active();
+    let key = Key { id: storage_key.id(), secret: storage_key.secret(), purpose: PURPOSE };
+    let mut writer = Writer::new(Sink::File(disk.create(path)?), &key, head, number)?;
     if expected_bytes > 0 {
         writer.preallocate(expected_bytes);
     }

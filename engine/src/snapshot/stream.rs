@@ -26,8 +26,7 @@
 //! 5 bytes before the encrypted part; the key is bound to the header. So chunks cannot be changed, moved, dropped or
 //! added, and a container without its end is not a snapshot. Snapshots are never repaired.
 
-use std::fs::File;
-use std::io::{self, BufReader, Read, Write};
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
@@ -35,14 +34,14 @@ use vaylix_proto::Code;
 
 use crate::cursor::{Cursor, Truncated};
 use crate::disk::DiskFile;
-use crate::error::{Result, StorageError, check_version, failed_to};
-use crate::keyring::{Keyring, random};
+use crate::error::{Result, StorageError, check_version};
+use crate::keyring::random;
 use crate::seal::{FileKey, SALT_BYTES, TAG_BYTES};
 use crate::wal::RecordId;
 
 const MAGIC: &[u8; 8] = b"VXSNAPSH";
 const VERSION: u32 = 1;
-const PURPOSE: &[u8] = b"vaylix snapshot";
+pub(super) const PURPOSE: &[u8] = b"vaylix snapshot";
 pub(super) const HEADER_BYTES: usize = 108;
 const CHUNK_HEAD_BYTES: usize = 5;
 /// Plain bytes of one content chunk as written.
@@ -166,10 +165,24 @@ pub(super) fn decode_last(cursor: &mut Cursor<'_>) -> Result<Option<RecordId>, T
     }
 }
 
+/// The key under which a new container is encrypted.
+pub(super) struct Key<'a> {
+    pub(super) id: Uuid,
+    pub(super) secret: &'a [u8; 32],
+    /// The kind of the container: one kind cannot stand in for another.
+    pub(super) purpose: &'static [u8],
+}
+
+/// Where the bytes of a container go.
+pub(super) enum Sink<'a> {
+    File(DiskFile),
+    Stream(&'a mut dyn Write),
+}
+
 /// Writes a snapshot in bounded memory: the caller writes the content through [`Write`] and then calls
 /// [`finish`](Self::finish).
-pub(super) struct Writer {
-    file: DiskFile,
+pub(super) struct Writer<'a> {
+    sink: Sink<'a>,
     key: FileKey,
     header: Header,
     compressor: zstd::bulk::Compressor<'static>,
@@ -184,36 +197,34 @@ pub(super) struct Writer {
     preallocated_bytes: u64,
 }
 
-impl Writer {
-    /// Begins a snapshot, encrypted under the active key.
+impl<'a> Writer<'a> {
+    /// Begins a snapshot.
     ///
     /// # Errors
     /// `ENG-003` when the meta bytes exceed 1 MiB or compression fails, `ENG-002` for I/O.
-    pub(super) fn new(file: DiskFile, keyring: &Keyring, head: &Head, number: u64) -> Result<Self> {
+    pub(super) fn new(sink: Sink<'a>, key: &Key<'_>, head: &Head, number: u64) -> Result<Self> {
         if head.meta.len() > CHUNK_BYTES_MAX {
             let message =
                 format!("{} bytes of metadata, more than the maximum of {CHUNK_BYTES_MAX}", head.meta.len());
             return Err(StorageError::new(Code::SnapshotSerializationFailure, message));
         }
-        let storage_key = keyring.active();
         let salt = random()?;
-        let header =
-            Header { number, last: head.last, time_ms: head.time_ms, salt, key_id: storage_key.id() };
+        let header = Header { number, last: head.last, time_ms: head.time_ms, salt, key_id: key.id };
         let encoded = header.encode();
         let mut writer = Self {
-            file,
-            key: FileKey::derive(storage_key.secret(), &salt, PURPOSE, &encoded),
+            sink,
+            key: FileKey::derive(key.secret, &salt, key.purpose, &encoded),
             header,
             compressor: zstd::bulk::Compressor::new(ZSTD_LEVEL).map_err(compression_failed)?,
             plain: Vec::with_capacity(CHUNK_BYTES),
-            stored: Vec::with_capacity(CHUNK_HEAD_BYTES + CHUNK_STORED_MAX + TAG_BYTES),
+            stored: encoded.to_vec(),
             counter: 0,
             plain_bytes: 0,
-            size_bytes: HEADER_BYTES as u64,
+            size_bytes: 0,
             synced_bytes: 0,
             preallocated_bytes: 0,
         };
-        writer.file.write_at(&encoded, 0)?;
+        writer.write_stored()?;
         writer.plain.extend_from_slice(&head.meta);
         writer.write_compressed_chunk(META)?;
         Ok(writer)
@@ -223,7 +234,9 @@ impl Writer {
     /// meantime.
     pub(super) fn preallocate(&mut self, bytes: u64) {
         self.preallocated_bytes = bytes;
-        if let Err(error) = self.file.allocate_if_cheap(0, bytes) {
+        if let Sink::File(file) = &self.sink
+            && let Err(error) = file.allocate_if_cheap(0, bytes)
+        {
             tracing::debug!(%error, "failed to preallocate space for the snapshot");
         }
     }
@@ -238,10 +251,12 @@ impl Writer {
         }
         let chunks = self.counter - 1;
         self.write_chunk(END, [chunks, self.plain_bytes].map(u64::to_le_bytes).as_flattened())?;
-        if self.preallocated_bytes > self.size_bytes {
-            self.file.resize(self.size_bytes)?;
+        if let Sink::File(file) = &self.sink {
+            if self.preallocated_bytes > self.size_bytes {
+                file.resize(self.size_bytes)?;
+            }
+            file.sync_unused()?;
         }
-        self.file.sync_unused()?;
         let Header { last, time_ms, key_id, .. } = self.header;
         let Self { header, size_bytes, plain_bytes, .. } = self;
         Ok((header, Info { last, time_ms, size_bytes, plain_bytes, key_id }))
@@ -262,12 +277,22 @@ impl Writer {
         self.stored.extend_from_slice(content);
         self.key.seal(self.counter, &head, &mut self.stored, CHUNK_HEAD_BYTES);
         self.counter += 1;
-        self.file.write_at(&self.stored, self.size_bytes)?;
-        self.size_bytes += self.stored.len() as u64;
-        if self.size_bytes - self.synced_bytes >= SYNC_STRIDE_BYTES {
-            self.file.sync_unused()?;
-            self.synced_bytes = self.size_bytes;
+        self.write_stored()
+    }
+
+    fn write_stored(&mut self) -> Result<()> {
+        let end = self.size_bytes + self.stored.len() as u64;
+        match &mut self.sink {
+            Sink::Stream(stream) => stream.write_all(&self.stored)?,
+            Sink::File(file) => {
+                file.write_at(&self.stored, self.size_bytes)?;
+                if end - self.synced_bytes >= SYNC_STRIDE_BYTES {
+                    file.sync_unused()?;
+                    self.synced_bytes = end;
+                }
+            }
         }
+        self.size_bytes = end;
         Ok(())
     }
 }
@@ -277,7 +302,7 @@ fn compression_failed(error: io::Error) -> StorageError {
     StorageError::new(Code::SnapshotSerializationFailure, message).because(error)
 }
 
-impl Write for Writer {
+impl Write for Writer<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let taken = bytes.len().min(CHUNK_BYTES - self.plain.len());
         self.plain.extend_from_slice(&bytes[..taken]);
@@ -299,7 +324,9 @@ impl Write for Writer {
 /// Each chunk is authenticated before it is returned, but only the end of the content (a read of 0 bytes) shows that it
 /// is complete: callers must not use the content before that. Errors are [`StorageError`]s wrapped in `io::Error`s.
 pub struct Reader {
-    source: BufReader<File>,
+    source: Box<dyn Read + Send>,
+    /// The length of the file.
+    pub(super) len: u64,
     key: FileKey,
     pub(super) header: Header,
     meta: Vec<u8>,
@@ -318,23 +345,20 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// The length of the file.
-    pub(super) fn file_len(&self) -> Result<u64> {
-        Ok(self.source.get_ref().metadata().map_err(failed_to("stat the file", &self.path))?.len())
-    }
-
-    /// Reads the header and the meta bytes.
-    pub(super) fn new(mut source: BufReader<File>, path: &Path, keyring: &Keyring) -> Result<Self> {
+    /// Reads the header and the meta bytes. `key_of` derives the key from the header and its bytes.
+    pub(super) fn new(
+        mut source: Box<dyn Read + Send>,
+        len: u64,
+        path: &Path,
+        key_of: &dyn Fn(&Header, &[u8]) -> Result<FileKey>,
+    ) -> Result<Self> {
         let mut encoded = [0; HEADER_BYTES];
         source.read_exact(&mut encoded).map_err(|error| read_error(error, 0))?;
         let header = Header::decode(&encoded)?;
-        let storage_key = keyring.get(header.key_id).ok_or_else(|| {
-            let message = format!("encrypted with the unknown storage key {}", header.key_id);
-            StorageError::new(Code::UnsupportedStorageFormat, message).at(12)
-        })?;
         let mut reader = Self {
             source,
-            key: FileKey::derive(storage_key.secret(), &header.salt, PURPOSE, &encoded),
+            len,
+            key: key_of(&header, &encoded)?,
             header,
             meta: Vec::new(),
             decompressor: zstd::bulk::Decompressor::new().map_err(|error| damaged(error.to_string(), 0))?,

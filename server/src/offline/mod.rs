@@ -2,6 +2,7 @@
 //!
 //! Results go to standard output as `key=value` lines; progress, warnings and errors go to standard error.
 
+mod archive;
 mod audit;
 mod healthcheck;
 mod pitr;
@@ -45,6 +46,7 @@ pub(crate) fn run(command: Command, parsed: &ParsedSettings) -> Result<(), Serve
             print(&pitr::inspection_report(&offline::inspect(&arguments.data_dir, kek(&arguments)?)?))
         }
         Command::Pitr(PitrCommand::Restore(restore)) => print(&pitr::restore(&restore)?),
+        Command::Archive(command) => print(&archive::run(*command, &parsed.flags.archive)?),
         Command::Audit(AuditCommand::Verify(arguments)) => print(&audit::run(&arguments)?),
         Command::Healthcheck(healthcheck) => healthcheck::run(&healthcheck, parsed),
         Command::Provision(arguments) => print(&provision::run(&arguments)?),

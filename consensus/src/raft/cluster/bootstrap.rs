@@ -13,10 +13,10 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::super::Member;
+use super::super::{Member, origin};
 use super::rpc::{ClusterRequest, NodeInfo};
 use super::{Cluster, ClusterError, RpcError};
-use crate::config::Seed;
+use crate::config::{Origin, Seed};
 use crate::error::StartError;
 use crate::identity::ClusterId;
 use crate::limits::PEER_REQUEST_TIME_MAX;
@@ -24,17 +24,19 @@ use crate::transport::Peer;
 
 /// How often the seeds are asked.
 const DISCOVERY_INTERVAL: Duration = Duration::from_millis(200);
+/// The pause after a failure to form the cluster: the next attempt may restore a whole state again.
+const FORM_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a member checks whether the membership has its current name and address.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(2);
 /// An unchanged reason for waiting is logged again after this many rounds, some 30 seconds.
 const LOG_EVERY_ROUNDS: u32 = 150;
 
 /// Runs until this node is a member, and then keeps its membership up to date until the node stops.
-pub(super) async fn run(cluster: Cluster) {
+pub(super) async fn run(cluster: Cluster, origin: Option<Origin>) {
     let mut rounds = 0_u32;
     let mut logged = None;
     while !cluster.is_initialized() {
-        if let Err(obstacle) = discover(&cluster).await
+        if let Err(obstacle) = discover(&cluster, origin.as_ref()).await
             && (logged.as_ref() != Some(&obstacle) || rounds.is_multiple_of(LOG_EVERY_ROUNDS))
         {
             tracing::info!("not part of a cluster yet: {obstacle}");
@@ -179,7 +181,7 @@ async fn reconcile_membership(cluster: &Cluster) -> Result<(), ClusterError> {
 }
 
 /// One round of discovery. Fails with the reason why this node has no cluster yet.
-async fn discover(cluster: &Cluster) -> Result<(), ClusterError> {
+async fn discover(cluster: &Cluster, origin: Option<&Origin>) -> Result<(), ClusterError> {
     let seeds = &cluster.0.config.seeds;
     let mut responses = query_seeds(cluster);
     let mut present = Vec::new();
@@ -212,7 +214,7 @@ async fn discover(cluster: &Cluster) -> Result<(), ClusterError> {
     if first != Some(&cluster.0.config.name) {
         return Err(ClusterError::NotFirstSeed);
     }
-    initialize_cluster(cluster, &present).await
+    initialize_cluster(cluster, &present, origin).await
 }
 
 /// Checks that a seed without a log agrees with this node on the cluster to bootstrap.
@@ -227,7 +229,11 @@ fn check_seed(cluster: &Cluster, seed: &Seed, info: &NodeInfo) -> Result<(), Clu
     Ok(())
 }
 
-async fn initialize_cluster(cluster: &Cluster, others: &[(Seed, NodeInfo)]) -> Result<(), ClusterError> {
+async fn initialize_cluster(
+    cluster: &Cluster,
+    others: &[(Seed, NodeInfo)],
+    origin: Option<&Origin>,
+) -> Result<(), ClusterError> {
     let mut members = BTreeMap::from([(cluster.id(), cluster.as_member())]);
     for (seed, info) in others {
         members.insert(info.node, Member { addr: seed.address.clone(), name: seed.name.clone() });
@@ -235,13 +241,19 @@ async fn initialize_cluster(cluster: &Cluster, others: &[(Seed, NodeInfo)]) -> R
     if members.len() != others.len() + 1 {
         return Err(ClusterError::SameId);
     }
+    let state = origin::ask(origin).await;
     let log_store = cluster.0.log_store.clone();
     let adopted = tokio::task::spawn_blocking(move || {
         let id = ClusterId::generate().map_err(ClusterError::failed)?;
         log_store.adopt_cluster_id(id).map_err(ClusterError::failed)
     });
     let id = adopted.await.map_err(ClusterError::failed)??;
-    cluster.0.raft.initialize(members).await.map_err(ClusterError::failed)?;
+    let formed = origin::form(&cluster.0.raft, &cluster.0.applied_state, members, state).await;
+    if let Err(error) = formed {
+        tracing::error!(%error, "cannot form the cluster; will retry");
+        sleep(FORM_RETRY_INTERVAL).await;
+        return Err(ClusterError::failed(error));
+    }
     tracing::info!(cluster = %id, nodes = others.len() + 1, "cluster bootstrapped");
     Ok(())
 }

@@ -42,7 +42,7 @@
 //!   the leader sees that its log is shorter than its match index, and the node exits. Every node also refuses to vote
 //!   for a log shorter than the highest commit index it knows, and does not become a candidate with one.
 //! - **A cluster is bootstrapped once.** The seed whose name sorts first does it, after *every* seed has answered that
-//!   it has no log and no vote. It alone writes the first entry. If any seed has a log, a cluster exists, and no node
+//!   it has no log and no vote. It alone writes the first entry, or stores a restored state. If any seed has a log, a cluster exists, and no node
 //!   bootstraps another one.
 //! - **A node belongs to one cluster.** It adopts the cluster of the first member that calls it by its id, durably and
 //!   before it votes. Both sides of every connection compare their cluster ids.
@@ -109,7 +109,7 @@ use super::network::PeerReplicators;
 use super::raft_status::{MemberProgress, RaftStatus};
 use super::{Member, Raft, codec};
 use crate::clock;
-use crate::config::{ClusterConfig, Timing};
+use crate::config::{ClusterConfig, Origin, Timing};
 use crate::error::{LeaderHint, ReadError};
 use crate::fatal::no_panic_in_task;
 use crate::identity::NodeId;
@@ -180,7 +180,12 @@ impl RpcError {
 
 impl Cluster {
     /// Starts the background tasks of a cluster member. They run until the returned handles abort them.
-    pub(crate) fn start(node: &Parts, config: ClusterConfig, timing: Timing) -> (Self, Vec<AbortHandle>) {
+    pub(crate) fn start(
+        node: &Parts,
+        config: ClusterConfig,
+        timing: Timing,
+        origin: Option<Origin>,
+    ) -> (Self, Vec<AbortHandle>) {
         let (acked_heartbeats, acked_receiver) = tokio::sync::mpsc::channel(1);
         let cluster = Self(Arc::new(Inner {
             config,
@@ -218,7 +223,7 @@ impl Cluster {
             spawn("leader loss task", Box::pin(leader_loss::run(cluster.clone()))),
             spawn("disk speed task", Box::pin(disk_speed::run(cluster.clone()))),
             spawn("time task", Box::pin(time_sync::run(cluster.clone()))),
-            spawn("bootstrap task", Box::pin(bootstrap::run(cluster.clone()))),
+            spawn("bootstrap task", Box::pin(bootstrap::run(cluster.clone(), origin))),
             spawn("state check task", Box::pin(state_check::run(cluster.clone()))),
             spawn("state repair task", Box::pin(state_repair::run(cluster.clone()))),
             spawn(

@@ -1,0 +1,78 @@
+//! Why the archive could not be written or read.
+
+use vaylix_consensus::ReadError;
+use vaylix_engine::kek::KekId;
+use vaylix_proto::Code;
+
+use crate::limits::REASON_CHARS_MAX;
+
+pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// A failure of the archive. No message contains a key, a value or a secret.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// A setting cannot be used.
+    #[error("{0}")]
+    Settings(String),
+    /// The store is away or has refused, or this machine has failed. Another attempt may succeed.
+    #[error("{0}")]
+    Store(String),
+    /// An object is damaged or missing, or stands in for another one.
+    #[error("the object {name} {problem}")]
+    Damaged {
+        /// Its name below the location.
+        name: String,
+        /// The rest of the sentence.
+        problem: String,
+    },
+    /// An object is encrypted under a key that was not given.
+    #[error("the object {name} is encrypted under the key {key}: add that key with --archive-key-file")]
+    UnknownKey {
+        /// Its name below the location.
+        name: String,
+        /// The id of its key.
+        key: KekId,
+    },
+    /// The archive cannot restore the time that was asked for.
+    #[error("restore point is unavailable: {0}")]
+    Unavailable(String),
+    /// The archive has entries that this cluster has not written.
+    #[error(
+        "the object {0} has log entries that this cluster has not written: a copy of a data directory has \
+         archived there, or this cluster runs on an old copy. Give this cluster another path in --archive"
+    )]
+    Conflict(String),
+    /// The operation would be unsafe.
+    #[error("{0}")]
+    Refused(String),
+    /// This node does not lead, or cannot confirm that it does.
+    #[error(transparent)]
+    Leadership(#[from] ReadError),
+}
+
+impl Error {
+    /// The stable code.
+    #[must_use]
+    pub fn code(&self) -> Code {
+        match self {
+            Self::Settings(_) => Code::InvalidArguments,
+            Self::Store(_) => Code::EngineFilesystemIoFailure,
+            Self::Damaged { .. } => Code::ChecksumValidationFailure,
+            Self::UnknownKey { .. } => Code::EncryptedStorageFailure,
+            Self::Unavailable(_) => Code::RestorePointUnavailable,
+            Self::Conflict(_) | Self::Refused(_) => Code::InvalidStorageOperation,
+            Self::Leadership(_) => Code::FollowerWriteRejected,
+        }
+    }
+
+    /// Whether it is about one object, so that another object may serve.
+    pub(crate) fn is_of_object(&self) -> bool {
+        matches!(self, Self::Damaged { .. } | Self::UnknownKey { .. })
+    }
+}
+
+/// A text of another program as one short line, safe for logs and terminals.
+pub(crate) fn one_line(text: &str) -> String {
+    let words = text.split(|c: char| c.is_whitespace() || c.is_control()).filter(|word| !word.is_empty());
+    words.flat_map(|word| std::iter::once(' ').chain(word.chars())).skip(1).take(REASON_CHARS_MAX).collect()
+}

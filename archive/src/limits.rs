@@ -1,0 +1,51 @@
+//! The limits of the archive.
+
+use std::time::Duration;
+
+/// Entries of a log object. Part of the format: a reader looks this far back for the object that has an entry.
+pub(crate) const LOG_ENTRIES_MAX: u64 = 4096;
+/// A log object ends with the entry that exceeds this size.
+pub(crate) const LOG_BYTES_MAX: usize = 8 << 20;
+/// No larger object is read at once: the largest entry, those before it, and what the container adds.
+pub(crate) const OBJECT_BYTES_MAX: u64 = (vaylix_engine::wal::BODY_BYTES_MAX + 2 * LOG_BYTES_MAX) as u64;
+/// The head of an object is within its first bytes.
+pub(crate) const HEAD_BYTES_MAX: u64 = 8 << 10;
+/// A base is written and read in parts of this size. S3 takes 10,000 parts of at least 5 MiB.
+pub(crate) const PART_BYTES: usize = 16 << 20;
+
+/// A base is due after this many log objects, which a restore has to fetch.
+pub(crate) const BASE_AFTER_OBJECTS: u64 = 10_000;
+/// It is also due after this much log, if that is more than the last base.
+pub(crate) const BASE_AFTER_BYTES: u64 = 256 << 20;
+/// It is also due after this time with changes.
+pub(crate) const BASE_AFTER_MS: u64 = 24 * 60 * 60 * 1000;
+
+/// Objects that are fetched at once, and their size unless the first is larger.
+pub(crate) const FETCH_OBJECTS_MAX: usize = 32;
+pub(crate) const FETCH_BYTES_MAX: u64 = 32 << 20;
+/// Names in one page of a listing.
+pub(crate) const LISTED_MAX: usize = 50_000;
+/// The last log objects among which a reader looks for one that is intact.
+pub(crate) const TAIL_OBJECTS_MAX: usize = 16;
+/// The last results of drills that are read.
+pub(crate) const DRILLS_READ_MAX: usize = 64;
+
+/// The pause after a failure doubles from the first of these to the second.
+pub(crate) const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
+pub(crate) const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// A connection to the store ends after this time without progress.
+pub(crate) const STALL_MAX: Duration = Duration::from_secs(30);
+/// Immediate repetitions of a request, within the time after its first attempt.
+pub(crate) const REQUEST_RETRIES_MAX: usize = 2;
+pub(crate) const REQUEST_RETRY_TIME_MAX: Duration = Duration::from_secs(10);
+
+/// How often each node reads the head of the newest base.
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// How often a follower checks whether it leads.
+pub(crate) const STANDBY_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a stopping leader uploads what is left.
+pub(crate) const STOP_TIME_MAX: Duration = Duration::from_secs(2);
+/// A drill that has not passed is repeated after this time, unless its interval is shorter.
+pub(crate) const DRILL_RETRY_MS: u64 = 60 * 60 * 1000;
+/// Characters of a reason that comes from another program.
+pub(crate) const REASON_CHARS_MAX: usize = 600;

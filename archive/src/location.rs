@@ -1,0 +1,112 @@
+//! Where an archive is, and which cluster in it is meant, as operators write them.
+
+use std::fmt;
+use std::path::PathBuf;
+
+use vaylix_consensus::ClusterId;
+use vaylix_settings::clean;
+
+/// The place of an archive. It has a folder for each cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Location {
+    /// `s3://BUCKET/PATH`.
+    S3 {
+        /// The bucket.
+        bucket: String,
+        /// Without a slash at either end; may be empty.
+        path: String,
+    },
+    /// `file:///DIRECTORY`.
+    Directory(PathBuf),
+}
+
+impl Location {
+    /// Reads a location.
+    ///
+    /// # Errors
+    /// A sentence that does not repeat the text, which may contain a login.
+    pub fn parse(text: &str) -> Result<Self, &'static str> {
+        let text = clean(text);
+        if let Some(directory) = text.strip_prefix("file://") {
+            return match directory.starts_with('/') {
+                true => Ok(Self::Directory(PathBuf::from(directory).components().collect())),
+                false => Err("a directory needs its whole path, after three slashes: file:///DIRECTORY"),
+            };
+        }
+        let rest = text.strip_prefix("s3://").ok_or("expected s3://BUCKET/PATH or file:///DIRECTORY")?;
+        let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
+        let path = path.trim_end_matches('/');
+        let is_name = |name: &str| {
+            name.contains(|c| c != '.')
+                && name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
+        };
+        if !is_name(bucket) {
+            return Err(
+                "a bucket has letters, digits, `.`, `_` and `-`; its server belongs in --archive-endpoint",
+            );
+        }
+        if !path.is_empty() && !path.split('/').all(is_name) {
+            return Err(
+                "the path has names of letters, digits, `.`, `_` and `-`, with one slash between two",
+            );
+        }
+        Ok(Self::S3 { bucket: bucket.to_owned(), path: path.to_owned() })
+    }
+}
+
+impl fmt::Display for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::S3 { bucket, path } if path.is_empty() => write!(f, "s3://{bucket}"),
+            Self::S3 { bucket, path } => write!(f, "s3://{bucket}/{path}"),
+            Self::Directory(path) => write!(f, "file://{}", path.display()),
+        }
+    }
+}
+
+/// Reads the id of a cluster.
+///
+/// # Errors
+/// A sentence with its form.
+pub fn parse_cluster(text: &str) -> Result<ClusterId, &'static str> {
+    let digits = Some(clean(text)).filter(|text| text.len() == 32 && !text.starts_with('+'));
+    let id = digits.and_then(|digits| u128::from_str_radix(digits, 16).ok());
+    id.map(|id| ClusterId::from_bytes(id.to_be_bytes()))
+        .ok_or("expected 32 hexadecimal digits, as `vaylix archive list` shows them")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_location_has_one_form() {
+        for (text, expected) in [
+            ("s3://b", "s3://b"),
+            ("s3://b/", "s3://b"),
+            (" \"s3://b/x/y.z/\"\r", "s3://b/x/y.z"),
+            ("file:///mnt//a b/", "file:///mnt/a b"),
+        ] {
+            assert_eq!(Location::parse(text).unwrap().to_string(), expected);
+        }
+    }
+
+    #[test]
+    fn what_could_mean_another_place_is_refused() {
+        for text in [
+            "",
+            "/mnt/a",
+            "file://mnt/a",
+            "s3://",
+            "s3:///x",
+            "s3://id:secret@b/x",
+            "s3://host:9000/b",
+            "s3://b/../x",
+            "s3://b//x",
+            "s3://b/x?versionId=1",
+            "https://b/x",
+        ] {
+            assert!(Location::parse(text).is_err(), "{text}");
+        }
+    }
+}

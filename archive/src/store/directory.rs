@@ -1,0 +1,205 @@
+//! Objects as files. An object is written under a temporary name, synced, and then linked to its name: unlike
+//! a rename, a link fails if the name is taken, also over NFS.
+
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::ops::Range;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+
+use bytes::Bytes;
+use vaylix_settings::timestamp::millis;
+
+use super::{Listed, Store, Upload};
+use crate::error::{Error, Result};
+
+/// The folder of unfinished objects, within that of their cluster.
+const UNFINISHED: &str = "unfinished";
+/// An unfinished object that has not grown for this long was left by a crash.
+const UNFINISHED_AGE_MAX: Duration = Duration::from_secs(60 * 60);
+
+/// The archive leaves this part of its file system free, or these bytes if they are fewer: the data directory
+/// may be on the same disk.
+const SPARED_PART: u64 = 10;
+const SPARED_BYTES_MAX: u64 = 2 << 30;
+
+/// The directory of the location. It is never created: it may be a mount that is missing.
+pub(super) struct Directory(pub(super) PathBuf);
+
+fn failed(what: &str, path: &Path) -> impl Fn(io::Error) -> Error {
+    move |error| Error::Store(format!("cannot {what} {}: {error}", path.display()))
+}
+
+impl Directory {
+    /// `None` if something below the root is missing, but the root is there.
+    fn if_exists<T>(&self, result: io::Result<T>) -> io::Result<Option<T>> {
+        match result {
+            Err(error) if error.kind() == io::ErrorKind::NotFound && self.0.is_dir() => Ok(None),
+            result => result.map(Some),
+        }
+    }
+
+    /// Creates a folder below the root, and those above it, durably.
+    fn create_folder(&self, path: &Path) -> Result<()> {
+        let Some(parent) = path.parent().filter(|_| path != self.0 && !path.is_dir()) else { return Ok(()) };
+        self.create_folder(parent)?;
+        match DirBuilder::new().mode(0o700).create(path) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(failed("create", path)(error)),
+            _ => sync_folder(parent),
+        }
+    }
+
+    fn begin(&self, name: &str) -> Result<Unfinished<'_>> {
+        let cluster = name.split('/').next().unwrap_or_default();
+        let (path, unfinished) = (self.0.join(name), self.0.join(cluster).join(UNFINISHED));
+        self.create_folder(path.parent().unwrap_or(&self.0))?;
+        self.create_folder(&unfinished)?;
+        remove_abandoned(&unfinished);
+        let temporary = unfinished.join(uuid::Uuid::new_v4().simple().to_string());
+        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary);
+        let file = file.map_err(failed("create", &temporary))?;
+        Ok(Unfinished { root: &self.0, file, temporary, path })
+    }
+
+    /// The names in a folder that are text.
+    fn names(&self, folder: &Path, mut each: impl FnMut(String)) -> Result<()> {
+        let entries = self.if_exists(fs::read_dir(folder)).map_err(failed("list", folder))?;
+        for entry in entries.into_iter().flatten() {
+            if let Ok(name) = entry.map_err(failed("list", folder))?.file_name().into_string() {
+                each(name);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Store for Directory {
+    fn create(&self, name: &str, content: Bytes) -> Result<bool> {
+        let mut unfinished = self.begin(name)?;
+        unfinished.add(content)?;
+        unfinished.link()
+    }
+
+    fn upload(&self, name: &str) -> Result<Box<dyn Upload + '_>> {
+        Ok(Box::new(self.begin(name)?))
+    }
+
+    fn read(&self, wanted: &[(String, Range<u64>)]) -> Result<Vec<Option<Vec<u8>>>> {
+        let read = |path: &Path, range: &Range<u64>| {
+            let mut file = File::open(path)?;
+            file.seek(SeekFrom::Start(range.start))?;
+            let mut content = Vec::new();
+            file.take(range.end - range.start).read_to_end(&mut content).map(|_| content)
+        };
+        let paths = wanted.iter().map(|(name, range)| (self.0.join(name), range));
+        paths.map(|(path, range)| self.if_exists(read(&path, range)).map_err(failed("read", &path))).collect()
+    }
+
+    fn list(&self, folder: &str, after: &str, count_max: usize) -> Result<Vec<Listed>> {
+        let folder = self.0.join(folder);
+        let mut names = std::collections::BTreeSet::new();
+        self.names(&folder, |name| {
+            if *name > *after && names.insert(name) && names.len() > count_max {
+                names.pop_last();
+            }
+        })?;
+        let mut listed = Vec::new();
+        for name in names {
+            let path = folder.join(&name);
+            let Some(found) = self.if_exists(fs::metadata(&path)).map_err(failed("stat", &path))? else {
+                continue;
+            };
+            let modified = found.modified().map_err(failed("stat", &path))?;
+            let modified_ms = millis(modified.duration_since(UNIX_EPOCH).unwrap_or_default());
+            // Anything else than a file has no content, and so reads as a damaged object.
+            let size_bytes = if found.is_file() { found.len() } else { 0 };
+            listed.push(Listed { name, size_bytes, modified_ms });
+        }
+        Ok(listed)
+    }
+
+    fn folders(&self) -> Result<Vec<String>> {
+        let mut names = Vec::new();
+        self.names(&self.0, |name| names.push(name))?;
+        names.retain(|name| self.0.join(name).is_dir());
+        Ok(names)
+    }
+
+    fn delete(&self, names: &[String]) -> Result<()> {
+        let mut paths = names.iter().map(|name| self.0.join(name));
+        paths.try_for_each(|path| {
+            self.if_exists(fs::remove_file(&path)).map(drop).map_err(failed("delete", &path))
+        })
+    }
+}
+
+struct Unfinished<'a> {
+    root: &'a Path,
+    file: File,
+    temporary: PathBuf,
+    path: PathBuf,
+}
+
+impl Unfinished<'_> {
+    /// `false`: the name is taken.
+    fn link(&self) -> Result<bool> {
+        let is_new = match fs::hard_link(&self.temporary, &self.path) {
+            Ok(()) => true,
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => false,
+            Err(error) => return Err(failed("create", &self.path)(error)),
+        };
+        // Also for a name that is taken: its writer may have crashed before this step.
+        sync_folder(self.path.parent().unwrap_or(self.root)).map(|()| is_new)
+    }
+}
+
+impl Upload for Unfinished<'_> {
+    fn add(&mut self, part: Bytes) -> Result<()> {
+        let space =
+            rustix::fs::statvfs(self.root).map_err(|errno| failed("stat", self.root)(errno.into()))?;
+        let [size, free] =
+            [space.f_blocks, space.f_bavail].map(|blocks| blocks.saturating_mul(space.f_frsize));
+        let spared = (size / SPARED_PART).min(SPARED_BYTES_MAX);
+        // Some file systems of networks report no size.
+        if size > 0 && free < spared + part.len() as u64 {
+            let root = self.root.display();
+            return Err(Error::Store(format!(
+                "{root} is nearly full: the archive leaves {spared} bytes free"
+            )));
+        }
+        let written = self.file.write_all(&part).and_then(|()| self.file.sync_data());
+        written.map_err(failed("write", &self.temporary))
+    }
+
+    fn finish(&mut self) -> Result<()> {
+        self.link()?.then_some(()).ok_or_else(|| Error::Store(format!("{} exists", self.path.display())))
+    }
+}
+
+impl Drop for Unfinished<'_> {
+    fn drop(&mut self) {
+        if let Err(error) = fs::remove_file(&self.temporary) {
+            tracing::debug!(%error, file = %self.temporary.display(), "cannot delete an unfinished object");
+        }
+    }
+}
+
+fn sync_folder(path: &Path) -> Result<()> {
+    File::open(path).and_then(|folder| folder.sync_all()).map_err(failed("sync", path))
+}
+
+fn remove_abandoned(folder: &Path) {
+    let remove = || {
+        for entry in fs::read_dir(folder)? {
+            let entry = entry?;
+            if entry.metadata()?.modified()?.elapsed().is_ok_and(|age| age > UNFINISHED_AGE_MAX) {
+                fs::remove_file(entry.path())?;
+            }
+        }
+        io::Result::Ok(())
+    };
+    if let Err(error) = remove() {
+        tracing::debug!(%error, folder = %folder.display(), "cannot delete unfinished objects; will retry");
+    }
+}

@@ -1,0 +1,64 @@
+//! Objects by name, in S3 or in a directory. All methods block, and must not be called by an async task.
+
+mod credentials;
+mod directory;
+mod http;
+mod s3;
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+pub use credentials::Credentials;
+pub use s3::S3Settings;
+
+use crate::error::Result;
+use crate::location::Location;
+
+/// An object in a listing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Listed {
+    /// Its name within the listed folder.
+    pub(crate) name: String,
+    pub(crate) size_bytes: u64,
+    /// By the clock of the store, in milliseconds since 1970.
+    pub(crate) modified_ms: u64,
+}
+
+/// Names are relative to the location, with `/` after each folder. An object appears whole or not at all,
+/// and is durable when a method returns.
+pub(crate) trait Store: Send + Sync {
+    /// Creates an object. `false`: the name is taken, and nothing has changed.
+    fn create(&self, name: &str, content: Bytes) -> Result<bool>;
+
+    /// Begins an object that arrives in parts. Its name must be new.
+    fn upload(&self, name: &str) -> Result<Box<dyn Upload + '_>>;
+
+    /// A range of each object, or as much of the range as it has; `None` for an object that does not exist.
+    /// No range is empty.
+    fn read(&self, wanted: &[(String, Range<u64>)]) -> Result<Vec<Option<Vec<u8>>>>;
+
+    /// The first `count_max` objects of a folder whose names sort after `after`, in order.
+    fn list(&self, folder: &str, after: &str, count_max: usize) -> Result<Vec<Listed>>;
+
+    /// The folders of the location itself.
+    fn folders(&self) -> Result<Vec<String>>;
+
+    /// Deletes objects. One that does not exist is no error.
+    fn delete(&self, names: &[String]) -> Result<()>;
+}
+
+/// An object that arrives in parts. Dropping it before its end discards the parts.
+pub(crate) trait Upload {
+    fn add(&mut self, part: Bytes) -> Result<()>;
+    fn finish(&mut self) -> Result<()>;
+}
+
+/// Checks the settings, and makes no request.
+pub(crate) fn open(location: &Location, settings: &S3Settings) -> Result<Arc<dyn Store>> {
+    Ok(match location {
+        Location::S3 { bucket, path } => Arc::new(s3::S3::new(location, bucket, path, settings)?),
+        Location::Directory(root) => Arc::new(directory::Directory(root.clone())),
+    })
+}

@@ -1,0 +1,139 @@
+//! What a folder can restore, by the heads of its bases and the end of its log. A log object that is missing
+//! between them shows only when the log is read: in a drill, or in a restore.
+
+use std::collections::VecDeque;
+use std::ops::ControlFlow;
+
+use crate::error::Result;
+use crate::folder::{Chain, DRILL, Drill, DrillOutcome, Folder, LOG, Object, ObjectHead, RestoredFrom};
+use crate::limits::{DRILLS_READ_MAX, LOG_ENTRIES_MAX, TAIL_OBJECTS_MAX};
+
+/// Every time from the first to the second can be restored, in milliseconds since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Range {
+    /// The first time.
+    pub from_ms: u64,
+    /// The last time.
+    pub to_ms: u64,
+}
+
+/// What a folder has.
+#[derive(Clone, Debug)]
+pub struct Survey {
+    /// What its cluster was restored from.
+    pub origin: Option<RestoredFrom>,
+    /// The number of its bases.
+    pub bases: usize,
+    /// Oldest first. Between two of them is a gap.
+    pub restorable: Vec<Range>,
+    /// The last drill.
+    pub last_drill: Option<Drill>,
+    /// When the last drill ended that passed.
+    pub drill_passed_ms: Option<u64>,
+    /// The objects that it has read and cannot use.
+    pub problems: Vec<crate::Error>,
+}
+
+/// The end of the archived log.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct End {
+    pub(crate) index: u64,
+    /// The latest time up to which the log is known.
+    pub(crate) time_ms: u64,
+    pub(crate) chain: Chain,
+}
+
+impl End {
+    pub(crate) fn of(head: &ObjectHead) -> Self {
+        Self { index: head.last.index, time_ms: head.time_ms, chain: head.meta.chain }
+    }
+}
+
+/// The log around and after a base.
+#[derive(Default)]
+pub(crate) struct Tail {
+    /// The last objects, oldest first.
+    pub(crate) last: VecDeque<Object>,
+    /// The objects after the base, and their size.
+    pub(crate) count: u64,
+    pub(crate) size_bytes: u64,
+}
+
+impl Folder {
+    /// Reads the heads of all bases, the end of the log and the last drills.
+    ///
+    /// # Errors
+    /// [`Error::Store`](crate::Error::Store).
+    pub fn survey(&self) -> Result<Survey> {
+        let bases = self.bases()?;
+        let mut problems = Vec::new();
+        let mut intact = |heads: Vec<Result<ObjectHead>>| -> Vec<ObjectHead> {
+            heads.into_iter().filter_map(|head| head.map_err(|problem| problems.push(problem)).ok()).collect()
+        };
+        let heads = intact(self.heads(&bases)?);
+        let mut tail = self.tail(heads.last().map_or(0, |base| base.last.index))?;
+        let log = intact(self.heads(tail.last.make_contiguous())?);
+        let end = log.last().into_iter().chain(heads.last()).map(End::of).max_by_key(|end| end.index);
+        let (last_drill, drill_passed_ms) = self.drills()?;
+        Ok(Survey {
+            origin: heads.iter().find_map(|base| base.meta.origin.clone()),
+            bases: bases.len(),
+            restorable: end.map(|end| restorable(&heads, end)).unwrap_or_default(),
+            last_drill,
+            drill_passed_ms,
+            problems,
+        })
+    }
+
+    /// Lists the log from the object that may have the entry `base` on.
+    pub(crate) fn tail(&self, base: u64) -> Result<Tail> {
+        let mut tail = Tail::default();
+        self.list(LOG, base.saturating_sub(LOG_ENTRIES_MAX), |page| {
+            for object in page {
+                if object.number > base {
+                    tail.count += 1;
+                    tail.size_bytes = tail.size_bytes.saturating_add(object.size_bytes);
+                }
+                if tail.last.len() == TAIL_OBJECTS_MAX {
+                    tail.last.pop_front();
+                }
+                tail.last.push_back(object);
+            }
+            Ok(ControlFlow::Continue(()))
+        })?;
+        Ok(tail)
+    }
+
+    /// The last drill that can be read, and when the last one ended that passed.
+    pub(crate) fn drills(&self) -> Result<(Option<Drill>, Option<u64>)> {
+        let all = self.all(DRILL)?;
+        let heads = self.heads(&all[all.len().saturating_sub(DRILLS_READ_MAX)..])?;
+        let mut drills: Vec<Drill> = heads.into_iter().filter_map(|head| head.ok()?.meta.drill).collect();
+        let passed = drills.iter().rfind(|drill| drill.outcome == DrillOutcome::Passed);
+        let passed_ms = passed.map(|drill| drill.ended_ms);
+        Ok((drills.pop(), passed_ms))
+    }
+}
+
+/// The times that these bases, oldest first, and a log with this end can restore.
+pub(crate) fn restorable(bases: &[ObjectHead], end: End) -> Vec<Range> {
+    let mut ranges: Vec<Range> = Vec::new();
+    let mut previous = None;
+    // Extends the last range along a chain, and returns whether the chain continues it.
+    let extend = |ranges: &mut Vec<Range>, previous: Option<u64>, next: End| {
+        let is_connected = previous.is_some_and(|index| next.chain.after <= index);
+        if let Some(last) = ranges.last_mut() {
+            let reached_ms = if is_connected { Some(next.time_ms) } else { next.chain.gap_from_ms };
+            last.to_ms = last.to_ms.max(reached_ms.unwrap_or(0));
+        }
+        is_connected
+    };
+    for base in bases {
+        if !extend(&mut ranges, previous, End::of(base)) {
+            ranges.push(Range { from_ms: base.time_ms, to_ms: base.time_ms });
+        }
+        previous = Some(base.last.index);
+    }
+    extend(&mut ranges, previous, end);
+    ranges
+}

@@ -1,0 +1,50 @@
+//! Forms a new cluster: an empty one, or one that begins with a restored state.
+//!
+//! A restored state becomes a snapshot whose membership has all seeds as voters. It ends with an entry of term
+//! 0 and of no node, as the first entry of an empty cluster does. So every leader has a later term, whatever vote
+//! a crash leaves, and the snapshot on disk is the one step that forms the cluster. The other seeds have no
+//! log and no membership: they vote for this node, and get the snapshot from it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use openraft::{Membership, Snapshot, StoredMembership, Vote};
+use vaylix_engine::sequence::Sequence;
+use vaylix_engine::state::StateView;
+use vaylix_engine::wal::RecordId;
+
+use super::applied_state::AppliedState;
+use super::{Image, Member, Raft, codec};
+use crate::clock;
+use crate::config::Origin;
+use crate::error::StartError;
+
+/// The state with which the new cluster begins; `None` for the empty one.
+pub(super) async fn ask(origin: Option<&Origin>) -> Option<StateView> {
+    origin?().await
+}
+
+/// Makes `members` the voters of a new cluster. With a `state`, no election has begun on return.
+pub(super) async fn form(
+    raft: &Raft,
+    applied_state: &Arc<AppliedState>,
+    members: BTreeMap<u64, Member>,
+    state: Option<StateView>,
+) -> Result<(), StartError> {
+    let failed = |error: &dyn std::fmt::Display| StartError::Consensus(error.to_string());
+    let Some((index, mut root)) = state.and_then(|state| Some((state.applied().map(Sequence::get)?, state)))
+    else {
+        return raft.initialize(members).await.map_err(|error| failed(&error));
+    };
+    root.skip_revisions(clock::now_ms());
+    let last = codec::log_id(&RecordId { term: 0, leader: 0, index });
+    let membership = Membership::new(vec![members.keys().copied().collect()], members);
+    let meta = codec::snapshot_meta(last, StoredMembership::new(Some(last), membership));
+    let (storing, received) = (applied_state.clone(), (meta.clone(), root.clone()));
+    let stored = tokio::task::spawn_blocking(move || storing.store_received(&received.0, &received.1));
+    stored.await.map_err(|error| failed(&error))??;
+    applied_state.leadership_state().incoming_snapshot.expect(index);
+    let snapshot = Snapshot { meta, snapshot: Box::new(Image(Some(root))) };
+    raft.install_full_snapshot(Vote::new_committed(0, 0), snapshot).await.map_err(|error| failed(&error))?;
+    Ok(())
+}

@@ -1,0 +1,61 @@
+//! The continuous archive.
+
+use vaylix_access::archive::{self, ArchiveReport, Phase};
+use vaylix_admin_proto::v1::*;
+use vaylix_settings::timestamp::millis;
+
+use crate::auth::{RequestAuth, header};
+use crate::error::Result;
+
+pub(crate) async fn get(auth: RequestAuth, _: GetArchiveRequest) -> Result<GetArchiveResponse> {
+    let mut caller = auth.identify().await?;
+    let report = caller.archive().await?;
+    let header = header(&caller);
+    let Some(ArchiveReport { location, schedule, status }) = report else {
+        return Ok(GetArchiveResponse { header, state: ArchiveState::Off.into(), ..Default::default() });
+    };
+    let state = match status.phase {
+        Phase::Standby => ArchiveState::Standby,
+        Phase::Starting => ArchiveState::Starting,
+        Phase::Archiving => ArchiveState::Archiving,
+        Phase::Failing => ArchiveState::Failing,
+        Phase::Conflict => ArchiveState::Conflict,
+    };
+    let range = |range: &archive::Range| RestorableRange { from_ms: range.from_ms, to_ms: range.to_ms };
+    Ok(GetArchiveResponse {
+        header,
+        state: state.into(),
+        location,
+        error: status.error.map(|error| error.to_string()).unwrap_or_default(),
+        lag_ms: status.lag_ms,
+        archived_index: status.archived_index,
+        restorable: status.restorable.iter().map(range).collect(),
+        last_drill: status.last_drill.map(drill),
+        drill_passed_at_ms: status.drill_passed_ms.unwrap_or(0),
+        drill_interval_ms: schedule.drill_interval.map_or(0, millis),
+        drill_progress: status.drill_progress.unwrap_or_default(),
+        base_uploaded_bytes: status.base_uploaded_bytes,
+    })
+}
+
+fn drill(drill: archive::Drill) -> Drill {
+    let outcome = match drill.outcome {
+        archive::DrillOutcome::Passed => DrillOutcome::Passed,
+        archive::DrillOutcome::Failed => DrillOutcome::Failed,
+        archive::DrillOutcome::Skipped => DrillOutcome::Skipped,
+    };
+    let archive::Drill { ended_ms: ended_at_ms, duration_ms, keys: key_count, reason, .. } = drill;
+    Drill { outcome: outcome.into(), ended_at_ms, duration_ms, key_count, reason }
+}
+
+pub(crate) async fn flush(auth: RequestAuth, _: FlushArchiveRequest) -> Result<FlushArchiveResponse> {
+    let mut caller = auth.identify().await?;
+    let archived_index = caller.flush_archive().await?;
+    Ok(FlushArchiveResponse { header: header(&caller), archived_index })
+}
+
+pub(crate) async fn start_drill(auth: RequestAuth, _: StartDrillRequest) -> Result<StartDrillResponse> {
+    let mut caller = auth.identify().await?;
+    let after_ms = caller.start_drill().await?;
+    Ok(StartDrillResponse { header: header(&caller), after_ms })
+}

@@ -1,0 +1,121 @@
+//! The continuous archive.
+
+use std::time::Duration;
+
+use vaylix_admin_proto::v1::*;
+
+use super::Session;
+use crate::connection::Kind;
+use crate::error::Error;
+use crate::output::print_status;
+use crate::render::table::fields;
+use crate::render::{bytes, keys, time};
+
+/// How often a drill is asked for its progress.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Clone, Copy, Debug, clap::Subcommand)]
+pub(crate) enum ArchiveVerb {
+    /// Show the lag, the times that can be restored and the last drill; fails unless the leader archives
+    Status,
+    /// Wait until the archive can restore every acknowledged write
+    Flush,
+    /// Have the leader restore the archive in memory, and wait for the result
+    Drill,
+}
+
+pub(super) async fn run(mut session: Session, verb: ArchiveVerb) -> Result<(), Error> {
+    match verb {
+        ArchiveVerb::Status => {
+            let status = session.client.call(Kind::READ, GetArchiveRequest {}).await?;
+            session.ui.show(&status, &text(&status))?;
+            let works = matches!(status.state(), ArchiveState::Archiving | ArchiveState::Starting);
+            if works { Ok(()) } else { Err(Error::Negative) }
+        }
+        ArchiveVerb::Flush => {
+            let flushed = flush(&mut session).await?;
+            let done = format!(
+                "the archive has every acknowledged write, up to log entry {}",
+                flushed.archived_index
+            );
+            session.ui.show(&flushed, &done)
+        }
+        ArchiveVerb::Drill => drill(session).await,
+    }
+}
+
+/// A flush changes nothing that a second one would not, so another node may be asked.
+async fn flush(session: &mut Session) -> Result<FlushArchiveResponse, Error> {
+    session.client.call(Kind::LONG_READ, FlushArchiveRequest {}).await
+}
+
+async fn drill(mut session: Session) -> Result<(), Error> {
+    flush(&mut session).await?;
+    let after_ms = session.client.call(Kind::CHANGE, StartDrillRequest {}).await?.after_ms;
+    let mut shown = String::new();
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let status = session.client.call(Kind::READ, GetArchiveRequest {}).await?;
+        if status.drill_progress.is_empty() {
+            let drill = status.last_drill.filter(|drill| drill.ended_at_ms >= after_ms);
+            let drill =
+                drill.ok_or_else(|| Error::Local("the drill has ended with its leader: retry".to_owned()))?;
+            session.ui.show(&drill, &format!("the drill {}", outcome(&drill)))?;
+            return if drill.outcome() == DrillOutcome::Passed { Ok(()) } else { Err(Error::Negative) };
+        }
+        if !status.error.is_empty() {
+            return Err(Error::Local(format!("the drill is delayed: {}", status.error)));
+        }
+        if status.drill_progress != shown {
+            shown = status.drill_progress;
+            print_status(&shown)?;
+        }
+    }
+}
+
+fn text(status: &GetArchiveResponse) -> String {
+    let state = match status.state() {
+        ArchiveState::Off => return "there is no archive: start the servers with --archive".to_owned(),
+        ArchiveState::Standby => "unknown: no leader answers",
+        ArchiveState::Starting => "starting",
+        ArchiveState::Archiving => "archiving",
+        ArchiveState::Failing => "failing",
+        ArchiveState::Conflict => "conflict",
+        ArchiveState::Unspecified => "unknown",
+    };
+    let mut lines = vec![("Location", status.location.clone()), ("State", state.to_owned())];
+    lines.extend((!status.error.is_empty()).then(|| ("Error", status.error.clone())));
+    if status.state() == ArchiveState::Standby {
+        return fields(&lines);
+    }
+    lines.push(("Lag", seconds(status.lag_ms)));
+    lines.extend(status.base_uploaded_bytes.map(|count| ("New base", format!("{} so far", bytes(count)))));
+    let span =
+        |from_ms, to_ms| format!("{} to {}", time::timestamp_millis(from_ms), time::timestamp_millis(to_ms));
+    let mut previous = None;
+    for RestorableRange { from_ms, to_ms } in &status.restorable {
+        lines.extend(previous.replace(*to_ms).map(|end_ms| ("Gap", span(end_ms, *from_ms))));
+        lines.push(("Restorable", span(*from_ms, *to_ms)));
+    }
+    let last = |drill: &Drill| format!("{}, {}", time::timestamp(drill.ended_at_ms), outcome(drill));
+    lines.push(("Last drill", status.last_drill.as_ref().map_or("-".to_owned(), last)));
+    if status.last_drill.as_ref().is_some_and(|drill| drill.outcome() != DrillOutcome::Passed) {
+        lines.push(("Last passed", time::timestamp(status.drill_passed_at_ms)));
+    }
+    lines.extend((!status.drill_progress.is_empty()).then(|| ("Drill now", status.drill_progress.clone())));
+    fields(&lines)
+}
+
+fn outcome(drill: &Drill) -> String {
+    match drill.outcome() {
+        DrillOutcome::Passed => {
+            format!("passed: {} in {}", keys(drill.key_count), seconds(drill.duration_ms))
+        }
+        DrillOutcome::Failed => format!("failed: {}", drill.reason),
+        DrillOutcome::Skipped | DrillOutcome::Unspecified => format!("was skipped: {}", drill.reason),
+    }
+}
+
+fn seconds(ms: u64) -> String {
+    format!("{}.{} s", ms / 1000, ms % 1000 / 100)
+}

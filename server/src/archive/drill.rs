@@ -1,0 +1,117 @@
+//! A drill is `vaylix archive verify` in a child process. In the server, a second state would count against the
+//! memory limit and stop writes.
+//!
+//! The child ends itself before it takes the free memory: a kill by the kernel can take the whole container. It
+//! also ends when its standard input does, which the server keeps open.
+
+use std::ffi::OsString;
+use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
+use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread;
+use std::time::Duration;
+
+use vaylix_archive::{DrillContext, Driller, Verdict};
+use vaylix_engine::progress;
+use vaylix_proto::Code;
+
+/// The exit status of a child that has reached its memory limit.
+const OUT_OF_MEMORY: i32 = 3;
+/// The server keeps this part (1/4) of the free memory, to grow meanwhile.
+const SPARED_PART: u64 = 4;
+/// How often the child checks its memory, and the server the child.
+const CHECK_INTERVAL: Duration = Duration::from_millis(10);
+/// Where all cores are busy, the child gets a tenth of the time of a thread that serves clients.
+const NICENESS: i32 = 10;
+
+/// Drills with these settings of the store.
+pub(super) fn in_child_process(store: Vec<OsString>) -> Driller {
+    Arc::new(move |context| {
+        run(&store, context)
+            .unwrap_or_else(|error| Verdict::Skipped(format!("cannot run the drill: {error}")))
+    })
+}
+
+fn run(store: &[OsString], context: &DrillContext<'_>) -> io::Result<Verdict> {
+    let memory_bytes = vaylix_access::free_memory_bytes().map_or(u64::MAX, |free| free - free / SPARED_PART);
+    // This release, also after an upgrade has replaced its file.
+    let program = Some(PathBuf::from("/proc/self/exe")).filter(|path| path.exists());
+    let mut command = Command::new(program.map_or_else(std::env::current_exe, Ok)?);
+    command.arg0("vaylix").args(["archive", "verify"]).args(store);
+    command.args([format!("--cluster={}", context.cluster), format!("--drill-memory-bytes={memory_bytes}")]);
+    // The arguments are complete, and the settings file may have been edited since the start.
+    command.env_remove("VAYLIX_CONFIG").env_remove("RUST_LOG");
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    let (mut input, messages) = (child.stdin.take(), child.stderr.take().expect("it is piped"));
+    let (status, last_line) = thread::scope(|scope| {
+        let reader = thread::Builder::new().spawn_scoped(scope, || {
+            let lines = BufReader::new(messages).lines().map_while(Result::ok);
+            let marker = format!("{}: ", progress::TARGET);
+            lines
+                .inspect(|line| {
+                    line.split_once(&marker).into_iter().for_each(|(_, step)| (context.report)(step))
+                })
+                .last()
+        });
+        loop {
+            if reader.is_err() || context.is_cancelled.load(Ordering::Relaxed) {
+                drop(input.take());
+            }
+            if let Some(status) = child.try_wait()? {
+                return io::Result::Ok((status, reader?.join().ok().flatten().unwrap_or_default()));
+            }
+            thread::sleep(CHECK_INTERVAL);
+        }
+    })?;
+    let mut output = String::new();
+    child.stdout.take().expect("it is piped").read_to_string(&mut output)?;
+    let number =
+        |key: &str| output.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('=')?.parse().ok());
+    let (code, reason) = last_line.split_once(": ").unwrap_or_default();
+    let is_of_archive =
+        [Code::ChecksumValidationFailure, Code::EncryptedStorageFailure, Code::RestorePointUnavailable]
+            .iter()
+            .any(|known| code.contains(known.code()));
+    Ok(match (status.code(), number("base_index").zip(number("keys"))) {
+        (Some(0), Some((base_index, keys))) => Verdict::Passed { base_index, keys },
+        (Some(OUT_OF_MEMORY), _) => Verdict::Skipped(format!(
+            "it needs more than the {} MiB of memory that are free: run `vaylix archive verify` elsewhere",
+            memory_bytes >> 20
+        )),
+        (Some(1), _) if is_of_archive => Verdict::Failed(reason.to_owned()),
+        (Some(1), _) => Verdict::Skipped(reason.to_owned()),
+        _ => Verdict::Skipped(format!("the drill has ended with {status}: {last_line}")),
+    })
+}
+
+/// Makes this process the child of a drill. Call it before other threads start: they inherit the priority.
+pub(crate) fn confine(memory_bytes: u64) -> io::Result<()> {
+    let niceness = rustix::process::getpriority_process(None)?.max(NICENESS);
+    rustix::process::setpriority_process(None, niceness)?;
+    if let Err(error) = std::fs::write("/proc/self/oom_score_adj", "1000") {
+        tracing::debug!(%error, "cannot make the drill the first choice of the kernel's OOM killer");
+    }
+    let check_memory = move || {
+        if vaylix_access::resident_bytes().is_some_and(|resident| resident > memory_bytes) {
+            // The exit status says it too.
+            drop(writeln!(io::stderr(), "the drill has reached its memory limit"));
+            std::process::exit(OUT_OF_MEMORY);
+        }
+    };
+    check_memory();
+    thread::Builder::new().spawn(move || {
+        loop {
+            thread::sleep(CHECK_INTERVAL);
+            check_memory();
+        }
+    })?;
+    thread::Builder::new().spawn(|| {
+        // An error ends the input as well.
+        drop(io::copy(&mut io::stdin(), &mut io::sink()));
+        std::process::exit(1);
+    })?;
+    Ok(())
+}

@@ -1,0 +1,207 @@
+//! The settings of the archive, and the arguments of `vaylix archive`.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand, ValueEnum};
+use vaylix_archive::{Location, parse_cluster};
+use vaylix_consensus::ClusterId;
+use vaylix_settings::Unit::{Bytes, Count, Days, Milliseconds};
+use vaylix_settings::boolean;
+
+use crate::flags::with_variable;
+use crate::value_parser::{any, between, path, text, time, word};
+
+const ARCHIVE: &str = "Archive";
+const HOUR_MS: u64 = 60 * 60 * 1000;
+/// A hundred years.
+const DAYS_MAX: u64 = 36_500;
+
+/// The settings of a server.
+#[derive(Args)]
+pub(crate) struct ArchiveFlags {
+    #[command(flatten)]
+    pub(crate) store: StoreFlags,
+
+    /// Upload the log at this interval; a disaster loses about this much.
+    #[arg(long, default_value_t = 1000, help_heading = ARCHIVE,
+          value_parser = between::<u64>(Milliseconds, 10, HOUR_MS))]
+    pub(crate) archive_interval_ms: u64,
+
+    /// After a drill has passed, delete what no time within this many days needs; 0: delete nothing.
+    #[arg(long, default_value_t = 14, help_heading = ARCHIVE, value_parser = between::<u64>(Days, 0, DAYS_MAX))]
+    pub(crate) archive_keep_days: u64,
+
+    /// Restore the archive in memory at this interval, to prove it; 0: only on request.
+    #[arg(long, default_value_t = 24, help_heading = ARCHIVE, value_parser = hours)]
+    pub(crate) archive_drill_hours: u64,
+
+    /// Let empty nodes form an empty cluster although the location has the archive of another one.
+    #[arg(long, help_heading = ARCHIVE, value_parser = boolean)]
+    pub(crate) archive_shared: bool,
+
+    /// Rebuild the cluster from the archive at this location, if all its nodes are empty. Without effect on nodes
+    /// with data.
+    #[arg(long, value_name = "LOCATION", help_heading = ARCHIVE, value_parser = Location::parse)]
+    pub(crate) restore_from: Option<Location>,
+
+    /// Time to restore, such as 2026-01-31T08:00:00Z, 1h (ago), or milliseconds since 1970 [default: the newest].
+    #[arg(long, value_name = "TIME", help_heading = ARCHIVE, value_parser = past_time)]
+    pub(crate) restore_at: Option<u64>,
+
+    /// Cluster to restore, if the location has several.
+    #[arg(long, value_name = "ID", help_heading = ARCHIVE, value_parser = parse_cluster)]
+    pub(crate) restore_cluster: Option<ClusterId>,
+}
+
+/// What reading and writing an archive have in common.
+#[derive(Args, Clone)]
+#[command(mut_args = with_archive_variable)]
+pub(crate) struct StoreFlags {
+    /// Location of the continuous archive: s3://BUCKET/PATH, or file:///DIRECTORY, which must exist and be the same
+    /// for all nodes.
+    #[arg(long, value_name = "LOCATION", help_heading = ARCHIVE, value_parser = Location::parse)]
+    pub(crate) archive: Option<Location>,
+
+    /// File with the key of the archive: 32 random bytes, or their text. Keep a copy away from these machines. If
+    /// repeated, the first key encrypts and all decrypt. VAYLIX_ARCHIVE_KEY can contain one key instead.
+    #[arg(long, value_name = "FILE", value_delimiter = ',', help_heading = ARCHIVE, value_parser = path())]
+    pub(crate) archive_key_file: Vec<PathBuf>,
+
+    /// URL of the S3 server [default: AWS_ENDPOINT_URL, else AWS].
+    #[arg(long, value_name = "URL", help_heading = ARCHIVE, value_parser = text)]
+    pub(crate) archive_endpoint: Option<String>,
+
+    /// Region of the bucket [default: AWS_REGION, else us-east-1].
+    #[arg(long, value_name = "REGION", help_heading = ARCHIVE, value_parser = text)]
+    pub(crate) archive_region: Option<String>,
+
+    /// PEM file with certificate authorities to trust for the S3 server instead of the system's.
+    #[arg(long, value_name = "FILE", help_heading = ARCHIVE, value_parser = path())]
+    pub(crate) archive_ca_cert: Option<PathBuf>,
+
+    /// Source of the credentials for S3 [default: static].
+    #[arg(long, value_name = "SOURCE", help_heading = ARCHIVE, value_parser = word::<CredentialSource>())]
+    pub(crate) archive_credentials: Option<CredentialSource>,
+
+    /// File with static credentials: the lines AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=….
+    #[arg(long, value_name = "FILE", help_heading = ARCHIVE, value_parser = path())]
+    pub(crate) archive_credentials_file: Option<PathBuf>,
+}
+
+/// The subcommands read the variables of the server for the store, and none for their own options.
+fn with_archive_variable(option: clap::Arg) -> clap::Arg {
+    if option.get_id().as_str().starts_with("archive") { with_variable("VAYLIX_")(option) } else { option }
+}
+
+impl StoreFlags {
+    /// These settings, completed by those of the server, which its settings file may have.
+    pub(crate) fn or(self, server: &Self) -> Self {
+        let server = server.clone();
+        let has_keys = !self.archive_key_file.is_empty();
+        Self {
+            archive: self.archive.or(server.archive),
+            archive_key_file: if has_keys { self.archive_key_file } else { server.archive_key_file },
+            archive_endpoint: self.archive_endpoint.or(server.archive_endpoint),
+            archive_region: self.archive_region.or(server.archive_region),
+            archive_ca_cert: self.archive_ca_cert.or(server.archive_ca_cert),
+            archive_credentials: self.archive_credentials.or(server.archive_credentials),
+            archive_credentials_file: self.archive_credentials_file.or(server.archive_credentials_file),
+        }
+    }
+
+    /// These settings as a command line.
+    pub(crate) fn arguments(&self) -> Vec<OsString> {
+        let source = self.archive_credentials.and_then(|source| source.to_possible_value());
+        let single = [
+            ("--archive=", self.archive.as_ref().map(|location| location.to_string().into())),
+            ("--archive-endpoint=", self.archive_endpoint.clone().map(OsString::from)),
+            ("--archive-region=", self.archive_region.clone().map(OsString::from)),
+            ("--archive-ca-cert=", self.archive_ca_cert.clone().map(OsString::from)),
+            ("--archive-credentials=", source.map(|source| source.get_name().into())),
+            ("--archive-credentials-file=", self.archive_credentials_file.clone().map(OsString::from)),
+        ];
+        let keys = self.archive_key_file.iter().map(|file| ("--archive-key-file=", Some(file.into())));
+        let given = single.into_iter().chain(keys);
+        given.filter_map(|(option, value)| Some([option.into(), value?].into_iter().collect())).collect()
+    }
+}
+
+/// The sources of credentials for S3.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum CredentialSource {
+    /// --archive-credentials-file, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
+    Static,
+    /// AWS STS, for AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN
+    WebIdentity,
+    /// The agent of ECS or of EKS Pod Identity
+    Container,
+    /// The metadata service of the machine
+    Instance,
+}
+
+/// Tools that read an archive.
+#[derive(Subcommand)]
+pub(crate) enum ArchiveCommand {
+    /// Show the clusters at a location, their origins, the times that they can restore, gaps and drills.
+    List(StoreFlags),
+    /// Restore the newest state in memory, from the base before the newest, and compare all digests.
+    Verify(Verify),
+    /// Write the keys as they were at a time into a backup file, without users and without keys of leases.
+    Export(Export),
+}
+
+#[derive(Args)]
+pub(crate) struct Verify {
+    /// Cluster to verify, if the location has several.
+    #[arg(long, value_name = "ID", value_parser = parse_cluster)]
+    pub(crate) cluster: Option<ClusterId>,
+
+    /// Run as the drill of a server: at a low priority, within this memory, and no longer than that server.
+    #[arg(long, hide = true, value_parser = any::<u64>(Bytes))]
+    pub(crate) drill_memory_bytes: Option<u64>,
+
+    #[command(flatten)]
+    pub(crate) store: StoreFlags,
+}
+
+#[derive(Args)]
+pub(crate) struct Export {
+    /// File to create, with mode 0600; it is not encrypted.
+    #[arg(long, value_name = "FILE", value_parser = path())]
+    pub(crate) to: PathBuf,
+
+    /// Time to restore, such as 2026-01-31T08:00:00Z, 1h (ago), or milliseconds since 1970 [default: the newest].
+    #[arg(long, value_name = "TIME", value_parser = past_time)]
+    pub(crate) at: Option<u64>,
+
+    /// Export only the keys that begin with this text.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    pub(crate) prefix: String,
+
+    /// Cluster to read, if the location has several.
+    #[arg(long, value_name = "ID", value_parser = parse_cluster)]
+    pub(crate) cluster: Option<ClusterId>,
+
+    #[command(flatten)]
+    pub(crate) store: StoreFlags,
+}
+
+/// A number of hours, or a time with a unit that is whole hours.
+fn hours(text: &str) -> Result<u64, String> {
+    let with_unit = || match between::<u64>(Milliseconds, 0, DAYS_MAX * 24 * HOUR_MS)(text)? {
+        ms if ms % HOUR_MS == 0 => Ok(ms / HOUR_MS),
+        _ => Err("the value is no whole number of hours".to_owned()),
+    };
+    if text.contains(char::is_alphabetic) { with_unit() } else { between(Count, 0, DAYS_MAX * 24)(text) }
+}
+
+/// A time in the future is a local time without its offset, and would restore the damage too.
+fn past_time(text: &str) -> Result<u64, &'static str> {
+    const CLOCK_OFFSET_MAX_MS: u64 = 60_000;
+    let time_ms = time(text)?;
+    if time_ms > vaylix_settings::timestamp::now_ms() + CLOCK_OFFSET_MAX_MS {
+        return Err("the time is in the future; a time without an offset is in UTC");
+    }
+    Ok(time_ms)
+}

@@ -1,0 +1,154 @@
+//! Connects the archive to the node: before a new cluster is formed, and while the server runs.
+
+pub(crate) mod drill;
+pub(crate) mod flags;
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use tokio::sync::{mpsc, oneshot};
+use vaylix_access::Gateway;
+use vaylix_archive::{
+    Archive, Archiver, Credentials, Error, Location, NewCluster, RestoreRequest, RestoredFrom, S3Settings,
+    Schedule,
+};
+use vaylix_consensus::{Node, Origin};
+use vaylix_engine::Kek;
+use vaylix_engine::progress::ProgressTracker;
+
+use self::flags::{ArchiveFlags, CredentialSource, StoreFlags};
+use crate::error::{ServerError, refuse};
+use crate::flags::{Flags, SECONDS_PER_DAY};
+use crate::kek::KekSource;
+
+/// Checks the settings against each other.
+pub(crate) fn check(flags: &Flags) -> Result<(), ServerError> {
+    let ArchiveFlags { store, restore_from, restore_at, restore_cluster, .. } = &flags.archive;
+    if restore_from.is_none() && (restore_at.is_some() || restore_cluster.is_some()) {
+        return refuse("--restore-at and --restore-cluster need --restore-from");
+    }
+    let resolved = |path: &std::path::Path| path.canonicalize().or_else(|_| std::path::absolute(path)).ok();
+    if let Some(Location::Directory(directory)) = &store.archive
+        && resolved(directory)
+            .zip(resolved(&flags.data_dir))
+            .is_some_and(|(archive, data)| archive.starts_with(data))
+    {
+        return refuse("--archive is within the data directory, and would be lost with it");
+    }
+    Ok(())
+}
+
+/// Reads the keys, each file once: it may be a pipe.
+pub(crate) fn keys(store: &StoreFlags) -> Result<Vec<Kek>, ServerError> {
+    let files = store.archive_key_file.iter().map(|file| Some(file.as_path()));
+    let sources = files.chain(store.archive_key_file.is_empty().then_some(None));
+    sources.filter_map(|file| KekSource::of_archive(file).read().transpose()).collect()
+}
+
+/// The archive at `location`. Makes no request.
+pub(crate) fn open(location: &Location, store: &StoreFlags, keys: Vec<Kek>) -> Result<Archive, ServerError> {
+    let credentials = match (store.archive_credentials, store.archive_credentials_file.clone()) {
+        (None | Some(CredentialSource::Static), file) => Credentials::Static(file),
+        (Some(_), Some(_)) => {
+            return refuse("--archive-credentials-file is for --archive-credentials static");
+        }
+        (Some(CredentialSource::WebIdentity), None) => Credentials::WebIdentity,
+        (Some(CredentialSource::Container), None) => Credentials::Container,
+        (Some(CredentialSource::Instance), None) => Credentials::Instance,
+    };
+    let (endpoint, region) = (store.archive_endpoint.clone(), store.archive_region.clone());
+    let settings = S3Settings { endpoint, region, ca_cert: store.archive_ca_cert.clone(), credentials };
+    Ok(Archive::open(location.clone(), &settings, keys)?)
+}
+
+/// What a server does with archives; nothing without their settings.
+pub(crate) struct Setup {
+    archive: Option<Archive>,
+    restore: Option<RestoreRequest>,
+    store: StoreFlags,
+    schedule: Schedule,
+    is_shared: bool,
+    restored_from: Arc<OnceLock<RestoredFrom>>,
+    refusals: (mpsc::Sender<Error>, mpsc::Receiver<Error>),
+}
+
+impl Setup {
+    /// Reads keys and credentials.
+    pub(crate) fn open(flags: &ArchiveFlags) -> Result<Self, ServerError> {
+        let store = flags.store.clone();
+        let is_used = store.archive.is_some() || flags.restore_from.is_some();
+        if !is_used && (!store.archive_key_file.is_empty() || store.archive_endpoint.is_some()) {
+            tracing::warn!("nothing is archived: the settings of an archive are given, but --archive is not");
+        }
+        let keys = if is_used { keys(&store)? } else { Vec::new() };
+        let open = |location: &Option<Location>| {
+            location.as_ref().map(|location| open(location, &store, keys.clone())).transpose()
+        };
+        let (cluster, at_ms) = (flags.restore_cluster, flags.restore_at);
+        let unless_zero = |seconds| (seconds > 0).then(|| Duration::from_secs(seconds));
+        Ok(Self {
+            archive: open(&store.archive)?,
+            restore: open(&flags.restore_from)?.map(|archive| RestoreRequest { archive, cluster, at_ms }),
+            schedule: Schedule {
+                interval: Duration::from_millis(flags.archive_interval_ms),
+                keep: unless_zero(flags.archive_keep_days * SECONDS_PER_DAY),
+                drill_interval: unless_zero(flags.archive_drill_hours * 60 * 60),
+            },
+            store,
+            is_shared: flags.archive_shared,
+            restored_from: Arc::default(),
+            refusals: mpsc::channel(1),
+        })
+    }
+
+    /// What the node asks before it forms a cluster. After a [refusal](Self::refusal) it gets no answer.
+    pub(crate) fn origin(&self, tracker: &ProgressTracker) -> Option<Origin> {
+        let new = NewCluster {
+            restore: self.restore.clone(),
+            unused: self.archive.clone().filter(|_| !self.is_shared),
+            restored_from: self.restored_from.clone(),
+            tracker: tracker.clone(),
+        };
+        if new.restore.is_none() && new.unused.is_none() {
+            return None;
+        }
+        let refusals = self.refusals.0.clone();
+        Some(Arc::new(move || {
+            let (new, refusals) = (new.clone(), refusals.clone());
+            Box::pin(async move {
+                let (done, state) = oneshot::channel();
+                // No thread of the runtime: a stop would wait for that. Then the receiver is gone.
+                let thread = std::thread::Builder::new().spawn(move || drop(done.send(new.state())));
+                let refusal = match (thread, state.await) {
+                    (_, Ok(Ok(state))) => return state,
+                    (_, Ok(Err(refusal))) => refusal,
+                    (Err(error), _) => Error::Store(format!("cannot start a thread: {error}")),
+                    (Ok(_), Err(_)) => Error::Store("the restore panicked".to_owned()),
+                };
+                // Without a receiver the server is stopping already.
+                drop(refusals.send(refusal).await);
+                std::future::pending().await
+            })
+        }))
+    }
+
+    /// Returns when this node must not form its cluster. The server then ends, with the node still empty.
+    pub(crate) async fn refusal(&mut self) -> ServerError {
+        self.refusals.1.recv().await.expect("`self` has a sender").into()
+    }
+
+    /// Begins to archive whenever the node leads.
+    pub(crate) fn start(&self, node: &Node, gateway: &Gateway) -> Result<Option<Archiver>, ServerError> {
+        if self.restore.is_some() && self.restored_from.get().is_none() && node.status().last_index > 0 {
+            tracing::info!("--restore-from has no effect: this node has data");
+        }
+        let Some(archive) = self.archive.clone() else { return Ok(None) };
+        tracing::info!(location = %archive.location(), "the leader archives the log");
+        let driller = drill::in_child_process(self.store.arguments());
+        let archiver =
+            Archiver::start(node.clone(), archive, self.schedule, driller, self.restored_from.clone());
+        let archiver = archiver.map_err(ServerError::Runtime)?;
+        gateway.set_archiver(archiver.clone());
+        Ok(Some(archiver))
+    }
+}

@@ -1,0 +1,129 @@
+//! `vaylix archive`: its output.
+
+use std::fs::{self, OpenOptions};
+use std::io;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+
+use vaylix_archive::{Archive, DrillOutcome, Error, Restored, Survey, shown_time};
+use vaylix_engine::dump;
+use vaylix_engine::progress::ProgressTracker;
+use vaylix_settings::shown;
+
+use super::{line, or_none};
+use crate::archive::flags::{ArchiveCommand, ArchiveFlags, Export, StoreFlags, Verify};
+use crate::archive::{self, drill};
+use crate::error::{ServerError, refuse};
+
+pub(super) fn run(command: ArchiveCommand, server: &ArchiveFlags) -> Result<String, ServerError> {
+    let open = |store: StoreFlags| {
+        let store = store.or(&server.store);
+        let Some(location) = &store.archive else { return refuse("name the location with --archive") };
+        archive::open(location, &store, archive::keys(&store)?)
+    };
+    let tracker = ProgressTracker::default();
+    match command {
+        ArchiveCommand::List(store) => list(&open(store)?),
+        ArchiveCommand::Verify(Verify { cluster, drill_memory_bytes, store }) => {
+            drill_memory_bytes.map(drill::confine).transpose().map_err(ServerError::Runtime)?;
+            let restored = open(store)?.choose(cluster, "--cluster")?.verify(&tracker)?;
+            Ok(summary(&restored, restored.state.len() as u64))
+        }
+        ArchiveCommand::Export(Export { to, at, prefix, cluster, store }) => {
+            if to == Path::new("-") {
+                return refuse("--to names a file, not standard output");
+            }
+            // Before the restore, which may take long.
+            if to.symlink_metadata().is_ok() {
+                return Err(not_written(&to)(io::ErrorKind::AlreadyExists.into()));
+            }
+            let restored = open(store)?.choose(cluster, "--cluster")?.restore(at, &tracker)?;
+            let keys = export(&restored, at.unwrap_or(restored.time_ms), &prefix, &to)?;
+            Ok(summary(&restored, keys))
+        }
+    }
+}
+
+fn list(archive: &Archive) -> Result<String, ServerError> {
+    let mut out = String::new();
+    let folders = archive.folders()?;
+    line(&mut out, "cluster_count", folders.len());
+    let mut problem = None;
+    let mut is_any_readable = false;
+    for folder in folders {
+        let Survey { origin, bases, restorable, last_drill, drill_passed_ms, problems } = folder.survey()?;
+        is_any_readable |= !restorable.is_empty();
+        // One wrong key is the problem of every object.
+        if let Some(last) = problems.last() {
+            tracing::warn!("{} objects cannot be read: {last}", problems.len());
+            problem = Some(last.clone());
+        }
+        out.push('\n');
+        line(&mut out, "cluster", folder.cluster());
+        line(
+            &mut out,
+            "restored_from",
+            or_none(origin.map(|from| format!("{} at {}", from.cluster, shown_time(from.time_ms)))),
+        );
+        line(&mut out, "base_count", bases);
+        let span = |from_ms, to_ms| format!("{}/{}", shown_time(from_ms), shown_time(to_ms));
+        let mut previous = None;
+        for range in &restorable {
+            if let Some(end_ms) = previous.replace(range.to_ms) {
+                line(&mut out, "gap", span(end_ms, range.from_ms));
+            }
+            line(&mut out, "restorable", span(range.from_ms, range.to_ms));
+        }
+        let drill = last_drill.map(|drill| match drill.outcome {
+            DrillOutcome::Passed => format!("{} passed", shown_time(drill.ended_ms)),
+            DrillOutcome::Failed => format!("{} failed: {}", shown_time(drill.ended_ms), drill.reason),
+            DrillOutcome::Skipped => format!("{} skipped: {}", shown_time(drill.ended_ms), drill.reason),
+        });
+        line(&mut out, "last_drill", or_none(drill));
+        line(&mut out, "drill_passed_at", or_none(drill_passed_ms.map(shown_time)));
+    }
+    problem.filter(|_| !is_any_readable).map_or(Ok(out), |problem| Err(problem.into()))
+}
+
+/// Writes the keys that were live at `at_ms`, and returns their number. The file appears whole or not at all.
+fn export(restored: &Restored, at_ms: u64, prefix: &str, path: &Path) -> Result<u64, ServerError> {
+    let mut temporary = path.as_os_str().to_owned();
+    temporary.push(format!(".{}.tmp", std::process::id()));
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(&temporary)
+        .map_err(not_written(path))?;
+    let mut write = || {
+        let summary =
+            dump::write_prefix(&restored.state, prefix, None, at_ms, &mut file).map_err(not_written(path))?;
+        // Applied with --prune, the export of a misspelled prefix would delete the live keys.
+        if summary.entry_count == 0 {
+            let problem = format!("at {} no key began with {}", shown_time(at_ms), shown(prefix));
+            return Err(Error::Unavailable(problem).into());
+        }
+        file.sync_all().and_then(|()| fs::rename(&temporary, path)).map_err(not_written(path))?;
+        Ok(summary.entry_count)
+    };
+    write().inspect_err(|_| {
+        if let Err(error) = fs::remove_file(&temporary) {
+            tracing::warn!(%error, file = %temporary.display(), "cannot delete the unfinished export");
+        }
+    })
+}
+
+fn not_written(path: &Path) -> impl Fn(io::Error) -> ServerError {
+    |source| ServerError::Provision { path: path.to_owned(), source }
+}
+
+fn summary(restored: &Restored, keys: u64) -> String {
+    let mut out = String::new();
+    line(&mut out, "restored_at", shown_time(restored.time_ms));
+    line(&mut out, "restored_index", restored.index);
+    line(&mut out, "base_index", restored.base_index);
+    line(&mut out, "digest", restored.state.digest());
+    line(&mut out, "compared_digests", restored.digests);
+    line(&mut out, "keys", keys);
+    out
+}
