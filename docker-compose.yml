@@ -4,7 +4,8 @@
 #   docker compose --profile lb up -d        ... and HAProxy in front of it
 #   docker compose --profile observability up -d    ... and Prometheus
 #   docker compose --profile tls up -d       all of it with TLS; docs/deployment.md says how
-#   docker compose --profile fourth --profile lb --profile observability --profile tls down -v    everything away, the data too
+#   docker compose --profile archive up -d   all of it with a continuous archive in a volume
+#   docker compose --profile fourth --profile lb --profile observability --profile tls --profile archive down -v    everything away, the data too
 #
 # Ports are published on loopback alone, because the default password is public. VAYLIX_PASSWORD in the file .env is another one; in the
 # environment alone, it would be the known one again after the next `docker compose up` without it.
@@ -18,6 +19,9 @@ x-environment: &environment
   # VAYLIX_ETCD_PORT=2379 in the file .env turns etcd's API on, for containers in the network `vaylix`.
   VAYLIX_ETCD_PORT: ${VAYLIX_ETCD_PORT:-}
   VAYLIX_ETCD_BIND: 0.0.0.0
+  # file:///mnt/archive rebuilds the cluster if the volumes of all nodes are empty.
+  VAYLIX_RESTORE_FROM: ${VAYLIX_RESTORE_FROM:-}
+  VAYLIX_RESTORE_CLUSTER: ${VAYLIX_RESTORE_CLUSTER:-}
   # The certificate authority that the nodes trust, with TLS.
   SSL_CERT_FILE: /run/vaylix/ca.pem
   VAYLIX_USER: vaylix
@@ -90,6 +94,7 @@ services:
     volumes:
       - n1:/var/lib/vaylix
       - shared:/run/vaylix:ro
+      - archive:/mnt/archive
 
   n2:
     <<: *node
@@ -104,6 +109,7 @@ services:
     volumes:
       - n2:/var/lib/vaylix
       - shared:/run/vaylix:ro
+      - archive:/mnt/archive
 
   n3:
     <<: *node
@@ -118,6 +124,7 @@ services:
     volumes:
       - n3:/var/lib/vaylix
       - shared:/run/vaylix:ro
+      - archive:/mnt/archive
 
   # A fourth node, which the tour takes in. It knows where to ask, and waits until it is made a member.
   n4:
@@ -132,6 +139,7 @@ services:
     volumes:
       - n4:/var/lib/vaylix
       - shared:/run/vaylix:ro
+      - archive:/mnt/archive
 
   # The cluster's secret.
   secrets:
@@ -164,6 +172,21 @@ services:
     container_name: vaylix-tls
     command: ["vaylix", "provision", "--dir", "/run/vaylix", "--tls-host", "n1", "--tls-host", "n2", "--tls-host", "n3",
               "--tls-host", "n4", "--tls-name", "haproxy", "--settings", "tls"]
+
+  # A key, and settings for an archive. As `tls`, it waits for nothing.
+  archive:
+    <<: *provision
+    profiles: [archive]
+    container_name: vaylix-archive
+    environment:
+      VAYLIX_DATA_DIR: /run/vaylix
+      # So that this volume is given to the server's user too.
+      VAYLIX_BACKUP_DIR: /mnt/archive
+    volumes:
+      - shared:/run/vaylix
+      - archive:/mnt/archive
+    command: ["vaylix", "provision", "--dir", "/run/vaylix", "--tls-host", "n1", "--tls-host", "n2", "--tls-host", "n3",
+              "--tls-host", "n4", "--tls-name", "haproxy", "--settings", "plain", "--archive", "file:///mnt/archive"]
 
   # Writes on port 9273 reach the leader, reads on 9275 any node that is up to date.
   haproxy:
@@ -201,3 +224,4 @@ volumes:
   n3:
   n4:
   shared:
+  archive:

@@ -219,3 +219,55 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "maintenance mode has been on for an hour"
+
+      # The leader has the figures of the archive, and they move with the leadership.
+      - alert: VaylixArchiveLags
+        expr: max by (job) (vaylix_archive_lag_seconds{job="vaylix"}) > 60
+        labels: { severity: page }
+        annotations:
+          summary: "the archive lacks writes that are older than a minute"
+          description: "vaylixctl archive status says why. See docs/recovery.md, When the archive fails."
+
+      - alert: VaylixArchiveUnreachable
+        expr: vaylix_archive_reachable{job="vaylix"} == 0
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }} cannot use the archive"
+          description: "The log of the node says why. See docs/recovery.md, When the archive fails."
+
+      - alert: VaylixArchiveConflict
+        expr: max by (job) (vaylix_archive_conflict{job="vaylix"}) == 1
+        labels: { severity: page }
+        annotations:
+          summary: "archiving has stopped: the archive has entries that this cluster has not written"
+          description: "See docs/recovery.md, When the archive fails."
+
+      # A node can leave a gap before its first scrape.
+      - alert: VaylixArchiveGap
+        expr: |
+          increase(vaylix_archive_gaps_total{job="vaylix"}[1h]) > 0
+          or vaylix_archive_gaps_total{job="vaylix"} > 0
+            unless present_over_time(vaylix_archive_gaps_total{job="vaylix"}[1h] offset 1h)
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }} has left a gap in the archive"
+          description: "vaylixctl archive status shows the times that cannot be restored. See docs/recovery.md, When the archive fails."
+
+      - alert: VaylixArchiveDrillFailed
+        expr: max by (job) (vaylix_archive_drill_failed{job="vaylix"}) == 1
+        labels: { severity: page }
+        annotations:
+          summary: "the last drill could not restore the archive"
+          description: "vaylixctl archive status has the reason. See docs/recovery.md, Drills."
+
+      # The hour is for the first drill.
+      - alert: VaylixArchiveNotProven
+        expr: |
+          time() - max by (job) (vaylix_archive_drill_passed_timestamp_seconds{job="vaylix"})
+          > 2 * max by (job) (vaylix_archive_drill_interval_seconds{job="vaylix"} > 0)
+        for: 1h
+        labels: { severity: ticket }
+        annotations:
+          summary: "no drill has passed for two intervals"
+          description: "The archive deletes nothing meanwhile. See docs/recovery.md, Drills."

@@ -477,6 +477,10 @@ pub(crate) struct Provision {
     /// set to the directory). They refer to the files in the directory by its path.
     #[arg(long, requires = "tls_hosts", value_parser = word::<ProvisionSettings>())]
     pub(crate) settings: Option<ProvisionSettings>,
+
+    /// Also generate the key of an archive, and have the settings of the nodes archive to this location.
+    #[arg(long, value_name = "LOCATION", requires = "settings", value_parser = vaylix_archive::Location::parse)]
+    pub(crate) archive: Option<vaylix_archive::Location>,
 }
 
 /// Whether generated settings enable TLS.

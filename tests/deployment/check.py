@@ -140,7 +140,7 @@ def rendered_by_kubectl(folder: pathlib.Path) -> list[Any]:
 
 def manifests() -> Iterator[tuple[str, list[Any]]]:
     """Each of the directories that docs/deployment.md has one apply, and what is in it."""
-    for overlay in ("base", "tls", "etcd", "leader-service"):
+    for overlay in ("base", "tls", "etcd", "archive", "leader-service"):
         folder = DEPLOY / "kubernetes" / overlay
         yield overlay, rendered(folder)
         if shutil.which("kubectl"):

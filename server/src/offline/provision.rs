@@ -15,6 +15,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
     KeyUsagePurpose,
 };
+use vaylix_archive::Location;
 use vaylix_settings::FileError;
 
 use super::line;
@@ -32,6 +33,10 @@ const HEADER: &str = "# Written by `vaylix provision --settings`.\n";
 
 /// The line that enables TLS in settings.
 const WITH_TLS: &str = "ssl = true";
+
+/// The lines that the settings of each node get for an archive. They outlast a change to TLS, which replaces
+/// those settings.
+const ARCHIVE_SETTINGS: &str = "archive-settings";
 
 /// Random bytes in a secret.
 const SECRET_BYTES: usize = 32;
@@ -66,8 +71,12 @@ pub(super) fn run(arguments: &Provision) -> Result<String, ServerError> {
             line(&mut out, &format!("key.{host}"), key.display());
         }
     }
+    if let Some(location) = &arguments.archive {
+        line(&mut out, "archive_key", prepare_archive(dir, location)?.display());
+    }
     if let Some(wanted) = arguments.settings {
         let with_tls = write_settings(dir, &arguments.tls_hosts, wanted)?;
+        add_archive(dir, &arguments.tls_hosts)?;
         for host in &arguments.tls_hosts {
             line(&mut out, &format!("settings.{host}"), settings_of(dir, host).display());
         }
@@ -182,6 +191,45 @@ fn write_settings(dir: &Path, hosts: &[String], wanted: ProvisionSettings) -> Re
         }
     }
     Ok(with_tls)
+}
+
+/// Writes the key and the settings of an archive, and returns the path of the key.
+fn prepare_archive(dir: &Path, location: &Location) -> Result<PathBuf, ServerError> {
+    let key = std::path::absolute(dir.join("archive-key")).map_err(failed(dir))?;
+    if !exists(&key)? {
+        write(&key, &new_secret()?)?;
+    }
+    let [location, file] = [location.to_string(), key.display().to_string()].map(toml::Value::from);
+    let (path, lines) =
+        (dir.join(ARCHIVE_SETTINGS), format!("archive = {location}\narchive-key-file = {file}\n"));
+    if !exists(&path)? {
+        write(&path, &lines)?;
+    } else if read(&path)? != lines {
+        return refuse(format!(
+            "{} names another archive: edit it and the settings of the nodes",
+            path.display()
+        ));
+    }
+    Ok(key)
+}
+
+/// Adds the settings of the archive, if there is one, to those of each host that lack them.
+fn add_archive(dir: &Path, hosts: &[String]) -> Result<(), ServerError> {
+    let archive = dir.join(ARCHIVE_SETTINGS);
+    if !exists(&archive)? {
+        return Ok(());
+    }
+    for path in hosts.iter().map(|host| settings_of(dir, host)) {
+        let text = read(&path)?;
+        if !text.lines().any(|line| line.split('=').next().is_some_and(|name| name.trim() == "archive")) {
+            write(&path, &format!("{}\n{}", text.trim_end(), read(&archive)?))?;
+        }
+    }
+    Ok(())
+}
+
+fn read(path: &Path) -> Result<String, ServerError> {
+    vaylix_settings::read_text(path).or_else(|error| refuse(error.to_string()))
 }
 
 /// Whether settings enable TLS; none if they do not exist.

@@ -4,6 +4,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 use tonic_types::StatusExt as _;
 use vaylix_admin_proto::v1::access_service_client::AccessServiceClient;
+use vaylix_admin_proto::v1::archive_service_client::ArchiveServiceClient;
 use vaylix_admin_proto::v1::audit_service_client::AuditServiceClient;
 use vaylix_admin_proto::v1::backup_service_client::BackupServiceClient;
 use vaylix_admin_proto::v1::cluster_service_client::ClusterServiceClient;
@@ -51,6 +52,9 @@ const REQUIRED_PERMISSIONS: &[(&str, Option<&str>)] = &[
     ("RotateStorageKey", Some("admin")),
     ("VerifyStorage", Some("admin")),
     ("Drain", Some("admin")),
+    ("GetArchive", Some("backup")),
+    ("FlushArchive", Some("backup")),
+    ("StartDrill", Some("backup")),
     ("ListBackups", Some("backup")),
     ("CreateBackup", Some("backup")),
     ("VerifyBackup", Some("backup")),
@@ -128,6 +132,7 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
     let mut cluster = ClusterServiceClient::new(channel.clone());
     let mut maintenance = MaintenanceServiceClient::new(channel.clone());
     let mut access = AccessServiceClient::new(channel.clone());
+    let mut archive = ArchiveServiceClient::new(channel.clone());
     let mut backup = BackupServiceClient::new(channel.clone());
     let mut audit = AuditServiceClient::new(channel.clone());
     let mut configuration = ConfigurationServiceClient::new(channel.clone());
@@ -173,6 +178,9 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
             maintenance.verify_storage(request).await?.into_inner().message().await.map(drop)
         }
         "Drain" => call!(maintenance.drain(DrainRequest { draining: Some(false) })),
+        "GetArchive" => call!(archive.get_archive(GetArchiveRequest {})),
+        "FlushArchive" => call!(archive.flush_archive(FlushArchiveRequest {})),
+        "StartDrill" => call!(archive.start_drill(StartDrillRequest {})),
         "ListBackups" => call!(backup.list_backups(ListBackupsRequest::default())),
         "CreateBackup" => {
             call!(backup.create_backup(CreateBackupRequest { name: name(), with_users: false }))

@@ -60,6 +60,7 @@ fn reflection_lists_everything_in_both_versions() {
         for service in [
             "grpc.health.v1.Health",
             "vaylix.admin.v1.AccessService",
+            "vaylix.admin.v1.ArchiveService",
             "vaylix.admin.v1.AuditService",
             "vaylix.admin.v1.BackupService",
             "vaylix.admin.v1.ClusterService",

@@ -473,3 +473,67 @@ tests:
           - exp_labels: { job: vaylix, severity: ticket }
             exp_annotations:
               summary: "maintenance mode has been on for an hour"
+  # The store goes away after five minutes, and the log is purged before it is back. b misses it for a moment.
+  - interval: 1m
+    input_series:
+      - { series: 'vaylix_archive_lag_seconds{job="vaylix",instance="a"}', values: "1x5 60+60x14 1x80" }
+      - { series: 'vaylix_archive_reachable{job="vaylix",instance="a"}', values: "1x5 0x14 1x80" }
+      - { series: 'vaylix_archive_reachable{job="vaylix",instance="b"}', values: "1x13 0x4 1x80" }
+      - { series: 'vaylix_archive_gaps_total{job="vaylix",instance="a"}', values: "0x20 1x80" }
+    alert_rule_test:
+      - { eval_time: 6m, alertname: VaylixArchiveLags, exp_alerts: [] }
+      - eval_time: 8m
+        alertname: VaylixArchiveLags
+        exp_alerts:
+          - exp_labels: { job: vaylix, severity: page }
+            exp_annotations:
+              summary: "the archive lacks writes that are older than a minute"
+              description: "vaylixctl archive status says why. See docs/recovery.md, When the archive fails."
+      - { eval_time: 15m, alertname: VaylixArchiveUnreachable, exp_alerts: [] }
+      - eval_time: 17m
+        alertname: VaylixArchiveUnreachable
+        exp_alerts:
+          - exp_labels: { job: vaylix, instance: a, severity: ticket }
+            exp_annotations:
+              summary: "a cannot use the archive"
+              description: "The log of the node says why. See docs/recovery.md, When the archive fails."
+      - { eval_time: 19m, alertname: VaylixArchiveGap, exp_alerts: [] }
+      - eval_time: 22m
+        alertname: VaylixArchiveGap
+        exp_alerts:
+          - exp_labels: { job: vaylix, instance: a, severity: ticket }
+            exp_annotations:
+              summary: "a has left a gap in the archive"
+              description: "vaylixctl archive status shows the times that cannot be restored. See docs/recovery.md, When the archive fails."
+  # One drill passes, at the start; they are due every hour. Later one fails, and a copy of a node archives too.
+  - interval: 1m
+    input_series:
+      - { series: 'vaylix_archive_drill_passed_timestamp_seconds{job="vaylix",instance="a"}', values: "60x200" }
+      - { series: 'vaylix_archive_drill_interval_seconds{job="vaylix",instance="a"}', values: "3600x200" }
+      - { series: 'vaylix_archive_drill_failed{job="vaylix",instance="a"}', values: "0x60 1x140" }
+      - { series: 'vaylix_archive_conflict{job="vaylix",instance="a"}', values: "0x100 1x100" }
+    alert_rule_test:
+      - { eval_time: 59m, alertname: VaylixArchiveDrillFailed, exp_alerts: [] }
+      - eval_time: 62m
+        alertname: VaylixArchiveDrillFailed
+        exp_alerts:
+          - exp_labels: { job: vaylix, severity: page }
+            exp_annotations:
+              summary: "the last drill could not restore the archive"
+              description: "vaylixctl archive status has the reason. See docs/recovery.md, Drills."
+      - { eval_time: 99m, alertname: VaylixArchiveConflict, exp_alerts: [] }
+      - eval_time: 102m
+        alertname: VaylixArchiveConflict
+        exp_alerts:
+          - exp_labels: { job: vaylix, severity: page }
+            exp_annotations:
+              summary: "archiving has stopped: the archive has entries that this cluster has not written"
+              description: "See docs/recovery.md, When the archive fails."
+      - { eval_time: 180m, alertname: VaylixArchiveNotProven, exp_alerts: [] }
+      - eval_time: 183m
+        alertname: VaylixArchiveNotProven
+        exp_alerts:
+          - exp_labels: { job: vaylix, severity: ticket }
+            exp_annotations:
+              summary: "no drill has passed for two intervals"
+              description: "The archive deletes nothing meanwhile. See docs/recovery.md, Drills."

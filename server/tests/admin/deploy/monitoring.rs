@@ -25,13 +25,30 @@ fn names(text: &str) -> BTreeSet<String> {
         .collect()
 }
 
+/// A cluster with all metrics, and the directory of its archive.
+fn start(nodes: usize) -> (TempDir, Cluster) {
+    let archive = TempDir::new().unwrap();
+    let (location, key) = (format!("file://{}", archive.path().display()), archive.path().join("key"));
+    fs::write(&key, "0123456789abcdef".repeat(4)).unwrap();
+    let flags = [
+        "--metrics-bind",
+        "127.0.0.1:0",
+        "--archive",
+        &location,
+        "--archive-key-file",
+        key.to_str().unwrap(),
+    ];
+    let cluster = Cluster::start(nodes, &flags).unwrap();
+    (archive, cluster)
+}
+
 fn metrics(cluster: &Cluster, node: usize) -> SocketAddr {
     cluster.metrics_address(node).unwrap()
 }
 
 #[test]
 fn every_metric_of_rules_and_dashboard_exists() {
-    let cluster = Cluster::start(3, &["--metrics-bind", "127.0.0.1:0"]).unwrap();
+    let (_archive, cluster) = start(3);
     let leader = cluster.await_leader(TIMEOUT).unwrap();
     cluster.await_caught_up(TIMEOUT).unwrap();
     let exported = || names(&http::get(metrics(&cluster, leader), "/metrics").unwrap().text());
@@ -59,7 +76,7 @@ fn arguments<'a>(text: &'a str, functions: &[&str]) -> Vec<&'a str> {
 #[test]
 fn rates_are_those_of_counters() {
     const SUFFIXES: [&str; 3] = ["_bucket", "_sum", "_count"];
-    let cluster = Cluster::start(1, &["--metrics-bind", "127.0.0.1:0"]).unwrap();
+    let (_archive, cluster) = start(1);
     let page = http::get(metrics(&cluster, 0), "/metrics").unwrap().text();
     let has_type = |name: &str, kind: &str| page.contains(&format!("# TYPE {name} {kind}\n"));
     for file in ["prometheus/rules.yml", "grafana/vaylix.json"] {
@@ -152,7 +169,7 @@ fn the_dashboard_is_valid() {
 #[test]
 #[ignore = "needs prometheus: tests/slow runs it"]
 fn prometheus_evaluates_the_rules_and_scrapes_every_node() {
-    let cluster = Cluster::start(3, &["--metrics-bind", "127.0.0.1:0"]).unwrap();
+    let (_archive, cluster) = start(3);
     cluster.await_leader(TIMEOUT).unwrap();
     let dir = TempDir::new().unwrap();
     fs::copy(deployed("prometheus/rules.yml"), dir.path().join("rules.yml")).unwrap();

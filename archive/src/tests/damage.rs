@@ -1,0 +1,135 @@
+//! A damaged, missing, swapped or foreign object never gives a wrong state.
+
+use super::*;
+use crate::folder::Meta;
+
+/// What can happen to an object, as its new content; `None`: it is gone.
+fn mishaps(content: &[u8], others: &[Vec<u8>]) -> Vec<Option<Vec<u8>>> {
+    let flipped = (0..content.len()).step_by(23).chain([content.len() - 1]).map(|at| {
+        let mut changed = content.to_vec();
+        changed[at] ^= 1;
+        changed
+    });
+    let cut = [0, 50, content.len() / 2, content.len() - 1].map(|len| content[..len].to_vec());
+    let others = others.iter().filter(|other| *other != content).cloned();
+    flipped.chain(cut).chain([[content, b"x"].concat()]).chain(others).map(Some).chain([None]).collect()
+}
+
+#[test]
+fn each_mishap_of_each_object_gives_the_right_state_or_an_error() {
+    let site = Site::new();
+    let node = site.start("a");
+    let mut states = vec![node.step("one"), node.step("two")];
+    node.stop();
+    let node = site.start_with(site.config("a"), &[2, 1], ON_REQUEST);
+    node.await_bases(2);
+    states.extend([node.step("three"), node.step("four")]);
+    // Another cluster with the same key, and with objects of the same names.
+    let stranger = site.start("b");
+    ["un", "deux"].iter().for_each(|key| drop(stranger.step(key)));
+    let (folder, bases, log) = (node.folder.clone(), node.folder.bases().unwrap(), node.log());
+    drop((node, stranger));
+    let all: Vec<_> =
+        files(&site.root.path().join("archive")).iter().map(|file| fs::read(file).unwrap()).collect();
+    let tracker = ProgressTracker::default();
+
+    for object in bases.iter().chain(&log) {
+        let (path, is_base) = (site.path(object), bases.contains(object));
+        let content = fs::read(&path).unwrap();
+        for mishap in mishaps(&content, &all) {
+            match &mishap {
+                Some(changed) => fs::write(&path, changed).unwrap(),
+                None => fs::remove_file(&path).unwrap(),
+            }
+            // Nothing is left that tells of it.
+            let is_unnoticed = mishap.is_none() && Some(object) == log.last();
+            for (number, state) in states.iter().enumerate() {
+                let at_ms = (number < 3).then(|| state.time_ms());
+                let expected = if is_unnoticed && number == 3 { &states[2] } else { state };
+                let is_needed = match is_base {
+                    true => *object == bases[0] && number < 2,
+                    false => {
+                        object.number <= state.applied().unwrap().get()
+                            && (number < 2 || object.number > bases[1].number)
+                    }
+                };
+                match folder.restore(at_ms, &tracker) {
+                    Ok(restored) => {
+                        assert!(restored.state.iter().eq(expected.iter()), "{}: state {number}", object.name)
+                    }
+                    Err(error) => {
+                        assert!(is_needed, "{} is not needed for state {number}: {error}", object.name)
+                    }
+                }
+            }
+            let may_pass = is_unnoticed
+                || is_base
+                    && (mishap.is_none()
+                        || *object == bases[0]
+                            && mishap.as_ref().is_some_and(|changed| all.contains(changed)));
+            assert!(folder.verify(&tracker).is_err() || may_pass, "the drill passes without {}", object.name);
+        }
+        fs::write(&path, content).unwrap();
+    }
+    assert_eq!(folder.verify(&tracker).unwrap().base_index, bases[0].number);
+}
+
+#[test]
+fn an_older_base_does_not_end_before_the_damaged_one() {
+    let site = Site::new();
+    let node = site.start_with(site.config("b"), &[1], ON_REQUEST);
+    node.flush().unwrap();
+    node.step("one");
+    node.stop();
+    let node = site.start_with(site.config("b"), &[2, 1], ON_REQUEST);
+    node.await_bases(2);
+    let (folder, newest, log) =
+        (node.folder.clone(), node.folder.bases().unwrap().pop().unwrap(), node.log());
+    drop(node);
+    fs::write(site.path(&newest), "damaged").unwrap();
+    log.iter().for_each(|object| fs::remove_file(site.path(object)).unwrap());
+    let error = folder.restore(None, &ProgressTracker::default()).err().unwrap().to_string();
+    assert!(error.contains(&newest.name) && error.contains("is missing"), "{error}");
+}
+
+#[test]
+fn authentic_entries_that_lead_to_another_state_fail_the_digest() {
+    let site = Site::new();
+    let node = site.start("a");
+    let (first, second) = (node.step("one"), node.step("two"));
+    node.step("three");
+    let object =
+        node.log().into_iter().rfind(|object| object.number <= second.applied().unwrap().get()).unwrap();
+    let (head, mut records) = node.folder.read_log(&object).unwrap();
+    let body = &mut records.last_mut().unwrap().body;
+    let at = body.windows(5).position(|window| window == b"value").unwrap();
+    *body = [&body[..at], b"other", &body[at + 5..]].concat().into();
+    // With its own digest, and as an object of a backlog, which has none.
+    for digest in [head.meta.digest.clone(), Vec::new()] {
+        fs::remove_file(site.path(&object)).unwrap();
+        assert!(node.folder.write_log(&records, head.time_ms, Meta { digest, ..head.meta.clone() }).unwrap());
+        for at_ms in [None, Some(second.time_ms())] {
+            let error = node.restore(at_ms).err().unwrap().to_string();
+            assert!(
+                error.contains("another digest") && error.ends_with(&shown_time(first.time_ms())),
+                "{error}"
+            );
+        }
+        node.assert_restores(Some(first.time_ms()), &first);
+    }
+}
+
+#[test]
+fn a_leader_continues_after_a_damaged_last_object_or_base() {
+    for damages_base in [false, true] {
+        let site = Site::new();
+        let node = site.start("a");
+        node.step("one");
+        let object = if damages_base { node.folder.bases().unwrap() } else { node.log() }.pop().unwrap();
+        node.stop();
+        fs::write(site.path(&object), "damaged").unwrap();
+        let node = site.start("a");
+        node.assert_restores(None, &node.step("two"));
+        assert_eq!(node.drill().outcome, DrillOutcome::Passed);
+    }
+}

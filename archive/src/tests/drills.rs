@@ -1,0 +1,80 @@
+//! Drills, and the retention that follows them.
+
+use super::*;
+
+/// Restarts with a new first key, and so with a new base.
+fn with_new_base<'a>(node: Running<'a>, keys: &[u8], keep: Option<Duration>) -> Running<'a> {
+    let (site, bases) = (node.site, node.folder.bases().unwrap().len());
+    node.stop();
+    let node = site.start_with(site.config("a"), keys, Schedule { keep, ..ON_REQUEST });
+    node.await_bases(bases + 1);
+    node
+}
+
+#[test]
+fn the_first_drill_runs_by_itself_and_the_next_leader_knows_it() {
+    let site = Site::new();
+    let schedule = Schedule { drill_interval: Some(Duration::from_secs(3600)), ..ON_REQUEST };
+    let node = site.start_with(site.config("a"), &[1], schedule);
+    until("a drill passes", || node.archiver.status().drill_passed_ms.is_some());
+    let drill = node.archiver.status().last_drill;
+    node.stop();
+    let node = site.start_with(site.config("a"), &[1], schedule);
+    node.flush().unwrap();
+    let status = node.archiver.status();
+    assert_eq!((status.last_drill, status.drill_progress), (drill, None));
+}
+
+#[test]
+fn a_failed_drill_deletes_nothing_and_starts_a_base_that_passes() {
+    let site = Site::new();
+    let node = site.start("a");
+    node.step("one");
+    let node = with_new_base(node, &[2, 1], Some(Duration::ZERO));
+    let node = with_new_base(node, &[3, 2, 1], Some(Duration::ZERO));
+    node.step("two");
+    let lost = node.log().pop().unwrap();
+    let state = node.step("three");
+    fs::remove_file(site.path(&lost)).unwrap();
+    let drill = node.drill();
+    assert!(drill.outcome == DrillOutcome::Failed && drill.reason.contains(&lost.name), "{drill:?}");
+    node.await_bases(4);
+    node.assert_restores(None, &state);
+    assert_eq!((node.drill().outcome, node.drill().keys), (DrillOutcome::Passed, 3));
+}
+
+#[test]
+fn retention_keeps_its_times_the_proven_base_and_other_clusters() {
+    let site = Site::new();
+    let other = site.start("b");
+    let of_other = other.step("other");
+    let node = site.start("a");
+    let first = node.step("one");
+    let node = with_new_base(node, &[2, 1], None);
+    let second = node.step("two");
+    let node = with_new_base(node, &[3, 2, 1], None);
+    let third = node.step("three");
+    let node = with_new_base(node, &[4, 3, 2, 1], None);
+    let bases = node.folder.bases().unwrap();
+    assert_eq!(node.drill().outcome, DrillOutcome::Passed);
+    assert_eq!(node.folder.expire(first.time_ms(), bases[2].number), Ok(0));
+    node.assert_restores(Some(first.time_ms()), &first);
+
+    assert!(node.folder.expire(second.time_ms(), bases[2].number).unwrap() > 1);
+    assert_eq!(node.folder.bases().unwrap(), bases[1..]);
+    node.assert_restores(Some(second.time_ms()), &second);
+    node.stop();
+
+    let node = site.start_with(
+        site.config("a"),
+        &[4, 3, 2, 1],
+        Schedule { keep: Some(Duration::ZERO), ..ON_REQUEST },
+    );
+    assert_eq!(node.drill().outcome, DrillOutcome::Passed);
+    node.flush().unwrap();
+    assert_eq!(node.folder.bases().unwrap(), bases[2..], "the drill began with the base before the newest");
+    assert_eq!(node.log().iter().filter(|object| object.number <= bases[2].number).count(), 1);
+    assert_eq!(node.archiver.status().restorable[0].from_ms, bases[2].time_ms);
+    node.assert_restores(Some(third.time_ms()), &third);
+    other.assert_restores(None, &of_other);
+}

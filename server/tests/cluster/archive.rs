@@ -1,0 +1,250 @@
+//! The archive in a directory, through the programs. `archive/src/tests` has the failures of the store and of
+//! objects, and `tests/archive` has S3.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::process::Command;
+
+use serde_json::Value;
+use tempfile::TempDir;
+use vaylix_testkit::binary::{CTL, SERVER};
+use vaylix_testkit::mount::Mount;
+use vaylix_testkit::wire::{Connection, set_command};
+use vaylix_testkit::{Server, http};
+
+use crate::support::{Cluster, until};
+
+/// A directory for an archive, beside two keys.
+struct Place {
+    root: TempDir,
+    location: String,
+    key: String,
+    other_key: String,
+}
+
+impl Place {
+    fn new() -> Self {
+        let root = TempDir::new().unwrap();
+        let path = |name: &str| root.path().join(name).display().to_string();
+        fs::create_dir(path("archive")).unwrap();
+        fs::write(path("key"), "0123456789abcdef".repeat(4)).unwrap();
+        fs::write(path("other"), "fedcba9876543210".repeat(4)).unwrap();
+        Self {
+            location: format!("file://{}", path("archive")),
+            key: path("key"),
+            other_key: path("other"),
+            root,
+        }
+    }
+
+    fn flags(&self) -> [&str; 4] {
+        ["--archive", &self.location, "--archive-key-file", &self.key]
+    }
+
+    fn tool(&self, arguments: &[&str]) -> (Option<i32>, String) {
+        output(SERVER.command().unwrap().arg("archive").args(arguments).args(self.flags()))
+    }
+}
+
+/// The exit status, and both streams.
+fn output(command: &mut Command) -> (Option<i32>, String) {
+    let done = command.output().unwrap();
+    (done.status.code(), String::from_utf8([done.stdout, done.stderr].concat()).unwrap())
+}
+
+fn ctl(server: &Server, arguments: &[&str]) -> (Option<i32>, String) {
+    let mut command = CTL.command().unwrap();
+    command.args(arguments).args(["--endpoint", &server.admin_address().unwrap().to_string()]);
+    output(command.env("VAYLIX_USER", "vaylix").env("VAYLIX_PASSWORD", "vaylix"))
+}
+
+#[track_caller]
+fn succeed(server: &Server, arguments: &[&str]) -> String {
+    let (status, said) = ctl(server, arguments);
+    assert_eq!(status, Some(0), "{said}");
+    said
+}
+
+fn server(cluster: &Cluster, node: usize) -> &Server {
+    cluster.server(node).unwrap()
+}
+
+fn newest_time(server: &Server) -> String {
+    succeed(server, &["archive", "flush"]);
+    let status: Value = serde_json::from_str(&succeed(server, &["archive", "status", "--json"])).unwrap();
+    status["restorable"][0]["toMs"].as_str().unwrap().to_owned()
+}
+
+fn metric(server: &Server, name: &str) -> Option<String> {
+    let page = http::get(server.metrics_address()?, "/metrics").ok()?.text();
+    page.lines().find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(' ')?.to_owned()))
+}
+
+#[test]
+fn empty_nodes_rebuild_the_cluster_of_a_time_with_its_users() {
+    let place = Place::new();
+    let mut old = Cluster::start(3, &place.flags());
+    old.set("early", b"1");
+    let first = old.leader();
+    let url = succeed(server(&old, first), &["app", "create", "shop", "--read", "e"]);
+    let token = url.split_once("vaylix://shop:").unwrap().1.split_once('@').unwrap().0.to_owned();
+    succeed(server(&old, first), &["archive", "flush"]);
+    old.kill(first);
+    old.set("early", b"2");
+    // A follower has the leader flush.
+    let time = newest_time(server(&old, old.followers()[0]));
+    old.set("early", b"too late");
+    succeed(server(&old, old.leader()), &["archive", "flush"]);
+    drop(old);
+
+    let mut empty = Cluster::prepare(3, &place.flags());
+    empty.start_all();
+    let refusing = empty.nodes[0].server.as_mut().unwrap();
+    refusing.wait_for_log("--archive-shared").unwrap();
+    assert_eq!(refusing.wait().unwrap().code(), Some(1));
+    drop(empty);
+
+    let restore = ["--restore-from", &place.location, "--restore-at", &time];
+    let mut new = Cluster::start(3, &[&place.flags()[..], &restore].concat());
+    new.expect_everywhere("early", b"2");
+    for node in &new.nodes {
+        until("the application logs in", || node.try_login_as("shop", &token));
+    }
+    // All seeds vote, and a node with data does not restore again.
+    new.set("new", b"3");
+    let first = new.leader();
+    new.kill(first);
+    new.set("new", b"4");
+    new.nodes[first].start();
+    new.expect_everywhere("new", b"4");
+    assert!(succeed(server(&new, first), &["archive", "drill"]).contains("passed: 2 keys"));
+    let (status, listed) = place.tool(&["list"]);
+    assert!(status == Some(0) && listed.contains("cluster_count=2\n"), "{listed}");
+    assert_eq!(listed.matches("restored_from=none").count(), 1, "{listed}");
+}
+
+#[test]
+fn a_follower_with_another_key_shows_that_before_it_leads() {
+    let place = Place::new();
+    let mut cluster = Cluster::start(3, &[&place.flags()[..], &["--metrics-bind", "127.0.0.1:0"]].concat());
+    cluster.set("key", b"1");
+    let (leader, followers) = cluster.roles();
+    succeed(server(&cluster, leader), &["archive", "flush"]);
+    let node = &mut cluster.nodes[followers[0]];
+    node.kill();
+    node.replace_flag("--archive-key-file", &place.other_key);
+    node.start();
+    let reachable = |node| metric(server(&cluster, node), "vaylix_archive_reachable");
+    until("the follower notices", || reachable(followers[0]).filter(|value| value == "0"));
+    assert_eq!([reachable(leader), reachable(followers[1])], [Some("1".into()), Some("1".into())]);
+    cluster.expect_everywhere("key", b"1");
+}
+
+#[test]
+fn a_single_server_exports_a_prefix_drills_and_is_rebuilt() {
+    let place = Place::new();
+    let old = Server::start(&[&place.flags()[..], &["--metrics-bind", "127.0.0.1:0"]].concat()).unwrap();
+    for key in ["shoes", "shop/a", "shop/b", "shopping"] {
+        succeed(&old, &["key", "put", key, "old"]);
+    }
+    let time = newest_time(&old);
+    succeed(&old, &["key", "put", "shop/a", "new"]);
+    assert!(succeed(&old, &["archive", "drill"]).contains("passed: 4 keys"));
+
+    let file = place.root.path().join("old.json");
+    let export =
+        |prefix| place.tool(&["export", "--at", &time, "--prefix", prefix, "--to", file.to_str().unwrap()]);
+    assert!(export("typo/").1.contains("no key began with") && !file.exists());
+    assert!(export("shop/").1.contains("keys=2\n"));
+    assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+    let exported = fs::read_to_string(&file).unwrap();
+    assert_eq!(exported.matches(r#""value_base64":"b2xk""#).count(), 2, "{exported}");
+    assert_eq!((export("").0, fs::read_to_string(&file).unwrap()), (Some(1), exported));
+
+    let (status, said) = place.tool(&["verify", "--drill-memory-bytes", "1"]);
+    assert_eq!(status, Some(3), "a drill ends itself at its limit: {said}");
+
+    let restore = |key| ["--restore-from", &place.location, "--archive-key-file", key];
+    let data = place.root.path().join("data");
+    let refusal = format!("{:#}", Server::start_in(&data, &restore(&place.other_key)).unwrap_err());
+    assert!(refusal.contains("ENG-008"), "{refusal}");
+    let new = Server::start_in(&data, &restore(&place.key)).unwrap();
+    assert!(succeed(&new, &["key", "get", "shop/a", "--raw"]).starts_with("new"));
+    assert_eq!(ctl(&new, &["archive", "status"]).0, Some(1), "it has no archive of its own");
+    assert!(ctl(&new, &["archive", "flush"]).1.contains("SRV-104"));
+
+    let folder = fs::read_dir(place.root.path().join("archive")).unwrap().next().unwrap().unwrap().path();
+    let log = fs::read_dir(folder.join("log")).unwrap().map(|entry| entry.unwrap().path());
+    fs::write(log.max().unwrap(), "damaged").unwrap();
+    let (status, said) = ctl(&old, &["archive", "drill"]);
+    assert!(status == Some(1) && said.contains("failed: ") && said.contains("is damaged"), "{said}");
+    assert_eq!(metric(&old, "vaylix_archive_drill_failed").unwrap(), "1");
+    succeed(&old, &["archive", "drill"]);
+}
+
+#[test]
+fn an_archive_leaves_room_on_its_disk() {
+    let Some(mount) = Mount::new(2) else { return };
+    let place = Place::new();
+    fs::create_dir(mount.data_dir()).unwrap();
+    let location = format!("file://{}", mount.data_dir().display());
+    let server = Server::start(&["--archive", &location, "--archive-key-file", &place.key]).unwrap();
+    let mut connection = Connection::login(server.address()).unwrap();
+    let refusal = (0..12).find_map(|number| {
+        let mut value = vec![0; 200_000];
+        getrandom::fill(&mut value).unwrap();
+        connection.call(&set_command(&format!("key{number}"), value)).unwrap().unwrap();
+        Some(ctl(&server, &["archive", "flush"])).filter(|(status, _)| *status != Some(0))
+    });
+    assert!(refusal.unwrap().1.contains("nearly full"));
+    fs::write(mount.ballast(), vec![0; 200_000]).unwrap();
+}
+
+#[test]
+fn settings_that_cannot_work_are_refused_before_any_request() {
+    let place = Place::new();
+    let (key, data) = (&*place.key, place.root.path().join("data"));
+    let within = format!("file://{}/archive", data.display());
+    let s3 =
+        ["--archive", "s3://bucket", "--archive-endpoint", "http://127.0.0.1:1", "--archive-key-file", key];
+    for (arguments, expected) in [
+        (vec!["--archive", &place.location], "--archive-key-file"),
+        (vec!["--archive", &within, "--archive-key-file", key], "within the data directory"),
+        (vec!["--archive", "/mnt/archive"], "file:///DIRECTORY"),
+        (vec!["--restore-at", "1h"], "--restore-from"),
+        (vec!["--restore-from", &place.location, "--restore-at", "9999-01-01"], "in the future"),
+        (vec!["--archive-drill-hours", "90min"], "whole number of hours"),
+        (s3.to_vec(), "AWS_ACCESS_KEY_ID"),
+        ([&s3[..], &["--archive-credentials", "web-identity"]].concat(), "AWS_ROLE_ARN"),
+    ] {
+        let mut command = SERVER.command().unwrap();
+        command
+            .env_clear()
+            .args(["--port", "0", "--disable-admin", "--data-dir"])
+            .arg(&data)
+            .args(&arguments);
+        let (status, said) = output(&mut command);
+        assert!(status == Some(2) && said.contains(expected), "{arguments:?}: {said}");
+        assert!(!data.exists(), "{arguments:?}");
+    }
+}
+
+#[test]
+fn provisioned_settings_keep_their_archive_through_a_change_to_tls() {
+    let place = Place::new();
+    let dir = place.root.path().join("shared");
+    let provision = |more: &[&str]| {
+        output(
+            SERVER.command().unwrap().args(["provision", "--tls-host", "n1", "--dir"]).arg(&dir).args(more),
+        )
+        .0
+    };
+    for more in [&["plain", "--archive", &place.location][..], &["plain"], &["tls"]] {
+        assert_eq!(provision(&[&["--settings"], more].concat()), Some(0));
+        let listed = output(
+            SERVER.command().unwrap().arg("--config").arg(dir.join("n1.toml")).args(["archive", "list"]),
+        );
+        assert_eq!(listed, (Some(0), "cluster_count=0\n".to_owned()));
+    }
+    assert_eq!(provision(&["--settings", "plain", "--archive", "s3://other"]), Some(1));
+}
