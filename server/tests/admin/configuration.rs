@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 use vaylix_proto::{Command, Dump, Reply, Text};
 use vaylix_testkit::http::{self, Events};
 use vaylix_testkit::port::Port;
+use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::wire::{Connection, set, set_command};
 use vaylix_testkit::{Server, wait};
 
@@ -135,10 +136,10 @@ fn every_listener_records_its_author_also_through_a_follower() {
     let mut run = |command: Command| session.call(&command).unwrap().unwrap();
     run(Command::Exec);
     run(Command::Incr { key: "shop/k".into() });
-    run(Command::DelRange { pattern: "sh*".into(), limit: 0 });
+    change(follower, "DELETE", "/v1/keys?prefix=sh", Value::Null);
     run(Command::Restore(Dump::Inline(Text::try_from(backup).unwrap())));
     run(Command::Clear);
-    cluster.await_caught_up(vaylix_testkit::process::TIMEOUT).unwrap();
+    cluster.await_caught_up(TIMEOUT).unwrap();
     let fields = ["/cause", "/user", "/tokenId", "/message", "/before/text", "/after/text"];
     let first = format!("created app {id} why - 1");
     let expected = [
