@@ -10,6 +10,8 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use vaylix_settings::Unit;
 
+use crate::commands::configuration::{ConfigurationVerb, Moment, PrefixVerb};
+
 /// Administers a Vaylix server or cluster through its control plane
 #[derive(Debug, Parser)]
 #[command(
@@ -165,6 +167,9 @@ pub(crate) enum Command {
     /// Switch, roll out and evaluate feature flags
     #[command(subcommand)]
     Flag(crate::commands::feature_flags::FlagVerb),
+    /// Manage the history and the secrets of prefixes
+    #[command(subcommand)]
+    Prefix(PrefixVerb),
     /// Print the keys that match a pattern, and then every change of them
     #[command(
         after_help = "Needs read permission on all keys that the pattern can match. Continues at the next endpoint when one is \
@@ -391,6 +396,9 @@ pub(crate) enum KeyVerb {
         #[arg(long, value_name = "N", conflicts_with = "expected_version",
               value_parser = clap::value_parser!(u64).range(1..))]
         expected_revision: Option<u64>,
+        /// Why; the history keeps it
+        #[arg(short, long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+        message: String,
     },
     /// Execute a transaction from a file (exit status 0: the conditions held, 1: they did not)
     #[command(after_help = TXN_HELP)]
@@ -411,6 +419,8 @@ pub(crate) enum KeyVerb {
         /// Key
         key: String,
     },
+    #[command(flatten)]
+    Configuration(ConfigurationVerb),
     /// The former name of `storage rotate-key`.
     #[command(hide = true)]
     Rotate,
@@ -452,6 +462,15 @@ pub(crate) struct KeyChoice {
     /// Only count the keys
     #[arg(long, conflicts_with_all = ["values", "limit"])]
     pub(crate) count: bool,
+    /// The keys with history as they were then: a revision, 2026-01-31T08:00:00Z, or 1h (ago)
+    #[arg(long, value_name = "TIME|REVISION", value_parser = Moment::parse)]
+    pub(crate) at: Option<Moment>,
+    /// With --at: leave out the keys whose old values are gone
+    #[arg(long, requires = "at")]
+    pub(crate) skip_gaps: bool,
+    /// Show the values, those of secrets too; this is audited
+    #[arg(long, conflicts_with = "count")]
+    pub(crate) reveal: bool,
 }
 
 /// Selects changes of keys.
@@ -472,6 +491,9 @@ pub(crate) struct WatchChoice {
     /// Also the value before each change (in JSON and YAML)
     #[arg(long)]
     pub(crate) previous: bool,
+    /// Show the values of secrets; this is audited
+    #[arg(long, conflicts_with = "keys_only")]
+    pub(crate) reveal: bool,
 }
 
 /// The commands for locks.
@@ -531,6 +553,9 @@ pub(crate) struct KeyChange {
     /// Keep the current TTL
     #[arg(long)]
     pub(crate) keep_ttl: bool,
+    /// Why; the history keeps it
+    #[arg(short, long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    pub(crate) message: String,
 }
 
 /// The source of a value.
@@ -670,8 +695,8 @@ fn prefix_pattern(text: &str) -> Result<String, &'static str> {
     }
 }
 
-/// Reads the life of a token as milliseconds. A number alone could mean seconds or days.
-fn life(text: &str) -> Result<u64, String> {
+/// Reads the life of a token or of a history as milliseconds. A number alone could mean seconds or days.
+pub(crate) fn life(text: &str) -> Result<u64, String> {
     if !text.trim_end().ends_with(char::is_alphabetic) {
         return Err("expected a duration with a unit, such as 12h or 90d".to_owned());
     }

@@ -5,6 +5,7 @@ mod connect;
 mod connection;
 mod contexts;
 mod error;
+mod files;
 mod flags;
 mod output;
 mod password;

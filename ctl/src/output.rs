@@ -57,6 +57,16 @@ impl Ui {
         self.is_table() && io::stdout().is_terminal()
     }
 
+    /// Whether the user is asked before a change.
+    pub(crate) fn asks(self) -> bool {
+        !self.yes
+    }
+
+    /// Asks at the terminal for something that the operation can do without. Enter accepts it.
+    pub(crate) async fn offer(self, question: &'static str) -> Result<bool, Error> {
+        tokio::task::spawn_blocking(move || password::offer(question)).await.map_err(io::Error::from)?
+    }
+
     /// Fails if a dangerous operation needs a confirmation and there is no terminal to ask for it.
     pub(crate) fn check_can_confirm(self, what: &str) -> Result<(), Error> {
         if self.yes || can_ask() {

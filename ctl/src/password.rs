@@ -66,6 +66,12 @@ pub(crate) fn confirm(question: &str) -> Result<bool, Error> {
     }
 }
 
+/// The same with yes as the default. Ctrl-C is an error: it cancels more than the offer.
+pub(crate) fn offer(question: &str) -> Result<bool, Error> {
+    let line = PromptMode::with_echo()?.ask(&format!("{question}? [Y/n] "))?;
+    Ok(matches!(line.trim(), "" | "y" | "Y" | "yes"))
+}
+
 /// Asks for a password at the terminal.
 pub(crate) fn ask(question: &str) -> Result<String, Error> {
     let line = PromptMode::without_echo()?.ask(question);

@@ -7,16 +7,19 @@ use vaylix_admin_proto::v1::txn_condition::Operand;
 use vaylix_admin_proto::v1::txn_step::Action;
 use vaylix_admin_proto::v1::*;
 
+use super::configuration::{Moment, prefixes};
 use super::{Session, maintenance, open, txn};
 use crate::connection::{Kind, PAGE_SIZE};
 use crate::error::{Error, file_error};
 use crate::flags::{KeyChange, KeyChoice, KeyVerb, NewValue};
 use crate::output::{print_status, write};
 use crate::render::table::{fields, table};
-use crate::render::{bytes, keys, quoted, time};
+use crate::render::{bytes, escaped, keys, quoted, time};
 
 /// The longest value that the control plane accepts in a message.
 const VALUE_BYTES_MAX: u64 = 1024 * 1024;
+/// Stands for a masked value.
+pub(super) const SECRET: &str = "(secret)";
 
 pub(super) async fn run(mut session: Session, verb: &KeyVerb) -> Result<(), Error> {
     match verb {
@@ -28,13 +31,15 @@ pub(super) async fn run(mut session: Session, verb: &KeyVerb) -> Result<(), Erro
             if *raw { write(entry.value) } else { session.ui.show(&answer, &entry_text(&entry)) }
         }
         KeyVerb::Put(change) => put(session, change).await,
-        KeyVerb::Delete { prefix: Some(prefix), plan, .. } => delete_prefix(session, prefix, *plan).await,
-        KeyVerb::Delete { key: Some(key), expected_revision: Some(revision), .. } => {
+        KeyVerb::Delete { prefix: Some(prefix), plan, message, .. } => {
+            delete_prefix(session, prefix, *plan, message).await
+        }
+        KeyVerb::Delete { key: Some(key), expected_revision: Some(revision), message, .. } => {
             let step = TxnStep { action: Some(Action::Delete(key.clone())), ..Default::default() };
-            let answer = at_revision(&mut session, key, *revision, step).await?;
+            let answer = at_revision(&mut session, key, *revision, step, message).await?;
             session.ui.show(&answer, &format!("key {key} deleted"))
         }
-        KeyVerb::Delete { key, expected_version, .. } => {
+        KeyVerb::Delete { key, expected_version, message, .. } => {
             let key = key.clone().unwrap_or_default();
             if expected_version.is_none() {
                 let effect = format!("key {key} is deleted, even if its value has changed");
@@ -43,7 +48,12 @@ pub(super) async fn run(mut session: Session, verb: &KeyVerb) -> Result<(), Erro
             let done = format!("key {key} deleted");
             session
                 .change(
-                    DeleteKeyRequest { key, expected_version: *expected_version, ..Default::default() },
+                    DeleteKeyRequest {
+                        key,
+                        expected_version: *expected_version,
+                        expected_revision: None,
+                        message: message.clone(),
+                    },
                     &done,
                 )
                 .await
@@ -51,11 +61,11 @@ pub(super) async fn run(mut session: Session, verb: &KeyVerb) -> Result<(), Erro
         KeyVerb::Txn { file } => txn::execute(session, file).await,
         KeyVerb::Expire { key, seconds } => {
             let message =
-                SetExpiryRequest { key: key.clone(), ttl_ms: millis(*seconds), message: String::new() };
+                SetExpiryRequest { key: key.clone(), ttl_ms: millis(*seconds), ..Default::default() };
             session.change(message, &format!("key {key} expires in {seconds} s")).await
         }
         KeyVerb::Persist { key } => {
-            let message = SetExpiryRequest { key: key.clone(), ..Default::default() };
+            let message = SetExpiryRequest { key: key.clone(), ttl_ms: 0, ..Default::default() };
             let answer = session.client.call(Kind::CHANGE, message).await?;
             let text = match answer.changed {
                 true => format!("key {key} does not expire"),
@@ -64,10 +74,16 @@ pub(super) async fn run(mut session: Session, verb: &KeyVerb) -> Result<(), Erro
             session.ui.show(&answer, &text)
         }
         KeyVerb::Rotate => maintenance::rotate_key(session).await,
+        // It opens its own sessions.
+        KeyVerb::Configuration(_) => Ok(()),
     }
 }
 
 async fn list(mut session: Session, choice: &KeyChoice) -> Result<(), Error> {
+    let (values, mut at) = (choice.values || choice.reveal, choice.at);
+    if at.is_some() {
+        prefixes::check_history(&mut session, &choice.prefix).await?;
+    }
     let mut all = ListKeysResponse { next_token: choice.after.clone(), ..Default::default() };
     let mut left = choice.limit;
     let mut revisions = BTreeSet::new();
@@ -77,8 +93,12 @@ async fn list(mut session: Session, choice: &KeyChoice) -> Result<(), Error> {
             prefix: choice.prefix.clone(),
             glob: choice.glob.clone(),
             page: Some(PageRequest { size, token: all.next_token }),
-            values: choice.values,
+            values,
             count: choice.count,
+            reveal: choice.reveal,
+            at_revision: at.and_then(Moment::revision),
+            at_time_ms: at.and_then(Moment::time_ms),
+            skip_gaps: choice.skip_gaps,
             ..Default::default()
         };
         let page = session.client.call(Kind::READ, message).await?;
@@ -89,6 +109,7 @@ async fn list(mut session: Session, choice: &KeyChoice) -> Result<(), Error> {
         }
         left = left.saturating_sub(page.keys.len() as u64);
         revisions.insert(page.revision);
+        at = at.map(|_| Moment::Revision(page.revision));
         let mut keys = all.keys;
         keys.extend(page.keys);
         // A watch after the first page has every change of the others too.
@@ -106,7 +127,7 @@ async fn list(mut session: Session, choice: &KeyChoice) -> Result<(), Error> {
         Some(count) => count.to_string(),
         // A table of many values takes long.
         None if !session.ui.is_table() => String::new(),
-        None => key_table(&all.keys, choice.values),
+        None => key_table(&all.keys, values, choice.reveal),
     };
     session.ui.show(&all, &text)?;
     if all.next_token.is_empty() {
@@ -122,17 +143,23 @@ async fn list(mut session: Session, choice: &KeyChoice) -> Result<(), Error> {
 
 /// Whether the server has ignored what it was asked for.
 fn is_incomplete(page: &ListKeysResponse, choice: &KeyChoice) -> bool {
-    let lacks_value = |key: &KeySummary| key.value.is_none() && key.size_bytes <= VALUE_BYTES_MAX;
-    choice.count && page.count.is_none() || choice.values && page.keys.iter().any(lacks_value)
+    let lacks_value =
+        |key: &KeySummary| key.value.is_none() && !key.secret && key.size_bytes <= VALUE_BYTES_MAX;
+    choice.count && page.count.is_none()
+        || (choice.values || choice.reveal) && page.keys.iter().any(lacks_value)
 }
 
-fn key_table(keys: &[KeySummary], has_values: bool) -> String {
+fn key_table(keys: &[KeySummary], has_values: bool, reveal: bool) -> String {
     let columns = ["KEY", "VERSION", "SIZE", "ENDS", "VALUE"];
     let row = |key: &KeySummary| {
         let ends = time::timestamp(key.expires_at_ms);
-        let mut row = vec![key.key.clone(), key.version.to_string(), bytes(key.size_bytes), ends];
+        let (size, missing) = match key.secret && !reveal {
+            true => ("-".to_owned(), SECRET),
+            false => (bytes(key.size_bytes), "(too long: use the data plane)"),
+        };
+        let mut row = vec![key.key.clone(), key.version.to_string(), size, ends];
         if has_values {
-            row.push(key.value.as_deref().map_or("(too long: use the data plane)".to_owned(), value_cell));
+            row.push(key.value.as_deref().map_or(missing.to_owned(), value_cell));
         }
         row
     };
@@ -142,8 +169,7 @@ fn key_table(keys: &[KeySummary], has_values: bool) -> String {
 /// A value on one line: control characters are escaped.
 pub(super) fn value_cell(value: &[u8]) -> String {
     let Ok(text) = std::str::from_utf8(value) else { return "(not text: use --output json)".to_owned() };
-    let escaped = |c: char| if c.is_control() { c.escape_debug().to_string() } else { c.to_string() };
-    text.chars().map(escaped).collect()
+    escaped(text)
 }
 
 /// The details of a key and its value: next to its name if it is one line, below the details otherwise.
@@ -187,7 +213,7 @@ async fn put(mut session: Session, change: &KeyChange) -> Result<(), Error> {
     if let Some(revision) = change.expected_revision {
         let step =
             TxnStep { action: Some(Action::Put(key.clone())), value, ttl_ms, keep_ttl, ..Default::default() };
-        let answer = at_revision(&mut session, key, revision, step).await?;
+        let answer = at_revision(&mut session, key, revision, step, &change.message).await?;
         return session.ui.show(&answer, &format!("key {key} is written at revision {}", answer.revision));
     }
     let message = PutKeyRequest {
@@ -196,6 +222,7 @@ async fn put(mut session: Session, change: &KeyChange) -> Result<(), Error> {
         expected_version: *expected_version,
         ttl_ms,
         keep_ttl,
+        message: change.message.clone(),
         ..Default::default()
     };
     let answer = session.client.call(Kind::CHANGE, message).await?;
@@ -213,10 +240,16 @@ async fn at_revision(
     key: &str,
     revision: u64,
     step: TxnStep,
+    message: &str,
 ) -> Result<TxnResponse, Error> {
     let operand = if revision == 0 { Operand::Exists(false) } else { Operand::ModifiedRevision(revision) };
     let condition = TxnCondition { key: key.to_owned(), operand: Some(operand), ..Default::default() };
-    let request = TxnRequest { conditions: vec![condition], then: vec![step], ..Default::default() };
+    let request = TxnRequest {
+        conditions: vec![condition],
+        then: vec![step],
+        otherwise: Vec::new(),
+        message: message.to_owned(),
+    };
     let answer = session.client.call(Kind::CHANGE, request).await?;
     match (answer.succeeded(), revision) {
         (true, _) => Ok(answer),
@@ -257,9 +290,13 @@ fn read_value(value: &NewValue) -> Result<Vec<u8>, Error> {
     Ok(bytes)
 }
 
-async fn delete_prefix(mut session: Session, prefix: &str, only_plan: bool) -> Result<(), Error> {
-    let mut message =
-        DeleteKeysRequest { prefix: prefix.to_owned(), validate_only: true, ..Default::default() };
+async fn delete_prefix(mut session: Session, prefix: &str, only_plan: bool, why: &str) -> Result<(), Error> {
+    let mut message = DeleteKeysRequest {
+        prefix: prefix.to_owned(),
+        validate_only: true,
+        message: why.to_owned(),
+        ..Default::default()
+    };
     let planning = session.client.call(Kind::READ, message.clone()).await?;
     let what = format!(
         "{} {} with {prefix}",
@@ -316,6 +353,9 @@ mod tests {
             limit: 1,
             values,
             count,
+            at: None,
+            skip_gaps: false,
+            reveal: false,
         };
         assert!(is_incomplete(&page(&[]), &choice(false, true)));
         assert!(is_incomplete(&page(&[key(None, 1)]), &choice(true, false)));

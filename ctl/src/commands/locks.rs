@@ -3,7 +3,7 @@
 use vaylix_admin_proto::v1::*;
 
 use super::Session;
-use super::keys::value_cell;
+use super::keys::{SECRET, value_cell};
 use crate::connection::Kind;
 use crate::error::Error;
 use crate::render::table::{fields, table};
@@ -13,7 +13,11 @@ pub(super) async fn list(mut session: Session) -> Result<(), Error> {
     let all = session.client.list(|page| ListLocksRequest { page }, |all| &mut all.next_token).await?;
     let row = |lock: &Lock| {
         let lease = lock.lease.clone().unwrap_or_default();
-        let missing = if lock.value_denied { "(needs read)" } else { "(too long: use key get)" };
+        let missing = match (lock.value_denied, lock.secret) {
+            (true, _) => "(needs read)",
+            (_, true) => SECRET,
+            _ => "(too long: use key get)",
+        };
         vec![
             lock.key.clone(),
             lock.token.to_string(),

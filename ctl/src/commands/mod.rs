@@ -5,6 +5,7 @@ mod archive;
 mod audit;
 mod backup;
 mod cluster;
+pub(crate) mod configuration;
 mod contexts;
 pub(crate) mod feature_flags;
 mod import;
@@ -28,11 +29,13 @@ use vaylix_admin_proto::v1::GetSessionRequest;
 use vaylix_proto::{Code, api_token};
 
 pub(crate) use self::archive::ArchiveVerb;
+use self::configuration::PrefixVerb;
 use crate::connection::{Client, Kind};
 use crate::error::Error;
 use crate::flags::{
-    BackupVerb, Command, Flags, ImportVerb, KeyVerb, LeaderVerb, LeaseVerb, LockVerb, MaintenanceAction,
-    MemberVerb, Output, RoleVerb, SessionVerb, StorageVerb, Switch, TokenVerb, UpgradeVerb, UserVerb,
+    BackupVerb, Command, Flags, Global, ImportVerb, KeyVerb, LeaderVerb, LeaseVerb, LockVerb,
+    MaintenanceAction, MemberVerb, Output, RoleVerb, SessionVerb, StorageVerb, Switch, TokenVerb,
+    UpgradeVerb, UserVerb,
 };
 use crate::output::{Ui, can_ask, print_status};
 use crate::settings::{self, Settings};
@@ -84,12 +87,25 @@ pub(crate) fn run(flags: &Flags) -> Result<(), Error> {
             return contexts::run(verb, &flags.global, &path, ui);
         }
         Command::Backup(BackupVerb::Verify { file: Some(file), .. }) => return backup::verify_file(file, ui),
+        Command::Key(KeyVerb::Configuration(verb)) => return configuration::run(verb, &flags.global, ui),
         command => check_preconditions(command, ui)?,
     }
-    let settings = Settings::resolve(&flags.global, variable)?;
-    let mut client = Client::new(&settings)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let mut login = match flags.global.disable_auth || matches!(flags.command, Command::Health) {
+    let needs_login = !matches!(flags.command, Command::Health);
+    let (session, settings, login) = open_session(&flags.global, ui, &runtime, needs_login)?;
+    runtime.block_on(dispatch(&flags.command, session, settings.user(), login.as_ref()))
+}
+
+/// Finds the cluster and the login that the options name. It may ask for a password.
+fn open_session(
+    global: &Global,
+    ui: Ui,
+    runtime: &tokio::runtime::Runtime,
+    needs_login: bool,
+) -> Result<(Session, Settings, Option<settings::Login>), Error> {
+    let settings = Settings::resolve(global, |name| std::env::var(name).ok())?;
+    let mut client = Client::new(&settings)?;
+    let mut login = match global.disable_auth || !needs_login {
         true => None,
         false => settings.login(|login| runtime.block_on(accepts(client.clone(), login)))?,
     };
@@ -102,8 +118,7 @@ pub(crate) fn run(flags: &Flags) -> Result<(), Error> {
     if let Some(login) = &login {
         client.log_in(login)?;
     }
-    let session = Session { client, ui, context: settings.context.clone() };
-    runtime.block_on(dispatch(&flags.command, session, settings.user(), login.as_ref()))
+    Ok((Session { client, ui, context: settings.context.clone() }, settings, login))
 }
 
 /// Whether the server accepts a login.
@@ -136,6 +151,7 @@ fn check_preconditions(command: &Command, ui: Ui) -> Result<(), Error> {
             plan: false,
             ..
         }) => ui.check_can_confirm("key delete"),
+        Command::Prefix(PrefixVerb::Delete { plan: false, .. }) => ui.check_can_confirm("prefix delete"),
         Command::Lock(LockVerb::Break { plan: false, .. }) => ui.check_can_confirm("lock break"),
         Command::Lease(LeaseVerb::End { plan: false, .. }) => ui.check_can_confirm("lease end"),
         Command::Member(MemberVerb::Remove { plan: false, .. }) => ui.check_can_confirm("member remove"),
@@ -203,6 +219,7 @@ async fn dispatch(
         Command::Storage(StorageVerb::RotateKey) => maintenance::rotate_key(session).await,
         Command::Key(verb) => keys::run(session, verb).await,
         Command::Flag(verb) => feature_flags::run(session, verb).await,
+        Command::Prefix(verb) => configuration::prefixes::run(session, verb).await,
         Command::Watch(choice) => watch::run(session, choice).await,
         Command::Lock(LockVerb::List) => locks::list(session).await,
         Command::Lock(LockVerb::Break { key, plan }) => locks::break_lock(session, key, *plan).await,

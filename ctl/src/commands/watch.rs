@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep, timeout};
 use vaylix_admin_proto::v1::*;
 
 use super::Session;
-use super::keys::value_cell;
+use super::keys::{SECRET, value_cell};
 use crate::error::Error;
 use crate::flags::WatchChoice;
 use crate::output::{print, print_status};
@@ -39,6 +39,7 @@ pub(super) async fn run(mut session: Session, choice: &WatchChoice) -> Result<()
         previous: choice.previous,
         keys_only: choice.keys_only,
         skip_state: choice.changes,
+        reveal: choice.reveal,
         ..Default::default()
     };
     let mut watch = Watch { request, has_begun: false, silent_since: None };
@@ -78,26 +79,30 @@ impl Watch {
             if !response.token.is_empty() {
                 self.request.after.clone_from(&response.token);
             }
-            show(session, &response)?;
+            show(session, &response, self.request.reveal)?;
         }
     }
 }
 
-fn show(session: &Session, response: &WatchResponse) -> Result<(), Error> {
+fn show(session: &Session, response: &WatchResponse, reveal: bool) -> Result<(), Error> {
     if !session.ui.is_table() {
         return session.ui.show_next(response, "");
     }
     if response.kind == "resync" {
         print_status(&format!("changes are missing ({}): the present keys follow", response.reason))?;
     }
-    rows(response).iter().try_for_each(|row| print(&line(&WIDTHS, row)))
+    rows(response, reveal).iter().try_for_each(|row| print(&line(&WIDTHS, row)))
 }
 
 /// One row for each present key, and for each change.
-fn rows(response: &WatchResponse) -> Vec<[String; 5]> {
+fn rows(response: &WatchResponse, reveal: bool) -> Vec<[String; 5]> {
     let row = |revision: u64, change: &str, key: &str, entry: Option<&KeyEntry>| {
         let version = entry.map_or_else(|| "-".to_owned(), |entry| entry.version.to_string());
-        let value = entry.map_or_else(String::new, |entry| value_cell(&entry.value));
+        let value = match entry {
+            Some(entry) if entry.secret && !reveal => SECRET.to_owned(),
+            Some(entry) => value_cell(&entry.value),
+            None => String::new(),
+        };
         [revision.to_string(), change.to_owned(), version, key.to_owned(), value]
     };
     let present = response.keys.iter().map(|key| row(key.modified_revision, "present", &key.key, Some(key)));
@@ -125,6 +130,9 @@ mod tests {
             ..gone.clone()
         };
         let response = WatchResponse { changes: vec![updated, gone], ..WatchResponse::default() };
-        assert_eq!(rows(&response), [["8", "updated", "2", "a", "x\\ny"], ["9", "deleted", "-", "b", ""]]);
+        assert_eq!(
+            rows(&response, false),
+            [["8", "updated", "2", "a", "x\\ny"], ["9", "deleted", "-", "b", ""]]
+        );
     }
 }

@@ -1,5 +1,6 @@
 //! Formats responses as text.
 
+pub(crate) mod change;
 pub(crate) mod table;
 pub(crate) mod time;
 pub(crate) mod yaml;
@@ -17,6 +18,11 @@ pub(crate) fn or_none(text: &str) -> String {
 /// `1 key` or `2 keys`.
 pub(crate) fn keys(count: u64) -> String {
     format!("{count} {}", if count == 1 { "key" } else { "keys" })
+}
+
+/// Text on one line, with control characters escaped: they would affect the terminal.
+pub(crate) fn escaped(text: &str) -> String {
+    text.chars().map(|c| if c.is_control() { c.escape_debug().to_string() } else { c.to_string() }).collect()
 }
 
 /// A word quoted for a shell.

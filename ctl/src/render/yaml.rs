@@ -33,7 +33,8 @@ fn has_content(value: &Value) -> bool {
 /// Words that YAML 1.1 interprets as another type than a string.
 const WORDS: [&str; 12] = ["y", "n", "yes", "no", "on", "off", "true", "false", "null", "nan", "inf", "none"];
 
-fn quoted(text: &str) -> String {
+/// A string that no version of YAML reads as another type.
+pub(crate) fn quoted(text: &str) -> String {
     let is_plain = text.starts_with(|c: char| c.is_ascii_alphabetic())
         && text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-'))
         && !WORDS.contains(&text.to_ascii_lowercase().as_str());
@@ -45,13 +46,16 @@ fn escaped(text: &str) -> String {
     let mut quoted = String::new();
     for c in Value::String(text.to_owned()).to_string().chars() {
         match c {
-            '\u{7f}'..='\u{9f}' | '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}' => {
-                quoted.push_str(&format!("\\u{:04x}", u32::from(c)));
-            }
+            c if needs_escape(c) => quoted.push_str(&format!("\\u{:04x}", u32::from(c))),
             c => quoted.push(c),
         }
     }
     quoted
+}
+
+/// Whether JSON allows the character in a string, and YAML does not.
+pub(crate) fn needs_escape(c: char) -> bool {
+    matches!(c, '\u{7f}'..='\u{9f}' | '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}')
 }
 
 #[cfg(test)]

@@ -1,0 +1,45 @@
+//! `key export`.
+
+use super::flags::Export;
+use super::snapshot::Snapshot;
+use crate::commands::Session;
+use crate::error::Error;
+use crate::files::export::Target;
+use crate::output::print_status;
+use crate::render::{escaped, keys};
+
+pub(super) async fn run(mut session: Session, choice: &Export, target: &Target<'_>) -> Result<(), Error> {
+    let Snapshot { revision, mut entries, leased_count } = match choice.at {
+        Some(at) => Snapshot::at(&mut session, &choice.prefix, at, choice.reveal).await?,
+        None => Snapshot::now(&mut session, &choice.prefix, choice.reveal).await?,
+    };
+    let secret_count = entries.values().filter(|entry| entry.secret).count() as u64;
+    if let Some(secret) = entries.values().find(|entry| entry.secret && !choice.reveal) {
+        if !choice.skip_secrets {
+            return Err(Error::Usage(format!(
+                "{} is a secret: export secrets with --reveal, or leave them out with --skip-secrets",
+                escaped(&secret.key)
+            )));
+        }
+        entries.retain(|_, entry| !entry.secret);
+        print_status(&format!(
+            "warning: secrets are left out ({}); applying this export with --prune would delete them",
+            keys(secret_count)
+        ))?;
+    }
+    if leased_count > 0 {
+        print_status(&format!("warning: keys with a lease are left out ({})", keys(leased_count)))?;
+    }
+    if entries.is_empty() {
+        // A misspelt prefix must not empty the file in git.
+        return Err(Error::Local(format!("{} has no keys to export", escaped(&choice.prefix))));
+    }
+    let expiring_count = entries.values().filter(|entry| entry.expires_at_ms != 0).count() as u64;
+    if expiring_count > 0 {
+        print_status(&format!("warning: deadlines are not exported ({})", keys(expiring_count)))?;
+    }
+    let count = keys(entries.len() as u64);
+    let values = entries.into_iter().map(|(name, entry)| (name, entry.value)).collect();
+    target.write(&values, choice.reveal && secret_count > 0)?;
+    Ok(print_status(&format!("{count} exported from {} at revision {revision}", session.cluster()))?)
+}

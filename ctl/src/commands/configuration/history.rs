@@ -1,0 +1,107 @@
+//! `key history` and `key forget`.
+
+use std::io;
+
+use vaylix_admin_proto::v1::*;
+
+use super::flags::History;
+use super::prefixes;
+use crate::commands::Session;
+use crate::connection::{Kind, PAGE_SIZE};
+use crate::error::Error;
+use crate::output::print_status;
+use crate::render::change::{Change, Style};
+use crate::render::{escaped, time};
+
+pub(super) async fn list(mut session: Session, choice: &History) -> Result<(), Error> {
+    let mut request = ListHistoryRequest {
+        key: choice.key.clone().unwrap_or_default(),
+        prefix: choice.prefix.clone().unwrap_or_default(),
+        page: None,
+        since_ms: choice.since.unwrap_or_default(),
+        user: choice.of_user.clone().unwrap_or_default(),
+        revision: choice.revision.unwrap_or_default(),
+        reveal: choice.shown.reveal,
+        keys_only: choice.shown.keys_only,
+    };
+    let mut all = ListHistoryResponse::default();
+    loop {
+        let left = choice.limit.saturating_sub(all.changes.len() as u64);
+        let size = u32::try_from(left).unwrap_or(PAGE_SIZE).min(PAGE_SIZE);
+        request.page = Some(PageRequest { size, token: all.next_token });
+        let page = session.client.call(Kind::READ, request.clone()).await?;
+        let mut changes = all.changes;
+        changes.extend(page.changes);
+        all = ListHistoryResponse { changes, ..page };
+        if all.next_token.is_empty() || all.changes.len() as u64 >= choice.limit {
+            break;
+        }
+    }
+    if !all.recorded() && all.changes.is_empty() {
+        return Err(match &choice.key {
+            Some(key) => prefixes::no_history(key, &prefixes::lacking(&mut session, key).await?),
+            None => prefixes::no_history(&request.prefix, &request.prefix),
+        });
+    }
+    session.ui.show(&all, &text(&all, Style::of(&io::stdout(), choice.shown.keys_only)))?;
+    if !all.next_token.is_empty() {
+        print_status("there may be more changes: raise --limit")?;
+    }
+    Ok(())
+}
+
+fn text(history: &ListHistoryResponse, style: Style) -> String {
+    if history.changes.is_empty() {
+        return format!("no such changes since {}", time::timestamp(history.earliest_time_ms));
+    }
+    let revision = |changes: &[HistoryChange]| {
+        let mut lines = vec![style.heading(&heading(&changes[0]))];
+        for change in changes {
+            let HistoryChange { key, before, after, secret, erased, .. } = change;
+            let hidden = if *erased { Some("erased") } else { secret.then_some("secret") };
+            let shown = Change { key, before: before.as_ref(), after: after.as_ref(), hidden };
+            lines.extend(shown.lines(style).iter().map(|line| format!("  {line}")));
+            if change.follows_gap {
+                lines.push("    (earlier changes of this key are gone)".to_owned());
+            }
+        }
+        lines.join("\n")
+    };
+    let revisions = history.changes.chunk_by(|one, other| heading(one) == heading(other));
+    revisions.map(revision).collect::<Vec<_>>().join("\n")
+}
+
+/// When a change was made, by whom and why.
+fn heading(change: &HistoryChange) -> String {
+    let mut parts = vec![format!("revision {}", change.revision), time::timestamp(change.time_ms)];
+    parts.push(match change.token_id.as_str() {
+        "" => change.user.clone(),
+        id => format!("{} (token {id})", change.user),
+    });
+    if matches!(&*change.cause, "expired" | "cleared" | "restored") {
+        parts.push(format!("({})", change.cause));
+    }
+    if !change.message.is_empty() {
+        parts.push(format!("\"{}\"", change.message));
+    }
+    parts.retain(|part| !part.is_empty());
+    escaped(&parts.join("  "))
+}
+
+pub(super) async fn forget(mut session: Session, key: &str, only_plan: bool) -> Result<(), Error> {
+    let request = ForgetKeyRequest { key: key.to_owned(), validate_only: true };
+    let plan = session.client.call(Kind::READ, request.clone()).await?;
+    let (key, count) = (escaped(key), prefixes::changes(plan.erased_count()));
+    let effect = format!("the earlier values of {key} are erased for good ({count} in its history)");
+    let with_warnings = |first: String, answer: &ForgetKeyResponse| {
+        answer.warnings.iter().fold(first, |text, warning| format!("{text}\nwarning: {}", escaped(warning)))
+    };
+    if only_plan {
+        return session.show_plan(&plan, &with_warnings(effect, &plan));
+    }
+    session.confirm(&effect, &format!("Forget {key}")).await?;
+    let answer =
+        session.client.call(Kind::CHANGE, ForgetKeyRequest { validate_only: false, ..request }).await?;
+    let done = format!("the values of {} of {key} are erased", prefixes::changes(answer.erased_count()));
+    session.ui.show(&answer, &with_warnings(done, &answer))
+}

@@ -1,0 +1,125 @@
+//! Shows the plan of an apply, an undo or a rollback, asks, and executes it.
+
+use std::io;
+
+use vaylix_admin_proto::v1::*;
+
+use super::flags::Execution;
+use super::prefixes;
+use crate::commands::Session;
+use crate::connection::Kind;
+use crate::error::Error;
+use crate::output::print_status;
+use crate::render::change::{Change, Style};
+use crate::render::keys;
+
+pub(super) async fn run(
+    mut session: Session,
+    request: ApplyRequest,
+    execution: &Execution,
+) -> Result<(), Error> {
+    let keys_only = execution.shown.keys_only;
+    let mut request = ApplyRequest {
+        message: execution.message.clone().unwrap_or(request.message),
+        expected_plan: execution.expect.clone().unwrap_or_default(),
+        reveal: execution.shown.reveal,
+        keys_only,
+        ..request
+    };
+    let asks = execution.expect.is_none() && session.ui.asks();
+    if execution.plan || asks {
+        let plan =
+            session.client.call(Kind::READ, ApplyRequest { validate_only: true, ..request.clone() }).await?;
+        if execution.plan {
+            let text =
+                format!("{}\nplan id: {}", text(&plan, Style::of(&io::stdout(), keys_only)), plan.plan_id);
+            session.show_plan(&plan, &text)?;
+            return note_missing_history(&mut session, &request, &plan).await;
+        }
+        if change_count(&plan) == 0 {
+            return session.ui.show(&plan, &summary(&plan));
+        }
+        session.confirm(&text(&plan, Style::of(&io::stderr(), keys_only)), "Make these changes").await?;
+        if let Some(prefix) = unmanaged_prefix(&mut session, &request, &plan).await? {
+            prefixes::offer_history(&mut session, &prefix).await?;
+        }
+        // The user has seen the values, and a second reveal would be audited again.
+        request = ApplyRequest { expected_plan: plan.plan_id, reveal: false, ..request };
+        let answer = session.client.call(Kind::CHANGE, request).await?;
+        return session.ui.show(&answer, &summary(&answer));
+    }
+    let answer = session.client.call(Kind::CHANGE, request.clone()).await?;
+    print_status(&format!("at {}:", session.cluster()))?;
+    session.ui.show(&answer, &text(&answer, Style::of(&io::stdout(), keys_only)))?;
+    // The changes are made: a failure of the advice must not say otherwise.
+    if let Err(error) = note_missing_history(&mut session, &request, &answer).await {
+        print_status(&format!(
+            "warning: no history records these changes, and the settings are unknown: {error}"
+        ))?;
+    }
+    Ok(())
+}
+
+async fn note_missing_history(
+    session: &mut Session,
+    request: &ApplyRequest,
+    plan: &ApplyResponse,
+) -> Result<(), Error> {
+    if let Some(prefix) = unmanaged_prefix(session, request, plan).await? {
+        let advice = prefixes::how_to_turn_on(&prefix);
+        print_status(&format!("note: no history records these changes, so they cannot be undone; {advice}"))?;
+    }
+    Ok(())
+}
+
+/// The prefix that would give history to the changes, unless they have it, or an administrator has turned it off.
+async fn unmanaged_prefix(
+    session: &mut Session,
+    request: &ApplyRequest,
+    plan: &ApplyResponse,
+) -> Result<Option<String>, Error> {
+    if plan.unrecorded_count == 0 {
+        return Ok(None);
+    }
+    let managed = session.client.call(Kind::READ, ListPrefixesRequest {}).await?.prefixes;
+    let is_managed = |key: &str| managed.iter().any(|managed| key.starts_with(&managed.prefix));
+    let unmanaged = plan.changes.iter().find(|change| !is_managed(&change.key));
+    Ok(unmanaged.map(|change| match request.prefix.as_str() {
+        "" => prefixes::suggested(&change.key).to_owned(),
+        prefix => prefix.to_owned(),
+    }))
+}
+
+pub(super) fn change_count(plan: &ApplyResponse) -> u64 {
+    plan.created_count + plan.updated_count + plan.deleted_count
+}
+
+/// The changes, and their summary.
+pub(super) fn text(plan: &ApplyResponse, style: Style) -> String {
+    let mut lines: Vec<_> =
+        plan.changes.iter().flat_map(|change| Change::from(change).lines(style)).collect();
+    let unlisted = change_count(plan).saturating_sub(plan.changes.len() as u64);
+    if unlisted > 0 {
+        lines.push(format!("... and {unlisted} more changes"));
+    }
+    lines.push(summary(plan));
+    lines.join("\n")
+}
+
+fn summary(plan: &ApplyResponse) -> String {
+    let ApplyResponse { created_count: created, updated_count: updated, deleted_count: deleted, .. } = plan;
+    let mut text = match (change_count(plan), plan.done) {
+        (0, _) => "nothing to change".to_owned(),
+        (_, true) => {
+            format!("revision {}: {created} created, {updated} changed, {deleted} deleted", plan.revision)
+        }
+        (_, false) => format!("{created} to create, {updated} to change, {deleted} to delete"),
+    };
+    if plan.unchanged_count > 0 {
+        text.push_str(&format!(", {} unchanged", plan.unchanged_count));
+    }
+    if plan.skipped_count > 0 {
+        text.push_str(&format!("; {} skipped: no history has the old values", keys(plan.skipped_count)));
+    }
+    text
+}

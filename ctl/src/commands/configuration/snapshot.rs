@@ -1,0 +1,91 @@
+//! Reads all keys of a prefix at one revision. Pages of a list could show half of an apply.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use vaylix_admin_proto::v1::*;
+
+use super::{Moment, prefixes};
+use crate::commands::Session;
+use crate::connection::{Kind, PAGE_SIZE};
+use crate::error::Error;
+use crate::render::escaped;
+
+/// How long a node may send nothing while it lists the keys.
+const SILENCE_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// The keys of a prefix.
+#[derive(Debug, Default)]
+pub(super) struct Snapshot {
+    pub(super) revision: u64,
+    /// By name, which is the key without the prefix. Keys with a lease are no configuration, and are missing.
+    pub(super) entries: BTreeMap<String, KeyEntry>,
+    pub(super) leased_count: u64,
+}
+
+impl Snapshot {
+    /// The present keys, which are the first messages of a watch.
+    pub(super) async fn now(session: &mut Session, prefix: &str, reveal: bool) -> Result<Self, Error> {
+        let request = WatchRequest { pattern: format!("{prefix}*"), reveal, ..Default::default() };
+        let mut stream = session.client.open(request).await?;
+        let mut snapshot = Self::default();
+        loop {
+            let response = tokio::time::timeout(SILENCE_TIME_MAX, stream.next()).await.unwrap_or(Ok(None))?;
+            let Some(response) = response else {
+                return Err(Error::Local(format!(
+                    "{} did not send all keys; try again",
+                    stream.node.address
+                )));
+            };
+            if response.kind == "resync" {
+                snapshot = Self::default();
+            }
+            response.keys.into_iter().for_each(|entry| snapshot.add(prefix, entry));
+            if response.kind == "synced" {
+                return Ok(Self { revision: response.revision, ..snapshot });
+            }
+        }
+    }
+
+    /// The keys with history, as they were.
+    pub(super) async fn at(
+        session: &mut Session,
+        prefix: &str,
+        at: Moment,
+        reveal: bool,
+    ) -> Result<Self, Error> {
+        prefixes::check_history(session, prefix).await?;
+        let (mut snapshot, mut at, mut token) = (Self::default(), at, String::new());
+        loop {
+            let request = ListKeysRequest {
+                prefix: prefix.to_owned(),
+                page: Some(PageRequest { size: PAGE_SIZE, token }),
+                values: true,
+                reveal,
+                at_revision: at.revision(),
+                at_time_ms: at.time_ms(),
+                ..Default::default()
+            };
+            let page = session.client.call(Kind::READ, request).await?;
+            for KeySummary { key, value, secret, expires_at_ms, .. } in page.keys {
+                let Some(value) = value.or((secret && !reveal).then(Vec::new)) else {
+                    return Err(Error::Local(format!("{} is too long for the control plane", escaped(&key))));
+                };
+                snapshot.add(prefix, KeyEntry { key, value, secret, expires_at_ms, ..Default::default() });
+            }
+            if page.next_token.is_empty() {
+                return Ok(Self { revision: page.revision, ..snapshot });
+            }
+            (at, token) = (Moment::Revision(page.revision), page.next_token);
+        }
+    }
+
+    fn add(&mut self, prefix: &str, entry: KeyEntry) {
+        // A pattern cannot escape * and ?, so the watch of a prefix with them has other keys too.
+        match entry.key.strip_prefix(prefix) {
+            Some(_) if entry.lease != 0 => self.leased_count += 1,
+            Some(name) => drop(self.entries.insert(name.to_owned(), KeyEntry { text: None, ..entry })),
+            None => {}
+        }
+    }
+}

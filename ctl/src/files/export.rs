@@ -1,0 +1,270 @@
+//! Writes keys as a file or a directory. Reading that again gives the same keys and values.
+
+use std::collections::BTreeMap;
+use std::fs::{self, Permissions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde::Serialize;
+use serde_json::value::RawValue;
+
+use super::{Format, env, flagd, is_standard_stream};
+use crate::error::{Error, file_error};
+use crate::output;
+use crate::render::{escaped, yaml};
+
+/// How deep maps are nested at most. The rest of a name stays in one piece, so that every parser reads the file.
+const LEVELS_MAX: usize = 16;
+/// How deep directories are nested at most.
+const FOLDERS_MAX: usize = super::tree::NESTING_MAX;
+/// The longest name of a file on the usual file systems.
+const FILE_NAME_BYTES_MAX: usize = 255;
+/// YAML allows 1,024 characters for a name that has no `?` in front.
+const YAML_NAME_BYTES_MAX: usize = 1000;
+
+/// Values by name, which is the key without its prefix.
+pub(crate) type Values = BTreeMap<String, Vec<u8>>;
+
+/// Where an export goes, and in which form.
+#[derive(Debug)]
+pub(crate) struct Target<'a> {
+    path: &'a Path,
+    format: Format,
+    separator: &'a str,
+    may_replace: bool,
+}
+
+impl<'a> Target<'a> {
+    /// Refuses a target that cannot be written, before any key is read.
+    pub(crate) fn new(
+        path: &'a Path,
+        format: Option<Format>,
+        separator: &'a str,
+        may_replace: bool,
+    ) -> Result<Self, Error> {
+        let is_folder = path.is_dir() || path.to_string_lossy().ends_with('/');
+        let format = match (format, Format::of_name(path)) {
+            (Some(format), _) => format,
+            _ if is_standard_stream(path) => Format::Yaml,
+            (None, Some(format)) if !is_folder => format,
+            _ if is_folder || path.extension().is_none() => Format::Directory,
+            _ => return Err(Error::usage("the name does not tell the format: add --format")),
+        };
+        match format {
+            Format::Consul | Format::Etcd | Format::Backup => {
+                Err(Error::usage("export writes json, yaml, toml, env, flagd or a directory"))
+            }
+            Format::Directory if is_standard_stream(path) => {
+                Err(Error::usage("name the directory with --to"))
+            }
+            Format::Directory
+                if fs::read_dir(path).map_or(path.exists(), |mut files| files.next().is_some()) =>
+            {
+                Err(Error::file(path, "it exists: name a new or empty directory"))
+            }
+            Format::Directory => Ok(Self { path, format, separator, may_replace }),
+            _ if is_standard_stream(path) => Ok(Self { path, format, separator, may_replace }),
+            _ if is_folder => Err(Error::Usage(format!("--format {format} needs a file, not a directory"))),
+            _ if path.exists() && !path.is_file() => {
+                Err(Error::file(path, "it is no regular file; - is standard output"))
+            }
+            _ if path.exists() && !may_replace => Err(Error::file(path, "it exists: add --replace")),
+            _ => Ok(Self { path, format, separator, may_replace }),
+        }
+    }
+
+    /// Writes all values or nothing. Only the owner can read an export that `has_secrets`.
+    pub(crate) fn write(&self, values: &Values, has_secrets: bool) -> Result<(), Error> {
+        let refused = |problem: String| Error::Usage(escaped(&problem));
+        let mask = if has_secrets { 0o700 } else { 0o777 };
+        if self.format == Format::Directory {
+            let files = files(values, self.separator).map_err(refused)?;
+            return self.write_directory(&files, mask).map_err(file_error(self.path));
+        }
+        let text = document(values, self.format, self.separator).map_err(refused)?;
+        match is_standard_stream(self.path) {
+            true => output::write(text),
+            false => self.write_file(&text, mask).map_err(file_error(self.path)),
+        }
+    }
+
+    /// The path without symbolic links, which a rename would replace, and the directory around it.
+    fn place(&self) -> io::Result<(PathBuf, PathBuf)> {
+        let path = self.path.canonicalize().or_else(|_| std::path::absolute(self.path))?;
+        let folder = path.parent().unwrap_or(&path).to_owned();
+        // The error of a temporary file would name that file.
+        folder.metadata()?;
+        Ok((path, folder))
+    }
+
+    fn write_file(&self, text: &str, mask: u32) -> io::Result<()> {
+        let (path, folder) = self.place()?;
+        let mode = path.metadata().map_or(0o666, |old| old.permissions().mode()) & mask;
+        let mut draft =
+            tempfile::Builder::new().permissions(Permissions::from_mode(mode)).tempfile_in(folder)?;
+        draft.write_all(text.as_bytes())?;
+        draft.as_file().sync_all()?;
+        if self.may_replace { draft.persist(path) } else { draft.persist_noclobber(path) }?;
+        Ok(())
+    }
+
+    fn write_directory(&self, files: &[(PathBuf, &[u8])], mask: u32) -> io::Result<()> {
+        let (path, folder) = self.place()?;
+        let mut draft =
+            tempfile::Builder::new().permissions(Permissions::from_mode(mask)).tempdir_in(folder)?;
+        for (name, value) in files {
+            let file = draft.path().join(name);
+            file.parent().map_or(Ok(()), fs::create_dir_all)?;
+            // A file system that ignores case would otherwise merge two keys.
+            fs::File::create_new(file)?.write_all(value)?;
+        }
+        fs::rename(draft.path(), path)?;
+        draft.disable_cleanup(true);
+        Ok(())
+    }
+}
+
+/// The file of each value, relative to the directory.
+fn files<'a>(values: &'a Values, separator: &str) -> Result<Vec<(PathBuf, &'a [u8])>, String> {
+    let is_file_name = |part: &str| {
+        (1..=FILE_NAME_BYTES_MAX).contains(&part.len())
+            && !part.starts_with('.')
+            && !part.contains(['/', '\0'])
+    };
+    let file = |(name, value): (&String, &'a Vec<u8>)| {
+        if !name.split(separator).all(is_file_name) || name.split(separator).count() > FOLDERS_MAX {
+            return Err(cannot_carry(Format::Directory, "the name", name));
+        }
+        match name
+            .match_indices(separator)
+            .map(|(at, _)| &name[..at])
+            .find(|outer| values.contains_key(*outer))
+        {
+            Some(outer) => Err(cannot_carry(Format::Directory, &format!("both {outer} and"), name)),
+            None => Ok((name.split(separator).collect(), &**value)),
+        }
+    };
+    values.iter().map(file).collect()
+}
+
+fn cannot_carry(format: Format, what: &str, name: &str) -> String {
+    format!("the format {format} cannot carry {what} \"{name}\": export as yaml")
+}
+
+fn document(values: &Values, format: Format, separator: &str) -> Result<String, String> {
+    if format == Format::Yaml {
+        let mut text = String::new();
+        write_yaml(
+            &nested(values.iter().map(|(name, value)| (&**name, &**value)), separator, 1),
+            "",
+            &mut text,
+        );
+        return Ok(if text.is_empty() { "{}\n".to_owned() } else { text });
+    }
+    let texts = values.iter().map(|(name, value)| match std::str::from_utf8(value) {
+        Ok(text) => Ok((&**name, text)),
+        Err(_) => Err(cannot_carry(format, "the bytes in", name)),
+    });
+    let texts = texts.collect::<Result<Vec<_>, _>>()?.into_iter();
+    match format {
+        Format::Env => texts.map(env_line).collect(),
+        Format::Flagd => flagd_document(texts),
+        Format::Toml => ::toml::to_string(&nested(texts, separator, 1)).map_err(|error| error.to_string()),
+        _ => json_document(&nested(texts, separator, 1)),
+    }
+}
+
+fn json_document(document: &impl Serialize) -> Result<String, String> {
+    Ok(serde_json::to_string_pretty(document).map_err(|error| error.to_string())? + "\n")
+}
+
+fn env_line((name, text): (&str, &str)) -> Result<String, String> {
+    match (env::is_name(name), text.contains('\0')) {
+        (false, _) => Err(cannot_carry(Format::Env, "the name", name)),
+        (_, true) => Err(cannot_carry(Format::Env, "the zero byte in", name)),
+        _ => Ok(format!("{name}={}\n", env::written(text))),
+    }
+}
+
+/// Each flag keeps its text, so that the order of variants and the spelling of numbers stay.
+fn flagd_document<'a>(texts: impl Iterator<Item = (&'a str, &'a str)>) -> Result<String, String> {
+    let (mut document, mut flags) = (BTreeMap::new(), BTreeMap::new());
+    for (name, text) in texts {
+        let object = serde_json::from_str::<&RawValue>(text).ok().filter(|raw| raw.get().starts_with('{'));
+        let object = object.ok_or_else(|| cannot_carry(Format::Flagd, "the value of", name))?;
+        match flagd::PARTS.iter().find(|(_, key)| *key == name) {
+            Some((part, _)) => document.insert(*part, Nested::Value(object)),
+            None => flags.insert(name, Nested::Value(object)),
+        };
+    }
+    document.insert("flags", Nested::Map(flags));
+    json_document(&document)
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Nested<'a, T> {
+    Value(T),
+    Map(BTreeMap<&'a str, Nested<'a, T>>),
+}
+
+/// Splits names at the separator. Where `db` has a value, `db/replica` stays in one piece beside it.
+fn nested<'a, T>(
+    values: impl Iterator<Item = (&'a str, T)>,
+    separator: &str,
+    level: usize,
+) -> BTreeMap<&'a str, Nested<'a, T>> {
+    let (deeper, own): (Vec<_>, Vec<_>) = values.partition(|(name, _)| name.contains(separator));
+    let mut map: BTreeMap<_, _> = own.into_iter().map(|(name, value)| (name, Nested::Value(value))).collect();
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for (name, value) in deeper {
+        match name.split_once(separator) {
+            Some((first, rest)) if level < LEVELS_MAX && !map.contains_key(first) => {
+                groups.entry(first).or_default().push((rest, value));
+            }
+            _ => drop(map.insert(name, Nested::Value(value))),
+        }
+    }
+    for (name, group) in groups {
+        map.insert(name, Nested::Map(nested(group.into_iter(), separator, level + 1)));
+    }
+    map
+}
+
+fn write_yaml(map: &BTreeMap<&str, Nested<'_, &[u8]>>, indent: &str, text: &mut String) {
+    let deeper = format!("{indent}  ");
+    for (name, value) in map {
+        match yaml::quoted(name) {
+            name if name.len() > YAML_NAME_BYTES_MAX => {
+                text.push_str(&format!("{indent}? {name}\n{indent}:"))
+            }
+            name => text.push_str(&format!("{indent}{name}:")),
+        }
+        match value {
+            Nested::Value(value) => text.push_str(&format!(" {}\n", yaml_scalar(value, &deeper))),
+            Nested::Map(inner) => {
+                text.push('\n');
+                write_yaml(inner, &deeper, text);
+            }
+        }
+    }
+}
+
+fn yaml_scalar(value: &[u8], indent: &str) -> String {
+    let Ok(text) = std::str::from_utf8(value) else { return format!("!!binary {}", STANDARD.encode(value)) };
+    let (header, body) = text.strip_suffix('\n').map_or(("|-", text), |body| ("|", body));
+    // A block shows changes line by line in git. Editors strip blanks at the end of its lines.
+    let fits_block = body.contains('\n')
+        && !body.starts_with(char::is_whitespace)
+        && !body.ends_with('\n')
+        && body.split('\n').all(|line| !line.ends_with(char::is_whitespace))
+        && body.chars().all(|c| c == '\n' || c == '\t' || !c.is_control() && !yaml::needs_escape(c));
+    if !fits_block {
+        return yaml::quoted(text);
+    }
+    let lines = body.split('\n').map(|line| format!("\n{}{line}", if line.is_empty() { "" } else { indent }));
+    format!("{header}{}", lines.collect::<String>())
+}

@@ -1,0 +1,50 @@
+//! Reads TOML, with the text of its scalars and the order of its tables.
+
+use ::toml::Spanned;
+use ::toml::de::{DeTable, DeValue};
+use vaylix_settings::Lookalike;
+
+use super::tree::{Lines, Member, NESTING_MAX, Node, too_deep};
+
+pub(super) fn parse(text: &str) -> Result<Node, String> {
+    let root = DeTable::parse(text).map_err(|error| {
+        Lookalike::explain(text, error.span().map_or(0, |span| span.start), error.message())
+    })?;
+    Document { text, lines: Lines::of(text) }.table(root.get_ref(), 1)
+}
+
+struct Document<'a> {
+    text: &'a str,
+    lines: Lines,
+}
+
+impl Document<'_> {
+    fn table(&self, table: &DeTable<'_>, depth: usize) -> Result<Node, String> {
+        let mut members: Vec<_> = table.iter().collect();
+        members.sort_by_key(|(name, _)| name.span().start);
+        let members = members.into_iter().map(|(name, value)| {
+            let line = self.lines.at(name.span().start);
+            Ok(Member { name: name.get_ref().as_ref().into(), line, value: self.node(value, depth)? })
+        });
+        Ok(Node::Map(members.collect::<Result<_, String>>()?))
+    }
+
+    fn node(&self, value: &Spanned<DeValue<'_>>, depth: usize) -> Result<Node, String> {
+        let line = self.lines.at(value.span().start);
+        Ok(match value.get_ref() {
+            DeValue::Array(_) | DeValue::Table(_) if depth == NESTING_MAX => return Err(too_deep(line)),
+            DeValue::Table(table) => self.table(table, depth + 1)?,
+            DeValue::Array(items) => {
+                Node::List(items.iter().map(|item| self.node(item, depth + 1)).collect::<Result<_, _>>()?)
+            }
+            DeValue::String(text) => Node::Text(text.as_ref().into()),
+            DeValue::Integer(number) => {
+                let number = i128::from_str_radix(number.as_str(), number.radix())
+                    .map_err(|error| format!("line {line}: {error}; put it in quotes"))?;
+                Node::Literal(number.to_string().into())
+            }
+            DeValue::Float(number) => Node::unquoted(number.as_str()),
+            DeValue::Boolean(_) | DeValue::Datetime(_) => Node::unquoted(&self.text[value.span()]),
+        })
+    }
+}
