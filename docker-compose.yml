@@ -141,6 +141,26 @@ services:
       - shared:/run/vaylix:ro
       - archive:/mnt/archive
 
+  # Turns history on for the keys under config/, masks the passwords among them, and ends.
+  history:
+    <<: *container
+    container_name: vaylix-history
+    depends_on:
+      n1:
+        condition: service_healthy
+      n2:
+        condition: service_healthy
+      n3:
+        condition: service_healthy
+    healthcheck:
+      disable: true
+    environment: *environment
+    volumes:
+      - shared:/run/vaylix:ro
+    tmpfs:
+      - /var/lib/vaylix
+    command: ["vaylixctl", "prefix", "set", "config/", "--secret", "*password"]
+
   # The cluster's secret.
   secrets:
     <<: *provision

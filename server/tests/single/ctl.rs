@@ -38,6 +38,13 @@ impl Outcome {
         serde_json::from_str(&self.ok()).unwrap()
     }
 
+    /// The output of a comparison that has found a difference.
+    #[track_caller]
+    pub(crate) fn different(self) -> String {
+        assert_eq!(self.status, 1, "{self:?}");
+        self.stdout
+    }
+
     #[track_caller]
     pub(crate) fn failed(self, status: i32, expected: &str) -> String {
         assert_eq!(self.status, status, "{self:?}");

@@ -7,6 +7,7 @@
 mod audit;
 mod backup;
 mod commands;
+mod configuration;
 mod coordination;
 mod costs;
 mod crash;

@@ -1,0 +1,323 @@
+//! Configuration with `vaylixctl`: files, plans, comparisons, history and secrets.
+
+use std::io::{Read as _, Write as _};
+use std::process::{Command, Stdio};
+
+use serde_json::{Map, Value, json};
+use tempfile::TempDir;
+use vaylix_proto::Command as DataCommand;
+use vaylix_testkit::process::Process;
+use vaylix_testkit::wire::Connection;
+use vaylix_testkit::{Server, skip, workspace};
+
+use crate::ctl::{Outcome, admin_address, outcome, program};
+use crate::support::at_terminal;
+
+/// A server, and a directory in which `vaylixctl` runs.
+struct Desk {
+    server: Server,
+    folder: TempDir,
+}
+
+impl Desk {
+    fn new() -> Self {
+        Self { server: Server::start(&[]).unwrap(), folder: TempDir::new().unwrap() }
+    }
+
+    /// The same with history for `shop/`, where passwords are secrets.
+    fn managed() -> Self {
+        let desk = Self::new();
+        desk.run("prefix set shop/ --secret *password").ok();
+        desk
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = program(&admin_address(&self.server), &line.split(' ').collect::<Vec<_>>());
+        command.current_dir(self.folder.path());
+        command
+    }
+
+    fn run(&self, line: &str) -> Outcome {
+        outcome(self.command(line))
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        std::fs::write(self.folder.path().join(name), text).unwrap();
+    }
+
+    /// Makes `shop/` equal to a YAML document, and returns the revision.
+    fn apply(&self, yaml: &str) -> String {
+        self.write("shop.yaml", yaml);
+        let answer = self.run("key apply shop.yaml --prefix shop/ --prune --yes --json").json();
+        answer["revision"].as_str().unwrap().to_owned()
+    }
+
+    /// The keys that `key list` shows with these options, and their values.
+    fn listed(&self, options: &str) -> Value {
+        let answer = self.run(&format!("key list --json {options}")).json();
+        let value = |key: &Value| key.get("text").cloned().unwrap_or(json!({"base64": key["value"]}));
+        let keys = answer["keys"].as_array().into_iter().flatten();
+        keys.map(|key| (key["key"].as_str().unwrap().to_owned(), value(key))).collect::<Map<_, _>>().into()
+    }
+
+    fn keys(&self) -> Value {
+        self.listed("--reveal")
+    }
+
+    /// Runs a command at a terminal, and gives one answer to each question. Returns all that it shows.
+    fn at_terminal(&self, line: &str, answers: &[&str]) -> String {
+        let mut terminal = at_terminal(&self.command(line));
+        terminal.current_dir(self.folder.path()).env("TERM", "xterm");
+        let mut terminal = terminal.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let (mut input, mut output) = (terminal.stdin.take().unwrap(), terminal.stdout.take().unwrap());
+        let (mut text, mut byte, mut answers) = (Vec::new(), [0], answers.iter());
+        while output.read(&mut byte).unwrap() > 0 {
+            text.push(byte[0]);
+            if text.ends_with(b"[y/N] ") || text.ends_with(b"[Y/n] ") {
+                input.write_all(answers.next().expect("one question too many").as_bytes()).unwrap();
+            }
+        }
+        terminal.wait().unwrap();
+        assert_eq!(answers.next(), None, "{}", String::from_utf8_lossy(&text));
+        String::from_utf8(text).unwrap()
+    }
+
+    fn clear(&self) {
+        Connection::login(self.server.address()).unwrap().call(&DataCommand::Clear).unwrap().unwrap();
+    }
+}
+
+#[test]
+fn the_sample_files_give_their_keys_or_a_refusal() {
+    let (desk, samples) = (Desk::new(), format!("{}/ctl/tests/data/files", workspace::ROOT));
+    let cases = std::fs::read(format!("{samples}/expected.json")).unwrap();
+    for case in serde_json::from_slice::<Vec<Value>>(&cases).unwrap() {
+        let mut command = desk.command("key apply --yes");
+        let arguments = case["arguments"].as_array().unwrap().iter().map(|word| word.as_str().unwrap());
+        command.current_dir(&samples).args(arguments);
+        match case["refused"].as_str() {
+            Some(message) => drop(outcome(command).failed(2, message)),
+            None => drop(outcome(command).ok()),
+        }
+        assert_eq!(&desk.keys(), case.get("keys").unwrap_or(&json!({})), "{}", case["arguments"]);
+        desk.clear();
+    }
+}
+
+#[test]
+fn a_pipeline_executes_only_the_plan_that_was_reviewed() {
+    let desk = Desk::managed();
+    desk.apply("{host: db1, pool: 10, old: x}");
+    desk.run("key put shopping/list milk").ok();
+    desk.write("shop.yaml", "{host: db1, pool: 20, countries: [NO]}");
+    let (apply, before) = ("key apply shop.yaml --prefix shop/ --prune", desk.keys());
+    desk.run(apply).failed(2, "use --yes");
+    let plan = desk.run(&format!("{apply} --plan")).ok();
+    let (changes, id) = plan.trim_end().split_once("plan id: ").unwrap();
+    assert_eq!(
+        changes,
+        "+ shop/countries: [\"NO\"]\n- shop/old: x\n~ shop/pool: 10 -> 20\n\
+         1 to create, 1 to change, 1 to delete, 1 unchanged\n"
+    );
+    assert_eq!(desk.keys(), before);
+
+    desk.run("key put shop/new 1").ok();
+    let refusal = desk.run(&format!("{apply} --expect {id}")).failed(1, "SRV-108");
+    assert!(refusal.contains("shop/new") && !refusal.contains("membership"), "{refusal}");
+    let plan = desk.run(&format!("{apply} --plan --json")).json();
+    let expect = format!("--expect {}", plan["planId"].as_str().unwrap());
+    desk.write("other.yaml", "{host: db2}");
+    desk.run(&format!("key apply other.yaml --prefix shop/ --prune {expect}")).failed(1, "SRV-108");
+    assert!(
+        desk.run(&format!("{apply} {expect}"))
+            .ok()
+            .ends_with("1 created, 1 changed, 2 deleted, 1 unchanged\n")
+    );
+    assert_eq!(
+        desk.keys(),
+        json!({"shop/countries": "[\"NO\"]", "shop/host": "db1", "shop/pool": "20", "shopping/list": "milk"})
+    );
+    assert_eq!(desk.run(&format!("{apply} --yes")).ok(), "nothing to change, 3 unchanged\n");
+}
+
+#[test]
+fn ten_thousand_keys_take_one_revision_and_a_second_apply_wakes_no_watcher() {
+    let desk = Desk::managed();
+    let watcher = Process::spawn(desk.command("watch shop/* --keys-only --json")).unwrap();
+    let next = || serde_json::from_str::<Value>(&watcher.next_line().unwrap().unwrap()).unwrap();
+    while next()["kind"] != "synced" {}
+    let yaml: String = (0..10_000).map(|number| format!("k{number}: {number}\n")).collect();
+    let revision = desk.apply(&yaml);
+    desk.apply(&yaml);
+    desk.run("key put shop/last 1").ok();
+    let mut changes = Vec::new();
+    while changes.last().is_none_or(|change: &Value| change["key"] != "shop/last") {
+        changes.extend(next()["changes"].as_array().into_iter().flatten().cloned());
+    }
+    assert_eq!(changes.len(), 10_001);
+    assert!(changes[..10_000].iter().all(|change| change["revision"] == *revision));
+    // The export of an earlier revision takes several pages.
+    desk.run(&format!("key export --prefix shop/ --at {revision} --to old.env")).ok();
+    let difference = desk.run("key diff old.env --prefix shop/ --prune").different();
+    assert_eq!(difference, "- shop/last: 1\n0 to create, 0 to change, 1 to delete, 10000 unchanged\n");
+}
+
+#[test]
+fn applying_an_export_changes_nothing() {
+    let desk = Desk::new();
+    desk.apply("{db: {host: db1, ports: [1, 2]}, country: NO, empty: , motd: \"a\\r\\n'b'\\n\"}");
+    for target in ["a.yaml", "a.json", "a.toml", "a.env", "tree"] {
+        desk.run(&format!("key export --prefix shop/ --to {target}")).ok();
+        let answer = desk.run(&format!("key apply {target} --prefix shop/ --prune --yes")).ok();
+        assert_eq!(answer, "nothing to change, 5 unchanged\n", "{target}");
+    }
+    desk.run("key export --prefix shpo/ --to a.yaml --replace").failed(1, "no keys");
+    // In a prefix, * is a character like any other.
+    desk.run("key put s*/a 1").ok();
+    assert_eq!(desk.run("key export --prefix s*/").ok(), "a: \"1\"\n");
+}
+
+#[test]
+fn prefixes_and_clusters_are_compared_without_showing_secrets() {
+    let (staging, prod) = (Desk::managed(), Desk::new());
+    staging.apply("{debug: on, host: db1, password: hunter2, pool: 10}");
+    prod.apply("{host: db1, password: hunter3, pool: 20, replica: db2}");
+    staging.write("ctl.toml", &format!("[contexts.prod]\nendpoints = ['{}']", admin_address(&prod.server)));
+    let text = staging.run("key diff --prefix shop/ --config ctl.toml --with-context prod").different();
+    let expected = "\n- debug: on\n~ password: (secret)\n~ pool: 10 -> 20\n+ replica: db2\n\
+                    1 only in the first, 1 only in the second, 2 different, 1 equal\n";
+    assert!(text.ends_with(expected) && text.contains("+++ shop/ at context prod"), "{text}");
+    let json =
+        staging.run("key diff --prefix shop/ --config ctl.toml --with-context prod --json").different();
+    assert!(json.contains("password") && !json.contains("hunter"), "{json}");
+
+    staging.run("key apply shop.yaml --prefix copy/ --yes").ok();
+    assert!(staging.run("key diff --prefix shop/ --with copy/").ok().ends_with("0 different, 4 equal\n"));
+    staging.run("key diff shop.yaml --prefix shop/ --prune").ok();
+    // A failure must not look like a difference.
+    staging.run("key diff missing.yaml --prefix shop/").failed(2, "missing.yaml");
+    staging.run("key diff shop.yaml --prefix shop/ --disable-auth").failed(2, "log in");
+    staging.run("key diff --prefix shop/ --with copy/ --strip a").failed(2, "--strip");
+}
+
+#[test]
+fn secrets_are_masked_until_they_are_revealed() {
+    let desk = Desk::managed();
+    desk.apply("{host: db1, password: hunter1}");
+    let revision = desk.apply("{host: db1, password: hunter2}");
+    desk.write("next.yaml", "{password: hunter3}");
+    for line in [
+        "key list --values",
+        &format!("key list --prefix shop/ --values --at {revision}"),
+        "key history shop/password",
+        "key apply next.yaml --prefix shop/ --plan",
+        &format!("key undo {revision} --plan"),
+    ] {
+        let (text, json) = (desk.run(line).ok(), desk.run(&format!("{line} --json")).ok());
+        assert!(text.contains("(secret)") && !text.contains("hunter"), "{line}: {text}");
+        assert!(!json.contains("hunter") && !json.contains("aHVudGVy"), "{line}: {json}");
+        assert!(desk.run(&format!("{line} --reveal")).ok().contains("hunter2"), "{line}");
+    }
+    for (line, expected) in [("watch shop/password", "(secret)"), ("watch shop/password --reveal", "hunter2")]
+    {
+        let watcher = Process::spawn(desk.command(line)).unwrap();
+        watcher.next_line().unwrap();
+        assert!(watcher.next_line().unwrap().unwrap().ends_with(expected), "{line}");
+    }
+    desk.run("key export --prefix shop/").failed(2, "--skip-secrets");
+    assert_eq!(desk.run("key export --prefix shop/ --skip-secrets").ok(), "host: db1\n");
+    assert_eq!(desk.run("key export --prefix shop/ --reveal").ok(), "host: db1\npassword: hunter2\n");
+
+    assert!(desk.run("key forget shop/password --yes").ok().contains("warning: "));
+    let history = desk.run("key history shop/password --reveal").ok();
+    assert!(history.contains("(erased)") && !history.contains("hunter1"), "{history}");
+}
+
+#[test]
+fn a_change_is_found_and_taken_back() {
+    let desk = Desk::managed();
+    let (good, good_keys) = (desk.apply("{host: db1, pool: 10}"), desk.keys());
+    let bad = desk.apply("{pool: 0}");
+    desk.run("key put shop/pool 1 --message first-aid").ok();
+    let history = desk.run("key history --prefix shop/ --limit 3").ok();
+    let lines: Vec<_> = history.lines().collect();
+    assert!(
+        lines[0].ends_with("Z  vaylix  \"first-aid\"") && lines[2].starts_with(&format!("revision {bad} ")),
+        "{history}"
+    );
+    assert_eq!(
+        [lines[1], lines[3], lines[4]],
+        ["  ~ shop/pool: 0 -> 1", "  - shop/host: db1", "  ~ shop/pool: 10 -> 0"]
+    );
+    assert!(desk.run("key history --of-user ann").ok().starts_with("no such changes"));
+    assert_eq!(desk.listed(&format!("--prefix shop/ --values --at {good}")), good_keys);
+
+    let refusal = desk.run(&format!("key undo {bad} --yes")).failed(1, "shop/pool");
+    assert!(refusal.contains(" vaylix") && refusal.contains("--force"), "{refusal}");
+    desk.run(&format!("key undo {bad} --key shop/host --yes")).ok();
+    assert_eq!(desk.keys(), json!({"shop/host": "db1", "shop/pool": "1"}));
+    desk.run(&format!("key undo {bad} --force --yes")).ok();
+    assert_eq!(desk.keys(), good_keys);
+
+    desk.run("key delete shop/host --yes --message moved").ok();
+    desk.run("key delete --prefix shop/ --yes --message closed").ok();
+    desk.run("key put shop/new 1 --expected-revision 0 --message opened").ok();
+    desk.clear();
+    desk.run(&format!("key rollback --prefix shop/ --to {good} --yes")).ok();
+    assert_eq!(desk.keys(), good_keys);
+    let history = desk.run("key history").ok();
+    for part in
+        ["\"moved\"", "\"closed\"", "\"opened\"", "(cleared)", "\"undo of revision", "\"rollback to revision"]
+    {
+        assert!(history.contains(part), "{part}: {history}");
+    }
+    desk.run("key rollback --prefix shop/ --to 2001-01-01 --yes").failed(1, "SRV-109");
+}
+
+#[test]
+fn history_is_turned_on_changed_and_ended() {
+    let desk = Desk::new();
+    desk.write("a.env", "A=1");
+    desk.run("key apply a.env --prefix shop/ --yes").failed(0, "`vaylixctl prefix set shop/`");
+    for line in ["key history shop/A", "key history --prefix shop/", "key list --prefix shop/ --at 1h"] {
+        desk.run(line).failed(1, "`vaylixctl prefix set shop/`");
+    }
+    desk.run("prefix set shop/*").failed(2, "literal text");
+    desk.run("prefix set shop/ --history 90d --history-bytes 1MiB --secret a --secret b").ok();
+    desk.run("key put shop/A 2").ok();
+    desk.run("prefix set shop/ --remove-secret a").ok();
+    let list = desk.run("prefix list").ok();
+    assert!(
+        list.contains("shop/   90d") && list.contains("of 1.0 MiB  1 ") && list.ends_with("-      b\n"),
+        "{list}"
+    );
+
+    desk.run("prefix set shop/ --history off").failed(2, "loses 1 change");
+    desk.run("prefix set shop/ --history off --yes").ok();
+    desk.run("key history shop/A").failed(1, "`vaylixctl prefix set shop/`");
+    desk.run("prefix set shop/").ok();
+    desk.run("key history shop/A").ok();
+    desk.run("prefix delete shop/ --yes").ok();
+    assert_eq!((desk.run("prefix list").ok().lines().count(), desk.keys()), (1, json!({"shop/A": "2"})));
+}
+
+#[test]
+fn at_a_terminal_the_plan_has_colours_and_history_is_offered_once() {
+    if !skip::can_run(skip::TERMINAL) {
+        return;
+    }
+    let (desk, apply) = (Desk::new(), "key apply a.env --prefix shop/");
+    desk.write("a.env", "A=1");
+    let shown = desk.at_terminal(apply, &["n\n"]);
+    assert!(
+        shown.contains("\u{1b}[32m+ shop/A: 1\u{1b}[0m") && shown.contains("nothing was changed"),
+        "{shown}"
+    );
+    desk.at_terminal(apply, &["y\n", "\x03"]);
+    assert_eq!(desk.keys(), json!({}));
+    desk.at_terminal(apply, &["y\n", "\n"]);
+    desk.write("a.env", "A=2");
+    desk.at_terminal(apply, &["y\n"]);
+    let history = desk.run("key history shop/A").ok();
+    assert!(history.contains("+ shop/A: 1") && history.contains("~ shop/A: 1 -> 2"), "{history}");
+}
