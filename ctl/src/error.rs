@@ -149,7 +149,7 @@ impl ServerError {
 
     /// Advice for the user, if there is an obvious one. It never depends on the message.
     fn advice(&self) -> Option<&'static str> {
-        if self.status == Code::Aborted && !self.code.is_empty() {
+        if self.status == Code::Aborted && !self.code.is_empty() && !self.is(Stable::PlanConflict) {
             return Some(match self.field.as_deref() {
                 Some("expected_version") => "the key changed concurrently; read it again first",
                 _ => "membership changed concurrently; review the new plan",

@@ -9,6 +9,7 @@ pub(super) mod prefixes;
 mod snapshot;
 
 use vaylix_admin_proto::v1::{ApplyEntry, ApplyRequest};
+use vaylix_proto::Code;
 
 pub(crate) use self::flags::{ConfigurationVerb, Moment, PrefixVerb};
 use self::flags::{Diff, Execution};
@@ -47,7 +48,12 @@ pub(super) fn run(verb: &ConfigurationVerb, global: &Global, ui: Ui) -> Result<(
                 message: format!("undo of revision {}", undo.revision),
                 ..Default::default()
             };
-            execute("key undo", request, &undo.execution)
+            execute("key undo", request, &undo.execution).map_err(|error| {
+                match error.is(Code::PlanConflict) && !undo.force {
+                    true => Error::Local(format!("{error} (--force overwrites later changes)")),
+                    false => error,
+                }
+            })
         }
         ConfigurationVerb::Rollback(rollback) => {
             let request = ApplyRequest {
