@@ -21,7 +21,7 @@ use tonic_prost::ProstCodec;
 use vaylix_admin_proto::health::HealthCheckRequest;
 use vaylix_admin_proto::health::health_check_response::ServingStatus;
 use vaylix_admin_proto::health::health_client::HealthClient;
-use vaylix_admin_proto::v1::PageRequest;
+use vaylix_admin_proto::v1::{LoginRequest, LogoutRequest, PageRequest};
 use vaylix_admin_proto::{ServerStreaming, Unary};
 use vaylix_proto::Code as Stable;
 use vaylix_tls::ClientFiles;
@@ -40,6 +40,8 @@ const LONG_ANSWER_TIME_MAX: Duration = Duration::from_secs(610);
 const PROBE_TIME_MAX: Duration = Duration::from_secs(3);
 /// The maximum size of a page.
 pub(crate) const PAGE_SIZE: u32 = 1000;
+/// A server checks a password only after it has read the request, so it takes larger ones only with a token.
+const PASSWORD_REQUEST_BYTES_MAX: usize = 1000 * 1024;
 /// Interval at which the waiting time is displayed.
 const WAITING_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// The health service that reports whether a node is the leader.
@@ -115,6 +117,8 @@ pub(crate) struct Client {
     endpoints: Vec<String>,
     tls: Option<Arc<ClientConfig>>,
     authorization: Option<MetadataValue<Ascii>>,
+    /// The user and password in `authorization`.
+    login: Option<LoginRequest>,
     timeout: Option<Duration>,
     node: Option<ConnectedNode>,
 }
@@ -126,6 +130,7 @@ impl Client {
             endpoints: settings.endpoints.clone(),
             tls: settings.tls.as_ref().map(tls).transpose()?,
             authorization: None,
+            login: None,
             timeout: settings.timeout,
             node: None,
         })
@@ -135,6 +140,8 @@ impl Client {
     pub(crate) fn log_in(&mut self, login: &Login) -> Result<(), Error> {
         let encoded = STANDARD.encode(format!("{}:{}", login.user, login.password));
         self.authorization = Some(sensitive(&format!("Basic {encoded}"))?);
+        self.login =
+            Some(LoginRequest { user: login.user.clone(), password: login.password.clone(), cookie: false });
         Ok(())
     }
 
@@ -163,13 +170,13 @@ impl Client {
 
     /// Authenticates all further requests with a token.
     pub(crate) fn use_token(&mut self, token: &str) -> Result<(), Error> {
-        self.authorization = Some(sensitive(&format!("Bearer {token}"))?);
+        (self.authorization, self.login) = (Some(sensitive(&format!("Bearer {token}"))?), None);
         Ok(())
     }
 
     /// Sends further requests without a login.
     pub(crate) fn forget_login(&mut self) {
-        self.authorization = None;
+        (self.authorization, self.login) = (None, None);
     }
 
     /// Drops the connection: the next request makes a new one.
@@ -195,6 +202,24 @@ impl Client {
             grpc.unary(request, path.clone(), ProstCodec::default()).await
         })
         .await
+    }
+
+    /// The same for a request that may be large. It then has a token of its own.
+    pub(crate) async fn call_large<M: Unary>(
+        &mut self,
+        kind: Kind,
+        message: M,
+    ) -> Result<M::Response, Error> {
+        let login = self.login.clone().filter(|_| message.encoded_len() > PASSWORD_REQUEST_BYTES_MAX);
+        let Some(login) = login else { return self.call(kind, message).await };
+        let token = self.call(Kind::READ, login).await?.token;
+        // Only the node that has issued the token knows it, and the clone stays with that node.
+        let mut client = self.clone();
+        client.use_token(&token)?;
+        let answer = client.call(kind, message).await?;
+        // The answer counts even if the logout fails: the token expires by itself.
+        drop(client.call(Kind::READ, LogoutRequest {}).await);
+        Ok(answer)
     }
 
     /// Sends a request and returns the stream of responses. Only the head of the response is awaited.

@@ -163,6 +163,20 @@ fn ten_thousand_keys_take_one_revision_and_a_second_apply_wakes_no_watcher() {
 }
 
 #[test]
+fn large_input_is_applied_up_to_the_limit_with_and_without_a_login() {
+    let lines =
+        |count| (0..count).map(|number| format!("K{number}={}\n", "v".repeat(100_000))).collect::<String>();
+    for flags in [&[][..], &["--disable-auth"]] {
+        let desk = Desk { server: Server::start(flags).unwrap(), folder: TempDir::new().unwrap() };
+        desk.write("a.env", &lines(84));
+        desk.run("key apply a.env --prefix shop/ --yes").failed(2, "one apply holds 8.0 MiB");
+        desk.write("a.env", &lines(83));
+        assert!(desk.run("key apply a.env --prefix shop/ --yes").ok().contains("83 created"));
+        desk.run("key diff a.env --prefix shop/").ok();
+    }
+}
+
+#[test]
 fn applying_an_export_changes_nothing() {
     let desk = Desk::new();
     desk.apply("{db: {host: db1, ports: [1, 2]}, country: NO, empty: , motd: \"a\\r\\n'b'\\n\"}");

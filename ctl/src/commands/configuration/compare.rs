@@ -25,7 +25,7 @@ pub(super) async fn with_files(
     let Shown { reveal, keys_only } = shown;
     let (prefix, prune) = (request.prefix.clone(), request.prune);
     let request = ApplyRequest { validate_only: true, reveal, keys_only, ..request };
-    let plan = session.client.call(Kind::READ, request).await?;
+    let plan = session.client.call_large(Kind::READ, request).await?;
     print_status(&format!("at {}:", session.cluster()))?;
     show(&session, &plan, &plan::text(&plan, Style::of(&io::stdout(), keys_only)))?;
     if !prune && !prefix.is_empty() {

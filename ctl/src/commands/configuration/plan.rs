@@ -28,8 +28,10 @@ pub(super) async fn run(
     };
     let asks = execution.expect.is_none() && session.ui.asks();
     if execution.plan || asks {
-        let plan =
-            session.client.call(Kind::READ, ApplyRequest { validate_only: true, ..request.clone() }).await?;
+        let plan = session
+            .client
+            .call_large(Kind::READ, ApplyRequest { validate_only: true, ..request.clone() })
+            .await?;
         if execution.plan {
             let text =
                 format!("{}\nplan id: {}", text(&plan, Style::of(&io::stdout(), keys_only)), plan.plan_id);
@@ -45,10 +47,10 @@ pub(super) async fn run(
         }
         // The user has seen the values, and a second reveal would be audited again.
         request = ApplyRequest { expected_plan: plan.plan_id, reveal: false, ..request };
-        let answer = session.client.call(Kind::CHANGE, request).await?;
+        let answer = session.client.call_large(Kind::CHANGE, request).await?;
         return session.ui.show(&answer, &summary(&answer));
     }
-    let answer = session.client.call(Kind::CHANGE, request.clone()).await?;
+    let answer = session.client.call_large(Kind::CHANGE, request.clone()).await?;
     print_status(&format!("at {}:", session.cluster()))?;
     session.ui.show(&answer, &text(&answer, Style::of(&io::stdout(), keys_only)))?;
     // The changes are made: a failure of the advice must not say otherwise.
