@@ -80,7 +80,7 @@ pub(super) async fn run(mut session: Session, verb: &KeyVerb) -> Result<(), Erro
 }
 
 async fn list(mut session: Session, choice: &KeyChoice) -> Result<(), Error> {
-    let (values, mut at) = (choice.values || choice.reveal, choice.at);
+    let (values, at) = (choice.values || choice.reveal, choice.at);
     if at.is_some() {
         prefixes::check_history(&mut session, &choice.prefix).await?;
     }
@@ -109,7 +109,6 @@ async fn list(mut session: Session, choice: &KeyChoice) -> Result<(), Error> {
         }
         left = left.saturating_sub(page.keys.len() as u64);
         revisions.insert(page.revision);
-        at = at.map(|_| Moment::Revision(page.revision));
         let mut keys = all.keys;
         keys.extend(page.keys);
         // A watch after the first page has every change of the others too.

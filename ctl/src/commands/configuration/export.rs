@@ -1,6 +1,6 @@
 //! `key export`.
 
-use super::flags::Export;
+use super::flags::{Export, Moment};
 use super::snapshot::Snapshot;
 use crate::commands::Session;
 use crate::error::Error;
@@ -41,5 +41,6 @@ pub(super) async fn run(mut session: Session, choice: &Export, target: &Target<'
     let count = keys(entries.len() as u64);
     let values = entries.into_iter().map(|(name, entry)| (name, entry.value)).collect();
     target.write(&values, choice.reveal && secret_count > 0)?;
-    Ok(print_status(&format!("{count} exported from {} at revision {revision}", session.cluster()))?)
+    let moment = choice.at.unwrap_or(Moment::Revision(revision));
+    Ok(print_status(&format!("{count} exported from {} at {moment}", session.cluster()))?)
 }

@@ -1,5 +1,6 @@
 //! The command line for files, plans, history and managed prefixes.
 
+use std::fmt;
 use std::path::PathBuf;
 
 use clap::builder::NonEmptyStringValueParser;
@@ -217,6 +218,15 @@ impl Moment {
 
     pub(crate) fn time_ms(self) -> Option<u64> {
         if let Self::Time(ms) = self { Some(ms) } else { None }
+    }
+}
+
+impl fmt::Display for Moment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Revision(revision) => write!(f, "revision {revision}"),
+            Self::Time(ms) => f.write_str(&time::timestamp(*ms)),
+        }
     }
 }
 

@@ -18,7 +18,7 @@ use crate::error::Error;
 use crate::files::{self, Reading, export::Target};
 use crate::flags::Global;
 use crate::output::{Ui, print_status};
-use crate::render::{bytes, escaped, time};
+use crate::render::{bytes, escaped};
 
 /// What the keys and values of one apply may take together.
 const APPLY_BYTES_MAX: usize = 8 << 20;
@@ -61,10 +61,7 @@ pub(super) fn run(verb: &ConfigurationVerb, global: &Global, ui: Ui) -> Result<(
                 to_revision: rollback.to.revision(),
                 to_time_ms: rollback.to.time_ms(),
                 force: rollback.force,
-                message: match rollback.to {
-                    Moment::Revision(revision) => format!("rollback to revision {revision}"),
-                    Moment::Time(ms) => format!("rollback to {}", time::timestamp(ms)),
-                },
+                message: format!("rollback to {}", rollback.to),
                 ..Default::default()
             };
             execute("key rollback", request, &rollback.execution)

@@ -17,6 +17,7 @@ const SILENCE_TIME_MAX: Duration = Duration::from_secs(60);
 /// The keys of a prefix.
 #[derive(Debug, Default)]
 pub(super) struct Snapshot {
+    /// The revision of the cluster when the keys were read.
     pub(super) revision: u64,
     /// By name, which is the key without the prefix. Keys with a lease are no configuration, and are missing.
     pub(super) entries: BTreeMap<String, KeyEntry>,
@@ -55,7 +56,7 @@ impl Snapshot {
         reveal: bool,
     ) -> Result<Self, Error> {
         prefixes::check_history(session, prefix).await?;
-        let (mut snapshot, mut at, mut token) = (Self::default(), at, String::new());
+        let (mut snapshot, mut token) = (Self::default(), String::new());
         loop {
             let request = ListKeysRequest {
                 prefix: prefix.to_owned(),
@@ -76,7 +77,7 @@ impl Snapshot {
             if page.next_token.is_empty() {
                 return Ok(Self { revision: page.revision, ..snapshot });
             }
-            (at, token) = (Moment::Revision(page.revision), page.next_token);
+            token = page.next_token;
         }
     }
 
