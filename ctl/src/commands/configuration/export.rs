@@ -10,7 +10,7 @@ use crate::render::{escaped, keys};
 
 pub(super) async fn run(mut session: Session, choice: &Export, target: &Target<'_>) -> Result<(), Error> {
     let Snapshot { revision, mut entries, leased_count } = match choice.at {
-        Some(at) => Snapshot::at(&mut session, &choice.prefix, at, choice.reveal).await?,
+        Some(at) => Snapshot::at(&mut session, &choice.prefix, at, choice.reveal, choice.skip_gaps).await?,
         None => Snapshot::now(&mut session, &choice.prefix, choice.reveal).await?,
     };
     let secret_count = entries.values().filter(|entry| entry.secret).count() as u64;

@@ -103,6 +103,9 @@ pub(crate) struct Export {
     /// The keys with history as they were then: a revision, 2026-01-31T08:00:00Z, or 1h (ago)
     #[arg(long, value_name = "TIME|REVISION", value_parser = Moment::parse)]
     pub(super) at: Option<Moment>,
+    /// With --at: leave out the keys whose old values are gone
+    #[arg(long, requires = "at")]
+    pub(super) skip_gaps: bool,
     /// Export the values of secrets too; this is audited
     #[arg(long, conflicts_with = "skip_secrets")]
     pub(super) reveal: bool,
@@ -208,8 +211,17 @@ pub(crate) enum Moment {
 
 impl Moment {
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let time = |_| time::parse(text).map(Self::Time).map_err(|forms| format!("{forms}, or a revision"));
-        text.trim().parse().map(Self::Revision).or_else(time)
+        if let Ok(revision) = text.trim().parse() {
+            return Ok(Self::Revision(revision));
+        }
+        match time::parse(text) {
+            // A local time without its offset would otherwise give the present keys, or an empty rollback.
+            Ok(ms) if ms > time::now_ms() => {
+                Err("it is in the future; a time without an offset is UTC".to_owned())
+            }
+            Ok(ms) => Ok(Self::Time(ms)),
+            Err(forms) => Err(format!("{forms}, or a revision")),
+        }
     }
 
     pub(crate) fn revision(self) -> Option<u64> {

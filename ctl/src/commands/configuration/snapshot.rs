@@ -54,6 +54,7 @@ impl Snapshot {
         prefix: &str,
         at: Moment,
         reveal: bool,
+        skip_gaps: bool,
     ) -> Result<Self, Error> {
         prefixes::check_history(session, prefix).await?;
         let (mut snapshot, mut token) = (Self::default(), String::new());
@@ -65,6 +66,7 @@ impl Snapshot {
                 reveal,
                 at_revision: at.revision(),
                 at_time_ms: at.time_ms(),
+                skip_gaps,
                 ..Default::default()
             };
             let page = session.client.call(Kind::READ, request).await?;
