@@ -25,6 +25,9 @@ fn explain(text: &str, error: &serde_json::Error) -> String {
         None if rest.starts_with([']', '}']) && follows_comma => {
             format!("line {}: JSON allows no comma before a closing bracket", error.line())
         }
+        None if rest.starts_with(|c: char| c == '\'' || c.is_ascii_uppercase()) && error.is_syntax() => {
+            format!("line {}: {}; text needs double quotes", error.line(), without_place(error))
+        }
         None => format!("line {}: {}", error.line(), without_place(error)),
     }
 }

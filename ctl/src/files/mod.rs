@@ -202,6 +202,9 @@ fn read_bytes(path: &Path) -> Result<Vec<u8>, String> {
 
 fn text_of(content: &[u8]) -> Result<String, String> {
     let text = vaylix_settings::decode(content).map_err(|error| error.to_string())?;
+    if text.trim_start().starts_with("```") {
+        return Err("it begins with ```: remove the fence of Markdown around the text".to_owned());
+    }
     // The parser of YAML takes a zero byte for the end, and `--prune` would delete the keys behind it.
     match text.find('\0') {
         Some(at) => Err(format!("line {} has a zero byte", vaylix_settings::line_of(text.as_bytes(), at))),
@@ -281,7 +284,15 @@ fn check_unquoted(text: &str, line: usize) -> Result<(), String> {
     const UNSEEN: [char; 6] = ['\u{a0}', '\u{2007}', '\u{202f}', '\u{200b}', '\u{2060}', '\u{feff}'];
     let is_quoted = text.starts_with(CURLY_QUOTES) && text.ends_with(CURLY_QUOTES);
     let mut ends = text.chars().take(1).chain(text.chars().next_back());
-    match ends.find(|end| is_quoted || UNSEEN.contains(end)).and_then(vaylix_settings::Lookalike::of) {
+    let at_end = ends.find(|end| is_quoted || UNSEEN.contains(end));
+    // With a plain space, a value would begin there, or a comment.
+    let at_sign = || {
+        let is_at_sign = |(at, found): &(usize, &str)| {
+            text[..*at].ends_with(':') || text[at + found.len()..].starts_with('#')
+        };
+        text.match_indices(UNSEEN).find(is_at_sign)?.1.chars().next()
+    };
+    match at_end.or_else(at_sign).and_then(vaylix_settings::Lookalike::of) {
         Some(found) => {
             Err(format!("line {line} has {found}; if it is meant, put the text in straight quotes"))
         }

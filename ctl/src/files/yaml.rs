@@ -62,8 +62,10 @@ fn is_empty(events: &[Located<'_>]) -> bool {
 
 fn explain(text: &str, error: &ScanError) -> String {
     let line = error.marker().line();
-    let cause = text.split('\n').nth(line.saturating_sub(1)).and_then(Lookalike::find);
-    let cause = cause.map(|found| format!("; the line has {found}")).unwrap_or_default();
+    // A name without a plain space behind its colon is noticed only in the next line.
+    let mut near = text.split('\n').zip(1_usize..).skip(line.saturating_sub(2)).take(line.min(2));
+    let cause = near.find_map(|(text, line)| Some(format!("; line {line} has {}", Lookalike::find(text)?)));
+    let cause = cause.unwrap_or_default();
     format!("line {line}: {}{cause}", error.info())
 }
 
