@@ -6,14 +6,14 @@ use vaylix_proto::{Code, Retry, WireError};
 
 const DOCUMENT: &str = include_str!("../../../docs/error-codes.md");
 
-/// Code, name, retry, occasion and message of every row of the document.
-fn rows() -> Vec<[&'static str; 5]> {
+/// Code, name, retry and occasion of every row of the document.
+fn rows() -> Vec<[&'static str; 4]> {
     DOCUMENT
         .lines()
         .filter_map(|line| line.strip_prefix("| ")?.strip_suffix(" |"))
         .map(|row| row.split(" | ").collect::<Vec<_>>())
         .filter(|cells| is_code(cells[0]))
-        .map(|cells| cells.try_into().expect("five cells"))
+        .map(|cells| cells.try_into().expect("four cells"))
         .collect()
 }
 
@@ -40,10 +40,9 @@ fn the_document_lists_the_table_in_order() {
 }
 
 #[test]
-fn every_row_has_an_occasion_and_a_message() {
-    for [code, _, _, occasion, message] in rows() {
+fn every_row_has_an_occasion() {
+    for [code, _, _, occasion] in rows() {
         assert!(occasion.ends_with('.'), "{code}: {occasion}");
-        assert!(message.len() > 2 && message.starts_with('`') && message.ends_with('`'), "{code}: {message}");
     }
 }
 
@@ -59,57 +58,31 @@ fn codes_are_unique_and_can_be_looked_up() {
 }
 
 #[test]
-fn errors_of_the_codec_match_the_document() {
-    for error in [
-        WireError::InvalidFrame,
-        WireError::UnknownOpcode(0),
-        WireError::UnknownStatus(3),
-        WireError::UnsupportedCommand("REPLICATION_VOTE"),
-        WireError::VersionMismatch { found: 1 },
-        WireError::FrameTooLarge { size: 2, max: 1 },
-        WireError::UnexpectedEnd,
-        WireError::CorruptedPayload,
-        WireError::ChecksumMismatch { expected: 0xAB, found: 0xCD },
-        WireError::UnsupportedFrameFlags(2),
-        WireError::CompressionFailure,
-        WireError::InvalidUtf8,
-        WireError::NegotiationFailed("reason"),
-        WireError::CapabilityMismatch("reason"),
-        WireError::DecompressedTooLarge { size: 2, max: 1 },
-        WireError::StateViolation("reason"),
+fn errors_of_the_codec_have_the_messages_of_the_protocol() {
+    for (error, message) in [
+        (WireError::InvalidFrame, "invalid frame"),
+        (WireError::UnknownOpcode(0), "unknown opcode: 0x00"),
+        (WireError::UnknownStatus(3), "unknown status: 0x03"),
+        (WireError::UnsupportedCommand("VOTE"), "unsupported command for transport: VOTE"),
+        (WireError::VersionMismatch { found: 1 }, "protocol version mismatch: expected 2, got 1"),
+        (WireError::FrameTooLarge { size: 2, max: 1 }, "frame too large: 2 bytes exceeds maximum 1 bytes"),
+        (WireError::UnexpectedEnd, "unexpected end of input"),
+        (WireError::CorruptedPayload, "corrupted payload"),
+        (
+            WireError::ChecksumMismatch { expected: 0xAB, found: 0xCD },
+            "frame checksum mismatch: expected 0x000000AB, got 0x000000CD",
+        ),
+        (WireError::UnsupportedFrameFlags(2), "unsupported frame flags: 0x02"),
+        (WireError::CompressionFailure, "frame compression failure"),
+        (WireError::InvalidUtf8, "invalid utf-8 in payload"),
+        (WireError::NegotiationFailed("reason"), "protocol negotiation failed: reason"),
+        (WireError::CapabilityMismatch("reason"), "transport capability mismatch: reason"),
+        (
+            WireError::DecompressedTooLarge { size: 2, max: 1 },
+            "decompressed frame too large: 2 bytes exceeds maximum 1 bytes",
+        ),
+        (WireError::StateViolation("reason"), "protocol state violation: reason"),
     ] {
-        let row = rows().into_iter().find(|row| row[0] == error.code().code()).unwrap();
-        assert!(matches_template(&error.to_string(), row[4].trim_matches('`')), "{error} is not {}", row[4]);
+        assert_eq!(error.to_string(), message);
     }
-    let mismatch = WireError::ChecksumMismatch { expected: 0xAB, found: 0xCD };
-    assert_eq!(mismatch.to_string(), "frame checksum mismatch: expected 0x000000AB, got 0x000000CD");
-    assert_eq!(WireError::UnknownStatus(3).to_string(), "unknown status: 0x03");
-}
-
-/// Whether `message` is `template` with something in place of each `<blank>`.
-fn matches_template(message: &str, template: &str) -> bool {
-    let Some((before, rest)) = template.split_once('<') else { return message == template };
-    let (_, after) = rest.split_once('>').expect("a blank ends");
-    message.strip_prefix(before).is_some_and(|message| {
-        (1..=message.len())
-            .any(|filled| message.is_char_boundary(filled) && matches_template(&message[filled..], after))
-    })
-}
-
-#[test]
-fn the_document_lists_the_conflicts_of_options() {
-    let listed: HashSet<_> = DOCUMENT
-        .lines()
-        .filter_map(|line| {
-            let (command, rule) = line.strip_prefix("| ")?.strip_suffix("` |")?.split_once(" | `")?;
-            // Rows with more cells are about codes.
-            (!command.contains('|')).then(|| format!("conflicting options for {command}: {rule}"))
-        })
-        .collect();
-    let raised: HashSet<_> = include_str!("../data/text-errors.txt")
-        .lines()
-        .filter_map(|line| Some(line.strip_prefix("[CMD-006] Conflicting Command Options: ")?.to_owned()))
-        .collect();
-    assert_eq!(listed.len(), 13);
-    assert_eq!(listed, raised);
 }

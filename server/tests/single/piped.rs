@@ -152,7 +152,7 @@ fn non_interactive_runs_are_as_recorded_or_as_listed() {
         let actual = execute(&server, &run_here);
         let recorded = same(&run.expected, &actual);
         let problem = match listed.remove(&run.line) {
-            Some((because, _)) if !explained.contains(&format!("`{because}`")) => {
+            Some((because, _)) if !explained.contains(&format!("<!--{because}-->")) => {
                 "the difference is not explained"
             }
             Some(_) if recorded => "listed as different, but is not",

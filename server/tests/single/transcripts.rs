@@ -67,6 +67,9 @@ fn every_difference_is_explained_to_users() {
     let explained = read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/compatibility.md"));
     for difference in &list {
         assert!(data("transcripts").join(&difference.file).exists(), "{difference:?}");
-        assert!(explained.contains(&format!("`{}`", difference.because)), "not explained: {difference:?}");
+        assert!(
+            explained.contains(&format!("<!--{}-->", difference.because)),
+            "not explained: {difference:?}"
+        );
     }
 }
