@@ -216,10 +216,12 @@ impl Client {
         // Only the node that has issued the token knows it, and the clone stays with that node.
         let mut client = self.clone();
         client.use_token(&token)?;
-        let answer = client.call(kind, message).await?;
-        // The answer counts even if the logout fails: the token expires by itself.
-        drop(client.call(Kind::READ, LogoutRequest {}).await);
-        Ok(answer)
+        let answer = client.call(kind, message).await;
+        if matches!(answer, Ok(_) | Err(Error::Refused(_))) {
+            // The answer counts even if the logout fails: the token expires by itself.
+            drop(client.call(Kind::READ, LogoutRequest {}).await);
+        }
+        answer
     }
 
     /// Sends a request and returns the stream of responses. Only the head of the response is awaited.

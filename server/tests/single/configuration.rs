@@ -173,6 +173,8 @@ fn large_input_is_applied_up_to_the_limit_with_and_without_a_login() {
         desk.write("a.env", &lines(83));
         assert!(desk.run("key apply a.env --prefix shop/ --yes").ok().contains("83 created"));
         desk.run("key diff a.env --prefix shop/").ok();
+        desk.run("key apply a.env --prefix shop/ --expect wrong").failed(1, "id of a plan");
+        assert!(!desk.run("session list").ok().contains("token-"));
     }
 }
 
@@ -208,6 +210,7 @@ fn prefixes_and_clusters_are_compared_without_showing_secrets() {
     staging.run("key apply shop.yaml --prefix copy/ --yes").ok();
     assert!(staging.run("key diff --prefix shop/ --with copy/").ok().ends_with("0 different, 4 equal\n"));
     staging.run("key diff shop.yaml --prefix shop/ --prune").ok();
+    staging.run("key diff --prefix shpo/ --with cpoy/").failed(2, "neither side has keys");
     // A failure must not look like a difference.
     staging.run("key diff missing.yaml --prefix shop/").failed(2, "missing.yaml");
     staging.run("key diff shop.yaml --prefix shop/ --disable-auth").failed(2, "log in");

@@ -57,6 +57,10 @@ pub(super) async fn with_prefix(
         ))
     };
     let (mut first, mut second) = read(diff.shown.reveal).await?;
+    if first.entries.is_empty() && second.entries.is_empty() {
+        // A misspelt prefix must not pass as two equal clusters.
+        return Err(Error::usage("neither side has keys under its prefix"));
+    }
     let has_masked_pair = first
         .entries
         .iter()

@@ -44,6 +44,9 @@ pub(super) async fn list(mut session: Session, choice: &History) -> Result<(), E
         });
     }
     session.ui.show(&all, &text(&all, Style::of(&io::stdout(), choice.shown.keys_only)))?;
+    if all.changes.is_empty() && request.key.ends_with(['/', ':', '*']) {
+        print_status("note: the argument is one key; --prefix shows all keys that begin with a text")?;
+    }
     if !all.next_token.is_empty() {
         print_status("there may be more changes: raise --limit")?;
     }
