@@ -145,13 +145,9 @@ services:
   history:
     <<: *container
     container_name: vaylix-history
-    depends_on:
-      n1:
-        condition: service_healthy
-      n2:
-        condition: service_healthy
-      n3:
-        condition: service_healthy
+    depends_on: [n1, n2, n3]
+    # It fails until a node leads. To wait for healthy nodes instead would fail every `up` while one is broken.
+    restart: on-failure:10
     healthcheck:
       disable: true
     environment: *environment
