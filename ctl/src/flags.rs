@@ -10,7 +10,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use vaylix_settings::Unit;
 
-use crate::commands::configuration::{ConfigurationVerb, Moment, PrefixVerb};
+use crate::commands::configuration::{ConfigurationVerb, Moment, PrefixVerb, message};
 
 /// Administers a Vaylix server or cluster through its control plane
 #[derive(Debug, Parser)]
@@ -396,8 +396,8 @@ pub(crate) enum KeyVerb {
         #[arg(long, value_name = "N", conflicts_with = "expected_version",
               value_parser = clap::value_parser!(u64).range(1..))]
         expected_revision: Option<u64>,
-        /// Why; the history keeps it
-        #[arg(short, long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+        /// Why; the history keeps the first 1,024 bytes
+        #[arg(short, long, value_name = "TEXT", value_parser = message, default_value = "", hide_default_value = true)]
         message: String,
     },
     /// Execute a transaction from a file (exit status 0: the conditions held, 1: they did not)
@@ -553,8 +553,11 @@ pub(crate) struct KeyChange {
     /// Keep the current TTL
     #[arg(long)]
     pub(crate) keep_ttl: bool,
-    /// Why; the history keeps it
-    #[arg(short, long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    /// Remove one final line end from the value
+    #[arg(long)]
+    pub(crate) trim: bool,
+    /// Why; the history keeps the first 1,024 bytes
+    #[arg(short, long, value_name = "TEXT", value_parser = message, default_value = "", hide_default_value = true)]
     pub(crate) message: String,
 }
 

@@ -101,7 +101,7 @@ async fn list(mut session: Session, choice: &KeyChoice) -> Result<(), Error> {
             skip_gaps: choice.skip_gaps,
             ..Default::default()
         };
-        let page = session.client.call(Kind::READ, message).await?;
+        let page = prefixes::list_keys(&mut session, message).await?;
         if is_incomplete(&page, choice) {
             let problem =
                 "the server runs an earlier release than vaylixctl: it returns neither values nor a count";
@@ -207,8 +207,9 @@ fn printable(value: &[u8]) -> Option<&str> {
 
 async fn put(mut session: Session, change: &KeyChange) -> Result<(), Error> {
     let KeyChange { key, expected_version, keep_ttl, .. } = change;
-    let (value, ttl_ms, keep_ttl) =
-        (Some(read_value(&change.value)?), change.ttl.map_or(0, millis), *keep_ttl);
+    let value = read_value(&change.value)?;
+    let value = if change.trim { crate::files::trimmed(&value).to_vec() } else { value };
+    let (value, ttl_ms, keep_ttl) = (Some(value), change.ttl.map_or(0, millis), *keep_ttl);
     if let Some(revision) = change.expected_revision {
         let step =
             TxnStep { action: Some(Action::Put(key.clone())), value, ttl_ms, keep_ttl, ..Default::default() };

@@ -45,7 +45,7 @@ fn walk(folders: &mut Vec<PathBuf>, path: &str, found: &mut Found<'_>) -> Result
 }
 
 /// Text without one final line end; other bytes as they are.
-fn trimmed(content: &[u8]) -> &[u8] {
+pub(crate) fn trimmed(content: &[u8]) -> &[u8] {
     let text = std::str::from_utf8(content).ok();
     text.and_then(|text| text.strip_suffix("\r\n").or(text.strip_suffix('\n'))).map_or(content, str::as_bytes)
 }

@@ -45,6 +45,9 @@ impl<'a> Target<'a> {
         separator: &'a str,
         may_replace: bool,
     ) -> Result<Self, Error> {
+        if !is_standard_stream(path) && path.exists() && !path.is_file() && !path.is_dir() {
+            return Err(Error::file(path, "it is no regular file; - is standard output"));
+        }
         let is_folder = path.is_dir() || path.to_string_lossy().ends_with('/');
         let format = match (format, Format::of_name(path)) {
             (Some(format), _) => format,
@@ -63,14 +66,14 @@ impl<'a> Target<'a> {
             Format::Directory
                 if fs::read_dir(path).map_or(path.exists(), |mut files| files.next().is_some()) =>
             {
-                Err(Error::file(path, "it exists: name a new or empty directory"))
+                Err(Error::file(
+                    path,
+                    "it exists, and an export deletes no files: remove it first, or name a new or empty directory",
+                ))
             }
             Format::Directory => Ok(Self { path, format, separator, may_replace }),
             _ if is_standard_stream(path) => Ok(Self { path, format, separator, may_replace }),
             _ if is_folder => Err(Error::Usage(format!("--format {format} needs a file, not a directory"))),
-            _ if path.exists() && !path.is_file() => {
-                Err(Error::file(path, "it is no regular file; - is standard output"))
-            }
             _ if path.exists() && !may_replace => Err(Error::file(path, "it exists: add --replace")),
             _ => Ok(Self { path, format, separator, may_replace }),
         }

@@ -22,6 +22,7 @@ use std::path::{Path, PathBuf};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum};
 
+pub(crate) use self::directory::trimmed;
 use crate::error::Error;
 use crate::render::{bytes, escaped};
 
@@ -61,6 +62,7 @@ impl Format {
             "yaml" | "yml" => Some(Self::Yaml),
             "toml" => Some(Self::Toml),
             "env" => Some(Self::Env),
+            "vdbk" => Some(Self::Backup),
             _ => name.starts_with(".env.").then_some(Self::Env),
         }
     }
@@ -76,7 +78,7 @@ impl fmt::Display for Format {
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Reading of files")]
 pub(crate) struct Reading {
-    /// Format of the files [default: by extension, for json, yaml, toml and env]
+    /// Format of the files [default: by extension, for json, yaml, toml, env and vdbk]
     #[arg(long, value_enum)]
     pub(crate) format: Option<Format>,
     /// Joins the names of nested maps and of directories
@@ -113,6 +115,8 @@ pub(crate) struct Input {
     /// By key, with the prefix.
     pub(crate) entries: BTreeMap<String, Entry>,
     pub(crate) warnings: Vec<String>,
+    /// What the options or the names say of the files.
+    pub(crate) formats: Vec<Format>,
 }
 
 /// Reads files and directories; `-` is standard input. Of several, the later one wins, key by key.
@@ -126,6 +130,7 @@ pub(crate) fn read(paths: &[PathBuf], prefix: &str, reading: &Reading) -> Result
         if found.entries.is_empty() && paths.len() > 1 {
             found.warnings.push("no keys".to_owned());
         }
+        input.formats.extend(reading.format.or(Format::of_name(path)));
         input.warnings.extend(found.warnings.into_iter().map(in_file));
         input.entries.extend(found.entries.into_iter().map(|(key, (_, entry))| (key, entry)));
     }

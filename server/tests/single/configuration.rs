@@ -247,7 +247,11 @@ fn secrets_are_masked_until_they_are_revealed() {
 
     assert!(desk.run("key forget shop/password --yes").ok().contains("warning: "));
     let history = desk.run("key history shop/password --reveal").ok();
-    assert!(history.contains("(erased)") && !history.contains("hunter1"), "{history}");
+    assert!(history.contains("+ shop/password: (erased)") && !history.contains("hunter1"), "{history}");
+    let first = revision.parse::<u64>().unwrap() - 1;
+    desk.run(&format!("key rollback --prefix shop/ --to {first} --plan")).failed(1, "--force skips");
+    desk.run(&format!("key list --prefix shop/ --at {first}")).failed(1, "--skip-gaps");
+    assert_eq!(desk.run(&format!("key export --prefix shop/ --at {first} --skip-gaps")).ok(), "host: db1\n");
 }
 
 #[test]
@@ -290,6 +294,51 @@ fn a_change_is_found_and_taken_back() {
     }
     desk.run("key rollback --prefix shop/ --to 2001-01-01 --yes").failed(1, "SRV-109");
     desk.run("key rollback --prefix shop/ --to 2999-01-01 --yes").failed(2, "in the future");
+}
+
+#[test]
+fn the_time_and_the_revision_of_a_change_mean_the_same_state() {
+    let desk = Desk::managed();
+    desk.apply("a: good");
+    let revision = desk.apply("a: better");
+    // The time of the log has milliseconds, and the next change must have a later one.
+    std::thread::sleep(std::time::Duration::from_millis(5));
+    desk.apply("a: bad");
+    let history = desk.run(&format!("key history shop/a --since {revision}")).ok();
+    let [_, _, heading, _] = history.lines().collect::<Vec<_>>()[..] else { panic!("{history}") };
+    let time = heading.split("  ").nth(1).unwrap();
+    assert_eq!(desk.listed(&format!("--prefix shop/ --values --at {time}")), json!({"shop/a": "better"}));
+    let list = desk.run("prefix list").ok();
+    let since = list.split(' ').find(|word| word.ends_with('Z') && word.contains(':')).unwrap();
+    desk.run(&format!("key rollback --prefix shop/ --to {since} --plan")).ok();
+}
+
+#[test]
+fn a_slip_gets_advice_and_shows_no_secret() {
+    let desk = Desk::managed();
+    desk.apply("password: hunter2");
+    desk.run("prefix set shop/ --secret password").failed(0, "password matches 1 key");
+    desk.run("prefix set shop/ --secret pasword").failed(0, "pasword matches 0 keys");
+    desk.run("backup create a.vdbk").ok();
+    desk.run("backup download a.vdbk a.vdbk").ok();
+    for line in ["a.vdbk --strip shop/ --prefix restored/", "shop.yaml --prefix shop"] {
+        let (plan, diff) =
+            (desk.run(&format!("key apply {line} --plan")), desk.run(&format!("key diff {line}")));
+        let text = plan.ok() + &diff.different();
+        assert!(text.contains("password") && !text.contains("hunter"), "{line}: {text}");
+    }
+    desk.write("a.env", "A=1\nB=2");
+    desk.run("key apply a.env --plan").failed(0, "--prefix gives these keys one");
+    desk.run("key history shop/").failed(0, "--prefix");
+    desk.run("prefix set shop --plan").failed(0, "lacks a separator");
+    desk.write("flags.json", r#"{"flags": {"a": {}}}"#);
+    desk.run("key apply flags.json --format flagd --prefix f/ --plan")
+        .failed(0, "prefix set f/ --flags NAME");
+
+    desk.write("new", "hunter3\n");
+    desk.run(&format!("key put shop/password --file new --trim -m x{}", "é".repeat(600))).ok();
+    assert_eq!(desk.keys(), json!({"shop/password": "hunter3"}));
+    desk.run("key forget shop/pasword --yes").failed(1, "check the name");
 }
 
 #[test]

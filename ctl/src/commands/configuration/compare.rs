@@ -9,6 +9,7 @@ use vaylix_admin_proto::v1::*;
 use super::flags::{Diff, Shown};
 use super::plan;
 use super::snapshot::Snapshot;
+use super::source::Source;
 use crate::commands::Session;
 use crate::connection::Kind;
 use crate::error::Error;
@@ -17,15 +18,13 @@ use crate::render::change::{Change, Style};
 use crate::render::{escaped, keys};
 
 /// The leader compares, so no secret has to be revealed.
-pub(super) async fn with_files(
-    mut session: Session,
-    request: ApplyRequest,
-    shown: Shown,
-) -> Result<bool, Error> {
-    let Shown { reveal, keys_only } = shown;
+pub(super) async fn with_files(mut session: Session, source: Source, shown: Shown) -> Result<bool, Error> {
+    let request = source.request(&mut session, shown).await?;
+    let (reveal, keys_only) = (shown.reveal, shown.keys_only || request.keys_only);
     let (prefix, prune) = (request.prefix.clone(), request.prune);
     let request = ApplyRequest { validate_only: true, reveal, keys_only, ..request };
-    let plan = session.client.call_large(Kind::READ, request).await?;
+    // A comparison changes nothing, so it has nothing to undo.
+    let plan = ApplyResponse { unrecorded_count: 0, ..session.client.call_large(Kind::READ, request).await? };
     print_status(&format!("at {}:", session.cluster()))?;
     show(&session, &plan, &plan::text(&plan, Style::of(&io::stdout(), keys_only)))?;
     if !prune && !prefix.is_empty() {

@@ -13,6 +13,9 @@ pub(super) async fn run(mut session: Session, choice: &Export, target: &Target<'
         Some(at) => Snapshot::at(&mut session, &choice.prefix, at, choice.reveal, choice.skip_gaps).await?,
         None => Snapshot::now(&mut session, &choice.prefix, choice.reveal).await?,
     };
+    if choice.prefix.ends_with(char::is_alphanumeric) {
+        print_status("warning: the prefix lacks a separator, so it also matches longer words")?;
+    }
     let secret_count = entries.values().filter(|entry| entry.secret).count() as u64;
     if let Some(secret) = entries.values().find(|entry| entry.secret && !choice.reveal) {
         if !choice.skip_secrets {

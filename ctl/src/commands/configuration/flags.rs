@@ -1,5 +1,6 @@
 //! The command line for files, plans, history and managed prefixes.
 
+use std::convert::Infallible;
 use std::fmt;
 use std::path::PathBuf;
 
@@ -43,7 +44,7 @@ const APPLY_HELP: &str = "Nested maps give keys such as PREFIXdb/host, a list is
                           Examples:\n  \
                           vaylixctl key apply shop.yaml --prefix shop/ --prune\n  \
                           vaylixctl key apply consul.json --format consul\n  \
-                          vaylixctl key apply nightly.vdbk --format backup --strip shop/ --prefix shop/";
+                          vaylixctl key apply nightly.vdbk --strip shop/ --prefix shop/";
 
 #[derive(Debug, Args)]
 pub(crate) struct Apply {
@@ -53,9 +54,8 @@ pub(crate) struct Apply {
     /// Goes in front of each name
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     pub(super) prefix: String,
-    /// Delete the keys under the prefix that the files lack, except locks
-    #[arg(long)]
-    pub(super) prune: bool,
+    #[command(flatten)]
+    pub(super) pruning: Pruning,
     #[command(flatten)]
     pub(super) execution: Execution,
     #[command(flatten)]
@@ -71,14 +71,13 @@ pub(crate) struct Diff {
     /// The keys to compare
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     pub(super) prefix: String,
-    /// Also show the keys under the prefix that the files lack
-    #[arg(long)]
-    pub(super) prune: bool,
+    #[command(flatten)]
+    pub(super) pruning: Pruning,
     /// Compare with the keys under this prefix [default: the same prefix]
-    #[arg(long, value_name = "PREFIX", conflicts_with = "Reading")]
+    #[arg(long, value_name = "PREFIX", conflicts_with_all = ["Reading", "Pruning"])]
     pub(super) with: Option<String>,
     /// Compare with the cluster of this context
-    #[arg(long, value_name = "NAME", conflicts_with = "Reading")]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["Reading", "Pruning"])]
     pub(super) with_context: Option<String>,
     #[command(flatten)]
     pub(super) shown: Shown,
@@ -125,9 +124,9 @@ pub(crate) struct History {
     /// All keys with this prefix
     #[arg(long, value_name = "TEXT", conflicts_with = "key")]
     pub(super) prefix: Option<String>,
-    /// Start time: 2026-01-31T08:00:00Z, 2026-01-31 (UTC), or 1h (ago)
-    #[arg(long, value_name = "TIME", value_parser = time::parse)]
-    pub(super) since: Option<u64>,
+    /// From then on: a revision, 2026-01-31T08:00:00Z, or 1h (ago)
+    #[arg(long, value_name = "TIME|REVISION", value_parser = Moment::parse)]
+    pub(super) since: Option<Moment>,
     /// Only the changes of this user
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     pub(super) of_user: Option<String>,
@@ -174,6 +173,14 @@ pub(crate) struct Rollback {
     pub(super) execution: Execution,
 }
 
+/// What becomes of the keys that files lack.
+#[derive(Clone, Copy, Debug, Args)]
+pub(super) struct Pruning {
+    /// The plan deletes the keys under the prefix that the files lack, except locks
+    #[arg(long)]
+    pub(super) prune: bool,
+}
+
 /// Whether and how a plan is executed.
 #[derive(Debug, Args)]
 pub(super) struct Execution {
@@ -183,11 +190,17 @@ pub(super) struct Execution {
     /// Execute the plan with this id without a question; refused if its keys have changed since
     #[arg(long, value_name = "ID", conflicts_with = "plan", value_parser = NonEmptyStringValueParser::new())]
     pub(super) expect: Option<String>,
-    /// Why; the history keeps it
-    #[arg(short, long, value_name = "TEXT")]
+    /// Why; the history keeps the first 1,024 bytes
+    #[arg(short, long, value_name = "TEXT", value_parser = message)]
     pub(super) message: Option<String>,
     #[command(flatten)]
     pub(super) shown: Shown,
+}
+
+/// Cuts a message to what the server takes: the long text of a commit must not fail a deployment.
+pub(crate) fn message(text: &str) -> Result<String, Infallible> {
+    const BYTES_MAX: usize = 1024;
+    Ok(text[..text.floor_char_boundary(BYTES_MAX)].to_owned())
 }
 
 /// Which values the changes are shown with.
@@ -237,7 +250,7 @@ impl fmt::Display for Moment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Revision(revision) => write!(f, "revision {revision}"),
-            Self::Time(ms) => f.write_str(&time::timestamp(*ms)),
+            Self::Time(ms) => f.write_str(&time::timestamp_millis(*ms)),
         }
     }
 }
@@ -273,7 +286,7 @@ pub(crate) struct PrefixSettings {
     /// How large the history may become [default: 16MiB]
     #[arg(long, value_name = "SIZE", value_parser = |text: &str| vaylix_settings::number(text, Unit::Bytes))]
     pub(super) history_bytes: Option<u64>,
-    /// Mask the values of the keys that match, as a whole or behind the prefix. Can be repeated
+    /// Mask the values of the keys that match, as a whole or behind the prefix; case matters. Can be repeated
     #[arg(long, value_name = "PATTERN", value_parser = NonEmptyStringValueParser::new())]
     pub(super) secret: Vec<String>,
     /// Remove such a pattern. Can be repeated

@@ -4,7 +4,7 @@ use std::io;
 
 use vaylix_admin_proto::v1::*;
 
-use super::flags::History;
+use super::flags::{History, Moment};
 use super::prefixes;
 use crate::commands::Session;
 use crate::connection::{Kind, PAGE_SIZE};
@@ -18,7 +18,7 @@ pub(super) async fn list(mut session: Session, choice: &History) -> Result<(), E
         key: choice.key.clone().unwrap_or_default(),
         prefix: choice.prefix.clone().unwrap_or_default(),
         page: None,
-        since_ms: choice.since.unwrap_or_default(),
+        since_ms: choice.since.and_then(Moment::time_ms).unwrap_or_default(),
         user: choice.of_user.clone().unwrap_or_default(),
         revision: choice.revision.unwrap_or_default(),
         reveal: choice.shown.reveal,
@@ -33,6 +33,12 @@ pub(super) async fn list(mut session: Session, choice: &History) -> Result<(), E
         let mut changes = all.changes;
         changes.extend(page.changes);
         all = ListHistoryResponse { changes, ..page };
+        if let Some(Moment::Revision(first)) = choice.since
+            && let Some(end) = all.changes.iter().position(|change| change.revision < first)
+        {
+            all.changes.truncate(end);
+            all.next_token.clear();
+        }
         if all.next_token.is_empty() || all.changes.len() as u64 >= choice.limit {
             break;
         }
@@ -62,7 +68,13 @@ fn text(history: &ListHistoryResponse, style: Style) -> String {
         for change in changes {
             let HistoryChange { key, before, after, secret, erased, .. } = change;
             let hidden = if *erased { Some("erased") } else { secret.then_some("secret") };
-            let shown = Change { key, before: before.as_ref(), after: after.as_ref(), hidden };
+            // An erased change has no values, but its cause tells whether the key existed.
+            let (blank, cause) = (ShownValue::default(), change.cause.as_str());
+            let before = before.as_ref().or((*erased && cause != "created").then_some(&blank));
+            let after = after
+                .as_ref()
+                .or((*erased && !matches!(cause, "deleted" | "expired" | "cleared")).then_some(&blank));
+            let shown = Change { key, before, after, hidden };
             lines.extend(shown.lines(style).iter().map(|line| format!("  {line}")));
             if change.follows_gap {
                 lines.push("    (earlier changes of this key are gone)".to_owned());
@@ -74,9 +86,9 @@ fn text(history: &ListHistoryResponse, style: Style) -> String {
     revisions.map(revision).collect::<Vec<_>>().join("\n")
 }
 
-/// When a change was made, by whom and why.
+/// When a change was made, by whom and why. The time has milliseconds, so that `--to` with it keeps the change.
 fn heading(change: &HistoryChange) -> String {
-    let mut parts = vec![format!("revision {}", change.revision), time::timestamp(change.time_ms)];
+    let mut parts = vec![format!("revision {}", change.revision), time::timestamp_millis(change.time_ms)];
     parts.push(match change.token_id.as_str() {
         "" => change.user.clone(),
         id => format!("{} (token {id})", change.user),
@@ -94,6 +106,8 @@ fn heading(change: &HistoryChange) -> String {
 pub(super) async fn forget(mut session: Session, key: &str, only_plan: bool) -> Result<(), Error> {
     let request = ForgetKeyRequest { key: key.to_owned(), validate_only: true };
     let plan = session.client.call(Kind::READ, request.clone()).await?;
+    // A key without history is erased all the same: watches may still have its values.
+    let is_unknown = plan.erased_count() == 0 && !is_known(&mut session, key).await?;
     let (key, count) = (escaped(key), prefixes::changes(plan.erased_count()));
     let effect = format!("the earlier values of {key} are erased for good ({count} in its history)");
     let with_warnings = |first: String, answer: &ForgetKeyResponse| {
@@ -105,6 +119,23 @@ pub(super) async fn forget(mut session: Session, key: &str, only_plan: bool) -> 
     session.confirm(&effect, &format!("Forget {key}")).await?;
     let answer =
         session.client.call(Kind::CHANGE, ForgetKeyRequest { validate_only: false, ..request }).await?;
+    if is_unknown {
+        return Err(Error::Local(format!(
+            "there is no key {key}, and no history has it: check the name, in which * is no pattern. If such a key \
+             was deleted, watches no longer return its values"
+        )));
+    }
     let done = format!("the values of {} of {key} are erased", prefixes::changes(answer.erased_count()));
     session.ui.show(&answer, &with_warnings(done, &answer))
+}
+
+/// Whether a key exists, or has history.
+async fn is_known(session: &mut Session, key: &str) -> Result<bool, Error> {
+    let page = Some(PageRequest { size: 1, token: String::new() });
+    let request = ListKeysRequest { prefix: key.to_owned(), page: page.clone(), ..Default::default() };
+    if session.client.call(Kind::READ, request).await?.keys.iter().any(|first| first.key == key) {
+        return Ok(true);
+    }
+    let request = ListHistoryRequest { key: key.to_owned(), page, keys_only: true, ..Default::default() };
+    Ok(!session.client.call(Kind::READ, request).await?.changes.is_empty())
 }

@@ -7,37 +7,39 @@ mod history;
 mod plan;
 pub(super) mod prefixes;
 mod snapshot;
+mod source;
 
-use vaylix_admin_proto::v1::{ApplyEntry, ApplyRequest};
-use vaylix_proto::Code;
+use vaylix_admin_proto::v1::ApplyRequest;
 
-pub(crate) use self::flags::{ConfigurationVerb, Moment, PrefixVerb};
+pub(crate) use self::flags::{ConfigurationVerb, Moment, PrefixVerb, message};
 use self::flags::{Diff, Execution};
+use self::source::Source;
 use super::{Session, open_session};
 use crate::error::Error;
-use crate::files::{self, Reading, export::Target};
+use crate::files::export::Target;
 use crate::flags::Global;
-use crate::output::{Ui, print_status};
-use crate::render::{bytes, escaped};
-
-/// What the keys and values of one apply may take together.
-const APPLY_BYTES_MAX: usize = 8 << 20;
+use crate::output::{Ui, can_ask};
 
 /// Runs a verb. Its files are read and its options are checked before the user is asked for a password.
 pub(super) fn run(verb: &ConfigurationVerb, global: &Global, ui: Ui) -> Result<(), Error> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let open = |global: &Global| Ok::<_, Error>(open_session(global, ui, &runtime, true)?.0);
-    let execute = |name: &str, request: ApplyRequest, execution: &Execution| {
+    let open_for = |execution: &Execution| {
         // With the id of a plan, the user has seen the changes already.
-        if !execution.plan && execution.expect.is_none() {
-            ui.check_can_confirm(name)?;
+        if !execution.plan && execution.expect.is_none() && ui.asks() && !can_ask() {
+            return Err(Error::usage(
+                "the changes need a confirmation, and standard input or error is no terminal: review them with \
+                 --plan and then give --expect ID, or use --yes",
+            ));
         }
-        runtime.block_on(plan::run(open(global)?, request, execution))
+        open(global)
     };
     match verb {
         ConfigurationVerb::Apply(apply) => {
-            let request = request_of(&apply.files, &apply.prefix, apply.prune, &apply.reading, global)?;
-            execute("key apply", request, &apply.execution)
+            let source = Source::read(&apply.files, &apply.prefix, apply.pruning, &apply.reading, global)?;
+            let mut session = open_for(&apply.execution)?;
+            let request = runtime.block_on(source.request(&mut session, apply.execution.shown))?;
+            runtime.block_on(plan::run(&mut session, request, &apply.execution))
         }
         ConfigurationVerb::Undo(undo) => {
             let request = ApplyRequest {
@@ -48,12 +50,7 @@ pub(super) fn run(verb: &ConfigurationVerb, global: &Global, ui: Ui) -> Result<(
                 message: format!("undo of revision {}", undo.revision),
                 ..Default::default()
             };
-            execute("key undo", request, &undo.execution).map_err(|error| {
-                match error.is(Code::PlanConflict) && !undo.force {
-                    true => Error::Local(format!("{error} (--force overwrites later changes)")),
-                    false => error,
-                }
-            })
+            runtime.block_on(plan::take_back(open_for(&undo.execution)?, request, &undo.execution))
         }
         ConfigurationVerb::Rollback(rollback) => {
             let request = ApplyRequest {
@@ -64,7 +61,7 @@ pub(super) fn run(verb: &ConfigurationVerb, global: &Global, ui: Ui) -> Result<(
                 message: format!("rollback to {}", rollback.to),
                 ..Default::default()
             };
-            execute("key rollback", request, &rollback.execution)
+            runtime.block_on(plan::take_back(open_for(&rollback.execution)?, request, &rollback.execution))
         }
         ConfigurationVerb::Diff(diff) => match differs(diff, global, &runtime, open) {
             Ok(false) => Ok(()),
@@ -98,8 +95,8 @@ fn differs(
     open: impl Fn(&Global) -> Result<Session, Error>,
 ) -> Result<bool, Error> {
     if !diff.files.is_empty() {
-        let request = request_of(&diff.files, &diff.prefix, diff.prune, &diff.reading, global)?;
-        return runtime.block_on(compare::with_files(open(global)?, request, diff.shown));
+        let source = Source::read(&diff.files, &diff.prefix, diff.pruning, &diff.reading, global)?;
+        return runtime.block_on(compare::with_files(open(global)?, source, diff.shown));
     }
     let own = open(global)?;
     let other = match &diff.with_context {
@@ -116,49 +113,4 @@ fn differs(
         }
     };
     runtime.block_on(compare::with_prefix(own, other, diff))
-}
-
-/// The request that makes a prefix equal to files.
-fn request_of(
-    paths: &[std::path::PathBuf],
-    prefix: &str,
-    prune: bool,
-    reading: &Reading,
-    global: &Global,
-) -> Result<ApplyRequest, Error> {
-    let separator = &reading.separator;
-    if prune && !prefix.ends_with(separator) {
-        return Err(Error::Usage(format!(
-            "--prune needs a --prefix that ends with the separator {separator}: shop would also match \
-             shopping{separator}"
-        )));
-    }
-    if global.password_stdin && paths.iter().any(|path| files::is_standard_stream(path)) {
-        return Err(Error::usage("standard input cannot have both the password and a file"));
-    }
-    let input = files::read(paths, prefix, reading)?;
-    for warning in &input.warnings {
-        print_status(&format!("warning: {warning}"))?;
-    }
-    if prefix.ends_with(char::is_alphanumeric)
-        && let Some(key) =
-            input.entries.keys().find(|key| key[prefix.len()..].starts_with(char::is_alphanumeric))
-    {
-        print_status(&format!("warning: the prefix lacks a separator, so keys look like {}", escaped(key)))?;
-    }
-    let size_bytes: usize = input.entries.iter().map(|(key, entry)| key.len() + entry.value.len()).sum();
-    if size_bytes > APPLY_BYTES_MAX {
-        return Err(Error::Usage(format!(
-            "the keys and values take {}, and one apply holds {}: choose a part with --strip and --prefix",
-            bytes(size_bytes as u64),
-            bytes(APPLY_BYTES_MAX as u64)
-        )));
-    }
-    let entries = input.entries.into_iter().map(|(key, entry)| ApplyEntry {
-        key,
-        value: Some(entry.value),
-        text: None,
-        expires_at_ms: entry.expires_at_ms.unwrap_or_default(),
-    });
-    Ok(ApplyRequest { prefix: prefix.to_owned(), entries: entries.collect(), prune, ..Default::default() })
 }

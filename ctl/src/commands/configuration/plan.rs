@@ -3,6 +3,7 @@
 use std::io;
 
 use vaylix_admin_proto::v1::*;
+use vaylix_proto::Code;
 
 use super::flags::Execution;
 use super::prefixes;
@@ -13,12 +14,36 @@ use crate::output::print_status;
 use crate::render::change::{Change, Style};
 use crate::render::keys;
 
-pub(super) async fn run(
+/// Runs an undo or a rollback. Its refusal names `--force` if that would help.
+pub(super) async fn take_back(
     mut session: Session,
     request: ApplyRequest,
     execution: &Execution,
 ) -> Result<(), Error> {
-    let keys_only = execution.shown.keys_only;
+    if request.undo_revision.is_none() {
+        prefixes::check_history(&mut session, &request.prefix).await?;
+    }
+    let Err(error) = run(&mut session, request.clone(), execution).await else { return Ok(()) };
+    let effect = match request.force || execution.expect.is_some() {
+        false if error.is(Code::PlanConflict) && request.undo_revision.is_some() => {
+            "overwrites later changes"
+        }
+        false if error.is(Code::HistoryUnavailable) => "skips such keys",
+        _ => return Err(error),
+    };
+    let forced = ApplyRequest { force: true, validate_only: true, keys_only: true, ..request };
+    match session.client.call(Kind::READ, forced).await {
+        Ok(_) => Err(Error::Local(format!("{error} (--force {effect})"))),
+        Err(_) => Err(error),
+    }
+}
+
+pub(super) async fn run(
+    session: &mut Session,
+    request: ApplyRequest,
+    execution: &Execution,
+) -> Result<(), Error> {
+    let keys_only = execution.shown.keys_only || request.keys_only;
     let mut request = ApplyRequest {
         message: execution.message.clone().unwrap_or(request.message),
         expected_plan: execution.expect.clone().unwrap_or_default(),
@@ -36,14 +61,16 @@ pub(super) async fn run(
             let text =
                 format!("{}\nplan id: {}", text(&plan, Style::of(&io::stdout(), keys_only)), plan.plan_id);
             session.show_plan(&plan, &text)?;
-            return note_missing_history(&mut session, &request, &plan).await;
+            return note_missing_history(session, &request, &plan).await;
         }
         if change_count(&plan) == 0 {
             return session.ui.show(&plan, &summary(&plan));
         }
         session.confirm(&text(&plan, Style::of(&io::stderr(), keys_only)), "Make these changes").await?;
-        if let Some(prefix) = unmanaged_prefix(&mut session, &request, &plan).await? {
-            prefixes::offer_history(&mut session, &prefix).await?;
+        if let Some(prefix) =
+            unmanaged_prefix(session, &request, &plan).await?.filter(|prefix| !prefix.is_empty())
+        {
+            prefixes::offer_history(session, &prefix).await?;
         }
         // The user has seen the values, and a second reveal would be audited again.
         request = ApplyRequest { expected_plan: plan.plan_id, reveal: false, ..request };
@@ -54,7 +81,7 @@ pub(super) async fn run(
     print_status(&format!("at {}:", session.cluster()))?;
     session.ui.show(&answer, &text(&answer, Style::of(&io::stdout(), keys_only)))?;
     // The changes are made: a failure of the advice must not say otherwise.
-    if let Err(error) = note_missing_history(&mut session, &request, &answer).await {
+    if let Err(error) = note_missing_history(session, &request, &answer).await {
         print_status(&format!(
             "warning: no history records these changes, and the settings are unknown: {error}"
         ))?;
@@ -68,13 +95,17 @@ async fn note_missing_history(
     plan: &ApplyResponse,
 ) -> Result<(), Error> {
     if let Some(prefix) = unmanaged_prefix(session, request, plan).await? {
-        let advice = prefixes::how_to_turn_on(&prefix);
-        print_status(&format!("note: no history records these changes, so they cannot be undone; {advice}"))?;
+        let advice = match prefix.as_str() {
+            "" => "it is kept by prefix, and --prefix gives these keys one".to_owned(),
+            prefix => prefixes::how_to_turn_on(prefix),
+        };
+        print_status(&format!("note: no history records these changes; {advice}"))?;
     }
     Ok(())
 }
 
 /// The prefix that would give history to the changes, unless they have it, or an administrator has turned it off.
+/// It is empty if the keys have no first part in common.
 async fn unmanaged_prefix(
     session: &mut Session,
     request: &ApplyRequest,
@@ -85,11 +116,11 @@ async fn unmanaged_prefix(
     }
     let managed = session.client.call(Kind::READ, ListPrefixesRequest {}).await?.prefixes;
     let is_managed = |key: &str| managed.iter().any(|managed| key.starts_with(&managed.prefix));
-    let unmanaged = plan.changes.iter().find(|change| !is_managed(&change.key));
-    Ok(unmanaged.map(|change| match request.prefix.as_str() {
-        "" => prefixes::suggested(&change.key).to_owned(),
-        prefix => prefix.to_owned(),
-    }))
+    let prefix = match request.prefix.as_str() {
+        "" => prefixes::first_part(&plan.prefix).unwrap_or_default(),
+        prefix => prefix,
+    };
+    Ok(plan.changes.iter().any(|change| !is_managed(&change.key)).then(|| prefix.to_owned()))
 }
 
 pub(super) fn change_count(plan: &ApplyResponse) -> u64 {
@@ -119,6 +150,9 @@ fn summary(plan: &ApplyResponse) -> String {
     };
     if plan.unchanged_count > 0 {
         text.push_str(&format!(", {} unchanged", plan.unchanged_count));
+    }
+    if plan.unrecorded_count > 0 {
+        text.push_str(&format!("; {} cannot be undone", prefixes::changes(plan.unrecorded_count)));
     }
     if plan.skipped_count > 0 {
         text.push_str(&format!("; {} skipped: no history has the old values", keys(plan.skipped_count)));

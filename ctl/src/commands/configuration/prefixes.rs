@@ -9,7 +9,7 @@ use crate::connection::Kind;
 use crate::error::Error;
 use crate::output::print_status;
 use crate::render::table::table;
-use crate::render::{bytes, escaped, or_none, quoted, time};
+use crate::render::{bytes, escaped, keys, or_none, quoted, time};
 
 pub(in crate::commands) async fn run(mut session: Session, verb: &PrefixVerb) -> Result<(), Error> {
     match verb {
@@ -39,6 +39,7 @@ async fn set(mut session: Session, settings: &PrefixSettings) -> Result<(), Erro
         validate_only: true,
     };
     let plan = session.client.call(Kind::READ, request.clone()).await?;
+    remark(&mut session, settings).await?;
     let loss = format!("the history loses {} for good", changes(plan.dropped_count));
     if settings.plan {
         let loss = if plan.dropped_count > 0 { format!("\n{loss}") } else { String::new() };
@@ -50,6 +51,31 @@ async fn set(mut session: Session, settings: &PrefixSettings) -> Result<(), Erro
     let answer =
         session.client.call(Kind::CHANGE, SetPrefixRequest { validate_only: false, ..request }).await?;
     session.ui.show(&answer, &prefix_table(answer.prefix.as_slice()))
+}
+
+/// Tells what the settings mean for the present keys: a pattern that matches nothing looks like a good one.
+async fn remark(session: &mut Session, settings: &PrefixSettings) -> Result<(), Error> {
+    let prefix = &settings.prefix;
+    if prefix.ends_with(char::is_alphanumeric) {
+        print_status(&escaped(&format!(
+            "warning: {prefix} lacks a separator, so it also matches {prefix}2/"
+        )))?;
+    }
+    let mut count = async |glob: String| {
+        let request = ListKeysRequest { prefix: prefix.clone(), glob, count: true, ..Default::default() };
+        // A prefix with too many keys to count can be managed all the same.
+        session.client.call(Kind::READ, request).await.ok().map(|answer| answer.count())
+    };
+    for pattern in &settings.secret {
+        let counts = count(pattern.clone()).await.zip(count(format!("{prefix}{pattern}")).await);
+        if let Some((whole, behind)) = counts {
+            print_status(&format!("{} matches {} now", escaped(pattern), keys(whole.max(behind))))?;
+        }
+    }
+    if settings.flags.is_some() && count(String::new()).await.is_some_and(|count| count > 0) {
+        print_status("note: the prefix has keys already; `vaylixctl flag list` shows which are valid flags")?;
+    }
+    Ok(())
 }
 
 /// Whether the command names no setting.
@@ -86,7 +112,7 @@ fn prefix_table(prefixes: &[ManagedPrefix]) -> String {
                 duration(managed.history_ms),
                 format!("{} of {}", bytes(managed.used_bytes), bytes(managed.history_bytes)),
                 managed.change_count.to_string(),
-                time::timestamp(managed.earliest_time_ms),
+                time::timestamp_millis(managed.earliest_time_ms),
             ],
             false => ["off", "-", "-", "-"].map(str::to_owned),
         };
@@ -128,7 +154,24 @@ pub(super) async fn offer_history(session: &mut Session, prefix: &str) -> Result
         return Ok(print_status(&format!("`{} --history off` ends this question", command(prefix)))?);
     }
     session.client.call(Kind::CHANGE, SetPrefixRequest { validate_only: false, ..request }).await?;
-    Ok(())
+    Ok(print_status(&format!("{} has history now", escaped(prefix)))?)
+}
+
+/// Reads a page of keys. If it is one of the past, a refusal names `--skip-gaps` where that would help.
+pub(in crate::commands) async fn list_keys(
+    session: &mut Session,
+    request: ListKeysRequest,
+) -> Result<ListKeysResponse, Error> {
+    match session.client.call(Kind::READ, request.clone()).await {
+        Err(error) if error.is(Code::HistoryUnavailable) && !request.skip_gaps => {
+            let skipping = ListKeysRequest { skip_gaps: true, values: false, reveal: false, ..request };
+            match session.client.call(Kind::READ, skipping).await {
+                Ok(_) => Err(Error::Local(format!("{error} (--skip-gaps skips such keys)"))),
+                Err(_) => Err(error),
+            }
+        }
+        answer => answer,
+    }
 }
 
 /// Refuses to look into the past of a prefix without history, and warns if only some of its keys have any. A
@@ -152,7 +195,7 @@ pub(in crate::commands) async fn check_history(session: &mut Session, prefix: &s
 pub(super) async fn lacking(session: &mut Session, key: &str) -> Result<String, Error> {
     let managed = session.client.call(Kind::READ, ListPrefixesRequest {}).await?.prefixes;
     let turned_off = deciding(&managed, key).map(|managed| managed.prefix.as_str());
-    Ok(turned_off.unwrap_or(suggested(key)).to_owned())
+    Ok(turned_off.or(first_part(key)).unwrap_or(key).to_owned())
 }
 
 /// The longest managed prefix of a text.
@@ -164,8 +207,8 @@ fn deciding<'a>(managed: &'a [ManagedPrefix], text: &str) -> Option<&'a ManagedP
 }
 
 /// The first part of a key, with its separator.
-pub(super) fn suggested(key: &str) -> &str {
-    key.match_indices(['/', ':']).find(|(at, _)| *at > 0).map_or(key, |(at, _)| &key[..=at])
+pub(super) fn first_part(key: &str) -> Option<&str> {
+    key.match_indices(['/', ':']).find(|(at, _)| *at > 0).map(|(at, _)| &key[..=at])
 }
 
 /// The error for a key or a prefix without history; `prefix` would give it one.
@@ -180,7 +223,8 @@ pub(super) fn how_to_turn_on(prefix: &str) -> String {
     format!("an administrator turns it on with `{}`", command(prefix))
 }
 
-fn command(prefix: &str) -> String {
+/// The command that turns history on.
+pub(super) fn command(prefix: &str) -> String {
     let is_plain = prefix.chars().all(|c| c.is_ascii_alphanumeric() || "/:._-".contains(c));
     format!("vaylixctl prefix set {}", if is_plain { prefix.to_owned() } else { escaped(&quoted(prefix)) })
 }

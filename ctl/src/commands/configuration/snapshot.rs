@@ -7,7 +7,7 @@ use vaylix_admin_proto::v1::*;
 
 use super::{Moment, prefixes};
 use crate::commands::Session;
-use crate::connection::{Kind, PAGE_SIZE};
+use crate::connection::PAGE_SIZE;
 use crate::error::Error;
 use crate::render::escaped;
 
@@ -69,7 +69,7 @@ impl Snapshot {
                 skip_gaps,
                 ..Default::default()
             };
-            let page = session.client.call(Kind::READ, request).await?;
+            let page = prefixes::list_keys(session, request).await?;
             for KeySummary { key, value, secret, expires_at_ms, .. } in page.keys {
                 let Some(value) = value.or((secret && !reveal).then(Vec::new)) else {
                     return Err(Error::Local(format!("{} is too long for the control plane", escaped(&key))));

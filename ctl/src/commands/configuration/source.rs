@@ -1,0 +1,116 @@
+//! Files as the source of a plan, and the slips that can be seen before it is made.
+
+use std::path::PathBuf;
+
+use vaylix_admin_proto::v1::*;
+
+use super::flags::{Pruning, Shown};
+use super::prefixes;
+use crate::commands::Session;
+use crate::connection::Kind;
+use crate::error::Error;
+use crate::files::{self, Format, Reading};
+use crate::flags::Global;
+use crate::output::print_status;
+use crate::render::{bytes, escaped};
+
+/// What the keys and values of one apply may take together.
+const APPLY_BYTES_MAX: usize = 8 << 20;
+
+/// The keys of files.
+pub(super) struct Source {
+    request: ApplyRequest,
+    has_flags: bool,
+    /// Another prefix that the values belong to, and whose secrets they may be.
+    origin: Option<String>,
+}
+
+impl Source {
+    pub(super) fn read(
+        paths: &[PathBuf],
+        prefix: &str,
+        pruning: Pruning,
+        reading: &Reading,
+        global: &Global,
+    ) -> Result<Self, Error> {
+        let separator = &reading.separator;
+        if pruning.prune && prefix.is_empty() {
+            return Err(Error::usage("--prune needs --prefix"));
+        } else if pruning.prune && !prefix.ends_with(separator) {
+            return Err(Error::Usage(escaped(&format!(
+                "--prune needs a prefix that ends with the separator {separator}: {prefix} also matches \
+                 {prefix}2{separator}"
+            ))));
+        }
+        if global.password_stdin && paths.iter().any(|path| files::is_standard_stream(path)) {
+            return Err(Error::usage("standard input cannot have both the password and a file"));
+        }
+        let input = files::read(paths, prefix, reading)?;
+        for warning in &input.warnings {
+            print_status(&format!("warning: {warning}"))?;
+        }
+        let size_bytes: usize = input.entries.iter().map(|(key, entry)| key.len() + entry.value.len()).sum();
+        if size_bytes > APPLY_BYTES_MAX {
+            return Err(Error::Usage(format!(
+                "the keys and values take {}, and one apply holds {}: choose a part with --strip and --prefix",
+                bytes(size_bytes as u64),
+                bytes(APPLY_BYTES_MAX as u64)
+            )));
+        }
+        let is_moved = input.formats.contains(&Format::Backup) && reading.strip != prefix;
+        let mut origin = is_moved.then(|| reading.strip.clone());
+        if prefix.ends_with(char::is_alphanumeric)
+            && let Some(key) =
+                input.entries.keys().find(|key| key[prefix.len()..].starts_with(char::is_alphanumeric))
+        {
+            print_status(&format!(
+                "warning: the prefix lacks a separator, so keys look like {}",
+                escaped(key)
+            ))?;
+            origin.get_or_insert(format!("{prefix}{separator}"));
+        }
+        let entries = input.entries.into_iter().map(|(key, entry)| ApplyEntry {
+            key,
+            value: Some(entry.value),
+            text: None,
+            expires_at_ms: entry.expires_at_ms.unwrap_or_default(),
+        });
+        let request = ApplyRequest {
+            prefix: prefix.to_owned(),
+            entries: entries.collect(),
+            prune: pruning.prune,
+            ..Default::default()
+        };
+        Ok(Self { request, has_flags: input.formats.contains(&Format::Flagd), origin })
+    }
+
+    /// The request that makes the prefix equal to the files. Warns where they do not suit the cluster.
+    pub(super) async fn request(self, session: &mut Session, shown: Shown) -> Result<ApplyRequest, Error> {
+        let Self { mut request, has_flags, origin } = self;
+        if !has_flags && origin.is_none() {
+            return Ok(request);
+        }
+        let managed = session.client.call(Kind::READ, ListPrefixesRequest {}).await?.prefixes;
+        if has_flags && !managed.iter().any(|set| set.prefix == request.prefix && !set.flags.is_empty()) {
+            let prefix = if request.prefix.is_empty() { "PREFIX" } else { &request.prefix };
+            let command = prefixes::command(prefix);
+            print_status(&format!(
+                "warning: --prefix names no flag set: make one with `{command} --flags NAME`"
+            ))?;
+        }
+        let overlaps = |prefix: &str| {
+            origin.as_deref().is_some_and(|origin| origin.starts_with(prefix) || prefix.starts_with(origin))
+        };
+        if !shown.reveal
+            && let Some(other) =
+                managed.iter().find(|other| !other.secrets.is_empty() && overlaps(&other.prefix))
+        {
+            request.keys_only = true;
+            print_status(&format!(
+                "warning: {} has secrets, and their patterns may not mask these keys; values need --reveal here",
+                escaped(&other.prefix)
+            ))?;
+        }
+        Ok(request)
+    }
+}
