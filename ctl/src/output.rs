@@ -113,9 +113,13 @@ pub(crate) fn write(bytes: impl AsRef<[u8]>) -> Result<(), Error> {
     Ok(stdout.flush()?)
 }
 
-/// Writes to standard error.
+/// Writes to standard error. The command goes on if the reader has gone: a broken pipe would end it with the
+/// status 0, before its work is done.
 pub(crate) fn print_status(text: &str) -> io::Result<()> {
-    writeln!(io::stderr().lock(), "{text}")
+    match writeln!(io::stderr().lock(), "{text}") {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        outcome => outcome,
+    }
 }
 
 const BAR_WIDTH: u64 = 30;

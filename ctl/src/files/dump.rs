@@ -58,6 +58,9 @@ pub(super) fn etcd(root: &Node, found: &mut Found<'_>) -> Result<(), String> {
     if root.get("more").and_then(Node::text) == Some("true") {
         return Err("the output is incomplete, as \"more\" is true: run etcdctl without --limit".to_owned());
     }
+    if root.get("count").and_then(Node::text).is_some_and(|count| count != items.len().to_string()) {
+        return Err("the output is incomplete, as \"count\" is not the number of its keys".to_owned());
+    }
     if !items.is_empty() && items.iter().all(|item| item.get("value").is_none()) {
         return Err("no key has a value: run etcdctl without --keys-only".to_owned());
     }

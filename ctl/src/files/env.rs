@@ -17,6 +17,11 @@ pub(super) fn read(text: &str, found: &mut Found<'_>) -> Result<(), String> {
         if first.is_empty() {
             return Ok(());
         }
+        if first.contains('\r') {
+            return Err(format!(
+                "line {line} has a carriage return: save the file with one kind of line end"
+            ));
+        }
         if first.starts_with('#') {
             rest = after;
             continue;
@@ -67,7 +72,9 @@ fn value(text: &str, line: usize) -> Result<(String, &str), String> {
     };
     let (value, rest) = quoted.ok_or_else(|| format!("the quote in line {line} has no end"))?;
     match split_line(rest.trim_start_matches(BLANKS)) {
-        (behind, after) if behind.is_empty() || behind.starts_with('#') => Ok((value, after)),
+        (behind, after) if behind.is_empty() || behind.starts_with('#') && rest.starts_with(BLANKS) => {
+            Ok((value, after))
+        }
         _ => Err(format!("the quote in line {line} has no end, or text follows its end")),
     }
 }
@@ -90,17 +97,17 @@ fn double_quoted(text: &str) -> Option<(String, &str)> {
     }
 }
 
-/// A value as it is written. Single quotes come first, because shells expand `$` within double quotes.
-pub(super) fn written(value: &str) -> String {
+/// A value as it is written; none if a shell that reads the file would expand a part of it.
+pub(super) fn written(value: &str) -> Option<String> {
     if value.chars().all(|c| c.is_ascii_alphanumeric() || "_.-/:@,+".contains(c)) {
-        return value.to_owned();
+        return Some(value.to_owned());
     }
     if !value.contains(['\'', '\r']) {
-        return format!("'{value}'");
+        return Some(format!("'{value}'"));
     }
     let escaped = value.chars().map(|c| match ESCAPES.iter().find(|(_, meant)| *meant == c) {
         Some((letter, _)) => format!("\\{letter}"),
         None => c.to_string(),
     });
-    format!("\"{}\"", escaped.collect::<String>())
+    (!value.contains(['$', '`'])).then(|| format!("\"{}\"", escaped.collect::<String>()))
 }

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::PermissionsExt as _;
+use std::io::{self, IsTerminal as _, Write as _};
+use std::os::unix::fs::{
+    DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown,
+};
 use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
@@ -88,45 +90,56 @@ impl<'a> Target<'a> {
             return self.write_directory(&files, mask).map_err(file_error(self.path));
         }
         let text = document(values, self.format, self.separator).map_err(refused)?;
-        match is_standard_stream(self.path) {
-            true => output::write(text),
-            false => self.write_file(&text, mask).map_err(file_error(self.path)),
+        if !is_standard_stream(self.path) {
+            return self.write_file(&text, mask).map_err(file_error(self.path));
         }
-    }
-
-    /// The path without symbolic links, which a rename would replace, and the directory around it.
-    fn place(&self) -> io::Result<(PathBuf, PathBuf)> {
-        let path = self.path.canonicalize().or_else(|_| std::path::absolute(self.path))?;
-        let folder = path.parent().unwrap_or(&path).to_owned();
-        // The error of a temporary file would name that file.
-        folder.metadata()?;
-        Ok((path, folder))
+        if io::stdout().is_terminal() && text.contains(|c: char| c.is_control() && c != '\n' && c != '\t') {
+            return Err(Error::usage(
+                "a value has characters that would affect the terminal: export as yaml, or to a file",
+            ));
+        }
+        output::write(text)
     }
 
     fn write_file(&self, text: &str, mask: u32) -> io::Result<()> {
-        let (path, folder) = self.place()?;
-        let mode = path.metadata().map_or(0o666, |old| old.permissions().mode()) & mask;
+        // The rename would replace a symbolic link.
+        let path = self.path.canonicalize().or_else(|_| std::path::absolute(self.path))?;
+        let folder = path.parent().unwrap_or(&path);
+        // The error of a temporary file would name that file.
+        folder.metadata()?;
         let mut draft =
-            tempfile::Builder::new().permissions(Permissions::from_mode(mode)).tempfile_in(folder)?;
+            tempfile::Builder::new().permissions(Permissions::from_mode(0o666 & mask)).tempfile_in(folder)?;
+        if let Ok(old) = path.metadata() {
+            // Only root can give a file away. The file of another user then becomes ours, as with an editor.
+            drop(fchown(&draft, None, Some(old.gid())).and_then(|()| fchown(&draft, Some(old.uid()), None)));
+            draft.as_file().set_permissions(Permissions::from_mode(old.mode() & mask))?;
+        }
         draft.write_all(text.as_bytes())?;
         draft.as_file().sync_all()?;
         if self.may_replace { draft.persist(path) } else { draft.persist_noclobber(path) }?;
         Ok(())
     }
 
+    /// A directory that exists stays, with its owner and mode: it may be a mount point, or the working directory.
     fn write_directory(&self, files: &[(PathBuf, &[u8])], mask: u32) -> io::Result<()> {
-        let (path, folder) = self.place()?;
-        let mut draft =
-            tempfile::Builder::new().permissions(Permissions::from_mode(mask)).tempdir_in(folder)?;
+        let create = |folder: &Path| fs::DirBuilder::new().recursive(true).mode(mask).create(folder);
+        create(self.path)?;
+        let draft = tempfile::tempdir_in(self.path)?;
         for (name, value) in files {
             let file = draft.path().join(name);
-            file.parent().map_or(Ok(()), fs::create_dir_all)?;
+            file.parent().map_or(Ok(()), create)?;
             // A file system that ignores case would otherwise merge two keys.
-            fs::File::create_new(file)?.write_all(value)?;
+            fs::File::options()
+                .write(true)
+                .create_new(true)
+                .mode(0o666 & mask)
+                .open(file)?
+                .write_all(value)?;
         }
-        fs::rename(draft.path(), path)?;
-        draft.disable_cleanup(true);
-        Ok(())
+        for entry in fs::read_dir(draft.path())?.collect::<io::Result<Vec<_>>>()? {
+            fs::rename(entry.path(), self.path.join(entry.file_name()))?;
+        }
+        draft.close()
     }
 }
 
@@ -185,10 +198,10 @@ fn json_document(document: &impl Serialize) -> Result<String, String> {
 }
 
 fn env_line((name, text): (&str, &str)) -> Result<String, String> {
-    match (env::is_name(name), text.contains('\0')) {
-        (false, _) => Err(cannot_carry(Format::Env, "the name", name)),
-        (_, true) => Err(cannot_carry(Format::Env, "the zero byte in", name)),
-        _ => Ok(format!("{name}={}\n", env::written(text))),
+    match env::written(text).filter(|_| !text.contains('\0')) {
+        _ if !env::is_name(name) => Err(cannot_carry(Format::Env, "the name", name)),
+        Some(written) => Ok(format!("{name}={written}\n")),
+        None => Err(cannot_carry(Format::Env, "the value of", name)),
     }
 }
 
@@ -225,6 +238,10 @@ fn nested<'a, T>(
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for (name, value) in deeper {
         match name.split_once(separator) {
+            // Nested, such keys could be taken for definitions of flags.
+            Some(("flags", rest)) if level == 1 && rest.ends_with(&format!("{separator}state")) => {
+                map.insert(name, Nested::Value(value));
+            }
             Some((first, rest)) if level < LEVELS_MAX && !map.contains_key(first) => {
                 groups.entry(first).or_default().push((rest, value));
             }

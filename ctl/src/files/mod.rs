@@ -115,6 +115,8 @@ pub(crate) struct Input {
     /// By key, with the prefix.
     pub(crate) entries: BTreeMap<String, Entry>,
     pub(crate) warnings: Vec<String>,
+    /// Whether a file has no keys, even before `--strip`.
+    pub(crate) has_empty_file: bool,
     /// What the options or the names say of the files.
     pub(crate) formats: Vec<Format>,
 }
@@ -127,6 +129,7 @@ pub(crate) fn read(paths: &[PathBuf], prefix: &str, reading: &Reading) -> Result
         let in_file = |text: String| escaped(&format!("{shown}: {text}"));
         let mut found = Found::new(prefix, reading);
         read_one(path, &mut found).map_err(|problem| Error::Usage(in_file(problem)))?;
+        input.has_empty_file |= found.size_bytes == 0;
         if found.entries.is_empty() && paths.len() > 1 {
             found.warnings.push("no keys".to_owned());
         }
@@ -285,22 +288,25 @@ fn twice(name: &str, one_line: usize, other_line: usize) -> String {
 /// Refuses text without quotes that a word processor or a web page has altered. It would be valid, and give
 /// another key or value than the user sees.
 fn check_unquoted(text: &str, line: usize) -> Result<(), String> {
-    const CURLY_QUOTES: [char; 4] = ['\u{201c}', '\u{201d}', '\u{2018}', '\u{2019}'];
-    const UNSEEN: [char; 6] = ['\u{a0}', '\u{2007}', '\u{202f}', '\u{200b}', '\u{2060}', '\u{feff}'];
-    let is_quoted = text.starts_with(CURLY_QUOTES) && text.ends_with(CURLY_QUOTES);
-    let mut ends = text.chars().take(1).chain(text.chars().next_back());
-    let at_end = ends.find(|end| is_quoted || UNSEEN.contains(end));
-    // With a plain space, a value would begin there, or a comment.
-    let at_sign = || {
-        let is_at_sign = |(at, found): &(usize, &str)| {
-            text[..*at].ends_with(':') || text[at + found.len()..].starts_with('#')
-        };
-        text.match_indices(UNSEEN).find(is_at_sign)?.1.chars().next()
+    const OPENING: [char; 2] = ['\u{201c}', '\u{2018}'];
+    const CLOSING: [char; 2] = ['\u{201d}', '\u{2019}'];
+    let is_unseen =
+        |c: char| !c.is_ascii() && c.is_whitespace() || matches!(c, '\u{200b}' | '\u{2060}' | '\u{feff}');
+    // A comment may have cut the closing quote off.
+    let is_quoted = text.starts_with(OPENING) && (text.ends_with(CLOSING) || !text.contains(CLOSING));
+    // A plain space would be dropped there, or would begin a value or a comment.
+    let misplaced = text.match_indices(is_unseen).find(|(at, found)| {
+        let (before, after) = (&text[..*at], &text[at + found.len()..]);
+        before.is_empty() || after.is_empty() || before.ends_with(':') || after.starts_with('#')
+    });
+    let Some(found) =
+        (if is_quoted { text } else { misplaced.map_or("", |(_, found)| found) }).chars().next()
+    else {
+        return Ok(());
     };
-    match at_end.or_else(at_sign).and_then(vaylix_settings::Lookalike::of) {
-        Some(found) => {
-            Err(format!("line {line} has {found}; if it is meant, put the text in straight quotes"))
-        }
-        None => Ok(()),
-    }
+    let found = match vaylix_settings::Lookalike::of(found) {
+        Some(known) => known.to_string(),
+        None => format!("an unusual space (U+{:04X}): type a plain one", u32::from(found)),
+    };
+    Err(format!("line {line} has {found}; if it is meant, put the text in straight quotes"))
 }

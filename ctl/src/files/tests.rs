@@ -1,4 +1,4 @@
-use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -148,6 +148,14 @@ fn a_refusal_names_the_line_and_no_value() {
         ("a.env", "A=hunter2\u{a0}# why", "line 1 has a no-break space"),
         ("a.toml", "```toml\na = 1\n```", "the fence of Markdown"),
         ("a.json", "{\"a\": NaN}", "text needs double quotes"),
+        ("a.yaml", "a: !hunter2", "begins with ! needs quotes"),
+        ("a.yaml", "a: &hunter2", "begins with & needs quotes"),
+        ("a.yaml", "a:\n\u{2003}b: hunter2", "line 2 has an unusual space (U+2003)"),
+        ("a.yaml", "<<: {a: 1}\n<<: {a: 2}", "<< is defined twice, in lines 1 and 2"),
+        ("a.env", "A=\"hunter2\nB=\"#fff\"", "the quote in line 1"),
+        ("a.env", "# why\rA=hunter2\nB=2", "line 1 has a carriage return"),
+        ("a.env", "A=\u{201c}hunter2 #b\u{201d}", "line 1 has a curly quote"),
+        ("a.json --format etcd", r#"{"header": {}, "count": 5}"#, "incomplete"),
         ("a.yaml", "a: &a [*a]", "line 1: the alias is inside"),
         ("a.yaml", "a: {{ hunter2 }}", "line 1: a name must be text"),
         ("a.yaml", "a:\n  <<: hunter2", "line 2: << takes a map"),
@@ -287,6 +295,7 @@ fn an_export_refuses_what_its_format_cannot_carry_and_writes_nothing() {
         ("a.json", &[("a", &b"\xff"[..])][..]),
         ("a.toml", &[("a", b"\xff")]),
         ("a.env", &[("a b", b"1")]),
+        ("a.env", &[("A", b"it's $(date)")]),
         ("tree", &[("a", b"1"), ("b/../../c", b"1")]),
         ("tree", &[("/etc/c", b"1")]),
         ("tree", &[("db", b"1"), ("db/replica", b"1")]),
@@ -312,6 +321,29 @@ fn an_export_replaces_only_on_request_and_hides_secrets_from_other_users() {
         assert_eq!(path.metadata().unwrap().permissions().mode() & 0o077, 0);
     }
     assert_eq!(std::fs::read_to_string(file).unwrap(), "A=1\n");
+}
+
+#[test]
+fn an_export_keeps_the_directory_and_the_mode_that_it_finds() {
+    let (folder, stored) = (tempfile::tempdir().unwrap(), values_of(&[("a/b", b"1")]));
+    let (file, tree) = (folder.path().join("a.yaml"), folder.path().join("tree"));
+    std::fs::write(&file, "old").unwrap();
+    std::fs::create_dir(&tree).unwrap();
+    let inode = tree.metadata().unwrap().ino();
+    for (path, mode) in [(&file, 0o662), (&tree, 0o700)] {
+        std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)).unwrap();
+        Target::new(path, None, "/", true).unwrap().write(&stored, false).unwrap();
+        assert_eq!(path.metadata().unwrap().mode() & 0o777, mode);
+    }
+    assert_eq!((tree.metadata().unwrap().ino(), std::fs::read_dir(&tree).unwrap().count()), (inode, 1));
+}
+
+#[test]
+fn an_export_is_not_taken_for_definitions_of_flags() {
+    let stored = values_of(&[("flags/x/state", b"ENABLED"), ("flags/x/variants/a", b"b")]);
+    let folder = tempfile::tempdir().unwrap();
+    export(&folder.path().join("a.json"), None, "/", &stored).unwrap();
+    assert_eq!(values(folder.path(), &["a.json"]), Ok(stored));
 }
 
 #[test]

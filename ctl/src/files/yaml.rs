@@ -8,8 +8,8 @@ use base64::engine::general_purpose::STANDARD;
 use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, Tag};
 use vaylix_settings::Lookalike;
 
-use super::check_unquoted;
 use super::tree::{Member, NESTING_MAX, Node, too_deep};
+use super::{check_unquoted, twice};
 use crate::render::bytes;
 
 /// How much all aliases of a document may add to it.
@@ -38,6 +38,7 @@ pub(super) fn parse(text: &str, chosen: Option<u16>) -> Result<Node, String> {
             events
         }
     };
+    check_anchors(&events)?;
     let mut builder = Builder { events: events.into_iter(), anchors: HashMap::new(), expansion_bytes: 0 };
     let first = builder.next();
     Ok(builder.node(first, 0)?.node)
@@ -54,6 +55,18 @@ fn documents(text: &str) -> Result<Vec<Vec<Located<'_>>>, String> {
         }
     }
     Ok(documents)
+}
+
+/// Refuses an unused anchor without a value: `password: &Tr0ub4dor` would give the empty password.
+fn check_anchors(events: &[Located<'_>]) -> Result<(), String> {
+    let aliases = events
+        .iter()
+        .filter_map(|(event, _)| if let Event::Alias(anchor) = event { Some(anchor) } else { None });
+    let used: HashSet<_> = aliases.collect();
+    let unused = events.iter().find(|(event, _)| {
+        matches!(event, Event::Scalar(text, ScalarStyle::Plain, anchor @ 1.., _) if text.is_empty() && !used.contains(anchor))
+    });
+    unused.map_or(Ok(()), |(_, line)| Err(format!("line {line}: a value that begins with & needs quotes")))
 }
 
 fn is_empty(events: &[Located<'_>]) -> bool {
@@ -165,6 +178,11 @@ impl<'a> Builder<'a> {
 
 /// Replaces each member that is marked as `<<` by the members of its maps. Own names win, then earlier maps.
 fn merged(members: Vec<(bool, Member)>) -> Result<Node, String> {
+    if let [(_, first), (_, second), ..] =
+        members.iter().filter(|(is_merge, _)| *is_merge).collect::<Vec<_>>()[..]
+    {
+        return Err(twice("<<", first.line, second.line));
+    }
     let own = members.iter().filter(|(is_merge, _)| !is_merge);
     let mut taken: HashSet<Rc<str>> = own.map(|(_, member)| member.name.clone()).collect();
     let mut all = Vec::new();
@@ -198,6 +216,8 @@ fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>, line: usize) -> Res
             let decoded = STANDARD.decode(text.split_ascii_whitespace().collect::<String>());
             Ok(Node::Bytes(decoded.map_err(|_| format!("line {line}: !!binary needs base64"))?.into()))
         }
+        // A tag without a value is more likely a password, which no message may quote.
+        Some(_) if text.is_empty() => Err(format!("line {line}: a value that begins with ! needs quotes")),
         Some(tag) => Err(unknown_tag(tag, line)),
     }
 }

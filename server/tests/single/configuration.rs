@@ -335,10 +335,36 @@ fn a_slip_gets_advice_and_shows_no_secret() {
     desk.run("key apply flags.json --format flagd --prefix f/ --plan")
         .failed(0, "prefix set f/ --flags NAME");
 
+    desk.write("empty.yaml", "");
+    desk.run("key apply a.env empty.yaml --prefix shop/ --prune --yes").failed(2, "--allow-empty");
+    desk.run("key apply a.vdbk --strip shop --prefix shop/ --prune --yes")
+        .failed(2, "--strip lacks a separator");
+
     desk.write("new", "hunter3\n");
     desk.run(&format!("key put shop/password --file new --trim -m x{}", "é".repeat(600))).ok();
     assert_eq!(desk.keys(), json!({"shop/password": "hunter3"}));
     desk.run("key forget shop/pasword --yes").failed(1, "check the name");
+}
+
+#[test]
+fn the_work_is_done_although_the_reader_of_the_warnings_has_gone() {
+    let desk = Desk::new();
+    desk.write("a.env", "A=1");
+    desk.run("key put old 1").ok();
+    for line in ["key apply a.env --prefix shop --yes", "key delete old --yes"] {
+        let (reader, writer) = std::io::pipe().unwrap();
+        drop(reader);
+        assert!(desk.command(line).stderr(writer).output().unwrap().status.success());
+    }
+    assert_eq!(desk.keys(), json!({"shopA": "1"}));
+}
+
+#[test]
+fn a_plan_warns_if_its_history_is_too_small() {
+    let desk = Desk::new();
+    desk.run("prefix set shop/ --history-bytes 64KiB").ok();
+    desk.write("a.env", &(0..2000).map(|number| format!("K{number}=1\n")).collect::<String>());
+    desk.run("key apply a.env --prefix shop/ --plan").failed(0, "--history-bytes");
 }
 
 #[test]

@@ -1,19 +1,21 @@
 //! `key export`.
 
 use super::flags::{Export, Moment};
+use super::prefixes::lacks_separator;
 use super::snapshot::Snapshot;
+use super::source::APPLY_BYTES_MAX;
 use crate::commands::Session;
 use crate::error::Error;
 use crate::files::export::Target;
 use crate::output::print_status;
-use crate::render::{escaped, keys};
+use crate::render::{bytes, escaped, keys};
 
 pub(super) async fn run(mut session: Session, choice: &Export, target: &Target<'_>) -> Result<(), Error> {
     let Snapshot { revision, mut entries, leased_count } = match choice.at {
         Some(at) => Snapshot::at(&mut session, &choice.prefix, at, choice.reveal, choice.skip_gaps).await?,
         None => Snapshot::now(&mut session, &choice.prefix, choice.reveal).await?,
     };
-    if choice.prefix.ends_with(char::is_alphanumeric) {
+    if lacks_separator(&choice.prefix) {
         print_status("warning: the prefix lacks a separator, so it also matches longer words")?;
     }
     let secret_count = entries.values().filter(|entry| entry.secret).count() as u64;
@@ -40,6 +42,15 @@ pub(super) async fn run(mut session: Session, choice: &Export, target: &Target<'
     let expiring_count = entries.values().filter(|entry| entry.expires_at_ms != 0).count() as u64;
     if expiring_count > 0 {
         print_status(&format!("warning: deadlines are not exported ({})", keys(expiring_count)))?;
+    }
+    if choice.skip_gaps {
+        print_status("warning: keys may be left out; applying this export with --prune would delete them")?;
+    }
+    if entries.values().map(|entry| entry.key.len() + entry.value.len()).sum::<usize>() > APPLY_BYTES_MAX {
+        print_status(&format!(
+            "warning: one apply holds only {} of this export",
+            bytes(APPLY_BYTES_MAX as u64)
+        ))?;
     }
     let count = keys(entries.len() as u64);
     let values = entries.into_iter().map(|(name, entry)| (name, entry.value)).collect();

@@ -1,6 +1,6 @@
 //! Shows the plan of an apply, an undo or a rollback, asks, and executes it.
 
-use std::io;
+use std::{fmt, io};
 
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::Code;
@@ -66,10 +66,13 @@ pub(super) async fn run(
         if change_count(&plan) == 0 {
             return session.ui.show(&plan, &summary(&plan));
         }
-        session.confirm(&text(&plan, Style::of(&io::stderr(), keys_only)), "Make these changes").await?;
-        if let Some(prefix) =
-            unmanaged_prefix(session, &request, &plan).await?.filter(|prefix| !prefix.is_empty())
-        {
+        let (mut effect, lack) =
+            (text(&plan, Style::of(&io::stderr(), keys_only)), lack(session, &request, &plan).await?);
+        if let Some(lack @ (Lack::Room | Lack::Prefix)) = &lack {
+            effect = format!("{effect}\n{lack}");
+        }
+        session.confirm(&effect, "Make these changes").await?;
+        if let Some(Lack::History(prefix)) = lack {
             prefixes::offer_history(session, &prefix).await?;
         }
         // The user has seen the values, and a second reveal would be audited again.
@@ -94,33 +97,55 @@ async fn note_missing_history(
     request: &ApplyRequest,
     plan: &ApplyResponse,
 ) -> Result<(), Error> {
-    if let Some(prefix) = unmanaged_prefix(session, request, plan).await? {
-        let advice = match prefix.as_str() {
-            "" => "it is kept by prefix, and --prefix gives these keys one".to_owned(),
-            prefix => prefixes::how_to_turn_on(prefix),
-        };
-        print_status(&format!("note: no history records these changes; {advice}"))?;
-    }
-    Ok(())
+    Ok(lack(session, request, plan).await?.map_or(Ok(()), |lack| print_status(&lack.to_string()))?)
 }
 
-/// The prefix that would give history to the changes, unless they have it, or an administrator has turned it off.
-/// It is empty if the keys have no first part in common.
-async fn unmanaged_prefix(
+/// Why changes cannot be undone.
+enum Lack {
+    /// This prefix is not managed.
+    History(String),
+    /// The keys have no first part in common.
+    Prefix,
+    /// The changes do not fit into the history.
+    Room,
+}
+
+impl fmt::Display for Lack {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::History(prefix) => {
+                write!(f, "note: no history records these changes; {}", prefixes::how_to_turn_on(prefix))
+            }
+            Self::Prefix => f.write_str("note: history is kept by prefix, and --prefix gives these keys one"),
+            Self::Room => f.write_str(
+                "warning: the changes are too large for their history, and push all earlier ones out of it; \
+                 `vaylixctl prefix set --history-bytes` makes room beforehand",
+            ),
+        }
+    }
+}
+
+/// None if the changes are recorded, or if an administrator has turned their history off.
+async fn lack(
     session: &mut Session,
     request: &ApplyRequest,
     plan: &ApplyResponse,
-) -> Result<Option<String>, Error> {
+) -> Result<Option<Lack>, Error> {
     if plan.unrecorded_count == 0 {
         return Ok(None);
     }
     let managed = session.client.call(Kind::READ, ListPrefixesRequest {}).await?.prefixes;
-    let is_managed = |key: &str| managed.iter().any(|managed| key.starts_with(&managed.prefix));
-    let prefix = match request.prefix.as_str() {
-        "" => prefixes::first_part(&plan.prefix).unwrap_or_default(),
-        prefix => prefix,
-    };
-    Ok(plan.changes.iter().any(|change| !is_managed(&change.key)).then(|| prefix.to_owned()))
+    let mut histories = plan
+        .changes
+        .iter()
+        .map(|change| prefixes::deciding(&managed, &change.key).map(ManagedPrefix::history));
+    let prefix = Some(request.prefix.as_str())
+        .filter(|prefix| !prefix.is_empty())
+        .or(prefixes::first_part(&plan.prefix));
+    Ok(match histories.clone().any(|history| history.is_none()) {
+        true => Some(prefix.map_or(Lack::Prefix, |prefix| Lack::History(prefix.to_owned()))),
+        false => histories.all(|history| history == Some(true)).then_some(Lack::Room),
+    })
 }
 
 pub(super) fn change_count(plan: &ApplyResponse) -> u64 {

@@ -56,7 +56,7 @@ async fn set(mut session: Session, settings: &PrefixSettings) -> Result<(), Erro
 /// Tells what the settings mean for the present keys: a pattern that matches nothing looks like a good one.
 async fn remark(session: &mut Session, settings: &PrefixSettings) -> Result<(), Error> {
     let prefix = &settings.prefix;
-    if prefix.ends_with(char::is_alphanumeric) {
+    if lacks_separator(prefix) {
         print_status(&escaped(&format!(
             "warning: {prefix} lacks a separator, so it also matches {prefix}2/"
         )))?;
@@ -199,11 +199,16 @@ pub(super) async fn lacking(session: &mut Session, key: &str) -> Result<String, 
 }
 
 /// The longest managed prefix of a text.
-fn deciding<'a>(managed: &'a [ManagedPrefix], text: &str) -> Option<&'a ManagedPrefix> {
+pub(super) fn deciding<'a>(managed: &'a [ManagedPrefix], text: &str) -> Option<&'a ManagedPrefix> {
     managed
         .iter()
         .filter(|managed| text.starts_with(&managed.prefix))
         .max_by_key(|managed| managed.prefix.len())
+}
+
+/// Whether a prefix ends within a word, so that it matches longer words too.
+pub(super) fn lacks_separator(prefix: &str) -> bool {
+    prefix.ends_with(char::is_alphanumeric)
 }
 
 /// The first part of a key, with its separator.

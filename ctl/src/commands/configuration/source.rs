@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use vaylix_admin_proto::v1::*;
 
 use super::flags::{Pruning, Shown};
-use super::prefixes;
+use super::prefixes::{self, lacks_separator};
 use crate::commands::Session;
 use crate::connection::Kind;
 use crate::error::Error;
@@ -15,7 +15,7 @@ use crate::output::print_status;
 use crate::render::{bytes, escaped};
 
 /// What the keys and values of one apply may take together.
-const APPLY_BYTES_MAX: usize = 8 << 20;
+pub(super) const APPLY_BYTES_MAX: usize = 8 << 20;
 
 /// The keys of files.
 pub(super) struct Source {
@@ -49,6 +49,21 @@ impl Source {
         for warning in &input.warnings {
             print_status(&format!("warning: {warning}"))?;
         }
+        if pruning.prune && input.has_empty_file && !reading.allow_empty {
+            // The program that should have written it may have failed.
+            return Err(Error::usage(
+                "--prune would delete what the empty file had: if that is right, add --allow-empty",
+            ));
+        }
+        let is_doubled =
+            |key: &&String| prefix.ends_with(separator) && key[prefix.len()..].starts_with(separator);
+        if let Some(key) = input.entries.keys().find(is_doubled).filter(|_| lacks_separator(&reading.strip)) {
+            let problem = format!("--strip lacks a separator, so keys look like {}", escaped(key));
+            if pruning.prune {
+                return Err(Error::Usage(problem));
+            }
+            print_status(&format!("warning: {problem}"))?;
+        }
         let size_bytes: usize = input.entries.iter().map(|(key, entry)| key.len() + entry.value.len()).sum();
         if size_bytes > APPLY_BYTES_MAX {
             return Err(Error::Usage(format!(
@@ -59,7 +74,7 @@ impl Source {
         }
         let is_moved = input.formats.contains(&Format::Backup) && reading.strip != prefix;
         let mut origin = is_moved.then(|| reading.strip.clone());
-        if prefix.ends_with(char::is_alphanumeric)
+        if lacks_separator(prefix)
             && let Some(key) =
                 input.entries.keys().find(|key| key[prefix.len()..].starts_with(char::is_alphanumeric))
         {
