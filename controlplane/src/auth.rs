@@ -184,11 +184,12 @@ impl RequestAuth {
         matches!(self.credentials, Credentials::Cookie { is_csrf_safe: false, .. })
     }
 
-    /// Whether the client can be identified without hashing a password. Guessed credentials never pass this check.
-    pub(crate) fn has_valid_token_or_certificate(&self) -> bool {
+    /// The user, if the client can be identified without hashing a password. Guessed credentials never pass
+    /// this check.
+    pub(crate) fn user_of_token_or_certificate(&self) -> Option<String> {
         match self.token() {
-            Some(token) => self.lifecycle.gateway().is_some_and(|gateway| gateway.check_token(token).is_ok()),
-            None => self.certificate().is_some_and(|certificate| certificate.user.is_some()),
+            Some(token) => Some(self.lifecycle.gateway()?.check_token(token).ok()?.user().to_string()),
+            None => self.certificate()?.user.as_deref().map(str::to_owned),
         }
     }
 
@@ -270,7 +271,7 @@ impl RequestAuth {
         let (token, certificate) = (self.token().map(str::to_owned), self.certificate().cloned());
         let check_login = move |gateway: &Gateway| {
             certificate.as_ref().map_or(Ok(()), |certificate| certificate.check())?;
-            token.as_ref().map_or(Ok(()), |token| gateway.check_token(token))
+            token.as_ref().map_or(Ok(()), |token| gateway.check_token(token).map(drop))
         };
         let caller = Caller::new(gateway.clone(), client, self.request_id.into_bytes());
         caller.within(self.span.clone(), Box::new(check_login))

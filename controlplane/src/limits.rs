@@ -53,13 +53,15 @@ pub(crate) const BODY_BYTES_MAX: usize = 256 * 1024;
 /// The same for requests with a value of the data plane: base64 takes four bytes for three.
 pub(crate) const VALUE_BODY_BYTES_MAX: usize = 1024 * 1024;
 
-/// The same for a plan of 8 MiB, its entries, and how many such bodies are in memory at once.
+/// The same for a plan of 8 MiB, its entries, and how many such bodies are in memory at once: of all
+/// users, and of one.
 pub(crate) const LARGE_BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub(crate) const LARGE_ITEMS_MAX: usize = 50_000;
-pub(crate) const LARGE_BODIES_MAX: usize = 2;
+pub(crate) const LARGE_BODIES_MAX: usize = 6;
+pub(crate) const LARGE_BODY_SHARE_MAX: usize = 3;
 
 /// Bytes of the old and new values in a plan or a page of the history, and of a change besides its texts.
-pub(crate) const CHANGE_VALUES_BYTES_MAX: usize = 1792 * 1024;
+pub(crate) const CHANGE_VALUES_BYTES_MAX: usize = 1536 * 1024;
 pub(crate) const CHANGE_BYTES: usize = 100;
 
 /// Size of a value in a response.

@@ -14,7 +14,6 @@ use axum::response::Response;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, header};
 use http_body_util::{BodyExt as _, Limited};
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 use tonic_types::StatusExt as _;
 use tower::ServiceExt as _;
@@ -33,8 +32,8 @@ use crate::error::{ApiError, ErrorSummary, Result};
 use crate::events;
 use crate::lifecycle::Lifecycle;
 use crate::limits::{
-    BODY_TIME_MAX, LARGE_BODIES_MAX, PENDING_BODIES_MAX, REQUEST_ID_BYTES_MAX, REQUESTS_MAX,
-    UNAUTHENTICATED_SHARE_MAX, VALUE_BODY_BYTES_MAX,
+    BODY_TIME_MAX, LARGE_BODIES_MAX, LARGE_BODY_SHARE_MAX, PENDING_BODIES_MAX, REQUEST_ID_BYTES_MAX,
+    REQUESTS_MAX, UNAUTHENTICATED_SHARE_MAX, VALUE_BODY_BYTES_MAX,
 };
 use crate::request_metrics::Protocol;
 use crate::stream_limits::StreamLimits;
@@ -59,7 +58,7 @@ pub(crate) struct Middleware {
     authenticated_bodies: PendingBodies,
     unauthenticated_bodies: PendingBodies,
     /// A body takes a permit when it outgrows that of one value.
-    large_bodies: Semaphore,
+    large_bodies: ShareLimit<String>,
     streams: Arc<StreamLimits>,
 }
 
@@ -73,7 +72,7 @@ impl Middleware {
             unauthenticated: ShareLimit::new(REQUESTS_MAX, UNAUTHENTICATED_SHARE_MAX),
             authenticated_bodies: PendingBodies::new(PENDING_BODIES_MAX),
             unauthenticated_bodies: PendingBodies::new(PENDING_BODIES_MAX),
-            large_bodies: Semaphore::new(LARGE_BODIES_MAX),
+            large_bodies: ShareLimit::new(LARGE_BODIES_MAX, LARGE_BODY_SHARE_MAX),
             streams: Arc::new(StreamLimits::new(streams_max)),
         }
     }
@@ -158,18 +157,24 @@ impl Middleware {
         }
         let time_max = time_max(&request, route.time_max);
         let peer = network(auth.peer.ip());
-        let is_authenticated = audience == Audience::Users && auth.has_valid_token_or_certificate();
+        let user = (audience == Audience::Users).then(|| auth.user_of_token_or_certificate()).flatten();
+        let is_authenticated = user.is_some();
         let pending_bodies =
             if is_authenticated { &self.authenticated_bodies } else { &self.unauthenticated_bodies };
         // The body is read first: refusing a request before that would end the HTTP/2 stream, so that some clients miss
         // the response. And a client that sends no body must not hold a permit.
         let mut _large_body = None;
         if let Some(bytes_max) = route.body_bytes_max.filter(|_| protocol != Protocol::Probe) {
-            // The password is checked later, and a stranger must not take that much memory.
-            let needs_login = || self.lifecycle.gateway().is_none_or(|gateway| gateway.requires_login());
-            let large_bodies = (is_authenticated || !needs_login()).then_some(&self.large_bodies);
+            let permit_large = || {
+                let is_open = self.lifecycle.gateway().is_some_and(|gateway| !gateway.requires_login());
+                // The password is checked later, and a stranger must not take that much memory.
+                let user = user.clone().or_else(|| is_open.then(String::new)).ok_or_else(|| {
+                    ApiError::too_large(VALUE_BODY_BYTES_MAX).with_advice("a larger one needs a token")
+                })?;
+                self.large_bodies.acquire(user).map_err(|_| ApiError::busy())
+            };
             (request, _large_body) =
-                with_whole_body(request, bytes_max, pending_bodies, large_bodies, peer).await?;
+                with_whole_body(request, bytes_max, pending_bodies, permit_large, peer).await?;
         }
         let limit = match audience {
             Audience::Probes => None,
@@ -218,13 +223,13 @@ fn protocol_of(request: &Request<Body>, route: &Route) -> Protocol {
 
 /// The same request with its whole body, which is at most `bytes_max` long. A body that has arrived with the head, as
 /// short ones do, needs no slot in `pending_bodies`.
-async fn with_whole_body<'a>(
+async fn with_whole_body(
     request: Request<Body>,
     bytes_max: usize,
     pending_bodies: &PendingBodies,
-    large_bodies: Option<&'a Semaphore>,
+    permit_large: impl Fn() -> Result<Permit>,
     peer: IpAddr,
-) -> Result<(Request<Body>, Option<SemaphorePermit<'a>>)> {
+) -> Result<(Request<Body>, Option<Permit>)> {
     let (parts, body) = request.into_parts();
     let mut whole = pin!(async {
         let (mut body, mut whole, mut permit) = (Limited::new(body, bytes_max), Vec::new(), None);
@@ -232,10 +237,7 @@ async fn with_whole_body<'a>(
             let frame = frame.map_err(|error| ApiError::of_body(&*error, bytes_max))?;
             whole.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
             if whole.len() > VALUE_BODY_BYTES_MAX && permit.is_none() {
-                let refusal =
-                    || ApiError::too_large(VALUE_BODY_BYTES_MAX).with_advice("a larger one needs a token");
-                permit =
-                    Some(large_bodies.ok_or_else(refusal)?.acquire().await.map_err(|_| ApiError::busy())?);
+                permit = Some(permit_large()?);
             }
         }
         Ok::<_, ApiError>((whole, permit))

@@ -29,6 +29,8 @@ pub struct PrefixRules {
     pub secrets: Vec<String>,
     /// None if the keys are no feature flags.
     pub flags: Option<FlagSet>,
+    /// Random, and never shown. A hash of a secret with it tells nothing about the secret.
+    pub salt: [u64; 2],
 }
 
 /// What the history of a prefix may keep.
@@ -36,8 +38,23 @@ pub struct PrefixRules {
 pub struct HistoryLimits {
     /// The age at which a change is dropped, in milliseconds.
     pub age_ms: u64,
-    /// The memory of all changes.
+    /// The memory of all changes, but for the [largest revision](Self::exempt_bytes).
     pub bytes: u64,
+}
+
+impl HistoryLimits {
+    /// The bytes of its largest revision that do not count. So one change of all keys can be undone, and
+    /// does not take the earlier history with it.
+    #[must_use]
+    pub fn exempt_bytes(self) -> u64 {
+        self.bytes.saturating_mul(4).min(64 << 20)
+    }
+
+    /// The largest revision that it can keep.
+    #[must_use]
+    pub fn revision_bytes_max(self) -> u64 {
+        self.bytes.saturating_add(self.exempt_bytes())
+    }
 }
 
 /// The keys of a prefix as feature flags.

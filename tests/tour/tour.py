@@ -8,6 +8,8 @@ left out, so answers are looked for on standard output first and then on both. A
     <!-- fails -->             it ends with another status than 0
     <!-- only with: PATH -->   it holds once the repository has PATH
 
+The word REVISION in a command stands for the first revision that the answer before it names.
+
 usage: tour.py DOCUMENT LEAST_NUMBER_OF_COMMANDS
 """
 
@@ -87,7 +89,10 @@ def main():
     # Fewer would mean that the document is not parsed correctly.
     if len(documented) < int(sys.argv[2]):
         raise SystemExit(f"{document} has {len(documented)} commands only: is it read as it should be?")
+    revision = None
     for command in documented:
+        if revision:
+            command.text = command.text.replace("REVISION", revision[1])
         begun = time.monotonic()
         while True:
             done = command.run()
@@ -96,6 +101,7 @@ def main():
                 break
             time.sleep(0.1)
         print(f"{time.monotonic() - begun:6.2f} s  $ {command.text}", flush=True)
+        revision = re.search(r"revision (\d+)", done.stdout)
         if differs:
             raise SystemExit("\n".join([f"{document}:{command.line}: {differs}; this was expected:", *command.answer,
                                         "and this came:", done.stdout + done.stderr]))

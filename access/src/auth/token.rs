@@ -176,11 +176,11 @@ impl Gateway {
     ///
     /// # Errors
     /// `SRV-007` when it is not.
-    pub fn check_token(&self, token: &str) -> Result<(), ErrorReply> {
+    pub fn check_token(&self, token: &str) -> Result<Identity, ErrorReply> {
         if api_token::id_of(token).is_some() {
-            return self.api_token_identity(token)?.map(drop).ok_or_else(errors::api_token_invalid);
+            return self.api_token_identity(token)?.ok_or_else(errors::api_token_invalid);
         }
-        self.token_identity(token)?.map(drop).ok_or_else(errors::token_expired)
+        self.token_identity(token)?.ok_or_else(errors::token_expired)
     }
 
     /// The identity of the token's user, if the token is valid.

@@ -3,17 +3,21 @@
 use std::sync::Arc;
 
 use vaylix_consensus::{Payload, ProposeError};
-use vaylix_engine::state::StateView;
 use vaylix_engine::state::key_history::{At, Moment, Record};
+use vaylix_engine::state::{Entry, StateView};
 use vaylix_proto::{ErrorReply, OperationKind, Permission, Reply, Text};
 
 use super::{check_key, check_reads_prefix, invalid, name_some};
 use crate::auth::identity::Identity;
+use crate::convert::rfc3339;
 use crate::errors;
 use crate::execute::{plain_proposal, proposal_error};
 use crate::limits::{ADMISSIONS_MAX, size_limits};
 use crate::request::admin_operation::Operation;
 use crate::request::caller::{Call, Caller};
+
+/// How far the clock of a client may be ahead of the time of the log.
+const CLOCK_SKEW_MS_MAX: u64 = 15 * 60 * 1000;
 
 /// Selects recorded changes.
 #[derive(Clone, Debug, Default)]
@@ -85,13 +89,9 @@ impl Caller {
     ) -> Result<Forgotten, ErrorReply> {
         size_limits::check_entry(&key, &[], self.gateway.limits())?;
         let wanted = key.clone();
-        let (count, is_present) = self
-            .read_state(operation, true, move |root, _, now_ms| {
-                let records = root.key_history().of_key(&wanted).filter(|record| !record.is_erased());
-                Ok((records.count() as u64, root.get(&wanted, now_ms).is_some()))
-            })
-            .await?;
-        let warnings = self.warnings(is_present).await;
+        let read = move |root: &StateView, _: &Identity, now_ms| Ok(traces(root, &wanted, now_ms));
+        let (count, mut warnings) = self.read_state(operation, true, read).await?;
+        warnings.extend(self.files_with_old_values().await);
         if is_dry_run {
             return Ok(Forgotten { erased_count: count, warnings });
         }
@@ -114,32 +114,52 @@ impl Caller {
         Err(errors::contended())
     }
 
-    async fn warnings(&mut self, is_present: bool) -> Vec<String> {
-        let mut warnings =
-            vec!["Replace the secret where it is issued: clients may have read it.".to_owned()];
-        if is_present {
-            warnings
-                .push("The present value stays. If it is the leaked one, change it and forget again.".into());
-        }
+    async fn files_with_old_values(&mut self) -> [String; 3] {
         let (info, node) = (&self.gateway.0.server_info, self.gateway.node_health().node_name);
         let (data_dir, backup_dir) =
             (info.data_dir.display().to_string(), info.backup_dir.display().to_string());
-        warnings.push(format!(
-            "The log and the snapshots of every node hold the old values, encrypted, until the node deletes these \
-             files (on {node}: {data_dir}). A recovery to an earlier time brings them back."
-        ));
         let own = match self.backups().await {
             Ok(files) if files.is_empty() => "none".to_owned(),
             Ok(files) => name_some(files.iter().map(|file| &file.path)),
             Err(error) => format!("unknown, because {}", error.reply.message),
         };
-        warnings.push(format!(
-            "Earlier backups hold them unencrypted, on every node and wherever they were copied (on {node}, in \
-             {backup_dir}: {own})."
-        ));
-        warnings.push("An archive holds them, encrypted, until its retention has passed.".to_owned());
-        warnings
+        [
+            format!(
+                "The log and the snapshots of every node hold the old values, encrypted, until the node deletes \
+                 these files (on {node}: {data_dir}). A recovery to an earlier time brings them back."
+            ),
+            format!(
+                "Earlier backups hold them unencrypted, on every node and wherever they were copied (on {node}, in \
+                 {backup_dir}: {own})."
+            ),
+            "If the cluster has an archive, that holds them, encrypted, for --archive-keep-days.".to_owned(),
+        ]
     }
+}
+
+/// How many records have values of a key, and warnings about what stays in the state.
+fn traces(root: &StateView, key: &str, now_ms: u64) -> (u64, Vec<String>) {
+    let history = root.key_history();
+    let records: Vec<_> = history.of_key(key).filter(|record| !record.is_erased()).collect();
+    let has_moved = |record: &Record, other: &Record| {
+        let [old, new] = [&record.old, &other.new].map(|entry| entry.as_ref().map(Entry::value));
+        record.new.is_none() && old == new
+    };
+    let copies = records.iter().flat_map(|record| {
+        history.of_revision("", record.origin.at.revision).filter(|other| has_moved(record, other))
+    });
+    let copies = name_some(copies.map(|other| format!("{:?}", &*other.key)));
+    let is_present = root.get(key, now_ms).is_some();
+    let warnings = [
+        (!is_present && history.of_key(key).next().is_none())
+            .then(|| format!("There is no key {key:?}, and no history of one: check its spelling.")),
+        Some("Replace the secret where it is issued: clients may have read it.".to_owned()),
+        is_present.then(|| {
+            "The present value stays. If it is the leaked one, change it and forget again.".to_owned()
+        }),
+        (!copies.is_empty()).then(|| format!("The key was renamed to {copies}: forget that too.")),
+    ];
+    (records.len() as u64, warnings.into_iter().flatten().collect())
 }
 
 fn page(root: &StateView, identity: &Identity, choice: &HistoryChoice) -> Result<HistoryPage, ErrorReply> {
@@ -166,9 +186,12 @@ fn page(root: &StateView, identity: &Identity, choice: &HistoryChoice) -> Result
     Ok(HistoryPage { records: records.take(choice.count_max).cloned().collect(), earliest })
 }
 
-/// Refuses a revision that the state has not reached: it may be one of another cluster, or a slip.
-pub(crate) fn check_reached(root: &StateView, at: At) -> Result<(), ErrorReply> {
+/// Refuses a point that the state has not reached: it may be one of another cluster, or a slip.
+pub(crate) fn check_reached(root: &StateView, at: At, now_ms: u64) -> Result<(), ErrorReply> {
     match at {
+        At::Time(time_ms) if time_ms > root.now(now_ms).saturating_add(CLOCK_SKEW_MS_MAX) => {
+            Err(invalid(format_args!("the time {} is in the future", rfc3339(time_ms))))
+        }
         At::Revision(revision) if revision > root.revision() => Err(invalid(format_args!(
             "there is no revision {revision} yet; the newest is {}",
             root.revision()

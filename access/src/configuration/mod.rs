@@ -118,7 +118,7 @@ pub(crate) fn unavailable(prefix: &str, why: Unavailable) -> ErrorReply {
             format!("the history of {prefix:?} begins at {}", when(floor.revision, floor.time_ms))
         }
         Unavailable::Gap(key, until) => format!(
-            "the values of {:?} before {} were dropped or erased; choose a later time, or skip such keys",
+            "the values of {:?} before {} are not in the history; choose a later time, or skip such keys",
             &*key,
             when(until.revision, until.time_ms)
         ),

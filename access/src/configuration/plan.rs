@@ -1,11 +1,12 @@
 //! Makes a plan: the changes that take the keys of one state to a source.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use sha2::{Digest as _, Sha256};
 use vaylix_engine::op::{Guard, KeyWrite};
+use vaylix_engine::prefixes::HistoryLimits;
 use vaylix_engine::state::key_history::{At, Record};
 use vaylix_engine::state::{Entry, StateView};
 use vaylix_proto::{Code, ErrorReply, Permission};
@@ -24,6 +25,11 @@ pub(super) const ENTRY_BYTES_MAX: usize = 8 << 20;
 const PAST_CHANGES_MAX: usize = 100_000;
 const PAST_BYTES_MAX: usize = 32 << 20;
 
+/// A time in 2001. An earlier deadline is in seconds, or a TTL: taken as expired, it would delete its key.
+const DEADLINE_MS_MIN: u64 = 1_000_000_000_000;
+
+const SKIPPED_KEYS_NAMED_MAX: usize = 100;
+
 /// Bytes of the hash in the id of a plan.
 const HASH_BYTES: usize = 6;
 
@@ -36,6 +42,8 @@ pub enum PlanSource {
         entries: Vec<KeyWrite<'static>>,
         /// Whether all other keys under the prefix are deleted.
         prunes: bool,
+        /// Whether secrets stay all the same.
+        keeps_secrets: bool,
     },
     /// The keys that a revision has changed get their old values.
     Undo {
@@ -81,6 +89,8 @@ pub struct Plan {
     pub unrecorded_count: u64,
     /// Keys that stay as they are, because no history has their old values.
     pub skipped_count: u64,
+    /// The first of them, as far as their names are known.
+    pub skipped_keys: Vec<String>,
     pub(super) guard: Guard<'static>,
     /// The revision of the access rules that allow it.
     pub(super) access_revision: u64,
@@ -94,7 +104,8 @@ struct Wanted<'a> {
     keys: Vec<(&'a str, Content<'a>)>,
     /// How many keys under the prefix a [`Guard::Prefix`] counts.
     present_count: u64,
-    skipped_count: u64,
+    /// The keys that stay as they are, and how many more whose names are not known.
+    skipped: (Vec<String>, u64),
 }
 
 /// One state, as one user sees it at one time.
@@ -109,13 +120,15 @@ impl<'a> Planner<'a> {
     pub(super) fn plan(&self, request: &'a PlanRequest) -> Result<Plan, ErrorReply> {
         let PlanRequest { prefix, source, is_forced, expected } = request;
         let prefix = match source {
-            PlanSource::Entries { entries, prunes: false } if prefix.is_empty() => {
+            PlanSource::Entries { entries, prunes: false, .. } if prefix.is_empty() => {
                 common_prefix(entries.iter().map(|entry| &*entry.key))
             }
             _ => prefix,
         };
-        let Wanted { mut keys, present_count, skipped_count } = match source {
-            PlanSource::Entries { entries, prunes } => self.entries(prefix, entries, *prunes)?,
+        let Wanted { mut keys, present_count, skipped: (mut skipped_keys, unnamed_count) } = match source {
+            PlanSource::Entries { entries, prunes, keeps_secrets } => {
+                self.entries(prefix, entries, *prunes, *keeps_secrets)?
+            }
             PlanSource::Undo { revision, key } => self.undo(prefix, *revision, key.as_deref(), *is_forced)?,
             PlanSource::Return(at) => self.return_to(prefix, *at, *is_forced)?,
         };
@@ -135,10 +148,13 @@ impl<'a> Planner<'a> {
         self.check_changes(&keys, matches!(source, PlanSource::Entries { .. }))?;
         let hash = self.hash(prefix, &keys);
         if expected.is_some_and(|(_, _, expected)| expected != hash) {
-            return Err(conflict("the changes are not those of the plan: it was made from other input"));
+            return Err(conflict(
+                "the changes are not those of the plan: it was made from other input, or on another cluster",
+            ));
         }
 
-        let (revision, prefixes) = (self.root.revision(), self.root.key_history().prefixes());
+        let (revision, skipped_count) = (self.root.revision(), skipped_keys.len() as u64 + unnamed_count);
+        skipped_keys.truncate(SKIPPED_KEYS_NAMED_MAX);
         let write = |(key, content): &(&str, Content<'_>)| KeyWrite {
             key: Cow::Owned((*key).to_owned()),
             value: content.map(|(value, _)| Cow::Owned(value.to_vec())),
@@ -151,8 +167,9 @@ impl<'a> Planner<'a> {
             writes: Arc::new(keys.iter().map(write).collect()),
             before: keys.iter().map(|(key, _)| self.root.get(key, self.now_ms).cloned()).collect(),
             unchanged_count: (wanted_count - keys.len()) as u64,
-            unrecorded_count: keys.iter().filter(|(key, _)| !prefixes.records(key)).count() as u64,
+            unrecorded_count: self.count_unrecorded(&keys),
             skipped_count,
+            skipped_keys,
             guard: guard(revision, present_count),
             access_revision: self.root.access_revision(),
         })
@@ -163,6 +180,7 @@ impl<'a> Planner<'a> {
         prefix: &str,
         entries: &'a [KeyWrite<'_>],
         prunes: bool,
+        keeps_secrets: bool,
     ) -> Result<Wanted<'a>, ErrorReply> {
         check_reads_prefix(self.identity, prefix)?;
         if prunes && prefix.is_empty() {
@@ -172,6 +190,9 @@ impl<'a> Planner<'a> {
         for KeyWrite { key, value, expires_at_ms } in entries {
             if !key.starts_with(prefix) {
                 return Err(invalid(format_args!("the key {key:?} does not begin with {prefix:?}")));
+            }
+            if expires_at_ms.is_some_and(|at| at < DEADLINE_MS_MIN) {
+                return Err(invalid(format_args!("the expiry of {key:?} is not in milliseconds since 1970")));
             }
             if expires_at_ms.is_some_and(|at| at <= self.now_ms) {
                 continue;
@@ -186,8 +207,9 @@ impl<'a> Planner<'a> {
         }
         let present = self.root.plain_keys(prefix, self.now_ms).map_err(errors::quota_exceeded)?;
         let others = present.iter().map(|entry| entry.key()).filter(|key| prunes && !named.contains(key));
-        keys.extend(others.map(|key| (key, None)));
-        Ok(Wanted { keys, present_count: present.len() as u64, skipped_count: 0 })
+        let is_kept = |key: &&str| keeps_secrets && self.root.key_history().prefixes().is_secret(key);
+        keys.extend(others.filter(|key| !is_kept(key)).map(|key| (key, None)));
+        Ok(Wanted { keys, present_count: present.len() as u64, skipped: Default::default() })
     }
 
     fn undo(
@@ -213,9 +235,23 @@ impl<'a> Planner<'a> {
         if records.iter().any(|record| check_key(self.identity, Permission::Read, &record.key).is_err()) {
             return Err(super::denied(Permission::Read, "all keys of the revision; name a key or a prefix"));
         }
+        let history = self.root.key_history();
+        let dropped =
+            first.origin.recorded_count.saturating_sub(history.of_revision("", revision).count() as u64);
         let is_whole = only.is_none() && prefix.is_empty();
-        let unknown =
-            if is_whole { first.origin.changed_count.saturating_sub(records.len() as u64) } else { 0 };
+        let follows_it = |record: &Arc<Record>| record.gap_until.is_some_and(|gap| gap.revision >= revision);
+        let is_torn = dropped > 0
+            && only.is_none()
+            && (is_whole
+                || history.floor_under(prefix).is_some_and(|floor| floor.revision >= revision)
+                || history.after(prefix, At::Revision(revision)).any(follows_it));
+        if is_torn && !is_forced {
+            return Err(conflict(format_args!(
+                "the history has dropped {dropped} of the changes of revision {revision}, so an undo would take back \
+                 only a part of it"
+            )));
+        }
+        let unknown = u64::from(is_torn) * dropped + u64::from(is_whole) * first.origin.unrecorded_count;
         let (erased, known): (Vec<_>, Vec<_>) = records.into_iter().partition(|record| record.is_erased());
         if !erased.is_empty() && (!is_forced || known.is_empty()) {
             let keys = name_some(erased.iter().map(|record| format!("{:?}", &*record.key)));
@@ -231,16 +267,21 @@ impl<'a> Planner<'a> {
             return Err(conflict(format_args!("changed since revision {revision}: {changed}")));
         }
         let keys = known.iter().map(|record| (&*record.key, self.content(record.old.as_ref()))).collect();
-        Ok(Wanted { keys, present_count: 0, skipped_count: unknown + erased.len() as u64 })
+        Ok(Wanted {
+            keys,
+            present_count: 0,
+            skipped: (erased.iter().map(|record| record.key.to_string()).collect(), unknown),
+        })
     }
 
     fn return_to(&self, prefix: &'a str, at: At, is_forced: bool) -> Result<Wanted<'a>, ErrorReply> {
         check_reads_prefix(self.identity, prefix)?;
-        super::history::check_reached(self.root, at)?;
+        super::history::check_reached(self.root, at, self.now_ms)?;
         let past = self.root.key_history().past(prefix, at).map_err(|why| unavailable(prefix, why))?;
         past.check_known(|_| !is_forced).map_err(|why| unavailable(prefix, why))?;
+        let skipped = (past.gaps(|_| true).map(|(_, keys)| keys.into()).collect(), 0);
         let keys = past.changed.into_iter().map(|(key, then)| (key, self.content(then))).collect();
-        Ok(Wanted { keys, present_count: 0, skipped_count: past.unknown.len() as u64 })
+        Ok(Wanted { keys, present_count: 0, skipped })
     }
 
     /// What a key has now. Plans do not see keys with a lease.
@@ -328,7 +369,31 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Ties a plan to its cluster and its changes. Ids get into logs, so secret values stay out of it.
+    /// The changes of keys without history, and those that are too much for theirs.
+    fn count_unrecorded(&self, keys: &[(&str, Content<'_>)]) -> u64 {
+        let mut by_prefix = BTreeMap::new();
+        for (key, content) in keys {
+            let managed = self.root.key_history().prefixes().deciding(key);
+            let room = managed
+                .and_then(|managed| managed.rules.history)
+                .map_or(0, HistoryLimits::revision_bytes_max);
+            let (count, bytes) =
+                by_prefix.entry((managed.map(|managed| &managed.prefix), room)).or_insert((0, 0));
+            *count += 1;
+            *bytes += Record::bytes_of(
+                key,
+                [self.present(key), *content].map(|content| content.map(|(value, _)| value)),
+            );
+        }
+        by_prefix
+            .into_iter()
+            .filter(|((_, room), (_, bytes))| bytes > room)
+            .map(|(_, (count, _))| count)
+            .sum()
+    }
+
+    /// Ties a plan to its cluster and its changes. Ids get into logs, so the salt of the prefix keeps secret
+    /// values from being guessed.
     fn hash(&self, prefix: &str, keys: &[(&str, Content<'_>)]) -> String {
         let mut hash = Sha256::new_with_prefix(self.cluster_id);
         let mut add = |part: &[u8]| {
@@ -340,7 +405,13 @@ impl<'a> Planner<'a> {
             add(key.as_bytes());
             add(&[u8::from(content.is_some())]);
             if let Some((value, deadline)) = content {
-                add(if self.root.key_history().prefixes().is_secret(key) { &[] } else { value });
+                let prefixes = self.root.key_history().prefixes();
+                let salt = prefixes
+                    .deciding(key)
+                    .filter(|_| prefixes.is_secret(key))
+                    .map(|managed| managed.rules.salt);
+                add(salt.unwrap_or_default().map(u64::to_le_bytes).as_flattened());
+                add(value);
                 add(&deadline.unwrap_or(0).to_le_bytes());
             }
         }

@@ -116,14 +116,14 @@ impl Caller {
     async fn store_prefix(
         &mut self,
         operation: &Operation,
-        prefix: String,
+        name: String,
         update: Option<PrefixUpdate>,
         is_dry_run: bool,
     ) -> Result<PrefixChange, ErrorReply> {
         let gateway = self.gateway.clone();
         let _lock = gateway.0.rules.change_lock.lock().await;
         for _ in 0..ADMISSIONS_MAX {
-            let (prefix, update, limits) = (prefix.clone(), update.clone(), gateway.limits().clone());
+            let (prefix, update, limits) = (name.clone(), update.clone(), gateway.limits().clone());
             let plan = move |root: &StateView, _: &Identity, _| {
                 Ok((root.access_revision(), plan(root, &prefix, update.as_ref(), &limits)?))
             };
@@ -131,7 +131,12 @@ impl Caller {
             let Some(edit) = edit.filter(|_| !is_dry_run) else { return Ok(change) };
             match gateway.propose_edits(revision, vec![edit]).await {
                 Err(ProposeError::Stale) => {}
-                answer => return answer.map(|()| change).map_err(proposal_error),
+                Err(error) => return Err(proposal_error(error)),
+                Ok(()) => {
+                    // A new history begins at the time of the entry.
+                    let stored = view_of(gateway.root().await?.key_history(), &name);
+                    return Ok(PrefixChange { view: stored.or(change.view), ..change });
+                }
             }
         }
         Err(errors::contended())
@@ -152,7 +157,10 @@ fn plan(
     }
     let before = root.key_history();
     let present = before.prefixes().get(prefix);
-    let rules = update.map(|update| update.apply_to(present)).transpose()?;
+    // A new prefix takes the history of its keys along, and so the limits under which that was kept.
+    let enclosing = before.prefixes().deciding(prefix).and_then(|managed| managed.rules.history);
+    let rules =
+        update.map(|update| update.apply_to(present, enclosing.unwrap_or(HISTORY_DEFAULT))).transpose()?;
     if rules.as_ref() == present {
         return Ok((None, PrefixChange { view: view_of(before, prefix), dropped_count: 0 }));
     }
@@ -170,15 +178,21 @@ fn plan(
 }
 
 impl PrefixUpdate {
-    fn apply_to(&self, present: Option<&PrefixRules>) -> Result<PrefixRules, ErrorReply> {
-        let mut rules = present.cloned().unwrap_or_default();
+    fn apply_to(
+        &self,
+        present: Option<&PrefixRules>,
+        default: HistoryLimits,
+    ) -> Result<PrefixRules, ErrorReply> {
+        let random = || getrandom::u64().map_err(|_| errors::hashing_failed());
+        let new = PrefixRules { salt: [random()?, random()?], ..PrefixRules::default() };
+        let mut rules = present.cloned().unwrap_or(new);
         let has_limits = self.history_ms.is_some() || self.history_bytes.is_some();
         if has_limits && self.history == Some(false) {
             return Err(invalid("a prefix without history has no limits of it"));
         }
         let makes_flags = self.flags.as_ref().is_some_and(|name| !name.is_empty());
         let has_history = present.is_none() || rules.history.is_some() || has_limits || makes_flags;
-        let HistoryLimits { age_ms, bytes } = rules.history.unwrap_or(HISTORY_DEFAULT);
+        let HistoryLimits { age_ms, bytes } = rules.history.unwrap_or(default);
         rules.history = self.history.unwrap_or(has_history).then_some(HistoryLimits {
             age_ms: self.history_ms.unwrap_or(age_ms),
             bytes: self.history_bytes.unwrap_or(bytes),

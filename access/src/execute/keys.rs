@@ -214,7 +214,7 @@ fn page(
     let (entries, now_ms): (Box<dyn Iterator<Item = &Entry>>, _) = match choice.at {
         None => (Box::new(present), root.now(now_ms)),
         Some(at) => {
-            check_reached(root, at)?;
+            check_reached(root, at, now_ms)?;
             let past = history.past(prefix, at).map_err(|why| unavailable(prefix, why))?;
             let is_wanted =
                 |key: &str| glob.matches(key) && identity.rights().allow_key(Permission::Read.into(), key);

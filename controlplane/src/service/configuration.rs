@@ -28,6 +28,7 @@ pub(crate) async fn apply(auth: RequestAuth, request: ApplyRequest) -> Result<Ap
         unchanged_count: plan.unchanged_count,
         unrecorded_count: plan.unrecorded_count,
         skipped_count: plan.skipped_count,
+        skipped_keys: plan.skipped_keys,
         ..ApplyResponse::default()
     };
     let mut values = Values::new(Secrets::new(&caller, reveal && !keys_only)?, keys_only);
@@ -69,7 +70,7 @@ fn plan_request(request: ApplyRequest) -> Result<PlanRequest> {
         }
         (None, None) => {
             let entries = entries.into_iter().enumerate().map(key_write).collect::<Result<_>>()?;
-            PlanSource::Entries { entries, prunes: prune }
+            PlanSource::Entries { entries, prunes: prune, keeps_secrets: request.keep_secrets }
         }
     };
     Ok(PlanRequest {

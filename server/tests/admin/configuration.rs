@@ -341,3 +341,46 @@ fn the_leader_drops_changes_that_are_too_old_and_a_dry_run_counts_what_settings_
     change(&server, "DELETE", "/v1/prefixes?prefix=shop/", Value::Null);
     assert_eq!(get(&server, "/v1/history")["recorded"], false);
 }
+
+#[test]
+fn slips_and_partial_results_are_refused() {
+    let server = managed(&[]);
+    let secret = |text| json!({ "entries": entries(&[("shop/db/password", text)]) });
+    let mut request = secret("reviewed");
+    request["validateOnly"] = json!(true);
+    let mut other = secret("other");
+    other["expectedPlan"] = apply(&server, request)["planId"].clone();
+    refused(try_apply(&server, other), 409, "SRV-108");
+    put(&server, &[("shop/db/password", "kept"), ("shop/db/host", "pruned")]);
+    apply(&server, json!({ "prefix": "shop/", "prune": true, "keepSecrets": true }));
+    assert_eq!(keys(&server, "reveal"), ["shop/db/password kept"]);
+    let in_seconds =
+        json!({ "entries": [{ "key": "shop/a", "text": "1", "expiresAtMs": 4_000_000_000_u64 }] });
+    refused(try_apply(&server, in_seconds), 400, "SRV-030");
+    refused(try_apply(&server, json!({ "prefix": "shop/", "toTimeMs": 1_u64 << 50 })), 400, "SRV-030");
+
+    let both = put(&server, &[("shop/host", "a"), ("shop/port", "0")]);
+    (0..10).for_each(|round| drop(put(&server, &[("shop/port", &round.to_string().repeat(250_000))])));
+    for prefix in ["", "shop/"] {
+        let torn = try_apply(&server, json!({ "undoRevision": both, "prefix": prefix }));
+        assert!(refused(torn, 409, "SRV-108").contains("only a part"));
+    }
+    let back = apply(&server, json!({ "prefix": "shop/", "toRevision": both, "force": true }));
+    assert_eq!(back["skippedKeys"], json!(["shop/port"]));
+    let forced = apply(&server, json!({ "undoRevision": both, "prefix": "shop/", "force": true }));
+    assert_eq!((&forced["deletedCount"], &forced["skippedCount"]), (&json!("1"), &json!("1")));
+}
+
+#[test]
+fn a_plan_says_when_it_is_too_large_for_the_history_and_a_new_part_keeps_the_limits() {
+    let server = managed(&[]);
+    change(&server, "POST", "/v1/prefixes", json!({ "prefix": "shop/", "historyBytes": 65_536 }));
+    let part = change(&server, "POST", "/v1/prefixes", json!({ "prefix": "shop/db/" }));
+    assert_eq!(part["prefix"]["historyBytes"], "65536");
+    for (len, unrecorded) in [(100_000, Value::Null), (200_000, json!("2"))] {
+        let value = "v".repeat(len);
+        let request =
+            json!({ "entries": entries(&[("shop/a", &value), ("shop/b", &value)]), "validateOnly": true });
+        assert_eq!(apply(&server, request)["unrecordedCount"], unrecorded);
+    }
+}

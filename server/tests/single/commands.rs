@@ -97,7 +97,11 @@ fn page() -> String {
         for example in examples {
             let opcode = Opcode::ALL.iter().find(|opcode| opcode.name() == example.name);
             let opcode = opcode.unwrap_or_else(|| panic!("{} is no command", example.name));
-            let needs = needs(opcode.rules().needs);
+            let needs = match opcode {
+                Opcode::Txn => "`read` for conditions, and what its steps need".to_owned(),
+                Opcode::Set => "`write`; with `get` also `read`".to_owned(),
+                _ => needs(opcode.rules().needs),
+            };
             let usage = opcode.usage().replace('|', "\\|");
             writeln!(page, "| `{usage}` | {} | {needs} | {} |", example.does, rules(*opcode)).unwrap();
             for line in example.lines {

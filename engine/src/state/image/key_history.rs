@@ -1,11 +1,13 @@
 //! The history of keys in an image. The system records say which prefixes have one.
 //!
 //! ```text
-//! changes  floor as a moment, record count u64, records: the oldest revision first, its keys descending
+//! changes  floor as a moment, part count u64, parts, record count u64, records: the oldest revision first,
+//!          its keys descending
+//! part     floor as a moment, prefix length u32, prefix
 //! record   flags u8, cause u8, key length u32, key; then as the flags say:
 //!          1: an origin, or else that of the record before; 2: the old key; 4: the new key; 8: the moment
 //!          of its gap
-//! origin   moment, changed keys u64, user length u32, token length u32, message length u32, their text
+//! origin   moment, recorded keys u64, other keys u64, the lengths u32 of user, token and message, their text
 //! moment   revision u64, time u64
 //! ```
 
@@ -27,10 +29,15 @@ const NO_TEXT: &str = "a key or an author in the history is not UTF-8";
 
 pub(super) fn write(sink: &mut impl Write, history: &KeyHistory) -> io::Result<()> {
     for log in history.logs() {
-        write_numbers(sink, [log.floor().revision, log.floor().time_ms, log.len() as u64])?;
+        write_numbers(sink, [log.floor().revision, log.floor().time_ms, log.part_floors().len() as u64])?;
+        for (part, floor) in log.part_floors() {
+            write_numbers(sink, [floor.revision, floor.time_ms])?;
+            write_parts(sink, [part.as_bytes()])?;
+        }
+        write_numbers(sink, [log.len() as u64])?;
         let mut last = None;
         for record in log.iter().rev() {
-            let Origin { at, user, token, message, changed_count, .. } = &*record.origin;
+            let Origin { at, user, token, message, recorded_count, unrecorded_count, .. } = &*record.origin;
             let has_origin = last.replace(at.revision) != Some(at.revision);
             let flags = u8::from(has_origin) * HAS_ORIGIN
                 + u8::from(record.old.is_some()) * HAS_OLD
@@ -39,7 +46,7 @@ pub(super) fn write(sink: &mut impl Write, history: &KeyHistory) -> io::Result<(
             sink.write_all(&[flags, record.cause as u8])?;
             write_parts(sink, [record.key.as_bytes()])?;
             if has_origin {
-                write_numbers(sink, [at.revision, at.time_ms, *changed_count])?;
+                write_numbers(sink, [at.revision, at.time_ms, *recorded_count, *unrecorded_count])?;
                 write_parts(sink, [user, token, message].map(|text| text.as_bytes()))?;
             }
             record.old.iter().chain(&record.new).try_for_each(|entry| write_entry(sink, entry, FORMAT))?;
@@ -58,6 +65,10 @@ impl<R: Read> Image<R> {
     ) -> Result<KeyHistory, DecodeError> {
         KeyHistory::from_logs(view.stored_prefixes(), |prefixes, prefix, limits| {
             let mut log = Log::new(limits, self.moment()?);
+            for _ in 0..self.u64()? {
+                let (floor, len) = (self.moment()?, self.u32()?);
+                log.set_floor_of(self.text(len, NO_TEXT)?, floor);
+            }
             let mut last: Option<Arc<Record>> = None;
             for _ in 0..self.u64()? {
                 let record = Arc::new(self.record(last.as_ref().map(|last| &last.origin))?);
@@ -102,10 +113,10 @@ impl<R: Read> Image<R> {
     }
 
     fn origin(&mut self) -> Result<Origin, DecodeError> {
-        let (at, changed_count) = (self.moment()?, self.u64()?);
+        let (at, counts) = (self.moment()?, [self.u64()?, self.u64()?]);
         let lengths = [self.u32()?, self.u32()?, self.u32()?];
         let [user, token, message] = lengths.map(|len| self.text(len, NO_TEXT));
-        Ok(Origin::new(at, [&user?, &token?, &message?], changed_count))
+        Ok(Origin::new(at, [&user?, &token?, &message?], counts))
     }
 
     fn moment(&mut self) -> io::Result<Moment> {

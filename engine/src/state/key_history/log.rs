@@ -6,7 +6,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytestring::ByteString;
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use twox_hash::XxHash3_128;
 
 use super::record::{Moment, Record};
@@ -18,32 +18,45 @@ const KEY_RECORDS_MAX: usize = 100;
 /// One key takes at most one in so many bytes of its prefix, but keeps its newest record.
 const KEY_SHARES: u64 = 8;
 
+/// Parts of a prefix that have a floor of their own. A further one raises that of the whole prefix.
+const PART_FLOORS_MAX: usize = 64;
+
 /// The newest revision first, and its keys in order.
 type Place = (Reverse<u64>, ByteString);
 
 /// Invariants:
 /// - both maps have the same records;
-/// - every change of its keys after `floor` has a record, or lies in the gap before one;
-/// - `bytes` counts each record, and the origin of each revision once.
+/// - every change of a key after [its floor](Self::floor_of) has a record, or lies in the gap before one;
+/// - `bytes` counts each record, and the origin of each revision once; `sizes` and `by_size` have its parts.
 #[derive(Clone)]
 pub(in crate::state) struct Log {
     limits: HistoryLimits,
     floor: Moment,
+    /// Later floors of longer prefixes that had less history while they were managed.
+    part_floors: OrdMap<ByteString, Moment>,
     by_revision: OrdMap<Place, Arc<Record>>,
     /// The oldest first, and never empty.
     by_key: OrdMap<ByteString, Arc<VecDeque<Arc<Record>>>>,
     bytes: u64,
+    /// The bytes of each revision, and the same pairs the other way round.
+    sizes: OrdMap<u64, u64>,
+    by_size: OrdSet<(u64, u64)>,
     sum: Sum,
 }
 
 impl Log {
     pub(in crate::state) fn new(limits: HistoryLimits, floor: Moment) -> Self {
-        let (by_revision, by_key) = (OrdMap::new(), OrdMap::new());
-        Self { limits, floor, by_revision, by_key, bytes: 0, sum: Sum::default() }
-    }
-
-    pub(super) fn limits(&self) -> HistoryLimits {
-        self.limits
+        Self {
+            limits,
+            floor,
+            part_floors: OrdMap::new(),
+            by_revision: OrdMap::new(),
+            by_key: OrdMap::new(),
+            bytes: 0,
+            sizes: OrdMap::new(),
+            by_size: OrdSet::new(),
+            sum: Sum::default(),
+        }
     }
 
     /// Has each key drop what it has too much under the new limits.
@@ -59,6 +72,37 @@ impl Log {
 
     pub(super) fn raise_floor(&mut self, floor: Moment) {
         self.floor = self.floor.max(floor);
+        if !self.part_floors.is_empty() {
+            self.part_floors =
+                self.part_floors.clone().into_iter().filter(|(_, own)| *own > self.floor).collect();
+        }
+    }
+
+    pub(in crate::state) fn part_floors(&self) -> impl ExactSizeIterator<Item = (&ByteString, &Moment)> {
+        self.part_floors.iter()
+    }
+
+    /// The moment from which on the changes of a key are recorded.
+    pub(super) fn floor_of(&self, key: &str) -> Moment {
+        let parts = self.part_floors.iter().filter(|(part, _)| key.starts_with(&***part));
+        parts.map(|(_, floor)| *floor).fold(self.floor, Moment::max)
+    }
+
+    /// Raises the floor of the keys with a longer prefix.
+    pub(super) fn raise_floor_of(&mut self, part: &ByteString, floor: Moment) {
+        if floor <= self.floor_of(part) {
+            return;
+        }
+        if self.part_floors.len() < PART_FLOORS_MAX || self.part_floors.contains_key(part) {
+            self.part_floors.insert(part.clone(), floor);
+        } else {
+            self.raise_floor(floor);
+        }
+    }
+
+    /// The same without a look at other parts, as an image has it.
+    pub(in crate::state) fn set_floor_of(&mut self, part: ByteString, floor: Moment) {
+        self.part_floors.insert(part, floor);
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -69,11 +113,13 @@ impl Log {
         self.by_revision.len()
     }
 
-    /// The sum over its records and its floor.
-    pub(super) fn sum(&self, prefix: &str) -> Sum {
-        let floor = [self.floor.revision, self.floor.time_ms].map(u64::to_le_bytes);
+    /// The sum over its records and its floors.
+    pub(super) fn sum(&self, prefix: &ByteString) -> Sum {
         let mut sum = self.sum;
-        sum.add(XxHash3_128::oneshot(&[floor.as_flattened(), prefix.as_bytes()].concat()));
+        for (part, floor) in std::iter::once((prefix, &self.floor)).chain(&self.part_floors) {
+            let floor = [floor.revision, floor.time_ms].map(u64::to_le_bytes);
+            sum.add(XxHash3_128::oneshot(&[floor.as_flattened(), part.as_bytes()].concat()));
+        }
         sum
     }
 
@@ -124,7 +170,9 @@ impl Log {
 
     /// Drops the oldest revisions until the others fit.
     pub(super) fn fit(&mut self) {
-        while self.bytes > self.limits.bytes {
+        let exempt =
+            |log: &Self| log.by_size.get_max().map_or(0, |(bytes, _)| log.limits.exempt_bytes().min(*bytes));
+        while self.bytes - exempt(self) > self.limits.bytes {
             self.drop_oldest_revision();
         }
     }
@@ -146,7 +194,9 @@ impl Log {
 
     /// Takes the records of the wanted keys with a prefix from another log. This log has none of these keys.
     pub(super) fn adopt(&mut self, source: &Self, prefix: &str, is_wanted: impl Fn(&str) -> bool) {
-        self.raise_floor(source.floor);
+        for (part, floor) in source.part_floors().filter(|(part, _)| part.starts_with(prefix)) {
+            self.raise_floor_of(part, *floor);
+        }
         for key in source.keys_under(prefix).filter(|key| is_wanted(key)) {
             source.of_key(key).for_each(|record| self.insert(Arc::clone(record)));
             self.fit_key(key);
@@ -194,7 +244,7 @@ impl Log {
     }
 
     fn enter(&mut self, record: &Arc<Record>) {
-        self.bytes += self.own_bytes(record);
+        self.resize(record, |bytes| bytes.max(record.origin.bytes()) + record.bytes());
         self.sum.add(record.hash());
         self.by_revision.insert(place(record), Arc::clone(record));
     }
@@ -202,15 +252,22 @@ impl Log {
     fn leave(&mut self, record: &Record) {
         self.by_revision.remove(&place(record));
         self.sum.subtract(record.hash());
-        self.bytes -= self.own_bytes(record);
+        self.resize(record, |bytes| {
+            Some(bytes - record.bytes()).filter(|left| *left > record.origin.bytes()).unwrap_or(0)
+        });
     }
 
-    /// What a record adds that is not in `by_revision`.
-    fn own_bytes(&self, record: &Record) -> u64 {
-        let revision = Reverse(record.origin.at.revision);
-        let next = self.by_revision.get_next(&(revision, ByteString::new()));
-        let shares_origin = next.is_some_and(|((next, _), _)| *next == revision);
-        record.bytes() + if shares_origin { 0 } else { record.origin.bytes() }
+    /// Changes the bytes of the revision of a record; they are 0 while it has none.
+    fn resize(&mut self, record: &Record, change: impl FnOnce(u64) -> u64) {
+        let revision = record.origin.at.revision;
+        let before = self.sizes.remove(&revision).unwrap_or(0);
+        self.by_size.remove(&(before, revision));
+        let after = change(before);
+        if after > 0 {
+            self.sizes.insert(revision, after);
+            self.by_size.insert((after, revision));
+        }
+        self.bytes = self.bytes - before + after;
     }
 }
 

@@ -6,7 +6,8 @@
 //!
 //! - **A record** is the net effect of a revision on a key. A key with a lease counts as missing.
 //! - **The value at a revision** is the old one of the key's first later record, or else the present one.
-//! - **A prefix** drops its oldest revisions whole, by bytes and by age. That raises its *floor*.
+//! - **A prefix** drops its oldest revisions whole, by bytes and by age. That raises its *floor*. Its largest
+//!   revision [does not count](HistoryLimits::exempt_bytes).
 //! - **A key** drops its own oldest records when it has too many, so that it cannot evict other keys. Its
 //!   oldest record then follows a *gap*.
 
@@ -47,8 +48,8 @@ pub(super) struct Source<'a> {
 }
 
 impl Source<'_> {
-    fn origin(self, changed_count: usize) -> Arc<Origin> {
-        Arc::new(Origin::new(self.at, self.author, changed_count as u64))
+    fn origin(self, recorded_count: usize, unrecorded_count: usize) -> Arc<Origin> {
+        Arc::new(Origin::new(self.at, self.author, [recorded_count as u64, unrecorded_count as u64]))
     }
 }
 
@@ -102,18 +103,19 @@ impl KeyHistory {
             let Some(limits) = managed.rules.history else { continue };
             let prefix = &managed.prefix;
             let decides = |key: &str| prefixes.deciding(key).is_some_and(|found| found.prefix == *prefix);
-            let mut log =
-                self.logs.get(prefix).cloned().unwrap_or_else(|| Log::new(limits, Moment::default()));
+            let mut log = self.logs.get(prefix).cloned().unwrap_or_else(|| {
+                // Its keys come from the prefix that has decided about them so far.
+                let source = self.log_of(prefix);
+                let mut log = Log::new(limits, source.map_or(now, |source| source.floor_of(prefix)));
+                source.into_iter().for_each(|source| log.adopt(source, prefix, decides));
+                log
+            });
             log.set_limits(limits);
-            // Keys come from the prefix that decided about this one, and from longer ones that are gone.
-            let enclosing = self.prefixes.deciding(prefix).map(|before| &before.prefix);
-            let gone = self.prefixes.iter().map(|before| &before.prefix).filter(|before| decides(before));
-            for source in std::iter::once(enclosing).chain(gone.map(Some)) {
-                match source.and_then(|source| self.logs.get_key_value(source)) {
-                    Some((source, _)) if source == prefix => {}
-                    Some((_, source)) => log.adopt(source, prefix, decides),
-                    None => log.raise_floor(now),
-                }
+            let before = self.prefixes.iter().map(|before| &before.prefix);
+            for gone in before.filter(|before| *before != prefix && decides(before)) {
+                let source = self.logs.get(gone);
+                log.raise_floor_of(gone, source.map_or(now, Log::floor));
+                source.into_iter().for_each(|source| log.adopt(source, gone, decides));
             }
             let is_new = |longer: &&ByteString| self.prefixes.get(longer).is_none() && *longer != prefix;
             for longer in prefixes.deciding_under(prefix).map(|managed| &managed.prefix).filter(is_new) {
@@ -140,7 +142,8 @@ impl KeyHistory {
         }
         let net = changes.net().into_iter().map(|(old, new)| (unleased(old), unleased(new)));
         let net: Vec<_> = net.filter_map(|(old, new)| Some((old.or(new)?.key(), old, new))).collect();
-        let (origin, now_ms) = (source.origin(net.len()), source.at.time_ms);
+        let recorded_count = net.iter().filter(|(key, ..)| self.prefixes.records(key)).count();
+        let (origin, now_ms) = (source.origin(recorded_count, net.len() - recorded_count), source.at.time_ms);
         let mut written = Vec::new();
         for (key, old, new) in net {
             let Some(prefix) = self.prefixes.deciding(key).map(|managed| &managed.prefix) else { continue };
@@ -166,27 +169,34 @@ impl KeyHistory {
 
     /// Compares the keys with history before and after all were replaced.
     fn record_replacement(&mut self, before: &Keyspace, after: &Keyspace, source: Source<'_>) {
-        let origin = source.origin(before.len().max(after.len()));
-        let cause = if source.is_restore { ChangeCause::Restored } else { ChangeCause::Cleared };
+        let live = |entry| unleased(entry).filter(|entry| entry.is_live(source.at.time_ms));
+        let (mut differences, mut compared_count) = (Vec::new(), 0);
         for managed in self.prefixes.iter() {
-            let Some(log) = self.logs.get_mut(&managed.prefix) else { continue };
-            let live = |entry| unleased(entry).filter(|entry| entry.is_live(source.at.time_ms));
+            let Some(limits) = managed.rules.history else { continue };
             let own = |keys| decided_by(&self.prefixes, &managed.prefix, keys);
-            let kept = own(before).map(|old| (old.key(), unleased(Some(old)), live(after.get(old.key()))));
+            let kept = own(before).inspect(|_| compared_count += 1);
+            let kept = kept.map(|old| (old.key(), unleased(Some(old)), live(after.get(old.key()))));
             let added = own(after).filter(|new| before.get(new.key()).is_none());
+            let all = kept.chain(added.map(|new| (new.key(), None, live(Some(new)))));
+            // A revision that does not fit goes with all before it, so the rest of it need not be known.
             let mut bytes = 0;
-            for (key, old, new) in kept.chain(added.map(|new| (new.key(), None, live(Some(new))))) {
-                if old.map(content) == new.map(content) {
-                    continue;
-                }
-                let record = Record::new(key.into(), &origin, cause, old, new);
-                bytes += record.bytes();
-                log.push(record);
-                // The revision does not fit, so it goes with all before it.
-                if bytes > log.limits().bytes {
-                    break;
-                }
-            }
+            let found = all.filter(|(_, old, new)| old.map(content) != new.map(content)).take_while(
+                |(key, old, new)| {
+                    let fits = bytes <= limits.revision_bytes_max();
+                    bytes += Record::bytes_of(key, [old, new].map(|entry| entry.map(Entry::value)));
+                    fits
+                },
+            );
+            differences.push((&managed.prefix, found.collect::<Vec<_>>()));
+        }
+        let recorded_count = differences.iter().map(|(_, found)| found.len()).sum();
+        let origin = source.origin(recorded_count, before.len() - compared_count);
+        let cause = if source.is_restore { ChangeCause::Restored } else { ChangeCause::Cleared };
+        for (prefix, found) in differences {
+            let log = self.logs.get_mut(prefix).expect("each prefix with history has a log");
+            found
+                .into_iter()
+                .for_each(|(key, old, new)| log.push(Record::new(key.into(), &origin, cause, old, new)));
             log.fit();
         }
     }

@@ -37,7 +37,7 @@ pub enum Unavailable {
     NotRecorded,
     /// It begins only then.
     Before(Moment),
-    /// It knows this key only from then on, because it has dropped or erased its earlier values.
+    /// It knows this key, or the keys of this pattern, only from then on.
     Gap(ByteString, Moment),
 }
 
@@ -53,12 +53,15 @@ pub struct Extent {
 }
 
 /// The keys with history under a prefix that have changed since a point in the past.
-#[derive(Debug, Default)]
 pub struct Past<'a> {
     /// Their entries at that point; none if they were missing.
     pub changed: BTreeMap<&'a str, Option<&'a Entry>>,
     /// Those whose entries are not known, each with the moment from which on they are.
     pub unknown: BTreeMap<&'a str, Moment>,
+    /// The same for longer prefixes whose history begins later.
+    late_prefixes: Vec<(&'a str, Moment)>,
+    history: &'a KeyHistory,
+    at: At,
 }
 
 impl<'a> Past<'a> {
@@ -67,9 +70,21 @@ impl<'a> Past<'a> {
     /// # Errors
     /// The gap that ends last.
     pub fn check_known(&self, is_wanted: impl Fn(&str) -> bool) -> Result<(), Unavailable> {
-        let gaps = self.unknown.iter().filter(|(key, _)| is_wanted(key));
-        let last = gaps.max_by_key(|(_, until)| **until);
-        last.map_or(Ok(()), |(key, until)| Err(Unavailable::Gap((*key).into(), *until)))
+        self.gaps(is_wanted).max().map_or(Ok(()), |(until, keys)| Err(Unavailable::Gap(keys, until)))
+    }
+
+    /// The wanted keys that are not known, and the patterns of late prefixes, each after the end of its gap.
+    pub fn gaps(&self, is_wanted: impl Fn(&str) -> bool) -> impl Iterator<Item = (Moment, ByteString)> {
+        let gaps = self.unknown.iter().filter(move |(key, _)| is_wanted(key));
+        let late = self.late_prefixes.iter().map(|(prefix, floor)| (*floor, format!("{prefix}*").into()));
+        gaps.map(|(key, until)| (*until, ByteString::from(*key))).chain(late)
+    }
+
+    /// Whether the entry of a key with history is known.
+    #[must_use]
+    pub fn knows(&self, key: &str) -> bool {
+        let is_late = || self.history.log_of(key).is_some_and(|log| self.at.is_before(log.floor_of(key)));
+        !self.unknown.contains_key(key) && (self.late_prefixes.is_empty() || !is_late())
     }
 
     /// The known entries at that point from a key on, in order. `present` are those from the same key on now.
@@ -80,7 +95,7 @@ impl<'a> Past<'a> {
     ) -> impl Iterator<Item = &'a Entry> {
         let earlier: Vec<_> =
             self.changed.range::<&str, _>((from, Bound::Unbounded)).filter_map(|(_, then)| *then).collect();
-        let is_same = move |key: &str| !self.changed.contains_key(key) && !self.unknown.contains_key(key);
+        let is_same = move |key: &str| !self.changed.contains_key(key) && self.knows(key);
         let mut same = present.filter(move |entry| is_same(entry.key())).peekable();
         let mut earlier = earlier.into_iter().peekable();
         std::iter::from_fn(move || {
@@ -90,7 +105,7 @@ impl<'a> Past<'a> {
 }
 
 impl KeyHistory {
-    fn log_of(&self, key: &str) -> Option<&Log> {
+    pub(super) fn log_of(&self, key: &str) -> Option<&Log> {
         self.logs.get(&self.prefixes.deciding(key)?.prefix)
     }
 
@@ -101,13 +116,30 @@ impl KeyHistory {
     /// That of the prefix that decides about a key; none if it has no history.
     #[must_use]
     pub fn extent(&self, key: &str) -> Option<Extent> {
-        self.log_of(key).map(|log| Extent { floor: log.floor(), bytes: log.bytes(), record_count: log.len() })
+        self.log_of(key).map(|log| Extent {
+            floor: log.floor_of(key),
+            bytes: log.bytes(),
+            record_count: log.len(),
+        })
     }
 
     /// The earliest moment at which all keys with history under a prefix are known, but for gaps.
     #[must_use]
     pub fn floor_under(&self, prefix: &str) -> Option<Moment> {
-        self.logs_under(prefix).map(Log::floor).max()
+        self.floors_under(prefix).map(|(_, floor)| floor).max()
+    }
+
+    /// The floor of a prefix, and those of longer ones.
+    fn floors_under<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, Moment)> {
+        let logs = self
+            .prefixes
+            .deciding_under(prefix)
+            .filter_map(|managed| self.logs.get_key_value(&managed.prefix));
+        logs.flat_map(move |(own, log)| {
+            let whole = if own.len() > prefix.len() { own } else { prefix };
+            let parts = log.part_floors().filter(move |(part, _)| part.starts_with(prefix));
+            std::iter::once((whole, log.floor_of(whole))).chain(parts.map(|(part, floor)| (&**part, *floor)))
+        })
     }
 
     /// The records of a key, the newest first.
@@ -172,17 +204,22 @@ impl KeyHistory {
     /// # Errors
     /// [`Unavailable`]; never for a gap: see [`Past::check_known`].
     pub fn past<'a>(&'a self, prefix: &'a str, at: At) -> Result<Past<'a>, Unavailable> {
-        let floor = self.floor_under(prefix).ok_or(Unavailable::NotRecorded)?;
-        if at.is_before(floor) {
-            return Err(Unavailable::Before(floor));
+        let floor =
+            self.floors_under(prefix).map(|(_, floor)| floor).min().ok_or(Unavailable::NotRecorded)?;
+        let late_prefixes: Vec<_> =
+            self.floors_under(prefix).filter(|(_, floor)| at.is_before(*floor)).collect();
+        if at.is_before(floor) || late_prefixes.iter().any(|(late, _)| *late == prefix) {
+            return Err(Unavailable::Before(self.floor_under(prefix).unwrap_or(floor)));
         }
         let mut firsts = BTreeMap::new();
         // The newest come first, so the first one after the point stays.
         firsts.extend(self.after(prefix, at).map(|record| (&*record.key, record)));
-        let mut past = Past::default();
+        let (changed, unknown) = Default::default();
+        let mut past = Past { changed, unknown, late_prefixes, history: self, at };
         for (key, first) in firsts {
             let erased = first.is_erased().then(|| self.of_key(key).find(|record| record.is_erased()));
             let known_from = erased.flatten().map(|record| record.origin.at).or(first.gap_until);
+            let known_from = known_from.max(self.log_of(key).map(|log| log.floor_of(key)));
             if let Some(moment) = known_from.filter(|moment| at.is_before(*moment)) {
                 past.unknown.insert(key, moment);
             } else {

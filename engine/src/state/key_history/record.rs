@@ -11,7 +11,7 @@ use crate::state::entry::Entry;
 /// The memory of a record besides its key and values: itself, its places in two maps, and its entries' heads.
 const RECORD_BYTES: usize = 300;
 /// The same for an origin.
-const ORIGIN_BYTES: usize = 150;
+const ORIGIN_BYTES: usize = 200;
 
 /// A revision with its time. Both rise together, so either orders moments.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,19 +33,36 @@ pub struct Origin {
     pub token: Box<str>,
     /// Why; may be empty.
     pub message: Box<str>,
-    /// The keys that the revision has changed, with history or without. If it replaced all keys: the larger
-    /// number of keys, before or after.
-    pub changed_count: u64,
+    /// How many records the revision has made, in all prefixes.
+    pub recorded_count: u64,
+    /// How many keys without history it has changed, or replaced.
+    pub unrecorded_count: u64,
     hash: u128,
 }
 
 impl Origin {
-    pub(in crate::state) fn new(at: Moment, author: [&str; 3], changed_count: u64) -> Self {
-        let [user, token, message] = author;
-        let numbers = [at.revision, at.time_ms, changed_count, user.len() as u64, token.len() as u64];
+    /// `counts` are those of recorded and unrecorded keys.
+    pub(in crate::state) fn new(at: Moment, author: [&str; 3], counts: [u64; 2]) -> Self {
+        let ([user, token, message], [recorded_count, unrecorded_count]) = (author, counts);
+        let numbers = [
+            at.revision,
+            at.time_ms,
+            recorded_count,
+            unrecorded_count,
+            user.len() as u64,
+            token.len() as u64,
+        ];
         let bytes = [numbers.map(u64::to_le_bytes).as_flattened(), author.concat().as_bytes()].concat();
-        let hash = XxHash3_128::oneshot(&bytes);
-        Self { at, user: user.into(), token: token.into(), message: message.into(), changed_count, hash }
+        let (user, token, message) = (user.into(), token.into(), message.into());
+        Self {
+            at,
+            user,
+            token,
+            message,
+            recorded_count,
+            unrecorded_count,
+            hash: XxHash3_128::oneshot(&bytes),
+        }
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -135,8 +152,14 @@ impl Record {
 
     /// Its memory without its origin, as if it shared no entry.
     pub(super) fn bytes(&self) -> u64 {
-        let entries = self.old.iter().chain(&self.new).map(|entry| entry.key_and_value().len());
-        (RECORD_BYTES + self.key.len() + entries.sum::<usize>()) as u64
+        Self::bytes_of(&self.key, [&self.old, &self.new].map(|entry| entry.as_ref().map(Entry::value)))
+    }
+
+    /// The same for a change of a key between these values.
+    #[must_use]
+    pub fn bytes_of(key: &str, values: [Option<&[u8]>; 2]) -> u64 {
+        let entries = values.into_iter().flatten().map(|value| key.len() + value.len());
+        (RECORD_BYTES + key.len() + entries.sum::<usize>()) as u64
     }
 
     pub(super) fn hash(&self) -> u128 {

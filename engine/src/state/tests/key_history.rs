@@ -156,13 +156,13 @@ proptest! {
             let history = root.key_history();
             for managed in history.prefixes().iter() {
                 let used = history.extent(&managed.prefix).map(|extent| extent.bytes);
-                prop_assert!(used <= managed.rules.history.map(|limits| limits.bytes));
+                prop_assert!(used <= managed.rules.history.map(HistoryLimits::revision_bytes_max));
             }
             for ((revision, then), prefix) in states.iter().flat_map(|state| ["", "a/", "a/b/"].map(|prefix| (state, prefix))) {
                 let Ok(past) = history.past(prefix, At::Revision(*revision)) else { continue };
                 let is_told = |key: &str| key.starts_with(prefix) && history.prefixes().records(key);
                 let mut expected = then.clone();
-                expected.retain(|key, _| is_told(key) && !past.unknown.contains_key(&**key));
+                expected.retain(|key, _| is_told(key) && past.knows(key));
                 let present = root.iter().filter(|entry| is_told(entry.key()));
                 prop_assert_eq!(keys_of(past.entries(Bound::Unbounded, present)), expected, "at {}", revision);
             }
@@ -287,5 +287,37 @@ fn a_plan_fails_after_any_change_that_its_guard_covers() {
             assert_eq!(fixture.revision(), before + u64::from(holds));
             assert_eq!(fixture.run(&get("a/new")) == value("n"), holds);
         }
+    }
+}
+
+#[test]
+fn one_revision_above_the_limit_stays_and_evicts_nothing() {
+    let mut fixture = Fixture::latest();
+    (0..300).for_each(|number| _ = fixture.run(&set(&format!("a/{number}"), "v")));
+    fixture.manage("a/", Some(64 << 10));
+    let first = fixture.revision();
+    for command in [set("a/0", "1"), Command::Clear, set("a/0", "2")] {
+        fixture.run(&command);
+    }
+    let root = fixture.state.root();
+    assert!(root.key_history().bytes() > 64 << 10);
+    assert_eq!(root.key_history().past("a/", At::Revision(first)).unwrap().changed.len(), 300);
+}
+
+#[test]
+fn a_part_without_history_leaves_a_gap_for_its_own_keys_only() {
+    for rules in [None, Some(1 << 20)] {
+        let mut fixture = Fixture::managed(1 << 20);
+        fixture.manage("a/n/", Some(0));
+        let first = fixture.revision();
+        fixture.run(&mset(&[("a/k", "1"), ("a/n/k", "1")]));
+        fixture.manage("a/n/", rules);
+        let root = fixture.state.root();
+        let past = |prefix| root.key_history().past(prefix, At::Revision(first));
+        assert!(past("a/k").unwrap().check_known(|_| true).is_ok());
+        let whole = past("a/").unwrap();
+        assert!(matches!(whole.check_known(|_| true), Err(Unavailable::Gap(keys, _)) if keys == "a/n/*"));
+        assert!(whole.knows("a/k") && !whole.knows("a/n/k"));
+        assert!(matches!(past("a/n/"), Err(Unavailable::Before(_))));
     }
 }
