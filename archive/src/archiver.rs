@@ -299,6 +299,7 @@ fn run(shared: &Arc<Shared>, woken: &Receiver<()>) {
     while !shared.is_stopped.load(Ordering::Acquire) {
         let begun = Instant::now();
         let flush = shared.flushes.load(Ordering::Acquire);
+        let had_drill_request = shared.published.borrow().is_drill_requested;
         let is_flush = std::mem::replace(&mut answered_flush, flush) < flush;
         let (phase, attempt, beside) = if shared.node.is_leader() && !shared.node.is_quarantined() {
             follower = Follower::default();
@@ -328,6 +329,8 @@ fn run(shared: &Arc<Shared>, woken: &Receiver<()>) {
         let error = attempt.err().or(beside);
         log_change(shared.published.borrow().status.error.as_ref(), error.as_ref());
         shared.published.send_modify(|published| {
+            // A drill that cannot begin is not kept for later: its caller waits.
+            published.is_drill_requested &= !(had_drill_request && error.is_some());
             (published.status.phase, published.status.error) = (phase, error);
             (published.answered_flush, published.has_succeeded) = (answered_flush, has_succeeded);
         });

@@ -44,6 +44,7 @@ pub(crate) struct Uploader {
     shared: Arc<Shared>,
     folder: Folder,
     conflict: Option<Error>,
+    is_probed: bool,
     /// Whether `end` is what the store has.
     is_located: bool,
     /// `None`: a new chain begins.
@@ -83,6 +84,7 @@ impl Uploader {
             conflict: remembered_conflict(&shared),
             shared,
             folder,
+            is_probed: false,
             is_located: false,
             end: None,
             gap_from_ms: None,
@@ -109,6 +111,7 @@ impl Uploader {
         let attempt = self.work(is_flush);
         if let Err(Error::Conflict(object)) = &attempt {
             (self.base_job, self.drill_job) = (None, None);
+            self.shared.update(|status| (status.base_uploaded_bytes, status.drill_progress) = (None, None));
             self.conflict = Some(Error::Conflict(object.clone()));
             let content = format!("{}\n{object}\n", self.folder.archive.location);
             if let Err(error) = std::fs::write(conflict_file(&self.shared), content) {
@@ -128,14 +131,30 @@ impl Uploader {
             }
         }
         if !self.is_located {
-            self.folder.probe()?;
             self.locate()?;
         }
         // Whether a base is due depends on those in the store. Only a flush and a job wait for them.
         if self.refreshed.is_none() {
             self.refresh()?;
         }
-        self.upload_log(true)?;
+        let uploaded = self.probe().and_then(|()| self.upload_log(true));
+        // Also after a failure of the store: only the retention after a drill frees one that is full.
+        if matches!(uploaded, Ok(()) | Err(Error::Store(_))) {
+            return uploaded.and(self.maintain());
+        }
+        uploaded
+    }
+
+    fn probe(&mut self) -> Result<()> {
+        if !self.is_probed {
+            self.folder.probe()?;
+            self.is_probed = true;
+        }
+        Ok(())
+    }
+
+    /// What can wait for the upload of the log.
+    fn maintain(&mut self) -> Result<()> {
         if !self.knows_drills || self.refreshed.is_none_or(|at| at.elapsed() >= CHECK_INTERVAL) {
             self.refresh()?;
         }
@@ -447,7 +466,8 @@ impl Uploader {
     }
 
     fn start_drill_if_due(&mut self) -> Result<()> {
-        if self.drill_job.is_some() || self.base_job.is_some() || !self.is_restorable() {
+        let awaits_base = self.base_job.is_some() || !self.is_restorable() && self.base_failure.is_none();
+        if self.drill_job.is_some() || awaits_base || self.base().is_none() {
             return Ok(());
         }
         let (now_ms, interval_ms) = (self.shared.now_ms(), self.shared.schedule.drill_interval.map(millis));

@@ -228,6 +228,16 @@ groups:
           summary: "the archive lacks writes that are older than a minute"
           description: "vaylixctl archive status says why. See docs/recovery.md, When the archive fails."
 
+      - alert: VaylixArchiveNotWritten
+        expr: |
+          count by (job) (vaylix_archive_reachable{job="vaylix"}) > 0
+          unless count by (job) (vaylix_archive_lag_seconds{job="vaylix"})
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "some nodes have an archive, but no leader writes it"
+          description: "Give all nodes --archive. See docs/recovery.md, The archive."
+
       - alert: VaylixArchiveUnreachable
         expr: vaylix_archive_reachable{job="vaylix"} == 0
         for: 10m

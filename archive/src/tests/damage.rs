@@ -62,11 +62,7 @@ fn each_mishap_of_each_object_gives_the_right_state_or_an_error() {
                     }
                 }
             }
-            let may_pass = is_unnoticed
-                || is_base
-                    && (mishap.is_none()
-                        || *object == bases[0]
-                            && mishap.as_ref().is_some_and(|changed| all.contains(changed)));
+            let may_pass = is_unnoticed || is_base && mishap.is_none();
             assert!(folder.verify(&tracker).is_err() || may_pass, "the drill passes without {}", object.name);
         }
         fs::write(&path, content).unwrap();

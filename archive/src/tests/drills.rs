@@ -78,3 +78,18 @@ fn retention_keeps_its_times_the_proven_base_and_other_clusters() {
     node.assert_restores(Some(third.time_ms()), &third);
     other.assert_restores(None, &of_other);
 }
+
+#[test]
+fn retention_frees_a_store_that_takes_no_more_objects() {
+    let site = Site::new();
+    let node = site.start("a");
+    node.step("one");
+    let node = with_new_base(node, &[2, 1], None);
+    with_new_base(node, &[3, 2, 1], None).stop();
+    site.fail(Fault::Full);
+    let node =
+        site.start_with(site.config("a"), &[3, 2, 1], Schedule { keep: Some(Duration::ZERO), ..ON_REQUEST });
+    assert_eq!(node.flush(), Err(Error::Store("full".into())));
+    assert_eq!(node.drill().outcome, DrillOutcome::Passed);
+    assert_eq!(node.folder.bases().unwrap().len(), 2);
+}

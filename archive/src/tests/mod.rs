@@ -58,6 +58,8 @@ enum Fault {
     LosesAnswers,
     IgnoresIfNoneMatch,
     RefusesBases,
+    /// It creates no object.
+    Full,
 }
 
 struct FaultyStore {
@@ -82,6 +84,7 @@ impl Store for FaultyStore {
                 self.inner.create(name, content).and(Err(Error::Store("no answer".into())))
             }
             Fault::IgnoresIfNoneMatch => self.inner.create(name, content).map(|_| true),
+            Fault::Full => Err(Error::Store("full".into())),
             Fault::RefusesBases if name.contains("/base/") => Err(Error::Store("no bases".into())),
             _ => self.inner.create(name, content),
         }
@@ -198,7 +201,7 @@ impl Running<'_> {
     fn set(&self, key: &str, value: impl Into<Bytes>) {
         let set = Command::Set { key: key.into(), value: value.into(), options: SetOptions::default() };
         let (span, payload) = (tracing::Span::none(), Payload::Command(set));
-        let proposal = Proposal { span, caller: 0, access_revision: 0, write: None, payload };
+        let proposal = Proposal { span, caller: 0, access_revision: 0, write: None, author: None, payload };
         self.site.block_on(self.node.propose(proposal)).unwrap();
     }
 

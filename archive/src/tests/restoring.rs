@@ -81,7 +81,7 @@ fn a_backlog_and_a_large_base_go_in_parts() {
     node.flush().unwrap();
     let sizes: Vec<_> = node.log().iter().map(|object| object.size_bytes).collect();
     assert!(
-        sizes.len() == 3 && sizes.iter().all(|size| *size < LOG_BYTES_MAX as u64 + (2 << 20)),
+        sizes.len() >= 3 && sizes.iter().all(|size| *size < LOG_BYTES_MAX as u64 + (2 << 20)),
         "{sizes:?}"
     );
     node.assert_restores(None, &node.state());

@@ -13,7 +13,7 @@ use vaylix_engine::sequence::Sequence;
 use vaylix_engine::state::StateView;
 use vaylix_engine::wal::RecordId;
 
-use super::applied_state::AppliedState;
+use super::applied_state::{AppliedState, Meta};
 use super::{Image, Member, Raft, codec};
 use crate::clock;
 use crate::config::Origin;
@@ -37,9 +37,7 @@ pub(super) async fn form(
         return raft.initialize(members).await.map_err(|error| failed(&error));
     };
     root.skip_revisions(clock::now_ms());
-    let last = codec::log_id(&RecordId { term: 0, leader: 0, index });
-    let membership = Membership::new(vec![members.keys().copied().collect()], members);
-    let meta = codec::snapshot_meta(last, StoredMembership::new(Some(last), membership));
+    let meta = snapshot_meta(index, members);
     let (storing, received) = (applied_state.clone(), (meta.clone(), root.clone()));
     let stored = tokio::task::spawn_blocking(move || storing.store_received(&received.0, &received.1));
     stored.await.map_err(|error| failed(&error))??;
@@ -47,4 +45,11 @@ pub(super) async fn form(
     let snapshot = Snapshot { meta, snapshot: Box::new(Image(Some(root))) };
     raft.install_full_snapshot(Vote::new_committed(0, 0), snapshot).await.map_err(|error| failed(&error))?;
     Ok(())
+}
+
+/// Describes a restored state that ends with the entry `index`.
+pub(super) fn snapshot_meta(index: u64, members: BTreeMap<u64, Member>) -> Meta {
+    let last = codec::log_id(&RecordId { term: 0, leader: 0, index });
+    let membership = Membership::new(vec![members.keys().copied().collect()], members);
+    codec::snapshot_meta(last, StoredMembership::new(Some(last), membership))
 }

@@ -370,6 +370,27 @@ mod tests {
     use crate::{Node, Payload, Proposal};
 
     #[tokio::test]
+    async fn a_crash_after_a_restored_state_is_stored_leaves_a_whole_node() {
+        let temp = TempDir::new().unwrap();
+        let mut config = Config::new(temp.path());
+        config.wal.prezero = false;
+        let mut state = vaylix_engine::state::State::new();
+        (0..7).for_each(|index| state.skip(codec::sequence(index)));
+        let opened = open(config.clone()).unwrap();
+        let members = BTreeMap::from([(opened.hard_state.identity.node.get(), Member::default())]);
+        opened.applied_state.store_received(&origin::snapshot_meta(7, members), &state.root()).unwrap();
+        opened.wal.clone().close().unwrap();
+        drop(opened);
+
+        config.origin = Some(Arc::new(|| panic!("the node has its state")));
+        for _ in 0..2 {
+            let node = Node::start(config.clone()).await.unwrap();
+            assert!(node.is_leader() && node.applied_index() > 7);
+            node.shutdown().await.unwrap();
+        }
+    }
+
+    #[tokio::test]
     async fn a_restarted_leader_reads_nothing_before_it_is_elected_again() {
         let temp = TempDir::new().unwrap();
         let mut config = Config::new(temp.path());

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use vaylix_admin_proto::v1::*;
+use vaylix_proto::Code;
 
 use super::Session;
 use crate::connection::Kind;
@@ -50,7 +51,13 @@ async fn flush(session: &mut Session) -> Result<FlushArchiveResponse, Error> {
 }
 
 async fn drill(mut session: Session) -> Result<(), Error> {
-    flush(&mut session).await?;
+    match flush(&mut session).await {
+        // The retention after a drill may free a store that is full.
+        Err(error) if error.is(Code::EngineFilesystemIoFailure) => {
+            print_status(&format!("warning: {error}"))?
+        }
+        flushed => drop(flushed?),
+    }
     let after_ms = session.client.call(Kind::CHANGE, StartDrillRequest {}).await?.after_ms;
     let mut shown = String::new();
     loop {
@@ -58,13 +65,12 @@ async fn drill(mut session: Session) -> Result<(), Error> {
         let status = session.client.call(Kind::READ, GetArchiveRequest {}).await?;
         if status.drill_progress.is_empty() {
             let drill = status.last_drill.filter(|drill| drill.ended_at_ms >= after_ms);
-            let drill =
-                drill.ok_or_else(|| Error::Local("the drill has ended with its leader: retry".to_owned()))?;
+            let drill = drill.ok_or_else(|| match &*status.error {
+                "" => Error::Local("the drill has ended with its leader: retry".to_owned()),
+                error => Error::Local(format!("the drill has not begun: {error}")),
+            })?;
             session.ui.show(&drill, &format!("the drill {}", outcome(&drill)))?;
             return if drill.outcome() == DrillOutcome::Passed { Ok(()) } else { Err(Error::Negative) };
-        }
-        if !status.error.is_empty() {
-            return Err(Error::Local(format!("the drill is delayed: {}", status.error)));
         }
         if status.drill_progress != shown {
             shown = status.drill_progress;

@@ -25,6 +25,8 @@ const TYPES: &[&str] = &[
     "administrator_configured",
     "apply",
     "audit_read",
+    "archive_drill",
+    "archive_flush",
     "audit_repaired",
     "auth",
     "backup",

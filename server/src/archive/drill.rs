@@ -18,6 +18,8 @@ use vaylix_archive::{DrillContext, Driller, Verdict};
 use vaylix_engine::progress;
 use vaylix_proto::Code;
 
+use super::flags::StoreFlags;
+
 /// The exit status of a child that has reached its memory limit.
 const OUT_OF_MEMORY: i32 = 3;
 /// The server keeps this part (1/4) of the free memory, to grow meanwhile.
@@ -28,9 +30,14 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 const NICENESS: i32 = 10;
 
 /// Drills with these settings of the store.
-pub(super) fn in_child_process(store: Vec<OsString>) -> Driller {
+pub(super) fn in_child_process(store: StoreFlags) -> Driller {
     Arc::new(move |context| {
-        run(&store, context)
+        // The child reads them as an operator would after a disaster. A pipe would keep it waiting.
+        let mut files = store.archive_key_file.iter().chain(&store.archive_credentials_file);
+        if let Some(file) = files.find(|file| !file.is_file()) {
+            return Verdict::Skipped(format!("it reads {} again, which is no regular file", file.display()));
+        }
+        run(&store.arguments(), context)
             .unwrap_or_else(|error| Verdict::Skipped(format!("cannot run the drill: {error}")))
     })
 }

@@ -144,7 +144,7 @@ impl Setup {
         }
         let Some(archive) = self.archive.clone() else { return Ok(None) };
         tracing::info!(location = %archive.location(), "the leader archives the log");
-        let driller = drill::in_child_process(self.store.arguments());
+        let driller = drill::in_child_process(self.store.clone());
         let archiver =
             Archiver::start(node.clone(), archive, self.schedule, driller, self.restored_from.clone());
         let archiver = archiver.map_err(ServerError::Runtime)?;

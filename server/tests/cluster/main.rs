@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(clippy::print_stdout, reason = "what the servers said is of use when a test fails")]
 
+mod archive;
 mod coordination;
 mod disks;
 mod divergence;

@@ -383,6 +383,8 @@ pub(super) fn leads(state: ServerState, vote: &Vote<u64>) -> bool {
 
 /// Logs a change of leader.
 fn log_leader_change(cluster: &Cluster, leader: Option<u64>, term: u64) {
+    // A restored state comes with a vote for the node 0, which does not exist.
+    let leader = leader.filter(|leader| *leader != 0);
     let member = leader.and_then(|id| cluster.member(id));
     match (leader, member) {
         (Some(leader), _) if leader == cluster.id() => tracing::info!(term, "became leader"),

@@ -537,3 +537,17 @@ tests:
             exp_annotations:
               summary: "no drill has passed for two intervals"
               description: "The archive deletes nothing meanwhile. See docs/recovery.md, Drills."
+  # After a quarter of an hour, a node without an archive leads.
+  - interval: 1m
+    input_series:
+      - { series: 'vaylix_archive_reachable{job="vaylix",instance="a"}', values: "1x40" }
+      - { series: 'vaylix_archive_lag_seconds{job="vaylix",instance="a"}', values: "0x15 stale" }
+    alert_rule_test:
+      - { eval_time: 20m, alertname: VaylixArchiveNotWritten, exp_alerts: [] }
+      - eval_time: 27m
+        alertname: VaylixArchiveNotWritten
+        exp_alerts:
+          - exp_labels: { job: vaylix, severity: ticket }
+            exp_annotations:
+              summary: "some nodes have an archive, but no leader writes it"
+              description: "Give all nodes --archive. See docs/recovery.md, The archive."
