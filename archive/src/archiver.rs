@@ -47,11 +47,18 @@ pub enum Verdict {
     Passed {
         /// The last entry of the base that the drill began with.
         base_index: u64,
+        /// The last entry of the state.
+        index: u64,
         /// The keys of the state.
         keys: u64,
     },
-    /// It cannot be restored, for this reason.
-    Failed(String),
+    /// It cannot be restored.
+    Failed {
+        /// Why.
+        reason: String,
+        /// If the log is damaged: the last time before the damage.
+        broken_after_ms: Option<u64>,
+    },
     /// The drill says nothing of the archive, for this reason.
     Skipped(String),
 }

@@ -36,6 +36,14 @@ pub enum Error {
     /// The archive cannot restore the time that was asked for.
     #[error("restore point is unavailable: {0}")]
     Unavailable(String),
+    /// The log is damaged or missing before that time.
+    #[error("restore point is unavailable: {problem}")]
+    Broken {
+        /// What is wrong, and what can be restored.
+        problem: String,
+        /// The last time before the damage.
+        reached_ms: u64,
+    },
     /// The archive has entries that this cluster has not written.
     #[error(
         "the object {0} has log entries that this cluster has not written: a copy of a data directory has \
@@ -59,7 +67,7 @@ impl Error {
             Self::Store(_) => Code::EngineFilesystemIoFailure,
             Self::Damaged { .. } => Code::ChecksumValidationFailure,
             Self::UnknownKey { .. } => Code::EncryptedStorageFailure,
-            Self::Unavailable(_) => Code::RestorePointUnavailable,
+            Self::Unavailable(_) | Self::Broken { .. } => Code::RestorePointUnavailable,
             Self::Conflict(_) | Self::Refused(_) => Code::InvalidStorageOperation,
             Self::Leadership(_) => Code::FollowerWriteRejected,
         }

@@ -155,6 +155,8 @@ pub struct Drill {
     pub keys: u64,
     /// Why it has not passed.
     pub reason: String,
+    /// If it has failed on the log: the last time before the damage.
+    pub broken_after_ms: Option<u64>,
 }
 
 /// The encrypted head of an object: MessagePack, structs as maps. Later releases may add fields.
@@ -171,6 +173,8 @@ pub(crate) struct Meta {
     pub(crate) origin: Option<RestoredFrom>,
     /// In a base that follows damage: drills do not go back behind it.
     pub(crate) is_repair: bool,
+    /// In such a base, if the damage is in the log: the last time before it.
+    pub(crate) broken_after_ms: Option<u64>,
     pub(crate) drill: Option<Drill>,
 }
 
@@ -296,6 +300,11 @@ impl Folder {
         Ok(all)
     }
 
+    /// Whether an object exists, without a listing: that of a directory reads all its names.
+    pub(crate) fn has(&self, name: &str) -> Result<bool> {
+        Ok(self.archive.store.read(&[(name.to_owned(), 0..1)])?.pop().flatten().is_some())
+    }
+
     pub(crate) fn bases(&self) -> Result<Vec<Object>> {
         self.all(BASE)
     }
@@ -416,7 +425,7 @@ impl Folder {
     pub(crate) fn write_base(
         &self,
         (last, time_ms): (RecordId, u64),
-        state: &StateView,
+        state: StateView,
         meta: Meta,
         pace: &dyn Fn(u64) -> io::Result<()>,
     ) -> Result<u64> {
@@ -432,6 +441,8 @@ impl Folder {
         };
         let plain_bytes =
             self.write(&mut sink, &meta, (Some(last), time_ms), &mut |mut sink| state.encode(&mut sink))?;
+        // A store that hangs must not keep replaced values in memory.
+        drop(state);
         sink.finish().map(|()| plain_bytes)
     }
 

@@ -32,7 +32,7 @@ pub struct RestoreRequest {
 pub struct NewCluster {
     /// What it restores.
     pub restore: Option<RestoreRequest>,
-    /// Unless it restores, this archive must have no other cluster.
+    /// Its own archive, if that must have no cluster but the restored one and those that did not follow it.
     pub unused: Option<Archive>,
     /// Gets what was restored, for the bases of the new cluster.
     pub restored_from: Arc<OnceLock<RestoredFrom>>,
@@ -68,8 +68,12 @@ impl NewCluster {
         require_present(&request.archive)?;
         let folder = request.archive.choose(request.cluster, "--restore-cluster")?;
         let cluster = folder.cluster;
+        self.unused.as_ref().map_or(Ok(()), |own| require_no_successor(own, &folder))?;
         tracing::info!(%cluster, location = %request.archive.location, "restoring from the archive");
         let restored = folder.restore(request.at_ms, &self.tracker)?;
+        if restored.ends_early {
+            tracing::warn!("the archive ends at {}, before --restore-at", shown_time(restored.time_ms));
+        }
         if has_archived_recently(&folder)? {
             tracing::warn!(
                 %cluster,
@@ -108,6 +112,26 @@ fn require_present(archive: &Archive) -> Result<()> {
         }
         _ => Ok(()),
     }
+}
+
+/// Settings that are left from the last rebuild would bring back the cluster before that.
+fn require_no_successor(own: &Archive, restored: &Folder) -> Result<()> {
+    require_present(own)?;
+    let folders = own.folders()?;
+    // By its content: two texts can name one location.
+    let is_same_location = folders.iter().any(|folder| folder.cluster == restored.cluster);
+    for folder in folders.iter().filter(|folder| folder.cluster != restored.cluster) {
+        let origin = folder.heads(&folder.bases()?)?.into_iter().find_map(|head| head.ok()?.meta.origin);
+        if !is_same_location || origin.is_some_and(|origin| origin.cluster == restored.cluster.to_string()) {
+            let (location, other) = (&own.location, folder.cluster);
+            return Err(Error::Refused(format!(
+                "{location} has the cluster {other}, which may have followed the cluster {}: rebuild it with \
+                 --restore-from {location} --restore-cluster {other}, or go on with --archive-shared",
+                restored.cluster
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Machines that have lost their disks would form an empty cluster, and applications would read no

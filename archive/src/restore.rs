@@ -31,13 +31,15 @@ pub struct Restored {
     pub base_index: u64,
     /// The digests that it has compared.
     pub digests: u64,
+    /// Whether the archive ends before the time that was asked for. The cluster was idle then, or did not archive.
+    pub ends_early: bool,
 }
 
 impl Folder {
     /// The state before the first change after `at_ms`; without that, the newest state.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] with the times that can be restored; what is wrong with the newest base, if no
+    /// [`Error::Unavailable`] or [`Error::Broken`] with the times that can be restored; what is wrong with the newest base, if no
     /// base can be read; [`Error::Store`].
     pub fn restore(&self, at_ms: Option<u64>, tracker: &ProgressTracker) -> Result<Restored> {
         let bases = self.bases()?;
@@ -52,6 +54,17 @@ impl Folder {
                 }
                 Err(error) => return Err(error),
             };
+            if let Some(fork_ms) = self.fork_before(base, &bases)? {
+                let problem = format!(
+                    "two copies of the cluster have archived here, and the newest base may be that of the wrong \
+                     one: name a time; those before {} are of the first copy",
+                    shown_time(fork_ms)
+                );
+                match at_ms {
+                    None => return Err(Error::Unavailable(problem)),
+                    Some(_) => tracing::warn!("{problem}"),
+                }
+            }
             // An older base would need the same log objects.
             let ended = replay.run(bases.last().unwrap_or(base).number);
             return replay.finish(ended, &bases, unusable);
@@ -84,6 +97,29 @@ impl Folder {
         replay.passes = Some((newest, head));
         let ended = replay.compare_passed_base().and_then(|()| replay.run(newest.number));
         replay.finish(ended, &bases, None)
+    }
+
+    /// The time of the first base in the chain of `base`, if the chain before it has a later change. That
+    /// happens when a copy of a data directory has purged its log, and so takes the archive for its own.
+    fn fork_before(&self, base: &Object, bases: &[Object]) -> Result<Option<u64>> {
+        let chain = self.head(base)?.meta.chain;
+        let (earlier, own) = bases.split_at(bases.partition_point(|base| base.number < chain.after));
+        let Some((earlier, first)) = earlier.last().zip(own.first()) else { return Ok(None) };
+        let mut last = None;
+        self.list(LOG, earlier.number + 1, |page| {
+            let is_end = page.last().is_some_and(|object| object.number > chain.after);
+            last = page.into_iter().rfind(|object| object.number <= chain.after).or(last.take());
+            Ok(if is_end { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        })?;
+        let records = match last.map(|object| self.read_log(&object)) {
+            Some(Ok((_, records))) => records,
+            Some(Err(error)) if !error.is_of_object() => return Err(error),
+            _ => return Ok(None),
+        };
+        let is_later = |record: &Record| {
+            record.id.index <= first.number && record.time_ms > first.time_ms && is_change(record)
+        };
+        Ok(records.iter().any(is_later).then_some(first.time_ms))
     }
 
     fn without_base(&self) -> Error {
@@ -248,6 +284,8 @@ impl<'a> Replay<'a> {
     fn finish(self, ended: Result<()>, bases: &[Object], unusable: Option<Error>) -> Result<Restored> {
         let known_ms =
             if self.has_diverged { self.trusted_ms } else { self.trusted_ms.max(self.state.time_ms()) };
+        let is_known = |at_ms| at_ms <= known_ms || bases.iter().any(|base| at_ms <= base.time_ms);
+        let ends_early = self.reached.is_none() && !self.at_ms.is_none_or(is_known);
         let state = match (ended, self.reached) {
             (Ok(()), reached) => reached.unwrap_or_else(|| self.state.root()),
             (Err(error), _) if !error.is_of_object() => return Err(error),
@@ -260,20 +298,33 @@ impl<'a> Replay<'a> {
             }
             (Err(error), _) => {
                 let next = bases.iter().find(|base| base.number > self.index && unusable.is_none());
-                return Err(Error::Unavailable(format!(
+                let problem = format!(
                     "{}{error}; the archive can restore {} to {}{}",
                     unusable.as_ref().map(|error| format!("{error}; ")).unwrap_or_default(),
                     shown_time(self.base.time_ms),
                     shown_time(known_ms),
                     next.map(|base| format!(", and from {} on", shown_time(base.time_ms)))
-                        .unwrap_or_default(),
-                )));
+                        .unwrap_or_default()
+                );
+                return Err(Error::Broken { problem, reached_ms: known_ms });
             }
         };
         let (index, time_ms) =
             (state.applied().map_or(0, Sequence::get), state.time_ms().max(self.base.time_ms));
-        Ok(Restored { state, index, time_ms, base_index: self.base.number, digests: self.digests })
+        Ok(Restored {
+            state,
+            index,
+            time_ms,
+            base_index: self.base.number,
+            digests: self.digests,
+            ends_early,
+        })
     }
+}
+
+/// Whether an entry has operations, and so a time of the log.
+pub(crate) fn is_change(record: &Record) -> bool {
+    matches!(RaftContent.batch(record), Ok(Some(_)))
 }
 
 /// How many of these objects are fetched together; at least one.

@@ -3,6 +3,8 @@
 
 use std::ops::ControlFlow;
 
+use vaylix_engine::progress::Progress;
+
 use crate::error::Result;
 use crate::folder::{DRILL, Folder, LOG, Object};
 
@@ -18,8 +20,7 @@ impl Folder {
         let bases = self.bases()?;
         // Of bases with the index `proven`, an earlier one may be the proven one.
         let last_proven = bases.iter().position(|base| base.number >= proven).map_or(0, |at| at + 1);
-        let is_intact = |base: &Object| base.time_ms <= oldest_ms && self.head(base).is_ok();
-        if let Some(kept) = bases[..last_proven].iter().rposition(is_intact) {
+        if let Some(kept) = self.last_whole(&bases[..last_proven], oldest_ms)? {
             // Bases first: after an interruption, each base that is left still has its log.
             delete(&bases[..kept])?;
             let index = bases[kept].number;
@@ -39,5 +40,20 @@ impl Folder {
         drills.retain(|drill| drill.number < oldest_ms);
         delete(&drills)?;
         Ok(deleted)
+    }
+
+    /// The position of the last base at or before `time_ms` that can stand in for all before it. Drills do not
+    /// read every base, so this reads it whole.
+    fn last_whole(&self, bases: &[Object], time_ms: u64) -> Result<Option<usize>> {
+        for (at, base) in bases.iter().enumerate().rev().filter(|(_, base)| base.time_ms <= time_ms) {
+            match self.check_base(base, &mut Progress::bytes("checking the oldest base", base.size_bytes)) {
+                Ok(_) => return Ok(Some(at)),
+                Err(error) if error.is_of_object() => {
+                    tracing::warn!(%error, "keeping what is before that base")
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(None)
     }
 }

@@ -1,5 +1,5 @@
 //! What a folder can restore, by the heads of its bases and the end of its log. A log object that is missing
-//! between them shows only when the log is read: in a drill, or in a restore.
+//! between them shows only after a drill has missed it.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -135,5 +135,14 @@ pub(crate) fn restorable(bases: &[ObjectHead], end: End) -> Vec<Range> {
         previous = Some(base.last.index);
     }
     extend(&mut ranges, previous, end);
+    // Log that a drill has found broken is a gap up to the next base.
+    for after_ms in bases.iter().filter_map(|base| base.meta.broken_after_ms) {
+        let Some(next) = bases.iter().find(|base| base.time_ms > after_ms) else { continue };
+        let covers = |range: &Range| range.from_ms <= after_ms && next.time_ms <= range.to_ms;
+        if let Some(at) = ranges.iter().position(covers) {
+            let to_ms = std::mem::replace(&mut ranges[at].to_ms, after_ms);
+            ranges.insert(at + 1, Range { from_ms: next.time_ms, to_ms });
+        }
+    }
     ranges
 }

@@ -18,8 +18,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use vaylix_consensus::{Consistency, RaftContent, ReadError};
-use vaylix_engine::content::Content as _;
+use vaylix_consensus::{Consistency, ReadError};
+
 use vaylix_engine::state::{StateDigest, StateView};
 use vaylix_engine::wal::{Record, RecordId};
 use vaylix_settings::timestamp::millis;
@@ -32,6 +32,7 @@ use crate::limits::{
     BASE_AFTER_BYTES, BASE_AFTER_MS, BASE_AFTER_OBJECTS, CHECK_INTERVAL, DRILL_RETRY_MS, LOG_BYTES_MAX,
     LOG_ENTRIES_MAX,
 };
+use crate::restore::is_change;
 use crate::shown_time;
 use crate::survey::{End, restorable};
 
@@ -64,6 +65,10 @@ pub(crate) struct Uploader {
     /// Whether damage was found that no base follows yet, and whether the running base began after that.
     needs_repair: bool,
     is_repairing: bool,
+    /// If that damage is in the log: the last time before it.
+    broken_after_ms: Option<u64>,
+    /// The name of the log object that ends at `end`.
+    last_log: Option<String>,
     base_job: Option<Job<Result<u64>>>,
     /// The last base has failed: why, when the next may begin, and the pauses.
     base_failure: Option<(Error, Instant, Backoff)>,
@@ -96,6 +101,8 @@ impl Uploader {
             log_bytes: 0,
             needs_repair: false,
             is_repairing: false,
+            broken_after_ms: None,
+            last_log: None,
             base_job: None,
             base_failure: None,
             knows_drills: false,
@@ -103,7 +110,8 @@ impl Uploader {
         }
     }
 
-    /// Uploads what is applied, and starts what is due. A flush also checks that the base is still there.
+    /// Uploads what is applied, and starts what is due. A flush also checks that the base and the last
+    /// log object are still there.
     pub(crate) fn attempt(&mut self, is_flush: bool) -> Result<()> {
         if let Some(conflict) = &self.conflict {
             return Err(conflict.clone());
@@ -137,12 +145,19 @@ impl Uploader {
         if self.refreshed.is_none() {
             self.refresh()?;
         }
-        let uploaded = self.probe().and_then(|()| self.upload_log(true));
+        let uploaded = self.probe().and_then(|()| self.upload());
         // Also after a failure of the store: only the retention after a drill frees one that is full.
         if matches!(uploaded, Ok(()) | Err(Error::Store(_))) {
             return uploaded.and(self.maintain());
         }
         uploaded
+    }
+
+    fn upload(&mut self) -> Result<()> {
+        self.upload_log(false)?;
+        // In a second pass: while the view for a base is held, writes copy what they change.
+        let is_due = self.is_base_due(self.shared.node.applied_index(), self.shared.now_ms());
+        if is_due { self.upload_log(true) } else { Ok(()) }
     }
 
     fn probe(&mut self) -> Result<()> {
@@ -161,8 +176,12 @@ impl Uploader {
         if !self.knows_drills {
             let (last_drill, drill_passed_ms) = self.folder.drills()?;
             let has_failed = last_drill.as_ref().filter(|drill| drill.outcome == DrillOutcome::Failed);
-            self.needs_repair |=
-                has_failed.zip(self.base()).is_some_and(|(drill, base)| base.time_ms < drill.ended_ms);
+            if let Some(drill) =
+                has_failed.filter(|drill| self.base().is_some_and(|base| base.time_ms < drill.ended_ms))
+            {
+                (self.needs_repair, self.broken_after_ms) = (true, drill.broken_after_ms);
+                self.shared.wake();
+            }
             self.shared
                 .update(|status| *status = Status { last_drill, drill_passed_ms, ..std::mem::take(status) });
             self.knows_drills = true;
@@ -184,6 +203,10 @@ impl Uploader {
 
     /// Whether the end of the log can be restored.
     pub(crate) fn is_restorable(&self) -> bool {
+        self.has_base_in_chain() && !self.needs_repair
+    }
+
+    fn has_base_in_chain(&self) -> bool {
         self.end.zip(self.base()).is_some_and(|(end, base)| end.chain.after <= base.last.index)
     }
 
@@ -221,14 +244,15 @@ impl Uploader {
         let tail = self.folder.tail(base.map_or(0, |base| base.number))?;
         let mut end = None;
         if let Some((base, head)) = base.zip(self.base()) {
-            self.require_own(base, head.last, &[])?;
+            self.require_own(base, head, &[])?;
             end = Some(End::of(head));
         }
-        self.is_tail_damaged = false;
+        (self.is_tail_damaged, self.last_log) = (false, None);
         for object in tail.last.iter().rev() {
             match self.folder.read_log(object) {
                 Ok((head, records)) => {
-                    self.require_own(object, head.last, &records)?;
+                    self.require_own(object, &head, &records)?;
+                    self.last_log = Some(object.name.clone());
                     end = end.filter(|base| base.index >= head.last.index).or(Some(End::of(&head)));
                     break;
                 }
@@ -253,6 +277,7 @@ impl Uploader {
     /// Reads the head of the newest of `bases` that is intact, and forgets those that are gone or damaged.
     fn read_newest<'b>(&mut self, bases: &'b [Object]) -> Result<Option<&'b Object>> {
         self.bases.retain(|name, _| bases.binary_search_by(|base| base.name.cmp(name)).is_ok());
+        let now = (self.shared.node.applied_index(), self.shared.now_ms());
         for base in bases.iter().rev() {
             match self.folder.head(base) {
                 Ok(head) => {
@@ -260,7 +285,7 @@ impl Uploader {
                     return Ok(Some(base));
                 }
                 // No base that this node takes now would sort after one from the future.
-                Err(Error::Damaged { .. }) if base.number > self.shared.node.applied_index() => {}
+                Err(Error::Damaged { .. }) if (base.number, base.time_ms) > now => {}
                 Err(error @ Error::Damaged { .. }) => {
                     tracing::warn!(%error, "the newest base is damaged");
                     self.bases.remove(&base.name);
@@ -277,13 +302,18 @@ impl Uploader {
     fn refresh(&mut self) -> Result<()> {
         let known = self.base().map(|base| base.meta.name.clone());
         let mut bases = self.folder.bases()?;
-        if known.is_some_and(|name| !bases.iter().any(|base| base.name == name)) {
-            tracing::warn!("the newest base has been deleted from the archive");
+        let is_base_gone = known.as_ref().is_some_and(|name| !bases.iter().any(|base| base.name == *name));
+        if is_base_gone || !self.last_log.as_ref().map_or(Ok(true), |name| self.folder.has(name))? {
+            tracing::warn!("the newest objects have been deleted from the archive: uploading what they had");
             self.gap_from_ms = self.end.map(|end| end.time_ms);
             self.locate()?;
             self.shared.wake();
         }
-        self.read_newest(&bases)?;
+        if let Some((newest, head)) = self.read_newest(&bases)?.zip(self.base())
+            && known.as_ref() != Some(&newest.name)
+        {
+            self.require_own(newest, head, &[])?;
+        }
         bases.retain(|base| !self.bases.contains_key(&base.name));
         // An older base that cannot be read is not among the restorable times.
         let heads = self.folder.heads(&bases)?.into_iter().flatten();
@@ -292,9 +322,9 @@ impl Uploader {
         Ok(())
     }
 
-    /// Checks that an object that ends with `last`, and has these entries, is of the log of this cluster.
-    fn require_own(&self, object: &Object, last: RecordId, records: &[Record]) -> Result<()> {
-        let node = &self.shared.node;
+    /// Checks that an object with this head and these entries is of the log of this cluster.
+    fn require_own(&self, object: &Object, head: &ObjectHead, records: &[Record]) -> Result<()> {
+        let (node, last) = (&self.shared.node, head.last);
         if last.index > node.applied_index() {
             // A later leader may have written it. If this node still leads, it has all committed entries.
             drop(self.shared.runtime.block_on(node.read(Consistency::Linearizable))?);
@@ -310,13 +340,16 @@ impl Uploader {
         let own_last = own(last.index);
         let is_foreign = last.index > node.applied_index()
             || own_last.iter().any(|own| own.id != last)
+            || node
+                .applied_state()
+                .is_some_and(|(own, state)| own.index == last.index && head.contradicts(state.digest()))
             || own_last.iter().zip(records.last()).any(differ)
             || records.first().is_some_and(|first| own(first.id.index).iter().zip(records).any(differ));
         if is_foreign { Err(Error::Conflict(object.name.clone())) } else { Ok(()) }
     }
 
-    /// Uploads the log up to the present state, and then starts a base of that state if one is due.
-    fn upload_log(&mut self, may_start_base: bool) -> Result<()> {
+    /// Uploads the log up to the present state, and then may start a base of that state.
+    fn upload_log(&mut self, starts_base: bool) -> Result<()> {
         let began_ms = self.shared.now_ms();
         let Some((last, state)) = self.shared.node.applied_state() else { return Ok(()) };
         let (digest, time_ms) = (state.digest(), self.shared.now_ms().max(state.time_ms()));
@@ -326,8 +359,7 @@ impl Uploader {
                 Some(End { index: last.index, time_ms, chain: Chain { after: last.index, gap_from_ms } });
             self.shared.update(|status| status.gaps += u64::from(gap_from_ms.is_some()));
         }
-        // While a view is held, writes copy what they change.
-        let state = (may_start_base && self.is_base_due(last.index, time_ms)).then_some(state);
+        let state = starts_base.then_some(state);
         while let Some(end) = self.end.filter(|end| end.index < last.index) {
             self.upload_object(end, last.index, digest)?;
             self.publish();
@@ -360,11 +392,12 @@ impl Uploader {
             };
         self.set_pending_since(records[0].time_ms);
         let index = end.index + records.len() as u64;
-        let changed = records.iter().rfind(|record| matches!(RaftContent.batch(record), Ok(Some(_))));
+        let changed = records.iter().rfind(|record| is_change(record));
         let time_ms = changed.map_or(0, |record| record.time_ms).max(end.time_ms);
         let digest = if index == last { digest.as_bytes().to_vec() } else { Vec::new() };
         if self.folder.write_log(&records, time_ms, Meta { chain: end.chain, digest, ..Meta::default() })? {
             self.end = Some(End { index, time_ms, ..end });
+            self.last_log = Some(self.folder.name(LOG, first));
             self.log_objects += 1;
             self.log_bytes += records.iter().map(|record| record.body.len() as u64).sum::<u64>();
             return Ok(());
@@ -385,7 +418,7 @@ impl Uploader {
 
     /// Has the next attempt, at once, begin a new chain.
     fn leave_gap(&mut self, end: End, cause: &str) {
-        let from_ms = if self.is_restorable() { Some(end.time_ms) } else { end.chain.gap_from_ms };
+        let from_ms = if self.has_base_in_chain() { Some(end.time_ms) } else { end.chain.gap_from_ms };
         tracing::error!(
             after = from_ms.map(shown_time),
             "the archive has a gap, which no restore can cross: {cause}; uploading a base"
@@ -413,7 +446,8 @@ impl Uploader {
         // Two bases of one entry differ in their times.
         let time_ms = time_ms.max(self.base().map_or(0, |base| base.time_ms + 1));
         let origin = self.shared.restored_from.get().or_else(|| self.base()?.meta.origin.as_ref()).cloned();
-        let meta = Meta { chain, origin, is_repair: self.needs_repair, ..Meta::default() };
+        let (is_repair, broken_after_ms) = (self.needs_repair, self.broken_after_ms);
+        let meta = Meta { chain, origin, is_repair, broken_after_ms, ..Meta::default() };
         // Until this base is there, no new write is safe.
         let pause_factor = if self.is_restorable() { 1.0 } else { 0.0 };
         let (shared, folder) = (self.shared.clone(), self.folder.clone());
@@ -426,7 +460,7 @@ impl Uploader {
                 throttle.pause_if_busy(pause_factor);
                 Ok(())
             };
-            let written = folder.write_base((last, time_ms), &state, meta, &pace);
+            let written = folder.write_base((last, time_ms), state, meta, &pace);
             if let Ok(bytes) = written {
                 tracing::info!(index = last.index, time = shown_time(time_ms), bytes, "archived a base");
             }
@@ -444,7 +478,9 @@ impl Uploader {
             match written.flatten() {
                 Ok(bytes) => {
                     (self.base_bytes, self.refreshed) = (bytes, None);
-                    self.needs_repair &= !self.is_repairing;
+                    if self.is_repairing {
+                        (self.needs_repair, self.broken_after_ms) = (false, None);
+                    }
                 }
                 Err(error) => self.base_failure = Some((error, Instant::now() + backoff.next(), backoff)),
             }
@@ -453,13 +489,17 @@ impl Uploader {
             let ended_ms = self.shared.now_ms();
             let drill =
                 drill.unwrap_or_else(|error| result_of(Verdict::Skipped(error.to_string()), ended_ms, 0));
-            self.needs_repair |= drill.outcome == DrillOutcome::Failed;
+            if drill.outcome == DrillOutcome::Failed {
+                (self.needs_repair, self.is_repairing) = (true, false);
+                self.broken_after_ms = drill.broken_after_ms.or(self.broken_after_ms);
+            }
             // Retention may have deleted bases.
             self.refreshed = None;
             self.shared.update(|status| {
                 if drill.outcome == DrillOutcome::Passed {
                     status.drill_passed_ms = Some(drill.ended_ms);
                 }
+                status.gaps += u64::from(drill.broken_after_ms.is_some());
                 (status.last_drill, status.drill_progress) = (Some(drill), None);
             });
         }
@@ -488,13 +528,19 @@ impl Uploader {
         });
         if is_due {
             let (shared, folder) = (self.shared.clone(), self.folder.clone());
+            let archived = self.end.filter(|_| self.has_base_in_chain()).map_or(0, |end| end.index);
             let job = Job::start("vaylix-drill", self.shared.wake.clone(), move |_, is_cancelled| {
                 let report = &|line: &str| {
                     if !is_cancelled.load(Ordering::Relaxed) {
                         shared.update(|status| status.drill_progress = Some(one_line(line)));
                     }
                 };
-                drill(&shared, &folder, &DrillContext { cluster: folder.cluster, report, is_cancelled })
+                drill(
+                    &shared,
+                    &folder,
+                    archived,
+                    &DrillContext { cluster: folder.cluster, report, is_cancelled },
+                )
             });
             self.drill_job =
                 Some(job.inspect_err(|_| self.shared.update(|status| status.drill_progress = None))?);
@@ -503,10 +549,19 @@ impl Uploader {
     }
 }
 
-/// Runs a drill and archives its result. After a pass, deletes what is older than the retention.
-fn drill(shared: &Shared, folder: &Folder, context: &DrillContext<'_>) -> Drill {
+/// Runs a drill, which must get to the entry `archived`, and archives its result. After a pass, deletes what is
+/// older than the retention.
+fn drill(shared: &Shared, folder: &Folder, archived: u64, context: &DrillContext<'_>) -> Drill {
     let begun = Instant::now();
-    let verdict = (shared.driller)(context);
+    let verdict = match (shared.driller)(context) {
+        Verdict::Passed { index, .. } if index < archived => Verdict::Failed {
+            reason: format!(
+                "the archive ends with entry {index}, but the leader has uploaded entry {archived}"
+            ),
+            broken_after_ms: None,
+        },
+        verdict => verdict,
+    };
     let drill = result_of(verdict.clone(), shared.now_ms(), millis(begun.elapsed()));
     if context.is_cancelled.load(Ordering::Relaxed) {
         return drill;
@@ -534,12 +589,14 @@ fn drill(shared: &Shared, folder: &Folder, context: &DrillContext<'_>) -> Drill 
 }
 
 fn result_of(verdict: Verdict, ended_ms: u64, duration_ms: u64) -> Drill {
-    let (outcome, keys, reason) = match verdict {
-        Verdict::Passed { keys, .. } => (DrillOutcome::Passed, keys, String::new()),
-        Verdict::Failed(reason) => (DrillOutcome::Failed, 0, one_line(&reason)),
-        Verdict::Skipped(reason) => (DrillOutcome::Skipped, 0, one_line(&reason)),
+    let (outcome, keys, reason, broken_after_ms) = match verdict {
+        Verdict::Passed { keys, .. } => (DrillOutcome::Passed, keys, String::new(), None),
+        Verdict::Failed { reason, broken_after_ms } => {
+            (DrillOutcome::Failed, 0, one_line(&reason), broken_after_ms)
+        }
+        Verdict::Skipped(reason) => (DrillOutcome::Skipped, 0, one_line(&reason), None),
     };
-    Drill { outcome, ended_ms, duration_ms, keys, reason }
+    Drill { outcome, ended_ms, duration_ms, keys, reason, broken_after_ms }
 }
 
 fn conflict_file(shared: &Shared) -> PathBuf {

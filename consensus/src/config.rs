@@ -61,9 +61,14 @@ pub struct Config {
     pub origin: Option<Origin>,
 }
 
-/// Returns the state with which a new cluster begins, or `None` for the empty one. No cluster is formed before
-/// it returns.
-pub type Origin = Arc<dyn Fn() -> BoxFuture<'static, Option<StateView>> + Send + Sync>;
+/// How a new cluster begins.
+#[derive(Clone)]
+pub struct Origin {
+    /// Whether it begins with a restored state. Then no other seed forms an empty cluster with this node.
+    pub restores: bool,
+    /// Returns that state, or `None` for the empty one. No cluster is formed before it returns.
+    pub state: Arc<dyn Fn() -> BoxFuture<'static, Option<StateView>> + Send + Sync>,
+}
 
 /// The settings of a cluster member.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -147,6 +147,15 @@ impl Kek {
         KekId(id)
     }
 
+    /// The key as hexadecimal digits, to hand it to another process.
+    #[must_use]
+    pub fn expose(&self) -> Zeroizing<String> {
+        let digits = self.0.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+        let mut text = Zeroizing::new(String::with_capacity(2 * KEY_BYTES));
+        text.extend(digits.filter_map(|digit| char::from_digit(digit.into(), 16)));
+        text
+    }
+
     pub(crate) fn secret(&self) -> &[u8; KEY_BYTES] {
         &self.0
     }

@@ -32,15 +32,24 @@ fn a_failed_drill_deletes_nothing_and_starts_a_base_that_passes() {
     node.step("one");
     let node = with_new_base(node, &[2, 1], Some(Duration::ZERO));
     let node = with_new_base(node, &[3, 2, 1], Some(Duration::ZERO));
+    node.step("before");
+    let before = node.state();
     node.step("two");
     let lost = node.log().pop().unwrap();
     let state = node.step("three");
     fs::remove_file(site.path(&lost)).unwrap();
+    site.fail(Fault::RefusesBases);
     let drill = node.drill();
     assert!(drill.outcome == DrillOutcome::Failed && drill.reason.contains(&lost.name), "{drill:?}");
-    node.await_bases(4);
+    assert_eq!(node.flush(), Err(Error::Store("no bases".into())), "only that base makes the writes safe");
+    site.fail(Fault::None);
+    node.flush().unwrap();
     node.assert_restores(None, &state);
-    assert_eq!((node.drill().outcome, node.drill().keys), (DrillOutcome::Passed, 3));
+    let (bases, status) = (node.folder.bases().unwrap(), node.archiver.status());
+    let gap = (status.restorable[0].to_ms, status.restorable[1].from_ms);
+    assert_eq!((bases.len(), status.gaps, gap), (4, 1, (before.time_ms(), bases[3].time_ms)));
+    assert_eq!(node.folder.survey().unwrap().restorable, status.restorable);
+    assert_eq!((node.drill().outcome, node.drill().keys), (DrillOutcome::Passed, 4));
 }
 
 #[test]
@@ -59,6 +68,14 @@ fn retention_keeps_its_times_the_proven_base_and_other_clusters() {
     assert_eq!(node.drill().outcome, DrillOutcome::Passed);
     assert_eq!(node.folder.expire(first.time_ms(), bases[2].number), Ok(0));
     node.assert_restores(Some(first.time_ms()), &first);
+
+    // Its head is intact.
+    let whole = fs::read(site.path(&bases[1])).unwrap();
+    fs::write(site.path(&bases[1]), &whole[..whole.len() - 1]).unwrap();
+    assert_eq!(node.folder.expire(second.time_ms(), bases[2].number), Ok(0));
+    node.assert_restores(Some(second.time_ms()), &second);
+    fs::write(site.path(&bases[1]), whole).unwrap();
+    let bases = node.folder.bases().unwrap();
 
     assert!(node.folder.expire(second.time_ms(), bases[2].number).unwrap() > 1);
     assert_eq!(node.folder.bases().unwrap(), bases[1..]);

@@ -79,7 +79,7 @@ fn a_purged_log_leaves_a_gap_that_no_restore_crosses() {
     assert_eq!(node.flush(), Err(Error::Store("no bases".into())));
     node.set("beyond", "value");
     assert!(node.flush().is_err());
-    assert!(matches!(node.restore(None), Err(Error::Unavailable(_))));
+    assert!(matches!(node.restore(None), Err(Error::Broken { .. })));
     node.stop();
 
     let node = site.start("a");
@@ -166,4 +166,59 @@ fn an_archive_that_was_deleted_begins_again_and_a_missing_directory_is_not_creat
     node.flush().unwrap();
     node.assert_restores(None, &node.state());
     assert_eq!(node.archiver.status().gaps, 1);
+}
+
+#[test]
+fn the_base_of_a_copy_without_its_log_is_a_conflict_and_is_not_restored_unasked() {
+    let site = Site::new();
+    site.start("a").stop();
+    copy_directory(&site.root.path().join("a"), &site.root.path().join("copy"));
+    let node = site.start("a");
+    let before = node.step("one");
+    site.fail(Fault::Away);
+    let copy = site.start_with(site.config("copy"), &[1], ON_REQUEST);
+    (0..20).for_each(|_| copy.set("foreign", "value"));
+    copy.purge_log();
+    site.fail(Fault::None);
+    copy.flush().unwrap();
+    let taken_ms = copy.folder.bases().unwrap()[1].time_ms;
+    until("time passes", || node.node.local().now_ms > taken_ms + 1);
+
+    // The upload at an interval looks at no base.
+    node.set("two", "value");
+    site.block_on(node.archiver.stop());
+    let error = node.restore(None).err().unwrap().to_string();
+    assert!(error.contains("two copies"), "{error}");
+    node.assert_restores(Some(before.time_ms()), &before);
+}
+
+#[test]
+fn a_flush_finds_a_base_of_another_writer() {
+    let site = Site::new();
+    let (node, other) = (site.start("a"), site.start("b"));
+    let index = node.step("one").applied();
+    let state = other.step("foreign");
+    assert_eq!(state.applied(), index, "only the digest tells the two apart");
+    let (last, _) = node.node.applied_state().unwrap();
+    node.folder
+        .write_base((last, state.time_ms()), state, crate::folder::Meta::default(), &|_| Ok(()))
+        .unwrap();
+    assert!(matches!(node.flush(), Err(Error::Conflict(_))));
+}
+
+#[test]
+fn a_flush_uploads_again_what_the_store_has_lost_at_its_end() {
+    let site = Site::new();
+    let node = site.start("a");
+    node.step("one");
+    let state = node.step("two");
+    fs::remove_file(site.path(&node.log().pop().unwrap())).unwrap();
+    node.flush().unwrap();
+    node.assert_restores(None, &state);
+
+    fs::remove_file(site.path(&node.log().pop().unwrap())).unwrap();
+    let drill = node.drill();
+    assert!(drill.reason.contains("the leader has uploaded"), "{drill:?}");
+    node.flush().unwrap();
+    node.assert_restores(None, &state);
 }

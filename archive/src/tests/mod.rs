@@ -177,10 +177,15 @@ impl Site {
         let of_drill = archive.clone();
         let driller: Driller = Arc::new(move |context| {
             match of_drill.folder(context.cluster).verify(&ProgressTracker::default()) {
-                Ok(restored) => {
-                    Verdict::Passed { base_index: restored.base_index, keys: restored.state.len() as u64 }
+                Ok(restored) => Verdict::Passed {
+                    base_index: restored.base_index,
+                    index: restored.index,
+                    keys: restored.state.len() as u64,
+                },
+                Err(error @ Error::Broken { reached_ms, .. }) => {
+                    Verdict::Failed { reason: error.to_string(), broken_after_ms: Some(reached_ms) }
                 }
-                Err(error) => Verdict::Failed(error.to_string()),
+                Err(error) => Verdict::Failed { reason: error.to_string(), broken_after_ms: None },
             }
         });
         let folder = archive.folder(node.identity().cluster);

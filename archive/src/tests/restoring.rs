@@ -26,6 +26,11 @@ fn every_time_gives_the_state_of_that_time() {
         node.assert_restores(Some(pair[1].time_ms() - 1), &pair[0]);
     }
     node.assert_restores(None, &states[3]);
+    let ends_early = |at_ms| node.restore(Some(at_ms)).unwrap().ends_early;
+    assert_eq!(
+        [-1, 0, 1].map(|ms| ends_early(states[3].time_ms().strict_add_signed(ms))),
+        [false, false, true]
+    );
     let [range] = node.archiver.status().restorable[..] else { panic!("not one range") };
     assert_eq!(range.to_ms, states[3].time_ms());
     assert_eq!(node.folder.survey().unwrap().restorable, [range]);
@@ -132,7 +137,10 @@ fn an_empty_node_begins_with_the_restored_state_and_keeps_it() {
     };
     let restored = new.state().unwrap();
     assert_eq!(new.restored_from.get().unwrap().cluster, old.folder.cluster.to_string());
-    let origin: vaylix_consensus::Origin = Arc::new(move || Box::pin(std::future::ready(restored.clone())));
+    let origin = vaylix_consensus::Origin {
+        restores: true,
+        state: Arc::new(move || Box::pin(std::future::ready(restored.clone()))),
+    };
     let config = || Config { origin: Some(origin.clone()), ..site.config("b") };
     let node = site.start_with(config(), &[1], ON_REQUEST);
     assert_ne!(node.folder.cluster, old.folder.cluster);

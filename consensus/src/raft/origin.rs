@@ -21,7 +21,7 @@ use crate::error::StartError;
 
 /// The state with which the new cluster begins; `None` for the empty one.
 pub(super) async fn ask(origin: Option<&Origin>) -> Option<StateView> {
-    origin?().await
+    (origin?.state)().await
 }
 
 /// Makes `members` the voters of a new cluster. With a `state`, no election has begun on return.

@@ -15,11 +15,14 @@ use std::thread;
 use std::time::Duration;
 
 use vaylix_archive::{DrillContext, Driller, Verdict};
-use vaylix_engine::progress;
+use vaylix_engine::{Kek, progress};
 use vaylix_proto::Code;
+use zeroize::Zeroizing;
 
 use super::flags::StoreFlags;
 
+/// The key in the output of a failed verification with the last time before damaged log.
+pub(crate) const BROKEN_AFTER: &str = "broken_after_ms";
 /// The exit status of a child that has reached its memory limit.
 const OUT_OF_MEMORY: i32 = 3;
 /// The server keeps this part (1/4) of the free memory, to grow meanwhile.
@@ -30,19 +33,18 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 const NICENESS: i32 = 10;
 
 /// Drills with these settings of the store.
-pub(super) fn in_child_process(store: StoreFlags) -> Driller {
+pub(super) fn in_child_process(store: StoreFlags, keys: Vec<Kek>) -> Driller {
     Arc::new(move |context| {
-        // The child reads them as an operator would after a disaster. A pipe would keep it waiting.
-        let mut files = store.archive_key_file.iter().chain(&store.archive_credentials_file);
-        if let Some(file) = files.find(|file| !file.is_file()) {
+        // A pipe would keep the child waiting.
+        if let Some(file) = store.archive_credentials_file.as_ref().filter(|file| !file.is_file()) {
             return Verdict::Skipped(format!("it reads {} again, which is no regular file", file.display()));
         }
-        run(&store.arguments(), context)
+        run(&store.arguments(), &keys, context)
             .unwrap_or_else(|error| Verdict::Skipped(format!("cannot run the drill: {error}")))
     })
 }
 
-fn run(store: &[OsString], context: &DrillContext<'_>) -> io::Result<Verdict> {
+fn run(store: &[OsString], keys: &[Kek], context: &DrillContext<'_>) -> io::Result<Verdict> {
     let memory_bytes = vaylix_access::free_memory_bytes().map_or(u64::MAX, |free| free - free / SPARED_PART);
     // This release, also after an upgrade has replaced its file.
     let program = Some(PathBuf::from("/proc/self/exe")).filter(|path| path.exists());
@@ -53,6 +55,12 @@ fn run(store: &[OsString], context: &DrillContext<'_>) -> io::Result<Verdict> {
     command.env_remove("VAYLIX_CONFIG").env_remove("RUST_LOG");
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     let (mut input, messages) = (child.stdin.take(), child.stderr.take().expect("it is piped"));
+    let line =
+        keys.iter().try_for_each(|key| write!(input.as_ref().expect("it is piped"), "{} ", *key.expose()));
+    if let Err(error) = line.and_then(|()| writeln!(input.as_ref().expect("it is piped"))) {
+        // Its exit status says why.
+        tracing::debug!(%error, "the drill has ended before it had its keys");
+    }
     let (status, last_line) = thread::scope(|scope| {
         let reader = thread::Builder::new().spawn_scoped(scope, || {
             let lines = BufReader::new(messages).lines().map_while(Result::ok);
@@ -82,20 +90,23 @@ fn run(store: &[OsString], context: &DrillContext<'_>) -> io::Result<Verdict> {
         [Code::ChecksumValidationFailure, Code::EncryptedStorageFailure, Code::RestorePointUnavailable]
             .iter()
             .any(|known| code.contains(known.code()));
-    Ok(match (status.code(), number("base_index").zip(number("keys"))) {
-        (Some(0), Some((base_index, keys))) => Verdict::Passed { base_index, keys },
+    Ok(match (status.code(), ["base_index", "restored_index", "keys"].map(number)) {
+        (Some(0), [Some(base_index), Some(index), Some(keys)]) => Verdict::Passed { base_index, index, keys },
         (Some(OUT_OF_MEMORY), _) => Verdict::Skipped(format!(
             "it needs more than the {} MiB of memory that are free: run `vaylix archive verify` elsewhere",
             memory_bytes >> 20
         )),
-        (Some(1), _) if is_of_archive => Verdict::Failed(reason.to_owned()),
+        (Some(1), _) if is_of_archive => {
+            Verdict::Failed { reason: reason.to_owned(), broken_after_ms: number(BROKEN_AFTER) }
+        }
         (Some(1), _) => Verdict::Skipped(reason.to_owned()),
         _ => Verdict::Skipped(format!("the drill has ended with {status}: {last_line}")),
     })
 }
 
-/// Makes this process the child of a drill. Call it before other threads start: they inherit the priority.
-pub(crate) fn confine(memory_bytes: u64) -> io::Result<()> {
+/// Makes this process the child of a drill, and returns the keys from the server. Call it before other threads
+/// start: they inherit the priority.
+pub(crate) fn confine(memory_bytes: u64) -> io::Result<Vec<Kek>> {
     let niceness = rustix::process::getpriority_process(None)?.max(NICENESS);
     rustix::process::setpriority_process(None, niceness)?;
     if let Err(error) = std::fs::write("/proc/self/oom_score_adj", "1000") {
@@ -115,10 +126,14 @@ pub(crate) fn confine(memory_bytes: u64) -> io::Result<()> {
             check_memory();
         }
     })?;
+    let mut line = Zeroizing::new(String::new());
+    io::stdin().read_line(&mut line)?;
+    let keys =
+        line.split_whitespace().map(Kek::from_text).collect::<Result<_, _>>().map_err(io::Error::other)?;
     thread::Builder::new().spawn(|| {
         // An error ends the input as well.
         drop(io::copy(&mut io::stdin(), &mut io::sink()));
         std::process::exit(1);
     })?;
-    Ok(())
+    Ok(keys)
 }

@@ -36,7 +36,7 @@ pub(crate) struct ArchiveFlags {
     #[arg(long, default_value_t = 24, help_heading = ARCHIVE, value_parser = hours)]
     pub(crate) archive_drill_hours: u64,
 
-    /// Let empty nodes form an empty cluster although the location has the archive of another one.
+    /// Let empty nodes form a cluster although --archive has another one than the one that they restore.
     #[arg(long, help_heading = ARCHIVE, value_parser = boolean)]
     pub(crate) archive_shared: bool,
 
@@ -110,7 +110,7 @@ impl StoreFlags {
         }
     }
 
-    /// These settings as a command line.
+    /// These settings as a command line, without the keys.
     pub(crate) fn arguments(&self) -> Vec<OsString> {
         let source = self.archive_credentials.and_then(|source| source.to_possible_value());
         let single = [
@@ -121,8 +121,7 @@ impl StoreFlags {
             ("--archive-credentials=", source.map(|source| source.get_name().into())),
             ("--archive-credentials-file=", self.archive_credentials_file.clone().map(OsString::from)),
         ];
-        let keys = self.archive_key_file.iter().map(|file| ("--archive-key-file=", Some(file.into())));
-        let given = single.into_iter().chain(keys);
+        let given = single.into_iter();
         given.filter_map(|(option, value)| Some([option.into(), value?].into_iter().collect())).collect()
     }
 }
@@ -157,7 +156,8 @@ pub(crate) struct Verify {
     #[arg(long, value_name = "ID", value_parser = parse_cluster)]
     pub(crate) cluster: Option<ClusterId>,
 
-    /// Run as the drill of a server: at a low priority, within this memory, and no longer than that server.
+    /// Run as the drill of a server: at a low priority, within this memory, and no longer than that server. The
+    /// first line of standard input has the keys.
     #[arg(long, hide = true, value_parser = any::<u64>(Bytes))]
     pub(crate) drill_memory_bytes: Option<u64>,
 

@@ -12,7 +12,7 @@ use vaylix_archive::{
     Archive, Archiver, Credentials, Error, Location, NewCluster, RestoreRequest, RestoredFrom, S3Settings,
     Schedule,
 };
-use vaylix_consensus::{Node, Origin};
+use vaylix_consensus::{BoxFuture, Node, Origin};
 use vaylix_engine::Kek;
 use vaylix_engine::progress::ProgressTracker;
 
@@ -66,6 +66,7 @@ pub(crate) struct Setup {
     archive: Option<Archive>,
     restore: Option<RestoreRequest>,
     store: StoreFlags,
+    keys: Vec<Kek>,
     schedule: Schedule,
     is_shared: bool,
     restored_from: Arc<OnceLock<RestoredFrom>>,
@@ -95,6 +96,7 @@ impl Setup {
                 drill_interval: unless_zero(flags.archive_drill_hours * 60 * 60),
             },
             store,
+            keys,
             is_shared: flags.archive_shared,
             restored_from: Arc::default(),
             refusals: mpsc::channel(1),
@@ -113,7 +115,8 @@ impl Setup {
             return None;
         }
         let refusals = self.refusals.0.clone();
-        Some(Arc::new(move || {
+        let restores = new.restore.is_some();
+        let state = Arc::new(move || -> BoxFuture<'static, _> {
             let (new, refusals) = (new.clone(), refusals.clone());
             Box::pin(async move {
                 let (done, state) = oneshot::channel();
@@ -129,7 +132,8 @@ impl Setup {
                 drop(refusals.send(refusal).await);
                 std::future::pending().await
             })
-        }))
+        });
+        Some(Origin { restores, state })
     }
 
     /// Returns when this node must not form its cluster. The server then ends, with the node still empty.
@@ -144,7 +148,7 @@ impl Setup {
         }
         let Some(archive) = self.archive.clone() else { return Ok(None) };
         tracing::info!(location = %archive.location(), "the leader archives the log");
-        let driller = drill::in_child_process(self.store.clone());
+        let driller = drill::in_child_process(self.store.clone(), self.keys.clone());
         let archiver =
             Archiver::start(node.clone(), archive, self.schedule, driller, self.restored_from.clone());
         let archiver = archiver.map_err(ServerError::Runtime)?;

@@ -6,27 +6,31 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use vaylix_archive::{Archive, DrillOutcome, Error, Restored, Survey, shown_time};
-use vaylix_engine::dump;
 use vaylix_engine::progress::ProgressTracker;
+use vaylix_engine::{Kek, dump};
 use vaylix_settings::shown;
 
-use super::{line, or_none};
+use super::{line, or_none, print};
 use crate::archive::flags::{ArchiveCommand, ArchiveFlags, Export, StoreFlags, Verify};
 use crate::archive::{self, drill};
 use crate::error::{ServerError, refuse};
 
 pub(super) fn run(command: ArchiveCommand, server: &ArchiveFlags) -> Result<String, ServerError> {
-    let open = |store: StoreFlags| {
+    let open = |store: StoreFlags, keys: Option<Vec<Kek>>| {
         let store = store.or(&server.store);
         let Some(location) = &store.archive else { return refuse("name the location with --archive") };
-        archive::open(location, &store, archive::keys(&store)?)
+        archive::open(location, &store, keys.map_or_else(|| archive::keys(&store), Ok)?)
     };
     let tracker = ProgressTracker::default();
     match command {
-        ArchiveCommand::List(store) => list(&open(store)?),
+        ArchiveCommand::List(store) => list(&open(store, None)?),
         ArchiveCommand::Verify(Verify { cluster, drill_memory_bytes, store }) => {
-            drill_memory_bytes.map(drill::confine).transpose().map_err(ServerError::Runtime)?;
-            let restored = open(store)?.choose(cluster, "--cluster")?.verify(&tracker)?;
+            let keys = drill_memory_bytes.map(drill::confine).transpose().map_err(ServerError::Runtime)?;
+            let verified = open(store, keys)?.choose(cluster, "--cluster")?.verify(&tracker);
+            if let Err(Error::Broken { reached_ms, .. }) = &verified {
+                print(&format!("{}={reached_ms}\n", drill::BROKEN_AFTER))?;
+            }
+            let restored = verified?;
             Ok(summary(&restored, restored.state.len() as u64))
         }
         ArchiveCommand::Export(Export { to, at, prefix, cluster, store }) => {
@@ -37,7 +41,14 @@ pub(super) fn run(command: ArchiveCommand, server: &ArchiveFlags) -> Result<Stri
             if to.symlink_metadata().is_ok() {
                 return Err(not_written(&to)(io::ErrorKind::AlreadyExists.into()));
             }
-            let restored = open(store)?.choose(cluster, "--cluster")?.restore(at, &tracker)?;
+            let restored = open(store, None)?.choose(cluster, "--cluster")?.restore(at, &tracker)?;
+            // Applied with --prune, an older state would delete keys that existed at that time.
+            if restored.ends_early {
+                let end = shown_time(restored.time_ms);
+                let problem =
+                    format!("the archive ends at {end}, before --at: leave that out for the newest state");
+                return Err(Error::Unavailable(problem).into());
+            }
             let keys = export(&restored, at.unwrap_or(restored.time_ms), &prefix, &to)?;
             Ok(summary(&restored, keys))
         }

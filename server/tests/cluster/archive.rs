@@ -105,6 +105,14 @@ fn empty_nodes_rebuild_the_cluster_of_a_time_with_its_users() {
     drop(empty);
 
     let restore = ["--restore-from", &place.location, "--restore-at", &time];
+    let mut mixed = Cluster::prepare(3, &[]);
+    mixed.nodes[1].add_flags(&[&restore[..], &["--archive-key-file", &place.key]].concat());
+    mixed.start_all();
+    until("the first node forms no empty cluster", || {
+        mixed.log(0).iter().any(|line| line.contains("was started with --restore-from")).then_some(())
+    });
+    drop(mixed);
+
     let mut new = Cluster::start(3, &[&place.flags()[..], &restore].concat());
     new.expect_everywhere("early", b"2");
     for node in &new.nodes {
@@ -121,6 +129,21 @@ fn empty_nodes_rebuild_the_cluster_of_a_time_with_its_users() {
     let (status, listed) = place.tool(&["list"]);
     assert!(status == Some(0) && listed.contains("cluster_count=2\n"), "{listed}");
     assert_eq!(listed.matches("restored_from=none").count(), 1, "{listed}");
+
+    // Settings that are left from this rebuild do not bring back the cluster before it.
+    let origins = listed.lines().filter_map(|line| line.strip_prefix("restored_from=")?.split_once(" at "));
+    let old_id = origins.map(|(id, _)| id).next().unwrap();
+    let elsewhere = Place::new();
+    let again = |archive: &str, more: &[&str]| {
+        let flags = ["--archive", archive, "--archive-key-file", &place.key, "--restore-cluster", old_id];
+        Server::start(&[&flags[..], &restore, more].concat())
+    };
+    succeed(&again(&elsewhere.location, &[]).unwrap(), &["archive", "flush"]);
+    for archive in [&place.location, &elsewhere.location] {
+        let refusal = format!("{:#}", again(archive, &[]).unwrap_err());
+        assert!(refusal.contains("may have followed"), "{refusal}");
+    }
+    again(&place.location, &["--archive-shared"]).unwrap();
 }
 
 #[test]
@@ -144,12 +167,17 @@ fn a_follower_with_another_key_shows_that_before_it_leads() {
 fn a_single_server_exports_a_prefix_drills_and_is_rebuilt() {
     let place = Place::new();
     let old = Server::start(&[&place.flags()[..], &["--metrics-bind", "127.0.0.1:0"]].concat()).unwrap();
+    succeed(&old, &["prefix", "set", "shop/", "--history", "90d"]);
     for key in ["shoes", "shop/a", "shop/b", "shopping"] {
         succeed(&old, &["key", "put", key, "old"]);
     }
     let time = newest_time(&old);
     succeed(&old, &["key", "put", "shop/a", "new"]);
+    // A drill has the keys of its server, whatever has become of their files.
+    let moved = place.root.path().join("moved");
+    fs::rename(&place.key, &moved).unwrap();
     assert!(succeed(&old, &["archive", "drill"]).contains("passed: 4 keys"));
+    fs::rename(&moved, &place.key).unwrap();
 
     let file = place.root.path().join("old.json");
     let export =
@@ -161,6 +189,9 @@ fn a_single_server_exports_a_prefix_drills_and_is_rebuilt() {
     assert_eq!(exported.matches(r#""value_base64":"b2xk""#).count(), 2, "{exported}");
     assert_eq!((export("").0, fs::read_to_string(&file).unwrap()), (Some(1), exported));
 
+    let late = place.tool(&["export", "--at", "0s", "--to", moved.to_str().unwrap()]);
+    assert!(late.1.contains("the archive ends at") && !moved.exists(), "{late:?}");
+
     let (status, said) = place.tool(&["verify", "--drill-memory-bytes", "1"]);
     assert_eq!(status, Some(3), "a drill ends itself at its limit: {said}");
 
@@ -170,15 +201,26 @@ fn a_single_server_exports_a_prefix_drills_and_is_rebuilt() {
     assert!(refusal.contains("ENG-008"), "{refusal}");
     let new = Server::start_in(&data, &restore(&place.key)).unwrap();
     assert!(succeed(&new, &["key", "get", "shop/a", "--raw"]).starts_with("new"));
+    let history = ["key", "history", "shop/a"];
+    assert_eq!(succeed(&new, &history), succeed(&old, &history));
     assert_eq!(ctl(&new, &["archive", "status"]).0, Some(1), "it has no archive of its own");
     assert!(ctl(&new, &["archive", "flush"]).1.contains("SRV-104"));
+
+    succeed(&old, &["key", "put", "shop/c", "new"]);
+    let apply = ["--format", "backup", "--strip", "shop/", "--prefix", "shop/", "--prune", "--yes"];
+    succeed(&old, &[&["key", "apply", file.to_str().unwrap()], &apply[..]].concat());
+    assert!(succeed(&old, &["key", "get", "shop/a", "--raw"]).starts_with("old"));
+    assert_eq!(ctl(&old, &["key", "get", "shop/c"]).0, Some(1));
+    succeed(&old, &["archive", "flush"]);
 
     let folder = fs::read_dir(place.root.path().join("archive")).unwrap().next().unwrap().unwrap().path();
     let log = fs::read_dir(folder.join("log")).unwrap().map(|entry| entry.unwrap().path());
     fs::write(log.max().unwrap(), "damaged").unwrap();
     let (status, said) = ctl(&old, &["archive", "drill"]);
     assert!(status == Some(1) && said.contains("failed: ") && said.contains("is damaged"), "{said}");
-    assert_eq!(metric(&old, "vaylix_archive_drill_failed").unwrap(), "1");
+    for name in ["vaylix_archive_drill_failed", "vaylix_archive_gaps_total"] {
+        assert_eq!(metric(&old, name).unwrap(), "1", "{name}");
+    }
     succeed(&old, &["archive", "drill"]);
 }
 

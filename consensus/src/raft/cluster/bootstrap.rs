@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use super::super::{Member, origin};
 use super::rpc::{ClusterRequest, NodeInfo};
 use super::{Cluster, ClusterError, RpcError};
-use crate::config::{Origin, Seed};
+use crate::config::Seed;
 use crate::error::StartError;
 use crate::identity::ClusterId;
 use crate::limits::PEER_REQUEST_TIME_MAX;
@@ -32,11 +32,11 @@ const RECONCILE_INTERVAL: Duration = Duration::from_secs(2);
 const LOG_EVERY_ROUNDS: u32 = 150;
 
 /// Runs until this node is a member, and then keeps its membership up to date until the node stops.
-pub(super) async fn run(cluster: Cluster, origin: Option<Origin>) {
+pub(super) async fn run(cluster: Cluster) {
     let mut rounds = 0_u32;
     let mut logged = None;
     while !cluster.is_initialized() {
-        if let Err(obstacle) = discover(&cluster, origin.as_ref()).await
+        if let Err(obstacle) = discover(&cluster).await
             && (logged.as_ref() != Some(&obstacle) || rounds.is_multiple_of(LOG_EVERY_ROUNDS))
         {
             tracing::info!("not part of a cluster yet: {obstacle}");
@@ -181,7 +181,7 @@ async fn reconcile_membership(cluster: &Cluster) -> Result<(), ClusterError> {
 }
 
 /// One round of discovery. Fails with the reason why this node has no cluster yet.
-async fn discover(cluster: &Cluster, origin: Option<&Origin>) -> Result<(), ClusterError> {
+async fn discover(cluster: &Cluster) -> Result<(), ClusterError> {
     let seeds = &cluster.0.config.seeds;
     let mut responses = query_seeds(cluster);
     let mut present = Vec::new();
@@ -214,7 +214,10 @@ async fn discover(cluster: &Cluster, origin: Option<&Origin>) -> Result<(), Clus
     if first != Some(&cluster.0.config.name) {
         return Err(ClusterError::NotFirstSeed);
     }
-    initialize_cluster(cluster, &present, origin).await
+    if let Some((seed, _)) = present.iter().find(|(_, info)| info.restores && !cluster.restores()) {
+        return Err(ClusterError::OnlyOtherRestores(seed.name.clone()));
+    }
+    initialize_cluster(cluster, &present).await
 }
 
 /// Checks that a seed without a log agrees with this node on the cluster to bootstrap.
@@ -229,11 +232,7 @@ fn check_seed(cluster: &Cluster, seed: &Seed, info: &NodeInfo) -> Result<(), Clu
     Ok(())
 }
 
-async fn initialize_cluster(
-    cluster: &Cluster,
-    others: &[(Seed, NodeInfo)],
-    origin: Option<&Origin>,
-) -> Result<(), ClusterError> {
+async fn initialize_cluster(cluster: &Cluster, others: &[(Seed, NodeInfo)]) -> Result<(), ClusterError> {
     let mut members = BTreeMap::from([(cluster.id(), cluster.as_member())]);
     for (seed, info) in others {
         members.insert(info.node, Member { addr: seed.address.clone(), name: seed.name.clone() });
@@ -241,7 +240,7 @@ async fn initialize_cluster(
     if members.len() != others.len() + 1 {
         return Err(ClusterError::SameId);
     }
-    let state = origin::ask(origin).await;
+    let state = origin::ask(cluster.0.origin.as_ref()).await;
     let log_store = cluster.0.log_store.clone();
     let adopted = tokio::task::spawn_blocking(move || {
         let id = ClusterId::generate().map_err(ClusterError::failed)?;

@@ -93,6 +93,10 @@ pub(crate) enum ClusterError {
     NoSeeds { name: String, address: String },
     #[error("waiting for the first node of --cluster-peers to bootstrap the cluster")]
     NotFirstSeed,
+    #[error(
+        "{0} was started with --restore-from: start this node with it too, because it is the one that restores"
+    )]
+    OnlyOtherRestores(String),
     #[error("two nodes have the same id: one of them has a copy of the other's data directory")]
     SameId,
     #[error("added to the cluster; waiting for the log")]

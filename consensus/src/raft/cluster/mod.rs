@@ -132,6 +132,7 @@ pub(crate) struct Cluster(Arc<Inner>);
 pub(crate) struct Inner {
     pub(crate) config: ClusterConfig,
     pub(crate) timing: Timing,
+    origin: Option<Origin>,
     pub(crate) raft: Raft,
     pub(crate) applied_state: Arc<AppliedState>,
     pub(crate) leadership_state: Arc<LeadershipState>,
@@ -190,6 +191,7 @@ impl Cluster {
         let cluster = Self(Arc::new(Inner {
             config,
             timing,
+            origin,
             raft: node.raft.clone(),
             applied_state: node.applied_state.clone(),
             leadership_state: node.leadership_state.clone(),
@@ -223,7 +225,7 @@ impl Cluster {
             spawn("leader loss task", Box::pin(leader_loss::run(cluster.clone()))),
             spawn("disk speed task", Box::pin(disk_speed::run(cluster.clone()))),
             spawn("time task", Box::pin(time_sync::run(cluster.clone()))),
-            spawn("bootstrap task", Box::pin(bootstrap::run(cluster.clone(), origin))),
+            spawn("bootstrap task", Box::pin(bootstrap::run(cluster.clone()))),
             spawn("state check task", Box::pin(state_check::run(cluster.clone()))),
             spawn("state repair task", Box::pin(state_repair::run(cluster.clone()))),
             spawn(
@@ -524,6 +526,10 @@ impl Cluster {
         metrics.last_log_index.is_some() || metrics.vote != openraft::Vote::default()
     }
 
+    fn restores(&self) -> bool {
+        self.0.origin.as_ref().is_some_and(|origin| origin.restores)
+    }
+
     fn node_info(&self) -> NodeInfo {
         let identity = self.0.log_store.identity();
         let log_time = &self.0.leadership_state.log_time;
@@ -541,6 +547,7 @@ impl Cluster {
             clock_ms: Some(clock::now_ms()),
             forwards: self.executes_forwarded(),
             forwards_commands: self.executes_forwarded(),
+            restores: self.restores(),
             level: self.supported_level().get(),
             release: Some(env!("CARGO_PKG_VERSION").to_owned()),
         }

@@ -95,6 +95,9 @@ pub(super) struct NodeInfo {
     /// Whether those requests may be commands. Releases up to 0.11 do not send it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) forwards_commands: bool,
+    /// Whether the node is to be part of a restored cluster, and of no empty one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) restores: bool,
     /// The highest feature level that the node supports. Earlier releases do not send it.
     #[serde(default, skip_serializing_if = "is_base")]
     pub(super) level: u8,

@@ -126,6 +126,11 @@ impl Node {
         self.try_wipe().expect("the directory is removed");
     }
 
+    /// Gives the node more flags for its next start.
+    pub fn add_flags(&mut self, flags: &[&str]) {
+        self.flags.extend(flags.iter().map(|flag| (*flag).to_owned()));
+    }
+
     /// Gives one of its flags another value.
     pub fn replace_flag(&mut self, name: &str, value: &str) {
         let at = self.flags.iter().position(|flag| flag == name).expect("the flag is there");

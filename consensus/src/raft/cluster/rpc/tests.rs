@@ -52,6 +52,7 @@ fn requests_between_nodes_are_encoded_as_they_were_released() {
         clock_ms: None,
         forwards: false,
         forwards_commands: false,
+        restores: false,
         level: 0,
         release: None,
     };
