@@ -11,7 +11,8 @@ use vaylix_consensus::{BoxFuture, ClusterId, Consistency, Node, ReadError};
 
 use crate::error::{Error, Result};
 use crate::folder::{Archive, Drill, RestoredFrom};
-use crate::limits::{CHECK_INTERVAL, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, STANDBY_INTERVAL, STOP_TIME_MAX};
+use crate::follower::Follower;
+use crate::limits::{RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, STANDBY_INTERVAL, STOP_TIME_MAX};
 use crate::location::Location;
 use crate::survey::Range;
 use crate::uploader::Uploader;
@@ -259,7 +260,7 @@ impl Archiver {
             });
             if tokio::time::timeout(STOP_TIME_MAX, done).await.is_err() {
                 tracing::warn!(
-                    "stopping with entries that are not archived yet: the next leader uploads them"
+                    "stopping with entries that are not archived yet: the next leader or the next start uploads them"
                 );
             }
             self.0.is_stopped.store(true, Ordering::Release);
@@ -330,7 +331,7 @@ fn run(shared: &Arc<Shared>, woken: &Receiver<()>) {
                 let status = Status { error, gaps, ..Status::default() };
                 *published = Published { status, answered_flush, ..Published::default() };
             });
-            (Phase::Standby, follower.check(shared), None)
+            (Phase::Standby, follower.check(&shared.node, &shared.archive, Instant::now()), None)
         };
         let has_succeeded = attempt.is_ok();
         let error = attempt.err().or(beside);
@@ -375,49 +376,5 @@ fn log_change(before: Option<&Error>, now: Option<&Error>) {
             tracing::warn!(code = %error.code(), %error, "the archive is failing; writes go on; will retry");
         }
         None => tracing::info!("the archive works again"),
-    }
-}
-
-/// Shows wrong keys, credentials or mounts of a node before it leads.
-#[derive(Default)]
-struct Follower {
-    next_check: Option<Instant>,
-    error: Option<Error>,
-    backoff: Backoff,
-    /// Since when the folder has had no base.
-    empty_since: Option<Instant>,
-}
-
-impl Follower {
-    /// Reads the head of the newest base, if that is due. Returns the result of the last check.
-    fn check(&mut self, shared: &Shared) -> Result<()> {
-        let cluster = shared.node.identity().cluster;
-        // Without another leader this node may be the next one, and must not be waiting for the store then.
-        let is_due =
-            self.next_check.is_none_or(|due| due <= Instant::now()) && shared.node.leader().is_some();
-        if is_due && cluster != ClusterId::NONE {
-            self.error = self.read_newest(shared, cluster).err();
-            let is_unsettled = self.error.is_some() || self.empty_since.is_some();
-            if !is_unsettled {
-                self.backoff = Backoff::default();
-            }
-            self.next_check =
-                Some(Instant::now() + if is_unsettled { self.backoff.next() } else { CHECK_INTERVAL });
-        }
-        self.error.clone().map_or(Ok(()), Err)
-    }
-
-    fn read_newest(&mut self, shared: &Shared, cluster: ClusterId) -> Result<()> {
-        let folder = shared.archive.folder(cluster);
-        if let Some(newest) = folder.bases()?.last() {
-            self.empty_since = None;
-            return folder.head(newest).map(drop);
-        }
-        // The leader may be uploading the first one.
-        if self.empty_since.get_or_insert_with(Instant::now).elapsed() < CHECK_INTERVAL {
-            return Ok(());
-        }
-        let location = &shared.archive.location;
-        Err(Error::Refused(format!("{location} has no base of this cluster: all nodes need the same store")))
     }
 }

@@ -27,7 +27,7 @@ use vaylix_engine::state::{StateDigest, StateView};
 use vaylix_engine::wal::{Record, RecordId};
 use vaylix_engine::{Kek, StorageError};
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, one_line};
 use crate::limits::{FETCH_OBJECTS_MAX, HEAD_BYTES_MAX, LISTED_MAX, OBJECT_BYTES_MAX, PART_BYTES};
 use crate::location::{Location, parse_cluster};
 use crate::store::{self, Listed, S3Settings, Store, Upload};
@@ -85,6 +85,21 @@ impl Archive {
         Ok(folders)
     }
 
+    /// What the location has in the place of an archive, if that tells where one may be.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub fn hint(&self) -> Result<Option<String>> {
+        let names = self.store.folders()?;
+        Ok(match names.len() {
+            0 => None,
+            _ if names.iter().any(|name| name == BASE) => {
+                Some("it is the folder of one cluster; name its parent".into())
+            }
+            _ => Some(format!("it has the folders {}", one_line(&names.join(", ")))),
+        })
+    }
+
     /// The folder of `cluster`, or else the only one. `option` is how the operator names a cluster.
     ///
     /// # Errors
@@ -93,7 +108,10 @@ impl Archive {
         let (folders, location) = (self.folders()?, &self.location);
         let ids = folders.iter().map(|folder| folder.cluster.to_string()).collect::<Vec<_>>().join(", ");
         let problem = match (cluster, &folders[..]) {
-            (_, []) => format!("{location} has no archive"),
+            (_, []) => format!(
+                "{location} has no archive{}",
+                self.hint()?.map(|hint| format!(": {hint}")).unwrap_or_default()
+            ),
             (None, [only]) => return Ok(only.clone()),
             (None, _) => format!(
                 "{location} has several clusters: choose one of {ids} with {option}; `vaylix archive list` \
@@ -166,6 +184,8 @@ pub(crate) struct Meta {
     /// The name below the location, with the cluster.
     pub(crate) name: String,
     pub(crate) chain: Chain,
+    /// The log objects of the chain up to its last entry. So a listing shows whether one is missing.
+    pub(crate) ordinal: u64,
     /// The digest of the state after the last entry. Empty in the log objects of a backlog.
     #[serde(with = "serde_bytes")]
     pub(crate) digest: Vec<u8>,
@@ -207,7 +227,10 @@ impl Object {
         }
         match std::error::Error::source(&error).and_then(|source| source.downcast_ref()) {
             Some(UnknownKey(key)) => Error::UnknownKey { name: self.name.clone(), key: *key },
-            None => self.damaged(format!("is damaged, or of a later release ({})", error.message())),
+            None => self.damaged(format!(
+                "is damaged, or of a later release ({})",
+                error.message().replace("snapshot", "object")
+            )),
         }
     }
 }

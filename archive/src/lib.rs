@@ -6,6 +6,7 @@
 //! | `folder` | the objects of one cluster: names and formats |
 //! | `archiver` | the handle of a running node: status, flush, drills |
 //! | `uploader` | what the leader does, and why leaders need no lease |
+//! | `follower` | what the other nodes check |
 //! | `restore` | a state from a base and the log, checked against the digests |
 //! | `survey` | what a folder can restore |
 //! | `retention` | deletes what no restorable time needs |
@@ -17,6 +18,7 @@
 mod archiver;
 mod error;
 mod folder;
+mod follower;
 mod job;
 mod limits;
 mod location;

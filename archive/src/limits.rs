@@ -41,6 +41,8 @@ pub(crate) const REQUEST_RETRY_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// How often each node reads the head of the newest base.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// How often a follower checks that its store gets the log. That takes a listing.
+pub(crate) const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// How often a follower checks whether it leads.
 pub(crate) const STANDBY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a stopping leader uploads what is left.

@@ -1,10 +1,10 @@
-//! What a folder can restore, by the heads of its bases and the end of its log. A log object that is missing
-//! between them shows only after a drill has missed it.
+//! What a folder can restore, by the heads of its bases and the end of its log. Damage within objects, and a log
+//! object that is missing before the newest base, show only after a drill has met them.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::folder::{Chain, DRILL, Drill, DrillOutcome, Folder, LOG, Object, ObjectHead, RestoredFrom};
 use crate::limits::{DRILLS_READ_MAX, LOG_ENTRIES_MAX, TAIL_OBJECTS_MAX};
 
@@ -31,7 +31,7 @@ pub struct Survey {
     /// When the last drill ended that passed.
     pub drill_passed_ms: Option<u64>,
     /// The objects that it has read and cannot use.
-    pub problems: Vec<crate::Error>,
+    pub problems: Vec<Error>,
 }
 
 /// The end of the archived log.
@@ -41,11 +41,18 @@ pub(crate) struct End {
     /// The latest time up to which the log is known.
     pub(crate) time_ms: u64,
     pub(crate) chain: Chain,
+    /// The log objects of the chain.
+    pub(crate) ordinal: u64,
 }
 
 impl End {
     pub(crate) fn of(head: &ObjectHead) -> Self {
-        Self { index: head.last.index, time_ms: head.time_ms, chain: head.meta.chain }
+        Self {
+            index: head.last.index,
+            time_ms: head.time_ms,
+            chain: head.meta.chain,
+            ordinal: head.meta.ordinal,
+        }
     }
 }
 
@@ -54,16 +61,15 @@ impl End {
 pub(crate) struct Tail {
     /// The last objects, oldest first.
     pub(crate) last: VecDeque<Object>,
-    /// The objects after the base, and their size.
-    pub(crate) count: u64,
-    pub(crate) size_bytes: u64,
+    /// The first entry and the size of each object after the base.
+    pub(crate) after: Vec<(u64, u64)>,
 }
 
 impl Folder {
     /// Reads the heads of all bases, the end of the log and the last drills.
     ///
     /// # Errors
-    /// [`Error::Store`](crate::Error::Store).
+    /// [`Error::Store`].
     pub fn survey(&self) -> Result<Survey> {
         let bases = self.bases()?;
         let mut problems = Vec::new();
@@ -73,7 +79,15 @@ impl Folder {
         let heads = intact(self.heads(&bases)?);
         let mut tail = self.tail(heads.last().map_or(0, |base| base.last.index))?;
         let log = intact(self.heads(tail.last.make_contiguous())?);
-        let end = log.last().into_iter().chain(heads.last()).map(End::of).max_by_key(|end| end.index);
+        let mut end = log.last().into_iter().chain(heads.last()).map(End::of).max_by_key(|end| end.index);
+        if let Some((base, end)) = heads.last().zip(end.as_mut())
+            && self.find_hole(base, &tail)?.is_some()
+            // The first listing may have missed an object that was created meanwhile.
+            && let Some((time_ms, missing)) = self.find_hole(base, &self.tail(base.last.index)?)?
+        {
+            end.time_ms = time_ms;
+            problems.push(missing);
+        }
         let (last_drill, drill_passed_ms) = self.drills()?;
         Ok(Survey {
             origin: heads.iter().find_map(|base| base.meta.origin.clone()),
@@ -91,8 +105,7 @@ impl Folder {
         self.list(LOG, base.saturating_sub(LOG_ENTRIES_MAX), |page| {
             for object in page {
                 if object.number > base {
-                    tail.count += 1;
-                    tail.size_bytes = tail.size_bytes.saturating_add(object.size_bytes);
+                    tail.after.push((object.number, object.size_bytes));
                 }
                 if tail.last.len() == TAIL_OBJECTS_MAX {
                     tail.last.pop_front();
@@ -102,6 +115,37 @@ impl Folder {
             Ok(ControlFlow::Continue(()))
         })?;
         Ok(tail)
+    }
+
+    /// If a log object between `base` and the last one is missing: the last time before it, and its name.
+    pub(crate) fn find_hole(&self, base: &ObjectHead, tail: &Tail) -> Result<Option<(u64, Error)>> {
+        // The end of the object at this position, unless objects are missing before it.
+        let whole_end = |at: usize| {
+            let (number, size_bytes) = tail.after[at];
+            let object =
+                Object { name: self.name(LOG, number), number, time_ms: 0, size_bytes, modified_ms: 0 };
+            let head = self.heads(&[object])?.pop().and_then(Result::ok);
+            let is_after_hole = |head: &ObjectHead| {
+                head.meta.chain == base.meta.chain && head.meta.ordinal > base.meta.ordinal + at as u64 + 1
+            };
+            Ok::<_, Error>(head.map(|head| (!is_after_hole(&head)).then(|| End::of(&head))))
+        };
+        let Some(mut after_hole) = tail.after.len().checked_sub(1) else { return Ok(None) };
+        if !matches!(whole_end(after_hole)?, Some(None)) {
+            return Ok(None);
+        }
+        let (mut whole, mut end) = (0, End::of(base));
+        while whole < after_hole {
+            let at = usize::midpoint(whole, after_hole);
+            match whole_end(at)?.flatten() {
+                Some(found) => (whole, end) = (at + 1, found),
+                None => after_hole = at,
+            }
+        }
+        Ok(Some((
+            end.time_ms,
+            Error::Damaged { name: self.name(LOG, end.index + 1), problem: "is missing".into() },
+        )))
     }
 
     /// The last drill that can be read, and when the last one ended that passed.

@@ -34,7 +34,7 @@ use crate::limits::{
 };
 use crate::restore::is_change;
 use crate::shown_time;
-use crate::survey::{End, restorable};
+use crate::survey::{End, Tail, restorable};
 
 /// The file in the data directory that remembers a conflict: the location, and in a second line the object.
 /// Once the node has purged its log, it could not find the conflict again, and would upload a base.
@@ -110,8 +110,8 @@ impl Uploader {
         }
     }
 
-    /// Uploads what is applied, and starts what is due. A flush also checks that the base and the last
-    /// log object are still there.
+    /// Uploads what is applied, and starts what is due. A flush also checks that the newest base and the log
+    /// after it are still there.
     pub(crate) fn attempt(&mut self, is_flush: bool) -> Result<()> {
         if let Some(conflict) = &self.conflict {
             return Err(conflict.clone());
@@ -144,6 +144,9 @@ impl Uploader {
         // Whether a base is due depends on those in the store. Only a flush and a job wait for them.
         if self.refreshed.is_none() {
             self.refresh()?;
+        }
+        if is_flush && let Some(base) = self.base() {
+            self.repair_hole(&self.folder.tail(base.last.index)?)?;
         }
         let uploaded = self.probe().and_then(|()| self.upload());
         // Also after a failure of the store: only the retention after a drill frees one that is full.
@@ -269,8 +272,20 @@ impl Uploader {
             }
         }
         self.base_bytes = base.map_or(0, |base| base.size_bytes);
-        (self.log_objects, self.log_bytes) = (tail.count, tail.size_bytes);
+        (self.log_objects, self.log_bytes) =
+            (tail.after.len() as u64, tail.after.iter().map(|(_, bytes)| bytes).sum());
         (self.end, self.is_located, self.refreshed) = (end, true, Some(Instant::now()));
+        self.repair_hole(&tail)
+    }
+
+    /// Has a base follow if the log after the newest one lacks an object.
+    fn repair_hole(&mut self, tail: &Tail) -> Result<()> {
+        let Some(base) = self.base().filter(|_| !self.needs_repair) else { return Ok(()) };
+        if let Some((time_ms, error)) = self.folder.find_hole(base, tail)? {
+            tracing::error!(%error, after = shown_time(time_ms), "the archive has a gap; uploading a base");
+            (self.needs_repair, self.is_repairing, self.broken_after_ms) = (true, false, Some(time_ms));
+            self.shared.update(|status| status.gaps += 1);
+        }
         Ok(())
     }
 
@@ -355,8 +370,13 @@ impl Uploader {
         let (digest, time_ms) = (state.digest(), self.shared.now_ms().max(state.time_ms()));
         if self.end.is_none() {
             let gap_from_ms = self.gap_from_ms.take();
-            self.end =
-                Some(End { index: last.index, time_ms, chain: Chain { after: last.index, gap_from_ms } });
+            self.end = Some(End {
+                index: last.index,
+                time_ms,
+                chain: Chain { after: last.index, gap_from_ms },
+                ordinal: 0,
+            });
+            tracing::info!(index = last.index, "the archived log begins here");
             self.shared.update(|status| status.gaps += u64::from(gap_from_ms.is_some()));
         }
         let state = starts_base.then_some(state);
@@ -367,7 +387,7 @@ impl Uploader {
         let Some(end) = self.end else { return Ok(()) };
         self.set_pending_since(began_ms);
         match state.filter(|_| end.index == last.index) {
-            Some(state) => self.start_base(last, time_ms, end.chain, state),
+            Some(state) => self.start_base(last, time_ms, end, state),
             None => Ok(()),
         }
     }
@@ -395,8 +415,13 @@ impl Uploader {
         let changed = records.iter().rfind(|record| is_change(record));
         let time_ms = changed.map_or(0, |record| record.time_ms).max(end.time_ms);
         let digest = if index == last { digest.as_bytes().to_vec() } else { Vec::new() };
-        if self.folder.write_log(&records, time_ms, Meta { chain: end.chain, digest, ..Meta::default() })? {
-            self.end = Some(End { index, time_ms, ..end });
+        let ordinal = end.ordinal + 1;
+        if self.folder.write_log(
+            &records,
+            time_ms,
+            Meta { chain: end.chain, ordinal, digest, ..Meta::default() },
+        )? {
+            self.end = Some(End { index, time_ms, ordinal, ..end });
             self.last_log = Some(self.folder.name(LOG, first));
             self.log_objects += 1;
             self.log_bytes += records.iter().map(|record| record.body.len() as u64).sum::<u64>();
@@ -442,12 +467,19 @@ impl Uploader {
             || index > base.last.index && now_ms.saturating_sub(base.time_ms) >= BASE_AFTER_MS
     }
 
-    fn start_base(&mut self, last: RecordId, time_ms: u64, chain: Chain, state: StateView) -> Result<()> {
+    fn start_base(&mut self, last: RecordId, time_ms: u64, end: End, state: StateView) -> Result<()> {
         // Two bases of one entry differ in their times.
         let time_ms = time_ms.max(self.base().map_or(0, |base| base.time_ms + 1));
         let origin = self.shared.restored_from.get().or_else(|| self.base()?.meta.origin.as_ref()).cloned();
         let (is_repair, broken_after_ms) = (self.needs_repair, self.broken_after_ms);
-        let meta = Meta { chain, origin, is_repair, broken_after_ms, ..Meta::default() };
+        let meta = Meta {
+            chain: end.chain,
+            ordinal: end.ordinal,
+            origin,
+            is_repair,
+            broken_after_ms,
+            ..Meta::default()
+        };
         // Until this base is there, no new write is safe.
         let pause_factor = if self.is_restorable() { 1.0 } else { 0.0 };
         let (shared, folder) = (self.shared.clone(), self.folder.clone());

@@ -120,7 +120,7 @@ impl Kek {
         if metadata.is_file() && metadata.mode() & OTHERS != 0 {
             tracing::warn!(
                 file = %path.display(), mode = format_args!("{:04o}", metadata.mode() & 0o7777),
-                "key-encryption key file is readable by other users: set its mode to 0400"
+                "key file is readable by other users: set its mode to 0400"
             );
         }
         // Allocated in full, so that no part of the key stays behind in a smaller buffer that was freed.

@@ -111,6 +111,7 @@ fn texts(value: DeValue<'_>, many: bool) -> Result<Vec<String>, String> {
     let scalar = |value: DeValue<'_>| match value {
         DeValue::String(text) => Ok(text.into_owned()),
         DeValue::Boolean(flag) => Ok(flag.to_string()),
+        DeValue::Datetime(time) => Ok(time.to_string()),
         // In any base.
         DeValue::Integer(number) => i128::from_str_radix(&number.as_str().replace('_', ""), number.radix())
             .map(|number| number.to_string())
@@ -149,6 +150,10 @@ mod tests {
     fn values_of_every_kind_become_defaults() {
         let file = read("port = 0x10\nnode-id = 'n1'\npeers = ['a@b:1', 'c@d:2']\nssl = true\n").unwrap();
         assert!(file.sets("port") && !file.sets("config"));
+        assert_eq!(
+            read("node-id = 2026-01-31T08:00:00Z").unwrap().values["node-id"],
+            ["2026-01-31T08:00:00Z"]
+        );
         let with = |arguments: &[&str]| {
             file.apply(command()).get_matches_from(std::iter::once(&"test").chain(arguments).copied())
         };

@@ -129,3 +129,30 @@ fn a_leader_continues_after_a_damaged_last_object_or_base() {
         assert_eq!(node.drill().outcome, DrillOutcome::Passed);
     }
 }
+
+#[test]
+fn a_listing_a_flush_and_a_new_leader_find_a_missing_log_object() {
+    for (lost, restarts) in [(1, false), (3, true), (4, false)] {
+        let site = Site::new();
+        let mut node = site.start("a");
+        let states: Vec<_> = (0..6).map(|number| node.step(&format!("key{number}"))).collect();
+        let index = states[lost].applied().unwrap().get();
+        let object = node.log().into_iter().rfind(|object| object.number <= index).unwrap();
+        fs::remove_file(site.path(&object)).unwrap();
+        let (survey, before_ms) = (node.folder.survey().unwrap(), states[lost - 1].time_ms());
+        assert_eq!(
+            (survey.restorable[0].to_ms, survey.problems),
+            (before_ms, vec![object.damaged("is missing")])
+        );
+        if restarts {
+            node.stop();
+            node = site.start_with(site.config("a"), &[1], ON_REQUEST);
+            until("it has a new base", || node.archiver.status().phase == Phase::Archiving);
+        } else {
+            node.flush().unwrap();
+        }
+        node.assert_restores(None, &node.state());
+        let status = node.archiver.status();
+        assert_eq!((status.gaps, status.restorable.len(), status.restorable[0].to_ms), (1, 2, before_ms));
+    }
+}

@@ -151,6 +151,12 @@ fn a_used_location_takes_no_empty_cluster_unasked_and_needs_the_id_of_one_of_sev
     other.step("other");
     assert!(matches!(begin(None, Some(archive.clone())), Err(Error::Refused(_))));
     assert!(restore(None).err().unwrap().to_string().contains("--restore-cluster"));
+    for (path, hint) in
+        [(String::new(), "has the folders"), (format!("archive/{}", one.folder.cluster), "its parent")]
+    {
+        let error = site.archive_at(&path, &[1]).choose(None, "").err().unwrap().to_string();
+        assert!(error.contains(hint), "{error}");
+    }
     assert_eq!(restore(Some(one.folder.cluster)).unwrap().unwrap().digest(), state.digest());
 }
 
@@ -184,11 +190,13 @@ fn the_base_of_a_copy_without_its_log_is_a_conflict_and_is_not_restored_unasked(
     let taken_ms = copy.folder.bases().unwrap()[1].time_ms;
     until("time passes", || node.node.local().now_ms > taken_ms + 1);
 
-    // The upload at an interval looks at no base.
+    // The request wakes the thread as its interval would: unlike a flush, that looks at no base first.
     node.set("two", "value");
-    site.block_on(node.archiver.stop());
-    let error = node.restore(None).err().unwrap().to_string();
-    assert!(error.contains("two copies"), "{error}");
+    node.archiver.request_drill().unwrap();
+    until("the restore refuses", || {
+        node.restore(None).is_err_and(|error| error.to_string().contains("two copies"))
+    });
+    assert!(matches!(node.flush(), Err(Error::Conflict(_))));
     node.assert_restores(Some(before.time_ms()), &before);
 }
 
@@ -221,4 +229,20 @@ fn a_flush_uploads_again_what_the_store_has_lost_at_its_end() {
     assert!(drill.reason.contains("the leader has uploaded"), "{drill:?}");
     node.flush().unwrap();
     node.assert_restores(None, &state);
+}
+
+#[test]
+fn a_follower_notices_a_store_that_the_leader_does_not_write() {
+    let site = Site::new();
+    let node = site.start("a");
+    node.step("one");
+    let stale = Site::new();
+    copy_directory(&site.root.path().join("archive"), &stale.root.path().join("archive"));
+    node.step("two");
+    for (place, is_shared) in [(&site, true), (&stale, false), (&Site::new(), false)] {
+        let (mut follower, archive, now) =
+            (follower::Follower::default(), place.archive(&[1]), Instant::now());
+        assert_eq!(follower.check(&node.node, &archive, now), Ok(()));
+        assert_eq!(follower.check(&node.node, &archive, now + limits::CHECK_INTERVAL).is_ok(), is_shared);
+    }
 }

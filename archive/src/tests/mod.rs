@@ -135,13 +135,17 @@ impl Site {
     }
 
     fn archive(&self, keys: &[u8]) -> Archive {
+        self.archive_at("archive", keys)
+    }
+
+    fn archive_at(&self, path: &str, keys: &[u8]) -> Archive {
         let settings = S3Settings {
             endpoint: None,
             region: None,
             ca_cert: None,
             credentials: Credentials::Static(None),
         };
-        let location = Location::Directory(self.root.path().join("archive"));
+        let location = Location::Directory(self.root.path().join(path));
         let archive = Archive::open(location, &settings, keys.iter().copied().map(key).collect()).unwrap();
         Archive {
             store: Arc::new(FaultyStore { inner: archive.store.clone(), fault: self.fault.clone() }),

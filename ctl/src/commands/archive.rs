@@ -45,9 +45,14 @@ pub(super) async fn run(mut session: Session, verb: ArchiveVerb) -> Result<(), E
     }
 }
 
-/// A flush changes nothing that a second one would not, so another node may be asked.
+/// A timeout is most likely that of the store, so no other node is asked.
 async fn flush(session: &mut Session) -> Result<FlushArchiveResponse, Error> {
-    session.client.call(Kind::LONG_READ, FlushArchiveRequest {}).await
+    session.client.call(Kind::LONG_CHANGE, FlushArchiveRequest {}).await.map_err(|error| match error {
+        Error::OutcomeUnknown(cause) => Error::Local(format!(
+            "the archive has not confirmed the writes ({cause}): see vaylixctl archive status"
+        )),
+        error => error,
+    })
 }
 
 async fn drill(mut session: Session) -> Result<(), Error> {

@@ -141,6 +141,7 @@ pub(crate) enum CredentialSource {
 
 /// Tools that read an archive.
 #[derive(Subcommand)]
+#[command(after_help = "With the settings of a server: vaylix --config FILE archive list")]
 pub(crate) enum ArchiveCommand {
     /// Show the clusters at a location, their origins, the times that they can restore, gaps and drills.
     List(StoreFlags),

@@ -146,6 +146,9 @@ impl Setup {
         if self.restore.is_some() && self.restored_from.get().is_none() && node.status().last_index > 0 {
             tracing::info!("--restore-from has no effect: this node has data");
         }
+        if self.restore.is_some() && self.archive.is_none() {
+            tracing::warn!("nothing is archived: --restore-from is given, but --archive is not");
+        }
         let Some(archive) = self.archive.clone() else { return Ok(None) };
         tracing::info!(location = %archive.location(), "the leader archives the log");
         let driller = drill::in_child_process(self.store.clone(), self.keys.clone());

@@ -59,6 +59,11 @@ fn list(archive: &Archive) -> Result<String, ServerError> {
     let mut out = String::new();
     let folders = archive.folders()?;
     line(&mut out, "cluster_count", folders.len());
+    if folders.is_empty()
+        && let Some(hint) = archive.hint()?
+    {
+        tracing::warn!("{} has no archive: {hint}", archive.location());
+    }
     let mut problem = None;
     let mut is_any_readable = false;
     for folder in folders {
@@ -66,7 +71,7 @@ fn list(archive: &Archive) -> Result<String, ServerError> {
         is_any_readable |= !restorable.is_empty();
         // One wrong key is the problem of every object.
         if let Some(last) = problems.last() {
-            tracing::warn!("{} objects cannot be read: {last}", problems.len());
+            tracing::warn!(unreadable_objects = problems.len(), "{last}");
             problem = Some(last.clone());
         }
         out.push('\n');

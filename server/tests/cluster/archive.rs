@@ -95,6 +95,16 @@ fn empty_nodes_rebuild_the_cluster_of_a_time_with_its_users() {
     let time = newest_time(server(&old, old.followers()[0]));
     old.set("early", b"too late");
     succeed(server(&old, old.leader()), &["archive", "flush"]);
+    // One disk is left, so no node restores.
+    let restore = ["--restore-from", &place.location, "--restore-at", &time];
+    let lost = old.leader();
+    old.kill(lost);
+    old.nodes[lost].wipe();
+    old.nodes[lost].add_flags(&restore);
+    old.nodes[lost].start();
+    until("the empty node says why it waits", || {
+        old.log(lost).iter().any(|line| line.contains("--restore-from has no effect")).then_some(())
+    });
     drop(old);
 
     let mut empty = Cluster::prepare(3, &place.flags());
@@ -104,7 +114,6 @@ fn empty_nodes_rebuild_the_cluster_of_a_time_with_its_users() {
     assert_eq!(refusing.wait().unwrap().code(), Some(1));
     drop(empty);
 
-    let restore = ["--restore-from", &place.location, "--restore-at", &time];
     let mut mixed = Cluster::prepare(3, &[]);
     mixed.nodes[1].add_flags(&[&restore[..], &["--archive-key-file", &place.key]].concat());
     mixed.start_all();

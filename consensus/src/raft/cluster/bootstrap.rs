@@ -195,8 +195,15 @@ async fn discover(cluster: &Cluster) -> Result<(), ClusterError> {
     if cluster.is_initialized() {
         return Ok(());
     }
-    if present.iter().any(|(_, info)| info.initialized) {
-        return rejoin(cluster, &present).await;
+    if let Some(with_log) =
+        present.iter().filter(|(_, info)| info.initialized).map(|(seed, _)| &seed.name).min()
+    {
+        return match rejoin(cluster, &present).await {
+            Err(ClusterError::KnownUnderOtherId(_)) if cluster.restores() => {
+                Err(ClusterError::NotRestored(with_log.clone()))
+            }
+            rejoined => rejoined,
+        };
     }
     // The responses arrive in any order. The same seed each time keeps the reason for waiting unchanged.
     if let Some((seed, error)) = absent.iter().min_by_key(|(seed, _)| &seed.name) {

@@ -97,6 +97,11 @@ pub(crate) enum ClusterError {
         "{0} was started with --restore-from: start this node with it too, because it is the one that restores"
     )]
     OnlyOtherRestores(String),
+    #[error(
+        "--restore-from has no effect, because {0} has data, and its cluster has no leader: if the majority is lost, \
+         rebuild from that node (docs/clustering.md), or move its data directory away"
+    )]
+    NotRestored(String),
     #[error("two nodes have the same id: one of them has a copy of the other's data directory")]
     SameId,
     #[error("added to the cluster; waiting for the log")]
