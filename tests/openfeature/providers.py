@@ -1,16 +1,20 @@
 """The providers for flagd and OFREP, the control plane and `vaylixctl flag` give the same flags."""
 
+import contextlib
 import http.client
 import json
+import logging
 import os
 import re
 import sys
 from pathlib import Path
 
+import grpc
 from openfeature import api
 from openfeature.contrib.provider.flagd import FlagdProvider
 from openfeature.contrib.provider.ofrep import OFREPProvider
 from openfeature.evaluation_context import EvaluationContext
+from openfeature.schemas.protobuf.flagd.sync.v1 import sync_pb2, sync_pb2_grpc
 
 from harness.feature_flags import PREFIX, application, flag_cluster, flags_address
 from harness.measuring import script
@@ -38,12 +42,29 @@ RULES = [
     {"if": [{"starts_with": [X, "é"]}, "on"]},
     {"if": [{"sem_ver": [X, "^", "2.1"]}, "on"]},
 ]
-VALUES = ["pro", "é", "7", "2.10.0-rc.1", 7, 7.0, -300, 2**40, 1.5, 0.1, True, None, ["pro", "x"], {"b": 1, "aa": 2}]
+VALUES = [
+    "pro",
+    "é",
+    "7",
+    "2.10.0-rc.1",
+    7,
+    7.0,
+    -300,
+    2**40,
+    1.5,
+    0.1,
+    True,
+    None,
+    ["pro", "x"],
+    {"b": 1, "aa": 2},
+]
 
 
 def ctl(cluster, *arguments):
     variables = environment(VAYLIX_PASSWORD=cluster.admin, HOME=str(cluster.nodes.directory))
-    return run([str(PROGRAMS / "vaylixctl"), "--endpoint", cluster.nodes.leader().http, *arguments], env=variables)
+    return run(
+        [str(PROGRAMS / "vaylixctl"), "--endpoint", cluster.nodes.leader().http, *arguments], env=variables
+    )
 
 
 def details(provider, flag, properties):
@@ -66,21 +87,37 @@ def poster(address, token):
 
 def await_flag(flag, properties, variant):
     for provider in ("flagd", "ofrep"):
-        wait_for(f"{provider} has {flag}", lambda at=provider: details(at, flag, properties).variant == variant)
+        wait_for(
+            f"{provider} has {flag}", lambda at=provider: details(at, flag, properties).variant == variant
+        )
 
 
 def samples(cluster):
     flags = json.loads((SAMPLES / "flags.flagd.json").read_text())["flags"]
-    ctl(cluster, "key", "apply", str(SAMPLES / "flags.flagd.json"), "--format", "flagd", "--prefix", PREFIX, "--yes")
+    ctl(
+        cluster,
+        "key",
+        "apply",
+        str(SAMPLES / "flags.flagd.json"),
+        "--format",
+        "flagd",
+        "--prefix",
+        PREFIX,
+        "--yes",
+    )
     await_flag("theme", {}, "plain")
     for case in json.loads((SAMPLES / "expected-flags.json").read_text()):
         flag, variant = case["flag"], case["variant_v3"]
         value = flags[flag]["variants"].get(variant, False)
         for provider in ("flagd", "ofrep"):
             found = details(provider, flag, case["context"])
-            assert (found.value, found.variant or None, found.reason) == (value, variant, case["reason"]), found
+            assert (found.value, found.variant or None, found.reason) == (value, variant, case["reason"]), (
+                found
+            )
             assert found.flag_metadata == {"team": "shop"}, found
-        properties = [f"{name}={json.dumps(value)}" for name, value in case["context"].items() if name != "targetingKey"]
+        properties = [
+            f"{name}={json.dumps(value)}" for name, value in case["context"].items() if name != "targetingKey"
+        ]
         properties += [f"--targeting-key={case['context'].get('targetingKey', '')}"]
         found = json.loads(ctl(cluster, "flag", "eval", flag, *properties, "--json"))
         assert (found.get("variant") or None, found["reason"]) == (variant, case["reason"]), (case, found)
@@ -110,7 +147,9 @@ def many_users(cluster, ofrep, control_plane):
 
     staff = {"email": "qa@example.com"}
     await_flag("new-checkout", staff, "on")
-    revision = re.search(r"revision (\d+)", ctl(cluster, "flag", "off", "new-checkout", "--message", "errors"))[1]
+    revision = re.search(
+        r"revision (\d+)", ctl(cluster, "flag", "off", "new-checkout", "--message", "errors")
+    )[1]
     await_flag("new-checkout", staff, "off")
     ctl(cluster, "key", "undo", revision, "--yes")
     await_flag("new-checkout", staff, "on")
@@ -118,7 +157,12 @@ def many_users(cluster, ofrep, control_plane):
 
 def rules(cluster):
     for number, rule in enumerate(RULES):
-        flag = {"state": "ENABLED", "variants": {"on": True, "off": False}, "defaultVariant": "off", "targeting": rule}
+        flag = {
+            "state": "ENABLED",
+            "variants": {"on": True, "off": False},
+            "defaultVariant": "off",
+            "targeting": rule,
+        }
         cluster.call("PUT", f"/v1/keys/{PREFIX}rules/{number}", {"text": json.dumps(flag)})
     ctl(cluster, "flag", "create", "last")
     await_flag("last", {}, "off")
@@ -146,12 +190,25 @@ def failover(cluster):
             moves.sees(value)
             stays.sees(value)
     await_flag(flag, {}, "off")
-    # Without a majority, the last node still evaluates.
-    followers[1].end()
-    assert details("ofrep", flag, {}).variant == "off"
+
+
+def outage(cluster, node):
+    """Without a majority, the last node ends its streams once, and goes on serving."""
+    stub = sync_pb2_grpc.FlagSyncServiceStub(grpc.insecure_channel(flags_address(node)))
+    request = sync_pb2.SyncFlagsRequest(selector=f"token={cluster.reader}")
+    stream = stub.SyncFlags(request, timeout=60)
+    first = next(stream)
+    next(other for other in cluster.nodes.nodes if other.is_running and other is not node).end()
+    with contextlib.suppress(grpc.RpcError):
+        next(stream)
+    assert stream.code() == grpc.StatusCode.UNAVAILABLE and "no leader" in stream.details(), stream.details()
+    assert next(stub.SyncFlags(request, timeout=60)) == first
+    assert details("ofrep", "maintenance-banner", {}).variant == "off"
 
 
 def main():
+    # The provider logs each value that an operator cannot use.
+    logging.disable(logging.ERROR)
     with flag_cluster(str(PROGRAMS / "vaylix"), 3) as cluster:
         follower, token = cluster.nodes.followers()[0], cluster.token("browser", "evaluate")
         os.environ.update(cluster.settings([follower]), FLAGD_DEADLINE_MS="60000")
@@ -161,9 +218,12 @@ def main():
         api.set_provider(OFREPProvider(url, headers_factory=lambda: headers, timeout=60), "ofrep")
         try:
             samples(cluster)
-            many_users(cluster, poster(flags_address(follower), token), poster(cluster.nodes.leader().http, token))
+            many_users(
+                cluster, poster(flags_address(follower), token), poster(cluster.nodes.leader().http, token)
+            )
             rules(cluster)
             failover(cluster)
+            outage(cluster, follower)
         finally:
             api.shutdown()
     print("the providers agree with the server")

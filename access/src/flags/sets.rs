@@ -78,8 +78,9 @@ pub(crate) struct FlagSets {
 pub(super) struct Slot {
     /// Locked while the set is compared or compiled.
     known: tokio::sync::Mutex<Option<Known>>,
-    /// Wakes the streams: there is a new snapshot, or they have to check whether they may go on.
-    pub(super) news: watch::Sender<()>,
+    /// The latest snapshot, so that thousands of streams need not take the lock in turn; none after an error. It
+    /// also wakes them when they have to check whether they may go on.
+    pub(super) news: watch::Sender<Option<Arc<Snapshot>>>,
 }
 
 struct Known {
@@ -137,7 +138,6 @@ impl Gateway {
                 && pairs.all(|(old, new)| old.modified == new.modified && is_same(&old.entry, &new.entry))
         });
         let paused_until = Instant::now() + PAUSE_PER_KEY * records.len().try_into().unwrap_or(u32::MAX);
-        let is_new = unchanged.is_none();
         let snapshot = match unchanged {
             Some(snapshot) => snapshot,
             None => {
@@ -146,9 +146,9 @@ impl Gateway {
             }
         };
         *known = Some(Known { snapshot: Arc::clone(&snapshot), stamp, paused_until });
-        if is_new {
-            slot.news.send_replace(());
-        }
+        slot.news.send_if_modified(|latest| {
+            latest.replace(Arc::clone(&snapshot)).is_none_or(|old| old.serial != snapshot.serial)
+        });
         Ok(snapshot)
     }
 
@@ -173,9 +173,10 @@ impl Gateway {
             }
             let slots = self.0.flags.slots.lock().clone();
             for (set, slot) in slots.iter().filter(|(_, slot)| slot.news.receiver_count() > 0) {
-                // Each stream gets the error for itself.
-                if self.flag_snapshot(set).await.is_err() || must_check {
-                    slot.news.send_replace(());
+                match self.flag_snapshot(set).await {
+                    Ok(_) => _ = slot.news.send_if_modified(|_| must_check),
+                    // Each stream gets the error for itself.
+                    Err(_) => _ = slot.news.send_replace(None),
                 }
             }
         }

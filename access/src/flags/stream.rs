@@ -16,7 +16,7 @@ use crate::status::counters::Metric;
 pub struct FlagStream {
     caller: Caller,
     set: SetName,
-    news: watch::Receiver<()>,
+    news: watch::Receiver<Option<Arc<Snapshot>>>,
     /// The serial number of the last snapshot that it has returned.
     sent: Option<u64>,
     /// The outages of the node before the stream began.
@@ -52,7 +52,11 @@ impl FlagStream {
                     return Err(errors::leaderless());
                 }
                 gateway.check_flags_current()?;
-                let snapshot = Box::pin(gateway.flag_snapshot(&self.set)).await?;
+                let latest = self.news.borrow_and_update().clone();
+                let snapshot = match latest {
+                    Some(snapshot) => snapshot,
+                    None => Box::pin(gateway.flag_snapshot(&self.set)).await?,
+                };
                 // After the snapshot, so that no change is sent that came after the right had ended.
                 self.caller.check_flags(&self.set, Permission::Read)?;
                 if self.sent.replace(snapshot.serial) != Some(snapshot.serial) {

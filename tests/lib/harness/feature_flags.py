@@ -13,7 +13,7 @@ from typing import Any
 
 from .measuring import log_in, unlimited
 from .processes import WAIT_SECONDS, HarnessError, environment, running, wait_for
-from .servers import LOOPBACK, Server, Vaylix, free_port, request
+from .servers import LOOPBACK, USER, Server, Vaylix, free_port, request
 
 SET, PREFIX = "shop", "flags/shop/"
 FOLLOW = Path(__file__).resolve().parents[2] / "openfeature/follow.py"
@@ -24,21 +24,26 @@ class FlagCluster:
 
     def __init__(self, nodes: Vaylix) -> None:
         self.nodes = nodes
-        self.admin = log_in(nodes.leader())
-        self.admin = self.call("POST", "/v1/tokens", {"user": "vaylix"})["token"]
+        self.admin = self._new_token("/v1/tokens", {"user": USER})
         self.call("POST", "/v1/prefixes", {"prefix": PREFIX, "flags": SET})
         self.reader = self.token("reader", "read")
 
-    def call(self, method: str, path: str, body: object) -> dict[str, Any]:
+    def call(self, method: str, path: str, body: object, token: str = "") -> dict[str, Any]:
         """A request of the administrator to the leader that must succeed."""
-        response = request(self.nodes.leader().http, method, path, body, token=self.admin, timeout=WAIT_SECONDS)
+        response = request(
+            self.nodes.leader().http, method, path, body, token=token or self.admin, timeout=WAIT_SECONDS
+        )
         if response.status != http.client.OK:
             raise HarnessError(f"{method} {path}: {response.text}")
         return dict(json.loads(response.text))
 
     def token(self, name: str, permission: str) -> str:
         grants = [{"permission": permission, "pattern": f"{PREFIX}*"}]
-        return str(self.call("POST", "/v1/applications", {"name": name, "grants": grants})["token"])
+        return self._new_token("/v1/applications", {"name": name, "grants": grants})
+
+    def _new_token(self, path: str, body: object) -> str:
+        # An API token cannot create another one.
+        return str(self.call("POST", path, body, log_in(self.nodes.leader()))["token"])
 
     def switch(self, flag: str, is_on: bool) -> None:
         """Repeats the request while the cluster elects a leader."""
@@ -56,6 +61,8 @@ class FlagCluster:
         return {
             "FLAGD_RESOLVER": "in-process",
             "FLAGD_HOST": host,
+            # A list of addresses is no valid authority.
+            "FLAGD_DEFAULT_AUTHORITY": "localhost",
             "FLAGD_SYNC_PORT": port,
             "FLAGD_SOURCE_SELECTOR": f"flagSetId={SET},token={self.reader}",
             "FLAGD_RETRY_BACKOFF_MAX_MS": "500",
