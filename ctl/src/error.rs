@@ -152,6 +152,7 @@ impl ServerError {
         if self.status == Code::Aborted && !self.code.is_empty() && !self.is(Stable::PlanConflict) {
             return Some(match self.field.as_deref() {
                 Some("expected_version") => "the key changed concurrently; read it again first",
+                Some("flag") => "see vaylixctl flag list",
                 _ => "membership changed concurrently; review the new plan",
             });
         }

@@ -185,6 +185,7 @@ fn without_nulls(json: &[u8]) -> Result<Vec<u8>> {
     if json.iter().filter(|byte| b"{[,".contains(byte)).count() > JSON_VALUES_MAX {
         return Err(invalid(format_args!("it has more than {JSON_VALUES_MAX} values")));
     }
+    vaylix_settings::check_json_names(json).map_err(invalid)?;
     let mut value = serde_json::from_slice(json).map_err(invalid)?;
     strip(&mut value);
     serde_json::to_vec(&value).map_err(invalid)

@@ -2,6 +2,11 @@
 
 use std::time::Duration;
 
+use vaylix_access::Rate;
+
+/// Lines in the log about refused providers.
+pub(crate) const WARNINGS: Rate = Rate { per_second: 1, burst: 5 };
+
 /// A body: a context, and what surrounds it.
 pub(crate) const BODY_BYTES_MAX: usize = vaylix_flags::CONTEXT_BYTES_MAX + 1024;
 

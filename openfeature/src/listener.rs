@@ -16,7 +16,7 @@ use vaylix_proto::{Code, ErrorReply, Text};
 use vaylix_tls::SharedTlsConfig;
 
 use crate::limits::{
-    CALLS_PER_CONNECTION_MAX, LARGE_RESPONSES_MAX, PENDING_BODIES_MAX, RESPONSES_MAX, share_of,
+    CALLS_PER_CONNECTION_MAX, LARGE_RESPONSES_MAX, PENDING_BODIES_MAX, RESPONSES_MAX, WARNINGS, share_of,
 };
 use crate::{cors, ofrep, sync};
 
@@ -56,6 +56,7 @@ pub async fn serve(
         responses: shared_limit(RESPONSES_MAX),
         large_responses: shared_limit(LARGE_RESPONSES_MAX),
         stopping: stopping.subscribe(),
+        warnings: Mutex::new(Bucket::new(WARNINGS, Instant::now())),
     };
     let shutdown = async {
         tokio::select! {
@@ -83,6 +84,7 @@ pub(crate) struct Listener {
     pub(crate) responses: ShareLimit<Text>,
     pub(crate) large_responses: ShareLimit<Text>,
     pub(crate) stopping: watch::Receiver<bool>,
+    warnings: Mutex<Bucket>,
 }
 
 /// The client of a connection.
@@ -106,7 +108,15 @@ impl Service for Listener {
     async fn handle(&self, request: Request<Body>, connection: Self::Connection) -> Answer {
         let content_type = request.headers().get(CONTENT_TYPE);
         if content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
+            let is_expected = request.uri().path() == sync::GET_METADATA;
             let answer = Box::pin(sync::answer(self, &connection, request)).await;
+            // flagd's providers retry without a word, so this is the only trace of a wrong setting.
+            if let Err(refusal) = &answer
+                && !is_expected
+                && self.warnings.lock().take(Instant::now())
+            {
+                tracing::warn!(target: "flags.sync", peer = %connection.peer, "refused a provider: {refusal}");
+            }
             return answer.unwrap_or_else(|refusal| (sync::refusal(&refusal), None));
         }
         let origin = request.headers().get(ORIGIN).cloned();

@@ -1,10 +1,12 @@
 //! The OpenFeature Remote Evaluation Protocol: `POST /ofrep/v1/evaluate/flags[/{key}]`.
 
+use std::collections::BTreeMap;
+
 use axum::body::Body;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use percent_encoding::percent_decode_str;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
 use twox_hash::XxHash3_128;
@@ -20,13 +22,6 @@ use crate::request::permit;
 const PATH: &str = "/ofrep/v1/evaluate/flags";
 
 const TOO_MANY: &str = "too many responses have not been read";
-
-/// The body of a request.
-#[derive(Deserialize)]
-struct Question<'a> {
-    #[serde(borrow)]
-    context: Option<&'a RawValue>,
-}
 
 /// The result for one flag.
 #[derive(Serialize)]
@@ -105,9 +100,15 @@ fn context(body: &[u8]) -> Result<Context, String> {
     if body.is_empty() {
         return Ok(Context::default());
     }
-    let Question { context } = serde_json::from_slice(body)
-        .map_err(|error| format!(r#"the body is not {{"context":{{…}}}}: {error}"#))?;
-    Context::parse(context.map_or("{}", RawValue::get)).map_err(|problem| problem.to_string())
+    const FORM: &str = r#"the body must be {"context":{…}}"#;
+    let fields: BTreeMap<String, Option<&RawValue>> =
+        serde_json::from_slice(body).map_err(|error| format!("{FORM}: {error}"))?;
+    match fields.get("context") {
+        Some(Some(context)) => Context::parse(context.get()).map_err(|problem| problem.to_string()),
+        // The client has left out the wrapper, and would get the results of another user.
+        None if !fields.is_empty() => Err(FORM.to_owned()),
+        _ => Ok(Context::default()),
+    }
 }
 
 fn one(evaluator: &Evaluator, key: &str, context: &Context) -> (StatusCode, Vec<u8>) {

@@ -24,6 +24,9 @@ use crate::request::{invalid, permit};
 const SYNC_FLAGS: &str = "/flagd.sync.v1.FlagSyncService/SyncFlags";
 const FETCH_ALL_FLAGS: &str = "/flagd.sync.v1.FlagSyncService/FetchAllFlags";
 
+/// Providers begin with this method, which has no selector. They go on only if it is unimplemented.
+pub(crate) const GET_METADATA: &str = "/flagd.sync.v1.FlagSyncService/GetMetadata";
+
 /// What `grpc-message` escapes, besides all that is not ASCII.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 
@@ -48,7 +51,6 @@ pub(crate) async fn answer(
 ) -> Result<Answer, ErrorReply> {
     let (head, body) = request.into_parts();
     let body = listener.body(connection, body).await?;
-    // Providers begin with `GetMetadata`, which has no selector. They go on only if it is unimplemented.
     if ![SYNC_FLAGS, FETCH_ALL_FLAGS].contains(&head.uri.path()) {
         const MESSAGE: &str = "unsupported remote command: this port has SyncFlags and FetchAllFlags of \
                                flagd.sync.v1; set FLAGD_RESOLVER=in-process";

@@ -146,6 +146,11 @@ impl<'a> Planner<'a> {
         keys.retain(|(key, content)| self.present(key) != *content);
         keys.sort_unstable_by_key(|(key, _)| *key);
         self.check_changes(&keys, matches!(source, PlanSource::Entries { .. }))?;
+        // The past is restored as it was, also with flags that were left out.
+        if !matches!(source, PlanSource::Return(_)) {
+            let changes = keys.iter().map(|(key, content)| (*key, content.map(|(value, _)| value)));
+            validation::check_sets(self.root, changes)?;
+        }
         let hash = self.hash(prefix, &keys);
         if expected.is_some_and(|(_, _, expected)| expected != hash) {
             return Err(conflict(

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use vaylix_consensus::BoxFuture;
 use vaylix_engine::prefixes::{self, ManagedPrefixes};
 use vaylix_engine::state::{Entry, KeyRecord, StateView};
@@ -160,7 +161,7 @@ impl Gateway {
     }
 
     async fn wake_flag_streams(&self) {
-        let (mut checks, mut in_touch_at) = (0, Some(Instant::now()));
+        let (mut checks, mut in_touch_at, mut refreshes) = (0, Some(Instant::now()), JoinSet::new());
         loop {
             tokio::time::sleep(STREAMED_EVERY).await;
             let now = self.0.watches.checks();
@@ -171,12 +172,23 @@ impl Gateway {
                 self.0.flags.outages.fetch_add(1, Ordering::AcqRel);
                 must_check = true;
             }
+            while let Some(ended) = refreshes.try_join_next() {
+                if let Err(error) = ended {
+                    tracing::error!(%error, "failed to refresh a flag set");
+                }
+            }
             let slots = self.0.flags.slots.lock().clone();
-            for (set, slot) in slots.iter().filter(|(_, slot)| slot.news.receiver_count() > 0) {
-                match self.flag_snapshot(set).await {
-                    Ok(_) => _ = slot.news.send_if_modified(|_| must_check),
-                    // Each stream gets the error for itself.
-                    Err(_) => _ = slot.news.send_replace(None),
+            for (set, slot) in slots.into_iter().filter(|(_, slot)| slot.news.receiver_count() > 0) {
+                slot.news.send_if_modified(|_| must_check);
+                // Each set has a task, so that a large one delays no other.
+                if slot.known.try_lock().is_ok() {
+                    let gateway = self.clone();
+                    refreshes.spawn(async move {
+                        if gateway.flag_snapshot(&set).await.is_err() {
+                            // Each stream gets the error for itself.
+                            slot.news.send_replace(None);
+                        }
+                    });
                 }
             }
         }
@@ -197,7 +209,7 @@ impl Gateway {
 }
 
 /// None if the prefix is not the flag set of this name.
-fn bucketing_of(set: &SetName, prefixes: &ManagedPrefixes) -> Option<Bucketing> {
+pub(super) fn bucketing_of(set: &SetName, prefixes: &ManagedPrefixes) -> Option<Bucketing> {
     let found = prefixes.get(&set.prefix)?.flags.as_ref().filter(|found| found.name == set.name)?;
     Some(match found.bucketing {
         prefixes::Bucketing::V2 => Bucketing::V2,
@@ -207,7 +219,7 @@ fn bucketing_of(set: &SetName, prefixes: &ManagedPrefixes) -> Option<Bucketing> 
 
 /// The keys with this prefix, without those under longer managed prefixes. An expired key counts until the
 /// sweeper has removed it: only that changes the revision.
-fn records(root: &StateView, prefix: &str, prefixes: &ManagedPrefixes) -> Vec<KeyRecord> {
+pub(super) fn records(root: &StateView, prefix: &str, prefixes: &ManagedPrefixes) -> Vec<KeyRecord> {
     let (mut records, mut from) = (Vec::new(), prefix.to_owned());
     loop {
         let mut longer = None;
@@ -229,11 +241,15 @@ fn is_same(old: &Entry, new: &Entry) -> bool {
     old.key() == new.key() && (std::ptr::eq(old.value(), new.value()) || old.value() == new.value())
 }
 
-fn compile(set: SetName, bucketing: Bucketing, records: Vec<KeyRecord>, serial: u64) -> Snapshot {
-    // In a full set, a new flag must not take the room of one that is in use.
+/// The names and values of these keys, the oldest first. In a full set, a new flag must not take the room of one
+/// that is in use.
+pub(super) fn entries<'r>(set: &SetName, records: &'r [KeyRecord]) -> Vec<(&'r str, &'r [u8])> {
     let mut by_age: Vec<_> = records.iter().collect();
     by_age.sort_by_key(|record| record.created);
-    let named = by_age.iter().map(|record| (&record.entry.key()[set.prefix.len()..], record.entry.value()));
-    let flags = FlagSet::new(&named.collect::<Vec<_>>(), bucketing);
+    by_age.iter().map(|record| (&record.entry.key()[set.prefix.len()..], record.entry.value())).collect()
+}
+
+fn compile(set: SetName, bucketing: Bucketing, records: Vec<KeyRecord>, serial: u64) -> Snapshot {
+    let flags = FlagSet::new(&entries(&set, &records), bucketing);
     Snapshot { set, flags, serial, bucketing, records, message: OnceLock::new() }
 }

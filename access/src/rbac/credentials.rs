@@ -140,6 +140,10 @@ impl Caller {
                 if is_other && !actor.rights().allow_everywhere(Permission::UserAdmin.into()) {
                     return Err(errors::denied());
                 }
+                // Such a token is in a page, and each visitor could end the flags of all others.
+                if actor.token_id().is_some() && actor.rights().only_evaluate() {
+                    return Err(errors::denied());
+                }
                 update.remove_token(&id, actor.rights())
             });
             let removed = removed.await;

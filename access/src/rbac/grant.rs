@@ -98,6 +98,12 @@ impl Rights {
         self.scoped.iter().map(|grant| Grant::new(grant.permission, grant.pattern.clone()))
     }
 
+    /// Whether they are the permission `evaluate` and no other.
+    pub(crate) fn only_evaluate(&self) -> bool {
+        let all = self.scoped.iter().fold(self.everywhere, |all, grant| all.with(grant.permission));
+        all == Permission::Evaluate.into()
+    }
+
     /// Whether all of `needed` hold everywhere.
     pub(crate) fn allow_everywhere(&self, needed: Permissions) -> bool {
         needed.without(self.everywhere).is_empty()

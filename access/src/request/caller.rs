@@ -17,7 +17,9 @@ use crate::gateway::Gateway;
 use crate::request::admin_operation::Operation;
 use crate::request::admission::{Admission, AuthorizedRequest, SessionState};
 use crate::request::forwarded_command::{Execution, Executor, Forwarded};
-use crate::request::{AuditOperation, AuditedResponse, ClientContext, RequestContext};
+use crate::request::{
+    AuditOperation, AuditedResponse, CONTROL_PLANE_CONNECTION_ID_MIN, ClientContext, RequestContext,
+};
 use crate::watch::Watches;
 
 /// The result of a method of [`Caller`].
@@ -199,7 +201,13 @@ impl Caller {
         execution: Execution,
     ) -> Result<AuthorizedRequest, CallError> {
         let bytes_max = execution.answer_bytes_max.unwrap_or(self.gateway.0.server_info.frame_len_max);
-        Ok(self.authorize(command).await?.for_client(execution.write, bytes_max))
+        let admitted = self.authorize(command).await?.for_client(execution.write, bytes_max);
+        if self.client.connection_id() >= CONTROL_PLANE_CONNECTION_ID_MIN
+            && let Err(refusal) = Box::pin(self.gateway.check_flag_sets(admitted.command())).await
+        {
+            return admitted.context.conclude(Err(refusal));
+        }
+        Ok(admitted)
     }
 
     pub(super) async fn execute_authorized(

@@ -108,13 +108,15 @@ fn read(
     let has_body = operation.has_body();
     let mut fields = match (has_body, body.is_empty()) {
         (_, true) => Map::new(),
-        (true, false) => match serde_json::from_slice(
-            &vaylix_settings::utf8(body).map_err(|error| ApiError::field("body", error))?,
-        ) {
-            Ok(Fields(fields)) => normalized(fields),
-            Err(error) if error.is_data() => return Err(ApiError::field("body", error)),
-            Err(error) => return Err(ApiError::field("body", format!("it is no JSON: {error}"))),
-        },
+        (true, false) => {
+            let json = vaylix_settings::utf8(body).map_err(|error| ApiError::field("body", error))?;
+            vaylix_settings::check_json_names(&json).map_err(|error| ApiError::field("body", error))?;
+            match serde_json::from_slice(&json) {
+                Ok(Fields(fields)) => normalized(fields),
+                Err(error) if error.is_data() => return Err(ApiError::field("body", error)),
+                Err(error) => return Err(ApiError::field("body", format!("it is no JSON: {error}"))),
+            }
+        }
         (false, false) => return Err(ApiError::field("body", "this method takes none")),
     };
     let source = if has_body { "body" } else { "query" };

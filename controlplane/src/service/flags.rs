@@ -43,7 +43,7 @@ pub(crate) async fn create(auth: RequestAuth, request: CreateFlagRequest) -> Res
     let default = Some(&*default_variant).filter(|default| !default.is_empty());
     let flag = edit::create(&name, &variants, default).map_err(|problem| invalid(&name, &problem))?;
     let revision = write(&mut caller, &set, &name, &flag, 0).await?;
-    let revision = revision.ok_or_else(|| ApiError::conflict("name", "the flag already exists"))?;
+    let revision = revision.ok_or_else(|| ApiError::conflict("flag", "it already exists"))?;
     Ok(CreateFlagResponse { header: header(&caller), flag: Some(summary(&set, &name, Ok(&flag), revision)) })
 }
 
@@ -77,7 +77,7 @@ pub(crate) async fn evaluate(
     let context = Context::parse(if context_json.is_empty() { "{}" } else { &context_json });
     let context = context.map_err(|problem| ApiError::field("context_json", problem))?;
     let found = evaluator.evaluate(&name, &context).map_err(|failure| match failure {
-        Failure::NotFound => no_such_flag(),
+        Failure::NotFound => no_such_flag(&name),
         _ => ApiError::new(Code::InvalidFlag, format!("invalid flag {name:?}: {failure}")),
     })?;
     let (variant, value_json) =
@@ -100,14 +100,15 @@ async fn change(
 ) -> Result<(FlagSummary, bool)> {
     let set = caller.set_of_flag(set, name)?;
     for _ in 0..ATTEMPTS_MAX {
-        let found = caller.key(key(&set, name).into()).await?.ok_or_else(no_such_flag)?;
+        let found = caller.key(key(&set, name).into()).await?.ok_or_else(|| no_such_flag(name))?;
         if expected_revision.is_some_and(|expected| expected != found.modified) {
             return Err(ApiError::conflict(
                 "expected_revision",
                 "the flag has another revision: it was changed concurrently",
             ));
         }
-        let mut flag = Flag::parse(name, found.entry.value()).map_err(|problem| invalid(name, &problem))?;
+        let invalid = |problem| invalid(name, &problem).with_advice("replace or delete its key");
+        let mut flag = Flag::parse(name, found.entry.value()).map_err(invalid)?;
         let before = flag.to_json();
         edit(&mut flag).map_err(|problem| {
             ApiError::new(Code::InvalidArguments, format!("invalid arguments: {problem}"))
@@ -119,7 +120,7 @@ async fn change(
             return Ok((summary(&set, name, Ok(&flag), revision), true));
         }
     }
-    Err(ApiError::conflict("name", "other clients keep changing the flag; nothing was changed"))
+    Err(ApiError::conflict("flag", "other clients keep changing the flag; nothing was changed"))
 }
 
 /// Writes a flag if its key was last modified at this revision. Returns the new one.
@@ -172,6 +173,6 @@ fn invalid(name: &str, problem: &Invalid) -> ApiError {
     ApiError::new(Code::InvalidFlag, format!("invalid flag {name:?}: {problem}"))
 }
 
-fn no_such_flag() -> ApiError {
-    ApiError::missing("name", "there is no such flag")
+fn no_such_flag(name: &str) -> ApiError {
+    ApiError::missing("name", &format!("the set has no flag {name:?}"))
 }

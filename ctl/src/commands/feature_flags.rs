@@ -33,7 +33,7 @@ pub(crate) enum FlagVerb {
         #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
         set: Option<String>,
     },
-    /// Switch a flag on for all users; this removes its targeting
+    /// Switch a flag on for all users: this enables it, and removes its targeting
     On {
         #[command(flatten)]
         change: Change,
@@ -41,7 +41,7 @@ pub(crate) enum FlagVerb {
         #[arg(long, default_value = "on")]
         variant: String,
     },
-    /// Switch a flag off for all users; this removes its targeting
+    /// Switch a flag off for all users: this enables it, and removes its targeting
     Off(Change),
     /// Give a variant to a percentage of the users that no other rule decides
     Rollout {
@@ -59,7 +59,7 @@ pub(crate) enum FlagVerb {
         #[command(flatten)]
         flag: Choice,
         /// Properties of the user, such as email=a@example.com or app.version=2.10.0. A value that is no JSON is
-        /// a string
+        /// a string, and so is one in quotes: 'zip="12345"'
         #[arg(value_name = "PROPERTY=VALUE", value_parser = assignment)]
         properties: Vec<(String, String)>,
         /// Id of the user, by which percentages are decided
@@ -121,7 +121,11 @@ pub(super) async fn run(mut session: Session, verb: &FlagVerb) -> Result<(), Err
         FlagVerb::Create { change, variant, default } => {
             let (set, name, message) = change.parts();
             let variants = variant.iter().map(|(name, value)| {
-                Ok::<_, Error>(FlagVariant { name: name.clone(), value_json: json(value)?.to_string() })
+                // A number keeps its text.
+                let parsed = json(value)?;
+                let value_json =
+                    if parsed.is_number() { value.trim().to_owned() } else { parsed.to_string() };
+                Ok::<_, Error>(FlagVariant { name: name.clone(), value_json })
             });
             let (variants, default_variant) =
                 (variants.collect::<Result<_, _>>()?, default.clone().unwrap_or_default());
@@ -194,9 +198,9 @@ fn gives(flag: &FlagSummary) -> String {
         _ if !flag.problem.is_empty() => format!("not served: {}", flag.problem),
         _ if !flag.enabled => "disabled: the application's default".to_owned(),
         (false, true) => default.to_owned(),
-        (false, false) => shares,
+        (false, false) => format!("{shares}; default {default}"),
         (true, true) => format!("by rules; default {default}"),
-        (true, false) => format!("by rules; {shares}"),
+        (true, false) => format!("by rules, then {shares}; default {default}"),
     }
 }
 

@@ -26,6 +26,7 @@ impl Context {
         if json.len() > CONTEXT_BYTES_MAX {
             refuse!("a context has at most {CONTEXT_BYTES_MAX} bytes");
         }
+        vaylix_settings::check_json_names(json.as_bytes()).map_err(Invalid::new)?;
         let mut properties: Map<String, Value> = serde_json::from_str(json)
             .map_err(|error| Invalid::new(format_args!("the context is no JSON object: {error}")))?;
         if properties.get(TARGETING_KEY).is_some_and(|key| !key.is_string() && !key.is_null()) {

@@ -23,7 +23,7 @@ pub fn create(name: &str, variants: &[(&str, &str)], default: Option<&str>) -> R
         if !members.insert(variant) {
             refuse!("variant {variant:?} is given twice");
         }
-        if let Err(error) = serde_json::from_str::<Value>(value) {
+        if let Err(error) = serde_json::from_str::<serde::de::IgnoredAny>(value) {
             refuse!("the value of variant {variant:?} is no JSON: {error}");
         }
         listed.push(format!("{}:{value}", json!(variant)));
@@ -34,8 +34,8 @@ pub fn create(name: &str, variants: &[(&str, &str)], default: Option<&str>) -> R
 }
 
 impl Flag {
-    /// Gives all users this variant, and removes the targeting. `DISABLED` would not do for `off`: it gives the
-    /// application's default, which may be `true`.
+    /// Gives all users this variant: enables the flag, and removes its targeting. `DISABLED` would not do for
+    /// `off`: it gives the application's default, which may be `true`.
     ///
     /// # Errors
     /// When the flag has no such variant.
@@ -45,42 +45,38 @@ impl Flag {
         Ok(())
     }
 
-    /// Gives a variant to a percentage of the users. It changes the `fractional` of the targeting, or adds one
-    /// for the users that no other rule decides. The variants keep their order, so a rising percentage drops no
-    /// user.
+    /// Gives a variant to a percentage of the users that no other rule decides. The variants keep their order, so
+    /// a rising percentage drops no user.
+    ///
+    /// Users without a targeting key get the default variant. At 0 and 100 that becomes the variant of all other
+    /// users. In between it becomes `off`, or else is not the variant that is rolled out.
     ///
     /// # Errors
-    /// When the flag has no such variant, or a rule of which the meant part is not evident.
+    /// When the flag is disabled, has no such variant, or has a rule of which the meant part is not evident.
     pub fn roll_out(&mut self, variant: &str, percent: f64) -> Result<(), Invalid> {
         let (variant, (weight, rest)) = (self.variant_for(variant)?, weights(percent)?);
+        if !self.is_enabled() {
+            refuse!("the flag is disabled: first set its state to ENABLED, or switch it off");
+        }
         let mut targeting = self.definition.targeting.clone().unwrap_or_default();
-        let mut found = Vec::new();
-        find_splits(&targeting, "", &mut found);
-        let place = match &*found {
-            [] => last_branch(&mut targeting),
-            [path] => targeting.pointer_mut(path),
-            _ => refuse!("the targeting has more than one fractional: edit the flag's key"),
-        };
-        let Some(place) = place else {
-            refuse!("the targeting is neither an if nor a fractional: edit the flag's key");
-        };
+        let has_split = has_split(&targeting);
+        let place = last_branch(&mut targeting);
         let (hashed, old) = match operation(place) {
-            Some((_, arguments)) => arguments.split_at(arguments.len() - fractions(arguments).len()),
+            Some(("fractional", arguments)) => {
+                arguments.split_at(arguments.len() - fractions(arguments).len())
+            }
+            Some(_) => refuse!("the targeting is neither an if nor a fractional: edit the flag's key"),
+            None if has_split => refuse!("the flag's percentage is under a condition: edit the flag's key"),
             None => Default::default(),
         };
         let names: Option<Vec<_>> = old.iter().map(|fraction| variant_name(fraction.get(0)?)).collect();
-        let Some(names) = names.filter(|names| names.iter().filter(|name| **name != variant).count() <= 1)
-        else {
+        let is_pair = |names: &Vec<String>| names.len() < 2 || names.len() == 2 && names.contains(&variant);
+        let Some(names) = names.filter(is_pair) else {
             refuse!("the fractional is not between {variant:?} and one other variant: edit the flag's key");
         };
-        if names.len() > 2 {
-            refuse!("the fractional has more than two parts: edit the flag's key");
-        }
         let default = self.default_variant().map(str::to_owned);
-        let only_other = self.variants().filter(|name| *name != variant).map(str::to_owned);
-        let only_other = only_other.filter(|_| self.variants.len() == 2);
-        let others =
-            names.iter().cloned().chain(variant_name(place)).chain(default.clone()).chain(only_other);
+        let pair = self.variants().map(str::to_owned).filter(|_| self.variants.len() == 2);
+        let others = names.iter().cloned().chain(variant_name(place)).chain(default.clone()).chain(pair);
         let Some(other) = others.into_iter().find(|name| *name != variant) else {
             refuse!("no variant is evident for the other users: first switch the flag to theirs");
         };
@@ -89,28 +85,30 @@ impl Flag {
             new.reverse();
         }
         *place = json!({ "fractional": ([hashed, &new].concat()) });
-        if found.is_empty() && default.as_ref() == Some(&variant) {
-            // Users without a targeting key get the default.
-            self.definition.default_variant = Some(other);
-        }
-        (self.definition.state, self.definition.targeting) = (State::Enabled, Some(targeting));
+        let is_off = self.variant_for("off").is_ok_and(|off| off == variant);
+        self.definition.default_variant = match (weight, rest) {
+            (0, _) => Some(other),
+            (_, 0) => Some(variant),
+            _ if is_off => Some(variant),
+            _ if default == Some(variant) => Some(other),
+            _ => default,
+        };
+        self.definition.targeting = Some(targeting);
         Ok(())
     }
 
-    /// The variants of its one `fractional` with their percentages; empty without one, and for computed ones.
+    /// The variants and percentages of the users that no other rule decides. Empty if these users get one
+    /// variant, or if variants or weights are computed.
     #[must_use]
     pub fn rollout(&self) -> Vec<(String, f64)> {
-        let shares = || {
-            let (targeting, mut found) = (self.definition.targeting.as_ref()?, Vec::new());
-            find_splits(targeting, "", &mut found);
-            let [path] = &*found else { return None };
-            let share = |fraction: &Value| {
-                Some((variant_name(fraction.get(0)?)?, fraction.get(1).map_or(Some(1.0), Value::as_f64)?))
-            };
-            let (_, arguments) = operation(targeting.pointer(path)?)?;
-            fractions(arguments).iter().map(share).collect::<Option<Vec<_>>>()
+        let mut targeting = self.definition.targeting.clone().unwrap_or_default();
+        let Some(("fractional", arguments)) = operation(last_branch(&mut targeting)) else {
+            return Vec::new();
         };
-        let shares = shares().unwrap_or_default();
+        let share = |fraction: &Value| {
+            Some((variant_name(fraction.get(0)?)?, fraction.get(1).map_or(Some(1.0), Value::as_f64)?))
+        };
+        let shares = fractions(arguments).iter().map(share).collect::<Option<Vec<_>>>().unwrap_or_default();
         let sum: f64 = shares.iter().map(|(_, weight)| weight).sum();
         shares.into_iter().map(|(variant, weight)| (variant, weight * 100.0 / sum)).collect()
     }
@@ -159,25 +157,22 @@ fn variant_name(literal: &Value) -> Option<String> {
     }
 }
 
-/// Collects the JSON pointers of each `fractional` that gives the result of a rule.
-fn find_splits(rule: &Value, path: &str, found: &mut Vec<String>) {
-    if rule.get("fractional").is_some() {
-        found.push(path.to_owned());
-    }
-    let arguments = rule.get("if").and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
-    for (at, branch) in arguments.iter().enumerate().filter(|(at, _)| is_branch(*at, arguments.len())) {
-        find_splits(branch, &format!("{path}/if/{at}"), found);
+/// Whether a `fractional` gives the result of a rule, or of one of its branches.
+fn has_split(rule: &Value) -> bool {
+    match operation(rule) {
+        Some(("if", arguments)) => arguments
+            .iter()
+            .enumerate()
+            .any(|(at, branch)| is_branch(at, arguments.len()) && has_split(branch)),
+        other => matches!(other, Some(("fractional", _))),
     }
 }
 
-/// The literal that a rule gives when none of its conditions holds.
-fn last_branch(rule: &mut Value) -> Option<&mut Value> {
-    if !rule.is_object() {
-        return Some(rule);
-    }
-    let arguments = rule.get_mut("if")?.as_array_mut()?;
-    if arguments.len().is_multiple_of(2) {
+/// What a rule gives when none of its conditions holds. Adds null to an `if` that lacks that branch.
+fn last_branch(rule: &mut Value) -> &mut Value {
+    let Some(count) = rule.get("if").and_then(Value::as_array).map(Vec::len) else { return rule };
+    if let Some(arguments) = rule["if"].as_array_mut().filter(|_| count.is_multiple_of(2)) {
         arguments.push(Value::Null);
     }
-    last_branch(arguments.last_mut()?)
+    last_branch(&mut rule["if"][count / 2 * 2])
 }

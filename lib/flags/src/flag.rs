@@ -67,6 +67,7 @@ fn object<T: DeserializeOwned>(value: &[u8]) -> Result<T, Invalid> {
     if !value.trim_ascii_start().starts_with(b"{") {
         refuse!("it must be a JSON object");
     }
+    vaylix_settings::check_json_names(value).map_err(Invalid::new)?;
     serde_json::from_slice(value).map_err(Invalid::new)
 }
 
@@ -91,6 +92,9 @@ pub(crate) struct Definition {
     pub(crate) targeting: Option<Value>,
     #[serde(default, skip_serializing_if = "Map::is_empty")]
     pub(crate) metadata: Map<String, Value>,
+    /// For people. Providers do not get it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) description: Option<String>,
 }
 
 /// A valid flag.
@@ -161,7 +165,7 @@ impl Definition {
 }
 
 fn variants(json: &RawValue) -> Result<BTreeMap<String, Box<RawValue>>, Invalid> {
-    let variants: BTreeMap<String, Box<RawValue>> = serde_json::from_str(json.get()).unwrap_or_default();
+    let mut variants: BTreeMap<String, Box<RawValue>> = serde_json::from_str(json.get()).unwrap_or_default();
     if variants.is_empty() || variants.contains_key("") {
         refuse!("variants must be an object with at least one name and its value, and no empty name");
     }
@@ -180,6 +184,13 @@ fn variants(json: &RawValue) -> Result<BTreeMap<String, Box<RawValue>>, Invalid>
         let (first_name, first_kind) = *first.get_or_insert((name, kind));
         if kind != first_kind {
             refuse!("variants must have one type: {first_name:?} is {first_kind}, {name:?} is {kind}");
+        }
+    }
+    // Some providers refuse a whole number where the application asks for a float.
+    let is_whole = |value: &RawValue| value.get().bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
+    if !variants.values().all(|value| is_whole(value)) {
+        for value in variants.values_mut().filter(|value| is_whole(value)) {
+            *value = RawValue::from_string(format!("{value}.0")).map_err(Invalid::new)?;
         }
     }
     Ok(variants)

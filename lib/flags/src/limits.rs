@@ -6,6 +6,9 @@ pub(crate) const FLAG_BYTES_MAX: usize = 256 * 1024;
 /// The flags of a set. gRPC's clients accept 4 MiB by default, and the document also has the metadata.
 pub(crate) const SET_BYTES_MAX: usize = (4 << 20) - 2 * FLAG_BYTES_MAX;
 
+/// What building a set may read: its entries, also invalid ones, and their expanded rules.
+pub(crate) const SET_WORK_MAX: usize = 3 * SET_BYTES_MAX;
+
 /// The metadata of a flag or a set. OFREP repeats that of the set for each flag.
 pub(crate) const METADATA_BYTES_MAX: usize = 4096;
 

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use crate::Invalid;
 use crate::fractional::Bucketing;
 use crate::limits::{DEPTH_MAX, STRING_BYTES_PER_COST};
-use crate::operators::{self, OPERATORS};
+use crate::operators::OPERATORS;
 use crate::rule::operation;
 
 const CHARGE: &str = "$charge";
@@ -32,7 +32,7 @@ thread_local! {
 static ENGINE: LazyLock<Engine> = LazyLock::new(|| {
     let mut builder = Engine::builder().add_operator(CHARGE, Charge);
     for (name, operator) in OPERATORS {
-        builder = builder.add_operator(format!("${name}"), operators::Plain(*operator));
+        builder = builder.add_operator(format!("${name}"), *operator);
     }
     for bucketing in [Bucketing::V2, Bucketing::V3] {
         builder = builder.add_operator(bucketing.operator(), bucketing);

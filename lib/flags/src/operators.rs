@@ -1,43 +1,91 @@
-//! flagd's operators for strings and versions, and JsonLogic's comparisons.
+//! flagd's operators for strings and versions, and those of JsonLogic that the library defines otherwise.
 //!
-//! Providers compare as JavaScript does. The library has other rules: it takes a missing property for the empty
-//! string, and fails where types differ.
+//! Providers follow JsonLogic's reference, which is in JavaScript. The library takes a missing property for the
+//! empty string, and fails where types differ. Unlike in both, whole numbers of 64 bits stay exact: they are ids.
 
 use std::cmp::Ordering;
 
 use datalogic_rs::bumpalo::Bump;
+use datalogic_rs::datavalue::NumberValue;
 use datalogic_rs::operator::EvalContext;
-use datalogic_rs::{ArenaExt as _, CustomOperator, DataValue};
+use datalogic_rs::{CustomOperator, DataValue};
 use semver::Version;
 
-/// An operator that gives a boolean; none stands for null, the result of wrong arguments.
-type Predicate = fn(&[&DataValue<'_>]) -> Option<bool>;
+/// An operator. None stands for null, the result of wrong arguments.
+#[derive(Clone, Copy)]
+pub(crate) enum Operator {
+    Predicate(fn(&[&DataValue<'_>]) -> Option<bool>),
+    Arithmetic(fn(&[&DataValue<'_>]) -> Option<NumberValue>),
+    Missing,
+    MissingSome,
+}
 
-pub(crate) const OPERATORS: &[(&str, Predicate)] = &[
-    ("starts_with", |arguments| strings(arguments).map(|(text, start)| text.starts_with(start))),
-    ("ends_with", |arguments| strings(arguments).map(|(text, end)| text.ends_with(end))),
-    ("sem_ver", compare_versions),
-    ("==", |arguments| Some(is_equal(arguments.first()?, arguments.get(1)?))),
-    ("!=", |arguments| Some(!is_equal(arguments.first()?, arguments.get(1)?))),
-    ("<", |arguments| Some(is_ordered(arguments, Ordering::is_lt))),
-    ("<=", |arguments| Some(is_ordered(arguments, Ordering::is_le))),
-    (">", |arguments| Some(is_ordered(arguments, Ordering::is_gt))),
-    (">=", |arguments| Some(is_ordered(arguments, Ordering::is_ge))),
+use Operator::{Arithmetic, Predicate};
+
+pub(crate) const OPERATORS: &[(&str, Operator)] = &[
+    ("starts_with", Predicate(|arguments| strings(arguments).map(|(text, start)| text.starts_with(start)))),
+    ("ends_with", Predicate(|arguments| strings(arguments).map(|(text, end)| text.ends_with(end)))),
+    ("sem_ver", Predicate(compare_versions)),
+    ("==", Predicate(|arguments| Some(is_equal(arguments.first()?, arguments.get(1)?)))),
+    ("!=", Predicate(|arguments| Some(!is_equal(arguments.first()?, arguments.get(1)?)))),
+    ("===", Predicate(|arguments| Some(is_same(arguments.first()?, arguments.get(1)?)))),
+    ("!==", Predicate(|arguments| Some(!is_same(arguments.first()?, arguments.get(1)?)))),
+    ("<", Predicate(|arguments| Some(is_ordered(arguments, Ordering::is_lt)))),
+    ("<=", Predicate(|arguments| Some(is_ordered(arguments, Ordering::is_le)))),
+    (">", Predicate(|arguments| Some(is_ordered(arguments, Ordering::is_gt)))),
+    (">=", Predicate(|arguments| Some(is_ordered(arguments, Ordering::is_ge)))),
+    ("in", Predicate(|arguments| Some(is_in(arguments.first()?, arguments.get(1)?)))),
+    ("max", Arithmetic(|arguments| extreme(arguments, Ordering::Greater))),
+    ("min", Arithmetic(|arguments| extreme(arguments, Ordering::Less))),
+    ("%", Arithmetic(remainder)),
+    ("missing", Operator::Missing),
+    ("missing_some", Operator::MissingSome),
 ];
 
 pub(crate) const VERSION_COMPARISONS: [&str; 8] = ["=", "!=", "<", "<=", ">", ">=", "^", "~"];
 
-pub(crate) struct Plain(pub(crate) Predicate);
-
-impl CustomOperator for Plain {
+impl CustomOperator for Operator {
     fn evaluate<'a>(
         &self,
         arguments: &[&'a DataValue<'a>],
-        _: &mut EvalContext<'_, 'a>,
+        context: &mut EvalContext<'_, 'a>,
         arena: &'a Bump,
     ) -> datalogic_rs::Result<&'a DataValue<'a>> {
-        Ok(self.0(arguments).map_or(arena.null(), |holds| arena.bool(holds)))
+        let missing = |names: &[DataValue<'a>]| {
+            let names = names.iter().filter(|name| is_missing(context.root_input(), name));
+            &*arena.alloc_slice_copy(&names.copied().collect::<Vec<_>>())
+        };
+        let result = match (self, arguments) {
+            (Predicate(holds), _) => holds(arguments).map(DataValue::Bool),
+            // As in JavaScript, a comparison with the result of wrong arguments is false.
+            (Arithmetic(compute), _) => {
+                Some(DataValue::Number(compute(arguments).unwrap_or(NumberValue::Float(f64::NAN))))
+            }
+            (Self::Missing, [DataValue::Array(names), ..]) => Some(DataValue::Array(missing(names))),
+            (Self::Missing, _) => {
+                Some(DataValue::Array(missing(&Vec::from_iter(arguments.iter().map(|name| **name)))))
+            }
+            (Self::MissingSome, [needed, DataValue::Array(names)]) => {
+                let missing = missing(names);
+                let has_enough =
+                    needed.as_f64().is_some_and(|needed| (names.len() - missing.len()) as f64 >= needed);
+                Some(DataValue::Array(if has_enough { &[] } else { missing }))
+            }
+            (Self::MissingSome, _) => None,
+        };
+        Ok(arena.alloc(result.unwrap_or(DataValue::Null)))
     }
+}
+
+/// Whether the property with this path is absent, null or the empty string.
+fn is_missing(data: &DataValue<'_>, path: &DataValue<'_>) -> bool {
+    let found = path.as_str().and_then(|path| {
+        path.split('.').try_fold(data, |outer, name| match outer {
+            DataValue::Array(items) => items.get(name.parse::<usize>().ok()?),
+            _ => outer.get(name),
+        })
+    });
+    matches!(found, None | Some(DataValue::Null | DataValue::String("")))
 }
 
 fn strings<'a>(arguments: &[&DataValue<'a>]) -> Option<(&'a str, &'a str)> {
@@ -80,6 +128,24 @@ fn is_equal(left: &DataValue<'_>, right: &DataValue<'_>) -> bool {
     }
 }
 
+fn is_same(left: &DataValue<'_>, right: &DataValue<'_>) -> bool {
+    match (left, right) {
+        (DataValue::Number(left), DataValue::Number(right)) => {
+            compare(*left, *right) == Some(Ordering::Equal)
+        }
+        _ => std::mem::discriminant(left) == std::mem::discriminant(right) && is_equal(left, right),
+    }
+}
+
+fn is_in(needle: &DataValue<'_>, haystack: &DataValue<'_>) -> bool {
+    match (needle, haystack) {
+        (_, DataValue::Array(items)) => items.iter().any(|item| is_same(item, needle)),
+        (DataValue::String(part), DataValue::String(text)) => text.contains(part),
+        (DataValue::Number(number), DataValue::String(text)) => text.contains(&number.to_string()),
+        _ => false,
+    }
+}
+
 fn is_ordered(arguments: &[&DataValue<'_>], holds: fn(Ordering) -> bool) -> bool {
     arguments.array_windows().all(|[left, right]| order(left, right).is_some_and(holds))
 }
@@ -87,16 +153,44 @@ fn is_ordered(arguments: &[&DataValue<'_>], holds: fn(Ordering) -> bool) -> bool
 fn order(left: &DataValue<'_>, right: &DataValue<'_>) -> Option<Ordering> {
     match (left, right) {
         (DataValue::String(left), DataValue::String(right)) => Some(left.cmp(right)),
-        _ => number(left)?.partial_cmp(&number(right)?),
+        _ => compare(number(left)?, number(right)?),
     }
 }
 
-fn number(value: &DataValue<'_>) -> Option<f64> {
+fn compare(left: NumberValue, right: NumberValue) -> Option<Ordering> {
+    match (left, right) {
+        (NumberValue::Integer(left), NumberValue::Integer(right)) => Some(left.cmp(&right)),
+        _ => left.as_f64().partial_cmp(&right.as_f64()),
+    }
+}
+
+fn extreme(arguments: &[&DataValue<'_>], wanted: Ordering) -> Option<NumberValue> {
+    arguments.iter().try_fold(number(arguments.first()?)?, |best, next| {
+        let next = number(next)?;
+        Some(if compare(next, best)? == wanted { next } else { best })
+    })
+}
+
+fn remainder(arguments: &[&DataValue<'_>]) -> Option<NumberValue> {
+    match (number(arguments.first()?)?, number(arguments.get(1)?)?) {
+        (NumberValue::Integer(left), NumberValue::Integer(right)) => {
+            left.checked_rem(right).map(NumberValue::Integer)
+        }
+        (left, right) => Some(NumberValue::from_f64(left.as_f64() % right.as_f64())),
+    }
+}
+
+fn number(value: &DataValue<'_>) -> Option<NumberValue> {
     match value {
-        DataValue::Null => Some(0.0),
-        DataValue::Bool(is_true) => Some(f64::from(*is_true)),
-        DataValue::String(text) if text.trim().is_empty() => Some(0.0),
-        DataValue::String(text) => text.trim().parse().ok().filter(|number: &f64| number.is_finite()),
-        _ => value.as_f64(),
+        DataValue::Null => Some(NumberValue::Integer(0)),
+        DataValue::Bool(is_true) => Some(NumberValue::Integer(i64::from(*is_true))),
+        DataValue::Number(number) => Some(*number),
+        DataValue::String(text) => match text.trim() {
+            "" => Some(NumberValue::Integer(0)),
+            text => text.parse().map(NumberValue::Integer).ok().or_else(|| {
+                text.parse().ok().filter(|float: &f64| float.is_finite()).map(NumberValue::from_f64)
+            }),
+        },
+        _ => None,
     }
 }

@@ -10,6 +10,27 @@ use crate::{Invalid, refuse};
 
 const REFERENCE: &str = "$ref";
 
+/// The operators that give a boolean.
+const PREDICATES: [&str; 17] = [
+    "==",
+    "===",
+    "!=",
+    "!==",
+    "<",
+    "<=",
+    ">",
+    ">=",
+    "!",
+    "!!",
+    "in",
+    "all",
+    "none",
+    "some",
+    "starts_with",
+    "ends_with",
+    "sem_ver",
+];
+
 /// The least and the most arguments of an operator. None for one that not every provider knows.
 fn arity(operator: &str) -> Option<(usize, usize)> {
     Some(match operator {
@@ -115,7 +136,7 @@ pub(crate) fn is_branch(at: usize, count: usize) -> bool {
     at % 2 == 1 || at + 1 == count
 }
 
-/// The variants that a rule gives by their literal names.
+/// The variants that a rule evidently can give.
 pub(crate) fn named_variants(rule: &Value) -> Vec<String> {
     match (rule, operation(rule)) {
         (Value::String(name), _) => vec![name.clone()],
@@ -129,41 +150,60 @@ pub(crate) fn named_variants(rule: &Value) -> Vec<String> {
             .filter_map(|fraction| fraction.get(0))
             .flat_map(named_variants)
             .collect(),
+        (_, Some((operator, _))) if PREDICATES.contains(&operator) => vec!["true".into(), "false".into()],
         _ => Vec::new(),
     }
 }
 
-/// Appends a valid rule as JSON, with each `$ref` replaced by its evaluator.
+/// A rule as JSON, with each `$ref` replaced by its evaluator.
+#[derive(Default)]
+pub(crate) struct Expansion {
+    pub(crate) json: String,
+    /// The bytes of the `$ref`s that were followed. A `$ref` to a `$ref` is work without output.
+    references: usize,
+}
+
+impl Expansion {
+    /// The bytes that it has read and written.
+    pub(crate) fn work(&self) -> usize {
+        self.json.len() + self.references
+    }
+}
+
+/// Appends a valid rule.
 pub(crate) fn expand(
     rule: &Value,
     evaluators: &Map<String, Value>,
     depth: usize,
-    out: &mut String,
+    out: &mut Expansion,
 ) -> Result<(), Invalid> {
     if depth > DEPTH_MAX {
         refuse!("with its evaluators, the rule has more than {DEPTH_MAX} levels or refers to itself");
     }
     match (rule, rule.as_object().and_then(|members| members.iter().next())) {
         (_, Some((operator, Value::String(name)))) if operator == REFERENCE => match evaluators.get(name) {
-            Some(shared) => expand(shared, evaluators, depth + 1, out)?,
+            Some(shared) => {
+                out.references += REFERENCE.len() + name.len();
+                expand(shared, evaluators, depth + 1, out)?;
+            }
             None => refuse!("{REFERENCE} {name:?} is not in {}", crate::EVALUATORS),
         },
         (_, Some((operator, arguments))) => {
-            out.extend(["{\"", operator, "\":"]);
+            out.json.extend(["{\"", operator, "\":"]);
             expand(arguments, evaluators, depth + 1, out)?;
-            out.push('}');
+            out.json.push('}');
         }
         (Value::Array(items), _) => {
-            out.push('[');
+            out.json.push('[');
             for (at, item) in items.iter().enumerate() {
-                out.push_str(if at == 0 { "" } else { "," });
+                out.json.push_str(if at == 0 { "" } else { "," });
                 expand(item, evaluators, depth + 1, out)?;
             }
-            out.push(']');
+            out.json.push(']');
         }
-        _ => out.push_str(&rule.to_string()),
+        _ => out.json.push_str(&rule.to_string()),
     }
-    if out.len() > FLAG_BYTES_MAX {
+    if out.work() > FLAG_BYTES_MAX {
         refuse!("with its evaluators, the rule has more than {FLAG_BYTES_MAX} bytes");
     }
     Ok(())

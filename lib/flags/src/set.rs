@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use crate::context::{Context, OWN_PROPERTY};
 use crate::flag::{self, Definition, EVALUATORS, Flag, METADATA};
 use crate::fractional::Bucketing;
-use crate::limits::{FLAG_COST_MAX, SET_BYTES_MAX, SET_COST_MAX};
+use crate::limits::{FLAG_BYTES_MAX, FLAG_COST_MAX, SET_BYTES_MAX, SET_COST_MAX, SET_WORK_MAX};
 use crate::logic::Rule;
 use crate::{Invalid, refuse, rule};
 
@@ -96,7 +96,7 @@ impl FlagSet {
         };
         let evaluators = shared(EVALUATORS, flag::evaluators).unwrap_or_default();
         set.metadata = shared(METADATA, flag::metadata).unwrap_or_default();
-        let (mut members, mut room) = (Vec::new(), SET_BYTES_MAX);
+        let (mut members, mut room) = (Vec::new(), Room { bytes: SET_BYTES_MAX, work: SET_WORK_MAX });
         for (name, value) in entries.iter().filter(|(name, _)| ![EVALUATORS, METADATA].contains(name)) {
             match serve(name, value, &evaluators, bucketing, &mut room) {
                 Ok((served, member)) => {
@@ -164,38 +164,39 @@ impl FlagSet {
     }
 }
 
-/// A flag that is ready for evaluation, and its member of the document. An invalid flag takes room too: that
-/// limits the work for a set.
+/// What is left of the limits of a set.
+struct Room {
+    bytes: usize,
+    work: usize,
+}
+
+/// A flag that is ready for evaluation, and its member of the document.
 fn serve(
     name: &str,
     value: &[u8],
     evaluators: &Map<String, Value>,
     bucketing: Bucketing,
-    room: &mut usize,
+    room: &mut Room,
 ) -> Result<(Served, String), Invalid> {
     let full = || Invalid::new(format_args!("the set is full: its flags have at most {SET_BYTES_MAX} bytes"));
-    if *room == 0 {
-        return Err(full());
-    }
+    room.work = room.work.checked_sub(value.len().min(FLAG_BYTES_MAX)).ok_or_else(full)?;
     let flag = Flag::parse(name, value)?;
-    let mut expanded = String::new();
+    let mut expanded = rule::Expansion::default();
     let targeting = flag.definition.targeting.as_ref().map(|targeting| {
         rule::expand(targeting, evaluators, 0, &mut expanded)?;
-        let targeting: Value = serde_json::from_str(&expanded).map_err(Invalid::new)?;
+        let targeting: Value = serde_json::from_str(&expanded.json).map_err(Invalid::new)?;
         if !targeting.is_object() {
             refuse!("targeting must be a JSON object with one operator");
         }
         rule::check(&targeting).map(|()| targeting)
     });
-    let targeting = targeting.transpose().inspect_err(|_| *room = room.saturating_sub(expanded.len()))?;
+    room.work = room.work.saturating_sub(expanded.work());
+    let targeting = targeting.transpose()?;
     // Of two variants with one name, only the last was checked.
     let variants = serde_json::value::to_raw_value(&flag.variants).map_err(Invalid::new)?;
-    let definition = Definition { variants, targeting, ..flag.definition.clone() };
+    let definition = Definition { variants, targeting, description: None, ..flag.definition.clone() };
     let member = format!("{}:{}", Value::from(name), definition.to_json());
-    *room = room.saturating_sub(member.len() + 1);
-    if *room == 0 {
-        return Err(full());
-    }
+    room.bytes = room.bytes.checked_sub(member.len() + 1).ok_or_else(full)?;
     let rule = definition.targeting.map(|targeting| Rule::compile(&targeting, bucketing)).transpose()?;
     Ok((Served { flag, rule }, member))
 }
@@ -220,6 +221,8 @@ impl Served {
             None => return give(default, if default.is_some() { Reason::Static } else { Reason::Default }),
             Some(rule) => rule,
         };
+        // Each flag gets its own copy of the top level.
+        *budget = budget.checked_sub(context.len().unwrap_or_default()).ok_or(Failure::TooCostly)?;
         let own = [("flagKey", DataValue::String(name)), ("timestamp", DataValue::from_i64(now))];
         let properties =
             [&[(OWN_PROPERTY, DataValue::Object(&own))], context.as_object().unwrap_or_default()];

@@ -66,6 +66,8 @@ fn an_invalid_entry_is_refused_with_what_is_wrong() {
         ("f", variants(r#"{"a":1,"b":"1"}"#), "one type"),
         ("f", variants(r#"{"a":null}"#), "is null"),
         ("f", variants(r#"{"a":1e999}"#), "out of range"),
+        ("f", flag(r#","defaultVariant":"on","targeting":{"==":[1,1]}"#), r#"gives "true""#),
+        ("f", variants(r#"{"a":{"$serde_json::private::RawValue":"true"},"b":false}"#), "must not be named"),
         ("f", variants("{}"), "at least one"),
         ("f", variants(&format!(r#"{{"a":{}{}}}"#, "[".repeat(100_000), "]".repeat(100_000))), "variant"),
         ("f", variants(&format!(r#"{{"a":"{}"}}"#, "x".repeat(300_000))), "may have 262144"),
@@ -92,6 +94,7 @@ fn an_invalid_entry_is_refused_with_what_is_wrong() {
 
 #[test]
 fn operators_treat_missing_and_mistyped_properties_as_javascript_does() {
+    const ID: i64 = 1_234_567_890_123_456_789;
     let (missing, text) = (json!({ "var": "missing" }), json!({ "var": "text" }));
     for (rule, expected) in [
         (json!({ "==": [missing, ""] }), "false"),
@@ -102,6 +105,15 @@ fn operators_treat_missing_and_mistyped_properties_as_javascript_does() {
         (json!({ ">": [text, 1] }), "false"),
         (json!({ "<": [1, "2", 3] }), "true"),
         (json!({ "<=": [1, 4, 3] }), "false"),
+        (json!({ "in": [ID - 1, [ID, ID + 1]] }), "false"),
+        (json!({ "==": [(ID - 1).to_string(), ID] }), "false"),
+        (json!({ "===": [{ "%": [ID, 2] }, 1] }), "true"),
+        (json!({ "<": [{ "%": [text, 100] }, 10] }), "false"),
+        (json!({ "===": [{ "max": [missing, "3", 1] }, 3] }), "true"),
+        (json!({ "!!": { "missing": ["text", "list.1", "$flagd.flagKey"] } }), "false"),
+        (json!({ "!!": { "missing": "empty" } }), "true"),
+        (json!({ "!!": { "missing_some": [1, ["empty", "text"]] } }), "false"),
+        (json!({ "!!": { "missing_some": [2, ["empty", "text"]] } }), "true"),
         (json!({ "in": [missing, ["a"]] }), "false"),
         (json!({ "some": [missing, { "==": [{ "var": "" }, 1] }] }), "false"),
         (json!({ "some": [{ "var": "list" }, { "==": [{ "var": "" }, 2] }] }), "true"),
@@ -114,7 +126,8 @@ fn operators_treat_missing_and_mistyped_properties_as_javascript_does() {
             "true",
         ),
     ] {
-        let context = json!({ "text": "abc", "list": [1, 2], "$flagd": { "flagKey": "forged" } });
+        let context =
+            json!({ "text": "abc", "empty": "", "list": [1, 2], "$flagd": { "flagKey": "forged" } });
         assert_eq!(result(&rule, &context).as_deref(), Ok(expected), "{rule}");
     }
     assert_eq!(result(&text, &json!({ "text": "abc" })), Err(Failure::NoVariant));
@@ -140,6 +153,7 @@ fn costly_rules_end_and_large_contexts_are_refused() {
     let listed = json!({ "in": [{ "var": "targetingKey" }, users] });
     assert_eq!(result(&listed, &json!({ "targetingKey": "user-14999" })).as_deref(), Ok("true"));
 
+    assert!(Context::parse(r#"{"a":{"\u0024serde_json::private::RawValue":"1"}}"#).is_err());
     let deep = (0..20).fold(json!(1), |inner, _| json!({ "a": inner }));
     let wide = json!({ "a": Vec::from_iter(0..2000) });
     for context in [deep, wide, json!({ "a": "x".repeat(20_000) }), json!([]), json!({ "targetingKey": 1 })] {
@@ -162,11 +176,21 @@ fn a_set_leaves_out_what_it_cannot_serve_and_serves_the_rest() {
     assert_eq!(variant(&set, "e2", &json!({ "x": "on" })).as_deref(), Ok("on"));
     assert_eq!(variant(&set, "loop", &json!({})), Err(Failure::LeftOut));
 
+    // Aliases write nothing, and count all the same.
+    let mut shared = json!({ "a0": 1, "many": vec![json!({ "$ref": "a40" }); 2000] });
+    for alias in 1..=40 {
+        shared[format!("a{alias}")] = json!({ "$ref": format!("a{}", alias - 1) });
+    }
+    let flag = ("f".into(), with_rule(&json!({ "in": [1, { "$ref": "many" }] })));
+    let set = set_of(&[("$evaluators".into(), shared.to_string()), flag], Bucketing::V3);
+    assert!(set.left_out()["f"].to_string().contains("more than 262144 bytes"));
+
     let large = with_rule(&json!({ "==": [{ "var": "a" }, "x".repeat(200_000)] }));
+    let entries = (0..20).rev().map(|at| (format!("f{at:02}"), large.clone()));
     let set =
-        set_of(&Vec::from_iter((0..30).rev().map(|at| (format!("f{at:02}"), large.clone()))), Bucketing::V3);
+        set_of(&Vec::from_iter(entries.chain([("small".into(), with_rule(&json!({})))])), Bucketing::V3);
     assert!(set.document().len() < 4 << 20);
-    assert!(set.left_out().contains_key("f00") && !set.left_out().contains_key("f29"));
+    assert_eq!(Vec::from_iter(set.left_out().keys()), ["f00", "f01"]);
 }
 
 #[test]
@@ -207,10 +231,37 @@ fn edits_choose_the_evident_variant_or_refuse() {
     for percent in [-1.0, 100.5, 0.0001, f64::NAN] {
         assert!(flag.roll_out("on", percent).is_err());
     }
+    for (variant, percent, default) in [
+        ("off", 100.0, "no"),
+        ("on", 100.0, "yes"),
+        ("off", 30.0, "no"),
+        ("off", 0.0, "yes"),
+        ("on", 0.0, "no"),
+    ] {
+        flag.roll_out(variant, percent).unwrap();
+        assert_eq!(flag.default_variant(), Some(default), "users without a key at {percent} % {variant}");
+    }
+    let split = json!({ "fractional": [["on", 10], ["off", 90]] });
+    for (text, problem) in [
+        (with_rule(&split).replace("ENABLED", "DISABLED"), "is disabled"),
+        (with_rule(&json!({ "if": [{ "var": "beta" }, split, "off"] })), "under a condition"),
+        (with_rule(&json!({ "$ref": "staff" })), "neither"),
+    ] {
+        let refused = Flag::parse("f", text.as_bytes()).unwrap().roll_out("on", 20.0).unwrap_err();
+        assert!(refused.to_string().contains(problem), "{refused}");
+    }
     let mut sizes = edit::create("f", &[("s", "1"), ("m", "2.0"), ("l", "3")], None).unwrap();
     assert!(sizes.switch("on").unwrap_err().to_string().ends_with("l, m, s"));
     assert!(sizes.roll_out("s", 10.0).is_err());
     sizes.roll_out("l", 10.0).unwrap();
     assert!(sizes.roll_out("m", 10.0).is_err(), "the users of l would lose it");
     assert!(edit::create("f", &[("a", r#"1,"b":2"#)], None).is_err());
+}
+
+#[test]
+fn providers_get_no_description_and_floats_as_floats() {
+    let flag = r#"{"state":"ENABLED","variants":{"a":1,"b":2.50},"defaultVariant":"a","description":"why"}"#;
+    let served = r#"{"flags":{"f":{"state":"ENABLED","variants":{"a":1.0,"b":2.50},"defaultVariant":"a"}},"metadata":{}}"#;
+    assert_eq!(set_of(&[("f".into(), flag.into())], Bucketing::V3).document(), served);
+    assert_eq!(Flag::parse("f", flag.as_bytes()).unwrap().to_json(), flag);
 }

@@ -26,6 +26,7 @@ mod address;
 mod contexts;
 #[cfg(feature = "files")]
 mod installed;
+mod json;
 mod lookalike;
 mod number;
 pub mod pem;
@@ -44,6 +45,7 @@ pub use address::{Address, AddressError, with_host};
 pub use contexts::{Context, Contexts};
 #[cfg(feature = "files")]
 pub use installed::{DEFAULT_PASSWORD, installed_password, may_have_default_password};
+pub use json::check_json_names;
 pub use lookalike::Lookalike;
 pub use number::{NumberError, Unit, number};
 pub use piped::has_piped_input;

@@ -9,6 +9,7 @@ use vaylix_admin_proto::v1::audit_service_client::AuditServiceClient;
 use vaylix_admin_proto::v1::backup_service_client::BackupServiceClient;
 use vaylix_admin_proto::v1::cluster_service_client::ClusterServiceClient;
 use vaylix_admin_proto::v1::configuration_service_client::ConfigurationServiceClient;
+use vaylix_admin_proto::v1::flag_service_client::FlagServiceClient;
 use vaylix_admin_proto::v1::key_service_client::KeyServiceClient;
 use vaylix_admin_proto::v1::lock_service_client::LockServiceClient;
 use vaylix_admin_proto::v1::maintenance_service_client::MaintenanceServiceClient;
@@ -85,6 +86,13 @@ const REQUIRED_PERMISSIONS: &[(&str, Option<&str>)] = &[
     ("SetExpiry", Some("write")),
     ("Txn", Some("write")),
     ("Watch", Some("read")),
+    ("ListFlagSets", None),
+    ("ListFlags", Some("read")),
+    ("CreateFlag", Some("write")),
+    // Without such a flag, they write nothing.
+    ("SwitchFlag", Some("read")),
+    ("RollOutFlag", Some("read")),
+    ("EvaluateFlag", Some("read")),
     ("ListLocks", Some("inspect")),
     ("BreakLock", Some("admin")),
     ("ListLeases", Some("inspect")),
@@ -136,6 +144,7 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
     let mut backup = BackupServiceClient::new(channel.clone());
     let mut audit = AuditServiceClient::new(channel.clone());
     let mut configuration = ConfigurationServiceClient::new(channel.clone());
+    let mut flags = FlagServiceClient::new(channel.clone());
     let mut keys = KeyServiceClient::new(channel.clone());
     let mut locks = LockServiceClient::new(channel.clone());
     let mut watch = WatchServiceClient::new(channel.clone());
@@ -253,6 +262,20 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
             let request = as_bearer(token, WatchRequest { pattern: "*".to_owned(), ..Default::default() });
             watch.watch(request).await?.into_inner().message().await.map(drop)
         }
+        "ListFlagSets" => call!(flags.list_flag_sets(ListFlagSetsRequest {})),
+        "ListFlags" => call!(flags.list_flags(ListFlagsRequest::default())),
+        "CreateFlag" => call!(flags.create_flag(CreateFlagRequest {
+            set: "set".into(),
+            name: "new".into(),
+            ..Default::default()
+        })),
+        "SwitchFlag" => call!(flags.switch_flag(SwitchFlagRequest { name: name(), ..Default::default() })),
+        "RollOutFlag" => call!(flags.roll_out_flag(RollOutFlagRequest {
+            name: name(),
+            percent: Some(1.0),
+            ..Default::default()
+        })),
+        "EvaluateFlag" => call!(flags.evaluate_flag(EvaluateFlagRequest::default())),
         "ListLocks" => call!(locks.list_locks(ListLocksRequest::default())),
         "BreakLock" => call!(locks.break_lock(BreakLockRequest { key: name(), ..Default::default() })),
         "ListLeases" => call!(locks.list_leases(ListLeasesRequest::default())),
@@ -333,6 +356,7 @@ async fn log_in(channel: &Channel, user: &str, password: &str) -> String {
 #[test]
 fn every_method_needs_the_permission_of_the_data_plane() {
     let server = Server::start(&[]).unwrap();
+    assert_eq!(call(&server, "POST", "/v1/prefixes", r#"{"prefix":"flags/","flags":"set"}"#).0, 200);
     for permission in PERMISSIONS {
         let user = format!(r#"{{"name":"u-{permission}","password":"{PASSWORD}"}}"#);
         assert_eq!(call(&server, "POST", "/v1/users", &user).0, 200);

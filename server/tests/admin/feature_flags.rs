@@ -121,7 +121,7 @@ fn the_leader_refuses_an_invalid_flag_on_every_port() {
 fn a_token_for_evaluation_gets_results_and_nothing_else() {
     let (server, address) = shop();
     change(&server, "POST", "/v1/prefixes", json!({ "prefix": "g/", "flags": "other" }));
-    let (_, token) = create_application(&server, "page", &[("evaluate", "f/*")]);
+    let (id, token) = create_application(&server, "page", &[("evaluate", "f/*")]);
     let (login, staff) = (("x-api-key", &*token), json!({ "email": "al@staff.example.com" }));
     let (_, one) = ofrep(address, &format!("{ALL}/new/checkout"), &[login], &staff);
     let on = json!({ "key": "new/checkout", "value": true, "variant": "on", "reason": "TARGETING_MATCH", "metadata": {} });
@@ -144,6 +144,8 @@ fn a_token_for_evaluation_gets_results_and_nothing_else() {
         assert!(response.status == status && !response.text().contains(&token[4..20]), "{}", response.text());
     }
     assert_eq!(ofrep(address, &format!("{ALL}/$evaluators"), &[login], &staff).0.status, 404);
+    let unwrapped = http::request(address, "POST", ALL, &[login], staff.to_string().as_bytes()).unwrap();
+    assert_eq!(unwrapped.status, 400);
     let deep = (0..100).fold(json!(1), |inner, _| json!({ "a": inner }));
     for context in [deep, json!({ "a": "x".repeat(18_000) }), json!([1])] {
         let (response, answer) = ofrep(address, ALL, &[login], &context);
@@ -155,6 +157,7 @@ fn a_token_for_evaluation_gets_results_and_nothing_else() {
         ("GET", "/v1/keys/f/new/checkout", ""),
         ("GET", "/v1/keys?prefix=f/", ""),
         ("GET", "/v1/history?prefix=f/", ""),
+        ("DELETE", &format!("/v1/tokens/{id}"), ""),
         ("GET", "/v1/flags?set=shop", ""),
         ("POST", "/v1/flags/switch", switch),
     ] {
@@ -177,6 +180,7 @@ fn a_stream_has_each_change_and_ends_with_its_token_or_its_set() {
     run(async {
         assert_eq!(sync(address, "GetMetadata", "").await.unwrap_err().code(), Code::Unimplemented);
         assert_eq!(sync(address, "SyncFlags", "").await.unwrap_err().code(), Code::Unauthenticated);
+        assert!(server.wait_for_log("refused a provider").unwrap().contains("SRV-007"));
         let mut fetched = sync(address, "FetchAllFlags", &selector).await.unwrap();
         let mut stream = sync(address, "SyncFlags", &selector).await.unwrap();
         let first = json!({ "new/checkout": serde_json::from_str::<Value>(FLAG).unwrap() });
@@ -229,14 +233,58 @@ fn edits_say_what_they_changed_and_the_list_says_what_is_left_out() {
 
     let dangling =
         r#"{"state":"ENABLED","variants":{"a":1},"defaultVariant":"a","targeting":{"$ref":"staff"}}"#;
-    change(&server, "PUT", "/v1/keys/f/z", json!({ "text": dangling }));
+    let (status, refused) = call(&server, "PUT", "/v1/keys/f/z", &json!({ "text": dangling }).to_string());
+    assert_eq!((status, &refused["code"]), (400, &json!("SRV-110")));
+    let entry = |key: &str, text: &str| json!({ "key": key, "text": text });
+    let entries = [entry("f/z", dangling), entry("f/$evaluators", r#"{"staff":{"var":"staff"}}"#)];
+    change(&server, "POST", "/v1/apply", json!({ "entries": entries }));
+    for (method, path, body) in [
+        ("POST", "/v1/apply", json!({ "entries": [entry("f/$evaluators", "{}")] }).to_string()),
+        ("DELETE", "/v1/keys/f/$evaluators", String::new()),
+    ] {
+        let (_, refused) = call(&server, method, path, &body);
+        assert!(
+            refused["detail"].as_str().unwrap().starts_with(r#"invalid flag "f/z": it would not"#),
+            "{refused}"
+        );
+    }
+    let mut connection = Connection::login(server.address()).unwrap();
+    connection.call(&Command::Del { keys: vec!["f/$evaluators".into()] }).unwrap().unwrap();
+    // A flag that is left out already blocks no other change.
+    change(&server, "POST", "/v1/flags/switch", json!({ "name": name, "variant": "off" }));
     change(&server, "POST", "/v1/prefixes", json!({ "prefix": "f/other/" }));
     change(&server, "PUT", "/v1/keys/f/other/count", json!({ "text": "1" }));
     let flags = wait::until("two flags", || {
         call(&server, "GET", "/v1/flags", "").1["flags"].as_array().filter(|flags| flags.len() == 2).cloned()
     });
     assert_eq!(flags[1]["problem"], r#"$ref "staff" is not in $evaluators"#);
-    let mut connection = Connection::login(server.address()).unwrap();
     let mut omitted = || connection.entries(&Command::Metrics).unwrap().remove("vaylix.server.flag.omitted");
     wait::until("the metric", || omitted().filter(|count| count == "1"));
+}
+
+#[test]
+fn json_that_nests_through_serde_jsons_raw_values_is_refused_on_every_port() {
+    let (server, flags) = shop();
+    let nest = |inner: String, _| {
+        let text = inner.replace('\\', r"\u005c").replace('"', r"\u0022");
+        format!(r#"{}{{"$serde_json::private::RawValue":"{text}"}}{}"#, "[".repeat(100), "]".repeat(100))
+    };
+    let body = format!(r#"{{"context":{{"a":{}}}}}"#, (0..25).fold("1".to_owned(), nest));
+    let etcd = address_after(server.startup_log(), "etcd's API listens on ").unwrap();
+    let login = format!("Bearer {}", create_token(&server, "vaylix", 0).1);
+    let admin = server.admin_address().unwrap();
+    for (address, method, path) in [
+        (admin, "POST", "/v1/login"),
+        (admin, "PUT", "/v1/keys/f/$evaluators?raw"),
+        (etcd, "POST", "/v3/kv/put"),
+        (flags, "POST", ALL),
+    ] {
+        let response =
+            http::request(address, method, path, &[("authorization", &login)], body.as_bytes()).unwrap();
+        assert!(
+            response.status == 400 && response.text().contains("must not be named"),
+            "{}",
+            response.text()
+        );
+    }
 }
