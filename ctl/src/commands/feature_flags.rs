@@ -110,6 +110,7 @@ fn percentage(text: &str) -> Result<f64, &'static str> {
 
 /// The value of an argument. Text that begins as a JSON structure or string must be one.
 fn json(text: &str) -> Result<Value, Error> {
+    vaylix_settings::check_json_names(text.as_bytes()).map_err(Error::usage)?;
     serde_json::from_str(text).or_else(|error| match text.starts_with(['{', '[', '"']) {
         true => Err(Error::Usage(format!("{text:?} is no JSON: {error}"))),
         false => Ok(text.into()),
