@@ -57,6 +57,7 @@ pub use configuration::plan::{Plan, PlanRequest, PlanSource};
 pub use configuration::prefixes::{PrefixChange, PrefixUpdate, PrefixView};
 pub use execute::Pending;
 pub use execute::cluster;
+pub use execute::folders::Grouping;
 pub use execute::keys::{KeyChoice, KeyOutput, KeyPage};
 pub use execute::lease_lists::{LeaseView, LockView};
 pub use execute::leases::BrokenLock;

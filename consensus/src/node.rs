@@ -23,7 +23,7 @@ use crate::error::{
     LeaderHint, MembershipError, ProposeError, ReadError, RotationError, SnapshotError, StartError,
 };
 use crate::fatal::{end_process, no_panic_in_task};
-use crate::identity::Identity;
+use crate::identity::{Identity, NodeId};
 use crate::job::SmallCommand;
 use crate::keys::KeyRotator;
 use crate::leadership::{Consistency, MayRead, NoRead};
@@ -453,6 +453,16 @@ impl Node {
                 None => Err(Unreachable::new("this node has no peers")),
             }
         })
+    }
+
+    /// Has another member answer a request that changes nothing; `None` without an answer in time.
+    pub fn ask_member(
+        &self,
+        node: NodeId,
+        request: Bytes,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Option<Bytes>> {
+        Box::pin(async move { self.0.cluster.as_ref()?.ask_member(node, request, timeout).await })
     }
 
     /// Has this leader tell its followers at once what is committed.

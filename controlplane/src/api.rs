@@ -174,6 +174,7 @@ pub(crate) fn table() -> &'static [Operation] {
 /// Operations outside the table: the content of backups, and streams.
 pub(crate) const BACKUP_CONTENT: &str = "/v1/backups/{name}/content";
 pub(crate) const EVENTS: &str = "/v1/events";
+pub(crate) const MEMBER_EVENTS: &str = "/v1/events/members";
 pub(crate) const AUDIT_EVENTS: &str = "/v1/audit/tail";
 pub(crate) const WATCH: &str = "/v1/watch";
 
@@ -233,6 +234,12 @@ pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
 async fn status_events(uri: Uri, Extension(auth): Extension<RequestAuth>) -> Result<Response> {
     query::refuse_rest(&parameters(uri.query())?)?;
     events::status(auth).await
+}
+
+/// The figures of all members, as an event stream.
+async fn member_events(uri: Uri, Extension(auth): Extension<RequestAuth>) -> Result<Response> {
+    query::refuse_rest(&parameters(uri.query())?)?;
+    events::members(auth).await
 }
 
 /// The events of the audit log, as an event stream.
@@ -295,6 +302,8 @@ fn tail_request(parameters: BTreeMap<String, String>) -> Result<TailEventsReques
         match name.as_str() {
             "user" => filter.user = value,
             "eventType" => filter.event_type = value,
+            "typeContains" => filter.type_contains = value,
+            "withoutRoutine" => filter.without_routine = switch("withoutRoutine", &value)?,
             "status" => filter.status = value,
             "last" => {
                 request.last =

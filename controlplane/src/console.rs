@@ -3,14 +3,16 @@
 //! The page uses only the JSON API and has no permissions of its own. It is served without a login: the first thing it
 //! shows is the login form.
 
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
+use axum::Extension;
 use axum::body::Body;
 use axum::extract::Path;
 use axum::extract::rejection::PathRejection;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 use vaylix_access::convert::hex;
 
@@ -25,6 +27,15 @@ const INDEX: &str = "index.html";
 /// The page loads, runs and contacts only what this server sends, and no other page can embed it in a frame.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; \
                       connect-src 'self'; form-action 'none'; base-uri 'none'; frame-ancestors 'none'";
+
+/// How the console tells one cluster from another. Clients get it without a login.
+#[derive(Clone, Debug, Serialize)]
+pub struct ClusterLabel {
+    /// Empty for none.
+    pub name: String,
+    /// The name of a color of `web/style.css`.
+    pub color: String,
+}
 
 /// A file as it is sent.
 struct File {
@@ -43,13 +54,17 @@ static BY_NAME: LazyLock<Vec<(&'static str, File)>> = LazyLock::new(|| {
     FILES.iter().map(file).collect()
 });
 
-pub(crate) fn routes() -> [(&'static str, MethodRouter); 2] {
+pub(crate) fn routes() -> [(&'static str, MethodRouter); 3] {
     let index = async |headers: HeaderMap| answer(INDEX, &headers);
     // A name that is not valid UTF-8 matches no file.
     let file = async |name: Result<Path<String>, PathRejection>, headers: HeaderMap| {
         answer(name.as_ref().map_or("", |Path(name)| name), &headers)
     };
-    [("/", get(index)), ("/console/{file}", get(file))]
+    let label = async |Extension(label): Extension<Arc<ClusterLabel>>| {
+        let text = serde_json::to_string(&*label).expect("two texts have a JSON form");
+        ([(header::CONTENT_TYPE, "application/json")], text)
+    };
+    [("/", get(index)), ("/console/cluster.json", get(label)), ("/console/{file}", get(file))]
 }
 
 fn answer(name: &str, request_headers: &HeaderMap) -> Response {

@@ -19,8 +19,8 @@ use crate::auth::RequestAuth;
 use crate::error::{ApiError, ErrorSummary, Result};
 use crate::limits::{EVENT_KEEPALIVE_INTERVAL, EVENT_STALL_MAX, EVENTS_BUFFERED_MAX, LEADER_REPORT_TIMEOUT};
 use crate::service::{audit, cluster, watch};
-use crate::stream;
 use crate::stream_limits::StreamKind;
+use crate::{member_figures, stream};
 
 const HEADERS: [(HeaderName, &str); 2] = [
     (header::CONTENT_TYPE, "text/event-stream"),
@@ -55,6 +55,12 @@ pub(crate) async fn status(auth: RequestAuth) -> Result<Response> {
             status = node_status(&mut caller).await?;
         }
     })))
+}
+
+/// The figures of every member.
+pub(crate) async fn members(auth: RequestAuth) -> Result<Response> {
+    let messages = member_figures::messages(auth).await?;
+    Ok(response(messages.map(|message| message.map(|message| event("member", "", &message)))))
 }
 
 /// Keeps the last report of the leader.

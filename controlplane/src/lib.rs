@@ -20,6 +20,7 @@
 //! | `stream_limits` | the limits of open streams, with a share for each user |
 //! | `events` | event streams over HTTP |
 //! | `metrics_history` | recent metrics and changes of the leader |
+//! | `member_figures` | the metrics of all members |
 //! | `settings` | the settings that the server was started with |
 //! | `health` | `grpc.health.v1` |
 //! | `probes` | `/livez`, `/readyz` and the others |
@@ -43,6 +44,7 @@ mod events;
 mod health;
 mod lifecycle;
 mod limits;
+mod member_figures;
 mod metrics;
 mod metrics_history;
 mod middleware;
@@ -59,6 +61,7 @@ mod stream_limits;
 
 pub use api::Scope;
 pub use api::forwarding::accept_forwarded;
+pub use console::ClusterLabel;
 pub use lifecycle::{Lifecycle, StartupProgress};
 pub use server::{Settings, connections_max, default_streams_max, serve};
 pub use settings::{Setting, SettingSource};

@@ -70,6 +70,10 @@ pub(crate) const VALUE_BYTES_MAX: usize = 1024 * 1024;
 /// Size of the answer to a transaction, as on the data plane. A response contains text twice.
 pub(crate) const TRANSACTION_ANSWER_BYTES_MAX: usize = VALUE_BYTES_MAX + 64 * 1024;
 
+/// Size of the beginning of a value in a list, and the delimiters of its folders.
+pub(crate) const PREVIEW_BYTES_MAX: usize = 160;
+pub(crate) const DELIMITERS_MAX: usize = 8;
+
 /// Size of a gRPC response.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
@@ -120,6 +124,13 @@ pub(crate) const WAITING_REQUEST_TIME_MAX: Duration = Duration::from_secs(120);
 
 /// How long a response or an event waits for the leader's report on the members.
 pub(crate) const LEADER_REPORT_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// How long a node waits for the figures of another member. A timeout closes the connection that forwarded
+/// requests use too, so it is long.
+pub(crate) const MEMBER_FIGURES_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Events of the audit log that one request for the newest events reads.
+pub(crate) const AUDIT_STRETCH_EVENTS_MAX: u64 = 20_000;
 
 /// An idle event stream sends a comment after this time, so that proxies do not close it.
 pub(crate) const EVENT_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);

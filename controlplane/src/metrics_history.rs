@@ -40,6 +40,11 @@ impl MetricsHistory {
         }
     }
 
+    /// The metrics that were sampled after this time, oldest first.
+    pub(crate) fn figures_after(&self, after_ms: u64) -> Vec<Figures> {
+        self.inner.lock().metrics.iter().filter(|figures| figures.at_ms > after_ms).copied().collect()
+    }
+
     /// The newest metrics, and all that follow.
     pub(crate) fn subscribe(&self) -> watch::Receiver<Option<Figures>> {
         self.newest.subscribe()

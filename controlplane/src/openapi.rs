@@ -53,6 +53,7 @@ fn build_document() -> Value {
     }
     paths[api::BACKUP_CONTENT] = backup_content();
     paths[api::EVENTS]["get"] = status_events();
+    paths[api::MEMBER_EVENTS]["get"] = member_events();
     paths[api::AUDIT_EVENTS]["get"] = audit_events();
     paths[api::WATCH]["get"] = key_events(&schemas);
     json!({
@@ -151,6 +152,14 @@ fn status_events() -> Value {
     stream("status_events", "ClusterService", &[], &events)
 }
 
+fn member_events() -> Value {
+    let events = [
+        ("member", "MemberFigures", "Every second, for each member that answers"),
+        ("end", "StreamEnd", "Why nothing more follows"),
+    ];
+    stream("member_events", "ClusterService", &[], &events)
+}
+
 fn audit_events() -> Value {
     let events = [
         ("audit", "TailEventsResponse", "Each event that is chosen"),
@@ -158,7 +167,8 @@ fn audit_events() -> Value {
     ];
     let text = json!({ "type": "string" });
     let mut parameters: Vec<Value> =
-        ["user", "eventType", "status"].iter().map(|name| in_query(name, &text)).collect();
+        ["user", "eventType", "typeContains", "status"].iter().map(|name| in_query(name, &text)).collect();
+    parameters.push(in_query("withoutRoutine", &json!({ "type": "boolean" })));
     parameters.push(in_query("last", &json!({ "type": "integer", "maximum": PAGE_MAX })));
     stream("audit_events", "AuditService", &parameters, &events)
 }
@@ -395,7 +405,7 @@ mod tests {
     fn operations_outside_the_table_are_described_too() {
         let paths = &document()["paths"];
         assert_eq!(paths[api::BACKUP_CONTENT]["put"]["operationId"], "upload_backup");
-        for path in [api::EVENTS, api::AUDIT_EVENTS, api::WATCH] {
+        for path in [api::EVENTS, api::MEMBER_EVENTS, api::AUDIT_EVENTS, api::WATCH] {
             let answer = &paths[path]["get"]["responses"]["200"];
             assert!(answer["content"]["text/event-stream"]["schema"]["oneOf"].is_array(), "{path}");
         }

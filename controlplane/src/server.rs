@@ -1,7 +1,9 @@
 //! The control plane as the service of a listener.
 
 use std::io;
+use std::sync::Arc;
 
+use axum::Extension;
 use axum::body::Body;
 use axum::response::Response;
 use http::Request;
@@ -13,6 +15,7 @@ use vaylix_tls::{SharedTlsConfig, UserRule};
 
 use crate::api::{self, Scope};
 use crate::conn_info::ConnInfo;
+use crate::console::ClusterLabel;
 use crate::lifecycle::Lifecycle;
 use crate::limits::{
     CONNECTION_ID_BASE, CONNECTIONS_MAX, FILES_PER_STREAM, STREAMS_DEFAULT_MAX, STREAMS_DEFAULT_MIN,
@@ -33,6 +36,8 @@ pub struct Settings {
     pub user_rule: Option<UserRule>,
     /// Concurrent watches and requests that wait for a change.
     pub streams_max: usize,
+    /// The name and color of the cluster in the console.
+    pub label: ClusterLabel,
 }
 
 /// The default of [`Settings::streams_max`] for a process that may have `files_max` open files.
@@ -71,8 +76,9 @@ pub fn serve(
             },
             connection_id_base: CONNECTION_ID_BASE,
         };
-        let middleware =
-            Middleware::new(lifecycle.clone(), api::router(settings.scope, &lifecycle), settings.streams_max);
+        let router =
+            api::router(settings.scope, &lifecycle).layer(Extension(Arc::new(settings.label.clone())));
+        let middleware = Middleware::new(lifecycle.clone(), router, settings.streams_max);
         socket.serve(ControlPlane { settings, lifecycle, middleware }, listener, shutdown).await
     })
 }

@@ -84,8 +84,8 @@ impl BoundListeners {
             let tls = tls.filter(|_| scope != Scope::MetricsOnly || !flags.metrics_without_tls);
             announce(socket.local_addr(), scope, tls.is_some());
             let streams_max = if scope == Scope::MetricsOnly { 0 } else { self.streams_max };
-            let (settings, lifecycle) =
-                (Settings { scope, tls: tls.cloned(), user_rule, streams_max }, lifecycle.clone());
+            let (label, lifecycle) = (crate::console::label(flags), lifecycle.clone());
+            let settings = Settings { scope, tls: tls.cloned(), user_rule, streams_max, label };
             let mut stopping = stop.subscribe();
             tasks.push(runtime.spawn(async move {
                 // The sender is dropped only after it has sent the value.

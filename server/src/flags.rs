@@ -20,6 +20,7 @@ use vaylix_settings::{Secret, boolean, name};
 use vaylix_tls::UserRule;
 
 use crate::archive::flags::{ArchiveCommand, ArchiveFlags};
+use crate::console::Color;
 use crate::effective_settings::{self, EffectiveSetting};
 use crate::error::ServerError;
 use crate::etcd;
@@ -123,6 +124,14 @@ pub(crate) struct Flags {
     /// Disable the web console.
     #[arg(long, help_heading = CONTROL, value_parser = boolean)]
     pub(crate) disable_console: bool,
+
+    /// Name of the cluster in the console, also on its login page [default: none].
+    #[arg(long, value_name = "NAME", help_heading = CONTROL, value_parser = text)]
+    pub(crate) console_name: Option<String>,
+
+    /// Color of the cluster in the console.
+    #[arg(long, value_name = "COLOR", default_value = "teal", help_heading = CONTROL, value_parser = word::<Color>())]
+    pub(crate) console_color: Color,
 
     /// Advertised `host:port` of this node's control plane [default: --admin-port on the node's advertised host, unless
     /// --admin-bind is a loopback address].

@@ -7,6 +7,7 @@
 mod administrator;
 mod archive;
 mod cluster;
+mod console;
 mod control_plane;
 mod effective_settings;
 mod error;

@@ -78,6 +78,12 @@ impl AuditCursor {
         Self { path: path.to_owned(), sequence, position: None }
     }
 
+    /// The position after another event of the same log.
+    #[must_use]
+    pub fn moved_to(&self, sequence: u64) -> Self {
+        Self::after(&self.path, sequence)
+    }
+
     /// The last event that was read, `wanted` or not.
     #[must_use]
     pub fn sequence(&self) -> u64 {

@@ -16,6 +16,7 @@ use crate::auth::identity::Identity;
 use crate::configuration::history::check_reached;
 use crate::configuration::unavailable;
 use crate::errors;
+use crate::execute::folders::{self, Grouping};
 use crate::execute::{answer_write, plain_proposal, proposal_error};
 use crate::gateway::Gateway;
 use crate::limits::ADMISSIONS_MAX;
@@ -28,7 +29,7 @@ use crate::request::{AuditedResponse, ClientContext};
 use crate::status::counters::Metric;
 
 /// Bytes of keys and values at which a page is full, even if more were requested.
-const PAGE_BYTES_MAX: usize = 1 << 20;
+pub(super) const PAGE_BYTES_MAX: usize = 1 << 20;
 
 /// Selects keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -45,6 +46,10 @@ pub struct KeyChoice {
     pub at: Option<At>,
     /// Whether to leave out the keys whose values at that point are gone.
     pub skips_gaps: bool,
+    /// A text in lower case that they contain in any case; empty for every key.
+    pub part: String,
+    /// With it, a page has folders in the place of their keys. Only prefix, start and output apply then.
+    pub grouping: Option<Grouping>,
 }
 
 /// What a list of keys contains.
@@ -82,9 +87,11 @@ pub struct KeyPage {
     pub keys: Vec<KeyRecord>,
     /// For each key: who has made it what it is, if the history has that.
     pub origins: Vec<Option<Arc<Origin>>>,
-    /// Whether there are more behind the last one.
-    pub more: bool,
-    /// The number of keys, for [`KeyOutput::Count`].
+    /// The prefixes of the folders in their order, each with its number of keys.
+    pub folders: Vec<(Text, u64)>,
+    /// The key or folder after which the next page starts; none on the last page.
+    pub next_after: Option<Text>,
+    /// The number of keys, for [`KeyOutput::Count`] and beside folders.
     pub count: Option<u64>,
     /// The revision of the state that this shows; 0 at feature level 0.
     pub revision: u64,
@@ -189,6 +196,7 @@ impl Gateway {
         if let Some(glob) = &choice.glob {
             size_limits::check_pattern(glob, &self.0.limits)?;
         }
+        size_limits::check_pattern(&choice.part, &self.0.limits)?;
         let view = self.view(client.has_linearizable_reads()).await?;
         // How many keys it examines is not known beforehand.
         self.0.work.long_reads.run(move || page(&view.reader.root(), &identity, &choice, view.now_ms)).await?
@@ -201,6 +209,11 @@ fn page(
     choice: &KeyChoice,
     now_ms: u64,
 ) -> Result<KeyPage, ErrorReply> {
+    if let (Some(grouping), KeyOutput::Page { count_max, value_bytes_max }) =
+        (&choice.grouping, choice.output)
+    {
+        return Ok(folders::page(root, choice, grouping, (count_max, value_bytes_max), now_ms));
+    }
     let glob = Pattern::new(choice.glob.as_deref().unwrap_or(EVERYWHERE));
     // A wanted key begins with both prefixes, so the longer one is enough.
     let prefix = [&*choice.prefix, glob.literal_prefix()].into_iter().max_by_key(|text| text.len());
@@ -231,6 +244,7 @@ fn page(
     let wanted = entries.filter(|entry| {
         let key = entry.key();
         let is_chosen = entry.is_live(now_ms) && key.starts_with(&*choice.prefix) && glob.matches(key);
+        let is_chosen = is_chosen && (choice.part.is_empty() || key.to_lowercase().contains(&choice.part));
         // A grant covers the pattern already, so this drops nothing unless that check were wrong.
         is_chosen && identity.rights().allow_key(Permission::Read.into(), key)
     });
@@ -248,7 +262,7 @@ fn page(
         bytes += entry.key().len() + if value_bytes_max.is_some_and(|max| len <= max) { len } else { 0 };
         // The first key always has a place, or the pages would not go on.
         if page.keys.len() >= count_max || (bytes > PAGE_BYTES_MAX && !page.keys.is_empty()) {
-            page.more = true;
+            page.next_after = page.keys.last().map(|last| last.entry.key().into());
             break;
         }
         let origin = history.origin_of(entry);

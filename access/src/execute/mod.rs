@@ -1,6 +1,7 @@
 //! Executes authorized commands.
 
 pub mod cluster;
+pub(crate) mod folders;
 pub(crate) mod keys;
 pub(crate) mod lease_lists;
 pub(crate) mod leases;

@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
-use vaylix_consensus::{BoxFuture, Consistency, ForwardHandler, ForwardTarget};
+use vaylix_consensus::{BoxFuture, Consistency, ForwardHandler, ForwardTarget, NodeId};
 use vaylix_proto::{Code, ErrorReply};
 
 use crate::auth::identity::Identity;
@@ -156,6 +156,17 @@ impl Gateway {
             }
             Ok(response)
         })
+    }
+
+    /// Has the control plane of another member answer a request that changes nothing; `None` without an
+    /// answer in time.
+    pub fn ask_member(
+        &self,
+        node: NodeId,
+        request: Bytes,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Option<Bytes>> {
+        self.0.node.ask_member(node, request, timeout)
     }
 
     /// Sends a request to the leader, once. `None` if the leader has certainly not executed it.

@@ -227,7 +227,18 @@ impl Gateway {
         members
     }
 
-    fn node_report(&self) -> Result<NodeReport, ErrorReply> {
+    /// The number of keys on this node.
+    #[must_use]
+    pub fn key_count(&self) -> usize {
+        let view = self.0.node.local();
+        view.reader.root().live_count(view.now_ms)
+    }
+
+    /// The state of this node without login, for another member.
+    ///
+    /// # Errors
+    /// `SRV-026` when the access records are unreadable.
+    pub fn node_report(&self) -> Result<NodeReport, ErrorReply> {
         let status = self.0.node.status();
         let last_verification = *self.0.last_verified.lock();
         Ok(NodeReport {

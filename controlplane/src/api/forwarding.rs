@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use prost::Message as _;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use uuid::Uuid;
@@ -18,6 +19,7 @@ use super::table;
 use crate::auth::RequestAuth;
 use crate::error::{ApiError, Result};
 use crate::lifecycle::Lifecycle;
+use crate::member_figures::FiguresRequest;
 
 /// MessagePack, struct as map.
 #[derive(Serialize, Deserialize)]
@@ -74,12 +76,7 @@ impl Forwarding {
             let request = ForwardedRequest { login, request_id, method, message };
             let response =
                 gateway.forward_operation(&leader, encode(&request), operation.forwarding_time_max()).await?;
-            let Some(response) = response else { return Ok(None) };
-            match rmp_serde::from_slice(&response) {
-                Ok(ForwardedResponse::Done(message)) => Ok(Some(message.into())),
-                Ok(ForwardedResponse::Failed(error)) => Err(error),
-                Err(error) => Err(malformed(&error)),
-            }
+            response.map(|response| decode_response(&response)).transpose()
         })
     }
 }
@@ -103,6 +100,9 @@ fn answer(lifecycle: Option<Lifecycle>, request: Bytes) -> BoxFuture<'static, By
 
 async fn execute(lifecycle: Option<Lifecycle>, request: &[u8]) -> Result<Bytes> {
     let lifecycle = lifecycle.ok_or_else(ApiError::stopping)?;
+    if let Ok(request) = rmp_serde::from_slice::<FiguresRequest>(request) {
+        return Ok(request.answer(&lifecycle)?.encode_to_vec().into());
+    }
     let request: ForwardedRequest = rmp_serde::from_slice(request).map_err(|error| malformed(&error))?;
     let ForwardedRequest { login, request_id, method, message } = request;
     let is_wanted = |operation: &&Operation| operation.is(Mark::Leader) && operation.grpc_path == method;
@@ -113,7 +113,15 @@ async fn execute(lifecycle: Option<Lifecycle>, request: &[u8]) -> Result<Bytes> 
     timeout(operation.time_max(), response).await.map_err(|_elapsed| ApiError::deadline_exceeded(true))?
 }
 
-fn encode(message: &impl Serialize) -> Bytes {
+/// The message in the response of another node.
+pub(crate) fn decode_response(response: &[u8]) -> Result<Bytes> {
+    match rmp_serde::from_slice(response).map_err(|error| malformed(&error))? {
+        ForwardedResponse::Done(message) => Ok(message.into()),
+        ForwardedResponse::Failed(error) => Err(error),
+    }
+}
+
+pub(crate) fn encode(message: &impl Serialize) -> Bytes {
     rmp_serde::to_vec_named(message).expect("encoding into memory succeeds").into()
 }
 

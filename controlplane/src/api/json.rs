@@ -133,7 +133,8 @@ fn read(
             }
             "pageToken" => fields.entry("page").or_insert(Value::Null)["token"] = Value::String(value),
             // Read as false, `validateOnly` would execute what was only to be validated.
-            "validateOnly" | "values" | "count" | "reveal" | "details" | "skipGaps" | "keysOnly" => {
+            "validateOnly" | "values" | "count" | "reveal" | "details" | "preview" | "skipGaps"
+            | "keysOnly" => {
                 let is_on = switch(&name, &value)?;
                 fields.insert(name, Value::Bool(is_on));
             }
@@ -149,7 +150,8 @@ fn read(
                 fields.insert(name, Value::String(value));
             }
             // Fields of messages that are strings.
-            "prefix" | "glob" | "after" | "permission" | "key" | "user" | "message" | "set" => {
+            "delimiters" | "only" | "contains" | "prefix" | "glob" | "after" | "permission" | "key"
+            | "user" | "message" | "set" => {
                 fields.insert(name, Value::String(value));
             }
             _ => return Err(query::unknown(&name)),

@@ -1,5 +1,7 @@
 //! The audit log of the node.
 
+use std::collections::VecDeque;
+
 use vaylix_access::Pattern;
 use vaylix_access::audit::AuditEvent as LoggedEvent;
 use vaylix_admin_proto::v1::*;
@@ -7,12 +9,15 @@ use vaylix_proto::OperationKind;
 
 use crate::auth::{RequestAuth, header};
 use crate::error::{ApiError, Result};
-use crate::limits::{EVENTS_BUFFERED_MAX, PAGE_MAX};
+use crate::limits::{AUDIT_STRETCH_EVENTS_MAX, EVENTS_BUFFERED_MAX, PAGE_MAX};
 use crate::pagination::page_size;
 use crate::stream::{self, Messages};
 use crate::stream_limits::StreamKind;
 
 pub(crate) async fn read(auth: RequestAuth, request: ReadEventsRequest) -> Result<ReadEventsResponse> {
+    if request.newest_first {
+        return read_backwards(auth, request).await;
+    }
     let mut caller = auth.identify().await?;
     let (cursor, _) = caller.open_audit(request.after_sequence).await?;
     let wanted = wanted(request.filter);
@@ -22,6 +27,44 @@ pub(crate) async fn read(auth: RequestAuth, request: ReadEventsRequest) -> Resul
         events: page.events.into_iter().map(to_proto).collect(),
         next_sequence: cursor.sequence(),
         more: page.more,
+    })
+}
+
+/// The log can only be read forwards. So this reads a stretch before the position, and keeps its last events.
+async fn read_backwards(auth: RequestAuth, request: ReadEventsRequest) -> Result<ReadEventsResponse> {
+    let mut caller = auth.identify().await?;
+    let (cursor, newest) = caller.open_audit(0).await?;
+    let last = request.after_sequence.checked_sub(1).map_or(newest, |last| last.min(newest));
+    let before_first = last.saturating_sub(AUDIT_STRETCH_EVENTS_MAX);
+    let (filter, size) = (request.filter.unwrap_or_default(), page_size(request.size));
+    let (mut cursor, mut events) = (cursor.moved_to(before_first), VecDeque::new());
+    // The number after which the next page would begin; none if no earlier event can match.
+    let mut next = None;
+    while cursor.sequence() < last {
+        let (moved, page) = caller.gateway().read_audit(cursor, PAGE_MAX, Box::new(|_| true)).await?;
+        cursor = moved;
+        for event in page.events.into_iter().filter(|event| event.sequence <= last) {
+            if before_first > 0 && event.sequence == before_first + 1 && event.timestamp_ms >= filter.since_ms
+            {
+                next = Some(event.sequence);
+            }
+            if matches_filter(&filter, &event) {
+                events.push_front(event);
+            }
+            if events.len() > size {
+                events.pop_back();
+                next = events.back().map(|oldest| oldest.sequence);
+            }
+        }
+        if !page.more {
+            break;
+        }
+    }
+    Ok(ReadEventsResponse {
+        header: header(&caller),
+        events: events.into_iter().map(to_proto).collect(),
+        next_sequence: next.unwrap_or(1),
+        more: next.is_some(),
     })
 }
 
@@ -54,7 +97,7 @@ pub(crate) async fn tail(
     // Events after this one are new, even if reading the earlier ones takes long.
     let last_existing = if request.after_sequence == 0 { sequence } else { 0 };
     let last = usize::try_from(request.last).unwrap_or(PAGE_MAX).min(PAGE_MAX);
-    let mut recent = std::collections::VecDeque::with_capacity(last);
+    let mut recent = VecDeque::with_capacity(last);
     Ok(stream::spawn(EVENTS_BUFFERED_MAX, |sender| async move {
         loop {
             let wanted = wanted(request.filter.clone());
@@ -114,9 +157,13 @@ fn matches_filter(filter: &AuditFilter, event: &LoggedEvent) -> bool {
     };
     let replaces_all =
         matches!(&*event.event_type, "clear" | "restore") && !event.details.contains_key("validate_only");
+    let is_routine =
+        matches!(&*event.event_type, "auth" | "audit_read" | "slow_command") && event.status == "ok";
     (filter.user.is_empty() || is_about(&filter.user))
         && (filter.key.is_empty() || replaces_all || event.details.iter().any(covers_key))
         && is(&filter.event_type, &event.event_type)
+        && event.event_type.contains(&filter.type_contains)
+        && !(filter.without_routine && is_routine)
         && is(&filter.status, &event.status)
         && event.timestamp_ms >= filter.since_ms
         && (filter.until_ms == 0 || event.timestamp_ms < filter.until_ms)

@@ -3,7 +3,7 @@
 use std::any::Any;
 
 use bytes::Bytes;
-use vaylix_access::{CallError, Caller, Execution, KeyChoice, KeyOutput, KeyRecord};
+use vaylix_access::{CallError, Caller, Execution, Grouping, KeyChoice, KeyOutput, KeyRecord};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::command::{Condition, Expiration, SetOptions};
 use vaylix_proto::{Code, Command, RangeOutput, Reply, Text};
@@ -12,7 +12,7 @@ use super::configuration::at_of;
 use super::secrets::Secrets;
 use crate::auth::{RequestAuth, header};
 use crate::error::{ApiError, Result};
-use crate::limits::VALUE_BYTES_MAX;
+use crate::limits::{DELIMITERS_MAX, PREVIEW_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::pagination::{key_of_token, page_size, token_of_key};
 
 pub(super) const MILLIS_PER_SECOND: u64 = 1000;
@@ -22,6 +22,8 @@ const DELETED_KEYS_MAX: u32 = 10_000;
 
 pub(crate) async fn list(auth: RequestAuth, request: ListKeysRequest) -> Result<ListKeysResponse> {
     let at = at_of(("at_revision", request.at_revision), request.at_time_ms)?;
+    let (grouping, part, has_preview) =
+        (grouping_of(&request)?, request.contains.to_lowercase(), request.preview);
     let ListKeysRequest { prefix, glob, page, after, values, count, reveal, details, skip_gaps, .. } =
         request;
     let PageRequest { size, token } = page.unwrap_or_default();
@@ -33,18 +35,20 @@ pub(crate) async fn list(auth: RequestAuth, request: ListKeysRequest) -> Result<
         (true, false) => KeyOutput::Count,
         (true, true) => return Err(ApiError::field("count", "exclusive with values")),
     };
-    let choice = KeyChoice { prefix: prefix.into(), glob, after, output, at, skips_gaps: skip_gaps };
+    let choice =
+        KeyChoice { prefix: prefix.into(), glob, after, output, at, skips_gaps: skip_gaps, part, grouping };
     let mut caller = auth.identify().await?;
     let page = caller.keys(choice).await?;
-    let last = page.keys.last().filter(|_| page.more);
-    let next_token = last.map(|last| token_of_key(last.entry.key())).unwrap_or_default();
+    let next_token = page.next_after.as_deref().map(token_of_key).unwrap_or_default();
+    let folder = |(prefix, key_count): (Text, u64)| Folder { prefix: prefix.to_string(), key_count };
     let mut secrets = Secrets::new(&caller, reveal)?;
     let keys = page.keys.into_iter().zip(page.origins).map(|(record, origin)| {
         let (secret, is_masked) = secrets.judge(record.entry.key());
         let lease = record.entry.lease().filter(|_| details).map_or(0, u64::from);
         let changed = origin.filter(|_| details).map(|origin| (origin.user.to_string(), origin.at.time_ms));
         let (changed_by, changed_at_ms) = changed.unwrap_or_default();
-        KeySummary { secret, lease, changed_by, changed_at_ms, ..summary(record, values, is_masked) }
+        let preview = (has_preview && !is_masked).then(|| preview_of(record.entry.value())).flatten();
+        KeySummary { secret, lease, changed_by, changed_at_ms, preview, ..summary(record, values, is_masked) }
     });
     let keys = keys.collect();
     secrets.audit(&mut caller).await?;
@@ -55,8 +59,48 @@ pub(crate) async fn list(auth: RequestAuth, request: ListKeysRequest) -> Result<
         // A watch after the present would miss the changes since that point.
         token: if at.is_some() { String::new() } else { caller.gateway().watch_token(page.revision) },
         count: page.count,
+        folders: page.folders.into_iter().map(folder).collect(),
         keys,
     })
+}
+
+fn grouping_of(request: &ListKeysRequest) -> Result<Option<Grouping>> {
+    let ListKeysRequest { delimiters, only, glob, contains, count, at_revision, at_time_ms, .. } = request;
+    if !["", "keys", "folders"].contains(&only.as_str()) || (delimiters.is_empty() && !only.is_empty()) {
+        return Err(ApiError::field("only", "it is keys or folders, and needs delimiters"));
+    }
+    if delimiters.is_empty() {
+        return Ok(None);
+    }
+    if !delimiters.is_ascii() || delimiters.len() > DELIMITERS_MAX {
+        return Err(ApiError::field(
+            "delimiters",
+            format!("they are at most {DELIMITERS_MAX} ASCII characters"),
+        ));
+    }
+    if !glob.is_empty() || !contains.is_empty() || *count || at_revision.or(*at_time_ms).is_some() {
+        return Err(ApiError::field(
+            "delimiters",
+            "exclusive with glob, contains, count and an earlier state",
+        ));
+    }
+    Ok(Some(Grouping {
+        delimiters: delimiters.clone(),
+        has_keys: only != "folders",
+        has_folders: only != "keys",
+    }))
+}
+
+/// The beginning of a value, if that is UTF-8.
+fn preview_of(value: &[u8]) -> Option<String> {
+    let start = &value[..value.len().min(PREVIEW_BYTES_MAX)];
+    match std::str::from_utf8(start) {
+        // The cut has split a character.
+        Err(error) if error.error_len().is_none() && start.len() < value.len() => {
+            text_of(&start[..error.valid_up_to()])
+        }
+        text => text.ok().map(str::to_owned),
+    }
 }
 
 fn summary(

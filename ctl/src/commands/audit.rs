@@ -95,8 +95,7 @@ fn to_proto(filter: &EventFilter) -> AuditFilter {
         event_type: text(&filter.event_type),
         status: text(&filter.status),
         key: text(&filter.key),
-        since_ms: 0,
-        until_ms: 0,
+        ..AuditFilter::default()
     }
 }
 
@@ -162,8 +161,12 @@ async fn tail(mut session: Session, lines: u32, filter: AuditFilter) -> Result<(
         let mut found = VecDeque::new();
         let mut after = start;
         loop {
-            let message =
-                ReadEventsRequest { after_sequence: after, size: PAGE_SIZE, filter: Some(filter.clone()) };
+            let message = ReadEventsRequest {
+                after_sequence: after,
+                size: PAGE_SIZE,
+                filter: Some(filter.clone()),
+                newest_first: false,
+            };
             let page = session.client.call(Kind::READ, message).await?;
             found.extend(page.events.into_iter().filter(|event| event.sequence <= newest));
             found.drain(..found.len().saturating_sub(count));
@@ -201,7 +204,12 @@ async fn list(mut session: Session, after: u64, limit: u64, filter: AuditFilter)
     let mut is_empty = true;
     while left > 0 {
         let size = u32::try_from(left).unwrap_or(PAGE_SIZE).min(PAGE_SIZE);
-        let message = ReadEventsRequest { after_sequence: after, size, filter: Some(filter.clone()) };
+        let message = ReadEventsRequest {
+            after_sequence: after,
+            size,
+            filter: Some(filter.clone()),
+            newest_first: false,
+        };
         let page = session.client.call(Kind::READ, message).await?;
         is_empty &= page.events.is_empty();
         if !page.more {

@@ -203,6 +203,16 @@ impl Keyspace {
         one.into_iter().chain(many.into_iter().flatten().take_while(is_before_end))
     }
 
+    /// All entries, expired ones included.
+    pub(super) fn tree(&self) -> &Tree {
+        &self.entries
+    }
+
+    /// The entries that have expired at `now_ms`, by deadline.
+    pub(super) fn expired(&self, now_ms: u64) -> impl Iterator<Item = &Entry> {
+        self.deadlines.iter().map(|deadline| &deadline.0).take_while(move |entry| !entry.is_live(now_ms))
+    }
+
     fn note_deadline(&mut self, entry: &Entry) {
         if entry.deadline().is_some() {
             self.overdue += usize::from(!entry.is_live(self.time_ms));

@@ -55,6 +55,7 @@ pub mod budget;
 mod digest;
 mod entry;
 mod execute;
+mod folders;
 mod history;
 mod image;
 mod index;
@@ -80,6 +81,7 @@ mod writers;
 
 pub use digest::{Mark, StateDigest};
 pub use entry::Entry;
+pub use folders::Child;
 pub use history::{Event, History, Stretch};
 pub use image::DecodeError;
 pub use kv_read::KvError;

@@ -129,6 +129,11 @@ impl Tree {
         Some(removed)
     }
 
+    /// The number of entries from one key on and before another, which is not less.
+    pub(super) fn count_between(&self, from: &[u8], end: &[u8]) -> usize {
+        self.root.as_ref().map_or(0, |root| root.count(Some(from), Some(end)))
+    }
+
     /// All entries, ascending.
     pub(super) fn iter(&self) -> Iter<'_> {
         self.iter_from(Bound::Unbounded)
@@ -242,6 +247,24 @@ impl Node {
         match self {
             Self::Leaf(leaf) => Arc::make_mut(leaf).remove(key),
             Self::Branch(branch) => Arc::make_mut(branch).remove(key),
+        }
+    }
+
+    /// Compares keys only on the paths to the two bounds.
+    fn count(&self, from: Option<&[u8]>, end: Option<&[u8]>) -> usize {
+        match self {
+            Self::Leaf(leaf) => {
+                let position = |key| leaf.find(key).unwrap_or_else(|at| at);
+                end.map_or(leaf.entries.len(), position) - from.map_or(0, position)
+            }
+            Self::Branch(branch) => {
+                let first = from.map_or(0, |key| branch.child_of(key));
+                let last = end.map_or(branch.fences.len(), |key| branch.child_of(key));
+                let count = |at: usize| {
+                    branch.children[at].count(from.filter(|_| at == first), end.filter(|_| at == last))
+                };
+                (first..=last).map(count).sum()
+            }
         }
     }
 

@@ -21,7 +21,7 @@ fn events_are_paged_and_filtered() {
         let mut client = AuditServiceClient::new(channel(admin_address(&server)).await);
         let (mut after, mut sequences, mut found) = (0, Vec::new(), Vec::new());
         loop {
-            let page = ReadEventsRequest { after_sequence: after, size: 2, filter: None };
+            let page = ReadEventsRequest { after_sequence: after, size: 2, ..Default::default() };
             let page = client.read_events(by_admin(page)).await.unwrap().into_inner();
             for event in &page.events {
                 sequences.push(event.sequence);
@@ -81,4 +81,27 @@ fn the_tail_continues_across_files_until_the_permission_is_revoked() {
     let (status, chain) = call(&server, "POST", "/v1/audit/verify", "");
     assert_eq!(status, 200, "{chain}");
     assert!(chain["fileCount"].as_str().unwrap().parse::<u64>().unwrap() > 2, "{chain}");
+}
+
+#[test]
+fn the_newest_events_come_first_on_request() {
+    let server = Server::start(&[]).unwrap();
+    for number in 0..5 {
+        create_role(&server, &format!("r{number}"));
+    }
+    let (mut after, mut pages) = ("0".to_owned(), Vec::new());
+    loop {
+        let filter = r#"{"typeContains":"create_r","withoutRoutine":true}"#;
+        let request =
+            format!(r#"{{"afterSequence":"{after}","size":2,"newestFirst":true,"filter":{filter}}}"#);
+        let page = call(&server, "POST", "/v1/audit/events", &request).1;
+        let roles =
+            page["events"].as_array().unwrap().iter().map(|event| event["details"]["role"].as_str().unwrap());
+        pages.push(roles.collect::<Vec<_>>().join(" "));
+        if page["more"] != true {
+            break;
+        }
+        after = page["nextSequence"].as_str().unwrap().to_owned();
+    }
+    assert_eq!(pages, ["r4 r3", "r2 r1", "r0"]);
 }

@@ -13,6 +13,7 @@ mod configuration;
 mod console;
 mod deploy;
 mod feature_flags;
+mod folders;
 mod grpc;
 mod json;
 mod keys;

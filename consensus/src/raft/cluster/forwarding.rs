@@ -126,6 +126,12 @@ impl Cluster {
         response
     }
 
+    /// Has the handler of forwarded requests on any member answer a request that changes nothing.
+    pub(crate) async fn ask_member(&self, node: NodeId, request: Bytes, timeout: Duration) -> Option<Bytes> {
+        let peer = self.member(node.get())?.peer();
+        self.0.peers.transport.call(&peer, PeerCall::Forward, request, timeout).await.ok()
+    }
+
     /// Returns when the leader has been replaced and is silent. One that has handed its leadership over still
     /// answers, and only it knows the outcome of the request, which may have been that very transfer.
     async fn wait_until_gone(&self, leader: &ForwardTarget) {

@@ -2,6 +2,7 @@
 
 mod budget;
 mod digest;
+mod folders;
 mod image;
 mod key_history;
 mod kv;
