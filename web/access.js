@@ -1,12 +1,18 @@
 // Users, roles, sessions, and what a user may do.
 
 import { get, path, post, put, query, remove } from "./api.js";
+import { newApplication } from "./application.js";
 import { fill, h } from "./dom.js";
 import { moment, relative, visible } from "./format.js";
-import { badge, busy, button, card, confirm, empty, failed, field, formDialog, loading, markCurrent, pagedList, table, toast } from "./parts.js";
+import { menu } from "./menu.js";
+import { badge, busy, button, confirm, empty, failed, field, formDialog, loading, markCurrent, pagedList, table, toast } from "./parts.js";
 import { may, session } from "./session.js";
 
-const PERMISSIONS = ["read", "write", "clear", "backup", "restore", "snapshot", "metrics", "inspect", "user_admin", "role_admin", "admin"];
+const PERMISSIONS = ["read", "write", "evaluate", "clear", "backup", "restore", "snapshot", "metrics", "inspect", "user_admin", "role_admin", "admin"];
+
+/** The server refuses every change of this role. */
+const BUILT_IN_ROLE = "admin";
+const SESSIONS_EVERY_MS = 5000;
 
 const TABS = [
   ["users", "Users"],
@@ -71,7 +77,7 @@ function users(body, actions) {
         cell: (user) => [h("strong", { class: "break" }, visible(user.name)), user.name === session.user && h("span", { class: "muted" }, " you")],
         text: (user) => user.name,
       },
-      { title: "Login", cell: (user) => (user.enabled ? "allowed" : badge("disabled", "warn")), text: (user) => String(user.enabled) },
+      { title: "Login", cell: (user) => (user.enabled ? (user.noPassword ? "token" : "password") : badge("disabled", "warn")), text: (user) => `${user.enabled} ${user.noPassword}` },
       {
         title: "Roles",
         cell: (user) => [
@@ -83,19 +89,24 @@ function users(body, actions) {
       {
         title: "Actions",
         kind: "actions",
-        cell: (user) => [
-          h("a", { class: "button quiet", href: query("#/access", { tab: "rights", user: user.name }), "aria-label": `What may ${visible(user.name)} do?` }, "Rights"),
-          button("Grant a role", () => grant(user), { kind: "quiet", "aria-label": `Grant a role to ${visible(user.name)}` }),
-          button("Password", () => password(user), { kind: "quiet", "aria-label": `Password of ${visible(user.name)}` }),
-          button("Delete", () => drop(user), { kind: "danger-quiet", "aria-label": `Delete ${visible(user.name)}` }),
-        ],
+        cell: (user) =>
+          menu(`Actions for ${visible(user.name)}`, () => [
+            ["Show rights", query("#/access", { tab: "rights", user: user.name })],
+            ["Grant a role", () => grant(user)],
+            ["Set the password", () => password(user)],
+            ["Delete", () => drop(user)],
+          ]),
         text: (user) => user.name,
       },
     ],
   });
   const shown = pagedList({ what: "users", permission: "the permission user_admin on *", list, fetchPage: page("/v1/users", "users"), emptyNode: () => empty("No users") });
-  fill(actions, button("New user", create, { kind: "primary", id: "user-new" }));
-  fill(body, card("Users", shown.node));
+  fill(
+    actions,
+    button("New user", create, { id: "user-new" }),
+    may("role_admin") && button("New application", () => newApplication(shown.reload), { kind: "primary", id: "application-new" }),
+  );
+  fill(body, h("div", { class: "card flush" }, shown.node));
   const after = (text) => () => {
     toast(text);
     void shown.reload();
@@ -179,7 +190,7 @@ function roles(body, actions) {
       {
         title: "Grants",
         cell: (role) => [
-          (role.grants ?? []).map((grant) => chip(grantText(grant), `Remove ${grant.permission} on ${visible(grant.pattern)} from ${visible(role.name)}`, () => revoke(role, grant))),
+          role.name === BUILT_IN_ROLE ? h("span", { class: "muted" }, "Every permission; this role is built in") : (role.grants ?? []).map((grant) => chip(grantText(grant), `Remove ${grant.permission} on ${visible(grant.pattern)} from ${visible(role.name)}`, () => revoke(role, grant))),
           (role.grants ?? []).length === 0 && h("span", { class: "muted" }, "none"),
         ],
         text: (role) => JSON.stringify(role.grants ?? []),
@@ -187,17 +198,15 @@ function roles(body, actions) {
       {
         title: "Actions",
         kind: "actions",
-        cell: (role) => [
-          button("Grant a permission", () => grant(role), { kind: "quiet", "aria-label": `Grant a permission to ${visible(role.name)}` }),
-          button("Delete", () => drop(role), { kind: "danger-quiet", "aria-label": `Delete ${visible(role.name)}` }),
-        ],
+        cell: (role) =>
+          role.name !== BUILT_IN_ROLE && menu(`Actions for ${visible(role.name)}`, () => [["Grant a permission", () => grant(role)], ["Delete", () => drop(role)]]),
         text: (role) => role.name,
       },
     ],
   });
   const shown = pagedList({ what: "roles", permission: "the permission role_admin on *", list, fetchPage: page("/v1/roles", "roles"), emptyNode: () => empty("No roles") });
   fill(actions, button("New role", create, { kind: "primary", id: "role-new" }));
-  fill(body, card("Roles", shown.node));
+  fill(body, h("div", { class: "card flush" }, shown.node));
   const after = (text) => () => {
     toast(text);
     void shown.reload();
@@ -216,8 +225,8 @@ function roles(body, actions) {
   function grant(role) {
     const keys = textInput({ placeholder: "app:*" });
     const chosen = (event) => {
-      // Only these two can be limited to some keys.
-      const isLimited = ["", "read", "write"].includes(event.target.value);
+      // Only these can be limited to some keys.
+      const isLimited = ["", "read", "write", "evaluate"].includes(event.target.value);
       if (keys.readOnly || !isLimited) keys.value = isLimited ? "" : "*";
       keys.readOnly = !isLimited;
     };
@@ -226,7 +235,7 @@ function roles(body, actions) {
       label: "Grant",
       inputs: [
         { name: "permission", label: "Permission", control: options(PERMISSIONS, chosen) },
-        { name: "pattern", label: "Keys", control: keys, hint: "* is any run of characters, ? is one; * alone is every key. Only read and write can be limited to some keys" },
+        { name: "pattern", label: "Keys", control: keys, hint: "* is any run of characters, ? is one; * alone is every key. Only read, write and evaluate can be limited to some keys" },
       ],
       act: ({ permission, pattern }) => post(path`/v1/roles/${role.name}/grants`, { grant: { permission, pattern } }),
       done: after("Granted"),
@@ -259,7 +268,7 @@ function roles(body, actions) {
 
 // ---- Sessions
 
-function sessions(body, actions) {
+function sessions(body) {
   const list = table({
     caption: "Sessions",
     key: (one) => one.id,
@@ -273,17 +282,18 @@ function sessions(body, actions) {
       {
         title: "Actions",
         kind: "actions",
-        cell: (one) => [
-          button("End", () => end({ id: one.id }, `the session of ${visible(one.user || "an unauthenticated client")}`), { kind: "danger-quiet", "aria-label": `End the session ${one.id}` }),
-          one.user && button("End all of the user", () => end({ user: one.user }, `all sessions of ${visible(one.user)}`), { kind: "quiet" }),
-        ],
+        cell: (one) =>
+          menu(`Actions for session ${one.id}`, () => [
+            ["End", () => end({ id: one.id }, `the session of ${visible(one.user || "an unauthenticated client")}`)],
+            one.user && ["End all sessions", () => end({ user: one.user }, `all sessions of ${visible(one.user)}`)],
+          ]),
         text: (one) => `${one.id} ${one.user}`,
       },
     ],
   });
   const shown = pagedList({ what: "sessions", permission: "the permission user_admin on *", list, fetchPage: page("/v1/sessions", "sessions"), emptyNode: () => empty("No sessions on this node") });
-  fill(actions, button("Refresh", () => shown.reload()));
-  fill(body, h("p", { class: "lead" }, "Data plane connections and tokens of this node. Clients that know the password can log in again: change it first."), card("Sessions", shown.node));
+  const timer = setInterval(() => (shown.node.isConnected ? shown.refresh() : clearInterval(timer)), SESSIONS_EVERY_MS);
+  fill(body, h("p", { class: "lead" }, "Data plane connections and tokens of this node. Clients that know the password can log in again: change it first."), h("div", { class: "card flush" }, shown.node));
 
   function end(which, what) {
     confirm({
@@ -312,7 +322,7 @@ function rights(body, _actions, wanted) {
   const ask = h("button", { type: "submit", class: "button primary", id: "rights-ask" }, "Show");
   const answer = h("div", { class: "stack" });
   const form = h("form", { class: "toolbar", onsubmit: submit }, field("User", user), field("Permission", permission), field("Key", key, "Empty: list the permissions only"), ask, known);
-  fill(body, card("What may a user do?", form, answer));
+  fill(body, h("div", { class: "card" }, form, answer));
   let turn = 0;
 
   function submit(event) {
@@ -335,7 +345,7 @@ function rights(body, _actions, wanted) {
         columns: [
           { title: "Permission", cell: (right) => h("strong", {}, right.permission), text: (right) => right.permission },
           { title: "On keys", kind: "mono", cell: (right) => visible(right.pattern) },
-          { title: "Granted by role", cell: (right) => (right.roles ?? []).map(visible).join(", ") },
+          { title: "By role", cell: (right) => (right.roles ?? []).map(visible).join(", ") },
         ],
       });
       list.set(held);

@@ -3,7 +3,7 @@
 import { get, post, query } from "./api.js";
 import { fill, h, setText } from "./dom.js";
 import { clock, moment, visible, whole, zone } from "./format.js";
-import { badge, busy, button, card, choices, drawMore, empty, facts, failed, field, loading, pageHead, problem, table } from "./parts.js";
+import { badge, busy, button, checkbox, choices, drawMore, empty, facts, failed, field, loading, pageHead, problem, table } from "./parts.js";
 import { listen } from "./stream.js";
 
 /** Rows that are kept on the page. */
@@ -17,22 +17,21 @@ const DAY_S = 86_400;
 const NEEDS = "the permission inspect on *";
 const KINDS = { ok: "good", error: "bad", not_found: "plain" };
 
-/** The types of events, for suggestions; docs/access.md explains them. */
-const TYPES =
-  "administrator_configured audit_read audit_repaired auth backup backup_delete backup_download backup_upload clear cluster_join " +
-  "cluster_remove command drain leadership_transfer maintenance_mode rbac_alter_user_password rbac_create_role rbac_create_user " +
-  "rbac_drop_role rbac_drop_user rbac_grant_permission rbac_grant_role rbac_revoke_permission rbac_revoke_role replication_pause " +
-  "replication_promote restore session_end slow_command state_diverged state_relearned storage_damage storage_key_rotation " +
-  "storage_verification storage_verified suppressed tls_reload";
+/** Beginnings of the types of events, for suggestions; docs/access.md explains them. */
+const TYPES = ["auth", "backup", "cluster", "command", "maintenance", "prefix", "rbac", "restore", "session", "storage", "tls"];
+/** How long a filter waits for the next letter. */
+const TYPING_MS = 300;
 
 /** A moment of a field for dates and times, in milliseconds since 1970; 0 for none. */
 const momentOf = (input) => (input.value === "" ? 0 : new Date(input.value).getTime());
 
 export function audit(root) {
   const user = h("input", { type: "search", id: "audit-user", spellcheck: "false", autocapitalize: "none" });
-  const type = h("input", { type: "search", id: "audit-type", spellcheck: "false", placeholder: "auth", list: "audit-types" });
-  const types = h("datalist", { id: "audit-types" }, TYPES.split(" ").map((value) => h("option", { value })));
-  const status = h("select", { id: "audit-status" }, ["", "ok", "error", "not_found"].map((value) => h("option", { value }, value || "any")));
+  const type = h("input", { type: "search", id: "audit-type", spellcheck: "false", placeholder: "rbac", list: "audit-types" });
+  const types = h("datalist", { id: "audit-types" }, TYPES.map((value) => h("option", { value })));
+  const status = h("select", { id: "audit-status", onchange: typed }, ["", "ok", "error", "not_found"].map((value) => h("option", { value }, value || "any")));
+  const routine = checkbox("Show logins and other routine events", false);
+  routine.box.id = "audit-routine";
   const since = h("input", { type: "datetime-local", step: "1" });
   // Logs may be years long. As a number, such a field is the local time taken for that of UTC.
   since.valueAsNumber = (Math.floor(Date.now() / 1000) - DAY_S - new Date().getTimezoneOffset() * 60) * 1000;
@@ -41,13 +40,14 @@ export function audit(root) {
   const more = h("div", { class: "more" });
   const scope = h("p", { class: "lead", id: "audit-scope" }, "Each node has its own log. Changes are in that of the leader, whichever node the user asked.");
   const bounds = h("div", { class: "bounds" }, field("From", since), field("Until", until));
-  const chain = h("div", {}, h("p", { class: "muted" }, "Each event holds a hash of itself and of the one before. Verifying reads the log of this node from its first event to its last."));
+  const chain = h("div", { class: "chain" });
   const check = button("Verify the chain", () => busy(check, verify), { id: "audit-verify" });
 
   let mode = "live";
   let events = [];
   let controller = null;
   let turn = 0;
+  let typing = 0;
 
   const list = table({
     caption: "Events of the audit log",
@@ -73,19 +73,21 @@ export function audit(root) {
   });
   const form = h(
     "form",
-    { class: "toolbar", role: "search", onsubmit: (event) => (event.preventDefault(), begin()) },
-    field("User", user, "Events of this user, and about it"),
+    { class: "toolbar", role: "search", oninput: typed },
+    field("By or about user", user),
     field("Event type", type),
     types,
     field("Status", status),
     bounds,
-    h("button", { type: "submit", class: "button", id: "audit-apply" }, "Apply"),
+    routine.node,
   );
   fill(
     root,
     pageHead("Audit", choices("What is shown", [["live", "Live"], ["past", "Past"]], mode, (chosen) => ((mode = chosen), begin())), check),
     scope,
-    h("div", { class: "stack" }, card("Chain", chain), card("Events", form, state, h("div", { class: "events" }, list.node), more)),
+    chain,
+    form,
+    h("div", { class: "card flush events" }, state, list.node, more),
   );
 
   /** Says whether changes of keys are here. */
@@ -93,16 +95,19 @@ export function audit(root) {
     const { settings = [] } = await get("/v1/settings");
     const isOn = settings.some((one) => one.name === "--audit-commands" && one.value === "true");
     scope.append(
-      isOn
-        ? " Changes of keys are logged, without the names of the keys (--audit-commands is on)."
-        : " Changes of keys are not logged (--audit-commands is off).",
+      isOn ? " Changes of keys are logged (--audit-commands is on)." : " Changes of keys by applications are not logged (--audit-commands is off).",
     );
   }
   explain().catch(() => {
-    // Users who may not see the settings may not see the log either, which says so.
+    // Only this sentence is missing for a user who may not see the settings.
   });
 
-  const filter = () => ({ user: user.value || undefined, eventType: type.value || undefined, status: status.value || undefined });
+  const filter = () => ({ user: user.value || undefined, typeContains: type.value.trim().toLowerCase() || undefined, status: status.value || undefined, withoutRoutine: !routine.box.checked });
+
+  function typed() {
+    clearTimeout(typing);
+    typing = setTimeout(begin, TYPING_MS);
+  }
 
   function draw() {
     list.set(events);
@@ -167,12 +172,12 @@ export function audit(root) {
       const bound = {};
       if (momentOf(since) > 0) bound.sinceMs = String(momentOf(since));
       if (momentOf(until) > 0) bound.untilMs = String(momentOf(until));
-      const page = await post("/v1/audit/events", { afterSequence: after, size: PAGE_SIZE, filter: { ...filter(), ...bound } });
+      const page = await post("/v1/audit/events", { afterSequence: after, size: PAGE_SIZE, newestFirst: true, filter: { ...filter(), ...bound } });
       if (own !== turn) return;
       events = events.concat(page.events ?? []);
       draw();
-      fill(state, events.length === 0 ? empty(page.more ? "Nothing in this part" : "No event matches", page.more ? "Load more to go on." : "Change the filter or the times.") : null);
-      drawMore(more, list.node, page.more ? button("Load more", (event) => busy(event.target, () => readPage(page.nextSequence, own))) : events.length > 0 && h("p", { class: "muted" }, "End of log"));
+      fill(state, events.length === 0 ? empty(page.more ? "Nothing in this part" : "No event matches", page.more ? "Load older events to go on." : "Change the filter or the times.") : null);
+      drawMore(more, list.node, page.more ? button("Load older events", (event) => busy(event.target, () => readPage(page.nextSequence, own))) : events.length > 0 && h("p", { class: "muted" }, "No older events"));
     } catch (refusal) {
       if (own === turn) fill(state, failed(refusal, NEEDS, "the audit log", () => readPage(after, own)));
     }
@@ -212,6 +217,7 @@ export function audit(root) {
   return {
     dispose: () => {
       turn += 1;
+      clearTimeout(typing);
       controller?.abort();
       document.removeEventListener("visibilitychange", visibility);
     },

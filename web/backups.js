@@ -3,8 +3,11 @@
 import { get, path, post, query, remove, upload } from "./api.js";
 import { fill, h, setText } from "./dom.js";
 import { bytes, many, moment, relative, visible, whole } from "./format.js";
-import { button, card, confirm, dialog, elapsed, empty, facts, field, formDialog, pagedList, pageHead, problem, table, toast } from "./parts.js";
+import { menu } from "./menu.js";
+import { button, confirm, dialog, dialogActions, elapsed, empty, facts, field, formDialog, pagedList, pageHead, problem, table, toast } from "./parts.js";
 import { may } from "./session.js";
+
+const LOAD_EVERY_MS = 10_000;
 
 /** What a backup holds. */
 function summary(backup) {
@@ -25,9 +28,9 @@ function atWork(title, under, act, outcome) {
     const run = async () => {
       try {
         const answer = await act();
-        show(outcome(answer), h("div", { class: "dialog-actions" }, button("Close", close, { kind: "primary", autofocus: true })));
+        show(outcome(answer), dialogActions(button("Close", close, { kind: "primary", autofocus: true })));
       } catch (refusal) {
-        show(problem(refusal), h("div", { class: "dialog-actions" }, button("Close", close)));
+        show(problem(refusal), dialogActions(button("Close", close)));
       } finally {
         state.hold = false;
       }
@@ -52,12 +55,13 @@ export function backups(root) {
       {
         title: "Actions",
         kind: "actions",
-        cell: (row) => [
-          h("a", { class: "button quiet", href: path`/v1/backups/${row.name}/content`, download: row.name.split("/").at(-1), "aria-label": `Download ${visible(row.name)}` }, "Download"),
-          button("Verify", () => verify(row), { kind: "quiet", disabled: !row.hasManifest, "aria-label": `Verify ${visible(row.name)}` }),
-          may("restore") && button("Restore", () => restore(row), { kind: "danger-quiet", "aria-label": `Restore ${visible(row.name)}` }),
-          button("Delete", () => drop(row), { kind: "danger-quiet", "aria-label": `Delete ${visible(row.name)}` }),
-        ],
+        cell: (row) =>
+          menu(`Actions for ${visible(row.name)}`, () => [
+            ["Download", path`/v1/backups/${row.name}/content`, { download: row.name.split("/").at(-1) }],
+            row.hasManifest && ["Verify", () => verify(row)],
+            may("restore") && ["Restore", () => restore(row)],
+            ["Delete", () => drop(row)],
+          ]),
         text: (row) => `${row.name} ${row.hasManifest}`,
       },
     ],
@@ -79,10 +83,9 @@ export function backups(root) {
       "Backups",
       button("Create a backup", create, { kind: "primary", id: "backup-new" }),
       may("restore") && button("Upload", send, { id: "backup-upload" }),
-      button("Refresh", () => shown.reload(), { id: "backups-refresh" }),
     ),
     h("p", { class: "lead" }, "Backup files in the backup directory of this node. They are not encrypted: keep copies elsewhere, and restrict access to them."),
-    card("On this node", shown.node),
+    h("div", { class: "card flush" }, shown.node),
   );
 
   function create() {
@@ -136,7 +139,7 @@ export function backups(root) {
           ask(row, answer);
         } catch (refusal) {
           state.hold = false;
-          show(problem(refusal), h("div", { class: "dialog-actions" }, button("Close", close)));
+          show(problem(refusal), dialogActions(button("Close", close)));
         }
       };
       void look();
@@ -175,7 +178,7 @@ export function backups(root) {
         state.hold = true;
         state.closed = () => controller.abort();
         const form = file.form;
-        show(bar, told, h("div", { class: "dialog-actions" }, button("Cancel", () => controller.abort())));
+        show(bar, told, dialogActions(button("Cancel", () => controller.abort())));
         try {
           const progress = (part) => {
             bar.value = part;
@@ -186,7 +189,7 @@ export function backups(root) {
           show(
             h("p", { class: "outcome good", id: "outcome", role: "status" }, "Upload complete; the backup has arrived whole."),
             summary(answer.backup ?? {}),
-            h("div", { class: "dialog-actions" }, button("Close", close, { kind: "primary" })),
+            dialogActions(button("Close", close, { kind: "primary" })),
           );
           void shown.reload();
         } catch (refusal) {
@@ -204,12 +207,13 @@ export function backups(root) {
           field("File", file),
           field("Name on the node", name),
           trouble,
-          h("div", { class: "dialog-actions" }, button("Cancel", close), go),
+          dialogActions(button("Cancel", close), go),
         ),
       );
     });
   }
 
   void shown.reload();
-  return { recovered: () => shown.reload() };
+  const timer = setInterval(shown.refresh, LOAD_EVERY_MS);
+  return { recovered: shown.reload, dispose: () => clearInterval(timer) };
 }

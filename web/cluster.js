@@ -4,11 +4,10 @@ import { path, post, put, query, remove } from "./api.js";
 import { fill, h, setText } from "./dom.js";
 import { many, relative, visible, whole } from "./format.js";
 import { live, subscribe } from "./live.js";
-import { leaderOf, memberColumns, memberRows, tolerance } from "./overview.js";
-import { badge, button, busy, card, confirm, dialog, elapsed, empty, facts, field, forbidden, loading, pageHead, problem, table, toast } from "./parts.js";
+import { lagText, leaderOf, memberRole, memberRows, memberState, tolerance } from "./health.js";
+import { menu } from "./menu.js";
+import { badge, button, busy, card, confirm, dialog, dialogActions, elapsed, empty, facts, field, forbidden, loading, pageHead, problem, table, toast } from "./parts.js";
 import { may, session } from "./session.js";
-
-const dialogActions = (...buttons) => h("div", { class: "dialog-actions" }, buttons);
 
 /** The effect of a change on the quorum. */
 function planTable(plan) {
@@ -108,7 +107,7 @@ function addMember() {
             dialogActions(
               button("Back", first, { kind: (answer.plan?.warnings ?? []).length > 0 ? "primary" : "" }),
               button(
-                (answer.plan?.warnings ?? []).length > 0 ? "Add it all the same" : "Add it",
+                (answer.plan?.warnings ?? []).length > 0 ? "Add anyway" : "Add it",
                 () =>
                   carryOut(box, {
                     under: `Adding ${visible(wanted.name)}`,
@@ -240,30 +239,46 @@ function snapshot() {
 
 const actions = (...buttons) => may("admin") && h("div", { class: "actions left" }, buttons);
 
+/** What can be done with a member in its present state. */
+function memberActions(nodeId) {
+  const member = memberRows(live.status).find((one) => one.nodeId === nodeId);
+  const canLead = member.voter && !member.leader && memberState(member, live.status)[1] === "good";
+  return [canLead && ["Make leader", () => transfer(member)], ["Remove", () => removeMember(member)]];
+}
+
 export function cluster(root) {
   const body = h("div", { class: "stack" });
   const add = button("Add a member", addMember, { kind: "primary", id: "member-new" });
-  fill(root, pageHead("Cluster", add), body);
+  fill(root, pageHead("Members", add), body);
   const members = table({
     caption: "Members of the cluster",
     key: (member) => member.nodeId,
     columns: [
-      ...memberColumns,
+      {
+        title: "Member",
+        cell: (member) => [h("strong", {}, visible(member.name)), member.own && h("span", { class: "muted" }, " this node")],
+        text: (member) => `${member.name} ${member.own}`,
+      },
+      { title: "Role", cell: (member) => badge(...memberRole(member, live.status)), text: (member) => memberRole(member, live.status).join() },
+      {
+        title: "State",
+        cell: (member) => h("span", { class: `state ${memberState(member, live.status)[1]}` }, memberState(member, live.status)[0]),
+        text: (member) => memberState(member, live.status).join(),
+      },
+      { title: "Lag", kind: "number", cell: (member) => lagText(member, live.status) },
+      { title: "Address", kind: "mono", cell: (member) => visible(member.address) },
       {
         title: "Actions",
         kind: "actions",
         // The only member cannot be removed.
-        cell: (member) => may("admin") && live.status.clustered && [
-          member.voter && !member.leader && button("Make leader", () => transfer(member), { kind: "quiet", "aria-label": `Make ${visible(member.name)} the leader` }),
-          button("Remove", () => removeMember(member), { kind: "danger-quiet", "aria-label": `Remove ${visible(member.name)}` }),
-        ],
-        text: (member) => `${live.status.clustered} ${member.nodeId} ${member.name} ${member.voter} ${member.leader}`,
+        cell: (member) => may("admin") && live.status.clustered && menu(`Actions for ${visible(member.name)}`, () => memberActions(member.nodeId)),
+        text: (member) => `${live.status.clustered} ${member.name}`,
       },
     ],
   });
   const node = h("div", {});
   const whole_ = h("div", {});
-  const content = [card("Members", members.node), h("div", { class: "columns" }, card("The cluster", whole_), card("This node", node))];
+  const content = [h("div", { class: "card flush" }, members.node), h("div", { class: "columns" }, card("The cluster", whole_), card("This node", node))];
   let showing = "";
   let drawn = "";
   function show(what, ...nodes) {
@@ -312,5 +327,5 @@ export function cluster(root) {
   }
   const unsubscribe = subscribe(draw);
   draw();
-  return unsubscribe;
+  return { dispose: unsubscribe };
 }

@@ -3,7 +3,7 @@
 import { get } from "./api.js";
 import { fill, h, setText } from "./dom.js";
 import { enumName, visible, whole } from "./format.js";
-import { badge, button, card, checkbox, empty, failed, field, loading, pageHead, table } from "./parts.js";
+import { badge, card, checkbox, empty, failed, field, loading, pageHead, table } from "./parts.js";
 
 const KINDS = { flag: "accent", environment: "accent", file: "accent" };
 
@@ -46,7 +46,7 @@ export function config(root) {
   search.addEventListener("input", draw);
   fill(
     root,
-    pageHead("Configuration", button("Refresh", () => load())),
+    pageHead("Settings"),
     h("p", { class: "lead" }, "The settings that this node was started with. Change them at their source and restart the node."),
     h("div", { class: "toolbar" }, field("Search", search), set.node, count),
     state,

@@ -7,7 +7,7 @@ const short = new Intl.NumberFormat("en", { maximumSignificantDigits: 3, notatio
 export const whole = (number) => grouped.format(Number(number ?? 0));
 
 /** So many of something: 1 key, 2 keys. */
-export const many = (number, noun) => `${whole(number)} ${Number(number ?? 0) === 1 ? noun : noun.endsWith("y") && !noun.endsWith("ey") ? `${noun.slice(0, -1)}ies` : `${noun}s`}`;
+export const many = (number, noun) => `${whole(number)} ${Number(number ?? 0) === 1 ? noun : /[^aeiou]y$/.test(noun) ? `${noun.slice(0, -1)}ies` : `${noun}s`}`;
 
 /** A number in few characters: 12.3K. */
 export const compact = (number) => {
@@ -31,9 +31,7 @@ export function bytes(number) {
 export function micros(number) {
   const value = Number(number ?? 0);
   if (value < 1000) return `${Math.round(value)} µs`;
-  if (value < 10_000) return `${(value / 1000).toFixed(2)} ms`;
-  if (value < 1_000_000) return `${(value / 1000).toFixed(value < 100_000 ? 1 : 0)} ms`;
-  return `${(value / 1_000_000).toFixed(2)} s`;
+  return value < 1_000_000 ? `${Number((value / 1000).toPrecision(3))} ms` : `${Number((value / 1_000_000).toPrecision(3))} s`;
 }
 
 /** A span of milliseconds in its two largest units: 3 d 4 h. */
@@ -64,6 +62,9 @@ export function relative(ms, now = Date.now()) {
   if (Math.abs(difference) < 1000) return "now";
   return difference < 0 ? `${span(-difference)} ago` : `in ${span(difference)}`;
 }
+
+/** The same in its largest unit. */
+export const ago = (ms) => (Date.now() - Number(ms) < 60_000 ? "just now" : `${span(Date.now() - Number(ms)).split(" ", 2).join(" ")} ago`);
 
 const two = (number) => String(number).padStart(2, "0");
 
@@ -113,6 +114,9 @@ export function asText(data) {
   }
 }
 
+/** The tokens of valid JSON. */
+export const jsonTokens = (text) => text.match(/"[^"\\]*(?:\\.[^"\\]*)*"|[{}[\],:]|[^\s{}[\],:"]+/g) ?? [];
+
 /** Documents that would be longer than this are not indented: a deep one grows with the square of its length. */
 const PRETTY_LENGTH_MAX = 4_000_000;
 
@@ -134,7 +138,7 @@ export function prettyJson(text) {
     length += 1 + 2 * depth;
     if (length <= PRETTY_LENGTH_MAX) out.push("\n", "  ".repeat(depth));
   };
-  const tokens = text.match(/"[^"\\]*(?:\\.[^"\\]*)*"|[{}[\],:]|[^\s{}[\],:"]+/g) ?? [];
+  const tokens = jsonTokens(text);
   tokens.forEach((token, at) => {
     const empty = (token === "}" && tokens[at - 1] === "{") || (token === "]" && tokens[at - 1] === "[");
     if (token === "{" || token === "[") {

@@ -2,11 +2,9 @@
 // reconnects when the node was unreachable.
 
 import { get } from "./api.js";
-import { load, session } from "./session.js";
+import { session } from "./session.js";
 import { listen } from "./stream.js";
 
-/** The number of samples kept: ten minutes. */
-const POINTS_MAX = 600;
 const LEADERS_MAX = 100;
 const RETRY_MS_MIN = 500;
 const RETRY_MS_MAX = 4000;
@@ -27,8 +25,11 @@ export const live = {
   /** The last other leader whose console is known, for when this node is away: `name` and `address`. */
   otherConsole: null,
   heardAt: 0,
+  /** The newest figures of this node. */
+  figures: undefined,
+  /** For a user who may not watch: whether the node serves clients. */
+  isReady: true,
   /** Oldest first. */
-  figures: [],
   leaders: [],
   /** How often the node came back; pages that load data once load it again. */
   epoch: 0,
@@ -77,7 +78,7 @@ export function stop() {
 /** Drops the data of the previous user. */
 export function forget() {
   stop();
-  Object.assign(live, { state: "connecting", status: null, figures: [], leaders: [], refusal: null, otherConsole: null });
+  Object.assign(live, { state: "connecting", status: null, figures: undefined, leaders: [], refusal: null, otherConsole: null });
 }
 
 document.addEventListener("visibilitychange", () => {
@@ -90,18 +91,13 @@ document.addEventListener("visibilitychange", () => {
 function event(name, data) {
   if (name === "history") {
     live.leaders = data.leaders ?? [];
-    live.figures = data.figures ?? [];
   } else if (name === "status") {
     live.heardAt = Date.now();
     live.status = data.status;
     live.leaderAdminAddress = data.leaderAdminAddress ?? "";
     if (live.leaderAdminAddress !== "") live.otherConsole = { name: data.status.leader?.name, address: live.leaderAdminAddress };
     noteLeader(data.status);
-    // The first ones were in the history.
-    if (data.figures !== undefined && data.figures.atMs !== live.figures.at(-1)?.atMs) {
-      live.figures.push(data.figures);
-      if (live.figures.length > POINTS_MAX) live.figures.splice(0, live.figures.length - POINTS_MAX);
-    }
+    live.figures = data.figures;
   } else if (name === "end") {
     return;
   }
@@ -165,18 +161,17 @@ async function sessionLives(signal) {
   }
 }
 
-/** For users without permission to watch: polls only whether the node is reachable. */
+/** For users without permission to watch: polls only whether the node is reachable and ready. */
 async function probe(signal) {
   while (!signal.aborted) {
     await pause(PROBE_EVERY_MS, signal);
     try {
       await get("/v1/session", { signal });
       if (live.state === "away") return became("connecting");
+      live.isReady = (await fetch("/readyz", { signal, cache: "no-store" })).ok;
     } catch (refusal) {
       if (signal.aborted || refusal.signedOut) return stop();
       if (refusal.unreachable) became("away", refusal);
     }
   }
 }
-
-export { load };

@@ -3,8 +3,10 @@
 import { get, path, query, remove } from "./api.js";
 import { fill, h } from "./dom.js";
 import { asText, fromBase64, many, span, visible, whole } from "./format.js";
-import { button, card, confirm, empty, pagedList, pageHead, table, toast } from "./parts.js";
-import { may } from "./session.js";
+import { menu } from "./menu.js";
+import { card, confirm, empty, pagedList, pageHead, table, toast } from "./parts.js";
+import { hash, folderOf } from "./key-store.js";
+import { may, mayOn } from "./session.js";
 
 /** How often the page asks who holds what. */
 const LOAD_EVERY_MS = 3000;
@@ -26,19 +28,19 @@ export function locks(root) {
   };
   const permission = "the permission inspect on *";
   const holders = table({
-    caption: "Locks",
+    caption: "Locks and leased keys",
     key: (lock) => lock.key ?? "",
     columns: [
-      { title: "Key", kind: "mono", cell: (lock) => h("a", { href: query("#/keys", { key: lock.key }) }, visible(lock.key ?? "") || "(empty)"), text: (lock) => lock.key ?? "" },
+      { title: "Key", kind: "mono", cell: ({ key = "" }) => h("a", { href: mayOn("read", key) ? hash({ prefix: folderOf(key), key }) : null }, visible(key) || "(empty)"), text: (lock) => lock.key ?? "" },
       { title: "Holder", cell: (lock) => `${owner(lock.lease)}, lease ${lock.lease?.id ?? "–"}` },
-      { title: "Value", kind: "mono", cell: (lock) => visible((asText(fromBase64(lock.value)) ?? "(bytes)").slice(0, 80)) },
+      { title: "Value", kind: "mono", cell: (lock) => (lock.secret || lock.valueDenied ? "••••••" : visible((asText(fromBase64(lock.value)) ?? "(bytes)").slice(0, 80))) },
       { title: "Time left", kind: "nowrap", cell: (lock) => left(lock.lease) },
       { title: "Waiting", cell: (lock) => (lock.waiting ? `${whole(lock.waitingCount)}, next: lease ${lock.waiting[0]}` : "–") },
       { title: "Token", kind: "number", cell: (lock) => lock.token ?? "" },
       {
         title: "Actions",
         kind: "actions",
-        cell: (lock) => may("admin") && button("Break", () => breakLock(lock), { kind: "danger-quiet", "aria-label": `Break the lock ${visible(lock.key ?? "")}` }),
+        cell: (lock) => may("admin") && menu(`Actions for ${visible(lock.key)}`, () => [["Break", () => breakLock(lock)]]),
         text: (lock) => `${lock.token} ${lock.waiting?.[0]}`,
       },
     ],
@@ -47,7 +49,7 @@ export function locks(root) {
     caption: "Leases",
     key: (lease) => lease.id,
     columns: [
-      { title: "Lease", kind: "number", cell: (lease) => lease.id },
+      { title: "Lease", cell: (lease) => lease.id },
       { title: "User", cell: owner },
       { title: "TTL", kind: "nowrap", cell: (lease) => span(Number(lease.ttlMs)) },
       { title: "Time left", kind: "nowrap", cell: left },
@@ -55,13 +57,13 @@ export function locks(root) {
       {
         title: "Actions",
         kind: "actions",
-        cell: (lease) => may("admin") && button("End", () => endLease(lease), { kind: "danger-quiet", "aria-label": `End the lease ${lease.id}` }),
+        cell: (lease) => may("admin") && menu(`Actions for lease ${lease.id}`, () => [["End", () => endLease(lease)]]),
         text: (lease) => `${lease.id} ${lease.keyCount}`,
       },
     ],
   });
   const lists = [
-    pagedList({ what: "locks", permission, list: holders, fetchPage: page("/v1/locks", "locks"), emptyNode: () => empty("No locks", "A key with a lease is a lock.") }),
+    pagedList({ what: "locks", permission, list: holders, fetchPage: page("/v1/locks", "locks"), emptyNode: () => empty("No locks", "A key that ends with a lease appears here, with the clients that wait for it.") }),
     pagedList({ what: "leases", permission, list: leases, fetchPage: page("/v1/leases", "leases"), emptyNode: () => empty("No leases") }),
   ];
   const reload = () => lists.forEach((list) => void list.reload());
@@ -87,12 +89,11 @@ export function locks(root) {
     });
   }
 
-  fill(root, pageHead("Locks", button("Refresh", reload)), h("div", { class: "stack" }, card("Locks", lists[0].node), card("Leases", lists[1].node)));
+  fill(root, pageHead("Locks"), h("div", { class: "stack" }, card("Locks and leased keys", lists[0].node), card("Leases", lists[1].node)));
   reload();
   const counting = setInterval(() => {
     if (document.hidden) return;
-    // Further pages stay until they are asked for again.
-    if (Date.now() - loadedAt >= LOAD_EVERY_MS && lists.every((list) => list.rows().length <= 100)) return reload();
+    if (Date.now() - loadedAt >= LOAD_EVERY_MS) for (const list of lists) list.refresh();
     holders.set(lists[0].rows());
     leases.set(lists[1].rows());
   }, 1000);

@@ -1,8 +1,9 @@
 // Logging in.
 
 import { fill, h } from "./dom.js";
-import { busy, field, problem } from "./parts.js";
-import { login, session } from "./session.js";
+import { visible } from "./format.js";
+import { brandMark, busy, field, problem } from "./parts.js";
+import { cluster, login, session } from "./session.js";
 
 export function loginPage(root) {
   const user = h("input", {
@@ -24,8 +25,7 @@ export function loginPage(root) {
   });
   const enter = h("button", { type: "submit", class: "button primary wide", id: "login-submit" }, "Log in");
   const trouble = h("div", {});
-  const image = h("img", { alt: "", width: "36", height: "36" });
-  image.src = "/console/icon.svg";
+  document.title = `Log in · ${visible(cluster.name) || "Vaylix"}`;
   const submit = (event) => {
     event.preventDefault();
     void busy(enter, async () => {
@@ -47,7 +47,7 @@ export function loginPage(root) {
       h(
         "form",
         { class: "card login-card", onsubmit: submit },
-        h("div", { class: "login-brand" }, image, h("h1", {}, "Vaylix")),
+        h("div", { class: "login-brand" }, brandMark(32), h("h1", {}, "Vaylix"), cluster.name && h("span", { id: "cluster-name" }, visible(cluster.name))),
         h("p", { class: "muted" }, `Console of the node at ${location.host}`),
         session.ended &&
           h("p", { class: "banner note", role: "status" }, h("span", { class: "code" }, session.ended.code), " Your session has ended. Log in to continue."),

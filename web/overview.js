@@ -1,380 +1,166 @@
-// The members of the cluster, and the health of this node.
+// The health, the size and the load of the whole cluster.
 
+import { archiveState } from "./archive.js";
 import { chart } from "./chart.js";
-import { fill, h, setText, svg } from "./dom.js";
-import { bytes, clock, compact, enumName, many, micros, moment, relative, span, visible, whole } from "./format.js";
+import { fill, h } from "./dom.js";
+import { followMembers, latencyPoints, requestPoints } from "./figures.js";
+import { ago, bytes, compact, many, micros, moment, relative, span, visible, whole, zone } from "./format.js";
+import { isLeaderless, knowsAll, lagText, leaderOf, memberRole, memberRows, memberState, membersIn, reasonText, tolerance, verdict } from "./health.js";
 import { isStale, live, subscribe } from "./live.js";
-import { badge, card, consoleAt, empty, facts, forbidden, loading, pageHead, table } from "./parts.js";
-import { session } from "./session.js";
+import { badge, card, consoleAt, empty, facts, forbidden, loading, pageHead, redraw, tile } from "./parts.js";
 
-/** A member without contact for longer counts as unreachable. */
-const SILENCE_MS_MAX = 1000;
-/** A member that is behind by more entries is catching up. */
-const LAG_ENTRIES_MAX = 10_000;
-/** A warning is shown when a smaller part of the disk is free. */
-const FREE_PART_MIN = 0.05;
-/** A warning is shown when a certificate has fewer days left. */
-const CERTIFICATE_DAYS_MIN = 14;
+/** Older figures of a member are not shown. */
+const FIGURES_AGE_MS_MAX = 10_000;
+/** A bar turns amber above this part of its limit, as the node's own warning does. */
+const HIGH_PART = 0.8;
+const LEADERS_SHOWN = 6;
 
-const number = (value) => (value === undefined || value === null ? null : Number(value));
-
-/** A counter's growth per second; null across a restart or a gap. */
-function rate(name) {
-  return (figure, before) => {
-    if (before === undefined) return null;
-    const seconds = (Number(figure.atMs) - Number(before.atMs)) / 1000;
-    const growth = Number(figure[name] ?? 0) - Number(before[name] ?? 0);
-    return seconds > 0 && seconds < 30 && growth >= 0 ? growth / seconds : null;
-  };
-}
-
-const field = (name) => (figure) => number(figure[name]);
-const perSecond = (value) => `${compact(value)}/s`;
-
-const CHARTS = [
-  {
-    title: "Requests",
-    series: [
-      { name: "writes", of: rate("writesTotal") },
-      { name: "reads", of: rate("readsTotal") },
-    ],
-    format: perSecond,
-  },
-  {
-    title: "Write latency",
-    series: [
-      { name: "p50", of: field("writeP50Us") },
-      { name: "p99", of: field("writeP99Us") },
-    ],
-    format: micros,
-  },
-  {
-    title: "Read latency",
-    series: [
-      { name: "p50", of: field("readP50Us") },
-      { name: "p99", of: field("readP99Us") },
-    ],
-    format: micros,
-  },
-  { title: "Log sync", series: [{ name: "p99", of: field("walSyncP99Us") }], format: micros },
-  { title: "Memory", series: [{ name: "resident", of: field("memoryBytes") }], format: bytes, binary: true },
-  {
-    title: "Disk",
-    series: [
-      {
-        name: "in use",
-        of: (figure) =>
-          figure.diskTotalBytes === undefined ? null : Number(figure.diskTotalBytes) - Number(figure.diskFreeBytes ?? 0),
-      },
-    ],
-    format: bytes,
-    binary: true,
-  },
-];
-
-const REASONS = {
-  awaiting_leader: "no leader is known",
-  election_in_progress: "a leader is being elected",
-  replication_stale: "no contact with the leader for too long",
-  removed: "removed from the cluster: stop it",
-  state_diverged: "state diverged; repairing from the leader",
-  disk_failing: "the disk fails",
-  disk_full: "the disk is full",
-  data_directory_gone: "the data directory is gone",
-};
-
-/** Whether the node knows no reachable leader. */
-export const isLeaderless = (status) =>
-  !status.ready && ["awaiting_leader", "election_in_progress", "replication_stale", "removed"].includes(status.reason);
-
-/** The leader, as far as this node knows. */
-export const leaderOf = (status) => (isLeaderless(status) ? undefined : status.leader);
-
-/** The reason why the node is not ready, as text. */
-export const reasonText = (reason) => REASONS[reason] ?? (reason ?? "").replaceAll("_", " ");
-
-/** The members as this node knows them. */
-export function memberRows(status) {
-  return (status?.members ?? []).map((member) => ({ ...member, own: member.nodeId === session.nodeId }));
-}
-
-/** The consequence of a node that is not ready. */
-export const withheld = (status) => (/^disk_/.test(status.reason) ? "This node rejects writes" : "This node serves no clients");
-
-/** Whether a member is reachable, as far as this node knows. */
-function answering(member, status) {
-  if (isStale()) return ["not known", "plain"];
-  if (member.own) return status.ready ? ["ready", "good"] : ["not ready", "bad"];
-  if (member.silenceMs !== undefined) {
-    if (Number(member.silenceMs) > SILENCE_MS_MAX) return [`silent for ${span(member.silenceMs)}`, "bad"];
-    // A new leader has not heard from it yet.
-    return member.matchIndex === undefined && !isLeaderless(status) ? ["not known", "plain"] : ["answers", "good"];
-  }
-  if (isLeaderless(status)) return ["not known", "plain"];
-  // A follower has contact with the leader only.
-  return status.role === "ROLE_LEADER" || member.leader ? ["answers", "good"] : ["known to the leader", "plain"];
-}
-
-/** Whether the state of all members is known: a follower gets it from the leader, unless that runs an earlier release. */
-const knowsAll = (status) =>
-  !status.clustered || status.role === "ROLE_LEADER" || (status.members ?? []).every((member) => member.leader || member.silenceMs !== undefined);
-
-/** How many more voters may fail; an upper bound if the state of some is not known. */
-export const tolerance = (status) => `${knowsAll(status) ? "" : "up to "}${whole(status.failureTolerance)}`;
-
-const named = (members) => new Intl.ListFormat("en").format(members.map((member) => visible(member.name)));
-
-/** Which members do not answer, for a sentence of its own; empty without one. */
-export function silentText(status) {
-  const silent = memberRows(status).filter((member) => !member.own && answering(member, status)[1] === "bad");
-  return silent.length === 0 ? "" : `${named(silent)} ${silent.length === 1 ? "does" : "do"} not answer.`;
-}
-
-const certificateTrouble = (days) =>
-  days < 0 ? "The certificate of this node has expired" : days < CERTIFICATE_DAYS_MIN && `The certificate of this node has ${many(days, "day")} left`;
-
-/** Problems that do not stop the node, the worst first. */
-function troubles(status, figures) {
-  const members = memberRows(status);
-  const silent = members.filter((member) => answering(member, status)[1] === "bad");
-  const behind = members.filter((member) => !silent.includes(member) && Number(member.lagEntries ?? 0) > LAG_ENTRIES_MAX);
-  const findings = Number(status.lastVerification?.findingCount ?? 0);
-  const { certificate } = status;
-  const free = Number(figures?.diskFreeBytes ?? 0) / Number(figures?.diskTotalBytes ?? 0);
+/** How much of a limit is used. */
+function bar(label, used, limit) {
+  const kind = used > limit * HIGH_PART ? "warn" : "";
   return [
-    silent.length > 0 && silentText(status).slice(0, -1),
-    findings > 0 && `The last verification of the disk has ${many(findings, "finding")}`,
-    free < FREE_PART_MIN && "The disk of this node is almost full",
-    certificate && certificateTrouble(Number(certificate.daysRemaining ?? 0)),
-    behind.length > 0 && `${named(behind)} ${behind.length === 1 ? "is" : "are"} catching up`,
-    status.maintenanceMode && "Maintenance mode is on",
-    status.draining && "This node is drained",
-  ].filter(Boolean);
+    h("span", {}, bytes(used), h("span", { class: "muted" }, limit > 0 ? ` of ${bytes(limit)}` : ", no limit")),
+    // Rounded, so that the card is not drawn again for each byte.
+    limit > 0 && h("progress", { class: kind, max: "100", value: Math.ceil((used / limit) * 100), "aria-label": label }),
+  ];
 }
 
-/** The summary: its kind, a few words, and the details. */
-function verdict(status) {
-  if (isStale()) return ["plain", "Not known", "This node does not answer. What follows is old."];
-  if (!status.ready) return ["bad", isLeaderless(status) ? "No leader" : withheld(status), silentText(status) || "See above."];
-  const [worst, ...others] = troubles(status, live.figures.at(-1));
+function memberCard(member, status, report) {
+  const [state, sample] = [memberState(member, status), report?.samples.at(-1)];
+  const isUnready = report && !report.ready && (member.own || state[1] !== "bad");
+  const [text, kind] = isUnready && !isLeaderless(status) ? [`Not ready: ${reasonText(report.reason)}`, "bad"] : state;
+  const disk = Number(sample?.diskTotalBytes ?? 0);
+  return h(
+    "li",
+    { class: `card member ${kind}`, "data-member": member.name },
+    h(
+      "div",
+      { class: "card-head" },
+      h("h2", {}, visible(member.name)),
+      badge(...memberRole(member, status)),
+      report?.draining && badge("Drained", "warn"),
+      h("span", { class: `state ${kind}` }, text),
+    ),
+    h("p", { class: "hint" }, visible(member.address), report && ` · ${visible(report.version)}`, member.own && " · this node"),
+    facts([
+      ["Memory", sample ? bar("Memory", Number(sample.memoryBytes ?? 0), Number(report.memoryLimitBytes ?? 0)) : "–"],
+      ["Disk", disk > 0 ? bar("Disk", disk - Number(sample.diskFreeBytes ?? 0), disk) : "–"],
+      ["Connections", sample ? whole(sample.connections) : "–"],
+      ["Lag", h("span", { class: "lag" }, lagText(member, status))],
+    ]),
+  );
+}
+
+/** `reports` are the members that answer, and `known` also those that have answered before. */
+function tiles(status, reports, known) {
+  const nameOf = (report) => visible(status.members.find((member) => member.nodeId === report.nodeId)?.name);
+  const most = (all, value) => all.reduce((best, one) => (value(one) > value(best) ? one : best), all[0]);
+  const memory = (report) => Number(report.samples.at(-1)?.memoryBytes ?? 0);
+  const fullest = most(reports, (report) => memory(report) / Number(report.memoryLimitBytes ?? 2 ** 50));
+  const backedUp = most(known, (report) => Number(report.lastBackupAtMs ?? 0));
+  const counted = reports.find((report) => report.nodeId === status.leader?.nodeId) ?? reports[0];
   const spare = Number(status.failureTolerance ?? 0);
-  const rest = !status.clustered
-    ? "Single node: there is no failover."
-    : knowsAll(status)
-      ? `${worst ? "" : `All ${many(status.members?.length, "member")} answer. `}${spare === 0 ? "One more failure stops writes." : `The cluster can lose ${many(spare, "node")}.`}`
-      : `The leader, ${visible(status.leader?.name)}, knows the state of the other members.`;
-  const well = knowsAll(status) ? "All is well" : "This node is well";
-  return [worst ? "warn" : "good", worst ?? well, [...others.map((other) => `${other}.`), rest].join(" ")];
+  const [canLose, kind] = isLeaderless(status)
+    ? ["No majority", "bad"]
+    : [`Can lose ${tolerance(status)} ${spare === 1 ? "node" : "nodes"}`, spare === 0 && status.clustered ? "warn" : ""];
+  const limit = Number(fullest?.memoryLimitBytes ?? 0);
+  const missing = status.members.length - known.length;
+  return [
+    tile("tile-health", "Healthy members", isStale() ? "–" : `${membersIn("good", status).length} of ${status.members.length}`, canLose, kind),
+    tile("tile-keys", "Keys", counted ? whole(counted.keyCount) : "–", `Revision ${whole(status.revision)}`),
+    fullest
+      ? tile("tile-memory", "Memory", bytes(memory(fullest)), `${limit > 0 ? `of ${bytes(limit)}` : "No limit"}, on ${nameOf(fullest)}`, limit > 0 && memory(fullest) > limit * HIGH_PART ? "warn" : "")
+      : tile("tile-memory", "Memory", "–", ""),
+    backedUp?.lastBackupAtMs
+      ? tile("tile-backup", "Newest backup", ago(backedUp.lastBackupAtMs), `on ${nameOf(backedUp)}`)
+      : tile("tile-backup", "Newest backup", backedUp ? "None" : "–", backedUp && missing > 0 ? `Not known for ${many(missing, "member")}` : ""),
+  ];
 }
 
-function memberRole(member, status) {
-  if (member.leader) return isLeaderless(status) ? ["last leader", "plain"] : ["leader", "accent"];
-  if (member.own) return [enumName(status.role, "ROLE_"), "plain"];
-  return member.voter ? ["follower", "plain"] : ["learner", "plain"];
-}
-
-/** The number of known entries that the node has not applied yet. */
-function unapplied({ lastIndex = 0, committedIndex = 0, appliedIndex = 0 }) {
-  return Math.max(Number(lastIndex), Number(committedIndex)) - Number(appliedIndex);
-}
-
-export const memberColumns = [
-  {
-    title: "Member",
-    cell: (member) => [h("strong", {}, visible(member.name)), member.own && h("span", { class: "muted" }, " this node")],
-    text: (member) => `${member.name} ${member.own}`,
-  },
-  {
-    title: "Role",
-    cell: (member) => badge(...memberRole(member, live.status)),
-    text: (member) => memberRole(member, live.status).join(),
-  },
-  { title: "Vote", cell: (member) => (member.voter ? "yes" : "no") },
-  {
-    title: "State",
-    cell: (member) => {
-      const [text, kind] = answering(member, live.status);
-      return h("span", { class: `state ${kind}` }, text);
-    },
-    text: (member) => answering(member, live.status).join(),
-  },
-  {
-    title: "Lag",
-    kind: "number",
-    cell: (member) => {
-      if (member.lagEntries !== undefined) return many(member.lagEntries, "entry");
-      return member.leader ? "–" : member.own ? many(unapplied(live.status), "entry") : "–";
-    },
-  },
-  { title: "Address", kind: "mono", cell: (member) => visible(member.address) },
-];
-
-/** The recent leaders as a timeline. */
-function timeline() {
-  const strip = svg("svg", { class: "timeline", height: 26, role: "img", "aria-label": "Leaders over time" });
-  const list = h("ol", { class: "changes" });
-  const node = h("div", {}, strip, list);
-  let shown = "";
-  function set(leaders) {
-    const now = Date.now();
-    const width = strip.clientWidth;
-    // The newest part of the timeline grows fast.
-    const step = now - Number(leaders.at(-1)?.atMs ?? 0) < 60_000 ? 1000 : 10_000;
-    const signature = JSON.stringify([leaders.length, leaders.at(-1), width, Math.floor(now / step)]);
-    if (signature === shown || width === 0) return;
-    shown = signature;
-    const names = [...new Set(leaders.map((change) => change.leaderName))].sort();
-    const first = Math.max(Number(leaders[0]?.atMs ?? now), now - 86_400_000);
-    const begin = Math.min(first, now - 60_000);
-    const x = (at) => ((Math.max(at, begin) - begin) / (now - begin)) * width;
-    const kind = (name) => (names.indexOf(name) % 5) + 1;
-    const parts = leaders.flatMap((change, at) => {
-      const end = Number(leaders[at + 1]?.atMs ?? now);
-      if (end <= begin || !change.leaderName) return [];
-      const left = x(Number(change.atMs));
-      const room = x(end) - left;
-      return [
-        svg("rect", { class: `reign reign-${kind(change.leaderName)}`, x: left, y: 0, width: Math.max(1, room - 1), height: 26, rx: 3 }),
-        room > 44 && svg("text", { class: "reign-name", x: left + 8, y: 17 }, visible(change.leaderName)),
-      ];
-    });
-    fill(strip, parts);
-    const latest = leaders.slice(-6).reverse();
-    fill(
-      list,
-      latest.map((change) =>
-        h(
-          "li",
-          {},
-          h("time", { class: "muted" }, moment(change.atMs)),
-          h("span", {}, h("span", { class: change.leaderName ? `key reign-${kind(change.leaderName)}` : "key" }), visible(change.leaderName || "no leader")),
-          h("span", { class: "muted" }, `term ${whole(change.term)}`),
-        ),
-      ),
-    );
-  }
-  return { node, set };
+function leaderFacts(status) {
+  const leader = leaderOf(status);
+  const change = (one) => h("li", {}, h("time", { class: "muted" }, moment(one.atMs)), " ", visible(one.leaderName || "no leader"));
+  return facts([
+    ["Leader", h("span", { id: "leader" }, leader ? visible(leader.name) : "none")],
+    ["Term", h("span", { id: "term" }, whole(status.term))],
+    ["Majority", `${whole(status.quorumSize)} of ${many(status.voterCount, "voter")}`],
+    [`Changes (${zone()})`, h("ol", { class: "changes" }, live.leaders.slice(-LEADERS_SHOWN).reverse().map(change))],
+  ]);
 }
 
 function nodeFacts(status) {
-  const key = status.storageKey ?? {};
-  const wal = status.wal ?? {};
-  const snapshot = status.snapshot ?? {};
-  const certificate = status.certificate;
-  const verified = status.lastVerification;
-  return [
-    ["Connections", `${whole(live.figures.at(-1)?.connections)} on the data plane`],
+  const { storageKey: key = {}, wal = {}, snapshot = {}, certificate, lastVerification: verified } = status;
+  const [days, findings] = [Number(certificate?.daysRemaining ?? 0), Number(verified?.findingCount ?? 0)];
+  return facts([
     ["Release", `${status.version ?? "?"} (${(status.gitSha ?? "").slice(0, 12) || "unknown commit"})`],
     ["Log", `${bytes(wal.sizeBytes)} in ${many(wal.segmentCount, "segment")}, sync policy ${wal.syncPolicy ?? "?"}`],
-    ["Applied", `${whole(status.appliedIndex)} of ${whole(status.lastIndex)} entries, ${whole(status.committedIndex)} committed`],
-    [
-      "Snapshot",
-      Number(snapshot.takenAtMs ?? 0) === 0
-        ? "none since the start"
-        : `${bytes(snapshot.sizeBytes)}, ${relative(snapshot.takenAtMs)}; ${bytes(snapshot.logBytesSince)} of log since`,
-    ],
-    Number(snapshot.failedCount ?? 0) > 0 && ["Failed snapshots", whole(snapshot.failedCount)],
+    ["Snapshot", snapshot.takenAtMs ? `${bytes(snapshot.sizeBytes)}, ${relative(snapshot.takenAtMs)}; ${bytes(snapshot.logBytesSince)} of log since` : "none since the start"],
+    snapshot.failedCount && ["Failed snapshots", whole(snapshot.failedCount)],
     ["Storage key", `${span(Number(key.ageSeconds ?? 0) * 1000)} old${key.wrapped ? ", wrapped" : ""}`],
-    certificate && ["Certificate", `${visible(certificate.subject)}, ${Number(certificate.daysRemaining ?? 0) < 0 ? "expired" : `${many(certificate.daysRemaining, "day")} left`}`],
-    ["Last backup", relative(status.lastBackupAtMs)],
-    [
-      "Last verification",
-      verified === undefined
-        ? "none since the start"
-        : `${relative(verified.endedAtMs)}, ${Number(verified.findingCount ?? 0) === 0 ? "nothing found" : many(verified.findingCount, "finding")}`,
-    ],
-  ];
+    certificate && ["Certificate", `${visible(certificate.subject)}, ${days < 0 ? "expired" : `${many(days, "day")} left`}`],
+    ["Disk verified", verified ? `${relative(verified.endedAtMs)}, ${findings === 0 ? "nothing found" : many(findings, "finding")}` : "not since the start"],
+  ]);
 }
 
-/** A large number with its title. */
-function tile(title, id) {
-  const value = h("dd", { id }, "–");
-  const more = h("dd", { class: "muted" });
-  return { node: h("div", { class: "tile" }, h("dt", {}, title), value, more), value, more };
+function headline(status, troubles) {
+  const [kind, words, more] = verdict(status, troubles);
+  const isPartial = kind !== "plain" && !knowsAll(status) && !isLeaderless(status) && live.leaderAdminAddress;
+  const leader = isPartial && consoleAt(live.leaderAdminAddress, "#/overview");
+  return [h("strong", { id: "glance", class: `state ${kind}` }, words), " ", h("span", {}, more), leader ? [" ", h("a", { href: leader }, "Open its console")] : null];
 }
 
 export function overview(root) {
-  const body = h("div", { class: "stack" });
-  fill(root, pageHead("Overview"), body);
-  const tiles = {
-    leader: tile("Leader", "tile-leader"),
-    term: tile("Term", "tile-term"),
-    quorum: tile("Can lose", "tile-tolerance"),
-    disk: tile("Disk free", "tile-disk"),
-  };
-  const members = table({ columns: memberColumns, key: (member) => member.nodeId, caption: "Members of the cluster" });
-  const leaders = timeline();
-  const charts = CHARTS.map((definition) => ({ definition, chart: chart(definition) }));
-  const about = h("div", {});
-  const glance = h("p", { role: "status" });
-  const content = [
+  const over = new AbortController();
+  const members = followMembers(over.signal);
+  const archive = archiveState(over.signal);
+  const requests = chart({ title: "Requests", note: "All members", names: ["Writes", "Reads"], format: (value) => `${compact(value)}/s` });
+  const latency = chart({ title: "Latency", note: "p99 of the slowest member", names: ["Writes", "Reads"], format: micros });
+  const [glance, figures, cards] = [h("p", { class: "glance", role: "status" }), h("dl", { class: "tiles" }), h("ul", { class: "members", "aria-label": "Members" })];
+  const [state, leaders, about] = [h("div"), h("div"), h("div")];
+  const body = h(
+    "div",
+    { class: "stack" },
     glance,
-    h("dl", { class: "tiles" }, Object.values(tiles).map((one) => one.node)),
-    card("Members", members.node),
-    h("div", { class: "charts" }, charts.map((one) => one.chart.node)),
-    h("div", { class: "columns" }, card("Leaders", leaders.node), card("This node", about)),
-  ];
-  let showing = null;
-  let factsShown = "";
-  let glanceShown = "";
-  function show(what, ...nodes) {
-    if (showing === what) return;
-    showing = what;
-    fill(body, nodes);
-  }
-  function drawGlance() {
-    if (live.status === null) return;
-    const [kind, words, more] = verdict(live.status);
-    const leader = kind === "plain" || knowsAll(live.status) || isLeaderless(live.status) || !live.leaderAdminAddress ? null : consoleAt(live.leaderAdminAddress, "#/overview");
-    const signature = JSON.stringify([kind, words, more, leader]);
-    if (signature === glanceShown) return;
-    glanceShown = signature;
-    glance.className = `glance ${kind}`;
-    fill(glance, h("strong", { id: "glance" }, words), " ", h("span", {}, more), leader && [" ", h("a", { href: leader }, "Open its console")]);
-  }
+    figures,
+    cards,
+    h("div", { class: "columns charts" }, requests.node, latency.node),
+    h("div", { class: "columns" }, card("Leadership", leaders), card("This node", about)),
+  );
+  fill(root, pageHead("Overview"), state, body);
+
   function draw() {
-    if (live.state === "forbidden") {
-      return show("forbidden", forbidden(live.refusal, "the permission inspect on *", "the cluster"));
-    }
     const { status } = live;
-    if (status === null) {
-      if (live.state === "away") return show("away", empty("The node does not answer", "The page retries automatically."));
-      return show("loading", loading("Waiting for the node"));
-    }
-    show("content", content);
-    drawGlance();
-    const leader = leaderOf(status);
-    setText(tiles.leader.value, leader ? visible(leader.name) : "none");
-    setText(tiles.leader.more, !leader ? reasonText(status.reason) : status.role === "ROLE_LEADER" ? "this node" : visible(leader.address ?? ""));
-    setText(tiles.term.value, whole(status.term));
-    // The list may end with an earlier term while a leader is elected.
-    const change = live.leaders.find((one) => one.term === status.term);
-    setText(tiles.term.more, change ? `since ${Date.now() - Number(change.atMs) < 86_400_000 ? clock(change.atMs) : moment(change.atMs)}` : "");
-    setText(tiles.quorum.value, isLeaderless(status) ? "–" : `${tolerance(status)} ${Number(status.failureTolerance ?? 0) === 1 ? "node" : "nodes"}`);
-    setText(tiles.quorum.more, `of ${many(status.voterCount, "voter")}; a majority is ${whole(status.quorumSize)}`);
-    const last = live.figures.at(-1);
-    setText(tiles.disk.value, last?.diskFreeBytes === undefined ? "–" : bytes(last.diskFreeBytes));
-    setText(tiles.disk.more, last?.diskTotalBytes === undefined ? "" : `of ${bytes(last.diskTotalBytes)}`);
-    members.set(memberRows(status));
-    for (const one of charts) one.chart.set(live.figures);
-    leaders.set(live.leaders);
-    const pairs = nodeFacts(status);
-    const signature = JSON.stringify(pairs);
-    if (signature !== factsShown) {
-      factsShown = signature;
-      fill(about, facts(pairs));
-    }
+    body.hidden = status === null || live.state === "forbidden";
+    if (live.state === "forbidden") return redraw(state, forbidden(live.refusal, "the permission inspect on *", "the cluster"));
+    if (status === null) return redraw(state, live.state === "away" ? empty("The node does not answer", "The page retries automatically.") : loading("Waiting for the node"));
+    fill(state);
+    const rows = memberRows(status);
+    const known = rows.map((member) => members.get(member.nodeId)).filter(Boolean);
+    const reports = known.filter((report) => isStale() || Date.now() - report.heardAt < FIGURES_AGE_MS_MAX);
+    const reportOf = (member) => (isStale() ? undefined : reports.find((report) => report.nodeId === member.nodeId));
+    const unready = rows.filter((member) => !member.own && reportOf(member) && !reportOf(member).ready);
+    redraw(glance, headline(status, [...unready.map((member) => `${visible(member.name)} is not ready`), ...archive.troubles()]));
+    redraw(figures, tiles(status, reports, known), archive.tiles());
+    redraw(cards, rows.map((member) => memberCard(member, status, reportOf(member))));
+    // The first leader is no change.
+    const marks = live.leaders.slice(1).filter((one) => one.leaderName).map((one) => ({ at: Number(one.atMs), text: `${visible(one.leaderName)} leads` }));
+    requests.set(requestPoints(members), marks);
+    latency.set(latencyPoints(members), marks);
+    redraw(leaders, leaderFacts(status));
+    redraw(about, nodeFacts(status));
   }
+
   const unsubscribe = subscribe(draw);
   // A node that falls silent tells nothing.
-  const timer = setInterval(() => {
-    drawGlance();
-    if (live.status !== null) members.set(memberRows(live.status));
-  }, 1000);
+  const timer = setInterval(() => isStale() && draw(), 1000);
   draw();
-  return () => {
-    unsubscribe();
-    clearInterval(timer);
-    for (const one of charts) one.chart.dispose();
+  return {
+    dispose() {
+      over.abort();
+      unsubscribe();
+      clearInterval(timer);
+      requests.dispose();
+      latency.dispose();
+    },
   };
 }

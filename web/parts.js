@@ -1,7 +1,8 @@
 // The pieces that pages are put together from.
 
 import { announce, fill, h, setText, uniqueId } from "./dom.js";
-import { visible } from "./format.js";
+import { ago, moment, visible, zone } from "./format.js";
+import { icon } from "./icons.js";
 
 /** The address of another node's console, from what a node said; null when it is no address. */
 export function consoleAt(address, route = "") {
@@ -67,6 +68,49 @@ export function badge(text, kind = "plain", attributes = {}) {
   return h("span", { class: `badge ${kind}`, ...attributes }, text);
 }
 
+export function brandMark(size) {
+  const image = h("img", { alt: "", width: size, height: size });
+  image.src = "/console/icon.svg";
+  return image;
+}
+
+export const mono = (text) => h("span", { class: "mono break" }, visible(text));
+
+/** How long ago a moment was, with its date as the title. */
+export const when = (ms) => h("time", { title: `${moment(ms)} ${zone()}` }, ago(ms));
+
+/** A large number with its title, and a line below it. */
+export const tile = (id, title, value, more, kind = "") =>
+  h("div", { class: "tile" }, h("dt", {}, title), h("dd", { id }, value), h("dd", { class: `hint ${kind}` }, more));
+
+/** Replaces what is in an element, unless it is the same: a selection and the focus survive. */
+export function redraw(element, ...children) {
+  const next = fill(element.cloneNode(), ...children);
+  if (!next.isEqualNode(element)) element.replaceChildren(...next.childNodes);
+}
+
+/** A switch that shows a state. It does not move by itself: `onclick` asks for the change, and without it the switch is disabled. */
+export const toggle = (label, isOn, onclick) =>
+  h("button", { type: "button", class: "switch", role: "switch", "aria-label": label, "aria-checked": String(isOn), disabled: !onclick, onclick: onclick || undefined });
+
+export const textInput = (attributes) => h("input", { type: "text", autocomplete: "off", spellcheck: "false", autocapitalize: "none", ...attributes });
+
+export const dialogActions = (...buttons) => h("div", { class: "dialog-actions" }, buttons);
+
+/** Links to the views of one thing: each has its id, its text and its address. */
+export const tabs = (label, views, current) =>
+  h("nav", { class: "tabs", "aria-label": label }, views.filter(Boolean).map(([id, text, href]) => h("a", { id, href, "aria-current": id === current ? "page" : null }, text)));
+
+/** Puts a text on the clipboard. */
+export async function copy(text) {
+  try {
+    await navigator.clipboard.writeText(text);
+    toast("Copied");
+  } catch (_refused) {
+    toast("The browser refuses to copy: it needs TLS, and the permission. Select the text instead.");
+  }
+}
+
 /** A heading with what can be done beside it. */
 export function pageHead(title, ...actions) {
   return h(
@@ -81,8 +125,8 @@ export function button(label, onclick, { kind = "", ...attributes } = {}) {
   return h("button", { type: "button", class: `button ${kind}`.trim(), onclick, ...attributes }, label);
 }
 
-/** A labelled field. `control` gets an id; `hint` says what is expected. */
-export function field(label, control, hint) {
+/** A labelled field. `control` gets an id; `hint` says what is expected; `node` is shown if the control is a part of it. */
+export function field(label, control, hint, node = control) {
   const id = control.id || uniqueId("field");
   control.id = id;
   const hintId = `${id}-hint`;
@@ -91,7 +135,7 @@ export function field(label, control, hint) {
     "div",
     { class: "field" },
     h("label", { for: id }, label),
-    control,
+    node,
     hint && h("p", { class: "hint", id: hintId }, hint),
   );
 }
@@ -130,7 +174,7 @@ export async function busy(control, task) {
 }
 
 /** Whether the focus is in an element, which is about to be redrawn. */
-const hasFocus = (element) => element.contains(document.activeElement);
+export const hasFocus = (element) => element.contains(document.activeElement);
 
 /**
  * A table whose rows are kept by key: a cell is redrawn only when what it shows has changed, so focus and selection
@@ -271,14 +315,14 @@ function complain(node, refusal) {
  * A dialog over the page. `build` fills it and gets `close` and `show`, which replaces the content; the focus goes back to
  * where it was. While `hold` is set it cannot be dismissed by mistake.
  */
-export function dialog(title, build) {
+export function dialog(title, build, kind = "") {
   const id = uniqueId("dialog");
   const content = h("div", { class: "dialog-body" });
   const state = { hold: false };
-  const closer = h("button", { type: "button", class: "icon-button", "aria-label": "Close" }, "✕");
+  const closer = h("button", { type: "button", class: "icon-button", "aria-label": "Close" }, icon("close"));
   const node = h(
     "dialog",
-    { class: "dialog", "aria-labelledby": id },
+    { class: `dialog ${kind}`, "aria-labelledby": id },
     h("div", { class: "dialog-head" }, h("h2", { id }, title), closer),
     content,
   );
@@ -314,7 +358,7 @@ export function closeDialogs() {
  * Asks before `act`, shows that it is under way, and what went wrong. `typed` is a text that has to be typed first. The focus is where
  * another stroke of Enter does no harm.
  */
-export function confirm({ title, text, label, danger = true, typed, act, done }) {
+export function confirm({ title, text, label, danger = true, typed, act, done, kind }) {
   return dialog(title, ({ close, show, state }) => {
     const trouble = h("div", {});
     const input = typed && h("input", { type: "text", autocomplete: "off", spellcheck: "false", autofocus: true });
@@ -348,24 +392,24 @@ export function confirm({ title, text, label, danger = true, typed, act, done })
         text,
         typed && field("Type the name to confirm", input, visible(typed)),
         trouble,
-        h("div", { class: "dialog-actions" }, button("Cancel", close, { autofocus: !typed }), yes),
+        dialogActions(button("Cancel", close, { autofocus: !typed }), yes),
       ),
     );
-  });
+  }, kind);
 }
 
 /**
  * A form in a dialog. `act` gets the values of the inputs by name and may throw a refusal, which is shown in place. `check` may return a
  * doubt about them: its title and details.
  */
-export function formDialog({ title, intro, inputs, label, check, act, done }) {
+export function formDialog({ title, intro, inputs, label, check, act, done, kind }) {
   return dialog(title, ({ close, show, state }) => {
     const trouble = h("div", {});
     const yes = h("button", { type: "submit", class: "button primary" }, label);
     const send = (isSure) => {
       const values = Object.fromEntries(inputs.map((input) => [input.name, input.control.value]));
       const found = isSure ? null : check?.(values);
-      if (found) return fill(trouble, doubt(...found, `${label} it all the same`, () => send(true)));
+      if (found) return fill(trouble, doubt(...found, `${label} anyway`, () => send(true)));
       return busy(yes, async () => {
         state.hold = true;
         fill(trouble);
@@ -384,13 +428,13 @@ export function formDialog({ title, intro, inputs, label, check, act, done }) {
       h(
         "form",
         { onsubmit: (event) => (event.preventDefault(), void send(false)) },
-        intro && h("p", {}, intro),
-        inputs.map((input) => field(input.label, input.control, input.hint)),
+        typeof intro === "string" ? h("p", {}, intro) : intro,
+        inputs.map((input) => field(input.label, input.control, input.hint, input.node)),
         trouble,
-        h("div", { class: "dialog-actions" }, button("Cancel", close), yes),
+        dialogActions(button("Cancel", close), yes),
       ),
     );
-  });
+  }, kind);
 }
 
 /** A line of text that tells how long something has been under way. */
@@ -420,7 +464,7 @@ export function drawMore(node, list, content) {
 }
 
 /**
- * A list that comes in pages: `fetchPage(token)` gives `{rows, nextToken}`. Returns `{node, reload}`.
+ * A list that comes in pages: `fetchPage(token)` gives `{rows, nextToken}`. Returns `{node, reload, refresh, rows}`; `refresh` is for timers.
  */
 export function pagedList({ what, permission, fetchPage, list, emptyNode }) {
   const state = h("div", {});
@@ -428,24 +472,29 @@ export function pagedList({ what, permission, fetchPage, list, emptyNode }) {
   const node = h("div", {}, list.node, state, more);
   let rows = [];
   let turn = 0;
+  let hasMore = false;
   async function loadPage(token) {
     turn += 1;
     const own = turn;
-    if (rows.length === 0) fill(state, loading(`Loading ${what}`));
+    if (turn === 1) fill(state, loading(`Loading ${what}`));
     try {
       const page = await fetchPage(token);
       if (own !== turn) return;
+      hasMore = token !== "";
       rows = token === "" ? page.rows : rows.concat(page.rows);
       list.set(rows);
       list.node.hidden = rows.length === 0;
-      fill(state, rows.length === 0 ? emptyNode() : null);
+      redraw(state, rows.length === 0 ? emptyNode() : null);
       drawMore(more, list.node, page.nextToken && button("Load more", (event) => busy(event.target, () => loadPage(page.nextToken))));
     } catch (refusal) {
       if (own !== turn) return;
       if (token === "") list.node.hidden = rows.length === 0;
-      fill(state, failed(refusal, permission, what, () => loadPage(token)));
+      redraw(state, failed(refusal, permission, what, () => loadPage(token)));
     }
   }
   list.node.hidden = true;
-  return { node, reload: () => loadPage(""), rows: () => rows };
+  const reload = () => loadPage("");
+  // Further pages stay until they are asked for again.
+  const refresh = () => !document.hidden && !hasMore && node.querySelector(".empty[data-code]") === null && reload();
+  return { node, reload, refresh, rows: () => rows };
 }

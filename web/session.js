@@ -26,6 +26,9 @@ export const session = {
   endedUser: "",
 };
 
+/** How the operator has labelled the cluster. */
+export const cluster = { name: "" };
+
 const listeners = new Set();
 let lastUse = Date.now();
 let timer = 0;
@@ -69,6 +72,9 @@ function changed() {
 
 /** Asks the node who this is. Throws a `Refusal` when it cannot be asked. */
 export async function load() {
+  const label = await get("/console/cluster.json");
+  cluster.name = label.name;
+  document.documentElement.dataset.color = label.color;
   try {
     take(await get("/v1/session", { quiet: true }));
   } catch (refusal) {

@@ -37,8 +37,8 @@ pub(crate) struct Appearance {
 }
 
 impl Appearance {
-    pub(crate) const LIGHT: Self = Self { name: "light", width: 1360, height: 900, is_dark: false };
-    pub(crate) const DARK: Self = Self { name: "dark", width: 1360, height: 900, is_dark: true };
+    pub(crate) const LIGHT: Self = Self { name: "light", width: 1440, height: 900, is_dark: false };
+    pub(crate) const DARK: Self = Self { name: "dark", width: 1440, height: 900, is_dark: true };
     pub(crate) const MIDDLE: Self = Self { name: "middle", width: 1024, height: 768, is_dark: false };
     pub(crate) const NARROW: Self = Self { name: "narrow", width: 390, height: 844, is_dark: false };
 }
@@ -161,6 +161,8 @@ impl Browser {
         let theme = if appearance.is_dark { "dark" } else { "light" };
         let theme = json!({ "features": [{ "name": "prefers-color-scheme", "value": theme }] });
         self.chromium("Emulation.setEmulatedMedia", &theme);
+        // The page follows with its next frame.
+        self.script("return new Promise((resolve) => requestAnimationFrame(() => resolve(null)))", &[]);
     }
 
     /// Opens an address and waits until it is loaded.
@@ -246,6 +248,38 @@ impl Browser {
     #[track_caller]
     pub(crate) fn click(&self, selector: &str) {
         self.with_element("click", selector, async |element| element.click().await);
+    }
+
+    /// Opens a menu, and clicks on one of its entries.
+    #[track_caller]
+    pub(crate) fn pick(&self, menu: &str, entry: &str) {
+        self.click(menu);
+        self.click(&format!(".menu [data-action='{entry}']"));
+    }
+
+    /// The entries of a menu.
+    #[track_caller]
+    pub(crate) fn offers(&self, menu: &str) -> Vec<String> {
+        self.click(menu);
+        self.await_element(".menu");
+        let entries = self.texts(".menu > *");
+        self.press(Key::Escape);
+        entries
+    }
+
+    /// The texts of all these elements.
+    pub(crate) fn texts(&self, selector: &str) -> Vec<String> {
+        let body = "return [...document.querySelectorAll(arguments[0])].map((one) => one.textContent)";
+        serde_json::from_value(self.script(body, &[json!(selector)])).unwrap()
+    }
+
+    /// Waits until the elements have exactly these texts.
+    #[track_caller]
+    pub(crate) fn await_texts(&self, selector: &str, texts: &[&str]) {
+        let found =
+            format!("[...document.querySelectorAll({})].map((one) => one.textContent)", json!(selector));
+        let expression = format!("JSON.stringify({found}) === JSON.stringify({})", json!(texts));
+        self.until(&format!("{selector} are {texts:?}"), &expression);
     }
 
     /// Replaces the content of a field by typing.
@@ -338,11 +372,14 @@ impl Browser {
         self.answer(self.client.set_window_size(1360, 900)).unwrap();
     }
 
-    /// Writes a picture of the page, all of its height, to `console/NAME.png` in Cargo's target directory.
+    /// Writes a picture of the window to `console/NAME.png` in Cargo's target directory.
     pub(crate) fn save_screenshot(&self, name: &str) {
-        let picture = self.chromium("Page.captureScreenshot", &json!({ "captureBeyondViewport": true }));
-        let name: String =
-            name.chars().map(|letter| if letter.is_alphanumeric() { letter } else { '-' }).collect();
+        let picture = self.chromium("Page.captureScreenshot", &json!({}));
+        let name: String = name
+            .chars()
+            .take(120)
+            .map(|letter| if letter.is_alphanumeric() { letter } else { '-' })
+            .collect();
         let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("console");
         std::fs::create_dir_all(&folder).unwrap();
         let bytes = BASE64_STANDARD.decode(picture["data"].as_str().unwrap()).unwrap();

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use vaylix_proto::Reply;
+use vaylix_proto::{Command, Reply};
 use vaylix_testkit::wire::{Connection, set_command};
 
 use crate::browser::Browser;
@@ -15,17 +15,17 @@ use crate::measurement::print_measurement;
 use crate::{ADMIN, SingleNode, log_in};
 
 /// All that is loaded, in bytes, and in how many requests.
-const WEIGHT_MAX: u64 = 220_000;
-const FILES_MAX: usize = 40;
+const WEIGHT_MAX: u64 = 300_000;
+const FILES_MAX: usize = 50;
 
 /// Keys of a large space, and how many pages of them are opened.
-const KEYS: usize = 30_000;
+const KEYS: usize = 100_000;
 const PAGES: u64 = 30;
 
 /// Bytes of the largest value that is written.
 const VALUE_MAX: usize = 1 << 20;
 
-/// Bytes of a page of keys: their names, and none of their values.
+/// Bytes of a page of keys: their names, and the beginnings of their values.
 const PAGE_BYTES_MAX: f64 = 100_000.0;
 
 /// What a tab may grow by while it goes through pages: bytes of its scripts' memory, and elements.
@@ -52,7 +52,7 @@ fn the_page_loads_few_files_and_bytes() {
         print_measurement("first paint", paint.as_f64().unwrap(), "ms");
     }
     log_in(browser, ADMIN);
-    for page in ["overview", "keys", "cluster", "backups", "access", "audit", "config"] {
+    for page in ["overview", "keys", "flags", "locks", "cluster", "backups", "access", "audit", "config"] {
         browser.route(&format!("#/{page}"));
     }
     let files = browser.script(
@@ -84,20 +84,18 @@ fn measure_load(node: &SingleNode, what: &str) {
 #[ignore = "needs chromium: tests/slow runs it"]
 fn an_idle_page_sends_no_requests() {
     const REQUESTS: &str = "performance.getEntriesByType('resource').length";
-    const POINTS: &str = "[...document.querySelectorAll('.chart')].find((chart) => chart.textContent.startsWith('Memory'))\
-                          .querySelector('.line').getAttribute('d').split(/[ML]/).length";
+    const POINTS: &str = "document.querySelector('.chart .curve')?.getAttribute('d').split(/[ML]/).length";
     let node = SingleNode::start(&[]);
     let browser = &node.browser;
     measure_load(&node, "without a page");
     node.log_in();
-    browser.await_text("#pulse", "Live");
-    browser.until("figures", &format!("{POINTS} > 2"));
+    browser.await_text("#pulse", "Healthy");
+    browser.until("figures", &format!("{POINTS} > 1"));
     let before = browser.script(&format!("return [{REQUESTS}, {POINTS}]"), &[]);
-    browser.until("five seconds more", &format!("{POINTS} >= {} + 5", before[1]));
+    browser.until("five seconds more", &format!("{POINTS} >= {} + 1", before[1]));
     assert_eq!(browser.script(&format!("return {REQUESTS}"), &[]), before[0]);
     measure_load(&node, "with the overview");
     browser.route("#/audit");
-    browser.await_element("main table tbody tr");
     browser.await_text("#audit-scope", "--audit-commands");
     let before = browser.script(&format!("return {REQUESTS}"), &[]);
     for role in ["one", "two", "three"] {
@@ -111,28 +109,28 @@ fn an_idle_page_sends_no_requests() {
     browser.until("the page is hidden", "document.hidden");
     browser.await_text("#pulse", "Paused");
     browser.restore();
-    browser.await_text("#pulse", "Live");
+    browser.await_text("#pulse", "Healthy");
 }
 
 /// Writes a large key space, a batch at a time: names as long as paths are, some values as long as they can be told.
 fn fill(server: SocketAddr) {
     let mut connection = Connection::login(server).unwrap();
     let numbers: Vec<usize> = (0..KEYS).collect();
-    for batch in numbers.chunks(500) {
-        let sets = batch.iter().map(|number| {
-            let name = format!("tenant-{:03}:{}:item-{number:06}", number % 100, "long/".repeat(30));
-            let length = if number % 10_000 == 0 { VALUE_MAX } else { 20 };
-            set_command(&name, vec![b'x'; length])
-        });
-        let sets: Vec<_> = sets.collect();
-        for set in &sets {
-            connection.send(set).unwrap();
-        }
-        connection.flush().unwrap();
-        for set in &sets {
-            assert_eq!(connection.receive(set).unwrap().unwrap(), Reply::Ok);
-        }
+    let pair = |number: &usize| {
+        let length = if number % 40_000 == 0 { VALUE_MAX } else { 20 };
+        (key_name(*number).into(), vec![b'x'; length].into())
+    };
+    for batch in numbers.chunks(200) {
+        let set = Command::MSet { pairs: batch.iter().map(pair).collect() };
+        assert_eq!(connection.call(&set).unwrap().unwrap(), Reply::Ok);
     }
+}
+
+/// Half of the keys are in one folder, and the others in 10,000.
+fn key_name(number: usize) -> String {
+    let folder =
+        if number.is_multiple_of(2) { "items".to_owned() } else { format!("tenants/{:05}", number % 20_000) };
+    format!("{folder}/{}item-{number:06}", "long-".repeat(30))
 }
 
 /// Clicks on an element and waits until the count starts with this text. Returns how long that took, by the clock of the page.
@@ -181,6 +179,19 @@ fn a_large_key_space_is_shown_in_small_pages() {
     let node = SingleNode::logged_in(&limits);
     let (browser, server) = (&node.browser, node.server.address());
     fill(server);
+    // The keys and the folders of a folder, and those of each folder above it.
+    for (prefix, count) in [("", "100,000 keys"), ("tenants/", "50,000 keys"), ("tenants/19999/", "5 keys")] {
+        browser.route("#/config");
+        browser.script("performance.clearResourceTimings()", &[]);
+        browser.route(&format!("#/keys?prefix={}", crate::encoded(prefix)));
+        browser.await_text("#keys-count", count);
+        browser.await_text("[role=treeitem]", "100,000");
+        let asked = "return [...new Map(performance.getEntriesByType('resource')\
+                     .filter((one) => one.name.includes('/v1/keys')).map((one) => [one.name, one.decodedBodySize])).values()]";
+        let sizes: Vec<f64> = serde_json::from_value(browser.script(asked, &[])).unwrap();
+        assert!(sizes.len() <= 2 + prefix.matches('/').count(), "{prefix}: {sizes:?}");
+        assert!(sizes.iter().sum::<f64>() < PAGE_BYTES_MAX, "{prefix}: {sizes:?}");
+    }
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
         let writer = scope.spawn(|| {
@@ -195,8 +206,8 @@ fn a_large_key_space_is_shown_in_small_pages() {
         });
         // The writer ends with this test, also when it fails.
         let over = OnDrop(|| is_over.store(true, Ordering::Relaxed));
-        browser.route("#/keys");
-        browser.await_text("#keys-count", "Page 1, 100 keys");
+        browser.route("#/keys?prefix=items%2F");
+        browser.await_text("#keys-count", "Page 1, 100 keys; 50,000 in all");
         let mut page_times =
             vec![time_click(browser, "#keys-next", "Page 2,"), time_click(browser, "#keys-next", "Page 3,")];
         let before = memory_and_elements(browser);
@@ -213,16 +224,12 @@ fn a_large_key_space_is_shown_in_small_pages() {
         browser.until("one request for each page", &format!("{ANSWERS}.length === {PAGES} - 1"));
         let largest = browser.script(&format!("return Math.max(...{ANSWERS})"), &[]);
         assert!(largest.as_f64().unwrap() < PAGE_BYTES_MAX, "{largest} bytes");
-        browser.type_into("#keys-prefix", "tenant-042:");
-        page_times.push(time_click(browser, "#keys-search", "Page 1, 100 keys"));
-        browser.type_into("#keys-prefix", "");
-        // The server reads every key for these.
-        browser.type_into("#keys-glob", "*item-0299?9");
-        page_times.push(time_click(browser, "#keys-search", "10 keys"));
+        // The server reads every key for this.
+        browser.route("#/keys?glob=ITEM-09999");
+        browser.await_texts("#keys-count", &["10 keys"]);
         // The largest values are opened as others are.
         let largest = "document.querySelector('#key-value')?.textContent.length === 50000";
-        for number in [0, 10_000, 20_000] {
-            let key = format!("tenant-000:{}:item-{number:06}", "long/".repeat(30));
+        for key in [0, 40_000, 80_000].map(key_name) {
             browser.route(&format!("#/keys?key={}", crate::encoded(&key)));
             browser.await_text("#key-detail h2", &key);
             browser.until("the beginning of the value", largest);

@@ -6,7 +6,7 @@ use vaylix_testkit::Server;
 use vaylix_testkit::certificates::{Authority, Directory, Validity};
 
 use crate::browser::Browser;
-use crate::{ADMIN, DONE, SUBMIT, lock_browser, log_in};
+use crate::{ADMIN, DONE, SUBMIT, actions, lock_browser, log_in};
 
 #[test]
 #[ignore = "needs chromium: tests/slow runs it"]
@@ -23,7 +23,11 @@ fn the_console_works_over_tls() {
     browser.await_element("#login-user");
     browser.await_none(".login .warn");
     log_in(&browser, ADMIN);
-    browser.await_text("#pulse", "Live");
+    browser.await_text("#pulse", "Healthy");
+    browser.until(
+        "the days of the certificate",
+        r"/\d days left/.test(document.querySelector('main').innerText)",
+    );
     let protocol = "return performance.getEntriesByType('navigation')[0].nextHopProtocol";
     assert_eq!(browser.script(protocol, &[]), "h2");
     let cookies = browser.chromium("Network.getCookies", &json!({}));
@@ -33,6 +37,7 @@ fn the_console_works_over_tls() {
     assert_eq!(cookie["sameSite"], "Strict", "{cookies}");
     // Both streams, changes and files go over the one connection.
     browser.route("#/audit");
+    browser.click("#audit-routine");
     browser.await_text("main tbody", "auth");
     browser.route("#/keys");
     browser.click("#key-new");
@@ -44,7 +49,7 @@ fn the_console_works_over_tls() {
     browser.click("#backup-new");
     browser.type_into("#backup-name", "daily.json");
     browser.click(SUBMIT);
-    browser.click("[aria-label='Download daily.json']");
+    browser.pick(&actions("daily.json"), "Download");
     let file = browser.downloaded("daily.json");
     browser.click("#backup-upload");
     browser.choose_file("#upload-file", &file);
@@ -52,7 +57,7 @@ fn the_console_works_over_tls() {
     browser.click("#upload-go");
     browser.await_text("#outcome", "arrived whole");
     browser.click(DONE);
-    browser.await_text("#pulse", "Live");
+    browser.await_text("#pulse", "Healthy");
     let errors: Vec<_> =
         browser.console_errors().into_iter().filter(|error| !error.contains("status of 401")).collect();
     assert_eq!(errors, Vec::<String>::new());

@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use serde_json::json;
 use vaylix_testkit::http;
 
-use crate::{PASSWORD, SingleNode, edit, encoded, log_in, until};
+use crate::{PASSWORD, SingleNode, edit, encoded, log_in, save, until};
 
 /// Each of them runs a script where it is taken for markup, a link or a program.
 const ATTACKS: [&str; 6] = [
@@ -23,9 +23,10 @@ const ATTACKS: [&str; 6] = [
 fn stored_text_is_never_run_as_markup() {
     let node = SingleNode::start(&[]);
     let browser = &node.browser;
+    node.call("POST", "/v1/prefixes", r#"{"prefix":"nested:"}"#);
     for attack in ATTACKS {
         node.set(attack, attack.as_bytes());
-        node.set(&format!("nested:{attack}:x"), json!({ "a": attack }).to_string().as_bytes());
+        node.apply(attack, &[(&format!("nested:{attack}:x"), &json!({ "a": attack }).to_string())]);
         let user = json!({ "name": attack, "password": PASSWORD });
         node.call("POST", "/v1/users", &user.to_string());
         node.call("POST", "/v1/roles", &json!({ "name": attack }).to_string());
@@ -52,6 +53,9 @@ fn stored_text_is_never_run_as_markup() {
             format!("#/keys?prefix={key}"),
             format!("#/keys?glob={key}"),
             format!("#/keys?key={}", encoded(&format!("nested:{attack}:x"))),
+            format!("#/keys?tab=history&key={}", encoded(&format!("nested:{attack}:x"))),
+            format!("#/keys?prefix=nested%3A&view=compare&with={key}"),
+            format!("#/flags?set={key}"),
             format!("#/access?tab=rights&user={key}"),
             format!("#/access?tab={key}"),
             format!("#/{key}"),
@@ -67,7 +71,8 @@ fn stored_text_is_never_run_as_markup() {
         ("#/access?tab=users", "users"),
         ("#/access?tab=roles", "roles"),
         ("#/audit", "audit"),
-        ("#/keys", "keys"),
+        ("#/keys?glob=broken", "keys"),
+        ("#/keys?prefix=nested%3A&view=history", "history"),
     ] {
         browser.route(route);
         for attack in ATTACKS {
@@ -80,16 +85,17 @@ fn stored_text_is_never_run_as_markup() {
     browser.route(&format!("#/keys?key={}", encoded(key)));
     edit(browser, ATTACKS[1]);
     node.set(key, ATTACKS[2].as_bytes());
-    browser.click("#key-save");
+    save(browser);
     browser.await_text("#conflict-theirs", ATTACKS[2]);
     check("conflict");
     browser.click("#conflict-discard");
-    browser.click("#key-delete");
+    browser.await_text("#key-value", ATTACKS[2]);
+    browser.pick("#key-menu", "Delete");
     browser.await_text("dialog", key);
     check("dialog");
     browser.click("dialog .icon-button");
     // A user of such a name at work.
-    browser.click("#logout");
+    browser.pick("#user", "Log out");
     browser.await_element("#login-user");
     log_in(browser, (key, PASSWORD));
     browser.await_text(".user-name", key);
@@ -116,7 +122,7 @@ fn invisible_characters_are_escaped(node: &SingleNode) {
     let browser = &node.browser;
     node.set("pay:\u{202e}gnp.exe", b"x");
     node.set("zero\u{200b}width", b"x");
-    browser.route("#/keys");
+    browser.route("#/keys?glob=*");
     browser.await_text("main", "pay:\\u{202e}gnp.exe");
     browser.await_text("main", "zero\\u{200b}width");
 }

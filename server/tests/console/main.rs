@@ -7,6 +7,8 @@ mod browser;
 mod cost;
 mod encrypted;
 mod finding;
+mod flags;
+mod history;
 mod hostile;
 mod page_data;
 mod pages;
@@ -85,6 +87,21 @@ impl Console {
     fn run(&self, line: &str) -> Reply {
         let Ok(Line::Command(command)) = parse_line(line) else { panic!("{line} is no command") };
         self.data.borrow_mut().call(&command).unwrap().unwrap()
+    }
+
+    /// Writes keys at one revision, as the administrator.
+    fn apply(&self, message: &str, entries: &[(&str, &str)]) {
+        let entries: Vec<_> = entries.iter().map(|(key, text)| json!({ "key": key, "text": text })).collect();
+        self.call("POST", "/v1/apply", &json!({ "entries": entries, "message": message }).to_string());
+    }
+
+    /// Writes many keys with the value `x`.
+    fn set_all(&self, keys: impl Iterator<Item = String>) {
+        let pairs: Vec<_> = keys.map(|key| (key.into(), b"x".as_slice().into())).collect();
+        for pairs in pairs.chunks(200) {
+            let set = Command::MSet { pairs: pairs.to_vec() };
+            assert_eq!(self.data.borrow_mut().call(&set).unwrap().unwrap(), Reply::Ok);
+        }
     }
 
     fn get(&self, key: &str) -> Option<Vec<u8>> {
@@ -203,6 +220,18 @@ fn log_in(browser: &Browser, (user, password): (&str, &str)) {
 fn edit(browser: &Browser, text: &str) {
     browser.click("#key-edit");
     browser.type_into("#key-text", text);
+}
+
+/// Saves what is typed, by way of its review.
+#[track_caller]
+fn save(browser: &Browser) {
+    browser.click("#key-review");
+    browser.click("#key-save");
+}
+
+/// The selector of the menu of a row.
+fn actions(name: &str) -> String {
+    format!("[aria-label='Actions for {name}']")
 }
 
 /// Waits for a condition of the cluster or the page.

@@ -1,19 +1,23 @@
 //! The pages show the current data: members, charts, events, settings.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
+
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use vaylix_testkit::fantoccini::key::Key;
 use vaylix_testkit::process::Process;
 use vaylix_testkit::{http, server};
 
 use crate::browser::Browser;
-use crate::{ADMIN, PASSWORD, Scene, SingleNode, lock_browser, log_in, until};
+use crate::{ADMIN, PASSWORD, Scene, SingleNode, call, lock_browser, log_in, until};
 
 /// The cells of every row, as they are seen.
 const ROWS: &str = "return [...document.querySelectorAll('main tbody tr')].map((row) => [...row.cells].map((cell) => cell.innerText))";
 
 /// Whether there is something in every curve, and a client writes: the first curve has been at the ground and above it.
 const CHARTS_SHOW_WRITES: &str = r"
-const curves = [...document.querySelectorAll('.charts path.line')].map((curve) => curve.getAttribute('d') ?? '');
+const curves = [...document.querySelectorAll('.charts path.curve')].map((curve) => curve.getAttribute('d') ?? '');
 const heights = [...curves[0].matchAll(/ ([\d.]+)/g)].map(([, height]) => Number(height));
 return curves.every((curve) => /^(M[\d.]+ [\d.]+h0(L[\d.]+ [\d.]+)*)+$/.test(curve) && curve.includes('L'))
   && Math.min(...heights) < Math.max(...heights)
@@ -22,22 +26,25 @@ return curves.every((curve) => /^(M[\d.]+ [\d.]+h0(L[\d.]+ [\d.]+)*)+$/.test(cur
 
 #[test]
 #[ignore = "needs chromium: tests/slow runs it"]
-fn members_and_charts_are_current() {
-    let scene = Scene::logged_in();
+fn the_overview_of_a_follower_shows_the_whole_cluster() {
+    let scene = Scene::start();
     let browser = &scene.browser;
-    let members = scene.cluster.addresses().iter().enumerate().map(|(node, address)| {
-        let name = vaylix_testkit::cluster::node_name(node);
-        let (name, role, state) = if node == scene.leader {
-            (format!("{name} this node"), "leader", "ready")
-        } else {
-            (name, "follower", "answers")
-        };
-        json!([name, role, "yes", state, "0 entries", address.to_string()])
-    });
-    let members: Value = members.collect();
-    until("the members as they are", || (browser.script(ROWS, &[]) == members).then_some(()));
+    let (follower, other) = ((scene.leader + 1) % 3, (scene.leader + 2) % 3);
+    scene.open(follower);
+    log_in(browser, ADMIN);
+    browser.await_text("#pulse", "3/3 healthy");
+    browser.await_texts(".member .state", &["Healthy"; 3]);
+    browser.until(
+        "memory and disk of each member",
+        "document.querySelectorAll('.member progress').length === 6",
+    );
+    browser.await_text("#tile-backup", "None");
+    call(scene.cluster.admin_address(other).unwrap(), "POST", "/v1/backups", r#"{"name":"daily.json"}"#);
+    browser.await_text("#tile-backup + dd", &format!("on n{}", other + 1));
+    browser.await_text("main .chart .hint", "UTC");
+    browser.await_text("main .facts:has(.changes)", "Changes (UTC");
     until("the term", || {
-        (scene.cluster.status(scene.leader)?.get("current_term") == browser.text("#tile-term")).then_some(())
+        (scene.cluster.status(scene.leader)?.get("current_term") == browser.text("#term")).then_some(())
     });
     until("no client writes", || (browser.text(".charts .legend-value") == "0/s").then_some(()));
     until("the curves show that a client writes", || {
@@ -47,6 +54,43 @@ fn members_and_charts_are_current() {
         }
         (browser.script(CHARTS_SHOW_WRITES, &[]) == true).then_some(())
     });
+    browser.await_texts("#tile-keys", &["1"]);
+    browser.route("#/cluster");
+    let members = scene.cluster.addresses().iter().enumerate().map(|(node, address)| {
+        let name =
+            vaylix_testkit::cluster::node_name(node) + if node == follower { " this node" } else { "" };
+        let role = if node == scene.leader { "Leader" } else { "Follower" };
+        json!([name, role, "Healthy", "0 entries", address.to_string(), ""])
+    });
+    let members: Value = members.collect();
+    until("the members as they are", || (browser.script(ROWS, &[]) == members).then_some(()));
+}
+
+#[test]
+#[ignore = "needs chromium: tests/slow runs it"]
+fn the_overview_shows_the_archive_and_its_last_drill() {
+    let folder = TempDir::new().unwrap();
+    let (store, key) = (folder.path().join("store"), folder.path().join("key"));
+    std::fs::create_dir(&store).unwrap();
+    std::fs::write(&key, "5a".repeat(32)).unwrap();
+    std::fs::set_permissions(&key, Permissions::from_mode(0o600)).unwrap();
+    let location = format!("file://{}", store.display());
+    let node = SingleNode::logged_in(&["--archive", &location, "--archive-key-file", key.to_str().unwrap()]);
+    let browser = &node.browser;
+    browser.await_text("#tile-drill", "Passed");
+    browser.await_text("#tile-archive + dd", "Reaches back");
+    browser.save_screenshot("archive");
+    // Nothing can be written below a file.
+    std::fs::rename(&store, folder.path().join("moved")).unwrap();
+    std::fs::write(&store, "").unwrap();
+    node.set("key", b"value");
+    browser.await_text("#tile-archive", "Failing");
+    browser.await_text(".glance", "The archive fails");
+}
+
+/// Empties a field by keys, so that the page notices it.
+fn empty(browser: &Browser, field: &str) {
+    browser.type_into(field, &format!("x{}", char::from(Key::Backspace)));
 }
 
 /// The texts of these elements, each once.
@@ -72,23 +116,31 @@ fn the_audit_log_is_filtered() {
     make_user("ann");
     fail("absent");
     browser.route("#/audit");
-    browser.await_text("#audit-scope", "Changes of keys are not logged");
+    browser.await_text("#audit-scope", "are not logged");
     browser.click("main input[value=past] + span");
     let filter = |cells: &str, wanted: &str| {
-        browser.click("#audit-apply");
         until(&format!("{cells} say {wanted}"), || {
-            (browser.text("main .more").contains("End of log")
+            (browser.text("main .more").contains("No older events")
                 && distinct_texts(browser, cells) == json!([wanted]))
             .then_some(())
         });
     };
+    // The newest event comes first, and logins that succeeded do not hide the others.
+    browser.await_text("main .more", "No older events");
+    assert_eq!(browser.texts("td[data-label=Event]")[..2], ["auth", "rbac_create_user"]);
+    browser.type_into("#audit-type", "auth");
+    filter("td[data-label=Status] .badge", "error");
+    browser.click("#audit-routine");
+    browser.await_element("td[data-label=Status] .good");
+    browser.click("#audit-routine");
+    empty(browser, "#audit-type");
     // A failed login under a name belongs to the events of that name.
     browser.type_into("#audit-user", "absent");
     filter("td.details", "username=absent");
-    browser.type_into("#audit-user", "");
-    browser.type_into("#audit-type", "rbac_create_user");
+    empty(browser, "#audit-user");
+    browser.type_into("#audit-type", "RBAC");
     filter("td[data-label=Event]", "rbac_create_user");
-    browser.type_into("#audit-type", "");
+    empty(browser, "#audit-type");
     browser.choose("#audit-status", "error");
     filter("td[data-label=Status] .badge", "error");
     // What is written from now on is narrowed down as well.

@@ -6,10 +6,14 @@ use vaylix_testkit::fantoccini::key::Key;
 use crate::browser::{Appearance, Browser};
 use crate::{PASSWORD, Scene, SingleNode};
 
-const PAGES: [(&str, &str, &str); 11] = [
-    ("overview", "#/overview", ".tiles"),
+const PAGES: [(&str, &str, &str); 15] = [
+    ("overview", "#/overview", ".member progress"),
     ("keys", "#/keys", "main tbody tr"),
     ("key", "#/keys?prefix=app%3A&key=app%3Alimits", "#key-value"),
+    ("key history", "#/keys?prefix=app%3A&tab=history&key=app%3Alimits", ".history .diff"),
+    ("folder history", "#/keys?prefix=app%3A&view=history", ".history .change"),
+    ("comparison", "#/keys?prefix=app%3A&view=compare&with=lease%3A", "#compare-counts"),
+    ("flags", "#/flags", "main [role=switch]"),
     ("locks", "#/locks", "main .empty"),
     ("cluster", "#/cluster", "#drain"),
     ("backups", "#/backups", "main tbody tr"),
@@ -34,6 +38,10 @@ fn unnamed_elements(browser: &Browser) -> Vec<String> {
         "table",
         "dialog",
         "image",
+        "switch",
+        "treeitem",
+        "menuitem",
+        "progressbar",
     ];
     let is_unnamed = |node: &&Value| {
         let role = node["role"]["value"].as_str().unwrap_or_default();
@@ -76,8 +84,9 @@ return [...new Set(found)];
 
 /// Fields and buttons that cover each other.
 const OVERLAPPING: &str = r"
+const isScrolledAway = (one) => one.getBoundingClientRect().bottom > one.closest('.key-rows')?.getBoundingClientRect().bottom;
 const boxes = [...document.querySelectorAll('main :is(input, select, textarea, button, a.button)')]
-  .filter((one) => one.checkVisibility() && !one.closest('.segments'))
+  .filter((one) => one.checkVisibility() && !one.closest('.segments') && !isScrolledAway(one))
   .map((one) => [one.id || one.textContent, one.getBoundingClientRect()]);
 const collide = (a, b) => Math.min(a.right, b.right) - Math.max(a.left, b.left) > 1 && Math.min(a.bottom, b.bottom) - Math.max(a.top, b.top) > 1;
 return boxes.flatMap(([name, box], at) => boxes.slice(at + 1).filter(([, other]) => collide(box, other)).map(([other]) => `${name} and ${other}`));
@@ -89,6 +98,12 @@ fn every_page_fits_and_is_accessible_in_every_theme() {
     let scene = Scene::start();
     let browser = &scene.browser;
     scene.user("reporter", &[("read", "report:*"), ("write", "report:draft:*")]);
+    scene.call("POST", "/v1/prefixes", r#"{"prefix":"app:"}"#);
+    scene.call("POST", "/v1/prefixes", r#"{"prefix":"flags/shop/","flags":"shop"}"#);
+    scene.call("POST", "/v1/flags", r#"{"name":"new-checkout"}"#);
+    scene.call("POST", "/v1/flags/rollout", r#"{"name":"new-checkout","percent":30}"#);
+    scene.set("app:express", b"true");
+    scene.set("app:limits", br#"{"perMinute":500}"#);
     scene.set(
         "app:limits",
         br#"{"perMinute":600,"burst":[10,20],"owner":"payments","id":12345678901234567890}"#,
@@ -123,9 +138,16 @@ fn every_page_fits_and_is_accessible_in_every_theme() {
         // The past has more fields than what is live.
         browser.route("#/audit");
         browser.click("main input[value=past] + span");
-        browser.await_text("main .more", "End of log");
+        browser.await_text("main .more", "No older events");
         assert_eq!(browser.script(OVERLAPPING, &[]), json!([]), "the past, {}", appearance.name);
     }
+    // A narrow window has all pages behind a button.
+    browser.click("#nav-open");
+    let in_sight = "return [...document.querySelectorAll('.side a')].filter((link) => { const box = link.getBoundingClientRect(); \
+                    return box.width > 0 && box.right <= innerWidth && box.bottom <= innerHeight; }).length";
+    assert_eq!(browser.script(in_sight, &[]), 9);
+    browser.click("#nav-config");
+    browser.await_element("#nav-open[aria-expanded=false]");
     names_and_columns_fit_into_a_middle_window(&scene);
     let errors: Vec<_> =
         browser.console_errors().into_iter().filter(|error| !error.contains("status of 401")).collect();
@@ -144,10 +166,10 @@ fn names_and_columns_fit_into_a_middle_window(scene: &Scene) {
         let cut = "return [...document.querySelectorAll('main .table-wrap')].filter((one) => one.scrollWidth > one.clientWidth).length";
         assert_eq!(browser.script(cut, &[]), 0, "{name}: no column is cut off");
     }
-    browser.route("#/keys?key=app%3Alimits");
+    browser.route("#/keys?prefix=app%3Acheckout%3A&key=app%3Alimits");
     browser.await_text("main tbody", "express-payment");
-    let lines = "return Math.max(...[...document.querySelectorAll('.key-link')].map((name) => name.getClientRects().length))";
-    assert_eq!(browser.script(lines, &[]), 1, "names beside an open key are in one piece");
+    let lines = "return Math.max(...[...document.querySelectorAll('.key-link')].map((name) => name.parentElement.scrollWidth - name.parentElement.clientWidth))";
+    assert_eq!(browser.script(lines, &[]), 0, "names beside an open key are in one piece");
 }
 
 /// Tab and Enter are enough, and the focus can be seen.
@@ -157,10 +179,8 @@ fn the_page_can_be_operated_by_keyboard() {
     let node = SingleNode::logged_in(&[]);
     let browser = &node.browser;
     node.set("app:flag", b"on");
-    for number in 0..150 {
-        node.set(&format!("many:{number:03}"), b"x");
-    }
-    browser.await_text("#pulse", "Live");
+    node.set_all((0..150).map(|number| format!("many:{number:03}")));
+    browser.await_text("#pulse", "Healthy");
     browser.script("document.activeElement.blur()", &[]);
     let focused = |what: &str| {
         let expression = format!("document.activeElement?.matches({})", json!(what));
@@ -182,11 +202,16 @@ fn the_page_can_be_operated_by_keyboard() {
     assert_eq!(outline, "solid", "the focus is seen");
     browser.press(Key::Enter);
     browser.until("the title has the focus", "document.activeElement.id === 'page-title'");
+    browser.await_element("main .folder-link");
+    walk("main .folder-link");
+    browser.press(Key::Enter);
     browser.await_element("main .key-link");
     walk("main .key-link");
     browser.press(Key::Enter);
     browser.await_text("#key-value", "on");
-    walk("#key-delete");
+    walk("#key-menu");
+    browser.press(Key::Enter);
+    browser.press(Key::Up);
     browser.press(Key::Enter);
     browser.until(
         "the dialog has the focus",
@@ -200,7 +225,7 @@ fn the_page_can_be_operated_by_keyboard() {
             &format!("document.activeElement.matches({})", json!(what)),
         );
     };
-    stays_at("#key-delete");
+    stays_at("#key-menu");
     // The focus stays near when its element is drawn again or goes away.
     let press_at = |what: &str| {
         browser.script("document.querySelector(arguments[0]).focus()", &[json!(what)]);
@@ -209,30 +234,37 @@ fn the_page_can_be_operated_by_keyboard() {
     press_at("#key-edit");
     stays_at("#key-text");
     browser.append_text("#key-text", "!");
-    press_at("#key-save");
+    press_at("#key-review");
+    stays_at("#key-save");
+    browser.press(Key::Enter);
     browser.await_text("#key-version", "2");
     stays_at("#key-edit");
     press_at("#key-close");
     stays_at(".key-link");
+    press_at("[role=treeitem][data-prefix='many:']");
+    browser.await_text("#keys-count", "Page 1");
+    stays_at("[data-prefix='many:']");
     press_at("#keys-next");
     browser.await_text("#keys-count", "Page 2");
     stays_at("#keys-previous");
     press_at("#keys-previous");
     browser.await_text("#keys-count", "Page 1");
     stays_at("#keys-next");
-    press_at(".groups a");
-    browser.await_text(".groups", "all keys");
-    stays_at(".groups a");
+    press_at("#folder-tab-history");
+    browser.await_text("main", "No history here");
+    stays_at("#folder-tab-history");
     press_at("#nav-access");
     stays_at("#page-title");
     press_at("#tab-roles");
     browser.await_element("#role-new");
     stays_at("#tab-roles");
     // The theme that was chosen stays.
-    walk("#theme");
+    walk("#user");
+    browser.press(Key::Enter);
+    stays_at("#theme");
     browser.press(Key::Enter);
     let is_dark = "document.documentElement.dataset.theme === 'dark'";
     browser.until("the theme is dark", is_dark);
     browser.reload();
-    browser.until("it still is", &format!("document.querySelector('#theme') && {is_dark}"));
+    browser.until("it still is", &format!("document.querySelector('#user') && {is_dark}"));
 }

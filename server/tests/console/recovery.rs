@@ -4,7 +4,7 @@ use serde_json::json;
 use vaylix_testkit::process::TIMEOUT;
 
 use crate::port::Port;
-use crate::{ADMIN, SUBMIT, Scene, SingleNode, edit, log_in};
+use crate::{ADMIN, SUBMIT, Scene, SingleNode, actions, edit, log_in, save};
 
 #[test]
 #[ignore = "needs chromium: tests/slow runs it"]
@@ -13,27 +13,36 @@ fn the_page_of_a_follower_keeps_working_when_the_leader_dies() {
     let follower = (scene.leader + 1) % 3;
     scene.open(follower);
     log_in(&scene.browser, ADMIN);
-    scene.browser.await_text("#tile-leader", &format!("n{}", scene.leader + 1));
+    scene.browser.await_text("#leader", &format!("n{}", scene.leader + 1));
     // The leader knows how the members are, and who follows tells it too.
     scene.browser.await_text("#glance", "All is well");
     // To notice that the page is still the same one.
     scene.browser.script("window.same = true", &[]);
     scene.cluster.kill(scene.leader).unwrap();
     let leader = scene.cluster.await_other_leader(scene.leader, TIMEOUT).unwrap();
-    scene.browser.await_text("#tile-leader", &format!("n{}", leader + 1));
+    scene.browser.await_text("#leader", &format!("n{}", leader + 1));
     scene.browser.await_none("[data-notice=no-quorum]");
     scene.browser.await_text("main .changes", &format!("n{}", leader + 1));
     scene.browser.await_text("#glance", &format!("n{} does not answer", scene.leader + 1));
-    scene.browser.await_text("main .state.bad", "silent for");
-    scene.browser.await_text("#tile-tolerance", "0 nodes");
+    scene.browser.await_text("main .member.bad", "Unreachable for");
+    scene.browser.await_text("#tile-health + .warn", "Can lose 0 nodes");
+    scene.browser.await_element("main .chart .mark");
     // No node knows how far the dead one was.
-    let lag = "return [...document.querySelectorAll('main tbody tr')].find((row) => row.querySelector('.state.bad')).querySelector('td[data-label=Lag]').textContent";
-    assert_eq!(scene.browser.script(lag, &[]), "–");
+    assert_eq!(scene.browser.text(".member.bad .lag"), "–");
+    scene.browser.save_screenshot("node down");
+    // Every page says it, and none offers to make the dead node the leader.
+    let dead = format!("n{}", scene.leader + 1);
+    for page in ["keys", "locks", "cluster"] {
+        scene.browser.route(&format!("#/{page}"));
+        scene.browser.await_text("#pulse.warn", &format!("{dead} down"));
+    }
+    assert_eq!(scene.browser.offers(&actions(&dead)), ["Remove"]);
+    scene.browser.route("#/overview");
     // Without a majority it says so, and that the leader is gone.
     let other = 3 - scene.leader - follower;
     scene.cluster.kill(other).unwrap();
     scene.browser.await_element("[data-notice=no-quorum]");
-    scene.browser.await_text("#tile-leader", "none");
+    scene.browser.await_text("#leader", "none");
     scene.browser.await_text("#glance", "No leader");
     scene.browser.await_text("#announcer", "No leader");
     // The operator learns which nodes to restart.
@@ -43,7 +52,7 @@ fn the_page_of_a_follower_keeps_working_when_the_leader_dies() {
     scene.browser.await_text("[data-notice=no-quorum]", &silent);
     scene.browser.await_text(".glance", &silent);
     scene.browser.await_none("#glance + span + a");
-    scene.browser.await_element(".pulse.warn");
+    scene.browser.await_text("#pulse.bad", "No leader");
     scene.browser.save_screenshot("no quorum");
     scene.cluster.start_node(other).unwrap();
     scene.cluster.await_leader(TIMEOUT).unwrap();
@@ -68,22 +77,22 @@ fn the_page_of_a_killed_node_reconnects_after_its_restart() {
     browser.await_text("#pulse", "Disconnected");
     browser.await_text("#announcer", "does not answer");
     // What cannot be sent now is refused with what to do, and kept.
-    browser.click("#key-save");
-    browser.await_element("#key-detail .problem[data-code='TRN-013']");
+    save(browser);
+    browser.await_element("dialog .problem[data-code='TRN-013']");
     browser.save_screenshot("away");
     server.restart().unwrap();
     // Its sessions ended with it: one login, and the page is where it was, with what was typed.
     browser.await_text("main", "Your session has ended");
     log_in(browser, ADMIN);
-    browser.await_text("#key-save", "Save over version 1");
-    browser.click("#key-save");
+    browser.await_text(".editor pre", "typed");
+    save(browser);
     browser.await_text("#key-value", "typed");
     assert_eq!(browser.script("return window.same", &[]), true);
     // A node that is frozen says nothing: that is told too, and is over when it is.
     server.signal("STOP").unwrap();
     browser.await_text("#pulse", "Silent");
     server.signal("CONT").unwrap();
-    browser.await_text("#pulse", "Live");
+    browser.await_text("#pulse", "Healthy");
     // It is away when the page is looked at again, and comes back: that is said to those who do not see it.
     let block = |urls: &[&str]| browser.chromium("Network.setBlockedURLs", &json!({ "urls": urls }));
     browser.chromium("Network.enable", &json!({}));
@@ -122,7 +131,7 @@ fn changes_are_saved_at_a_follower() {
     browser.route("#/keys?key=key");
     browser.await_text("#key-value", "value");
     edit(browser, "other");
-    browser.click("#key-save");
+    save(browser);
     browser.await_text("#key-value", "other");
     assert_eq!(scene.get("key").unwrap(), b"other");
     browser.await_none("[data-notice]");
@@ -134,7 +143,7 @@ fn changes_are_saved_at_a_follower() {
     browser.click("#backup-new");
     browser.type_into("#backup-name", "daily.json");
     browser.click(SUBMIT);
-    browser.click("[aria-label='Restore daily.json']");
+    browser.pick(&actions("daily.json"), "Restore");
     browser.await_element("dialog .problem[data-code='SRV-037']");
     browser.await_none("dialog input");
     browser.click("dialog .icon-button");
@@ -147,5 +156,5 @@ fn changes_are_saved_at_a_follower() {
     scene.browser.await_text("#glance", "Not known");
     scene.browser.click("[data-notice=away] a");
     log_in(&scene.browser, ADMIN);
-    scene.browser.await_text("#tile-leader", &format!("n{}", scene.leader + 1));
+    scene.browser.await_text("#leader", &format!("n{}", scene.leader + 1));
 }

@@ -1,9 +1,8 @@
 //! Slips of the hand and of the eye: what the page must not do, or lose, because of them.
 
-use serde_json::json;
 use vaylix_testkit::fantoccini::key::Key;
 
-use crate::{CONFIRM, SUBMIT, SingleNode, edit};
+use crate::{CONFIRM, SUBMIT, SingleNode, actions, edit};
 
 #[test]
 #[ignore = "needs chromium: tests/slow runs it"]
@@ -17,11 +16,12 @@ fn a_slip_changes_nothing() {
     changes_by_others_are_said(&node);
 }
 
-/// Presses Enter on a button, and again as soon as there is a question.
-fn press_enter_twice(node: &SingleNode, button: &str) {
+/// Presses Enter on Delete in a menu, and again as soon as there is a question.
+fn press_enter_twice(node: &SingleNode, menu: &str) {
     let browser = &node.browser;
-    browser.await_element(button);
-    browser.script("document.querySelector(arguments[0]).focus()", &[json!(button)]);
+    browser.click(menu);
+    browser.press(Key::End);
+    browser.await_text(":focus", "Delete");
     browser.press(Key::Enter);
     let has_focus = "document.querySelector('dialog[open]')?.contains(document.activeElement)";
     browser.until("the question has the focus", has_focus);
@@ -35,11 +35,12 @@ fn enter_twice_deletes_nothing(node: &SingleNode) {
     node.call("POST", "/v1/roles", r#"{"name":"readers"}"#);
     node.call("POST", "/v1/backups", r#"{"name":"daily.json"}"#);
     browser.route("#/keys?key=app%3Aflag");
-    press_enter_twice(node, "#key-delete");
+    browser.await_element("#key-value");
+    press_enter_twice(node, "#key-menu");
     browser.route("#/access?tab=roles");
-    press_enter_twice(node, "[aria-label='Delete readers']");
+    press_enter_twice(node, &actions("readers"));
     browser.route("#/backups");
-    press_enter_twice(node, "[aria-label='Delete daily.json']");
+    press_enter_twice(node, &actions("daily.json"));
     // A request for another change comes after those that the questions might have sent.
     node.set("app:other", b"on");
     assert_eq!(node.get("app:flag").unwrap(), b"on");
@@ -54,19 +55,20 @@ fn broken_json_is_not_saved_unseen(node: &SingleNode) {
     browser.route("#/keys?key=app%3Ajson");
     browser.await_text("#key-value", "enabled");
     edit(browser, broken);
-    browser.click("#key-save");
+    browser.click("#key-review");
     browser.await_text("#doubt", "was valid JSON");
     // Pressing Save again asks again.
-    browser.click("#key-save");
+    browser.click("#key-review");
     browser.await_text("#doubt", "was valid JSON");
     browser.save_screenshot("broken JSON");
     assert_eq!(node.get("app:json").unwrap(), valid);
     browser.click("#proceed");
+    browser.click("#key-save");
     browser.await_text("#key-version", "2");
     assert_eq!(node.get("app:json").unwrap(), broken.as_bytes());
     // Saving the same value makes no version.
     browser.click("#key-edit");
-    browser.click("#key-save");
+    browser.click("#key-review");
     browser.await_text("#toast", "Nothing to save");
     browser.await_text("#key-version", "2");
     browser.click("#key-new");
@@ -82,14 +84,15 @@ fn broken_json_is_not_saved_unseen(node: &SingleNode) {
 fn a_question_ends_with_its_page(node: &SingleNode) {
     let browser = &node.browser;
     browser.route("#/backups");
-    browser.click("[aria-label='Delete daily.json']");
+    browser.pick(&actions("daily.json"), "Delete");
     browser.await_element(CONFIRM);
     browser.script("history.back()", &[]);
-    browser.await_element("#keys-search");
+    browser.await_element("#folder-menu");
     browser.await_none("dialog");
     // The same within a page: the question is about one key.
     browser.route("#/keys?key=app%3Aflag");
-    browser.click("#key-delete");
+    browser.await_text("#key-value", "on");
+    browser.pick("#key-menu", "Delete");
     browser.await_element(CONFIRM);
     browser.route("#/keys?key=app%3Aother");
     browser.await_none("dialog");

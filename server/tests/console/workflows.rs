@@ -2,17 +2,25 @@
 
 use serde_json::json;
 use vaylix_proto::Reply;
+use vaylix_testkit::fantoccini::key::Key;
+use vaylix_testkit::http;
 use vaylix_testkit::process::TIMEOUT;
 
-use crate::{ADMIN, CONFIRM, DONE, PASSWORD, SUBMIT, Scene, SingleNode, edit, log_in};
+use crate::{ADMIN, CONFIRM, DONE, PASSWORD, SUBMIT, Scene, SingleNode, actions, edit, log_in, save};
 
 #[test]
 #[ignore = "needs chromium: tests/slow runs it"]
 fn logging_in_and_out() {
-    let node = SingleNode::start(&[]);
+    let node = SingleNode::start(&["--console-name", "<b>shop</b>", "--console-color", "red"]);
     let browser = &node.browser;
     browser.open(&node.url());
-    browser.await_element("#login-user");
+    browser.await_text(".login #cluster-name", "<b>shop</b>");
+    let color = || {
+        browser
+            .script("return getComputedStyle(document.querySelector('#cluster-name')).backgroundColor", &[])
+    };
+    let red = json!("rgb(142, 31, 34)");
+    assert_eq!(color(), red);
     browser.type_into("#login-user", ADMIN.0);
     browser.type_into("#login-password", "wrong");
     browser.click("#login-submit");
@@ -21,15 +29,18 @@ fn logging_in_and_out() {
     browser.await_text(".problem", "Check the name and the password.");
     log_in(browser, ADMIN);
     // The member comes with the first event.
-    browser.await_text("main tbody tr", "this node");
-    browser.await_text("#tile-leader + dd", "this node");
-    browser.await_text("#pulse", "Live");
+    browser.await_text("main .member", "this node");
+    browser.await_text("main .member .badge", "Leader");
+    // Production does not look like staging.
+    assert_eq!((browser.text("#cluster-name"), color()), ("<b>shop</b>".to_owned(), red.clone()));
+    assert_eq!(browser.script("return document.title", &[]), "Overview · <b>shop</b>");
+    browser.await_text("#pulse", "Healthy");
     // No script of the page can read the token.
     assert_eq!(browser.script("return document.cookie", &[]), "");
     // It outlives a reload.
     browser.reload();
-    browser.await_text("#pulse", "Live");
-    browser.click("#logout");
+    browser.await_text("#pulse", "Healthy");
+    browser.pick("#user", "Log out");
     browser.await_element("#login-user");
     browser.reload();
     browser.await_element("#login-user");
@@ -46,6 +57,8 @@ fn keys_are_created_browsed_edited_and_deleted() {
     conflicting_edits_are_shown(&node);
     an_edit_keeps_line_ends_and_other_bytes(&node);
     typed_text_survives_the_deletion_of_its_key(&node);
+    json_of_one_line_is_edited_indented(&node);
+    a_key_is_switched_renamed_and_duplicated(&node);
 }
 
 #[test]
@@ -63,15 +76,24 @@ fn locks_and_leases_are_shown_and_ended() {
     browser.await_text("main .card:first-child tbody tr", &format!("lease {holder}"));
     browser.await_text("main .card:first-child tbody tr", "node-1");
     node.run(&format!("lock jobs/report lease {next} value node-2"));
-    browser.click("main .page-head button");
     browser.await_text("main .card:first-child tbody tr", &format!("1, next: lease {next}"));
     browser.save_screenshot("locks-held");
-    browser.click("[aria-label='Break the lock jobs/report']");
+    assert_eq!(browser.text("main h2"), "Locks and leased keys");
+    browser.pick(&actions("jobs/report"), "Break");
     browser.await_text("dialog", &format!("Lease {next} gets it next."));
     browser.click(CONFIRM);
     browser.await_text("main .card:first-child tbody tr", "node-2");
     assert_eq!(node.get("jobs/report").unwrap(), b"node-2");
-    browser.click(&format!("[aria-label='End the lease {next}']"));
+    // Among the keys it is a lock too.
+    browser.click("main tbody a");
+    browser.await_text("#key-lock", &format!("lease {next}"));
+    browser.await_texts(".key-rows .badge", &["Lock"]);
+    assert!(!browser.text("#key-detail").contains("never"));
+    browser.await_none("#key-edit");
+    browser.pick("#key-menu", "Delete");
+    browser.await_text("dialog", "breaks the lock");
+    browser.route("#/locks");
+    browser.pick(&actions(&format!("lease {next}")), "End");
     browser.click(CONFIRM);
     browser.await_text("main .card:first-child", "No locks");
     assert_eq!(node.get("jobs/report"), None);
@@ -84,10 +106,10 @@ fn conflicting_edits_are_shown(node: &SingleNode) {
     browser.await_text("#keys-count", "1 key");
     browser.click("main .key-link");
     browser.await_text("#key-version", "1");
-    browser.await_text("#key-value", "\"perMinute\": 600");
+    browser.await_text("#key-value", "\"perMinute\":600");
     edit(browser, "{\"perMinute\":601,\n\"burst\":10}");
     node.set("app:limits", b"{\"perMinute\":700,\n\"burst\":10}");
-    browser.click("#key-save");
+    save(browser);
     browser.await_element("#key-conflict");
     // Both sides, and what differs.
     browser.await_text("#conflict-mine mark", "601");
@@ -95,7 +117,8 @@ fn conflicting_edits_are_shown(node: &SingleNode) {
     assert_eq!(node.get("app:limits").unwrap(), b"{\"perMinute\":700,\n\"burst\":10}");
     browser.save_screenshot("conflict");
     browser.click("#conflict-again");
-    browser.await_text("#key-save", "Save over version 2");
+    browser.click("#key-review");
+    browser.await_texts("dialog .diff :is(del, ins)", &["{\"perMinute\":700,", "{\"perMinute\":601,"]);
     browser.click("#key-save");
     browser.await_text("#key-version", "3");
     assert_eq!(node.get("app:limits").unwrap(), b"{\"perMinute\":601,\n\"burst\":10}");
@@ -107,11 +130,11 @@ fn conflicting_edits_are_shown(node: &SingleNode) {
     };
     edit(browser, "1001");
     write_anew(b"2002");
-    browser.click("#key-save");
+    save(browser);
     browser.await_text("#key-conflict", "written anew");
     browser.await_text("#conflict-theirs", "2002");
     browser.click("#conflict-discard");
-    browser.click("#key-delete");
+    browser.pick("#key-menu", "Delete");
     browser.await_element(CONFIRM);
     write_anew(b"3003");
     browser.click(CONFIRM);
@@ -123,7 +146,7 @@ fn conflicting_edits_are_shown(node: &SingleNode) {
     // A new expiry is no conflict.
     edit(browser, "4004");
     node.run("expire app:limits 3600");
-    browser.click("#key-save");
+    save(browser);
     browser.await_text("#key-version", "4");
 }
 
@@ -137,29 +160,28 @@ fn a_key_is_created_given_a_ttl_and_deleted(node: &SingleNode) {
     browser.click(SUBMIT);
     browser.await_text("#key-value", "worth");
     assert_eq!(node.get("a/b?c d%e").unwrap(), b"worth");
-    browser.click("#key-expiry");
+    browser.pick("#key-menu", "Set the expiry");
     browser.type_into("#expiry-span", "2 h");
     browser.click(SUBMIT);
     browser.await_text("#key-detail .facts", "in 1 h ");
     // An edit keeps it, unless it is told not to.
     edit(browser, "more");
-    browser.click("#key-save");
+    save(browser);
     browser.await_text("#key-value", "more");
     browser.await_text("#key-detail .facts", "in 1 h ");
     // What is no text is shown as bytes, and as bytes it is edited.
     node.set("a/b?c d%e", b"\x00\xff\xfe");
-    browser.click("#keys-refresh");
     browser.await_text("#key-value", "00 ff fe");
     edit(browser, "00 fg");
-    browser.click("#key-save");
+    browser.click("#key-review");
     browser.await_text("#key-detail .problem", "hexadecimal");
     browser.type_into("#key-text", "01 02");
-    browser.click("#key-save");
+    save(browser);
     browser.await_text("#key-value", "01 02");
     assert_eq!(node.get("a/b?c d%e").unwrap(), b"\x01\x02");
-    browser.click("#key-delete");
+    browser.pick("#key-menu", "Delete");
     browser.click(CONFIRM);
-    browser.await_text("main", "No keys yet");
+    browser.await_text("main", "This folder is empty");
     assert_eq!(node.get("a/b?c d%e"), None);
 }
 
@@ -178,7 +200,7 @@ fn an_edit_keeps_line_ends_and_other_bytes(node: &SingleNode) {
         browser.await_text("#key-detail h2", key);
         browser.click("#key-edit");
         browser.append_text("#key-text", more);
-        browser.click("#key-save");
+        save(browser);
         browser.await_text("#key-version", "2");
         assert_eq!(node.get(key).unwrap(), wanted, "{key}");
     }
@@ -194,7 +216,8 @@ fn typed_text_survives_the_deletion_of_its_key(node: &SingleNode) {
     browser.route("#/keys?key=short%3Alived");
     browser.await_text("#key-conflict", "has been deleted since");
     browser.click("#conflict-again");
-    browser.await_text("#key-save", "Create the key");
+    browser.click("#key-review");
+    browser.await_text("dialog h2", "Create this key?");
     browser.click("#key-save");
     browser.await_text("#key-value", "typed");
     assert_eq!(node.get("short:lived").unwrap(), b"typed");
@@ -212,7 +235,7 @@ fn two_tabs_share_one_session() {
     edit(browser, "typed by the administrator");
     let first = browser.open_tab(&node.url());
     browser.await_text(".user-name", ADMIN.0);
-    browser.click("#logout");
+    browser.pick("#user", "Log out");
     browser.await_element("#login-user");
     let second = browser.switch_to(first);
     browser.await_element("#login-user");
@@ -224,41 +247,80 @@ fn two_tabs_share_one_session() {
     browser.await_text("#key-value", "on");
     // A login in the other one takes the place of the session; this page learns what confirms its changes.
     let first = browser.switch_to(second);
-    browser.click("#logout");
+    browser.pick("#user", "Log out");
     log_in(browser, ADMIN);
     browser.switch_to(first);
     browser.await_text(".user-name", ADMIN.0);
     browser.await_text("#key-value", "on");
     edit(browser, "off");
-    browser.click("#key-save");
+    save(browser);
     browser.await_text("#key-value", "off");
     assert_eq!(node.get("app:flag").unwrap(), b"off");
 }
 
 fn many_keys_are_paged(node: &SingleNode) {
     let browser = &node.browser;
-    for number in 0..250 {
-        node.set(&format!("many:{number:03}"), b"x");
-    }
-    node.set("other", b"x");
-    node.set("some:key", b"x");
+    node.set_all((0..250).map(|number| format!("many:{number:03}")));
     browser.route("#/keys");
-    browser.click("#keys-refresh");
-    browser.await_text("#keys-count", "Page 1, 100 keys");
-    // What is behind a large group can be seen from the first page.
-    browser.await_text(".groups", "some:");
+    browser.click(".key-rows .folder-link");
+    browser.await_text("#keys-count", "Page 1, 100 keys; 250 in all");
     browser.click("#keys-next");
-    browser.await_text("main tbody tr:first-child", "many:100");
+    browser.await_text("main tbody .key-link", "100");
     browser.click("#keys-next");
-    browser.await_text("#keys-count", "Page 3, 52 keys");
+    browser.await_text("#keys-count", "Page 3, 50 keys");
     browser.click("#keys-previous");
-    browser.await_text("main tbody tr:first-child", "many:100");
-    browser.type_into("#keys-glob", "*:24?");
-    browser.click("#keys-search");
-    browser.await_text("#keys-count", "10 keys");
-    browser.type_into("#keys-prefix", "nothing");
-    browser.click("#keys-search");
-    browser.await_text("main", "No key matches");
+    browser.await_text("main tbody .key-link", "100");
+}
+
+fn json_of_one_line_is_edited_indented(node: &SingleNode) {
+    let browser = &node.browser;
+    node.set("compact", br#"{"id":12345678901234567890,"on":[true]}"#);
+    browser.route("#/keys?key=compact");
+    browser.await_texts("#key-value .token-name", &["\"id\"", "\"on\""]);
+    let shown = browser.text("#key-value");
+    assert_eq!(browser.texts("#key-value .line").len(), 6);
+    browser.click("#key-edit");
+    browser.await_element("#key-text");
+    assert_eq!(browser.script("return document.querySelector('#key-text').value", &[]), shown);
+    browser.type_into("#key-text", r#"{"id": 12345678901234567890, "on": [false]}"#);
+    browser.click("#key-format");
+    browser.await_text(".editor pre", &shown.replace("true", "false"));
+    browser.append_text("#key-text", &format!("{}{}", char::from(Key::Control), char::from(Key::Enter)));
+    browser.await_texts("dialog .diff :is(del, ins)", &["    true", "    false"]);
+    browser.click("#key-save");
+    browser.await_text("#key-version", "2");
+    assert_eq!(node.get("compact").unwrap(), br#"{"id":12345678901234567890,"on":[false]}"#);
+    node.set("retry.yaml", b"# why\nattempts: 3\n");
+    browser.route("#/keys?key=retry.yaml");
+    browser.await_texts("#key-value [class^=token]", &["# why", "attempts", "3"]);
+}
+
+fn a_key_is_switched_renamed_and_duplicated(node: &SingleNode) {
+    let browser = &node.browser;
+    node.apply("", &[("shop/express", "true"), ("shop/level", "info")]);
+    browser.route("#/keys?prefix=shop%2F");
+    browser.await_texts(".key-rows .preview", &["true", "info"]);
+    browser.click(".key-rows [role=switch][aria-checked=true]");
+    browser.await_texts("dialog .diff ins", &["false"]);
+    assert_eq!(node.get("shop/express").unwrap(), b"true");
+    browser.click("#key-save");
+    browser.await_element(".key-rows [role=switch][aria-checked=false]");
+    assert_eq!(node.get("shop/express").unwrap(), b"false");
+    browser.click(".key-link[title='shop/level']");
+    browser.await_text("#key-value", "info");
+    browser.pick("#key-menu", "Rename");
+    browser.type_into("#new-key", "shop/express");
+    browser.click(SUBMIT);
+    browser.await_text("dialog .problem", "This key exists");
+    browser.type_into("#new-key", "shop/log");
+    browser.click(SUBMIT);
+    browser.await_text("#key-detail h2", "shop/log");
+    browser.await_text("#key-value", "info");
+    browser.pick("#key-menu", "Duplicate");
+    browser.type_into("#new-key", "shop/trace");
+    browser.click(SUBMIT);
+    browser.await_texts(".key-link", &["express", "log", "trace"]);
+    browser.await_texts(".key-rows .preview", &["false", "info", "info"]);
 }
 
 #[test]
@@ -269,7 +331,7 @@ fn a_member_is_removed_and_added_as_planned() {
     let name = format!("n{}", follower + 1);
     let browser = &scene.browser;
     browser.route("#/cluster");
-    browser.click(&format!("[aria-label='Remove {name}']"));
+    browser.pick(&actions(&name), "Remove");
     // Three voters, four while both memberships count, two after: nothing has happened yet.
     browser.await_element("#plan");
     assert_eq!(scene.call("GET", "/v1/cluster/members", "")["members"].as_array().unwrap().len(), 3);
@@ -323,7 +385,8 @@ fn leadership_is_transferred_and_maintenance_is_turned_on() {
     browser.await_none("[data-notice=draining]");
     // The page is that of a follower now, and goes on.
     let target = format!("n{}", 3 - scene.leader - leader + 1);
-    browser.click(&format!("[aria-label='Make {target} the leader']"));
+    browser.await_texts("main .state", &["Healthy"; 3]);
+    browser.pick(&actions(&target), "Make leader");
     browser.click("#plan-go");
     browser.await_text("#outcome", &format!("{target} is the leader now"));
     scene.cluster.await_other_leader(leader, TIMEOUT).unwrap();
@@ -340,10 +403,10 @@ fn a_backup_is_downloaded_uploaded_and_restored() {
     browser.click("#backup-new");
     browser.type_into("#backup-name", "daily.json");
     browser.click(SUBMIT);
-    browser.click("[aria-label='Verify daily.json']");
+    browser.pick(&actions("daily.json"), "Verify");
     browser.await_text("#outcome", "whole");
     browser.click(DONE);
-    browser.click("[aria-label='Download daily.json']");
+    browser.pick(&actions("daily.json"), "Download");
     let file = browser.downloaded("daily.json");
     let there = std::fs::read(node.server.data_dir().join("backups/daily.json")).unwrap();
     assert!(std::fs::read(&file).unwrap() == there, "what was downloaded is what is there");
@@ -358,7 +421,7 @@ fn a_backup_is_downloaded_uploaded_and_restored() {
     assert!(uploaded == there);
     node.set("kept", b"after");
     node.set("new", b"after");
-    browser.click("[aria-label='Restore again.json']");
+    browser.pick(&actions("again.json"), "Restore");
     browser.await_text("#restore-count", "1");
     // Not by mistake: the name has to be typed.
     assert_eq!(browser.script("return document.querySelector('dialog .danger').disabled", &[]), true);
@@ -390,13 +453,16 @@ fn missing_permissions_are_shown() {
     // The first page has what this user may see, and the navigation leads to nothing else.
     browser.await_text("#keys-count", "1 key");
     browser.await_none("main [data-code='SRV-017']");
-    let offered = "return [...document.querySelectorAll('.side nav a')].filter((link) => !link.hidden).map((link) => link.id)";
-    assert_eq!(browser.script(offered, &[]), json!(["nav-keys"]));
+    let offered = "return [...document.querySelectorAll('.side a')].filter((link) => !link.hidden).map((link) => link.id)";
+    assert_eq!(browser.script(offered, &[]), json!(["nav-keys", "nav-flags"]));
     browser.await_none("#key-new");
     browser.click("main .key-link");
     browser.await_text("#key-value", "on");
     browser.await_element("#key-read-only");
-    browser.await_none("#key-edit, #key-expiry, #key-delete, .groups a");
+    browser.await_none("#key-edit");
+    assert_eq!(browser.offers("#key-menu"), ["Copy the name"]);
+    assert_eq!(browser.offers("#folder-menu"), ["Copy the prefix", "Export"]);
+    browser.await_texts("[role=treeitem]", &["app: 1"]);
     browser.save_screenshot("not permitted");
     for page in [
         "overview",
@@ -420,7 +486,7 @@ fn missing_permissions_are_shown() {
     node.call("POST", "/v1/roles/some/grants", &grant.to_string());
     browser.route("#/keys?prefix=app%3A&key=app%3Aflag");
     edit(browser, "off");
-    browser.click("#key-save");
+    save(browser);
     browser.await_text("#key-version", "2");
     assert_eq!(node.get("app:flag").unwrap(), b"off");
     // A user who only takes backups begins with them, and is not offered to restore any.
@@ -429,7 +495,7 @@ fn missing_permissions_are_shown() {
     let grant = json!({ "grant": { "permission": "backup", "pattern": "*" } });
     node.call("POST", "/v1/roles/keepers/grants", &grant.to_string());
     node.call("PUT", "/v1/users/keeper/roles/keepers", "{}");
-    browser.click("#logout");
+    browser.pick("#user", "Log out");
     log_in(browser, ("keeper", PASSWORD));
     browser.await_text("main", "No backups");
     assert_eq!(browser.script(offered, &[]), json!(["nav-backups"]));
@@ -437,14 +503,16 @@ fn missing_permissions_are_shown() {
     // A user who may only look is offered no change. This one logs in with an API token.
     let application = json!({ "name": "watcher", "grants": [{ "permission": "inspect", "pattern": "*" }] });
     let created = node.call("POST", "/v1/applications", &application.to_string());
-    browser.click("#logout");
+    browser.pick("#user", "Log out");
     log_in(browser, ("watcher", created["token"].as_str().unwrap()));
-    browser.await_text("#pulse", "Live");
+    browser.await_text("#pulse", "Healthy");
     assert_eq!(
         browser.script(offered, &[]),
-        json!(["nav-overview", "nav-locks", "nav-cluster", "nav-audit"])
+        json!(["nav-locks", "nav-overview", "nav-cluster", "nav-audit"])
     );
-    for (page, text) in [("locks", "No leases"), ("audit", "watcher"), ("cluster", "Feature level")] {
+    for (page, text) in
+        [("overview", "Keys2"), ("locks", "No leases"), ("audit", "watcher"), ("cluster", "Feature level")]
+    {
         browser.route(&format!("#/{page}"));
         browser.await_text("main", text);
         browser.await_none("#maintenance, #snapshot, #drain, main [data-code='SRV-017']");
@@ -464,12 +532,14 @@ fn users_roles_and_permissions_are_managed() {
     browser.await_element("dialog .problem[data-code='SRV-032']");
     browser.type_into("#user-password", PASSWORD);
     browser.click(SUBMIT);
-    browser.await_element("[aria-label='Delete reporter']");
+    browser.await_element(&actions("reporter"));
     browser.click("#tab-roles");
     browser.click("#role-new");
     browser.type_into("dialog input", "reports");
     browser.click(SUBMIT);
-    browser.click("[aria-label='Grant a permission to reports']");
+    browser.pick(&actions("reports"), "Grant a permission");
+    // The server refuses every change of the built-in role.
+    browser.await_none("[aria-label='Actions for admin'], [aria-label$=' from admin']");
     browser.await_element("dialog select");
     // Nothing is chosen beforehand, so nothing is granted by pressing Enter.
     assert_eq!(browser.script("return document.querySelector('dialog form').checkValidity()", &[]), false);
@@ -480,7 +550,7 @@ fn users_roles_and_permissions_are_managed() {
     browser.click(SUBMIT);
     browser.await_element("[aria-label='Remove read on report:* from reports']");
     browser.click("#tab-users");
-    browser.click("[aria-label='Grant a role to reporter']");
+    browser.pick(&actions("reporter"), "Grant a role");
     browser.await_element("dialog select");
     assert_eq!(browser.script("return document.querySelector('dialog select').value", &[]), "");
     assert_eq!(browser.script("return document.querySelector('dialog form').checkValidity()", &[]), false);
@@ -488,7 +558,7 @@ fn users_roles_and_permissions_are_managed() {
     browser.click(SUBMIT);
     browser.await_element("[aria-label='Remove the role reports from reporter']");
     browser.await_none("[aria-label='Remove the role admin from reporter']");
-    browser.click("[aria-label='What may reporter do?']");
+    browser.pick(&actions("reporter"), "Show rights");
     browser.await_text("main", "report:*");
     browser.type_into("#rights-key", "report:1");
     browser.click("#rights-ask");
@@ -513,7 +583,34 @@ fn users_roles_and_permissions_are_managed() {
     browser.await_text("main", "only-node");
     // The last administrator stays.
     browser.route("#/access?tab=users");
-    browser.click("[aria-label='Delete vaylix']");
+    browser.pick(&actions("vaylix"), "Delete");
     browser.click(CONFIRM);
     browser.await_element("dialog .problem[data-code='SRV-024']");
+    browser.press(Key::Escape);
+    an_application_gets_its_url_from_one_dialog(&node);
+}
+
+fn an_application_gets_its_url_from_one_dialog(node: &SingleNode) {
+    let browser = &node.browser;
+    browser.click("#application-new");
+    browser.type_into("#application-name", "shop");
+    browser.type_into("#application-read", "config/shop/, common/");
+    browser.type_into("#application-write", "jobs/");
+    browser.click(SUBMIT);
+    browser.await_element("#application-url");
+    let url = browser.script("return document.querySelector('#application-url').value", &[]);
+    let (token, address) =
+        url.as_str().unwrap().strip_prefix("vaylix://shop:").unwrap().split_once('@').unwrap();
+    assert_eq!(address, node.server.address().to_string());
+    let authorization = http::basic("shop", token);
+    let status = |method, key: &str| {
+        let body: &[u8] = if method == "PUT" { br#"{"text":"x"}"# } else { b"" };
+        let path = format!("/v1/keys/{key}");
+        http::request(node.admin, method, &path, &[("authorization", &authorization)], body).unwrap().status
+    };
+    assert_eq!(
+        [status("PUT", "jobs/1"), status("GET", "jobs/1"), status("GET", "common/none")],
+        [200, 200, 404]
+    );
+    assert_eq!([status("PUT", "config/shop/a"), status("GET", "other")], [403, 403]);
 }

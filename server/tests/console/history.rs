@@ -1,0 +1,162 @@
+//! The history of keys and the ways back, secrets, and whole folders.
+
+use serde_json::{Value, json};
+
+use crate::{CONFIRM, DONE, SUBMIT, SingleNode, edit, until};
+
+#[test]
+#[ignore = "needs chromium: tests/slow runs it"]
+fn changes_are_traced_and_taken_back() {
+    let node = SingleNode::logged_in(&[]);
+    a_change_has_its_author_and_can_be_restored(&node);
+    a_deletion_is_undone(&node);
+    a_folder_is_rolled_back_as_planned(&node);
+    secrets_stay_masked_until_they_are_revealed(&node);
+    folders_are_compared_exported_and_deleted(&node);
+}
+
+/// The menu of the nth newest revision that is shown.
+fn revision(nth: usize) -> String {
+    format!(".history > li:nth-child({nth}) .icon-button")
+}
+
+#[track_caller]
+fn await_value(node: &SingleNode, key: &str, value: Option<&str>) {
+    until(&format!("{key} is {value:?}"), || {
+        (node.get(key).as_deref() == value.map(str::as_bytes)).then_some(())
+    });
+    node.browser.await_none("dialog");
+}
+
+fn a_change_has_its_author_and_can_be_restored(node: &SingleNode) {
+    let browser = &node.browser;
+    browser.route("#/keys?prefix=prod%2F&view=history");
+    browser.click("#history-on");
+    browser.click(DONE);
+    browser.await_text("main", "No changes yet");
+    node.apply("first release", &[("prod/level", "info"), ("prod/limit", "10")]);
+    browser.await_text(".history .message", "first release");
+    browser.route("#/keys?prefix=prod%2F&key=prod%2Flevel");
+    browser.await_text(".key-rows tbody td:last-child", "just now, vaylix");
+    edit(browser, "debug");
+    browser.click("#key-review");
+    browser.type_into("#message", "slow payments");
+    browser.click("#key-save");
+    browser.await_text("#key-version", "2");
+    node.set("prod/level", b"trace");
+    browser.click("#key-tab-history");
+    browser.await_texts(".history ins", &["trace", "debug", "info"]);
+    browser.await_texts(".history .message", &["slow payments", "first release"]);
+    browser.await_texts(".history strong", &["vaylix"; 3]);
+    // An undo does not overwrite a later change unasked.
+    browser.pick(&revision(2), "Undo");
+    browser.await_element("dialog .problem[data-code='SRV-108']");
+    browser.click("#plan-force");
+    browser.await_texts("#plan-changes :is(del, ins)", &["trace", "info"]);
+    browser.click("dialog .icon-button");
+    browser.pick(&revision(2), "Restore this version");
+    browser.await_texts("#plan-changes :is(del, ins)", &["trace", "debug"]);
+    browser.click(SUBMIT);
+    await_value(node, "prod/level", Some("debug"));
+}
+
+fn a_deletion_is_undone(node: &SingleNode) {
+    let browser = &node.browser;
+    browser.click("#key-tab-value");
+    browser.await_text("#key-value", "debug");
+    browser.pick("#key-menu", "Delete");
+    browser.click(CONFIRM);
+    await_value(node, "prod/level", None);
+    browser.click("#key-undo");
+    browser.await_text("#plan-counts", "1 key to create");
+    browser.click(SUBMIT);
+    browser.await_text("#key-value", "debug");
+}
+
+fn a_folder_is_rolled_back_as_planned(node: &SingleNode) {
+    let browser = &node.browser;
+    node.apply("second release", &[("prod/limit", "20"), ("prod/new", "1")]);
+    browser.route("#/keys?prefix=prod%2F&view=history");
+    let roll_back = |counts: &str| {
+        browser.pick(".history > li:last-child .icon-button", "Roll back to here");
+        browser.await_text("#plan-counts", counts);
+    };
+    roll_back("2 keys to update, 1 key to delete");
+    // The plan that the user has read is no longer true.
+    node.set("prod/later", b"1");
+    browser.click(SUBMIT);
+    browser.await_element("dialog .problem[data-code='SRV-108']");
+    assert_eq!(node.get("prod/limit").unwrap(), b"20");
+    browser.click("dialog .icon-button");
+    browser.await_text(".history > li", "later");
+    roll_back("2 keys to update, 2 keys to delete");
+    browser.click(SUBMIT);
+    await_value(node, "prod/limit", Some("10"));
+    assert_eq!((node.get("prod/level").unwrap(), node.get("prod/new")), (b"info".to_vec(), None));
+}
+
+fn secrets_stay_masked_until_they_are_revealed(node: &SingleNode) {
+    let browser = &node.browser;
+    let is_shown = || browser.script("return document.body.innerHTML.includes('hunter2')", &[]) == true;
+    browser.pick("#folder-menu", "History and secrets");
+    // Turning history off does not drop it unasked.
+    browser.click("dialog input[type=checkbox]");
+    browser.click(SUBMIT);
+    browser.await_text("dialog .problem", "recorded changes for good");
+    browser.click("dialog input[type=checkbox]");
+    browser.type_into("#folder-secrets", "*password");
+    browser.click(SUBMIT);
+    browser.await_none("dialog");
+    node.set("prod/password", b"hunter2");
+    browser.await_text(".history > li", "Secret");
+    assert!(!is_shown());
+    browser.route("#/keys?prefix=prod%2F&key=prod%2Fpassword");
+    browser.await_element("#key-masked");
+    browser.await_texts(".key-rows .badge", &["Secret"]);
+    browser.click("#key-tab-history");
+    browser.await_text("#key-detail .history", "Secret");
+    assert!(!is_shown());
+    browser.click("#key-tab-value");
+    browser.click("#key-reveal");
+    browser.await_text("#key-value", "hunter2");
+    browser.click("#key-reveal");
+    browser.await_element("#key-masked");
+    assert!(!is_shown());
+}
+
+fn folders_are_compared_exported_and_deleted(node: &SingleNode) {
+    let browser = &node.browser;
+    node.apply(
+        "",
+        &[("test/level", "info"), ("test/limit", "99"), ("test/only/here", "1"), ("test/password", "x")],
+    );
+    browser.click("#folder-tab-compare");
+    browser.type_into("#compare-with", "test");
+    browser.click("#compare-go");
+    browser.await_text("#compare-counts", "2 differences, 1 key equal, 1 secret not compared");
+    browser.await_texts("#compare-result :is(del, ins)", &["10", "99", "1"]);
+    browser.click("#compare-result li:last-child input");
+    browser.click("#compare-copy");
+    browser.await_text("#plan-counts", "1 key to create");
+    browser.click(SUBMIT);
+    browser.await_text("#compare-counts", "1 difference,");
+
+    browser.pick("#folder-menu", "Export");
+    browser.click(SUBMIT);
+    browser.await_text("#toast", "3 keys exported; 1 secret left out");
+    let file: Value =
+        serde_json::from_slice(&std::fs::read(browser.downloaded("prod.json")).unwrap()).unwrap();
+    assert_eq!(file, json!({ "level": "info", "limit": "10", "only/here": "1" }));
+
+    browser.pick("#folder-menu", "Delete the folder");
+    browser.await_text("#plan-counts", "4 keys to delete");
+    browser.await_element("dialog .danger:disabled");
+    browser.type_into("dialog input:not(#message)", "prod/");
+    browser.click(CONFIRM);
+    await_value(node, "prod/limit", None);
+    assert_eq!(node.get("test/limit").unwrap(), b"99");
+    browser.click("#folder-tab-history");
+    browser.pick(&revision(1), "Undo");
+    browser.click(SUBMIT);
+    await_value(node, "prod/password", Some("hunter2"));
+}

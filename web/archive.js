@@ -1,0 +1,49 @@
+// The state of the continuous archive, for the overview.
+
+import { get } from "./api.js";
+import { ago, many, span, visible } from "./format.js";
+import { tile } from "./parts.js";
+import { may } from "./session.js";
+
+const LOAD_EVERY_MS = 5000;
+/** A longer lag is a problem. */
+const LAG_MS_MAX = 60_000;
+const STATES = { STANDBY: "No leader", STARTING: "Starting", FAILING: "Failing", CONFLICT: "Conflict" };
+
+/** Follows the archive until `signal` ends it. Without an archive, or the permission, it has no tiles and no troubles. */
+export function archiveState(signal) {
+  let archive = null;
+  async function load() {
+    try {
+      if (!document.hidden) archive = await get("/v1/archive", { signal });
+    } catch (refusal) {
+      if (signal.aborted || refusal.forbidden) return;
+      // What was known is old now.
+      archive &&= { state: "ARCHIVE_STATE_STANDBY" };
+    }
+    if (archive?.state === "ARCHIVE_STATE_OFF") archive = null;
+    else setTimeout(() => signal.aborted || load(), LOAD_EVERY_MS);
+  }
+  if (may("backup")) void load();
+
+  const state = () => archive.state.replace("ARCHIVE_STATE_", "");
+  const lagTrouble = () =>
+    ["FAILING", "CONFLICT"].includes(state()) ? `The archive fails: ${visible(archive.error)}` : Number(archive.lagMs ?? 0) > LAG_MS_MAX && `The archive is ${span(archive.lagMs)} behind`;
+  function drillTrouble() {
+    if (archive.lastDrill?.outcome === "DRILL_OUTCOME_FAILED") return `The last drill failed: ${visible(archive.lastDrill.reason)}`;
+    const passedAt = Number(archive.drillPassedAtMs ?? 0);
+    return archive.drillIntervalMs && passedAt > 0 && Date.now() - passedAt > 2 * archive.drillIntervalMs && `No drill has passed for ${span(Date.now() - passedAt)}`;
+  }
+
+  function tiles() {
+    const { lagMs = 0, lastDrill: drill, drillProgress, restorable } = archive;
+    const outcome = { DRILL_OUTCOME_PASSED: "Passed", DRILL_OUTCOME_FAILED: "Failed", DRILL_OUTCOME_SKIPPED: "Skipped" }[drill?.outcome];
+    const reach = restorable ? `Reaches back ${span(Date.now() - Number(restorable.at(-1).fromMs))}` : "";
+    const ended = drill ? `${ago(drill.endedAtMs)}${outcome === "Passed" ? `, ${many(drill.keyCount, "key")}` : ""}` : "";
+    return [
+      tile("tile-archive", "Archive lag", STATES[state()] ?? (Number(lagMs) === 0 ? "None" : span(lagMs)), reach, lagTrouble() ? "warn" : ""),
+      tile("tile-drill", "Last drill", outcome ?? (state() === "STANDBY" ? "–" : "None"), drillProgress ? "A drill is running" : ended, drillTrouble() ? "warn" : ""),
+    ];
+  }
+  return { tiles: () => archive && tiles(), troubles: () => (archive ? [lagTrouble(), drillTrouble()].filter(Boolean) : []) };
+}

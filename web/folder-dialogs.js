@@ -1,0 +1,71 @@
+// The dialogs that export, delete and configure a folder.
+
+import { post, Refusal } from "./api.js";
+import { h } from "./dom.js";
+import { asText, fromBase64, many, span, visible } from "./format.js";
+import { spanOf } from "./key-dialogs.js";
+import { invalid, loadPrefixes, readFolder, rulesOf } from "./key-store.js";
+import { checkbox, formDialog, mono, textInput, toast } from "./parts.js";
+import { planDialog } from "./plan.js";
+
+/** Downloads a file that `vaylixctl key apply FILE --prefix PREFIX` reads. */
+export function exportFolder(prefix) {
+  const secrets = checkbox("Include secrets; the audit log records this", false);
+  const name = `${prefix.replace(/[^\w.-]+/g, "-").replace(/^[-.]+|-$/g, "") || "keys"}.json`;
+  formDialog({
+    title: "Export",
+    label: "Download",
+    intro: [h("p", {}, "A JSON file with the values below ", mono(prefix || "the root"), ", at one revision, for ", h("code", {}, "vaylixctl key apply"), ". It has no leased keys and no expiries."), secrets.node],
+    inputs: [],
+    async act() {
+      const all = await readFolder(prefix, secrets.box.checked);
+      const entries = all.filter((entry) => secrets.box.checked || !entry.secret);
+      const member = ({ key, value }) => {
+        const text = asText(fromBase64(value));
+        if (text === null) throw invalid(`the value of ${key} is no text`, "JSON cannot hold it. Export to a directory with vaylixctl key export.");
+        return `\n  ${JSON.stringify(key.slice(prefix.length))}: ${JSON.stringify(text)}`;
+      };
+      const link = h("a", { download: name });
+      link.href = URL.createObjectURL(new Blob([`{${entries.map(member).join(",")}\n}\n`], { type: "application/json" }));
+      link.click();
+      URL.revokeObjectURL(link.href);
+      return `${many(entries.length, "key")} exported${all.length > entries.length ? `; ${many(all.length - entries.length, "secret")} left out` : ""}`;
+    },
+    done: toast,
+  });
+}
+
+export const deleteFolder = (prefix, done) =>
+  planDialog({ title: `Delete ${visible(prefix)}?`, label: "Delete the folder", typed: prefix, note: "Keys with a lease stay.", request: { prefix, entries: [], prune: true }, done });
+
+/** The settings of a prefix: its history and its secrets. */
+export function configureFolder(prefix, done) {
+  const rules = rulesOf(prefix);
+  const own = rules?.prefix === prefix ? rules : {};
+  const history = checkbox("Record the history of these keys", rules?.history ?? true);
+  const kept = own.historyMs ? span(own.historyMs) : "";
+  let warnedOf = "";
+  formDialog({
+    title: `Settings of ${visible(prefix)}`,
+    label: "Save",
+    intro: [rules && rules !== own && h("p", {}, "These replace the settings of ", mono(rules.prefix), ", whose secret patterns still apply."), history.node],
+    inputs: [
+      { name: "keep", label: "Keep changes for", control: textInput({ value: kept, placeholder: "365 days" }) },
+      { name: "secrets", label: "Secret keys", control: h("textarea", { id: "folder-secrets", class: "mono", rows: "3", value: (own.secrets ?? []).join("\n"), placeholder: "*password" }), hint: "One pattern a line. Their values are masked until a user reveals them." },
+    ],
+    async act({ keep, secrets }) {
+      const [before, after] = [own.secrets ?? [], secrets.split("\n").map((line) => line.trim()).filter(Boolean)];
+      const historyMs = history.box.checked && keep !== kept && keep !== "" ? String(spanOf(keep)) : undefined;
+      const only = (these, others) => these.filter((one) => !others.includes(one));
+      const request = { prefix, history: history.box.checked, historyMs, addSecrets: only(after, before), removeSecrets: only(before, after) };
+      const { droppedCount } = await post("/v1/prefixes", { ...request, validateOnly: true });
+      if (droppedCount && warnedOf !== JSON.stringify(request)) {
+        warnedOf = JSON.stringify(request);
+        throw new Refusal({ code: "SRV-030", title: `This drops ${many(droppedCount, "recorded change")} for good`, advice: "Nothing was changed. Press Save again to drop them." });
+      }
+      await post("/v1/prefixes", request);
+      await loadPrefixes();
+    },
+    done,
+  });
+}

@@ -1,0 +1,191 @@
+// What stands around every page: the top bar, the navigation, and notices about the node.
+
+import { announce, fill, h, setText } from "./dom.js";
+import { visible } from "./format.js";
+import { isLeaderless, leaderOf, pill, reasonText, silentText, withheld } from "./health.js";
+import { icon } from "./icons.js";
+import { hash } from "./key-store.js";
+import { isStale, live } from "./live.js";
+import { menu } from "./menu.js";
+import { brandMark, consoleAt, markCurrent, toast } from "./parts.js";
+import { cluster, logout, mayAnywhere, session } from "./session.js";
+
+/** How long the search waits for the next letter. */
+const TYPING_MS = 200;
+
+/** Whether the user may see something of a page. */
+export const isOpenTo = (page) => page.permissions.some(mayAnywhere);
+
+function switchTheme() {
+  const next = document.documentElement.dataset.theme === "dark" ? "light" : "dark";
+  document.documentElement.dataset.theme = next;
+  try {
+    localStorage.setItem("vaylix-theme", next);
+  } catch (_refused) {
+    // It holds until the page is loaded again.
+  }
+}
+
+async function leave() {
+  try {
+    await logout();
+    // The next user may not be allowed to see this page.
+    history.replaceState(null, "", "#/");
+  } catch (refusal) {
+    // It was over before.
+    if (refusal.signedOut) return;
+    toast(`Logout failed on the node (${refusal.code}). The session expires within 15 minutes; until then, anyone who opens this page in this browser can use it.`);
+  }
+}
+
+/** The field that searches the keys below the open folder, from any page. */
+function searchField() {
+  const input = h("input", { type: "search", id: "search", "aria-label": "Search keys", "aria-keyshortcuts": "/", spellcheck: "false", autocapitalize: "none", autocomplete: "off" });
+  let place = {};
+  let timer = 0;
+  const go = () => {
+    clearTimeout(timer);
+    const wanted = hash({ prefix: place.prefix, glob: input.value });
+    // One search is one step of the browser's history.
+    if (place.glob) location.replace(wanted);
+    else if (input.value !== "") location.hash = wanted;
+  };
+  input.addEventListener("input", () => {
+    clearTimeout(timer);
+    timer = setTimeout(go, TYPING_MS);
+  });
+  input.addEventListener("keydown", (event) => {
+    if (event.key === "Enter") go();
+    if (event.key === "ArrowDown") document.querySelector("main .key-link")?.focus();
+  });
+  function follow(name, parameters) {
+    place = name === "keys" ? { prefix: parameters.get("prefix"), glob: parameters.get("glob") } : {};
+    input.placeholder = place.prefix ? `Search in ${visible(place.prefix)}` : "Search keys";
+    if (document.activeElement === input) return;
+    clearTimeout(timer);
+    input.value = place.glob ?? "";
+  }
+  return { node: h("div", { class: "search", role: "search" }, icon("search"), input, h("kbd", { "aria-hidden": "true" }, "/")), follow };
+}
+
+addEventListener("keydown", (event) => {
+  const isTaken = event.ctrlKey || event.metaKey || event.target.closest?.("input, textarea, select, dialog");
+  if (event.key !== "/" || isTaken) return;
+  event.preventDefault();
+  document.getElementById("search")?.select();
+  document.getElementById("search")?.focus();
+});
+
+/** The current notices about the node: kind, name, text, link. */
+function notices(page) {
+  const found = [];
+  const { status } = live;
+  const link = (address, name) => {
+    const href = address && consoleAt(address, location.hash);
+    return href && h("a", { href }, `Open the console of ${visible(name)}`);
+  };
+  if (live.state === "away") {
+    const { unreachable = true, code, title } = live.refusal ?? {};
+    const text = unreachable ? "This node does not answer." : `This node rejects the status stream (${code}, ${title}).`;
+    return [["bad", "away", `${text} The page retries automatically and shows old data.`, link(live.otherConsole?.address, live.otherConsole?.name)]];
+  }
+  if (status === null || live.state === "forbidden") return found;
+  if (isLeaderless(status)) {
+    const silent = silentText(status) ? `${silentText(status)} Check these nodes and the network.` : "This node hears from no majority.";
+    const reason = status.reason === "awaiting_leader" ? "" : `: ${reasonText(status.reason)}`;
+    found.push(["bad", "no-quorum", `No leader${reason}. ${silent} Changes are impossible until a majority of the voters is back; acknowledged writes are not lost.`]);
+  } else if (!status.ready) {
+    found.push(["bad", "not-ready", `${withheld(status)}: ${reasonText(status.reason)}.`]);
+  }
+  if (status.maintenanceMode) found.push(["warn", "maintenance", "Maintenance mode is on: all nodes reject writes."]);
+  if (status.draining) found.push(["warn", "draining", "This node is drained: load balancers send it no clients, and it does not become leader."]);
+  // The files are on this node, and only the leader restores.
+  if (page === "backups" && status.clustered && status.role !== "ROLE_LEADER" && leaderOf(status)) {
+    const text = `Only the leader, ${visible(status.leader.name)}, restores backups. To restore one of this node, download it and upload it there, or make this node the leader.`;
+    found.push(["note", "restore-at-leader", text, link(live.leaderAdminAddress, status.leader.name)]);
+  }
+  return found;
+}
+
+/** Builds the frame for these pages. `enter` tells it the open page, and `draw` shows the state of the node. */
+export function frame(pages) {
+  const links = pages.map(({ name, title }) => h("a", { href: `#/${name}`, id: `nav-${name}` }, icon(name), title));
+  const groups = [...new Set(pages.map((page) => page.group))].map((group) =>
+    h("div", { class: "nav-group" }, group && h("p", {}, group), links.filter((_, at) => pages[at].group === group)),
+  );
+  const showPages = (isShown) => opener.setAttribute("aria-expanded", String(isShown));
+  const togglePages = () => {
+    showPages(opener.ariaExpanded !== "true");
+    nav.querySelector("[aria-current]")?.focus();
+  };
+  const opener = h("button", { type: "button", class: "icon-button", id: "nav-open", "aria-label": "Pages", "aria-expanded": "false", onclick: togglePages }, icon("menu"));
+  const nav = h(
+    "nav",
+    { class: "side", "aria-label": "Pages", onclick: () => showPages(false), onkeydown: (event) => event.key === "Escape" && showPages(false) },
+    groups,
+    h("p", { class: "side-foot" }, "Node ", h("span", { class: "node-name" }, visible(session.nodeName))),
+  );
+  const pulse = h("a", { id: "pulse", href: mayAnywhere("inspect") ? "#/overview" : undefined });
+  const search = searchField();
+  const user = menu(
+    `User ${visible(session.user)}`,
+    () => [
+      [document.documentElement.dataset.theme === "dark" ? "Light theme" : "Dark theme", switchTheme, { id: "theme" }],
+      session.loggedIn && ["Log out", leave, { id: "logout" }],
+    ],
+    { id: "user", face: [icon("access"), h("span", { class: "user-name" }, visible(session.user))] },
+  );
+  const banners = h("div", { class: "banners", id: "banners", role: "region", "aria-label": "State of the node" });
+  const main = h("main", { id: "main", tabindex: "-1" });
+  const skip = (event) => {
+    event.preventDefault();
+    main.focus();
+  };
+  const element = h(
+    "div",
+    { class: "shell" },
+    h(
+      "header",
+      { class: "top" },
+      h("a", { class: "skip", href: "#main", onclick: skip }, "Skip to the content"),
+      opener,
+      h("div", { class: "brand" }, brandMark(24), h("span", { class: "brand-name" }, "Vaylix"), cluster.name && h("span", { id: "cluster-name" }, visible(cluster.name))),
+      mayAnywhere("read") && search.node,
+      pulse,
+      user,
+    ),
+    nav,
+    h("div", { class: "content" }, banners, main),
+  );
+  let current = "";
+  let shown = "";
+  let before = new Set();
+
+  function draw() {
+    const [text, kind] = pill();
+    pulse.className = `pill state ${kind}`;
+    setText(pulse, text);
+    main.classList.toggle("stale", isStale());
+    for (const [at, page] of pages.entries()) links[at].hidden = !isOpenTo(page) && current !== page.name;
+    const found = notices(current);
+    const signature = JSON.stringify([found, live.leaderAdminAddress, location.hash]);
+    if (signature === shown) return;
+    shown = signature;
+    fill(banners, found.map(([severity, name, notice, link]) => h("p", { class: `banner ${severity}`, "data-notice": name }, notice, link && [" ", link])));
+    for (const [, name, notice] of found) if (!before.has(name)) announce(notice);
+    const now = new Set(found.map(([, name]) => name));
+    if (before.has("away") && !now.has("away")) announce("The node answers again.");
+    before = now;
+  }
+
+  function enter({ name, title }, parameters) {
+    current = name;
+    main.dataset.page = name;
+    markCurrent(links, `nav-${name}`);
+    document.title = `${title} · ${visible(cluster.name || session.nodeName) || "Vaylix"}`;
+    search.follow(name, parameters);
+    draw();
+  }
+
+  return { element, main, draw, enter };
+}

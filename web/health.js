@@ -1,0 +1,136 @@
+// What the status of a node says about its cluster, in words.
+
+import { many, span, visible, whole } from "./format.js";
+import { isStale, live } from "./live.js";
+import { session } from "./session.js";
+
+/** A member without contact for longer counts as unreachable. */
+const SILENCE_MS_MAX = 1000;
+/** A member that is behind by more entries is catching up. */
+const LAG_ENTRIES_MAX = 10_000;
+/** A warning is shown when a smaller part of the disk is free. */
+const FREE_PART_MIN = 0.05;
+/** A warning is shown when a certificate has fewer days left. */
+const CERTIFICATE_DAYS_MIN = 14;
+
+const REASONS = {
+  awaiting_leader: "no leader is known",
+  election_in_progress: "a leader is being elected",
+  replication_stale: "no contact with the leader for too long",
+  removed: "removed from the cluster: stop it",
+  state_diverged: "state diverged; repairing from the leader",
+  disk_failing: "the disk fails",
+  disk_full: "the disk is full",
+  data_directory_gone: "the data directory is gone",
+};
+
+/** Whether the node knows no reachable leader. */
+export const isLeaderless = (status) =>
+  !status.ready && ["awaiting_leader", "election_in_progress", "replication_stale", "removed"].includes(status.reason);
+
+/** The leader, as far as this node knows. */
+export const leaderOf = (status) => (isLeaderless(status) ? undefined : status.leader);
+
+/** The reason why a node is not ready, as text. */
+export const reasonText = (reason) => REASONS[reason] ?? (reason ?? "").replaceAll("_", " ");
+
+/** The members as this node knows them. */
+export const memberRows = (status) => (status?.members ?? []).map((member) => ({ ...member, own: member.nodeId === session.nodeId }));
+
+/** The consequence of a node that is not ready. */
+export const withheld = (status) => (/^disk_/.test(status.reason) ? "This node rejects writes" : "This node serves no clients");
+
+const isBehind = (member) => Number(member.lagEntries ?? 0) > LAG_ENTRIES_MAX;
+
+/** The state of a member, as far as this node knows: its text and its kind. */
+export function memberState(member, status) {
+  const unknown = ["Not known", "plain"];
+  if (isStale()) return unknown;
+  if (member.own) return status.ready ? ["Healthy", "good"] : ["Not ready", "bad"];
+  if (Number(member.silenceMs ?? 0) > SILENCE_MS_MAX) return [`Unreachable for ${span(member.silenceMs)}`, "bad"];
+  if (isLeaderless(status)) return member.silenceMs === undefined ? unknown : ["Reachable", "good"];
+  if (isBehind(member)) return ["Catching up", "warn"];
+  // A new leader has not heard from it yet, or a leader of an earlier release does not tell.
+  return member.leader || member.matchIndex !== undefined ? ["Healthy", "good"] : unknown;
+}
+
+/** The role of a member: its text and its kind. */
+export function memberRole(member, status) {
+  if (member.leader) return isLeaderless(status) ? ["Last leader", "plain"] : ["Leader", "accent"];
+  return [member.voter ? "Follower" : "Learner", "plain"];
+}
+
+/** How far a member is behind. */
+export function lagText(member, { lastIndex = 0, committedIndex = 0, appliedIndex = 0 }) {
+  if (member.lagEntries !== undefined) return many(member.lagEntries, "entry");
+  const unapplied = Math.max(Number(lastIndex), Number(committedIndex)) - Number(appliedIndex);
+  return member.own && !member.leader ? many(unapplied, "entry") : "–";
+}
+
+/** Whether the state of all members is known: a follower gets it from the leader, unless that runs an earlier release. */
+export const knowsAll = (status) =>
+  !status.clustered || status.role === "ROLE_LEADER" || (status.members ?? []).every((member) => member.leader || member.silenceMs !== undefined);
+
+/** How many more voters may fail; an upper bound if the state of some is not known. */
+export const tolerance = (status) => `${knowsAll(status) ? "" : "up to "}${whole(status.failureTolerance)}`;
+
+const named = (members) => new Intl.ListFormat("en").format(members.map((member) => visible(member.name)));
+
+export const membersIn = (kind, status) => memberRows(status).filter((member) => memberState(member, status)[1] === kind);
+
+const unreachable = (status) => membersIn("bad", status).filter((member) => !member.own);
+
+/** Which members do not answer, for a sentence of its own; empty without one. */
+export function silentText(status) {
+  const silent = unreachable(status);
+  return silent.length === 0 ? "" : `${named(silent)} ${silent.length === 1 ? "does" : "do"} not answer.`;
+}
+
+const certificateTrouble = (days) =>
+  days < 0 ? "The certificate of this node has expired" : days < CERTIFICATE_DAYS_MIN && `The certificate of this node has ${many(days, "day")} left`;
+
+/** Problems that do not stop the node, the worst first. */
+function troubles(status) {
+  const behind = membersIn("warn", status);
+  const findings = Number(status.lastVerification?.findingCount ?? 0);
+  const { certificate } = status;
+  const free = Number(live.figures?.diskFreeBytes ?? 0) / Number(live.figures?.diskTotalBytes ?? 0);
+  return [
+    silentText(status).slice(0, -1),
+    findings > 0 && `The last verification of the disk has ${many(findings, "finding")}`,
+    free < FREE_PART_MIN && "The disk of this node is almost full",
+    certificate && certificateTrouble(Number(certificate.daysRemaining ?? 0)),
+    behind.length > 0 && `${named(behind)} ${behind.length === 1 ? "is" : "are"} catching up`,
+    status.maintenanceMode && "Maintenance mode is on",
+    status.draining && "This node is drained",
+  ].filter(Boolean);
+}
+
+/** The summary: its kind, a few words, and the details. `more` are further problems. */
+export function verdict(status, more) {
+  if (isStale()) return ["plain", "Not known", "This node does not answer. What follows is old."];
+  if (!status.ready) return ["bad", isLeaderless(status) ? "No leader" : withheld(status), silentText(status) || "See above."];
+  const [worst, ...others] = [...troubles(status), ...more];
+  const spare = Number(status.failureTolerance ?? 0);
+  const rest = !status.clustered
+    ? "Single node: there is no failover."
+    : knowsAll(status)
+      ? `${worst ? "" : `All ${many(status.members?.length, "member")} answer. `}${spare === 0 ? "One more failure stops writes." : `The cluster can lose ${many(spare, "node")}.`}`
+      : `The leader, ${visible(status.leader?.name)}, knows the state of the other members.`;
+  const well = knowsAll(status) ? "All is well" : "This node is well";
+  return [worst ? "warn" : "good", worst ?? well, [...others.map((other) => `${other}.`), rest].join(" ")];
+}
+
+/** The health in two or three words, and its kind. */
+export function pill() {
+  const { state, status } = live;
+  if (state === "away") return [`Disconnected for ${span(Date.now() - live.awaySince)}`, "bad"];
+  if (isStale()) return [`Silent for ${span(Date.now() - live.heardAt)}`, "bad"];
+  if (state === "resting") return ["Paused", "plain"];
+  if (state === "forbidden") return live.isReady ? ["Ready", "good"] : ["Not ready", "bad"];
+  if (state === "connecting" || status === null) return ["Connecting …", "plain"];
+  if (!status.ready) return [isLeaderless(status) ? "No leader" : "Not ready", "bad"];
+  const [down, good, all] = [unreachable(status), membersIn("good", status).length, status.members.length];
+  if (down.length > 0) return [`${down.length === 1 ? named(down) : many(down.length, "node")} down`, "warn"];
+  return [all > 1 && knowsAll(status) ? `${good}/${all} healthy` : "Healthy", troubles(status).length > 0 ? "warn" : "good"];
+}

@@ -1,0 +1,103 @@
+// The dialogs that create, rename, expire and delete a key.
+
+import { path, post, put, query, Refusal, remove } from "./api.js";
+import { h } from "./dom.js";
+import { editor } from "./editor.js";
+import { parseSpan, toBase64, visible } from "./format.js";
+import { jsonDoubt, messageInputs, review } from "./key-edit.js";
+import { folderOf, hash, hasHistory, ifUnchanged, invalid, readKey } from "./key-store.js";
+import { confirm, field, formDialog, mono, textInput, toast } from "./parts.js";
+
+const EXPIRY_HINT = "Like 90 s, 15 minutes, 1 d 12 h or 2030-12-31 18:00; empty for never";
+
+/** The milliseconds of a duration in a field; empty is none. */
+export function spanOf(text) {
+  const ms = text.trim() === "" ? 0 : parseSpan(text);
+  if (ms > 0 || text.trim() === "") return ms;
+  throw invalid(`"${text}" is not a duration, nor a time in the future`, "Write a duration like 90 s, 15 minutes or 1 d 12 h, or a time like 2030-12-31 18:00.");
+}
+
+function exists(key) {
+  const link = { href: hash({ prefix: folderOf(key), key }), text: "Open the existing key" };
+  return new Refusal({ status: 409, code: "SRV-030", title: "This key exists", advice: "Nothing was written. Choose another name, or edit the existing key.", link });
+}
+
+const keyInput = (label, value) => ({ name: "key", label, control: textInput({ id: "new-key", class: "mono", value, required: true, autofocus: true }) });
+
+const open = (key) => location.assign(hash({ prefix: folderOf(key), key }));
+
+/** The dialog begins with this name and this text. */
+export function newKey(name, text = "") {
+  const { node, area } = editor(text, name);
+  const dialog = formDialog({
+    title: "New key",
+    kind: "wide",
+    label: "Create",
+    inputs: [keyInput("Key", name), { name: "value", label: "Value", control: area, node }, { name: "ttl", label: "Expires after", control: textInput(), hint: EXPIRY_HINT }],
+    check: ({ value }) => jsonDoubt(value),
+    async act({ key, value, ttl }) {
+      const body = { value: toBase64(new TextEncoder().encode(value)), expectedVersion: "0", ttlMs: String(spanOf(ttl)) };
+      await put(path`/v1/keys/${key}`, body).catch((refusal) => Promise.reject(refusal.field === "expected_version" ? exists(key) : refusal));
+    },
+    done(_answer, { key }) {
+      toast("Created");
+      open(key);
+    },
+  });
+  dialog.querySelector("#new-key").setSelectionRange(name.length, name.length);
+}
+
+export function rename(from, entry) {
+  formDialog({
+    title: "Rename",
+    label: "Rename",
+    intro: entry.secret ? "The value is masked under the new name only if that matches a secret pattern too." : "Clients that read the old name find no key afterwards.",
+    inputs: [keyInput("New name", from)],
+    async act({ key }) {
+      const conditions = [{ key, exists: false }, { key: from, modifiedRevision: entry.modifiedRevision ?? "0" }];
+      // biome-ignore lint/suspicious/noThenProperty: the name of the branch in the API
+      const answer = await post("/v1/txn", { if: conditions, then: [{ rename: from, to: key }], else: [{ exists: key }] });
+      if (answer.succeeded) return;
+      throw answer.results[0].found ? exists(key) : new Refusal({ status: 409, code: "SRV-030", title: "Changed Meanwhile", advice: "Nothing was changed. Look at the key, then decide again." });
+    },
+    done: (_answer, { key }) => open(key),
+  });
+}
+
+export function setExpiry(key, now, done) {
+  formDialog({
+    title: "Expiry",
+    intro: `Of ${visible(key)}. Now: ${now}.`,
+    label: "Set",
+    inputs: [{ name: "ttl", label: "Expires after", control: textInput({ id: "expiry-span", autofocus: true }), hint: EXPIRY_HINT }],
+    act: ({ ttl }) => put(path`/v1/keys/${key}/expiry`, { ttlMs: String(spanOf(ttl)) }),
+    done,
+  });
+}
+
+export function drop(key, entry, done) {
+  const [message] = entry.lease ? [] : messageInputs(key);
+  message?.control.removeAttribute("autofocus");
+  const outcome = entry.lease
+    ? ` belongs to lease ${entry.lease}. Deleting it breaks the lock: its holder loses it, and the next client that waits gets it.`
+    : ` will be deleted. ${hasHistory(key) ? "Its history can bring it back." : "It has no history, so this cannot be undone."}`;
+  confirm({
+    title: entry.lease ? "Break this lock?" : "Delete this key?",
+    text: [h("p", {}, mono(key), outcome), message && field(message.label, message.control)],
+    label: entry.lease ? "Break the lock" : "Delete",
+    act: () => ifUnchanged(key, entry, (condition) => remove(query(path`/v1/keys/${key}`, { ...condition, message: message?.control.value }))),
+    done,
+  });
+}
+
+/** Asks whether to turn the `true` of a row into `false`, or the other way. */
+export async function flip({ key, preview }, saved) {
+  try {
+    const based = await readKey(key);
+    // The row was out of date.
+    if (based?.text !== preview) return saved();
+    review({ key, based, value: new TextEncoder().encode(String(preview !== "true")), keepTtl: true, saved });
+  } catch (refusal) {
+    toast(`${refusal.code} ${refusal.title}. ${refusal.advice}`);
+  }
+}

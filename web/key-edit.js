@@ -1,0 +1,188 @@
+// Editing a value: the form, the review before saving, and both sides of a conflict.
+
+import { path, put } from "./api.js";
+import { comparable, compareLines, difference } from "./diff.js";
+import { fill, h } from "./dom.js";
+import { editor } from "./editor.js";
+import { asText, fromBase64, fromHex, jsonTokens, prettyJson, toBase64, toHex, whole } from "./format.js";
+import { hasHistory, ifUnchanged, invalid } from "./key-store.js";
+import { button, checkbox, dialogActions, doubt, field, formDialog, mono, problem, textInput, toast } from "./parts.js";
+import { onSession, session } from "./session.js";
+
+/** What was being written when the page was left or the session ended: by key. Forgotten with the page, which warns of that. */
+export const drafts = new Map();
+/** Whose they are. */
+let author = null;
+
+onSession(() => {
+  const { user, ended } = session;
+  // They are kept only for the same user whose session expired: not after a logout, and not for another user.
+  if (user === null ? ended === null : user !== author) drafts.clear();
+  if (user !== null) author = user;
+});
+
+addEventListener("beforeunload", (event) => {
+  const isTyping = [...document.querySelectorAll("dialog textarea")].some((area) => area.value !== "");
+  if (isTyping || [...drafts.values()].some((draft) => draft.isTyped)) event.preventDefault();
+});
+
+const encode = (text) => new TextEncoder().encode(text);
+
+/**
+ * How a value is edited without changing what is not touched: the `text` of the field, `save` for the bytes of such a text, and
+ * a `hint`. A text field knows one end of a line, LF, and has it in place of every other.
+ */
+function layoutOf(data) {
+  const text = asText(data);
+  const crlf = text?.replaceAll("\r\n", "\n");
+  if (text === null || (text.includes("\r") && text !== crlf.replaceAll("\n", "\r\n")) || crlf.includes("\r")) {
+    return { text: toHex(data), save: fromHex, hint: "Bytes, as pairs of hexadecimal digits.", isHex: true };
+  }
+  if (text !== crlf) return { text: crlf, save: (typed) => encode(typed.replaceAll("\n", "\r\n")), hint: "Its CR LF line endings are kept." };
+  const line = text.trimEnd();
+  const indented = line.includes("\n") ? null : prettyJson(line);
+  if (indented === null) return { text, save: encode };
+  const space = jsonTokens(line).join("") === line ? "" : " ";
+  const joined = (typed) => jsonTokens(typed).map((token) => (token === "," || token === ":" ? token + space : token)).join("") + text.slice(line.length);
+  return { text: indented, save: (typed) => (typed === indented ? data : encode(jsonError(typed) ? typed : joined(typed))), hint: "It is saved on one line, as it was." };
+}
+
+/** What is wrong with a text as JSON; null when it is JSON. */
+function jsonError(text) {
+  try {
+    JSON.parse(text);
+    return null;
+  } catch (error) {
+    return error.message;
+  }
+}
+
+/**
+ * The doubt about a text that is probably meant as JSON and is none; null without one. It is meant so if `before` was JSON; numbers do not
+ * count. Without a value before, if it begins like a document.
+ */
+export function jsonDoubt(text, before) {
+  const isMeant = before ? /^\s*["[{tfn]/.test(before) && jsonError(before) === null : /^\s*[[{]/.test(text);
+  const error = isMeant ? jsonError(text) : null;
+  return error && [before ? "The value was valid JSON and is no longer. Nothing was saved." : "This is not valid JSON. Nothing was saved.", error];
+}
+
+/** The input of a dialog for the reason of a change. */
+export const messageInput = () => ({ name: "message", label: "Message (optional)", control: textInput({ id: "message", maxlength: "300", autofocus: true }), hint: "The history keeps it with your name." });
+
+/** The same in a list, which is empty if the key has no history. */
+export const messageInputs = (key) => (hasHistory(key) ? [messageInput()] : []);
+
+/** Shows the difference, and writes `value` over the entry `based`. Without `conflict`, the dialog shows that refusal too. */
+export function review({ key, based, value, keepTtl, saved, conflict }) {
+  const isNew = Number(based.version) === 0;
+  const node = formDialog({
+    title: isNew ? "Create this key?" : "Save this change?",
+    kind: "wide",
+    label: "Save",
+    intro: [h("p", {}, mono(key)), difference(isNew ? null : fromBase64(based.value), value)],
+    inputs: messageInputs(key),
+    async act({ message }) {
+      const wanted = { value: toBase64(value), keepTtl, message: message || undefined };
+      try {
+        await ifUnchanged(key, based, (condition) => put(path`/v1/keys/${key}`, { ...wanted, ...condition }));
+        return null;
+      } catch (refusal) {
+        if (refusal.status === 409 && conflict) return refusal;
+        throw refusal;
+      }
+    },
+    done(refusal) {
+      if (refusal !== null) return conflict(refusal);
+      toast("Saved");
+      saved();
+    },
+  });
+  node.querySelector("[type=submit]").id = "key-save";
+  if (!hasHistory(key)) node.querySelector("#key-save").focus();
+}
+
+/** Begins a draft on an entry. */
+export function beginDraft(key, entry) {
+  const layout = layoutOf(fromBase64(entry.value));
+  drafts.set(key, { text: layout.text, layout, based: entry, isTyped: false });
+}
+
+/** The form for the draft of a key. `expires`: the key has an expiry. */
+export function editForm(key, { expires, ended, conflict }) {
+  const draft = drafts.get(key);
+  const { layout, based } = draft;
+  const { node, area } = editor(draft.text, key, { id: "key-text" });
+  area.addEventListener("input", () => Object.assign(draft, { text: area.value, isTyped: true }));
+  const keep = checkbox("Keep the expiry", true);
+  const trouble = h("div", {});
+  const end = () => {
+    drafts.delete(key);
+    ended();
+  };
+  function format() {
+    const indented = prettyJson(area.value);
+    fill(trouble, indented === null && problem(invalid(jsonError(area.value) ?? "it is no object or array", "Only JSON documents can be formatted.")));
+    area.focus();
+    if (indented === null) return;
+    area.value = indented;
+    area.dispatchEvent(new Event("input"));
+  }
+  function send(isSure) {
+    const value = layout.save(area.value);
+    if (value === null) return fill(trouble, problem(invalid("these are not pairs of hexadecimal digits")));
+    if (Number(based.version) !== 0 && toBase64(value) === (based.value ?? "") && keep.box.checked) {
+      toast("Nothing to save: the value is the same");
+      return end();
+    }
+    const found = isSure || layout.isHex ? null : jsonDoubt(area.value, asText(fromBase64(based.value)));
+    fill(trouble, found && doubt(...found, "Save anyway", () => send(true)));
+    if (found !== null) return area.focus();
+    review({ key, based, value, keepTtl: keep.box.checked && Number(based.version) !== 0, saved: end, conflict });
+  }
+  const onsubmit = (event) => {
+    event.preventDefault();
+    send(false);
+  };
+  return h(
+    "form",
+    { onsubmit },
+    field("Value", area, `${layout.hint ?? ""} Ctrl+Enter shows the difference.`, node),
+    expires && keep.node,
+    trouble,
+    dialogActions(
+      !layout.isHex && button("Format", format, { id: "key-format", kind: "apart" }),
+      button("Cancel", end, { id: "key-cancel" }),
+      h("button", { type: "submit", class: "button primary", id: "key-review" }, "Review and save"),
+    ),
+  );
+}
+
+/** Another client has changed the key to `theirs`, or deleted it: both values, and the choices. Each calls `decided`. */
+export function conflictView(key, theirs, decided) {
+  const draft = drafts.get(key);
+  const rows = compareLines(...comparable(draft.layout.save(draft.text) ?? encode(draft.text), theirs && fromBase64(theirs.value)));
+  const side = (title, id, own) => {
+    const lines = rows.filter(([tag]) => tag === "span" || tag === own).map(([tag, line]) => (tag === own ? h("mark", {}, `${line}\n`) : `${line}\n`));
+    return h("section", { "aria-label": title }, h("h3", {}, title), h("pre", { class: "value", id, tabindex: "0" }, lines));
+  };
+  const since = theirs && theirs.createdRevision === draft.based.createdRevision ? `it is at version ${whole(theirs.version)} now` : `the key has been ${theirs ? "written anew" : "deleted"} since`;
+  const again = () => {
+    Object.assign(draft, { based: theirs ?? { version: "0" }, isTyped: true });
+    decided();
+  };
+  const discard = () => {
+    drafts.delete(key);
+    decided();
+  };
+  return h(
+    "div",
+    { id: "key-conflict" },
+    h("p", { class: "banner warn", role: "alert" }, h("strong", {}, "Another client has changed this key. "), `You edited version ${whole(draft.based.version)}; ${since}. Your change was not written.`),
+    h("div", { class: "sides" }, side("Yours", "conflict-mine", "del"), side(theirs === null ? "Current: deleted" : "Current", "conflict-theirs", "ins")),
+    dialogActions(
+      button("Discard mine", discard, { id: "conflict-discard" }),
+      button(theirs === null ? "Edit mine, to create the key again" : "Edit mine on top of it", again, { kind: "primary", id: "conflict-again" }),
+    ),
+  );
+}

@@ -1,0 +1,250 @@
+// The open key: its value, its history, and what can be done with it.
+
+import { get, query } from "./api.js";
+import { fill, h, setText } from "./dom.js";
+import { viewer } from "./editor.js";
+import { asText, bytes, fromBase64, hexDump, many, moment, prettyJson, relative, toHex, visible, whole, zone } from "./format.js";
+import { historyView, undo } from "./history.js";
+import { icon } from "./icons.js";
+import { drop, newKey, rename, setExpiry } from "./key-dialogs.js";
+import { beginDraft, conflictView, drafts, editForm } from "./key-edit.js";
+import { folderOf, hash, hasHistory, isSameVersion, readKey } from "./key-store.js";
+import { live } from "./live.js";
+import { menu } from "./menu.js";
+import { badge, button, choices, copy, empty, facts, failed, hasFocus, loading, markCurrent, redraw, tabs, toast, when } from "./parts.js";
+import { lookAgain, may, mayOn, mayScan } from "./session.js";
+
+/** A dump shows this much at first. */
+const DUMP_BYTES = 16_384;
+/** And a text this much: browsers take seconds to lay out a million lines. */
+const TEXT_LENGTH = 50_000;
+/** What fits into a request: its body has at most 1 MiB, and base64 takes four bytes for three. */
+const VALUE_BYTES_MAX = 780_000;
+/** How often the page looks whether an open key has changed, beside the watch. */
+const LOOK_EVERY_MS = 3000;
+
+/** A value as `json`, `text` or `hex`; of a long one at first the beginning. */
+function valueView(key, data, view, isWhole = false) {
+  if (data.length === 0) return h("p", { class: "muted" }, "The value is empty.");
+  const text = view === "hex" ? null : view === "json" ? prettyJson(asText(data)) : asText(data);
+  const [limit, length, unit] = text === null ? [DUMP_BYTES, data.length, "byte"] : [TEXT_LENGTH, text.length, "character"];
+  const end = isWhole ? length : limit;
+  const node = h("div", {}, text === null ? viewer(hexDump(data, end), "", { id: "key-value", class: "value dump" }) : viewer(text.slice(0, end), key, { id: "key-value" }));
+  const showAll = () => {
+    fill(node, valueView(key, data, view, true));
+    node.querySelector("pre").focus({ preventScroll: true });
+  };
+  if (end < length) node.append(h("p", { class: "more hint" }, `The first ${whole(limit)} of ${many(length, unit)}. `, button("Show all of it", showAll, { kind: "quiet", id: "key-all" })));
+  return node;
+}
+
+/** `place` is the list that it is open in; `changed` hears of changes that the user has made. */
+export function keyPanel(root, key, place, changed) {
+  /** Undefined before it is loaded, and null if there is no such key. */
+  let entry;
+  let [view, isRevealed, isDisposed, history] = [null, false, false, null];
+  let [loads, appliedThen] = [0, undefined];
+  const close = () => location.assign(hash(place));
+  const [left, author, marks] = [h("span"), h("span"), h("span", { class: "actions" })];
+  const [news, body, past] = [h("div", { role: "status" }), h("div"), h("div")];
+  const views = tabs("Key", [["key-tab-value", "Value", hash({ ...place, key })], ["key-tab-history", "History", hash({ ...place, tab: "history", key })]]);
+  fill(
+    root,
+    h(
+      "div",
+      { class: "pane-head" },
+      h("h2", { class: "mono", tabindex: "-1" }, h("span", { class: "muted" }, visible(folderOf(key))), visible(key.slice(folderOf(key).length)), key === "" && "(empty)"),
+      marks,
+      menu("Actions for this key", actions, { id: "key-menu" }),
+      h("button", { type: "button", class: "icon-button", id: "key-close", "aria-label": "Close the key", onclick: close }, icon("close")),
+    ),
+    views,
+    h("div", { class: "pane-body" }, news, body, past),
+  );
+
+  const isMasked = () => entry.isMasked;
+  const lifetime = () => (entry.lease ? `with lease ${entry.lease}` : entry.expiresAtMs ? `${relative(entry.expiresAtMs)} (${moment(entry.expiresAtMs)} ${zone()})` : "never");
+
+  function after() {
+    changed();
+    history?.reload();
+    return load();
+  }
+
+  function actions() {
+    const mayChange = entry && mayOn("write", key);
+    const isPlain = mayChange && !entry.lease;
+    const deleted = () => {
+      drafts.delete(key);
+      toast("Deleted");
+      if (hasHistory(key) && !entry.lease) return after();
+      changed();
+      close();
+    };
+    return [
+      ["Copy the name", () => copy(key)],
+      isPlain && entry.text !== undefined && !entry.secret && !entry.text.includes("\r") && ["Duplicate", () => newKey(key, entry.text)],
+      isPlain && ["Rename", () => rename(key, entry)],
+      isPlain && ["Set the expiry", () => setExpiry(key, lifetime(), after), { id: "key-expiry" }],
+      mayChange && ["Delete", () => drop(key, entry, deleted), { id: "key-delete" }],
+    ];
+  }
+
+  /** Replaces the body. The focus stays on the element of the same id, or else goes to the main button. */
+  function show(content) {
+    const held = hasFocus(body) || document.activeElement === document.body ? document.activeElement.id : null;
+    fill(body, content);
+    if (held !== null && loads > 1) ((held && body.querySelector(`#${held}`)) || body.querySelector(".primary:enabled") || root.querySelector("h2"))?.focus({ preventScroll: true });
+  }
+
+  async function load() {
+    const own = ++loads;
+    if (entry === undefined) fill(body, loading("Loading the value"));
+    // The user has seen the value of a draft.
+    isRevealed ||= drafts.has(key);
+    try {
+      const [found, row] = await Promise.all([readKey(key, isRevealed), summary()]);
+      if (isDisposed || own !== loads) return;
+      entry = found && { ...found, isMasked: found.secret && !isRevealed };
+      fill(author, row?.changedAtMs ? [when(row.changedAtMs), row.changedBy && ` by ${visible(row.changedBy)}`] : null);
+      fill(news);
+      draw();
+    } catch (refusal) {
+      if (isDisposed || own !== loads) return;
+      entry = undefined;
+      show(failed(refusal, "read access to this key", "this value", load));
+    }
+  }
+
+  /** The row of the key in a list, which has no value; undefined without one. */
+  async function summary() {
+    if (!mayScan(key)) return undefined;
+    const { keys = [] } = await get(query("/v1/keys", { prefix: key, pageSize: 1, details: true }));
+    return keys.find((row) => (row.key ?? "") === key);
+  }
+
+  function draw() {
+    fill(marks, entry?.lease && badge("Lock", "accent"), entry?.secret && badge("Secret"));
+    const based = drafts.get(key)?.based;
+    if (based === undefined) return entry === null ? showMissing() : showValue();
+    if (entry === null ? Number(based.version) !== 0 : !isSameVersion(based, entry) || based.value !== entry.value) {
+      return show(conflictView(key, entry, draw));
+    }
+    fill(body, editForm(key, { expires: Boolean(entry?.expiresAtMs), ended: after, conflict: load }));
+    body.querySelector("#key-text").focus({ preventScroll: true });
+  }
+
+  function showMissing() {
+    const node = empty("This key does not exist", "It may have been deleted, or it has expired.");
+    show(node);
+    if (!hasHistory(key) || !mayOn("write", key)) return;
+    const offer = ({ changes: [last] = [] }) => last && node.append(button("Undo the deletion", () => undo({ undoRevision: last.revision, key }, after), { id: "key-undo" }));
+    // Without an answer the history tab offers the same.
+    get(query("/v1/history", { key, pageSize: 1, keysOnly: true })).then(offer, () => {});
+  }
+
+  async function reveal(isWanted) {
+    isRevealed = isWanted;
+    await load();
+  }
+
+  async function edit() {
+    if (isMasked()) await reveal(true);
+    if (!entry) return;
+    beginDraft(key, entry);
+    draw();
+  }
+
+  function showValue() {
+    const data = fromBase64(entry.value);
+    const text = asText(data);
+    const isJson = text !== null && prettyJson(text) !== null;
+    // A document of several lines has the layout that its author gave it.
+    const possible = { json: isJson, text: text !== null, hex: true };
+    if (!possible[view]) view = isJson && !text.trimEnd().includes("\n") ? "json" : text === null ? "hex" : "text";
+    const shown = h("div", {}, isMasked() ? h("p", { class: "value masked", id: "key-masked" }, "••••••••••••") : valueView(key, data, view));
+    const choose = (chosen) => {
+      view = chosen;
+      fill(shown, valueView(key, data, view));
+    };
+    const mayWrite = mayOn("write", key);
+    setText(left, lifetime());
+    show([
+      entry.lease &&
+        h("p", { class: "banner note", id: "key-lock" }, `This key is a lock, or another leased key: it ends when its client stops renewing lease ${entry.lease}. `, may("inspect") && h("a", { href: "#/locks" }, "Show its holder")),
+      h(
+        "div",
+        { class: "bar" },
+        !isMasked() && choices("View", [["json", "JSON", !isJson], ["text", "Text", text === null], ["hex", "Hex"]], view, choose),
+        h(
+          "div",
+          { class: "actions" },
+          entry.secret && button(isRevealed ? "Hide" : "Reveal", () => reveal(!isRevealed), { id: "key-reveal" }),
+          !isMasked() && button("Copy", () => copy(text ?? toHex(data)), { id: "key-copy" }),
+          mayWrite && !entry.lease && button("Edit", edit, { kind: "primary", id: "key-edit", disabled: data.length > VALUE_BYTES_MAX }),
+        ),
+      ),
+      shown,
+      isMasked() && h("p", { class: "hint" }, "The audit log records who reveals a secret."),
+      !mayWrite && h("p", { class: "hint", id: "key-read-only" }, "You may read this key, not change it."),
+      data.length > VALUE_BYTES_MAX && h("p", { class: "hint" }, `A value above ${whole(VALUE_BYTES_MAX)} bytes is not edited here.`),
+      facts([
+        author.hasChildNodes() && ["Changed", author],
+        ["Version", [h("span", { id: "key-version" }, whole(entry.version)), entry.modifiedRevision && h("span", { class: "muted" }, `, at revision ${entry.modifiedRevision}`)]],
+        !isMasked() && ["Size", bytes(data.length)],
+        ["Expires", left],
+      ]),
+    ]);
+  }
+
+  /** A changed value is shown at once, unless it is being edited: the edit rests on it. */
+  async function look() {
+    const before = entry;
+    if (before === undefined) return;
+    let found;
+    try {
+      found = (mayScan(key) ? await summary() : await readKey(key)) ?? null;
+    } catch (_refusal) {
+      // The frame tells of a node that is away, and the next look tries again.
+      return;
+    }
+    if (isDisposed || entry !== before) return;
+    if (found === null || entry === null ? found === entry : isSameVersion(found, entry)) {
+      if (entry !== null) entry.expiresAtMs = found.expiresAtMs;
+      return;
+    }
+    history?.reload();
+    if (!drafts.has(key)) return load();
+    const what = found === null ? "was deleted or has expired" : found.createdRevision === entry?.createdRevision ? `was changed: it is at version ${whole(found.version)} now` : "was changed: it was written anew";
+    redraw(news, h("p", { class: "banner warn", id: "key-changed" }, `This key ${what}. Saving shows both sides.`));
+  }
+
+  const timer = setInterval(() => {
+    const applied = live.state === "open" ? live.status?.appliedIndex : undefined;
+    if (document.hidden) return;
+    if (entry) setText(left, lifetime());
+    // A user who may not list the key would get its value each time.
+    if ((applied !== undefined && applied === appliedThen) || (!mayScan(key) && entry?.value?.length > TEXT_LENGTH)) return;
+    appliedThen = applied;
+    void look();
+  }, LOOK_EVERY_MS);
+
+  void load();
+  // An administrator may have granted it since the login.
+  if (!mayOn("write", key)) void lookAgain().then(() => !isDisposed && mayOn("write", key) && body.querySelector("#key-read-only") && draw());
+  return {
+    look,
+    reload: () => (entry === undefined ? load() : look()),
+    showTab(tab) {
+      const isHistory = tab === "history";
+      markCurrent(views.children, `key-tab-${isHistory ? "history" : "value"}`);
+      [body.hidden, past.hidden] = [isHistory, !isHistory];
+      if (isHistory) history ??= historyView(past, { key }, after);
+    },
+    dispose() {
+      isDisposed = true;
+      if (drafts.get(key)?.isTyped === false) drafts.delete(key);
+      clearInterval(timer);
+    },
+  };
+}

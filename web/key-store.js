@@ -1,0 +1,107 @@
+// How the pages name, read and guard keys.
+
+import { get, path, query, Refusal } from "./api.js";
+import { visible } from "./format.js";
+import { session } from "./session.js";
+import { listen } from "./stream.js";
+
+/** Each of these ends the name of a folder. */
+export const DELIMITERS = "/:";
+/** What the page reads of a whole folder: as many keys as one plan can change, and this many characters. */
+const FOLDER_KEYS_MAX = 10_000;
+const FOLDER_LENGTH_MAX = 32 << 20;
+
+/** The address of a list, or of a key in it. The key may be empty; the other parameters are then left out. */
+export function hash({ key, ...list }) {
+  const place = query("#/keys", list);
+  return key === undefined ? place : `${place}${place.includes("?") ? "&" : "?"}key=${encodeURIComponent(key)}`;
+}
+
+/** The folders that a text lies in or names, from the outermost. */
+export const foldersOf = (text) => [...text.matchAll(/[/:]/g)].map(({ index }) => text.slice(0, index + 1));
+
+export const folderOf = (key) => key.slice(0, Math.max(key.lastIndexOf("/"), key.lastIndexOf(":")) + 1);
+
+/** A key or a folder as it is shown below a prefix. */
+export const nameIn = (prefix, key) => visible(key.slice(folderOf(prefix).length) || key) || "(empty)";
+
+/** Where the keys are that the user may read, if not everywhere. */
+export const readable = () =>
+  session.rights
+    .filter((right) => right.permission === "read")
+    .map(({ pattern }) => ({ pattern, place: /^[^*?]*\*$/.test(pattern) ? { prefix: pattern.slice(0, -1) } : { glob: pattern } }));
+
+/** The refusal of an input that the page does not send. */
+export const invalid = (detail, advice) => new Refusal({ status: 400, code: "SRV-030", title: "Invalid Arguments", detail, advice, retry: "never" });
+
+/** The entry of a key, or null. A secret has its value only with `reveal`, which the node audits. */
+export async function readKey(key, reveal = false) {
+  try {
+    return (await get(query(path`/v1/keys/${key}`, { reveal }))).entry ?? {};
+  } catch (refusal) {
+    if (refusal.status === 404) return null;
+    throw refusal;
+  }
+}
+
+/** Whether two records of a key have one version of one life: after a deletion, versions begin at 1 again. */
+export const isSameVersion = (one, other) => one.version === other.version && one.createdRevision === other.createdRevision;
+
+/** Calls `send` with the condition that the key still has the value of the entry `seen`. Throws a 409 if it has not. */
+export async function ifUnchanged(key, seen, send) {
+  const byVersion = { expectedVersion: seen.version };
+  // The key is missing, or the cluster has no revisions yet.
+  if (seen.modifiedRevision === undefined) return send(byVersion);
+  try {
+    return await send({ expectedRevision: seen.modifiedRevision });
+  } catch (refusal) {
+    // SRV-104: the leader runs an earlier release. 409: perhaps only the expiry is new.
+    if (refusal.status !== 409 && refusal.code !== "SRV-104") throw refusal;
+    const now = await readKey(key, Boolean(seen.secret && seen.value));
+    if (now !== null && isSameVersion(now, seen) && now.lease === seen.lease && (seen.value === undefined || now.value === seen.value)) {
+      return send(refusal.status === 409 ? { expectedRevision: now.modifiedRevision } : byVersion);
+    }
+    // The page shows a conflict for this status.
+    throw Object.assign(refusal, { status: 409 });
+  }
+}
+
+let managed = [];
+
+/** Loads the managed prefixes that the user may know of. */
+export async function loadPrefixes() {
+  managed = (await get("/v1/prefixes")).prefixes ?? [];
+  return managed;
+}
+
+/** The settings that decide for a key: those of its longest managed prefix, as last loaded. */
+export const rulesOf = (key) => managed.findLast((one) => key.startsWith(one.prefix));
+
+export const hasHistory = (key) => Boolean(rulesOf(key)?.history);
+
+/** All keys below a prefix with their values, at one revision: the first state of a watch. Keys with a lease are left out. */
+export async function readFolder(prefix, reveal) {
+  const over = new AbortController();
+  const entries = [];
+  let [length, outcome] = [0, undefined];
+  const event = (name, data) => {
+    if (outcome !== undefined) return;
+    // A prefix with * or ? matches more than its own keys.
+    for (const entry of (data.keys ?? []).filter((one) => (one.key ?? "").startsWith(prefix) && !one.lease)) {
+      entries.push({ key: "", ...entry });
+      length += entry.value?.length ?? 0;
+    }
+    if (entries.length > FOLDER_KEYS_MAX || length > FOLDER_LENGTH_MAX) outcome = invalid(`${prefix} has more than 10,000 keys or 24 MiB`, "Choose a smaller folder, or use vaylixctl key export or key diff.");
+    else if (name === "end") outcome = new Refusal({ status: 503, title: "Refused", retry: "backoff", reads: true, ...data });
+    else if (name === "resync") entries.length = 0;
+    else if (name === "synced") outcome = entries;
+    if (outcome !== undefined) over.abort();
+  };
+  try {
+    await listen(query("/v1/watch", { pattern: `${prefix}*`, reveal: reveal || undefined }), { event, signal: over.signal });
+  } catch (refusal) {
+    outcome ??= refusal;
+  }
+  if (outcome === entries) return entries;
+  throw outcome ?? new Refusal({ status: 0, code: "TRN-013", title: "Transport I/O Failure", detail: "the answer is incomplete", reads: true });
+}
