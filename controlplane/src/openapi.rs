@@ -382,10 +382,14 @@ mod tests {
             parameters.iter().map(|parameter| parameter["name"].as_str().unwrap().to_owned()).collect()
         };
         assert_eq!(
-            names("/v1/keys", "get"),
-            ["after", "count", "glob", "pageSize", "pageToken", "prefix", "values"]
+            names("/v1/keys", "get").join(" "),
+            "after atRevision atTimeMs contains count delimiters details glob only pageSize pageToken prefix \
+             preview reveal skipGaps values"
         );
-        assert_eq!(names("/v1/keys/{key}", "delete"), ["key", "expectedRevision", "expectedVersion"]);
+        assert_eq!(
+            names("/v1/keys/{key}", "delete"),
+            ["key", "expectedRevision", "expectedVersion", "message"]
+        );
         assert_eq!(names("/v1/keys/{key}", "put"), ["key", "raw"]);
         assert_eq!(document["paths"]["/v1/login"]["post"]["security"], json!([]));
         assert_eq!(

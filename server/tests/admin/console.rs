@@ -382,7 +382,7 @@ fn audit_events_are_streamed_as_they_are_written() {
 fn event_streams_end_with_the_session_the_permission_or_the_server() {
     let mut server = Server::start(&[]).unwrap();
     create_user(&server, "al", "admin");
-    let paths = ["/v1/events", "/v1/audit/tail"];
+    let paths = ["/v1/events", "/v1/events/members", "/v1/audit/tail"];
     let end = |events: &mut Events| -> String {
         let reason: Value = serde_json::from_str(&events.await_event("end").unwrap()).unwrap();
         assert_eq!(events.next_event().unwrap(), None, "nothing follows");
@@ -394,12 +394,12 @@ fn event_streams_end_with_the_session_the_permission_or_the_server() {
     // A renewal ends nothing.
     assert_eq!(browser.call_api("POST", "/v1/session/renew", "").0, 200);
     assert_eq!(browser.call_api("POST", "/v1/logout", "").0, 200);
-    assert_eq!(streams.each_mut().map(end), ["SRV-007", "SRV-007"]);
+    assert_eq!(streams.each_mut().map(end), ["SRV-007"; 3]);
 
     let browser = Browser::log_in(&server, ("al", PASSWORD));
     let mut streams = paths.map(|path| browser.events(path));
     assert_eq!(call(&server, "DELETE", "/v1/users/al/roles/al", "").0, 200);
-    assert_eq!(streams.each_mut().map(end), ["SRV-017", "SRV-017"]);
+    assert_eq!(streams.each_mut().map(end), ["SRV-017"; 3]);
     for path in paths {
         assert_eq!(browser.send("GET", path, &[], "").status, 403, "{path}");
         assert_eq!(http::get(admin_address(&server), path).unwrap().status, 401, "{path}");
@@ -408,7 +408,7 @@ fn event_streams_end_with_the_session_the_permission_or_the_server() {
     let browser = Browser::log_in(&server, ADMIN);
     let mut streams = paths.map(|path| browser.events(path));
     server.signal("TERM").unwrap();
-    assert_eq!(streams.each_mut().map(end), ["SRV-005", "SRV-005"]);
+    assert_eq!(streams.each_mut().map(end), ["SRV-005"; 3]);
     assert!(server.wait().unwrap().success());
 }
 
