@@ -158,7 +158,7 @@ fn matches_filter(filter: &AuditFilter, event: &LoggedEvent) -> bool {
     let replaces_all =
         matches!(&*event.event_type, "clear" | "restore") && !event.details.contains_key("validate_only");
     let is_routine =
-        matches!(&*event.event_type, "auth" | "audit_read" | "slow_command") && event.status == "ok";
+        matches!((&*event.event_type, &*event.status), ("auth" | "audit_read", "ok") | ("slow_command", _));
     (filter.user.is_empty() || is_about(&filter.user))
         && (filter.key.is_empty() || replaces_all || event.details.iter().any(covers_key))
         && is(&filter.event_type, &event.event_type)

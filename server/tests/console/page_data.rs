@@ -72,7 +72,7 @@ fn the_overview_shows_the_archive_and_its_last_drill() {
     let folder = TempDir::new().unwrap();
     let (store, key) = (folder.path().join("store"), folder.path().join("key"));
     std::fs::create_dir(&store).unwrap();
-    std::fs::write(&key, "5a".repeat(32)).unwrap();
+    std::fs::write(&key, "7c1e94d0b35a68f2".repeat(4)).unwrap();
     std::fs::set_permissions(&key, Permissions::from_mode(0o600)).unwrap();
     let location = format!("file://{}", store.display());
     let node = SingleNode::logged_in(&["--archive", &location, "--archive-key-file", key.to_str().unwrap()]);
