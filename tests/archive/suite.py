@@ -1,7 +1,8 @@
-"""Loses every disk of a cluster under load and after faults, and rebuilds it from MinIO. `run` starts this."""
+"""Loses every disk of a cluster under load and after faults, and rebuilds it from MinIO. See `run`."""
 
 import contextlib
 import http.client
+import http.server
 import itertools
 import json
 import os
@@ -15,9 +16,10 @@ import time
 from pathlib import Path
 
 import vaylix
+
 from harness.measuring import THREE, UNLIMITED, script
 from harness.processes import attempt, environment, run, to_flags, wait_for
-from harness.servers import PASSWORD, USER, Server, Vaylix
+from harness.servers import LOOPBACK, PASSWORD, USER, Server, Vaylix
 
 HOME = Path.home()
 LOCATION = "s3://archive/of/tests"
@@ -49,6 +51,30 @@ class Minio(Server):
 
     def is_listening(self):
         return self.curl("") == http.client.OK
+
+
+class CredentialAgent(http.server.BaseHTTPRequestHandler):
+    """Stands for the agent of a container platform (GET) and for STS (POST)."""
+
+    def answer(self):
+        self.server.requests.append(self.command)
+        fields = {"AccessKeyId": ACCESS_KEY, "SecretAccessKey": SECRET_KEY, "Token": "", "SessionToken": ""}
+        fields["Expiration"] = "2999-01-01T00:00:00Z"
+        body = "".join(f"<{name}>{value}</{name}>" for name, value in fields.items())
+        for name in ("Credentials", "AssumeRoleWithWebIdentityResult", "Response"):
+            body = f"<{name}>{body}</{name}>"
+        self.send_response(http.client.OK)
+        self.end_headers()
+        self.wfile.write((json.dumps(fields) if self.command == "GET" else body).encode())
+
+    def do_GET(self):
+        self.answer()
+
+    def do_POST(self):
+        self.answer()
+
+    def log_message(self, *_):
+        pass
 
 
 class Writers:
@@ -140,7 +166,7 @@ def survive_faults(cluster, minio, writers):
     minio.wait_until_ready()
 
 
-def check_refusals(minio, store):
+def check_refusals(store):
     """With wrong credentials an empty node waits, and without any it does not start."""
     command = ["vaylix", *to_flags(data_dir=HOME / "refused", port=0, admin_port=0), *store]
     code, output = attempt(command, stderr=subprocess.STDOUT)
@@ -157,7 +183,33 @@ def check_refusals(minio, store):
     command = ["vaylix", "archive", "list", *untrusting]
     code, output = attempt(command, env=environment(**CREDENTIALS), stderr=subprocess.STDOUT)
     assert code == 1 and "certificate" in output, output
-    assert minio.is_listening()
+
+
+def check_credential_sources(store):
+    """Only the option makes the server ask for credentials, whatever the platform has set."""
+    agent = http.server.HTTPServer((LOOPBACK, 0), CredentialAgent)
+    threading.Thread(target=agent.serve_forever, daemon=True).start()
+    address, token = f"http://{LOOPBACK}:{agent.server_port}", HOME / "token"
+    token.write_text("token")
+    variables = environment(
+        AWS_CONTAINER_CREDENTIALS_FULL_URI=address,
+        AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE=str(token),
+        AWS_ENDPOINT_URL_STS=address,
+        AWS_WEB_IDENTITY_TOKEN_FILE=str(token),
+        AWS_ROLE_ARN="role",
+    )
+    for source, requests in ((None, []), ("container", ["GET"]), ("web-identity", ["POST"])):
+        agent.requests = []
+        command = [
+            "vaylix",
+            "archive",
+            "list",
+            *store,
+            *(["--archive-credentials", source] if source else []),
+        ]
+        code, output = attempt(command, env=variables, stderr=subprocess.STDOUT)
+        assert (code == 0, agent.requests) == (bool(source), requests), (source, output)
+    agent.shutdown()
 
 
 def scenario(cluster, minio, store):
@@ -180,7 +232,8 @@ def scenario(cluster, minio, store):
     print(f"all {len(flushed)} writes before the flush are there")
 
     # The first base of the new cluster has several parts. Its drill deletes what is old, there only.
-    old_id, new_id = before["header"]["clusterId"], wait_for("status", lambda: status(cluster))["header"]["clusterId"]
+    after = wait_for("a status", lambda: status(cluster))
+    old_id, new_id = (found["header"]["clusterId"] for found in (before, after))
     old_drills = [f"of/tests/{cluster_id}/drill/{1:020}" for cluster_id in (old_id, new_id)]
     assert [minio.curl(name, "--request", "PUT", "--data", "") for name in old_drills] == [200, 200]
     succeed(cluster, "archive", "drill")
@@ -202,7 +255,9 @@ def scenario(cluster, minio, store):
         assert all(bytes(db.get(key)) == value for key, value in large.items())
 
     plain = [b"telltale", large["large/0"][:16]]
-    for file in (file for file in minio.data_dir.rglob("*") if ".minio.sys" not in file.parts and file.is_file()):
+    stored = [file for file in (minio.data_dir / "archive").rglob("*") if file.is_file()]
+    assert any(file.name == "part.2" for file in stored), "no base has several parts"
+    for file in stored:
         assert not any(text in file.read_bytes() for text in plain), file
 
 
@@ -214,7 +269,8 @@ def main():
     (HOME / "key").write_text(secrets.token_hex(32))
     store = to_flags(archive=LOCATION, archive_key_file=HOME / "key", archive_ca_cert=AUTHORITY)
     store += to_flags(archive_endpoint=f"https://{minio.address}")
-    check_refusals(minio, store)
+    check_refusals(store)
+    check_credential_sources(store)
     cluster = Vaylix("vaylix", THREE, [*UNLIMITED, *store], admin=True)
     for node in cluster.nodes:
         node.variables = CREDENTIALS
