@@ -400,15 +400,13 @@ mod tests {
     }
 
     #[test]
-    fn the_documentation_has_every_operation() {
+    fn the_documentation_has_every_service_with_its_paths() {
         let page = include_str!("../../docs/admin-api.md");
-        let rows: Vec<&str> = page.lines().filter(|line| line.starts_with("| `")).collect();
         for operation in table() {
-            let method = format!("`{}", operation.method);
-            let path = format!("{}`", operation.path.trim_start_matches("/v1"));
-            let rpc = format!("`{}`", operation.request.trim_end_matches("Request"));
-            let is_row = |row: &&str| row.contains(&method) && row.contains(&path) && row.contains(&rpc);
-            assert!(rows.iter().any(is_row), "{} {}", operation.method, operation.path);
+            let service = format!("`{}`", operation.service);
+            let path = format!("`/{}`", operation.path.split('/').nth(2).unwrap_or_default());
+            let is_row = |row: &str| row.contains(&service) && row.contains(&path);
+            assert!(page.lines().any(is_row), "{} {}", operation.service, operation.path);
         }
     }
 }

@@ -26,7 +26,7 @@ pub(crate) fn document() -> &'static Value {
 fn build_document() -> Value {
     let descriptors = FileDescriptorSet::decode(DESCRIPTORS).unwrap_or_default();
     let mut schemas = Map::new();
-    let mut descriptions = HashMap::new();
+    let (mut descriptions, mut tags) = (HashMap::new(), Vec::new());
     for file in descriptors.file.iter().filter(|file| file.package() == PACKAGE.trim_matches('.')) {
         let comments = Comments::of(file);
         for (at, message) in (0..).zip(&file.message_type) {
@@ -36,6 +36,7 @@ fn build_document() -> Value {
             schemas.insert(names.name().to_owned(), comments.with(enumeration(names), &[ENUMS, at]));
         }
         for (service, methods) in (0..).zip(&file.service) {
+            tags.push(comments.with(json!({ "name": methods.name() }), &[SERVICES, service]));
             for (at, method) in (0..).zip(&methods.method) {
                 let input = method.input_type().trim_start_matches(PACKAGE).to_owned();
                 descriptions.insert(input, comments.at(&[SERVICES, service, METHODS, at]));
@@ -64,6 +65,7 @@ fn build_document() -> Value {
             "license": { "name": "Apache-2.0", "identifier": "Apache-2.0" },
         },
         "security": [{ "basic": [] }, { "bearer": [] }, { "cookie": [] }, { "cookie": [], "confirmation": [] }],
+        "tags": tags,
         "paths": paths,
         "components": {
             "schemas": schemas,

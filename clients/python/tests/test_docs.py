@@ -151,6 +151,12 @@ def test_the_manual(db: vaylix.Client, server: Cluster, capsys: pytest.CaptureFi
     assert shown["read_config"](db) == {"greeting": "", "workers": 8}
 
 
+def test_the_readme_of_the_repository(installed: Path, db: vaylix.Client, server: Cluster, tmp_path: Path) -> None:
+    db.set("shop/db/pool", 10)
+    (program,) = blocks(REPOSITORY / "README.md")
+    assert run(installed, program.replace("vaylix://vaylix:vaylix@127.0.0.1", server.url()), tmp_path) == "10\n"
+
+
 def test_the_first_steps(server: Cluster) -> None:
     """The lines at the prompt."""
     (session,) = re.findall(r"```pycon\n(.*?)```", MANUAL.read_text(), re.DOTALL)

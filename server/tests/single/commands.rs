@@ -22,7 +22,7 @@ Everything that a client can ask of a server. `vaylix-client` takes the commands
 
 | Column | |
 |---|---|
-| Needs | the permission of the user ([access.md](access.md)) on the keys that the command names or its pattern can match; on `*`: on all keys |
+| Needs | the permission of the user ([access.md](access.md)) on the keys that the command names or its pattern can match. All but `read` and `write` are needed on `*` |
 | Rules | `leader`: only the leader executes it, and clients find the leader. `maintenance`: allowed in maintenance mode. `multi`: can wait for `exec` |
 
 The examples of a section are one session. `…` stands for output that varies.
@@ -65,7 +65,8 @@ fn needs(needs: Needs) -> String {
             let names: Vec<_> = permissions.iter().map(|permission| format!("`{permission}`")).collect();
             names.join(", ")
         }
-        Needs::Everywhere(permission) => format!("`{permission}` on `*`"),
+        Needs::Everywhere(permission) if permission.is_about_keys() => format!("`{permission}` on `*`"),
+        Needs::Everywhere(permission) => format!("`{permission}`"),
     }
 }
 
@@ -104,7 +105,9 @@ fn page() -> String {
             };
             let usage = opcode.usage().replace('|', "\\|");
             writeln!(page, "| `{usage}` | {} | {needs} | {} |", example.does, rules(*opcode)).unwrap();
-            for line in example.lines {
+            // A command without arguments, whose answer varies or is `OK`, is its own example.
+            let is_plain = matches!(example.lines[..], [_, "<detail>" | "OK"]) && !usage.contains(['<', '[']);
+            for line in example.lines.into_iter().filter(|_| !is_plain || title == "Transactions") {
                 session += &shown(line);
                 session.push('\n');
             }

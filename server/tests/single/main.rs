@@ -25,6 +25,7 @@ mod manual;
 mod offline;
 mod piped;
 mod prompt;
+mod readme;
 mod recovery;
 mod secrets;
 mod seeds;
