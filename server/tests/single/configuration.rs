@@ -243,6 +243,9 @@ fn secrets_are_masked_until_they_are_revealed() {
     }
     desk.run("key export --prefix shop/").failed(2, "--skip-secrets");
     assert_eq!(desk.run("key export --prefix shop/ --skip-secrets").ok(), "host: db1\n");
+    desk.run("key export --prefix shop/ --skip-secrets --to git.yaml").ok();
+    desk.run("key diff git.yaml --prefix shop/ --prune").different();
+    desk.run("key apply git.yaml --prefix shop/ --prune --skip-secrets --yes").ok();
     assert_eq!(desk.run("key export --prefix shop/ --reveal").ok(), "host: db1\npassword: hunter2\n");
 
     assert!(desk.run("key forget shop/password --yes").ok().contains("warning: "));
@@ -250,6 +253,8 @@ fn secrets_are_masked_until_they_are_revealed() {
     assert!(history.contains("+ shop/password: (erased)") && !history.contains("hunter1"), "{history}");
     let first = revision.parse::<u64>().unwrap() - 1;
     desk.run(&format!("key rollback --prefix shop/ --to {first} --plan")).failed(1, "--force skips");
+    let forced = desk.run(&format!("key rollback --prefix shop/ --to {first} --plan --force")).ok();
+    assert!(forced.starts_with("! shop/password: (skipped)\n"), "{forced}");
     desk.run(&format!("key list --prefix shop/ --at {first}")).failed(1, "--skip-gaps");
     assert_eq!(desk.run(&format!("key export --prefix shop/ --at {first} --skip-gaps")).ok(), "host: db1\n");
 }

@@ -28,7 +28,7 @@ pub(super) async fn run(mut session: Session, choice: &Export, target: &Target<'
         }
         entries.retain(|_, entry| !entry.secret);
         print_status(&format!(
-            "warning: secrets are left out ({}); applying this export with --prune would delete them",
+            "warning: secrets are left out ({}); an apply with --prune needs --skip-secrets to keep them",
             keys(secret_count)
         ))?;
     }

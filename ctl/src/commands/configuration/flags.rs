@@ -179,6 +179,9 @@ pub(super) struct Pruning {
     /// The plan deletes the keys under the prefix that the files lack, except locks
     #[arg(long)]
     pub(super) prune: bool,
+    /// With --prune: the secrets that the files lack stay
+    #[arg(long, requires = "prune")]
+    pub(super) skip_secrets: bool,
 }
 
 /// Whether and how a plan is executed.

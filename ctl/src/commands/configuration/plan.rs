@@ -12,7 +12,7 @@ use crate::connection::Kind;
 use crate::error::Error;
 use crate::output::print_status;
 use crate::render::change::{Change, Style};
-use crate::render::keys;
+use crate::render::{escaped, keys};
 
 /// Runs an undo or a rollback. Its refusal names `--force` if that would help.
 pub(super) async fn take_back(
@@ -25,9 +25,7 @@ pub(super) async fn take_back(
     }
     let Err(error) = run(&mut session, request.clone(), execution).await else { return Ok(()) };
     let effect = match request.force || execution.expect.is_some() {
-        false if error.is(Code::PlanConflict) && request.undo_revision.is_some() => {
-            "overwrites later changes"
-        }
+        false if error.is(Code::PlanConflict) && request.undo_revision.is_some() => "undoes it all the same",
         false if error.is(Code::HistoryUnavailable) => "skips such keys",
         _ => return Err(error),
     };
@@ -64,7 +62,7 @@ pub(super) async fn run(
             return note_missing_history(session, &request, &plan).await;
         }
         if change_count(&plan) == 0 {
-            return session.ui.show(&plan, &summary(&plan));
+            return session.ui.show(&plan, &text(&plan, Style::of(&io::stdout(), keys_only)));
         }
         let (mut effect, lack) =
             (text(&plan, Style::of(&io::stderr(), keys_only)), lack(session, &request, &plan).await?);
@@ -160,6 +158,7 @@ pub(super) fn text(plan: &ApplyResponse, style: Style) -> String {
     if unlisted > 0 {
         lines.push(format!("... and {unlisted} more changes"));
     }
+    lines.extend(plan.skipped_keys.iter().map(|key| format!("! {}: (skipped)", escaped(key))));
     lines.push(summary(plan));
     lines.join("\n")
 }

@@ -94,6 +94,7 @@ impl Source {
             prefix: prefix.to_owned(),
             entries: entries.collect(),
             prune: pruning.prune,
+            keep_secrets: pruning.skip_secrets,
             ..Default::default()
         };
         Ok(Self { request, has_flags: input.formats.contains(&Format::Flagd), origin })
