@@ -44,7 +44,7 @@ const APPLY_HELP: &str = "Nested maps give keys such as PREFIXdb/host, a list is
                           Examples:\n  \
                           vaylixctl key apply shop.yaml --prefix shop/ --prune\n  \
                           vaylixctl key apply consul.json --format consul\n  \
-                          vaylixctl key apply nightly.vdbk --strip shop/ --prefix shop/";
+                          vaylixctl key apply nightly.json --format backup --strip shop/ --prefix shop/";
 
 #[derive(Debug, Args)]
 pub(crate) struct Apply {
