@@ -242,7 +242,8 @@ fn context(properties: &[(String, String)], targeting_key: Option<&str>) -> Resu
         let place = place.filter(|place| place.is_null()).ok_or_else(twice)?;
         let value = if name == TARGETING_KEY { text.as_str().into() } else { json(text)? };
         // The version 2.10 is not the number 2.1.
-        let is_altered = value.is_f64() && value.to_string() != *text;
+        let written = value.to_string();
+        let is_altered = value.is_f64() && written != *text;
         *place = if is_altered { text.as_str().into() } else { value };
     }
     Ok(context)

@@ -14,6 +14,9 @@ use crate::limits::{FLAG_BYTES_MAX, FLAG_COST_MAX, SET_BYTES_MAX, SET_COST_MAX, 
 use crate::logic::Rule;
 use crate::{Invalid, refuse, rule};
 
+/// Reads an entry that is no flag.
+type Reader = fn(&[u8]) -> Result<Map<String, Value>, Invalid>;
+
 /// The flags of a set at one moment.
 #[derive(Default)]
 pub struct FlagSet {
@@ -90,7 +93,7 @@ impl FlagSet {
     #[must_use]
     pub fn new(entries: &[(&str, &[u8])], bucketing: Bucketing) -> Self {
         let mut set = Self::default();
-        let mut shared = |name: &str, read: fn(&[u8]) -> Result<Map<String, Value>, Invalid>| {
+        let mut shared = |name: &str, read: Reader| {
             let (_, value) = entries.iter().find(|(other, _)| *other == name)?;
             read(value).map_err(|problem| set.left_out.insert(name.to_owned(), problem)).ok()
         };
