@@ -7,7 +7,7 @@ import { undo } from "./history.js";
 import { messageInput } from "./key-edit.js";
 import { hash, invalid } from "./key-store.js";
 import { menu } from "./menu.js";
-import { badge, button, dialog, dialogActions, empty, failed, field, formDialog, loading, mono, pagedList, pageHead, problem, table, tabs, textInput, toast, toggle, when } from "./parts.js";
+import { badge, button, dialog, dialogActions, empty, failed, field, focusCancel, formDialog, loading, mono, pagedList, pageHead, problem, table, tabs, textInput, toast, toggle, when } from "./parts.js";
 import { may, mayOn } from "./session.js";
 import { watchKeys } from "./watch.js";
 
@@ -89,7 +89,7 @@ function flagList(body, actions, { name: set, prefix }) {
     });
   const loss = (flag) => (isTargeted(flag) ? " Its rules and its rollout are removed; Undo brings them back." : "");
   const turn = (flag, variant) =>
-    change(flag, "switch", { title: `Turn ${visible(flag.name)} ${variant}?`, intro: `All users get ${variant}.${loss(flag)}`, label: `Turn ${variant}`, body: { variant } });
+    focusCancel(change(flag, "switch", { title: `Turn ${visible(flag.name)} ${variant}?`, intro: `All users get ${variant}.${loss(flag)}`, label: `Turn ${variant}`, body: { variant } }));
   const choose = (flag) =>
     change(flag, "switch", { title: `Switch ${visible(flag.name)}`, intro: `All users get this variant.${loss(flag)}`, label: "Switch", inputs: [variantInput(flag, flag.defaultVariant)] });
 
@@ -108,7 +108,7 @@ function flagList(body, actions, { name: set, prefix }) {
     const mayChange = mayOn("write", flag.key) && !flag.problem;
     return [
       !flag.problem && ["Preview for a user", () => preview(set, flag)],
-      mayChange && ["Roll out", () => rollOut(flag)],
+      mayChange && flag.enabled && ["Roll out", () => rollOut(flag)],
       mayChange && ["Give all users one variant", () => choose(flag)],
       mayOn("write", flag.key) && flag.last && ["Undo the last change", () => undo({ undoRevision: flag.modifiedRevision, key: flag.key }, shown.reload)],
       ["Show the history", hash({ prefix, tab: "history", key: flag.key })],

@@ -6,7 +6,7 @@ import { editor } from "./editor.js";
 import { parseSpan, toBase64, visible } from "./format.js";
 import { jsonDoubt, messageInputs, review } from "./key-edit.js";
 import { folderOf, hash, hasHistory, ifUnchanged, invalid, readKey } from "./key-store.js";
-import { confirm, field, formDialog, mono, textInput, toast } from "./parts.js";
+import { confirm, field, focusCancel, formDialog, mono, textInput, toast } from "./parts.js";
 
 const EXPIRY_HINT = "Like 90 s, 15 minutes, 1 d 12 h or 2030-12-31 18:00; empty for never";
 
@@ -96,7 +96,7 @@ export async function flip({ key, preview }, saved) {
     const based = await readKey(key);
     // The row was out of date.
     if (based?.text !== preview) return saved();
-    review({ key, based, value: new TextEncoder().encode(String(preview !== "true")), keepTtl: true, saved });
+    focusCancel(review({ key, based, value: new TextEncoder().encode(String(preview !== "true")), keepTtl: true, saved }));
   } catch (refusal) {
     toast(`${refusal.code} ${refusal.title}. ${refusal.advice}`);
   }

@@ -100,6 +100,7 @@ export function review({ key, based, value, keepTtl, saved, conflict }) {
   });
   node.querySelector("[type=submit]").id = "key-save";
   if (!hasHistory(key)) node.querySelector("#key-save").focus();
+  return node;
 }
 
 /** Begins a draft on an entry. */

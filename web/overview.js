@@ -67,7 +67,7 @@ function tiles(status, reports, known) {
   const missing = status.members.length - known.length;
   return [
     tile("tile-health", "Healthy members", isStale() ? "–" : `${membersIn("good", status).length} of ${status.members.length}`, canLose, kind),
-    tile("tile-keys", "Keys", counted ? whole(counted.keyCount) : "–", `Revision ${whole(status.revision)}`),
+    tile("tile-keys", "Keys", counted ? whole(counted.keyCount) : "–", status.revision && `Revision ${whole(status.revision)}`),
     fullest
       ? tile("tile-memory", "Memory", bytes(memory(fullest)), `${limit > 0 ? `of ${bytes(limit)}` : "No limit"}, on ${nameOf(fullest)}`, limit > 0 && memory(fullest) > limit * HIGH_PART ? "warn" : "")
       : tile("tile-memory", "Memory", "–", ""),

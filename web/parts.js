@@ -437,6 +437,9 @@ export function formDialog({ title, intro, inputs, label, check, act, done, kind
   }, kind);
 }
 
+/** For a dialog that one stroke of Enter opens: another stroke must not make the change. */
+export const focusCancel = (node) => node.querySelector(".dialog-actions .button").focus();
+
 /** A line of text that tells how long something has been under way. */
 export function elapsed(text) {
   const since = Date.now();

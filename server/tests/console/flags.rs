@@ -44,6 +44,7 @@ fn a_flag_is_created_rolled_out_previewed_and_switched() {
 
     browser.click("main [role=switch][aria-checked=true]");
     browser.await_text("dialog", "its rollout are removed");
+    browser.await_texts(":focus", &["Cancel"]);
     browser.click(SUBMIT);
     browser.await_text(serving, "off for all users");
     browser.pick(&menu, "Undo the last change");

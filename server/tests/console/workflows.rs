@@ -302,6 +302,7 @@ fn a_key_is_switched_renamed_and_duplicated(node: &SingleNode) {
     browser.await_texts(".key-rows .preview", &["true", "info"]);
     browser.click(".key-rows [role=switch][aria-checked=true]");
     browser.await_texts("dialog .diff ins", &["false"]);
+    browser.await_texts(":focus", &["Cancel"]);
     assert_eq!(node.get("shop/express").unwrap(), b"true");
     browser.click("#key-save");
     browser.await_element(".key-rows [role=switch][aria-checked=false]");
