@@ -60,7 +60,7 @@ export function compareView(root, prefix, other) {
         "div",
         { class: "bar" },
         h("p", { id: "compare-counts", role: "status" }, counts.filter(Boolean).join(", ")),
-        h("div", { class: "actions" }, masked.length > 0 && button("Reveal secrets", () => load(true), { id: "compare-reveal" }), differing.length > 0 && mayAnywhere("write") && copy),
+        h("div", { class: "actions" }, (reveal || masked.length > 0) && button(reveal ? "Hide secrets" : "Reveal secrets", () => load(!reveal), { id: "compare-reveal" }), differing.length > 0 && mayAnywhere("write") && copy),
       ),
       differing.length > 0 && h("p", { class: "hint" }, `− is in ${visible(prefix)}, + is in ${visible(other)}. Tick the keys to copy.`),
       h("ul", {}, differing.slice(0, LISTED_MAX).map(row)),
@@ -68,14 +68,17 @@ export function compareView(root, prefix, other) {
     );
   }
 
+  let turn = 0;
   async function load(reveal) {
+    const own = ++turn;
     if (other === "") return fill(result, empty("Compare two folders", "Name another prefix to see which keys and values differ."));
     fill(result, loading("Comparing"));
     const read = async (from) => new Map((await readFolder(from, reveal)).map((entry) => [entry.key.slice(from.length), entry]));
     try {
-      draw(await read(prefix), await read(other), reveal);
+      const sides = [await read(prefix), await read(other)];
+      if (own === turn) draw(...sides, reveal);
     } catch (refusal) {
-      fill(result, failed(refusal, "read access to both prefixes", "these keys", () => load(reveal)));
+      if (own === turn) fill(result, failed(refusal, "read access to both prefixes", "these keys", () => load(reveal)));
     }
   }
 

@@ -1,14 +1,14 @@
 // What differs between two values, line by line.
 
 import { h } from "./dom.js";
-import { asText, bytes, fromBase64, hexDump, many, prettyJson, visible } from "./format.js";
+import { asText, fromBase64, hexDump, many, moment, prettyJson, visible, zone } from "./format.js";
 
 /** Larger differences are not searched for common lines: the cost is the product of both lengths. */
 const COMPARED_LINES_MAX = 1500;
 const SHOWN_LINES_MAX = 400;
-const LINE_LENGTH_MAX = 2000;
+/** A longer line is compared in pieces, so that a change at its end is shown too. */
+const LONG_LINE = /[^\n]{1000}(?=[^\n])/gu;
 const CONTEXT_LINES = 3;
-const DUMP_BYTES = 16_384;
 
 /** The lines of both texts in order, each with its tag: `del` and `ins` for those that only one has. */
 export function compareLines(before, after) {
@@ -44,14 +44,14 @@ export function compareLines(before, after) {
 /** Two values as texts to compare; null stands for a missing one. JSON of one line is indented, unless that hides the difference. */
 export function comparable(...sides) {
   const texts = sides.map((data) => data && asText(data));
-  if (sides.some((data, at) => data !== null && texts[at] === null)) return sides.map((data) => data && hexDump(data, DUMP_BYTES));
+  if (sides.some((data, at) => data !== null && texts[at] === null)) return sides.map((data) => data && hexDump(data));
   const indented = texts.map((text) => (text && !text.trimEnd().includes("\n") && prettyJson(text)) || text);
   return indented[0] === indented[1] ? texts : indented;
 }
 
 /** The changed lines of two values with some lines around them. Each is bytes, or null if there is none. */
 export function difference(before, after) {
-  const rows = compareLines(...comparable(before, after));
+  const rows = compareLines(...comparable(before, after).map((text) => text?.replace(LONG_LINE, "$&↩\n") ?? null));
   const isNear = (at) => rows.slice(Math.max(0, at - CONTEXT_LINES), at + CONTEXT_LINES + 1).some(([tag]) => tag !== "span");
   const shown = [];
   const gap = (text) => shown.push(h("span", { class: "gap" }, text));
@@ -64,13 +64,12 @@ export function difference(before, after) {
     if (isNear(at)) {
       if (skipped > 0) gap(many(skipped, "unchanged line"));
       skipped = 0;
-      const rest = line.length > LINE_LENGTH_MAX && h("i", {}, ` … ${many(line.length - LINE_LENGTH_MAX, "more character")}`);
-      shown.push(h(tag, {}, line.slice(0, LINE_LENGTH_MAX).split("\t").map(visible).join("\t"), rest));
+      shown.push(h(tag, {}, line.split("\t").map(visible).join("\t")));
     } else {
       skipped += 1;
     }
   }
-  if (shown.length === 0) return h("p", { class: "hint" }, before?.length > DUMP_BYTES ? `No difference in the first ${bytes(DUMP_BYTES)}.` : "The value is the same.");
+  if (shown.length === 0) return h("p", { class: "hint" }, "The value is the same.");
   if (skipped > 0) gap(many(skipped, "unchanged line"));
   return h("pre", { class: "diff" }, shown);
 }
@@ -81,6 +80,7 @@ const dataOf = (shown) => (shown === undefined ? null : shown.text !== undefined
 /** The same for a change in the history or in a plan. */
 export function changeDifference({ before, after, secret, erased }) {
   const sides = [before, after].map(dataOf);
-  if (!erased && !sides.includes(undefined)) return difference(...sides);
+  const expiry = before && after && before.expiresAtMs !== after.expiresAtMs && `Expiry (${zone()}): ${moment(before.expiresAtMs)} → ${moment(after.expiresAtMs)}`;
+  if (!erased && !sides.includes(undefined)) return h("div", {}, difference(...sides), expiry && h("p", { class: "hint" }, expiry));
   return h("p", { class: "hint" }, erased ? "An administrator has erased the values." : secret ? "•••••• Secret" : "The values are too large to show here.");
 }

@@ -36,10 +36,15 @@ export function exportFolder(prefix) {
 }
 
 export const deleteFolder = (prefix, done) =>
-  planDialog({ title: `Delete ${visible(prefix)}?`, label: "Delete the folder", typed: prefix, note: "Keys with a lease stay.", request: { prefix, entries: [], prune: true }, done });
+  planDialog({ title: `Delete ${visible(prefix)}?`, label: "Delete the folder", typed: visible(prefix), note: "Keys with a lease stay.", request: { prefix, entries: [], prune: true }, done });
 
 /** The settings of a prefix: its history and its secrets. */
-export function configureFolder(prefix, done) {
+export async function configureFolder(prefix, done) {
+  try {
+    await loadPrefixes();
+  } catch (refusal) {
+    return toast(`${refusal.code} ${refusal.title}. ${refusal.advice}`);
+  }
   const rules = rulesOf(prefix);
   const own = rules?.prefix === prefix ? rules : {};
   const history = checkbox("Record the history of these keys", rules?.history ?? true);
@@ -57,7 +62,7 @@ export function configureFolder(prefix, done) {
       const [before, after] = [own.secrets ?? [], secrets.split("\n").map((line) => line.trim()).filter(Boolean)];
       const historyMs = history.box.checked && keep !== kept && keep !== "" ? String(spanOf(keep)) : undefined;
       const only = (these, others) => these.filter((one) => !others.includes(one));
-      const request = { prefix, history: history.box.checked, historyMs, addSecrets: only(after, before), removeSecrets: only(before, after) };
+      const request = { prefix, history: history.box.checked === own.history ? undefined : history.box.checked, historyMs, addSecrets: only(after, before), removeSecrets: only(before, after) };
       const { droppedCount } = await post("/v1/prefixes", { ...request, validateOnly: true });
       if (droppedCount && warnedOf !== JSON.stringify(request)) {
         warnedOf = JSON.stringify(request);

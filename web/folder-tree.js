@@ -128,7 +128,7 @@ export function folderTree(loaded) {
       await Promise.all(way.map((one) => (one === prefix || !open.has(one)) && expand(one)));
       node.querySelector("[aria-selected=true]")?.scrollIntoView({ block: "nearest" });
     },
-    /** Loads the way to the current folder again, or all that is open. */
-    refresh: (isAll) => Promise.all([...open.keys()].filter((one) => isAll || current.startsWith(one)).map(load)),
+    /** Loads folders again: the `current` one, those on the `way` to it, or `all` that are open. */
+    refresh: (which = "way") => Promise.all([...open.keys()].filter((one) => ({ current: one === current, way: current.startsWith(one), all: true })[which]).map(load)),
   };
 }

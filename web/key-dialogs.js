@@ -5,7 +5,7 @@ import { h } from "./dom.js";
 import { editor } from "./editor.js";
 import { parseSpan, toBase64, visible } from "./format.js";
 import { jsonDoubt, messageInputs, review } from "./key-edit.js";
-import { folderOf, hash, hasHistory, ifUnchanged, invalid, readKey } from "./key-store.js";
+import { folderOf, hash, hasHistory, ifUnchanged, invalid, loadPrefixes, readKey } from "./key-store.js";
 import { confirm, field, focusCancel, formDialog, mono, textInput, toast } from "./parts.js";
 
 const EXPIRY_HINT = "Like 90 s, 15 minutes, 1 d 12 h or 2030-12-31 18:00; empty for never";
@@ -75,12 +75,14 @@ export function setExpiry(key, now, done) {
   });
 }
 
-export function drop(key, entry, done) {
+export async function drop(key, entry, done) {
+  // Without an answer the dialog promises no way back.
+  await loadPrefixes().catch(() => {});
   const [message] = entry.lease ? [] : messageInputs(key);
   message?.control.removeAttribute("autofocus");
   const outcome = entry.lease
     ? ` belongs to lease ${entry.lease}. Deleting it breaks the lock: its holder loses it, and the next client that waits gets it.`
-    : ` will be deleted. ${hasHistory(key) ? "Its history can bring it back." : "It has no history, so this cannot be undone."}`;
+    : ` will be deleted. ${hasHistory(key) ? "Its history can bring it back." : "No history is known for it, so this cannot be undone."}`;
   confirm({
     title: entry.lease ? "Break this lock?" : "Delete this key?",
     text: [h("p", {}, mono(key), outcome), message && field(message.label, message.control)],

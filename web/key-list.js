@@ -23,8 +23,11 @@ function marked(name, glob) {
 
 const expiry = ({ expiresAtMs }) => expiresAtMs && (Number(expiresAtMs) <= Date.now() ? "expired" : `expires ${relative(expiresAtMs).split(" ", 3).join(" ")}`);
 
-/** Lists `place`: a prefix and perhaps a search. `tree` has its folders, and `changed` hears of a switched value. */
-export function keyList(root, place, tree, changed) {
+/**
+ * Lists `place`: a prefix and perhaps a search. `tree` has its folders, `changed` hears of a switched value, and `loaded`
+ * of the token after which a watch has every change.
+ */
+export function keyList(root, place, tree, { changed, loaded }) {
   const { prefix, glob } = place;
   const state = h("div", {}, loading("Loading keys"));
   const count = h("p", { class: "muted", id: "keys-count", role: "status" });
@@ -110,17 +113,17 @@ export function keyList(root, place, tree, changed) {
     const choice = glob === "" ? { delimiters: DELIMITERS, only: "keys" } : isPattern(glob) ? { glob } : { contains: glob };
     try {
       const answer = await get(query("/v1/keys", { prefix, ...choice, details: true, preview: true, pageSize: PAGE_SIZE, pageToken: tokens.at(-1) }));
-      if (own !== loads) return undefined;
+      if (own !== loads) return;
       page = { ...answer, keys: (answer.keys ?? []).map((row) => ({ key: "", ...row })) };
       draw();
-      return answer.token;
+      // Without revisions there is no token, and no watch.
+      if (answer.token) loaded(answer.token);
     } catch (refusal) {
-      if (own !== loads) return undefined;
+      if (own !== loads) return;
       [page, list.node.hidden, pager.hidden] = [null, true, true];
       const places = readable().map(({ pattern, place }) => [" ", h("a", { class: "mono", href: hash(place) }, visible(pattern))]);
       const hint = refusal.forbidden && h("p", { class: "hint" }, places.length === 0 ? "You have no permission to read keys." : ["You may read", places]);
-      fill(state, failed(refusal, "read access to these keys", "these keys", load), hint);
-      return undefined;
+      fill(state, failed(refusal, "read access to these keys", "these keys", changed), hint);
     }
   }
 
@@ -135,7 +138,6 @@ export function keyList(root, place, tree, changed) {
   }
 
   return {
-    /** Returns the token after which a watch has every change. */
     load,
     draw,
     select(key) {

@@ -150,7 +150,8 @@ export function keyPanel(root, key, place, changed) {
 
   async function edit() {
     if (isMasked()) await reveal(true);
-    if (!entry) return;
+    // The user has left meanwhile, or another load has overtaken this one.
+    if (isDisposed || !entry || isMasked()) return;
     beginDraft(key, entry);
     draw();
   }
@@ -210,8 +211,10 @@ export function keyPanel(root, key, place, changed) {
     }
     if (isDisposed || entry !== before) return;
     if (found === null || entry === null ? found === entry : isSameVersion(found, entry)) {
-      if (entry !== null) entry.expiresAtMs = found.expiresAtMs;
-      return;
+      if (entry === null || (found.modifiedRevision === entry.modifiedRevision && found.expiresAtMs === entry.expiresAtMs)) return;
+      // Only the expiry is new.
+      entry.expiresAtMs = found.expiresAtMs;
+      if (drafts.has(key)) return;
     }
     history?.reload();
     if (!drafts.has(key)) return load();
@@ -239,7 +242,9 @@ export function keyPanel(root, key, place, changed) {
       const isHistory = tab === "history";
       markCurrent(views.children, `key-tab-${isHistory ? "history" : "value"}`);
       [body.hidden, past.hidden] = [isHistory, !isHistory];
-      if (isHistory) history ??= historyView(past, { key }, after);
+      // The API takes an empty key for all keys.
+      if (key === "") fill(past, empty("The console cannot show the history of the empty key"));
+      else if (isHistory) history ??= historyView(past, { key }, after);
     },
     dispose() {
       isDisposed = true;

@@ -68,10 +68,14 @@ export async function ifUnchanged(key, seen, send) {
 
 let managed = [];
 
-/** Loads the managed prefixes that the user may know of. */
+/** Loads the managed prefixes that the user may know of. After a failure none is known. */
 export async function loadPrefixes() {
-  managed = (await get("/v1/prefixes")).prefixes ?? [];
-  return managed;
+  try {
+    managed = (await get("/v1/prefixes")).prefixes ?? [];
+  } catch (refusal) {
+    managed = [];
+    throw refusal;
+  }
 }
 
 /** The settings that decide for a key: those of its longest managed prefix, as last loaded. */

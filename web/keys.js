@@ -49,7 +49,7 @@ export function keys(root, parameters) {
       "div",
       { class: "pane-head" },
       h("nav", { class: "crumbs", "aria-label": "Folder" }, title, way),
-      mayAnywhere("write") && button("New key", () => newKey(place.prefix), { id: "key-new" }),
+      mayAnywhere("write") && button("New key", () => newKey(/[\r\n]/.test(place.prefix) ? "" : place.prefix), { id: "key-new" }),
       menu("Actions for this folder", actions, { id: "folder-menu" }),
     ),
     views,
@@ -61,10 +61,12 @@ export function keys(root, parameters) {
 
   function actions() {
     const { prefix } = place;
-    const mayChange = prefix !== "" && mayScan(prefix) && mayOn("write", prefix);
+    // Beside a search they would seem to be about its matches.
+    const isFolder = place.glob === "" && mayScan(prefix);
+    const mayChange = prefix !== "" && isFolder && mayOn("write", prefix);
     return [
       prefix === "" ? ["Copy the link", () => copy(location.href)] : ["Copy the prefix", () => copy(prefix)],
-      mayScan(prefix) && ["Export", () => exportFolder(prefix)],
+      isFolder && ["Export", () => exportFolder(prefix)],
       prefix !== "" && may("admin") && ["History and secrets", () => configureFolder(prefix, () => reload(true))],
       mayChange && ["Roll back to a time", () => rollBackToTime(prefix, reload)],
       mayChange && ["Delete the folder", () => deleteFolder(prefix, reload)],
@@ -88,7 +90,7 @@ export function keys(root, parameters) {
     const follow = () => {
       [news, loadedAt] = [0, Date.now()];
       void list?.load();
-      void tree.refresh();
+      void tree.refresh("current");
       if (history?.isPaged() === false) void history.reload();
     };
     news = setTimeout(follow, Math.max(100, loadedAt + (place.glob === "" ? FOLLOW_MS : SEARCH_AGAIN_MS) - Date.now()));
@@ -114,12 +116,16 @@ export function keys(root, parameters) {
     void tree.enter(prefix);
     if (held !== false && !hasFocus(folder)) (document.getElementById(held) ?? title).focus({ preventScroll: true });
     if (view.name === "compare") return compareView(body, prefix, view.with);
-    if (view.name === "history") history = historyView(body, { prefix }, reload);
-    else list = keyList(body, place, tree, reload);
-    list?.select(selected);
-    const token = list === null ? "" : await list.load();
-    // Without revisions there is no token, and no watch.
-    if (own === place && token !== undefined) unwatch = watchKeys(prefix === "" && isPattern(glob) ? glob : `${prefix}*`, token, changed);
+    const loaded = (token) => {
+      if (own === place) unwatch ??= watchKeys(prefix === "" && isPattern(glob) ? glob : `${prefix}*`, token, changed);
+    };
+    if (view.name === "history") {
+      history = historyView(body, { prefix }, reload);
+      return loaded("");
+    }
+    list = keyList(body, place, tree, { changed: () => reload(), loaded });
+    list.select(selected);
+    await list.load();
   }
 
   function openKey(key, isKept) {
@@ -164,7 +170,7 @@ export function keys(root, parameters) {
     const revision = live.status?.revision;
     if (document.hidden || (revision !== undefined && revision === countedAt)) return;
     countedAt = revision;
-    void tree.refresh(true);
+    void tree.refresh("all");
   }, RECOUNT_MS);
   function dispose() {
     place = {};

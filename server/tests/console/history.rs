@@ -13,6 +13,7 @@ fn changes_are_traced_and_taken_back() {
     a_folder_is_rolled_back_as_planned(&node);
     secrets_stay_masked_until_they_are_revealed(&node);
     folders_are_compared_exported_and_deleted(&node);
+    dialogs_tell_the_present_state(&node);
 }
 
 /// The menu of the nth newest revision that is shown.
@@ -122,6 +123,12 @@ fn secrets_stay_masked_until_they_are_revealed(node: &SingleNode) {
     browser.click("#key-reveal");
     browser.await_element("#key-masked");
     assert!(!is_shown());
+    // An edit that is left before the secret has arrived leaves no draft.
+    let leave = "document.querySelector('#key-edit').click(); document.querySelector('#key-close').click()";
+    browser.script(leave, &[]);
+    browser.await_none("#key-menu");
+    browser.click(".key-link[title='prod/password']");
+    browser.await_element("#key-masked");
 }
 
 fn folders_are_compared_exported_and_deleted(node: &SingleNode) {
@@ -159,4 +166,47 @@ fn folders_are_compared_exported_and_deleted(node: &SingleNode) {
     browser.pick(&revision(1), "Undo");
     browser.click(SUBMIT);
     await_value(node, "prod/password", Some("hunter2"));
+}
+
+fn dialogs_tell_the_present_state(node: &SingleNode) {
+    let browser = &node.browser;
+    // A folder follows changes also if its first load has failed.
+    let block = |urls: &[&str]| browser.chromium("Network.setBlockedURLs", &json!({ "urls": urls }));
+    browser.chromium("Network.enable", &json!({}));
+    block(&["*only=keys*"]);
+    browser.route("#/keys?prefix=prod%2F&key=prod%2Flevel");
+    browser.await_element(".key-rows .problem");
+    block(&[]);
+    browser.click(".key-rows .problem button");
+    browser.await_element(".key-link");
+    node.set("prod/limit", b"followed");
+    browser.await_text(".key-rows", "followed");
+
+    // A change at the end of a long line, or of many bytes, is not cut off.
+    node.set("prod/level", &[vec![b'x'; 3000], b"old".to_vec()].concat());
+    node.set("prod/level", &[vec![b'x'; 3000], b"new".to_vec()].concat());
+    browser.click("#key-tab-history");
+    browser.await_texts(".history > li:first-child :is(del, ins)", &["old", "new"]);
+    node.set("prod/level", &[0xFF; 16_384]);
+    node.set("prod/level", &[[0xFF; 16_384].as_slice(), b"tail"].concat());
+    browser.await_text(".history > li:first-child ins", "tail");
+
+    // A new expiry is shown, and is no obstacle to a new name.
+    node.run("expire prod/level 3600");
+    browser.await_text(".history > li:first-child", "never →");
+    browser.click("#key-tab-value");
+    browser.await_text("#key-detail .facts", "in 5");
+    browser.pick("#key-menu", "Rename");
+    browser.type_into("#new-key", "prod/renamed");
+    browser.click(SUBMIT);
+    browser.await_text("#key-detail h2", "prod/renamed");
+    browser.await_element("#key-value");
+
+    node.call("POST", "/v1/prefixes", r#"{"prefix":"prod/","history":false}"#);
+    browser.pick("#key-menu", "Delete");
+    browser.await_text("dialog", "cannot be undone");
+    browser.route("#/keys?prefix=prod%2F&glob=li");
+    assert!(!browser.offers("#folder-menu").contains(&"Delete the folder".to_owned()));
+    browser.route("#/keys?tab=history&key=");
+    browser.await_text("#key-detail", "cannot show the history");
 }
