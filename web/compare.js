@@ -3,7 +3,7 @@
 import { difference } from "./diff.js";
 import { fill, h } from "./dom.js";
 import { fromBase64, many, visible } from "./format.js";
-import { hash, readFolder } from "./key-store.js";
+import { asFolder, hash, readFolder } from "./key-store.js";
 import { badge, button, empty, failed, field, loading, textInput } from "./parts.js";
 import { planDialog } from "./plan.js";
 import { mayAnywhere } from "./session.js";
@@ -17,7 +17,7 @@ export function compareView(root, prefix, other) {
   const onsubmit = (event) => {
     event.preventDefault();
     // A folder is compared with a folder.
-    const wanted = /[/:]$/.test(prefix) && !/[/:]$/.test(input.value) ? input.value + prefix.at(-1) : input.value;
+    const wanted = asFolder(prefix) === prefix ? asFolder(input.value, prefix.at(-1)) : input.value;
     if (wanted === other) void load(false);
     else location.hash = at(prefix, wanted);
   };
@@ -26,6 +26,7 @@ export function compareView(root, prefix, other) {
   fill(root, h("form", { class: "toolbar", onsubmit }, field("Compare with", input), go, other && h("a", { class: "button", href: at(other, prefix) }, "Swap")), result);
 
   function draw(here, there, reveal) {
+    if (there.size === 0) return fill(result, empty(`${visible(other)} has no keys`, "Check the name."));
     const isMasked = (entry) => entry?.secret && !reveal;
     const names = [...new Set([...here.keys(), ...there.keys()])].sort();
     const masked = names.filter((name) => isMasked(here.get(name)) || isMasked(there.get(name)));
@@ -62,7 +63,7 @@ export function compareView(root, prefix, other) {
         h("p", { id: "compare-counts", role: "status" }, counts.filter(Boolean).join(", ")),
         h("div", { class: "actions" }, (reveal || masked.length > 0) && button(reveal ? "Hide secrets" : "Reveal secrets", () => load(!reveal), { id: "compare-reveal" }), differing.length > 0 && mayAnywhere("write") && copy),
       ),
-      differing.length > 0 && h("p", { class: "hint" }, `− is in ${visible(prefix)}, + is in ${visible(other)}. Tick the keys to copy.`),
+      differing.length > 0 && h("p", { class: "hint" }, `− is in ${visible(prefix)}, + is in ${visible(other)}. Tick the keys to copy here; Swap copies the other way.`),
       h("ul", {}, differing.slice(0, LISTED_MAX).map(row)),
       differing.length > LISTED_MAX && h("p", { class: "hint" }, `Only the first ${LISTED_MAX} are listed. vaylixctl key diff lists all.`),
     );

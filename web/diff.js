@@ -64,7 +64,9 @@ export function difference(before, after) {
     if (isNear(at)) {
       if (skipped > 0) gap(many(skipped, "unchanged line"));
       skipped = 0;
-      shown.push(h(tag, {}, line.split("\t").map(visible).join("\t")));
+      // Blanks at the end of a changed line, and a line that is empty, could not be seen.
+      const seen = tag === "span" ? line : line.trimEnd() + line.slice(line.trimEnd().length).replace(/[^\r]/g, "·") || "↵";
+      shown.push(h(tag, {}, seen.split("\t").map(visible).join("\t")));
     } else {
       skipped += 1;
     }

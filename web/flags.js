@@ -5,7 +5,7 @@ import { fill, h } from "./dom.js";
 import { visible } from "./format.js";
 import { undo } from "./history.js";
 import { messageInput } from "./key-edit.js";
-import { hash, invalid } from "./key-store.js";
+import { asFolder, hash, invalid } from "./key-store.js";
 import { menu } from "./menu.js";
 import { badge, button, dialog, dialogActions, empty, failed, field, focusCancel, formDialog, loading, mono, pagedList, pageHead, problem, table, tabs, textInput, toast, toggle, when } from "./parts.js";
 import { may, mayOn } from "./session.js";
@@ -125,7 +125,7 @@ function flagList(body, actions, { name: set, prefix }) {
       { title: "Flag", cell: (flag) => h("a", { class: "key-link", href: hash({ prefix, key: flag.key }) }, visible(flag.name)), text: () => "" },
       {
         title: "On",
-        cell: (flag) => isSwitch(flag) && !flag.problem && toggle(visible(flag.name), isOn(flag), mayOn("write", flag.key) && (() => turn(flag, isOn(flag) ? "off" : "on"))),
+        cell: (flag) => isSwitch(flag) && !flag.problem && h("span", { class: isOn(flag) && isTargeted(flag) ? "partly" : null }, toggle(visible(flag.name), isOn(flag), mayOn("write", flag.key) && (() => turn(flag, isOn(flag) ? "off" : "on")))),
         text: revised,
       },
       { title: "Users get", kind: "break", cell: serving, text: revised },
@@ -177,7 +177,7 @@ function newSet(done) {
       { name: "flags", label: "Name", control: textInput({ id: "set-name", placeholder: "shop", required: true, autofocus: true }), hint: "Applications select the set by this name" },
       { name: "prefix", label: "Prefix", control: textInput({ id: "set-prefix", placeholder: "flags/shop/", required: true }), hint: "Each key below it is a flag, with history" },
     ],
-    act: (values) => post("/v1/prefixes", values),
+    act: (values) => post("/v1/prefixes", { ...values, prefix: asFolder(values.prefix) }),
     done: (_answer, values) => done(values.flags),
   });
 }

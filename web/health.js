@@ -9,7 +9,7 @@ const SILENCE_MS_MAX = 1000;
 /** A member that is behind by more entries is catching up. */
 const LAG_ENTRIES_MAX = 10_000;
 /** A warning is shown when a smaller part of the disk is free. */
-const FREE_PART_MIN = 0.05;
+export const FREE_PART_MIN = 0.05;
 /** A warning is shown when a certificate has fewer days left. */
 const CERTIFICATE_DAYS_MIN = 14;
 

@@ -5,7 +5,7 @@ import { h } from "./dom.js";
 import { editor } from "./editor.js";
 import { parseSpan, toBase64, visible } from "./format.js";
 import { jsonDoubt, messageInputs, review } from "./key-edit.js";
-import { folderOf, hash, hasHistory, ifUnchanged, invalid, loadPrefixes, readKey } from "./key-store.js";
+import { folderOf, hash, hasHistory, ifUnchanged, invalid, isSecret, loadPrefixes, readKey } from "./key-store.js";
 import { confirm, field, focusCancel, formDialog, mono, textInput, toast } from "./parts.js";
 
 const EXPIRY_HINT = "Like 90 s, 15 minutes, 1 d 12 h or 2030-12-31 18:00; empty for never";
@@ -51,7 +51,8 @@ export function rename(from, entry) {
   formDialog({
     title: "Rename",
     label: "Rename",
-    intro: entry.secret ? "The value is masked under the new name only if that matches a secret pattern too." : "Clients that read the old name find no key afterwards.",
+    check: ({ key }) => entry.secret && !isSecret(key) && ["Under this name the value is no secret. Nothing was changed.", "Lists and the history would show it, also after an undo."],
+    intro: "Clients that read the old name find no key afterwards.",
     inputs: [keyInput("New name", from)],
     async act({ key }) {
       const conditions = [{ key, exists: false }, { key: from, modifiedRevision: entry.modifiedRevision ?? "0" }];

@@ -83,7 +83,8 @@ export function keyList(root, place, tree, { changed, loaded }) {
   function nothing() {
     if (page.nextToken) return empty("Nothing on this page", "Continue on the next page.");
     if (glob === "") return prefix === "" ? empty("No keys yet", "Create the first one with New key.") : empty("This folder is empty", "A folder exists as long as it has keys.");
-    return empty("No key matches", isPattern(glob) ? "A pattern with * or ? is compared with whole names, and heeds upper and lower case." : "Search for another part of the name.");
+    const hint = isPattern(glob) ? "A pattern must match the whole name, in the same case: *log* finds log anywhere. " : "Search for another part of the name. ";
+    return empty(prefix === "" ? "No key matches" : "No key matches in this folder", hint, prefix !== "" && mayScan("") && h("a", { href: hash({ glob }) }, "Search all keys"));
   }
 
   function draw() {
@@ -110,7 +111,7 @@ export function keyList(root, place, tree, { changed, loaded }) {
 
   async function load() {
     const own = ++loads;
-    const choice = glob === "" ? { delimiters: DELIMITERS, only: "keys" } : isPattern(glob) ? { glob } : { contains: glob };
+    const choice = glob === "" ? { delimiters: DELIMITERS, only: "keys" } : isPattern(glob) ? { glob: glob.startsWith("*") || glob.startsWith(prefix) ? glob : prefix + glob } : { contains: glob };
     try {
       const answer = await get(query("/v1/keys", { prefix, ...choice, details: true, preview: true, pageSize: PAGE_SIZE, pageToken: tokens.at(-1) }));
       if (own !== loads) return;

@@ -1,7 +1,7 @@
 // How the pages name, read and guard keys.
 
 import { get, path, query, Refusal } from "./api.js";
-import { visible } from "./format.js";
+import { matches, visible } from "./format.js";
 import { session } from "./session.js";
 import { listen } from "./stream.js";
 
@@ -21,6 +21,9 @@ export function hash({ key, ...list }) {
 export const foldersOf = (text) => [...text.matchAll(/[/:]/g)].map(({ index }) => text.slice(0, index + 1));
 
 export const folderOf = (key) => key.slice(0, Math.max(key.lastIndexOf("/"), key.lastIndexOf(":")) + 1);
+
+/** A typed prefix as a folder: `shop` would also cover `shopping/`. */
+export const asFolder = (text, delimiter = "/") => (/[/:]$/.test(text) ? text : text + delimiter);
 
 /** A key or a folder as it is shown below a prefix. */
 export const nameIn = (prefix, key) => visible(key.slice(folderOf(prefix).length) || key) || "(empty)";
@@ -80,6 +83,10 @@ export async function loadPrefixes() {
 
 /** The settings that decide for a key: those of its longest managed prefix, as last loaded. */
 export const rulesOf = (key) => managed.findLast((one) => key.startsWith(one.prefix));
+
+/** Whether a key of this name is a secret. */
+export const isSecret = (key) =>
+  managed.some(({ prefix, secrets = [] }) => key.startsWith(prefix) && secrets.some((pattern) => matches(pattern, key) || matches(pattern, key.slice(prefix.length))));
 
 export const hasHistory = (key) => Boolean(rulesOf(key)?.history);
 

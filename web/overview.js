@@ -5,19 +5,19 @@ import { chart } from "./chart.js";
 import { fill, h } from "./dom.js";
 import { followMembers, latencyPoints, requestPoints } from "./figures.js";
 import { ago, bytes, compact, many, micros, moment, relative, span, visible, whole, zone } from "./format.js";
-import { isLeaderless, knowsAll, lagText, leaderOf, memberRole, memberRows, memberState, membersIn, reasonText, tolerance, verdict } from "./health.js";
+import { FREE_PART_MIN, isLeaderless, knowsAll, lagText, leaderOf, memberRole, memberRows, memberState, membersIn, reasonText, tolerance, verdict } from "./health.js";
 import { isStale, live, subscribe } from "./live.js";
 import { badge, card, consoleAt, empty, facts, forbidden, loading, pageHead, redraw, tile } from "./parts.js";
 
 /** Older figures of a member are not shown. */
 const FIGURES_AGE_MS_MAX = 10_000;
-/** A bar turns amber above this part of its limit, as the node's own warning does. */
+/** Memory turns amber above this part of its limit, as the node's own warning does. */
 const HIGH_PART = 0.8;
 const LEADERS_SHOWN = 6;
 
 /** How much of a limit is used. */
-function bar(label, used, limit) {
-  const kind = used > limit * HIGH_PART ? "warn" : "";
+function bar(label, used, limit, highPart) {
+  const kind = used > limit * highPart ? "warn" : "";
   return [
     h("span", {}, bytes(used), h("span", { class: "muted" }, limit > 0 ? ` of ${bytes(limit)}` : ", no limit")),
     // Rounded, so that the card is not drawn again for each byte.
@@ -43,8 +43,8 @@ function memberCard(member, status, report) {
     ),
     h("p", { class: "hint" }, visible(member.address), report && ` · ${visible(report.version)}`, member.own && " · this node"),
     facts([
-      ["Memory", sample ? bar("Memory", Number(sample.memoryBytes ?? 0), Number(report.memoryLimitBytes ?? 0)) : "–"],
-      ["Disk", disk > 0 ? bar("Disk", disk - Number(sample.diskFreeBytes ?? 0), disk) : "–"],
+      ["Memory", sample ? bar("Memory", Number(sample.memoryBytes ?? 0), Number(report.memoryLimitBytes ?? 0), HIGH_PART) : "–"],
+      ["Disk", disk > 0 ? bar("Disk", disk - Number(sample.diskFreeBytes ?? 0), disk, 1 - FREE_PART_MIN) : "–"],
       ["Connections", sample ? whole(sample.connections) : "–"],
       ["Lag", h("span", { class: "lag" }, lagText(member, status))],
     ]),
@@ -53,7 +53,7 @@ function memberCard(member, status, report) {
 
 /** `reports` are the members that answer, and `known` also those that have answered before. */
 function tiles(status, reports, known) {
-  const nameOf = (report) => visible(status.members.find((member) => member.nodeId === report.nodeId)?.name);
+  const on = (report) => (status.members.length > 1 ? `on ${visible(status.members.find((member) => member.nodeId === report.nodeId)?.name)}` : "");
   const most = (all, value) => all.reduce((best, one) => (value(one) > value(best) ? one : best), all[0]);
   const memory = (report) => Number(report.samples.at(-1)?.memoryBytes ?? 0);
   const fullest = most(reports, (report) => memory(report) / Number(report.memoryLimitBytes ?? 2 ** 50));
@@ -69,10 +69,10 @@ function tiles(status, reports, known) {
     tile("tile-health", "Healthy members", isStale() ? "–" : `${membersIn("good", status).length} of ${status.members.length}`, canLose, kind),
     tile("tile-keys", "Keys", counted ? whole(counted.keyCount) : "–", status.revision && `Revision ${whole(status.revision)}`),
     fullest
-      ? tile("tile-memory", "Memory", bytes(memory(fullest)), `${limit > 0 ? `of ${bytes(limit)}` : "No limit"}, on ${nameOf(fullest)}`, limit > 0 && memory(fullest) > limit * HIGH_PART ? "warn" : "")
+      ? tile("tile-memory", "Memory", bytes(memory(fullest)), `${limit > 0 ? `of ${bytes(limit)}` : "No limit"} ${on(fullest)}`, limit > 0 && memory(fullest) > limit * HIGH_PART ? "warn" : "")
       : tile("tile-memory", "Memory", "–", ""),
     backedUp?.lastBackupAtMs
-      ? tile("tile-backup", "Newest backup", ago(backedUp.lastBackupAtMs), `on ${nameOf(backedUp)}`)
+      ? tile("tile-backup", "Newest backup", ago(backedUp.lastBackupAtMs), on(backedUp))
       : tile("tile-backup", "Newest backup", backedUp ? "None" : "–", backedUp && missing > 0 ? `Not known for ${many(missing, "member")}` : ""),
   ];
 }

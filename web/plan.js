@@ -43,6 +43,7 @@ export function planDialog({ title, request, label, note, typed, done }) {
       danger: Boolean(typed || force),
       text: [
         h("p", {}, h("strong", { id: "plan-counts" }, counts.map(([count, cause]) => `${many(count, "key")} to ${cause.slice(0, -1)}`).join(", ")), `, in one step. ${note ?? ""}`),
+        force && !request.force && request.undoRevision && h("p", { class: "banner warn" }, "This also takes back the later changes of these keys."),
         plan.unrecordedCount && h("p", { class: "banner warn" }, `No history records ${whole(plan.unrecordedCount)} of these changes, so they cannot be undone.`),
         plan.skippedCount && h("p", { class: "banner warn" }, `Left as they are, because no history has their old values: ${many(plan.skippedCount, "key")}. ${(plan.skippedKeys ?? []).slice(0, OPEN_MAX).map(visible).join(", ")}`),
         h("div", { class: "changes-box", id: "plan-changes" }, changeList(plan.changes ?? [])),

@@ -39,6 +39,8 @@ fn a_part_of_a_name_is_enough(node: &SingleNode) {
     browser.click("[role=treeitem][data-prefix='flags:']");
     browser.click("[role=treeitem][data-prefix='flags:test:']");
     browser.await_text(".crumbs strong", "test:");
+    browser.type_into("#search", "013?");
+    browser.await_texts("#keys-count", &["10 keys"]);
     browser.type_into("#search", "other");
     browser.await_text("main", "No key matches");
     browser.click("#search-all");

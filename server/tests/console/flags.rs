@@ -20,7 +20,7 @@ fn a_flag_is_created_rolled_out_previewed_and_switched() {
     browser.await_text("main", "No flag sets");
     browser.click("#set-new");
     browser.type_into("#set-name", "shop");
-    browser.type_into("#set-prefix", "flags/shop/");
+    browser.type_into("#set-prefix", "flags/shop");
     browser.click(SUBMIT);
     browser.click("#flag-new");
     browser.type_into("#flag-name", "checkout");
@@ -32,6 +32,8 @@ fn a_flag_is_created_rolled_out_previewed_and_switched() {
     browser.type_into("#flag-percent", "30");
     browser.click(SUBMIT);
     browser.await_text(serving, "30 % on");
+    assert!(node.get("flags/shop/checkout").is_some());
+    browser.await_element(".partly [role=switch]");
     browser.pick(&menu, "Preview for a user");
     for wanted in ["on", "off"] {
         let user =

@@ -53,6 +53,7 @@ fn a_change_has_its_author_and_can_be_restored(node: &SingleNode) {
     browser.pick(&revision(2), "Undo");
     browser.await_element("dialog .problem[data-code='SRV-108']");
     browser.click("#plan-force");
+    browser.await_text("dialog", "also takes back the later changes");
     browser.await_texts("#plan-changes :is(del, ins)", &["trace", "info"]);
     browser.click("dialog .icon-button");
     browser.pick(&revision(2), "Restore this version");
@@ -129,6 +130,11 @@ fn secrets_stay_masked_until_they_are_revealed(node: &SingleNode) {
     browser.await_none("#key-menu");
     browser.click(".key-link[title='prod/password']");
     browser.await_element("#key-masked");
+    browser.pick("#key-menu", "Rename");
+    browser.type_into("#new-key", "prod/password-old");
+    browser.click(SUBMIT);
+    browser.await_text("#doubt", "is no secret");
+    browser.click("dialog .icon-button");
 }
 
 fn folders_are_compared_exported_and_deleted(node: &SingleNode) {
@@ -138,6 +144,9 @@ fn folders_are_compared_exported_and_deleted(node: &SingleNode) {
         &[("test/level", "info"), ("test/limit", "99"), ("test/only/here", "1"), ("test/password", "x")],
     );
     browser.click("#folder-tab-compare");
+    browser.type_into("#compare-with", "tset");
+    browser.click("#compare-go");
+    browser.await_text("#compare-result", "tset/ has no keys");
     browser.type_into("#compare-with", "test");
     browser.click("#compare-go");
     browser.await_text("#compare-counts", "2 differences, 1 key equal, 1 secret not compared");
@@ -184,9 +193,9 @@ fn dialogs_tell_the_present_state(node: &SingleNode) {
 
     // A change at the end of a long line, or of many bytes, is not cut off.
     node.set("prod/level", &[vec![b'x'; 3000], b"old".to_vec()].concat());
-    node.set("prod/level", &[vec![b'x'; 3000], b"new".to_vec()].concat());
+    node.set("prod/level", &[vec![b'x'; 3000], b"new ".to_vec()].concat());
     browser.click("#key-tab-history");
-    browser.await_texts(".history > li:first-child :is(del, ins)", &["old", "new"]);
+    browser.await_texts(".history > li:first-child :is(del, ins)", &["old", "new·"]);
     node.set("prod/level", &[0xFF; 16_384]);
     node.set("prod/level", &[[0xFF; 16_384].as_slice(), b"tail"].concat());
     browser.await_text(".history > li:first-child ins", "tail");

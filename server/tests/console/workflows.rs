@@ -596,9 +596,13 @@ fn an_application_gets_its_url_from_one_dialog(node: &SingleNode) {
     browser.click("#application-new");
     browser.type_into("#application-name", "shop");
     browser.type_into("#application-read", "config/shop/, common/");
-    browser.type_into("#application-write", "jobs/");
+    browser.type_into("#application-write", "jobs");
+    browser.type_into("dialog [placeholder=never]", "30");
     browser.click(SUBMIT);
-    browser.await_element("#application-url");
+    browser.await_text("dialog .problem", "has no unit");
+    browser.type_into("dialog [placeholder=never]", "30 days");
+    browser.click(SUBMIT);
+    browser.await_text("#application-grants", "write jobs/*. Its token expires 2");
     let url = browser.script("return document.querySelector('#application-url').value", &[]);
     let (token, address) =
         url.as_str().unwrap().strip_prefix("vaylix://shop:").unwrap().split_once('@').unwrap();
