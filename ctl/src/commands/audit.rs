@@ -24,9 +24,9 @@ const SEARCH_GROWTH: u64 = 4;
 const TYPES: &[&str] = &[
     "administrator_configured",
     "apply",
-    "audit_read",
     "archive_drill",
     "archive_flush",
+    "audit_read",
     "audit_repaired",
     "auth",
     "backup",

@@ -117,7 +117,7 @@ fn fill(server: SocketAddr) {
     let mut connection = Connection::login(server).unwrap();
     let numbers: Vec<usize> = (0..KEYS).collect();
     let pair = |number: &usize| {
-        let length = if number % 40_000 == 0 { VALUE_MAX } else { 20 };
+        let length = if number.is_multiple_of(40_000) { VALUE_MAX } else { 20 };
         (key_name(*number).into(), vec![b'x'; length].into())
     };
     for batch in numbers.chunks(200) {
