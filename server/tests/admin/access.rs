@@ -409,8 +409,8 @@ fn the_permission_table_lists_every_method() {
     let known: std::collections::BTreeSet<String> = REQUIRED_PERMISSIONS
         .iter()
         .map(|(method, _)| plain(method))
-        // Login and logout need no permission; the streams of HTTP are those of gRPC.
-        .chain(["login", "logout", "statusevents", "auditevents"].map(str::to_owned))
+        // Login and logout need no permission. The tests of the console check that of the event streams.
+        .chain(["login", "logout", "statusevents", "auditevents", "memberevents"].map(str::to_owned))
         .collect();
     let mut count = 0;
     for path in document["paths"].as_object().unwrap().values() {

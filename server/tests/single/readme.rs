@@ -5,6 +5,8 @@ use vaylix_testkit::wire::set;
 use vaylix_testkit::{Server, binary};
 
 const README: &str = include_str!("../../../README.md");
+/// The arguments of the shell are the command that starts the program under test.
+const DEFINITION: &str = r#"ctl=("$@"); vaylixctl() { "${ctl[@]}" "$@"; };"#;
 
 #[test]
 fn a_file_is_applied_and_a_change_is_undone_as_shown() {
@@ -18,10 +20,10 @@ fn a_file_is_applied_and_a_change_is_undone_as_shown() {
     assert!(steps.len() > 4, "{steps:?}");
     for step in steps {
         let mut lines = step.lines();
-        let script = format!("vaylixctl() {{ \"$CTL\" \"$@\"; }}; {}", lines.next().unwrap());
-        let mut shell = isolated("sh");
-        crate::support::adopt_environment(&mut shell, &ctl);
-        shell.args(["-c", &script]).current_dir(folder.path()).env("CTL", ctl.get_program());
+        let script = format!("{DEFINITION} {}", lines.next().unwrap());
+        let mut shell = isolated("bash");
+        shell.args(["-c", &script, "bash"]).current_dir(folder.path());
+        let mut shell = crate::support::run_under(shell, &ctl);
         let output =
             shell.env("VAYLIXCTL_ENDPOINTS", server.admin_address().unwrap().to_string()).output().unwrap();
         assert!(output.status.success(), "{step}: {output:?}");
