@@ -150,8 +150,12 @@ impl ManagedPrefixes {
     /// The one that decides about the history of a key, and whether it is a flag.
     #[must_use]
     pub fn deciding(&self, key: &str) -> Option<&ManagedPrefix> {
-        let mut place = self.0.partition_point(|managed| *managed.prefix <= *key).checked_sub(1)?;
-        while !key.starts_with(&*self.0[place].prefix) {
+        // Every write asks, and most keys differ from a prefix in their first bytes. So loops over the bytes
+        // cost less than the calls of `memcmp` that `<=` and `starts_with` make.
+        let is_before = |managed: &ManagedPrefix| managed.prefix.bytes().le(key.bytes());
+        let is_under = |prefix: &str| prefix.bytes().eq(key.bytes().take(prefix.len()));
+        let mut place = self.0.partition_point(is_before).checked_sub(1)?;
+        while !is_under(&self.0[place].prefix) {
             place = self.0[place].enclosing?;
         }
         Some(&self.0[place])
