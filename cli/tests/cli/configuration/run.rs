@@ -113,7 +113,17 @@ fn a_signal_that_the_program_survives_does_not_end_the_restarts() {
     let folder = Folder::new();
     let script = "trap 'echo threads' QUIT; echo start $A; [ $A = 2 ] || while :; do sleep 1 & wait; done";
     let words = ["run", "--prefix", "app/", "--restart", "--grace", "1", "--", "sh", "-c", script];
-    let client = folder.start(&server, &words);
+    // A shell starts background jobs, such as these tests, with SIGQUIT ignored. `sh` cannot trap it then.
+    let direct = folder.client(&[server.address()], &words);
+    let mut command = std::process::Command::new("env");
+    command.arg("--default-signal").arg(direct.get_program()).args(direct.get_args()).current_dir(&folder.0);
+    for (name, value) in direct.get_envs() {
+        match value {
+            Some(value) => command.env(name, value),
+            None => command.env_remove(name),
+        };
+    }
+    let client = Process::spawn(command).unwrap();
     await_line(&client, "start 1");
     client.signal("QUIT").unwrap();
     await_line(&client, "threads");
