@@ -39,8 +39,8 @@ impl Folder {
     /// The state before the first change after `at_ms`; without that, the newest state.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] or [`Error::Broken`] with the times that can be restored; what is wrong with the newest base, if no
-    /// base can be read; [`Error::Store`].
+    /// [`Error::Unavailable`] or [`Error::Broken`] with the times that can be restored; what is wrong with
+    /// the newest base, if no base can be read; [`Error::Store`].
     pub fn restore(&self, at_ms: Option<u64>, tracker: &ProgressTracker) -> Result<Restored> {
         let bases = self.bases()?;
         let mut unusable = None;

@@ -42,8 +42,8 @@
 //!   the leader sees that its log is shorter than its match index, and the node exits. Every node also refuses to vote
 //!   for a log shorter than the highest commit index it knows, and does not become a candidate with one.
 //! - **A cluster is bootstrapped once.** The seed whose name sorts first does it, after *every* seed has answered that
-//!   it has no log and no vote. It alone writes the first entry, or stores a restored state. If any seed has a log, a cluster exists, and no node
-//!   bootstraps another one.
+//!   it has no log and no vote. It alone writes the first entry, or stores a restored state. If any seed
+//!   has a log, a cluster exists, and no node bootstraps another one.
 //! - **A node belongs to one cluster.** It adopts the cluster of the first member that calls it by its id, durably and
 //!   before it votes. Both sides of every connection compare their cluster ids.
 //! - **A read is confirmed by heartbeats sent after it arrived** (ReadIndex, Raft thesis §6.4). A node that
