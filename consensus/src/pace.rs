@@ -1,4 +1,4 @@
-//! When the leader proposes an entry although earlier ones are still in flight.
+//! When the leader proposes an entry although earlier ones are in flight, or further commands are expected.
 //!
 //! A commit takes a round trip to the followers, and the *work* of disks and processors. Entries can share
 //! the time on the network, but not the work: openraft syncs each entry separately, on every node. So the
@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use crate::limits::WINDOW_ENTRIES_MAX;
+use crate::limits::{BATCH_COMMANDS_MAX, BURST_COMMANDS_MAX, WINDOW_ENTRIES_MAX};
 
 /// The resolution of the timers.
 const INTERVAL_MIN: Duration = Duration::from_millis(1);
@@ -21,6 +21,9 @@ const DISTANT_FROM: Duration = Duration::from_millis(5);
 /// openraft handles no acknowledgement while it waits for the leader's disk, so that disk gets one part in so
 /// many of the time.
 const DISK_PARTS: u32 = 2;
+
+/// About the processor time of a small pipelined write, from its request to its answer.
+const COMMAND_TIME: Duration = Duration::from_micros(5);
 
 const SAMPLES: usize = 8;
 
@@ -56,6 +59,14 @@ impl Pace {
         self.own_write.record(own_write);
     }
 
+    /// How many commands make an entry that waits for no others: as many as the processor serves during one
+    /// write of the disk. Two groups of callers then keep both busy; on a slower disk, they share one sync.
+    pub(crate) fn enough(&self) -> usize {
+        let served = self.own_write.get().map(|write| write.as_micros() / COMMAND_TIME.as_micros());
+        let served = served.and_then(|served| usize::try_from(served).ok()).unwrap_or(usize::MAX);
+        served.clamp(BURST_COMMANDS_MAX, BATCH_COMMANDS_MAX)
+    }
+
     /// The time between two proposals; `None` if each is to wait for the commit of the one before it.
     pub(crate) fn interval(&self, round_trip: Duration) -> Option<Duration> {
         let commit = self.commit.get()?;
@@ -75,6 +86,17 @@ mod tests {
         let mut pace = Pace::default();
         pace.record(Duration::from_micros(commit_us), Duration::from_micros(own_write_us));
         pace.interval(Duration::from_micros(round_trip_us)).map(|interval| interval.as_micros())
+    }
+
+    #[test]
+    fn a_slower_disk_gets_larger_entries() {
+        let enough = |own_write_us| {
+            let mut pace = Pace::default();
+            pace.record(Duration::from_secs(1), Duration::from_micros(own_write_us));
+            pace.enough()
+        };
+        assert_eq!([0, 300, 2_000, 10_000].map(enough), [BURST_COMMANDS_MAX, 60, 400, BATCH_COMMANDS_MAX]);
+        assert_eq!(Pace::default().enough(), BATCH_COMMANDS_MAX, "nothing is known yet");
     }
 
     #[test]

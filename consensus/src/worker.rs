@@ -3,7 +3,8 @@
 //! An entry costs one sync of the disk whatever it holds, so the commands that arrive while one is in flight
 //! form the next, larger one. Callers that were just answered are likely to have something next: before it
 //! closes a batch the worker lets other tasks run, a few times at most, until as many commands are there as
-//! were answered and as were waiting. A single caller never waits for others.
+//! were answered and as were waiting. A single caller never waits for others. A standalone node with a fast disk
+//! closes the batch sooner ([`Pace::enough`]), and reads the other commands while the disk writes it.
 //!
 //! Between distant nodes a commit is mostly time on the network. There the worker *proposes ahead*: it keeps
 //! a [`Window`] of entries in flight, at the rate that [`Pace`] sets.
@@ -121,7 +122,9 @@ impl Worker {
                     },
                 }
             }
-            self.gather(&mut waiting, expected).await;
+            // In a cluster an entry costs every node's processor, so fewer entries pay more than the overlap.
+            let enough = if self.member.is_some() { BATCH_COMMANDS_MAX } else { pace.enough() };
+            self.gather(&mut waiting, expected.min(enough)).await;
             let revision = self.node.reader.access_revision();
             let batch = self.take_batch(&mut waiting, revision);
             answered = commands(&batch);
@@ -210,10 +213,9 @@ impl Worker {
         }
     }
 
-    /// Moves what has arrived into `waiting`, letting other tasks run in between until as many commands are there as
-    /// can be expected.
-    async fn gather(&mut self, waiting: &mut FairQueue, expected: usize) {
-        let enough = expected.min(BATCH_COMMANDS_MAX);
+    /// Moves what has arrived into `waiting`, letting other tasks run in between until `enough` commands are
+    /// there.
+    async fn gather(&mut self, waiting: &mut FairQueue, enough: usize) {
         for round in 0..=self.gather_yields {
             // All of them: the caller to be served next may have come last.
             self.jobs.take_all().into_iter().for_each(|job| waiting.push(job));
