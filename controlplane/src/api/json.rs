@@ -40,7 +40,10 @@ pub(super) async fn execute(
         Ok(response) => response,
         Err(error) => {
             // The browser would not send its cookies along, so the page must follow the leader itself.
-            let leader = error.leader_admin_address.as_ref().filter(|_| !auth.uses_cookie());
+            // A backup belongs to its node: at the leader, the same name is another file.
+            let redirects =
+                !auth.uses_cookie() && (operation.is(Mark::Leader) || operation.is(Mark::Command));
+            let leader = error.leader_admin_address.as_ref().filter(|_| redirects);
             let location = leader.map(|leader| format!("{}://{leader}{target}", auth.scheme()));
             error.into_http(location)
         }

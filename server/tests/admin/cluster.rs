@@ -117,6 +117,18 @@ fn every_node_knows_the_members_and_has_the_leader_make_changes(cluster: &Cluste
     });
 }
 
+/// A backup of the same name at the leader is another file.
+#[test]
+fn a_follower_does_not_redirect_a_restore() {
+    let cluster = stable_cluster();
+    let follower = cluster.admin_address((caught_up_leader(&cluster) + 1) % 3).unwrap();
+    let authorization = http::basic(ADMIN.0, ADMIN.1);
+    let headers = [("authorization", authorization.as_str())];
+    let post = |path, body| http::request(follower, "POST", path, &headers, body).unwrap().status;
+    assert_eq!(post("/v1/backups", &br#"{"name":"nightly.json"}"#[..]), 200);
+    assert_eq!(post("/v1/backups/nightly.json/restore", b"{}"), 503);
+}
+
 /// A snapshot may take ten minutes, which is longer than the test waits for an answer.
 #[test]
 fn a_forwarded_request_ends_when_the_leader_hangs() {
