@@ -113,10 +113,15 @@ impl Archive {
                 self.hint()?.map(|hint| format!(": {hint}")).unwrap_or_default()
             ),
             (None, [only]) => return Ok(only.clone()),
-            (None, _) => format!(
-                "{location} has several clusters: choose one of {ids} with {option}; `vaylix archive list` \
-                 describes them"
-            ),
+            (None, several) => {
+                let times =
+                    several.iter().map(|folder| Ok((folder.modified_ms()?, folder.cluster.to_string())));
+                let (_, last) = times.collect::<Result<Vec<_>>>()?.into_iter().max().unwrap_or_default();
+                format!(
+                    "{location} has several clusters: choose one of {ids} with {option}; {last} has archived \
+                     last, and `vaylix archive list` describes them"
+                )
+            }
             (Some(id), _) if folders.iter().any(|folder| folder.cluster == id) => return Ok(self.folder(id)),
             (Some(id), _) => format!("{location} has no cluster {id}, but {ids}"),
         };
@@ -267,6 +272,13 @@ pub(crate) const DRILL: &str = "drill";
 const NO_ENTRY: RecordId = RecordId { term: 0, leader: 0, index: 0 };
 
 impl Folder {
+    /// When the cluster last stored a base or a part of its log, in milliseconds since 1970; 0 if never.
+    pub(crate) fn modified_ms(&self) -> Result<u64> {
+        let base = self.bases()?.pop();
+        let log = self.tail(base.as_ref().map_or(0, |base| base.number))?.last.pop_back();
+        Ok(base.iter().chain(&log).map(|object| object.modified_ms).max().unwrap_or(0))
+    }
+
     /// The id of its cluster.
     #[must_use]
     pub fn cluster(&self) -> ClusterId {

@@ -99,9 +99,7 @@ impl NewCluster {
 }
 
 fn has_archived_recently(folder: &Folder) -> Result<bool> {
-    let base = folder.bases()?.pop();
-    let log = folder.tail(base.as_ref().map_or(0, |base| base.number))?.last.pop_back();
-    Ok(base.iter().chain(&log).any(|object| now_ms().saturating_sub(object.modified_ms) < RECENT_MS))
+    Ok(now_ms().saturating_sub(folder.modified_ms()?) < RECENT_MS)
 }
 
 /// A missing directory is more likely a mistake in its name than a store that comes back.
@@ -122,7 +120,9 @@ fn require_no_successor(own: &Archive, restored: &Folder) -> Result<()> {
     let is_same_location = folders.iter().any(|folder| folder.cluster == restored.cluster);
     for folder in folders.iter().filter(|folder| folder.cluster != restored.cluster) {
         let origin = folder.heads(&folder.bases()?)?.into_iter().find_map(|head| head.ok()?.meta.origin);
-        if !is_same_location || origin.is_some_and(|origin| origin.cluster == restored.cluster.to_string()) {
+        let names_it = origin.is_some_and(|origin| origin.cluster == restored.cluster.to_string());
+        // A cluster from `pitr restore` names no origin.
+        if !is_same_location || names_it || folder.modified_ms()? > restored.modified_ms()? {
             let (location, other) = (&own.location, folder.cluster);
             return Err(Error::Refused(format!(
                 "{location} has the cluster {other}, which may have followed the cluster {}: rebuild it with \

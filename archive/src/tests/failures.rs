@@ -158,6 +158,20 @@ fn a_used_location_takes_no_empty_cluster_unasked_and_needs_the_id_of_one_of_sev
         assert!(error.contains(hint), "{error}");
     }
     assert_eq!(restore(Some(one.folder.cluster)).unwrap().unwrap().digest(), state.digest());
+
+    // A cluster that names no origin, like one from `pitr restore`, may have followed all the same.
+    until("the times differ", || {
+        other.step("later");
+        other.folder.modified_ms().unwrap() > one.folder.modified_ms().unwrap()
+    });
+    let error = restore(None).err().unwrap().to_string();
+    assert!(error.contains(&format!("{} has archived last", other.folder.cluster)), "{error}");
+    let rebuild = |cluster| {
+        let request = RestoreRequest { archive: archive.clone(), cluster: Some(cluster), at_ms: None };
+        begin(Some(request), Some(archive.clone()))
+    };
+    assert!(rebuild(one.folder.cluster).err().unwrap().to_string().contains("may have followed"));
+    assert!(rebuild(other.folder.cluster).unwrap().is_some());
 }
 
 #[test]
