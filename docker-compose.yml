@@ -19,6 +19,9 @@ x-environment: &environment
   # VAYLIX_ETCD_PORT=2379 in the file .env turns etcd's API on, for containers in the network `vaylix`.
   VAYLIX_ETCD_PORT: ${VAYLIX_ETCD_PORT:-}
   VAYLIX_ETCD_BIND: 0.0.0.0
+  # VAYLIX_FLAGS_PORT=8015 does the same for the providers of OpenFeature.
+  VAYLIX_FLAGS_PORT: ${VAYLIX_FLAGS_PORT:-}
+  VAYLIX_FLAGS_BIND: 0.0.0.0
   # file:///mnt/archive rebuilds the cluster if the volumes of all nodes are empty.
   VAYLIX_RESTORE_FROM: ${VAYLIX_RESTORE_FROM:-}
   VAYLIX_RESTORE_CLUSTER: ${VAYLIX_RESTORE_CLUSTER:-}
