@@ -132,7 +132,9 @@ impl Caller {
                 "Earlier backups hold them unencrypted, on every node and wherever they were copied (on {node}, in \
                  {backup_dir}: {own})."
             ),
-            "If the cluster has an archive, that holds them, encrypted, for --archive-keep-days.".to_owned(),
+            "An archive holds them, encrypted, for at least --archive-keep-days; the folders of earlier clusters in \
+             it, until you delete these."
+                .to_owned(),
         ]
     }
 }
