@@ -64,6 +64,10 @@ const _: () = assert!(
 /// Bytes of an entry that is applied on an asynchronous task; larger ones go to a thread of their own.
 pub const APPLY_INLINE_BYTES_MAX: usize = 2 * BATCH_BYTES_MAX;
 
+/// Operations of an entry that is applied on an asynchronous task. More take longer than the hand-over to
+/// another thread, and sessions read their next requests meanwhile.
+pub const APPLY_INLINE_OPS_MAX: usize = 128;
+
 /// Bytes of an entry that is sent to the peers while this node writes it. Encoding it blocks other work, so a larger
 /// entry, which is a single command, waits until it is on disk here and a separate task can encode it.
 pub const PARALLEL_APPEND_BYTES_MAX: usize = 2 * BATCH_BYTES_MAX;

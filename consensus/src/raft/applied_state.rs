@@ -30,7 +30,7 @@ use super::{Applied, Image, Member};
 use crate::clock;
 use crate::fatal::no_panic;
 use crate::leadership::{LeaderId, LeadershipState};
-use crate::limits::SNAPSHOT_RESUME_TIME_MAX;
+use crate::limits::{APPLY_INLINE_OPS_MAX, SNAPSHOT_RESUME_TIME_MAX};
 use crate::status::{KeyStatus, SnapshotCounts};
 
 /// openraft's description of a snapshot, with our types.
@@ -229,7 +229,9 @@ impl AppliedState {
     pub(crate) fn try_apply_inline(&self, entry: &Entry) -> Result<Option<Applied>, BadRecord> {
         no_panic("applying a log entry", || {
             let batch = self.batch(entry)?;
-            let is_long = batch.as_ref().is_some_and(|batch| batch.ops.iter().any(Op::visits_many_keys));
+            let is_long = batch.as_ref().is_some_and(|batch| {
+                batch.ops.len() > APPLY_INLINE_OPS_MAX || batch.ops.iter().any(Op::visits_many_keys)
+            });
             Ok((!is_long).then(|| self.apply_next(entry, batch.as_ref())))
         })
     }
