@@ -24,6 +24,7 @@ use tokio_stream::StreamExt as _;
 use vaylix_access::Download;
 use vaylix_admin_proto::Rpc as _;
 use vaylix_admin_proto::v1::*;
+use vaylix_http::grpc::is_grpc;
 
 pub(crate) use self::operation::{Mark, Operation};
 pub(crate) use self::routes::{Audience, Route, describe, find, with_escaped_key};
@@ -223,11 +224,6 @@ fn json_route(operation: &'static Operation) -> (&'static str, MethodRouter) {
     let method = MethodFilter::try_from(operation.method.clone());
     let handler = move |Extension(auth), request| json::execute(operation, auth, request);
     (operation.path, on(method.expect("the table has standard methods only"), handler))
-}
-
-/// Whether a request with these headers is one of gRPC.
-pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
-    headers.get(header::CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
 /// The status of the node, as an event stream.

@@ -212,7 +212,7 @@ impl Middleware {
 }
 
 fn protocol_of(request: &Request<Body>, route: &Route) -> Protocol {
-    if api::is_grpc(request.headers()) {
+    if vaylix_http::grpc::is_grpc(request.headers()) {
         Protocol::Grpc
     } else if route.is_probe() {
         Protocol::Probe

@@ -7,9 +7,10 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
+use vaylix_http::grpc;
 
 use crate::limits::{JSON_VALUES_MAX, LARGE_MESSAGE_BYTES, MESSAGE_TIME_MAX};
-use crate::outgoing::{Form, GRPC_PREFIX_LEN};
+use crate::outgoing::Form;
 use crate::room::{Room, Use};
 use crate::status::{Code, Result, Status};
 
@@ -85,16 +86,15 @@ impl Incoming {
 
     async fn next_frame(&mut self) -> Result<Option<Bytes>> {
         loop {
-            if let Some(&[is_compressed, ref len @ ..]) = self.buffer.first_chunk::<GRPC_PREFIX_LEN>() {
-                let len = u32::from_be_bytes(*len) as usize;
-                if is_compressed != 0 {
+            if let Some(prefix) = self.buffer.first_chunk() {
+                let Some(len) = grpc::message_len(prefix) else {
                     return Err(Status::own(Code::Unimplemented, "compressed messages are not served"));
-                }
+                };
                 if len > self.bytes_max {
                     return Err(self.too_large());
                 }
-                if self.buffer.len() >= GRPC_PREFIX_LEN + len {
-                    self.buffer.advance(GRPC_PREFIX_LEN);
+                if self.buffer.len() >= grpc::PREFIX_LEN + len {
+                    self.buffer.advance(grpc::PREFIX_LEN);
                     return Ok(Some(self.buffer.split_to(len).freeze()));
                 }
             }
@@ -128,7 +128,7 @@ impl Incoming {
 
     /// Reads more, after the buffer was found to have no whole message. `false` at the end of the body.
     async fn fill(&mut self) -> Result<bool> {
-        if self.buffer.len() > GRPC_PREFIX_LEN + self.bytes_max {
+        if self.buffer.len() > grpc::PREFIX_LEN + self.bytes_max {
             return Err(self.too_large());
         }
         if self.buffer.len() > LARGE_MESSAGE_BYTES && self.permit.is_none() {

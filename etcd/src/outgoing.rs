@@ -1,27 +1,19 @@
 //! The responses of a call, as gRPC or as JSON.
 
 use std::convert::Infallible;
-use std::pin::Pin;
-use std::task::{Context, Poll, ready};
 
 use axum::body::Body;
 use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue, Response};
-use http_body::Frame;
-use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use http::{HeaderValue, Response};
 use serde::Serialize;
 use serde_json::json;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use vaylix_http::grpc;
 
 use crate::room::{Room, Use};
 use crate::status::{Code, Result, Status};
-
-/// What precedes a message in gRPC: whether it is compressed, and its length.
-pub(crate) const GRPC_PREFIX_LEN: usize = 5;
-
-/// What `grpc-message` escapes, besides all that is not ASCII.
-const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 
 /// How messages are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,10 +32,9 @@ impl Form {
     pub(crate) async fn encode(self, room: &Room, message: &impl Reply, is_streamed: bool) -> Result<Bytes> {
         let len = message.encoded_len();
         let room = room.for_message(Use::Response, len).await;
-        let mut bytes = Vec::with_capacity(GRPC_PREFIX_LEN + len);
+        let mut bytes = Vec::with_capacity(grpc::PREFIX_LEN + len);
         if self == Self::Grpc {
-            bytes.push(0);
-            bytes.extend(u32::try_from(len).map_err(internal)?.to_be_bytes());
+            bytes.extend(grpc::prefix(len).map_err(internal)?);
             message.encode(&mut bytes).map_err(internal)?;
         } else {
             let (before, after) = if is_streamed { ("{\"result\":", "}\n") } else { ("", "") };
@@ -59,39 +50,35 @@ impl Form {
 
     /// The response with the one message of a call.
     pub(crate) fn answer(self, message: Bytes) -> Response<Body> {
-        self.response(match self {
-            Self::Grpc => {
-                Body::new(Messages { form: self, first: Some(message), more: None, has_ended: false })
-            }
-            Self::Json => message.into(),
-        })
+        match self {
+            Self::Grpc => grpc::answer(message),
+            Self::Json => json_response(message.into()),
+        }
     }
 
     /// The response of a stream, and what writes it.
     pub(crate) fn stream(self, room: Room) -> (Response<Body>, Outgoing) {
-        let (sender, more) = mpsc::channel(1);
-        let body = Messages { form: self, first: None, more: Some(more), has_ended: false };
-        (self.response(Body::new(body)), Outgoing { room, form: self, sender })
+        let (sender, mut receiver) = mpsc::channel::<Result<Bytes>>(1);
+        let messages = stream::poll_fn(move |context| receiver.poll_recv(context));
+        let response = match self {
+            Self::Grpc => grpc::stream(messages.map_err(|status| grpc_status(&status))),
+            Self::Json => {
+                let lines = messages.map(|message| message.unwrap_or_else(error_line));
+                json_response(Body::from_stream(lines.map(Ok::<_, Infallible>)))
+            }
+        };
+        (response, Outgoing { room, form: self, sender })
     }
 
     /// The response of a call that has failed before its first message.
     pub(crate) fn refusal(self, status: &Status) -> Response<Body> {
         if self == Self::Grpc {
-            let mut response = self.response(Body::empty());
-            response.headers_mut().extend(trailers(Some(status)));
-            return response;
+            return grpc::refusal(grpc_status(status));
         }
         let document =
             json!({ "error": status.message, "code": status.code as u8, "message": status.message });
-        let mut response = self.response(document.to_string().into());
+        let mut response = json_response(document.to_string().into());
         *response.status_mut() = status.code.http();
-        response
-    }
-
-    fn response(self, body: Body) -> Response<Body> {
-        let mut response = Response::new(body);
-        let content_type = if self == Self::Grpc { "application/grpc" } else { "application/json" };
-        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
         response
     }
 }
@@ -135,55 +122,20 @@ impl AsRef<[u8]> for Large {
     }
 }
 
-/// A body of messages, and then the status.
-struct Messages {
-    form: Form,
-    first: Option<Bytes>,
-    more: Option<mpsc::Receiver<Result<Bytes>>>,
-    has_ended: bool,
+fn grpc_status(status: &Status) -> grpc::Status {
+    grpc::Status::new(status.code as u16, &status.message)
 }
 
-impl http_body::Body for Messages {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<std::result::Result<Frame<Bytes>, Infallible>>> {
-        if self.has_ended {
-            return Poll::Ready(None);
-        }
-        let next = match &mut self.more {
-            Some(more) => ready!(more.poll_recv(context)),
-            None => self.first.take().map(Ok),
-        };
-        let failure = match next {
-            Some(Ok(message)) => return Poll::Ready(Some(Ok(Frame::data(message)))),
-            end => end.and_then(Result::err),
-        };
-        self.has_ended = true;
-        let last = match self.form {
-            Form::Grpc => Some(Frame::trailers(trailers(failure.as_ref()))),
-            Form::Json => failure.map(|Status { code, message }| {
-                let error =
-                    json!({ "grpc_code": code as u8, "http_code": code.http().as_u16(), "message": message });
-                Frame::data(format!("{}\n", json!({ "error": error })).into())
-            }),
-        };
-        Poll::Ready(last.map(Ok))
-    }
+fn json_response(body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
 }
 
-fn trailers(failure: Option<&Status>) -> HeaderMap {
-    let mut trailers = HeaderMap::with_capacity(2);
-    let code = failure.map_or(HeaderValue::from_static("0"), |status| (status.code as u16).into());
-    trailers.insert("grpc-status", code);
-    let message = failure.map(|status| utf8_percent_encode(&status.message, ESCAPED).to_string());
-    if let Some(Ok(message)) = message.map(HeaderValue::try_from) {
-        trailers.insert("grpc-message", message);
-    }
-    trailers
+/// The last line of a stream in JSON that has failed.
+fn error_line(Status { code, message }: Status) -> Bytes {
+    let error = json!({ "grpc_code": code as u8, "http_code": code.http().as_u16(), "message": message });
+    format!("{}\n", json!({ "error": error })).into()
 }
 
 fn internal(error: impl std::fmt::Display) -> Status {

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use axum::body::Body;
-use http::header::{CONTENT_TYPE, ORIGIN};
+use http::header::ORIGIN;
 use http::{Method as Verb, Request, Response};
 use tracing::Span;
 use tracing::field::Empty;
 use vaylix_access::BoxFuture;
 use vaylix_http::Permit;
+use vaylix_http::grpc::is_grpc;
 use vaylix_telemetry::Trace;
 
 use crate::call::{Call, Origin};
@@ -120,9 +121,7 @@ pub(crate) async fn handle(
     connection: Arc<Connection>,
     request: Request<Body>,
 ) -> (Response<Body>, Option<Permit>) {
-    let content_type = request.headers().get(CONTENT_TYPE);
-    let is_grpc = content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
-    let form = if is_grpc { Form::Grpc } else { Form::Json };
+    let form = if is_grpc(request.headers()) { Form::Grpc } else { Form::Json };
     match (request.method(), request.uri().path()) {
         (&Verb::GET | &Verb::HEAD, "/version") => return (cluster::version(), None),
         (&Verb::GET | &Verb::HEAD, "/livez") => return (Response::new("ok\n".into()), None),

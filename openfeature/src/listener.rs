@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use axum::body::Body;
-use http::header::{CONTENT_TYPE, ORIGIN};
+use http::header::ORIGIN;
 use http::{Method, Request, Response, StatusCode};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use vaylix_access::{Bucket, Gateway, Metric};
-use vaylix_http::{Client, Failure, Limits, PendingBodies, Permit, Service, ShareLimit, Socket};
+use vaylix_http::{Client, Failure, Limits, PendingBodies, Permit, Service, ShareLimit, Socket, grpc};
 use vaylix_proto::{Code, ErrorReply, Text};
 use vaylix_tls::SharedTlsConfig;
 
@@ -106,8 +106,7 @@ impl Service for Listener {
     }
 
     async fn handle(&self, request: Request<Body>, connection: Self::Connection) -> Answer {
-        let content_type = request.headers().get(CONTENT_TYPE);
-        if content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
+        if grpc::is_grpc(request.headers()) {
             let is_expected = request.uri().path() == sync::GET_METADATA;
             let answer = Box::pin(sync::answer(self, &connection, request)).await;
             // flagd's providers retry without a word, so this is the only trace of a wrong setting.
@@ -117,7 +116,7 @@ impl Service for Listener {
             {
                 tracing::warn!(target: "flags.sync", peer = %connection.peer, "refused a provider: {refusal}");
             }
-            return answer.unwrap_or_else(|refusal| (sync::refusal(&refusal), None));
+            return answer.unwrap_or_else(|refusal| (grpc::refusal(sync::status(&refusal)), None));
         }
         let origin = request.headers().get(ORIGIN).cloned();
         if origin.as_ref().is_some_and(|origin| !cors::is_allowed(&self.origins, origin)) {

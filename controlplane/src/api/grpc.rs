@@ -22,8 +22,8 @@ use vaylix_admin_proto::v1::{
     DownloadBackupRequest, TailEventsRequest, VerifyStorageRequest, WatchRequest, WatchStatusRequest,
 };
 use vaylix_admin_proto::{DESCRIPTORS, Rpc};
+use vaylix_http::grpc::is_grpc;
 
-use super::is_grpc;
 use super::operation::{EncodedRequest, Operation, from_protobuf};
 use crate::auth::RequestAuth;
 use crate::error::{ApiError, Result};

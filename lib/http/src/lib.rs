@@ -7,6 +7,7 @@
 mod authority;
 mod client_certificate;
 mod connection;
+pub mod grpc;
 mod limits;
 mod listener;
 mod pending_bodies;
