@@ -13,7 +13,7 @@ use tracing::Span;
 use uuid::Uuid;
 use vaylix_access::{Caller, ClientContext, Executor, ForwardedLogin, Gateway};
 use vaylix_admin_proto::v1::ResponseHeader;
-use vaylix_http::{ClientCertificate, Permit};
+use vaylix_http::{ClientCertificate, Permit, bearer_token};
 
 use crate::conn_info::ConnInfo;
 use crate::cookie::{self, SessionCookie};
@@ -79,14 +79,13 @@ impl Credentials {
             return Self::Unreadable;
         }
         let readable = value.to_str().ok().filter(|text| text.len() <= AUTHORIZATION_BYTES_MAX);
-        let Some((scheme, rest)) = readable.and_then(|text| text.split_once(' ')) else {
-            return Self::Unreadable;
-        };
-        let rest = rest.trim();
-        if scheme.eq_ignore_ascii_case("bearer") && !rest.is_empty() {
-            return Self::Token(rest.to_owned());
+        if let Some(token) = readable.and_then(bearer_token).filter(|token| !token.is_empty()) {
+            return Self::Token(token.to_owned());
         }
-        let decoded = scheme.eq_ignore_ascii_case("basic").then(|| STANDARD.decode(rest).ok()).flatten();
+        let decoded = match readable.and_then(|text| text.split_once(' ')) {
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("basic") => STANDARD.decode(rest.trim()).ok(),
+            _ => None,
+        };
         let text = decoded.and_then(|bytes| String::from_utf8(bytes).ok());
         match text.as_deref().and_then(|text| text.split_once(':')) {
             Some((user, password)) => Self::Password { user: user.to_owned(), password: password.to_owned() },

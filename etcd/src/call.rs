@@ -11,6 +11,7 @@ use tracing::Span;
 use vaylix_access::kv::{Answer, Txn};
 use vaylix_access::{Caller, ClientContext};
 use vaylix_etcd_proto::etcdserverpb::ResponseHeader;
+use vaylix_http::bearer_token;
 use vaylix_proto::ErrorReply;
 
 use crate::limits::CERTIFICATE_AGE_MAX;
@@ -72,7 +73,7 @@ impl Origin {
             headers.get("token").or_else(|| headers.get(AUTHORIZATION)).filter(|token| !token.is_empty())
         {
             let token = token.to_str().map_err(|_| Status::INVALID_TOKEN)?;
-            let token = token.strip_prefix("Bearer ").unwrap_or(token);
+            let token = bearer_token(token).unwrap_or(token);
             return Ok(
                 self.call(gateway.client_from_signed((*id, *peer), &settings.token_key, token).await?, false)
             );

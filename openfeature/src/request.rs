@@ -12,7 +12,7 @@ use http::header::AUTHORIZATION;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use uuid::Uuid;
 use vaylix_access::{Caller, errors};
-use vaylix_http::{Permit, ShareLimit};
+use vaylix_http::{Permit, ShareLimit, bearer_token};
 use vaylix_proto::{Code, ErrorReply, Text, api_token};
 
 use crate::limits::{BODY_BYTES_MAX, BODY_TIME_MAX};
@@ -63,9 +63,7 @@ impl Listener {
             text.map_err(|_| invalid(format_args!("the header {name} is not UTF-8")))
         };
         let Selector { set, token } = Selector::parse(header("flagd-selector")?.unwrap_or(selector))?;
-        let bearer = header(AUTHORIZATION.as_str())?.and_then(|value| value.split_once(' '));
-        let bearer =
-            bearer.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")).map(|(_, token)| token.trim());
+        let bearer = header(AUTHORIZATION.as_str())?.and_then(bearer_token);
         let (id, peer) = (connection.id, connection.peer);
         let client = match bearer.or(header("x-api-key")?).or(token) {
             _ if !self.gateway.requires_login() => self.gateway.new_client(id, peer),

@@ -5,6 +5,7 @@
 //! applies [`ShareLimit`] and [`PendingBodies`] itself.
 
 mod authority;
+mod bearer;
 mod client_certificate;
 mod connection;
 pub mod grpc;
@@ -15,6 +16,7 @@ mod service;
 mod share_limit;
 mod write_timeout;
 
+pub use bearer::bearer_token;
 pub use client_certificate::ClientCertificate;
 pub use limits::Limits;
 pub use listener::{BindError, Settings, Socket};
