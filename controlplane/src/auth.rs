@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -207,13 +206,9 @@ impl RequestAuth {
                 gateway.client_from_bearer(id, peer, token).await?
             }
             Credentials::Certificate(certificate) => {
-                let user = certificate.user.as_deref().ok_or_else(ApiError::certificate_without_user)?;
-                certificate.check()?;
-                let is_new = !certificate.is_login_audited.load(Ordering::Acquire);
-                let (request, identity) = (self.request_id.into_bytes(), (user, &*certificate.fingerprint));
-                let client = gateway.client_from_certificate(id, peer, request, identity, is_new).await?;
-                certificate.is_login_audited.store(true, Ordering::Release);
-                client
+                let request = self.request_id.into_bytes();
+                let log_in = |user, is_new| gateway.client_from_certificate(id, peer, request, user, is_new);
+                certificate.log_in(log_in).await?.ok_or_else(ApiError::certificate_without_user)?
             }
             Credentials::Forwarded(login) => gateway.client_from_forwarded(login)?,
             Credentials::Unreadable => return Err(ApiError::unreadable_credentials()),

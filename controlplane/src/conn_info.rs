@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tracing::Span;
 use vaylix_http::{Client, ClientCertificate};
@@ -31,7 +32,7 @@ impl ConnInfo {
         let Client { id, peer, .. } = client;
         let span =
             tracing::info_span!(target: CONNECTION, parent: None, "connection", connection_id = id, %peer);
-        let certificate = ClientCertificate::of(&client, tls, user_rule).map(Arc::new);
+        let certificate = ClientCertificate::of(&client, tls, user_rule, Duration::ZERO).map(Arc::new);
         Self { peer, id, is_encrypted: tls.is_some(), certificate, span }
     }
 }

@@ -1,7 +1,6 @@
 //! One request: its login, and the way to the gateway.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use http::HeaderMap;
@@ -9,12 +8,10 @@ use http::header::AUTHORIZATION;
 use tokio::sync::OwnedSemaphorePermit;
 use tracing::Span;
 use vaylix_access::kv::{Answer, Txn};
-use vaylix_access::{Caller, ClientContext};
+use vaylix_access::{Caller, ClientContext, Gateway};
 use vaylix_etcd_proto::etcdserverpb::ResponseHeader;
-use vaylix_http::bearer_token;
-use vaylix_proto::ErrorReply;
+use vaylix_http::{ClientCertificate, bearer_token};
 
-use crate::limits::CERTIFICATE_AGE_MAX;
 use crate::listener::{Connection, Shared};
 use crate::room::Room;
 use crate::status::{Result, Status};
@@ -59,7 +56,7 @@ impl Origin {
 
     /// The call of a client that has no login yet.
     pub(crate) fn anonymous(&self) -> Call {
-        self.call(self.shared.gateway.new_client(self.connection.id, self.connection.peer), false)
+        self.call(self.shared.gateway.new_client(self.connection.id, self.connection.peer), None)
     }
 
     /// The call of the user that the token names, or else the certificate.
@@ -75,28 +72,20 @@ impl Origin {
             let token = token.to_str().map_err(|_| Status::INVALID_TOKEN)?;
             let token = bearer_token(token).unwrap_or(token);
             return Ok(
-                self.call(gateway.client_from_signed((*id, *peer), &settings.token_key, token).await?, false)
+                self.call(gateway.client_from_signed((*id, *peer), &settings.token_key, token).await?, None)
             );
         }
         let certificate = certificate.as_ref().ok_or(Status::NO_USER)?;
-        let user = certificate.user.as_deref().ok_or(Status::NO_USER)?;
-        check_certificate(&self.connection)?;
-        let is_new = !certificate.is_login_audited.load(Ordering::Acquire);
-        let identity = (user, &*certificate.fingerprint);
-        let client = gateway
-            .client_from_certificate(*id, *peer, self.connection.next_request_id(), identity, is_new)
-            .await?;
-        certificate.is_login_audited.store(true, Ordering::Release);
-        Ok(self.call(client, true))
+        let request = self.connection.next_request_id();
+        let log_in = |user, is_new| gateway.client_from_certificate(*id, *peer, request, user, is_new);
+        let client = certificate.log_in(log_in).await?.ok_or(Status::NO_USER)?;
+        Ok(self.call(client, Some(Arc::clone(certificate))))
     }
 
-    fn call(&self, client: ClientContext, is_certified: bool) -> Call {
-        let connection = is_certified.then(|| Arc::clone(&self.connection));
+    fn call(&self, client: ClientContext, certificate: Option<Arc<ClientCertificate>>) -> Call {
         let caller = Caller::new(self.shared.gateway.clone(), client, self.connection.next_request_id());
-        let caller = caller.within(
-            self.span.clone(),
-            Box::new(move |_| connection.as_deref().map_or(Ok(()), check_certificate)),
-        );
+        let check_login = move |_: &Gateway| certificate.as_deref().map_or(Ok(()), ClientCertificate::check);
+        let caller = caller.within(self.span.clone(), Box::new(check_login));
         Call { origin: self.clone(), caller, long_read: None }
     }
 }
@@ -127,16 +116,6 @@ impl Call {
 
     /// Another call of the same login, for work beside this one.
     pub(crate) fn sibling(&self) -> Self {
-        self.origin.call(self.origin.shared.gateway.same_client(self.caller.client()), false)
+        self.origin.call(self.origin.shared.gateway.same_client(self.caller.client()), None)
     }
-}
-
-/// Verifying a chain takes longer than a call, so a valid one is not verified for each.
-fn check_certificate(connection: &Connection) -> std::result::Result<(), ErrorReply> {
-    let mut certified_at = connection.certified_at.lock();
-    if certified_at.elapsed() > CERTIFICATE_AGE_MAX {
-        connection.certificate.iter().try_for_each(vaylix_http::ClientCertificate::check)?;
-        *certified_at = Instant::now();
-    }
-    Ok(())
 }

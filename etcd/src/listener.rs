@@ -20,8 +20,8 @@ use vaylix_proto::{RequestId, Text};
 use vaylix_tls::{SharedTlsConfig, UserRule};
 
 use crate::limits::{
-    ANONYMOUS_BODIES_MAX, CALLS_MAX, CALLS_PER_CONNECTION_MAX, CONNECTION_WINDOW_BYTES, TERM_AGE_MAX,
-    VALUE_BYTES_DEFAULT,
+    ANONYMOUS_BODIES_MAX, CALLS_MAX, CALLS_PER_CONNECTION_MAX, CERTIFICATE_AGE_MAX, CONNECTION_WINDOW_BYTES,
+    TERM_AGE_MAX, VALUE_BYTES_DEFAULT,
 };
 use crate::room::Rooms;
 use crate::routes;
@@ -122,9 +122,7 @@ impl Shared {
 pub(crate) struct Connection {
     pub(crate) id: u64,
     pub(crate) peer: SocketAddr,
-    pub(crate) certificate: Option<ClientCertificate>,
-    /// When the certificate was last found valid.
-    pub(crate) certified_at: Mutex<Instant>,
+    pub(crate) certificate: Option<Arc<ClientCertificate>>,
     pub(crate) rate: Mutex<Bucket>,
     /// The id of its next request: a UUID, counted up.
     request_id: Mutex<u128>,
@@ -147,11 +145,12 @@ impl Service for Listener {
 
     fn connect(&self, client: Client<'_>) -> Self::Connection {
         let (Shared { gateway, settings, .. }, now) = (&*self.0, Instant::now());
+        let certificate =
+            ClientCertificate::of(&client, settings.tls.as_ref(), settings.user_rule, CERTIFICATE_AGE_MAX);
         Arc::new(Connection {
             id: client.id,
             peer: client.peer,
-            certificate: ClientCertificate::of(&client, settings.tls.as_ref(), settings.user_rule),
-            certified_at: Mutex::new(now),
+            certificate: certificate.map(Arc::new),
             rate: Mutex::new(Bucket::new(gateway.limits().request_rate, now)),
             request_id: Mutex::new(Uuid::now_v7().as_u128()),
         })

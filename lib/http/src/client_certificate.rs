@@ -1,7 +1,9 @@
 //! The certificate by which the client of a connection logs in.
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use vaylix_proto::{Code, ErrorReply};
 use vaylix_tls::{SharedTlsConfig, UserRule};
@@ -18,15 +20,24 @@ pub struct ClientCertificate {
     /// The user that it names by the current rule.
     pub user: Option<String>,
     /// Its SHA-256, for the audit log.
-    pub fingerprint: String,
+    fingerprint: String,
     /// Whether the login of this connection has been audited.
-    pub is_login_audited: AtomicBool,
+    is_login_audited: AtomicBool,
+    /// When the chain was last found valid, and how long that is taken for granted.
+    verified_at: Mutex<Instant>,
+    age_max: Duration,
 }
 
 impl ClientCertificate {
     /// The certificate of a new connection, if it has one and `rule` lets certificates name users.
+    /// Verifying a chain takes longer than a small request, so a valid one passes unseen for `age_max`.
     #[must_use]
-    pub fn of(client: &Client<'_>, tls: Option<&SharedTlsConfig>, rule: Option<UserRule>) -> Option<Self> {
+    pub fn of(
+        client: &Client<'_>,
+        tls: Option<&SharedTlsConfig>,
+        rule: Option<UserRule>,
+        age_max: Duration,
+    ) -> Option<Self> {
         let leaf = client.certificates.first()?;
         Some(Self {
             user: rule?.user_of(leaf),
@@ -34,7 +45,26 @@ impl ClientCertificate {
             chain: client.certificates.iter().map(|certificate| certificate.clone().into_owned()).collect(),
             current: tls?.clone(),
             is_login_audited: AtomicBool::new(false),
+            verified_at: Mutex::new(Instant::now()),
+            age_max,
         })
+    }
+
+    /// Logs the client in for one request; none if the certificate names no user. `log_in` gets the user with
+    /// the fingerprint, and whether the login is new: only the first one of a connection is audited.
+    ///
+    /// # Errors
+    /// Those of [`check`](Self::check) and of `log_in`.
+    pub async fn log_in<'a, T, F: Future<Output = Result<T, ErrorReply>>>(
+        &'a self,
+        log_in: impl FnOnce((&'a str, &'a str), bool) -> F,
+    ) -> Result<Option<T>, ErrorReply> {
+        let Some(user) = &self.user else { return Ok(None) };
+        self.check()?;
+        let is_new = !self.is_login_audited.load(Ordering::Acquire);
+        let client = log_in((user, &self.fingerprint), is_new).await?;
+        self.is_login_audited.store(true, Ordering::Release);
+        Ok(Some(client))
     }
 
     /// Checks that it would still be accepted: since the handshake it may have expired, or its authority may
@@ -43,7 +73,12 @@ impl ClientCertificate {
     /// # Errors
     /// `SRV-007` when it would not.
     pub fn check(&self) -> Result<(), ErrorReply> {
+        let mut verified_at = self.verified_at.lock();
+        if verified_at.elapsed() < self.age_max {
+            return Ok(());
+        }
         if self.current.borrow().verifies(&self.chain) {
+            *verified_at = Instant::now();
             return Ok(());
         }
         Err(ErrorReply::new(
