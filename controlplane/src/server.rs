@@ -10,7 +10,6 @@ use http::Request;
 use tokio::task::JoinSet;
 use vaylix_access::{BoxFuture, Metric};
 use vaylix_http::{Client, Failure, Limits, Permit, Service, Socket};
-use vaylix_proto::Code;
 use vaylix_tls::{SharedTlsConfig, UserRule};
 
 use crate::api::{self, Scope};
@@ -101,27 +100,11 @@ impl Service for ControlPlane {
     }
 
     fn report(&self, failure: Failure<'_>) {
-        match failure {
-            Failure::Accept(error) => {
-                let code = Code::ConnectionAcceptFailure;
-                tracing::warn!(target: "admin.accept", %code, %error, "accept failed");
-            }
-            Failure::Full(peer) => {
-                tracing::debug!(target: "admin.connection", %peer, "connection limit reached")
-            }
-            Failure::Handshake(peer, reason) => {
-                if let Some(gateway) = self.lifecycle.gateway() {
-                    gateway.counters().increment(Metric::TlsHandshakeFailures);
-                }
-                let code = Code::TlsHandshakeFailure;
-                tracing::warn!(target: "admin.tls", %peer, %code, "TLS handshake failed: {reason}");
-            }
-            Failure::Connection(peer, error) => {
-                tracing::debug!(target: "admin.connection", %peer, %error, "connection failed");
-            }
-            Failure::Task(error) => {
-                tracing::error!(target: "admin.connection", %error, "connection task failed")
-            }
+        if let Failure::Handshake(..) = failure
+            && let Some(gateway) = self.lifecycle.gateway()
+        {
+            gateway.counters().increment(Metric::TlsHandshakeFailures);
         }
+        vaylix_http::log_failure!(failure, "admin", full: debug "admin.connection");
     }
 }

@@ -165,19 +165,9 @@ impl Service for Listener {
     }
 
     fn report(&self, failure: Failure<'_>) {
-        match failure {
-            Failure::Accept(error) => tracing::warn!(target: "etcd.accept", %error, "accept failed"),
-            Failure::Full(peer) => tracing::warn!(target: "etcd.accept", %peer, "connection limit reached"),
-            Failure::Handshake(peer, reason) => {
-                self.0.gateway.counters().increment(Metric::TlsHandshakeFailures);
-                tracing::warn!(target: "etcd.tls", %peer, "TLS handshake failed: {reason}");
-            }
-            Failure::Connection(peer, error) => {
-                tracing::debug!(target: "etcd.connection", %peer, %error, "connection failed")
-            }
-            Failure::Task(error) => {
-                tracing::error!(target: "etcd.connection", %error, "connection task failed")
-            }
+        if let Failure::Handshake(..) = failure {
+            self.0.gateway.counters().increment(Metric::TlsHandshakeFailures);
         }
+        vaylix_http::log_failure!(failure, "etcd", full: warn "etcd.accept");
     }
 }

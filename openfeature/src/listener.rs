@@ -136,19 +136,9 @@ impl Service for Listener {
     }
 
     fn report(&self, failure: Failure<'_>) {
-        match failure {
-            Failure::Accept(error) => tracing::warn!(target: "flags.accept", %error, "accept failed"),
-            Failure::Full(peer) => tracing::warn!(target: "flags.accept", %peer, "connection limit reached"),
-            Failure::Handshake(peer, reason) => {
-                self.gateway.counters().increment(Metric::TlsHandshakeFailures);
-                tracing::warn!(target: "flags.tls", %peer, "TLS handshake failed: {reason}");
-            }
-            Failure::Connection(peer, error) => {
-                tracing::debug!(target: "flags.connection", %peer, %error, "connection failed");
-            }
-            Failure::Task(error) => {
-                tracing::error!(target: "flags.connection", %error, "connection task failed")
-            }
+        if let Failure::Handshake(..) = failure {
+            self.gateway.counters().increment(Metric::TlsHandshakeFailures);
         }
+        vaylix_http::log_failure!(failure, "flags", full: warn "flags.accept");
     }
 }

@@ -57,3 +57,31 @@ pub enum Failure<'a> {
     /// The task of a connection panicked.
     Task(&'a dyn Display),
 }
+
+/// Logs a [`Failure`] with the targets `AREA.accept`, `AREA.tls` and `AREA.connection`, and a full listener
+/// at the given level and target. It is a macro because targets must be constants.
+#[macro_export]
+macro_rules! log_failure {
+    ($failure:expr, $area:literal, full: $level:ident $target:literal) => {
+        match $failure {
+            $crate::Failure::Accept(error) => {
+                let code = vaylix_proto::Code::ConnectionAcceptFailure;
+                tracing::warn!(target: concat!($area, ".accept"), %code, %error, "accept failed");
+            }
+            $crate::Failure::Full(peer) => {
+                tracing::$level!(target: $target, %peer, "connection limit reached");
+            }
+            $crate::Failure::Handshake(peer, reason) => {
+                let code = vaylix_proto::Code::TlsHandshakeFailure;
+                const TARGET: &str = concat!($area, ".tls");
+                tracing::warn!(target: TARGET, %peer, %code, "TLS handshake failed: {reason}");
+            }
+            $crate::Failure::Connection(peer, error) => {
+                tracing::debug!(target: concat!($area, ".connection"), %peer, %error, "connection failed");
+            }
+            $crate::Failure::Task(error) => {
+                tracing::error!(target: concat!($area, ".connection"), %error, "connection task failed");
+            }
+        }
+    };
+}
