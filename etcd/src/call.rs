@@ -1,14 +1,13 @@
 //! One request: its login, and the way to the gateway.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use tokio::sync::OwnedSemaphorePermit;
 use tracing::Span;
 use vaylix_access::kv::{Answer, Txn};
-use vaylix_access::{Caller, ClientContext, Gateway};
+use vaylix_access::{Caller, ClientConnection, ClientContext, Gateway};
 use vaylix_etcd_proto::etcdserverpb::ResponseHeader;
 use vaylix_http::{ClientCertificate, bearer_token};
 
@@ -46,23 +45,24 @@ impl Origin {
     }
 
     pub(crate) fn address(&self) -> std::net::IpAddr {
-        self.connection.peer.ip()
+        self.connection.client.peer.ip()
     }
 
     /// Counts a message towards the rate limit of its connection.
     pub(crate) fn check_rate(&self) -> Result<()> {
-        if self.connection.rate.lock().take(Instant::now()) { Ok(()) } else { Err(Status::TOO_MANY_REQUESTS) }
+        if self.connection.client.count_request() { Ok(()) } else { Err(Status::TOO_MANY_REQUESTS) }
     }
 
     /// The call of a client that has no login yet.
     pub(crate) fn anonymous(&self) -> Call {
-        self.call(self.shared.gateway.new_client(self.connection.id, self.connection.peer), None)
+        let ClientConnection { id, peer, .. } = self.connection.client;
+        self.call(self.shared.gateway.new_client(id, peer), None)
     }
 
     /// The call of the user that the token names, or else the certificate.
     pub(crate) async fn identify(&self, headers: &HeaderMap) -> Result<Call> {
-        let (Shared { gateway, settings, .. }, Connection { id, peer, certificate, .. }) =
-            (&*self.shared, &*self.connection);
+        let Shared { gateway, settings, .. } = &*self.shared;
+        let ClientConnection { id, peer, .. } = self.connection.client;
         if !gateway.requires_login() {
             return Ok(self.anonymous());
         }
@@ -72,12 +72,12 @@ impl Origin {
             let token = token.to_str().map_err(|_| Status::INVALID_TOKEN)?;
             let token = bearer_token(token).unwrap_or(token);
             return Ok(
-                self.call(gateway.client_from_signed((*id, *peer), &settings.token_key, token).await?, None)
+                self.call(gateway.client_from_signed((id, peer), &settings.token_key, token).await?, None)
             );
         }
-        let certificate = certificate.as_ref().ok_or(Status::NO_USER)?;
+        let certificate = self.connection.certificate.as_ref().ok_or(Status::NO_USER)?;
         let request = self.connection.next_request_id();
-        let log_in = |user, is_new| gateway.client_from_certificate(*id, *peer, request, user, is_new);
+        let log_in = |user, is_new| gateway.client_from_certificate(id, peer, request, user, is_new);
         let client = certificate.log_in(log_in).await?.ok_or(Status::NO_USER)?;
         Ok(self.call(client, Some(Arc::clone(certificate))))
     }

@@ -1,7 +1,6 @@
 //! etcd's API as the service of a listener, and what its requests share.
 
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -11,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use uuid::Uuid;
 use vaylix_access::kv::TokenKey;
-use vaylix_access::{Bucket, Gateway, Metric};
+use vaylix_access::{ClientConnection, Gateway, Metric};
 use vaylix_etcd_proto::etcdserverpb::ResponseHeader;
 use vaylix_http::{
     Client, ClientCertificate, Failure, Limits, PendingBodies, Permit, Service, ShareLimit, Socket,
@@ -120,10 +119,8 @@ impl Shared {
 
 /// The client of a connection.
 pub(crate) struct Connection {
-    pub(crate) id: u64,
-    pub(crate) peer: SocketAddr,
+    pub(crate) client: ClientConnection,
     pub(crate) certificate: Option<Arc<ClientCertificate>>,
-    pub(crate) rate: Mutex<Bucket>,
     /// The id of its next request: a UUID, counted up.
     request_id: Mutex<u128>,
 }
@@ -144,14 +141,12 @@ impl Service for Listener {
     const MENDS_AUTHORITY: bool = true;
 
     fn connect(&self, client: Client<'_>) -> Self::Connection {
-        let (Shared { gateway, settings, .. }, now) = (&*self.0, Instant::now());
+        let Shared { gateway, settings, .. } = &*self.0;
         let certificate =
             ClientCertificate::of(&client, settings.tls.as_ref(), settings.user_rule, CERTIFICATE_AGE_MAX);
         Arc::new(Connection {
-            id: client.id,
-            peer: client.peer,
+            client: ClientConnection::new(gateway, client.id, client.peer),
             certificate: certificate.map(Arc::new),
-            rate: Mutex::new(Bucket::new(gateway.limits().request_rate, now)),
             request_id: Mutex::new(Uuid::now_v7().as_u128()),
         })
     }

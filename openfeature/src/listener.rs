@@ -1,7 +1,6 @@
 //! Both protocols as the service of a listener, and what their requests share.
 
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -10,7 +9,7 @@ use http::header::ORIGIN;
 use http::{Method, Request, Response, StatusCode};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use vaylix_access::{Bucket, Gateway, Metric};
+use vaylix_access::{Bucket, ClientConnection, Gateway, Metric};
 use vaylix_http::{Client, Failure, Limits, PendingBodies, Permit, Service, ShareLimit, Socket, grpc};
 use vaylix_proto::{Code, ErrorReply, Text};
 use vaylix_tls::SharedTlsConfig;
@@ -87,22 +86,14 @@ pub(crate) struct Listener {
     warnings: Mutex<Bucket>,
 }
 
-/// The client of a connection.
-pub(crate) struct Connection {
-    pub(crate) id: u64,
-    pub(crate) peer: SocketAddr,
-    pub(crate) rate: Mutex<Bucket>,
-}
-
 /// A response, and what it holds until it has been sent.
 pub(crate) type Answer = (Response<Body>, Option<Permit>);
 
 impl Service for Listener {
-    type Connection = Arc<Connection>;
+    type Connection = Arc<ClientConnection>;
 
     fn connect(&self, client: Client<'_>) -> Self::Connection {
-        let rate = Mutex::new(Bucket::new(self.gateway.limits().request_rate, Instant::now()));
-        Arc::new(Connection { id: client.id, peer: client.peer, rate })
+        Arc::new(ClientConnection::new(&self.gateway, client.id, client.peer))
     }
 
     async fn handle(&self, request: Request<Body>, connection: Self::Connection) -> Answer {

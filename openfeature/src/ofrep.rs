@@ -10,13 +10,14 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
 use twox_hash::XxHash3_128;
+use vaylix_access::ClientConnection;
 use vaylix_access::flags::Evaluator;
 use vaylix_flags::{Context, Evaluation, Failure};
 use vaylix_proto::api_token::redact;
 use vaylix_proto::{Code, ErrorReply};
 
 use crate::limits::LARGE_RESPONSE_BYTES;
-use crate::listener::{Answer, Connection, Listener};
+use crate::listener::{Answer, Listener};
 use crate::request::permit;
 
 const PATH: &str = "/ofrep/v1/evaluate/flags";
@@ -53,7 +54,7 @@ struct All<'a> {
 
 pub(crate) async fn answer(
     listener: &Listener,
-    connection: &Connection,
+    connection: &ClientConnection,
     request: Request<Body>,
 ) -> Result<Answer, ErrorReply> {
     let (head, body) = request.into_parts();

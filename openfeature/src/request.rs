@@ -3,20 +3,18 @@
 //! flagd's providers have no common setting for a header, so a selector may carry the token. No error and no log
 //! line repeats a selector.
 
-use std::time::Instant;
-
 use axum::body::Body;
 use bytes::Bytes;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use uuid::Uuid;
-use vaylix_access::{Caller, errors};
+use vaylix_access::{Caller, ClientConnection, errors};
 use vaylix_http::{Permit, ShareLimit, bearer_token};
 use vaylix_proto::{Code, ErrorReply, Text, api_token};
 
 use crate::limits::{BODY_BYTES_MAX, BODY_TIME_MAX};
-use crate::listener::{Connection, Listener};
+use crate::listener::Listener;
 
 pub(crate) fn invalid(problem: impl std::fmt::Display) -> ErrorReply {
     ErrorReply::new(Code::InvalidArguments, format!("invalid arguments: {problem}"))
@@ -35,7 +33,7 @@ pub(crate) fn permit(limit: &ShareLimit<Text>, caller: &Caller, reason: &str) ->
 impl Listener {
     /// Reads a body. Every refusal comes after it: HTTP/1.1 closes a connection whose request was not read, and the
     /// client may miss the response.
-    pub(crate) async fn body(&self, connection: &Connection, body: Body) -> Result<Bytes, ErrorReply> {
+    pub(crate) async fn body(&self, connection: &ClientConnection, body: Body) -> Result<Bytes, ErrorReply> {
         let read = tokio::time::timeout(BODY_TIME_MAX, Limited::new(body, BODY_BYTES_MAX).collect());
         let body = match self.bodies.wait(connection.peer.ip(), read).await {
             Some(Ok(Ok(body))) => body.to_bytes(),
@@ -47,14 +45,14 @@ impl Listener {
             Some(Err(_elapsed)) => return Err(errors::too_late()),
             None => return Err(busy("too many requests wait for their bodies")),
         };
-        if connection.rate.lock().take(Instant::now()) { Ok(body) } else { Err(errors::rate_limited()) }
+        if connection.count_request() { Ok(body) } else { Err(errors::rate_limited()) }
     }
 
     /// The caller of a request, and the name of its set; empty if it names none. The header `Flagd-Selector` wins
     /// over the `selector` of the message.
     pub(crate) async fn identify<'r>(
         &self,
-        connection: &Connection,
+        connection: &ClientConnection,
         headers: &'r HeaderMap,
         selector: &'r str,
     ) -> Result<(Caller, &'r str), ErrorReply> {

@@ -8,12 +8,12 @@ use futures_util::stream;
 use http::{Request, Response};
 use prost::Message;
 use tokio::sync::watch;
-use vaylix_access::errors;
 use vaylix_access::flags::FlagStream;
+use vaylix_access::{ClientConnection, errors};
 use vaylix_http::grpc;
 use vaylix_proto::{Code, ErrorReply};
 
-use crate::listener::{Answer, Connection, Listener};
+use crate::listener::{Answer, Listener};
 use crate::request::{invalid, permit};
 
 const SYNC_FLAGS: &str = "/flagd.sync.v1.FlagSyncService/SyncFlags";
@@ -38,7 +38,7 @@ struct FlagsResponse {
 
 pub(crate) async fn answer(
     listener: &Listener,
-    connection: &Connection,
+    connection: &ClientConnection,
     request: Request<Body>,
 ) -> Result<Answer, ErrorReply> {
     let (head, body) = request.into_parts();
