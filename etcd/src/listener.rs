@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use uuid::Uuid;
 use vaylix_access::kv::TokenKey;
-use vaylix_access::{ClientConnection, Gateway, Metric};
+use vaylix_access::{BoxFuture, ClientConnection, Gateway, Metric};
 use vaylix_etcd_proto::etcdserverpb::ResponseHeader;
 use vaylix_http::{
     Client, ClientCertificate, Failure, Limits, PendingBodies, Permit, Service, ShareLimit, Socket,
@@ -47,12 +47,12 @@ pub struct Settings {
 ///
 /// # Errors
 /// When the socket cannot be registered with the runtime.
-pub async fn serve(
+pub fn serve(
     socket: Socket,
     settings: Settings,
     gateway: Gateway,
-    shutdown: impl Future<Output = ()>,
-) -> io::Result<()> {
+    shutdown: BoxFuture<'static, ()>,
+) -> BoxFuture<'static, io::Result<()>> {
     let limits = Limits {
         connections_max: settings.connections_max,
         streams_per_connection_max: CALLS_PER_CONNECTION_MAX,
@@ -73,11 +73,12 @@ pub async fn serve(
         header: Mutex::default(),
         stopping: watch::Sender::new(false),
     });
-    let shutdown = async {
+    let listener = Listener(Arc::clone(&shared));
+    let shutdown = async move {
         shutdown.await;
         shared.stopping.send_replace(true);
     };
-    socket.serve(Listener(Arc::clone(&shared)), http, shutdown).await
+    Box::pin(socket.serve(listener, http, shutdown))
 }
 
 /// What all requests share.

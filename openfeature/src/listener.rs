@@ -9,7 +9,7 @@ use http::header::ORIGIN;
 use http::{Method, Request, Response, StatusCode};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use vaylix_access::{Bucket, ClientConnection, Gateway, Metric};
+use vaylix_access::{BoxFuture, Bucket, ClientConnection, Gateway, Metric};
 use vaylix_http::{Client, Failure, Limits, PendingBodies, Permit, Service, ShareLimit, Socket, grpc};
 use vaylix_proto::{Code, ErrorReply, Text};
 use vaylix_tls::SharedTlsConfig;
@@ -37,12 +37,12 @@ pub struct Settings {
 ///
 /// # Errors
 /// When the socket cannot be registered with the runtime.
-pub async fn serve(
+pub fn serve(
     socket: Socket,
     Settings { tls, origins, connections_max }: Settings,
     gateway: Gateway,
-    shutdown: impl Future<Output = ()>,
-) -> io::Result<()> {
+    shutdown: BoxFuture<'static, ()>,
+) -> BoxFuture<'static, io::Result<()>> {
     let limits =
         Limits { connections_max, streams_per_connection_max: CALLS_PER_CONNECTION_MAX, ..Limits::DEFAULT };
     let shared_limit = |all| ShareLimit::new(all, share_of(all));
@@ -57,20 +57,15 @@ pub async fn serve(
         stopping: stopping.subscribe(),
         warnings: Mutex::new(Bucket::new(WARNINGS, Instant::now())),
     };
-    let shutdown = async {
+    let shutdown = async move {
         tokio::select! {
             () = shutdown => {}
             () = gateway.follow_flags() => {}
         }
         stopping.send_replace(true);
     };
-    socket
-        .serve(
-            listener,
-            vaylix_http::Settings { tls, limits, connection_id_base: CONNECTION_ID_BASE },
-            shutdown,
-        )
-        .await
+    let http = vaylix_http::Settings { tls, limits, connection_id_base: CONNECTION_ID_BASE };
+    Box::pin(socket.serve(listener, http, shutdown))
 }
 
 /// What all requests share.

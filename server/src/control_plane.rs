@@ -6,9 +6,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use tokio::runtime::Handle;
-use tokio::sync::watch;
-use tokio::task::JoinHandle;
-use tracing::{error, info, warn};
+use tracing::info;
 use vaylix_controlplane::{
     Lifecycle, Scope, Settings, StartupProgress, connections_max, default_streams_max,
 };
@@ -19,6 +17,7 @@ use vaylix_tls::SharedTlsConfig;
 
 use crate::error::{ServerError, refuse};
 use crate::flags::Flags;
+use crate::listeners::Listeners;
 use crate::open_files;
 
 const NAME: &str = "the control plane";
@@ -73,10 +72,9 @@ impl BoundListeners {
         lifecycle: &Lifecycle,
         tls: Option<&SharedTlsConfig>,
         flags: &Flags,
-    ) -> RunningListeners {
+    ) -> Listeners {
         let (user_rule, console) = (flags.admin_cert_user.map(Into::into), !flags.disable_console);
-        let (stop, _) = watch::channel(false);
-        let mut tasks = Vec::new();
+        let mut listeners = Listeners::default();
         for (socket, scope) in
             [(self.admin, Scope::Everything { console }), (self.metrics, Scope::MetricsOnly)]
         {
@@ -86,16 +84,12 @@ impl BoundListeners {
             let streams_max = if scope == Scope::MetricsOnly { 0 } else { self.streams_max };
             let (label, lifecycle) = (crate::console::label(flags), lifecycle.clone());
             let settings = Settings { scope, tls: tls.cloned(), user_rule, streams_max, label };
-            let mut stopping = stop.subscribe();
-            tasks.push(runtime.spawn(async move {
-                // The sender is dropped only after it has sent the value.
-                let shutdown = Box::pin(async { drop(stopping.wait_for(|stop| *stop).await) });
-                if let Err(error) = vaylix_controlplane::serve(socket, settings, lifecycle, shutdown).await {
-                    error!(%error, "control plane failed");
-                }
-            }));
+            let has_clear_logins = tls.is_none() && scope != Scope::MetricsOnly;
+            listeners.start(runtime, "control plane", socket, has_clear_logins, |socket, shutdown| {
+                vaylix_controlplane::serve(socket, settings, lifecycle, shutdown)
+            });
         }
-        RunningListeners { stop, tasks }
+        listeners
     }
 }
 
@@ -133,9 +127,6 @@ fn announce(address: SocketAddr, scope: Scope, encrypted: bool) {
     let scheme = if encrypted { "https" } else { "http" };
     match scope {
         Scope::Everything { console } => {
-            if !encrypted && !address.ip().is_loopback() {
-                warn!("control plane on {address} has no TLS: credentials are sent in clear text");
-            }
             info!("control plane listens on {address} (gRPC and {scheme})");
             if console {
                 // Clients cannot connect to an unspecified address.
@@ -145,24 +136,6 @@ fn announce(address: SocketAddr, scope: Scope, encrypted: bool) {
             }
         }
         Scope::MetricsOnly => info!("probes and metrics listen on {address} ({scheme}, without login)"),
-    }
-}
-
-/// The running listeners.
-pub(crate) struct RunningListeners {
-    stop: watch::Sender<bool>,
-    tasks: Vec<JoinHandle<()>>,
-}
-
-impl RunningListeners {
-    /// Stops accepting connections, and gives requests in progress a short time to finish.
-    pub(crate) async fn stop(self) {
-        self.stop.send_replace(true);
-        for task in self.tasks {
-            if let Err(error) = task.await {
-                error!(%error, "control plane task failed");
-            }
-        }
     }
 }
 

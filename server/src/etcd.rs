@@ -1,10 +1,8 @@
 //! The listener for etcd's API: bound first, and served when the node is ready. It runs on the threads of the
 //! data plane, because a write then reaches the log without waking another thread.
 
-use std::net::SocketAddr;
-
-use tokio::sync::oneshot;
-use tracing::{error, info, warn};
+use tokio::runtime::Handle;
+use tracing::info;
 use vaylix_access::Gateway;
 use vaylix_access::kv::TokenKey;
 use vaylix_etcd::{Settings, VALUE_BYTES_DEFAULT, connections_within};
@@ -14,6 +12,7 @@ use vaylix_tls::SharedTlsConfig;
 use crate::control_plane::advertised_address;
 use crate::error::{ServerError, refuse};
 use crate::flags::Flags;
+use crate::listeners::Listeners;
 use crate::open_files;
 
 /// The history for reads at earlier revisions, unless an eighth of the memory limit is less.
@@ -52,44 +51,28 @@ impl Bound {
         self.0.as_ref().map_or(0, |_| connections_within(open_files::limit()))
     }
 
-    /// Serves from now on. `advertised` is where other nodes reach this one. The future that is returned
-    /// stops the listener.
+    /// Serves from now on. `advertised` is where other nodes reach this one.
     pub(crate) fn serve(
         self,
+        listeners: &mut Listeners,
         flags: &Flags,
         gateway: &Gateway,
         (tls, token_key): (Option<SharedTlsConfig>, TokenKey),
         advertised: &str,
-    ) -> impl Future<Output = ()> + use<> {
-        let (connections_max, scheme) =
-            (self.connections_max(), if tls.is_some() { "https" } else { "http" });
+    ) {
+        let connections_max = self.connections_max();
+        let scheme = if tls.is_some() { "https" } else { "http" };
         let address = self.0.as_ref().map(Socket::local_addr);
         let url = address
             .and_then(|bound| advertised_address(flags.etcd_advertise_addr.as_ref(), bound, advertised));
         let url = url.map(|address| format!("{scheme}://{address}"));
         gateway.announce_kv_url(url.clone());
-        let running = self.0.map(|socket| {
-            announce(socket.local_addr(), tls.is_some());
-            let user_rule = flags.admin_cert_user.map(Into::into);
+        let Some(socket) = self.0 else { return };
+        info!("etcd's API listens on {} (gRPC and JSON)", socket.local_addr());
+        let user_rule = flags.admin_cert_user.map(Into::into);
+        listeners.start(&Handle::current(), "etcd's API", socket, tls.is_none(), |socket, shutdown| {
             let settings = Settings { tls, user_rule, token_key, url, connections_max };
-            let (stop, stopping) = oneshot::channel::<()>();
-            let served =
-                vaylix_etcd::serve(socket, settings, gateway.clone(), async { drop(stopping.await) });
-            (stop, tokio::spawn(served))
+            vaylix_etcd::serve(socket, settings, gateway.clone(), shutdown)
         });
-        async move {
-            let Some((stop, task)) = running else { return };
-            drop(stop);
-            if let Err(error) = task.await.unwrap_or_else(|panic| Err(panic.into())) {
-                error!(%error, "the listener for etcd's API failed");
-            }
-        }
     }
-}
-
-fn announce(address: SocketAddr, is_encrypted: bool) {
-    if !is_encrypted && !address.ip().is_loopback() {
-        warn!("etcd's API on {address} has no TLS: credentials are sent in clear text");
-    }
-    info!("etcd's API listens on {address} (gRPC and JSON)");
 }

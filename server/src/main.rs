@@ -14,6 +14,7 @@ mod error;
 mod etcd;
 mod flags;
 mod kek;
+mod listeners;
 mod logging;
 mod offline;
 mod open_files;

@@ -1,11 +1,9 @@
 //! The listener for feature flags: bound first, and served when the node is ready. It has threads of its own, so
 //! that a change for thousands of streams, or a costly rule, delays no client of the other listeners.
 
-use std::io;
-
 use clap::Args;
-use tokio::sync::oneshot;
-use tracing::{error, info, warn};
+use tokio::runtime::{Builder, Handle};
+use tracing::info;
 use vaylix_access::Gateway;
 use vaylix_http::Socket;
 use vaylix_openfeature::{Settings, connections_within, parse_origin};
@@ -13,6 +11,7 @@ use vaylix_settings::Unit;
 use vaylix_tls::SharedTlsConfig;
 
 use crate::error::{ServerError, refuse};
+use crate::listeners::Listeners;
 use crate::open_files;
 use crate::value_parser::{port, positive, text};
 
@@ -69,41 +68,17 @@ impl Bound {
         self.0.as_ref().map_or(0, |(_, settings)| settings.connections_max)
     }
 
-    /// Serves from now on. The future that is returned stops the listener.
-    pub(crate) fn serve(
-        self,
-        gateway: &Gateway,
-        tls: Option<SharedTlsConfig>,
-    ) -> impl Future<Output = ()> + use<> {
-        let running = self.0.map(|(socket, settings)| {
-            let address = socket.local_addr();
-            if tls.is_none() && !address.ip().is_loopback() {
-                warn!(
-                    "the listener for feature flags on {address} has no TLS: tokens are sent in clear text"
-                );
-            }
-            info!("feature flags listen on {address} (flagd's sync protocol and OFREP)");
-            let ((stop, stopping), gateway) = (oneshot::channel::<()>(), gateway.clone());
-            let run = move || -> io::Result<()> {
-                let runtime =
-                    tokio::runtime::Builder::new_multi_thread().thread_name("flags").enable_all().build()?;
-                let shutdown = async { drop(stopping.await) };
-                runtime.block_on(vaylix_openfeature::serve(
-                    socket,
-                    Settings { tls, ..settings },
-                    gateway,
-                    shutdown,
-                ))
-            };
-            let report = |error| error!(%error, "the listener for feature flags failed");
-            (stop, tokio::task::spawn_blocking(move || run().unwrap_or_else(report)))
+    /// Serves from now on.
+    pub(crate) fn serve(self, listeners: &mut Listeners, gateway: &Gateway, tls: Option<SharedTlsConfig>) {
+        let Some((socket, settings)) = self.0 else { return };
+        info!("feature flags listen on {} (flagd's sync protocol and OFREP)", socket.local_addr());
+        let name = "the listener for feature flags";
+        listeners.start(&Handle::current(), name, socket, tls.is_none(), |socket, shutdown| {
+            let settings = Settings { tls, ..settings };
+            let served = vaylix_openfeature::serve(socket, settings, gateway.clone(), shutdown);
+            let run =
+                || Builder::new_multi_thread().thread_name("flags").enable_all().build()?.block_on(served);
+            Box::pin(async { tokio::task::spawn_blocking(run).await? })
         });
-        async move {
-            let Some((stop, task)) = running else { return };
-            drop(stop);
-            if let Err(error) = task.await {
-                error!(%error, "the task of the listener for feature flags failed");
-            }
-        }
     }
 }

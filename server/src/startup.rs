@@ -348,7 +348,7 @@ pub(crate) async fn serve(
         adapted.value = config.flags.max_connections.to_string();
     }
     let lifecycle = Lifecycle::starting(all_settings, move || control_plane::startup_progress(&progress));
-    let control = bound.serve(control, &lifecycle, tls.as_ref(), &config.flags);
+    let mut listeners = bound.serve(control, &lifecycle, tls.as_ref(), &config.flags);
     // A stop signal does not wait for the end of a long recovery.
     let start = async {
         let (dir, audit) = open_for_start(&config).await?;
@@ -410,8 +410,8 @@ pub(crate) async fn serve(
     // This comes before the log line that the server is ready.
     vaylix_controlplane::accept_forwarded(&lifecycle, &gateway);
     lifecycle.serve(gateway.clone());
-    let stop_etcd = etcd.serve(&config.flags, &gateway, (tls.clone(), token_key), &advertised);
-    let stop_openfeature = openfeature.serve(&gateway, tls.clone());
+    etcd.serve(&mut listeners, &config.flags, &gateway, (tls.clone(), token_key), &advertised);
+    openfeature.serve(&mut listeners, &gateway, tls.clone());
     announce(&config, address, &gateway, accepts_default_credentials, certificate.as_ref());
     // The certificate reloader also warns before the certificate expires, for the first time now.
     let reload_task = reloader.zip(certificate).map(|(reloader, certificate)| {
@@ -449,7 +449,7 @@ pub(crate) async fn serve(
     if let Some(reload_task) = reload_task {
         reload_task.abort();
     }
-    tokio::join!(control.stop(), stop_etcd, stop_openfeature);
+    listeners.stop().await;
     if let Some(archiver) = archiver {
         archiver.stop().await;
     }

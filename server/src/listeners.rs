@@ -1,0 +1,54 @@
+//! The listeners for HTTP and gRPC while they run. All start and stop in the same way.
+
+use std::io;
+
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tracing::{error, warn};
+use vaylix_access::BoxFuture;
+use vaylix_http::Socket;
+
+/// The running listeners.
+#[derive(Default)]
+pub(crate) struct Listeners {
+    stop: watch::Sender<bool>,
+    tasks: Vec<(&'static str, JoinHandle<()>)>,
+}
+
+impl Listeners {
+    /// Serves `socket` on `runtime` from now on. `serve` gets the future that tells it to stop.
+    pub(crate) fn start(
+        &mut self,
+        runtime: &Handle,
+        name: &'static str,
+        socket: Socket,
+        has_clear_logins: bool,
+        serve: impl FnOnce(Socket, BoxFuture<'static, ()>) -> BoxFuture<'static, io::Result<()>>,
+    ) {
+        let address = socket.local_addr();
+        if has_clear_logins && !address.ip().is_loopback() {
+            warn!("{name} on {address} has no TLS: credentials are sent in clear text");
+        }
+        let mut stopping = self.stop.subscribe();
+        // An error means that the sender is gone, which is a reason to stop too.
+        let shutdown = async move { drop(stopping.wait_for(|stop| *stop).await) };
+        let served = serve(socket, Box::pin(shutdown));
+        let task = runtime.spawn(async move {
+            if let Err(error) = served.await {
+                error!(%error, "{name} failed");
+            }
+        });
+        self.tasks.push((name, task));
+    }
+
+    /// Stops accepting connections, and gives requests in progress a short time to finish.
+    pub(crate) async fn stop(self) {
+        self.stop.send_replace(true);
+        for (name, task) in self.tasks {
+            if let Err(error) = task.await {
+                error!(%error, "{name} task failed");
+            }
+        }
+    }
+}
