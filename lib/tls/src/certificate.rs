@@ -2,10 +2,10 @@
 
 use std::net::IpAddr;
 use std::path::Path;
-use std::time::Duration;
 
 use sha2::{Digest as _, Sha256};
 use vaylix_client::protocol::certificates::{FileError, PemCertificate};
+use vaylix_settings::timestamp::millis;
 use x509_cert::Version;
 use x509_cert::der::Decode;
 use x509_cert::der::asn1::ObjectIdentifier;
@@ -156,10 +156,6 @@ impl CertInfo {
         }
         Ok(())
     }
-}
-
-fn millis(since_epoch: Duration) -> u64 {
-    u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// SHA-256 of a certificate, in hexadecimal digits, as tools show it.
