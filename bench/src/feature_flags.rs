@@ -28,7 +28,7 @@ const ARRIVAL_TIME_MAX: Duration = Duration::from_secs(60);
 /// Measures the listener for feature flags.
 #[derive(Debug, Parser)]
 #[command(name = "vaylix-bench-flags", version)]
-struct Flags {
+struct Options {
     /// The listener for flags
     #[arg(long)]
     node: SocketAddr,
@@ -66,24 +66,24 @@ struct SyncFlagsResponse {
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let (flags, mut out) = (Flags::parse(), std::io::stdout());
+    let (options, mut out) = (Options::parse(), std::io::stdout());
     for (path, what) in [("/flag-0", "one flag"), ("", "all flags")] {
-        writeln!(out, "OFREP, {what}: {} requests/s", evaluate(&flags, path).await?)?;
+        writeln!(out, "OFREP, {what}: {} requests/s", evaluate(&options, path).await?)?;
     }
 
-    let before = resident_kib(flags.process)?;
-    let (sender, mut arrivals) = mpsc::channel(usize::try_from(flags.streams)?);
+    let before = resident_kib(options.process)?;
+    let (sender, mut arrivals) = mpsc::channel(usize::try_from(options.streams)?);
     let mut document_bytes = 0;
-    for _ in 0..flags.streams {
-        document_bytes = open_stream(&flags, sender.clone()).await?;
+    for _ in 0..options.streams {
+        document_bytes = open_stream(&options, sender.clone()).await?;
     }
-    for round in 0..flags.rounds {
+    for round in 0..options.rounds {
         let variant = if round % 2 == 0 { "on" } else { "off" };
-        let mut connection = BufReader::new(TcpStream::connect(flags.control_plane).await?);
+        let mut connection = BufReader::new(TcpStream::connect(options.control_plane).await?);
         let (begun, body) = (Instant::now(), format!(r#"{{"name":"switched","variant":"{variant}"}}"#));
-        post(&mut connection, "/v1/flags/switch", &flags.token, &body).await?;
+        post(&mut connection, "/v1/flags/switch", &options.token, &body).await?;
         let mut times = Vec::new();
-        for _ in 0..flags.streams {
+        for _ in 0..options.streams {
             let arrival = tokio::time::timeout(ARRIVAL_TIME_MAX, arrivals.recv()).await.ok().flatten();
             times.push(arrival.context("a stream has missed the change")?.duration_since(begun).as_millis());
         }
@@ -92,11 +92,11 @@ async fn main() -> Result<()> {
         writeln!(
             out,
             "a switch reaches half of {} streams in {half} ms, and all in {all} ms",
-            flags.streams
+            options.streams
         )?;
     }
-    let after = resident_kib(flags.process)?;
-    let each = after.saturating_sub(before) / flags.streams;
+    let after = resident_kib(options.process)?;
+    let each = after.saturating_sub(before) / options.streams;
     Ok(writeln!(
         out,
         "memory: {} MiB, {each} KiB for each stream; the set has {document_bytes} bytes",
@@ -105,10 +105,10 @@ async fn main() -> Result<()> {
 }
 
 /// Opens a stream that reports when each later version arrives. Returns the size of the first.
-async fn open_stream(flags: &Flags, arrivals: mpsc::Sender<Instant>) -> Result<usize> {
-    let mut client = Grpc::new(Endpoint::from_shared(format!("http://{}", flags.node))?.connect().await?);
+async fn open_stream(options: &Options, arrivals: mpsc::Sender<Instant>) -> Result<usize> {
+    let mut client = Grpc::new(Endpoint::from_shared(format!("http://{}", options.node))?.connect().await?);
     client.ready().await?;
-    let request = tonic::Request::new(SyncFlagsRequest { selector: format!("token={}", flags.token) });
+    let request = tonic::Request::new(SyncFlagsRequest { selector: format!("token={}", options.token) });
     let path = PathAndQuery::from_static("/flagd.sync.v1.FlagSyncService/SyncFlags");
     let codec = ProstCodec::<SyncFlagsRequest, SyncFlagsResponse>::default();
     let mut versions = client.server_streaming(request, path, codec).await?.into_inner();
@@ -124,11 +124,11 @@ async fn open_stream(flags: &Flags, arrivals: mpsc::Sender<Instant>) -> Result<u
 }
 
 /// Requests per second, each for another user.
-async fn evaluate(flags: &Flags, path: &str) -> Result<u64> {
-    let (until, mut clients) = (Instant::now() + Duration::from_secs(flags.duration), JoinSet::new());
+async fn evaluate(options: &Options, path: &str) -> Result<u64> {
+    let (until, mut clients) = (Instant::now() + Duration::from_secs(options.duration), JoinSet::new());
     for client in 0..EVALUATORS {
-        let mut connection = BufReader::new(TcpStream::connect(flags.node).await?);
-        let (path, token) = (format!("/ofrep/v1/evaluate/flags{path}"), flags.token.clone());
+        let mut connection = BufReader::new(TcpStream::connect(options.node).await?);
+        let (path, token) = (format!("/ofrep/v1/evaluate/flags{path}"), options.token.clone());
         clients.spawn(async move {
             let mut count = 0;
             while Instant::now() < until {
@@ -139,7 +139,7 @@ async fn evaluate(flags: &Flags, path: &str) -> Result<u64> {
             anyhow::Ok(count)
         });
     }
-    Ok(clients.join_all().await.into_iter().sum::<Result<u64>>()? / flags.duration)
+    Ok(clients.join_all().await.into_iter().sum::<Result<u64>>()? / options.duration)
 }
 
 /// One request of HTTP/1.1 that must succeed.

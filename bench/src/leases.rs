@@ -13,7 +13,7 @@ use vaylix_client::{Client, Lease};
 /// Keeps many leases.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "vaylix-bench-leases", version)]
-struct Flags {
+struct Options {
     /// Server, as vaylix://user:password@host:port
     #[arg(long)]
     url: String,
@@ -32,10 +32,10 @@ struct Flags {
 const GRANTS_AT_ONCE: usize = 64;
 
 fn main() -> ExitCode {
-    let flags = Flags::parse();
+    let options = Options::parse();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let result = runtime.map_err(Into::into).and_then(|runtime| {
-        let result = runtime.block_on(keep(&flags));
+        let result = runtime.block_on(keep(&options));
         // The leases end with their TTL. Ending each of them would delay the end of the program.
         runtime.shutdown_background();
         result
@@ -49,11 +49,12 @@ fn main() -> ExitCode {
     }
 }
 
-async fn keep(flags: &Flags) -> Result<()> {
+async fn keep(options: &Options) -> Result<()> {
     let mut granting = Vec::new();
-    for number in 0..flags.clients as usize {
-        let db = vaylix_client::connect(&flags.url).await?;
-        let (ttl, clients, leases) = (Duration::from_secs(flags.ttl), flags.clients as usize, flags.leases);
+    for number in 0..options.clients as usize {
+        let db = vaylix_client::connect(&options.url).await?;
+        let (ttl, clients, leases) =
+            (Duration::from_secs(options.ttl), options.clients as usize, options.leases);
         granting.push(tokio::spawn(async move {
             let numbers: Vec<usize> = (number..leases).step_by(clients).collect();
             let mut granted = Vec::with_capacity(numbers.len());
@@ -67,7 +68,7 @@ async fn keep(flags: &Flags) -> Result<()> {
             anyhow::Ok(granted)
         }));
     }
-    let mut leases = Vec::with_capacity(flags.leases);
+    let mut leases = Vec::with_capacity(options.leases);
     for task in granting {
         leases.extend(task.await??);
     }

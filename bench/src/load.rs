@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use vaylix_proto::{Command, SetOptions, Text};
 
-use crate::flags::{Flags, Mix, Workload};
+use crate::options::{Mix, Options, Workload};
 use crate::random::Random;
 use crate::template::Template;
 
@@ -32,24 +32,24 @@ enum Order {
 
 impl Load {
     /// The load according to the options.
-    pub(crate) fn measured(flags: &Flags) -> Self {
-        let set = set_template(flags.value_size);
-        let (other, mix) = match flags.workload {
+    pub(crate) fn measured(options: &Options) -> Self {
+        let set = set_template(options.value_size);
+        let (other, mix) = match options.workload {
             Workload::Set => (set.clone(), Mix { set: 1, get: 0 }),
             Workload::Get => (Template::new(KEY_PREFIX, |key| Command::Get { key }), Mix { set: 0, get: 1 }),
-            Workload::Mixed => (Template::new(KEY_PREFIX, |key| Command::Get { key }), flags.mix),
+            Workload::Mixed => (Template::new(KEY_PREFIX, |key| Command::Get { key }), options.mix),
             Workload::Incr => {
                 (Template::new(COUNTER_PREFIX, |key| Command::Incr { key }), Mix { set: 0, get: 1 })
             }
         };
-        Self { set, other, mix, order: Order::Random, keys: flags.keys }
+        Self { set, other, mix, order: Order::Random, keys: options.keys }
     }
 
     /// One write of each key to be preloaded.
-    pub(crate) fn preload(flags: &Flags) -> Self {
-        let set = set_template(flags.value_size);
+    pub(crate) fn preload(options: &Options) -> Self {
+        let set = set_template(options.value_size);
         let mix = Mix { set: 1, get: 0 };
-        Self { other: set.clone(), set, mix, order: Order::Ascending, keys: flags.preload }
+        Self { other: set.clone(), set, mix, order: Order::Ascending, keys: options.preload }
     }
 
     /// The key of request number `number` of the phase, and whether it is a write of the mix.

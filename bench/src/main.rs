@@ -5,8 +5,8 @@
 //! the Rust client.
 
 mod connection;
-mod flags;
 mod load;
+mod options;
 mod random;
 mod report;
 mod run;
@@ -20,12 +20,12 @@ use std::process::ExitCode;
 use clap::Parser;
 use vaylix_client::protocol::{Config, Credentials, TlsOptions};
 
-use flags::Flags;
+use options::Options;
 use report::Report;
 
 fn main() -> ExitCode {
-    let flags = Flags::parse();
-    let result = measure(&flags);
+    let options = Options::parse();
+    let result = measure(&options);
     let outcome = match &result {
         Ok(text) => writeln!(std::io::stdout().lock(), "{text}"),
         Err(error) => writeln!(std::io::stderr().lock(), "vaylix-bench: {error:#}"),
@@ -33,21 +33,23 @@ fn main() -> ExitCode {
     if result.is_ok() && outcome.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn measure(flags: &Flags) -> anyhow::Result<String> {
+fn measure(options: &Options) -> anyhow::Result<String> {
     let config = Config {
-        host: flags.host.clone(),
-        port: flags.port,
-        tls: flags.ssl.then(|| TlsOptions { ca_cert: flags.tls_ca_cert.clone(), ..TlsOptions::default() }),
-        credentials: (!flags.disable_auth)
-            .then(|| Credentials::new(flags.user.clone(), flags.password.clone())),
+        host: options.host.clone(),
+        port: options.port,
+        tls: options
+            .ssl
+            .then(|| TlsOptions { ca_cert: options.tls_ca_cert.clone(), ..TlsOptions::default() }),
+        credentials: (!options.disable_auth)
+            .then(|| Credentials::new(options.user.clone(), options.password.clone())),
         compression: false,
         client_name: "vaylix-bench".to_owned(),
         ..Config::default()
     };
-    let measurement = match flags.tasks {
-        Some(tasks) => tasks::run(flags, &config, tasks)?,
-        None => run::run(flags, &config)?,
+    let measurement = match options.tasks {
+        Some(tasks) => tasks::run(options, &config, tasks)?,
+        None => run::run(options, &config)?,
     };
-    let report = Report::new(flags, &measurement);
-    Ok(if flags.json { report.json()? } else { report.text()? })
+    let report = Report::new(options, &measurement);
+    Ok(if options.json { report.json()? } else { report.text()? })
 }

@@ -5,7 +5,7 @@ use std::fmt::Write;
 
 use clap::ValueEnum;
 
-use crate::flags::Flags;
+use crate::options::Options;
 use crate::run::Measurement;
 use crate::stats::Latencies;
 
@@ -31,22 +31,22 @@ pub(crate) struct Report {
 
 impl Report {
     /// The report of one run.
-    pub(crate) fn new(flags: &Flags, measurement: &Measurement) -> Self {
+    pub(crate) fn new(options: &Options, measurement: &Measurement) -> Self {
         let seconds = measurement.elapsed.as_secs_f64();
         let requests = measurement.stats.answered;
         #[expect(clippy::cast_precision_loss, reason = "runs have fewer than 2^53 requests")]
         let per_second = if requests == 0 { 0.0 } else { requests as f64 / seconds };
         Self {
-            workload: flags
+            workload: options
                 .workload
                 .to_possible_value()
                 .map_or_else(String::new, |value| value.get_name().to_owned()),
-            tasks: flags.tasks,
-            connections: flags.connections,
-            depth: flags.depth,
-            threads: flags.threads.min(flags.connections),
-            value_size: flags.value_size,
-            keys: flags.keys,
+            tasks: options.tasks,
+            connections: options.connections,
+            depth: options.depth,
+            threads: options.threads.min(options.connections),
+            value_size: options.value_size,
+            keys: options.keys,
             requests,
             seconds: (seconds * 1e3).round() / 1e3,
             requests_per_second: per_second.round(),
@@ -100,15 +100,15 @@ mod tests {
     use crate::stats::Stats;
 
     fn report() -> Report {
-        let flags =
-            Flags::try_parse_from(["vaylix-bench", "--workload", "get", "--connections", "2"]).unwrap();
+        let options =
+            Options::try_parse_from(["vaylix-bench", "--workload", "get", "--connections", "2"]).unwrap();
         let mut stats = Stats::default();
         for _ in 0..4 {
             stats.answer(Duration::from_millis(1));
         }
         stats.not_found = 1;
         stats.error("SRV-012");
-        Report::new(&flags, &Measurement { stats, elapsed: Duration::from_secs(2) })
+        Report::new(&options, &Measurement { stats, elapsed: Duration::from_secs(2) })
     }
 
     #[test]

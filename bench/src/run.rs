@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use vaylix_client::protocol as client;
 
 use crate::connection::Connection;
-use crate::flags::Flags;
 use crate::load::{Budget, Load};
+use crate::options::Options;
 use crate::random::Random;
 use crate::stats::Stats;
 
@@ -66,17 +66,17 @@ impl Length {
 }
 
 /// Runs all phases according to the options. The last phase is the measured one.
-pub(crate) fn run(flags: &Flags, config: &client::Config) -> anyhow::Result<Measurement> {
-    let phases: Vec<_> = phases(flags).into_iter().map(Arc::new).collect();
-    let threads = flags.threads.min(flags.connections);
+pub(crate) fn run(options: &Options, config: &client::Config) -> anyhow::Result<Measurement> {
+    let phases: Vec<_> = phases(options).into_iter().map(Arc::new).collect();
+    let threads = options.threads.min(options.connections);
     let barrier = Barrier::new(usize::try_from(threads)?);
     let mut total = Measurement { stats: Stats::default(), elapsed: Duration::ZERO };
     std::thread::scope(|scope| {
         let workers: Vec<_> = (0..threads)
             .map(|thread| {
-                let streams = (thread..flags.connections).step_by(threads as usize).collect();
+                let streams = (thread..options.connections).step_by(threads as usize).collect();
                 let (phases, barrier) = (&phases, &barrier);
-                scope.spawn(move || work(flags, config, streams, phases, barrier))
+                scope.spawn(move || work(options, config, streams, phases, barrier))
             })
             .collect();
         for worker in workers {
@@ -89,28 +89,28 @@ pub(crate) fn run(flags: &Flags, config: &client::Config) -> anyhow::Result<Meas
 }
 
 /// The phases of a run, the measured one last.
-pub(crate) fn phases(flags: &Flags) -> Vec<Phase> {
+pub(crate) fn phases(options: &Options) -> Vec<Phase> {
     let mut phases = Vec::new();
-    if flags.preload > 0 {
-        let preload = Phase::new(Load::preload(flags), PRELOAD_DEPTH, Length::Requests(flags.preload));
+    if options.preload > 0 {
+        let preload = Phase::new(Load::preload(options), PRELOAD_DEPTH, Length::Requests(options.preload));
         phases.push(Phase { all_must_succeed: true, ..preload });
     }
-    if flags.warmup > 0 {
-        let time = Duration::from_secs(flags.warmup);
-        phases.push(Phase::new(Load::measured(flags), flags.depth, Length::Time(time)));
+    if options.warmup > 0 {
+        let time = Duration::from_secs(options.warmup);
+        phases.push(Phase::new(Load::measured(options), options.depth, Length::Time(time)));
     }
-    let length = match (flags.requests, flags.duration) {
+    let length = match (options.requests, options.duration) {
         (Some(count), _) => Length::Requests(count),
         (None, Some(seconds)) => Length::Time(Duration::from_secs(seconds)),
         (None, None) => Length::Requests(REQUESTS_DEFAULT),
     };
-    phases.push(Phase::new(Load::measured(flags), flags.depth, length));
+    phases.push(Phase::new(Load::measured(options), options.depth, length));
     phases
 }
 
 /// One thread: opens its connections, then takes part in every phase. Returns the result of the last phase.
 fn work(
-    flags: &Flags,
+    options: &Options,
     config: &client::Config,
     streams: Vec<u32>,
     phases: &[Arc<Phase>],
@@ -121,7 +121,7 @@ fn work(
     let mut connections = Vec::new();
     match &runtime {
         Err(error) => failure = Some(anyhow::anyhow!("cannot start a runtime: {error}")),
-        Ok(runtime) => match runtime.block_on(open(flags, config, &streams)) {
+        Ok(runtime) => match runtime.block_on(open(options, config, &streams)) {
             Ok(opened) => connections = opened,
             Err(error) => failure = Some(error),
         },
@@ -142,10 +142,14 @@ fn work(
     failure.map_or(Ok(last), Err)
 }
 
-async fn open(flags: &Flags, config: &client::Config, streams: &[u32]) -> anyhow::Result<Vec<Connection>> {
+async fn open(
+    options: &Options,
+    config: &client::Config,
+    streams: &[u32],
+) -> anyhow::Result<Vec<Connection>> {
     let mut connections = Vec::with_capacity(streams.len());
     for &stream in streams {
-        connections.push(Connection::open(config, Random::new(flags.seed, u64::from(stream))).await?);
+        connections.push(Connection::open(config, Random::new(options.seed, u64::from(stream))).await?);
     }
     Ok(connections)
 }

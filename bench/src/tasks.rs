@@ -7,17 +7,17 @@ use anyhow::Context;
 use parking_lot::Mutex;
 use tokio::runtime;
 use vaylix_client::protocol::{ClusterConfig, Config, Endpoint};
-use vaylix_client::{Client, Error, Options, Value};
+use vaylix_client::{Client, Error, Value};
 
-use crate::flags::{Flags, Workload};
 use crate::load::{Budget, COUNTER_PREFIX, KEY_PREFIX, Load};
+use crate::options::{Options, Workload};
 use crate::random::Random;
 use crate::run::{Measurement, phases};
 use crate::stats::Stats;
 
 /// Runs the warm-up and the measured phase on `tasks` tasks.
-pub(crate) fn run(flags: &Flags, config: &Config, tasks: u32) -> anyhow::Result<Measurement> {
-    let runtime = match flags.threads {
+pub(crate) fn run(options: &Options, config: &Config, tasks: u32) -> anyhow::Result<Measurement> {
+    let runtime = match options.threads {
         1 => runtime::Builder::new_current_thread().enable_all().build(),
         threads => {
             runtime::Builder::new_multi_thread().worker_threads(threads.try_into()?).enable_all().build()
@@ -27,22 +27,22 @@ pub(crate) fn run(flags: &Flags, config: &Config, tasks: u32) -> anyhow::Result<
         let server = Endpoint::new(config.host.as_str(), config.port);
         // As programs have it by default.
         let config = Config { linearizable_reads: true, ..config.clone() };
-        let options = Options::from(ClusterConfig::new(vec![server], config));
-        let db = options.connect().await?;
+        let client = vaylix_client::Options::from(ClusterConfig::new(vec![server], config));
+        let db = client.connect().await?;
         let mut last = Measurement { stats: Stats::default(), elapsed: Duration::ZERO };
-        for phase in phases(flags) {
+        for phase in phases(options) {
             let (load, start) = (Arc::new(phase.load), Instant::now());
             let budget = Arc::new(phase.length.budget(start));
             let stats = Arc::new(Mutex::new(Stats::default()));
             let start_task = |task: u32| {
-                let random = Random::new(flags.seed, u64::from(task));
+                let random = Random::new(options.seed, u64::from(task));
                 let (db, load, budget) = (db.clone(), Arc::clone(&load), Arc::clone(&budget));
                 tokio::spawn(work(
                     db,
                     load,
                     budget,
-                    flags.workload,
-                    flags.value_size,
+                    options.workload,
+                    options.value_size,
                     random,
                     Arc::clone(&stats),
                 ))

@@ -6,7 +6,7 @@ use clap::CommandFactory as _;
 use vaylix_proto::Command;
 use vaylix_proto::text::{Slip, check_words};
 
-use crate::flags::Flags;
+use crate::options::Options;
 
 /// How to write a word that is data.
 const AS_DATA: &str = "if it is a key or a value, put -- before the command";
@@ -34,8 +34,8 @@ pub(crate) fn checked(words: &[String]) -> Result<Vec<String>, String> {
 fn is_option(word: &str) -> bool {
     let Some(name) = word.strip_prefix("--") else { return matches!(word, "-h" | "-o") };
     let name = name.split('=').next().unwrap_or_default();
-    let flags = Flags::command();
-    let mut names = flags
+    let options = Options::command();
+    let mut names = options
         .get_arguments()
         .flat_map(|option| option.get_long().into_iter().chain(option.get_all_aliases().unwrap_or_default()));
     names.any(|known| known == name)

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::ValueEnum;
 
-use crate::flags::{Consistency, Output};
+use crate::options::{Consistency, Output};
 
 /// The settings found in the environment. Empty variables count as unset, and what files of variables leave around a value
 /// (quotes, line ends of Windows) does not count.

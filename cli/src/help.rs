@@ -30,7 +30,7 @@ pub(crate) fn about(words: &[&str], renderer: Renderer) -> Option<Result<String,
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::flags::Output;
+    use crate::options::Output;
 
     fn check(line: &str, expected: &[&str]) {
         let renderer =

@@ -7,12 +7,12 @@ mod context;
 mod environment;
 mod error;
 mod family;
-mod flags;
 mod guard;
 mod help;
 mod input;
 mod locking;
 mod oneshot;
+mod options;
 mod output;
 mod program;
 mod render;
@@ -33,9 +33,9 @@ use vaylix_settings::Context;
 
 use environment::Environment;
 use error::Error;
-use flags::{Flags, Output};
 use input::{Event, Input};
 use oneshot::Invocation;
+use options::{Options, Output};
 use output::{Log, print_error, warn};
 use render::Renderer;
 use repl::Prompt;
@@ -56,30 +56,30 @@ fn main() -> ExitCode {
 
 /// Ends the client like an invalid option.
 fn exit_with_usage_error(error: impl std::fmt::Display) -> ! {
-    Flags::command().error(clap::error::ErrorKind::InvalidValue, error).exit()
+    Options::command().error(clap::error::ErrorKind::InvalidValue, error).exit()
 }
 
 fn run() -> Result<ExitCode, Error> {
     let arguments = guard::arguments();
-    let flags = &Flags::read(arguments.clone()).unwrap_or_else(|error| error.exit());
-    let has_separator = flags.has_separator(&arguments);
-    if flags.internal_guard.is_none()
+    let options = &Options::read(arguments.clone()).unwrap_or_else(|error| error.exit());
+    let has_separator = options.has_separator(&arguments);
+    if options.internal_guard.is_none()
         && !has_separator
         // Reading another task would read its template, which may be a pipe.
-        && flags.command.first().is_some_and(|word| word.eq_ignore_ascii_case("lock"))
-        && let Ok(Some(Task::Lock(job))) = Task::read(&flags.command)
+        && options.command.first().is_some_and(|word| word.eq_ignore_ascii_case("lock"))
+        && let Ok(Some(Task::Lock(job))) = Task::read(&options.command)
     {
         return Ok(guard::run(&arguments, job.grace())?);
     }
     let variable = |name: &str| std::env::var(name).ok();
     let environment = Environment::read(variable).unwrap_or_else(|error| exit_with_usage_error(error));
-    let file = SettingsFile::read(flags.config.as_deref(), variable)
+    let file = SettingsFile::read(options.config.as_deref(), variable)
         .unwrap_or_else(|error| exit_with_usage_error(error));
-    let context = context(flags, &environment)?;
+    let context = context(options, &environment)?;
     // The prompt for a password locks standard input itself.
-    let mut input = flags.password_stdin.then(input::standard);
+    let mut input = options.password_stdin.then(input::standard);
     let mut settings =
-        Settings::resolve(flags, &environment, context, &file, password(flags, input.as_mut())?)?;
+        Settings::resolve(options, &environment, context, &file, password(options, input.as_mut())?)?;
     settings.use_installed_password()?;
     for warning in &settings.warnings {
         warn("client.config", warning)?;
@@ -87,39 +87,39 @@ fn run() -> Result<ExitCode, Error> {
     let terminal = io::stdout().is_terminal();
     let renderer = Renderer {
         output: settings.output,
-        json_replies: flags.json_replies,
+        json_replies: options.json_replies,
         terminal,
-        gives_advice: terminal || !flags.command.is_empty(),
+        gives_advice: terminal || !options.command.is_empty(),
     };
-    if !flags.command.is_empty() {
+    if !options.command.is_empty() {
         drop(input);
-        return Invocation { flags, has_separator, renderer }.run(settings);
+        return Invocation { options, has_separator, renderer }.run(settings);
     }
 
-    let is_json = flags.json_replies || matches!(settings.output, Output::Json | Output::Jsonl);
+    let is_json = options.json_replies || matches!(settings.output, Output::Json | Output::Jsonl);
     let log = if is_json { Log::Stderr } else { Log::Stdout };
     let (mut session, login) = Session::open(settings, renderer, log)?;
-    if login == Outcome::Refused && flags.exit_on_error {
+    if login == Outcome::Refused && options.exit_on_error {
         return Ok(ExitCode::FAILURE);
     }
     if terminal && io::stdin().is_terminal() {
         drop(input);
-        run_prompt(&mut session, flags)
+        run_prompt(&mut session, options)
     } else {
-        read_script(&mut session, input.unwrap_or_else(input::standard), flags.exit_on_error)
+        read_script(&mut session, input.unwrap_or_else(input::standard), options.exit_on_error)
     }
 }
 
 /// The context that the options or the environment name. A URL or a host among the options is nearer.
-fn context(flags: &Flags, environment: &Environment) -> Result<Option<Context>, Error> {
-    let is_elsewhere = flags.url.is_some() || flags.host.is_some();
-    let name = flags.context.as_ref().or(environment.context.as_ref().filter(|_| !is_elsewhere));
+fn context(options: &Options, environment: &Environment) -> Result<Option<Context>, Error> {
+    let is_elsewhere = options.url.is_some() || options.host.is_some();
+    let name = options.context.as_ref().or(environment.context.as_ref().filter(|_| !is_elsewhere));
     Ok(name.map(|name| context::read(name, |variable| std::env::var(variable).ok())).transpose()?)
 }
 
 /// The password from a file, standard input or the terminal, if the options ask for that.
-fn password(flags: &Flags, input: Option<&mut Input>) -> Result<Option<String>, Error> {
-    if let Some(path) = &flags.password_file {
+fn password(options: &Options, input: Option<&mut Input>) -> Result<Option<String>, Error> {
+    if let Some(path) = &options.password_file {
         return Ok(Some(settings::password_of(path)?));
     }
     if let Some(input) = input {
@@ -131,7 +131,7 @@ fn password(flags: &Flags, input: Option<&mut Input>) -> Result<Option<String>, 
             }
         };
     }
-    if flags.ask_password {
+    if options.ask_password {
         if !io::stdin().is_terminal() {
             let message = "--ask-password needs a terminal; use --password-stdin";
             return Err(client::Error::Configuration(message.to_owned()).into());
@@ -142,7 +142,7 @@ fn password(flags: &Flags, input: Option<&mut Input>) -> Result<Option<String>, 
 }
 
 /// Runs the interactive prompt.
-fn run_prompt(session: &mut Session, flags: &Flags) -> Result<ExitCode, Error> {
+fn run_prompt(session: &mut Session, options: &Options) -> Result<ExitCode, Error> {
     let mut prompt = Prompt::open()?;
     loop {
         let line = match prompt.next()? {
@@ -152,7 +152,7 @@ fn run_prompt(session: &mut Session, flags: &Flags) -> Result<ExitCode, Error> {
                 None => continue,
             },
         };
-        if !flags.yes
+        if !options.yes
             && let Ok(Line::Command(command)) = parse_line(&line)
             && let Some(question) = repl::question_before(&command, &session.address())
             && !prompt.confirm(&question, false)
@@ -162,7 +162,7 @@ fn run_prompt(session: &mut Session, flags: &Flags) -> Result<ExitCode, Error> {
         let in_transaction = session.in_transaction();
         match session.run(&line) {
             Ok(Outcome::Exit) => return leave(session.log),
-            Ok(Outcome::Refused) if flags.exit_on_error => return Ok(ExitCode::FAILURE),
+            Ok(Outcome::Refused) if options.exit_on_error => return Ok(ExitCode::FAILURE),
             Ok(_) => {}
             Err(Error::Client(error)) if !session.is_usable() && !in_transaction => {
                 print_error(&Error::Client(error).line())?;

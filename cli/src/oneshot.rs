@@ -18,10 +18,10 @@ use vaylix_proto::{Code, Command, Reply, Retry};
 
 use crate::arguments;
 use crate::error::{Error, TaskError};
-use crate::flags::{Flags, Output};
 use crate::guard::Guard;
 use crate::help;
 use crate::locking::settle;
+use crate::options::{Options, Output};
 use crate::output::{Log, print, print_error, warn};
 use crate::program::end_like;
 use crate::render::{Escape, Renderer};
@@ -43,7 +43,7 @@ const VALUE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// A command, and how it was given.
 pub(crate) struct Invocation<'a> {
-    pub flags: &'a Flags,
+    pub options: &'a Options,
     /// Whether it stands behind `--`.
     pub has_separator: bool,
     pub renderer: Renderer,
@@ -68,7 +68,7 @@ impl Invocation<'_> {
     /// Parses and executes the words of one command.
     pub(crate) fn run(self, settings: Settings) -> Result<ExitCode, Error> {
         if !self.has_separator {
-            let words = match &self.flags.command[..] {
+            let words = match &self.options.command[..] {
                 [help, task] if help.eq_ignore_ascii_case("help") && is_task_only(task) => {
                     &[task.clone(), "--help".to_owned()]
                 }
@@ -83,7 +83,7 @@ impl Invocation<'_> {
                 }
             }
         }
-        let words: Vec<_> = self.flags.command.iter().map(String::as_str).collect();
+        let words: Vec<_> = self.options.command.iter().map(String::as_str).collect();
         let topic = match words[..] {
             [command, "--help" | "-h"] if !self.has_separator => &["help", command][..],
             _ => &words,
@@ -94,15 +94,15 @@ impl Invocation<'_> {
             None => {}
         }
         let words = if self.has_separator {
-            Ok(self.flags.command.clone())
+            Ok(self.options.command.clone())
         } else {
-            arguments::checked(&self.flags.command)
+            arguments::checked(&self.options.command)
         };
         let mut words = match words {
             Ok(words) => words,
             Err(message) => return self.refuse_usage(&message),
         };
-        if self.flags.value_file.is_some() {
+        if self.options.value_file.is_some() {
             if !matches!(&words[..], [command, _, ..] if ["set", "setnx"].contains(&&*command.to_ascii_lowercase()))
             {
                 return self.refuse_usage("--value-file goes with set KEY or setnx KEY");
@@ -117,7 +117,7 @@ impl Invocation<'_> {
                     self.work(task, settings)
                 }
                 None => {
-                    match (arguments::value_of(&mut command), &self.flags.value_file) {
+                    match (arguments::value_of(&mut command), &self.options.value_file) {
                         (Some(value), Some(file)) => *value = read_value(file)?.into(),
                         (Some(value), None) if !self.has_separator => {
                             if let Err(message) = arguments::check_value(value) {
@@ -144,22 +144,22 @@ impl Invocation<'_> {
             Ok(session) => session,
             Err(status) => return Ok(status),
         };
-        let (runtime, options) = session.into_library();
+        let (runtime, client) = session.into_library();
         let end = runtime.block_on(async {
             let end = match task {
                 Task::Watch { subject, json_replies, program, .. } if program.is_empty() => {
                     self.renderer.json_replies |= json_replies;
-                    subject.print(options, self.renderer).await
+                    subject.print(client, self.renderer).await
                 }
                 Task::Watch { subject, for_state, program, .. } => {
-                    subject.run_programs(options, &program, for_state).await
+                    subject.run_programs(client, &program, for_state).await
                 }
                 Task::Lock(job) => {
-                    let guard = self.flags.internal_guard.expect("without a guard, `main` becomes one");
-                    job.run(options, Guard(guard)).await
+                    let guard = self.options.internal_guard.expect("without a guard, `main` becomes one");
+                    job.run(client, Guard(guard)).await
                 }
-                Task::Run(run) => run.run(options).await,
-                Task::Render(render) => render.run(options).await,
+                Task::Run(run) => run.run(client).await,
+                Task::Render(render) => render.run(client).await,
             };
             settle().await;
             end
@@ -196,12 +196,12 @@ impl Invocation<'_> {
 
     /// The end of the message, if an option of the client has been taken for a part of the command.
     fn advice(&self, error: &TextError) -> &'static str {
-        let has_option = self.flags.command.iter().any(|word| word.starts_with("--"));
+        let has_option = self.options.command.iter().any(|word| word.starts_with("--"));
         match error {
             TextError::Arity(usage) if usage.starts_with("lock ") && !self.has_separator => {
                 "; to run a program while the client has the lock: lock NAME -- PROGRAM"
             }
-            TextError::Arity(_) | TextError::Option { .. } if self.flags.value_file.is_some() => {
+            TextError::Arity(_) | TextError::Option { .. } if self.options.value_file.is_some() => {
                 "; with --value-file, leave the value out"
             }
             TextError::Arity(_) | TextError::Option { .. } if has_option && !self.has_separator => {
@@ -218,7 +218,7 @@ impl Invocation<'_> {
             Err(status) => return Ok(status),
         };
         if !self.has_separator
-            && !self.flags.yes
+            && !self.options.yes
             && is_terminal
             && let Some(question) = repl::question_before(command, &session.address())
             && !repl::confirm(&question)
@@ -256,12 +256,16 @@ impl Invocation<'_> {
                         an object for each key of range";
             warn("client.command", hint)?;
         }
-        Ok(if self.flags.exit_on_false && is_false(&answer) { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+        Ok(if self.options.exit_on_false && is_false(&answer) {
+            ExitCode::FAILURE
+        } else {
+            ExitCode::SUCCESS
+        })
     }
 
     /// Whether the user has asked for a format that a list does not have.
     fn ignores_output(&self, command: &Command, answer: &Answer) -> bool {
-        matches!(self.flags.output, Some(Output::Json | Output::Table))
+        matches!(self.options.output, Some(Output::Json | Output::Table))
             && !self.renderer.json_replies
             && matches!(command, Command::Range { .. })
             && matches!(answer, Answer::Received { reply: Ok(Reply::Strings(_)), .. })

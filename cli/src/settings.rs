@@ -14,7 +14,7 @@ use vaylix_settings::{Address, AddressError, Context, Secret};
 
 use crate::context;
 use crate::environment::Environment;
-use crate::flags::{Consistency, Flags, Output};
+use crate::options::{Consistency, Options, Output};
 use crate::settings_file::SettingsFile;
 
 /// The default user and password; a server accepts them on loopback addresses only.
@@ -36,7 +36,7 @@ pub(crate) struct Settings {
 impl Settings {
     /// Merges the sources. A `password` from a prompt or from standard input is treated like `--password`.
     pub(crate) fn resolve(
-        flags: &Flags,
+        options: &Options,
         environment: &Environment,
         context: Option<Context>,
         file: &SettingsFile,
@@ -45,7 +45,7 @@ impl Settings {
         let (mut environment, mut file) = (environment.clone(), file.clone());
         let mut servers = None;
         if let Some(context) = context {
-            servers = Some(context::servers(&context, flags.port)?);
+            servers = Some(context::servers(&context, options.port)?);
             environment = Environment {
                 url: None,
                 ssl: Some(context.ssl),
@@ -59,17 +59,17 @@ impl Settings {
             };
             file = file.without_tls();
         }
-        let url = url(flags, &environment)?.map(|text| Url::parse(text)).transpose()?.unwrap_or_default();
+        let url = url(options, &environment)?.map(|text| Url::parse(text)).transpose()?.unwrap_or_default();
 
-        let ssl = flags.ssl.or(url.ssl).or(environment.ssl).or(file.ssl).unwrap_or(false);
+        let ssl = options.ssl.or(url.ssl).or(environment.ssl).or(file.ssl).unwrap_or(false);
         let file = if ssl { file } else { file.without_tls() };
-        let ca_cert = flags.tls_ca_cert.clone().or(url.ca_cert).or(environment.tls_ca_cert);
-        let cert = flags.tls_client_cert.clone().or(url.client_cert).or(environment.tls_client_cert);
-        let key = flags.tls_client_key.clone().or(url.client_key).or(environment.tls_client_key);
+        let ca_cert = options.tls_ca_cert.clone().or(url.ca_cert).or(environment.tls_ca_cert);
+        let cert = options.tls_client_cert.clone().or(url.client_cert).or(environment.tls_client_cert);
+        let key = options.tls_client_key.clone().or(url.client_key).or(environment.tls_client_key);
         let (ca_cert, cert, key) =
             (ca_cert.or(file.tls_ca_cert), cert.or(file.tls_client_cert), key.or(file.tls_client_key));
 
-        let password = match password.or(flags.password.clone()).or(url.password).or(environment.password) {
+        let password = match password.or(options.password.clone()).or(url.password).or(environment.password) {
             None => environment.password_file.as_deref().map(password_of).transpose()?,
             password => password,
         };
@@ -77,25 +77,25 @@ impl Settings {
         let mut warnings = url.warnings;
         let remark = password.as_deref().and_then(|password| Secret::new(password).remark());
         warnings.extend(remark.map(|remark| format!("the password {remark}")));
-        let log_in = !flags.disable_auth && url.auth.unwrap_or(true);
+        let log_in = !options.disable_auth && url.auth.unwrap_or(true);
         let credentials = log_in.then(|| {
             let default = || DEFAULT_CREDENTIAL.to_owned();
             let user =
-                flags.user.clone().or(url.user).or(environment.user).or(file.user).unwrap_or_else(default);
+                options.user.clone().or(url.user).or(environment.user).or(file.user).unwrap_or_else(default);
             Credentials::new(user, password.unwrap_or_else(default))
         });
 
         let url_output = url.output.and_then(|name| Output::from_str(&name, false).ok());
 
-        if !url.further.is_empty() && (flags.host.is_some() || flags.port.is_some()) {
+        if !url.further.is_empty() && (options.host.is_some() || options.port.is_some()) {
             let message = "--host and --port name one server, the URL names several";
             return Err(Error::Configuration(message.to_owned()));
         }
         let seeds = match servers {
             Some(servers) => servers,
             None => {
-                let given = address("--host", flags.host.as_ref())?;
-                let port = match (flags.port, given.as_ref().and_then(|address| address.port)) {
+                let given = address("--host", options.host.as_ref())?;
+                let port = match (options.port, given.as_ref().and_then(|address| address.port)) {
                     (Some(one), Some(other)) if one != other => {
                         let message = format!("--host has the port {other}, and --port says {one}");
                         return Err(Error::Configuration(message));
@@ -120,16 +120,16 @@ impl Settings {
             }
         };
         let consistency =
-            flags.consistency.or(environment.consistency).or(file.consistency).unwrap_or_default();
+            options.consistency.or(environment.consistency).or(file.consistency).unwrap_or_default();
 
         let config = Config {
             linearizable_reads: consistency == Consistency::Linearizable,
             tls: tls(ssl, ca_cert, cert, key)?,
             credentials,
-            compression: !flags.disable_compression && url.compression.unwrap_or(true),
+            compression: !options.disable_compression && url.compression.unwrap_or(true),
             ..Config::default()
         };
-        let output = flags.output.or(url_output).or(environment.output).or(file.output).unwrap_or_default();
+        let output = options.output.or(url_output).or(environment.output).or(file.output).unwrap_or_default();
         Ok(Self { cluster: ClusterConfig::new(seeds, config), output, has_password, warnings })
     }
 
@@ -154,9 +154,9 @@ impl Settings {
 }
 
 /// The connection URL, which may also be given as the host.
-fn url<'a>(flags: &'a Flags, environment: &'a Environment) -> Result<Option<&'a String>, Error> {
+fn url<'a>(options: &'a Options, environment: &'a Environment) -> Result<Option<&'a String>, Error> {
     let is_url = |text: &&String| text.contains("://");
-    match (flags.url.as_ref(), flags.host.as_ref().filter(is_url)) {
+    match (options.url.as_ref(), options.host.as_ref().filter(is_url)) {
         (Some(_), Some(_)) => {
             Err(Error::Configuration("--host and --url are both URLs: leave one out".to_owned()))
         }
@@ -223,8 +223,8 @@ mod tests {
         environment: Environment,
         file: &SettingsFile,
     ) -> Result<Settings, String> {
-        let flags = Flags::try_parse_from([&["vaylix-client"], arguments].concat()).unwrap();
-        Settings::resolve(&flags, &environment, None, file, None).map_err(|error| error.to_string())
+        let options = Options::try_parse_from([&["vaylix-client"], arguments].concat()).unwrap();
+        Settings::resolve(&options, &environment, None, file, None).map_err(|error| error.to_string())
     }
 
     fn text(value: &str) -> Option<String> {
@@ -372,11 +372,11 @@ mod tests {
             password: text("ep"),
             ..Environment::default()
         };
-        let flags =
-            |arguments: &[&str]| Flags::try_parse_from([&["vaylix-client"], arguments].concat()).unwrap();
+        let options =
+            |arguments: &[&str]| Options::try_parse_from([&["vaylix-client"], arguments].concat()).unwrap();
         let resolve = |arguments: &[&str]| {
-            let (flags, file) = (flags(arguments), SettingsFile::default());
-            Settings::resolve(&flags, &environment, Some(context.clone()), &file, None).unwrap()
+            let (options, file) = (options(arguments), SettingsFile::default());
+            Settings::resolve(&options, &environment, Some(context.clone()), &file, None).unwrap()
         };
         let settings = resolve(&[]);
         assert_eq!(summary(&settings), ("w1:9173 w2:9173".to_owned(), "ops/ep".to_owned()));

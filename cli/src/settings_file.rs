@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 use vaylix_settings::{FileError, user_file};
 
-use crate::flags::{Consistency, Output};
+use crate::options::{Consistency, Output};
 
 /// The content of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]

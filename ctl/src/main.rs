@@ -6,7 +6,7 @@ mod connection;
 mod contexts;
 mod error;
 mod files;
-mod flags;
+mod options;
 mod output;
 mod password;
 mod render;
@@ -17,11 +17,11 @@ use std::process::ExitCode;
 use clap::Parser as _;
 
 use error::Error;
-use flags::Flags;
+use options::Options;
 
 fn main() -> ExitCode {
-    let flags = Flags::parse();
-    match commands::run(&flags) {
+    let options = Options::parse();
+    match commands::run(&options) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if error.is_broken_pipe() => ExitCode::SUCCESS,
         Err(error) => {

@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::error::Error;
-use crate::flags::Output;
+use crate::options::Output;
 use crate::password;
 use crate::render::{table, yaml};
 

@@ -6,7 +6,7 @@ use std::io::{self, BufRead as _, IsTerminal as _, Read as _, Write as _};
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr};
 
 use crate::error::Error;
-use crate::flags::NewPassword;
+use crate::options::NewPassword;
 
 /// The control characters of Ctrl-C, Ctrl-D, Ctrl-U and the two erase keys.
 const INTERRUPT: u8 = 0x03;

@@ -18,7 +18,7 @@ use vaylix_tls::ClientFiles;
 
 use crate::contexts;
 use crate::error::Error;
-use crate::flags::Global;
+use crate::options::Global;
 use crate::password;
 
 /// The default address of a server's control plane.
@@ -84,38 +84,42 @@ pub(crate) struct Login {
 
 impl Settings {
     /// Merges the sources; `variable` returns the value of an environment variable.
-    pub(crate) fn resolve(flags: &Global, variable: impl Fn(&str) -> Option<String>) -> Result<Self, Error> {
+    pub(crate) fn resolve(
+        options: &Global,
+        variable: impl Fn(&str) -> Option<String>,
+    ) -> Result<Self, Error> {
         let raw = |name: &str| variable(name).filter(|value| vaylix_settings::is_set(OsStr::new(value)));
         let text = |name: &str| raw(name).map(|value| vaylix_settings::clean(&value).to_owned());
         let path = |name: &str| {
             let path = raw(name).map(|value| vaylix_settings::path(OsStr::new(&value)));
             path.transpose().map_err(|error| Error::Usage(format!("{name}: {error}")))
         };
-        let is_elsewhere = !flags.endpoint.is_empty() || flags.url.is_some();
+        let is_elsewhere = !options.endpoint.is_empty() || options.url.is_some();
         // The current context has the lowest precedence, and is ignored if another one was selected.
         let (name, selected, current) =
-            match flags.context.clone().or(text("VAYLIX_CONTEXT").filter(|_| !is_elsewhere)) {
+            match options.context.clone().or(text("VAYLIX_CONTEXT").filter(|_| !is_elsewhere)) {
                 Some(name) => {
-                    let contexts = contexts::read(&config_path(flags, &variable)?)?;
+                    let contexts = contexts::read(&config_path(options, &variable)?)?;
                     let selected = contexts.named(&name).map_err(Error::Usage)?.clone();
                     (name, selected, Context::default())
                 }
                 None => {
-                    let (name, current) = current(flags, &variable)?.unwrap_or_default();
+                    let (name, current) = current(options, &variable)?.unwrap_or_default();
                     (name, Context::default(), current)
                 }
             };
 
-        let Target { given, url, is_from_context } = Target::find(flags, &selected, &current, &text)?;
+        let Target { given, url, is_from_context } = Target::find(options, &selected, &current, &text)?;
         if is_from_context && !current.endpoints.is_empty() {
             check_same_cluster(&name, &given, &text)?;
         }
         let endpoints = given.iter().map(|endpoint| parse_endpoint(endpoint)).collect::<Result<_, _>>()?;
 
-        let user = flags.user.clone().or(url.user).or(selected.user).or(text("VAYLIX_USER")).or(current.user);
-        let password = Password::of(flags.password.clone(), flags.password_file.clone())
-            .or(flags.password_stdin.then_some(Password::Input))
-            .or(flags.ask_password.then_some(Password::Asked))
+        let user =
+            options.user.clone().or(url.user).or(selected.user).or(text("VAYLIX_USER")).or(current.user);
+        let password = Password::of(options.password.clone(), options.password_file.clone())
+            .or(options.password_stdin.then_some(Password::Input))
+            .or(options.ask_password.then_some(Password::Asked))
             .or(Password::of(url.password, selected.password_file));
         let password = match password {
             Some(password) => password,
@@ -138,33 +142,34 @@ impl Settings {
             ssl = vaylix_settings::boolean(&value)
                 .map_err(|error| Error::Usage(format!("VAYLIX_SSL: {error}")))?;
         }
-        if flags.ssl == Some(false) && asks_for_tls {
+        if options.ssl == Some(false) && asks_for_tls {
             let message =
                 "the endpoint asks for TLS, and --ssl=false for a connection without it: leave one out";
             return Err(Error::usage(message));
         }
-        let ssl = flags.ssl.unwrap_or(ssl);
+        let ssl = options.ssl.unwrap_or(ssl);
         let file = |option: &Option<PathBuf>, url: Option<String>, selected, current| {
             option.clone().or(url.map(PathBuf::from)).or(selected).or(current)
         };
-        let mut ca_cert = file(&flags.tls_ca_cert, url.ca_cert, selected.tls_ca_cert, current.tls_ca_cert);
-        let mut cert = file(&flags.tls_cert, url.client_cert, selected.tls_cert, current.tls_cert);
-        let mut key = file(&flags.tls_key, url.client_key, selected.tls_key, current.tls_key);
+        let mut ca_cert = file(&options.tls_ca_cert, url.ca_cert, selected.tls_ca_cert, current.tls_ca_cert);
+        let mut cert = file(&options.tls_cert, url.client_cert, selected.tls_cert, current.tls_cert);
+        let mut key = file(&options.tls_key, url.client_key, selected.tls_key, current.tls_key);
         if ssl && !is_from_context {
             ca_cert = ca_cert.or(path("VAYLIX_TLS_CA_CERT")?);
             if cert.is_none() && key.is_none() {
                 (cert, key) = (path("VAYLIX_TLS_CLIENT_CERT")?, path("VAYLIX_TLS_CLIENT_KEY")?);
             }
         }
-        if flags.ssl == Some(false) {
+        if options.ssl == Some(false) {
             // Those of a context are not needed then.
-            (ca_cert, cert, key) = (flags.tls_ca_cert.clone(), flags.tls_cert.clone(), flags.tls_key.clone());
+            (ca_cert, cert, key) =
+                (options.tls_ca_cert.clone(), options.tls_cert.clone(), options.tls_key.clone());
         }
         Ok(Self {
             endpoints,
             context: is_from_context.then_some(name),
             tls: tls(ssl, ca_cert, cert, key)?,
-            timeout: flags.timeout.map(Duration::from_secs),
+            timeout: options.timeout.map(Duration::from_secs),
             has_user: user.is_some(),
             user: user.unwrap_or_else(|| DEFAULT_USER.to_owned()),
             password,
@@ -290,13 +295,13 @@ impl Target {
     /// The first source with endpoints: options, the selected context, the environment, the current context, the
     /// variables of the client, the default.
     fn find(
-        flags: &Global,
+        options: &Global,
         selected: &Context,
         current: &Context,
         variable: &impl Fn(&str) -> Option<String>,
     ) -> Result<Self, Error> {
         let own = |given, is_from_context| Self { given, url: ConnectionUrl::default(), is_from_context };
-        if let Some(text) = &flags.url {
+        if let Some(text) = &options.url {
             let url = parse_url("--url", text)?;
             let given = endpoints_of(&url);
             warn_of_port(&url)?;
@@ -308,7 +313,7 @@ impl Target {
         let list = variable("VAYLIXCTL_ENDPOINTS").unwrap_or_default();
         let from_environment: Vec<_> = vaylix_settings::list(&list).map(str::to_owned).collect();
         for (endpoints, is_from_context) in [
-            (&flags.endpoint, false),
+            (&options.endpoint, false),
             (&selected.endpoints, true),
             (&from_environment, false),
             (&current.endpoints, true),
@@ -334,10 +339,10 @@ impl Target {
 
 /// The path of the contexts file.
 pub(crate) fn config_path(
-    flags: &Global,
+    options: &Global,
     variable: &impl Fn(&str) -> Option<String>,
 ) -> Result<PathBuf, Error> {
-    flags
+    options
         .config
         .clone()
         .or_else(|| vaylix_settings::user_file(variable, Contexts::FILE))
@@ -346,19 +351,19 @@ pub(crate) fn config_path(
 
 /// The current context and its name.
 fn current(
-    flags: &Global,
+    options: &Global,
     variable: &impl Fn(&str) -> Option<String>,
 ) -> Result<Option<(String, Context)>, Error> {
-    let Ok(path) = config_path(flags, variable) else { return Ok(None) };
+    let Ok(path) = config_path(options, variable) else { return Ok(None) };
     // An explicitly configured file must exist; the default one may be missing.
-    if flags.config.is_some() && !path.exists() {
+    if options.config.is_some() && !path.exists() {
         return Err(Error::Usage(format!("{}: no such contexts file", path.display())));
     }
     // A file without read permission belongs to another user, whose home directory is in the environment, as after
     // `sudo -u`.
     let is_unreadable =
         std::fs::File::open(&path).is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied);
-    if flags.config.is_none() && is_unreadable {
+    if options.config.is_none() && is_unreadable {
         return Ok(None);
     }
     let contexts = contexts::read(&path)?;
@@ -458,8 +463,8 @@ fn first_line(path: &Path) -> Result<String, Error> {
 mod tests {
     use super::*;
 
-    fn resolve(flags: &Global, variables: &[(&str, &str)]) -> Result<Settings, Error> {
-        Settings::resolve(flags, |name| {
+    fn resolve(options: &Global, variables: &[(&str, &str)]) -> Result<Settings, Error> {
+        Settings::resolve(options, |name| {
             variables.iter().find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned())
         })
     }
@@ -496,8 +501,8 @@ mod tests {
                 "{error}"
             );
         }
-        let flags = Global { url: Some("vaylix://ops:a/mark@db".to_owned()), ..Global::default() };
-        let error = resolve(&flags, &[]).unwrap_err().to_string();
+        let options = Global { url: Some("vaylix://ops:a/mark@db".to_owned()), ..Global::default() };
+        let error = resolve(&options, &[]).unwrap_err().to_string();
         assert!(error.contains("%2F") && !error.contains("mark"), "{error}");
     }
 
@@ -521,20 +526,20 @@ mod tests {
 
     #[test]
     fn tls_that_is_asked_for_is_not_left_out() {
-        let flags =
+        let options =
             |endpoint: &str, ssl| Global { endpoint: vec![endpoint.to_owned()], ssl, ..Global::default() };
-        assert!(resolve(&flags("https://db", None), &[]).unwrap().tls.is_some());
-        assert!(resolve(&flags("http://db", Some(true)), &[]).unwrap().tls.is_some());
-        assert!(resolve(&flags("db", Some(false)), &[("VAYLIX_SSL", "true")]).unwrap().tls.is_none());
-        assert_eq!(resolve(&flags("https://db", Some(false)), &[]).unwrap_err().exit_status(), 2);
+        assert!(resolve(&options("https://db", None), &[]).unwrap().tls.is_some());
+        assert!(resolve(&options("http://db", Some(true)), &[]).unwrap().tls.is_some());
+        assert!(resolve(&options("db", Some(false)), &[("VAYLIX_SSL", "true")]).unwrap().tls.is_none());
+        assert_eq!(resolve(&options("https://db", Some(false)), &[]).unwrap_err().exit_status(), 2);
     }
 
     #[test]
     fn options_win_over_the_environment() {
-        let flags = Global { endpoint: vec!["a:1".to_owned()], ..Global::default() };
+        let options = Global { endpoint: vec!["a:1".to_owned()], ..Global::default() };
         let environment =
             [("VAYLIXCTL_ENDPOINTS", "b:2,c:3"), ("VAYLIX_USER", "ops"), ("VAYLIX_PASSWORD", "x")];
-        let settings = resolve(&flags, &environment).unwrap();
+        let settings = resolve(&options, &environment).unwrap();
         assert_eq!(settings.endpoints, ["a:1"]);
         assert_eq!((settings.user.as_str(), &settings.password), ("ops", &Password::Given("x".to_owned())));
         assert_eq!(resolve(&Global::default(), &environment).unwrap().endpoints, ["b:2", "c:3"]);
@@ -547,14 +552,14 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("ctl.toml");
         std::fs::write(&path, "current = \"a\"\n[contexts.a]\nendpoints = [\"ctx:1\"]\n").unwrap();
-        let mut flags = Global { config: Some(path), ..Global::default() };
+        let mut options = Global { config: Some(path), ..Global::default() };
         let environment = [("VAYLIXCTL_ENDPOINTS", "env:1")];
-        assert_eq!(resolve(&flags, &[]).unwrap().endpoints, ["ctx:1"]);
-        assert_eq!(resolve(&flags, &environment).unwrap().endpoints, ["env:1"]);
-        flags.context = Some("a".to_owned());
-        assert_eq!(resolve(&flags, &environment).unwrap().endpoints, ["ctx:1"]);
-        flags.context = Some("b".to_owned());
-        assert_eq!(resolve(&flags, &environment).unwrap_err().exit_status(), 2);
+        assert_eq!(resolve(&options, &[]).unwrap().endpoints, ["ctx:1"]);
+        assert_eq!(resolve(&options, &environment).unwrap().endpoints, ["env:1"]);
+        options.context = Some("a".to_owned());
+        assert_eq!(resolve(&options, &environment).unwrap().endpoints, ["ctx:1"]);
+        options.context = Some("b".to_owned());
+        assert_eq!(resolve(&options, &environment).unwrap_err().exit_status(), 2);
     }
 
     #[test]
@@ -562,30 +567,30 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "current = 'prod'\n[contexts.prod]\nendpoints = ['p1', '127.0.0.1:9274']\n")
             .unwrap();
-        let mut flags = Global { config: Some(file.path().to_owned()), ..Global::default() };
+        let mut options = Global { config: Some(file.path().to_owned()), ..Global::default() };
         for same in [
             &[("VAYLIX_URL", "vaylix://ops@p0,P1")][..],
             &[("VAYLIX_URL", "vaylix://?ssl=false")],
             &[("VAYLIX_HOST", "localhost:9273")],
             &[("VAYLIX_HOST", "127.0.0.1"), ("VAYLIX_PORT", "9273")],
         ] {
-            assert_eq!(resolve(&flags, same).unwrap().context.as_deref(), Some("prod"), "{same:?}");
+            assert_eq!(resolve(&options, same).unwrap().context.as_deref(), Some("prod"), "{same:?}");
         }
         for other in [("VAYLIX_URL", "vaylix://ops:mark@staging"), ("VAYLIX_HOST", "127.0.0.1")] {
-            let message = resolve(&flags, &[other]).unwrap_err().to_string();
+            let message = resolve(&options, &[other]).unwrap_err().to_string();
             assert!(message.starts_with(other.0) && message.contains("--context prod"), "{message}");
             assert!(!message.contains("mark"), "{message}");
         }
-        flags.context = Some("prod".to_owned());
-        assert_eq!(resolve(&flags, &[("VAYLIX_HOST", "staging")]).unwrap().endpoints[0], "p1:9174");
+        options.context = Some("prod".to_owned());
+        assert_eq!(resolve(&options, &[("VAYLIX_HOST", "staging")]).unwrap().endpoints[0], "p1:9174");
     }
 
     #[test]
     fn a_certificate_is_a_login_unless_there_are_credentials() {
         let with = |variables: &[(&str, &str)]| {
             let (cert, key) = (Some(PathBuf::from("c.pem")), Some(PathBuf::from("c.key")));
-            let flags = Global { ssl: Some(true), tls_cert: cert, tls_key: key, ..Global::default() };
-            resolve(&flags, variables)
+            let options = Global { ssl: Some(true), tls_cert: cert, tls_key: key, ..Global::default() };
+            resolve(&options, variables)
                 .unwrap()
                 .login(|_| Ok(false))
                 .unwrap()
@@ -599,9 +604,9 @@ mod tests {
 
     #[test]
     fn files_of_tls_need_tls() {
-        let flags = Global { tls_ca_cert: Some(PathBuf::from("ca.pem")), ..Global::default() };
-        assert_eq!(resolve(&flags, &[]).unwrap_err().exit_status(), 2);
-        let flags = Global { ssl: Some(true), tls_cert: Some(PathBuf::from("c.pem")), ..Global::default() };
-        assert_eq!(resolve(&flags, &[]).unwrap_err().exit_status(), 2);
+        let options = Global { tls_ca_cert: Some(PathBuf::from("ca.pem")), ..Global::default() };
+        assert_eq!(resolve(&options, &[]).unwrap_err().exit_status(), 2);
+        let options = Global { ssl: Some(true), tls_cert: Some(PathBuf::from("c.pem")), ..Global::default() };
+        assert_eq!(resolve(&options, &[]).unwrap_err().exit_status(), 2);
     }
 }

@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 
 use crate::control_plane::BoundListeners;
 use crate::error::{ServerError, refuse};
-use crate::flags::{AckMode, Flags, Role};
+use crate::options::{AckMode, Options, Role};
 
 /// The environment variable that holds the secret itself.
 const SECRET_VARIABLE: &str = "VAYLIX_CLUSTER_SECRET";
@@ -32,19 +32,19 @@ impl Cluster {
     /// # Errors
     /// [`ServerError::Arguments`] for settings that contradict each other, or leave the nodes without a secret.
     pub(crate) fn check(
-        flags: &Flags,
+        options: &Options,
         role_configured: bool,
         variable: impl Fn(&'static str) -> Option<OsString>,
         warnings: &mut Vec<String>,
     ) -> Result<Option<Self>, ServerError> {
-        let has_peers = !flags.cluster_peers.is_empty();
-        if !has_peers && flags.replication_role == Role::Standalone {
+        let has_peers = !options.cluster_peers.is_empty();
+        if !has_peers && options.replication_role == Role::Standalone {
             return Ok(None);
         }
-        if has_peers && role_configured && flags.replication_role == Role::Standalone {
+        if has_peers && role_configured && options.replication_role == Role::Standalone {
             return refuse("--replication-role standalone and --cluster-peers contradict each other");
         }
-        if flags.write_ack_mode == AckMode::Local {
+        if options.write_ack_mode == AckMode::Local {
             warnings.push(
                 "--write-ack-mode local acknowledges writes like majority in a cluster: what only one disk has would be \
                  lost with the leader"
@@ -52,8 +52,8 @@ impl Cluster {
             );
         }
         let (min, max) =
-            (flags.replication_election_timeout_min_ms, flags.replication_election_timeout_max_ms);
-        if max < min || min < flags.replication_heartbeat_interval_ms.saturating_mul(2) {
+            (options.replication_election_timeout_min_ms, options.replication_election_timeout_max_ms);
+        if max < min || min < options.replication_heartbeat_interval_ms.saturating_mul(2) {
             return refuse(
                 "--replication-election-timeout-min-ms must be at least twice --replication-heartbeat-interval-ms, and \
                  not above --replication-election-timeout-max-ms",
@@ -61,7 +61,7 @@ impl Cluster {
         }
         let mut seeds = Vec::new();
         // Clap splits at commas alone; quotes may stand around the whole list.
-        for (nth, peer) in (1..).zip(vaylix_settings::list(&flags.cluster_peers.join(","))) {
+        for (nth, peer) in (1..).zip(vaylix_settings::list(&options.cluster_peers.join(","))) {
             let seed = seed(peer);
             seeds.push(seed.or_else(|reason| refuse(format!("--cluster-peers, node {nth}: {reason}")))?);
         }
@@ -73,7 +73,7 @@ impl Cluster {
         if let Some([seed, _]) = seeds.array_windows().find(|[a, b]| a.name == b.name) {
             return refuse(format!("--cluster-peers names {} twice", seed.name));
         }
-        Ok(Some(Self { seeds, secret: secret(flags, variable(SECRET_VARIABLE), warnings)? }))
+        Ok(Some(Self { seeds, secret: secret(options, variable(SECRET_VARIABLE), warnings)? }))
     }
 
     /// The cluster configuration of the node; `address` is the one it listens on.
@@ -82,11 +82,11 @@ impl Cluster {
     /// [`ServerError::Arguments`] when the settings do not determine the name or the address of this node.
     pub(crate) fn config(
         &self,
-        flags: &Flags,
+        options: &Options,
         address: SocketAddr,
         control: &BoundListeners,
     ) -> Result<ClusterConfig, ServerError> {
-        let advertised = flags.replication_advertise_addr.as_deref().map(parse_address).transpose();
+        let advertised = options.replication_advertise_addr.as_deref().map(parse_address).transpose();
         let advertised =
             advertised.or_else(|reason| refuse(format!("--replication-advertise-addr: {reason}")))?;
         let advertised = advertised.as_deref();
@@ -95,7 +95,7 @@ impl Cluster {
             let wanted = advertised.or(bound.as_deref())?;
             self.seeds.iter().find(|seed| seed.address == wanted).map(|seed| seed.name.clone())
         };
-        let Some(name) = flags.node_id.clone().or_else(by_address) else {
+        let Some(name) = options.node_id.clone().or_else(by_address) else {
             return refuse("--cluster-peers needs --node-id: which of the nodes is this?");
         };
         check_name(&name).or_else(|reason| refuse(format!("--node-id: {reason}")))?;
@@ -111,32 +111,32 @@ impl Cluster {
             );
         };
         let mut seeds = self.seeds.clone();
-        let bootstraps = !seeds.is_empty() || flags.replication_role == Role::Leader;
+        let bootstraps = !seeds.is_empty() || options.replication_role == Role::Leader;
         if bootstraps && !seeds.iter().any(|seed| seed.name == name) {
             seeds.push(Seed { name: name.clone(), address: own_address.clone() });
             seeds.sort();
         }
         Ok(ClusterConfig {
             name,
-            admin_address: control.advertised(flags, &own_address),
+            admin_address: control.advertised(options, &own_address),
             address: own_address,
             seeds,
-            acknowledge: match flags.write_ack_mode {
+            acknowledge: match options.write_ack_mode {
                 AckMode::All => Acknowledge::All,
                 AckMode::Replica | AckMode::Local => Acknowledge::Majority,
             },
-            acknowledge_timeout: Duration::from_millis(flags.replication_ack_timeout_ms),
-            state_check_entries: flags.replication_state_check_entries,
+            acknowledge_timeout: Duration::from_millis(options.replication_ack_timeout_ms),
+            state_check_entries: options.replication_state_check_entries,
         })
     }
 }
 
 /// The heartbeat and election timeouts.
-pub(crate) fn timing(flags: &Flags) -> Timing {
+pub(crate) fn timing(options: &Options) -> Timing {
     Timing {
-        heartbeat: Duration::from_millis(flags.replication_heartbeat_interval_ms),
-        election_min: Duration::from_millis(flags.replication_election_timeout_min_ms),
-        election_max: Duration::from_millis(flags.replication_election_timeout_max_ms),
+        heartbeat: Duration::from_millis(options.replication_heartbeat_interval_ms),
+        election_min: Duration::from_millis(options.replication_election_timeout_min_ms),
+        election_max: Duration::from_millis(options.replication_election_timeout_max_ms),
     }
 }
 
@@ -175,12 +175,12 @@ fn parse_address(text: &str) -> Result<String, String> {
 
 /// The secret, from the first of these that is given: file, environment, replication password.
 fn secret(
-    flags: &Flags,
+    options: &Options,
     variable: Option<OsString>,
     warnings: &mut Vec<String>,
 ) -> Result<ClusterSecret, ServerError> {
     let text = variable.filter(|text| vaylix_settings::is_set(text));
-    let (source, bytes) = match (&flags.cluster_secret_file, text) {
+    let (source, bytes) = match (&options.cluster_secret_file, text) {
         (Some(_), Some(_)) => {
             return refuse_secret(format!("give --cluster-secret-file or {SECRET_VARIABLE}, not both"));
         }
@@ -193,7 +193,7 @@ fn secret(
             (path.display().to_string(), bytes)
         }
         (None, Some(text)) => (SECRET_VARIABLE.to_owned(), Zeroizing::new(text.into_encoded_bytes())),
-        (None, None) => return from_password(flags),
+        (None, None) => return from_password(options),
     };
     // Every byte counts, as nodes of earlier releases must derive the same key.
     let odd_beginnings: [&[u8]; 5] = [b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff", b"\"", b"'"];
@@ -207,16 +207,16 @@ fn secret(
         .or_else(|error| refuse_secret(format!("invalid cluster secret in {source}: {error}")))
 }
 
-fn from_password(flags: &Flags) -> Result<ClusterSecret, ServerError> {
+fn from_password(options: &Options) -> Result<ClusterSecret, ServerError> {
     let Some(password) =
-        flags.replication_password.as_ref().map(Secret::expose).filter(|password| !password.is_empty())
+        options.replication_password.as_ref().map(Secret::expose).filter(|password| !password.is_empty())
     else {
         return refuse_secret(format!(
             "a cluster needs a secret that all its nodes share: write 32 random bytes to a file, copy it to every \
              node, and set --cluster-secret-file (or put the secret into {SECRET_VARIABLE})"
         ));
     };
-    let user = flags.replication_user.as_deref().unwrap_or(&flags.user);
+    let user = options.replication_user.as_deref().unwrap_or(&options.user);
     ClusterSecret::from_password(user, password).or_else(|error| {
         refuse_secret(format!("cannot derive a secret from --replication-password: {error}"))
     })
@@ -225,12 +225,12 @@ fn from_password(flags: &Flags) -> Result<ClusterSecret, ServerError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::flags::tests::parse;
+    use crate::options::tests::parse;
 
     fn check(peers: &str) -> Result<Vec<String>, String> {
-        let flags = parse(&["--replication-password", "x", "--cluster-peers", peers]).unwrap().flags;
+        let options = parse(&["--replication-password", "x", "--cluster-peers", peers]).unwrap().options;
         let cluster =
-            Cluster::check(&flags, false, |_| None, &mut Vec::new()).map_err(|error| error.to_string())?;
+            Cluster::check(&options, false, |_| None, &mut Vec::new()).map_err(|error| error.to_string())?;
         Ok(cluster.unwrap().seeds.iter().map(|seed| format!("{}@{}", seed.name, seed.address)).collect())
     }
 

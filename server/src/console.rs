@@ -3,7 +3,7 @@
 use clap::ValueEnum;
 use vaylix_controlplane::ClusterLabel;
 
-use crate::flags::Flags;
+use crate::options::Options;
 
 /// Each has a rule in `web/style.css`.
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -17,7 +17,10 @@ pub(crate) enum Color {
     Gray,
 }
 
-pub(crate) fn label(flags: &Flags) -> ClusterLabel {
-    let color = flags.console_color.to_possible_value().expect("no color is skipped");
-    ClusterLabel { name: flags.console_name.clone().unwrap_or_default(), color: color.get_name().to_owned() }
+pub(crate) fn label(options: &Options) -> ClusterLabel {
+    let color = options.console_color.to_possible_value().expect("no color is skipped");
+    ClusterLabel {
+        name: options.console_name.clone().unwrap_or_default(),
+        color: color.get_name().to_owned(),
+    }
 }

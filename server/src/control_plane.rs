@@ -16,9 +16,9 @@ use vaylix_settings::{Address, AddressError};
 use vaylix_tls::SharedTlsConfig;
 
 use crate::error::{ServerError, refuse};
-use crate::flags::Flags;
 use crate::listeners::Listeners;
 use crate::open_files;
+use crate::options::Options;
 
 const NAME: &str = "the control plane";
 const ADVICE: &str = "choose another --admin-port, or disable the control plane with --disable-admin";
@@ -37,19 +37,19 @@ impl BoundListeners {
     /// # Errors
     /// The first address that cannot be bound (`SRV-001`), or is invalid (`SRV-030`); more streams than
     /// the open files allow (`SRV-030`).
-    pub(crate) fn bind(flags: &Flags) -> Result<Self, ServerError> {
-        let admin = match flags.disable_admin {
-            false => Some(Socket::bind(NAME, &flags.admin_bind, flags.admin_port, ADVICE)?),
+    pub(crate) fn bind(options: &Options) -> Result<Self, ServerError> {
+        let admin = match options.disable_admin {
+            false => Some(Socket::bind(NAME, &options.admin_bind, options.admin_port, ADVICE)?),
             true => None,
         };
-        let metrics = match &flags.metrics_bind {
+        let metrics = match &options.metrics_bind {
             Some(address) => {
                 let (host, port) = host_and_port("--metrics-bind", address)?;
                 Some(Socket::bind(NAME, &host, port, METRICS_ADVICE)?)
             }
             None => None,
         };
-        let streams_max = if admin.is_some() { streams_max(flags)? } else { 0 };
+        let streams_max = if admin.is_some() { streams_max(options)? } else { 0 };
         Ok(Self { admin, metrics, streams_max })
     }
 
@@ -61,8 +61,12 @@ impl BoundListeners {
 
     /// The advertised address of this node's control plane: the configured one, or else its port on the host in
     /// `advertised`, where other nodes reach this one. None if other nodes cannot connect to it.
-    pub(crate) fn advertised(&self, flags: &Flags, advertised: &str) -> Option<String> {
-        advertised_address(flags.admin_advertise_addr.as_ref(), self.admin.as_ref()?.local_addr(), advertised)
+    pub(crate) fn advertised(&self, options: &Options, advertised: &str) -> Option<String> {
+        advertised_address(
+            options.admin_advertise_addr.as_ref(),
+            self.admin.as_ref()?.local_addr(),
+            advertised,
+        )
     }
 
     /// Serves them on `runtime` from now on, also during recovery.
@@ -71,18 +75,18 @@ impl BoundListeners {
         runtime: &Handle,
         lifecycle: &Lifecycle,
         tls: Option<&SharedTlsConfig>,
-        flags: &Flags,
+        options: &Options,
     ) -> Listeners {
-        let (user_rule, console) = (flags.admin_cert_user.map(Into::into), !flags.disable_console);
+        let (user_rule, console) = (options.admin_cert_user.map(Into::into), !options.disable_console);
         let mut listeners = Listeners::default();
         for (socket, scope) in
             [(self.admin, Scope::Everything { console }), (self.metrics, Scope::MetricsOnly)]
         {
             let Some(socket) = socket else { continue };
-            let tls = tls.filter(|_| scope != Scope::MetricsOnly || !flags.metrics_without_tls);
+            let tls = tls.filter(|_| scope != Scope::MetricsOnly || !options.metrics_without_tls);
             announce(socket.local_addr(), scope, tls.is_some());
             let streams_max = if scope == Scope::MetricsOnly { 0 } else { self.streams_max };
-            let (label, lifecycle) = (crate::console::label(flags), lifecycle.clone());
+            let (label, lifecycle) = (crate::console::label(options), lifecycle.clone());
             let settings = Settings { scope, tls: tls.cloned(), user_rule, streams_max, label };
             let has_clear_logins = tls.is_none() && scope != Scope::MetricsOnly;
             listeners.start(runtime, "control plane", socket, has_clear_logins, |socket, shutdown| {
@@ -110,10 +114,10 @@ pub(crate) fn advertised_address(
 
 /// The streams that the control plane serves at once. Its connections leave half of the open files to the
 /// data plane and the log.
-fn streams_max(flags: &Flags) -> Result<usize, ServerError> {
+fn streams_max(options: &Options) -> Result<usize, ServerError> {
     let files_max = open_files::limit();
     let default = default_streams_max(files_max);
-    match flags.admin_max_streams {
+    match options.admin_max_streams {
         Some(given) if given > default && connections_max(given) > files_max / 2 => refuse(format!(
             "--admin-max-streams {given} needs a limit of {} open files, and this process has {files_max}: raise it \
              (ulimit -n, LimitNOFILE)",
@@ -146,10 +150,10 @@ pub(crate) fn startup_progress(tracker: &ProgressTracker) -> Option<StartupProgr
 }
 
 /// Whether the listeners that accept logins are bound to loopback addresses only.
-pub(crate) fn is_local(flags: &Flags) -> bool {
-    is_loopback(&flags.bind)
-        && (flags.disable_admin || is_loopback(&flags.admin_bind))
-        && (flags.etcd_port.is_none() || is_loopback(&flags.etcd_bind))
+pub(crate) fn is_local(options: &Options) -> bool {
+    is_loopback(&options.bind)
+        && (options.disable_admin || is_loopback(&options.admin_bind))
+        && (options.etcd_port.is_none() || is_loopback(&options.etcd_bind))
 }
 
 /// Whether only this machine reaches the host.
@@ -179,18 +183,18 @@ pub(crate) fn host(option: &str, port_option: &str, text: &str) -> Result<String
 ///
 /// # Errors
 /// [`ServerError::Arguments`] for an invalid address.
-pub(crate) fn check(flags: &Flags) -> Result<(), ServerError> {
+pub(crate) fn check(options: &Options) -> Result<(), ServerError> {
     for (option, address) in [
-        ("--metrics-bind", &flags.metrics_bind),
-        ("--admin-advertise-addr", &flags.admin_advertise_addr),
-        ("--etcd-advertise-addr", &flags.etcd_advertise_addr),
+        ("--metrics-bind", &options.metrics_bind),
+        ("--admin-advertise-addr", &options.admin_advertise_addr),
+        ("--etcd-advertise-addr", &options.etcd_advertise_addr),
     ] {
         if let Some(address) = address {
             host_and_port(option, address)?;
         }
     }
     // A node that is alone only shows this one, and has always taken any text. A login must not be shown.
-    if let Some(address) = &flags.replication_advertise_addr
+    if let Some(address) = &options.replication_advertise_addr
         && let Err(error @ (AddressError::Login | AddressError::Scheme { .. })) = Address::parse(address)
     {
         return refuse(format!("--replication-advertise-addr: {error}"));

@@ -11,9 +11,9 @@ use vaylix_tls::SharedTlsConfig;
 
 use crate::control_plane::advertised_address;
 use crate::error::{ServerError, refuse};
-use crate::flags::Flags;
 use crate::listeners::Listeners;
 use crate::open_files;
+use crate::options::Options;
 
 /// The history for reads at earlier revisions, unless an eighth of the memory limit is less.
 const HISTORY_BYTES_DEFAULT: usize = 256 << 20;
@@ -29,8 +29,8 @@ pub(crate) fn with_defaults(command: clap::Command) -> clap::Command {
 }
 
 /// Checks the settings, without binding an address.
-pub(crate) fn check(flags: &Flags) -> Result<(), ServerError> {
-    if flags.etcd_port.is_some() && flags.watch_history_bytes == 0 {
+pub(crate) fn check(options: &Options) -> Result<(), ServerError> {
+    if options.etcd_port.is_some() && options.watch_history_bytes == 0 {
         return refuse("--etcd-port needs a history: leave out --watch-history-bytes 0");
     }
     Ok(())
@@ -41,9 +41,9 @@ pub(crate) struct Bound(Option<Socket>);
 
 impl Bound {
     /// Clients can connect already; they wait in the kernel's backlog.
-    pub(crate) fn bind(flags: &Flags) -> Result<Self, ServerError> {
-        let bind = |port| Socket::bind("etcd's API", &flags.etcd_bind, port, "choose another --etcd-port");
-        Ok(Self(flags.etcd_port.map(bind).transpose()?))
+    pub(crate) fn bind(options: &Options) -> Result<Self, ServerError> {
+        let bind = |port| Socket::bind("etcd's API", &options.etcd_bind, port, "choose another --etcd-port");
+        Ok(Self(options.etcd_port.map(bind).transpose()?))
     }
 
     /// The connections that it can have.
@@ -55,7 +55,7 @@ impl Bound {
     pub(crate) fn serve(
         self,
         listeners: &mut Listeners,
-        flags: &Flags,
+        options: &Options,
         gateway: &Gateway,
         (tls, token_key): (Option<SharedTlsConfig>, TokenKey),
         advertised: &str,
@@ -64,12 +64,12 @@ impl Bound {
         let scheme = if tls.is_some() { "https" } else { "http" };
         let address = self.0.as_ref().map(Socket::local_addr);
         let url = address
-            .and_then(|bound| advertised_address(flags.etcd_advertise_addr.as_ref(), bound, advertised));
+            .and_then(|bound| advertised_address(options.etcd_advertise_addr.as_ref(), bound, advertised));
         let url = url.map(|address| format!("{scheme}://{address}"));
         gateway.announce_kv_url(url.clone());
         let Some(socket) = self.0 else { return };
         info!("etcd's API listens on {} (gRPC and JSON)", socket.local_addr());
-        let user_rule = flags.admin_cert_user.map(Into::into);
+        let user_rule = options.admin_cert_user.map(Into::into);
         listeners.start(&Handle::current(), "etcd's API", socket, tls.is_none(), |socket, shutdown| {
             let settings = Settings { tls, user_rule, token_key, url, connections_max };
             vaylix_etcd::serve(socket, settings, gateway.clone(), shutdown)

@@ -9,7 +9,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer, fmt, registry};
 use vaylix_telemetry::{TARGET, Telemetry};
 
-use crate::flags::LogFormat;
+use crate::options::LogFormat;
 
 /// The target of messages that are logged once and available nowhere else: `RUST_LOG` cannot hide them.
 pub(crate) const ALWAYS_LOGGED: &str = "vaylix::shown_always";

@@ -12,13 +12,13 @@ mod control_plane;
 mod effective_settings;
 mod error;
 mod etcd;
-mod flags;
 mod kek;
 mod listeners;
 mod logging;
 mod offline;
 mod open_files;
 mod openfeature;
+mod options;
 mod settings_file;
 mod signals;
 mod startup;
@@ -33,11 +33,11 @@ use crate::error::ServerError;
 use crate::startup::Ended;
 
 fn main() -> ExitCode {
-    let mut parsed = flags::read(std::env::args_os()).unwrap_or_else(|error| error.exit());
-    let serves = parsed.flags.command.is_none();
-    let result = match parsed.flags.command.take() {
+    let mut parsed = options::read(std::env::args_os()).unwrap_or_else(|error| error.exit());
+    let serves = parsed.options.command.is_none();
+    let result = match parsed.options.command.take() {
         Some(command) => offline::run(command, &parsed),
-        None if parsed.flags.print_config => {
+        None if parsed.options.print_config => {
             offline::print(&effective_settings::as_file(&parsed.effective_settings))
         }
         None => run(parsed),
@@ -69,10 +69,10 @@ fn telemetry() -> Result<Option<Telemetry>, ServerError> {
     telemetry.map(Some).map_err(|error| unusable(&error))
 }
 
-fn run(parsed: flags::ParsedSettings) -> Result<(), ServerError> {
+fn run(parsed: options::ParsedSettings) -> Result<(), ServerError> {
     let config = startup::Config::check(parsed)?;
     let telemetry = telemetry()?;
-    logging::start(config.flags.log_format, telemetry.as_ref());
+    logging::start(config.options.log_format, telemetry.as_ref());
     let start = |builder: &mut Builder| builder.enable_all().build().map_err(ServerError::Runtime);
     let runtime = start(Builder::new_multi_thread().worker_threads(async_threads()))?;
     // A separate thread: probes are answered while the others are busy, and administration does not delay clients.

@@ -19,7 +19,7 @@ const HEADING: &str = "Feature flags";
 
 /// The options of the listener.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct Options {
+pub(crate) struct OpenFeatureOptions {
     /// Port of a listener for the providers of OpenFeature: flagd's sync protocol and OFREP (0: any free port);
     /// uses the server's TLS settings. flagd's providers expect 8015 [default: no listener].
     #[arg(long, help_heading = HEADING, value_parser = port)]
@@ -45,7 +45,7 @@ pub(crate) struct Bound(Option<(Socket, Settings)>);
 
 impl Bound {
     /// Clients can connect already; they wait in the kernel's backlog.
-    pub(crate) fn bind(options: &Options) -> Result<Self, ServerError> {
+    pub(crate) fn bind(options: &OpenFeatureOptions) -> Result<Self, ServerError> {
         let Some(port) = options.flags_port else { return Ok(Self(None)) };
         let files_max = open_files::limit();
         let default = connections_within(files_max);

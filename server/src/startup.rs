@@ -33,13 +33,13 @@ use crate::cluster::{self, Cluster};
 use crate::control_plane::{self, BoundListeners};
 use crate::error::{ServerError, refuse};
 use crate::etcd;
-use crate::flags::{
-    DEFAULT_PASSWORD, DEFAULT_USER, Flags, ParsedSettings, ReadConsistency, SECONDS_PER_DAY, WalSync,
-};
 use crate::kek::KekSource;
 use crate::logging::ALWAYS_LOGGED;
 use crate::open_files;
 use crate::openfeature;
+use crate::options::{
+    DEFAULT_PASSWORD, DEFAULT_USER, Options, ParsedSettings, ReadConsistency, SECONDS_PER_DAY, WalSync,
+};
 use crate::signals::Signals;
 
 /// Replies of at least this many bytes are compressed, where compression was negotiated.
@@ -53,7 +53,7 @@ const GENERATED_PASSWORD_BYTES: usize = 18;
 
 /// Checked settings.
 pub(crate) struct Config {
-    pub(crate) flags: Flags,
+    pub(crate) options: Options,
     credentials: Credentials,
     /// The TLS files of the listeners, if TLS is enabled.
     tls: Option<tls::Files>,
@@ -84,33 +84,33 @@ impl Config {
     /// [`ServerError::Arguments`] for a setting that requires or excludes another one; [`ServerError::TlsSettings`] for
     /// TLS settings that contradict each other.
     pub(crate) fn check(mut parsed: ParsedSettings) -> Result<Self, ServerError> {
-        let flags = &mut parsed.flags;
-        flags.bind = control_plane::host("--bind", "--port", &flags.bind)?;
-        flags.admin_bind = control_plane::host("--admin-bind", "--admin-port", &flags.admin_bind)?;
-        flags.etcd_bind = control_plane::host("--etcd-bind", "--etcd-port", &flags.etcd_bind)?;
-        flags.openfeature.flags_bind =
-            control_plane::host("--flags-bind", "--flags-port", &flags.openfeature.flags_bind)?;
+        let options = &mut parsed.options;
+        options.bind = control_plane::host("--bind", "--port", &options.bind)?;
+        options.admin_bind = control_plane::host("--admin-bind", "--admin-port", &options.admin_bind)?;
+        options.etcd_bind = control_plane::host("--etcd-bind", "--etcd-port", &options.etcd_bind)?;
+        options.openfeature.flags_bind =
+            control_plane::host("--flags-bind", "--flags-port", &options.openfeature.flags_bind)?;
         if let Some(password) = parsed.password()? {
             if let Some(remark) = password.remark().filter(|_| !parsed.password_configured) {
                 parsed.warnings.push(format!("the password in the file of --password-file {remark}"));
             }
             if parsed.password_configured {
                 // It is not used, so no message names it.
-                parsed.flags.password_file = None;
+                parsed.options.password_file = None;
             }
-            parsed.flags.password = password;
+            parsed.options.password = password;
             parsed.password_configured = true;
         }
-        let tls = tls_files(&parsed.flags)?;
-        if parsed.flags.admin_cert_user.is_some() && parsed.flags.tls_client_ca.is_none() {
+        let tls = tls_files(&parsed.options)?;
+        if parsed.options.admin_cert_user.is_some() && parsed.options.tls_client_ca.is_none() {
             return Err(ServerError::TlsSettings("--admin-cert-user needs --tls-client-ca"));
         }
         let cluster =
-            Cluster::check(&parsed.flags, parsed.role_configured, std::env::var_os, &mut parsed.warnings)?;
-        control_plane::check(&parsed.flags)?;
-        etcd::check(&parsed.flags)?;
-        archive::check(&parsed.flags)?;
-        let credentials = if parsed.flags.disable_auth {
+            Cluster::check(&parsed.options, parsed.role_configured, std::env::var_os, &mut parsed.warnings)?;
+        control_plane::check(&parsed.options)?;
+        etcd::check(&parsed.options)?;
+        archive::check(&parsed.options)?;
+        let credentials = if parsed.options.disable_auth {
             Credentials::None
         } else if parsed.password_configured {
             Credentials::Configured
@@ -119,7 +119,7 @@ impl Config {
             return refuse(
                 "--user (VAYLIX_USER) needs --password (VAYLIX_PASSWORD) or --password-file (VAYLIX_PASSWORD_FILE)",
             );
-        } else if control_plane::is_local(&parsed.flags) {
+        } else if control_plane::is_local(&parsed.options) {
             Credentials::Default
         } else if cluster.is_some() {
             // Every node would generate a different one.
@@ -130,104 +130,112 @@ impl Config {
             Credentials::Generated(generate_password()?)
         };
         let all_settings = parsed.effective_settings.into_iter().map(|found| found.setting).collect();
-        Ok(Self { flags: parsed.flags, credentials, tls, cluster, warnings: parsed.warnings, all_settings })
+        Ok(Self {
+            options: parsed.options,
+            credentials,
+            tls,
+            cluster,
+            warnings: parsed.warnings,
+            all_settings,
+        })
     }
 
     fn authentication(&self) -> Authentication {
         let (password, explicit) = match &self.credentials {
             Credentials::None => return Authentication::Disabled,
-            Credentials::Configured => (Secret::from(self.flags.password.expose()), true),
+            Credentials::Configured => (Secret::from(self.options.password.expose()), true),
             Credentials::Default => (Secret::from(DEFAULT_PASSWORD), false),
             Credentials::Generated(password) => (password.clone(), false),
         };
-        let administrator = Administrator { user: Text::from(self.flags.user.as_str()), password, explicit };
+        let administrator =
+            Administrator { user: Text::from(self.options.user.as_str()), password, explicit };
         // On a listener that others reach, the documented default credentials are accepted only if they were configured
         // explicitly, even if an earlier start on loopback has created that user.
         let accepts_well_known =
-            control_plane::is_local(&self.flags) || (explicit && administrator.is_default());
+            control_plane::is_local(&self.options) || (explicit && administrator.is_default());
         Authentication::Required { administrator, accepts_well_known }
     }
 
     fn node(&self, kek: Option<Kek>, cluster: Option<ClusterConfig>) -> vaylix_consensus::Config {
-        let flags = &self.flags;
-        let mut config = vaylix_consensus::Config::new(&flags.data_dir);
+        let options = &self.options;
+        let mut config = vaylix_consensus::Config::new(&options.data_dir);
         config.kek = kek;
         config.key_age_max = self.key_age_max();
         config.snapshot_log_bytes = self.snapshot_log_bytes();
-        config.watch_history_bytes = flags.watch_history_bytes;
-        config.has_durable_history = flags.etcd_port.is_some();
+        config.watch_history_bytes = options.watch_history_bytes;
+        config.has_durable_history = options.etcd_port.is_some();
         config.snapshot_interval = self.snapshot_interval();
-        config.wal.sync = match flags.wal_sync {
+        config.wal.sync = match options.wal_sync {
             WalSync::Sync => SyncPolicy::Sync,
             WalSync::Flush => SyncPolicy::Flush,
             WalSync::Buffered => SyncPolicy::Buffered,
         };
-        config.wal.segment_size_bytes = flags.wal_segment_size_bytes;
-        config.retained_segments = flags.wal_retain_segments;
+        config.wal.segment_size_bytes = options.wal_segment_size_bytes;
+        config.retained_segments = options.wal_retain_segments;
         config.pitr = Retention {
-            age_ms: flags.pitr_retain_seconds.saturating_mul(1000),
-            bytes: flags.pitr_retain_bytes,
+            age_ms: options.pitr_retain_seconds.saturating_mul(1000),
+            bytes: options.pitr_retain_bytes,
         };
-        config.timing = cluster::timing(flags);
+        config.timing = cluster::timing(options);
         config.cluster = cluster;
-        config.sweep_interval = Duration::from_secs(flags.expiration_sweep_interval_seconds);
+        config.sweep_interval = Duration::from_secs(options.expiration_sweep_interval_seconds);
         config
     }
 
     fn key_age_max(&self) -> Option<Duration> {
-        let days = Some(self.flags.key_rotation_days).filter(|days| *days > 0)?;
+        let days = Some(self.options.key_rotation_days).filter(|days| *days > 0)?;
         Some(Duration::from_secs(days * SECONDS_PER_DAY))
     }
 
     fn snapshot_log_bytes(&self) -> Option<u64> {
-        Some(self.flags.snapshot_log_bytes).filter(|bytes| *bytes > 0)
+        Some(self.options.snapshot_log_bytes).filter(|bytes| *bytes > 0)
     }
 
     fn snapshot_interval(&self) -> Option<Duration> {
-        Some(self.flags.snapshot_interval_seconds).filter(|seconds| *seconds > 0).map(Duration::from_secs)
+        Some(self.options.snapshot_interval_seconds).filter(|seconds| *seconds > 0).map(Duration::from_secs)
     }
 
     fn limits(&self) -> Limits {
-        let flags = &self.flags;
+        let options = &self.options;
         Limits {
-            key_bytes_max: flags.max_key_bytes,
-            value_bytes_max: flags.max_value_bytes,
-            batch_keys_max: flags.max_keys_per_batch,
-            request_payload_bytes_max: flags.max_request_payload_bytes,
-            transaction_commands_max: flags.max_transaction_queue_len,
-            transaction_time_max: Duration::from_secs(flags.transaction_max_seconds),
-            request_rate: Rate { per_second: flags.requests_per_second, burst: flags.request_burst },
-            leases_per_user_max: flags.max_leases_per_user,
-            waiters_per_user_max: flags.max_lock_waiters_per_user,
-            watches_per_user_max: flags.max_watches_per_user,
-            transfers_per_user_max: flags.max_state_transfers_per_user,
+            key_bytes_max: options.max_key_bytes,
+            value_bytes_max: options.max_value_bytes,
+            batch_keys_max: options.max_keys_per_batch,
+            request_payload_bytes_max: options.max_request_payload_bytes,
+            transaction_commands_max: options.max_transaction_queue_len,
+            transaction_time_max: Duration::from_secs(options.transaction_max_seconds),
+            request_rate: Rate { per_second: options.requests_per_second, burst: options.request_burst },
+            leases_per_user_max: options.max_leases_per_user,
+            waiters_per_user_max: options.max_lock_waiters_per_user,
+            watches_per_user_max: options.max_watches_per_user,
+            transfers_per_user_max: options.max_state_transfers_per_user,
         }
     }
 
     fn lockout(&self) -> Lockout {
-        let flags = &self.flags;
+        let options = &self.options;
         Lockout {
-            failures_max: flags.auth_failure_limit,
-            window: Duration::from_secs(flags.auth_failure_window_seconds),
-            duration: Duration::from_secs(flags.auth_lockout_seconds),
+            failures_max: options.auth_failure_limit,
+            window: Duration::from_secs(options.auth_failure_window_seconds),
+            duration: Duration::from_secs(options.auth_lockout_seconds),
         }
     }
 
     fn audit(&self) -> audit::Settings {
-        let flags = &self.flags;
-        let path = flags.audit_log_path.clone().unwrap_or_else(|| flags.data_dir.join("audit.log"));
-        let slow_ms = Some(flags.slow_command_threshold_ms).filter(|ms| *ms > 0);
+        let options = &self.options;
+        let path = options.audit_log_path.clone().unwrap_or_else(|| options.data_dir.join("audit.log"));
+        let slow_ms = Some(options.slow_command_threshold_ms).filter(|ms| *ms > 0);
         let mut settings = audit::Settings::new(path);
-        settings.commands = flags.audit_commands;
+        settings.commands = options.audit_commands;
         settings.slow_command_threshold = slow_ms.map(Duration::from_millis);
-        settings.sync_interval = Duration::from_millis(flags.audit_sync_interval_ms);
-        settings.file_bytes_max = flags.audit_max_bytes;
-        settings.closed_files_max = flags.audit_retain_files;
+        settings.sync_interval = Duration::from_millis(options.audit_sync_interval_ms);
+        settings.file_bytes_max = options.audit_max_bytes;
+        settings.closed_files_max = options.audit_retain_files;
         settings
     }
 
     fn backup_dir(&self) -> PathBuf {
-        self.flags.backup_dir.clone().unwrap_or_else(|| self.flags.data_dir.join("backups"))
+        self.options.backup_dir.clone().unwrap_or_else(|| self.options.data_dir.join("backups"))
     }
 
     fn server_info(
@@ -236,34 +244,34 @@ impl Config {
         cluster: Option<&ClusterConfig>,
         backups: &BackupDir,
     ) -> ServerInfo {
-        let flags = &self.flags;
+        let options = &self.options;
         ServerInfo {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             git_sha: env!("VAYLIX_GIT_SHA").to_owned(),
-            data_dir: flags.data_dir.clone(),
+            data_dir: options.data_dir.clone(),
             backup_dir: backups.path().to_owned(),
-            node_id: cluster.map(|cluster| cluster.name.clone()).or_else(|| flags.node_id.clone()),
-            group_id: flags.replication_group_id.clone(),
-            write_ack_mode: flags.write_ack_mode.name().to_owned(),
+            node_id: cluster.map(|cluster| cluster.name.clone()).or_else(|| options.node_id.clone()),
+            group_id: options.replication_group_id.clone(),
+            write_ack_mode: options.write_ack_mode.name().to_owned(),
             advertise_addr: match cluster {
                 Some(cluster) => cluster.address.clone(),
-                None => flags.replication_advertise_addr.clone().unwrap_or_else(|| address.to_string()),
+                None => options.replication_advertise_addr.clone().unwrap_or_else(|| address.to_string()),
             },
-            local_reads: flags.read_consistency == ReadConsistency::Local,
-            stale_after: Duration::from_secs(flags.replication_stale_after_seconds),
-            wal_sync_policy: flags.wal_sync.name().to_owned(),
-            wal_segment_size_bytes: flags.wal_segment_size_bytes,
-            wal_retain_segments: flags.wal_retain_segments,
+            local_reads: options.read_consistency == ReadConsistency::Local,
+            stale_after: Duration::from_secs(options.replication_stale_after_seconds),
+            wal_sync_policy: options.wal_sync.name().to_owned(),
+            wal_segment_size_bytes: options.wal_segment_size_bytes,
+            wal_retain_segments: options.wal_retain_segments,
             snapshot_interval: self.snapshot_interval(),
             snapshot_log_bytes: self.snapshot_log_bytes(),
             key_age_max: self.key_age_max(),
-            expiration_sweep_interval: Some(Duration::from_secs(flags.expiration_sweep_interval_seconds)),
-            idle_timeout: flags.idle_timeout_seconds.map(Duration::from_secs),
-            sessions_max: flags.max_connections,
-            hello_timeout: Duration::from_millis(flags.handshake_timeout_ms),
+            expiration_sweep_interval: Some(Duration::from_secs(options.expiration_sweep_interval_seconds)),
+            idle_timeout: options.idle_timeout_seconds.map(Duration::from_secs),
+            sessions_max: options.max_connections,
+            hello_timeout: Duration::from_millis(options.handshake_timeout_ms),
             tls: self.tls.is_some(),
             mtls: self.tls.as_ref().is_some_and(|files| files.client_ca.is_some()),
-            compression: !flags.disable_compression,
+            compression: !options.disable_compression,
             compression_threshold_bytes: COMPRESSION_THRESHOLD_BYTES,
             frame_len_max: FRAME_LEN_MAX as usize,
         }
@@ -271,8 +279,8 @@ impl Config {
 }
 
 /// The TLS files, if TLS is enabled. Refuses a setting for a TLS file without TLS, instead of starting unencrypted.
-fn tls_files(flags: &Flags) -> Result<Option<tls::Files>, ServerError> {
-    match (flags.ssl.unwrap_or(false), &flags.tls_cert, &flags.tls_key, &flags.tls_client_ca) {
+fn tls_files(options: &Options) -> Result<Option<tls::Files>, ServerError> {
+    match (options.ssl.unwrap_or(false), &options.tls_cert, &options.tls_key, &options.tls_client_ca) {
         (true, Some(cert), Some(key), client_ca) => {
             Ok(Some(tls::Files { cert: cert.clone(), key: key.clone(), client_ca: client_ca.clone() }))
         }
@@ -300,8 +308,8 @@ pub(crate) async fn serve(
     control: &Handle,
     telemetry: Option<&Telemetry>,
 ) -> Result<Ended, ServerError> {
-    config.flags.data_dir =
-        std::path::absolute(&config.flags.data_dir).unwrap_or_else(|_| PathBuf::from(&config.flags.data_dir));
+    config.options.data_dir = std::path::absolute(&config.options.data_dir)
+        .unwrap_or_else(|_| PathBuf::from(&config.options.data_dir));
     let of_telemetry = telemetry.and_then(Telemetry::warning);
     for warning in config.warnings.iter().map(String::as_str).chain(of_telemetry) {
         warn!("{warning}");
@@ -310,32 +318,33 @@ pub(crate) async fn serve(
     let reload = Arc::new(Notify::new());
     let mut signals =
         Signals::register(config.tls.is_some().then(|| Arc::clone(&reload))).map_err(ServerError::Runtime)?;
-    let kek = KekSource::current(config.flags.kek_file.as_deref()).read()?;
-    let mut archive = archive::Setup::open(&config.flags.archive)?;
+    let kek = KekSource::current(config.options.kek_file.as_deref()).read()?;
+    let mut archive = archive::Setup::open(&config.options.archive)?;
     let reloader = match config.tls.clone() {
         Some(files) => Some(tls::CertReloader::open(files).await.map_err(ServerError::Tls)?),
         None => None,
     };
     // The port is bound before any file is created, so that an accidental second start changes nothing. Connections are
     // accepted only after recovery.
-    let socket = bind(&config.flags.bind, config.flags.port).await?;
-    let address = socket.local_addr().map_err(|source| BindError::new(&config.flags.bind, source))?;
-    let bound = BoundListeners::bind(&config.flags)?;
-    let etcd = etcd::Bound::bind(&config.flags)?;
-    let openfeature = openfeature::Bound::bind(&config.flags.openfeature)?;
+    let socket = bind(&config.options.bind, config.options.port).await?;
+    let address = socket.local_addr().map_err(|source| BindError::new(&config.options.bind, source))?;
+    let bound = BoundListeners::bind(&config.options)?;
+    let etcd = etcd::Bound::bind(&config.options)?;
+    let openfeature = openfeature::Bound::bind(&config.options.openfeature)?;
     let token_key = match &config.cluster {
         Some(cluster) => TokenKey::shared(cluster.secret.for_tokens()),
         None => TokenKey::random().map_err(|error| ServerError::Open(error.into()))?,
     };
     let other_connections = bound.connections_max() + etcd.connections_max() + openfeature.connections_max();
-    config.flags.max_connections = open_files::sessions_max(config.flags.max_connections, other_connections);
+    config.options.max_connections =
+        open_files::sessions_max(config.options.max_connections, other_connections);
 
     let tls = reloader.as_ref().map(tls::CertReloader::current);
     let (cluster_config, transport): (_, Arc<dyn PeerTransport>) = match &config.cluster {
         Some(cluster) => {
-            let cluster_config = cluster.config(&config.flags, address, &bound)?;
+            let cluster_config = cluster.config(&config.options, address, &bound)?;
             let compression =
-                if config.flags.disable_compression { Compression::None } else { Compression::Zstd };
+                if config.options.disable_compression { Compression::None } else { Compression::Zstd };
             (Some(cluster_config), Arc::new(Transport::new(cluster.secret.clone(), compression, tls.clone())))
         }
         None => (None, Arc::new(NoPeers)),
@@ -345,10 +354,10 @@ pub(crate) async fn serve(
     settings.origin = archive.origin(&progress);
     let mut all_settings = std::mem::take(&mut config.all_settings);
     if let Some(adapted) = all_settings.iter_mut().find(|setting| setting.name == "max-connections") {
-        adapted.value = config.flags.max_connections.to_string();
+        adapted.value = config.options.max_connections.to_string();
     }
     let lifecycle = Lifecycle::starting(all_settings, move || control_plane::startup_progress(&progress));
-    let mut listeners = bound.serve(control, &lifecycle, tls.as_ref(), &config.flags);
+    let mut listeners = bound.serve(control, &lifecycle, tls.as_ref(), &config.options);
     // A stop signal does not wait for the end of a long recovery.
     let start = async {
         let (dir, audit) = open_for_start(&config).await?;
@@ -378,11 +387,11 @@ pub(crate) async fn serve(
         backups,
         audit,
         report: server_info,
-        memory_limit_bytes: config.flags.memory_limit_bytes,
+        memory_limit_bytes: config.options.memory_limit_bytes,
     };
     let limited_user = match &config.credentials {
-        Credentials::Configured if vaylix_access::is_limited_user(&node, &config.flags.user) => {
-            Some(&config.flags.user)
+        Credentials::Configured if vaylix_access::is_limited_user(&node, &config.options.user) => {
+            Some(&config.options.user)
         }
         _ => None,
     };
@@ -410,7 +419,7 @@ pub(crate) async fn serve(
     // This comes before the log line that the server is ready.
     vaylix_controlplane::accept_forwarded(&lifecycle, &gateway);
     lifecycle.serve(gateway.clone());
-    etcd.serve(&mut listeners, &config.flags, &gateway, (tls.clone(), token_key), &advertised);
+    etcd.serve(&mut listeners, &config.options, &gateway, (tls.clone(), token_key), &advertised);
     openfeature.serve(&mut listeners, &gateway, tls.clone());
     announce(&config, address, &gateway, accepts_default_credentials, certificate.as_ref());
     // The certificate reloader also warns before the certificate expires, for the first time now.
@@ -421,11 +430,11 @@ pub(crate) async fn serve(
         tokio::spawn(reloader.follow(Box::new(report), reload))
     });
     let settings = ListenerSettings {
-        sessions_max: config.flags.max_connections,
-        hello_timeout: Duration::from_millis(config.flags.handshake_timeout_ms),
-        idle_timeout: config.flags.idle_timeout_seconds.map(Duration::from_secs),
-        compression: !config.flags.disable_compression,
-        log_requests: config.flags.log_requests,
+        sessions_max: config.options.max_connections,
+        hello_timeout: Duration::from_millis(config.options.handshake_timeout_ms),
+        idle_timeout: config.options.idle_timeout_seconds.map(Duration::from_secs),
+        compression: !config.options.disable_compression,
+        log_requests: config.options.log_requests,
         tls,
         peers: config.cluster.map(|cluster| cluster.secret).zip(node.rpc_handler()),
         ..ListenerSettings::default()
@@ -480,7 +489,7 @@ async fn shut_down(node: Node) -> Result<(), ServerError> {
 /// Opens the data directory, and checks the backup directory and the audit log, before anything in them is changed: if
 /// the start is refused, the evidence stays intact.
 async fn open_for_start(config: &Config) -> Result<(DataDir, audit::Settings), ServerError> {
-    let (data_dir, backups, audit) = (config.flags.data_dir.clone(), config.backup_dir(), config.audit());
+    let (data_dir, backups, audit) = (config.options.data_dir.clone(), config.backup_dir(), config.audit());
     let opened = tokio::task::spawn_blocking(move || {
         let dir = DataDir::open_or_create(data_dir).map_err(|error| ServerError::Start(error.into()))?;
         BackupDir::check(&backups, &dir).map_err(ServerError::Storage)?;
@@ -546,19 +555,20 @@ fn announce(
     accepts_default_credentials: bool,
     certificate: Option<&tls::Certificate>,
 ) {
-    let flags = &config.flags;
-    let durability = match flags.wal_sync {
+    let options = &config.options;
+    let durability = match options.wal_sync {
         WalSync::Buffered | WalSync::Flush => "handed to the operating system, not yet on disk",
         WalSync::Sync => "on disk",
     };
-    info!("data in {}, acknowledged writes are {durability}", flags.data_dir.display());
+    info!("data in {}, acknowledged writes are {durability}", options.data_dir.display());
     match &config.credentials {
         Credentials::None => {
             warn!("authentication is disabled: every client that can reach {address} has full access");
         }
         Credentials::Configured | Credentials::Default => {
-            if let Some(file) = flags.password_file.as_ref().filter(|_| gateway.is_administrator_created()) {
-                info!("the administrator {} has the password in {}", flags.user, file.display());
+            if let Some(file) = options.password_file.as_ref().filter(|_| gateway.is_administrator_created())
+            {
+                info!("the administrator {} has the password in {}", options.user, file.display());
             }
         }
         Credentials::Generated(password) if gateway.is_administrator_created() => {
@@ -567,7 +577,7 @@ fn announce(
                 "no credentials were configured for a listener beyond loopback: generated the password {} for \
                  the administrator {}; it is shown only now",
                 password.expose(),
-                flags.user
+                options.user
             );
         }
         Credentials::Generated(_) => {
@@ -586,11 +596,14 @@ fn announce(
     if config.tls.is_none() && !address.ip().is_loopback() {
         warn!("listener on {address} has no TLS: passwords and values are sent in clear text");
     }
-    if flags.wal_sync != WalSync::Sync {
-        warn!("--wal-sync {} is unsafe: a power failure can lose acknowledged writes", flags.wal_sync.name());
+    if options.wal_sync != WalSync::Sync {
+        warn!(
+            "--wal-sync {} is unsafe: a power failure can lose acknowledged writes",
+            options.wal_sync.name()
+        );
     }
     if let Some(certificate) = certificate {
-        let clients = if flags.tls_client_ca.is_some() { "must present a" } else { "need no" };
+        let clients = if options.tls_client_ca.is_some() { "must present a" } else { "need no" };
         let (subject, fingerprint) = (&certificate.subject, &certificate.fingerprint);
         info!("TLS with the certificate of {subject} (SHA-256 {fingerprint}); clients {clients} certificate");
     }
@@ -598,18 +611,22 @@ fn announce(
     let host = if address.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { address.ip() };
     // `vaylix provision` puts the authority beside the certificate.
     let authority =
-        flags.tls_cert.as_ref().map(|file| file.with_file_name("ca.pem")).filter(|file| file.exists());
+        options.tls_cert.as_ref().map(|file| file.with_file_name("ca.pem")).filter(|file| file.exists());
     let authority = authority.map(|file| format!(" --tls-ca-cert {}", file.display())).unwrap_or_default();
     let ssl = if certificate.is_some() { format!(" --ssl{authority}") } else { String::new() };
     // The client tries the default password automatically.
-    let needs_no_password = accepts_default_credentials && flags.user == DEFAULT_USER
+    let needs_no_password = accepts_default_credentials && options.user == DEFAULT_USER
         || matches!(config.credentials, Credentials::None);
-    let password = match &flags.password_file {
+    let password = match &options.password_file {
         _ if needs_no_password => String::new(),
         Some(file) => format!(" --password-file {}", file.display()),
         None => " --ask-password".to_owned(),
     };
-    info!("next: vaylix-client --host {host} --port {} --user {}{password}{ssl}", address.port(), flags.user);
+    info!(
+        "next: vaylix-client --host {host} --port {} --user {}{password}{ssl}",
+        address.port(),
+        options.user
+    );
     // Last, because it is the line that scripts wait for.
     info!("listener ready on {address}");
 }

@@ -16,17 +16,17 @@ use clap::Parser;
 /// Measures Vaylix or etcd with nodes at a distance.
 #[derive(Debug, Parser)]
 #[command(name = "vaylix-bench-distance", version)]
-enum Flags {
+enum Options {
     /// Passes connections on, with a delay in both directions
-    Relay(relay::Flags),
+    Relay(relay::Options),
     /// Writes, and prints the rate and the latencies as one JSON object
-    Write(writers::Flags),
+    Write(writers::Options),
 }
 
 fn main() -> ExitCode {
-    let result = match Flags::parse() {
-        Flags::Relay(flags) => relay::run(&flags),
-        Flags::Write(flags) => writers::run(&flags),
+    let result = match Options::parse() {
+        Options::Relay(options) => relay::run(&options),
+        Options::Write(options) => writers::run(&options),
     };
     let Err(error) = result else { return ExitCode::SUCCESS };
     // Standard error may be gone; the exit status still says that it failed.

@@ -13,7 +13,7 @@ const CHUNK_BYTES: usize = 64 * 1024;
 const CHUNKS_MAX: usize = 4096;
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Flags {
+pub(crate) struct Options {
     /// Address to listen on
     #[arg(long)]
     listen: SocketAddr,
@@ -26,14 +26,14 @@ pub(crate) struct Flags {
 }
 
 /// Relays until the process is ended.
-pub(crate) fn run(flags: &Flags) -> Result<()> {
+pub(crate) fn run(options: &Options) -> Result<()> {
     let listener =
-        TcpListener::bind(flags.listen).with_context(|| format!("cannot listen on {}", flags.listen))?;
-    let delay = Duration::from_millis(flags.round_trip) / 2;
+        TcpListener::bind(options.listen).with_context(|| format!("cannot listen on {}", options.listen))?;
+    let delay = Duration::from_millis(options.round_trip) / 2;
     loop {
         let (near, _) = listener.accept()?;
         // A node that is starting refuses; its peer sees the connection end, and tries again.
-        let Ok(far) = TcpStream::connect(flags.to) else { continue };
+        let Ok(far) = TcpStream::connect(options.to) else { continue };
         copy_later(near.try_clone()?, far.try_clone()?, delay)?;
         copy_later(far, near, delay)?;
     }

@@ -25,7 +25,7 @@ const VALUE: [u8; 64] = [b'x'; 64];
 const WARMUP: Duration = Duration::from_millis(500);
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Flags {
+pub(crate) struct Options {
     /// What is measured; Vaylix must run with --disable-auth
     #[arg(long, value_enum)]
     system: System,
@@ -55,14 +55,14 @@ enum Client {
 }
 
 impl Client {
-    async fn connect(flags: &Flags) -> Result<Self> {
-        Ok(match flags.system {
+    async fn connect(options: &Options) -> Result<Self> {
+        Ok(match options.system {
             System::Vaylix => {
-                let (host, port) = (flags.leader.ip().to_string(), flags.leader.port());
+                let (host, port) = (options.leader.ip().to_string(), options.leader.port());
                 let config = Config { host, port, ..Config::default() };
                 Self::Vaylix(Box::new(Connection::connect(&config).await?))
             }
-            System::Etcd => Self::Etcd(etcd_client::connect(flags.leader).await?),
+            System::Etcd => Self::Etcd(etcd_client::connect(options.leader).await?),
         })
     }
 
@@ -79,27 +79,27 @@ impl Client {
     }
 }
 
-pub(crate) fn run(flags: &Flags) -> Result<()> {
+pub(crate) fn run(options: &Options) -> Result<()> {
     let micros =
-        tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(measure(flags))?;
+        tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(measure(options))?;
     ensure!(!micros.is_empty(), "no write was answered");
     let millis = |quantile| Duration::from_micros(micros.value_at_quantile(quantile)).as_secs_f64() * 1e3;
     let report = serde_json::json!({
-        "requests_per_second": micros.len() / u64::from(flags.seconds),
+        "requests_per_second": micros.len() / u64::from(options.seconds),
         "latency_ms": { "p50": millis(0.5), "p99": millis(0.99) },
     });
     Ok(writeln!(std::io::stdout(), "{report}")?)
 }
 
 /// The latencies of all writes, in microseconds.
-async fn measure(flags: &Flags) -> Result<Histogram<u64>> {
+async fn measure(options: &Options) -> Result<Histogram<u64>> {
     let mut clients = Vec::new();
-    for _ in 0..flags.clients {
-        clients.push(Client::connect(flags).await?);
+    for _ in 0..options.clients {
+        clients.push(Client::connect(options).await?);
     }
     let begin = Instant::now() + WARMUP;
-    let end = begin + Duration::from_secs(flags.seconds.into());
-    let think_micros_max = u64::from(flags.think) * 2_000;
+    let end = begin + Duration::from_secs(options.seconds.into());
+    let think_micros_max = u64::from(options.think) * 2_000;
     let mut tasks = JoinSet::new();
     for (mut client, number) in clients.into_iter().zip(0..) {
         tasks.spawn(async move {

@@ -19,7 +19,7 @@ use vaylix_etcd_proto::etcdserverpb::{
     TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 
-use crate::{Flags, Workload};
+use crate::{Options, Workload};
 
 const PREFIX: &str = "/registry/bench/";
 const PREFIX_END: &str = "/registry/bench0";
@@ -81,7 +81,7 @@ struct Key {
 }
 
 pub(crate) struct Client {
-    flags: Flags,
+    options: Options,
     connection: Connection,
     value: Bytes,
     /// It uses them in turn.
@@ -92,11 +92,11 @@ pub(crate) struct Client {
 impl Client {
     /// Writes the keys with these numbers, and watches each that comes with a connection.
     pub(crate) async fn prepare(
-        flags: Flags,
+        options: Options,
         mut connection: Connection,
         numbers: Vec<(usize, Option<Connection>)>,
     ) -> Result<Self> {
-        let (value, mut keys) = (Bytes::from(vec![b'x'; flags.value_size]), Vec::new());
+        let (value, mut keys) = (Bytes::from(vec![b'x'; options.value_size]), Vec::new());
         let name = |number: usize| Bytes::from(format!("{PREFIX}{number:08}"));
         for some in numbers.chunks(KEYS_PER_TXN) {
             let puts = some.iter().map(|(number, _)| step(Step::RequestPut(put(name(*number), &value))));
@@ -110,7 +110,7 @@ impl Client {
                 keys.push(Key { name: name(*number), modified, watch });
             }
         }
-        Ok(Self { flags, connection, value, keys, calls: 0 })
+        Ok(Self { options, connection, value, keys, calls: 0 })
     }
 
     pub(crate) async fn call(&mut self) -> Result<()> {
@@ -118,7 +118,7 @@ impl Client {
         self.calls += 1;
         let (key, connection) = (&mut self.keys[at], &mut self.connection);
         let name = key.name.clone();
-        match self.flags.workload {
+        match self.options.workload {
             Workload::Put | Workload::Watch => {
                 let PutResponse { header, .. } =
                     connection.call("/etcdserverpb.KV/Put", put(name, &self.value)).await?;
@@ -128,7 +128,7 @@ impl Client {
                 key.modified = connection.txn(update(name, key.modified, &self.value)).await?
             }
             Workload::Get => connection.range(name, Bytes::new(), 1).await?,
-            Workload::List => connection.range(PREFIX.into(), PREFIX_END.into(), self.flags.keys).await?,
+            Workload::List => connection.range(PREFIX.into(), PREFIX_END.into(), self.options.keys).await?,
         }
         if let Some(watch) = &mut key.watch {
             let events = watch.message().await?.context("a watch has ended")?.events;

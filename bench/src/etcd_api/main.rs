@@ -22,7 +22,7 @@ use self::stats::Stats;
 /// Measures a server through etcd's API.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "vaylix-bench-etcd", version)]
-struct Flags {
+struct Options {
     /// Nodes; the connections go to them in turn
     #[arg(long, default_value = "127.0.0.1:2379")]
     node: Vec<SocketAddr>,
@@ -76,44 +76,44 @@ const WATCHES_PER_CONNECTION: usize = 100;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
-    let flags = Flags::parse();
-    let clients = prepare(&flags).await?;
-    let (clients, _) = drive(clients, Duration::from_millis(flags.warmup_ms), None).await?;
+    let options = Options::parse();
+    let clients = prepare(&options).await?;
+    let (clients, _) = drive(clients, Duration::from_millis(options.warmup_ms), None).await?;
     let own = [std::process::id()];
     let (start, servers, generator) =
-        (Instant::now(), processor_time(&flags.process)?, processor_time(&own)?);
-    let (_, stats) = drive(clients, Duration::from_secs(flags.duration.into()), flags.calls).await?;
+        (Instant::now(), processor_time(&options.process)?, processor_time(&own)?);
+    let (_, stats) = drive(clients, Duration::from_secs(options.duration.into()), options.calls).await?;
     let calls = stats.answered as f64;
     let micros_per_call = |time: Duration| time.as_secs_f64() * 1e6 / calls;
     let report = serde_json::json!({
         "calls_per_second": calls / start.elapsed().as_secs_f64(),
         "latency_ms": stats.latencies(),
-        "server_us_per_call": micros_per_call(processor_time(&flags.process)? - servers),
+        "server_us_per_call": micros_per_call(processor_time(&options.process)? - servers),
         "generator_us_per_call": micros_per_call(processor_time(&own)? - generator),
     });
     Ok(writeln!(std::io::stdout(), "{report}")?)
 }
 
 /// Connects the clients, and gives each its share of the keys.
-async fn prepare(flags: &Flags) -> Result<Vec<Client>> {
-    let count = usize::from(flags.clients);
-    ensure!(flags.keys >= count, "there are fewer keys than clients");
-    let connections = connect(flags, flags.connections.unwrap_or(flags.clients).into()).await?;
-    let watches = if flags.workload == Workload::Watch { flags.keys } else { 0 };
-    let watching = connect(flags, watches.div_ceil(WATCHES_PER_CONNECTION)).await?;
+async fn prepare(options: &Options) -> Result<Vec<Client>> {
+    let count = usize::from(options.clients);
+    ensure!(options.keys >= count, "there are fewer keys than clients");
+    let connections = connect(options, options.connections.unwrap_or(options.clients).into()).await?;
+    let watches = if options.workload == Workload::Watch { options.keys } else { 0 };
+    let watching = connect(options, watches.div_ceil(WATCHES_PER_CONNECTION)).await?;
     let mut preparing = JoinSet::new();
     for (number, connection) in (0..count).zip(connections.iter().cycle()) {
-        let keys = (number..flags.keys).step_by(count);
+        let keys = (number..options.keys).step_by(count);
         let keys: Vec<_> =
             keys.map(|key| (key, watching.get(key / WATCHES_PER_CONNECTION).cloned())).collect();
-        preparing.spawn(Client::prepare(flags.clone(), connection.clone(), keys));
+        preparing.spawn(Client::prepare(options.clone(), connection.clone(), keys));
     }
     preparing.join_all().await.into_iter().collect()
 }
 
-async fn connect(flags: &Flags, count: usize) -> Result<Vec<Connection>> {
+async fn connect(options: &Options, count: usize) -> Result<Vec<Connection>> {
     let mut connections = Vec::new();
-    for node in flags.node.iter().cycle().take(count) {
+    for node in options.node.iter().cycle().take(count) {
         connections.push(Connection::open(*node).await.with_context(|| format!("cannot connect to {node}"))?);
     }
     Ok(connections)

@@ -70,11 +70,11 @@ fn serve_connection(mut stream: TcpStream, report: &Sender<Command>) {
 
 fn measure(arguments: &[&str]) -> (anyhow::Result<Measurement>, Vec<Command>) {
     let (port, commands) = start_server();
-    let flags = Flags::try_parse_from([&["vaylix-bench"], arguments].concat()).unwrap();
+    let options = Options::try_parse_from([&["vaylix-bench"], arguments].concat()).unwrap();
     let credentials = Some(client::Credentials::new("u", "p"));
     let config =
         client::Config { port, credentials, connect_timeout: CONNECT_TIMEOUT, ..client::Config::default() };
-    let result = run(&flags, &config);
+    let result = run(&options, &config);
     (result, commands.try_iter().collect())
 }
 
@@ -129,11 +129,11 @@ fn refusals_are_counted_by_code() {
 
 #[test]
 fn a_run_without_a_server_fails_on_every_thread() {
-    let flags = Flags::try_parse_from(["vaylix-bench", "--threads=4", "--preload=1"]).unwrap();
+    let options = Options::try_parse_from(["vaylix-bench", "--threads=4", "--preload=1"]).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     // The client's side of a connection has its port for itself, and does not listen.
     let other = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     let port = other.local_addr().unwrap().port();
-    let error = run(&flags, &client::Config { port, ..client::Config::default() }).unwrap_err();
+    let error = run(&options, &client::Config { port, ..client::Config::default() }).unwrap_err();
     assert!(error.to_string().contains(&format!("cannot connect to 127.0.0.1:{port}")), "{error:#}");
 }

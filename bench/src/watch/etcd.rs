@@ -13,7 +13,7 @@ use tonic::transport::Channel;
 use tonic_prost::ProstCodec;
 
 use crate::etcd_client::{connect, put};
-use crate::{Flags, Times, key, prefix, value, wait_until_due};
+use crate::{Options, Times, key, prefix, value, wait_until_due};
 
 /// Streams on one connection.
 const SESSIONS_PER_CONNECTION: usize = 100;
@@ -54,13 +54,13 @@ struct KeyValue {
     value: Vec<u8>,
 }
 
-pub(crate) async fn watch(flags: &Flags, servers: &[SocketAddr], times: &Arc<Times>) -> Result<()> {
-    let sessions: Vec<u64> = (0..u64::from(flags.sessions)).collect();
+pub(crate) async fn watch(options: &Options, servers: &[SocketAddr], times: &Arc<Times>) -> Result<()> {
+    let sessions: Vec<u64> = (0..u64::from(options.sessions)).collect();
     for (connection, some) in sessions.chunks(SESSIONS_PER_CONNECTION).enumerate() {
         let client = connect(servers[connection % servers.len()]).await?;
         let opened = some.iter().map(|session| {
             let (client, times) = (client.clone(), Arc::clone(times));
-            tokio::spawn(open_session(client, *session, u64::from(flags.watches), times))
+            tokio::spawn(open_session(client, *session, u64::from(options.watches), times))
         });
         for session in opened.collect::<Vec<_>>() {
             session.await??;
@@ -103,15 +103,15 @@ async fn open_session(
 }
 
 pub(crate) async fn write(
-    flags: &Flags,
+    options: &Options,
     writes: impl Iterator<Item = usize>,
     begun: Instant,
     times: &Times,
 ) -> Result<()> {
-    let mut client = connect(flags.leader).await?;
+    let mut client = connect(options.leader).await?;
     for write in writes {
-        wait_until_due(flags, write, begun).await;
-        let (key, value) = (key(flags, write).into_bytes(), value(flags, write).into_bytes());
+        wait_until_due(options, write, begun).await;
+        let (key, value) = (key(options, write).into_bytes(), value(options, write).into_bytes());
         times.record(&times.sent, write);
         put(&mut client, key, value).await?;
         times.record(&times.acknowledged, write);

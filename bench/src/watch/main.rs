@@ -23,7 +23,7 @@ use hdrhistogram::Histogram;
 /// Measures watches of Vaylix or etcd.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "vaylix-bench-watch", version)]
-struct Flags {
+struct Options {
     /// What is measured
     #[arg(long, value_enum, default_value = "vaylix")]
     system: System,
@@ -109,11 +109,11 @@ impl Times {
 }
 
 /// The key of a write: one of some watch of some session.
-fn key(flags: &Flags, write: usize) -> String {
+fn key(options: &Options, write: usize) -> String {
     // Neighbouring writes are for watches that are far apart.
-    let watches = u64::from(flags.sessions) * u64::from(flags.watches);
+    let watches = u64::from(options.sessions) * u64::from(options.watches);
     let watch = (write as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15) % watches;
-    format!("{}x", prefix(watch / u64::from(flags.watches), watch % u64::from(flags.watches)))
+    format!("{}x", prefix(watch / u64::from(options.watches), watch % u64::from(options.watches)))
 }
 
 /// The prefix that a session watches.
@@ -121,14 +121,14 @@ fn prefix(session: u64, watch: u64) -> String {
     format!("watch/{session}/{watch}/")
 }
 
-fn value(flags: &Flags, write: usize) -> String {
-    format!("{write} {}", "x".repeat(flags.value_size.saturating_sub(8)))
+fn value(options: &Options, write: usize) -> String {
+    format!("{write} {}", "x".repeat(options.value_size.saturating_sub(8)))
 }
 
 fn main() -> ExitCode {
-    let flags = Flags::parse();
+    let options = Options::parse();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-    let result = runtime.map_err(Into::into).and_then(|runtime| runtime.block_on(measure(&flags)));
+    let result = runtime.map_err(Into::into).and_then(|runtime| runtime.block_on(measure(&options)));
     let outcome = match &result {
         Ok(text) => writeln!(std::io::stdout().lock(), "{text}"),
         Err(error) => writeln!(std::io::stderr().lock(), "vaylix-bench-watch: {error:#}"),
@@ -136,25 +136,25 @@ fn main() -> ExitCode {
     if result.is_ok() && outcome.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-async fn measure(flags: &Flags) -> Result<String> {
-    let writes = usize::try_from(u64::from(flags.rate) * flags.duration)?;
+async fn measure(options: &Options) -> Result<String> {
+    let writes = usize::try_from(u64::from(options.rate) * options.duration)?;
     let times = Arc::new(Times::new(writes));
-    let watched = if flags.watched.is_empty() { vec![flags.leader] } else { flags.watched.clone() };
-    let before = memory(flags.process);
-    match flags.system {
-        System::Vaylix => vaylix::watch(flags, &watched, &times).await?,
-        System::Etcd => etcd::watch(flags, &watched, &times).await?,
+    let watched = if options.watched.is_empty() { vec![options.leader] } else { options.watched.clone() };
+    let before = memory(options.process);
+    match options.system {
+        System::Vaylix => vaylix::watch(options, &watched, &times).await?,
+        System::Etcd => etcd::watch(options, &watched, &times).await?,
     }
-    let idle = memory(flags.process);
+    let idle = memory(options.process);
     let begun = Instant::now();
     let writers: Vec<_> = (0..WRITERS)
         .map(|writer| {
-            let (flags, times) = (flags.clone(), Arc::clone(&times));
+            let (options, times) = (options.clone(), Arc::clone(&times));
             tokio::spawn(async move {
                 let writes = (writer as usize..writes).step_by(WRITERS as usize);
-                match flags.system {
-                    System::Vaylix => vaylix::write(&flags, writes, begun, &times).await,
-                    System::Etcd => etcd::write(&flags, writes, begun, &times).await,
+                match options.system {
+                    System::Vaylix => vaylix::write(&options, writes, begun, &times).await,
+                    System::Etcd => etcd::write(&options, writes, begun, &times).await,
                 }
             })
         })
@@ -166,16 +166,16 @@ async fn measure(flags: &Flags) -> Result<String> {
     while times.seen_count.load(Ordering::Relaxed) < writes as u64 && begun.elapsed() < taken + ARRIVAL_MAX {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    report(flags, &times, taken, [before, idle, memory(flags.process)])
+    report(options, &times, taken, [before, idle, memory(options.process)])
 }
 
 /// Waits until a write is due.
-async fn wait_until_due(flags: &Flags, write: usize, begun: Instant) {
-    let due = begun + Duration::from_secs_f64(write as f64 / f64::from(flags.rate));
+async fn wait_until_due(options: &Options, write: usize, begun: Instant) {
+    let due = begun + Duration::from_secs_f64(write as f64 / f64::from(options.rate));
     tokio::time::sleep_until(due.into()).await;
 }
 
-fn report(flags: &Flags, times: &Times, taken: Duration, memory: [Option<u64>; 3]) -> Result<String> {
+fn report(options: &Options, times: &Times, taken: Duration, memory: [Option<u64>; 3]) -> Result<String> {
     let mut after_commit = Histogram::<u64>::new(3)?;
     let mut after_sending = Histogram::<u64>::new(3)?;
     let mut missing = 0;
@@ -192,11 +192,11 @@ fn report(flags: &Flags, times: &Times, taken: Duration, memory: [Option<u64>; 3
     let millis = |histogram: &Histogram<u64>, quantile| histogram.value_at_quantile(quantile) as f64 / 1000.0;
     let rate = after_sending.len() as f64 / taken.as_secs_f64();
     let mebibytes = memory.map(|bytes| bytes.map_or(0, |bytes| bytes >> 20));
-    if flags.json {
+    if options.json {
         return Ok(serde_json::json!({
-            "system": format!("{:?}", flags.system).to_lowercase(),
-            "sessions": flags.sessions,
-            "watches": flags.watches,
+            "system": format!("{:?}", options.system).to_lowercase(),
+            "sessions": options.sessions,
+            "watches": options.watches,
             "writes_per_second": rate,
             "commit_to_watcher_ms": { "p50": millis(&after_commit, 0.5), "p99": millis(&after_commit, 0.99) },
             "send_to_watcher_ms": { "p50": millis(&after_sending, 0.5), "p99": millis(&after_sending, 0.99) },
@@ -209,9 +209,9 @@ fn report(flags: &Flags, times: &Times, taken: Duration, memory: [Option<u64>; 3
          commit to watcher   p50 {:.2} ms   p99 {:.2} ms\n\
          sent to watcher     p50 {:.2} ms   p99 {:.2} ms\n\
          memory of the server: {} MiB, with all watches {} MiB, after the writes {} MiB",
-        flags.system,
-        flags.sessions,
-        flags.watches,
+        options.system,
+        options.sessions,
+        options.watches,
         millis(&after_commit, 0.5),
         millis(&after_commit, 0.99),
         millis(&after_sending, 0.5),

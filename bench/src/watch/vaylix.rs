@@ -15,7 +15,7 @@ use vaylix_proto::response::{Response, Status};
 use vaylix_proto::watch::{Push, PushFrame, WatchOptions, is_push};
 use vaylix_proto::{Command, SetOptions};
 
-use crate::{Flags, Times, key, prefix, value, wait_until_due};
+use crate::{Options, Times, key, prefix, value, wait_until_due};
 
 /// Sessions that connect at once: each login costs the server a hash until it knows the password.
 const ARRIVALS: usize = 64;
@@ -88,12 +88,12 @@ impl Connection {
     }
 }
 
-pub(crate) async fn watch(flags: &Flags, servers: &[SocketAddr], times: &Arc<Times>) -> Result<()> {
-    let sessions: Vec<u64> = (0..u64::from(flags.sessions)).collect();
+pub(crate) async fn watch(options: &Options, servers: &[SocketAddr], times: &Arc<Times>) -> Result<()> {
+    let sessions: Vec<u64> = (0..u64::from(options.sessions)).collect();
     for some in sessions.chunks(ARRIVALS) {
         let opened = some.iter().map(|session| {
             let server = servers[usize::try_from(*session).unwrap_or(0) % servers.len()];
-            tokio::spawn(open_session(server, *session, u64::from(flags.watches)))
+            tokio::spawn(open_session(server, *session, u64::from(options.watches)))
         });
         for connection in opened.collect::<Vec<_>>() {
             let connection = connection.await??;
@@ -105,10 +105,10 @@ pub(crate) async fn watch(flags: &Flags, servers: &[SocketAddr], times: &Arc<Tim
 
 async fn open_session(server: SocketAddr, session: u64, watches: u64) -> Result<Connection> {
     let mut connection = Connection::open(server).await?;
-    let options = WatchOptions { skip_state: true, ..WatchOptions::default() };
+    let watch_options = WatchOptions { skip_state: true, ..WatchOptions::default() };
     for watch in 0..watches {
         let pattern = format!("{}*", prefix(session, watch)).into();
-        connection.send(&Command::Watch { pattern, after: None, options })?;
+        connection.send(&Command::Watch { pattern, after: None, options: watch_options })?;
     }
     connection.flush().await?;
     for _ in 0..watches {
@@ -133,15 +133,15 @@ async fn follow(mut connection: Connection, times: Arc<Times>) {
 }
 
 pub(crate) async fn write(
-    flags: &Flags,
+    options: &Options,
     writes: impl Iterator<Item = usize>,
     begun: Instant,
     times: &Times,
 ) -> Result<()> {
-    let mut connection = Connection::open(flags.leader).await?;
+    let mut connection = Connection::open(options.leader).await?;
     for write in writes {
-        wait_until_due(flags, write, begun).await;
-        let (key, value) = (key(flags, write).into(), value(flags, write).into());
+        wait_until_due(options, write, begun).await;
+        let (key, value) = (key(options, write).into(), value(options, write).into());
         times.record(&times.sent, write);
         connection.send(&Command::Set { key, value, options: SetOptions::default() })?;
         connection.flush().await?;

@@ -64,8 +64,8 @@ impl Target {
     /// Keeps other clients from the file, and removes the draft of one that was killed.
     pub(super) fn claim(&self) -> io::Result<Claim> {
         let path = self.folder.join(self.hidden("lock"));
-        let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let file = File::from(rustix::fs::open(&path, flags, Mode::RUSR | Mode::WUSR)?);
+        let options = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let file = File::from(rustix::fs::open(&path, options, Mode::RUSR | Mode::WUSR)?);
         let opened = file.metadata()?;
         match file.try_lock() {
             // A client that has just ended has removed the name.

@@ -20,7 +20,7 @@ use vaylix_proto::{Code, Command, ErrorReply, NamedValue, Reply};
 pub(crate) use escape::Escape;
 
 use crate::changes::Notice;
-use crate::flags::Output;
+use crate::options::Output;
 use crate::session::Answer;
 use json::Document;
 

@@ -7,7 +7,7 @@ use vaylix_proto::text::grant_warning;
 use super::Session;
 use crate::connection::Kind;
 use crate::error::Error;
-use crate::flags::{GrantOf, GrantVerb, RoleVerb, SessionVerb, UserVerb};
+use crate::options::{GrantOf, GrantVerb, RoleVerb, SessionVerb, UserVerb};
 use crate::output::print_status;
 use crate::password;
 use crate::render::table::{fields, table};

@@ -7,7 +7,7 @@ use vaylix_admin_proto::v1::*;
 use super::Session;
 use crate::connection::{Kind, PAGE_SIZE};
 use crate::error::Error;
-use crate::flags::{AuditVerb, EventFilter};
+use crate::options::{AuditVerb, EventFilter};
 use crate::output::print_status;
 use crate::render::table::{fields, line};
 use crate::render::{or_none, time};

@@ -15,7 +15,7 @@ use super::maintenance::node;
 use super::{STANDARD_STREAM, Session, open};
 use crate::connection::{Client, Kind};
 use crate::error::{Effect, Error, file_error};
-use crate::flags::BackupVerb;
+use crate::options::BackupVerb;
 use crate::output::{Progress, Ui, can_ask, print_status, write};
 use crate::render::table::{fields, table};
 use crate::render::{bytes, time, yes_or_no};

@@ -10,7 +10,7 @@ use vaylix_admin_proto::v1::*;
 use super::Session;
 use crate::connection::{Client, Kind};
 use crate::error::Error;
-use crate::flags::MemberVerb;
+use crate::options::MemberVerb;
 use crate::output::print_status;
 use crate::render::table::{fields, line, table};
 use crate::render::{bytes, or_none, time, yes_or_no};

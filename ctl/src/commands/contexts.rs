@@ -7,7 +7,7 @@ use vaylix_settings::{Context, Contexts};
 
 use crate::contexts;
 use crate::error::Error;
-use crate::flags::{ContextVerb, Global};
+use crate::options::{ContextVerb, Global};
 use crate::output::Ui;
 use crate::render::table::table;
 use crate::render::{or_none, yes_or_no};
@@ -19,7 +19,7 @@ struct Done<'a> {
     context: &'a str,
 }
 
-pub(super) fn run(verb: &ContextVerb, flags: &Global, path: &Path, ui: Ui) -> Result<(), Error> {
+pub(super) fn run(verb: &ContextVerb, options: &Global, path: &Path, ui: Ui) -> Result<(), Error> {
     let mut contexts = contexts::read(path)?;
     let (name, message) = match verb {
         ContextVerb::List => return ui.show(&contexts, &contexts_table(&contexts)),
@@ -29,7 +29,7 @@ pub(super) fn run(verb: &ContextVerb, flags: &Global, path: &Path, ui: Ui) -> Re
             (name, format!("{name} is the current context"))
         }
         ContextVerb::Set { name } => {
-            contexts.contexts.insert(name.clone(), context_from(flags)?);
+            contexts.contexts.insert(name.clone(), context_from(options)?);
             if contexts.current.is_some() {
                 (name, format!("context {name} is set"))
             } else {
@@ -49,13 +49,13 @@ pub(super) fn run(verb: &ContextVerb, flags: &Global, path: &Path, ui: Ui) -> Re
 }
 
 /// The context that results from the options.
-fn context_from(flags: &Global) -> Result<Context, Error> {
-    if flags.password.is_some() {
+fn context_from(options: &Global) -> Result<Context, Error> {
+    if options.password.is_some() {
         let message = "a context stores no password, only the path of a password file: --password-file";
         return Err(Error::usage(message));
     }
     let endpoints: Vec<_> =
-        flags.endpoint.iter().map(|endpoint| parse_endpoint(endpoint)).collect::<Result<_, _>>()?;
+        options.endpoint.iter().map(|endpoint| parse_endpoint(endpoint)).collect::<Result<_, _>>()?;
     if endpoints.is_empty() {
         return Err(Error::usage("a context needs --endpoint"));
     }
@@ -63,12 +63,12 @@ fn context_from(flags: &Global) -> Result<Context, Error> {
     let absolute = |path: &Option<std::path::PathBuf>| path.as_ref().map(std::path::absolute).transpose();
     Ok(Context {
         endpoints,
-        user: flags.user.clone(),
-        password_file: absolute(&flags.password_file)?,
-        ssl: flags.ssl.unwrap_or(false) || flags.endpoint.iter().any(|endpoint| is_https(endpoint)),
-        tls_ca_cert: absolute(&flags.tls_ca_cert)?,
-        tls_cert: absolute(&flags.tls_cert)?,
-        tls_key: absolute(&flags.tls_key)?,
+        user: options.user.clone(),
+        password_file: absolute(&options.password_file)?,
+        ssl: options.ssl.unwrap_or(false) || options.endpoint.iter().any(|endpoint| is_https(endpoint)),
+        tls_ca_cert: absolute(&options.tls_ca_cert)?,
+        tls_cert: absolute(&options.tls_cert)?,
+        tls_key: absolute(&options.tls_key)?,
         ..Context::default()
     })
 }

@@ -11,7 +11,7 @@ use super::configuration::{Moment, prefixes};
 use super::{Session, maintenance, open, txn};
 use crate::connection::{Kind, PAGE_SIZE};
 use crate::error::{Error, file_error};
-use crate::flags::{KeyChange, KeyChoice, KeyVerb, NewValue};
+use crate::options::{KeyChange, KeyChoice, KeyVerb, NewValue};
 use crate::output::{print_status, write};
 use crate::render::table::{fields, table};
 use crate::render::{bytes, escaped, keys, quoted, time};

@@ -5,7 +5,7 @@ use vaylix_admin_proto::v1::*;
 use super::Session;
 use crate::connection::Kind;
 use crate::error::Error;
-use crate::flags::{MaintenanceAction, Switch};
+use crate::options::{MaintenanceAction, Switch};
 use crate::render::or_none;
 use crate::render::table::table;
 

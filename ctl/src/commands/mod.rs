@@ -32,10 +32,10 @@ pub(crate) use self::archive::ArchiveVerb;
 use self::configuration::PrefixVerb;
 use crate::connection::{Client, Kind};
 use crate::error::Error;
-use crate::flags::{
-    BackupVerb, Command, Flags, Global, ImportVerb, KeyVerb, LeaderVerb, LeaseVerb, LockVerb,
-    MaintenanceAction, MemberVerb, Output, RoleVerb, SessionVerb, StorageVerb, Switch, TokenVerb,
-    UpgradeVerb, UserVerb,
+use crate::options::{
+    BackupVerb, Command, Global, ImportVerb, KeyVerb, LeaderVerb, LeaseVerb, LockVerb, MaintenanceAction,
+    MemberVerb, Options, Output, RoleVerb, SessionVerb, StorageVerb, Switch, TokenVerb, UpgradeVerb,
+    UserVerb,
 };
 use crate::output::{Ui, can_ask, print_status};
 use crate::settings::{self, Settings};
@@ -76,24 +76,25 @@ impl Session {
 }
 
 /// Runs the command.
-pub(crate) fn run(flags: &Flags) -> Result<(), Error> {
+pub(crate) fn run(options: &Options) -> Result<(), Error> {
     let variable = |name: &str| std::env::var(name).ok();
-    let ui = Ui::new(if flags.global.json { Output::Json } else { flags.global.output }, flags.global.yes);
-    match &flags.command {
+    let ui =
+        Ui::new(if options.global.json { Output::Json } else { options.global.output }, options.global.yes);
+    match &options.command {
         Command::Completions { shell } => return shell::completions(*shell),
         Command::Man { dir } => return shell::man(dir),
         Command::Context(verb) => {
-            let path = settings::config_path(&flags.global, &variable)?;
-            return contexts::run(verb, &flags.global, &path, ui);
+            let path = settings::config_path(&options.global, &variable)?;
+            return contexts::run(verb, &options.global, &path, ui);
         }
         Command::Backup(BackupVerb::Verify { file: Some(file), .. }) => return backup::verify_file(file, ui),
-        Command::Key(KeyVerb::Configuration(verb)) => return configuration::run(verb, &flags.global, ui),
+        Command::Key(KeyVerb::Configuration(verb)) => return configuration::run(verb, &options.global, ui),
         command => check_preconditions(command, ui)?,
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let needs_login = !matches!(flags.command, Command::Health);
-    let (session, settings, login) = open_session(&flags.global, ui, &runtime, needs_login)?;
-    runtime.block_on(dispatch(&flags.command, session, settings.user(), login.as_ref()))
+    let needs_login = !matches!(options.command, Command::Health);
+    let (session, settings, login) = open_session(&options.global, ui, &runtime, needs_login)?;
+    runtime.block_on(dispatch(&options.command, session, settings.user(), login.as_ref()))
 }
 
 /// Finds the cluster and the login that the options name. It may ask for a password.

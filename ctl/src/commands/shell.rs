@@ -6,7 +6,7 @@ use clap::CommandFactory as _;
 use clap_complete::Shell;
 
 use crate::error::{Error, file_error};
-use crate::flags::Flags;
+use crate::options::Options;
 use crate::output::write;
 
 /// The completions of clap for bash always offer all options; this replaces them.
@@ -14,7 +14,7 @@ const BASH_COMPLETION: &str = include_str!("offer.bash");
 
 pub(super) fn completions(shell: Shell) -> Result<(), Error> {
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Flags::command(), "vaylixctl", &mut script);
+    clap_complete::generate(shell, &mut Options::command(), "vaylixctl", &mut script);
     if shell == Shell::Bash {
         script.extend_from_slice(BASH_COMPLETION.as_bytes());
     }
@@ -23,5 +23,5 @@ pub(super) fn completions(shell: Shell) -> Result<(), Error> {
 
 pub(super) fn man(dir: &Path) -> Result<(), Error> {
     std::fs::create_dir_all(dir).map_err(file_error(dir))?;
-    clap_mangen::generate_to(Flags::command(), dir).map_err(file_error(dir))
+    clap_mangen::generate_to(Options::command(), dir).map_err(file_error(dir))
 }

@@ -11,7 +11,7 @@ use vaylix_proto::api_token;
 use super::Session;
 use crate::connection::Kind;
 use crate::error::Error;
-use crate::flags::{AppVerb, TokenVerb};
+use crate::options::{AppVerb, TokenVerb};
 use crate::output::print_status;
 use crate::render::table::table;
 use crate::render::{or_none, time};

@@ -8,7 +8,7 @@ use vaylix_admin_proto::v1::*;
 use super::Session;
 use super::keys::{SECRET, value_cell};
 use crate::error::Error;
-use crate::flags::WatchChoice;
+use crate::options::WatchChoice;
 use crate::output::{print, print_status};
 use crate::render::table::line;
 

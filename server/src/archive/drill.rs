@@ -19,7 +19,7 @@ use vaylix_engine::{Kek, progress};
 use vaylix_proto::Code;
 use zeroize::Zeroizing;
 
-use super::flags::StoreFlags;
+use super::options::StoreOptions;
 
 /// The key in the output of a failed verification with the last time before damaged log.
 pub(crate) const BROKEN_AFTER: &str = "broken_after_ms";
@@ -33,7 +33,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 const NICENESS: i32 = 10;
 
 /// Drills with these settings of the store.
-pub(super) fn in_child_process(store: StoreFlags, keys: Vec<Kek>) -> Driller {
+pub(super) fn in_child_process(store: StoreOptions, keys: Vec<Kek>) -> Driller {
     Arc::new(move |context| {
         // A pipe would keep the child waiting.
         if let Some(file) = store.archive_credentials_file.as_ref().filter(|file| !file.is_file()) {

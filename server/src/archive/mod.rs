@@ -1,7 +1,7 @@
 //! Connects the archive to the node: before a new cluster is formed, and while the server runs.
 
 pub(crate) mod drill;
-pub(crate) mod flags;
+pub(crate) mod options;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -16,21 +16,21 @@ use vaylix_consensus::{BoxFuture, Node, Origin};
 use vaylix_engine::Kek;
 use vaylix_engine::progress::ProgressTracker;
 
-use self::flags::{ArchiveFlags, CredentialSource, StoreFlags};
+use self::options::{ArchiveOptions, CredentialSource, StoreOptions};
 use crate::error::{ServerError, refuse};
-use crate::flags::{Flags, SECONDS_PER_DAY};
 use crate::kek::KekSource;
+use crate::options::{Options, SECONDS_PER_DAY};
 
 /// Checks the settings against each other.
-pub(crate) fn check(flags: &Flags) -> Result<(), ServerError> {
-    let ArchiveFlags { store, restore_from, restore_at, restore_cluster, .. } = &flags.archive;
+pub(crate) fn check(options: &Options) -> Result<(), ServerError> {
+    let ArchiveOptions { store, restore_from, restore_at, restore_cluster, .. } = &options.archive;
     if restore_from.is_none() && (restore_at.is_some() || restore_cluster.is_some()) {
         return refuse("--restore-at and --restore-cluster need --restore-from");
     }
     let resolved = |path: &std::path::Path| path.canonicalize().or_else(|_| std::path::absolute(path)).ok();
     if let Some(Location::Directory(directory)) = &store.archive
         && resolved(directory)
-            .zip(resolved(&flags.data_dir))
+            .zip(resolved(&options.data_dir))
             .is_some_and(|(archive, data)| archive.starts_with(data))
     {
         return refuse("--archive is within the data directory, and would be lost with it");
@@ -39,14 +39,18 @@ pub(crate) fn check(flags: &Flags) -> Result<(), ServerError> {
 }
 
 /// Reads the keys, each file once: it may be a pipe.
-pub(crate) fn keys(store: &StoreFlags) -> Result<Vec<Kek>, ServerError> {
+pub(crate) fn keys(store: &StoreOptions) -> Result<Vec<Kek>, ServerError> {
     let files = store.archive_key_file.iter().map(|file| Some(file.as_path()));
     let sources = files.chain(store.archive_key_file.is_empty().then_some(None));
     sources.filter_map(|file| KekSource::of_archive(file).read().transpose()).collect()
 }
 
 /// The archive at `location`. Makes no request.
-pub(crate) fn open(location: &Location, store: &StoreFlags, keys: Vec<Kek>) -> Result<Archive, ServerError> {
+pub(crate) fn open(
+    location: &Location,
+    store: &StoreOptions,
+    keys: Vec<Kek>,
+) -> Result<Archive, ServerError> {
     let credentials = match (store.archive_credentials, store.archive_credentials_file.clone()) {
         (None | Some(CredentialSource::Static), file) => Credentials::Static(file),
         (Some(_), Some(_)) => {
@@ -65,7 +69,7 @@ pub(crate) fn open(location: &Location, store: &StoreFlags, keys: Vec<Kek>) -> R
 pub(crate) struct Setup {
     archive: Option<Archive>,
     restore: Option<RestoreRequest>,
-    store: StoreFlags,
+    store: StoreOptions,
     keys: Vec<Kek>,
     schedule: Schedule,
     is_shared: bool,
@@ -75,9 +79,9 @@ pub(crate) struct Setup {
 
 impl Setup {
     /// Reads keys and credentials.
-    pub(crate) fn open(flags: &ArchiveFlags) -> Result<Self, ServerError> {
-        let store = flags.store.clone();
-        let is_used = store.archive.is_some() || flags.restore_from.is_some();
+    pub(crate) fn open(options: &ArchiveOptions) -> Result<Self, ServerError> {
+        let store = options.store.clone();
+        let is_used = store.archive.is_some() || options.restore_from.is_some();
         if !is_used && (!store.archive_key_file.is_empty() || store.archive_endpoint.is_some()) {
             tracing::warn!("nothing is archived: the settings of an archive are given, but --archive is not");
         }
@@ -85,19 +89,19 @@ impl Setup {
         let open = |location: &Option<Location>| {
             location.as_ref().map(|location| open(location, &store, keys.clone())).transpose()
         };
-        let (cluster, at_ms) = (flags.restore_cluster, flags.restore_at);
+        let (cluster, at_ms) = (options.restore_cluster, options.restore_at);
         let unless_zero = |seconds| (seconds > 0).then(|| Duration::from_secs(seconds));
         Ok(Self {
             archive: open(&store.archive)?,
-            restore: open(&flags.restore_from)?.map(|archive| RestoreRequest { archive, cluster, at_ms }),
+            restore: open(&options.restore_from)?.map(|archive| RestoreRequest { archive, cluster, at_ms }),
             schedule: Schedule {
-                interval: Duration::from_millis(flags.archive_interval_ms),
-                keep: unless_zero(flags.archive_keep_days * SECONDS_PER_DAY),
-                drill_interval: unless_zero(flags.archive_drill_hours * 60 * 60),
+                interval: Duration::from_millis(options.archive_interval_ms),
+                keep: unless_zero(options.archive_keep_days * SECONDS_PER_DAY),
+                drill_interval: unless_zero(options.archive_drill_hours * 60 * 60),
             },
             store,
             keys,
-            is_shared: flags.archive_shared,
+            is_shared: options.archive_shared,
             restored_from: Arc::default(),
             refusals: mpsc::channel(1),
         })

@@ -11,12 +11,12 @@ use vaylix_engine::{Kek, dump};
 use vaylix_settings::shown;
 
 use super::{line, or_none, print};
-use crate::archive::flags::{ArchiveCommand, ArchiveFlags, Export, StoreFlags, Verify};
+use crate::archive::options::{ArchiveCommand, ArchiveOptions, Export, StoreOptions, Verify};
 use crate::archive::{self, drill};
 use crate::error::{ServerError, refuse};
 
-pub(super) fn run(command: ArchiveCommand, server: &ArchiveFlags) -> Result<String, ServerError> {
-    let open = |store: StoreFlags, keys: Option<Vec<Kek>>| {
+pub(super) fn run(command: ArchiveCommand, server: &ArchiveOptions) -> Result<String, ServerError> {
+    let open = |store: StoreOptions, keys: Option<Vec<Kek>>| {
         let store = store.or(&server.store);
         let Some(location) = &store.archive else { return refuse("name the location with --archive") };
         archive::open(location, &store, keys.map_or_else(|| archive::keys(&store), Ok)?)

@@ -4,7 +4,7 @@ use vaylix_access::audit::{VerifyError, verify};
 
 use super::{line, or_none};
 use crate::error::ServerError;
-use crate::flags::AuditLogArgs;
+use crate::options::AuditLogArgs;
 
 /// Verifies an audit log and returns its summary.
 ///

@@ -10,7 +10,7 @@ use vaylix_proto::{Code, Command, Reply};
 
 use crate::control_plane;
 use crate::error::{ServerError, refuse};
-use crate::flags::{Flags, Healthcheck, HealthcheckKind, ParsedSettings};
+use crate::options::{Healthcheck, HealthcheckKind, Options, ParsedSettings};
 
 /// The client name by which the server recognizes a health check.
 const CLIENT_NAME: &str = "vaylix-healthcheck";
@@ -25,8 +25,8 @@ pub(crate) fn run(arguments: &Healthcheck, parsed: &ParsedSettings) -> Result<()
 }
 
 fn config(arguments: &Healthcheck, parsed: &ParsedSettings) -> Result<Config, ServerError> {
-    let flags = &parsed.flags;
-    let user = arguments.user.clone().or_else(|| parsed.user_configured.then(|| flags.user.clone()));
+    let options = &parsed.options;
+    let user = arguments.user.clone().or_else(|| parsed.user_configured.then(|| options.user.clone()));
     let password = match &arguments.password {
         _ if arguments.kind == HealthcheckKind::Liveness => None,
         Some(password) => Some(password.clone()),
@@ -43,9 +43,9 @@ fn config(arguments: &Healthcheck, parsed: &ParsedSettings) -> Result<Config, Se
         }
     };
     Ok(Config {
-        tls: tls(arguments, flags, &host),
+        tls: tls(arguments, options, &host),
         host,
-        port: arguments.port.unwrap_or(flags.port),
+        port: arguments.port.unwrap_or(options.port),
         credentials,
         compression: false,
         client_name: CLIENT_NAME.to_owned(),
@@ -58,12 +58,12 @@ fn config(arguments: &Healthcheck, parsed: &ParsedSettings) -> Result<Config, Se
 /// The TLS settings, by default those of the server. A server on the same machine is not verified: its certificate may
 /// name only other addresses, and the files may be about to be replaced. A local process that can impersonate the
 /// server could do so without TLS too.
-fn tls(arguments: &Healthcheck, flags: &Flags, host: &str) -> Option<TlsOptions> {
-    if !arguments.ssl.or(flags.ssl).unwrap_or(false) {
+fn tls(arguments: &Healthcheck, options: &Options, host: &str) -> Option<TlsOptions> {
+    if !arguments.ssl.or(options.ssl).unwrap_or(false) {
         return None;
     }
     let server_identity =
-        flags.tls_client_ca.as_ref().and_then(|_| flags.tls_cert.as_ref().zip(flags.tls_key.as_ref()));
+        options.tls_client_ca.as_ref().and_then(|_| options.tls_cert.as_ref().zip(options.tls_key.as_ref()));
     let identity =
         arguments.tls_client_cert.as_ref().zip(arguments.tls_client_key.as_ref()).or(server_identity);
     Some(TlsOptions {

@@ -17,9 +17,9 @@ use std::io::Write;
 use vaylix_consensus::offline;
 
 use crate::error::ServerError;
-use crate::flags::{AuditCommand, Command, Directory, ParsedSettings, PitrCommand, StorageCommand};
 use crate::kek::KekSource;
 use crate::logging;
+use crate::options::{AuditCommand, Command, Directory, ParsedSettings, PitrCommand, StorageCommand};
 
 /// Runs the subcommand.
 ///
@@ -46,7 +46,7 @@ pub(crate) fn run(command: Command, parsed: &ParsedSettings) -> Result<(), Serve
             print(&pitr::inspection_report(&offline::inspect(&arguments.data_dir, kek(&arguments)?)?))
         }
         Command::Pitr(PitrCommand::Restore(restore)) => print(&pitr::restore(&restore)?),
-        Command::Archive(command) => print(&archive::run(*command, &parsed.flags.archive)?),
+        Command::Archive(command) => print(&archive::run(*command, &parsed.options.archive)?),
         Command::Audit(AuditCommand::Verify(arguments)) => print(&audit::run(&arguments)?),
         Command::Healthcheck(healthcheck) => healthcheck::run(&healthcheck, parsed),
         Command::Provision(arguments) => print(&provision::run(&arguments)?),

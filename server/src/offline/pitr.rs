@@ -7,8 +7,8 @@ use vaylix_settings::timestamp::rfc3339;
 
 use super::{line, or_none, storage};
 use crate::error::{ServerError, refuse};
-use crate::flags::Restore;
 use crate::kek::KekSource;
+use crate::options::Restore;
 
 /// The content of a data directory, and the recovery window.
 pub(crate) fn inspection_report(found: &Inspection) -> String {

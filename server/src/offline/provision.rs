@@ -20,7 +20,7 @@ use vaylix_settings::FileError;
 
 use super::line;
 use crate::error::{ServerError, refuse};
-use crate::flags::{Provision, ProvisionSettings};
+use crate::options::{Provision, ProvisionSettings};
 
 /// The lock file of the directory.
 const LOCK: &str = ".lock";

@@ -8,8 +8,8 @@ use vaylix_engine::{DataDir, Keyring};
 
 use super::{line, or_none};
 use crate::error::{ServerError, refuse};
-use crate::flags::RewrapKeys;
 use crate::kek::KekSource;
+use crate::options::RewrapKeys;
 
 pub(super) fn run(arguments: &RewrapKeys) -> Result<String, ServerError> {
     let old = KekSource::current(arguments.kek_file.as_deref()).read()?;

@@ -7,8 +7,8 @@ use vaylix_engine::{DataDir, Keyring};
 
 use super::line;
 use crate::error::ServerError;
-use crate::flags::Directory;
 use crate::kek::KekSource;
+use crate::options::Directory;
 
 pub(super) fn run(arguments: &Directory) -> Result<String, ServerError> {
     let kek = KekSource::current(arguments.kek_file.as_deref()).read()?;

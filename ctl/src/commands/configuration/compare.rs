@@ -6,7 +6,7 @@ use std::io;
 use vaylix_admin_proto::v1::shown_value::Content;
 use vaylix_admin_proto::v1::*;
 
-use super::flags::{Diff, Shown};
+use super::options::{Diff, Shown};
 use super::plan;
 use super::snapshot::Snapshot;
 use super::source::Source;

@@ -1,6 +1,6 @@
 //! `key export`.
 
-use super::flags::{Export, Moment};
+use super::options::{Export, Moment};
 use super::prefixes::lacks_separator;
 use super::snapshot::Snapshot;
 use super::source::APPLY_BYTES_MAX;

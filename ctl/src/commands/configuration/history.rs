@@ -4,7 +4,7 @@ use std::io;
 
 use vaylix_admin_proto::v1::*;
 
-use super::flags::{History, Moment};
+use super::options::{History, Moment};
 use super::prefixes;
 use crate::commands::Session;
 use crate::connection::{Kind, PAGE_SIZE};

@@ -2,8 +2,8 @@
 
 mod compare;
 mod export;
-mod flags;
 mod history;
+mod options;
 mod plan;
 pub(super) mod prefixes;
 mod snapshot;
@@ -11,13 +11,13 @@ mod source;
 
 use vaylix_admin_proto::v1::ApplyRequest;
 
-pub(crate) use self::flags::{ConfigurationVerb, Moment, PrefixVerb, message};
-use self::flags::{Diff, Execution};
+pub(crate) use self::options::{ConfigurationVerb, Moment, PrefixVerb, message};
+use self::options::{Diff, Execution};
 use self::source::Source;
 use super::{Session, open_session};
 use crate::error::Error;
 use crate::files::export::Target;
-use crate::flags::Global;
+use crate::options::Global;
 use crate::output::{Ui, can_ask};
 
 /// Runs a verb. Its files are read and its options are checked before the user is asked for a password.

@@ -5,7 +5,7 @@ use std::{fmt, io};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::Code;
 
-use super::flags::Execution;
+use super::options::Execution;
 use super::prefixes;
 use crate::commands::Session;
 use crate::connection::Kind;

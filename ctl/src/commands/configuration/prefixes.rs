@@ -3,7 +3,7 @@
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::Code;
 
-use super::flags::{PrefixSettings, PrefixVerb, Retention};
+use super::options::{PrefixSettings, PrefixVerb, Retention};
 use crate::commands::Session;
 use crate::connection::Kind;
 use crate::error::Error;

@@ -4,13 +4,13 @@ use std::path::PathBuf;
 
 use vaylix_admin_proto::v1::*;
 
-use super::flags::{Pruning, Shown};
+use super::options::{Pruning, Shown};
 use super::prefixes::{self, lacks_separator};
 use crate::commands::Session;
 use crate::connection::Kind;
 use crate::error::Error;
 use crate::files::{self, Format, Reading};
-use crate::flags::Global;
+use crate::options::Global;
 use crate::output::print_status;
 use crate::render::{bytes, escaped};
 

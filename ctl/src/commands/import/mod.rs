@@ -25,7 +25,7 @@ use super::Session;
 use super::backup::{counted, temporary_name, upload};
 use crate::connection::{self, Kind};
 use crate::error::{Error, file_error};
-use crate::flags::EtcdImport;
+use crate::options::EtcdImport;
 use crate::output::print_status;
 use crate::password;
 use crate::render::bytes;

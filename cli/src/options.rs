@@ -32,7 +32,7 @@ use crate::words::is_task_only;
                   with a COMMAND, something was refused, or there is no such key), 2 wrong options. With a COMMAND \
                   without -- before it also 3 no server can be reached, 4 the outcome is unknown."
 )]
-pub(crate) struct Flags {
+pub(crate) struct Options {
     /// Connection string: vaylix://user:password@host:port?ssl=true&output=json&...; for a cluster
     /// vaylix://a:9173,b:9173,c:9173 [env: VAYLIX_URL]
     #[arg(long)]
@@ -124,12 +124,12 @@ pub(crate) enum Consistency {
     Linearizable,
 }
 
-impl Flags {
+impl Options {
     /// Parses the command line; the first argument is the name of the program.
     pub(crate) fn read(mut arguments: Vec<OsString>) -> Result<Self, clap::Error> {
         loop {
             let error = match Self::try_parse_from(&arguments) {
-                Ok(flags) => return Ok(flags),
+                Ok(options) => return Ok(options),
                 Err(error) => error,
             };
             // In `--ssl get KEY` the command is no value of the option.
@@ -178,8 +178,8 @@ mod tests {
 
     use super::*;
 
-    fn parse(arguments: &[&str]) -> Result<Flags, ErrorKind> {
-        Flags::read(words(arguments)).map_err(|error| error.kind())
+    fn parse(arguments: &[&str]) -> Result<Options, ErrorKind> {
+        Options::read(words(arguments)).map_err(|error| error.kind())
     }
 
     fn words(arguments: &[&str]) -> Vec<OsString> {
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn the_definition_is_consistent() {
-        Flags::command().debug_assert();
+        Options::command().debug_assert();
     }
 
     #[test]
@@ -213,19 +213,19 @@ mod tests {
             (&["--ssl", "run", "--", "a"], &["run", "--", "a"], false),
             (&["--ssl", "--", "get", "--ssl", "get"], &["get", "--ssl", "get"], true),
         ] {
-            let flags = Flags::read(words(arguments)).unwrap();
-            assert_eq!(flags.command, command, "{arguments:?}");
-            assert_eq!(flags.has_separator(&words(arguments)), has_separator, "{arguments:?}");
-            assert_eq!(flags.ssl.is_some(), arguments[0] == "--ssl", "{arguments:?}");
+            let options = Options::read(words(arguments)).unwrap();
+            assert_eq!(options.command, command, "{arguments:?}");
+            assert_eq!(options.has_separator(&words(arguments)), has_separator, "{arguments:?}");
+            assert_eq!(options.ssl.is_some(), arguments[0] == "--ssl", "{arguments:?}");
         }
         assert_eq!(parse(&["--no-such-option"]).unwrap_err(), ErrorKind::UnknownArgument);
     }
 
     #[test]
     fn options_have_the_names_of_vaylixctl_too() {
-        let flags = parse(&["--endpoint", "h", "--tls-cert", "c", "--tls-key", "k", "-o", "json"]).unwrap();
-        assert_eq!((flags.host.as_deref(), flags.output), (Some("h"), Some(Output::Json)));
-        assert_eq!((flags.tls_client_cert, flags.tls_client_key), (Some("c".into()), Some("k".into())));
+        let options = parse(&["--endpoint", "h", "--tls-cert", "c", "--tls-key", "k", "-o", "json"]).unwrap();
+        assert_eq!((options.host.as_deref(), options.output), (Some("h"), Some(Output::Json)));
+        assert_eq!((options.tls_client_cert, options.tls_client_key), (Some("c".into()), Some("k".into())));
     }
 
     #[test]
@@ -238,7 +238,7 @@ mod tests {
 
     #[test]
     fn an_unknown_output_is_explained() {
-        let error = Flags::try_parse_from(["vaylix-client", "--output", "xml"]).unwrap_err();
+        let error = Options::try_parse_from(["vaylix-client", "--output", "xml"]).unwrap_err();
         assert_eq!(
             error.render().to_string(),
             "error: invalid value 'xml' for '--output <OUTPUT>'\n  [possible values: plain, table, json]\n\n\

@@ -331,7 +331,7 @@ impl Retention {
         match text {
             "off" => Ok(Self::Off),
             "on" => Ok(Self::On),
-            _ => crate::flags::life(text).map(Self::Milliseconds),
+            _ => crate::options::life(text).map(Self::Milliseconds),
         }
     }
 }

@@ -8,7 +8,7 @@ use clap::{Parser, ValueEnum};
 /// Load generator for Vaylix.
 #[derive(Debug, Parser)]
 #[command(name = "vaylix-bench", version)]
-pub(crate) struct Flags {
+pub(crate) struct Options {
     /// Server address
     #[arg(long, default_value = "127.0.0.1")]
     pub host: String,
@@ -117,12 +117,12 @@ mod tests {
     use super::*;
 
     fn parse_error(arguments: &[&str]) -> ErrorKind {
-        Flags::try_parse_from([&["vaylix-bench"], arguments].concat()).unwrap_err().kind()
+        Options::try_parse_from([&["vaylix-bench"], arguments].concat()).unwrap_err().kind()
     }
 
     #[test]
     fn the_definition_is_consistent() {
-        Flags::command().debug_assert();
+        Options::command().debug_assert();
     }
 
     #[test]

@@ -26,7 +26,7 @@ use crate::commands::configuration::{ConfigurationVerb, Moment, PrefixVerb, mess
                   Exit status: 0 done, 1 refused or failed, 2 wrong usage, 3 no endpoint can be reached, 4 the \
                   outcome is unknown."
 )]
-pub(crate) struct Flags {
+pub(crate) struct Options {
     #[command(flatten)]
     pub(crate) global: Global,
     #[command(subcommand)]
@@ -927,14 +927,14 @@ mod tests {
 
     use super::*;
 
-    fn parse(line: &str) -> Result<Flags, ErrorKind> {
-        Flags::try_parse_from(std::iter::once("vaylixctl").chain(line.split_whitespace()))
+    fn parse(line: &str) -> Result<Options, ErrorKind> {
+        Options::try_parse_from(std::iter::once("vaylixctl").chain(line.split_whitespace()))
             .map_err(|error| error.kind())
     }
 
     #[test]
     fn the_definition_is_consistent() {
-        Flags::command().debug_assert();
+        Options::command().debug_assert();
     }
 
     #[test]
@@ -943,17 +943,17 @@ mod tests {
             "--endpoint a:1,b:2 --yes member remove n2",
             "member remove n2 --endpoint a:1 --endpoint b:2 --yes",
         ] {
-            let flags = parse(line).unwrap();
-            assert_eq!(flags.global.endpoint, ["a:1", "b:2"]);
-            assert!(flags.global.yes);
+            let options = parse(line).unwrap();
+            assert_eq!(options.global.endpoint, ["a:1", "b:2"]);
+            assert!(options.global.yes);
         }
     }
 
     #[test]
     fn options_have_the_names_of_vaylix_client_too() {
-        let flags = parse("--ssl status --host h --tls-client-cert c --tls-client-key k").unwrap().global;
-        assert_eq!((flags.endpoint, flags.ssl), (vec!["h".to_owned()], Some(true)));
-        assert_eq!((flags.tls_cert, flags.tls_key), (Some("c".into()), Some("k".into())));
+        let options = parse("--ssl status --host h --tls-client-cert c --tls-client-key k").unwrap().global;
+        assert_eq!((options.endpoint, options.ssl), (vec!["h".to_owned()], Some(true)));
+        assert_eq!((options.tls_cert, options.tls_key), (Some("c".into()), Some("k".into())));
         assert_eq!(parse("status --ssl=no").unwrap().global.ssl, Some(false));
     }
 
@@ -966,9 +966,9 @@ mod tests {
 
     #[test]
     fn filters_do_not_hide_the_login() {
-        let flags = parse("--user ops audit tail -n 5 -f --of-user ann --type auth --status ok").unwrap();
-        assert_eq!(flags.global.user.as_deref(), Some("ops"));
-        let Command::Audit(AuditVerb::Tail { lines: 5, follow: true, filter }) = flags.command else {
+        let options = parse("--user ops audit tail -n 5 -f --of-user ann --type auth --status ok").unwrap();
+        assert_eq!(options.global.user.as_deref(), Some("ops"));
+        let Command::Audit(AuditVerb::Tail { lines: 5, follow: true, filter }) = options.command else {
             panic!()
         };
         assert_eq!(filter.of_user.as_deref(), Some("ann"));
@@ -1001,9 +1001,9 @@ mod tests {
 
     #[test]
     fn durations_may_have_units() {
-        let flags = parse("key put k v --ttl 1h --timeout 2m").unwrap();
-        let Command::Key(KeyVerb::Put(change)) = flags.command else { panic!() };
-        assert_eq!((change.ttl, flags.global.timeout), (Some(3600), Some(120)));
+        let options = parse("key put k v --ttl 1h --timeout 2m").unwrap();
+        let Command::Key(KeyVerb::Put(change)) = options.command else { panic!() };
+        assert_eq!((change.ttl, options.global.timeout), (Some(3600), Some(120)));
     }
 
     #[test]
@@ -1032,7 +1032,7 @@ mod tests {
         for line in lines {
             // What the shell does with the output is not ours.
             let line = line.split([';', '|', '<', '>']).next().unwrap_or_default();
-            match Flags::try_parse_from(std::iter::once("vaylixctl").chain(words(line))) {
+            match Options::try_parse_from(std::iter::once("vaylixctl").chain(words(line))) {
                 Ok(_) => {}
                 Err(error) => assert!(
                     matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion),
@@ -1047,7 +1047,7 @@ mod tests {
     #[test]
     fn the_documentation_has_an_example_of_every_command() {
         let page = include_str!("../../docs/vaylixctl.md");
-        for command in Flags::command().get_subcommands() {
+        for command in Options::command().get_subcommands() {
             let names: Vec<_> = match command.get_subcommands().next() {
                 None => vec![command.get_name().to_owned()],
                 Some(_) => command

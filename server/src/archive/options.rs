@@ -9,7 +9,7 @@ use vaylix_consensus::ClusterId;
 use vaylix_settings::Unit::{Bytes, Count, Days, Milliseconds};
 use vaylix_settings::boolean;
 
-use crate::flags::with_variable;
+use crate::options::with_variable;
 use crate::value_parser::{any, between, path, text, time, word};
 
 const ARCHIVE: &str = "Archive";
@@ -19,9 +19,9 @@ const DAYS_MAX: u64 = 36_500;
 
 /// The settings of a server.
 #[derive(Args)]
-pub(crate) struct ArchiveFlags {
+pub(crate) struct ArchiveOptions {
     #[command(flatten)]
-    pub(crate) store: StoreFlags,
+    pub(crate) store: StoreOptions,
 
     /// Upload the log at this interval; a disaster loses about this much.
     #[arg(long, default_value_t = 1000, help_heading = ARCHIVE,
@@ -57,7 +57,7 @@ pub(crate) struct ArchiveFlags {
 /// What reading and writing an archive have in common.
 #[derive(Args, Clone)]
 #[command(mut_args = with_archive_variable)]
-pub(crate) struct StoreFlags {
+pub(crate) struct StoreOptions {
     /// Location of the continuous archive: s3://BUCKET/PATH, or file:///DIRECTORY, which must exist and be the same
     /// for all nodes.
     #[arg(long, value_name = "LOCATION", help_heading = ARCHIVE, value_parser = Location::parse)]
@@ -94,7 +94,7 @@ fn with_archive_variable(option: clap::Arg) -> clap::Arg {
     if option.get_id().as_str().starts_with("archive") { with_variable("VAYLIX_")(option) } else { option }
 }
 
-impl StoreFlags {
+impl StoreOptions {
     /// These settings, completed by those of the server, which its settings file may have.
     pub(crate) fn or(self, server: &Self) -> Self {
         let server = server.clone();
@@ -144,7 +144,7 @@ pub(crate) enum CredentialSource {
 #[command(after_help = "With the settings of a server: vaylix --config FILE archive list")]
 pub(crate) enum ArchiveCommand {
     /// Show the clusters at a location, their origins, the times that they can restore, gaps and drills.
-    List(StoreFlags),
+    List(StoreOptions),
     /// Restore the newest state in memory, from the base before the newest, and compare all digests.
     Verify(Verify),
     /// Write the keys as they were at a time into a backup file, without users and without keys of leases.
@@ -163,7 +163,7 @@ pub(crate) struct Verify {
     pub(crate) drill_memory_bytes: Option<u64>,
 
     #[command(flatten)]
-    pub(crate) store: StoreFlags,
+    pub(crate) store: StoreOptions,
 }
 
 #[derive(Args)]
@@ -185,7 +185,7 @@ pub(crate) struct Export {
     pub(crate) cluster: Option<ClusterId>,
 
     #[command(flatten)]
-    pub(crate) store: StoreFlags,
+    pub(crate) store: StoreOptions,
 }
 
 /// A number of hours, or a time with a unit that is whole hours.

@@ -19,7 +19,7 @@ use vaylix_settings::Unit::{Bytes, Count, Days, Milliseconds, Seconds};
 use vaylix_settings::{Secret, boolean, name};
 use vaylix_tls::UserRule;
 
-use crate::archive::flags::{ArchiveCommand, ArchiveFlags};
+use crate::archive::options::{ArchiveCommand, ArchiveOptions};
 use crate::console::Color;
 use crate::effective_settings::{self, EffectiveSetting};
 use crate::error::ServerError;
@@ -46,7 +46,7 @@ use crate::value_parser::{
                   Documentation: docs/server.md, docs/operations.md and the other pages of docs/ in the source tree."
 )]
 #[command(mut_args = with_variable("VAYLIX_"))]
-pub(crate) struct Flags {
+pub(crate) struct Options {
     /// Address to listen on, for example 127.0.0.1, ::1 or 0.0.0.0.
     #[arg(long, default_value = "127.0.0.1", help_heading = NETWORK, value_parser = text)]
     pub(crate) bind: String,
@@ -163,7 +163,7 @@ pub(crate) struct Flags {
     pub(crate) etcd_advertise_addr: Option<String>,
 
     #[command(flatten)]
-    pub(crate) openfeature: crate::openfeature::Options,
+    pub(crate) openfeature: crate::openfeature::OpenFeatureOptions,
 
     /// Data directory; created if missing.
     #[arg(long, default_value = "./default.vaylix", help_heading = STORAGE, value_parser = path())]
@@ -423,7 +423,7 @@ pub(crate) struct Flags {
     pub(crate) replication_fetch_batch_size: Option<usize>,
 
     #[command(flatten)]
-    pub(crate) archive: ArchiveFlags,
+    pub(crate) archive: ArchiveOptions,
 
     /// TOML file with settings, named as the options here without `--`.
     #[arg(long, value_name = "FILE", value_parser = path())]
@@ -786,7 +786,7 @@ impl AckMode {
 
 /// The settings, and which of them are not defaults.
 pub(crate) struct ParsedSettings {
-    pub(crate) flags: Flags,
+    pub(crate) options: Options,
     /// Whether the user was configured rather than left at its default.
     pub(crate) user_configured: bool,
     /// Whether the password was.
@@ -805,8 +805,8 @@ impl ParsedSettings {
     /// # Errors
     /// [`ServerError::Arguments`] when the file cannot be read, or is empty.
     pub(crate) fn password(&self) -> Result<Option<Secret>, ServerError> {
-        match &self.flags.password_file {
-            _ if self.password_configured => Ok(Some(self.flags.password.clone())),
+        match &self.options.password_file {
+            _ if self.password_configured => Ok(Some(self.options.password.clone())),
             None => Ok(None),
             Some(path) => match Secret::read_password(path) {
                 Ok(secret) if secret.expose().is_empty() => {
@@ -821,7 +821,7 @@ impl ParsedSettings {
 
 /// Reads the settings. `--help` and `--version` are errors too, with the exit status 0.
 pub(crate) fn read(arguments: impl IntoIterator<Item = OsString>) -> Result<ParsedSettings, clap::Error> {
-    read_options(without_empty_variables(Flags::command()), arguments.into_iter().collect())
+    read_options(without_empty_variables(Options::command()), arguments.into_iter().collect())
 }
 
 fn read_options(mut command: clap::Command, arguments: Vec<OsString>) -> Result<ParsedSettings, clap::Error> {
@@ -846,13 +846,13 @@ fn read_options(mut command: clap::Command, arguments: Vec<OsString>) -> Result<
     for name in ["tls_cert", "tls_key", "tls_client_ca"] {
         if matches.value_source(name) == Some(ValueSource::CommandLine) && !is_configured("ssl") {
             let message = format!("--{} needs --ssl", name.replace('_', "-"));
-            return Err(Flags::command().error(ErrorKind::MissingRequiredArgument, message));
+            return Err(Options::command().error(ErrorKind::MissingRequiredArgument, message));
         }
     }
     let mut warnings = effective_settings::warnings(&command, &matches, &file);
     warnings.extend(unknown_variables(&command, std::env::vars_os().map(|(name, _)| name)));
     Ok(ParsedSettings {
-        flags: Flags::from_arg_matches(&matches)?,
+        options: Options::from_arg_matches(&matches)?,
         user_configured: is_configured("user"),
         password_configured: is_configured("password"),
         role_configured: is_configured("replication_role"),
@@ -1029,24 +1029,24 @@ pub(crate) mod tests {
 
     pub(crate) fn parse(arguments: &[&str]) -> Result<ParsedSettings, clap::Error> {
         let arguments = std::iter::once(&"vaylix").chain(arguments).map(OsString::from).collect();
-        read_options(without_variables(Flags::command()), arguments)
+        read_options(without_variables(Options::command()), arguments)
     }
 
     #[test]
     fn the_defaults_are_those_of_the_documentation() {
         let parsed = parse(&[]).unwrap();
-        assert_eq!(parsed.flags.bind, "127.0.0.1");
-        assert_eq!(parsed.flags.port, 9173);
-        assert_eq!((parsed.flags.admin_bind.as_str(), parsed.flags.admin_port), ("127.0.0.1", 9174));
-        assert!(!parsed.flags.disable_admin && parsed.flags.metrics_bind.is_none());
-        assert_eq!(parsed.flags.wal_sync, WalSync::Sync);
-        assert_eq!(parsed.flags.data_dir, PathBuf::from("./default.vaylix"));
-        assert_eq!(parsed.flags.snapshot_log_bytes, 256 * 1024 * 1024);
-        assert_eq!(parsed.flags.snapshot_interval_seconds, 0);
-        assert_eq!(parsed.flags.key_rotation_days, 90);
+        assert_eq!(parsed.options.bind, "127.0.0.1");
+        assert_eq!(parsed.options.port, 9173);
+        assert_eq!((parsed.options.admin_bind.as_str(), parsed.options.admin_port), ("127.0.0.1", 9174));
+        assert!(!parsed.options.disable_admin && parsed.options.metrics_bind.is_none());
+        assert_eq!(parsed.options.wal_sync, WalSync::Sync);
+        assert_eq!(parsed.options.data_dir, PathBuf::from("./default.vaylix"));
+        assert_eq!(parsed.options.snapshot_log_bytes, 256 * 1024 * 1024);
+        assert_eq!(parsed.options.snapshot_interval_seconds, 0);
+        assert_eq!(parsed.options.key_rotation_days, 90);
         assert!(!parsed.user_configured && !parsed.password_configured);
         assert_eq!(
-            (parsed.flags.pitr_retain_seconds, parsed.flags.pitr_retain_bytes),
+            (parsed.options.pitr_retain_seconds, parsed.options.pitr_retain_bytes),
             (86_400, 8_589_934_592)
         );
     }
@@ -1057,7 +1057,7 @@ pub(crate) mod tests {
             let option = command.get_arguments().find(|option| option.get_long() == Some(long)).unwrap();
             option.get_env().map(|name| name.display().to_string())
         };
-        let server = Flags::command();
+        let server = Options::command();
         assert_eq!(variable(&server, "data-dir").unwrap(), "VAYLIX_DATA_DIR");
         assert_eq!(variable(&server, "print-config"), None);
         let check = server.find_subcommand("healthcheck").unwrap();
@@ -1067,7 +1067,7 @@ pub(crate) mod tests {
     #[test]
     fn the_peers_of_a_cluster_are_a_list() {
         let parsed = parse(&["--replication-role", "leader", "--cluster-peers", "a@b:1,c@d:2"]).unwrap();
-        assert_eq!(parsed.flags.cluster_peers, ["a@b:1", "c@d:2"]);
+        assert_eq!(parsed.options.cluster_peers, ["a@b:1", "c@d:2"]);
     }
 
     #[test]
@@ -1083,9 +1083,9 @@ pub(crate) mod tests {
             (&["--ssl", "--port", "1"], Some(true)),
             (&[], None),
         ] {
-            assert_eq!(parse(arguments).unwrap().flags.ssl, ssl, "{arguments:?}");
+            assert_eq!(parse(arguments).unwrap().options.ssl, ssl, "{arguments:?}");
         }
-        assert_eq!(parse(&["--ssl", "yes"]).unwrap().flags.ssl, Some(true));
+        assert_eq!(parse(&["--ssl", "yes"]).unwrap().options.ssl, Some(true));
         assert_eq!(parse(&["--ssl", "maybe"]).err().map(|e| e.exit_code()), Some(2));
     }
 
@@ -1112,7 +1112,7 @@ pub(crate) mod tests {
         let restore = ["pitr", "restore", "--source-dir", "a", "--target-dir", "b"];
         let with = |more: &[&str]| parse(&[&restore[..], more].concat());
         assert!(matches!(
-            with(&["--to-sequence", "7"]).unwrap().flags.command,
+            with(&["--to-sequence", "7"]).unwrap().options.command,
             Some(Command::Pitr(PitrCommand::Restore(Restore { to_sequence: Some(7), .. })))
         ));
         assert!(with(&[]).is_ok(), "refused later, with a code");
@@ -1132,19 +1132,19 @@ pub(crate) mod tests {
 
     #[test]
     fn values_have_units_and_lose_what_surrounds_them() {
-        let flags = |arguments: &[&str]| parse(arguments).unwrap().flags;
+        let options = |arguments: &[&str]| parse(arguments).unwrap().options;
         for (value, bytes) in [("67108864", 1 << 26), ("64MiB", 1 << 26), ("\"64 MiB\"\r", 1 << 26), ("0", 0)]
         {
-            assert_eq!(flags(&["--wal-segment-size-bytes", value]).wal_segment_size_bytes, bytes);
-            assert_eq!(flags(&["--memory-limit-bytes", value]).memory_limit_bytes, Some(bytes));
+            assert_eq!(options(&["--wal-segment-size-bytes", value]).wal_segment_size_bytes, bytes);
+            assert_eq!(options(&["--memory-limit-bytes", value]).memory_limit_bytes, Some(bytes));
         }
-        assert_eq!(flags(&[]).memory_limit_bytes, None);
-        assert_eq!(flags(&["--handshake-timeout-ms", "2s"]).handshake_timeout_ms, 2000);
-        assert_eq!(flags(&["--pitr-retain-seconds", "7 days"]).pitr_retain_seconds, 604_800);
-        assert_eq!(flags(&["--key-rotation-days", "4weeks"]).key_rotation_days, 28);
-        assert_eq!(flags(&["--log-format", "'json'"]).log_format, LogFormat::Json);
-        assert_eq!(flags(&["--user", "\"ops\"", "--password", "x\r\n"]).user, "ops");
-        assert_eq!(flags(&["--password", "'x'\r"]).password.expose(), "'x'");
+        assert_eq!(options(&[]).memory_limit_bytes, None);
+        assert_eq!(options(&["--handshake-timeout-ms", "2s"]).handshake_timeout_ms, 2000);
+        assert_eq!(options(&["--pitr-retain-seconds", "7 days"]).pitr_retain_seconds, 604_800);
+        assert_eq!(options(&["--key-rotation-days", "4weeks"]).key_rotation_days, 28);
+        assert_eq!(options(&["--log-format", "'json'"]).log_format, LogFormat::Json);
+        assert_eq!(options(&["--user", "\"ops\"", "--password", "x\r\n"]).user, "ops");
+        assert_eq!(options(&["--password", "'x'\r"]).password.expose(), "'x'");
         let refusal = |arguments: &[&str]| parse(arguments).err().unwrap().to_string();
         assert!(refusal(&["--memory-limit-bytes", "2G"]).contains("2GiB (powers of 1024)"));
         assert!(refusal(&["--idle-timeout-seconds", "500ms"]).contains("no whole number of seconds"));
@@ -1174,7 +1174,8 @@ pub(crate) mod tests {
             "HOME",
             "VAYLIX_SERVICE_HOST",
         ];
-        let unknown = |names: &[&str]| unknown_variables(&Flags::command(), names.iter().map(OsString::from));
+        let unknown =
+            |names: &[&str]| unknown_variables(&Options::command(), names.iter().map(OsString::from));
         assert_eq!(unknown(&known), Vec::<String>::new());
         let warnings = unknown(&["VAYLIX_USER_FILE", "VAYLIX_DATADIR"]);
         assert!(warnings[0].starts_with("VAYLIX_DATADIR is no setting"), "{warnings:?}");
@@ -1183,6 +1184,9 @@ pub(crate) mod tests {
 
     #[test]
     fn majority_is_another_word_for_replica() {
-        assert_eq!(parse(&["--write-ack-mode", "majority"]).unwrap().flags.write_ack_mode, AckMode::Replica);
+        assert_eq!(
+            parse(&["--write-ack-mode", "majority"]).unwrap().options.write_ack_mode,
+            AckMode::Replica
+        );
     }
 }
