@@ -72,7 +72,7 @@ impl Error {
     }
 }
 
-/// Why a [task](crate::words::Task) has ended early.
+/// Why a [task](crate::tasks::words::Task) has ended early.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TaskError {
     /// The client library has given up. The client reports this like a refused command.

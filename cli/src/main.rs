@@ -1,27 +1,20 @@
 //! `vaylix-client`: interactive prompt, scripts from standard input, or a single command.
 
 mod arguments;
-mod changes;
-mod configuration;
 mod context;
 mod environment;
 mod error;
-mod family;
-mod guard;
 mod help;
 mod input;
-mod locking;
 mod oneshot;
 mod options;
 mod output;
-mod program;
 mod render;
 mod repl;
 mod session;
 mod settings;
 mod settings_file;
-mod watching;
-mod words;
+mod tasks;
 
 use std::io::{self, IsTerminal};
 use std::process::ExitCode;
@@ -42,7 +35,8 @@ use repl::Prompt;
 use session::{Outcome, Session};
 use settings::Settings;
 use settings_file::SettingsFile;
-use words::Task;
+use tasks::guard;
+use tasks::words::Task;
 
 fn main() -> ExitCode {
     run().unwrap_or_else(|error| {

@@ -18,18 +18,18 @@ use vaylix_proto::{Code, Command, Reply, Retry};
 
 use crate::arguments;
 use crate::error::{Error, TaskError};
-use crate::guard::Guard;
 use crate::help;
-use crate::locking::settle;
 use crate::options::{Options, Output};
 use crate::output::{Log, print, print_error, warn};
-use crate::program::end_like;
 use crate::render::{Escape, Renderer};
 use crate::repl;
 use crate::session::{Answer, Outcome, Session};
 use crate::settings::Settings;
-use crate::watching::Subject;
-use crate::words::{Task, is_task_only};
+use crate::tasks::guard::Guard;
+use crate::tasks::locking::settle;
+use crate::tasks::program::end_like;
+use crate::tasks::watching::Subject;
+use crate::tasks::words::{Task, is_task_only};
 
 /// No server can be reached.
 const UNREACHABLE: u8 = 3;

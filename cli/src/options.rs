@@ -11,7 +11,7 @@ use clap::{ArgGroup, Parser, ValueEnum};
 use serde::Deserialize;
 use vaylix_proto::text::{TextError, parse_words};
 
-use crate::words::is_task_only;
+use crate::tasks::words::is_task_only;
 
 /// Vaylix client: interactive prompt, scripts from standard input, or a single command.
 #[derive(Debug, Default, Parser)]

@@ -11,12 +11,12 @@ use vaylix_proto::{Code, Command, Compare, ErrorReply, Reply};
 
 use crate::error::{Error, TaskError};
 use crate::help;
-use crate::locking::settle;
 use crate::output::{Log, print, print_error, warn};
-use crate::program::{end_like, status_after, status_of};
 use crate::render::Renderer;
 use crate::settings::Settings;
-use crate::watching::Subject;
+use crate::tasks::locking::settle;
+use crate::tasks::program::{end_like, status_after, status_of};
+use crate::tasks::watching::Subject;
 
 /// The end of the message when the default password was refused.
 const NO_PASSWORD: &str = "; no password was given: use --ask-password, --password-file or VAYLIX_PASSWORD, or auth <username> <password>";

@@ -19,9 +19,9 @@ use vaylix_proto::{Code, Command, ErrorReply, NamedValue, Reply};
 
 pub(crate) use escape::Escape;
 
-use crate::changes::Notice;
 use crate::options::Output;
 use crate::session::Answer;
+use crate::tasks::changes::Notice;
 use json::Document;
 
 /// The format of replies.

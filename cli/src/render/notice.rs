@@ -11,7 +11,7 @@ use vaylix_client::{Entry, ResyncReason};
 use super::escape::Escape;
 use super::json::{Value, finished};
 use super::text;
-use crate::changes::{Change, Notice};
+use crate::tasks::changes::{Change, Notice};
 
 /// The width of the longest cause.
 const CAUSE_WIDTH: usize = 14;

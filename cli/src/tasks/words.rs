@@ -9,10 +9,10 @@ use clap::{CommandFactory, Parser};
 use vaylix_proto::text::{Line, parse_words};
 use vaylix_settings::Unit;
 
-use crate::configuration::render::Render;
-use crate::configuration::run::Run;
-use crate::locking::Job;
-use crate::watching::Subject;
+use crate::tasks::configuration::render::Render;
+use crate::tasks::configuration::run::Run;
+use crate::tasks::locking::Job;
+use crate::tasks::watching::Subject;
 
 /// Show keys, and each change as it happens; with a program, run it for each change
 #[derive(Debug, Parser)]

@@ -16,9 +16,9 @@ use super::template::Template;
 use super::{PAUSE_MAX, PAUSE_MIN, hook, tell, tell_problem};
 use crate::error::TaskError;
 use crate::output::print_document;
-use crate::program::{Signals, exited, status_after};
 use crate::render::Escape;
-use crate::words::duration;
+use crate::tasks::program::{Signals, exited, status_after};
+use crate::tasks::words::duration;
 
 pub(super) const LOG: &str = "client.render";
 

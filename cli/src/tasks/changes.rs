@@ -11,7 +11,7 @@ use vaylix_client::{Cause, Entry, Error, Event, Options, ResyncReason, Value, Wa
 use vaylix_proto::Text;
 use vaylix_proto::watch::Causes;
 
-use crate::watching::Subject;
+use crate::tasks::watching::Subject;
 
 /// The cause of a key that was there when the watch began.
 pub(crate) const EXISTING: &str = "existing";

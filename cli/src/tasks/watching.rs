@@ -9,12 +9,12 @@ use vaylix_client::{Error, Options};
 use vaylix_proto::watch::WatchOptions;
 use vaylix_proto::{Command, Text};
 
-use crate::changes::{Change, Changes, Notice, Told};
 use crate::error::TaskError;
-use crate::family::Family;
 use crate::output::{print, warn};
-use crate::program::{Program, Signals, is_ending, status_after, status_of};
 use crate::render::{Renderer, notice_for_program};
+use crate::tasks::changes::{Change, Changes, Notice, Told};
+use crate::tasks::family::Family;
+use crate::tasks::program::{Program, Signals, is_ending, status_after, status_of};
 
 /// The bytes of changes that may wait for the program. Above that the client reads no more, and the history of the servers keeps them.
 const WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;

@@ -15,7 +15,7 @@ use rustix::process::Signal;
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::sleep;
 
-use crate::family::{ADOPTS, Family};
+use crate::tasks::family::{ADOPTS, Family};
 
 /// How often the client looks for the end of processes that are not its children.
 const POLL: Duration = Duration::from_millis(100);

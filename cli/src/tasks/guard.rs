@@ -17,9 +17,9 @@ use rustix::process::{Signal, getppid, kill_process};
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 
-use crate::family::Family;
 use crate::output::warn;
-use crate::program::{end_like, has_terminal, passed_on, status_of};
+use crate::tasks::family::Family;
+use crate::tasks::program::{end_like, has_terminal, passed_on, status_of};
 
 /// Tells the holder that the terminal has sent SIGINT or SIGQUIT to the job. Processes ignore this signal
 /// until they catch it.

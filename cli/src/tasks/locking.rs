@@ -11,10 +11,10 @@ use tokio::time::{sleep, timeout};
 use vaylix_client::{Client, ErrorKind, Lock, Options};
 
 use crate::error::TaskError;
-use crate::family::{ADOPTS, Family};
-use crate::guard::{self, Guard, INTERRUPTED};
 use crate::output::{print_error, warn};
-use crate::program::{
+use crate::tasks::family::{ADOPTS, Family};
+use crate::tasks::guard::{self, Guard, INTERRUPTED};
+use crate::tasks::program::{
     Program, Signals, catch_suspensions, exited, status_after, status_of, status_of_failed_start,
 };
 

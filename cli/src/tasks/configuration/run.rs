@@ -16,11 +16,13 @@ use super::keys::{Keys, Selection};
 use super::variables::{Variables, is_inherited};
 use super::{PAUSE_MAX, PAUSE_MIN, tell, tell_problem};
 use crate::error::TaskError;
-use crate::family::Family;
-use crate::locking::settle;
 use crate::output::print_error;
-use crate::program::{Program, Signals, exited, is_ending, passed_on, status_after, status_of_failed_start};
-use crate::words::duration;
+use crate::tasks::family::Family;
+use crate::tasks::locking::settle;
+use crate::tasks::program::{
+    Program, Signals, exited, is_ending, passed_on, status_after, status_of_failed_start,
+};
+use crate::tasks::words::duration;
 
 const LOG: &str = "client.run";
 

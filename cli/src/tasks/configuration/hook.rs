@@ -7,8 +7,8 @@ use rustix::process::Signal;
 use tokio::time::timeout;
 
 use super::variables::hide_credentials;
-use crate::family::Family;
-use crate::program::{Program, status_of};
+use crate::tasks::family::Family;
+use crate::tasks::program::{Program, status_of};
 
 /// Stands for the new file in the command of `--check`.
 pub(super) const FILE: &str = "{}";

@@ -1,0 +1,10 @@
+//! `watch`, `lock`, `run` and `render`: commands that last, and the programs that they supervise.
+
+pub(crate) mod changes;
+mod configuration;
+mod family;
+pub(crate) mod guard;
+pub(crate) mod locking;
+pub(crate) mod program;
+pub(crate) mod watching;
+pub(crate) mod words;
