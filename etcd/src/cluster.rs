@@ -12,9 +12,9 @@ use vaylix_etcd_proto::etcdserverpb::{
     MemberListRequest, MemberListResponse, StatusRequest, StatusResponse,
 };
 
-use crate::call::Call;
 use crate::listener::Shared;
 use crate::outgoing::Form;
+use crate::request::Request;
 use crate::status::{Code, Result, Status};
 
 /// The release of etcd whose behaviour is served. Kubernetes sends progress requests only from 3.5.13 on, and
@@ -42,12 +42,12 @@ pub(crate) fn health(shared: &Shared) -> Response<Body> {
 }
 
 /// `etcdctl --cluster` asks without its login. Such a client is not told the addresses between the nodes.
-pub(crate) async fn member_list(call: &mut Call, _: MemberListRequest) -> Result<MemberListResponse> {
-    let has_login = call.caller.client().identity().is_some();
+pub(crate) async fn member_list(request: &mut Request, _: MemberListRequest) -> Result<MemberListResponse> {
+    let has_login = request.caller.client().identity().is_some();
     if has_login {
-        call.caller.kv_status().await?;
+        request.caller.kv_status().await?;
     }
-    let Shared { gateway, settings, .. } = &*call.origin.shared;
+    let Shared { gateway, settings, .. } = &*request.origin.shared;
     let Standing { node, members, .. } = gateway.kv_standing();
     let members = members.into_iter().map(|member| Member {
         id: member.id,
@@ -60,17 +60,17 @@ pub(crate) async fn member_list(call: &mut Call, _: MemberListRequest) -> Result
         name: member.name,
         is_learner: !member.is_voter,
     });
-    Ok(MemberListResponse { header: call.present_header(), members: members.collect() })
+    Ok(MemberListResponse { header: request.present_header(), members: members.collect() })
 }
 
-pub(crate) async fn status(call: &mut Call, _: StatusRequest) -> Result<StatusResponse> {
+pub(crate) async fn status(request: &mut Request, _: StatusRequest) -> Result<StatusResponse> {
     // Kubernetes takes a size of 0 for a failure.
-    let size = call.caller.kv_status().await?.max(1).cast_signed();
-    let standing = call.origin.shared.gateway.kv_standing();
+    let size = request.caller.kv_status().await?.max(1).cast_signed();
+    let standing = request.origin.shared.gateway.kv_standing();
     let no_leader = (standing.leader == 0).then(|| Status::NO_LEADER.message.into_owned());
     let no_space = standing.is_full.then(|| format!("memberID:{} alarm:NOSPACE ", standing.node));
     Ok(StatusResponse {
-        header: call.present_header(),
+        header: request.present_header(),
         version: VERSION.to_owned(),
         db_size: size,
         db_size_in_use: size,
@@ -83,38 +83,38 @@ pub(crate) async fn status(call: &mut Call, _: StatusRequest) -> Result<StatusRe
     })
 }
 
-pub(crate) async fn alarm(call: &mut Call, request: AlarmRequest) -> Result<AlarmResponse> {
-    call.caller.kv_status().await?;
-    if request.action != i32::from(AlarmAction::Get) {
-        let message = "alarms begin and end by themselves, with full memory or disk; see `vaylixctl status`";
-        return Err(Status::own(Code::Unimplemented, message));
+pub(crate) async fn alarm(request: &mut Request, message: AlarmRequest) -> Result<AlarmResponse> {
+    request.caller.kv_status().await?;
+    if message.action != i32::from(AlarmAction::Get) {
+        let reason = "alarms begin and end by themselves, with full memory or disk; see `vaylixctl status`";
+        return Err(Status::own(Code::Unimplemented, reason));
     }
-    let Standing { node, is_full, .. } = call.origin.shared.gateway.kv_standing();
-    let is_asked = is_full && request.alarm != i32::from(AlarmType::Corrupt);
+    let Standing { node, is_full, .. } = request.origin.shared.gateway.kv_standing();
+    let is_asked = is_full && message.alarm != i32::from(AlarmType::Corrupt);
     let alarms =
         Vec::from_iter(is_asked.then(|| AlarmMember { member_id: node, alarm: AlarmType::Nospace.into() }));
-    Ok(AlarmResponse { header: call.present_header(), alarms })
+    Ok(AlarmResponse { header: request.present_header(), alarms })
 }
 
-pub(crate) async fn defragment(call: &mut Call, _: DefragmentRequest) -> Result<DefragmentResponse> {
-    call.caller.kv_defragment().await?;
-    Ok(DefragmentResponse { header: call.present_header() })
+pub(crate) async fn defragment(request: &mut Request, _: DefragmentRequest) -> Result<DefragmentResponse> {
+    request.caller.kv_defragment().await?;
+    Ok(DefragmentResponse { header: request.present_header() })
 }
 
 pub(crate) async fn authenticate(
-    call: &mut Call,
-    request: AuthenticateRequest,
+    request: &mut Request,
+    message: AuthenticateRequest,
 ) -> Result<AuthenticateResponse> {
-    let key = &call.origin.shared.settings.token_key;
+    let key = &request.origin.shared.settings.token_key;
     let token =
-        call.caller.sign_in(key, &request.name, &request.password).await?.ok_or(Status::WITHOUT_LOGINS)?;
-    Ok(AuthenticateResponse { header: call.present_header(), token })
+        request.caller.sign_in(key, &message.name, &message.password).await?.ok_or(Status::WITHOUT_LOGINS)?;
+    Ok(AuthenticateResponse { header: request.present_header(), token })
 }
 
-pub(crate) async fn auth_status(call: &mut Call, _: AuthStatusRequest) -> Result<AuthStatusResponse> {
+pub(crate) async fn auth_status(request: &mut Request, _: AuthStatusRequest) -> Result<AuthStatusResponse> {
     Ok(AuthStatusResponse {
-        header: call.present_header(),
-        enabled: call.origin.shared.gateway.requires_login(),
+        header: request.present_header(),
+        enabled: request.origin.shared.gateway.requires_login(),
         auth_revision: 1,
     })
 }

@@ -19,10 +19,10 @@ use vaylix_etcd_proto::v3electionpb::{
 };
 use vaylix_etcd_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
-use crate::call::Call;
 use crate::incoming::Incoming;
 use crate::kv::{change, key_value, unexpected};
 use crate::outgoing::Outgoing;
+use crate::request::Request;
 use crate::status::{Code, Result, Status};
 use crate::{checks, lease};
 
@@ -33,71 +33,71 @@ const TTL_SECONDS: i64 = 60;
 const WITHDRAWALS_MAX: usize = 60;
 const WITHDRAWAL_PAUSE: Duration = Duration::from_secs(1);
 
-pub(crate) async fn lock(call: &mut Call, request: LockRequest) -> Result<LockResponse> {
-    let (own, revision) = contend(call, &request.name, request.lease, Bytes::new()).await?;
-    Ok(LockResponse { header: call.header(revision), key: own.key })
+pub(crate) async fn lock(request: &mut Request, message: LockRequest) -> Result<LockResponse> {
+    let (own, revision) = contend(request, &message.name, message.lease, Bytes::new()).await?;
+    Ok(LockResponse { header: request.header(revision), key: own.key })
 }
 
-pub(crate) async fn unlock(call: &mut Call, request: UnlockRequest) -> Result<UnlockResponse> {
+pub(crate) async fn unlock(request: &mut Request, message: UnlockRequest) -> Result<UnlockResponse> {
     let (_, revision) =
-        change(call, Change::Txn(Txn::of(delete(checks::span(request.key, Bytes::new())?)))).await?;
-    Ok(UnlockResponse { header: call.header(revision) })
+        change(request, Change::Txn(Txn::of(delete(checks::span(message.key, Bytes::new())?)))).await?;
+    Ok(UnlockResponse { header: request.header(revision) })
 }
 
-pub(crate) async fn campaign(call: &mut Call, request: CampaignRequest) -> Result<CampaignResponse> {
-    let (own, revision) = contend(call, &request.name, request.lease, request.value).await?;
+pub(crate) async fn campaign(request: &mut Request, message: CampaignRequest) -> Result<CampaignResponse> {
+    let (own, revision) = contend(request, &message.name, message.lease, message.value).await?;
     let leader = LeaderKey {
-        name: request.name,
+        name: message.name,
         key: own.key,
         rev: own.created.cast_signed(),
         lease: own.lease.cast_signed(),
     };
-    Ok(CampaignResponse { header: call.header(revision), leader: Some(leader) })
+    Ok(CampaignResponse { header: request.header(revision), leader: Some(leader) })
 }
 
-pub(crate) async fn proclaim(call: &mut Call, request: ProclaimRequest) -> Result<ProclaimResponse> {
-    let LeaderKey { key, rev, lease, .. } = request.leader.ok_or(Status::NO_LEADER_KEY)?;
-    let step = put(key.clone(), request.value, (lease != 0).then_some(lease))?;
+pub(crate) async fn proclaim(request: &mut Request, message: ProclaimRequest) -> Result<ProclaimResponse> {
+    let LeaderKey { key, rev, lease, .. } = message.leader.ok_or(Status::NO_LEADER_KEY)?;
+    let step = put(key.clone(), message.value, (lease != 0).then_some(lease))?;
     // A missing key has the revision 0.
     if rev == 0 {
         return Err(Status::NOT_ELECTED);
     }
-    match change(call, provided(checks::span(key, Bytes::new())?, Operand::Created(rev), step)).await? {
+    match change(request, provided(checks::span(key, Bytes::new())?, Operand::Created(rev), step)).await? {
         (Answer::Txn { succeeded: true, .. }, revision) => {
-            Ok(ProclaimResponse { header: call.header(revision) })
+            Ok(ProclaimResponse { header: request.header(revision) })
         }
         _ => Err(Status::NOT_ELECTED),
     }
 }
 
-pub(crate) async fn resign(call: &mut Call, request: ResignRequest) -> Result<ResignResponse> {
-    let LeaderKey { key, rev, .. } = request.leader.ok_or(Status::NO_LEADER_KEY)?;
+pub(crate) async fn resign(request: &mut Request, message: ResignRequest) -> Result<ResignResponse> {
+    let LeaderKey { key, rev, .. } = message.leader.ok_or(Status::NO_LEADER_KEY)?;
     let span = checks::span(key, Bytes::new())?;
-    let (_, revision) = change(call, provided(span.clone(), Operand::Created(rev), delete(span))).await?;
-    Ok(ResignResponse { header: call.header(revision) })
+    let (_, revision) = change(request, provided(span.clone(), Operand::Created(rev), delete(span))).await?;
+    Ok(ResignResponse { header: request.header(revision) })
 }
 
-pub(crate) async fn leader(call: &mut Call, request: LeaderRequest) -> Result<LeaderResponse> {
-    let ([first], revision) = read(call, [oldest(&request.name)]).await?;
+pub(crate) async fn leader(request: &mut Request, message: LeaderRequest) -> Result<LeaderResponse> {
+    let ([first], revision) = read(request, [oldest(&message.name)]).await?;
     Ok(LeaderResponse {
-        header: call.header(revision),
+        header: request.header(revision),
         kv: Some(key_value(first.ok_or(Status::NO_ELECTED)?)),
     })
 }
 
-pub(crate) async fn observe(mut call: Call, mut incoming: Incoming, outgoing: &Outgoing) -> Result<()> {
+pub(crate) async fn observe(mut request: Request, mut incoming: Incoming, outgoing: &Outgoing) -> Result<()> {
     let LeaderRequest { name } = incoming.only().await?;
     let mut told = 0;
     loop {
-        let ([mut leader], revision) = read(&mut call, [oldest(&name)]).await?;
-        let mut changes = Changes::after(&call, revision, [contenders(&name)]).await?;
+        let ([mut leader], revision) = read(&mut request, [oldest(&name)]).await?;
+        let mut changes = Changes::after(&request, revision, [contenders(&name)]).await?;
         loop {
             if let Some(new) = leader.as_ref().filter(|leader| leader.modified != told) {
                 told = new.modified;
-                let header = call.header(revision.max(told));
+                let header = request.header(revision.max(told));
                 outgoing.send(&LeaderResponse { header, kv: Some(key_value(new.clone())) }).await?;
             }
-            let Some(KeyEvent { is_delete, current, .. }) = changes.next(&call).await? else { break };
+            let Some(KeyEvent { is_delete, current, .. }) = changes.next(&request).await? else { break };
             match leader.as_ref().is_none_or(|leader| leader.key == current.key) {
                 true if is_delete => break,
                 true => leader = Some(current),
@@ -108,16 +108,21 @@ pub(crate) async fn observe(mut call: Call, mut incoming: Incoming, outgoing: &O
 }
 
 /// Writes the key of a contender, and waits until no older one is left. Returns the key, and that revision.
-async fn contend(call: &mut Call, name: &[u8], mut lease: i64, value: Bytes) -> Result<(KeyValue, u64)> {
+async fn contend(
+    request: &mut Request,
+    name: &[u8],
+    mut lease: i64,
+    value: Bytes,
+) -> Result<(KeyValue, u64)> {
     if lease == 0 {
-        lease = lease::grant(call, LeaseGrantRequest { ttl: TTL_SECONDS, id: 0 }).await?.id;
+        lease = lease::grant(request, LeaseGrantRequest { ttl: TTL_SECONDS, id: 0 }).await?.id;
     }
     let sign = if lease < 0 { "-" } else { "" };
     let key = Bytes::from([name, format!("/{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat());
     let own = Range { span: Span { key: key.clone(), end: Bytes::new() }, ..Range::default() };
     // A call that is repeated keeps its place, and takes the key from the call before.
     let success = vec![put(key, value, Some(lease))?, Step::Range(own.clone()), Step::Range(oldest(name))];
-    let (mut writer, span) = (call.sibling(), own.span.clone());
+    let (mut writer, span) = (request.sibling(), own.span.clone());
     // A task of its own withdraws also if the client goes during the write.
     let entered = tokio::spawn(async move {
         let (answer, _) = change(&mut writer, Change::Txn(Txn { success, ..Txn::default() })).await?;
@@ -126,7 +131,7 @@ async fn contend(call: &mut Call, name: &[u8], mut lease: i64, value: Bytes) -> 
         Ok((written.created, Withdrawal((!was_holder).then_some((writer, span, written.modified)))))
     });
     let (created, mut withdrawal) = entered.await.map_err(|_| Status::STOPPED)??;
-    let waited = wait_for_turn(call, name, own, created).await;
+    let waited = wait_for_turn(request, name, own, created).await;
     // A client that goes on at another node keeps its place.
     if !matches!(&waited, Err(status) if status.code != Code::Unavailable) {
         withdrawal.0 = None;
@@ -134,24 +139,29 @@ async fn contend(call: &mut Call, name: &[u8], mut lease: i64, value: Bytes) -> 
     waited
 }
 
-async fn wait_for_turn(call: &mut Call, name: &[u8], own: Range, created: u64) -> Result<(KeyValue, u64)> {
+async fn wait_for_turn(
+    request: &mut Request,
+    name: &[u8],
+    own: Range,
+    created: u64,
+) -> Result<(KeyValue, u64)> {
     let before = Range { is_descending: true, created: (0, created.cast_signed() - 1), ..oldest(name) };
     loop {
-        let ([found, before], revision) = read(call, [own.clone(), before.clone()]).await?;
+        let ([found, before], revision) = read(request, [own.clone(), before.clone()]).await?;
         let found = found.filter(|found| found.created == created).ok_or(Status::SESSION_EXPIRED)?;
         let Some(before) = before else { return Ok((found, revision)) };
         let spans = [own.span.clone(), Span { key: before.key, end: Bytes::new() }];
-        let mut changes = Changes::after(call, revision, spans).await?;
-        while changes.next(call).await?.is_some_and(|event| !event.is_delete) {}
+        let mut changes = Changes::after(request, revision, spans).await?;
+        while changes.next(request).await?.is_some_and(|event| !event.is_delete) {}
     }
 }
 
 /// Deletes the key of a contender whose call ends while it waits, if no later call has written the key.
-struct Withdrawal(Option<(Call, Span, u64)>);
+struct Withdrawal(Option<(Request, Span, u64)>);
 
 impl Drop for Withdrawal {
     fn drop(&mut self) {
-        let (Some((mut call, span, modified)), Ok(runtime)) =
+        let (Some((mut request, span, modified)), Ok(runtime)) =
             (self.0.take(), tokio::runtime::Handle::try_current())
         else {
             return;
@@ -159,7 +169,7 @@ impl Drop for Withdrawal {
         runtime.spawn(async move {
             let withdrawal = provided(span.clone(), Operand::Modified(modified.cast_signed()), delete(span));
             for _ in 0..WITHDRAWALS_MAX {
-                match change(&mut call, withdrawal.clone()).await {
+                match change(&mut request, withdrawal.clone()).await {
                     Err(status) if status.code == Code::Unavailable => tokio::time::sleep(WITHDRAWAL_PAUSE).await,
                     Err(status) => return tracing::debug!(target: "etcd.lock", ?status, "a contender that has gone keeps its key"),
                     Ok(_) => return,
@@ -176,8 +186,8 @@ struct Changes {
 }
 
 impl Changes {
-    async fn after<const N: usize>(call: &Call, revision: u64, spans: [Span; N]) -> Result<Self> {
-        let mut watches = call.sibling().caller.span_watches(call.origin.needs_leader);
+    async fn after<const N: usize>(request: &Request, revision: u64, spans: [Span; N]) -> Result<Self> {
+        let mut watches = request.sibling().caller.span_watches(request.origin.needs_leader);
         for (id, span) in (0..).zip(spans) {
             watches
                 .create(id, Subject { span, start: revision.cast_signed() + 1, ..Subject::default() })
@@ -187,19 +197,19 @@ impl Changes {
     }
 
     /// The next event; none if some are missing, or may not be read.
-    async fn next(&mut self, call: &Call) -> Result<Option<KeyEvent>> {
+    async fn next(&mut self, request: &Request) -> Result<Option<KeyEvent>> {
         loop {
             if let Some(event) = self.events.next() {
                 return Ok(Some(event));
             }
-            call.caller.check_login()?;
+            request.caller.check_login()?;
             match self.watches.next()? {
                 Some(Notice::Events { events, .. }) => self.events = events.into_iter(),
                 Some(_) => return Ok(None),
                 None if self.watches.is_busy() => tokio::task::yield_now().await,
                 None => tokio::select! {
                     () = poll_fn(|context| self.watches.poll_ready(context)) => {}
-                    () = call.origin.shared.stopping() => return Err(Status::STOPPED),
+                    () = request.origin.shared.stopping() => return Err(Status::STOPPED),
                 },
             }
         }
@@ -207,10 +217,13 @@ impl Changes {
 }
 
 /// The first key of each range, and the revision at which they were read.
-async fn read<const N: usize>(call: &mut Call, ranges: [Range; N]) -> Result<([Option<KeyValue>; N], u64)> {
+async fn read<const N: usize>(
+    request: &mut Request,
+    ranges: [Range; N],
+) -> Result<([Option<KeyValue>; N], u64)> {
     let txn = Txn { success: ranges.map(Step::Range).into(), ..Txn::default() };
     // Each range returns one key, so the answer needs no room.
-    let (answer, revision) = call.caller.kv_read(txn, false, Box::pin(async {})).await?;
+    let (answer, revision) = request.caller.kv_read(txn, false, Box::pin(async {})).await?;
     Ok((firsts(answer)?, revision))
 }
 

@@ -15,9 +15,9 @@ use crate::room::{Room, Use};
 use crate::status::{Code, Result, Status};
 
 /// A message that a client sends.
-pub(crate) trait Request: prost::Message + Default + DeserializeOwned {}
+pub(crate) trait Received: prost::Message + Default + DeserializeOwned {}
 
-impl<T: prost::Message + Default + DeserializeOwned> Request for T {}
+impl<T: prost::Message + Default + DeserializeOwned> Received for T {}
 
 /// The body of a request.
 pub(crate) struct Incoming {
@@ -51,7 +51,7 @@ impl Incoming {
     }
 
     /// The one message of a call.
-    pub(crate) async fn only<T: Request>(&mut self) -> Result<T> {
+    pub(crate) async fn only<T: Received>(&mut self) -> Result<T> {
         self.arrival().await?;
         self.form.decode(self.only.take().unwrap_or_default())
     }
@@ -78,7 +78,7 @@ impl Incoming {
 
     /// The next message of a stream; none when the client has closed its half. Dropping the future loses
     /// nothing.
-    pub(crate) async fn next<T: Request>(&mut self) -> Result<Option<T>> {
+    pub(crate) async fn next<T: Received>(&mut self) -> Result<Option<T>> {
         let bytes =
             if self.form == Form::Grpc { self.next_frame().await? } else { self.next_document().await? };
         bytes.map(|bytes| self.form.decode(bytes)).transpose()
@@ -156,7 +156,7 @@ impl Incoming {
 }
 
 impl Form {
-    fn decode<T: Request>(self, bytes: Bytes) -> Result<T> {
+    fn decode<T: Received>(self, bytes: Bytes) -> Result<T> {
         match self {
             Self::Grpc => T::decode(bytes).map_err(invalid),
             Self::Json if bytes.trim_ascii().is_empty() => Ok(T::default()),

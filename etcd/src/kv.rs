@@ -9,76 +9,76 @@ use vaylix_etcd_proto::etcdserverpb::{
 };
 use vaylix_etcd_proto::mvccpb;
 
-use crate::call::Call;
 use crate::checks;
+use crate::request::Request;
 use crate::status::{Code, Result, Status};
 
-pub(crate) async fn range(call: &mut Call, request: RangeRequest) -> Result<RangeResponse> {
-    let is_serializable = request.serializable;
-    let (answer, revision) = call.read(Txn::of(checks::range(request)?), is_serializable).await?;
-    match only(call, answer, revision) {
+pub(crate) async fn range(request: &mut Request, message: RangeRequest) -> Result<RangeResponse> {
+    let is_serializable = message.serializable;
+    let (answer, revision) = request.read(Txn::of(checks::range(message)?), is_serializable).await?;
+    match only(request, answer, revision) {
         Some(Response::ResponseRange(response)) => Ok(response),
         _ => Err(unexpected()),
     }
 }
 
-pub(crate) async fn put(call: &mut Call, request: PutRequest) -> Result<PutResponse> {
-    let len = request.encoded_len();
-    match write_one(call, checks::put(request)?, len).await? {
+pub(crate) async fn put(request: &mut Request, message: PutRequest) -> Result<PutResponse> {
+    let len = message.encoded_len();
+    match write_one(request, checks::put(message)?, len).await? {
         Some(Response::ResponsePut(response)) => Ok(response),
         _ => Err(unexpected()),
     }
 }
 
 pub(crate) async fn delete_range(
-    call: &mut Call,
-    request: DeleteRangeRequest,
+    request: &mut Request,
+    message: DeleteRangeRequest,
 ) -> Result<DeleteRangeResponse> {
-    let len = request.encoded_len();
-    match write_one(call, checks::delete(request)?, len).await? {
+    let len = message.encoded_len();
+    match write_one(request, checks::delete(message)?, len).await? {
         Some(Response::ResponseDeleteRange(response)) => Ok(response),
         _ => Err(unexpected()),
     }
 }
 
-pub(crate) async fn txn(call: &mut Call, request: TxnRequest) -> Result<TxnResponse> {
-    let len = request.encoded_len();
-    let txn = checks::txn(request)?;
+pub(crate) async fn txn(request: &mut Request, message: TxnRequest) -> Result<TxnResponse> {
+    let len = message.encoded_len();
+    let txn = checks::txn(message)?;
     let (answer, revision) =
-        if txn.writes() { write(call, txn, len).await? } else { call.read(txn, false).await? };
-    match response(answer, call.header(revision)) {
+        if txn.writes() { write(request, txn, len).await? } else { request.read(txn, false).await? };
+    match response(answer, request.header(revision)) {
         Some(Response::ResponseTxn(response)) => Ok(response),
         _ => Err(unexpected()),
     }
 }
 
-pub(crate) async fn compact(call: &mut Call, request: CompactionRequest) -> Result<CompactionResponse> {
-    let (_, revision) = change(call, Change::Compact(request.revision)).await?;
-    Ok(CompactionResponse { header: call.header(revision) })
+pub(crate) async fn compact(request: &mut Request, message: CompactionRequest) -> Result<CompactionResponse> {
+    let (_, revision) = change(request, Change::Compact(message.revision)).await?;
+    Ok(CompactionResponse { header: request.header(revision) })
 }
 
 /// Has the leader make a change. Returns the answer and its revision.
-pub(crate) async fn change(call: &mut Call, change: Change) -> Result<(Answer, u64)> {
-    Ok(call.caller.kv_call(&kv::Call::Change(change)).await?)
+pub(crate) async fn change(request: &mut Request, change: Change) -> Result<(Answer, u64)> {
+    Ok(request.caller.kv_call(&kv::Call::Change(change)).await?)
 }
 
 /// Executes the transaction of a request of `len` bytes.
-async fn write(call: &mut Call, txn: Txn, len: usize) -> Result<(Answer, u64)> {
-    if len > call.origin.shared.request_bytes_max {
+async fn write(request: &mut Request, txn: Txn, len: usize) -> Result<(Answer, u64)> {
+    if len > request.origin.shared.request_bytes_max {
         return Err(Status::TOO_LARGE);
     }
-    change(call, Change::Txn(txn)).await
+    change(request, Change::Txn(txn)).await
 }
 
-async fn write_one(call: &mut Call, step: Step, len: usize) -> Result<Option<Response>> {
-    let (answer, revision) = write(call, Txn::of(step), len).await?;
-    Ok(only(call, answer, revision))
+async fn write_one(request: &mut Request, step: Step, len: usize) -> Result<Option<Response>> {
+    let (answer, revision) = write(request, Txn::of(step), len).await?;
+    Ok(only(request, answer, revision))
 }
 
 /// The response to the one step of a transaction.
-fn only(call: &Call, answer: Answer, revision: u64) -> Option<Response> {
+fn only(request: &Request, answer: Answer, revision: u64) -> Option<Response> {
     let Answer::Txn { mut answers, .. } = answer else { return None };
-    response(answers.pop()?, call.header(revision))
+    response(answers.pop()?, request.header(revision))
 }
 
 fn response(answer: Answer, header: Option<ResponseHeader>) -> Option<Response> {

@@ -7,51 +7,58 @@ use vaylix_etcd_proto::etcdserverpb::{
     LeaseTimeToLiveResponse,
 };
 
-use crate::call::Call;
 use crate::incoming::Incoming;
 use crate::kv::{change, unexpected};
 use crate::limits::TTL_SECONDS_MAX;
 use crate::outgoing::Outgoing;
+use crate::request::Request;
 use crate::status::{Result, Status};
 
-pub(crate) async fn grant(call: &mut Call, request: LeaseGrantRequest) -> Result<LeaseGrantResponse> {
-    if request.ttl > TTL_SECONDS_MAX {
+pub(crate) async fn grant(request: &mut Request, message: LeaseGrantRequest) -> Result<LeaseGrantResponse> {
+    if message.ttl > TTL_SECONDS_MAX {
         return Err(Status::TTL_TOO_LARGE);
     }
     let grant = Change::Grant {
-        id: request.id.cast_unsigned(),
-        ttl_ms: u64::try_from(request.ttl).unwrap_or(0) * 1000,
+        id: message.id.cast_unsigned(),
+        ttl_ms: u64::try_from(message.ttl).unwrap_or(0) * 1000,
     };
-    let (Answer::Lease { id, ttl_ms, .. }, revision) = change(call, grant).await? else {
+    let (Answer::Lease { id, ttl_ms, .. }, revision) = change(request, grant).await? else {
         return Err(unexpected());
     };
     Ok(LeaseGrantResponse {
-        header: call.header(revision),
+        header: request.header(revision),
         id: id.cast_signed(),
         ttl: seconds(ttl_ms),
         error: String::new(),
     })
 }
 
-pub(crate) async fn revoke(call: &mut Call, request: LeaseRevokeRequest) -> Result<LeaseRevokeResponse> {
+pub(crate) async fn revoke(
+    request: &mut Request,
+    message: LeaseRevokeRequest,
+) -> Result<LeaseRevokeResponse> {
     let (_, revision) =
-        change(call, Change::Revoke { id: request.id.cast_unsigned(), of_any_user: false }).await?;
-    Ok(LeaseRevokeResponse { header: call.header(revision) })
+        change(request, Change::Revoke { id: message.id.cast_unsigned(), of_any_user: false }).await?;
+    Ok(LeaseRevokeResponse { header: request.header(revision) })
 }
 
-pub(crate) async fn keep_alive(mut call: Call, mut incoming: Incoming, outgoing: &Outgoing) -> Result<()> {
+pub(crate) async fn keep_alive(
+    mut request: Request,
+    mut incoming: Incoming,
+    outgoing: &Outgoing,
+) -> Result<()> {
     loop {
-        let request = tokio::select! {
-            request = incoming.next() => request?,
-            () = call.origin.shared.stopping() => return Err(Status::STOPPED),
+        let message = tokio::select! {
+            message = incoming.next() => message?,
+            () = request.origin.shared.stopping() => return Err(Status::STOPPED),
         };
-        let Some(LeaseKeepAliveRequest { id }) = request else { return Ok(()) };
-        call.origin.check_rate()?;
-        call.caller.check_login()?;
-        let (header, ttl) = match call.caller.kv_call(&kv::Call::Renew(id.cast_unsigned())).await {
-            Ok((Answer::Lease { ttl_ms, .. }, revision)) => (call.header(revision), seconds(ttl_ms)),
+        let Some(LeaseKeepAliveRequest { id }) = message else { return Ok(()) };
+        request.origin.check_rate()?;
+        request.caller.check_login()?;
+        let (header, ttl) = match request.caller.kv_call(&kv::Call::Renew(id.cast_unsigned())).await {
+            Ok((Answer::Lease { ttl_ms, .. }, revision)) => (request.header(revision), seconds(ttl_ms)),
             Ok(_) => return Err(unexpected()),
-            Err(kv::Error::Refused(Refusal::LeaseNotFound)) => (call.present_header(), 0),
+            Err(kv::Error::Refused(Refusal::LeaseNotFound)) => (request.present_header(), 0),
             Err(error) => return Err(error.into()),
         };
         outgoing.send(&LeaseKeepAliveResponse { header, id, ttl }).await?;
@@ -59,30 +66,33 @@ pub(crate) async fn keep_alive(mut call: Call, mut incoming: Incoming, outgoing:
 }
 
 pub(crate) async fn time_to_live(
-    call: &mut Call,
-    request: LeaseTimeToLiveRequest,
+    request: &mut Request,
+    message: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse> {
-    let LeaseTimeToLiveRequest { id, keys: with_keys } = request;
-    match call.caller.kv_call(&kv::Call::TimeToLive { lease: id.cast_unsigned(), with_keys }).await {
+    let LeaseTimeToLiveRequest { id, keys: with_keys } = message;
+    match request.caller.kv_call(&kv::Call::TimeToLive { lease: id.cast_unsigned(), with_keys }).await {
         Ok((Answer::Lease { ttl_ms, left_ms, keys, .. }, revision)) => Ok(LeaseTimeToLiveResponse {
-            header: call.header(revision),
+            header: request.header(revision),
             id,
             ttl: seconds(left_ms),
             granted_ttl: seconds(ttl_ms),
             keys,
         }),
         Ok(_) => Err(unexpected()),
-        Err(kv::Error::Refused(Refusal::LeaseNotFound)) => {
-            Ok(LeaseTimeToLiveResponse { header: call.present_header(), id, ttl: -1, ..Default::default() })
-        }
+        Err(kv::Error::Refused(Refusal::LeaseNotFound)) => Ok(LeaseTimeToLiveResponse {
+            header: request.present_header(),
+            id,
+            ttl: -1,
+            ..Default::default()
+        }),
         Err(error) => Err(error.into()),
     }
 }
 
-pub(crate) async fn leases(call: &mut Call, _: LeaseLeasesRequest) -> Result<LeaseLeasesResponse> {
-    let (ids, revision) = call.caller.kv_leases().await?;
+pub(crate) async fn leases(request: &mut Request, _: LeaseLeasesRequest) -> Result<LeaseLeasesResponse> {
+    let (ids, revision) = request.caller.kv_leases().await?;
     let leases = ids.into_iter().map(|id| LeaseStatus { id: id.cast_signed() }).collect();
-    Ok(LeaseLeasesResponse { header: call.header(revision), leases })
+    Ok(LeaseLeasesResponse { header: request.header(revision), leases })
 }
 
 fn seconds(millis: u64) -> i64 {

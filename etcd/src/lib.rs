@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `listener` | the service of a listener of `vaylix_http`, and what its requests share |
 //! | `routes` | the table of methods, by their paths in gRPC and in JSON |
-//! | `call` | one request: its login, and the headers of its responses |
+//! | `request` | one request: its login, and the headers of its responses |
 //! | `incoming`, `outgoing` | messages on the wire, in both forms |
 //! | `room` | the memory of large messages |
 //! | `status` | etcd's errors |
@@ -15,7 +15,6 @@
 //! | `kv`, `watch`, `lease`, `cluster`, `concurrency` | the services |
 //! | `limits` | every limit |
 
-mod call;
 mod checks;
 mod cluster;
 mod concurrency;
@@ -25,6 +24,7 @@ mod lease;
 mod limits;
 mod listener;
 mod outgoing;
+mod request;
 mod room;
 mod routes;
 mod status;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use http::header::ORIGIN;
-use http::{Method as Verb, Request, Response};
+use http::{Method as Verb, Response};
 use tracing::Span;
 use tracing::field::Empty;
 use vaylix_access::BoxFuture;
@@ -12,11 +12,11 @@ use vaylix_http::Permit;
 use vaylix_http::grpc::is_grpc;
 use vaylix_telemetry::Trace;
 
-use crate::call::{Call, Origin};
 use crate::incoming::Incoming;
 use crate::limits::{MESSAGE_SLACK_BYTES, SMALL_MESSAGE_BYTES_MAX};
 use crate::listener::{Connection, Shared};
 use crate::outgoing::Form;
+use crate::request::{Origin, Request};
 use crate::status::{Code, Result, Status};
 use crate::{cluster, concurrency, kv, lease, watch};
 
@@ -26,7 +26,7 @@ struct Method {
     /// Its paths in JSON, after `/v3/`.
     json: &'static [&'static str],
     kind: Kind,
-    run: fn(Call, Incoming, Form) -> BoxFuture<'static, Result<Response<Body>>>,
+    run: fn(Request, Incoming, Form) -> BoxFuture<'static, Result<Response<Body>>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -46,19 +46,19 @@ macro_rules! methods {
         const METHODS: &[Method] = &[$(Method { grpc: $grpc, json: &$json, kind: Kind::$kind, run: methods!(@$kind $handler) },)+];
     };
     (@Stream $handler:path) => {
-        |call, incoming, form| {
-            let (response, outgoing) = form.stream(call.room());
-            tokio::spawn(async move { outgoing.run($handler(call, incoming, &outgoing)).await });
+        |request, incoming, form| {
+            let (response, outgoing) = form.stream(request.room());
+            tokio::spawn(async move { outgoing.run($handler(request, incoming, &outgoing)).await });
             Box::pin(std::future::ready(Ok(response)))
         }
     };
     (@$unary:ident $handler:path) => {
-        |mut call, mut incoming, form| {
+        |mut request, mut incoming, form| {
             Box::pin(async move {
-                let request = incoming.only().await?;
-                let response = $handler(&mut call, request).await?;
+                let message = incoming.only().await?;
+                let response = $handler(&mut request, message).await?;
                 drop(incoming);
-                Ok(form.answer(form.encode(&call.room(), &response, false).await?))
+                Ok(form.answer(form.encode(&request.room(), &response, false).await?))
             })
         }
     };
@@ -119,7 +119,7 @@ const REFUSED: &[(&str, &str, &str)] = &[
 pub(crate) async fn handle(
     shared: Arc<Shared>,
     connection: Arc<Connection>,
-    request: Request<Body>,
+    request: http::Request<Body>,
 ) -> (Response<Body>, Option<Permit>) {
     let form = if is_grpc(request.headers()) { Form::Grpc } else { Form::Json };
     match (request.method(), request.uri().path()) {
@@ -139,7 +139,7 @@ pub(crate) async fn handle(
 async fn serve(
     origin: &Origin,
     method: Result<&Method>,
-    request: Request<Body>,
+    request: http::Request<Body>,
     form: Form,
 ) -> Result<(Response<Body>, Option<Permit>)> {
     let (shared, (head, body)) = (&origin.shared, request.into_parts());
@@ -149,16 +149,16 @@ async fn serve(
         if method.kind == Kind::Open {
             return Ok((method, origin.anonymous(), None));
         }
-        let call = match origin.identify(&head.headers).await {
+        let request = match origin.identify(&head.headers).await {
             Err(status) if status == Status::NO_USER && method.kind == Kind::Public => {
                 return Ok((method, origin.anonymous(), None));
             }
-            call => call?,
+            request => request?,
         };
-        let user = call.caller.client().identity().ok_or(Status::NO_USER)?.user().clone();
-        Ok((method, call, Some(shared.calls.acquire(user).map_err(|_| Status::TOO_MANY_REQUESTS)?)))
+        let user = request.caller.client().identity().ok_or(Status::NO_USER)?.user().clone();
+        Ok((method, request, Some(shared.calls.acquire(user).map_err(|_| Status::TOO_MANY_REQUESTS)?)))
     };
-    let (method, call, permit) = match admitted.await {
+    let (method, request, permit) = match admitted.await {
         Ok(admitted) => admitted,
         Err(status) => {
             if form == Form::Json {
@@ -176,7 +176,7 @@ async fn serve(
     } else {
         SMALL_MESSAGE_BYTES_MAX
     };
-    let mut incoming = Incoming::new(call.room(), body, form, bytes_max);
+    let mut incoming = Incoming::new(request.room(), body, form, bytes_max);
     if permit.is_none() {
         shared
             .anonymous_bodies
@@ -184,10 +184,10 @@ async fn serve(
             .await
             .ok_or(Status::TOO_MANY_REQUESTS)??;
     }
-    Ok(((method.run)(call, incoming, form).await?, permit))
+    Ok(((method.run)(request, incoming, form).await?, permit))
 }
 
-fn find(request: &Request<Body>, form: Form) -> Result<&'static Method> {
+fn find(request: &http::Request<Body>, form: Form) -> Result<&'static Method> {
     // Calls in JSON need no content type, so any page could make a browser send them.
     if request.headers().contains_key(ORIGIN) {
         return Err(Status::own(Code::PermissionDenied, "etcd's API takes no requests of browsers"));
@@ -222,7 +222,7 @@ fn find(request: &Request<Body>, form: Form) -> Result<&'static Method> {
 }
 
 /// The span of a request, if requests are traced.
-fn request_span(request: &Request<Body>, method: &'static str) -> Span {
+fn request_span(request: &http::Request<Body>, method: &'static str) -> Span {
     let span = tracing::info_span!(
         target: vaylix_telemetry::REQUEST, parent: None, "request", otel.kind = "server", surface = "etcd",
         http.route = method, error.r#type = Empty, otel.status_code = Empty

@@ -14,11 +14,11 @@ use vaylix_etcd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchRes
 use vaylix_etcd_proto::mvccpb::Event;
 use vaylix_etcd_proto::mvccpb::event::EventType;
 
-use crate::call::{Call, Origin};
 use crate::incoming::Incoming;
 use crate::kv::key_value;
 use crate::limits::{NOTIFY_EVERY, PROGRESS_POLL, VALUE_BYTES_DEFAULT};
 use crate::outgoing::Outgoing;
+use crate::request::{Origin, Request};
 use crate::status::{Code, Result, Status};
 
 /// The id in a response that is about no single watch.
@@ -31,7 +31,7 @@ const ANY_ID: i64 = 0;
 const FRAGMENT_BYTES: usize = VALUE_BYTES_DEFAULT;
 
 pub(crate) async fn watch(
-    Call { origin, caller, .. }: Call,
+    Request { origin, caller, .. }: Request,
     mut incoming: Incoming,
     outgoing: &Outgoing,
 ) -> Result<()> {

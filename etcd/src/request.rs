@@ -16,7 +16,7 @@ use crate::room::Room;
 use crate::status::{Result, Status};
 
 /// A request whose client has logged in, or needs no login.
-pub(crate) struct Call {
+pub(crate) struct Request {
     pub(crate) origin: Origin,
     pub(crate) caller: Caller,
     /// Held from a read of many keys to the end of the call.
@@ -53,14 +53,14 @@ impl Origin {
         if self.connection.client.count_request() { Ok(()) } else { Err(Status::TOO_MANY_REQUESTS) }
     }
 
-    /// The call of a client that has no login yet.
-    pub(crate) fn anonymous(&self) -> Call {
+    /// The request of a client that has no login yet.
+    pub(crate) fn anonymous(&self) -> Request {
         let ClientConnection { id, peer, .. } = self.connection.client;
-        self.call(self.shared.gateway.new_client(id, peer), None)
+        self.request(self.shared.gateway.new_client(id, peer), None)
     }
 
-    /// The call of the user that the token names, or else the certificate.
-    pub(crate) async fn identify(&self, headers: &HeaderMap) -> Result<Call> {
+    /// The request of the user that the token names, or else the certificate.
+    pub(crate) async fn identify(&self, headers: &HeaderMap) -> Result<Request> {
         let Shared { gateway, settings, .. } = &*self.shared;
         let ClientConnection { id, peer, .. } = self.connection.client;
         if !gateway.requires_login() {
@@ -72,25 +72,25 @@ impl Origin {
             let token = token.to_str().map_err(|_| Status::INVALID_TOKEN)?;
             let token = bearer_token(token).unwrap_or(token);
             return Ok(
-                self.call(gateway.client_from_signed((id, peer), &settings.token_key, token).await?, None)
+                self.request(gateway.client_from_signed((id, peer), &settings.token_key, token).await?, None)
             );
         }
         let certificate = self.connection.certificate.as_ref().ok_or(Status::NO_USER)?;
-        let request = self.connection.next_request_id();
-        let log_in = |user, is_new| gateway.client_from_certificate(id, peer, request, user, is_new);
+        let request_id = self.connection.next_request_id();
+        let log_in = |user, is_new| gateway.client_from_certificate(id, peer, request_id, user, is_new);
         let client = certificate.log_in(log_in).await?.ok_or(Status::NO_USER)?;
-        Ok(self.call(client, Some(Arc::clone(certificate))))
+        Ok(self.request(client, Some(Arc::clone(certificate))))
     }
 
-    fn call(&self, client: ClientContext, certificate: Option<Arc<ClientCertificate>>) -> Call {
+    fn request(&self, client: ClientContext, certificate: Option<Arc<ClientCertificate>>) -> Request {
         let caller = Caller::new(self.shared.gateway.clone(), client, self.connection.next_request_id());
         let check_login = move |_: &Gateway| certificate.as_deref().map_or(Ok(()), ClientCertificate::check);
         let caller = caller.within(self.span.clone(), Box::new(check_login));
-        Call { origin: self.clone(), caller, long_read: None }
+        Request { origin: self.clone(), caller, long_read: None }
     }
 }
 
-impl Call {
+impl Request {
     pub(crate) fn room(&self) -> Room {
         let user =
             self.caller.client().identity().map(|identity| identity.user().clone()).unwrap_or_default();
@@ -114,8 +114,8 @@ impl Call {
         self.header(self.origin.shared.gateway.revision())
     }
 
-    /// Another call of the same login, for work beside this one.
+    /// Another request of the same login, for work beside this one.
     pub(crate) fn sibling(&self) -> Self {
-        self.origin.call(self.origin.shared.gateway.same_client(self.caller.client()), None)
+        self.origin.request(self.origin.shared.gateway.same_client(self.caller.client()), None)
     }
 }
