@@ -4,25 +4,26 @@
 //! tried only as long as no change has been requested.
 
 use std::collections::VecDeque;
+use std::marker::PhantomData;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use prost::Message as _;
+use prost::Message;
+use prost::bytes::Bytes;
 use rustls::ClientConfig;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status, Streaming};
-use tonic_prost::ProstCodec;
 use vaylix_admin_proto::health::HealthCheckRequest;
 use vaylix_admin_proto::health::health_check_response::ServingStatus;
 use vaylix_admin_proto::health::health_client::HealthClient;
 use vaylix_admin_proto::v1::{LoginRequest, LogoutRequest, PageRequest};
-use vaylix_admin_proto::{ServerStreaming, Unary};
+use vaylix_admin_proto::{EncodedMessages, ServerStreaming, Unary};
 use vaylix_proto::Code as Stable;
 use vaylix_tls::ClientFiles;
 
@@ -100,14 +101,16 @@ impl ConnectedNode {
 
 /// A stream of responses, and the node that sends it.
 pub(crate) struct Responses<T> {
-    stream: Streaming<T>,
+    stream: Streaming<Bytes>,
+    message: PhantomData<T>,
     pub(crate) node: ConnectedNode,
 }
 
-impl<T> Responses<T> {
+impl<T: Message + Default> Responses<T> {
     /// The next one; none if the server ended the stream.
     pub(crate) async fn next(&mut self) -> Result<Option<T>, Error> {
-        self.stream.message().await.map_err(|status| self.node.interpret_error(&status, Effect::Read))
+        let message = self.stream.message().await.and_then(|message| message.map(decode).transpose());
+        message.map_err(|status| self.node.interpret_error(&status, Effect::Read))
     }
 }
 
@@ -197,11 +200,18 @@ impl Client {
 
     /// Sends a request and returns the response.
     pub(crate) async fn call<M: Unary>(&mut self, kind: Kind, message: M) -> Result<M::Response, Error> {
-        let path = PathAndQuery::from_static(M::PATH);
-        self.send(kind, message, async |mut grpc, request| {
-            grpc.unary(request, path.clone(), ProstCodec::default()).await
-        })
-        .await
+        let response = self.call_encoded(kind, M::PATH, message.encode_to_vec().into()).await?;
+        let node = self.node.as_ref().expect("the node that has answered is kept");
+        decode(response).map_err(|status| node.interpret_error(&status, kind.effect))
+    }
+
+    /// It is not generic, so that it is compiled once and not for each message.
+    async fn call_encoded(&mut self, kind: Kind, path: &'static str, message: Bytes) -> Result<Bytes, Error> {
+        let response = self.send(kind, message, async |mut grpc, request| {
+            grpc.unary(request, PathAndQuery::from_static(path), EncodedMessages).await
+        });
+        // Otherwise its large state would be part of the future of every command.
+        Box::pin(response).await
     }
 
     /// The same for a request that may be large. It then has a token of its own.
@@ -229,11 +239,15 @@ impl Client {
         &mut self,
         message: M,
     ) -> Result<Responses<M::Response>, Error> {
-        let path = PathAndQuery::from_static(M::PATH);
+        let stream = self.open_encoded(M::PATH, message.encode_to_vec().into()).await?;
+        Ok(Responses { stream, message: PhantomData, node: self.connected_node().await? })
+    }
+
+    async fn open_encoded(&mut self, path: &'static str, message: Bytes) -> Result<Streaming<Bytes>, Error> {
         let stream = self.send(Kind::READ, message, async |mut grpc, request| {
-            grpc.server_streaming(request, path.clone(), ProstCodec::default()).await
+            grpc.server_streaming(request, PathAndQuery::from_static(path), EncodedMessages).await
         });
-        Ok(Responses { stream: stream.await?, node: self.connected_node().await? })
+        Box::pin(stream).await
     }
 
     /// All pages of a list in one response. `request` makes the request for a page, and `next_token` is that of its
@@ -262,11 +276,11 @@ impl Client {
     /// If a node cannot be reached, the next one is tried; also if its response is lost, unless the request may have
     /// changed something. If a follower refuses an operation of the leader, the request is sent once more, to the
     /// leader it names.
-    async fn send<M: Clone, R>(
+    async fn send<R>(
         &mut self,
         kind: Kind,
-        message: M,
-        method: impl AsyncFn(Grpc<Channel>, Request<M>) -> Result<Response<R>, Status>,
+        message: Bytes,
+        method: impl AsyncFn(Grpc<Channel>, Request<Bytes>) -> Result<Response<R>, Status>,
     ) -> Result<R, Error> {
         let mut candidates: VecDeque<String> = match &self.node {
             Some(node) => VecDeque::from([node.address.clone()]),
@@ -409,6 +423,11 @@ impl Client {
             _ => Ok(()),
         }
     }
+}
+
+/// Decodes a response that has come through [`EncodedMessages`].
+pub(crate) fn decode<M: Message + Default>(response: Bytes) -> Result<M, Status> {
+    M::decode(response).map_err(|error| Status::internal(error.to_string()))
 }
 
 /// Waits for a long operation, and displays the waiting time.

@@ -7,11 +7,10 @@ use axum::Router;
 use axum::body::Body;
 use axum::middleware::Next;
 use axum::response::Response;
-use bytes::{Buf, BufMut, Bytes};
+use bytes::Bytes;
 use http::Request;
 use prost::Message;
 use tokio_stream::{Stream, StreamExt as _};
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::server::Grpc;
 use tonic::service::Routes;
 use tonic::{Request as GrpcRequest, Response as GrpcResponse, Status, Streaming};
@@ -21,7 +20,7 @@ use vaylix_admin_proto::health::health_server::HealthServer;
 use vaylix_admin_proto::v1::{
     DownloadBackupRequest, TailEventsRequest, VerifyStorageRequest, WatchRequest, WatchStatusRequest,
 };
-use vaylix_admin_proto::{DESCRIPTORS, Rpc};
+use vaylix_admin_proto::{DESCRIPTORS, EncodedMessages, Rpc};
 use vaylix_http::grpc::is_grpc;
 
 use super::operation::{EncodedRequest, Operation, from_protobuf};
@@ -134,42 +133,4 @@ fn method<Q, R, E: Into<Status>, F: Future<Output = Result<R, E>> + Send>(
 async fn upload(auth: RequestAuth, messages: Streaming<Bytes>) -> Result<Bytes, Status> {
     let messages = messages.map(|message| Ok(from_protobuf(message?)?));
     Ok(backup::upload(auth, Box::pin(messages)).await?.encode_to_vec().into())
-}
-
-/// The codec of messages that stay encoded.
-#[derive(Clone, Copy)]
-struct EncodedMessages;
-
-impl Codec for EncodedMessages {
-    type Encode = Bytes;
-    type Decode = Bytes;
-    type Encoder = Self;
-    type Decoder = Self;
-
-    fn encoder(&mut self) -> Self {
-        *self
-    }
-
-    fn decoder(&mut self) -> Self {
-        *self
-    }
-}
-
-impl Encoder for EncodedMessages {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn encode(&mut self, message: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        buffer.put(message);
-        Ok(())
-    }
-}
-
-impl Decoder for EncodedMessages {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
-    }
 }

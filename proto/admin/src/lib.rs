@@ -1,10 +1,14 @@
 //! The wire contract of the control plane: messages, services and the JSON form of messages.
 //!
-//! Everything is generated from `proto/vaylix/admin/v1/*.proto`, which contain the documentation, and from the health
-//! protocol of gRPC. This crate has no logic.
+//! They are generated from `proto/vaylix/admin/v1/*.proto`, which contain the documentation, and from the
+//! health protocol of gRPC.
 
 #![forbid(unsafe_code)]
 #![allow(missing_docs, unreachable_pub, clippy::all, reason = "generated; the .proto files are the source")]
+
+mod codec;
+
+pub use codec::EncodedMessages;
 
 /// Messages and services of Vaylix.
 pub mod v1 {

@@ -3,17 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use prost::bytes::Bytes;
 use rustls::ClientConfig;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
-use tonic_prost::ProstCodec;
+use vaylix_admin_proto::EncodedMessages;
 use vaylix_etcd_proto::etcdserverpb::*;
 
 use crate::connect::{ConnectionErrors, dial};
-use crate::connection::sensitive;
+use crate::connection::{decode, sensitive};
 use crate::error::Error;
 
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(60);
@@ -98,13 +99,18 @@ impl Etcd {
     }
 
     async fn send<M: Method>(&mut self, message: M) -> Result<M::Response, Status> {
+        decode(self.send_encoded(M::PATH, message.encode_to_vec().into()).await?)
+    }
+
+    /// It is not generic, so that it is compiled once and not for each message.
+    async fn send_encoded(&mut self, path: &'static str, message: Bytes) -> Result<Bytes, Status> {
         let mut request = Request::new(message);
         if let Some(token) = &self.token {
             request.metadata_mut().insert("token", token.clone());
         }
         let answer = async {
             self.grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
-            self.grpc.unary(request, PathAndQuery::from_static(M::PATH), ProstCodec::default()).await
+            self.grpc.unary(request, PathAndQuery::from_static(path), EncodedMessages).await
         };
         let late = |_| Status::deadline_exceeded("no answer within a minute");
         Ok(tokio::time::timeout(ANSWER_TIME_MAX, answer).await.map_err(late)??.into_inner())
