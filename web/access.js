@@ -5,10 +5,37 @@ import { newApplication } from "./application.js";
 import { fill, h } from "./dom.js";
 import { moment, relative, visible } from "./format.js";
 import { menu } from "./menu.js";
-import { badge, busy, button, confirm, empty, failed, field, formDialog, loading, markCurrent, pagedList, table, toast } from "./parts.js";
+import {
+  badge,
+  busy,
+  button,
+  confirm,
+  empty,
+  failed,
+  field,
+  formDialog,
+  loading,
+  markCurrent,
+  pagedList,
+  table,
+  toast,
+} from "./parts.js";
 import { may, session } from "./session.js";
 
-const PERMISSIONS = ["read", "write", "evaluate", "clear", "backup", "restore", "snapshot", "metrics", "inspect", "user_admin", "role_admin", "admin"];
+const PERMISSIONS = [
+  "read",
+  "write",
+  "evaluate",
+  "clear",
+  "backup",
+  "restore",
+  "snapshot",
+  "metrics",
+  "inspect",
+  "user_admin",
+  "role_admin",
+  "admin",
+];
 
 /** The server refuses every change of this role. */
 const BUILT_IN_ROLE = "admin";
@@ -23,14 +50,33 @@ const TABS = [
 
 /** Something granted, with a way to take it back. */
 function chip(text, label, onclick) {
-  return h("span", { class: "chip" }, text, h("button", { type: "button", class: "chip-x", "aria-label": label, onclick }, "✕"));
+  return h(
+    "span",
+    { class: "chip" },
+    text,
+    h("button", { type: "button", class: "chip-x", "aria-label": label, onclick }, "✕"),
+  );
 }
 
-const textInput = (attributes = {}) => h("input", { type: "text", autocomplete: "off", spellcheck: "false", autocapitalize: "none", required: true, ...attributes });
-const passwordInput = (attributes = {}) => h("input", { type: "password", autocomplete: "new-password", required: true, ...attributes });
+const textInput = (attributes = {}) =>
+  h("input", {
+    type: "text",
+    autocomplete: "off",
+    spellcheck: "false",
+    autocapitalize: "none",
+    required: true,
+    ...attributes,
+  });
+const passwordInput = (attributes = {}) =>
+  h("input", { type: "password", autocomplete: "new-password", required: true, ...attributes });
 /** Choices of which none is made beforehand. */
 const options = (names, onchange) =>
-  h("select", { required: true, autofocus: true, onchange }, h("option", { value: "" }, "Choose …"), names.map((name) => h("option", { value: name }, visible(name))));
+  h(
+    "select",
+    { required: true, autofocus: true, onchange },
+    h("option", { value: "" }, "Choose …"),
+    names.map((name) => h("option", { value: name }, visible(name))),
+  );
 
 /** Everything of a list, for choices; at most a thousand. */
 async function names(url, list) {
@@ -44,15 +90,26 @@ const page = (url, list) => async (token) => {
 };
 
 export function access(root, parameters) {
-  const links = TABS.map(([name, title]) => h("a", { href: `#/access?tab=${name}`, id: `tab-${name}` }, title));
+  const links = TABS.map(([name, title]) =>
+    h("a", { href: `#/access?tab=${name}`, id: `tab-${name}` }, title),
+  );
   const nav = h("nav", { class: "tabs", "aria-label": "Access" }, links);
   const body = h("div", {});
   const actions = h("div", { class: "actions" });
-  fill(root, h("div", { class: "page-head" }, h("h1", { id: "page-title", tabindex: "-1" }, "Access"), actions), nav, body);
+  fill(
+    root,
+    h("div", { class: "page-head" }, h("h1", { id: "page-title", tabindex: "-1" }, "Access"), actions),
+    nav,
+    body,
+  );
   let shown = null;
   let reload = () => {};
   function update(wanted) {
-    const tab = TABS.some(([name]) => name === wanted.get("tab")) ? wanted.get("tab") : may("user_admin") || !may("role_admin") ? "users" : "roles";
+    const tab = TABS.some(([name]) => name === wanted.get("tab"))
+      ? wanted.get("tab")
+      : may("user_admin") || !may("role_admin")
+        ? "users"
+        : "roles";
     markCurrent(links, `tab-${tab}`);
     if (shown !== tab || tab === "rights") {
       shown = tab;
@@ -74,14 +131,25 @@ function users(body, actions) {
     columns: [
       {
         title: "User",
-        cell: (user) => [h("strong", { class: "break" }, visible(user.name)), user.name === session.user && h("span", { class: "muted" }, " you")],
+        cell: (user) => [
+          h("strong", { class: "break" }, visible(user.name)),
+          user.name === session.user && h("span", { class: "muted" }, " you"),
+        ],
         text: (user) => user.name,
       },
-      { title: "Login", cell: (user) => (user.enabled ? (user.noPassword ? "token" : "password") : badge("disabled", "warn")), text: (user) => `${user.enabled} ${user.noPassword}` },
+      {
+        title: "Login",
+        cell: (user) => (user.enabled ? (user.noPassword ? "token" : "password") : badge("disabled", "warn")),
+        text: (user) => `${user.enabled} ${user.noPassword}`,
+      },
       {
         title: "Roles",
         cell: (user) => [
-          (user.roles ?? []).map((role) => chip(visible(role), `Remove the role ${visible(role)} from ${visible(user.name)}`, () => revoke(user, role))),
+          (user.roles ?? []).map((role) =>
+            chip(visible(role), `Remove the role ${visible(role)} from ${visible(user.name)}`, () =>
+              revoke(user, role),
+            ),
+          ),
           (user.roles ?? []).length === 0 && h("span", { class: "muted" }, "none"),
         ],
         text: (user) => JSON.stringify(user.roles ?? []),
@@ -100,11 +168,21 @@ function users(body, actions) {
       },
     ],
   });
-  const shown = pagedList({ what: "users", permission: "the permission user_admin on *", list, fetchPage: page("/v1/users", "users"), emptyNode: () => empty("No users") });
+  const shown = pagedList({
+    what: "users",
+    permission: "the permission user_admin on *",
+    list,
+    fetchPage: page("/v1/users", "users"),
+    emptyNode: () => empty("No users"),
+  });
   fill(
     actions,
     button("New user", create, { id: "user-new" }),
-    may("role_admin") && button("New application", () => newApplication(shown.reload), { kind: "primary", id: "application-new" }),
+    may("role_admin") &&
+      button("New application", () => newApplication(shown.reload), {
+        kind: "primary",
+        id: "application-new",
+      }),
   );
   fill(body, h("div", { class: "card flush" }, shown.node));
   const after = (text) => () => {
@@ -118,7 +196,12 @@ function users(body, actions) {
       label: "Create",
       inputs: [
         { name: "name", label: "Name", control: textInput({ id: "user-name", autofocus: true }) },
-        { name: "password", label: "Password", control: passwordInput({ id: "user-password" }), hint: "At least 12 characters with a letter and a digit" },
+        {
+          name: "password",
+          label: "Password",
+          control: passwordInput({ id: "user-password" }),
+          hint: "At least 12 characters with a letter and a digit",
+        },
       ],
       act: ({ name, password: secret }) => post("/v1/users", { name, password: secret }),
       done: after("User created. Give it a role next."),
@@ -130,7 +213,14 @@ function users(body, actions) {
       title: `Password of ${visible(user.name)}`,
       intro: "Open connections stay; end them under Sessions to force a new login. Tokens are revoked.",
       label: "Set the password",
-      inputs: [{ name: "password", label: "New password", control: passwordInput({ autofocus: true }), hint: "At least 12 characters with a letter and a digit" }],
+      inputs: [
+        {
+          name: "password",
+          label: "New password",
+          control: passwordInput({ autofocus: true }),
+          hint: "At least 12 characters with a letter and a digit",
+        },
+      ],
       act: ({ password: secret }) => put(path`/v1/users/${user.name}/password`, { password: secret }),
       done: after("The password is set"),
     });
@@ -147,7 +237,13 @@ function users(body, actions) {
     formDialog({
       title: `Grant a role to ${visible(user.name)}`,
       label: "Grant",
-      inputs: [{ name: "role", label: "Role", control: free.length > 0 ? options(free) : textInput({ autofocus: true }) }],
+      inputs: [
+        {
+          name: "role",
+          label: "Role",
+          control: free.length > 0 ? options(free) : textInput({ autofocus: true }),
+        },
+      ],
       act: ({ role }) => put(path`/v1/users/${user.name}/roles/${role}`),
       done: after("Granted"),
     });
@@ -156,7 +252,14 @@ function users(body, actions) {
   function revoke(user, role) {
     confirm({
       title: "Remove the role?",
-      text: h("p", {}, h("strong", {}, visible(user.name)), " loses ", h("strong", {}, visible(role)), ", on open connections too."),
+      text: h(
+        "p",
+        {},
+        h("strong", {}, visible(user.name)),
+        " loses ",
+        h("strong", {}, visible(role)),
+        ", on open connections too.",
+      ),
       label: "Remove role",
       act: () => remove(path`/v1/users/${user.name}/roles/${role}`),
       done: after("Role removed"),
@@ -166,7 +269,12 @@ function users(body, actions) {
   function drop(user) {
     confirm({
       title: "Delete this user?",
-      text: h("p", {}, h("strong", { class: "break" }, visible(user.name)), " can no longer log in, and its sessions end."),
+      text: h(
+        "p",
+        {},
+        h("strong", { class: "break" }, visible(user.name)),
+        " can no longer log in, and its sessions end.",
+      ),
       label: "Delete",
       act: () => remove(path`/v1/users/${user.name}`),
       done: after("Deleted"),
@@ -179,18 +287,34 @@ function users(body, actions) {
 
 // ---- Roles
 
-const grantText = (grant) => [grant.permission, h("span", { class: "muted" }, " on "), h("span", { class: "mono" }, visible(grant.pattern))];
+const grantText = (grant) => [
+  grant.permission,
+  h("span", { class: "muted" }, " on "),
+  h("span", { class: "mono" }, visible(grant.pattern)),
+];
 
 function roles(body, actions) {
   const list = table({
     caption: "Roles",
     key: (role) => role.name,
     columns: [
-      { title: "Role", cell: (role) => h("strong", { class: "break" }, visible(role.name)), text: (role) => role.name },
+      {
+        title: "Role",
+        cell: (role) => h("strong", { class: "break" }, visible(role.name)),
+        text: (role) => role.name,
+      },
       {
         title: "Grants",
         cell: (role) => [
-          role.name === BUILT_IN_ROLE ? h("span", { class: "muted" }, "Every permission; this role is built in") : (role.grants ?? []).map((grant) => chip(grantText(grant), `Remove ${grant.permission} on ${visible(grant.pattern)} from ${visible(role.name)}`, () => revoke(role, grant))),
+          role.name === BUILT_IN_ROLE
+            ? h("span", { class: "muted" }, "Every permission; this role is built in")
+            : (role.grants ?? []).map((grant) =>
+                chip(
+                  grantText(grant),
+                  `Remove ${grant.permission} on ${visible(grant.pattern)} from ${visible(role.name)}`,
+                  () => revoke(role, grant),
+                ),
+              ),
           (role.grants ?? []).length === 0 && h("span", { class: "muted" }, "none"),
         ],
         text: (role) => JSON.stringify(role.grants ?? []),
@@ -199,12 +323,22 @@ function roles(body, actions) {
         title: "Actions",
         kind: "actions",
         cell: (role) =>
-          role.name !== BUILT_IN_ROLE && menu(`Actions for ${visible(role.name)}`, () => [["Grant a permission", () => grant(role)], ["Delete", () => drop(role)]]),
+          role.name !== BUILT_IN_ROLE &&
+          menu(`Actions for ${visible(role.name)}`, () => [
+            ["Grant a permission", () => grant(role)],
+            ["Delete", () => drop(role)],
+          ]),
         text: (role) => role.name,
       },
     ],
   });
-  const shown = pagedList({ what: "roles", permission: "the permission role_admin on *", list, fetchPage: page("/v1/roles", "roles"), emptyNode: () => empty("No roles") });
+  const shown = pagedList({
+    what: "roles",
+    permission: "the permission role_admin on *",
+    list,
+    fetchPage: page("/v1/roles", "roles"),
+    emptyNode: () => empty("No roles"),
+  });
   fill(actions, button("New role", create, { kind: "primary", id: "role-new" }));
   fill(body, h("div", { class: "card flush" }, shown.node));
   const after = (text) => () => {
@@ -235,9 +369,15 @@ function roles(body, actions) {
       label: "Grant",
       inputs: [
         { name: "permission", label: "Permission", control: options(PERMISSIONS, chosen) },
-        { name: "pattern", label: "Keys", control: keys, hint: "* is any run of characters, ? is one; * alone is every key. Only read, write and evaluate can be limited to some keys" },
+        {
+          name: "pattern",
+          label: "Keys",
+          control: keys,
+          hint: "* is any run of characters, ? is one; * alone is every key. Only read, write and evaluate can be limited to some keys",
+        },
       ],
-      act: ({ permission, pattern }) => post(path`/v1/roles/${role.name}/grants`, { grant: { permission, pattern } }),
+      act: ({ permission, pattern }) =>
+        post(path`/v1/roles/${role.name}/grants`, { grant: { permission, pattern } }),
       done: after("Granted"),
     });
   }
@@ -245,7 +385,15 @@ function roles(body, actions) {
   function revoke(role, granted) {
     confirm({
       title: "Remove the permission?",
-      text: h("p", {}, "Users with the role ", h("strong", {}, visible(role.name)), " lose ", grantText(granted), ", unless another role grants it."),
+      text: h(
+        "p",
+        {},
+        "Users with the role ",
+        h("strong", {}, visible(role.name)),
+        " lose ",
+        grantText(granted),
+        ", unless another role grants it.",
+      ),
       label: "Remove permission",
       act: () => post(path`/v1/roles/${role.name}/grants/revoke`, { grant: granted }),
       done: after("Permission removed"),
@@ -273,10 +421,18 @@ function sessions(body) {
     caption: "Sessions",
     key: (one) => one.id,
     columns: [
-      { title: "User", cell: (one) => (one.user ? visible(one.user) : h("span", { class: "muted" }, "not logged in")), text: (one) => one.user ?? "" },
+      {
+        title: "User",
+        cell: (one) => (one.user ? visible(one.user) : h("span", { class: "muted" }, "not logged in")),
+        text: (one) => one.user ?? "",
+      },
       { title: "Kind", cell: (one) => (one.id.startsWith("token-") ? "token" : "connection") },
       { title: "From", kind: "mono", cell: (one) => visible(one.peer ?? "–") },
-      { title: "Since", cell: (one) => h("time", { title: moment(one.sinceMs) }, relative(one.sinceMs)), text: (one) => relative(one.sinceMs) },
+      {
+        title: "Since",
+        cell: (one) => h("time", { title: moment(one.sinceMs) }, relative(one.sinceMs)),
+        text: (one) => relative(one.sinceMs),
+      },
       { title: "Ends", cell: (one) => (Number(one.endsAtMs ?? 0) === 0 ? "–" : relative(one.endsAtMs)) },
       { title: "Watches", kind: "number", cell: (one) => one.watches ?? "0" },
       {
@@ -284,16 +440,39 @@ function sessions(body) {
         kind: "actions",
         cell: (one) =>
           menu(`Actions for session ${one.id}`, () => [
-            ["End", () => end({ id: one.id }, `the session of ${visible(one.user || "an unauthenticated client")}`)],
-            one.user && ["End all sessions", () => end({ user: one.user }, `all sessions of ${visible(one.user)}`)],
+            [
+              "End",
+              () => end({ id: one.id }, `the session of ${visible(one.user || "an unauthenticated client")}`),
+            ],
+            one.user && [
+              "End all sessions",
+              () => end({ user: one.user }, `all sessions of ${visible(one.user)}`),
+            ],
           ]),
         text: (one) => `${one.id} ${one.user}`,
       },
     ],
   });
-  const shown = pagedList({ what: "sessions", permission: "the permission user_admin on *", list, fetchPage: page("/v1/sessions", "sessions"), emptyNode: () => empty("No sessions on this node") });
-  const timer = setInterval(() => (shown.node.isConnected ? shown.refresh() : clearInterval(timer)), SESSIONS_EVERY_MS);
-  fill(body, h("p", { class: "lead" }, "Data plane connections and tokens of this node. Clients that know the password can log in again: change it first."), h("div", { class: "card flush" }, shown.node));
+  const shown = pagedList({
+    what: "sessions",
+    permission: "the permission user_admin on *",
+    list,
+    fetchPage: page("/v1/sessions", "sessions"),
+    emptyNode: () => empty("No sessions on this node"),
+  });
+  const timer = setInterval(
+    () => (shown.node.isConnected ? shown.refresh() : clearInterval(timer)),
+    SESSIONS_EVERY_MS,
+  );
+  fill(
+    body,
+    h(
+      "p",
+      { class: "lead" },
+      "Data plane connections and tokens of this node. Clients that know the password can log in again: change it first.",
+    ),
+    h("div", { class: "card flush" }, shown.node),
+  );
 
   function end(which, what) {
     confirm({
@@ -315,13 +494,29 @@ function sessions(body) {
 // ---- Rights
 
 function rights(body, _actions, wanted) {
-  const user = textInput({ id: "rights-user", value: wanted.get("user") ?? session.user ?? "", list: "rights-users" });
-  const permission = h("select", { id: "rights-permission" }, PERMISSIONS.map((name) => h("option", { value: name }, name)));
+  const user = textInput({
+    id: "rights-user",
+    value: wanted.get("user") ?? session.user ?? "",
+    list: "rights-users",
+  });
+  const permission = h(
+    "select",
+    { id: "rights-permission" },
+    PERMISSIONS.map((name) => h("option", { value: name }, name)),
+  );
   const key = textInput({ id: "rights-key", required: false, placeholder: "app:flag" });
   const known = h("datalist", { id: "rights-users" });
   const ask = h("button", { type: "submit", class: "button primary", id: "rights-ask" }, "Show");
   const answer = h("div", { class: "stack" });
-  const form = h("form", { class: "toolbar", onsubmit: submit }, field("User", user), field("Permission", permission), field("Key", key, "Empty: list the permissions only"), ask, known);
+  const form = h(
+    "form",
+    { class: "toolbar", onsubmit: submit },
+    field("User", user),
+    field("Permission", permission),
+    field("Key", key, "Empty: list the permissions only"),
+    ask,
+    known,
+  );
   fill(body, h("div", { class: "card" }, form, answer));
   let turn = 0;
 
@@ -336,14 +531,20 @@ function rights(body, _actions, wanted) {
     const own = turn;
     fill(answer, loading("Asking"));
     try {
-      const found = await get(query(path`/v1/users/${name}/rights`, on === "" ? {} : { permission: asked, key: on }));
+      const found = await get(
+        query(path`/v1/users/${name}/rights`, on === "" ? {} : { permission: asked, key: on }),
+      );
       if (own !== turn) return;
       const held = found.rights ?? [];
       const list = table({
         caption: `Rights of ${visible(name)}`,
         key: (right) => `${right.permission} ${right.pattern}`,
         columns: [
-          { title: "Permission", cell: (right) => h("strong", {}, right.permission), text: (right) => right.permission },
+          {
+            title: "Permission",
+            cell: (right) => h("strong", {}, right.permission),
+            text: (right) => right.permission,
+          },
           { title: "On keys", kind: "mono", cell: (right) => visible(right.pattern) },
           { title: "By role", cell: (right) => (right.roles ?? []).map(visible).join(", ") },
         ],
@@ -359,15 +560,22 @@ function rights(body, _actions, wanted) {
             h("span", { class: "mono" }, visible(on)),
           ),
         held.length > 0 ? list.node : empty(`${visible(name)} has no permissions`, "Grant it a role."),
-        held.some((right) => right.permission === "admin" && right.pattern === "*") && h("p", { class: "hint" }, "admin on * includes every permission on every key."),
+        held.some((right) => right.permission === "admin" && right.pattern === "*") &&
+          h("p", { class: "hint" }, "admin on * includes every permission on every key."),
       );
     } catch (refusal) {
-      if (own === turn) fill(answer, failed(refusal, "the permission user_admin on *", "what others may do", show));
+      if (own === turn)
+        fill(answer, failed(refusal, "the permission user_admin on *", "what others may do", show));
     }
   }
 
   names("/v1/users", "users")
-    .then((found) => fill(known, found.map((name) => h("option", { value: name }))))
+    .then((found) =>
+      fill(
+        known,
+        found.map((name) => h("option", { value: name })),
+      ),
+    )
     .catch(() => {
       // Only the suggestions are missing.
     });

@@ -3,10 +3,14 @@
 const BY_CODE = {
   "ENG-002": "Check the disk of the node: it may be full or failing. Nothing was changed.",
   "ENG-004": "The document is not a backup of Vaylix, or it was altered. Nothing was changed.",
-  "SRV-004": "Check the disk and the log of the node. If the audit log cannot be written, administration is blocked until it can.",
-  "SRV-005": "The node is starting or stopping, or has no leader. Try again in a moment, or use another node.",
-  "SRV-007": "Log in again. A session ends when its node restarts, when it is idle for too long, and when the password changes.",
-  "SRV-008": "Check the name and the password. Repeated failures lock the user out from this address for some time.",
+  "SRV-004":
+    "Check the disk and the log of the node. If the audit log cannot be written, administration is blocked until it can.",
+  "SRV-005":
+    "The node is starting or stopping, or has no leader. Try again in a moment, or use another node.",
+  "SRV-007":
+    "Log in again. A session ends when its node restarts, when it is idle for too long, and when the password changes.",
+  "SRV-008":
+    "Check the name and the password. Repeated failures lock the user out from this address for some time.",
   "SRV-012": "Wait a moment, then try again.",
   "SRV-013": "Use a smaller key, value or file, or raise the limit in the settings of the node.",
   "SRV-016": "The node does not support this with its settings: users and roles need authentication.",
@@ -18,7 +22,8 @@ const BY_CODE = {
   "SRV-023": "The role admin cannot be changed. Grant other roles instead.",
   "SRV-024": "Make another user an administrator first.",
   "SRV-027": "Use a plain name below the backup directory, like daily.json.",
-  "SRV-028": "The audit log was modified: do not trust it, find out who had write access, and follow docs/access.md.",
+  "SRV-028":
+    "The audit log was modified: do not trust it, find out who had write access, and follow docs/access.md.",
   "SRV-029": "Do not restore this file. Take another backup, or upload an intact copy.",
   "SRV-030": "Correct the named field. If the data has changed in the meantime, reload and try again.",
   "SRV-031": "Wait until the lockout expires. Further attempts do not prolong it.",
@@ -26,18 +31,21 @@ const BY_CODE = {
   "SRV-033": "Maintenance mode is on: turn it off or try later.",
   "SRV-035": "Outcome unknown: check before retrying.",
   "SRV-036": "Outcome unknown: no majority confirmed the change. Check before retrying.",
-  "SRV-037": "Nothing was changed. Only the leader can do this: make this node the leader, or use the console of the leader.",
+  "SRV-037":
+    "Nothing was changed. Only the leader can do this: make this node the leader, or use the console of the leader.",
   "SRV-108": "Nothing was changed. Look at the history of these keys, then decide again.",
   "SRV-109": "Nothing was changed. Choose a later time.",
   "SRV-110": "Nothing was written. Correct the flag, so that applications can evaluate it.",
   "TRN-006": "The value is too large for the console. Read it with vaylix-client.",
-  "TRN-013": "Check that the node is running and reachable. The outcome of a change is unknown: check before retrying.",
+  "TRN-013":
+    "Check that the node is running and reachable. The outcome of a change is unknown: check before retrying.",
   "TRN-016": "The request was not executed. Try again when the node is less busy.",
 };
 
 /** The same for requests that change nothing. */
 const READING = {
-  "SRV-036": "No majority confirms that the data of this node is current. Reads work again when there is a leader.",
+  "SRV-036":
+    "No majority confirms that the data of this node is current. Reads work again when there is a leader.",
   "TRN-013": "Check that the node is running and reachable, then try again.",
 };
 

@@ -38,7 +38,6 @@ export class Refusal extends Error {
   get unreachable() {
     return this.status === 0;
   }
-
 }
 
 /** What proves that a change comes from this page; the session sets it. */

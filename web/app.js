@@ -38,7 +38,11 @@ let current = null;
 function route() {
   const [name, ...parameters] = location.hash.replace(/^#\/?/, "").split("?");
   const open = PAGES.filter(isOpenTo);
-  const page = PAGES.find((one) => one.name === name) ?? open.find((one) => one.name === "overview") ?? open[0] ?? PAGES[0];
+  const page =
+    PAGES.find((one) => one.name === name) ??
+    open.find((one) => one.name === "overview") ??
+    open[0] ??
+    PAGES[0];
   return { page, parameters: new URLSearchParams(parameters.join("?")) };
 }
 
@@ -66,7 +70,8 @@ function openPage() {
 
 addEventListener("hashchange", () => {
   if (shell === null || !openPage()) return;
-  if (document.activeElement.id !== "search") document.getElementById("page-title")?.focus({ preventScroll: true });
+  if (document.activeElement.id !== "search")
+    document.getElementById("page-title")?.focus({ preventScroll: true });
   scrollTo(0, 0);
 });
 
@@ -96,7 +101,13 @@ async function begin() {
     await load();
   } catch (refusal) {
     app.classList.add("boot");
-    fill(app, h("p", { class: "boot-brand" }, brandMark(28), " Vaylix"), problem(refusal), h("p", { class: "muted" }, "The page retries automatically."), button("Try now", begin));
+    fill(
+      app,
+      h("p", { class: "boot-brand" }, brandMark(28), " Vaylix"),
+      problem(refusal),
+      h("p", { class: "muted" }, "The page retries automatically."),
+      button("Try now", begin),
+    );
     setTimeout(() => session.user === null && app.querySelector(".problem") && begin(), 2000);
   }
 }

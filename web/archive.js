@@ -28,22 +28,51 @@ export function archiveState(signal) {
 
   const state = () => archive.state.replace("ARCHIVE_STATE_", "");
   const lagTrouble = () =>
-    ["FAILING", "CONFLICT"].includes(state()) ? `The archive fails: ${visible(archive.error)}` : Number(archive.lagMs ?? 0) > LAG_MS_MAX && `The archive is ${span(archive.lagMs)} behind`;
+    ["FAILING", "CONFLICT"].includes(state())
+      ? `The archive fails: ${visible(archive.error)}`
+      : Number(archive.lagMs ?? 0) > LAG_MS_MAX && `The archive is ${span(archive.lagMs)} behind`;
   function drillTrouble() {
-    if (archive.lastDrill?.outcome === "DRILL_OUTCOME_FAILED") return `The last drill failed: ${visible(archive.lastDrill.reason)}`;
+    if (archive.lastDrill?.outcome === "DRILL_OUTCOME_FAILED")
+      return `The last drill failed: ${visible(archive.lastDrill.reason)}`;
     const passedAt = Number(archive.drillPassedAtMs ?? 0);
-    return archive.drillIntervalMs && passedAt > 0 && Date.now() - passedAt > 2 * archive.drillIntervalMs && `No drill has passed for ${span(Date.now() - passedAt)}`;
+    return (
+      archive.drillIntervalMs &&
+      passedAt > 0 &&
+      Date.now() - passedAt > 2 * archive.drillIntervalMs &&
+      `No drill has passed for ${span(Date.now() - passedAt)}`
+    );
   }
 
   function tiles() {
     const { lagMs = 0, lastDrill: drill, drillProgress, restorable } = archive;
-    const outcome = { DRILL_OUTCOME_PASSED: "Passed", DRILL_OUTCOME_FAILED: "Failed", DRILL_OUTCOME_SKIPPED: "Skipped" }[drill?.outcome];
+    const outcome = {
+      DRILL_OUTCOME_PASSED: "Passed",
+      DRILL_OUTCOME_FAILED: "Failed",
+      DRILL_OUTCOME_SKIPPED: "Skipped",
+    }[drill?.outcome];
     const reach = restorable ? `Reaches back ${span(Date.now() - Number(restorable.at(-1).fromMs))}` : "";
-    const ended = drill ? `${ago(drill.endedAtMs)}${outcome === "Passed" ? `, ${many(drill.keyCount, "key")}` : ""}` : "";
+    const ended = drill
+      ? `${ago(drill.endedAtMs)}${outcome === "Passed" ? `, ${many(drill.keyCount, "key")}` : ""}`
+      : "";
     return [
-      tile("tile-archive", "Archive lag", STATES[state()] ?? (Number(lagMs) === 0 ? "None" : span(lagMs)), reach, lagTrouble() ? "warn" : ""),
-      tile("tile-drill", "Last drill", outcome ?? (state() === "STANDBY" ? "–" : "None"), drillProgress ? "A drill is running" : ended, drillTrouble() ? "warn" : ""),
+      tile(
+        "tile-archive",
+        "Archive lag",
+        STATES[state()] ?? (Number(lagMs) === 0 ? "None" : span(lagMs)),
+        reach,
+        lagTrouble() ? "warn" : "",
+      ),
+      tile(
+        "tile-drill",
+        "Last drill",
+        outcome ?? (state() === "STANDBY" ? "–" : "None"),
+        drillProgress ? "A drill is running" : ended,
+        drillTrouble() ? "warn" : "",
+      ),
     ];
   }
-  return { tiles: () => archive && tiles(), troubles: () => (archive ? [lagTrouble(), drillTrouble()].filter(Boolean) : []) };
+  return {
+    tiles: () => archive && tiles(),
+    troubles: () => (archive ? [lagTrouble(), drillTrouble()].filter(Boolean) : []),
+  };
 }

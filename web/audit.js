@@ -3,7 +3,22 @@
 import { get, post, query } from "./api.js";
 import { fill, h, setText } from "./dom.js";
 import { clock, moment, visible, whole, zone } from "./format.js";
-import { badge, busy, button, checkbox, choices, drawMore, empty, facts, failed, field, loading, pageHead, problem, table } from "./parts.js";
+import {
+  badge,
+  busy,
+  button,
+  checkbox,
+  choices,
+  drawMore,
+  empty,
+  facts,
+  failed,
+  field,
+  loading,
+  pageHead,
+  problem,
+  table,
+} from "./parts.js";
 import { listen } from "./stream.js";
 
 /** Rows that are kept on the page. */
@@ -18,7 +33,19 @@ const NEEDS = "the permission inspect on *";
 const KINDS = { ok: "good", error: "bad", not_found: "plain" };
 
 /** Beginnings of the types of events, for suggestions; docs/access.md explains them. */
-const TYPES = ["auth", "backup", "cluster", "command", "maintenance", "prefix", "rbac", "restore", "session", "storage", "tls"];
+const TYPES = [
+  "auth",
+  "backup",
+  "cluster",
+  "command",
+  "maintenance",
+  "prefix",
+  "rbac",
+  "restore",
+  "session",
+  "storage",
+  "tls",
+];
 /** How long a filter waits for the next letter. */
 const TYPING_MS = 300;
 
@@ -27,9 +54,23 @@ const momentOf = (input) => (input.value === "" ? 0 : new Date(input.value).getT
 
 export function audit(root) {
   const user = h("input", { type: "search", id: "audit-user", spellcheck: "false", autocapitalize: "none" });
-  const type = h("input", { type: "search", id: "audit-type", spellcheck: "false", placeholder: "rbac", list: "audit-types" });
-  const types = h("datalist", { id: "audit-types" }, TYPES.map((value) => h("option", { value })));
-  const status = h("select", { id: "audit-status", onchange: typed }, ["", "ok", "error", "not_found"].map((value) => h("option", { value }, value || "any")));
+  const type = h("input", {
+    type: "search",
+    id: "audit-type",
+    spellcheck: "false",
+    placeholder: "rbac",
+    list: "audit-types",
+  });
+  const types = h(
+    "datalist",
+    { id: "audit-types" },
+    TYPES.map((value) => h("option", { value })),
+  );
+  const status = h(
+    "select",
+    { id: "audit-status", onchange: typed },
+    ["", "ok", "error", "not_found"].map((value) => h("option", { value }, value || "any")),
+  );
   const routine = checkbox("Show logins and other routine events", false);
   routine.box.id = "audit-routine";
   const since = h("input", { type: "datetime-local", step: "1" });
@@ -38,7 +79,11 @@ export function audit(root) {
   const until = h("input", { type: "datetime-local", step: "1" });
   const state = h("div", { role: "status" });
   const more = h("div", { class: "more" });
-  const scope = h("p", { class: "lead", id: "audit-scope" }, "Each node has its own log. Changes are in that of the leader, whichever node the user asked.");
+  const scope = h(
+    "p",
+    { class: "lead", id: "audit-scope" },
+    "Each node has its own log. Changes are in that of the leader, whichever node the user asked.",
+  );
   const bounds = h("div", { class: "bounds" }, field("From", since), field("Until", until));
   const chain = h("div", { class: "chain" });
   const check = button("Verify the chain", () => busy(check, verify), { id: "audit-verify" });
@@ -53,10 +98,42 @@ export function audit(root) {
     caption: "Events of the audit log",
     key: (event) => event.sequence,
     columns: [
-      { title: `Time (${zone()})`, cell: (event) => h("time", { title: moment(event.timestampMs) }, mode === "live" ? clock(event.timestampMs) : moment(event.timestampMs).split(" ").map((part) => [h("span", { class: "nowrap" }, part), " "])), text: (event) => `${event.timestampMs} ${mode}` },
-      { title: "Event", kind: "break", cell: (event) => h("strong", {}, visible(event.eventType).split(/(?<=_)/).map((part) => [part, h("wbr")])), text: (event) => event.eventType },
+      {
+        title: `Time (${zone()})`,
+        cell: (event) =>
+          h(
+            "time",
+            { title: moment(event.timestampMs) },
+            mode === "live"
+              ? clock(event.timestampMs)
+              : moment(event.timestampMs)
+                  .split(" ")
+                  .map((part) => [h("span", { class: "nowrap" }, part), " "]),
+          ),
+        text: (event) => `${event.timestampMs} ${mode}`,
+      },
+      {
+        title: "Event",
+        kind: "break",
+        cell: (event) =>
+          h(
+            "strong",
+            {},
+            visible(event.eventType)
+              .split(/(?<=_)/)
+              .map((part) => [part, h("wbr")]),
+          ),
+        text: (event) => event.eventType,
+      },
       { title: "User", cell: (event) => visible(event.user || "–"), kind: "break" },
-      { title: "Status", cell: (event) => [badge(event.status ?? "", KINDS[event.status] ?? "plain"), event.errorCode && [" ", h("span", { class: "code" }, event.errorCode)]], text: (event) => `${event.status} ${event.errorCode}` },
+      {
+        title: "Status",
+        cell: (event) => [
+          badge(event.status ?? "", KINDS[event.status] ?? "plain"),
+          event.errorCode && [" ", h("span", { class: "code" }, event.errorCode)],
+        ],
+        text: (event) => `${event.status} ${event.errorCode}`,
+      },
       { title: "From", kind: "mono nowrap", cell: (event) => visible(event.peer || "–") },
       {
         title: "Details",
@@ -83,7 +160,19 @@ export function audit(root) {
   );
   fill(
     root,
-    pageHead("Audit", choices("What is shown", [["live", "Live"], ["past", "Past"]], mode, (chosen) => ((mode = chosen), begin())), check),
+    pageHead(
+      "Audit",
+      choices(
+        "What is shown",
+        [
+          ["live", "Live"],
+          ["past", "Past"],
+        ],
+        mode,
+        (chosen) => ((mode = chosen), begin()),
+      ),
+      check,
+    ),
     scope,
     chain,
     form,
@@ -95,14 +184,21 @@ export function audit(root) {
     const { settings = [] } = await get("/v1/settings");
     const isOn = settings.some((one) => one.name === "--audit-commands" && one.value === "true");
     scope.append(
-      isOn ? " Changes of keys are logged (--audit-commands is on)." : " Changes of keys by applications are not logged (--audit-commands is off).",
+      isOn
+        ? " Changes of keys are logged (--audit-commands is on)."
+        : " Changes of keys by applications are not logged (--audit-commands is off).",
     );
   }
   explain().catch(() => {
     // Only this sentence is missing for a user who may not see the settings.
   });
 
-  const filter = () => ({ user: user.value || undefined, typeContains: type.value.trim().toLowerCase() || undefined, status: status.value || undefined, withoutRoutine: !routine.box.checked });
+  const filter = () => ({
+    user: user.value || undefined,
+    typeContains: type.value.trim().toLowerCase() || undefined,
+    status: status.value || undefined,
+    withoutRoutine: !routine.box.checked,
+  });
 
   function typed() {
     clearTimeout(typing);
@@ -131,7 +227,8 @@ export function audit(root) {
     controller = new AbortController();
     const { signal } = controller;
     fill(state, loading("Waiting for events"));
-    const opened = () => fill(state, events.length === 0 ? h("p", { class: "muted" }, "Each new event appears here.") : null);
+    const opened = () =>
+      fill(state, events.length === 0 ? h("p", { class: "muted" }, "Each new event appears here.") : null);
     let pending = false;
     const event = (name, data) => {
       if (name !== "audit" || data.event === undefined) return;
@@ -172,14 +269,37 @@ export function audit(root) {
       const bound = {};
       if (momentOf(since) > 0) bound.sinceMs = String(momentOf(since));
       if (momentOf(until) > 0) bound.untilMs = String(momentOf(until));
-      const page = await post("/v1/audit/events", { afterSequence: after, size: PAGE_SIZE, newestFirst: true, filter: { ...filter(), ...bound } });
+      const page = await post("/v1/audit/events", {
+        afterSequence: after,
+        size: PAGE_SIZE,
+        newestFirst: true,
+        filter: { ...filter(), ...bound },
+      });
       if (own !== turn) return;
       events = events.concat(page.events ?? []);
       draw();
-      fill(state, events.length === 0 ? empty(page.more ? "Nothing in this part" : "No event matches", page.more ? "Load older events to go on." : "Change the filter or the times.") : null);
-      drawMore(more, list.node, page.more ? button("Load older events", (event) => busy(event.target, () => readPage(page.nextSequence, own))) : events.length > 0 && h("p", { class: "muted" }, "No older events"));
+      fill(
+        state,
+        events.length === 0
+          ? empty(
+              page.more ? "Nothing in this part" : "No event matches",
+              page.more ? "Load older events to go on." : "Change the filter or the times.",
+            )
+          : null,
+      );
+      drawMore(
+        more,
+        list.node,
+        page.more
+          ? button("Load older events", (event) => busy(event.target, () => readPage(page.nextSequence, own)))
+          : events.length > 0 && h("p", { class: "muted" }, "No older events"),
+      );
     } catch (refusal) {
-      if (own === turn) fill(state, failed(refusal, NEEDS, "the audit log", () => readPage(after, own)));
+      if (own === turn)
+        fill(
+          state,
+          failed(refusal, NEEDS, "the audit log", () => readPage(after, own)),
+        );
     }
   }
 
@@ -189,13 +309,24 @@ export function audit(root) {
       const found = await post("/v1/audit/verify");
       fill(
         chain,
-        h("p", { class: "outcome good", id: "audit-verdict", role: "status" }, "The chain holds, from the first event to the last."),
+        h(
+          "p",
+          { class: "outcome good", id: "audit-verdict", role: "status" },
+          "The chain holds, from the first event to the last.",
+        ),
         facts([
-          ["Events", `${whole(found.eventCount)}, numbers ${whole(found.firstSequence)} to ${whole(found.lastSequence)}`],
+          [
+            "Events",
+            `${whole(found.eventCount)}, numbers ${whole(found.firstSequence)} to ${whole(found.lastSequence)}`,
+          ],
           ["Files", whole(found.fileCount)],
           ["Last hash", h("span", { class: "mono break" }, found.lastHash ?? "")],
         ]),
-        h("p", { class: "hint" }, "Keep a copy of the last number and hash elsewhere: they prove later that no event before them was changed."),
+        h(
+          "p",
+          { class: "hint" },
+          "Keep a copy of the last number and hash elsewhere: they prove later that no event before them was changed.",
+        ),
       );
     } catch (refusal) {
       fill(chain, refusal.forbidden ? failed(refusal, NEEDS, "the audit log") : problem(refusal));

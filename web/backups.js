@@ -4,7 +4,22 @@ import { get, path, post, query, remove, upload } from "./api.js";
 import { fill, h, setText } from "./dom.js";
 import { bytes, many, moment, relative, visible, whole } from "./format.js";
 import { menu } from "./menu.js";
-import { button, confirm, dialog, dialogActions, elapsed, empty, facts, field, formDialog, pagedList, pageHead, problem, table, toast } from "./parts.js";
+import {
+  button,
+  confirm,
+  dialog,
+  dialogActions,
+  elapsed,
+  empty,
+  facts,
+  field,
+  formDialog,
+  pagedList,
+  pageHead,
+  problem,
+  table,
+  toast,
+} from "./parts.js";
 import { may } from "./session.js";
 
 const LOAD_EVERY_MS = 10_000;
@@ -74,7 +89,8 @@ export function backups(root) {
       const page = await get(query("/v1/backups", { pageSize: 100, pageToken: token }));
       return { rows: page.backups ?? [], nextToken: page.nextToken };
     },
-    emptyNode: () => empty("No backups in this node's directory", "Create one, or upload one from elsewhere."),
+    emptyNode: () =>
+      empty("No backups in this node's directory", "Create one, or upload one from elsewhere."),
   });
 
   fill(
@@ -84,7 +100,11 @@ export function backups(root) {
       button("Create a backup", create, { kind: "primary", id: "backup-new" }),
       may("restore") && button("Upload", send, { id: "backup-upload" }),
     ),
-    h("p", { class: "lead" }, "Backup files in the backup directory of this node. They are not encrypted: keep copies elsewhere, and restrict access to them."),
+    h(
+      "p",
+      { class: "lead" },
+      "Backup files in the backup directory of this node. They are not encrypted: keep copies elsewhere, and restrict access to them.",
+    ),
     h("div", { class: "card flush" }, shown.node),
   );
 
@@ -93,9 +113,24 @@ export function backups(root) {
     const stamp = new Date().toISOString().slice(0, 19).replaceAll(":", "").replace("T", "-") + "Z";
     formDialog({
       title: "Create a backup",
-      intro: "A consistent backup of all keys. An existing backup of this name is replaced when the new one is complete.",
+      intro:
+        "A consistent backup of all keys. An existing backup of this name is replaced when the new one is complete.",
       label: "Create",
-      inputs: [{ name: "name", label: "Name", control: h("input", { type: "text", id: "backup-name", value: `${stamp}.json`, required: true, autocomplete: "off", spellcheck: "false", autofocus: true }) }],
+      inputs: [
+        {
+          name: "name",
+          label: "Name",
+          control: h("input", {
+            type: "text",
+            id: "backup-name",
+            value: `${stamp}.json`,
+            required: true,
+            autocomplete: "off",
+            spellcheck: "false",
+            autofocus: true,
+          }),
+        },
+      ],
       act: ({ name }) => post("/v1/backups", { name }),
       done: (answer, { name }) => {
         toast(`${name}: ${many(answer.backup?.entryCount, "entry")}`);
@@ -109,14 +144,26 @@ export function backups(root) {
       `Verify ${visible(row.name)}`,
       "Reading the backup to its end",
       () => post(path`/v1/backups/${row.name}/verify`),
-      (answer) => [h("p", { class: "outcome good", id: "outcome", role: "status" }, "The backup is whole and matches its manifest."), summary(answer.backup ?? {})],
+      (answer) => [
+        h(
+          "p",
+          { class: "outcome good", id: "outcome", role: "status" },
+          "The backup is whole and matches its manifest.",
+        ),
+        summary(answer.backup ?? {}),
+      ],
     );
   }
 
   function drop(row) {
     confirm({
       title: "Delete this backup?",
-      text: h("p", {}, h("span", { class: "mono" }, visible(row.name)), " and its manifest are deleted from this node."),
+      text: h(
+        "p",
+        {},
+        h("span", { class: "mono" }, visible(row.name)),
+        " and its manifest are deleted from this node.",
+      ),
       label: "Delete",
       act: () => remove(path`/v1/backups/${row.name}`),
       done: () => {
@@ -150,7 +197,11 @@ export function backups(root) {
     confirm({
       title: `Restore ${visible(row.name)}`,
       text: [
-        h("p", { class: "banner bad" }, "All keys of the cluster are replaced in one step. Writes since the backup are lost."),
+        h(
+          "p",
+          { class: "banner bad" },
+          "All keys of the cluster are replaced in one step. Writes since the backup are lost.",
+        ),
         facts([
           ["Entries to be restored", h("span", { id: "restore-count" }, whole(plan.entryCount))],
           ["Written", moment(row.modifiedAtMs)],
@@ -166,7 +217,13 @@ export function backups(root) {
   function send() {
     dialog("Upload a backup", ({ show, close, state }) => {
       const file = h("input", { type: "file", id: "upload-file", required: true });
-      const name = h("input", { type: "text", id: "upload-name", required: true, autocomplete: "off", spellcheck: "false" });
+      const name = h("input", {
+        type: "text",
+        id: "upload-name",
+        required: true,
+        autocomplete: "off",
+        spellcheck: "false",
+      });
       file.addEventListener("change", () => (name.value = name.value || (file.files[0]?.name ?? "")));
       const trouble = h("div", {});
       const go = h("button", { type: "submit", class: "button primary", id: "upload-go" }, "Upload");
@@ -185,15 +242,29 @@ export function backups(root) {
             // In steps of ten: each one is read out.
             setText(told, part < 1 ? `Sending: ${Math.floor(part * 10) * 10} %` : "Verifying the upload");
           };
-          const answer = await upload(path`/v1/backups/${name.value}/content`, file.files[0], progress, controller.signal);
+          const answer = await upload(
+            path`/v1/backups/${name.value}/content`,
+            file.files[0],
+            progress,
+            controller.signal,
+          );
           show(
-            h("p", { class: "outcome good", id: "outcome", role: "status" }, "Upload complete; the backup has arrived whole."),
+            h(
+              "p",
+              { class: "outcome good", id: "outcome", role: "status" },
+              "Upload complete; the backup has arrived whole.",
+            ),
             summary(answer.backup ?? {}),
             dialogActions(button("Close", close, { kind: "primary" })),
           );
           void shown.reload();
         } catch (refusal) {
-          fill(trouble, refusal.name === "AbortError" ? h("p", { class: "muted", id: "outcome" }, "Upload cancelled; nothing was stored.") : problem(refusal));
+          fill(
+            trouble,
+            refusal.name === "AbortError"
+              ? h("p", { class: "muted", id: "outcome" }, "Upload cancelled; nothing was stored.")
+              : problem(refusal),
+          );
           show(form);
         } finally {
           state.hold = false;
@@ -203,7 +274,11 @@ export function backups(root) {
         h(
           "form",
           { onsubmit: submit },
-          h("p", {}, "The backup appears in the list after it has been verified. To restore it, upload it to the leader."),
+          h(
+            "p",
+            {},
+            "The backup appears in the list after it has been verified. To restore it, upload it to the leader.",
+          ),
           field("File", file),
           field("Name on the node", name),
           trouble,

@@ -30,10 +30,17 @@ function nice(value) {
 export function chart({ title, note, names, format }) {
   const id = uniqueId("chart");
   const [drawing, cursor] = [svg("g"), svg("g")];
-  const picture = svg("svg", { class: "plot", height: HEIGHT, tabindex: "0", role: "img", "aria-labelledby": `${id} ${id}-legend` }, drawing, cursor);
+  const picture = svg(
+    "svg",
+    { class: "plot", height: HEIGHT, tabindex: "0", role: "img", "aria-labelledby": `${id} ${id}-legend` },
+    drawing,
+    cursor,
+  );
   const values = names.map(() => h("span", { class: "legend-value" }, "–"));
   const when = h("span", { class: "hint" });
-  const legend = names.map((name, at) => h("span", {}, h("i", { class: `swatch series-${at}` }), name, " ", values[at]));
+  const legend = names.map((name, at) =>
+    h("span", {}, h("i", { class: `swatch series-${at}` }), name, " ", values[at]),
+  );
   const node = h(
     "section",
     { class: "card chart", "aria-labelledby": id },
@@ -57,7 +64,8 @@ export function chart({ title, note, names, format }) {
     y = (value) => TOP + (1 - value / top) * (HEIGHT - TOP - BOTTOM);
     const levels = [0, top / 2, top].map((value) => [
       svg("line", { class: "grid", x1: LEFT, x2: width - RIGHT, y1: y(value), y2: y(value) }),
-      (most > 0 || value === 0) && svg("text", { "text-anchor": "end", x: LEFT - 8, y: y(value) + 4 }, format(value)),
+      (most > 0 || value === 0) &&
+        svg("text", { "text-anchor": "end", x: LEFT - 8, y: y(value) + 4 }, format(value)),
     ]);
     const step = Math.ceil(length / MINUTE_MS / Math.max(1, width / 90)) * MINUTE_MS;
     const times = [];
@@ -67,9 +75,20 @@ export function chart({ title, note, names, format }) {
     const shown = marks.filter((mark) => mark.at >= first && mark.at <= last);
     const flags = shown.map((mark, at) => [
       svg("line", { class: "mark", x1: x(mark.at), x2: x(mark.at), y1: TOP - 2, y2: y(0) }),
-      at === shown.length - 1 && svg("text", { "text-anchor": x(mark.at) > width / 2 ? "end" : "start", x: x(mark.at), y: 9 }, mark.text),
+      at === shown.length - 1 &&
+        svg(
+          "text",
+          { "text-anchor": x(mark.at) > width / 2 ? "end" : "start", x: x(mark.at), y: 9 },
+          mark.text,
+        ),
     ]);
-    fill(drawing, levels, times, flags, names.map((_, at) => svg("path", { class: `curve series-${at}`, d: curve(at) })));
+    fill(
+      drawing,
+      levels,
+      times,
+      flags,
+      names.map((_, at) => svg("path", { class: `curve series-${at}`, d: curve(at) })),
+    );
     readOut();
   }
 
@@ -87,8 +106,15 @@ export function chart({ title, note, names, format }) {
   function readOut() {
     const marked = points.find((one) => one.at === picked);
     const point = marked ?? points.at(-1);
-    const dot = (value, at) => value !== null && svg("circle", { class: `series-${at}`, r: 3, cx: x(point.at), cy: y(value) });
-    fill(cursor, marked && [svg("line", { class: "cursor", x1: x(point.at), x2: x(point.at), y1: TOP, y2: y(0) }), point.values.map(dot)]);
+    const dot = (value, at) =>
+      value !== null && svg("circle", { class: `series-${at}`, r: 3, cx: x(point.at), cy: y(value) });
+    fill(
+      cursor,
+      marked && [
+        svg("line", { class: "cursor", x1: x(point.at), x2: x(point.at), y1: TOP, y2: y(0) }),
+        point.values.map(dot),
+      ],
+    );
     for (const [at, value] of values.entries()) setText(value, text(point?.values[at]));
     setText(when, marked ? `${clock(point.at)} ${zone()}` : `${note}, ${zone()}`);
   }
@@ -100,7 +126,9 @@ export function chart({ title, note, names, format }) {
 
   picture.addEventListener("pointermove", (event) => {
     const distance = (point) => Math.abs(x(point.at) - event.clientX + picture.getBoundingClientRect().left);
-    pick(points.reduce((nearest, point) => (distance(point) < distance(nearest) ? point : nearest), points[0]));
+    pick(
+      points.reduce((nearest, point) => (distance(point) < distance(nearest) ? point : nearest), points[0]),
+    );
   });
   for (const name of ["pointerleave", "blur"]) picture.addEventListener(name, () => pick(null));
   picture.addEventListener("keydown", (event) => {
@@ -110,7 +138,9 @@ export function chart({ title, note, names, format }) {
     const at = picked === null ? points.length - 1 : points.findIndex((point) => point.at >= picked);
     const point = points[Math.max(0, Math.min(points.length - 1, at + step))];
     pick(point);
-    announce(`${clock(point.at)}: ${names.map((name, series) => `${name} ${text(point.values[series])}`).join(", ")}`);
+    announce(
+      `${clock(point.at)}: ${names.map((name, series) => `${name} ${text(point.values[series])}`).join(", ")}`,
+    );
   });
 
   const observer = new ResizeObserver(([entry]) => {

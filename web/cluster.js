@@ -6,7 +6,25 @@ import { many, relative, visible, whole } from "./format.js";
 import { live, subscribe } from "./live.js";
 import { lagText, leaderOf, memberRole, memberRows, memberState, tolerance } from "./health.js";
 import { menu } from "./menu.js";
-import { badge, button, busy, card, confirm, dialog, dialogActions, elapsed, empty, facts, field, forbidden, loading, pageHead, problem, table, toast } from "./parts.js";
+import {
+  badge,
+  button,
+  busy,
+  card,
+  confirm,
+  dialog,
+  dialogActions,
+  elapsed,
+  empty,
+  facts,
+  field,
+  forbidden,
+  loading,
+  pageHead,
+  problem,
+  table,
+  toast,
+} from "./parts.js";
 import { may, session } from "./session.js";
 
 /** The effect of a change on the quorum. */
@@ -28,12 +46,26 @@ function planTable(plan) {
       "table",
       { class: "table compact" },
       h("caption", { class: "visually-hidden" }, "Effect of the change on the quorum"),
-      h("thead", {}, h("tr", {}, h("td", {}), stages.map(([name]) => h("th", { scope: "col", class: "number" }, name)))),
+      h(
+        "thead",
+        {},
+        h(
+          "tr",
+          {},
+          h("td", {}),
+          stages.map(([name]) => h("th", { scope: "col", class: "number" }, name)),
+        ),
+      ),
       h(
         "tbody",
         {},
         rows.map(([name, fieldName]) =>
-          h("tr", {}, h("th", { scope: "row" }, name), stages.map(([, view]) => h("td", { class: "number" }, whole(view?.[fieldName])))),
+          h(
+            "tr",
+            {},
+            h("th", { scope: "row" }, name),
+            stages.map(([, view]) => h("td", { class: "number" }, whole(view?.[fieldName]))),
+          ),
         ),
       ),
     ),
@@ -48,7 +80,13 @@ function following(name) {
     const member = (live.status?.members ?? []).find((one) => one.name === name);
     if (member === undefined) setText(line, "It is not a member yet.");
     else if (member.voter) setText(line, "It is a voter.");
-    else setText(line, member.lagEntries === undefined ? "It is catching up." : `It is catching up: ${many(member.lagEntries, "entry")} behind.`);
+    else
+      setText(
+        line,
+        member.lagEntries === undefined
+          ? "It is catching up."
+          : `It is catching up: ${many(member.lagEntries, "entry")} behind.`,
+      );
   };
   const unsubscribe = subscribe(draw);
   draw();
@@ -78,8 +116,22 @@ async function carryOut({ show, state, close }, { under, act, follow, done }) {
 
 function addMember() {
   dialog("Add a member", (box) => {
-    const name = h("input", { type: "text", id: "member-name", required: true, autocomplete: "off", spellcheck: "false", autofocus: true });
-    const address = h("input", { type: "text", id: "member-address", required: true, autocomplete: "off", spellcheck: "false", placeholder: "host:9173" });
+    const name = h("input", {
+      type: "text",
+      id: "member-name",
+      required: true,
+      autocomplete: "off",
+      spellcheck: "false",
+      autofocus: true,
+    });
+    const address = h("input", {
+      type: "text",
+      id: "member-address",
+      required: true,
+      autocomplete: "off",
+      spellcheck: "false",
+      placeholder: "host:9173",
+    });
     const trouble = h("div", {});
     const plan = h("button", { type: "submit", class: "button primary", id: "member-plan" }, "Show the plan");
     const first = () =>
@@ -87,7 +139,11 @@ function addMember() {
         h(
           "form",
           { onsubmit: submit },
-          h("p", {}, "The node must be running as a follower, with the cluster secret and the peers of this cluster."),
+          h(
+            "p",
+            {},
+            "The node must be running as a follower, with the cluster secret and the peers of this cluster.",
+          ),
           field("Name", name, "Node name (--node-id)"),
           field("Address", address, "Data plane address, as the other nodes reach it"),
           trouble,
@@ -102,7 +158,12 @@ function addMember() {
         try {
           const answer = await post("/v1/cluster/members", { ...wanted, validateOnly: true });
           box.show(
-            h("p", {}, h("strong", {}, visible(wanted.name)), ` at ${visible(wanted.address)} becomes a voter when it has caught up.`),
+            h(
+              "p",
+              {},
+              h("strong", {}, visible(wanted.name)),
+              ` at ${visible(wanted.address)} becomes a voter when it has caught up.`,
+            ),
             planTable(answer.plan ?? {}),
             dialogActions(
               button("Back", first, { kind: (answer.plan?.warnings ?? []).length > 0 ? "primary" : "" }),
@@ -111,7 +172,11 @@ function addMember() {
                 () =>
                   carryOut(box, {
                     under: `Adding ${visible(wanted.name)}`,
-                    act: () => post("/v1/cluster/members", { ...wanted, expectedConfigVersion: answer.plan?.configVersion }),
+                    act: () =>
+                      post("/v1/cluster/members", {
+                        ...wanted,
+                        expectedConfigVersion: answer.plan?.configVersion,
+                      }),
                     follow: wanted.name,
                     done: () => `${visible(wanted.name)} is a member.`,
                   }),
@@ -170,7 +235,12 @@ function removeMember(member) {
     label: `Remove ${name}`,
     danger: true,
     under: `Removing ${name}`,
-    act: (answer) => remove(query(path`/v1/cluster/members/${member.name}`, { expectedConfigVersion: answer.plan?.configVersion })),
+    act: (answer) =>
+      remove(
+        query(path`/v1/cluster/members/${member.name}`, {
+          expectedConfigVersion: answer.plan?.configVersion,
+        }),
+      ),
     done: () => `${name} is no longer a member.`,
   });
 }
@@ -180,7 +250,13 @@ function transfer(member) {
   planned({
     title: member ? `Make ${visible(to)} the leader?` : "Make another node the leader?",
     plan: () => post("/v1/cluster/leader", { to, validateOnly: true }),
-    explain: (answer) => h("p", {}, h("strong", {}, visible(answer.leader || to) || "The most up-to-date voter"), " becomes the leader. Writes pause for about ten milliseconds."),
+    explain: (answer) =>
+      h(
+        "p",
+        {},
+        h("strong", {}, visible(answer.leader || to) || "The most up-to-date voter"),
+        " becomes the leader. Writes pause for about ten milliseconds.",
+      ),
     label: "Make leader",
     under: "Changing the leader",
     act: () => post("/v1/cluster/leader", { to, expectedConfigVersion: live.status?.configVersion }),
@@ -195,7 +271,14 @@ function drain(draining) {
   confirm({
     title: draining ? `Drain ${name}?` : `Stop draining ${name}?`,
     text: draining
-      ? h("ul", {}, h("li", {}, "Readiness probes fail, so load balancers send it no new clients."), h("li", {}, "If it is the leader, it steps down; it does not become leader again."), h("li", {}, "Existing connections stay open; it keeps replicating and voting."), h("li", {}, "Draining ends when you stop it here, or when the node restarts."))
+      ? h(
+          "ul",
+          {},
+          h("li", {}, "Readiness probes fail, so load balancers send it no new clients."),
+          h("li", {}, "If it is the leader, it steps down; it does not become leader again."),
+          h("li", {}, "Existing connections stay open; it keeps replicating and voting."),
+          h("li", {}, "Draining ends when you stop it here, or when the node restarts."),
+        )
       : h("p", {}, "Readiness probes succeed again, and it can become leader."),
     label: draining ? "Drain" : "Stop draining",
     danger: draining,
@@ -224,12 +307,21 @@ function maintenance(enabled) {
 function snapshot() {
   dialog("Snapshot", (box) =>
     box.show(
-      h("p", {}, "The leader writes its state to disk in the background, so that its restart replays less of the log."),
+      h(
+        "p",
+        {},
+        "The leader writes its state to disk in the background, so that its restart replays less of the log.",
+      ),
       dialogActions(
         button("Cancel", box.close),
         button(
           "Take snapshot",
-          () => carryOut(box, { under: "Taking a snapshot", act: () => post("/v1/snapshots"), done: () => "The snapshot is on disk." }),
+          () =>
+            carryOut(box, {
+              under: "Taking a snapshot",
+              act: () => post("/v1/snapshots"),
+              done: () => "The snapshot is on disk.",
+            }),
           { kind: "primary", id: "snapshot-go", autofocus: true },
         ),
       ),
@@ -256,13 +348,25 @@ export function cluster(root) {
     columns: [
       {
         title: "Member",
-        cell: (member) => [h("strong", {}, visible(member.name)), member.own && h("span", { class: "muted" }, " this node")],
+        cell: (member) => [
+          h("strong", {}, visible(member.name)),
+          member.own && h("span", { class: "muted" }, " this node"),
+        ],
         text: (member) => `${member.name} ${member.own}`,
       },
-      { title: "Role", cell: (member) => badge(...memberRole(member, live.status)), text: (member) => memberRole(member, live.status).join() },
+      {
+        title: "Role",
+        cell: (member) => badge(...memberRole(member, live.status)),
+        text: (member) => memberRole(member, live.status).join(),
+      },
       {
         title: "State",
-        cell: (member) => h("span", { class: `state ${memberState(member, live.status)[1]}` }, memberState(member, live.status)[0]),
+        cell: (member) =>
+          h(
+            "span",
+            { class: `state ${memberState(member, live.status)[1]}` },
+            memberState(member, live.status)[0],
+          ),
         text: (member) => memberState(member, live.status).join(),
       },
       { title: "Lag", kind: "number", cell: (member) => lagText(member, live.status) },
@@ -271,14 +375,20 @@ export function cluster(root) {
         title: "Actions",
         kind: "actions",
         // The only member cannot be removed.
-        cell: (member) => may("admin") && live.status.clustered && menu(`Actions for ${visible(member.name)}`, () => memberActions(member.nodeId)),
+        cell: (member) =>
+          may("admin") &&
+          live.status.clustered &&
+          menu(`Actions for ${visible(member.name)}`, () => memberActions(member.nodeId)),
         text: (member) => `${live.status.clustered} ${member.name}`,
       },
     ],
   });
   const node = h("div", {});
   const whole_ = h("div", {});
-  const content = [h("div", { class: "card flush" }, members.node), h("div", { class: "columns" }, card("The cluster", whole_), card("This node", node))];
+  const content = [
+    h("div", { class: "card flush" }, members.node),
+    h("div", { class: "columns" }, card("The cluster", whole_), card("This node", node)),
+  ];
   let showing = "";
   let drawn = "";
   function show(what, ...nodes) {
@@ -288,17 +398,36 @@ export function cluster(root) {
   }
   function draw() {
     add.hidden = !may("admin") || !live.status?.clustered;
-    if (live.state === "forbidden") return show("forbidden", forbidden(live.refusal, "the permission inspect on *", "the cluster"));
+    if (live.state === "forbidden")
+      return show("forbidden", forbidden(live.refusal, "the permission inspect on *", "the cluster"));
     const { status } = live;
     if (status === null) {
-      return live.state === "away" ? show("away", empty("The node does not answer", "The page retries automatically.")) : show("loading", loading("Waiting for the node"));
+      return live.state === "away"
+        ? show("away", empty("The node does not answer", "The page retries automatically."))
+        : show("loading", loading("Waiting for the node"));
     }
     show("content", content);
     members.set(memberRows(status));
-    const signature = JSON.stringify([status.maintenanceMode, status.draining, leaderOf(status), status.role, status.clustered, status.failureTolerance, status.snapshot?.takenAtMs, status.configVersion, status.featureLevel, Math.floor(Date.now() / 10_000)]);
+    const signature = JSON.stringify([
+      status.maintenanceMode,
+      status.draining,
+      leaderOf(status),
+      status.role,
+      status.clustered,
+      status.failureTolerance,
+      status.snapshot?.takenAtMs,
+      status.configVersion,
+      status.featureLevel,
+      Math.floor(Date.now() / 10_000),
+    ]);
     if (signature === drawn) return;
     // Not while the user points at a control or has it focused.
-    if (drawn !== "" && (node.contains(document.activeElement) || whole_.contains(document.activeElement)) && JSON.parse(drawn).slice(0, -1).join() === JSON.parse(signature).slice(0, -1).join()) return;
+    if (
+      drawn !== "" &&
+      (node.contains(document.activeElement) || whole_.contains(document.activeElement)) &&
+      JSON.parse(drawn).slice(0, -1).join() === JSON.parse(signature).slice(0, -1).join()
+    )
+      return;
     drawn = signature;
     fill(
       whole_,
@@ -306,23 +435,37 @@ export function cluster(root) {
         ["Leader", leaderOf(status) ? visible(leaderOf(status).name) : badge("none", "bad")],
         ["Can lose", `${tolerance(status)} of ${many(status.voterCount, "voter")}`],
         ["Membership", `version ${whole(status.configVersion)}`],
-        ["Feature level", status.featureLevel < status.supportedFeatureLevel ? badge(`${whole(status.featureLevel)}: the upgrade is not finalized`, "warn") : whole(status.supportedFeatureLevel)],
+        [
+          "Feature level",
+          status.featureLevel < status.supportedFeatureLevel
+            ? badge(`${whole(status.featureLevel)}: the upgrade is not finalized`, "warn")
+            : whole(status.supportedFeatureLevel),
+        ],
         ["Maintenance mode", status.maintenanceMode ? badge("on", "warn") : "off"],
       ]),
       actions(
         status.clustered && button("Change the leader", () => transfer(null), { id: "transfer" }),
         button("Take a snapshot", snapshot, { id: "snapshot" }),
-        button(status.maintenanceMode ? "Turn maintenance mode off" : "Turn maintenance mode on", () => maintenance(!status.maintenanceMode), { id: "maintenance" }),
+        button(
+          status.maintenanceMode ? "Turn maintenance mode off" : "Turn maintenance mode on",
+          () => maintenance(!status.maintenanceMode),
+          { id: "maintenance" },
+        ),
       ),
     );
     fill(
       node,
       facts([
         ["Name", visible(session.nodeName)],
-        ["Clients", status.draining ? badge("drained", "warn") : status.ready ? "served" : badge("not served", "bad")],
+        [
+          "Clients",
+          status.draining ? badge("drained", "warn") : status.ready ? "served" : badge("not served", "bad"),
+        ],
         ["Snapshot", relative(status.snapshot?.takenAtMs)],
       ]),
-      actions(button(status.draining ? "Stop draining" : "Drain", () => drain(!status.draining), { id: "drain" })),
+      actions(
+        button(status.draining ? "Stop draining" : "Drain", () => drain(!status.draining), { id: "drain" }),
+      ),
     );
   }
   const unsubscribe = subscribe(draw);

@@ -12,7 +12,13 @@ const LISTED_MAX = 300;
 
 /** Compares the keys below `prefix` with those below `other`, by the rest of their names. */
 export function compareView(root, prefix, other) {
-  const input = textInput({ id: "compare-with", class: "mono", value: other, required: true, placeholder: "config/staging/" });
+  const input = textInput({
+    id: "compare-with",
+    class: "mono",
+    value: other,
+    required: true,
+    placeholder: "config/staging/",
+  });
   const at = (one, another) => hash({ prefix: one, view: "compare", with: another });
   const onsubmit = (event) => {
     event.preventDefault();
@@ -23,21 +29,43 @@ export function compareView(root, prefix, other) {
   };
   const result = h("div", { id: "compare-result" });
   const go = h("button", { type: "submit", class: "button", id: "compare-go" }, "Compare");
-  fill(root, h("form", { class: "toolbar", onsubmit }, field("Compare with", input), go, other && h("a", { class: "button", href: at(other, prefix) }, "Swap")), result);
+  fill(
+    root,
+    h(
+      "form",
+      { class: "toolbar", onsubmit },
+      field("Compare with", input),
+      go,
+      other && h("a", { class: "button", href: at(other, prefix) }, "Swap"),
+    ),
+    result,
+  );
 
   function draw(here, there, reveal) {
     if (there.size === 0) return fill(result, empty(`${visible(other)} has no keys`, "Check the name."));
     const isMasked = (entry) => entry?.secret && !reveal;
     const names = [...new Set([...here.keys(), ...there.keys()])].sort();
     const masked = names.filter((name) => isMasked(here.get(name)) || isMasked(there.get(name)));
-    const differs = (name) => !here.has(name) || !there.has(name) || (!masked.includes(name) && here.get(name).value !== there.get(name).value);
+    const differs = (name) =>
+      !here.has(name) ||
+      !there.has(name) ||
+      (!masked.includes(name) && here.get(name).value !== there.get(name).value);
     const differing = names.filter(differs);
     const chosen = new Set();
     const copyChosen = () => {
       const entries = [...chosen].map((name) => ({ key: prefix + name, value: there.get(name).value ?? "" }));
-      planDialog({ title: `Copy to ${visible(prefix)}?`, label: "Copy", request: { prefix, entries }, done: () => load(reveal) });
+      planDialog({
+        title: `Copy to ${visible(prefix)}?`,
+        label: "Copy",
+        request: { prefix, entries },
+        done: () => load(reveal),
+      });
     };
-    const copy = button(`Copy to ${visible(prefix)}`, copyChosen, { kind: "primary", id: "compare-copy", disabled: true });
+    const copy = button(`Copy to ${visible(prefix)}`, copyChosen, {
+      kind: "primary",
+      id: "compare-copy",
+      disabled: true,
+    });
     const row = (name) => {
       const sides = [here.get(name), there.get(name)];
       const onchange = ({ target }) => {
@@ -45,41 +73,76 @@ export function compareView(root, prefix, other) {
         copy.disabled = chosen.size === 0;
       };
       const canCopy = mayAnywhere("write") && sides[1] !== undefined && !isMasked(sides[1]);
-      const state = sides.includes(undefined) ? badge(`only in ${visible(sides[0] ? prefix : other)}`) : badge("differs", "accent");
+      const state = sides.includes(undefined)
+        ? badge(`only in ${visible(sides[0] ? prefix : other)}`)
+        : badge("differs", "accent");
       return h(
         "li",
         { class: "change" },
-        h("label", { class: "check" }, h("input", { type: "checkbox", disabled: !canCopy, onchange }), h("span", { class: "mono break" }, visible(name) || "(empty)"), state),
-        sides.some(isMasked) ? h("p", { class: "hint" }, "•••••• Secret") : difference(...sides.map((entry) => (entry ? fromBase64(entry.value) : null))),
+        h(
+          "label",
+          { class: "check" },
+          h("input", { type: "checkbox", disabled: !canCopy, onchange }),
+          h("span", { class: "mono break" }, visible(name) || "(empty)"),
+          state,
+        ),
+        sides.some(isMasked)
+          ? h("p", { class: "hint" }, "•••••• Secret")
+          : difference(...sides.map((entry) => (entry ? fromBase64(entry.value) : null))),
       );
     };
     const uncompared = masked.filter((name) => !differs(name)).length;
-    const counts = [many(differing.length, "difference"), `${many(names.length - differing.length - uncompared, "key")} equal`, uncompared > 0 && `${many(uncompared, "secret")} not compared`];
+    const counts = [
+      many(differing.length, "difference"),
+      `${many(names.length - differing.length - uncompared, "key")} equal`,
+      uncompared > 0 && `${many(uncompared, "secret")} not compared`,
+    ];
     fill(
       result,
       h(
         "div",
         { class: "bar" },
         h("p", { id: "compare-counts", role: "status" }, counts.filter(Boolean).join(", ")),
-        h("div", { class: "actions" }, (reveal || masked.length > 0) && button(reveal ? "Hide secrets" : "Reveal secrets", () => load(!reveal), { id: "compare-reveal" }), differing.length > 0 && mayAnywhere("write") && copy),
+        h(
+          "div",
+          { class: "actions" },
+          (reveal || masked.length > 0) &&
+            button(reveal ? "Hide secrets" : "Reveal secrets", () => load(!reveal), { id: "compare-reveal" }),
+          differing.length > 0 && mayAnywhere("write") && copy,
+        ),
       ),
-      differing.length > 0 && h("p", { class: "hint" }, `− is in ${visible(prefix)}, + is in ${visible(other)}. Tick the keys to copy here; Swap copies the other way.`),
+      differing.length > 0 &&
+        h(
+          "p",
+          { class: "hint" },
+          `− is in ${visible(prefix)}, + is in ${visible(other)}. Tick the keys to copy here; Swap copies the other way.`,
+        ),
       h("ul", {}, differing.slice(0, LISTED_MAX).map(row)),
-      differing.length > LISTED_MAX && h("p", { class: "hint" }, `Only the first ${LISTED_MAX} are listed. vaylixctl key diff lists all.`),
+      differing.length > LISTED_MAX &&
+        h("p", { class: "hint" }, `Only the first ${LISTED_MAX} are listed. vaylixctl key diff lists all.`),
     );
   }
 
   let turn = 0;
   async function load(reveal) {
     const own = ++turn;
-    if (other === "") return fill(result, empty("Compare two folders", "Name another prefix to see which keys and values differ."));
+    if (other === "")
+      return fill(
+        result,
+        empty("Compare two folders", "Name another prefix to see which keys and values differ."),
+      );
     fill(result, loading("Comparing"));
-    const read = async (from) => new Map((await readFolder(from, reveal)).map((entry) => [entry.key.slice(from.length), entry]));
+    const read = async (from) =>
+      new Map((await readFolder(from, reveal)).map((entry) => [entry.key.slice(from.length), entry]));
     try {
       const sides = [await read(prefix), await read(other)];
       if (own === turn) draw(...sides, reveal);
     } catch (refusal) {
-      if (own === turn) fill(result, failed(refusal, "read access to both prefixes", "these keys", () => load(reveal)));
+      if (own === turn)
+        fill(
+          result,
+          failed(refusal, "read access to both prefixes", "these keys", () => load(reveal)),
+        );
     }
   }
 

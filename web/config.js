@@ -15,13 +15,26 @@ const prose = (text) => text.split("`").map((part, at) => (at % 2 === 1 ? h("cod
 
 const COLUMNS = [
   { title: "Setting", kind: "mono nowrap", cell: (one) => visible(one.name) },
-  { title: "Value", kind: "mono break", cell: (one) => (one.value ? visible(one.value) : h("span", { class: "muted" }, "not set")), text: (one) => one.value ?? "" },
+  {
+    title: "Value",
+    kind: "mono break",
+    cell: (one) => (one.value ? visible(one.value) : h("span", { class: "muted" }, "not set")),
+    text: (one) => one.value ?? "",
+  },
   {
     title: "From",
-    cell: (one) => [badge(source(one), KINDS[source(one)] ?? "plain"), one.origin && h("div", { class: "hint mono" }, visible(one.origin))],
+    cell: (one) => [
+      badge(source(one), KINDS[source(one)] ?? "plain"),
+      one.origin && h("div", { class: "hint mono" }, visible(one.origin)),
+    ],
     text: (one) => `${source(one)} ${one.origin ?? ""}`,
   },
-  { title: "Description", kind: "prose", cell: (one) => prose(one.description ?? ""), text: (one) => one.description ?? "" },
+  {
+    title: "Description",
+    kind: "prose",
+    cell: (one) => prose(one.description ?? ""),
+    text: (one) => one.description ?? "",
+  },
 ];
 
 export function config(root) {
@@ -47,7 +60,11 @@ export function config(root) {
   fill(
     root,
     pageHead("Settings"),
-    h("p", { class: "lead" }, "The settings that this node was started with. Change them at their source and restart the node."),
+    h(
+      "p",
+      { class: "lead" },
+      "The settings that this node was started with. Change them at their source and restart the node.",
+    ),
     h("div", { class: "toolbar" }, field("Search", search), set.node, count),
     state,
     groups,
@@ -58,7 +75,9 @@ export function config(root) {
     const wanted = search.value.trim().toLowerCase();
     const rows = settings.filter((one) => {
       if (set.box.checked && source(one) === "default") return false;
-      return `${one.name} ${one.value ?? ""} ${one.description ?? ""} ${one.group ?? ""}`.toLowerCase().includes(wanted);
+      return `${one.name} ${one.value ?? ""} ${one.description ?? ""} ${one.group ?? ""}`
+        .toLowerCase()
+        .includes(wanted);
     });
     for (const one of settings) tableOf(one.group || "Settings");
     for (const [group, one] of tables) {

@@ -22,17 +22,26 @@ export function compareLines(before, after) {
   [left, right] = [left, right].map((lines) => lines.slice(head, lines.length - tail));
   const isCompared = Math.max(left.length, right.length) <= COMPARED_LINES_MAX;
   // Lengths of the longest common subsequences of what is left, from the end.
-  const lengths = Array.from({ length: isCompared ? left.length + 1 : 0 }, () => new Uint16Array(right.length + 1));
+  const lengths = Array.from(
+    { length: isCompared ? left.length + 1 : 0 },
+    () => new Uint16Array(right.length + 1),
+  );
   for (let at = lengths.length - 2; at >= 0; at -= 1) {
     for (let to = right.length - 1; to >= 0; to -= 1) {
-      lengths[at][to] = left[at] === right[to] ? lengths[at + 1][to + 1] + 1 : Math.max(lengths[at + 1][to], lengths[at][to + 1]);
+      lengths[at][to] =
+        left[at] === right[to]
+          ? lengths[at + 1][to + 1] + 1
+          : Math.max(lengths[at + 1][to], lengths[at][to + 1]);
     }
   }
   for (let [at, to] = [0, 0]; at < left.length || to < right.length; ) {
     if (left[at] === right[to]) {
       rows.push(["span", left[at++]]);
       to += 1;
-    } else if (to >= right.length || (at < left.length && (!isCompared || lengths[at + 1][to] >= lengths[at][to + 1]))) {
+    } else if (
+      to >= right.length ||
+      (at < left.length && (!isCompared || lengths[at + 1][to] >= lengths[at][to + 1]))
+    ) {
       rows.push(["del", left[at++]]);
     } else {
       rows.push(["ins", right[to++]]);
@@ -44,15 +53,19 @@ export function compareLines(before, after) {
 /** Two values as texts to compare; null stands for a missing one. JSON of one line is indented, unless that hides the difference. */
 export function comparable(...sides) {
   const texts = sides.map((data) => data && asText(data));
-  if (sides.some((data, at) => data !== null && texts[at] === null)) return sides.map((data) => data && hexDump(data));
+  if (sides.some((data, at) => data !== null && texts[at] === null))
+    return sides.map((data) => data && hexDump(data));
   const indented = texts.map((text) => (text && !text.trimEnd().includes("\n") && prettyJson(text)) || text);
   return indented[0] === indented[1] ? texts : indented;
 }
 
 /** The changed lines of two values with some lines around them. Each is bytes, or null if there is none. */
 export function difference(before, after) {
-  const rows = compareLines(...comparable(before, after).map((text) => text?.replace(LONG_LINE, "$&↩\n") ?? null));
-  const isNear = (at) => rows.slice(Math.max(0, at - CONTEXT_LINES), at + CONTEXT_LINES + 1).some(([tag]) => tag !== "span");
+  const rows = compareLines(
+    ...comparable(before, after).map((text) => text?.replace(LONG_LINE, "$&↩\n") ?? null),
+  );
+  const isNear = (at) =>
+    rows.slice(Math.max(0, at - CONTEXT_LINES), at + CONTEXT_LINES + 1).some(([tag]) => tag !== "span");
   const shown = [];
   const gap = (text) => shown.push(h("span", { class: "gap" }, text));
   let skipped = 0;
@@ -65,7 +78,10 @@ export function difference(before, after) {
       if (skipped > 0) gap(many(skipped, "unchanged line"));
       skipped = 0;
       // Blanks at the end of a changed line, and a line that is empty, could not be seen.
-      const seen = tag === "span" ? line : line.trimEnd() + line.slice(line.trimEnd().length).replace(/[^\r]/g, "·") || "↵";
+      const seen =
+        tag === "span"
+          ? line
+          : line.trimEnd() + line.slice(line.trimEnd().length).replace(/[^\r]/g, "·") || "↵";
       shown.push(h(tag, {}, seen.split("\t").map(visible).join("\t")));
     } else {
       skipped += 1;
@@ -77,12 +93,30 @@ export function difference(before, after) {
 }
 
 /** The bytes of a value in the history or in a plan; undefined if the node has left them out. */
-const dataOf = (shown) => (shown === undefined ? null : shown.text !== undefined ? new TextEncoder().encode(shown.text) : shown.value && fromBase64(shown.value));
+const dataOf = (shown) =>
+  shown === undefined
+    ? null
+    : shown.text !== undefined
+      ? new TextEncoder().encode(shown.text)
+      : shown.value && fromBase64(shown.value);
 
 /** The same for a change in the history or in a plan. */
 export function changeDifference({ before, after, secret, erased }) {
   const sides = [before, after].map(dataOf);
-  const expiry = before && after && before.expiresAtMs !== after.expiresAtMs && `Expiry (${zone()}): ${moment(before.expiresAtMs)} → ${moment(after.expiresAtMs)}`;
-  if (!erased && !sides.includes(undefined)) return h("div", {}, difference(...sides), expiry && h("p", { class: "hint" }, expiry));
-  return h("p", { class: "hint" }, erased ? "An administrator has erased the values." : secret ? "•••••• Secret" : "The values are too large to show here.");
+  const expiry =
+    before &&
+    after &&
+    before.expiresAtMs !== after.expiresAtMs &&
+    `Expiry (${zone()}): ${moment(before.expiresAtMs)} → ${moment(after.expiresAtMs)}`;
+  if (!erased && !sides.includes(undefined))
+    return h("div", {}, difference(...sides), expiry && h("p", { class: "hint" }, expiry));
+  return h(
+    "p",
+    { class: "hint" },
+    erased
+      ? "An administrator has erased the values."
+      : secret
+        ? "•••••• Secret"
+        : "The values are too large to show here.",
+  );
 }

@@ -22,7 +22,9 @@ const SYNTAX = {
 /** The language that a value seems to be in; undefined for plain text. */
 function languageOf(text, key) {
   if (/^\s*[[{]/.test(text) || key.endsWith(".json")) return "json";
-  return /\.ya?ml$/.test(key) || /^(---|[\w.-]+:( .*)?)\r?\n/m.test(text.slice(0, LINE_LENGTH_MAX)) ? "yaml" : undefined;
+  return /\.ya?ml$/.test(key) || /^(---|[\w.-]+:( .*)?)\r?\n/m.test(text.slice(0, LINE_LENGTH_MAX))
+    ? "yaml"
+    : undefined;
 }
 
 function coloured(line, syntax) {
@@ -41,18 +43,36 @@ function lines(text, key) {
   const all = text.length <= COLOURED_LENGTH_MAX ? text.split("\n") : null;
   if (all === null || all.length > COLOURED_LINES_MAX) return null;
   const syntax = SYNTAX[languageOf(text, key)];
-  return all.map((line, at) => h("span", { class: "line" }, coloured(line, syntax), at < all.length - 1 && "\n"));
+  return all.map((line, at) =>
+    h("span", { class: "line" }, coloured(line, syntax), at < all.length - 1 && "\n"),
+  );
 }
 
 /** The value of a key, to read. */
 export function viewer(text, key, attributes) {
   const numbered = lines(text, key);
-  return h("pre", { class: numbered ? "value numbered" : "value", tabindex: "0", role: "group", "aria-label": "Value", ...attributes }, numbered ?? text);
+  return h(
+    "pre",
+    {
+      class: numbered ? "value numbered" : "value",
+      tabindex: "0",
+      role: "group",
+      "aria-label": "Value",
+      ...attributes,
+    },
+    numbered ?? text,
+  );
 }
 
 /** A text field over a coloured copy of its text, so that typing, undo and screen readers are the browser's own. */
 export function editor(text, key, attributes) {
-  const area = h("textarea", { spellcheck: "false", autocapitalize: "none", rows: "1", value: text, ...attributes });
+  const area = h("textarea", {
+    spellcheck: "false",
+    autocapitalize: "none",
+    rows: "1",
+    value: text,
+    ...attributes,
+  });
   const copy = h("pre", { class: "numbered", "aria-hidden": "true" });
   const node = h("div", { class: "editor" }, h("div", {}, copy, area));
   const draw = () => {

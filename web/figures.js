@@ -17,14 +17,21 @@ export function followMembers(signal) {
     if (name !== "member") return;
     const known = members.get(data.nodeId)?.samples ?? [];
     // A new stream begins with the last ten minutes again.
-    const fresh = (data.figures ?? []).filter((sample) => Number(sample.atMs) > Number(known.at(-1)?.atMs ?? 0));
-    members.set(data.nodeId, { ...data, samples: known.concat(fresh).slice(-SAMPLES_MAX), heardAt: Date.now() });
+    const fresh = (data.figures ?? []).filter(
+      (sample) => Number(sample.atMs) > Number(known.at(-1)?.atMs ?? 0),
+    );
+    members.set(data.nodeId, {
+      ...data,
+      samples: known.concat(fresh).slice(-SAMPLES_MAX),
+      heardAt: Date.now(),
+    });
   };
   void follow(() => "/v1/events/members", { event, signal });
   return members;
 }
 
-const mean = (numbers) => (numbers.length === 0 ? null : numbers.reduce((sum, one) => sum + one) / numbers.length);
+const mean = (numbers) =>
+  numbers.length === 0 ? null : numbers.reduce((sum, one) => sum + one) / numbers.length;
 
 /**
  * Points of five seconds for a chart. Each of `series` gives a number or null for a sample and the one before it, and
@@ -40,18 +47,26 @@ function averages(members, series, join) {
       const end = Math.ceil(time / AVERAGE_MS) * AVERAGE_MS;
       if (!spans.has(end)) spans.set(end, new Map());
       if (!spans.get(end).has(id)) spans.get(end).set(id, []);
-      spans.get(end).get(id).push(series.map((value) => value(sample, samples[at - 1])));
+      spans
+        .get(end)
+        .get(id)
+        .push(series.map((value) => value(sample, samples[at - 1])));
     }
   }
   const isKnown = (value) => value !== null;
   const point = ([at, byMember]) => {
     const value = (_, which) => {
-      const means = [...byMember.values()].map((rows) => mean(rows.map((row) => row[which]).filter(isKnown))).filter(isKnown);
+      const means = [...byMember.values()]
+        .map((rows) => mean(rows.map((row) => row[which]).filter(isKnown)))
+        .filter(isKnown);
       return means.length === 0 ? null : means.reduce(join);
     };
     return { at, values: series.map(value) };
   };
-  return [...spans].filter(([end]) => end <= latest - DELAY_MS).sort(([one], [other]) => one - other).map(point);
+  return [...spans]
+    .filter(([end]) => end <= latest - DELAY_MS)
+    .sort(([one], [other]) => one - other)
+    .map(point);
 }
 
 /** A counter's growth per second; null across a restart or a gap. */
@@ -64,7 +79,9 @@ const rate = (name) => (sample, before) => {
 const gauge = (name) => (sample) => (sample[name] === undefined ? null : Number(sample[name]));
 
 /** Writes and reads a second, of all members together. */
-export const requestPoints = (members) => averages(members, [rate("writesTotal"), rate("readsTotal")], (one, other) => one + other);
+export const requestPoints = (members) =>
+  averages(members, [rate("writesTotal"), rate("readsTotal")], (one, other) => one + other);
 
 /** The 99th percentile of writes and reads, on the slowest member. */
-export const latencyPoints = (members) => averages(members, [gauge("writeP99Us"), gauge("readP99Us")], (one, other) => Math.max(one, other));
+export const latencyPoints = (members) =>
+  averages(members, [gauge("writeP99Us"), gauge("readP99Us")], (one, other) => Math.max(one, other));

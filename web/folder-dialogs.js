@@ -15,18 +15,35 @@ export function exportFolder(prefix) {
   formDialog({
     title: "Export",
     label: "Download",
-    intro: [h("p", {}, "A JSON file with the values below ", mono(prefix || "the root"), ", at one revision, for ", h("code", {}, "vaylixctl key apply"), ". It has no leased keys and no expiries."), secrets.node],
+    intro: [
+      h(
+        "p",
+        {},
+        "A JSON file with the values below ",
+        mono(prefix || "the root"),
+        ", at one revision, for ",
+        h("code", {}, "vaylixctl key apply"),
+        ". It has no leased keys and no expiries.",
+      ),
+      secrets.node,
+    ],
     inputs: [],
     async act() {
       const all = await readFolder(prefix, secrets.box.checked);
       const entries = all.filter((entry) => secrets.box.checked || !entry.secret);
       const member = ({ key, value }) => {
         const text = asText(fromBase64(value));
-        if (text === null) throw invalid(`the value of ${key} is no text`, "JSON cannot hold it. Export to a directory with vaylixctl key export.");
+        if (text === null)
+          throw invalid(
+            `the value of ${key} is no text`,
+            "JSON cannot hold it. Export to a directory with vaylixctl key export.",
+          );
         return `\n  ${JSON.stringify(key.slice(prefix.length))}: ${JSON.stringify(text)}`;
       };
       const link = h("a", { download: name });
-      link.href = URL.createObjectURL(new Blob([`{${entries.map(member).join(",")}\n}\n`], { type: "application/json" }));
+      link.href = URL.createObjectURL(
+        new Blob([`{${entries.map(member).join(",")}\n}\n`], { type: "application/json" }),
+      );
       link.click();
       URL.revokeObjectURL(link.href);
       return `${many(entries.length, "key")} exported${all.length > entries.length ? `; ${many(all.length - entries.length, "secret")} left out` : ""}`;
@@ -36,7 +53,14 @@ export function exportFolder(prefix) {
 }
 
 export const deleteFolder = (prefix, done) =>
-  planDialog({ title: `Delete ${visible(prefix)}?`, label: "Delete the folder", typed: visible(prefix), note: "Keys with a lease stay.", request: { prefix, entries: [], prune: true }, done });
+  planDialog({
+    title: `Delete ${visible(prefix)}?`,
+    label: "Delete the folder",
+    typed: visible(prefix),
+    note: "Keys with a lease stay.",
+    request: { prefix, entries: [], prune: true },
+    done,
+  });
 
 /** The settings of a prefix: its history and its secrets. */
 export async function configureFolder(prefix, done) {
@@ -53,20 +77,63 @@ export async function configureFolder(prefix, done) {
   formDialog({
     title: `Settings of ${visible(prefix)}`,
     label: "Save",
-    intro: [rules && rules !== own && h("p", {}, "These replace the settings of ", mono(rules.prefix), ", whose secret patterns still apply."), history.node],
+    intro: [
+      rules &&
+        rules !== own &&
+        h(
+          "p",
+          {},
+          "These replace the settings of ",
+          mono(rules.prefix),
+          ", whose secret patterns still apply.",
+        ),
+      history.node,
+    ],
     inputs: [
-      { name: "keep", label: "Keep changes for", control: textInput({ value: kept, placeholder: "365 days" }) },
-      { name: "secrets", label: "Secret keys", control: h("textarea", { id: "folder-secrets", class: "mono", rows: "3", value: (own.secrets ?? []).join("\n"), placeholder: "*password" }), hint: "One pattern a line. Their values are masked until a user reveals them." },
+      {
+        name: "keep",
+        label: "Keep changes for",
+        control: textInput({ value: kept, placeholder: "365 days" }),
+      },
+      {
+        name: "secrets",
+        label: "Secret keys",
+        control: h("textarea", {
+          id: "folder-secrets",
+          class: "mono",
+          rows: "3",
+          value: (own.secrets ?? []).join("\n"),
+          placeholder: "*password",
+        }),
+        hint: "One pattern a line. Their values are masked until a user reveals them.",
+      },
     ],
     async act({ keep, secrets }) {
-      const [before, after] = [own.secrets ?? [], secrets.split("\n").map((line) => line.trim()).filter(Boolean)];
-      const historyMs = history.box.checked && keep !== kept && keep !== "" ? String(spanOf(keep)) : undefined;
+      const [before, after] = [
+        own.secrets ?? [],
+        secrets
+          .split("\n")
+          .map((line) => line.trim())
+          .filter(Boolean),
+      ];
+      const historyMs =
+        history.box.checked && keep !== kept && keep !== "" ? String(spanOf(keep)) : undefined;
       const only = (these, others) => these.filter((one) => !others.includes(one));
-      const request = { prefix, history: history.box.checked === own.history ? undefined : history.box.checked, historyMs, addSecrets: only(after, before), removeSecrets: only(before, after) };
+      const request = {
+        prefix,
+        history: history.box.checked === own.history ? undefined : history.box.checked,
+        historyMs,
+        addSecrets: only(after, before),
+        removeSecrets: only(before, after),
+      };
       const { droppedCount } = await post("/v1/prefixes", { ...request, validateOnly: true });
       if (droppedCount && warnedOf !== JSON.stringify(request)) {
         warnedOf = JSON.stringify(request);
-        throw new Refusal({ code: "SRV-030", title: `This drops ${many(droppedCount, "recorded change")} for good`, advice: "Nothing was changed. Press Save again to drop them." });
+        throw new Refusal({
+          code: "SRV-030",
+          title: `This drops ${many(droppedCount, "recorded change")} for good`,
+          advice: "Nothing was changed. Press Save again to drop them.",
+        });
       }
       await post("/v1/prefixes", request);
       await loadPrefixes();

@@ -27,8 +27,20 @@ export function folderTree(loaded) {
     const found = { folders: [], next: "", refusal: null };
     try {
       for (let page = 0; page === 0 || (page < folder.pages && found.next); page += 1) {
-        const answer = await get(query("/v1/keys", { prefix, delimiters: DELIMITERS, only: "folders", pageSize: PAGE_SIZE, pageToken: found.next }));
-        Object.assign(found, { count: answer.count, folders: found.folders.concat(answer.folders ?? []), next: answer.nextToken ?? "" });
+        const answer = await get(
+          query("/v1/keys", {
+            prefix,
+            delimiters: DELIMITERS,
+            only: "folders",
+            pageSize: PAGE_SIZE,
+            pageToken: found.next,
+          }),
+        );
+        Object.assign(found, {
+          count: answer.count,
+          folders: found.folders.concat(answer.folders ?? []),
+          next: answer.nextToken ?? "",
+        });
       }
     } catch (refusal) {
       found.refusal = refusal;
@@ -44,7 +56,8 @@ export function folderTree(loaded) {
     const folder = open.get(prefix) ?? { pages: 1, turn: 0 };
     open.delete(prefix);
     open.set(prefix, folder);
-    if (open.size > OPEN_MAX) open.delete([...open.keys()].find((one) => !current.startsWith(one)) ?? [...open.keys()][1]);
+    if (open.size > OPEN_MAX)
+      open.delete([...open.keys()].find((one) => !current.startsWith(one)) ?? [...open.keys()][1]);
     return load(prefix);
   }
 
@@ -63,12 +76,26 @@ export function folderTree(loaded) {
   function rows(prefix, name, count, level) {
     const { folders, next, isClosed, count: own } = open.get(prefix) ?? {};
     const isLeaf = level >= LEVELS_MAX || (folders?.length === 0 && !next);
-    const row = { place: { prefix }, name, count: count ?? own, level, expanded: isLeaf ? undefined : folders !== undefined && !isClosed };
+    const row = {
+      place: { prefix },
+      name,
+      count: count ?? own,
+      level,
+      expanded: isLeaf ? undefined : folders !== undefined && !isClosed,
+    };
     if (!row.expanded) return [row];
     // The way to the current folder is there even if it lies behind the loaded pages.
-    const onWay = current.startsWith(prefix) && next ? foldersOf(current).find((one) => one.length > prefix.length) : undefined;
-    const below = onWay === undefined || folders.some((one) => one.prefix === onWay) ? folders : [{ prefix: onWay }, ...folders];
-    const children = below.flatMap((one) => rows(one.prefix, nameIn(prefix, one.prefix), one.keyCount, level + 1));
+    const onWay =
+      current.startsWith(prefix) && next
+        ? foldersOf(current).find((one) => one.length > prefix.length)
+        : undefined;
+    const below =
+      onWay === undefined || folders.some((one) => one.prefix === onWay)
+        ? folders
+        : [{ prefix: onWay }, ...folders];
+    const children = below.flatMap((one) =>
+      rows(one.prefix, nameIn(prefix, one.prefix), one.keyCount, level + 1),
+    );
     return [row, ...children, ...(next ? [{ more: prefix, name: "More folders …", level: level + 1 }] : [])];
   }
 
@@ -81,8 +108,18 @@ export function folderTree(loaded) {
     };
     return h(
       "a",
-      { role: "treeitem", href: hash(place ?? { prefix: parent }), class: place ? null : "muted", tabindex: isCurrent ? "0" : "-1", onclick, title: name,
-        "data-prefix": place?.prefix, "aria-level": level, "aria-expanded": expanded?.toString(), "aria-selected": String(isCurrent) },
+      {
+        role: "treeitem",
+        href: hash(place ?? { prefix: parent }),
+        class: place ? null : "muted",
+        tabindex: isCurrent ? "0" : "-1",
+        onclick,
+        title: name,
+        "data-prefix": place?.prefix,
+        "aria-level": level,
+        "aria-expanded": expanded?.toString(),
+        "aria-selected": String(isCurrent),
+      },
       h("span", { class: "twist" }, expanded !== undefined && icon("chevron")),
       h("span", { class: "name" }, name),
       " ",
@@ -91,15 +128,27 @@ export function folderTree(loaded) {
   }
 
   function draw() {
-    const all = roots().flatMap((place) => (place.glob ? [{ place, name: visible(place.glob), level: 1 }] : rows(place.prefix, visible(place.prefix) || "All keys", undefined, 1)));
+    const all = roots().flatMap((place) =>
+      place.glob
+        ? [{ place, name: visible(place.glob), level: 1 }]
+        : rows(place.prefix, visible(place.prefix) || "All keys", undefined, 1),
+    );
     const signature = JSON.stringify([all, current]);
     if (signature === shown) return;
     shown = signature;
-    const [held, at] = [hasFocus(node) && document.activeElement, [...node.children].indexOf(document.activeElement)];
+    const [held, at] = [
+      hasFocus(node) && document.activeElement,
+      [...node.children].indexOf(document.activeElement),
+    ];
     fill(node, all.map(item));
     node.hidden = all.length === 0;
     if (node.querySelector("[tabindex='0']") === null) node.firstChild?.setAttribute("tabindex", "0");
-    if (held) ([...node.children].find((one) => one.dataset.prefix !== undefined && one.dataset.prefix === held.dataset.prefix) ?? node.children[at])?.focus({ preventScroll: true });
+    if (held)
+      (
+        [...node.children].find(
+          (one) => one.dataset.prefix !== undefined && one.dataset.prefix === held.dataset.prefix,
+        ) ?? node.children[at]
+      )?.focus({ preventScroll: true });
   }
 
   function onkeydown(event) {
@@ -107,10 +156,18 @@ export function folderTree(loaded) {
     const items = [...node.children];
     const at = items.indexOf(target);
     const parent = items.slice(0, at).findLast((one) => one.ariaLevel < target.ariaLevel);
-    const next = { ArrowDown: items[at + 1], ArrowUp: items[at - 1], Home: items[0], End: items.at(-1), ArrowLeft: parent, ArrowRight: target.ariaExpanded && items[at + 1] };
+    const next = {
+      ArrowDown: items[at + 1],
+      ArrowUp: items[at - 1],
+      Home: items[0],
+      End: items.at(-1),
+      ArrowLeft: parent,
+      ArrowRight: target.ariaExpanded && items[at + 1],
+    };
     if (!(key in next)) return;
     event.preventDefault();
-    if (target.ariaExpanded === { ArrowLeft: "true", ArrowRight: "false" }[key]) void toggle(target.dataset.prefix);
+    if (target.ariaExpanded === { ArrowLeft: "true", ArrowRight: "false" }[key])
+      void toggle(target.dataset.prefix);
     else next[key]?.focus();
   }
 
@@ -122,13 +179,26 @@ export function folderTree(loaded) {
     /** Opens the way to a folder, and loads what is not there yet. */
     async enter(prefix) {
       current = prefix;
-      const way = [...new Set([...roots().map((place) => place.prefix ?? prefix).slice(0, LEVELS_MAX), ...foldersOf(prefix).slice(0, LEVELS_MAX), prefix])];
+      const way = [
+        ...new Set([
+          ...roots()
+            .map((place) => place.prefix ?? prefix)
+            .slice(0, LEVELS_MAX),
+          ...foldersOf(prefix).slice(0, LEVELS_MAX),
+          prefix,
+        ]),
+      ];
       for (const one of way) if (open.has(one)) open.get(one).isClosed = false;
       draw();
       await Promise.all(way.map((one) => (one === prefix || !open.has(one)) && expand(one)));
       node.querySelector("[aria-selected=true]")?.scrollIntoView({ block: "nearest" });
     },
     /** Loads folders again: the `current` one, those on the `way` to it, or `all` that are open. */
-    refresh: (which = "way") => Promise.all([...open.keys()].filter((one) => ({ current: one === current, way: current.startsWith(one), all: true })[which]).map(load)),
+    refresh: (which = "way") =>
+      Promise.all(
+        [...open.keys()]
+          .filter((one) => ({ current: one === current, way: current.startsWith(one), all: true })[which])
+          .map(load),
+      ),
   };
 }

@@ -7,7 +7,8 @@ const short = new Intl.NumberFormat("en", { maximumSignificantDigits: 3, notatio
 export const whole = (number) => grouped.format(Number(number ?? 0));
 
 /** So many of something: 1 key, 2 keys. */
-export const many = (number, noun) => `${whole(number)} ${Number(number ?? 0) === 1 ? noun : /[^aeiou]y$/.test(noun) ? `${noun.slice(0, -1)}ies` : `${noun}s`}`;
+export const many = (number, noun) =>
+  `${whole(number)} ${Number(number ?? 0) === 1 ? noun : /[^aeiou]y$/.test(noun) ? `${noun.slice(0, -1)}ies` : `${noun}s`}`;
 
 /** A number in few characters: 12.3K. */
 export const compact = (number) => {
@@ -31,7 +32,9 @@ export function bytes(number) {
 export function micros(number) {
   const value = Number(number ?? 0);
   if (value < 1000) return `${Math.round(value)} µs`;
-  return value < 1_000_000 ? `${Number((value / 1000).toPrecision(3))} ms` : `${Number((value / 1_000_000).toPrecision(3))} s`;
+  return value < 1_000_000
+    ? `${Number((value / 1000).toPrecision(3))} ms`
+    : `${Number((value / 1_000_000).toPrecision(3))} s`;
 }
 
 /** A span of milliseconds in its two largest units: 3 d 4 h. */
@@ -64,7 +67,12 @@ export function relative(ms, now = Date.now()) {
 }
 
 /** The same in its largest unit. */
-export const ago = (ms) => (Date.now() - Number(ms) < 60_000 ? "just now" : `${span(Date.now() - Number(ms)).split(" ", 2).join(" ")} ago`);
+export const ago = (ms) =>
+  Date.now() - Number(ms) < 60_000
+    ? "just now"
+    : `${span(Date.now() - Number(ms))
+        .split(" ", 2)
+        .join(" ")} ago`;
 
 const two = (number) => String(number).padStart(2, "0");
 
@@ -83,7 +91,8 @@ export function clock(ms) {
 }
 
 /** What a reader of a text cannot see, or is led astray by: control characters, marks of direction, spaces of no width. */
-const UNSEEN = /[\u0000-\u001f\u007f-\u009f\u00ad\u061c\u180e\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff\ufff9-\ufffb]/g;
+const UNSEEN =
+  /[\u0000-\u001f\u007f-\u009f\u00ad\u061c\u180e\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff\ufff9-\ufffb]/g;
 
 /** A name or key from another user, with invisible characters escaped. */
 export function visible(text) {
@@ -101,7 +110,8 @@ export function fromBase64(text) {
 /** The base64 form of bytes. */
 export function toBase64(data) {
   let binary = "";
-  for (let at = 0; at < data.length; at += 0x8000) binary += String.fromCharCode(...data.subarray(at, at + 0x8000));
+  for (let at = 0; at < data.length; at += 0x8000)
+    binary += String.fromCharCode(...data.subarray(at, at + 0x8000));
   return btoa(binary);
 }
 
@@ -167,7 +177,9 @@ export function hexDump(data, limit = data.length) {
     const pairs = Array.from(row, (byte) => byte.toString(16).padStart(2, "0"));
     const left = pairs.slice(0, 8).join(" ").padEnd(23);
     const right = pairs.slice(8).join(" ").padEnd(23);
-    const letters = Array.from(row, (byte) => (byte >= 0x20 && byte < 0x7f ? String.fromCharCode(byte) : "·"));
+    const letters = Array.from(row, (byte) =>
+      byte >= 0x20 && byte < 0x7f ? String.fromCharCode(byte) : "·",
+    );
     lines.push(`${at.toString(16).padStart(8, "0")}  ${left}  ${right}  ${letters.join("")}`);
   }
   return lines.join("\n");
@@ -183,11 +195,14 @@ export const toHex = (data) =>
 export function fromHex(text) {
   const digits = text.replace(/\s+/g, "");
   if (!/^(?:[0-9a-f]{2})*$/i.test(digits)) return null;
-  return Uint8Array.from({ length: digits.length / 2 }, (_, at) => parseInt(digits.slice(at * 2, at * 2 + 2), 16));
+  return Uint8Array.from({ length: digits.length / 2 }, (_, at) =>
+    parseInt(digits.slice(at * 2, at * 2 + 2), 16),
+  );
 }
 
 const UNITS = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000, w: 604_800_000 };
-const PART = /(\d+(?:\.\d+)?)\s*(ms|milliseconds?|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?)(?![a-z])(?:\s*(?:,|and\b))?\s*/g;
+const PART =
+  /(\d+(?:\.\d+)?)\s*(ms|milliseconds?|s|secs?|seconds?|m|mins?|minutes?|h|hrs?|hours?|d|days?|w|weeks?)(?![a-z])(?:\s*(?:,|and\b))?\s*/g;
 
 /**
  * Milliseconds of a duration that was typed, like `90 s`, `15 minutes`, `2h`, `1 day 12 hours`, or until a moment by the clock of the
@@ -203,14 +218,21 @@ export function parseSpan(text) {
   }
   const parts = [...trimmed.matchAll(PART)];
   if (parts.length === 0 || parts.map((part) => part[0]).join("") !== trimmed) return null;
-  return Math.round(parts.reduce((sum, [, count, unit]) => sum + Number(count) * UNITS[/^m(s|illi)/.test(unit) ? "ms" : unit[0]], 0));
+  return Math.round(
+    parts.reduce(
+      (sum, [, count, unit]) => sum + Number(count) * UNITS[/^m(s|illi)/.test(unit) ? "ms" : unit[0]],
+      0,
+    ),
+  );
 }
 
 /** The time zone of the browser: UTC+01:00. */
 export function zone() {
   const minutes = -new Date().getTimezoneOffset();
   const size = Math.abs(minutes);
-  return minutes === 0 ? "UTC" : `UTC${minutes < 0 ? "-" : "+"}${two(Math.floor(size / 60))}:${two(size % 60)}`;
+  return minutes === 0
+    ? "UTC"
+    : `UTC${minutes < 0 ? "-" : "+"}${two(Math.floor(size / 60))}:${two(size % 60)}`;
 }
 
 /** Whether a pattern of permissions matches the whole key: `*` is any run of characters, `?` is one. */
@@ -237,4 +259,5 @@ export function matches(pattern, key) {
 }
 
 /** A value of an enumeration without its prefix, for people: ROLE_LEADER is leader. */
-export const enumName = (value, prefix) => (value ?? "").replace(prefix, "").toLowerCase().replaceAll("_", " ");
+export const enumName = (value, prefix) =>
+  (value ?? "").replace(prefix, "").toLowerCase().replaceAll("_", " ");

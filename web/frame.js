@@ -34,13 +34,23 @@ async function leave() {
   } catch (refusal) {
     // It was over before.
     if (refusal.signedOut) return;
-    toast(`Logout failed on the node (${refusal.code}). The session expires within 15 minutes; until then, anyone who opens this page in this browser can use it.`);
+    toast(
+      `Logout failed on the node (${refusal.code}). The session expires within 15 minutes; until then, anyone who opens this page in this browser can use it.`,
+    );
   }
 }
 
 /** The field that searches the keys below the open folder, from any page. */
 function searchField() {
-  const input = h("input", { type: "search", id: "search", "aria-label": "Search keys", "aria-keyshortcuts": "/", spellcheck: "false", autocapitalize: "none", autocomplete: "off" });
+  const input = h("input", {
+    type: "search",
+    id: "search",
+    "aria-label": "Search keys",
+    "aria-keyshortcuts": "/",
+    spellcheck: "false",
+    autocapitalize: "none",
+    autocomplete: "off",
+  });
   let place = {};
   let timer = 0;
   const go = () => {
@@ -65,7 +75,16 @@ function searchField() {
     clearTimeout(timer);
     input.value = place.glob ?? "";
   }
-  return { node: h("div", { class: "search", role: "search" }, icon("search"), input, h("kbd", { "aria-hidden": "true" }, "/")), follow };
+  return {
+    node: h(
+      "div",
+      { class: "search", role: "search" },
+      icon("search"),
+      input,
+      h("kbd", { "aria-hidden": "true" }, "/"),
+    ),
+    follow,
+  };
 }
 
 addEventListener("keydown", (event) => {
@@ -86,19 +105,40 @@ function notices(page) {
   };
   if (live.state === "away") {
     const { unreachable = true, code, title } = live.refusal ?? {};
-    const text = unreachable ? "This node does not answer." : `This node rejects the status stream (${code}, ${title}).`;
-    return [["bad", "away", `${text} The page retries automatically and shows old data.`, link(live.otherConsole?.address, live.otherConsole?.name)]];
+    const text = unreachable
+      ? "This node does not answer."
+      : `This node rejects the status stream (${code}, ${title}).`;
+    return [
+      [
+        "bad",
+        "away",
+        `${text} The page retries automatically and shows old data.`,
+        link(live.otherConsole?.address, live.otherConsole?.name),
+      ],
+    ];
   }
   if (status === null || live.state === "forbidden") return found;
   if (isLeaderless(status)) {
-    const silent = silentText(status) ? `${silentText(status)} Check these nodes and the network.` : "This node hears from no majority.";
+    const silent = silentText(status)
+      ? `${silentText(status)} Check these nodes and the network.`
+      : "This node hears from no majority.";
     const reason = status.reason === "awaiting_leader" ? "" : `: ${reasonText(status.reason)}`;
-    found.push(["bad", "no-quorum", `No leader${reason}. ${silent} Changes are impossible until a majority of the voters is back; acknowledged writes are not lost.`]);
+    found.push([
+      "bad",
+      "no-quorum",
+      `No leader${reason}. ${silent} Changes are impossible until a majority of the voters is back; acknowledged writes are not lost.`,
+    ]);
   } else if (!status.ready) {
     found.push(["bad", "not-ready", `${withheld(status)}: ${reasonText(status.reason)}.`]);
   }
-  if (status.maintenanceMode) found.push(["warn", "maintenance", "Maintenance mode is on: all nodes reject writes."]);
-  if (status.draining) found.push(["warn", "draining", "This node is drained: load balancers send it no clients, and it does not become leader."]);
+  if (status.maintenanceMode)
+    found.push(["warn", "maintenance", "Maintenance mode is on: all nodes reject writes."]);
+  if (status.draining)
+    found.push([
+      "warn",
+      "draining",
+      "This node is drained: load balancers send it no clients, and it does not become leader.",
+    ]);
   // The files are on this node, and only the leader restores.
   if (page === "backups" && status.clustered && status.role !== "ROLE_LEADER" && leaderOf(status)) {
     const text = `Only the leader, ${visible(status.leader.name)}, restores backups. To restore one of this node, download it and upload it there, or make this node the leader.`;
@@ -109,19 +149,42 @@ function notices(page) {
 
 /** Builds the frame for these pages. `enter` tells it the open page, and `draw` shows the state of the node. */
 export function frame(pages) {
-  const links = pages.map(({ name, title }) => h("a", { href: `#/${name}`, id: `nav-${name}` }, icon(name), title));
+  const links = pages.map(({ name, title }) =>
+    h("a", { href: `#/${name}`, id: `nav-${name}` }, icon(name), title),
+  );
   const groups = [...new Set(pages.map((page) => page.group))].map((group) =>
-    h("div", { class: "nav-group" }, group && h("p", {}, group), links.filter((_, at) => pages[at].group === group)),
+    h(
+      "div",
+      { class: "nav-group" },
+      group && h("p", {}, group),
+      links.filter((_, at) => pages[at].group === group),
+    ),
   );
   const showPages = (isShown) => opener.setAttribute("aria-expanded", String(isShown));
   const togglePages = () => {
     showPages(opener.ariaExpanded !== "true");
     nav.querySelector("[aria-current]")?.focus();
   };
-  const opener = h("button", { type: "button", class: "icon-button", id: "nav-open", "aria-label": "Pages", "aria-expanded": "false", onclick: togglePages }, icon("menu"));
+  const opener = h(
+    "button",
+    {
+      type: "button",
+      class: "icon-button",
+      id: "nav-open",
+      "aria-label": "Pages",
+      "aria-expanded": "false",
+      onclick: togglePages,
+    },
+    icon("menu"),
+  );
   const nav = h(
     "nav",
-    { class: "side", "aria-label": "Pages", onclick: () => showPages(false), onkeydown: (event) => event.key === "Escape" && showPages(false) },
+    {
+      class: "side",
+      "aria-label": "Pages",
+      onclick: () => showPages(false),
+      onkeydown: (event) => event.key === "Escape" && showPages(false),
+    },
     groups,
     h("p", { class: "side-foot" }, "Node ", h("span", { class: "node-name" }, visible(session.nodeName))),
   );
@@ -130,12 +193,21 @@ export function frame(pages) {
   const user = menu(
     `User ${visible(session.user)}`,
     () => [
-      [document.documentElement.dataset.theme === "dark" ? "Light theme" : "Dark theme", switchTheme, { id: "theme" }],
+      [
+        document.documentElement.dataset.theme === "dark" ? "Light theme" : "Dark theme",
+        switchTheme,
+        { id: "theme" },
+      ],
       session.loggedIn && ["Log out", leave, { id: "logout" }],
     ],
     { id: "user", face: [icon("access"), h("span", { class: "user-name" }, visible(session.user))] },
   );
-  const banners = h("div", { class: "banners", id: "banners", role: "region", "aria-label": "State of the node" });
+  const banners = h("div", {
+    class: "banners",
+    id: "banners",
+    role: "region",
+    "aria-label": "State of the node",
+  });
   const main = h("main", { id: "main", tabindex: "-1" });
   const skip = (event) => {
     event.preventDefault();
@@ -149,7 +221,13 @@ export function frame(pages) {
       { class: "top" },
       h("a", { class: "skip", href: "#main", onclick: skip }, "Skip to the content"),
       opener,
-      h("div", { class: "brand" }, brandMark(24), h("span", { class: "brand-name" }, "Vaylix"), cluster.name && h("span", { id: "cluster-name" }, visible(cluster.name))),
+      h(
+        "div",
+        { class: "brand" },
+        brandMark(24),
+        h("span", { class: "brand-name" }, "Vaylix"),
+        cluster.name && h("span", { id: "cluster-name" }, visible(cluster.name)),
+      ),
       mayAnywhere("read") && search.node,
       pulse,
       user,
@@ -171,7 +249,12 @@ export function frame(pages) {
     const signature = JSON.stringify([found, live.leaderAdminAddress, location.hash]);
     if (signature === shown) return;
     shown = signature;
-    fill(banners, found.map(([severity, name, notice, link]) => h("p", { class: `banner ${severity}`, "data-notice": name }, notice, link && [" ", link])));
+    fill(
+      banners,
+      found.map(([severity, name, notice, link]) =>
+        h("p", { class: `banner ${severity}`, "data-notice": name }, notice, link && [" ", link]),
+      ),
+    );
     for (const [, name, notice] of found) if (!before.has(name)) announce(notice);
     const now = new Set(found.map(([, name]) => name));
     if (before.has("away") && !now.has("away")) announce("The node answers again.");

@@ -26,7 +26,8 @@ const REASONS = {
 
 /** Whether the node knows no reachable leader. */
 export const isLeaderless = (status) =>
-  !status.ready && ["awaiting_leader", "election_in_progress", "replication_stale", "removed"].includes(status.reason);
+  !status.ready &&
+  ["awaiting_leader", "election_in_progress", "replication_stale", "removed"].includes(status.reason);
 
 /** The leader, as far as this node knows. */
 export const leaderOf = (status) => (isLeaderless(status) ? undefined : status.leader);
@@ -35,10 +36,12 @@ export const leaderOf = (status) => (isLeaderless(status) ? undefined : status.l
 export const reasonText = (reason) => REASONS[reason] ?? (reason ?? "").replaceAll("_", " ");
 
 /** The members as this node knows them. */
-export const memberRows = (status) => (status?.members ?? []).map((member) => ({ ...member, own: member.nodeId === session.nodeId }));
+export const memberRows = (status) =>
+  (status?.members ?? []).map((member) => ({ ...member, own: member.nodeId === session.nodeId }));
 
 /** The consequence of a node that is not ready. */
-export const withheld = (status) => (/^disk_/.test(status.reason) ? "This node rejects writes" : "This node serves no clients");
+export const withheld = (status) =>
+  /^disk_/.test(status.reason) ? "This node rejects writes" : "This node serves no clients";
 
 const isBehind = (member) => Number(member.lagEntries ?? 0) > LAG_ENTRIES_MAX;
 
@@ -47,7 +50,8 @@ export function memberState(member, status) {
   const unknown = ["Not known", "plain"];
   if (isStale()) return unknown;
   if (member.own) return status.ready ? ["Healthy", "good"] : ["Not ready", "bad"];
-  if (Number(member.silenceMs ?? 0) > SILENCE_MS_MAX) return [`Unreachable for ${span(member.silenceMs)}`, "bad"];
+  if (Number(member.silenceMs ?? 0) > SILENCE_MS_MAX)
+    return [`Unreachable for ${span(member.silenceMs)}`, "bad"];
   if (isLeaderless(status)) return member.silenceMs === undefined ? unknown : ["Reachable", "good"];
   if (isBehind(member)) return ["Catching up", "warn"];
   // A new leader has not heard from it yet, or a leader of an earlier release does not tell.
@@ -69,14 +73,17 @@ export function lagText(member, { lastIndex = 0, committedIndex = 0, appliedInde
 
 /** Whether the state of all members is known: a follower gets it from the leader, unless that runs an earlier release. */
 export const knowsAll = (status) =>
-  !status.clustered || status.role === "ROLE_LEADER" || (status.members ?? []).every((member) => member.leader || member.silenceMs !== undefined);
+  !status.clustered ||
+  status.role === "ROLE_LEADER" ||
+  (status.members ?? []).every((member) => member.leader || member.silenceMs !== undefined);
 
 /** How many more voters may fail; an upper bound if the state of some is not known. */
 export const tolerance = (status) => `${knowsAll(status) ? "" : "up to "}${whole(status.failureTolerance)}`;
 
 const named = (members) => new Intl.ListFormat("en").format(members.map((member) => visible(member.name)));
 
-export const membersIn = (kind, status) => memberRows(status).filter((member) => memberState(member, status)[1] === kind);
+export const membersIn = (kind, status) =>
+  memberRows(status).filter((member) => memberState(member, status)[1] === kind);
 
 const unreachable = (status) => membersIn("bad", status).filter((member) => !member.own);
 
@@ -87,7 +94,9 @@ export function silentText(status) {
 }
 
 const certificateTrouble = (days) =>
-  days < 0 ? "The certificate of this node has expired" : days < CERTIFICATE_DAYS_MIN && `The certificate of this node has ${many(days, "day")} left`;
+  days < 0
+    ? "The certificate of this node has expired"
+    : days < CERTIFICATE_DAYS_MIN && `The certificate of this node has ${many(days, "day")} left`;
 
 /** Problems that do not stop the node, the worst first. */
 function troubles(status) {
@@ -109,7 +118,8 @@ function troubles(status) {
 /** The summary: its kind, a few words, and the details. `more` are further problems. */
 export function verdict(status, more) {
   if (isStale()) return ["plain", "Not known", "This node does not answer. What follows is old."];
-  if (!status.ready) return ["bad", isLeaderless(status) ? "No leader" : withheld(status), silentText(status) || "See above."];
+  if (!status.ready)
+    return ["bad", isLeaderless(status) ? "No leader" : withheld(status), silentText(status) || "See above."];
   const [worst, ...others] = [...troubles(status), ...more];
   const spare = Number(status.failureTolerance ?? 0);
   const rest = !status.clustered
@@ -132,5 +142,8 @@ export function pill() {
   if (!status.ready) return [isLeaderless(status) ? "No leader" : "Not ready", "bad"];
   const [down, good, all] = [unreachable(status), membersIn("good", status).length, status.members.length];
   if (down.length > 0) return [`${down.length === 1 ? named(down) : many(down.length, "node")} down`, "warn"];
-  return [all > 1 && knowsAll(status) ? `${good}/${all} healthy` : "Healthy", troubles(status).length > 0 ? "warn" : "good"];
+  return [
+    all > 1 && knowsAll(status) ? `${good}/${all} healthy` : "Healthy",
+    troubles(status).length > 0 ? "warn" : "good",
+  ];
 }

@@ -6,30 +6,67 @@ import { fill, h } from "./dom.js";
 import { moment, visible, zone } from "./format.js";
 import { folderOf, invalid, loadPrefixes, nameIn } from "./key-store.js";
 import { menu } from "./menu.js";
-import { busy, button, confirm, drawMore, empty, failed, formDialog, hasFocus, loading, mono, when } from "./parts.js";
+import {
+  busy,
+  button,
+  confirm,
+  drawMore,
+  empty,
+  failed,
+  formDialog,
+  hasFocus,
+  loading,
+  mono,
+  when,
+} from "./parts.js";
 import { causeBadge, changeList, planDialog } from "./plan.js";
 import { may, mayAnywhere, mayOn } from "./session.js";
 
 const PAGE_SIZE = 50;
 
-export const undo = (request, done) => planDialog({ title: `Undo revision ${request.undoRevision}?`, label: "Undo", request, done });
+export const undo = (request, done) =>
+  planDialog({ title: `Undo revision ${request.undoRevision}?`, label: "Undo", request, done });
 
 const rollBack = (prefix, target, when, done) =>
-  planDialog({ title: `Roll back ${visible(prefix) || "all keys"} to ${when}?`, label: "Roll back", request: { prefix, ...target }, note: "Keys without history stay.", done });
+  planDialog({
+    title: `Roll back ${visible(prefix) || "all keys"} to ${when}?`,
+    label: "Roll back",
+    request: { prefix, ...target },
+    note: "Keys without history stay.",
+    done,
+  });
 
 export function rollBackToTime(prefix, done) {
   formDialog({
     title: "Roll back to a time",
     label: "Show the plan",
-    inputs: [{ name: "time", label: `Time (${zone()})`, control: h("input", { type: "datetime-local", step: "1", id: "rollback-time", required: true, autofocus: true }) }],
-    act: ({ time }) => (new Date(time).getTime() > 0 ? new Date(time).getTime() : Promise.reject(invalid("the time is before 1970"))),
+    inputs: [
+      {
+        name: "time",
+        label: `Time (${zone()})`,
+        control: h("input", {
+          type: "datetime-local",
+          step: "1",
+          id: "rollback-time",
+          required: true,
+          autofocus: true,
+        }),
+      },
+    ],
+    act: ({ time }) =>
+      new Date(time).getTime() > 0
+        ? new Date(time).getTime()
+        : Promise.reject(invalid("the time is before 1970")),
     done: (ms) => rollBack(prefix, { toTimeMs: String(ms) }, moment(ms), done),
   });
 }
 
 /** Says that there is no history, and offers it to an administrator. */
 function unrecorded(prefix, done) {
-  const node = empty("No history here", "With history, the cluster keeps who changed each key, when and how, and can take changes back.");
+  const node = empty(
+    "No history here",
+    "With history, the cluster keeps who changed each key, when and how, and can take changes back.",
+  );
   const turnOn = () =>
     confirm({
       title: "Turn history on?",
@@ -40,14 +77,23 @@ function unrecorded(prefix, done) {
       done,
     });
   const other = prefix === "" ? "History is turned on for a folder." : "An administrator can turn it on.";
-  node.append(may("admin") && prefix !== "" ? button(`Turn it on for ${visible(prefix)}`, turnOn, { id: "history-on" }) : h("p", {}, other));
+  node.append(
+    may("admin") && prefix !== ""
+      ? button(`Turn it on for ${visible(prefix)}`, turnOn, { id: "history-on" })
+      : h("p", {}, other),
+  );
   return node;
 }
 
 /** Shows the history of `{key}` or `{prefix}`. `changed` hears of changes that the user has made here. */
 export function historyView(root, scope, changed) {
   const { key, prefix } = scope;
-  const [bar, list, state, more] = [h("div"), h("ol", { class: "history", tabindex: "-1", "aria-label": "History" }), h("div"), h("div", { class: "more" })];
+  const [bar, list, state, more] = [
+    h("div"),
+    h("ol", { class: "history", tabindex: "-1", "aria-label": "History" }),
+    h("div"),
+    h("div", { class: "more" }),
+  ];
   fill(root, bar, list, state, more);
   let [changes, turn, reveal, shown] = [[], 0, false, ""];
 
@@ -55,15 +101,31 @@ export function historyView(root, scope, changed) {
   function actions({ revision, after, erased }, later) {
     const undoing = { undoRevision: revision, ...scope };
     if (key === undefined) {
-      return [["Undo", () => undo(undoing, changed)], later && ["Roll back to here", () => rollBack(prefix, { toRevision: revision }, `revision ${revision}`, changed)]];
+      return [
+        ["Undo", () => undo(undoing, changed)],
+        later && [
+          "Roll back to here",
+          () => rollBack(prefix, { toRevision: revision }, `revision ${revision}`, changed),
+        ],
+      ];
     }
-    const restore = () => planDialog({ title: "Restore this version?", label: "Restore", request: { undoRevision: later.revision, key, force: true }, done: changed });
-    return [later && after && !erased && ["Restore this version", restore], ["Undo", () => undo(undoing, changed)]];
+    const restore = () =>
+      planDialog({
+        title: "Restore this version?",
+        label: "Restore",
+        request: { undoRevision: later.revision, key, force: true },
+        done: changed,
+      });
+    return [
+      later && after && !erased && ["Restore this version", restore],
+      ["Undo", () => undo(undoing, changed)],
+    ];
   }
 
   function entry(group, later) {
     const [first] = group;
-    const mayChange = !group.every((one) => one.erased) && (key === undefined ? mayAnywhere("write") : mayOn("write", key));
+    const mayChange =
+      !group.every((one) => one.erased) && (key === undefined ? mayAnywhere("write") : mayOn("write", key));
     return h(
       "li",
       { "data-revision": first.revision },
@@ -77,7 +139,8 @@ export function historyView(root, scope, changed) {
       ),
       first.message && h("p", { class: "message break" }, visible(first.message)),
       key === undefined ? changeList(group, (name) => nameIn(prefix, name)) : changeDifference(first),
-      group.some((one) => one.followsGap) && h("p", { class: "hint" }, "Earlier changes of a key were dropped: it has had too many."),
+      group.some((one) => one.followsGap) &&
+        h("p", { class: "hint" }, "Earlier changes of a key were dropped: it has had too many."),
     );
   }
 
@@ -92,8 +155,23 @@ export function historyView(root, scope, changed) {
       reveal = !reveal;
       void load("");
     };
-    fill(bar, changes.some((one) => one.secret) && h("div", { class: "bar" }, h("div", { class: "actions" }, button(reveal ? "Hide secrets" : "Reveal secrets", switchSecrets, { id: "history-reveal" }))));
-    fill(list, groups.map((group, at) => entry(group, groups[at - 1]?.[0])));
+    fill(
+      bar,
+      changes.some((one) => one.secret) &&
+        h(
+          "div",
+          { class: "bar" },
+          h(
+            "div",
+            { class: "actions" },
+            button(reveal ? "Hide secrets" : "Reveal secrets", switchSecrets, { id: "history-reveal" }),
+          ),
+        ),
+    );
+    fill(
+      list,
+      groups.map((group, at) => entry(group, groups[at - 1]?.[0])),
+    );
     if (held && !hasFocus(root)) list.focus({ preventScroll: true });
   }
 
@@ -101,20 +179,41 @@ export function historyView(root, scope, changed) {
     const own = ++turn;
     if (own === 1) fill(state, loading("Loading the history"));
     try {
-      const page = await get(query("/v1/history", { ...scope, reveal: reveal || undefined, pageSize: PAGE_SIZE, pageToken }));
+      const page = await get(
+        query("/v1/history", { ...scope, reveal: reveal || undefined, pageSize: PAGE_SIZE, pageToken }),
+      );
       // What the user has opened stays open while nothing is new.
       const signature = JSON.stringify([page.changes, page.recorded]);
       if (own !== turn || (pageToken === "" && signature === shown)) return;
       if (pageToken === "") shown = signature;
       changes = (pageToken === "" ? [] : changes).concat(page.changes ?? []);
       draw();
-      const since = page.earliestTimeMs ? `The history reaches back to ${moment(page.earliestTimeMs)} ${zone()}.` : "";
-      fill(state, changes.length > 0 || page.nextToken ? null : page.recorded ? empty("No changes yet", since) : unrecorded(prefix ?? folderOf(key), () => load("")));
+      const since = page.earliestTimeMs
+        ? `The history reaches back to ${moment(page.earliestTimeMs)} ${zone()}.`
+        : "";
+      fill(
+        state,
+        changes.length > 0 || page.nextToken
+          ? null
+          : page.recorded
+            ? empty("No changes yet", since)
+            : unrecorded(prefix ?? folderOf(key), () => load("")),
+      );
       const older = (event) => busy(event.target, () => load(page.nextToken));
-      drawMore(more, list, page.nextToken ? button("Load older changes", older, { id: "history-more" }) : changes.length > 0 && h("p", { class: "hint" }, since));
+      drawMore(
+        more,
+        list,
+        page.nextToken
+          ? button("Load older changes", older, { id: "history-more" })
+          : changes.length > 0 && h("p", { class: "hint" }, since),
+      );
     } catch (refusal) {
       shown = "";
-      if (own === turn) fill(state, failed(refusal, "read access to these keys", "this history", () => load(pageToken)));
+      if (own === turn)
+        fill(
+          state,
+          failed(refusal, "read access to these keys", "this history", () => load(pageToken)),
+        );
     }
   }
 

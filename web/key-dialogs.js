@@ -5,7 +5,16 @@ import { h } from "./dom.js";
 import { editor } from "./editor.js";
 import { parseSpan, toBase64, visible } from "./format.js";
 import { jsonDoubt, messageInputs, review } from "./key-edit.js";
-import { folderOf, hash, hasHistory, ifUnchanged, invalid, isSecret, loadPrefixes, readKey } from "./key-store.js";
+import {
+  folderOf,
+  hash,
+  hasHistory,
+  ifUnchanged,
+  invalid,
+  isSecret,
+  loadPrefixes,
+  readKey,
+} from "./key-store.js";
 import { confirm, field, focusCancel, formDialog, mono, textInput, toast } from "./parts.js";
 
 const EXPIRY_HINT = "Like 90 s, 15 minutes, 1 d 12 h or 2030-12-31 18:00; empty for never";
@@ -14,15 +23,28 @@ const EXPIRY_HINT = "Like 90 s, 15 minutes, 1 d 12 h or 2030-12-31 18:00; empty 
 export function spanOf(text) {
   const ms = text.trim() === "" ? 0 : parseSpan(text);
   if (ms > 0 || text.trim() === "") return ms;
-  throw invalid(`"${text}" is not a duration, nor a time in the future`, "Write a duration like 90 s, 15 minutes or 1 d 12 h, or a time like 2030-12-31 18:00.");
+  throw invalid(
+    `"${text}" is not a duration, nor a time in the future`,
+    "Write a duration like 90 s, 15 minutes or 1 d 12 h, or a time like 2030-12-31 18:00.",
+  );
 }
 
 function exists(key) {
   const link = { href: hash({ prefix: folderOf(key), key }), text: "Open the existing key" };
-  return new Refusal({ status: 409, code: "SRV-030", title: "This key exists", advice: "Nothing was written. Choose another name, or edit the existing key.", link });
+  return new Refusal({
+    status: 409,
+    code: "SRV-030",
+    title: "This key exists",
+    advice: "Nothing was written. Choose another name, or edit the existing key.",
+    link,
+  });
 }
 
-const keyInput = (label, value) => ({ name: "key", label, control: textInput({ id: "new-key", class: "mono", value, required: true, autofocus: true }) });
+const keyInput = (label, value) => ({
+  name: "key",
+  label,
+  control: textInput({ id: "new-key", class: "mono", value, required: true, autofocus: true }),
+});
 
 const open = (key) => location.assign(hash({ prefix: folderOf(key), key }));
 
@@ -33,11 +55,21 @@ export function newKey(name, text = "") {
     title: "New key",
     kind: "wide",
     label: "Create",
-    inputs: [keyInput("Key", name), { name: "value", label: "Value", control: area, node }, { name: "ttl", label: "Expires after", control: textInput(), hint: EXPIRY_HINT }],
+    inputs: [
+      keyInput("Key", name),
+      { name: "value", label: "Value", control: area, node },
+      { name: "ttl", label: "Expires after", control: textInput(), hint: EXPIRY_HINT },
+    ],
     check: ({ value }) => jsonDoubt(value),
     async act({ key, value, ttl }) {
-      const body = { value: toBase64(new TextEncoder().encode(value)), expectedVersion: "0", ttlMs: String(spanOf(ttl)) };
-      await put(path`/v1/keys/${key}`, body).catch((refusal) => Promise.reject(refusal.field === "expected_version" ? exists(key) : refusal));
+      const body = {
+        value: toBase64(new TextEncoder().encode(value)),
+        expectedVersion: "0",
+        ttlMs: String(spanOf(ttl)),
+      };
+      await put(path`/v1/keys/${key}`, body).catch((refusal) =>
+        Promise.reject(refusal.field === "expected_version" ? exists(key) : refusal),
+      );
     },
     done(_answer, { key }) {
       toast("Created");
@@ -51,15 +83,34 @@ export function rename(from, entry) {
   formDialog({
     title: "Rename",
     label: "Rename",
-    check: ({ key }) => entry.secret && !isSecret(key) && ["Under this name the value is no secret. Nothing was changed.", "Lists and the history would show it, also after an undo."],
+    check: ({ key }) =>
+      entry.secret &&
+      !isSecret(key) && [
+        "Under this name the value is no secret. Nothing was changed.",
+        "Lists and the history would show it, also after an undo.",
+      ],
     intro: "Clients that read the old name find no key afterwards.",
     inputs: [keyInput("New name", from)],
     async act({ key }) {
-      const conditions = [{ key, exists: false }, { key: from, modifiedRevision: entry.modifiedRevision ?? "0" }];
-      // biome-ignore lint/suspicious/noThenProperty: the name of the branch in the API
-      const answer = await post("/v1/txn", { if: conditions, then: [{ rename: from, to: key }], else: [{ exists: key }] });
+      const conditions = [
+        { key, exists: false },
+        { key: from, modifiedRevision: entry.modifiedRevision ?? "0" },
+      ];
+      const answer = await post("/v1/txn", {
+        if: conditions,
+        // biome-ignore lint/suspicious/noThenProperty: the name of the branch in the API
+        then: [{ rename: from, to: key }],
+        else: [{ exists: key }],
+      });
       if (answer.succeeded) return;
-      throw answer.results[0].found ? exists(key) : new Refusal({ status: 409, code: "SRV-030", title: "Changed Meanwhile", advice: "Nothing was changed. Look at the key, then decide again." });
+      throw answer.results[0].found
+        ? exists(key)
+        : new Refusal({
+            status: 409,
+            code: "SRV-030",
+            title: "Changed Meanwhile",
+            advice: "Nothing was changed. Look at the key, then decide again.",
+          });
     },
     done: (_answer, { key }) => open(key),
   });
@@ -70,7 +121,14 @@ export function setExpiry(key, now, done) {
     title: "Expiry",
     intro: `Of ${visible(key)}. Now: ${now}.`,
     label: "Set",
-    inputs: [{ name: "ttl", label: "Expires after", control: textInput({ id: "expiry-span", autofocus: true }), hint: EXPIRY_HINT }],
+    inputs: [
+      {
+        name: "ttl",
+        label: "Expires after",
+        control: textInput({ id: "expiry-span", autofocus: true }),
+        hint: EXPIRY_HINT,
+      },
+    ],
     act: ({ ttl }) => put(path`/v1/keys/${key}/expiry`, { ttlMs: String(spanOf(ttl)) }),
     done,
   });
@@ -88,7 +146,10 @@ export async function drop(key, entry, done) {
     title: entry.lease ? "Break this lock?" : "Delete this key?",
     text: [h("p", {}, mono(key), outcome), message && field(message.label, message.control)],
     label: entry.lease ? "Break the lock" : "Delete",
-    act: () => ifUnchanged(key, entry, (condition) => remove(query(path`/v1/keys/${key}`, { ...condition, message: message?.control.value }))),
+    act: () =>
+      ifUnchanged(key, entry, (condition) =>
+        remove(query(path`/v1/keys/${key}`, { ...condition, message: message?.control.value })),
+      ),
     done,
   });
 }
@@ -99,7 +160,15 @@ export async function flip({ key, preview }, saved) {
     const based = await readKey(key);
     // The row was out of date.
     if (based?.text !== preview) return saved();
-    focusCancel(review({ key, based, value: new TextEncoder().encode(String(preview !== "true")), keepTtl: true, saved }));
+    focusCancel(
+      review({
+        key,
+        based,
+        value: new TextEncoder().encode(String(preview !== "true")),
+        keepTtl: true,
+        saved,
+      }),
+    );
   } catch (refusal) {
     toast(`${refusal.code} ${refusal.title}. ${refusal.advice}`);
   }

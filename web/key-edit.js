@@ -6,7 +6,18 @@ import { fill, h } from "./dom.js";
 import { editor } from "./editor.js";
 import { asText, fromBase64, fromHex, jsonTokens, prettyJson, toBase64, toHex, whole } from "./format.js";
 import { hasHistory, ifUnchanged, invalid } from "./key-store.js";
-import { button, checkbox, dialogActions, doubt, field, formDialog, mono, problem, textInput, toast } from "./parts.js";
+import {
+  button,
+  checkbox,
+  dialogActions,
+  doubt,
+  field,
+  formDialog,
+  mono,
+  problem,
+  textInput,
+  toast,
+} from "./parts.js";
 import { onSession, session } from "./session.js";
 
 /** What was being written when the page was left or the session ended: by key. Forgotten with the page, which warns of that. */
@@ -35,16 +46,32 @@ const encode = (text) => new TextEncoder().encode(text);
 function layoutOf(data) {
   const text = asText(data);
   const crlf = text?.replaceAll("\r\n", "\n");
-  if (text === null || (text.includes("\r") && text !== crlf.replaceAll("\n", "\r\n")) || crlf.includes("\r")) {
+  if (
+    text === null ||
+    (text.includes("\r") && text !== crlf.replaceAll("\n", "\r\n")) ||
+    crlf.includes("\r")
+  ) {
     return { text: toHex(data), save: fromHex, hint: "Bytes, as pairs of hexadecimal digits.", isHex: true };
   }
-  if (text !== crlf) return { text: crlf, save: (typed) => encode(typed.replaceAll("\n", "\r\n")), hint: "Its CR LF line endings are kept." };
+  if (text !== crlf)
+    return {
+      text: crlf,
+      save: (typed) => encode(typed.replaceAll("\n", "\r\n")),
+      hint: "Its CR LF line endings are kept.",
+    };
   const line = text.trimEnd();
   const indented = line.includes("\n") ? null : prettyJson(line);
   if (indented === null) return { text, save: encode };
   const space = jsonTokens(line).join("") === line ? "" : " ";
-  const joined = (typed) => jsonTokens(typed).map((token) => (token === "," || token === ":" ? token + space : token)).join("") + text.slice(line.length);
-  return { text: indented, save: (typed) => (typed === indented ? data : encode(jsonError(typed) ? typed : joined(typed))), hint: "It is saved on one line, as it was." };
+  const joined = (typed) =>
+    jsonTokens(typed)
+      .map((token) => (token === "," || token === ":" ? token + space : token))
+      .join("") + text.slice(line.length);
+  return {
+    text: indented,
+    save: (typed) => (typed === indented ? data : encode(jsonError(typed) ? typed : joined(typed))),
+    hint: "It is saved on one line, as it was.",
+  };
 }
 
 /** What is wrong with a text as JSON; null when it is JSON. */
@@ -64,11 +91,23 @@ function jsonError(text) {
 export function jsonDoubt(text, before) {
   const isMeant = before ? /^\s*["[{tfn]/.test(before) && jsonError(before) === null : /^\s*[[{]/.test(text);
   const error = isMeant ? jsonError(text) : null;
-  return error && [before ? "The value was valid JSON and is no longer. Nothing was saved." : "This is not valid JSON. Nothing was saved.", error];
+  return (
+    error && [
+      before
+        ? "The value was valid JSON and is no longer. Nothing was saved."
+        : "This is not valid JSON. Nothing was saved.",
+      error,
+    ]
+  );
 }
 
 /** The input of a dialog for the reason of a change. */
-export const messageInput = () => ({ name: "message", label: "Message (optional)", control: textInput({ id: "message", maxlength: "300", autofocus: true }), hint: "The history keeps it with your name." });
+export const messageInput = () => ({
+  name: "message",
+  label: "Message (optional)",
+  control: textInput({ id: "message", maxlength: "300", autofocus: true }),
+  hint: "The history keeps it with your name.",
+});
 
 /** The same in a list, which is empty if the key has no history. */
 export const messageInputs = (key) => (hasHistory(key) ? [messageInput()] : []);
@@ -123,7 +162,16 @@ export function editForm(key, { expires, ended, conflict }) {
   };
   function format() {
     const indented = prettyJson(area.value);
-    fill(trouble, indented === null && problem(invalid(jsonError(area.value) ?? "it is no object or array", "Only JSON documents can be formatted.")));
+    fill(
+      trouble,
+      indented === null &&
+        problem(
+          invalid(
+            jsonError(area.value) ?? "it is no object or array",
+            "Only JSON documents can be formatted.",
+          ),
+        ),
+    );
     area.focus();
     if (indented === null) return;
     area.value = indented;
@@ -139,7 +187,14 @@ export function editForm(key, { expires, ended, conflict }) {
     const found = isSure || layout.isHex ? null : jsonDoubt(area.value, asText(fromBase64(based.value)));
     fill(trouble, found && doubt(...found, "Save anyway", () => send(true)));
     if (found !== null) return area.focus();
-    review({ key, based, value, keepTtl: keep.box.checked && Number(based.version) !== 0, saved: end, conflict });
+    review({
+      key,
+      based,
+      value,
+      keepTtl: keep.box.checked && Number(based.version) !== 0,
+      saved: end,
+      conflict,
+    });
   }
   const onsubmit = (event) => {
     event.preventDefault();
@@ -162,12 +217,24 @@ export function editForm(key, { expires, ended, conflict }) {
 /** Another client has changed the key to `theirs`, or deleted it: both values, and the choices. Each calls `decided`. */
 export function conflictView(key, theirs, decided) {
   const draft = drafts.get(key);
-  const rows = compareLines(...comparable(draft.layout.save(draft.text) ?? encode(draft.text), theirs && fromBase64(theirs.value)));
+  const rows = compareLines(
+    ...comparable(draft.layout.save(draft.text) ?? encode(draft.text), theirs && fromBase64(theirs.value)),
+  );
   const side = (title, id, own) => {
-    const lines = rows.filter(([tag]) => tag === "span" || tag === own).map(([tag, line]) => (tag === own ? h("mark", {}, `${line}\n`) : `${line}\n`));
-    return h("section", { "aria-label": title }, h("h3", {}, title), h("pre", { class: "value", id, tabindex: "0" }, lines));
+    const lines = rows
+      .filter(([tag]) => tag === "span" || tag === own)
+      .map(([tag, line]) => (tag === own ? h("mark", {}, `${line}\n`) : `${line}\n`));
+    return h(
+      "section",
+      { "aria-label": title },
+      h("h3", {}, title),
+      h("pre", { class: "value", id, tabindex: "0" }, lines),
+    );
   };
-  const since = theirs && theirs.createdRevision === draft.based.createdRevision ? `it is at version ${whole(theirs.version)} now` : `the key has been ${theirs ? "written anew" : "deleted"} since`;
+  const since =
+    theirs && theirs.createdRevision === draft.based.createdRevision
+      ? `it is at version ${whole(theirs.version)} now`
+      : `the key has been ${theirs ? "written anew" : "deleted"} since`;
   const again = () => {
     Object.assign(draft, { based: theirs ?? { version: "0" }, isTyped: true });
     decided();
@@ -179,11 +246,24 @@ export function conflictView(key, theirs, decided) {
   return h(
     "div",
     { id: "key-conflict" },
-    h("p", { class: "banner warn", role: "alert" }, h("strong", {}, "Another client has changed this key. "), `You edited version ${whole(draft.based.version)}; ${since}. Your change was not written.`),
-    h("div", { class: "sides" }, side("Yours", "conflict-mine", "del"), side(theirs === null ? "Current: deleted" : "Current", "conflict-theirs", "ins")),
+    h(
+      "p",
+      { class: "banner warn", role: "alert" },
+      h("strong", {}, "Another client has changed this key. "),
+      `You edited version ${whole(draft.based.version)}; ${since}. Your change was not written.`,
+    ),
+    h(
+      "div",
+      { class: "sides" },
+      side("Yours", "conflict-mine", "del"),
+      side(theirs === null ? "Current: deleted" : "Current", "conflict-theirs", "ins"),
+    ),
     dialogActions(
       button("Discard mine", discard, { id: "conflict-discard" }),
-      button(theirs === null ? "Edit mine, to create the key again" : "Edit mine on top of it", again, { kind: "primary", id: "conflict-again" }),
+      button(theirs === null ? "Edit mine, to create the key again" : "Edit mine on top of it", again, {
+        kind: "primary",
+        id: "conflict-again",
+      }),
     ),
   );
 }

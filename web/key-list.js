@@ -18,10 +18,16 @@ export const isPattern = (glob) => /[*?]/.test(glob);
 /** A name in which a searched text is marked. */
 function marked(name, glob) {
   const at = glob === "" || isPattern(glob) ? -1 : name.toLowerCase().indexOf(glob.toLowerCase());
-  return at < 0 ? name : [name.slice(0, at), h("mark", {}, name.slice(at, at + glob.length)), name.slice(at + glob.length)];
+  return at < 0
+    ? name
+    : [name.slice(0, at), h("mark", {}, name.slice(at, at + glob.length)), name.slice(at + glob.length)];
 }
 
-const expiry = ({ expiresAtMs }) => expiresAtMs && (Number(expiresAtMs) <= Date.now() ? "expired" : `expires ${relative(expiresAtMs).split(" ", 3).join(" ")}`);
+const expiry = ({ expiresAtMs }) =>
+  expiresAtMs &&
+  (Number(expiresAtMs) <= Date.now()
+    ? "expired"
+    : `expires ${relative(expiresAtMs).split(" ", 3).join(" ")}`);
 
 /**
  * Lists `place`: a prefix and perhaps a search. `tree` has its folders, `changed` hears of a switched value, and `loaded`
@@ -39,33 +45,88 @@ export function keyList(root, place, tree, { changed, loaded }) {
   let [page, selected, loads, isTurning, showsAll] = [null, null, 0, false, false];
 
   function nameCell(row) {
-    if (row.isMore) return button("More folders", (event) => busy(event.target, moreFolders), { kind: "quiet", id: "folders-more" });
-    if (row.prefix !== undefined) return h("a", { href: hash({ prefix: row.prefix }), class: "folder-link" }, icon("folder"), nameIn(prefix, row.prefix));
-    return h("a", { href: hash({ ...place, key: row.key }), class: "key-link", title: visible(row.key) }, marked(nameIn(prefix, row.key), glob));
+    if (row.isMore)
+      return button("More folders", (event) => busy(event.target, moreFolders), {
+        kind: "quiet",
+        id: "folders-more",
+      });
+    if (row.prefix !== undefined)
+      return h(
+        "a",
+        { href: hash({ prefix: row.prefix }), class: "folder-link" },
+        icon("folder"),
+        nameIn(prefix, row.prefix),
+      );
+    return h(
+      "a",
+      { href: hash({ ...place, key: row.key }), class: "key-link", title: visible(row.key) },
+      marked(nameIn(prefix, row.key), glob),
+    );
   }
 
   function valueCell(row) {
-    if (row.key === undefined) return row.keyCount && h("span", { class: "muted" }, many(row.keyCount, "key"));
-    const value = ["true", "false"].includes(row.preview) && !row.lease
-      ? [toggle(visible(row.key), row.preview === "true", mayOn("write", row.key) && (() => flip(row, changed))), h("span", { class: "preview" }, row.preview)]
-      : h("span", { class: "preview" }, row.secret ? "••••••••" : row.preview === undefined ? `binary, ${bytes(row.sizeBytes)}` : visible(row.preview.replace(/\s+/g, " ")));
-    return h("div", {}, row.lease && badge("Lock", "accent"), row.secret && badge("Secret"), expiry(row) && badge(expiry(row), "warn"), value);
+    if (row.key === undefined)
+      return row.keyCount && h("span", { class: "muted" }, many(row.keyCount, "key"));
+    const value =
+      ["true", "false"].includes(row.preview) && !row.lease
+        ? [
+            toggle(
+              visible(row.key),
+              row.preview === "true",
+              mayOn("write", row.key) && (() => flip(row, changed)),
+            ),
+            h("span", { class: "preview" }, row.preview),
+          ]
+        : h(
+            "span",
+            { class: "preview" },
+            row.secret
+              ? "••••••••"
+              : row.preview === undefined
+                ? `binary, ${bytes(row.sizeBytes)}`
+                : visible(row.preview.replace(/\s+/g, " ")),
+          );
+    return h(
+      "div",
+      {},
+      row.lease && badge("Lock", "accent"),
+      row.secret && badge("Secret"),
+      expiry(row) && badge(expiry(row), "warn"),
+      value,
+    );
   }
 
-  const changeCell = (row) => row.changedAtMs && [when(row.changedAtMs), row.changedBy && `, ${visible(row.changedBy)}`];
+  const changeCell = (row) =>
+    row.changedAtMs && [when(row.changedAtMs), row.changedBy && `, ${visible(row.changedBy)}`];
   const list = table({
     caption: "Keys",
     key: (row) => (row.key === undefined ? `folder ${row.prefix}` : `key ${row.key}`),
     columns: [
       { title: "Name", cell: nameCell, text: () => "" },
-      { title: "Value", cell: valueCell, text: (row) => JSON.stringify([row.preview, row.keyCount, row.lease, row.secret, row.sizeBytes, expiry(row)]) },
-      { title: "Changed", kind: "muted", cell: changeCell, text: (row) => h("p", {}, changeCell(row)).textContent },
+      {
+        title: "Value",
+        cell: valueCell,
+        text: (row) =>
+          JSON.stringify([row.preview, row.keyCount, row.lease, row.secret, row.sizeBytes, expiry(row)]),
+      },
+      {
+        title: "Changed",
+        kind: "muted",
+        cell: changeCell,
+        text: (row) => h("p", {}, changeCell(row)).textContent,
+      },
     ],
     rowAttributes: (row) => ({ "aria-current": row.key === selected ? "true" : null }),
   });
   list.node.hidden = true;
   // The whole row leads where its name does.
-  list.node.addEventListener("click", ({ target }) => target.closest("a, button") || !getSelection().isCollapsed || target.closest("tbody tr")?.querySelector("a")?.click());
+  list.node.addEventListener(
+    "click",
+    ({ target }) =>
+      target.closest("a, button") ||
+      !getSelection().isCollapsed ||
+      target.closest("tbody tr")?.querySelector("a")?.click(),
+  );
   list.node.addEventListener("keydown", (event) => {
     const side = { ArrowDown: "nextSibling", ArrowUp: "previousSibling" }[event.key];
     const link = side && event.target.closest("tr")?.[side]?.querySelector("a, button");
@@ -82,9 +143,18 @@ export function keyList(root, place, tree, { changed, loaded }) {
 
   function nothing() {
     if (page.nextToken) return empty("Nothing on this page", "Continue on the next page.");
-    if (glob === "") return prefix === "" ? empty("No keys yet", "Create the first one with New key.") : empty("This folder is empty", "A folder exists as long as it has keys.");
-    const hint = isPattern(glob) ? "A pattern must match the whole name, in the same case: *log* finds log anywhere. " : "Search for another part of the name. ";
-    return empty(prefix === "" ? "No key matches" : "No key matches in this folder", hint, prefix !== "" && mayScan("") && h("a", { href: hash({ glob }) }, "Search all keys"));
+    if (glob === "")
+      return prefix === ""
+        ? empty("No keys yet", "Create the first one with New key.")
+        : empty("This folder is empty", "A folder exists as long as it has keys.");
+    const hint = isPattern(glob)
+      ? "A pattern must match the whole name, in the same case: *log* finds log anywhere. "
+      : "Search for another part of the name. ";
+    return empty(
+      prefix === "" ? "No key matches" : "No key matches in this folder",
+      hint,
+      prefix !== "" && mayScan("") && h("a", { href: hash({ glob }) }, "Search all keys"),
+    );
   }
 
   function draw() {
@@ -92,18 +162,39 @@ export function keyList(root, place, tree, { changed, loaded }) {
     if (page === null || (folder.folders === undefined && mayScan(prefix))) return;
     const all = tokens.length === 1 ? (folder.folders ?? []) : [];
     const folders = showsAll || page.keys.length === 0 ? all : all.slice(0, FOLDERS_FIRST);
-    const rows = [...folders, ...(folders.length < all.length || (tokens.length === 1 && folder.next) ? [{ isMore: true }] : []), ...page.keys];
+    const rows = [
+      ...folders,
+      ...(folders.length < all.length || (tokens.length === 1 && folder.next) ? [{ isMore: true }] : []),
+      ...page.keys,
+    ];
     list.set(rows);
     list.node.hidden = rows.length === 0;
     list.node.classList.toggle("unrecorded", !page.keys.some((row) => row.changedAtMs));
-    if (folder.refusal) fill(state, state.querySelector(".problem") ?? failed(folder.refusal, "read access to this prefix", "these folders", () => tree.refresh()));
+    if (folder.refusal)
+      fill(
+        state,
+        state.querySelector(".problem") ??
+          failed(folder.refusal, "read access to this prefix", "these folders", () => tree.refresh()),
+      );
     else redraw(state, rows.length === 0 && nothing());
     const isPaged = tokens.length > 1 || Boolean(page.nextToken);
     const listed = `${isPaged ? `Page ${whole(tokens.length)}, ` : ""}${many(page.keys.length, "key")}`;
-    setText(count, glob !== "" || Number(folder.count) === page.keys.length ? listed : page.keys.length === 0 ? `${many(folder.count, "key")} in all` : `${listed}; ${whole(folder.count)} in all`);
+    setText(
+      count,
+      glob !== "" || Number(folder.count) === page.keys.length
+        ? listed
+        : page.keys.length === 0
+          ? `${many(folder.count, "key")} in all`
+          : `${listed}; ${whole(folder.count)} in all`,
+    );
     pager.hidden = rows.length === 0 && !isPaged;
     const focused = document.activeElement;
-    [back.hidden, next.hidden, back.disabled, next.disabled] = [!isPaged, !isPaged, tokens.length === 1, !page.nextToken];
+    [back.hidden, next.hidden, back.disabled, next.disabled] = [
+      !isPaged,
+      !isPaged,
+      tokens.length === 1,
+      !page.nextToken,
+    ];
     // At the end of the way, the focus goes to the way back.
     if (focused === next && next.disabled) back.focus();
     if (focused === back && back.disabled) next.focus();
@@ -111,9 +202,23 @@ export function keyList(root, place, tree, { changed, loaded }) {
 
   async function load() {
     const own = ++loads;
-    const choice = glob === "" ? { delimiters: DELIMITERS, only: "keys" } : isPattern(glob) ? { glob: glob.startsWith("*") || glob.startsWith(prefix) ? glob : prefix + glob } : { contains: glob };
+    const choice =
+      glob === ""
+        ? { delimiters: DELIMITERS, only: "keys" }
+        : isPattern(glob)
+          ? { glob: glob.startsWith("*") || glob.startsWith(prefix) ? glob : prefix + glob }
+          : { contains: glob };
     try {
-      const answer = await get(query("/v1/keys", { prefix, ...choice, details: true, preview: true, pageSize: PAGE_SIZE, pageToken: tokens.at(-1) }));
+      const answer = await get(
+        query("/v1/keys", {
+          prefix,
+          ...choice,
+          details: true,
+          preview: true,
+          pageSize: PAGE_SIZE,
+          pageToken: tokens.at(-1),
+        }),
+      );
       if (own !== loads) return;
       page = { ...answer, keys: (answer.keys ?? []).map((row) => ({ key: "", ...row })) };
       draw();
@@ -122,8 +227,17 @@ export function keyList(root, place, tree, { changed, loaded }) {
     } catch (refusal) {
       if (own !== loads) return;
       [page, list.node.hidden, pager.hidden] = [null, true, true];
-      const places = readable().map(({ pattern, place }) => [" ", h("a", { class: "mono", href: hash(place) }, visible(pattern))]);
-      const hint = refusal.forbidden && h("p", { class: "hint" }, places.length === 0 ? "You have no permission to read keys." : ["You may read", places]);
+      const places = readable().map(({ pattern, place }) => [
+        " ",
+        h("a", { class: "mono", href: hash(place) }, visible(pattern)),
+      ]);
+      const hint =
+        refusal.forbidden &&
+        h(
+          "p",
+          { class: "hint" },
+          places.length === 0 ? "You have no permission to read keys." : ["You may read", places],
+        );
       fill(state, failed(refusal, "read access to these keys", "these keys", changed), hint);
     }
   }
@@ -145,6 +259,10 @@ export function keyList(root, place, tree, { changed, loaded }) {
       selected = key;
       draw();
     },
-    focus: (key) => ([...list.node.querySelectorAll(".key-link")][page?.keys.findIndex((row) => row.key === key)] ?? list.node).focus({ preventScroll: true }),
+    focus: (key) =>
+      (
+        [...list.node.querySelectorAll(".key-link")][page?.keys.findIndex((row) => row.key === key)] ??
+        list.node
+      ).focus({ preventScroll: true }),
   };
 }

@@ -3,7 +3,20 @@
 import { get, query } from "./api.js";
 import { fill, h, setText } from "./dom.js";
 import { viewer } from "./editor.js";
-import { asText, bytes, fromBase64, hexDump, many, moment, prettyJson, relative, toHex, visible, whole, zone } from "./format.js";
+import {
+  asText,
+  bytes,
+  fromBase64,
+  hexDump,
+  many,
+  moment,
+  prettyJson,
+  relative,
+  toHex,
+  visible,
+  whole,
+  zone,
+} from "./format.js";
 import { historyView, undo } from "./history.js";
 import { icon } from "./icons.js";
 import { drop, newKey, rename, setExpiry } from "./key-dialogs.js";
@@ -11,7 +24,22 @@ import { beginDraft, conflictView, drafts, editForm } from "./key-edit.js";
 import { folderOf, hash, hasHistory, isSameVersion, readKey } from "./key-store.js";
 import { live } from "./live.js";
 import { menu } from "./menu.js";
-import { badge, button, choices, copy, empty, facts, failed, hasFocus, loading, markCurrent, redraw, tabs, toast, when } from "./parts.js";
+import {
+  badge,
+  button,
+  choices,
+  copy,
+  empty,
+  facts,
+  failed,
+  hasFocus,
+  loading,
+  markCurrent,
+  redraw,
+  tabs,
+  toast,
+  when,
+} from "./parts.js";
 import { lookAgain, may, mayOn, mayScan } from "./session.js";
 
 /** A dump shows this much at first. */
@@ -27,14 +55,29 @@ const LOOK_EVERY_MS = 3000;
 function valueView(key, data, view, isWhole = false) {
   if (data.length === 0) return h("p", { class: "muted" }, "The value is empty.");
   const text = view === "hex" ? null : view === "json" ? prettyJson(asText(data)) : asText(data);
-  const [limit, length, unit] = text === null ? [DUMP_BYTES, data.length, "byte"] : [TEXT_LENGTH, text.length, "character"];
+  const [limit, length, unit] =
+    text === null ? [DUMP_BYTES, data.length, "byte"] : [TEXT_LENGTH, text.length, "character"];
   const end = isWhole ? length : limit;
-  const node = h("div", {}, text === null ? viewer(hexDump(data, end), "", { id: "key-value", class: "value dump" }) : viewer(text.slice(0, end), key, { id: "key-value" }));
+  const node = h(
+    "div",
+    {},
+    text === null
+      ? viewer(hexDump(data, end), "", { id: "key-value", class: "value dump" })
+      : viewer(text.slice(0, end), key, { id: "key-value" }),
+  );
   const showAll = () => {
     fill(node, valueView(key, data, view, true));
     node.querySelector("pre").focus({ preventScroll: true });
   };
-  if (end < length) node.append(h("p", { class: "more hint" }, `The first ${whole(limit)} of ${many(length, unit)}. `, button("Show all of it", showAll, { kind: "quiet", id: "key-all" })));
+  if (end < length)
+    node.append(
+      h(
+        "p",
+        { class: "more hint" },
+        `The first ${whole(limit)} of ${many(length, unit)}. `,
+        button("Show all of it", showAll, { kind: "quiet", id: "key-all" }),
+      ),
+    );
   return node;
 }
 
@@ -47,23 +90,47 @@ export function keyPanel(root, key, place, changed) {
   const close = () => location.assign(hash(place));
   const [left, author, marks] = [h("span"), h("span"), h("span", { class: "actions" })];
   const [news, body, past] = [h("div", { role: "status" }), h("div"), h("div")];
-  const views = tabs("Key", [["key-tab-value", "Value", hash({ ...place, key })], ["key-tab-history", "History", hash({ ...place, tab: "history", key })]]);
+  const views = tabs("Key", [
+    ["key-tab-value", "Value", hash({ ...place, key })],
+    ["key-tab-history", "History", hash({ ...place, tab: "history", key })],
+  ]);
   fill(
     root,
     h(
       "div",
       { class: "pane-head" },
-      h("h2", { class: "mono", tabindex: "-1" }, h("span", { class: "muted" }, visible(folderOf(key))), visible(key.slice(folderOf(key).length)), key === "" && "(empty)"),
+      h(
+        "h2",
+        { class: "mono", tabindex: "-1" },
+        h("span", { class: "muted" }, visible(folderOf(key))),
+        visible(key.slice(folderOf(key).length)),
+        key === "" && "(empty)",
+      ),
       marks,
       menu("Actions for this key", actions, { id: "key-menu" }),
-      h("button", { type: "button", class: "icon-button", id: "key-close", "aria-label": "Close the key", onclick: close }, icon("close")),
+      h(
+        "button",
+        {
+          type: "button",
+          class: "icon-button",
+          id: "key-close",
+          "aria-label": "Close the key",
+          onclick: close,
+        },
+        icon("close"),
+      ),
     ),
     views,
     h("div", { class: "pane-body" }, news, body, past),
   );
 
   const isMasked = () => entry.isMasked;
-  const lifetime = () => (entry.lease ? `with lease ${entry.lease}` : entry.expiresAtMs ? `${relative(entry.expiresAtMs)} (${moment(entry.expiresAtMs)} ${zone()})` : "never");
+  const lifetime = () =>
+    entry.lease
+      ? `with lease ${entry.lease}`
+      : entry.expiresAtMs
+        ? `${relative(entry.expiresAtMs)} (${moment(entry.expiresAtMs)} ${zone()})`
+        : "never";
 
   function after() {
     changed();
@@ -83,7 +150,10 @@ export function keyPanel(root, key, place, changed) {
     };
     return [
       ["Copy the name", () => copy(key)],
-      isPlain && entry.text !== undefined && !entry.secret && !entry.text.includes("\r") && ["Duplicate", () => newKey(key, entry.text)],
+      isPlain &&
+        entry.text !== undefined &&
+        !entry.secret &&
+        !entry.text.includes("\r") && ["Duplicate", () => newKey(key, entry.text)],
       isPlain && ["Rename", () => rename(key, entry)],
       isPlain && ["Set the expiry", () => setExpiry(key, lifetime(), after), { id: "key-expiry" }],
       mayChange && ["Delete", () => drop(key, entry, deleted), { id: "key-delete" }],
@@ -92,9 +162,15 @@ export function keyPanel(root, key, place, changed) {
 
   /** Replaces the body. The focus stays on the element of the same id, or else goes to the main button. */
   function show(content) {
-    const held = hasFocus(body) || document.activeElement === document.body ? document.activeElement.id : null;
+    const held =
+      hasFocus(body) || document.activeElement === document.body ? document.activeElement.id : null;
     fill(body, content);
-    if (held !== null && loads > 1) ((held && body.querySelector(`#${held}`)) || body.querySelector(".primary:enabled") || root.querySelector("h2"))?.focus({ preventScroll: true });
+    if (held !== null && loads > 1)
+      (
+        (held && body.querySelector(`#${held}`)) ||
+        body.querySelector(".primary:enabled") ||
+        root.querySelector("h2")
+      )?.focus({ preventScroll: true });
   }
 
   async function load() {
@@ -106,7 +182,10 @@ export function keyPanel(root, key, place, changed) {
       const [found, row] = await Promise.all([readKey(key, isRevealed), summary()]);
       if (isDisposed || own !== loads) return;
       entry = found && { ...found, isMasked: found.secret && !isRevealed };
-      fill(author, row?.changedAtMs ? [when(row.changedAtMs), row.changedBy && ` by ${visible(row.changedBy)}`] : null);
+      fill(
+        author,
+        row?.changedAtMs ? [when(row.changedAtMs), row.changedBy && ` by ${visible(row.changedBy)}`] : null,
+      );
       fill(news);
       draw();
     } catch (refusal) {
@@ -127,7 +206,11 @@ export function keyPanel(root, key, place, changed) {
     fill(marks, entry?.lease && badge("Lock", "accent"), entry?.secret && badge("Secret"));
     const based = drafts.get(key)?.based;
     if (based === undefined) return entry === null ? showMissing() : showValue();
-    if (entry === null ? Number(based.version) !== 0 : !isSameVersion(based, entry) || based.value !== entry.value) {
+    if (
+      entry === null
+        ? Number(based.version) !== 0
+        : !isSameVersion(based, entry) || based.value !== entry.value
+    ) {
       return show(conflictView(key, entry, draw));
     }
     fill(body, editForm(key, { expires: Boolean(entry?.expiresAtMs), ended: after, conflict: load }));
@@ -138,7 +221,13 @@ export function keyPanel(root, key, place, changed) {
     const node = empty("This key does not exist", "It may have been deleted, or it has expired.");
     show(node);
     if (!hasHistory(key) || !mayOn("write", key)) return;
-    const offer = ({ changes: [last] = [] }) => last && node.append(button("Undo the deletion", () => undo({ undoRevision: last.revision, key }, after), { id: "key-undo" }));
+    const offer = ({ changes: [last] = [] }) =>
+      last &&
+      node.append(
+        button("Undo the deletion", () => undo({ undoRevision: last.revision, key }, after), {
+          id: "key-undo",
+        }),
+      );
     // Without an answer the history tab offers the same.
     get(query("/v1/history", { key, pageSize: 1, keysOnly: true })).then(offer, () => {});
   }
@@ -162,8 +251,15 @@ export function keyPanel(root, key, place, changed) {
     const isJson = text !== null && prettyJson(text) !== null;
     // A document of several lines has the layout that its author gave it.
     const possible = { json: isJson, text: text !== null, hex: true };
-    if (!possible[view]) view = isJson && !text.trimEnd().includes("\n") ? "json" : text === null ? "hex" : "text";
-    const shown = h("div", {}, isMasked() ? h("p", { class: "value masked", id: "key-masked" }, "••••••••••••") : valueView(key, data, view));
+    if (!possible[view])
+      view = isJson && !text.trimEnd().includes("\n") ? "json" : text === null ? "hex" : "text";
+    const shown = h(
+      "div",
+      {},
+      isMasked()
+        ? h("p", { class: "value masked", id: "key-masked" }, "••••••••••••")
+        : valueView(key, data, view),
+    );
     const choose = (chosen) => {
       view = chosen;
       fill(shown, valueView(key, data, view));
@@ -172,26 +268,56 @@ export function keyPanel(root, key, place, changed) {
     setText(left, lifetime());
     show([
       entry.lease &&
-        h("p", { class: "banner note", id: "key-lock" }, `This key is a lock, or another leased key: it ends when its client stops renewing lease ${entry.lease}. `, may("inspect") && h("a", { href: "#/locks" }, "Show its holder")),
+        h(
+          "p",
+          { class: "banner note", id: "key-lock" },
+          `This key is a lock, or another leased key: it ends when its client stops renewing lease ${entry.lease}. `,
+          may("inspect") && h("a", { href: "#/locks" }, "Show its holder"),
+        ),
       h(
         "div",
         { class: "bar" },
-        !isMasked() && choices("View", [["json", "JSON", !isJson], ["text", "Text", text === null], ["hex", "Hex"]], view, choose),
+        !isMasked() &&
+          choices(
+            "View",
+            [
+              ["json", "JSON", !isJson],
+              ["text", "Text", text === null],
+              ["hex", "Hex"],
+            ],
+            view,
+            choose,
+          ),
         h(
           "div",
           { class: "actions" },
-          entry.secret && button(isRevealed ? "Hide" : "Reveal", () => reveal(!isRevealed), { id: "key-reveal" }),
+          entry.secret &&
+            button(isRevealed ? "Hide" : "Reveal", () => reveal(!isRevealed), { id: "key-reveal" }),
           !isMasked() && button("Copy", () => copy(text ?? toHex(data)), { id: "key-copy" }),
-          mayWrite && !entry.lease && button("Edit", edit, { kind: "primary", id: "key-edit", disabled: data.length > VALUE_BYTES_MAX }),
+          mayWrite &&
+            !entry.lease &&
+            button("Edit", edit, {
+              kind: "primary",
+              id: "key-edit",
+              disabled: data.length > VALUE_BYTES_MAX,
+            }),
         ),
       ),
       shown,
       isMasked() && h("p", { class: "hint" }, "The audit log records who reveals a secret."),
       !mayWrite && h("p", { class: "hint", id: "key-read-only" }, "You may read this key, not change it."),
-      data.length > VALUE_BYTES_MAX && h("p", { class: "hint" }, `A value above ${whole(VALUE_BYTES_MAX)} bytes is not edited here.`),
+      data.length > VALUE_BYTES_MAX &&
+        h("p", { class: "hint" }, `A value above ${whole(VALUE_BYTES_MAX)} bytes is not edited here.`),
       facts([
         author.hasChildNodes() && ["Changed", author],
-        ["Version", [h("span", { id: "key-version" }, whole(entry.version)), entry.modifiedRevision && h("span", { class: "muted" }, `, at revision ${entry.modifiedRevision}`)]],
+        [
+          "Version",
+          [
+            h("span", { id: "key-version" }, whole(entry.version)),
+            entry.modifiedRevision &&
+              h("span", { class: "muted" }, `, at revision ${entry.modifiedRevision}`),
+          ],
+        ],
         !isMasked() && ["Size", bytes(data.length)],
         ["Expires", left],
       ]),
@@ -211,15 +337,27 @@ export function keyPanel(root, key, place, changed) {
     }
     if (isDisposed || entry !== before) return;
     if (found === null || entry === null ? found === entry : isSameVersion(found, entry)) {
-      if (entry === null || (found.modifiedRevision === entry.modifiedRevision && found.expiresAtMs === entry.expiresAtMs)) return;
+      if (
+        entry === null ||
+        (found.modifiedRevision === entry.modifiedRevision && found.expiresAtMs === entry.expiresAtMs)
+      )
+        return;
       // Only the expiry is new.
       entry.expiresAtMs = found.expiresAtMs;
       if (drafts.has(key)) return;
     }
     history?.reload();
     if (!drafts.has(key)) return load();
-    const what = found === null ? "was deleted or has expired" : found.createdRevision === entry?.createdRevision ? `was changed: it is at version ${whole(found.version)} now` : "was changed: it was written anew";
-    redraw(news, h("p", { class: "banner warn", id: "key-changed" }, `This key ${what}. Saving shows both sides.`));
+    const what =
+      found === null
+        ? "was deleted or has expired"
+        : found.createdRevision === entry?.createdRevision
+          ? `was changed: it is at version ${whole(found.version)} now`
+          : "was changed: it was written anew";
+    redraw(
+      news,
+      h("p", { class: "banner warn", id: "key-changed" }, `This key ${what}. Saving shows both sides.`),
+    );
   }
 
   const timer = setInterval(() => {
@@ -227,14 +365,21 @@ export function keyPanel(root, key, place, changed) {
     if (document.hidden) return;
     if (entry) setText(left, lifetime());
     // A user who may not list the key would get its value each time.
-    if ((applied !== undefined && applied === appliedThen) || (!mayScan(key) && entry?.value?.length > TEXT_LENGTH)) return;
+    if (
+      (applied !== undefined && applied === appliedThen) ||
+      (!mayScan(key) && entry?.value?.length > TEXT_LENGTH)
+    )
+      return;
     appliedThen = applied;
     void look();
   }, LOOK_EVERY_MS);
 
   void load();
   // An administrator may have granted it since the login.
-  if (!mayOn("write", key)) void lookAgain().then(() => !isDisposed && mayOn("write", key) && body.querySelector("#key-read-only") && draw());
+  if (!mayOn("write", key))
+    void lookAgain().then(
+      () => !isDisposed && mayOn("write", key) && body.querySelector("#key-read-only") && draw(),
+    );
   return {
     look,
     reload: () => (entry === undefined ? load() : look()),

@@ -14,7 +14,9 @@ const FOLDER_LENGTH_MAX = 32 << 20;
 /** The address of a list, or of a key in it. The key may be empty; the other parameters are then left out. */
 export function hash({ key, ...list }) {
   const place = query("#/keys", list);
-  return key === undefined ? place : `${place}${place.includes("?") ? "&" : "?"}key=${encodeURIComponent(key)}`;
+  return key === undefined
+    ? place
+    : `${place}${place.includes("?") ? "&" : "?"}key=${encodeURIComponent(key)}`;
 }
 
 /** The folders that a text lies in or names, from the outermost. */
@@ -32,10 +34,14 @@ export const nameIn = (prefix, key) => visible(key.slice(folderOf(prefix).length
 export const readable = () =>
   session.rights
     .filter((right) => right.permission === "read")
-    .map(({ pattern }) => ({ pattern, place: /^[^*?]*\*$/.test(pattern) ? { prefix: pattern.slice(0, -1) } : { glob: pattern } }));
+    .map(({ pattern }) => ({
+      pattern,
+      place: /^[^*?]*\*$/.test(pattern) ? { prefix: pattern.slice(0, -1) } : { glob: pattern },
+    }));
 
 /** The refusal of an input that the page does not send. */
-export const invalid = (detail, advice) => new Refusal({ status: 400, code: "SRV-030", title: "Invalid Arguments", detail, advice, retry: "never" });
+export const invalid = (detail, advice) =>
+  new Refusal({ status: 400, code: "SRV-030", title: "Invalid Arguments", detail, advice, retry: "never" });
 
 /** The entry of a key, or null. A secret has its value only with `reveal`, which the node audits. */
 export async function readKey(key, reveal = false) {
@@ -48,7 +54,8 @@ export async function readKey(key, reveal = false) {
 }
 
 /** Whether two records of a key have one version of one life: after a deletion, versions begin at 1 again. */
-export const isSameVersion = (one, other) => one.version === other.version && one.createdRevision === other.createdRevision;
+export const isSameVersion = (one, other) =>
+  one.version === other.version && one.createdRevision === other.createdRevision;
 
 /** Calls `send` with the condition that the key still has the value of the entry `seen`. Throws a 409 if it has not. */
 export async function ifUnchanged(key, seen, send) {
@@ -61,7 +68,12 @@ export async function ifUnchanged(key, seen, send) {
     // SRV-104: the leader runs an earlier release. 409: perhaps only the expiry is new.
     if (refusal.status !== 409 && refusal.code !== "SRV-104") throw refusal;
     const now = await readKey(key, Boolean(seen.secret && seen.value));
-    if (now !== null && isSameVersion(now, seen) && now.lease === seen.lease && (seen.value === undefined || now.value === seen.value)) {
+    if (
+      now !== null &&
+      isSameVersion(now, seen) &&
+      now.lease === seen.lease &&
+      (seen.value === undefined || now.value === seen.value)
+    ) {
       return send(refusal.status === 409 ? { expectedRevision: now.modifiedRevision } : byVersion);
     }
     // The page shows a conflict for this status.
@@ -86,7 +98,11 @@ export const rulesOf = (key) => managed.findLast((one) => key.startsWith(one.pre
 
 /** Whether a key of this name is a secret. */
 export const isSecret = (key) =>
-  managed.some(({ prefix, secrets = [] }) => key.startsWith(prefix) && secrets.some((pattern) => matches(pattern, key) || matches(pattern, key.slice(prefix.length))));
+  managed.some(
+    ({ prefix, secrets = [] }) =>
+      key.startsWith(prefix) &&
+      secrets.some((pattern) => matches(pattern, key) || matches(pattern, key.slice(prefix.length))),
+  );
 
 export const hasHistory = (key) => Boolean(rulesOf(key)?.history);
 
@@ -102,17 +118,34 @@ export async function readFolder(prefix, reveal) {
       entries.push({ key: "", ...entry });
       length += entry.value?.length ?? 0;
     }
-    if (entries.length > FOLDER_KEYS_MAX || length > FOLDER_LENGTH_MAX) outcome = invalid(`${prefix} has more than 10,000 keys or 24 MiB`, "Choose a smaller folder, or use vaylixctl key export or key diff.");
-    else if (name === "end") outcome = new Refusal({ status: 503, title: "Refused", retry: "backoff", reads: true, ...data });
+    if (entries.length > FOLDER_KEYS_MAX || length > FOLDER_LENGTH_MAX)
+      outcome = invalid(
+        `${prefix} has more than 10,000 keys or 24 MiB`,
+        "Choose a smaller folder, or use vaylixctl key export or key diff.",
+      );
+    else if (name === "end")
+      outcome = new Refusal({ status: 503, title: "Refused", retry: "backoff", reads: true, ...data });
     else if (name === "resync") entries.length = 0;
     else if (name === "synced") outcome = entries;
     if (outcome !== undefined) over.abort();
   };
   try {
-    await listen(query("/v1/watch", { pattern: `${prefix}*`, reveal: reveal || undefined }), { event, signal: over.signal });
+    await listen(query("/v1/watch", { pattern: `${prefix}*`, reveal: reveal || undefined }), {
+      event,
+      signal: over.signal,
+    });
   } catch (refusal) {
     outcome ??= refusal;
   }
   if (outcome === entries) return entries;
-  throw outcome ?? new Refusal({ status: 0, code: "TRN-013", title: "Transport I/O Failure", detail: "the answer is incomplete", reads: true });
+  throw (
+    outcome ??
+    new Refusal({
+      status: 0,
+      code: "TRN-013",
+      title: "Transport I/O Failure",
+      detail: "the answer is incomplete",
+      reads: true,
+    })
+  );
 }

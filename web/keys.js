@@ -28,9 +28,19 @@ function crumbs({ prefix, glob }) {
   const folders = [...new Set([...foldersOf(prefix), prefix])].filter(Boolean);
   const crumb = (folder, at) => {
     const name = visible(folder.slice(folders[at - 1]?.length ?? 0).replace(/(?<=.)\/$/, ""));
-    return h("li", {}, folder === prefix && glob === "" ? h("strong", {}, name) : h("a", { href: mayScan(folder) ? hash({ prefix: folder }) : null }, name));
+    return h(
+      "li",
+      {},
+      folder === prefix && glob === ""
+        ? h("strong", {}, name)
+        : h("a", { href: mayScan(folder) ? hash({ prefix: folder }) : null }, name),
+    );
   };
-  return [folders.length > CRUMBS_MAX && h("li", {}, "…"), folders.map(crumb).slice(-CRUMBS_MAX), glob !== "" && h("li", {}, h("strong", {}, `“${visible(glob)}”`))];
+  return [
+    folders.length > CRUMBS_MAX && h("li", {}, "…"),
+    folders.map(crumb).slice(-CRUMBS_MAX),
+    glob !== "" && h("li", {}, h("strong", {}, `“${visible(glob)}”`)),
+  ];
 }
 
 export function keys(root, parameters) {
@@ -49,7 +59,8 @@ export function keys(root, parameters) {
       "div",
       { class: "pane-head" },
       h("nav", { class: "crumbs", "aria-label": "Folder" }, title, way),
-      mayAnywhere("write") && button("New key", () => newKey(/[\r\n]/.test(place.prefix) ? "" : place.prefix), { id: "key-new" }),
+      mayAnywhere("write") &&
+        button("New key", () => newKey(/[\r\n]/.test(place.prefix) ? "" : place.prefix), { id: "key-new" }),
       menu("Actions for this folder", actions, { id: "folder-menu" }),
     ),
     views,
@@ -67,7 +78,8 @@ export function keys(root, parameters) {
     return [
       prefix === "" ? ["Copy the link", () => copy(location.href)] : ["Copy the prefix", () => copy(prefix)],
       isFolder && ["Export", () => exportFolder(prefix)],
-      prefix !== "" && may("admin") && ["History and secrets", () => configureFolder(prefix, () => reload(true))],
+      prefix !== "" &&
+        may("admin") && ["History and secrets", () => configureFolder(prefix, () => reload(true))],
       mayChange && ["Roll back to a time", () => rollBackToTime(prefix, reload)],
       mayChange && ["Delete the folder", () => deleteFolder(prefix, reload)],
     ];
@@ -93,7 +105,10 @@ export function keys(root, parameters) {
       void tree.refresh("current");
       if (history?.isPaged() === false) void history.reload();
     };
-    news = setTimeout(follow, Math.max(100, loadedAt + (place.glob === "" ? FOLLOW_MS : SEARCH_AGAIN_MS) - Date.now()));
+    news = setTimeout(
+      follow,
+      Math.max(100, loadedAt + (place.glob === "" ? FOLLOW_MS : SEARCH_AGAIN_MS) - Date.now()),
+    );
   }
 
   async function openFolder() {
@@ -105,19 +120,29 @@ export function keys(root, parameters) {
     clearTimeout(news);
     [list, history, unwatch, news, loadedAt] = [null, null, null, 0, Date.now()];
     redraw(way, crumbs(place));
-    const links = glob === ""
-      ? [["folder-tab-keys", "Keys", at()], ["folder-tab-history", "History", at({ view: "history" })], prefix !== "" && ["folder-tab-compare", "Compare", at({ view: "compare" })]]
-      : [["folder-tab-keys", prefix === "" ? "Matches" : "In this folder", at({ glob })], prefix !== "" && mayScan("") && ["search-all", "In all keys", hash({ glob })]];
+    const links =
+      glob === ""
+        ? [
+            ["folder-tab-keys", "Keys", at()],
+            ["folder-tab-history", "History", at({ view: "history" })],
+            prefix !== "" && ["folder-tab-compare", "Compare", at({ view: "compare" })],
+          ]
+        : [
+            ["folder-tab-keys", prefix === "" ? "Matches" : "In this folder", at({ glob })],
+            prefix !== "" && mayScan("") && ["search-all", "In all keys", hash({ glob })],
+          ];
     fill(views, tabs("Views of the folder", links));
     markCurrent(views.querySelectorAll("a"), `folder-tab-${view.name}`);
     // A view that is still loading writes into the element that it was given.
     const body = h("div", { class: view.name === "keys" ? "key-list" : "pane-body" });
     fill(content, body);
     void tree.enter(prefix);
-    if (held !== false && !hasFocus(folder)) (document.getElementById(held) ?? title).focus({ preventScroll: true });
+    if (held !== false && !hasFocus(folder))
+      (document.getElementById(held) ?? title).focus({ preventScroll: true });
     if (view.name === "compare") return compareView(body, prefix, view.with);
     const loaded = (token) => {
-      if (own === place) unwatch ??= watchKeys(prefix === "" && isPattern(glob) ? glob : `${prefix}*`, token, changed);
+      if (own === place)
+        unwatch ??= watchKeys(prefix === "" && isPattern(glob) ? glob : `${prefix}*`, token, changed);
     };
     if (view.name === "history") {
       history = historyView(body, { prefix }, reload);
@@ -149,10 +174,15 @@ export function keys(root, parameters) {
       asked = { ...asked, ...readable()[0].place };
       window.history.replaceState(null, "", hash(key === null ? asked : { ...asked, key }));
     }
-    const name = asked.glob === "" && ["history", "compare"].includes(wanted.get("view")) ? wanted.get("view") : "keys";
+    const name =
+      asked.glob === "" && ["history", "compare"].includes(wanted.get("view")) ? wanted.get("view") : "keys";
     const [before, isFirst] = [view, place.prefix === undefined];
     view = { name, with: wanted.get("with") ?? "", tab: wanted.get("tab") };
-    const isOther = asked.prefix !== place.prefix || asked.glob !== place.glob || name !== before.name || view.with !== before.with;
+    const isOther =
+      asked.prefix !== place.prefix ||
+      asked.glob !== place.glob ||
+      name !== before.name ||
+      view.with !== before.with;
     if (isOther) {
       place = asked;
       void openFolder();
@@ -163,7 +193,13 @@ export function keys(root, parameters) {
 
   update(parameters);
   // Whether a missing key can be brought back depends on them.
-  void prefixes.then(() => detail.querySelector(".empty") && !detail.querySelector("#key-undo") && view.tab === null && openKey(selected, true));
+  void prefixes.then(
+    () =>
+      detail.querySelector(".empty") &&
+      !detail.querySelector("#key-undo") &&
+      view.tab === null &&
+      openKey(selected, true),
+  );
   // Times until keys expire go on.
   const ticking = setInterval(() => !document.hidden && list?.draw(), 1000);
   const counting = setInterval(() => {

@@ -36,7 +36,9 @@ export const live = {
 };
 
 /** Whether the status is old: the node is away or silent. */
-export const isStale = () => live.state === "away" || (live.state === "open" && live.heardAt > 0 && Date.now() - live.heardAt > STALE_MS);
+export const isStale = () =>
+  live.state === "away" ||
+  (live.state === "open" && live.heardAt > 0 && Date.now() - live.heardAt > STALE_MS);
 
 const listeners = new Set();
 let running = null;
@@ -78,7 +80,14 @@ export function stop() {
 /** Drops the data of the previous user. */
 export function forget() {
   stop();
-  Object.assign(live, { state: "connecting", status: null, figures: undefined, leaders: [], refusal: null, otherConsole: null });
+  Object.assign(live, {
+    state: "connecting",
+    status: null,
+    figures: undefined,
+    leaders: [],
+    refusal: null,
+    otherConsole: null,
+  });
 }
 
 document.addEventListener("visibilitychange", () => {
@@ -95,7 +104,8 @@ function event(name, data) {
     live.heardAt = Date.now();
     live.status = data.status;
     live.leaderAdminAddress = data.leaderAdminAddress ?? "";
-    if (live.leaderAdminAddress !== "") live.otherConsole = { name: data.status.leader?.name, address: live.leaderAdminAddress };
+    if (live.leaderAdminAddress !== "")
+      live.otherConsole = { name: data.status.leader?.name, address: live.leaderAdminAddress };
     noteLeader(data.status);
     live.figures = data.figures;
   } else if (name === "end") {
@@ -108,7 +118,8 @@ function event(name, data) {
 function noteLeader(status) {
   const name = status?.leader?.name;
   const last = live.leaders.at(-1);
-  if (name === undefined || (last !== undefined && last.leaderName === name && last.term === status.term)) return;
+  if (name === undefined || (last !== undefined && last.leaderName === name && last.term === status.term))
+    return;
   live.leaders.push({ atMs: String(Date.now()), term: status.term, leaderName: name });
   if (live.leaders.length > LEADERS_MAX) live.leaders.shift();
 }

@@ -31,16 +31,37 @@ export function locks(root) {
     caption: "Locks and leased keys",
     key: (lock) => lock.key ?? "",
     columns: [
-      { title: "Key", kind: "mono", cell: ({ key = "" }) => h("a", { href: mayOn("read", key) ? hash({ prefix: folderOf(key), key }) : null }, visible(key) || "(empty)"), text: (lock) => lock.key ?? "" },
+      {
+        title: "Key",
+        kind: "mono",
+        cell: ({ key = "" }) =>
+          h(
+            "a",
+            { href: mayOn("read", key) ? hash({ prefix: folderOf(key), key }) : null },
+            visible(key) || "(empty)",
+          ),
+        text: (lock) => lock.key ?? "",
+      },
       { title: "Holder", cell: (lock) => `${owner(lock.lease)}, lease ${lock.lease?.id ?? "–"}` },
-      { title: "Value", kind: "mono", cell: (lock) => (lock.secret || lock.valueDenied ? "••••••" : visible((asText(fromBase64(lock.value)) ?? "(bytes)").slice(0, 80))) },
+      {
+        title: "Value",
+        kind: "mono",
+        cell: (lock) =>
+          lock.secret || lock.valueDenied
+            ? "••••••"
+            : visible((asText(fromBase64(lock.value)) ?? "(bytes)").slice(0, 80)),
+      },
       { title: "Time left", kind: "nowrap", cell: (lock) => left(lock.lease) },
-      { title: "Waiting", cell: (lock) => (lock.waiting ? `${whole(lock.waitingCount)}, next: lease ${lock.waiting[0]}` : "–") },
+      {
+        title: "Waiting",
+        cell: (lock) => (lock.waiting ? `${whole(lock.waitingCount)}, next: lease ${lock.waiting[0]}` : "–"),
+      },
       { title: "Token", kind: "number", cell: (lock) => lock.token ?? "" },
       {
         title: "Actions",
         kind: "actions",
-        cell: (lock) => may("admin") && menu(`Actions for ${visible(lock.key)}`, () => [["Break", () => breakLock(lock)]]),
+        cell: (lock) =>
+          may("admin") && menu(`Actions for ${visible(lock.key)}`, () => [["Break", () => breakLock(lock)]]),
         text: (lock) => `${lock.token} ${lock.waiting?.[0]}`,
       },
     ],
@@ -57,14 +78,28 @@ export function locks(root) {
       {
         title: "Actions",
         kind: "actions",
-        cell: (lease) => may("admin") && menu(`Actions for lease ${lease.id}`, () => [["End", () => endLease(lease)]]),
+        cell: (lease) =>
+          may("admin") && menu(`Actions for lease ${lease.id}`, () => [["End", () => endLease(lease)]]),
         text: (lease) => `${lease.id} ${lease.keyCount}`,
       },
     ],
   });
   const lists = [
-    pagedList({ what: "locks", permission, list: holders, fetchPage: page("/v1/locks", "locks"), emptyNode: () => empty("No locks", "A key that ends with a lease appears here, with the clients that wait for it.") }),
-    pagedList({ what: "leases", permission, list: leases, fetchPage: page("/v1/leases", "leases"), emptyNode: () => empty("No leases") }),
+    pagedList({
+      what: "locks",
+      permission,
+      list: holders,
+      fetchPage: page("/v1/locks", "locks"),
+      emptyNode: () =>
+        empty("No locks", "A key that ends with a lease appears here, with the clients that wait for it."),
+    }),
+    pagedList({
+      what: "leases",
+      permission,
+      list: leases,
+      fetchPage: page("/v1/leases", "leases"),
+      emptyNode: () => empty("No leases"),
+    }),
   ];
   const reload = () => lists.forEach((list) => void list.reload());
 
@@ -72,7 +107,12 @@ export function locks(root) {
     const next = lock.waiting ? `Lease ${lock.waiting[0]} gets it next.` : "Nothing waits for it.";
     confirm({
       title: "Break this lock?",
-      text: h("p", {}, h("span", { class: "mono" }, visible(lock.key ?? "")), ` is deleted, although ${owner(lock.lease)} holds it with lease ${lock.lease?.id}. ${next}`),
+      text: h(
+        "p",
+        {},
+        h("span", { class: "mono" }, visible(lock.key ?? "")),
+        ` is deleted, although ${owner(lock.lease)} holds it with lease ${lock.lease?.id}. ${next}`,
+      ),
       label: "Break",
       act: () => remove(query(path`/v1/locks/${lock.key ?? ""}`, { expectedToken: lock.token })),
       done: () => (toast("Lock broken"), reload()),
@@ -82,14 +122,22 @@ export function locks(root) {
   function endLease(lease) {
     confirm({
       title: "End this lease?",
-      text: h("p", {}, `Lease ${lease.id} of ${owner(lease)} ends, and ${many(lease.keyCount, "key")} with it.`),
+      text: h(
+        "p",
+        {},
+        `Lease ${lease.id} of ${owner(lease)} ends, and ${many(lease.keyCount, "key")} with it.`,
+      ),
       label: "End",
       act: () => remove(path`/v1/leases/${lease.id}`),
       done: () => (toast("Lease ended"), reload()),
     });
   }
 
-  fill(root, pageHead("Locks"), h("div", { class: "stack" }, card("Locks and leased keys", lists[0].node), card("Leases", lists[1].node)));
+  fill(
+    root,
+    pageHead("Locks"),
+    h("div", { class: "stack" }, card("Locks and leased keys", lists[0].node), card("Leases", lists[1].node)),
+  );
   reload();
   const counting = setInterval(() => {
     if (document.hidden) return;

@@ -38,7 +38,8 @@ export function loginPage(root) {
       }
     });
   };
-  const insecure = location.protocol === "http:" && !["127.0.0.1", "localhost", "[::1]"].includes(location.hostname);
+  const insecure =
+    location.protocol === "http:" && !["127.0.0.1", "localhost", "[::1]"].includes(location.hostname);
   fill(
     root,
     h(
@@ -47,11 +48,23 @@ export function loginPage(root) {
       h(
         "form",
         { class: "card login-card", onsubmit: submit },
-        h("div", { class: "login-brand" }, brandMark(32), h("h1", {}, "Vaylix"), cluster.name && h("span", { id: "cluster-name" }, visible(cluster.name))),
+        h(
+          "div",
+          { class: "login-brand" },
+          brandMark(32),
+          h("h1", {}, "Vaylix"),
+          cluster.name && h("span", { id: "cluster-name" }, visible(cluster.name)),
+        ),
         h("p", { class: "muted" }, `Console of the node at ${location.host}`),
         session.ended &&
-          h("p", { class: "banner note", role: "status" }, h("span", { class: "code" }, session.ended.code), " Your session has ended. Log in to continue."),
-        insecure && h("p", { class: "banner warn" }, "No TLS: the password is sent over the network unencrypted."),
+          h(
+            "p",
+            { class: "banner note", role: "status" },
+            h("span", { class: "code" }, session.ended.code),
+            " Your session has ended. Log in to continue.",
+          ),
+        insecure &&
+          h("p", { class: "banner warn" }, "No TLS: the password is sent over the network unencrypted."),
         field("User", user),
         field("Password", password),
         trouble,

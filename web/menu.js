@@ -12,7 +12,14 @@ const MARGIN_PX = 6;
 export function menu(label, items, { face, ...attributes } = {}) {
   const control = h(
     "button",
-    { type: "button", class: "icon-button", "aria-label": label, "aria-haspopup": "menu", "aria-expanded": "false", ...attributes },
+    {
+      type: "button",
+      class: "icon-button",
+      "aria-label": label,
+      "aria-haspopup": "menu",
+      "aria-expanded": "false",
+      ...attributes,
+    },
     face ?? icon("more"),
   );
   let close = null;
@@ -38,7 +45,8 @@ function open(control, items, closed) {
   };
   const entries = items.map(([text, action, attributes]) => {
     const common = { role: "menuitem", tabindex: "-1", "data-action": text, ...attributes };
-    if (typeof action === "string") return h("a", { ...common, href: action, onclick: () => setTimeout(close) }, text);
+    if (typeof action === "string")
+      return h("a", { ...common, href: action, onclick: () => setTimeout(close) }, text);
     const onclick = () => {
       close();
       action();
@@ -62,7 +70,11 @@ function open(control, items, closed) {
   control.setAttribute("aria-expanded", "true");
   entries[0].focus({ preventScroll: true });
   const options = { signal: over.signal, capture: true };
-  addEventListener("pointerdown", ({ target }) => list.contains(target) || control.contains(target) || close(), options);
+  addEventListener(
+    "pointerdown",
+    ({ target }) => list.contains(target) || control.contains(target) || close(),
+    options,
+  );
   addEventListener("scroll", () => control.getBoundingClientRect().top === box.top || close(), options);
   for (const name of ["hashchange", "resize"]) addEventListener(name, close, options);
   return close;

@@ -5,7 +5,20 @@ import { chart } from "./chart.js";
 import { fill, h } from "./dom.js";
 import { followMembers, latencyPoints, requestPoints } from "./figures.js";
 import { ago, bytes, compact, many, micros, moment, relative, span, visible, whole, zone } from "./format.js";
-import { FREE_PART_MIN, isLeaderless, knowsAll, lagText, leaderOf, memberRole, memberRows, memberState, membersIn, reasonText, tolerance, verdict } from "./health.js";
+import {
+  FREE_PART_MIN,
+  isLeaderless,
+  knowsAll,
+  lagText,
+  leaderOf,
+  memberRole,
+  memberRows,
+  memberState,
+  membersIn,
+  reasonText,
+  tolerance,
+  verdict,
+} from "./health.js";
 import { isStale, live, subscribe } from "./live.js";
 import { badge, card, consoleAt, empty, facts, forbidden, loading, pageHead, redraw, tile } from "./parts.js";
 
@@ -19,16 +32,23 @@ const LEADERS_SHOWN = 6;
 function bar(label, used, limit, highPart) {
   const kind = used > limit * highPart ? "warn" : "";
   return [
-    h("span", {}, bytes(used), h("span", { class: "muted" }, limit > 0 ? ` of ${bytes(limit)}` : ", no limit")),
+    h(
+      "span",
+      {},
+      bytes(used),
+      h("span", { class: "muted" }, limit > 0 ? ` of ${bytes(limit)}` : ", no limit"),
+    ),
     // Rounded, so that the card is not drawn again for each byte.
-    limit > 0 && h("progress", { class: kind, max: "100", value: Math.ceil((used / limit) * 100), "aria-label": label }),
+    limit > 0 &&
+      h("progress", { class: kind, max: "100", value: Math.ceil((used / limit) * 100), "aria-label": label }),
   ];
 }
 
 function memberCard(member, status, report) {
   const [state, sample] = [memberState(member, status), report?.samples.at(-1)];
   const isUnready = report && !report.ready && (member.own || state[1] !== "bad");
-  const [text, kind] = isUnready && !isLeaderless(status) ? [`Not ready: ${reasonText(report.reason)}`, "bad"] : state;
+  const [text, kind] =
+    isUnready && !isLeaderless(status) ? [`Not ready: ${reasonText(report.reason)}`, "bad"] : state;
   const disk = Number(sample?.diskTotalBytes ?? 0);
   return h(
     "li",
@@ -41,10 +61,24 @@ function memberCard(member, status, report) {
       report?.draining && badge("Drained", "warn"),
       h("span", { class: `state ${kind}` }, text),
     ),
-    h("p", { class: "hint" }, visible(member.address), report && ` · ${visible(report.version)}`, member.own && " · this node"),
+    h(
+      "p",
+      { class: "hint" },
+      visible(member.address),
+      report && ` · ${visible(report.version)}`,
+      member.own && " · this node",
+    ),
     facts([
-      ["Memory", sample ? bar("Memory", Number(sample.memoryBytes ?? 0), Number(report.memoryLimitBytes ?? 0), HIGH_PART) : "–"],
-      ["Disk", disk > 0 ? bar("Disk", disk - Number(sample.diskFreeBytes ?? 0), disk, 1 - FREE_PART_MIN) : "–"],
+      [
+        "Memory",
+        sample
+          ? bar("Memory", Number(sample.memoryBytes ?? 0), Number(report.memoryLimitBytes ?? 0), HIGH_PART)
+          : "–",
+      ],
+      [
+        "Disk",
+        disk > 0 ? bar("Disk", disk - Number(sample.diskFreeBytes ?? 0), disk, 1 - FREE_PART_MIN) : "–",
+      ],
       ["Connections", sample ? whole(sample.connections) : "–"],
       ["Lag", h("span", { class: "lag" }, lagText(member, status))],
     ]),
@@ -53,7 +87,10 @@ function memberCard(member, status, report) {
 
 /** `reports` are the members that answer, and `known` also those that have answered before. */
 function tiles(status, reports, known) {
-  const on = (report) => (status.members.length > 1 ? `on ${visible(status.members.find((member) => member.nodeId === report.nodeId)?.name)}` : "");
+  const on = (report) =>
+    status.members.length > 1
+      ? `on ${visible(status.members.find((member) => member.nodeId === report.nodeId)?.name)}`
+      : "";
   const most = (all, value) => all.reduce((best, one) => (value(one) > value(best) ? one : best), all[0]);
   const memory = (report) => Number(report.samples.at(-1)?.memoryBytes ?? 0);
   const fullest = most(reports, (report) => memory(report) / Number(report.memoryLimitBytes ?? 2 ** 50));
@@ -62,29 +99,58 @@ function tiles(status, reports, known) {
   const spare = Number(status.failureTolerance ?? 0);
   const [canLose, kind] = isLeaderless(status)
     ? ["No majority", "bad"]
-    : [`Can lose ${tolerance(status)} ${spare === 1 ? "node" : "nodes"}`, spare === 0 && status.clustered ? "warn" : ""];
+    : [
+        `Can lose ${tolerance(status)} ${spare === 1 ? "node" : "nodes"}`,
+        spare === 0 && status.clustered ? "warn" : "",
+      ];
   const limit = Number(fullest?.memoryLimitBytes ?? 0);
   const missing = status.members.length - known.length;
   return [
-    tile("tile-health", "Healthy members", isStale() ? "–" : `${membersIn("good", status).length} of ${status.members.length}`, canLose, kind),
-    tile("tile-keys", "Keys", counted ? whole(counted.keyCount) : "–", status.revision && `Revision ${whole(status.revision)}`),
+    tile(
+      "tile-health",
+      "Healthy members",
+      isStale() ? "–" : `${membersIn("good", status).length} of ${status.members.length}`,
+      canLose,
+      kind,
+    ),
+    tile(
+      "tile-keys",
+      "Keys",
+      counted ? whole(counted.keyCount) : "–",
+      status.revision && `Revision ${whole(status.revision)}`,
+    ),
     fullest
-      ? tile("tile-memory", "Memory", bytes(memory(fullest)), `${limit > 0 ? `of ${bytes(limit)}` : "No limit"} ${on(fullest)}`, limit > 0 && memory(fullest) > limit * HIGH_PART ? "warn" : "")
+      ? tile(
+          "tile-memory",
+          "Memory",
+          bytes(memory(fullest)),
+          `${limit > 0 ? `of ${bytes(limit)}` : "No limit"} ${on(fullest)}`,
+          limit > 0 && memory(fullest) > limit * HIGH_PART ? "warn" : "",
+        )
       : tile("tile-memory", "Memory", "–", ""),
     backedUp?.lastBackupAtMs
       ? tile("tile-backup", "Newest backup", ago(backedUp.lastBackupAtMs), on(backedUp))
-      : tile("tile-backup", "Newest backup", backedUp ? "None" : "–", backedUp && missing > 0 ? `Not known for ${many(missing, "member")}` : ""),
+      : tile(
+          "tile-backup",
+          "Newest backup",
+          backedUp ? "None" : "–",
+          backedUp && missing > 0 ? `Not known for ${many(missing, "member")}` : "",
+        ),
   ];
 }
 
 function leaderFacts(status) {
   const leader = leaderOf(status);
-  const change = (one) => h("li", {}, h("time", { class: "muted" }, moment(one.atMs)), " ", visible(one.leaderName || "no leader"));
+  const change = (one) =>
+    h("li", {}, h("time", { class: "muted" }, moment(one.atMs)), " ", visible(one.leaderName || "no leader"));
   return facts([
     ["Leader", h("span", { id: "leader" }, leader ? visible(leader.name) : "none")],
     ["Term", h("span", { id: "term" }, whole(status.term))],
     ["Majority", `${whole(status.quorumSize)} of ${many(status.voterCount, "voter")}`],
-    [`Changes (${zone()})`, h("ol", { class: "changes" }, live.leaders.slice(-LEADERS_SHOWN).reverse().map(change))],
+    [
+      `Changes (${zone()})`,
+      h("ol", { class: "changes" }, live.leaders.slice(-LEADERS_SHOWN).reverse().map(change)),
+    ],
   ]);
 }
 
@@ -93,12 +159,28 @@ function nodeFacts(status) {
   const [days, findings] = [Number(certificate?.daysRemaining ?? 0), Number(verified?.findingCount ?? 0)];
   return facts([
     ["Release", `${status.version ?? "?"} (${(status.gitSha ?? "").slice(0, 12) || "unknown commit"})`],
-    ["Log", `${bytes(wal.sizeBytes)} in ${many(wal.segmentCount, "segment")}, sync policy ${wal.syncPolicy ?? "?"}`],
-    ["Snapshot", snapshot.takenAtMs ? `${bytes(snapshot.sizeBytes)}, ${relative(snapshot.takenAtMs)}; ${bytes(snapshot.logBytesSince)} of log since` : "none since the start"],
+    [
+      "Log",
+      `${bytes(wal.sizeBytes)} in ${many(wal.segmentCount, "segment")}, sync policy ${wal.syncPolicy ?? "?"}`,
+    ],
+    [
+      "Snapshot",
+      snapshot.takenAtMs
+        ? `${bytes(snapshot.sizeBytes)}, ${relative(snapshot.takenAtMs)}; ${bytes(snapshot.logBytesSince)} of log since`
+        : "none since the start",
+    ],
     snapshot.failedCount && ["Failed snapshots", whole(snapshot.failedCount)],
     ["Storage key", `${span(Number(key.ageSeconds ?? 0) * 1000)} old${key.wrapped ? ", wrapped" : ""}`],
-    certificate && ["Certificate", `${visible(certificate.subject)}, ${days < 0 ? "expired" : `${many(days, "day")} left`}`],
-    ["Disk verified", verified ? `${relative(verified.endedAtMs)}, ${findings === 0 ? "nothing found" : many(findings, "finding")}` : "not since the start"],
+    certificate && [
+      "Certificate",
+      `${visible(certificate.subject)}, ${days < 0 ? "expired" : `${many(days, "day")} left`}`,
+    ],
+    [
+      "Disk verified",
+      verified
+        ? `${relative(verified.endedAtMs)}, ${findings === 0 ? "nothing found" : many(findings, "finding")}`
+        : "not since the start",
+    ],
   ]);
 }
 
@@ -106,16 +188,35 @@ function headline(status, troubles) {
   const [kind, words, more] = verdict(status, troubles);
   const isPartial = kind !== "plain" && !knowsAll(status) && !isLeaderless(status) && live.leaderAdminAddress;
   const leader = isPartial && consoleAt(live.leaderAdminAddress, "#/overview");
-  return [h("strong", { id: "glance", class: `state ${kind}` }, words), " ", h("span", {}, more), leader ? [" ", h("a", { href: leader }, "Open its console")] : null];
+  return [
+    h("strong", { id: "glance", class: `state ${kind}` }, words),
+    " ",
+    h("span", {}, more),
+    leader ? [" ", h("a", { href: leader }, "Open its console")] : null,
+  ];
 }
 
 export function overview(root) {
   const over = new AbortController();
   const members = followMembers(over.signal);
   const archive = archiveState(over.signal);
-  const requests = chart({ title: "Requests", note: "All members", names: ["Writes", "Reads"], format: (value) => `${compact(value)}/s` });
-  const latency = chart({ title: "Latency", note: "p99 of the slowest member", names: ["Writes", "Reads"], format: micros });
-  const [glance, figures, cards] = [h("p", { class: "glance", role: "status" }), h("dl", { class: "tiles" }), h("ul", { class: "members", "aria-label": "Members" })];
+  const requests = chart({
+    title: "Requests",
+    note: "All members",
+    names: ["Writes", "Reads"],
+    format: (value) => `${compact(value)}/s`,
+  });
+  const latency = chart({
+    title: "Latency",
+    note: "p99 of the slowest member",
+    names: ["Writes", "Reads"],
+    format: micros,
+  });
+  const [glance, figures, cards] = [
+    h("p", { class: "glance", role: "status" }),
+    h("dl", { class: "tiles" }),
+    h("ul", { class: "members", "aria-label": "Members" }),
+  ];
   const [state, leaders, about] = [h("div"), h("div"), h("div")];
   const body = h(
     "div",
@@ -131,19 +232,39 @@ export function overview(root) {
   function draw() {
     const { status } = live;
     body.hidden = status === null || live.state === "forbidden";
-    if (live.state === "forbidden") return redraw(state, forbidden(live.refusal, "the permission inspect on *", "the cluster"));
-    if (status === null) return redraw(state, live.state === "away" ? empty("The node does not answer", "The page retries automatically.") : loading("Waiting for the node"));
+    if (live.state === "forbidden")
+      return redraw(state, forbidden(live.refusal, "the permission inspect on *", "the cluster"));
+    if (status === null)
+      return redraw(
+        state,
+        live.state === "away"
+          ? empty("The node does not answer", "The page retries automatically.")
+          : loading("Waiting for the node"),
+      );
     fill(state);
     const rows = memberRows(status);
     const known = rows.map((member) => members.get(member.nodeId)).filter(Boolean);
     const reports = known.filter((report) => isStale() || Date.now() - report.heardAt < FIGURES_AGE_MS_MAX);
-    const reportOf = (member) => (isStale() ? undefined : reports.find((report) => report.nodeId === member.nodeId));
+    const reportOf = (member) =>
+      isStale() ? undefined : reports.find((report) => report.nodeId === member.nodeId);
     const unready = rows.filter((member) => !member.own && reportOf(member) && !reportOf(member).ready);
-    redraw(glance, headline(status, [...unready.map((member) => `${visible(member.name)} is not ready`), ...archive.troubles()]));
+    redraw(
+      glance,
+      headline(status, [
+        ...unready.map((member) => `${visible(member.name)} is not ready`),
+        ...archive.troubles(),
+      ]),
+    );
     redraw(figures, tiles(status, reports, known), archive.tiles());
-    redraw(cards, rows.map((member) => memberCard(member, status, reportOf(member))));
+    redraw(
+      cards,
+      rows.map((member) => memberCard(member, status, reportOf(member))),
+    );
     // The first leader is no change.
-    const marks = live.leaders.slice(1).filter((one) => one.leaderName).map((one) => ({ at: Number(one.atMs), text: `${visible(one.leaderName)} leads` }));
+    const marks = live.leaders
+      .slice(1)
+      .filter((one) => one.leaderName)
+      .map((one) => ({ at: Number(one.atMs), text: `${visible(one.leaderName)} leads` }));
     requests.set(requestPoints(members), marks);
     latency.set(latencyPoints(members), marks);
     redraw(leaders, leaderFacts(status));

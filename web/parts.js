@@ -21,8 +21,16 @@ export function problem(refusal, again) {
   return h(
     "div",
     { class: "problem", role: "alert", "data-code": code },
-    h("p", { class: "problem-title" }, h("span", { class: "code" }, code), " ", refusal.title ?? "The page failed"),
-    refusal.message && refusal.message.toLowerCase() !== refusal.title?.toLowerCase() && h("p", { class: "problem-detail" }, visible(refusal.message)),
+    h(
+      "p",
+      { class: "problem-title" },
+      h("span", { class: "code" }, code),
+      " ",
+      refusal.title ?? "The page failed",
+    ),
+    refusal.message &&
+      refusal.message.toLowerCase() !== refusal.title?.toLowerCase() &&
+      h("p", { class: "problem-detail" }, visible(refusal.message)),
     h("p", {}, refusal.advice ?? "This is a bug in the console. Reload the page."),
     refusal.link && h("p", {}, h("a", { href: refusal.link.href }, refusal.link.text)),
     again && h("button", { type: "button", class: "button", onclick: again }, "Try again"),
@@ -57,11 +65,21 @@ export function failed(refusal, permission, what, again) {
 }
 
 export function empty(title, ...more) {
-  return h("div", { class: "empty" }, h("p", { class: "empty-title" }, title), more.length > 0 && h("p", {}, ...more));
+  return h(
+    "div",
+    { class: "empty" },
+    h("p", { class: "empty-title" }, title),
+    more.length > 0 && h("p", {}, ...more),
+  );
 }
 
 export function loading(what) {
-  return h("div", { class: "loading", role: "status" }, h("span", { class: "spinner", "aria-hidden": "true" }), ` ${what} …`);
+  return h(
+    "div",
+    { class: "loading", role: "status" },
+    h("span", { class: "spinner", "aria-hidden": "true" }),
+    ` ${what} …`,
+  );
 }
 
 export function badge(text, kind = "plain", attributes = {}) {
@@ -81,7 +99,13 @@ export const when = (ms) => h("time", { title: `${moment(ms)} ${zone()}` }, ago(
 
 /** A large number with its title, and a line below it. */
 export const tile = (id, title, value, more, kind = "") =>
-  h("div", { class: "tile" }, h("dt", {}, title), h("dd", { id }, value), h("dd", { class: `hint ${kind}` }, more));
+  h(
+    "div",
+    { class: "tile" },
+    h("dt", {}, title),
+    h("dd", { id }, value),
+    h("dd", { class: `hint ${kind}` }, more),
+  );
 
 /** Replaces what is in an element, unless it is the same: a selection and the focus survive. */
 export function redraw(element, ...children) {
@@ -91,15 +115,36 @@ export function redraw(element, ...children) {
 
 /** A switch that shows a state. It does not move by itself: `onclick` asks for the change, and without it the switch is disabled. */
 export const toggle = (label, isOn, onclick) =>
-  h("button", { type: "button", class: "switch", role: "switch", "aria-label": label, "aria-checked": String(isOn), disabled: !onclick, onclick: onclick || undefined });
+  h("button", {
+    type: "button",
+    class: "switch",
+    role: "switch",
+    "aria-label": label,
+    "aria-checked": String(isOn),
+    disabled: !onclick,
+    onclick: onclick || undefined,
+  });
 
-export const textInput = (attributes) => h("input", { type: "text", autocomplete: "off", spellcheck: "false", autocapitalize: "none", ...attributes });
+export const textInput = (attributes) =>
+  h("input", {
+    type: "text",
+    autocomplete: "off",
+    spellcheck: "false",
+    autocapitalize: "none",
+    ...attributes,
+  });
 
 export const dialogActions = (...buttons) => h("div", { class: "dialog-actions" }, buttons);
 
 /** Links to the views of one thing: each has its id, its text and its address. */
 export const tabs = (label, views, current) =>
-  h("nav", { class: "tabs", "aria-label": label }, views.filter(Boolean).map(([id, text, href]) => h("a", { id, href, "aria-current": id === current ? "page" : null }, text)));
+  h(
+    "nav",
+    { class: "tabs", "aria-label": label },
+    views
+      .filter(Boolean)
+      .map(([id, text, href]) => h("a", { id, href, "aria-current": id === current ? "page" : null }, text)),
+  );
 
 /** Puts a text on the clipboard. */
 export async function copy(text) {
@@ -235,7 +280,14 @@ export function table({ columns, key, caption, rowAttributes = () => ({}) }) {
             "data-label": column.kind === "actions" || index === 0 ? undefined : column.title,
           }),
         }));
-        entry = { cells, node: h("tr", { role: "row" }, cells.map((cell) => cell.node)) };
+        entry = {
+          cells,
+          node: h(
+            "tr",
+            { role: "row" },
+            cells.map((cell) => cell.node),
+          ),
+        };
         kept.set(id, entry);
       }
       for (const [name, value] of Object.entries(rowAttributes(row))) {
@@ -340,7 +392,8 @@ export function dialog(title, build, kind = "") {
     fill(content, ...nodes);
     // The page was left while something was under way.
     if (state.isOver) sayLate(content);
-    else if (node.open) (content.querySelector("[autofocus]") ?? content.querySelector(".button") ?? closer).focus();
+    else if (node.open)
+      (content.querySelector("[autofocus]") ?? content.querySelector(".button") ?? closer).focus();
   };
   document.body.append(node);
   build({ close, show, state });
@@ -359,43 +412,48 @@ export function closeDialogs() {
  * another stroke of Enter does no harm.
  */
 export function confirm({ title, text, label, danger = true, typed, act, done, kind }) {
-  return dialog(title, ({ close, show, state }) => {
-    const trouble = h("div", {});
-    const input = typed && h("input", { type: "text", autocomplete: "off", spellcheck: "false", autofocus: true });
-    const yes = h(
-      "button",
-      { type: "submit", class: danger ? "button danger" : "button primary", disabled: Boolean(typed) },
-      label,
-    );
-    input?.addEventListener("input", () => (yes.disabled = input.value !== typed));
-    const submit = (event) => {
-      event.preventDefault();
-      if (typed && input.value !== typed) return;
-      void busy(yes, async () => {
-        state.hold = true;
-        fill(trouble);
-        try {
-          const answer = await act();
-          close();
-          done?.(answer);
-        } catch (refusal) {
-          complain(trouble, refusal);
-        } finally {
-          state.hold = false;
-        }
-      });
-    };
-    show(
-      h(
-        "form",
-        { onsubmit: submit },
-        text,
-        typed && field("Type the name to confirm", input, visible(typed)),
-        trouble,
-        dialogActions(button("Cancel", close, { autofocus: !typed }), yes),
-      ),
-    );
-  }, kind);
+  return dialog(
+    title,
+    ({ close, show, state }) => {
+      const trouble = h("div", {});
+      const input =
+        typed && h("input", { type: "text", autocomplete: "off", spellcheck: "false", autofocus: true });
+      const yes = h(
+        "button",
+        { type: "submit", class: danger ? "button danger" : "button primary", disabled: Boolean(typed) },
+        label,
+      );
+      input?.addEventListener("input", () => (yes.disabled = input.value !== typed));
+      const submit = (event) => {
+        event.preventDefault();
+        if (typed && input.value !== typed) return;
+        void busy(yes, async () => {
+          state.hold = true;
+          fill(trouble);
+          try {
+            const answer = await act();
+            close();
+            done?.(answer);
+          } catch (refusal) {
+            complain(trouble, refusal);
+          } finally {
+            state.hold = false;
+          }
+        });
+      };
+      show(
+        h(
+          "form",
+          { onsubmit: submit },
+          text,
+          typed && field("Type the name to confirm", input, visible(typed)),
+          trouble,
+          dialogActions(button("Cancel", close, { autofocus: !typed }), yes),
+        ),
+      );
+    },
+    kind,
+  );
 }
 
 /**
@@ -403,38 +461,46 @@ export function confirm({ title, text, label, danger = true, typed, act, done, k
  * doubt about them: its title and details.
  */
 export function formDialog({ title, intro, inputs, label, check, act, done, kind }) {
-  return dialog(title, ({ close, show, state }) => {
-    const trouble = h("div", {});
-    const yes = h("button", { type: "submit", class: "button primary" }, label);
-    const send = (isSure) => {
-      const values = Object.fromEntries(inputs.map((input) => [input.name, input.control.value]));
-      const found = isSure ? null : check?.(values);
-      if (found) return fill(trouble, doubt(...found, `${label} anyway`, () => send(true)));
-      return busy(yes, async () => {
-        state.hold = true;
-        fill(trouble);
-        try {
-          const answer = await act(values);
-          close();
-          done?.(answer, values);
-        } catch (refusal) {
-          complain(trouble, refusal);
-        } finally {
-          state.hold = false;
-        }
-      });
-    };
-    show(
-      h(
-        "form",
-        { onsubmit: (event) => (event.preventDefault(), void send(false)) },
-        typeof intro === "string" ? h("p", {}, intro) : intro,
-        inputs.map((input) => field(input.label, input.control, input.hint, input.node)),
-        trouble,
-        dialogActions(button("Cancel", close), yes),
-      ),
-    );
-  }, kind);
+  return dialog(
+    title,
+    ({ close, show, state }) => {
+      const trouble = h("div", {});
+      const yes = h("button", { type: "submit", class: "button primary" }, label);
+      const send = (isSure) => {
+        const values = Object.fromEntries(inputs.map((input) => [input.name, input.control.value]));
+        const found = isSure ? null : check?.(values);
+        if (found)
+          return fill(
+            trouble,
+            doubt(...found, `${label} anyway`, () => send(true)),
+          );
+        return busy(yes, async () => {
+          state.hold = true;
+          fill(trouble);
+          try {
+            const answer = await act(values);
+            close();
+            done?.(answer, values);
+          } catch (refusal) {
+            complain(trouble, refusal);
+          } finally {
+            state.hold = false;
+          }
+        });
+      };
+      show(
+        h(
+          "form",
+          { onsubmit: (event) => (event.preventDefault(), void send(false)) },
+          typeof intro === "string" ? h("p", {}, intro) : intro,
+          inputs.map((input) => field(input.label, input.control, input.hint, input.node)),
+          trouble,
+          dialogActions(button("Cancel", close), yes),
+        ),
+      );
+    },
+    kind,
+  );
 }
 
 /** For a dialog that one stroke of Enter opens: another stroke must not make the change. */
@@ -488,16 +554,24 @@ export function pagedList({ what, permission, fetchPage, list, emptyNode }) {
       list.set(rows);
       list.node.hidden = rows.length === 0;
       redraw(state, rows.length === 0 ? emptyNode() : null);
-      drawMore(more, list.node, page.nextToken && button("Load more", (event) => busy(event.target, () => loadPage(page.nextToken))));
+      drawMore(
+        more,
+        list.node,
+        page.nextToken && button("Load more", (event) => busy(event.target, () => loadPage(page.nextToken))),
+      );
     } catch (refusal) {
       if (own !== turn) return;
       if (token === "") list.node.hidden = rows.length === 0;
-      redraw(state, failed(refusal, permission, what, () => loadPage(token)));
+      redraw(
+        state,
+        failed(refusal, permission, what, () => loadPage(token)),
+      );
     }
   }
   list.node.hidden = true;
   const reload = () => loadPage("");
   // Further pages stay until they are asked for again.
-  const refresh = () => !document.hidden && !hasMore && node.querySelector(".empty[data-code]") === null && reload();
+  const refresh = () =>
+    !document.hidden && !hasMore && node.querySelector(".empty[data-code]") === null && reload();
   return { node, reload, refresh, rows: () => rows };
 }

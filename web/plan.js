@@ -13,25 +13,43 @@ const OPEN_MAX = 6;
 /** The refusals that `force` overrides. */
 const FORCES = { "SRV-108": "Overwrite the later changes", "SRV-109": "Skip keys without old values" };
 
-export const causeBadge = (cause) => badge(cause.replace("-", " "), { created: "good", updated: "accent", deleted: "warn" }[cause]);
+export const causeBadge = (cause) =>
+  badge(cause.replace("-", " "), { created: "good", updated: "accent", deleted: "warn" }[cause]);
 
 /** Changes, each of which opens to its difference. `name` gives the text of a key. */
 export function changeList(changes, name = visible) {
-  return changes.slice(0, LISTED_MAX).map((change) => {
-    const cause = change.cause ?? (change.before === undefined ? "created" : change.after === undefined ? "deleted" : "updated");
-    const node = h("details", { class: "change", open: changes.length <= OPEN_MAX }, h("summary", {}, h("span", { class: "mono break" }, name(change.key ?? "")), " ", causeBadge(cause)));
-    const complete = () => node.open && node.children.length === 1 && node.append(changeDifference(change));
-    node.addEventListener("toggle", complete);
-    complete();
-    return node;
-  }).concat(changes.length > LISTED_MAX && h("p", { class: "hint" }, `Only the first ${LISTED_MAX} keys are listed.`));
+  return changes
+    .slice(0, LISTED_MAX)
+    .map((change) => {
+      const cause =
+        change.cause ??
+        (change.before === undefined ? "created" : change.after === undefined ? "deleted" : "updated");
+      const node = h(
+        "details",
+        { class: "change", open: changes.length <= OPEN_MAX },
+        h("summary", {}, h("span", { class: "mono break" }, name(change.key ?? "")), " ", causeBadge(cause)),
+      );
+      const complete = () => node.open && node.children.length === 1 && node.append(changeDifference(change));
+      node.addEventListener("toggle", complete);
+      complete();
+      return node;
+    })
+    .concat(
+      changes.length > LISTED_MAX &&
+        h("p", { class: "hint" }, `Only the first ${LISTED_MAX} keys are listed.`),
+    );
 }
 
 /** `request` is the source of `POST /v1/apply`. With `typed`, the user has to type that name first. */
 export function planDialog({ title, request, label, note, typed, done }) {
   const ask = (plan, force) => {
-    const counts = ["created", "updated", "deleted"].map((cause) => [Number(plan[`${cause}Count`] ?? 0), cause]).filter(([count]) => count > 0);
-    if (counts.length === 0) return toast(`Nothing to change${plan.skippedCount ? `: ${many(plan.skippedCount, "key")} without old values` : ""}`);
+    const counts = ["created", "updated", "deleted"]
+      .map((cause) => [Number(plan[`${cause}Count`] ?? 0), cause])
+      .filter(([count]) => count > 0);
+    if (counts.length === 0)
+      return toast(
+        `Nothing to change${plan.skippedCount ? `: ${many(plan.skippedCount, "key")} without old values` : ""}`,
+      );
     const message = messageInput();
     message.control.removeAttribute("autofocus");
     const total = counts.reduce((sum, [count]) => sum + count, 0);
@@ -42,14 +60,43 @@ export function planDialog({ title, request, label, note, typed, done }) {
       kind: "wide",
       danger: Boolean(typed || force),
       text: [
-        h("p", {}, h("strong", { id: "plan-counts" }, counts.map(([count, cause]) => `${many(count, "key")} to ${cause.slice(0, -1)}`).join(", ")), `, in one step. ${note ?? ""}`),
-        force && !request.force && request.undoRevision && h("p", { class: "banner warn" }, "This also takes back the later changes of these keys."),
-        plan.unrecordedCount && h("p", { class: "banner warn" }, `No history records ${whole(plan.unrecordedCount)} of these changes, so they cannot be undone.`),
-        plan.skippedCount && h("p", { class: "banner warn" }, `Left as they are, because no history has their old values: ${many(plan.skippedCount, "key")}. ${(plan.skippedKeys ?? []).slice(0, OPEN_MAX).map(visible).join(", ")}`),
+        h(
+          "p",
+          {},
+          h(
+            "strong",
+            { id: "plan-counts" },
+            counts.map(([count, cause]) => `${many(count, "key")} to ${cause.slice(0, -1)}`).join(", "),
+          ),
+          `, in one step. ${note ?? ""}`,
+        ),
+        force &&
+          !request.force &&
+          request.undoRevision &&
+          h("p", { class: "banner warn" }, "This also takes back the later changes of these keys."),
+        plan.unrecordedCount &&
+          h(
+            "p",
+            { class: "banner warn" },
+            `No history records ${whole(plan.unrecordedCount)} of these changes, so they cannot be undone.`,
+          ),
+        plan.skippedCount &&
+          h(
+            "p",
+            { class: "banner warn" },
+            `Left as they are, because no history has their old values: ${many(plan.skippedCount, "key")}. ${(plan.skippedKeys ?? []).slice(0, OPEN_MAX).map(visible).join(", ")}`,
+          ),
         h("div", { class: "changes-box", id: "plan-changes" }, changeList(plan.changes ?? [])),
         Number(plan.unrecordedCount ?? 0) < total && field(message.label, message.control),
       ],
-      act: () => post("/v1/apply", { ...request, force, expectedPlan: plan.planId, message: message.control.value, keysOnly: true }),
+      act: () =>
+        post("/v1/apply", {
+          ...request,
+          force,
+          expectedPlan: plan.planId,
+          message: message.control.value,
+          keysOnly: true,
+        }),
       done() {
         toast(`${many(total, "key")} changed`);
         done();
@@ -66,7 +113,13 @@ export function planDialog({ title, request, label, note, typed, done }) {
         close();
       } catch (refusal) {
         const override = !force && request.entries === undefined && FORCES[refusal.code];
-        show(problem(refusal), dialogActions(button("Close", close), override && button(override, () => makePlan(true), { id: "plan-force" })));
+        show(
+          problem(refusal),
+          dialogActions(
+            button("Close", close),
+            override && button(override, () => makePlan(true), { id: "plan-force" }),
+          ),
+        );
       }
     }
     void makePlan(request.force);

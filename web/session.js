@@ -45,15 +45,20 @@ export const may = (permission) =>
   session.permissions.includes("admin") || session.permissions.includes(permission);
 
 /** The same on some keys. */
-export const mayAnywhere = (permission) => may(permission) || session.rights.some((right) => right.permission === permission);
+export const mayAnywhere = (permission) =>
+  may(permission) || session.rights.some((right) => right.permission === permission);
 
 /** The same on one key. */
 export const mayOn = (permission, key) =>
-  may(permission) || session.rights.some((right) => right.permission === permission && matches(right.pattern, key));
+  may(permission) ||
+  session.rights.some((right) => right.permission === permission && matches(right.pattern, key));
 
 /** Whether the user may list the keys with a prefix. */
 export const mayScan = (prefix) =>
-  may("read") || session.rights.some((right) => right.permission === "read" && right.pattern.endsWith("*") && matches(right.pattern, prefix));
+  may("read") ||
+  session.rights.some(
+    (right) => right.permission === "read" && right.pattern.endsWith("*") && matches(right.pattern, prefix),
+  );
 
 function take(answer) {
   session.user = answer.user ?? "";

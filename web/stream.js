@@ -46,7 +46,7 @@ export async function listen(url, { opened, event, signal }) {
       for (const block of blocks) dispatch(block, event);
     }
   } catch (error) {
-    if (signal.aborted || error.code !== undefined && error.status !== undefined) throw error;
+    if (signal.aborted || (error.code !== undefined && error.status !== undefined)) throw error;
     throw noAnswer(silence.signal.aborted ? new DOMException("silence", "TimeoutError") : error, true);
   } finally {
     clearTimeout(timer);
@@ -70,7 +70,9 @@ function dispatch(block, event) {
 export async function follow(url, { opened, event, refused, signal }) {
   let [delay, listening] = [RETRY_MS_MIN, null];
   let wake = () => {};
-  document.addEventListener("visibilitychange", () => (document.hidden ? listening?.abort() : wake()), { signal });
+  document.addEventListener("visibilitychange", () => (document.hidden ? listening?.abort() : wake()), {
+    signal,
+  });
   signal.addEventListener("abort", () => wake());
   const handlers = {
     opened() {
@@ -82,9 +84,11 @@ export async function follow(url, { opened, event, refused, signal }) {
   while (!signal.aborted) {
     listening = new AbortController();
     try {
-      if (!document.hidden) await listen(url(), { ...handlers, signal: AbortSignal.any([signal, listening.signal]) });
+      if (!document.hidden)
+        await listen(url(), { ...handlers, signal: AbortSignal.any([signal, listening.signal]) });
     } catch (refusal) {
-      if (refusal.status >= 400 && refusal.status < 500 && refusal.status !== 429 && !refused?.(refusal)) return;
+      if (refusal.status >= 400 && refusal.status < 500 && refusal.status !== 429 && !refused?.(refusal))
+        return;
     }
     await new Promise((resolve) => {
       wake = resolve;

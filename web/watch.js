@@ -10,23 +10,26 @@ import { follow } from "./stream.js";
 export function watchKeys(pattern, first, changed) {
   const over = new AbortController();
   let token = first;
-  void follow(() => query("/v1/watch", { pattern, after: token, keysOnly: true, skipState: true, latest: true }), {
-    signal: over.signal,
-    opened: () => token === "" && changed(null),
-    event(name, data, reopen) {
-      if (data.token) token = data.token;
-      if (name === "changes") changed(data.changes ?? []);
-      if (name !== "resync") return;
-      // The page loads what it shows; it does not want all keys.
-      token = "";
-      reopen();
+  void follow(
+    () => query("/v1/watch", { pattern, after: token, keysOnly: true, skipState: true, latest: true }),
+    {
+      signal: over.signal,
+      opened: () => token === "" && changed(null),
+      event(name, data, reopen) {
+        if (data.token) token = data.token;
+        if (name === "changes") changed(data.changes ?? []);
+        if (name !== "resync") return;
+        // The page loads what it shows; it does not want all keys.
+        token = "";
+        reopen();
+      },
+      // A token that is not accepted is given up; without one, the node will not say anything else later.
+      refused() {
+        const hadToken = token !== "";
+        token = "";
+        return hadToken;
+      },
     },
-    // A token that is not accepted is given up; without one, the node will not say anything else later.
-    refused() {
-      const hadToken = token !== "";
-      token = "";
-      return hadToken;
-    },
-  });
+  );
   return () => over.abort();
 }
