@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tracing::Span;
 use vaylix_engine::op::{Guard, KeyWrite, Op, RestoreEntry, SystemChange};
 use vaylix_engine::state::{ApplyError, Mark};
-use vaylix_engine::{FeatureLevel, kv};
+use vaylix_engine::{FeatureLevel, etcd};
 use vaylix_proto::{Command, Text, WriteId};
 
 use crate::error::ProposeError;
@@ -86,8 +86,8 @@ pub enum Payload {
         /// The user.
         owner: String,
     },
-    /// A change of etcd's data model. [`kv::Answer::from_reply`] reads its reply.
-    Kv(Arc<kv::Write>),
+    /// A change of etcd's data model. [`etcd::Answer::from_reply`] reads its reply.
+    Etcd(Arc<etcd::Write>),
     /// See [`Op::Apply`].
     Apply {
         /// What must not have changed.
@@ -140,7 +140,7 @@ impl Change {
             | Payload::System { .. }
             | Payload::RegisterWriter { .. }
             | Payload::GrantLease { .. }
-            | Payload::Kv(_)
+            | Payload::Etcd(_)
             | Payload::Apply { .. }
             | Payload::Forget(_) => &[],
         };
@@ -163,7 +163,7 @@ impl Change {
 
     /// Ends the leases that these revisions have granted. Below level 4 they are their ids.
     pub(crate) fn end_grants(grants: Vec<u64>, level: FeatureLevel, counted_by: LeaderId) -> Self {
-        if level >= FeatureLevel::BUDGETS {
+        if level >= FeatureLevel::ETCD {
             Self::EndGrants(grants, counted_by)
         } else {
             Self::EndLeases(grants, counted_by)
@@ -220,7 +220,7 @@ impl Change {
             Self::Proposed(Payload::System { changes, .. }, _) => {
                 changes.iter().all(|change| matches!(change, SystemChange::Delete { .. }))
             }
-            Self::Proposed(Payload::Kv(write), _) => !write.change.adds_data(),
+            Self::Proposed(Payload::Etcd(write), _) => !write.change.adds_data(),
             Self::Proposed(Payload::Apply { writes, .. }, _) => {
                 writes.iter().all(|write| write.value.is_none())
             }
@@ -243,7 +243,7 @@ impl Change {
     pub(crate) fn may_be_followed(&self) -> bool {
         match self {
             Self::Proposed(
-                Payload::Command(_) | Payload::Transaction { .. } | Payload::Txn { .. } | Payload::Kv(_),
+                Payload::Command(_) | Payload::Transaction { .. } | Payload::Txn { .. } | Payload::Etcd(_),
                 _,
             ) => {
                 let op = self.op();
@@ -307,7 +307,7 @@ impl Payload {
             },
             Self::RegisterWriter { writer, owner } => Op::RegisterWriter { writer: *writer, owner },
             Self::GrantLease { ttl_ms, owner } => Op::GrantLease { ttl_ms: *ttl_ms, owner },
-            Self::Kv(write) => Op::Kv(Cow::Borrowed(write)),
+            Self::Etcd(write) => Op::Etcd(Cow::Borrowed(write)),
             Self::Apply { guard, writes } => {
                 Op::Apply { guard: guard.clone(), writes: writes.iter().map(KeyWrite::borrowed).collect() }
             }

@@ -29,8 +29,15 @@ impl FeatureLevel {
     pub const LEASES: Self = Self(3);
     /// Each operation has a [budget](crate::state::budget), and writers end with their user.
     pub const BUDGETS: Self = Self(4);
+    /// The operations of [etcd's data model](crate::etcd), and leases whose ids clients choose.
+    pub const ETCD: Self = Self(4);
+    /// [Managed prefixes](crate::prefixes), the history of keys, and plans. Snapshots can keep the history of
+    /// watches.
+    pub const HISTORY: Self = Self(4);
+    /// API tokens, users without a password, and the permissions `inspect` and `evaluate`.
+    pub const TOKENS: Self = Self(4);
     /// The highest level that this release supports.
-    pub const LATEST: Self = Self::BUDGETS;
+    pub const LATEST: Self = Self(4);
 
     /// The level with this number. It may be above [`LATEST`](Self::LATEST).
     #[must_use]

@@ -10,6 +10,7 @@ mod cursor;
 pub mod disk;
 pub mod dump;
 pub mod error;
+pub mod etcd;
 #[cfg(test)]
 mod failpoints;
 pub mod feature_level;
@@ -17,7 +18,6 @@ pub mod glob;
 pub mod histogram;
 pub mod kek;
 pub mod keyring;
-pub mod kv;
 pub mod layout;
 pub mod lock;
 pub mod op;

@@ -24,9 +24,9 @@ use std::cmp::Ordering;
 use serde::{Deserialize, Serialize};
 use vaylix_proto::{Command, Condition, Expiration, SetOptions, WriteId};
 
+use crate::etcd;
 use crate::feature_level::FeatureLevel;
 use crate::glob::Pattern;
-use crate::kv;
 
 mod encoding;
 mod plan;
@@ -43,7 +43,7 @@ pub use work::WORK_MAX;
 pub const FORMAT: u8 = 1;
 
 /// How deeply the values of an encoded batch may nest.
-pub const DEPTH_MAX: usize = 18 + 3 * kv::DEPTH_MAX;
+pub const DEPTH_MAX: usize = 18 + 3 * etcd::DEPTH_MAX;
 
 /// The maximum number of keys that [`Op::DelRange`] removes: other writes wait for it.
 const DELETED_KEYS_MAX: u32 = 10_000;
@@ -362,9 +362,9 @@ pub enum Op<'a> {
         /// The revisions.
         grants: Vec<u64>,
     },
-    /// A change of etcd's data model. [`kv::Answer::from_reply`] reads its reply.
+    /// A change of etcd's data model. [`etcd::Answer::from_reply`] reads its reply.
     #[serde(rename = "KV")]
-    Kv(Cow<'a, kv::Write>),
+    Etcd(Cow<'a, etcd::Write>),
     /// Creates a key with a lease, or queues the lease for it. May be repeated: it then returns the token or the place again.
     #[serde(rename = "LK")]
     Lock {
@@ -782,10 +782,12 @@ impl<'a> Op<'a> {
             }
             Op::RegisterWriter { .. } | Op::Numbered { .. } => (Level::REVISIONS, Alone, Few),
             Op::Activate { .. } => (Level::REVISIONS, Alone, Many),
-            Op::EndWriters { .. } | Op::EndGrants { .. } => (Level::BUDGETS, Alone, Many),
-            Op::Kv(write) if write.change.visits_many_keys() => (Level::BUDGETS, Alone, Many),
-            Op::Kv(_) | Op::Attributed { .. } => (Level::BUDGETS, Alone, Few),
-            Op::Apply { .. } | Op::Forget { .. } => (Level::BUDGETS, Alone, Many),
+            Op::EndWriters { .. } => (Level::BUDGETS, Alone, Many),
+            Op::EndGrants { .. } => (Level::ETCD, Alone, Many),
+            Op::Etcd(write) if write.change.visits_many_keys() => (Level::ETCD, Alone, Many),
+            Op::Etcd(_) => (Level::ETCD, Alone, Few),
+            Op::Attributed { .. } => (Level::HISTORY, Alone, Few),
+            Op::Apply { .. } | Op::Forget { .. } => (Level::HISTORY, Alone, Many),
         };
         Rules { level, nesting, reach }
     }
@@ -809,7 +811,7 @@ impl<'a> Op<'a> {
                 let changes_keys = matches!(
                     **op,
                     Op::Numbered { .. }
-                        | Op::Kv(_)
+                        | Op::Etcd(_)
                         | Op::Apply { .. }
                         | Op::Restore { .. }
                         | Op::RestoreCommit { .. }
@@ -845,8 +847,8 @@ impl<'a> Op<'a> {
                 visit(source);
                 visit(destination);
             }
-            Op::Kv(write) => {
-                if let kv::Change::Txn(txn) = &write.change {
+            Op::Etcd(write) => {
+                if let etcd::Change::Txn(txn) = &write.change {
                     txn.puts().for_each(|put| visit(&put.key));
                 }
             }
@@ -861,10 +863,10 @@ impl<'a> Op<'a> {
         match self {
             Op::DelRange { pattern, .. } => visit(Pattern::new(pattern).literal_prefix()),
             Op::Clear | Op::Restore { .. } | Op::RestoreCommit { .. } => visit(""),
-            Op::Kv(write) => {
-                let kv::Change::Txn(txn) = &write.change else { return };
+            Op::Etcd(write) => {
+                let etcd::Change::Txn(txn) = &write.change else { return };
                 for step in txn.steps() {
-                    if let kv::Step::Delete { span, .. } = step {
+                    if let etcd::Step::Delete { span, .. } = step {
                         visit(span.prefix().utf8_chunks().next().map_or("", |text| text.valid()));
                     }
                 }
@@ -912,7 +914,7 @@ impl<'a> Op<'a> {
                 owner.len()
             }
             Op::EndLeases { leases } | Op::EndGrants { grants: leases } => leases.len() * OVERHEAD_BYTES,
-            Op::Kv(write) => write.user.len() + write.change.size_estimate_bytes(OVERHEAD_BYTES),
+            Op::Etcd(write) => write.user.len() + write.change.size_estimate_bytes(OVERHEAD_BYTES),
             Op::GetDel { key }
             | Op::DelIf { key, .. }
             | Op::GetEx { key, .. }

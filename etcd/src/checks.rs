@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use vaylix_access::kv::{Compare, Content, DEPTH_MAX, Operand, Put, Range, Relation, Sort, Span, Step, Txn};
+use vaylix_access::etcd::{
+    Compare, Content, DEPTH_MAX, Operand, Put, Range, Relation, Sort, Span, Step, Txn,
+};
 use vaylix_etcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use vaylix_etcd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use vaylix_etcd_proto::etcdserverpb::request_op::Request;

@@ -4,7 +4,7 @@
 use axum::body::Body;
 use http::{Response, StatusCode};
 use serde_json::json;
-use vaylix_access::kv::Standing;
+use vaylix_access::etcd::Standing;
 use vaylix_etcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use vaylix_etcd_proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, AuthStatusRequest, AuthStatusResponse,
@@ -27,7 +27,7 @@ pub(crate) fn version() -> Response<Body> {
 }
 
 pub(crate) fn health(shared: &Shared) -> Response<Body> {
-    let Standing { leader, is_full, .. } = shared.gateway.kv_standing();
+    let Standing { leader, is_full, .. } = shared.gateway.etcd_standing();
     let reason = match () {
         () if leader == 0 || !shared.gateway.node_health().takes_clients() && !is_full => "RAFT NO LEADER",
         () if is_full => "ALARM NOSPACE",
@@ -45,17 +45,17 @@ pub(crate) fn health(shared: &Shared) -> Response<Body> {
 pub(crate) async fn member_list(request: &mut Request, _: MemberListRequest) -> Result<MemberListResponse> {
     let has_login = request.caller.client().identity().is_some();
     if has_login {
-        request.caller.kv_status().await?;
+        request.caller.etcd_status().await?;
     }
     let Shared { gateway, settings, .. } = &*request.origin.shared;
-    let Standing { node, members, .. } = gateway.kv_standing();
+    let Standing { node, members, .. } = gateway.etcd_standing();
     let members = members.into_iter().map(|member| Member {
         id: member.id,
         peer_ur_ls: Vec::from_iter(has_login.then(|| format!("vaylix://{}", member.address))),
         client_ur_ls: Vec::from_iter(if member.id == node {
             settings.url.clone()
         } else {
-            gateway.kv_url_of(&member.name)
+            gateway.etcd_url_of(&member.name)
         }),
         name: member.name,
         is_learner: !member.is_voter,
@@ -65,8 +65,8 @@ pub(crate) async fn member_list(request: &mut Request, _: MemberListRequest) -> 
 
 pub(crate) async fn status(request: &mut Request, _: StatusRequest) -> Result<StatusResponse> {
     // Kubernetes takes a size of 0 for a failure.
-    let size = request.caller.kv_status().await?.max(1).cast_signed();
-    let standing = request.origin.shared.gateway.kv_standing();
+    let size = request.caller.etcd_status().await?.max(1).cast_signed();
+    let standing = request.origin.shared.gateway.etcd_standing();
     let no_leader = (standing.leader == 0).then(|| Status::NO_LEADER.message.into_owned());
     let no_space = standing.is_full.then(|| format!("memberID:{} alarm:NOSPACE ", standing.node));
     Ok(StatusResponse {
@@ -84,12 +84,12 @@ pub(crate) async fn status(request: &mut Request, _: StatusRequest) -> Result<St
 }
 
 pub(crate) async fn alarm(request: &mut Request, message: AlarmRequest) -> Result<AlarmResponse> {
-    request.caller.kv_status().await?;
+    request.caller.etcd_status().await?;
     if message.action != i32::from(AlarmAction::Get) {
         let reason = "alarms begin and end by themselves, with full memory or disk; see `vaylixctl status`";
         return Err(Status::own(Code::Unimplemented, reason));
     }
-    let Standing { node, is_full, .. } = request.origin.shared.gateway.kv_standing();
+    let Standing { node, is_full, .. } = request.origin.shared.gateway.etcd_standing();
     let is_asked = is_full && message.alarm != i32::from(AlarmType::Corrupt);
     let alarms =
         Vec::from_iter(is_asked.then(|| AlarmMember { member_id: node, alarm: AlarmType::Nospace.into() }));
@@ -97,7 +97,7 @@ pub(crate) async fn alarm(request: &mut Request, message: AlarmRequest) -> Resul
 }
 
 pub(crate) async fn defragment(request: &mut Request, _: DefragmentRequest) -> Result<DefragmentResponse> {
-    request.caller.kv_defragment().await?;
+    request.caller.etcd_defragment().await?;
     Ok(DefragmentResponse { header: request.present_header() })
 }
 

@@ -8,7 +8,7 @@ use std::future::poll_fn;
 use std::time::Duration;
 
 use bytes::Bytes;
-use vaylix_access::kv::{
+use vaylix_access::etcd::{
     Answer, Change, Compare, KeyEvent, KeyValue, Notice, Operand, Put, Range, Relation, Sort, Span,
     SpanWatches, Step, Subject, Txn,
 };
@@ -223,7 +223,7 @@ async fn read<const N: usize>(
 ) -> Result<([Option<KeyValue>; N], u64)> {
     let txn = Txn { success: ranges.map(Step::Range).into(), ..Txn::default() };
     // Each range returns one key, so the answer needs no room.
-    let (answer, revision) = request.caller.kv_read(txn, false, Box::pin(async {})).await?;
+    let (answer, revision) = request.caller.etcd_read(txn, false, Box::pin(async {})).await?;
     Ok((firsts(answer)?, revision))
 }
 

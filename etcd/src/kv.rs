@@ -1,7 +1,7 @@
 //! The service KV.
 
 use prost::Message;
-use vaylix_access::kv::{self, Answer, Change, KeyValue, Step, Txn};
+use vaylix_access::etcd::{self, Answer, Change, KeyValue, Step, Txn};
 use vaylix_etcd_proto::etcdserverpb::response_op::Response;
 use vaylix_etcd_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
@@ -59,7 +59,7 @@ pub(crate) async fn compact(request: &mut Request, message: CompactionRequest) -
 
 /// Has the leader make a change. Returns the answer and its revision.
 pub(crate) async fn change(request: &mut Request, change: Change) -> Result<(Answer, u64)> {
-    Ok(request.caller.kv_call(&kv::Call::Change(change)).await?)
+    Ok(request.caller.etcd_call(&etcd::LeaderCall::Change(change)).await?)
 }
 
 /// Executes the transaction of a request of `len` bytes.

@@ -1,6 +1,6 @@
 //! The service Lease.
 
-use vaylix_access::kv::{self, Answer, Change, Refusal};
+use vaylix_access::etcd::{self, Answer, Change, Refusal};
 use vaylix_etcd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
     LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest,
@@ -55,10 +55,11 @@ pub(crate) async fn keep_alive(
         let Some(LeaseKeepAliveRequest { id }) = message else { return Ok(()) };
         request.origin.check_rate()?;
         request.caller.check_login()?;
-        let (header, ttl) = match request.caller.kv_call(&kv::Call::Renew(id.cast_unsigned())).await {
+        let (header, ttl) = match request.caller.etcd_call(&etcd::LeaderCall::Renew(id.cast_unsigned())).await
+        {
             Ok((Answer::Lease { ttl_ms, .. }, revision)) => (request.header(revision), seconds(ttl_ms)),
             Ok(_) => return Err(unexpected()),
-            Err(kv::Error::Refused(Refusal::LeaseNotFound)) => (request.present_header(), 0),
+            Err(etcd::Error::Refused(Refusal::LeaseNotFound)) => (request.present_header(), 0),
             Err(error) => return Err(error.into()),
         };
         outgoing.send(&LeaseKeepAliveResponse { header, id, ttl }).await?;
@@ -70,7 +71,11 @@ pub(crate) async fn time_to_live(
     message: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse> {
     let LeaseTimeToLiveRequest { id, keys: with_keys } = message;
-    match request.caller.kv_call(&kv::Call::TimeToLive { lease: id.cast_unsigned(), with_keys }).await {
+    match request
+        .caller
+        .etcd_call(&etcd::LeaderCall::TimeToLive { lease: id.cast_unsigned(), with_keys })
+        .await
+    {
         Ok((Answer::Lease { ttl_ms, left_ms, keys, .. }, revision)) => Ok(LeaseTimeToLiveResponse {
             header: request.header(revision),
             id,
@@ -79,7 +84,7 @@ pub(crate) async fn time_to_live(
             keys,
         }),
         Ok(_) => Err(unexpected()),
-        Err(kv::Error::Refused(Refusal::LeaseNotFound)) => Ok(LeaseTimeToLiveResponse {
+        Err(etcd::Error::Refused(Refusal::LeaseNotFound)) => Ok(LeaseTimeToLiveResponse {
             header: request.present_header(),
             id,
             ttl: -1,
@@ -90,7 +95,7 @@ pub(crate) async fn time_to_live(
 }
 
 pub(crate) async fn leases(request: &mut Request, _: LeaseLeasesRequest) -> Result<LeaseLeasesResponse> {
-    let (ids, revision) = request.caller.kv_leases().await?;
+    let (ids, revision) = request.caller.etcd_leases().await?;
     let leases = ids.into_iter().map(|id| LeaseStatus { id: id.cast_signed() }).collect();
     Ok(LeaseLeasesResponse { header: request.header(revision), leases })
 }

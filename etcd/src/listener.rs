@@ -9,7 +9,7 @@ use http::{Request, Response};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use uuid::Uuid;
-use vaylix_access::kv::TokenKey;
+use vaylix_access::etcd::TokenKey;
 use vaylix_access::{BoxFuture, ClientConnection, Gateway, Metric};
 use vaylix_etcd_proto::etcdserverpb::ResponseHeader;
 use vaylix_http::{
@@ -61,7 +61,7 @@ pub fn serve(
     };
     let http =
         vaylix_http::Settings { tls: settings.tls.clone(), limits, connection_id_base: CONNECTION_ID_BASE };
-    let room_bytes = gateway.kv_answer_bytes_max();
+    let room_bytes = gateway.etcd_answer_bytes_max();
     let shared = Arc::new(Shared {
         request_bytes_max: gateway.limits().value_bytes_max.max(VALUE_BYTES_DEFAULT),
         gateway,
@@ -104,7 +104,7 @@ impl Shared {
         let mut known = self.header.lock();
         known.take_if(|(at, header)| at.elapsed() > TERM_AGE_MAX || header.cluster_id == 0);
         let (_, header) = known.get_or_insert_with(|| {
-            let standing = self.gateway.kv_standing();
+            let standing = self.gateway.etcd_standing();
             let (cluster_id, member_id, raft_term) = (standing.cluster, standing.node, standing.term);
             (Instant::now(), ResponseHeader { cluster_id, member_id, raft_term, revision: 0 })
         });

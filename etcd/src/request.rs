@@ -6,7 +6,7 @@ use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use tokio::sync::OwnedSemaphorePermit;
 use tracing::Span;
-use vaylix_access::kv::{Answer, Txn};
+use vaylix_access::etcd::{Answer, Txn};
 use vaylix_access::{Caller, ClientConnection, ClientContext, Gateway};
 use vaylix_etcd_proto::etcdserverpb::ResponseHeader;
 use vaylix_http::{ClientCertificate, bearer_token};
@@ -101,7 +101,7 @@ impl Request {
     pub(crate) async fn read(&mut self, txn: Txn, is_serializable: bool) -> Result<(Answer, u64)> {
         let room = self.room();
         let turn = Box::pin(async { self.long_read = room.for_long_read().await });
-        Ok(self.caller.kv_read(txn, is_serializable, turn).await?)
+        Ok(self.caller.etcd_read(txn, is_serializable, turn).await?)
     }
 
     /// The header of a response about the state at this revision.

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use http::StatusCode;
 use vaylix_access::CallError;
-use vaylix_access::kv::{self, Refusal};
+use vaylix_access::etcd::{self, Refusal};
 use vaylix_proto::{self as proto, ErrorReply};
 
 pub(crate) type Result<T> = std::result::Result<T, Status>;
@@ -148,11 +148,11 @@ impl From<CallError> for Status {
     }
 }
 
-impl From<kv::Error> for Status {
-    fn from(error: kv::Error) -> Self {
+impl From<etcd::Error> for Status {
+    fn from(error: etcd::Error) -> Self {
         match error {
-            kv::Error::Refused(refusal) => refusal.into(),
-            kv::Error::Failed(reply) => reply.into(),
+            etcd::Error::Refused(refusal) => refusal.into(),
+            etcd::Error::Failed(reply) => reply.into(),
         }
     }
 }

@@ -858,7 +858,7 @@ operations! {
     // `access/src/flags` has what they need on the prefix of the set.
     ReadFlags "READ_FLAGS" reads(Login);
     EvaluateFlags "EVALUATE_FLAGS" reads(Login);
-    // The calls of etcd's API. `access/src/kv/rights.rs` has what they need on keys.
+    // The calls of etcd's API. `access/src/etcd/rights.rs` has what they need on keys.
     EtcdRead "ETCD_READ" reads(Login);
     EtcdWatch "ETCD_WATCH" reads(Login);
     EtcdWrite "ETCD_WRITE" writes(Login);

@@ -4,7 +4,7 @@
 use tokio::runtime::Handle;
 use tracing::info;
 use vaylix_access::Gateway;
-use vaylix_access::kv::TokenKey;
+use vaylix_access::etcd::TokenKey;
 use vaylix_etcd::{Settings, VALUE_BYTES_DEFAULT, connections_within};
 use vaylix_http::Socket;
 use vaylix_tls::SharedTlsConfig;
@@ -66,7 +66,7 @@ impl Bound {
         let url = address
             .and_then(|bound| advertised_address(options.etcd_advertise_addr.as_ref(), bound, advertised));
         let url = url.map(|address| format!("{scheme}://{address}"));
-        gateway.announce_kv_url(url.clone());
+        gateway.announce_etcd_url(url.clone());
         let Some(socket) = self.0 else { return };
         info!("etcd's API listens on {} (gRPC and JSON)", socket.local_addr());
         let user_rule = options.admin_cert_user.map(Into::into);

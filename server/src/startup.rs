@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tracing::{info, warn};
-use vaylix_access::kv::TokenKey;
+use vaylix_access::etcd::TokenKey;
 use vaylix_access::{
     Administrator, Authentication, Certificate, Gateway, Limits, Lockout, Rate, Secret, ServerInfo, Settings,
     audit,

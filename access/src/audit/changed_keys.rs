@@ -3,7 +3,7 @@
 //! The details are `key`, `key.2`, `key.3` and so on, and the same for `pattern`, `range` and `lease`. What
 //! does not fit in one event continues in further events of the same request.
 
-use vaylix_engine::kv::{Change, Step};
+use vaylix_engine::etcd::{Change, Step};
 use vaylix_proto::table::Class;
 use vaylix_proto::{Command, Reply, Text};
 
@@ -39,7 +39,7 @@ impl ChangedKeys {
     }
 
     /// The same for a change of etcd's data model. A nested transaction names the keys of both its branches.
-    pub(crate) fn of_kv(change: &Change) -> Option<Self> {
+    pub(crate) fn of_etcd(change: &Change) -> Option<Self> {
         let mut changed = Self::default();
         match change {
             Change::Txn(txn) => {

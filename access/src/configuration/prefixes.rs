@@ -151,7 +151,7 @@ fn plan(
     limits: &Limits,
 ) -> Result<(Option<Edit>, PrefixChange), ErrorReply> {
     // Earlier releases ignore the record, and would mask no secret.
-    let (needed, current) = (FeatureLevel::BUDGETS, root.feature_level());
+    let (needed, current) = (FeatureLevel::HISTORY, root.feature_level());
     if current < needed {
         return Err(proposal_error(ProposeError::FeatureNotActive { needed, current }));
     }

@@ -5,7 +5,7 @@
 //! had then, as a digest of its stored hash, or the id of the API token. So a login ends for the leader when
 //! it ends for every other node.
 //!
-//! A [command](forwarded_command) serves any listener, and a [call](kv::forwarding) etcd's API. An operation
+//! A [command](forwarded_command) serves any listener, and a [call](etcd::forwarding) etcd's API. An operation
 //! of the control plane is opaque here; it serves what is no command, and nodes of release 0.11.
 
 use std::fmt::Display;
@@ -21,8 +21,8 @@ use vaylix_proto::{Code, ErrorReply};
 
 use crate::auth::identity::Identity;
 use crate::errors;
+use crate::etcd;
 use crate::gateway::Gateway;
-use crate::kv;
 use crate::rbac::policy::Policy;
 use crate::request::{ClientContext, forwarded_command};
 
@@ -74,8 +74,8 @@ impl Gateway {
         // The node keeps the handler, and must not be kept by it.
         let gateway = Arc::downgrade(&self.0);
         self.0.node.set_forward_handler(Arc::new(move |request| {
-            if kv::forwarding::is_call(&request) {
-                Box::pin(kv::forwarding::answer(gateway.upgrade().map(Self), request))
+            if etcd::forwarding::is_call(&request) {
+                Box::pin(etcd::forwarding::answer(gateway.upgrade().map(Self), request))
             } else if forwarded_command::is_command(&request) {
                 Box::pin(forwarded_command::answer(gateway.upgrade().map(Self), request))
             } else {

@@ -26,7 +26,7 @@ use vaylix_consensus::BoxFuture;
 
 use parking_lot::Mutex;
 use tracing::Span;
-use vaylix_engine::kv::Change;
+use vaylix_engine::etcd::Change;
 use vaylix_proto::error::WireError;
 use vaylix_proto::opcode::Opcode;
 use vaylix_proto::request::RequestId;
@@ -431,9 +431,9 @@ impl RequestContext {
     }
 
     /// The same for a change of etcd's data model.
-    pub(crate) fn name_kv_change(&mut self, change: &Change) {
+    pub(crate) fn name_etcd_change(&mut self, change: &Change) {
         if let Some(entry) = self.0.as_mut().filter(|entry| entry.has_command_event()) {
-            entry.changed_keys = ChangedKeys::of_kv(change).map(Box::new);
+            entry.changed_keys = ChangedKeys::of_etcd(change).map(Box::new);
         }
     }
 

@@ -104,7 +104,7 @@ impl WatchCursor {
         let has_resumed = after.is_some();
         let needs_token = !has_resumed && options.skip_state;
         let after = match after {
-            None if options.skip_state => Some(Ok(history.end().1)),
+            None if options.skip_state => Some(Ok(history.end().revision)),
             after => after,
         };
         let stage = match after.map(|after| after.and_then(|after| history.position_after(after))) {

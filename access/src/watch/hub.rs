@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use vaylix_engine::glob::Pattern;
-use vaylix_engine::state::{Entry, History};
+use vaylix_engine::state::{Entry, History, HistoryEnd, HistoryExtent};
 use vaylix_proto::{ErrorReply, Text};
 
 use super::transfers::Transfers;
@@ -301,7 +301,7 @@ impl Hub {
                 }
                 Err(_) => {
                     // Each watch finds out for itself what it has missed.
-                    let (end, ..) = history.end();
+                    let end = history.end().position;
                     let registry = self.registry.lock();
                     registry.by_prefix.values().flat_map(HashMap::values).for_each(|slot| slot.mark(0));
                     drop(registry);
@@ -318,7 +318,7 @@ impl Hub {
         let registry = self.registry.lock();
         let has_none = registry.by_prefix.is_empty();
         if has_none {
-            self.examined.store(history.end().0, Ordering::Release);
+            self.examined.store(history.end().position, Ordering::Release);
         }
         has_none
     }
@@ -386,7 +386,7 @@ impl Gateway {
     pub(crate) async fn serve_watches(self) {
         let hub = &self.0.watches;
         let history = self.0.reader.history();
-        let (end, _, access_revision) = history.end();
+        let HistoryEnd { position: end, access_revision, .. } = history.end();
         hub.examined.store(end, Ordering::Release);
         let news = Arc::clone(&hub.news);
         let gateway = Arc::downgrade(&self.0);
@@ -436,7 +436,7 @@ impl Gateway {
     fn check_watches(&self, checks: &mut Checks, is_tick: bool) {
         let hub = &self.0.watches;
         let history = self.0.reader.history();
-        let (end, revision, access_revision) = history.end();
+        let HistoryEnd { position: end, revision, access_revision } = history.end();
         let mut has_news = access_revision != checks.access_revision;
         checks.access_revision = access_revision;
         if is_tick {
@@ -456,7 +456,7 @@ impl Gateway {
         let now = Instant::now();
         hub.transfers.expire(now, self.limits().transfers_per_user_max);
         self.fit_history(checks);
-        let (kept, kept_bytes, _) = history.extent();
+        let HistoryExtent { event_count: kept, bytes: kept_bytes, .. } = history.extent();
         checks.ends.push_back((now, end));
         // Events may have come since `end` was read.
         let first = end.saturating_sub(kept as u64);

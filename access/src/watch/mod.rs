@@ -124,7 +124,7 @@ impl Gateway {
             return Ok(Err(ResyncReason::HistoryLost));
         }
         // The state shows a revision shortly before the history has its events.
-        let is_ahead = || revision > self.0.reader.history().end().1;
+        let is_ahead = || revision > self.0.reader.history().end().revision;
         if is_ahead() {
             // The client has it from a node that is ahead of this one.
             self.view(true).await?;

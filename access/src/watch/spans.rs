@@ -14,16 +14,16 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use vaylix_consensus::BoxFuture;
-use vaylix_engine::kv::{KeyValue, Span};
+use vaylix_engine::etcd::{KeyValue, Span};
 use vaylix_engine::state::{Event, History};
 use vaylix_proto::{ErrorReply, OperationKind, Permission, Text};
 
 use super::hub::{Signal, Slot};
 use super::{EVENTS_AT_ONCE, TURN_WORK};
 use crate::errors;
+use crate::etcd::rights::allows;
+use crate::etcd::{Call, Change, Error, conclude};
 use crate::gateway::Gateway;
-use crate::kv::rights::allows;
-use crate::kv::{Call, Change, Error, conclude};
 use crate::request::admin_operation::Operation;
 use crate::request::caller::Caller;
 use crate::status::counters::Metric;
@@ -179,13 +179,14 @@ impl SpanWatches {
     /// Begins a watch with an id that no other has. Returns the revision of the state.
     pub fn create(&mut self, id: i64, subject: Subject) -> BoxFuture<'_, Result<u64, Error>> {
         Box::pin(async move {
-            let context = self.caller.begin_kv(&Operation::new(OperationKind::EtcdWatch)).await?;
+            let context = self.caller.begin_etcd(&Operation::new(OperationKind::EtcdWatch)).await?;
             let revision = conclude(context, self.begin(id, subject).await.map_err(Error::from))?;
             // The events of the present revision are gone, as after `clear`. A client that reads and then
             // watches from that revision would fail again and again, until the next write.
             let is_stuck =
                 matches!(self.decided.back(), Some(Notice::Compacted { floor, .. }) if *floor > revision);
-            if is_stuck && let Err(error) = self.caller.kv_call(&Call::Change(Change::Pass(revision))).await {
+            if is_stuck && let Err(error) = self.caller.etcd_call(&Call::Change(Change::Pass(revision))).await
+            {
                 tracing::debug!(?error, "cannot leave a revision whose events are gone");
             }
             Ok(revision)
@@ -334,7 +335,7 @@ impl SpanWatches {
                 Turn::Lost => {
                     self.cancel(id);
                     gateway.counters().increment(Metric::WatchResyncs);
-                    let floor = gateway.0.reader.history().extent().2 + 1;
+                    let floor = gateway.0.reader.history().extent().floor + 1;
                     self.decided.push_back(Notice::Compacted { id, floor });
                 }
                 Turn::Again | Turn::Done => {}
@@ -346,7 +347,7 @@ impl SpanWatches {
     /// Returns whether there is something to do.
     fn begin_round(&mut self, history: &History) -> bool {
         if self.target.is_none() && self.requests > 0 {
-            let (_, revision, _) = history.end();
+            let revision = history.end().revision;
             self.target =
                 Some(revision).filter(|revision| self.each.values().all(|watch| watch.start <= revision + 1));
         }
@@ -478,7 +479,7 @@ impl Watch {
 
 /// The first revision whose events the history has. The base revision has none, so a watch may begin there.
 fn floor(history: &History, base_revision: u64) -> u64 {
-    let (.., lost) = history.extent();
+    let lost = history.extent().floor;
     if lost > base_revision { lost + 1 } else { base_revision }
 }
 

@@ -3,8 +3,8 @@
 //! The leader limits the work of a batch by these estimates. They decide no outcome, so they can change.
 
 use super::Op;
+use crate::etcd::Change;
 use crate::glob::Pattern;
-use crate::kv::Change;
 use crate::state::KEYS_PER_LEASE_MAX;
 use crate::state::budget::KEYS_CHANGED_MAX;
 
@@ -27,7 +27,7 @@ impl Op<'_> {
             Op::DelRange { .. } | Op::Scan { .. } | Op::List => WORK_MAX,
             Op::Apply { .. } | Op::Forget { .. } => WORK_MAX,
             Op::EndLeases { leases } => leases.len() * KEYS_PER_LEASE_MAX,
-            Op::Kv(write) => match &write.change {
+            Op::Etcd(write) => match &write.change {
                 Change::Revoke { .. } => KEYS_PER_LEASE_MAX,
                 change if change.visits_many_keys() => WORK_MAX,
                 Change::Txn(txn) => txn.puts().filter(|put| put.value.is_none()).count() * COPY_WORK,

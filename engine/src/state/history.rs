@@ -275,6 +275,28 @@ pub struct Stretch {
     pub is_end: bool,
 }
 
+/// The end of a [`History`].
+#[derive(Clone, Copy, Debug)]
+pub struct HistoryEnd {
+    /// The number that the next event will have.
+    pub position: u64,
+    /// The revision of the state.
+    pub revision: u64,
+    /// The revision of its system part.
+    pub access_revision: u64,
+}
+
+/// What a [`History`] keeps.
+#[derive(Clone, Copy, Debug)]
+pub struct HistoryExtent {
+    /// The number of events.
+    pub event_count: usize,
+    /// Their memory.
+    pub bytes: usize,
+    /// Every event after this revision is kept.
+    pub floor: u64,
+}
+
 impl History {
     /// Sets how much memory the events may keep in use. 0 disables the history; only before the first log entry is applied.
     pub fn set_bytes_max(&self, bytes_max: usize) {
@@ -449,17 +471,21 @@ impl History {
         Ok(Stretch { next: events.first + next as u64, complete, is_end: following.is_none() })
     }
 
-    /// The number that the next event will have, the revision of the state, and that of its system part.
+    /// Where it ends.
     #[must_use]
-    pub fn end(&self) -> (u64, u64, u64) {
+    pub fn end(&self) -> HistoryEnd {
         let events = self.events.read();
-        (events.end(), events.revision, events.access_revision)
+        HistoryEnd {
+            position: events.end(),
+            revision: events.revision,
+            access_revision: events.access_revision,
+        }
     }
 
-    /// The number of kept events, their size in bytes, and the revision after which all are kept.
+    /// What it keeps.
     #[must_use]
-    pub fn extent(&self) -> (usize, usize, u64) {
+    pub fn extent(&self) -> HistoryExtent {
         let events = self.events.read();
-        (events.kept.len(), events.bytes, events.floor)
+        HistoryExtent { event_count: events.kept.len(), bytes: events.bytes, floor: events.floor }
     }
 }

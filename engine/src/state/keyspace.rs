@@ -10,7 +10,7 @@ use super::digest::{Sum, hash_of_entry};
 use super::entry::Entry;
 use super::leases::Leases;
 use super::tree::{Builder, Tree};
-use crate::kv::Span;
+use crate::etcd::Span;
 
 /// The longest value whose hash costs no more than its removal.
 const HASHED_AT_ONCE_BYTES_MAX: usize = 1024;

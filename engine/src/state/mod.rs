@@ -45,8 +45,8 @@ use parking_lot::MutexGuard;
 use vaylix_proto::watch::ResyncReason;
 use vaylix_proto::{Reply, WriteId};
 
+use crate::etcd::{Answer, Change};
 use crate::feature_level::FeatureLevel;
-use crate::kv::{Answer, Change};
 use crate::op::{Batch, Op, SystemChange};
 use crate::prefixes::RECORD_PREFIX;
 use crate::sequence::Sequence;
@@ -54,6 +54,8 @@ use crate::sequence::Sequence;
 pub mod budget;
 mod digest;
 mod entry;
+mod etcd_read;
+mod etcd_write;
 mod execute;
 mod folders;
 mod history;
@@ -61,8 +63,6 @@ mod image;
 mod index;
 pub mod key_history;
 mod keyspace;
-mod kv_read;
-mod kv_write;
 mod leases;
 mod outcome;
 mod past;
@@ -81,10 +81,10 @@ mod writers;
 
 pub use digest::{Mark, StateDigest};
 pub use entry::Entry;
+pub use etcd_read::EtcdError;
 pub use folders::Child;
-pub use history::{Event, History, Stretch};
+pub use history::{Event, History, HistoryEnd, HistoryExtent, Stretch};
 pub use image::DecodeError;
-pub use kv_read::KvError;
 pub(crate) use leases::KEYS_PER_LEASE_MAX;
 pub use leases::Lease;
 pub use outcome::{ApplyError, Outcome};
@@ -363,7 +363,7 @@ impl OpContext<'_> {
                 now_ms: keys.time_ms(),
                 base_revision: keys.base_revision(),
                 ends_leases: match op {
-                    Op::Kv(write) => matches!(write.change, Change::Revoke { .. }),
+                    Op::Etcd(write) => matches!(write.change, Change::Revoke { .. }),
                     _ => matches!(op, Op::EndLeases { .. } | Op::EndGrants { .. }),
                 },
             };
@@ -457,7 +457,7 @@ impl OpContext<'_> {
             }
             Op::Lock { key, lease, value } => self.change_leases(|keys| keys.lock(key, *lease, value)),
             Op::Unlock { key, lease } => Ok(Reply::Bool(self.change_leases(|keys| keys.unlock(key, *lease)))),
-            Op::Kv(write) => Ok(Answer::into_reply(self.write_kv(write))),
+            Op::Etcd(write) => Ok(Answer::into_reply(self.write_etcd(write))),
             single => self.write_set().run(single),
         }
     }
@@ -465,7 +465,7 @@ impl OpContext<'_> {
     /// Raises the feature level. From level 4 on, a second activation takes a new cluster to the revision 2.
     fn activate(&mut self, level: FeatureLevel) {
         if level <= self.view.level {
-            if self.view.level >= FeatureLevel::BUDGETS {
+            if self.view.level >= FeatureLevel::ETCD {
                 self.view.revision = self.view.revision.max(2);
             }
             return;

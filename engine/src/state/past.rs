@@ -10,12 +10,12 @@ use std::sync::Arc;
 use vaylix_proto::watch::Cause;
 
 use super::entry::Entry;
+use super::etcd_read::EtcdError;
 use super::history::{Event, History};
 use super::keyspace::Keyspace;
-use super::kv_read::KvError;
 use super::read_budget::ReadBudget;
 use super::view::StateView;
-use crate::kv::{Refusal, Span};
+use crate::etcd::{Refusal, Span};
 
 /// Events that are read under one lock of the history: writers wait meanwhile.
 const EVENTS_AT_ONCE: usize = 256;
@@ -98,7 +98,7 @@ impl History {
         span: &Span,
         revisions: Range<u64>,
         budget: &mut ReadBudget,
-    ) -> Result<Undone, KvError> {
+    ) -> Result<Undone, EtcdError> {
         let mut undone = BTreeMap::new();
         let count = self.visit(revisions, |event| {
             if span.contains(event.entry().key_bytes()) {
@@ -120,7 +120,7 @@ impl StateView {
         }
         let (records_floor, records) = history.past_records();
         let records_floor = records.last().map_or(records_floor, |(until, _)| records_floor.max(*until));
-        let (_, _, mut floor) = history.extent();
+        let mut floor = history.extent().floor;
         while floor < self.revision {
             let mut events = VecDeque::new();
             if history.visit(floor..self.revision, |event| events.push_back(event.clone())).is_some() {
@@ -129,7 +129,7 @@ impl StateView {
                 break;
             }
             // Writes have pushed the oldest events out meanwhile.
-            floor = history.extent().2.max(floor + (self.revision - floor).div_ceil(8));
+            floor = history.extent().floor.max(floor + (self.revision - floor).div_ceil(8));
         }
         self
     }

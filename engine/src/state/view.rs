@@ -109,7 +109,7 @@ impl StateView {
 
     /// The managed prefixes that the system records describe.
     pub(super) fn stored_prefixes(&self) -> ManagedPrefixes {
-        let has_them = self.level >= FeatureLevel::BUDGETS;
+        let has_them = self.level >= FeatureLevel::HISTORY;
         if has_them { ManagedPrefixes::of(&self.system) } else { ManagedPrefixes::default() }
     }
 

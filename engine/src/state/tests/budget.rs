@@ -97,10 +97,10 @@ fn a_batch_keeps_no_more_changes_than_the_history_takes() {
     let reader = fixture.state.reader();
     reader.history().set_bytes_max(100_000);
     fixture.run(&set("a", &"v".repeat(10_000)));
-    let (position, revision, _) = reader.history().end();
+    let HistoryEnd { position, revision, .. } = reader.history().end();
     fixture.apply((1..=100).map(|ttl_ms| Op::Expire { key: "a", ttl_ms }).collect());
-    let (kept, _, floor) = reader.history().extent();
-    assert_eq!((kept, floor, reader.history().end().0), (4, revision + 96, position + 100));
+    let HistoryExtent { event_count: kept, floor, .. } = reader.history().extent();
+    assert_eq!((kept, floor, reader.history().end().position), (4, revision + 96, position + 100));
     assert_eq!(reader.history().read(position, 1, |_| true), Err(ResyncReason::HistoryLost));
     assert_eq!(reader.history().position_after(floor), Ok(position + 96));
 }

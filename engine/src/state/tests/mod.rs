@@ -2,10 +2,10 @@
 
 mod budget;
 mod digest;
+mod etcd;
 mod folders;
 mod image;
 mod key_history;
-mod kv;
 mod leases;
 mod model;
 mod read_budget;

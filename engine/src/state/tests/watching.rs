@@ -102,16 +102,16 @@ fn the_history_stays_within_its_memory() {
     fixture.state.reader().history().set_bytes_max(10_000);
     for number in 0..1000 {
         fixture.run(&set("key", &number.to_string()));
-        let (_, bytes, _) = fixture.state.reader().history().extent();
+        let bytes = fixture.state.reader().history().extent().bytes;
         assert!(bytes <= 10_000);
     }
-    let (count, _, floor) = fixture.state.reader().history().extent();
+    let HistoryExtent { event_count: count, floor, .. } = fixture.state.reader().history().extent();
     assert!(count > 10);
     assert_eq!(events(&fixture, floor - 1), Err(ResyncReason::HistoryLost));
     assert_eq!(events(&fixture, floor).unwrap().len(), count);
     // A value that exceeds it alone leaves nothing behind.
     fixture.run(&set("key", &"x".repeat(20_000)));
-    assert_eq!(fixture.state.reader().history().extent().0, 0);
+    assert_eq!(fixture.state.reader().history().extent().event_count, 0);
 }
 
 type Held = (Vec<u8>, u64, Option<u64>);

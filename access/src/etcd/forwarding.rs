@@ -9,11 +9,11 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
-use vaylix_engine::kv::{Answer, Refusal};
+use vaylix_engine::etcd::{Answer, Refusal};
 use vaylix_proto::request::RequestId;
 use vaylix_proto::{Code, ErrorReply};
 
-use super::{Call, Error, Outcome};
+use super::{Error, LeaderCall, Outcome};
 use crate::errors;
 use crate::gateway::Gateway;
 use crate::request::caller::Caller;
@@ -30,7 +30,7 @@ pub(super) enum Request<'c> {
     Call {
         login: ForwardedLogin,
         id: RequestId,
-        call: Cow<'c, Call>,
+        call: Cow<'c, LeaderCall>,
     },
     /// Where the node of this name serves etcd's API, if it does.
     Announce {
@@ -54,7 +54,7 @@ enum Failure {
 
 impl Caller {
     /// Has the leader execute a call of this client.
-    pub(super) async fn forward_call(&mut self, call: &Call) -> Outcome {
+    pub(super) async fn forward_call(&mut self, call: &LeaderCall) -> Outcome {
         self.client.renew(&*self.gateway.policy()?);
         let login = self.gateway.forwarded_login(&self.client)?.ok_or_else(errors::login_required)?;
         self.gateway
@@ -113,7 +113,8 @@ pub(crate) async fn answer(gateway: Option<Gateway>, request: Bytes) -> Bytes {
     let mut applied_index = None;
     let outcome = async {
         let (gateway, request) = (gateway.ok_or_else(errors::closed)?, decode::<Request<'_>>(&request)?);
-        let is_change = !matches!(&request, Request::Call { call, .. } if !matches!(**call, Call::Change(_)));
+        let is_change =
+            !matches!(&request, Request::Call { call, .. } if !matches!(**call, LeaderCall::Change(_)));
         let answer = gateway.lead_request(request).await?;
         if is_change {
             applied_index = Some(gateway.0.node.applied_index());

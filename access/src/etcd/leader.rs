@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use vaylix_consensus::{Payload, Proposal, ProposeError};
-use vaylix_engine::kv::{Answer, Change, Refusal, Step, Txn, Write};
+use vaylix_engine::etcd::{Answer, Change, Refusal, Step, Txn, Write};
 use vaylix_engine::op::Op;
 use vaylix_engine::state::Lease;
 use vaylix_proto::{ErrorReply, OperationKind, Permission, Reply};
 
-use super::{Call, Outcome, conclude_as};
+use super::{LeaderCall, Outcome, conclude_as};
 use crate::configuration::author;
 use crate::errors;
 use crate::execute::{proposal_error, read_error};
@@ -28,21 +28,21 @@ const AUDITED_RANGES_MAX: usize = 16;
 
 impl Caller {
     /// Authorizes, executes and audits a call on this node; `SRV-037` if that does not lead.
-    pub(super) async fn lead(&mut self, call: &Call) -> Outcome {
+    pub(super) async fn lead(&mut self, call: &LeaderCall) -> Outcome {
         let operation = operation(call);
         let mut context = self.authorize_operation(&operation).await?;
         let outcome = match *call {
-            Call::Change(ref change) => {
-                context.name_kv_change(change);
+            LeaderCall::Change(ref change) => {
+                context.name_etcd_change(change);
                 let reserved =
                     if context.lacks_audit_slot() { context.reserve_required_event().await } else { Ok(()) };
                 match reserved {
-                    Ok(()) => self.change_kv(&operation, change).await,
+                    Ok(()) => self.change_etcd(&operation, change).await,
                     Err(refusal) => Err(refusal.into()),
                 }
             }
-            Call::Renew(lease) => self.renew(lease).await,
-            Call::TimeToLive { lease, with_keys } => self.time_to_live(lease, with_keys).await,
+            LeaderCall::Renew(lease) => self.renew(lease).await,
+            LeaderCall::TimeToLive { lease, with_keys } => self.time_to_live(lease, with_keys).await,
         };
         let reply = match &outcome {
             Ok((Answer::Txn { succeeded, .. }, _)) => Reply::Exec(vec![Reply::Bool(*succeeded)]),
@@ -51,7 +51,7 @@ impl Caller {
         conclude_as(context, reply, outcome)
     }
 
-    async fn change_kv(&mut self, operation: &Operation, change: &Change) -> Outcome {
+    async fn change_etcd(&mut self, operation: &Operation, change: &Change) -> Outcome {
         for attempt in 0..ADMISSIONS_MAX {
             if attempt > 0 {
                 self.gateway.check_operation(&mut self.client, operation)?;
@@ -59,12 +59,12 @@ impl Caller {
             let (change, identity) = (self.authorize_change(change)?, self.logged_in()?);
             let write = Arc::new(Write { user: identity.user().clone(), change });
             let prefixes = self.gateway.managed_prefixes()?;
-            let is_recorded = !prefixes.is_empty() && prefixes.may_record(&Op::Kv(Cow::Borrowed(&write)));
+            let is_recorded = !prefixes.is_empty() && prefixes.may_record(&Op::Etcd(Cow::Borrowed(&write)));
             let proposal = Proposal {
                 span: self.span.clone(),
                 caller: self.client.connection_id(),
                 access_revision: identity.revision(),
-                payload: Payload::Kv(write),
+                payload: Payload::Etcd(write),
                 write: None,
                 author: is_recorded.then(|| author(identity, None)),
             };
@@ -160,9 +160,9 @@ impl Caller {
     }
 }
 
-fn operation(call: &Call) -> Operation {
+fn operation(call: &LeaderCall) -> Operation {
     let kind = match call {
-        Call::Change(Change::Txn(txn)) => {
+        LeaderCall::Change(Change::Txn(txn)) => {
             let operation = Operation::new(OperationKind::EtcdWrite);
             // As the deletion of a pattern, that of a range is always audited.
             let ranges = txn.steps().filter_map(|step| match step {
@@ -177,11 +177,11 @@ fn operation(call: &Call) -> Operation {
                     .event("delete_range", &[("range", &shown.join(" ")), ("ranges", &count.to_string())]),
             };
         }
-        Call::Change(Change::Compact(_) | Change::Pass(_)) => OperationKind::EtcdCompact,
-        Call::Change(Change::Grant { .. }) => OperationKind::EtcdGrant,
-        Call::Change(Change::Revoke { .. }) => OperationKind::EtcdRevoke,
-        Call::Renew(_) => OperationKind::EtcdRenew,
-        Call::TimeToLive { .. } => OperationKind::EtcdTimeToLive,
+        LeaderCall::Change(Change::Compact(_) | Change::Pass(_)) => OperationKind::EtcdCompact,
+        LeaderCall::Change(Change::Grant { .. }) => OperationKind::EtcdGrant,
+        LeaderCall::Change(Change::Revoke { .. }) => OperationKind::EtcdRevoke,
+        LeaderCall::Renew(_) => OperationKind::EtcdRenew,
+        LeaderCall::TimeToLive { .. } => OperationKind::EtcdTimeToLive,
     };
     Operation::new(kind)
 }

@@ -1,4 +1,4 @@
-//! Writes of [etcd's data model](crate::kv).
+//! Writes of [etcd's data model](crate::etcd).
 //!
 //! A transaction has three phases: it evaluates all conditions, checks the chosen puts, and executes the
 //! chosen steps. Only the budget can fail the last one, so a transaction of plain puts needs no copy for a
@@ -11,10 +11,10 @@ use bytes::Bytes;
 use super::OpContext;
 use super::budget::{KEYS_CHANGED_MAX, KEYS_EXAMINED_MAX, OverBudget, Written};
 use super::entry::{Attributes, Entry};
+use super::etcd_read::{COMPACTED_RECORD, EtcdError, Path, lease_of, range, shown};
 use super::execute::FIRST_VERSION;
-use super::kv_read::{COMPACTED_RECORD, KvError, Path, lease_of, range, shown};
 use super::read_budget::{Exceeded, ReadBudget};
-use crate::kv::{Answer, Change, Content, Put, Refusal, Span, Step, Txn, Write};
+use crate::etcd::{Answer, Change, Content, Put, Refusal, Span, Step, Txn, Write};
 
 /// The largest answer of a transaction that writes. Feature level 4 fixes it.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
@@ -26,14 +26,14 @@ const KEYS_PER_LEASE_MAX: usize = KEYS_CHANGED_MAX;
 const LEASE_ID_BASE: u64 = 1 << 62;
 
 impl OpContext<'_> {
-    pub(super) fn write_kv(&mut self, Write { user, change }: &Write) -> Result<Answer, Refusal> {
+    pub(super) fn write_etcd(&mut self, Write { user, change }: &Write) -> Result<Answer, Refusal> {
         match *change {
             Change::Txn(ref txn) => self.transact(txn, user).map_err(|error| match error {
-                KvError::Refused(refusal) => refusal,
-                KvError::Exceeded(Exceeded::KeysExamined) => Refusal::OverBudget(format!(
+                EtcdError::Refused(refusal) => refusal,
+                EtcdError::Exceeded(Exceeded::KeysExamined) => Refusal::OverBudget(format!(
                     "a transaction that writes examines at most {KEYS_EXAMINED_MAX} keys"
                 )),
-                KvError::Exceeded(Exceeded::Bytes) => Refusal::OverBudget(format!(
+                EtcdError::Exceeded(Exceeded::Bytes) => Refusal::OverBudget(format!(
                     "a transaction that writes returns at most {ANSWER_BYTES_MAX} bytes"
                 )),
             }),
@@ -80,7 +80,7 @@ impl OpContext<'_> {
         if user.is_none_or(|user| lease.owner == user) { Ok(()) } else { Err(Refusal::ForeignLease) }
     }
 
-    fn transact(&mut self, txn: &Txn, user: &str) -> Result<Answer, KvError> {
+    fn transact(&mut self, txn: &Txn, user: &str) -> Result<Answer, EtcdError> {
         let mut budget = ReadBudget::bytes(ANSWER_BYTES_MAX).with_keys_examined(KEYS_EXAMINED_MAX);
         let path = Path::choose(txn, &self.view.keys, &mut budget)?;
         let mut may_fail = false;
@@ -173,7 +173,7 @@ impl OpContext<'_> {
         returns_previous: bool,
         written: &mut Written,
         budget: &mut ReadBudget,
-    ) -> Result<Answer, KvError> {
+    ) -> Result<Answer, EtcdError> {
         let keys = &mut self.view.keys;
         let found: Vec<_> = keys.span(span).take(KEYS_CHANGED_MAX + 1).cloned().collect();
         written.keys += found.len();

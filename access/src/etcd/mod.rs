@@ -1,4 +1,4 @@
-//! The calls of [etcd's data model](vaylix_engine::kv), on their way through the gateway.
+//! The calls of [etcd's data model](vaylix_engine::etcd), on their way through the gateway.
 //!
 //! Every node takes every call. It reads by itself, and has the leader do [the rest](forwarding). Without a
 //! leader a call waits for one, for [`LEADER_WAIT_MAX`]. A write whose outcome is unknown is never repeated.
@@ -19,7 +19,7 @@ use vaylix_engine::state::{self, Exceeded, ReadBudget, StateView};
 use vaylix_proto::{Code, ErrorReply, OperationKind, Permission, Reply};
 
 pub use members::{Member, Standing};
-pub use vaylix_engine::kv::{
+pub use vaylix_engine::etcd::{
     Answer, Change, Compare, Content, DEPTH_MAX, KeyValue, Operand, Put, Range, Refusal, Sort, Span, Step,
     Txn,
 };
@@ -49,7 +49,7 @@ const ANSWER_BYTES: (u32, u32) = (64 << 20, 1 << 30);
 
 /// A call that the leader executes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Call {
+pub enum LeaderCall {
     /// A change. The gateway raises a TTL that is too short, and decides whose leases the user may revoke.
     Change(Change),
     /// Gives a lease its full TTL again.
@@ -96,7 +96,7 @@ pub type Outcome<T = Answer> = Result<(T, u64), Error>;
 impl Caller {
     /// Executes a transaction that does not write. It is linearizable, unless `is_serializable`. A read of
     /// many keys waits for `turn` first.
-    pub fn kv_read<'a>(
+    pub fn etcd_read<'a>(
         &'a mut self,
         txn: Txn,
         is_serializable: bool,
@@ -104,14 +104,14 @@ impl Caller {
     ) -> BoxFuture<'a, Outcome> {
         Box::pin(async move {
             let operation = Operation::new(OperationKind::EtcdRead);
-            let context = self.begin_kv(&operation).await?;
+            let context = self.begin_etcd(&operation).await?;
             let revision_of = |step: &Step| if let Step::Range(range) = step { range.revision } else { 0 };
             let newest = txn.steps().map(revision_of).max().unwrap_or(0);
             // The client may have its revision from a node that is ahead of this one.
             let is_local = is_serializable && newest <= self.gateway.revision();
             let outcome = async {
                 self.check_txn(&txn)?;
-                let root = self.gateway.kv_view(is_local).await?;
+                let root = self.gateway.etcd_view(is_local).await?;
                 // The state that the read has waited for may have other rules.
                 self.gateway.check_operation(&mut self.client, &operation)?;
                 self.check_txn(&txn)?;
@@ -123,11 +123,11 @@ impl Caller {
     }
 
     /// Has the leader execute a call.
-    pub fn kv_call<'a>(&'a mut self, call: &'a Call) -> BoxFuture<'a, Outcome> {
+    pub fn etcd_call<'a>(&'a mut self, call: &'a LeaderCall) -> BoxFuture<'a, Outcome> {
         Box::pin(async move {
             self.names_control_plane = false;
             let deadline = Instant::now() + LEADER_WAIT_MAX;
-            self.gateway.await_kv_level().await?;
+            self.gateway.await_etcd_level().await?;
             loop {
                 let outcome = if self.gateway.0.node.is_leader() || self.client.identity().is_none() {
                     self.lead(call).await
@@ -136,7 +136,9 @@ impl Caller {
                 };
                 let may_repeat = |refusal: &ErrorReply| match refusal.known_code() {
                     Some(Code::FollowerWriteRejected) => true,
-                    Some(Code::ReplicationAcknowledgementUnavailable) => !matches!(call, Call::Change(_)),
+                    Some(Code::ReplicationAcknowledgementUnavailable) => {
+                        !matches!(call, LeaderCall::Change(_))
+                    }
                     _ => false,
                 };
                 match outcome {
@@ -150,11 +152,11 @@ impl Caller {
     }
 
     /// The ids of the user's leases; for an administrator those of all users.
-    pub fn kv_leases(&mut self) -> BoxFuture<'_, Outcome<Vec<u64>>> {
+    pub fn etcd_leases(&mut self) -> BoxFuture<'_, Outcome<Vec<u64>>> {
         Box::pin(async move {
-            let context = self.begin_kv(&Operation::new(OperationKind::EtcdLeases)).await?;
+            let context = self.begin_etcd(&Operation::new(OperationKind::EtcdLeases)).await?;
             let outcome = async {
-                let (root, identity) = (self.gateway.kv_view(false).await?, self.logged_in()?.clone());
+                let (root, identity) = (self.gateway.etcd_view(false).await?, self.logged_in()?.clone());
                 let list = move || match identity.rights().allow_everywhere(Permission::Admin.into()) {
                     true => (root.leases_from(0).map(|(id, _)| id).collect(), root.revision()),
                     false => (root.leases_of(identity.user()).collect(), root.revision()),
@@ -166,9 +168,9 @@ impl Caller {
     }
 
     /// Authorizes a call of this node, once that can serve etcd's data model.
-    pub(crate) async fn begin_kv(&mut self, operation: &Operation) -> Result<RequestContext, Error> {
+    pub(crate) async fn begin_etcd(&mut self, operation: &Operation) -> Result<RequestContext, Error> {
         self.names_control_plane = false;
-        self.gateway.await_kv_level().await?;
+        self.gateway.await_etcd_level().await?;
         Ok(self.authorize_operation(operation).await?)
     }
 }
@@ -176,7 +178,7 @@ impl Caller {
 impl Gateway {
     /// The largest answer to a read. A listener takes it for the memory of one user's large messages.
     #[must_use]
-    pub fn kv_answer_bytes_max(&self) -> u32 {
+    pub fn etcd_answer_bytes_max(&self) -> u32 {
         let share = self.0.memory.limit_bytes().unwrap_or(u64::MAX) / MEMORY_PART;
         u32::try_from(share).unwrap_or(u32::MAX).clamp(ANSWER_BYTES.0, ANSWER_BYTES.1)
     }
@@ -185,8 +187,8 @@ impl Gateway {
     ///
     /// # Errors
     /// `SRV-104` if the cluster has a lower one, `SRV-037` while this node cannot tell.
-    async fn await_kv_level(&self) -> Result<(), ErrorReply> {
-        let has_level = || self.0.reader.feature_level() >= FeatureLevel::BUDGETS;
+    async fn await_etcd_level(&self) -> Result<(), ErrorReply> {
+        let has_level = || self.0.reader.feature_level() >= FeatureLevel::ETCD;
         let mut deadline = None;
         while !has_level() {
             if self.view(true).await.is_ok() && !self.0.reader.is_new() && !has_level() {
@@ -201,7 +203,7 @@ impl Gateway {
     }
 
     /// The state for a read that begins now.
-    async fn kv_view(&self, is_local: bool) -> Result<StateView, ErrorReply> {
+    async fn etcd_view(&self, is_local: bool) -> Result<StateView, ErrorReply> {
         let consistency = if is_local { Consistency::Local } else { Consistency::Linearizable };
         if self.0.node.try_read(consistency).is_none() {
             let deadline = Instant::now() + LEADER_WAIT_MAX;
@@ -222,20 +224,21 @@ impl Gateway {
     /// Reads on this thread if that examines few keys, and otherwise on another one.
     async fn read_txn(&self, root: StateView, txn: Txn, turn: BoxFuture<'_, ()>) -> Outcome {
         let (revision, reader) = (root.revision(), self.0.reader.clone());
-        let bytes_max = self.kv_answer_bytes_max() as usize;
+        let bytes_max = self.etcd_answer_bytes_max() as usize;
         let is_old =
             |step: &Step| matches!(step, Step::Range(range) if (1..revision).contains(&range.revision));
         let has_old = txn.steps().any(is_old);
         let keys_max = KEYS_EXAMINED_MAX
-            + READ_PASSES_MAX * (root.len() + if has_old { reader.history().extent().0 } else { 0 });
+            + READ_PASSES_MAX
+                * (root.len() + if has_old { reader.history().extent().event_count } else { 0 });
         let read = move |keys_max| {
-            root.read_kv(
+            root.read_etcd(
                 &txn,
                 reader.history(),
                 &mut ReadBudget::bytes(bytes_max).with_keys_examined(keys_max),
             )
         };
-        let too_many = Err(state::KvError::Exceeded(Exceeded::KeysExamined));
+        let too_many = Err(state::EtcdError::Exceeded(Exceeded::KeysExamined));
         let answer = match (!has_old).then(|| read(KEYS_INLINE_MAX)).filter(|answer| *answer != too_many) {
             Some(answer) => answer,
             None => {
@@ -245,11 +248,11 @@ impl Gateway {
         };
         let refusal = match answer {
             Ok(answer) => return Ok((answer, revision)),
-            Err(state::KvError::Refused(refusal)) => refusal,
-            Err(state::KvError::Exceeded(Exceeded::Bytes)) => {
+            Err(state::EtcdError::Refused(refusal)) => refusal,
+            Err(state::EtcdError::Exceeded(Exceeded::Bytes)) => {
                 Refusal::OverBudget(format!("an answer has at most {bytes_max} bytes; read in pages"))
             }
-            Err(state::KvError::Exceeded(Exceeded::KeysExamined)) => {
+            Err(state::EtcdError::Exceeded(Exceeded::KeysExamined)) => {
                 Refusal::OverBudget(format!("a read examines all keys at most {READ_PASSES_MAX} times"))
             }
         };

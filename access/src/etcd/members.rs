@@ -58,17 +58,17 @@ pub struct Member {
 
 impl Caller {
     /// Authorizes a question about the cluster. Returns the memory of this process in bytes.
-    pub fn kv_status(&mut self) -> BoxFuture<'_, Result<u64, Error>> {
+    pub fn etcd_status(&mut self) -> BoxFuture<'_, Result<u64, Error>> {
         Box::pin(async move {
-            let context = self.begin_kv(&Operation::new(OperationKind::EtcdStatus)).await?;
+            let context = self.begin_etcd(&Operation::new(OperationKind::EtcdStatus)).await?;
             conclude(context, Ok(resident_bytes().unwrap_or_default()))
         })
     }
 
     /// Authorizes a defragmentation, which has nothing to do.
-    pub fn kv_defragment(&mut self) -> BoxFuture<'_, Result<(), Error>> {
+    pub fn etcd_defragment(&mut self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            conclude(self.begin_kv(&Operation::new(OperationKind::EtcdDefragment)).await?, Ok(()))
+            conclude(self.begin_etcd(&Operation::new(OperationKind::EtcdDefragment)).await?, Ok(()))
         })
     }
 }
@@ -76,7 +76,7 @@ impl Caller {
 impl Gateway {
     /// This node and its cluster, as of now.
     #[must_use]
-    pub fn kv_standing(&self) -> Standing {
+    pub fn etcd_standing(&self) -> Standing {
         let status = self.0.node.status();
         let members = self.members(&status).into_iter().map(|member| Member {
             id: member.node.get(),
@@ -98,21 +98,21 @@ impl Gateway {
 
     /// Where the member of this name serves etcd's API, if it has said so.
     #[must_use]
-    pub fn kv_url_of(&self, name: &str) -> Option<String> {
+    pub fn etcd_url_of(&self, name: &str) -> Option<String> {
         String::from_utf8(self.0.reader.system_get(&format!("{URL_RECORD_PREFIX}{name}"))?.into()).ok()
     }
 
     /// Tells the cluster where this node serves etcd's API, or that it does not, as soon as there is a
     /// leader.
-    pub fn announce_kv_url(&self, url: Option<String>) {
+    pub fn announce_etcd_url(&self, url: Option<String>) {
         let (gateway, Some(name)) = (self.clone(), self.0.server_info.node_id.clone()) else { return };
         if self.0.node.rpc_handler().is_none() {
             return;
         }
         self.spawn(async move {
             let (node, reader) = (&gateway.0.node, &gateway.0.reader);
-            while !node.is_caught_up() || gateway.kv_url_of(&name) != url {
-                if node.is_caught_up() && reader.feature_level() >= FeatureLevel::BUDGETS {
+            while !node.is_caught_up() || gateway.etcd_url_of(&name) != url {
+                if node.is_caught_up() && reader.feature_level() >= FeatureLevel::ETCD {
                     let request = Request::Announce { name: name.clone(), url: url.clone() };
                     let outcome = if node.is_leader() {
                         gateway.lead_request(request).await
@@ -131,7 +131,7 @@ impl Gateway {
     /// Stores the URL of a member, on the leader.
     pub(super) async fn store_url(&self, name: &str, url: Option<String>) -> Result<(), ErrorReply> {
         let _lock = self.0.rules.change_lock.lock().await;
-        if self.kv_url_of(name) == url {
+        if self.etcd_url_of(name) == url {
             return Ok(());
         }
         let key = format!("{URL_RECORD_PREFIX}{name}").into();

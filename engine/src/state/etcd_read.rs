@@ -1,4 +1,4 @@
-//! Reads of [etcd's data model](crate::kv): ranges and comparisons, on a view or within a transaction.
+//! Reads of [etcd's data model](crate::etcd): ranges and comparisons, on a view or within a transaction.
 
 use std::cmp::Ordering;
 use std::num::NonZeroU64;
@@ -10,7 +10,7 @@ use super::history::History;
 use super::keyspace::Keyspace;
 use super::read_budget::{Exceeded, ReadBudget};
 use super::view::StateView;
-use crate::kv::{Answer, Compare, Content, KeyValue, Operand, Range, Refusal, Sort, Step, Txn};
+use crate::etcd::{Answer, Compare, Content, KeyValue, Operand, Range, Refusal, Sort, Step, Txn};
 
 /// The system record with the compacted revision, as 8 bytes in little-endian order.
 pub(super) const COMPACTED_RECORD: &str = "kv/compacted";
@@ -23,20 +23,20 @@ const SORTED_BYTES_PER_KEY: usize = 256;
 
 /// Why a call has no answer.
 #[derive(Debug, PartialEq, Eq)]
-pub enum KvError {
+pub enum EtcdError {
     /// The client gets this refusal.
     Refused(Refusal),
     /// It needs a larger budget.
     Exceeded(Exceeded),
 }
 
-impl From<Refusal> for KvError {
+impl From<Refusal> for EtcdError {
     fn from(refusal: Refusal) -> Self {
         Self::Refused(refusal)
     }
 }
 
-impl From<Exceeded> for KvError {
+impl From<Exceeded> for EtcdError {
     fn from(exceeded: Exceeded) -> Self {
         Self::Exceeded(exceeded)
     }
@@ -72,8 +72,8 @@ impl<'t> Path<'t> {
     /// Executes the steps in order, up to the first failure.
     pub(super) fn follow(
         &self,
-        execute: &mut dyn FnMut(&'t Step) -> Result<Answer, KvError>,
-    ) -> Result<Answer, KvError> {
+        execute: &mut dyn FnMut(&'t Step) -> Result<Answer, EtcdError>,
+    ) -> Result<Answer, EtcdError> {
         let answers = self.steps.iter().map(|chosen| match chosen {
             Chosen::Step(step) => execute(step),
             Chosen::Nested(path) => path.follow(execute),
@@ -204,8 +204,13 @@ impl StateView {
     /// The answer to a transaction that does not write. `history` has what happened before this view.
     ///
     /// # Errors
-    /// [`KvError`].
-    pub fn read_kv(&self, txn: &Txn, history: &History, budget: &mut ReadBudget) -> Result<Answer, KvError> {
+    /// [`EtcdError`].
+    pub fn read_etcd(
+        &self,
+        txn: &Txn,
+        history: &History,
+        budget: &mut ReadBudget,
+    ) -> Result<Answer, EtcdError> {
         let base = self.base_revision();
         Path::choose(txn, &self.keys, budget)?.follow(&mut |step| {
             let Step::Range(request) = step else { return Ok(Answer::Done) };

@@ -1,6 +1,6 @@
 //! Which permissions the calls of etcd's data model need on keys.
 
-use vaylix_engine::kv::{Refusal, Span, Step, Txn};
+use vaylix_engine::etcd::{Refusal, Span, Step, Txn};
 use vaylix_proto::{ErrorReply, Permission};
 
 use crate::auth::identity::Identity;

@@ -6,7 +6,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
-use crate::kv::{Answer, Change, KeyValue, Put, Range, Refusal, Span, Step, Txn, Write};
+use crate::etcd::{Answer, Change, KeyValue, Put, Range, Refusal, Span, Step, Txn, Write};
 
 fn span(key: &str, end: &str) -> Span {
     Span { key: key.to_owned().into(), end: end.to_owned().into() }
@@ -30,7 +30,7 @@ fn recording() -> Fixture {
 
 fn change(fixture: &mut Fixture, user: &str, change: Change) -> Result<Answer, Refusal> {
     let write = Cow::Owned(Write { user: user.into(), change });
-    match fixture.apply(vec![Op::Kv(write)]).remove(0) {
+    match fixture.apply(vec![Op::Etcd(write)]).remove(0) {
         Outcome::Reply(reply) => Answer::from_reply(reply).unwrap(),
         other => panic!("{other:?}"),
     }
@@ -40,9 +40,9 @@ fn steps(fixture: &mut Fixture, success: Vec<Step>) -> Result<Answer, Refusal> {
     change(fixture, "ann", Change::Txn(Txn { success, ..Txn::default() }))
 }
 
-fn keys_at(state: &State, revision: u64) -> Result<Vec<KeyValue>, KvError> {
+fn keys_at(state: &State, revision: u64) -> Result<Vec<KeyValue>, EtcdError> {
     let range = Step::Range(Range { span: span("\0", "\0"), revision, ..Range::default() });
-    match state.root().read_kv(&Txn::of(range), state.reader().history(), &mut ample())? {
+    match state.root().read_etcd(&Txn::of(range), state.reader().history(), &mut ample())? {
         Answer::Txn { mut answers, .. } => match answers.remove(0) {
             Answer::Range { keys, .. } => Ok(keys),
             other => panic!("{other:?}"),

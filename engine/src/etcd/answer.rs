@@ -119,7 +119,7 @@ impl Answer {
         Reply::Strings(slots)
     }
 
-    /// The result in the reply of [`Op::Kv`](crate::op::Op::Kv); none for any other reply.
+    /// The result in the reply of [`Op::Etcd`](crate::op::Op::Etcd); none for any other reply.
     #[must_use]
     pub fn from_reply(reply: Reply) -> Option<Result<Self, Refusal>> {
         let Reply::Strings(slots) = reply else { return None };
