@@ -215,6 +215,8 @@ macro_rules! named {
 named! {
     /// The password is too simple; what it lacks.
     weak_password, PasswordPolicyViolation, "password does not satisfy the configured policy: it needs {}";
+    /// What is wrong with the arguments of a request.
+    invalid, InvalidArguments, "invalid arguments: {}";
     /// There is no such permission.
     unknown_permission, InvalidPermission, "unknown permission: {}";
     /// CREATE USER of an existing one.

@@ -7,6 +7,7 @@ use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
 use smallvec::SmallVec;
+use vaylix_engine::etcd;
 use vaylix_proto::Reply;
 
 use crate::error::ProposeError;
@@ -21,6 +22,16 @@ pub struct Committed {
     pub reply: Reply,
     /// The revision of the state after the change; 0 at feature level 0.
     pub revision: u64,
+    /// The result of a change of etcd's data model.
+    pub etcd: Option<Box<Result<etcd::Answer, etcd::Refusal>>>,
+}
+
+impl Committed {
+    /// The answer to any change but one of etcd's data model.
+    #[must_use]
+    pub fn new(reply: Reply, revision: u64) -> Self {
+        Self { reply, revision, etcd: None }
+    }
 }
 
 #[derive(Debug, Default)]

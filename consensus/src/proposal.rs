@@ -86,7 +86,7 @@ pub enum Payload {
         /// The user.
         owner: String,
     },
-    /// A change of etcd's data model. [`etcd::Answer::from_reply`] reads its reply.
+    /// A change of etcd's data model. Answered in [`Committed::etcd`](crate::Committed::etcd).
     Etcd(Arc<etcd::Write>),
     /// See [`Op::Apply`].
     Apply {

@@ -541,7 +541,10 @@ enum Event {
 
 fn answer((outcome, revision): (Outcome, u64)) -> Answer {
     match outcome {
-        Outcome::Reply(reply) => Ok(Committed { reply, revision }),
+        Outcome::Reply(reply) => Ok(Committed::new(reply, revision)),
+        Outcome::Etcd(result) => {
+            Ok(Committed { reply: vaylix_proto::Reply::Ok, revision, etcd: Some(result) })
+        }
         Outcome::Failed(error) => Err(ProposeError::Failed(error)),
         Outcome::Stale => Err(ProposeError::Stale),
     }

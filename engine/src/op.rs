@@ -362,7 +362,7 @@ pub enum Op<'a> {
         /// The revisions.
         grants: Vec<u64>,
     },
-    /// A change of etcd's data model. [`etcd::Answer::from_reply`] reads its reply.
+    /// A change of etcd's data model.
     #[serde(rename = "KV")]
     Etcd(Cow<'a, etcd::Write>),
     /// Creates a key with a lease, or queues the lease for it. May be repeated: it then returns the token or the place again.

@@ -7,10 +7,10 @@ use vaylix_engine::state::key_history::{At, Moment, Record};
 use vaylix_engine::state::{Entry, StateView};
 use vaylix_proto::{ErrorReply, OperationKind, Permission, Reply, Text};
 
-use super::{check_key, check_reads_prefix, invalid, name_some};
+use super::{check_key, check_reads_prefix, name_some};
 use crate::auth::identity::Identity;
 use crate::convert::rfc3339;
-use crate::errors;
+use crate::errors::{self, invalid};
 use crate::execute::{plain_proposal, proposal_error};
 use crate::limits::{ADMISSIONS_MAX, size_limits};
 use crate::request::admin_operation::Operation;

@@ -99,10 +99,6 @@ fn denied(permission: Permission, keys: impl Display) -> ErrorReply {
     ErrorReply::new(Code::PermissionDenied, format!("permission denied: this needs {permission} on {keys}"))
 }
 
-fn invalid(problem: impl Display) -> ErrorReply {
-    ErrorReply::new(Code::InvalidArguments, format!("invalid arguments: {problem}"))
-}
-
 fn history_unavailable(problem: impl Display) -> ErrorReply {
     ErrorReply::new(Code::HistoryUnavailable, format!("history is unavailable: {problem}"))
 }

@@ -11,10 +11,10 @@ use vaylix_engine::state::key_history::{At, Record};
 use vaylix_engine::state::{Entry, StateView};
 use vaylix_proto::{Code, ErrorReply, Permission};
 
-use super::{check_key, check_reads_prefix, history_unavailable, invalid, name_some, unavailable};
+use super::{check_key, check_reads_prefix, history_unavailable, name_some, unavailable};
 use crate::auth::identity::Identity;
 use crate::convert::{hex, rfc3339};
-use crate::errors;
+use crate::errors::{self, invalid};
 use crate::flags::validation;
 
 /// The changes of a plan from entries, and the bytes of their keys and values.

@@ -12,9 +12,8 @@ use vaylix_engine::state::StateView;
 use vaylix_engine::state::key_history::{Extent, KeyHistory};
 use vaylix_proto::{ErrorReply, OperationKind, Permission};
 
-use super::invalid;
 use crate::auth::identity::Identity;
-use crate::errors;
+use crate::errors::{self, invalid};
 use crate::execute::proposal_error;
 use crate::limits::{ADMISSIONS_MAX, size_limits};
 use crate::rbac::change::Edit;

@@ -2,7 +2,6 @@
 
 use std::borrow::Cow;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use vaylix_consensus::{Payload, Proposal, ProposeError};
@@ -13,6 +12,7 @@ use vaylix_proto::{ErrorReply, OperationKind, Permission, Reply};
 
 use super::{LeaderCall, Outcome, conclude_as};
 use crate::configuration::author;
+use crate::convert::millis;
 use crate::errors;
 use crate::execute::{proposal_error, read_error};
 use crate::flags::validation;
@@ -72,7 +72,7 @@ impl Caller {
                 Err(ProposeError::Stale) => continue,
                 committed => committed.map_err(proposal_error)?,
             };
-            let answer = Answer::from_reply(committed.reply).ok_or_else(errors::outcome_unknown)?;
+            let answer = *committed.etcd.ok_or_else(errors::outcome_unknown)?;
             return Ok((answer?, committed.revision));
         }
         Err(errors::contended().into())
@@ -184,8 +184,4 @@ fn operation(call: &LeaderCall) -> Operation {
         LeaderCall::TimeToLive { .. } => OperationKind::EtcdTimeToLive,
     };
     Operation::new(kind)
-}
-
-fn millis(time: Duration) -> u64 {
-    time.as_millis().try_into().unwrap_or(u64::MAX)
 }

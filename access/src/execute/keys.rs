@@ -155,7 +155,7 @@ impl Gateway {
             self.reauthorize(&mut authorized)?;
             let key = key.clone();
             let command = match found.map(|found| found.modified) {
-                None => return Ok(Committed { reply: Reply::Bool(false), revision: self.revision() }),
+                None => return Ok(Committed::new(Reply::Bool(false), self.revision())),
                 // Feature level 0 has no revisions. Its only conditional removal is a value that expires at
                 // once.
                 Some(0) => {

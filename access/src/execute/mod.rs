@@ -300,7 +300,7 @@ impl Gateway {
             if is_read_only {
                 let revision = self.revision();
                 let reply = self.read_snapshot(queue, answer_bytes_max).await?;
-                return Ok(Committed { reply, revision });
+                return Ok(Committed::new(reply, revision));
             }
             let commands = queue.iter().map(|authorized| authorized.command.clone()).collect();
             let payload = Payload::Transaction { commands, answer_bytes_max };

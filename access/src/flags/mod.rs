@@ -24,7 +24,7 @@ pub use self::sets::Snapshot;
 pub use self::stream::FlagStream;
 use crate::auth::identity::Identity;
 use crate::convert::now_ms;
-use crate::errors;
+use crate::errors::{self, invalid};
 use crate::rbac::policy::Policy;
 use crate::request::admin_operation::Operation;
 use crate::request::caller::{Call, Caller};
@@ -182,8 +182,4 @@ fn choose(
         _ if name.is_empty() => invalid(format_args!("name one of the flag sets: {names}")),
         _ => invalid(format_args!("there is no flag set of this name; there are: {names}")),
     })
-}
-
-fn invalid(problem: impl std::fmt::Display) -> ErrorReply {
-    ErrorReply::new(Code::InvalidArguments, format!("invalid arguments: {problem}"))
 }

@@ -20,6 +20,7 @@ use vaylix_flags::{Bucketing, FlagSet};
 use vaylix_proto::{Code, ErrorReply};
 
 use super::SetName;
+use crate::errors;
 use crate::gateway::Gateway;
 use crate::status::counters::Metric;
 
@@ -131,7 +132,7 @@ impl Gateway {
         let root = self.root().await?;
         let prefixes = root.key_history().prefixes().clone();
         let bucketing =
-            bucketing_of(set, &prefixes).ok_or_else(|| super::invalid("the flag set has ended"))?;
+            bucketing_of(set, &prefixes).ok_or_else(|| errors::invalid("the flag set has ended"))?;
         let records = records(&root, &set.prefix, &prefixes);
         let unchanged = known.as_ref().map(|known| Arc::clone(&known.snapshot)).filter(|snapshot| {
             let mut pairs = snapshot.records.iter().zip(&records);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use vaylix_proto::{Code, Reply};
+use vaylix_proto::Code;
 
 /// A key with what the state knows about it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,42 +103,6 @@ impl Refusal {
             Self::LeaseExists | Self::Awaited => Code::LeaseConflict,
             Self::ForeignLease => Code::PermissionDenied,
             Self::OverBudget(_) => Code::QuotaExceeded,
-        }
-    }
-}
-
-impl Answer {
-    /// A result as the reply of an operation: everything but the values, and then these. They are not copied,
-    /// because every node builds the reply while it applies the log.
-    pub(crate) fn into_reply(mut result: Result<Self, Refusal>) -> Reply {
-        let mut slots = vec![None];
-        if let Ok(answer) = &mut result {
-            answer.for_each_value(&mut |value| slots.push(Some(std::mem::take(value))));
-        }
-        slots[0] = Some(rmp_serde::to_vec(&result).expect("encoding into memory succeeds").into());
-        Reply::Strings(slots)
-    }
-
-    /// The result in the reply of [`Op::Etcd`](crate::op::Op::Etcd); none for any other reply.
-    #[must_use]
-    pub fn from_reply(reply: Reply) -> Option<Result<Self, Refusal>> {
-        let Reply::Strings(slots) = reply else { return None };
-        let mut slots = slots.into_iter().flatten();
-        let mut result: Result<Self, Refusal> = rmp_serde::from_slice(&slots.next()?).ok()?;
-        if let Ok(answer) = &mut result {
-            answer.for_each_value(&mut |value| *value = slots.next().unwrap_or_default());
-        }
-        Some(result)
-    }
-
-    fn for_each_value(&mut self, visit: &mut dyn FnMut(&mut Bytes)) {
-        match self {
-            Self::Range { keys, .. } | Self::Delete { previous: keys, .. } => {
-                keys.iter_mut().for_each(|key| visit(&mut key.value));
-            }
-            Self::Put(Some(key)) => visit(&mut key.value),
-            Self::Txn { answers, .. } => answers.iter_mut().for_each(|answer| answer.for_each_value(visit)),
-            Self::Put(None) | Self::Lease { .. } | Self::Done => {}
         }
     }
 }

@@ -45,7 +45,7 @@ use parking_lot::MutexGuard;
 use vaylix_proto::watch::ResyncReason;
 use vaylix_proto::{Reply, WriteId};
 
-use crate::etcd::{Answer, Change};
+use crate::etcd::Change;
 use crate::feature_level::FeatureLevel;
 use crate::op::{Batch, Op, SystemChange};
 use crate::prefixes::RECORD_PREFIX;
@@ -291,7 +291,10 @@ impl OpContext<'_> {
     fn execute(&mut self, op: &Op<'_>) -> (Outcome, u64) {
         self.remove_expired(op);
         let before = self.view.revision;
-        let outcome = self.run(op).map_or_else(Outcome::Failed, Outcome::Reply);
+        let outcome = match op {
+            Op::Etcd(write) => Outcome::Etcd(Box::new(self.write_etcd(write))),
+            _ => self.run(op).map_or_else(Outcome::Failed, Outcome::Reply),
+        };
         if self.view.revision == before && !self.changes.is_empty() {
             self.view.revision = self.next_revision();
         }
@@ -457,7 +460,6 @@ impl OpContext<'_> {
             }
             Op::Lock { key, lease, value } => self.change_leases(|keys| keys.lock(key, *lease, value)),
             Op::Unlock { key, lease } => Ok(Reply::Bool(self.change_leases(|keys| keys.unlock(key, *lease)))),
-            Op::Etcd(write) => Ok(Answer::into_reply(self.write_etcd(write))),
             single => self.write_set().run(single),
         }
     }

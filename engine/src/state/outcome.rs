@@ -3,6 +3,7 @@
 use vaylix_proto::{Code, Reply};
 
 use super::budget::OverBudget;
+use crate::etcd::{Answer, Refusal};
 
 /// The maximum length of a value that is repeated in the message that it is not a number.
 const SHOWN_CHARS_MAX: usize = 256;
@@ -12,6 +13,8 @@ const SHOWN_CHARS_MAX: usize = 256;
 pub enum Outcome {
     /// Executed; conditions that did not hold are ordinary replies.
     Reply(Reply),
+    /// The result of [`Op::Etcd`](crate::op::Op::Etcd). Boxed: the outcomes of small commands stay small.
+    Etcd(Box<Result<Answer, Refusal>>),
     /// Not executed; nothing was changed.
     Failed(ApplyError),
     /// Authorized under an access revision that is not the current one: nothing was changed, and it must be authorized

@@ -310,7 +310,7 @@ fn content_of(outcome: &Outcome) -> Option<Bytes> {
             content.put_slice(code.as_bytes());
             content.put_slice(error.to_string().as_bytes());
         }
-        Outcome::Stale => return None,
+        Outcome::Etcd(_) | Outcome::Stale => return None,
     }
     Some(content.freeze())
 }

@@ -31,7 +31,7 @@ fn recording() -> Fixture {
 fn change(fixture: &mut Fixture, user: &str, change: Change) -> Result<Answer, Refusal> {
     let write = Cow::Owned(Write { user: user.into(), change });
     match fixture.apply(vec![Op::Etcd(write)]).remove(0) {
-        Outcome::Reply(reply) => Answer::from_reply(reply).unwrap(),
+        Outcome::Etcd(result) => *result,
         other => panic!("{other:?}"),
     }
 }

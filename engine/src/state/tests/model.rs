@@ -314,7 +314,7 @@ proptest! {
                 match outcome {
                     Outcome::Reply(reply) => prop_assert_eq!(Ok(reply), expected),
                     Outcome::Failed(error) => prop_assert_eq!(Err(error.code().code()), expected),
-                    Outcome::Stale => prop_assert!(false, "nothing changed the access revision"),
+                    other @ (Outcome::Etcd(_) | Outcome::Stale) => prop_assert!(false, "no operation gives {other:?}"),
                 }
             }
             // The same for readers, now and a little later.
