@@ -139,6 +139,12 @@ pub fn quota_exceeded(excess: impl Display) -> ErrorReply {
     ErrorReply::new(Code::QuotaExceeded, format!("request exceeds configured quotas: {excess}"))
 }
 
+/// What is wrong with the arguments of a request.
+#[must_use]
+pub fn invalid(problem: impl Display) -> ErrorReply {
+    ErrorReply::new(Code::InvalidArguments, format!("invalid arguments: {problem}"))
+}
+
 /// The user has as many of something as the option with this name allows.
 pub(crate) fn user_limit(max: usize, what: &str, option: &str) -> ErrorReply {
     quota_exceeded(format_args!("a user has at most {max} {what} (--{option})"))
@@ -215,8 +221,6 @@ macro_rules! named {
 named! {
     /// The password is too simple; what it lacks.
     weak_password, PasswordPolicyViolation, "password does not satisfy the configured policy: it needs {}";
-    /// What is wrong with the arguments of a request.
-    invalid, InvalidArguments, "invalid arguments: {}";
     /// There is no such permission.
     unknown_permission, InvalidPermission, "unknown permission: {}";
     /// CREATE USER of an existing one.

@@ -5,7 +5,6 @@
 //! authorized, [`execute`](crate::execute) executes only what was authorized, and
 //! [`recorder`](crate::request::recorder) takes its audit events and metrics when it is answered.
 
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -13,7 +12,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 use vaylix_archive::Archiver;
-use vaylix_consensus::{BoxFuture, MemberRelease, NODE_ITSELF, Node, Payload, ProposeError};
+use vaylix_consensus::{BoxFuture, MemberRelease, Node, ProposeError};
 use vaylix_engine::BackupDir;
 use vaylix_engine::state::Reader;
 use vaylix_proto::{ErrorReply, api_token};
@@ -26,16 +25,15 @@ use crate::auth::password::Hasher;
 use crate::auth::session::Sessions;
 use crate::auth::token::Tokens;
 use crate::errors;
-use crate::execute::plain_proposal;
 use crate::execute::scrub::ScrubSummary;
 use crate::flags::sets::FlagSets;
 use crate::limits::concurrency_limit::WorkLimits;
 use crate::limits::memory::Memory;
 use crate::limits::rate_limit::Buckets;
 use crate::limits::{TOKEN_CREATIONS, TOKEN_LOGIN_EVENTS};
-use crate::rbac::change::Edit;
 use crate::request::ClientContext;
 use crate::request::authorization::AccessRules;
+use crate::request::listener::Connection;
 use crate::request::recorder::Recorder;
 use crate::settings::{Administrator, Authentication, Limits, Settings};
 use crate::status::counters::Counters;
@@ -243,30 +241,24 @@ impl Gateway {
     }
 
     /// The context of a new client. It has no identity yet, or is `anonymous` on a server without authentication.
-    /// `connection_id` identifies the connection in the audit log; 0 is the server itself.
     #[must_use]
-    pub fn new_client(&self, connection_id: u64, peer: SocketAddr) -> ClientContext {
+    pub fn new_client(&self, connection: Connection) -> ClientContext {
         let identity =
             (!self.0.auth.requires_login).then(|| Identity::anonymous(self.0.rules.policy.load().revision()));
-        ClientContext::new(Arc::clone(&self.0.recorder), connection_id, peer, identity)
+        ClientContext::new(Arc::clone(&self.0.recorder), connection, identity)
     }
 
     /// Another context of the same connection and login.
     #[must_use]
     pub fn same_client(&self, client: &ClientContext) -> ClientContext {
-        ClientContext::new(
-            Arc::clone(&self.0.recorder),
-            client.connection_id(),
-            client.peer(),
-            client.identity().cloned(),
-        )
+        ClientContext::new(Arc::clone(&self.0.recorder), client.connection(), client.identity().cloned())
     }
 
     /// The context of a new client on a lasting connection: it is listed among the sessions until it is
     /// dropped.
     #[must_use]
-    pub fn session(&self, connection_id: u64, peer: SocketAddr) -> ClientContext {
-        let client = self.new_client(connection_id, peer);
+    pub fn session(&self, connection: Connection) -> ClientContext {
+        let client = self.new_client(connection);
         self.0.sessions.add(&client);
         client
     }
@@ -293,12 +285,5 @@ impl Gateway {
             let index = self.0.node.status().applied_index.to_string();
             self.0.recorder.audit.record(event_type, &[("applied_index", &index)]);
         }
-    }
-
-    /// Proposes edits that were computed at `revision`.
-    pub(crate) async fn propose_edits(&self, revision: u64, edits: Vec<Edit>) -> Result<(), ProposeError> {
-        let changes = edits.into_iter().map(Edit::into_change).collect();
-        let payload = Payload::System { expect_revision: revision, changes };
-        self.0.node.propose(plain_proposal(NODE_ITSELF, revision, payload)).await.map(drop)
     }
 }

@@ -17,8 +17,7 @@
 //! 6. leadership, where only the leader executes it (`SRV-037`); an undiverged state, where it needs one (`SRV-005`),
 //! 7. the transaction: full (`SRV-013`), active or missing (`SRV-014`, `SRV-015`), or not for this command (`SRV-016`),
 //! 8. permission (`SRV-017`); the owner of a lease, and the limits of the user (`SRV-013`),
-//! 9. the memory limit, for commands that add data (`SRV-101`),
-//! 10. the values that it writes into a flag set (`SRV-110`).
+//! 9. the rules for every write (`write::rules`): the memory limit (`SRV-101`), valid flags (`SRV-110`).
 //!
 //! # Access rules are data
 //! Users, roles and grants are records in the system part of the replicated state (see `record`). Their revision is
@@ -30,13 +29,13 @@ pub mod archive;
 pub mod audit;
 mod auth;
 mod backup;
-mod client_connection;
 mod configuration;
 pub mod convert;
 pub mod errors;
 pub mod etcd;
 mod execute;
 pub mod flags;
+mod forwarding;
 mod gateway;
 mod limits;
 pub mod peers;
@@ -45,6 +44,7 @@ mod request;
 mod settings;
 mod status;
 mod watch;
+mod write;
 
 pub use auth::administrator::is_limited_user;
 pub use auth::identity::Identity;
@@ -53,7 +53,6 @@ pub use auth::secret::Secret;
 pub use auth::session::{SessionChoice, SessionView};
 pub use auth::token::{RENEWALS_TIME_MAX, TOKEN_LIFE, Token};
 pub use backup::backup_operations::{Download, Restored, Upload};
-pub use client_connection::ClientConnection;
 pub use configuration::history::{Forgotten, HistoryChoice, HistoryPage};
 pub use configuration::plan::{Plan, PlanRequest, PlanSource};
 pub use configuration::prefixes::{PrefixChange, PrefixUpdate, PrefixView};
@@ -64,6 +63,10 @@ pub use execute::keys::{KeyChoice, KeyOutput, KeyPage};
 pub use execute::lease_lists::{LeaseView, LockView};
 pub use execute::leases::BrokenLock;
 pub use execute::scrub::{Finding, ScrubSummary, Verification};
+pub use forwarding::commands::{Execution, Executor};
+pub use forwarding::format::Format;
+pub use forwarding::login::ForwardedLogin;
+pub use forwarding::requests::ForwardedRequests;
 pub use gateway::{Gateway, OpenError};
 pub use limits::memory::{MemoryLevel, resident_bytes};
 pub use limits::memory_available::free_memory_bytes;
@@ -74,11 +77,8 @@ pub use request::admission::{
     Admission, AuthorizedRequest, DeferredCommand, Login, Queued, SessionState, Transaction,
 };
 pub use request::caller::{Call, CallError, Caller, ErrorDetail};
-pub use request::forwarded_command::{Execution, Executor};
-pub use request::forwarding::ForwardedLogin;
-pub use request::{
-    AuditedResponse, CONTROL_PLANE_CONNECTION_ID_MIN, ClientContext, ForwardedRequests, RequestContext,
-};
+pub use request::listener::{Connection, Listener, SharedConnection};
+pub use request::{AuditedResponse, ClientContext, RequestContext};
 pub use settings::{Administrator, Authentication, Limits, Settings};
 pub use status::counters::{Counters, Metric};
 pub use status::latency::{RequestClass, RequestTimes};

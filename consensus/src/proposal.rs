@@ -173,8 +173,8 @@ impl Change {
     /// The operation, borrowing keys and values.
     pub(crate) fn op(&self) -> Op<'_> {
         match self {
-            Self::Proposed(payload, None) => payload.op(),
-            Self::Proposed(payload, Some(write)) => payload.op().numbered(*write),
+            Self::Proposed(payload, None) => op_of(payload),
+            Self::Proposed(payload, Some(write)) => op_of(payload).numbered(*write),
             Self::Attributed(author, change) => {
                 let Author { user, token, message } = &**author;
                 Op::Attributed { user, token, message, op: Box::new(change.op()) }
@@ -270,7 +270,7 @@ impl Change {
     pub(crate) fn work(&self) -> usize {
         match self {
             Self::Proposed(Payload::Restore(_) | Payload::System { .. }, _) => 0,
-            Self::Proposed(payload, _) => payload.op().work(),
+            Self::Proposed(payload, _) => op_of(payload).work(),
             Self::Attributed(_, change) => change.work(),
             _ => 0,
         }
@@ -287,17 +287,19 @@ impl Change {
 }
 
 impl Payload {
-    fn op(&self) -> Op<'_> {
-        match self {
-            Self::Command(command) => step(command),
-            Self::Txn { command, answer_bytes_max } => match step(command) {
+    /// Its operation in the log; none if it has a command that is not about keys.
+    #[must_use]
+    pub fn op(&self) -> Option<Op<'_>> {
+        Some(match self {
+            Self::Command(command) => Op::from_command(command)?,
+            Self::Txn { command, answer_bytes_max } => match Op::from_command(command)? {
                 Op::Txn { compares, then, otherwise, .. } => {
                     Op::Txn { compares, then, otherwise, answer_bytes_max: *answer_bytes_max as u64 }
                 }
                 other => other,
             },
             Self::Transaction { commands, answer_bytes_max } => Op::ExecWithin {
-                steps: commands.iter().map(step).collect(),
+                steps: commands.iter().map(Op::from_command).collect::<Option<_>>()?,
                 answer_bytes_max: *answer_bytes_max as u64,
             },
             Self::Restore(entries) => Op::Restore { entries: entries.iter().map(borrow_entry).collect() },
@@ -312,7 +314,7 @@ impl Payload {
                 Op::Apply { guard: guard.clone(), writes: writes.iter().map(KeyWrite::borrowed).collect() }
             }
             Self::Forget(key) => Op::Forget { key },
-        }
+        })
     }
 }
 
@@ -337,8 +339,8 @@ fn restore_bytes(entries: &[RestoreEntry<'_>]) -> usize {
     entries.iter().map(RestoreEntry::size_estimate_bytes).sum()
 }
 
-fn step(command: &Command) -> Op<'_> {
-    Op::from_command(command).expect("Change::new lets only commands about keys pass")
+fn op_of(payload: &Payload) -> Op<'_> {
+    payload.op().expect("Change::new lets only commands about keys pass")
 }
 
 fn borrow_entry<'a>(entry: &'a RestoreEntry<'static>) -> RestoreEntry<'a> {

@@ -19,10 +19,9 @@ use tokio::sync::{OwnedMutexGuard, Semaphore, SemaphorePermit};
 use tracing::Span;
 use tracing::field::Empty;
 use vaylix_engine::op::RestoreEntry;
-use vaylix_proto::Reply;
 
 use crate::BoxFuture;
-use crate::answer::{Answer, Pending};
+use crate::answer::{Answer, Committed, Pending};
 use crate::clock;
 use crate::error::ProposeError;
 use crate::job::{Job, SmallCommand, units};
@@ -249,11 +248,8 @@ impl RestoreSession {
         &self,
         access_revision: u64,
         author: Option<Arc<Author>>,
-    ) -> BoxFuture<'_, Result<Reply, ProposeError>> {
-        Box::pin(async move {
-            let answer = self.enqueue_commit(&Span::none(), Some(access_revision), author).await.await;
-            answer.map(|committed| committed.reply)
-        })
+    ) -> BoxFuture<'_, Result<Committed, ProposeError>> {
+        Box::pin(async move { self.enqueue_commit(&Span::none(), Some(access_revision), author).await.await })
     }
 
     async fn enqueue_commit(
@@ -357,8 +353,8 @@ mod tests {
     use vaylix_proto::{Command, SetOptions, WriteId};
 
     use super::*;
-    use crate::answer::Committed;
     use crate::limits::{BURST_BYTES_MAX, BURST_COMMANDS_MAX, QUEUE_UNIT_BYTES};
+    use vaylix_proto::Reply;
 
     fn shared() -> (Arc<Queue>, Jobs) {
         let (queue, jobs) = channel();

@@ -425,7 +425,7 @@ fn a_restore_in_parts_changes_nothing_until_it_is_committed() {
         assert_eq!(node.local().reader.root().len(), 2);
         // Authorized under rules that have changed: the caller may try again.
         assert_eq!(session.commit(99, None).await, Err(ProposeError::Stale));
-        assert_eq!(session.commit(0, None).await, Ok(Reply::Count(20)));
+        assert_eq!(session.commit(0, None).await.map(|committed| committed.reply), Ok(Reply::Count(20)));
         assert_eq!(node.local().reader.root().len(), 15);
         drop(session);
 
@@ -438,7 +438,7 @@ fn a_restore_in_parts_changes_nothing_until_it_is_committed() {
         let mut next = next.await;
         next.add(part(0..3)).await.unwrap();
         assert_eq!(node.local().reader.root().len(), 15);
-        assert_eq!(next.commit(0, None).await, Ok(Reply::Count(3)));
+        assert_eq!(next.commit(0, None).await.map(|committed| committed.reply), Ok(Reply::Count(3)));
         drop(next);
 
         let mut interrupted = node.begin_restore().await;
@@ -450,7 +450,7 @@ fn a_restore_in_parts_changes_nothing_until_it_is_committed() {
         assert_eq!(node.local().reader.root().len(), 3);
         let mut session = node.begin_restore().await;
         session.add(Vec::new()).await.unwrap();
-        assert_eq!(session.commit(0, None).await, Ok(Reply::Count(0)));
+        assert_eq!(session.commit(0, None).await.map(|committed| committed.reply), Ok(Reply::Count(0)));
         assert!(node.local().reader.root().is_empty());
     });
 }

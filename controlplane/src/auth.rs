@@ -1,6 +1,5 @@
 //! Authentication of requests, and the way to the gateway.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use base64::Engine as _;
@@ -10,7 +9,7 @@ use http::{HeaderMap, HeaderValue, Method};
 use parking_lot::Mutex;
 use tracing::Span;
 use uuid::Uuid;
-use vaylix_access::{Caller, ClientContext, Executor, ForwardedLogin, Gateway};
+use vaylix_access::{Caller, ClientContext, Connection, Executor, ForwardedLogin, Gateway, Listener};
 use vaylix_admin_proto::v1::ResponseHeader;
 use vaylix_http::{ClientCertificate, Permit, bearer_token};
 
@@ -26,8 +25,7 @@ use crate::stream_limits::{StreamKind, StreamLimits};
 #[derive(Clone)]
 pub(crate) struct RequestAuth {
     pub(crate) lifecycle: Lifecycle,
-    pub(crate) peer: SocketAddr,
-    pub(crate) connection_id: u64,
+    pub(crate) connection: Connection,
     pub(crate) request_id: Uuid,
     /// The span of the request; disabled if it is not traced.
     span: Span,
@@ -102,7 +100,7 @@ impl RequestAuth {
         protocol: Protocol,
         (method, headers): (&Method, &HeaderMap),
     ) -> Self {
-        let ConnInfo { peer, id: connection_id, is_encrypted, certificate, .. } = conn;
+        let ConnInfo { peer, id, is_encrypted, certificate, .. } = conn;
         let session_cookie =
             if protocol == Protocol::Http { lifecycle.session_cookie(is_encrypted) } else { None };
         let token = session_cookie.as_ref().and_then(|cookie| cookie.token(headers));
@@ -120,8 +118,7 @@ impl RequestAuth {
         let set_cookie_header = Arc::default();
         Self {
             lifecycle,
-            peer,
-            connection_id,
+            connection: Listener::ControlPlane.connection(id, peer),
             request_id,
             span,
             credentials,
@@ -136,8 +133,7 @@ impl RequestAuth {
     pub(crate) fn forwarded(lifecycle: Lifecycle, login: ForwardedLogin, request_id: Uuid) -> Self {
         Self {
             lifecycle,
-            peer: login.peer,
-            connection_id: login.connection_id,
+            connection: login.connection(),
             request_id,
             span: Span::none(),
             credentials: Credentials::Forwarded(login),
@@ -198,16 +194,17 @@ impl RequestAuth {
     /// that names no user, `SRV-008` and `SRV-031` as for AUTH, `SRV-017` for a change with only a cookie.
     pub(crate) async fn identify(&self) -> Result<Caller> {
         let gateway = self.lifecycle.gateway().ok_or_else(ApiError::starting)?;
-        let (id, peer) = (self.connection_id, self.peer);
+        let connection = self.connection;
         let client = match &self.credentials {
-            Credentials::Missing | Credentials::Password { .. } => gateway.new_client(id, peer),
+            Credentials::Missing | Credentials::Password { .. } => gateway.new_client(connection),
             Credentials::Cookie { is_csrf_safe: false, .. } => return Err(ApiError::missing_csrf_token()),
             Credentials::Token(token) | Credentials::Cookie { token, is_csrf_safe: true } => {
-                gateway.client_from_bearer(id, peer, token).await?
+                gateway.client_from_bearer(connection, token).await?
             }
             Credentials::Certificate(certificate) => {
                 let request = self.request_id.into_bytes();
-                let log_in = |user, is_new| gateway.client_from_certificate(id, peer, request, user, is_new);
+                let log_in =
+                    |user, is_new| gateway.client_from_certificate(connection, request, user, is_new);
                 certificate.log_in(log_in).await?.ok_or_else(ApiError::certificate_without_user)?
             }
             Credentials::Forwarded(login) => gateway.client_from_forwarded(login)?,
@@ -245,7 +242,7 @@ impl RequestAuth {
     /// `SRV-005` before the server is ready.
     pub(crate) fn unauthenticated(&self) -> Result<Caller> {
         let gateway = self.lifecycle.gateway().ok_or_else(ApiError::starting)?;
-        Ok(self.caller(&gateway, gateway.new_client(self.connection_id, self.peer)))
+        Ok(self.caller(&gateway, gateway.new_client(self.connection)))
     }
 
     /// The URL scheme of other nodes: it is assumed to be the same as on this one.

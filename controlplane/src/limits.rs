@@ -143,11 +143,6 @@ pub(crate) const SAMPLES_KEPT_MAX: usize = 600;
 pub(crate) const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) const LEADERS_KEPT_MAX: usize = 100;
 
-/// Connection ids of the control plane start here, which distinguishes them in the audit log from those of the data
-/// plane.
-/// Below 2^53, which is as far as numbers of JSON are exact.
-pub(crate) const CONNECTION_ID_BASE: u64 = vaylix_access::CONTROL_PLANE_CONNECTION_ID_MIN;
-
 const _: () = assert!(
     STREAMS_DEFAULT_MIN + CONSOLE_WATCHES_MAX + MONITOR_STREAMS_MAX + REQUESTS_MAX < CONNECTIONS_MAX,
     "streams must leave connections for requests and probes"

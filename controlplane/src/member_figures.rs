@@ -9,6 +9,7 @@ use prost::Message as _;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
+use vaylix_access::Format;
 use vaylix_access::peers::NodeId;
 use vaylix_admin_proto::v1::MemberFigures;
 
@@ -89,6 +90,6 @@ async fn ask(lifecycle: Lifecycle, member: Option<NodeId>, figures_after_ms: u64
     let Some(member) = member else { return request.answer(&lifecycle).ok() };
     let gateway = lifecycle.gateway()?;
     let response: Bytes =
-        gateway.ask_member(member, forwarding::encode(&request), MEMBER_FIGURES_TIMEOUT).await?;
+        gateway.ask_member(member, Format::Figures.encode(&request), MEMBER_FIGURES_TIMEOUT).await?;
     MemberFigures::decode(forwarding::decode_response(&response).ok()?).ok()
 }

@@ -156,7 +156,7 @@ impl Middleware {
             return Err(ApiError::too_large(bytes_max));
         }
         let time_max = time_max(&request, route.time_max);
-        let peer = network(auth.peer.ip());
+        let peer = network(auth.connection.peer.ip());
         let user = (audience == Audience::Users).then(|| auth.user_of_token_or_certificate()).flatten();
         let is_authenticated = user.is_some();
         let pending_bodies =

@@ -17,8 +17,7 @@ use crate::conn_info::ConnInfo;
 use crate::console::ClusterLabel;
 use crate::lifecycle::Lifecycle;
 use crate::limits::{
-    CONNECTION_ID_BASE, CONNECTIONS_MAX, FILES_PER_STREAM, STREAMS_DEFAULT_MAX, STREAMS_DEFAULT_MIN,
-    STREAMS_PER_CONNECTION_MAX,
+    CONNECTIONS_MAX, FILES_PER_STREAM, STREAMS_DEFAULT_MAX, STREAMS_DEFAULT_MIN, STREAMS_PER_CONNECTION_MAX,
 };
 use crate::metrics_history;
 use crate::middleware::Middleware;
@@ -73,7 +72,7 @@ pub fn serve(
                 streams_per_connection_max: STREAMS_PER_CONNECTION_MAX,
                 ..Limits::DEFAULT
             },
-            connection_id_base: CONNECTION_ID_BASE,
+            connection_id_base: vaylix_access::Listener::ControlPlane.connection_id_base(),
         };
         let router =
             api::router(settings.scope, &lifecycle).layer(Extension(Arc::new(settings.label.clone())));

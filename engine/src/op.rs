@@ -26,7 +26,6 @@ use vaylix_proto::{Command, Condition, Expiration, SetOptions, WriteId};
 
 use crate::etcd;
 use crate::feature_level::FeatureLevel;
-use crate::glob::Pattern;
 
 mod encoding;
 mod plan;
@@ -828,7 +827,8 @@ impl<'a> Op<'a> {
         self.inner().map(Op::feature_level).fold(self.rules().level, FeatureLevel::max)
     }
 
-    /// Calls `visit` with each key that it may write.
+    /// Calls `visit` with each key that it may write. Old logs depend on which these are: such a key is removed
+    /// first if it has expired.
     pub(crate) fn for_each_written_key(&self, visit: &mut dyn FnMut(&str)) {
         match self {
             Op::Set { key, .. }
@@ -854,24 +854,6 @@ impl<'a> Op<'a> {
             }
             Op::Apply { writes, .. } => writes.iter().for_each(|write| visit(&write.key)),
             _ => self.inner().for_each(|step| step.for_each_written_key(visit)),
-        }
-    }
-
-    /// Calls `visit` with prefixes that cover all other keys that it may delete or replace, except those with
-    /// a lease and expired ones.
-    pub(crate) fn for_each_deleted_prefix(&self, visit: &mut dyn FnMut(&str)) {
-        match self {
-            Op::DelRange { pattern, .. } => visit(Pattern::new(pattern).literal_prefix()),
-            Op::Clear | Op::Restore { .. } | Op::RestoreCommit { .. } => visit(""),
-            Op::Etcd(write) => {
-                let etcd::Change::Txn(txn) = &write.change else { return };
-                for step in txn.steps() {
-                    if let etcd::Step::Delete { span, .. } = step {
-                        visit(span.prefix().utf8_chunks().next().map_or("", |text| text.valid()));
-                    }
-                }
-            }
-            _ => self.inner().for_each(|step| step.for_each_deleted_prefix(visit)),
         }
     }
 

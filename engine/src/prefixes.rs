@@ -10,7 +10,6 @@ use bytestring::ByteString;
 use serde::{Deserialize, Serialize};
 
 use crate::glob::Pattern;
-use crate::op::Op;
 use crate::state::SystemRecords;
 
 /// The names of the records begin with this.
@@ -178,15 +177,6 @@ impl ManagedPrefixes {
     #[must_use]
     pub fn records_under(&self, prefix: &str) -> bool {
         self.deciding_under(prefix).any(|managed| managed.rules.history.is_some())
-    }
-
-    /// Whether an operation can change a key with history, so that it needs its author.
-    #[must_use]
-    pub fn may_record(&self, op: &Op<'_>) -> bool {
-        let mut is_recorded = false;
-        op.for_each_written_key(&mut |key| is_recorded |= self.records(key));
-        op.for_each_deleted_prefix(&mut |prefix| is_recorded |= self.records_under(prefix));
-        is_recorded
     }
 
     /// Whether the value of a key is masked.

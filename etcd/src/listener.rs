@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use uuid::Uuid;
 use vaylix_access::etcd::TokenKey;
-use vaylix_access::{BoxFuture, ClientConnection, Gateway, Metric};
+use vaylix_access::{BoxFuture, Gateway, Metric, SharedConnection};
 use vaylix_etcd_proto::etcdserverpb::ResponseHeader;
 use vaylix_http::{
     Client, ClientCertificate, Failure, Limits, PendingBodies, Permit, Service, ShareLimit, Socket,
@@ -25,8 +25,7 @@ use crate::limits::{
 use crate::room::Rooms;
 use crate::routes;
 
-/// The ids of connections count from here: above those of the data plane, below those of the control plane.
-const CONNECTION_ID_BASE: u64 = 1 << 47;
+const LISTENER: vaylix_access::Listener = vaylix_access::Listener::Etcd;
 
 /// The settings of the listener.
 #[derive(Clone, Debug)]
@@ -59,8 +58,11 @@ pub fn serve(
         connection_window_bytes: CONNECTION_WINDOW_BYTES,
         ..Limits::DEFAULT
     };
-    let http =
-        vaylix_http::Settings { tls: settings.tls.clone(), limits, connection_id_base: CONNECTION_ID_BASE };
+    let http = vaylix_http::Settings {
+        tls: settings.tls.clone(),
+        limits,
+        connection_id_base: LISTENER.connection_id_base(),
+    };
     let room_bytes = gateway.etcd_answer_bytes_max();
     let shared = Arc::new(Shared {
         request_bytes_max: gateway.limits().value_bytes_max.max(VALUE_BYTES_DEFAULT),
@@ -120,7 +122,7 @@ impl Shared {
 
 /// The client of a connection.
 pub(crate) struct Connection {
-    pub(crate) client: ClientConnection,
+    pub(crate) shared: SharedConnection,
     pub(crate) certificate: Option<Arc<ClientCertificate>>,
     /// The id of its next request: a UUID, counted up.
     request_id: Mutex<u128>,
@@ -146,7 +148,7 @@ impl Service for Listener {
         let certificate =
             ClientCertificate::of(&client, settings.tls.as_ref(), settings.user_rule, CERTIFICATE_AGE_MAX);
         Arc::new(Connection {
-            client: ClientConnection::new(gateway, client.id, client.peer),
+            shared: SharedConnection::new(gateway, LISTENER.connection(client.id, client.peer)),
             certificate: certificate.map(Arc::new),
             request_id: Mutex::new(Uuid::now_v7().as_u128()),
         })

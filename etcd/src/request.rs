@@ -7,7 +7,7 @@ use http::header::AUTHORIZATION;
 use tokio::sync::OwnedSemaphorePermit;
 use tracing::Span;
 use vaylix_access::etcd::{Answer, Txn};
-use vaylix_access::{Caller, ClientConnection, ClientContext, Gateway};
+use vaylix_access::{Caller, ClientContext, Gateway};
 use vaylix_etcd_proto::etcdserverpb::ResponseHeader;
 use vaylix_http::{ClientCertificate, bearer_token};
 
@@ -45,24 +45,23 @@ impl Origin {
     }
 
     pub(crate) fn address(&self) -> std::net::IpAddr {
-        self.connection.client.peer.ip()
+        self.connection.shared.client.peer.ip()
     }
 
     /// Counts a message towards the rate limit of its connection.
     pub(crate) fn check_rate(&self) -> Result<()> {
-        if self.connection.client.count_request() { Ok(()) } else { Err(Status::TOO_MANY_REQUESTS) }
+        if self.connection.shared.count_request() { Ok(()) } else { Err(Status::TOO_MANY_REQUESTS) }
     }
 
     /// The request of a client that has no login yet.
     pub(crate) fn anonymous(&self) -> Request {
-        let ClientConnection { id, peer, .. } = self.connection.client;
-        self.request(self.shared.gateway.new_client(id, peer), None)
+        self.request(self.shared.gateway.new_client(self.connection.shared.client), None)
     }
 
     /// The request of the user that the token names, or else the certificate.
     pub(crate) async fn identify(&self, headers: &HeaderMap) -> Result<Request> {
         let Shared { gateway, settings, .. } = &*self.shared;
-        let ClientConnection { id, peer, .. } = self.connection.client;
+        let connection = self.connection.shared.client;
         if !gateway.requires_login() {
             return Ok(self.anonymous());
         }
@@ -72,12 +71,12 @@ impl Origin {
             let token = token.to_str().map_err(|_| Status::INVALID_TOKEN)?;
             let token = bearer_token(token).unwrap_or(token);
             return Ok(
-                self.request(gateway.client_from_signed((id, peer), &settings.token_key, token).await?, None)
+                self.request(gateway.client_from_signed(connection, &settings.token_key, token).await?, None)
             );
         }
         let certificate = self.connection.certificate.as_ref().ok_or(Status::NO_USER)?;
         let request_id = self.connection.next_request_id();
-        let log_in = |user, is_new| gateway.client_from_certificate(id, peer, request_id, user, is_new);
+        let log_in = |user, is_new| gateway.client_from_certificate(connection, request_id, user, is_new);
         let client = certificate.log_in(log_in).await?.ok_or(Status::NO_USER)?;
         Ok(self.request(client, Some(Arc::clone(certificate))))
     }

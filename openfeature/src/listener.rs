@@ -9,7 +9,7 @@ use http::header::ORIGIN;
 use http::{Method, Request, Response, StatusCode};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use vaylix_access::{BoxFuture, Bucket, ClientConnection, Gateway, Metric};
+use vaylix_access::{BoxFuture, Bucket, Gateway, Metric, SharedConnection};
 use vaylix_http::{Client, Failure, Limits, PendingBodies, Permit, Service, ShareLimit, Socket, grpc};
 use vaylix_proto::{Code, ErrorReply, Text};
 use vaylix_tls::SharedTlsConfig;
@@ -19,8 +19,7 @@ use crate::limits::{
 };
 use crate::{cors, ofrep, sync};
 
-/// The ids of connections count from here: above those of the data plane, below those of etcd's API.
-const CONNECTION_ID_BASE: u64 = 1 << 46;
+const LISTENER: vaylix_access::Listener = vaylix_access::Listener::Flags;
 
 /// The settings of the listener.
 #[derive(Clone, Debug)]
@@ -64,7 +63,7 @@ pub fn serve(
         }
         stopping.send_replace(true);
     };
-    let http = vaylix_http::Settings { tls, limits, connection_id_base: CONNECTION_ID_BASE };
+    let http = vaylix_http::Settings { tls, limits, connection_id_base: LISTENER.connection_id_base() };
     Box::pin(socket.serve(listener, http, shutdown))
 }
 
@@ -85,10 +84,10 @@ pub(crate) struct Listener {
 pub(crate) type Answer = (Response<Body>, Option<Permit>);
 
 impl Service for Listener {
-    type Connection = Arc<ClientConnection>;
+    type Connection = Arc<SharedConnection>;
 
     fn connect(&self, client: Client<'_>) -> Self::Connection {
-        Arc::new(ClientConnection::new(&self.gateway, client.id, client.peer))
+        Arc::new(SharedConnection::new(&self.gateway, LISTENER.connection(client.id, client.peer)))
     }
 
     async fn handle(&self, request: Request<Body>, connection: Self::Connection) -> Answer {
@@ -100,7 +99,7 @@ impl Service for Listener {
                 && !is_expected
                 && self.warnings.lock().take(Instant::now())
             {
-                tracing::warn!(target: "flags.sync", peer = %connection.peer, "refused a provider: {refusal}");
+                tracing::warn!(target: "flags.sync", peer = %connection.client.peer, "refused a provider: {refusal}");
             }
             return answer.unwrap_or_else(|refusal| (grpc::refusal(sync::status(&refusal)), None));
         }

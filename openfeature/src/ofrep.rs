@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
 use twox_hash::XxHash3_128;
-use vaylix_access::ClientConnection;
+use vaylix_access::SharedConnection;
 use vaylix_access::flags::Evaluator;
 use vaylix_flags::{Context, Evaluation, Failure};
 use vaylix_proto::api_token::redact;
@@ -54,7 +54,7 @@ struct All<'a> {
 
 pub(crate) async fn answer(
     listener: &Listener,
-    connection: &ClientConnection,
+    connection: &SharedConnection,
     request: Request<Body>,
 ) -> Result<Answer, ErrorReply> {
     let (head, body) = request.into_parts();

@@ -9,16 +9,13 @@ use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use uuid::Uuid;
-use vaylix_access::{Caller, ClientConnection, errors};
+use vaylix_access::errors::invalid;
+use vaylix_access::{Caller, SharedConnection, errors};
 use vaylix_http::{Permit, ShareLimit, bearer_token};
 use vaylix_proto::{Code, ErrorReply, Text, api_token};
 
 use crate::limits::{BODY_BYTES_MAX, BODY_TIME_MAX};
 use crate::listener::Listener;
-
-pub(crate) fn invalid(problem: impl std::fmt::Display) -> ErrorReply {
-    ErrorReply::new(Code::InvalidArguments, format!("invalid arguments: {problem}"))
-}
 
 fn busy(reason: &str) -> ErrorReply {
     ErrorReply::new(Code::RateLimitExceeded, format!("request rate limit exceeded: {reason}"))
@@ -33,9 +30,9 @@ pub(crate) fn permit(limit: &ShareLimit<Text>, caller: &Caller, reason: &str) ->
 impl Listener {
     /// Reads a body. Every refusal comes after it: HTTP/1.1 closes a connection whose request was not read, and the
     /// client may miss the response.
-    pub(crate) async fn body(&self, connection: &ClientConnection, body: Body) -> Result<Bytes, ErrorReply> {
+    pub(crate) async fn body(&self, connection: &SharedConnection, body: Body) -> Result<Bytes, ErrorReply> {
         let read = tokio::time::timeout(BODY_TIME_MAX, Limited::new(body, BODY_BYTES_MAX).collect());
-        let body = match self.bodies.wait(connection.peer.ip(), read).await {
+        let body = match self.bodies.wait(connection.client.peer.ip(), read).await {
             Some(Ok(Ok(body))) => body.to_bytes(),
             Some(Ok(Err(error))) if error.is::<LengthLimitError>() => {
                 let bytes_max = vaylix_flags::CONTEXT_BYTES_MAX;
@@ -52,7 +49,7 @@ impl Listener {
     /// over the `selector` of the message.
     pub(crate) async fn identify<'r>(
         &self,
-        connection: &ClientConnection,
+        connection: &SharedConnection,
         headers: &'r HeaderMap,
         selector: &'r str,
     ) -> Result<(Caller, &'r str), ErrorReply> {
@@ -62,12 +59,11 @@ impl Listener {
         };
         let Selector { set, token } = Selector::parse(header("flagd-selector")?.unwrap_or(selector))?;
         let bearer = header(AUTHORIZATION.as_str())?.and_then(bearer_token);
-        let (id, peer) = (connection.id, connection.peer);
         let client = match bearer.or(header("x-api-key")?).or(token) {
-            _ if !self.gateway.requires_login() => self.gateway.new_client(id, peer),
+            _ if !self.gateway.requires_login() => self.gateway.new_client(connection.client),
             // A stream would outlive the token of a login.
             Some(token) if api_token::id_of(token).is_some() => {
-                self.gateway.client_from_bearer(id, peer, token).await?
+                self.gateway.client_from_bearer(connection.client, token).await?
             }
             _ => {
                 self.gateway.counters().increment(vaylix_access::Metric::LoginsFailed);

@@ -8,13 +8,14 @@ use futures_util::stream;
 use http::{Request, Response};
 use prost::Message;
 use tokio::sync::watch;
+use vaylix_access::SharedConnection;
+use vaylix_access::errors::{self, invalid};
 use vaylix_access::flags::FlagStream;
-use vaylix_access::{ClientConnection, errors};
 use vaylix_http::grpc;
 use vaylix_proto::{Code, ErrorReply};
 
 use crate::listener::{Answer, Listener};
-use crate::request::{invalid, permit};
+use crate::request::permit;
 
 const SYNC_FLAGS: &str = "/flagd.sync.v1.FlagSyncService/SyncFlags";
 const FETCH_ALL_FLAGS: &str = "/flagd.sync.v1.FlagSyncService/FetchAllFlags";
@@ -38,7 +39,7 @@ struct FlagsResponse {
 
 pub(crate) async fn answer(
     listener: &Listener,
-    connection: &ClientConnection,
+    connection: &SharedConnection,
     request: Request<Body>,
 ) -> Result<Answer, ErrorReply> {
     let (head, body) = request.into_parts();

@@ -3,11 +3,10 @@
 //! The details are `key`, `key.2`, `key.3` and so on, and the same for `pattern`, `range` and `lease`. What
 //! does not fit in one event continues in further events of the same request.
 
-use vaylix_engine::etcd::{Change, Step};
-use vaylix_proto::table::Class;
-use vaylix_proto::{Command, Reply, Text};
+use vaylix_proto::{Reply, Text};
 
 use super::event::DETAIL_BYTES_MAX;
+use crate::write::effects::{Effect, Effects};
 
 /// Bytes of details at which an event is full. With escapes, its line stays well below the longest one.
 const EVENT_BYTES: usize = 32 * 1024;
@@ -31,60 +30,19 @@ pub(crate) struct ChangedKeys {
 }
 
 impl ChangedKeys {
-    /// What these commands may change; none if they name nothing.
-    pub(crate) fn of<'a>(commands: impl IntoIterator<Item = &'a Command>) -> Option<Self> {
-        let mut changed = Self::default();
-        commands.into_iter().for_each(|command| changed.add(command));
-        (!changed.named.is_empty()).then_some(changed)
-    }
-
-    /// The same for a change of etcd's data model. A nested transaction names the keys of both its branches.
-    pub(crate) fn of_etcd(change: &Change) -> Option<Self> {
-        let mut changed = Self::default();
-        match change {
-            Change::Txn(txn) => {
-                txn.success.iter().for_each(|step| changed.add_step(step));
-                changed.then_count = Some(changed.named.len());
-                txn.failure.iter().for_each(|step| changed.add_step(step));
-            }
-            Change::Revoke { id, .. } => changed.named.push((Kind::Lease, id.to_string().into())),
-            Change::Compact(_) | Change::Pass(_) | Change::Grant { .. } => {}
-        }
-        (!changed.named.is_empty()).then_some(changed)
-    }
-
-    /// The same for the keys of a plan.
-    pub(crate) fn of_keys<'a>(keys: impl IntoIterator<Item = &'a str>) -> Option<Self> {
-        let named: Vec<_> = keys.into_iter().map(|key| (Kind::Key, key.into())).collect();
-        (!named.is_empty()).then_some(Self { named, then_count: None })
-    }
-
-    fn add_step(&mut self, step: &Step) {
-        match step {
-            Step::Put(put) => self.named.push((Kind::Key, put.key.clone())),
-            Step::Delete { span, .. } => {
-                self.named
-                    .push((if span.is_one() { Kind::Key } else { Kind::Range }, span.to_string().into()));
-            }
-            Step::Txn(txn) => txn.success.iter().chain(&txn.failure).for_each(|step| self.add_step(step)),
-            Step::Range(_) => {}
-        }
-    }
-
-    fn add(&mut self, command: &Command) {
-        match command {
-            Command::Txn { then, otherwise, .. } => {
-                then.iter().for_each(|step| self.add(step));
-                self.then_count = Some(self.named.len());
-                otherwise.iter().for_each(|step| self.add(step));
-            }
-            Command::DelRange { pattern, .. } => self.named.push((Kind::Pattern, pattern.clone())),
-            Command::DropLease { lease } => self.named.push((Kind::Lease, lease.to_string().into())),
-            _ if command.rules().class == Class::Write && command.rules().leader_only => {
-                self.named.extend(command.keys().map(|key| (Kind::Key, key.clone())));
-            }
-            _ => {}
-        }
+    /// What a write may change; none if it names nothing.
+    pub(crate) fn of(effects: &Effects<'_>) -> Option<Self> {
+        let name = |effect| match effect {
+            Effect::Put(key, _) | Effect::Expire(key) | Effect::Delete(key) => Some((Kind::Key, key.into())),
+            Effect::DeleteMatching(pattern) => Some((Kind::Pattern, pattern.into())),
+            Effect::DeleteSpan(span) => Some((Kind::Range, span.to_string().into())),
+            Effect::EndLease(lease) => Some((Kind::Lease, lease.to_string().into())),
+            Effect::Clear | Effect::Restore | Effect::GrantLease => None,
+        };
+        let named: Vec<(Kind, Text)> = effects.iter().filter_map(name).collect();
+        let then_count =
+            effects.then_count().map(|count| effects.iter().take(count).filter_map(name).count());
+        (!named.is_empty()).then_some(Self { named, then_count })
     }
 
     /// The most events that it takes.

@@ -3,18 +3,18 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use vaylix_consensus::{Node, ProposeError};
+use vaylix_consensus::Node;
 use vaylix_proto::ErrorReply;
 
 use crate::audit::{Event, SuppressionKind};
 use crate::convert::now_ms;
-use crate::errors;
 use crate::gateway::{Gateway, OpenError};
-use crate::limits::ADMISSIONS_MAX;
+use crate::rbac::access_commands::edit_payload;
 use crate::rbac::change;
 use crate::rbac::policy::ADMIN_ROLE;
 use crate::rbac::record::{self, USER_PREFIX, User};
 use crate::settings::Administrator;
+use crate::write::{Attempt, Authority, WriteError};
 
 /// Pause before storing the configured administrator is tried again.
 const BOOTSTRAP_RETRY_EVERY: Duration = Duration::from_millis(500);
@@ -57,27 +57,21 @@ impl Gateway {
         let _lock = self.0.rules.change_lock.lock().await;
         // The administrator may get the name of a dropped user.
         self.end_orphans().await?;
-        for _ in 0..ADMISSIONS_MAX {
-            let (revision, edits) = {
-                let policy = self.policy()?;
-                (policy.revision(), change::bootstrap(&policy, &administrator.user, &hash)?)
-            };
-            match self.propose_edits(revision, edits).await {
-                Ok(()) => {
-                    self.0.auth.has_applied_administrator.store(true, Ordering::Relaxed);
-                    let user = &administrator.user;
-                    tracing::info!(%user, "configured administrator created or updated");
-                    let event =
-                        Event::runtime(now_ms(), "administrator_configured", &[("target_user", user)]);
-                    let mut reservation = self.0.recorder.audit.reserve(1).await;
-                    self.0.recorder.audit.write(event, reservation.as_mut(), SuppressionKind::Command);
-                    return Ok(());
-                }
-                Err(ProposeError::Stale) => {}
-                Err(error) => return Err(error.into()),
-            }
+        let user = &administrator.user;
+        let payload = |attempt: &Attempt| {
+            Ok(edit_payload(&attempt.policy, change::bootstrap(&attempt.policy, user, &hash)?))
+        };
+        match self.write_payload(Authority::Node, None, payload).await {
+            Ok(_) => {}
+            Err(WriteError::Refused(refusal)) => return Err(refusal.into()),
+            Err(WriteError::Failed(error)) => return Err(error.into()),
         }
-        Err(errors::contended().into())
+        self.0.auth.has_applied_administrator.store(true, Ordering::Relaxed);
+        tracing::info!(%user, "configured administrator created or updated");
+        let event = Event::runtime(now_ms(), "administrator_configured", &[("target_user", user)]);
+        let mut reservation = self.0.recorder.audit.reserve(1).await;
+        self.0.recorder.audit.write(event, reservation.as_mut(), SuppressionKind::Command);
+        Ok(())
     }
 
     /// Whether the configured credentials have to be applied.

@@ -4,8 +4,6 @@
 //! so a login needs neither a password hash nor the lockout. A login ends when its node applies the
 //! revocation, or when the time of the log reaches the expiry.
 
-use std::net::SocketAddr;
-
 use sha2::{Digest as _, Sha256};
 use tokio::time::timeout;
 use vaylix_consensus::{BoxFuture, Consistency};
@@ -22,6 +20,7 @@ use crate::errors;
 use crate::gateway::Gateway;
 use crate::limits::TOKEN_CONFIRMATION_TIMEOUT;
 use crate::request::admission::Login;
+use crate::request::listener::Connection;
 use crate::request::{AuditedResponse, ClientContext};
 use crate::status::counters::Metric;
 
@@ -50,12 +49,11 @@ impl Gateway {
     /// `SRV-007` when it is not valid, `SRV-005` when this node cannot tell.
     pub fn client_from_bearer<'a>(
         &'a self,
-        connection_id: u64,
-        peer: SocketAddr,
+        connection: Connection,
         token: &'a str,
     ) -> BoxFuture<'a, Result<ClientContext, ErrorReply>> {
         Box::pin(async move {
-            let mut client = self.new_client(connection_id, peer);
+            let mut client = self.new_client(connection);
             let identity = match id_of(token) {
                 None => self.token_identity(token)?.ok_or_else(errors::token_expired),
                 Some(_) if !self.0.auth.requires_login => return Ok(client),
@@ -162,7 +160,7 @@ mod tests {
         let authentication = Authentication::Required { administrator, accepts_well_known: true };
         let settings = Settings { authentication, ..settings(&node, dir.path()) };
         let gateway = Gateway::open(node, settings).await.unwrap();
-        let client = || gateway.new_client(1, "127.0.0.1:1".parse().unwrap());
+        let client = || gateway.new_client(crate::request::tests::connection(1));
         let mut caller = Caller::new(gateway.clone(), client(), [1; 16]);
         caller.log_in("vaylix", "vaylix").await.unwrap();
         let request = TokenRequest { user: "vaylix".into(), name: String::new(), ttl_ms: None };

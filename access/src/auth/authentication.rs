@@ -20,6 +20,7 @@ use crate::gateway::Gateway;
 use crate::limits::LOGIN_CONFIRMATION_TIMEOUT;
 use crate::limits::rate_limit::Buckets;
 use crate::request::admission::Login;
+use crate::request::listener::Connection;
 use crate::request::{AuditOperation, AuditedResponse, ClientContext};
 use crate::settings::{Administrator, are_default_credentials};
 use crate::status::counters::Metric;
@@ -69,14 +70,13 @@ impl Gateway {
     /// does not know the users.
     pub fn client_from_certificate<'a>(
         &'a self,
-        connection_id: u64,
-        peer: SocketAddr,
+        connection: Connection,
         request: RequestId,
         (user, fingerprint): (&'a str, &'a str),
         is_new: bool,
     ) -> BoxFuture<'a, Result<ClientContext, ErrorReply>> {
         Box::pin(async move {
-            let mut client = self.new_client(connection_id, peer);
+            let mut client = self.new_client(connection);
             if !self.0.auth.requires_login {
                 return Ok(client);
             }
@@ -106,7 +106,7 @@ impl Gateway {
                 }
                 Err(refusal) => {
                     self.0.recorder.counters.increment(Metric::LoginsFailed);
-                    tracing::warn!(peer = %peer.ip(), "login by certificate failed");
+                    tracing::warn!(peer = %connection.peer.ip(), "login by certificate failed");
                     Ok(context.conclude(Err(refusal))?)
                 }
             }

@@ -7,7 +7,6 @@
 //! key comes. No backup has that key.
 
 use std::fmt;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use hmac::{Hmac, KeyInit as _, Mac as _};
@@ -22,6 +21,7 @@ use crate::gateway::Gateway;
 use crate::rbac::policy::Policy;
 use crate::request::ClientContext;
 use crate::request::caller::{Call, Caller};
+use crate::request::listener::Connection;
 use crate::status::counters::Metric;
 
 const PREFIX: &str = "vxe_";
@@ -108,17 +108,17 @@ impl Gateway {
     /// `SRV-007` for a token that does not hold, `SRV-005` when this node cannot tell.
     pub fn client_from_signed<'a>(
         &'a self,
-        (connection_id, peer): (u64, SocketAddr),
+        connection: Connection,
         key: &'a TokenKey,
         token: &'a str,
     ) -> BoxFuture<'a, Result<ClientContext, ErrorReply>> {
         Box::pin(async move {
-            let mut client = self.new_client(connection_id, peer);
+            let mut client = self.new_client(connection);
             if !self.0.auth.requires_login {
                 return Ok(client);
             }
             if !token.starts_with(PREFIX) {
-                return self.client_from_bearer(connection_id, peer, token).await;
+                return self.client_from_bearer(connection, token).await;
             }
             let refuse = || {
                 self.counters().increment(Metric::LoginsFailed);

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::mpsc;
 use vaylix_consensus::limits::RESTORE_PART_BYTES_MAX;
 use vaylix_consensus::throttle::{self, Throttle};
-use vaylix_consensus::{ProposeError, RestoreSession, View};
+use vaylix_consensus::{RestoreSession, View};
 use vaylix_engine::backups::{BackupDir, BackupError, BackupReader, ContinueCheck};
 use vaylix_engine::dump::access::has_access;
 use vaylix_engine::dump::{Checked, Purpose, Summary};
@@ -19,13 +19,12 @@ use vaylix_engine::op::RestoreEntry;
 use vaylix_proto::{Command, ErrorReply, Reply, Text};
 
 use crate::backup::document_error;
-use crate::errors;
 use crate::execute::proposal_error;
 use crate::gateway::Gateway;
-use crate::limits::ADMISSIONS_MAX;
 use crate::rbac::backup::access_of;
 use crate::request::admission::AuthorizedCommand;
 use crate::request::caller::{CallError, ErrorDetail};
+use crate::write::{Authority, Draft};
 
 /// The kinds of work on backup files.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -167,13 +166,8 @@ impl Gateway {
         restore: &RestoreSession,
         authorized: &mut AuthorizedCommand,
     ) -> Result<Reply, ErrorReply> {
-        for _ in 0..ADMISSIONS_MAX {
-            match restore.commit(authorized.revision, authorized.author()).await {
-                Err(ProposeError::Stale) => self.reauthorize(authorized)?,
-                answer => return answer.map_err(proposal_error),
-            }
-        }
-        Err(errors::contended())
+        let draft = |_| std::future::ready(Ok(((), Some(Draft::Restore(restore)))));
+        Ok(self.write(Authority::Command(authorized), None, draft).await?.1.reply)
     }
 
     /// Opens a backup and checks all of it.

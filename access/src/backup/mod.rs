@@ -9,16 +9,15 @@ pub(crate) mod backup_operations;
 use std::io::{self, ErrorKind, Write};
 use std::sync::atomic::Ordering;
 
-use vaylix_consensus::{Payload, Proposal, ProposeError, SnapshotError, View};
+use vaylix_consensus::{Payload, SnapshotError, View};
 use vaylix_engine::dump::{self, Checked, Document, DumpError, Purpose};
 use vaylix_proto::{Code, ErrorReply, Reply, Text};
 
 use crate::errors;
-use crate::execute::{plain_proposal, proposal_error};
 use crate::gateway::Gateway;
-use crate::limits::ADMISSIONS_MAX;
 use crate::request::admission::AuthorizedCommand;
 use crate::status::entries::Entries;
+use crate::write::Authority;
 
 impl Gateway {
     /// SAVE and SNAPSHOT.
@@ -72,15 +71,8 @@ impl Gateway {
         let document = document.clone();
         let document = self.0.work.documents.run(move || Document::parse(&document)).await?;
         let document = document.map_err(|error| dump_error(&error, Purpose::Restore))?;
-        for _ in 0..ADMISSIONS_MAX {
-            let payload = Payload::Restore(document.clone().into_entries(self.0.node.local().now_ms));
-            let proposal = plain_proposal(authorized.caller, authorized.revision, payload);
-            match self.0.node.propose(Proposal { author: authorized.author(), ..proposal }).await {
-                Err(ProposeError::Stale) => self.reauthorize(&mut authorized)?,
-                answer => return answer.map_err(proposal_error),
-            }
-        }
-        Err(errors::contended())
+        let payload = |_: &_| Ok(Payload::Restore(document.clone().into_entries(self.0.node.local().now_ms)));
+        Ok(self.write_payload(Authority::Command(&mut authorized), None, payload).await?.reply)
     }
 
     async fn check(&self, document: &Text, purpose: Purpose) -> Result<Checked, ErrorReply> {

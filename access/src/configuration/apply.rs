@@ -2,19 +2,25 @@
 
 use std::sync::Arc;
 
-use vaylix_consensus::{Payload, Proposal, ProposeError};
+use vaylix_consensus::ProposeError;
+use vaylix_engine::state::StateView;
 use vaylix_engine::state::key_history::At;
-use vaylix_proto::{ErrorReply, OperationKind, Permission, Reply};
+use vaylix_proto::{ErrorReply, OperationKind, Permission};
 
+use super::check_key;
 use super::plan::{ENTRY_BYTES_MAX, Plan, PlanRequest, PlanSource, Planner, conflict};
-use super::{author, check_key};
 use crate::audit::audit_details::AuditDetails;
+use crate::auth::identity::Identity;
 use crate::errors;
-use crate::execute::proposal_error;
-use crate::limits::{ADMISSIONS_MAX, size_limits};
+use crate::flags::validation;
+use crate::gateway::Gateway;
+use crate::limits::size_limits;
 use crate::request::RequestContext;
 use crate::request::admin_operation::Operation;
 use crate::request::caller::{Call, Caller};
+use crate::settings::Limits;
+use crate::write::effects::Effects;
+use crate::write::{Attempt, Authority, Draft, WriteError};
 
 impl Caller {
     /// Makes a plan, and changes nothing.
@@ -22,7 +28,18 @@ impl Caller {
         Box::pin(async move {
             let operation = Operation::new(OperationKind::Plan);
             let context = self.authorize_operation(&operation).await?;
-            let plan = self.make_plan(&operation, Arc::new(request)).await;
+            let planning = Planning::new(&self.gateway, Arc::new(request));
+            let listener = self.client.listener();
+            let read = move |root: &StateView, identity: &Identity, now_ms| {
+                let plan = planning.plan(root, identity, now_ms)?;
+                // The operator learns now of a flag for which its execution would be refused.
+                if let Some(op) = plan.payload().op() {
+                    validation::check_values(root.key_history().prefixes(), &Effects::of(&op))?;
+                    validation::check_sets(root, &op, listener, now_ms)?;
+                }
+                Ok(plan)
+            };
+            let plan = self.read_state(&operation, true, read).await;
             self.or_leader(context.conclude(plan)).await
         })
     }
@@ -60,32 +77,6 @@ impl Caller {
         })
     }
 
-    async fn make_plan(
-        &mut self,
-        operation: &Operation,
-        request: Arc<PlanRequest>,
-    ) -> Result<Plan, ErrorReply> {
-        let (limits, cluster_id) = (self.gateway.limits().clone(), self.gateway.cluster_id());
-        self.read_state(operation, true, move |root, identity, now_ms| {
-            size_limits::check_entry(&request.prefix, &[], &limits)?;
-            if let PlanSource::Entries { entries, .. } = &request.source {
-                let mut bytes = 0;
-                for entry in entries {
-                    let value = entry.value.as_deref().unwrap_or_default();
-                    size_limits::check_entry(&entry.key, value, &limits)?;
-                    bytes += entry.key.len() + value.len();
-                }
-                if bytes > ENTRY_BYTES_MAX {
-                    return Err(errors::quota_exceeded(format_args!(
-                        "the keys and values of a plan have at most {ENTRY_BYTES_MAX} bytes, not {bytes}"
-                    )));
-                }
-            }
-            Planner { root, identity, now_ms, cluster_id }.plan(&request)
-        })
-        .await
-    }
-
     /// A plan that fails in the log is made again. That names the changed keys, if the client expects an
     /// earlier plan.
     async fn execute_plan(
@@ -94,37 +85,57 @@ impl Caller {
         context: &mut RequestContext,
         request: Arc<PlanRequest>,
     ) -> Result<Plan, ErrorReply> {
-        for _ in 0..ADMISSIONS_MAX {
-            let plan = self.make_plan(operation, Arc::clone(&request)).await?;
-            let identity = self.logged_in()?;
-            if identity.revision() != plan.access_revision {
-                continue;
+        let gateway = &self.gateway;
+        let draft = |attempt: Attempt| {
+            let planning = Planning::new(gateway, Arc::clone(&request));
+            gateway.read_for_write(move |root, now_ms| {
+                let identity = attempt.identity()?;
+                let plan = planning.plan(root, identity, now_ms)?;
+                plan.writes
+                    .iter()
+                    .try_for_each(|write| check_key(identity, Permission::Write, &write.key))?;
+                let draft = (!plan.writes.is_empty()).then(|| Draft::Guarded(plan.payload()));
+                Ok((plan, draft))
+            })
+        };
+        match gateway.write(Authority::Operation(&mut self.client, operation), Some(context), draft).await {
+            Ok((plan, _)) if plan.writes.is_empty() => Ok(plan),
+            Ok((plan, committed)) => Ok(Plan { revision: committed.revision, ..plan }),
+            Err(WriteError::Failed(ProposeError::Stale)) => {
+                Err(conflict("other clients keep changing keys under the prefix; take a longer prefix"))
             }
-            if plan.writes.is_empty() {
-                return Ok(plan);
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+/// What another thread needs to make a plan.
+struct Planning {
+    request: Arc<PlanRequest>,
+    limits: Limits,
+    cluster_id: [u8; 16],
+}
+
+impl Planning {
+    fn new(gateway: &Gateway, request: Arc<PlanRequest>) -> Self {
+        Self { request, limits: gateway.limits().clone(), cluster_id: gateway.cluster_id() }
+    }
+
+    fn plan(&self, root: &StateView, identity: &Identity, now_ms: u64) -> Result<Plan, ErrorReply> {
+        size_limits::check_entry(&self.request.prefix, &[], &self.limits)?;
+        if let PlanSource::Entries { entries, .. } = &self.request.source {
+            let mut bytes = 0;
+            for entry in entries {
+                let value = entry.value.as_deref().unwrap_or_default();
+                size_limits::check_entry(&entry.key, value, &self.limits)?;
+                bytes += entry.key.len() + value.len();
             }
-            plan.writes.iter().try_for_each(|write| check_key(identity, Permission::Write, &write.key))?;
-            if self.gateway.0.memory.is_full() && plan.writes.iter().any(|write| write.value.is_some()) {
-                return Err(errors::memory_full());
-            }
-            let proposal = Proposal {
-                span: self.span.clone(),
-                caller: self.client.connection_id(),
-                access_revision: plan.access_revision,
-                payload: Payload::Apply { guard: plan.guard.clone(), writes: Arc::clone(&plan.writes) },
-                write: None,
-                author: Some(author(identity, self.client.message.as_ref())),
-            };
-            context.name_keys(plan.writes.iter().map(|write| &*write.key));
-            context.reserve_required_event().await?;
-            match self.gateway.0.node.submit(proposal).await.await {
-                Ok(committed) if committed.reply == Reply::Bool(true) => {
-                    return Ok(Plan { revision: committed.revision, ..plan });
-                }
-                Ok(_) | Err(ProposeError::Stale) => context.name_keys([]),
-                Err(error) => return Err(proposal_error(error)),
+            if bytes > ENTRY_BYTES_MAX {
+                return Err(errors::quota_exceeded(format_args!(
+                    "the keys and values of a plan have at most {ENTRY_BYTES_MAX} bytes, not {bytes}"
+                )));
             }
         }
-        Err(conflict("other clients keep changing keys under the prefix; take a longer prefix"))
+        Planner { root, identity, now_ms, cluster_id: self.cluster_id }.plan(&self.request)
     }
 }

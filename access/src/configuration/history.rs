@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use vaylix_consensus::{Payload, ProposeError};
+use vaylix_consensus::Payload;
 use vaylix_engine::state::key_history::{At, Moment, Record};
 use vaylix_engine::state::{Entry, StateView};
 use vaylix_proto::{ErrorReply, OperationKind, Permission, Reply, Text};
@@ -11,10 +11,10 @@ use super::{check_key, check_reads_prefix, name_some};
 use crate::auth::identity::Identity;
 use crate::convert::rfc3339;
 use crate::errors::{self, invalid};
-use crate::execute::{plain_proposal, proposal_error};
-use crate::limits::{ADMISSIONS_MAX, size_limits};
+use crate::limits::size_limits;
 use crate::request::admin_operation::Operation;
 use crate::request::caller::{Call, Caller};
+use crate::write::Authority;
 
 /// How far the clock of a client may be ahead of the time of the log.
 const CLOCK_SKEW_MS_MAX: u64 = 15 * 60 * 1000;
@@ -95,23 +95,11 @@ impl Caller {
         if is_dry_run {
             return Ok(Forgotten { erased_count: count, warnings });
         }
-        for _ in 0..ADMISSIONS_MAX {
-            self.gateway.check_operation(&mut self.client, operation)?;
-            let (revision, payload) = (self.logged_in()?.revision(), Payload::Forget(key.clone()));
-            match self
-                .gateway
-                .0
-                .node
-                .propose(plain_proposal(self.client.connection_id(), revision, payload))
-                .await
-            {
-                Ok(Reply::Count(erased_count)) => return Ok(Forgotten { erased_count, warnings }),
-                Ok(_) => return Err(errors::outcome_unknown()),
-                Err(ProposeError::Stale) => {}
-                Err(error) => return Err(proposal_error(error)),
-            }
+        let authority = Authority::Operation(&mut self.client, operation);
+        match self.gateway.write_payload(authority, None, |_| Ok(Payload::Forget(key.clone()))).await?.reply {
+            Reply::Count(erased_count) => Ok(Forgotten { erased_count, warnings }),
+            _ => Err(errors::outcome_unknown()),
         }
-        Err(errors::contended())
     }
 
     async fn files_with_old_values(&mut self) -> [String; 3] {

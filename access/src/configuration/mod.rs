@@ -6,13 +6,11 @@ pub(crate) mod plan;
 pub(crate) mod prefixes;
 
 use std::fmt::Display;
-use std::sync::Arc;
 
-use vaylix_consensus::Author;
 use vaylix_engine::prefixes::ManagedPrefixes;
 use vaylix_engine::state::StateView;
 use vaylix_engine::state::key_history::Unavailable;
-use vaylix_proto::{Code, ErrorReply, OperationKind, Permission, Text};
+use vaylix_proto::{Code, ErrorReply, OperationKind, Permission};
 
 use crate::auth::identity::Identity;
 use crate::convert::rfc3339;
@@ -68,6 +66,16 @@ impl Caller {
 }
 
 impl Gateway {
+    /// Reads the newest state for the draft of a write, off the threads that serve connections.
+    async fn read_for_write<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&StateView, u64) -> Result<T, ErrorReply> + Send + 'static,
+    ) -> Result<T, ErrorReply> {
+        let now_ms = self.view(true).await?.now_ms;
+        let root = self.root().await?;
+        self.0.work.long_reads.run(move || read(&root, root.now(now_ms))).await?
+    }
+
     /// The managed prefixes, as this node has applied them.
     ///
     /// # Errors
@@ -75,15 +83,6 @@ impl Gateway {
     pub fn managed_prefixes(&self) -> Result<ManagedPrefixes, ErrorReply> {
         Ok(self.policy()?.prefixes.clone())
     }
-}
-
-/// The author of a change.
-pub(crate) fn author(identity: &Identity, message: Option<&Arc<str>>) -> Arc<Author> {
-    Arc::new(Author {
-        user: identity.user().clone(),
-        token: identity.token_id().cloned().unwrap_or_default(),
-        message: message.map(|message| Text::from(&**message)).unwrap_or_default(),
-    })
 }
 
 fn check_reads_prefix(identity: &Identity, prefix: &str) -> Result<(), ErrorReply> {

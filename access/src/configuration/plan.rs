@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use sha2::{Digest as _, Sha256};
+use vaylix_consensus::Payload;
 use vaylix_engine::op::{Guard, KeyWrite};
 use vaylix_engine::prefixes::HistoryLimits;
 use vaylix_engine::state::key_history::{At, Record};
@@ -15,7 +16,6 @@ use super::{check_key, check_reads_prefix, history_unavailable, name_some, unava
 use crate::auth::identity::Identity;
 use crate::convert::{hex, rfc3339};
 use crate::errors::{self, invalid};
-use crate::flags::validation;
 
 /// The changes of a plan from entries, and the bytes of their keys and values.
 const ENTRY_CHANGES_MAX: usize = 10_000;
@@ -92,8 +92,12 @@ pub struct Plan {
     /// The first of them, as far as their names are known.
     pub skipped_keys: Vec<String>,
     pub(super) guard: Guard<'static>,
-    /// The revision of the access rules that allow it.
-    pub(super) access_revision: u64,
+}
+
+impl Plan {
+    pub(super) fn payload(&self) -> Payload {
+        Payload::Apply { guard: self.guard.clone(), writes: Arc::clone(&self.writes) }
+    }
 }
 
 /// A value with its deadline; none for a missing key.
@@ -146,11 +150,6 @@ impl<'a> Planner<'a> {
         keys.retain(|(key, content)| self.present(key) != *content);
         keys.sort_unstable_by_key(|(key, _)| *key);
         self.check_changes(&keys, matches!(source, PlanSource::Entries { .. }))?;
-        // The past is restored as it was, also with flags that were left out.
-        if !matches!(source, PlanSource::Return(_)) {
-            let changes = keys.iter().map(|(key, content)| (*key, content.map(|(value, _)| value)));
-            validation::check_sets(self.root, changes)?;
-        }
         let hash = self.hash(prefix, &keys);
         if expected.is_some_and(|(_, _, expected)| expected != hash) {
             return Err(conflict(
@@ -176,7 +175,6 @@ impl<'a> Planner<'a> {
             skipped_count,
             skipped_keys,
             guard: guard(revision, present_count),
-            access_revision: self.root.access_revision(),
         })
     }
 
@@ -358,9 +356,6 @@ impl<'a> Planner<'a> {
                 "a plan has at most {count_max} changes and {bytes_max} bytes, not {count} and {bytes}; take longer \
                  prefixes, one at a time"
             )));
-        }
-        for (key, (value, _)) in keys.iter().filter_map(|(key, content)| Some((key, (*content)?))) {
-            validation::check_value(self.root.key_history().prefixes(), key, value)?;
         }
         let is_leased =
             |key: &&str| self.root.get(key, self.now_ms).is_some_and(|entry| entry.lease().is_some());

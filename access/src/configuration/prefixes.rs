@@ -15,11 +15,13 @@ use vaylix_proto::{ErrorReply, OperationKind, Permission};
 use crate::auth::identity::Identity;
 use crate::errors::{self, invalid};
 use crate::execute::proposal_error;
-use crate::limits::{ADMISSIONS_MAX, size_limits};
+use crate::limits::size_limits;
+use crate::rbac::access_commands::edit_payload;
 use crate::rbac::change::Edit;
 use crate::request::admin_operation::Operation;
 use crate::request::caller::{Call, Caller};
 use crate::settings::Limits;
+use crate::write::{Attempt, Authority, Draft};
 
 const PREFIXES_MAX: usize = 256;
 const SECRETS_MAX: usize = 32;
@@ -119,26 +121,26 @@ impl Caller {
         update: Option<PrefixUpdate>,
         is_dry_run: bool,
     ) -> Result<PrefixChange, ErrorReply> {
-        let gateway = self.gateway.clone();
+        let gateway = &self.gateway;
         let _lock = gateway.0.rules.change_lock.lock().await;
-        for _ in 0..ADMISSIONS_MAX {
-            let (prefix, update, limits) = (name.clone(), update.clone(), gateway.limits().clone());
-            let plan = move |root: &StateView, _: &Identity, _| {
-                Ok((root.access_revision(), plan(root, &prefix, update.as_ref(), &limits)?))
-            };
-            let (revision, (edit, change)) = self.read_state(operation, true, plan).await?;
-            let Some(edit) = edit.filter(|_| !is_dry_run) else { return Ok(change) };
-            match gateway.propose_edits(revision, vec![edit]).await {
-                Err(ProposeError::Stale) => {}
-                Err(error) => return Err(proposal_error(error)),
-                Ok(()) => {
-                    // A new history begins at the time of the entry.
-                    let stored = view_of(gateway.root().await?.key_history(), &name);
-                    return Ok(PrefixChange { view: stored.or(change.view), ..change });
-                }
-            }
+        let draft = |attempt: Attempt| {
+            let prefix = name.clone();
+            let update = update.clone();
+            let limits = gateway.limits().clone();
+            gateway.read_for_write(move |root, _| {
+                let (edit, change) = plan(root, &prefix, update.as_ref(), &limits)?;
+                let payload = edit.map(|edit| edit_payload(&attempt.policy, vec![edit]));
+                Ok((change, if is_dry_run { None } else { payload.map(Draft::Propose) }))
+            })
+        };
+        let (change, _) =
+            gateway.write(Authority::Operation(&mut self.client, operation), None, draft).await?;
+        if is_dry_run {
+            return Ok(change);
         }
-        Err(errors::contended())
+        // A new history begins at the time of the entry.
+        let stored = view_of(gateway.root().await?.key_history(), &name);
+        Ok(PrefixChange { view: stored.or(change.view), ..change })
     }
 }
 

@@ -3,18 +3,18 @@
 
 use std::time::Duration;
 
-use vaylix_consensus::{BoxFuture, NODE_ITSELF, Payload};
+use vaylix_consensus::BoxFuture;
 use vaylix_engine::FeatureLevel;
-use vaylix_engine::op::SystemChange;
 use vaylix_proto::{ErrorReply, OperationKind};
 
-use super::forwarding::Request;
 use super::{Error, conclude};
-use crate::execute::{plain_proposal, proposal_error};
+use crate::forwarding::etcd::Request;
 use crate::gateway::Gateway;
 use crate::limits::memory::resident_bytes;
+use crate::rbac::change::Edit;
 use crate::request::admin_operation::Operation;
 use crate::request::caller::Caller;
+use crate::write::Authority;
 
 /// The name of a node follows.
 const URL_RECORD_PREFIX: &str = "kv/url/";
@@ -129,23 +129,13 @@ impl Gateway {
     }
 
     /// Stores the URL of a member, on the leader.
-    pub(super) async fn store_url(&self, name: &str, url: Option<String>) -> Result<(), ErrorReply> {
-        let _lock = self.0.rules.change_lock.lock().await;
-        if self.etcd_url_of(name) == url {
-            return Ok(());
-        }
-        let key = format!("{URL_RECORD_PREFIX}{name}").into();
-        let change = match url {
-            Some(url) => SystemChange::Put { key, value: url.into_bytes().into() },
-            None => SystemChange::Delete { key },
+    pub(crate) async fn store_url(&self, name: &str, url: Option<String>) -> Result<(), ErrorReply> {
+        let plan = |_: &_| {
+            let is_new = self.etcd_url_of(name) != url;
+            let edit =
+                Edit { key: format!("{URL_RECORD_PREFIX}{name}"), record: url.clone().map(Into::into) };
+            Ok(((), if is_new { vec![edit] } else { Vec::new() }))
         };
-        let revision = self.0.reader.access_revision();
-        let payload = Payload::System { expect_revision: revision, changes: vec![change] };
-        self.0
-            .node
-            .propose(plain_proposal(NODE_ITSELF, revision, payload))
-            .await
-            .map(drop)
-            .map_err(proposal_error)
+        self.edit_rules(Authority::Node, plan).await
     }
 }

@@ -1,9 +1,8 @@
 //! The calls of [etcd's data model](vaylix_engine::etcd), on their way through the gateway.
 //!
-//! Every node takes every call. It reads by itself, and has the leader do [the rest](forwarding). Without a
+//! Every node takes every call. It reads by itself, and has the leader do [the rest](crate::forwarding::etcd). Without a
 //! leader a call waits for one, for [`LEADER_WAIT_MAX`]. A write whose outcome is unknown is never repeated.
 
-pub(crate) mod forwarding;
 mod leader;
 mod members;
 pub(crate) mod rights;
@@ -110,11 +109,11 @@ impl Caller {
             // The client may have its revision from a node that is ahead of this one.
             let is_local = is_serializable && newest <= self.gateway.revision();
             let outcome = async {
-                self.check_txn(&txn)?;
+                rights::check_txn(self.logged_in()?, &txn)?;
                 let root = self.gateway.etcd_view(is_local).await?;
                 // The state that the read has waited for may have other rules.
                 self.gateway.check_operation(&mut self.client, &operation)?;
-                self.check_txn(&txn)?;
+                rights::check_txn(self.logged_in()?, &txn)?;
                 self.check_revisions(&txn, root.revision())?;
                 self.gateway.read_txn(root, txn, turn).await
             };
@@ -125,7 +124,6 @@ impl Caller {
     /// Has the leader execute a call.
     pub fn etcd_call<'a>(&'a mut self, call: &'a LeaderCall) -> BoxFuture<'a, Outcome> {
         Box::pin(async move {
-            self.names_control_plane = false;
             let deadline = Instant::now() + LEADER_WAIT_MAX;
             self.gateway.await_etcd_level().await?;
             loop {
@@ -169,7 +167,6 @@ impl Caller {
 
     /// Authorizes a call of this node, once that can serve etcd's data model.
     pub(crate) async fn begin_etcd(&mut self, operation: &Operation) -> Result<RequestContext, Error> {
-        self.names_control_plane = false;
         self.gateway.await_etcd_level().await?;
         Ok(self.authorize_operation(operation).await?)
     }

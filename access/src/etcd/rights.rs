@@ -17,29 +17,28 @@ pub(crate) fn allows(identity: &Identity, permission: Permission, span: &Span) -
     }
 }
 
+/// Checks the rights for all conditions and both branches.
+pub(super) fn check_txn(identity: &Identity, txn: &Txn) -> Result<(), ErrorReply> {
+    let may_read = |span| allows(identity, Permission::Read, span);
+    let on_key = |permission: Permission, key| identity.rights().allow_key(permission.into(), key);
+    let is_allowed = txn.all_compares().all(|compare| may_read(&compare.span))
+        && txn.steps().all(|step| match step {
+            Step::Range(range) => may_read(&range.span),
+            Step::Put(put) => {
+                on_key(Permission::Write, &put.key)
+                    && (!put.returns_previous || on_key(Permission::Read, &put.key))
+            }
+            Step::Delete { span, returns_previous } => {
+                allows(identity, Permission::Write, span) && (!returns_previous || may_read(span))
+            }
+            Step::Txn(_) => true,
+        });
+    if is_allowed { Ok(()) } else { Err(errors::denied()) }
+}
+
 impl Caller {
     pub(crate) fn logged_in(&self) -> Result<&Identity, ErrorReply> {
         self.client.identity().ok_or_else(errors::login_required)
-    }
-
-    /// Checks the rights for all conditions and both branches.
-    pub(super) fn check_txn(&self, txn: &Txn) -> Result<(), ErrorReply> {
-        let identity = self.logged_in()?;
-        let may_read = |span| allows(identity, Permission::Read, span);
-        let on_key = |permission: Permission, key| identity.rights().allow_key(permission.into(), key);
-        let is_allowed = txn.all_compares().all(|compare| may_read(&compare.span))
-            && txn.steps().all(|step| match step {
-                Step::Range(range) => may_read(&range.span),
-                Step::Put(put) => {
-                    on_key(Permission::Write, &put.key)
-                        && (!put.returns_previous || on_key(Permission::Read, &put.key))
-                }
-                Step::Delete { span, returns_previous } => {
-                    allows(identity, Permission::Write, span) && (!returns_previous || may_read(span))
-                }
-                Step::Txn(_) => true,
-            });
-        if is_allowed { Ok(()) } else { Err(errors::denied()) }
     }
 
     /// Refuses reads of revisions from before the user's right to read these keys.

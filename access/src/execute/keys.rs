@@ -4,8 +4,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tracing::Span;
-use vaylix_consensus::{Committed, Payload, Proposal, ProposeError};
+use vaylix_consensus::Payload;
 use vaylix_engine::glob::Pattern;
 use vaylix_engine::state::key_history::{At, Origin};
 use vaylix_engine::state::{Entry, KeyRecord, StateView};
@@ -16,17 +15,17 @@ use crate::auth::identity::Identity;
 use crate::configuration::history::check_reached;
 use crate::configuration::unavailable;
 use crate::errors;
+use crate::execute::answer_write;
 use crate::execute::folders::{self, Grouping};
-use crate::execute::{answer_write, plain_proposal, proposal_error};
 use crate::gateway::Gateway;
-use crate::limits::ADMISSIONS_MAX;
 use crate::limits::size_limits;
 use crate::rbac::grant::EVERYWHERE;
 use crate::request::admin_operation::Operation;
-use crate::request::admission::{AuthorizedCommand, AuthorizedRequest};
+use crate::request::admission::AuthorizedRequest;
 use crate::request::caller::{Call, Caller};
 use crate::request::{AuditedResponse, ClientContext};
 use crate::status::counters::Metric;
+use crate::write::{Authority, Draft};
 
 /// Bytes of keys and values at which a page is full, even if more were requested.
 pub(super) const PAGE_BYTES_MAX: usize = 1 << 20;
@@ -131,55 +130,32 @@ impl Gateway {
         admitted: AuthorizedRequest,
         version: u64,
     ) -> AuditedResponse {
-        let AuthorizedRequest { authorized, context } = admitted;
-        let outcome = self.delete_if_unchanged(authorized, version, context.span()).await;
-        answer_write(context, outcome)
+        let AuthorizedRequest { mut authorized, mut context } = admitted;
+        let key = match (&authorized.command, authorized.write) {
+            (Command::Del { keys }, None) if keys.len() == 1 => keys[0].clone(),
+            _ => return context.refuse(errors::unsupported()),
+        };
+        let draft = |_| async { Ok(((), self.draft_deletion(key.clone(), version).await?)) };
+        let written = self.write(Authority::Command(&mut authorized), Some(&mut context), draft).await;
+        answer_write(context, written.map(|((), committed)| committed).map_err(Into::into))
     }
 
     /// The log has no deletion by version. So this reads the key, and deletes it by the revision that it has
-    /// read.
-    async fn delete_if_unchanged(
-        &self,
-        mut authorized: AuthorizedCommand,
-        version: u64,
-        span: Span,
-    ) -> Result<Committed, ErrorReply> {
-        let key = match (&authorized.command, authorized.write) {
-            (Command::Del { keys }, None) if keys.len() == 1 => keys[0].clone(),
-            _ => return Err(errors::unsupported()),
-        };
-        for _ in 0..ADMISSIONS_MAX {
-            let view = self.view(true).await?;
-            let found =
-                view.reader.record(&key, view.now_ms).filter(|found| found.entry.version() == version);
-            self.reauthorize(&mut authorized)?;
-            let key = key.clone();
-            let command = match found.map(|found| found.modified) {
-                None => return Ok(Committed::new(Reply::Bool(false), self.revision())),
-                // Feature level 0 has no revisions. Its only conditional removal is a value that expires at
-                // once.
-                Some(0) => {
-                    let expiration = Some(Expiration::Millis(0));
-                    let options =
-                        SetOptions { if_version: Some(version), expiration, ..SetOptions::default() };
-                    Command::Set { key, value: Bytes::new(), options }
-                }
-                Some(revision) => Command::DelIf { key, revision },
-            };
-            let proposal = plain_proposal(authorized.caller, authorized.revision, Payload::Command(command));
-            match self
-                .0
-                .node
-                .submit(Proposal { span: span.clone(), author: authorized.author(), ..proposal })
-                .await
-                .await
-            {
-                // A new expiry changes the revision, and leaves the version.
-                Ok(Committed { reply: Reply::Bool(false), .. }) | Err(ProposeError::Stale) => {}
-                outcome => return outcome.map_err(proposal_error),
+    /// read. A new expiry changes that revision, and leaves the version.
+    async fn draft_deletion(&self, key: Text, version: u64) -> Result<Option<Draft<'static>>, ErrorReply> {
+        let view = self.view(true).await?;
+        let found = view.reader.record(&key, view.now_ms).filter(|found| found.entry.version() == version);
+        let command = match found.map(|found| found.modified) {
+            None => return Ok(None),
+            // Feature level 0 has no revisions. Its only conditional removal is a value that expires at once.
+            Some(0) => {
+                let expiration = Some(Expiration::Millis(0));
+                let options = SetOptions { if_version: Some(version), expiration, ..SetOptions::default() };
+                Command::Set { key, value: Bytes::new(), options }
             }
-        }
-        Err(errors::contended())
+            Some(revision) => Command::DelIf { key, revision },
+        };
+        Ok(Some(Draft::Guarded(Payload::Command(command))))
     }
 
     async fn find(&self, key: &Text, linearizable: bool) -> Result<Option<KeyRecord>, ErrorReply> {

@@ -1,5 +1,6 @@
 //! Leases and locks: whose they are, how many a user has, their renewal, and their end.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use vaylix_consensus::{Payload, ProposeError};
@@ -9,12 +10,12 @@ use vaylix_proto::{Command, ErrorReply, OperationKind, Reply, Text};
 use crate::auth::identity::{ANONYMOUS, Identity};
 use crate::errors;
 use crate::execute::lease_lists::{LeaseView, LockView};
-use crate::execute::{plain_proposal, proposal_error, read_error};
+use crate::execute::read_error;
 use crate::gateway::Gateway;
-use crate::limits::ADMISSIONS_MAX;
 use crate::rbac::record::USER_PREFIX;
 use crate::request::admin_operation::Operation;
-use crate::request::caller::{Call, CallError, Caller};
+use crate::request::caller::{Call, Caller};
+use crate::write::{Authority, Draft};
 
 /// The greatest TTL of a lease: 30 days.
 const TTL_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
@@ -53,7 +54,7 @@ impl Caller {
             let context = self.authorize_operation(&operation).await?;
             let broken = self.delete_lock(&operation, &key, token).await;
             let reply = if matches!(broken, Ok(BrokenLock::Lock(_))) { Reply::Ok } else { Reply::NotFound };
-            self.or_leader(context.conclude_as(reply, broken)).await
+            self.or_leader(context.conclude_as(reply, broken.map_err(Into::into))).await
         })
     }
 
@@ -79,48 +80,34 @@ impl Caller {
         &mut self,
         operation: &Operation,
         key: &Text,
-        mut token: Option<u64>,
-    ) -> Result<BrokenLock, CallError> {
-        for _ in 0..ADMISSIONS_MAX {
-            let Some((lock, modified)) = self.gateway.find_lock(key.clone()).await? else {
-                return Ok(BrokenLock::NoLock);
+        token: Option<u64>,
+    ) -> Result<BrokenLock, ErrorReply> {
+        let gateway = &self.gateway;
+        // The holder who was there at first is the one who is meant.
+        let meant = OnceLock::new();
+        let draft = |_| async {
+            let Some((lock, modified)) = gateway.find_lock(key.clone()).await? else {
+                return Ok((BrokenLock::NoLock, None));
             };
-            // The holder who was there at first is the one who is meant.
-            if *token.get_or_insert(lock.token) != lock.token {
-                return Ok(BrokenLock::OtherHolder);
+            if *meant.get_or_init(|| token.unwrap_or(lock.token)) != lock.token {
+                return Ok((BrokenLock::OtherHolder, None));
             }
             // Only this holder's key: another one has another revision. A new value of the same holder has
             // one too.
             let delete = Command::DelIf { key: key.clone(), revision: modified };
-            if self.change_as(operation, delete).await? == Reply::Bool(true) {
-                return Ok(BrokenLock::Lock(lock));
-            }
-        }
-        Err(errors::contended().into())
+            Ok((BrokenLock::Lock(lock), Some(Draft::Guarded(Payload::Command(delete)))))
+        };
+        Ok(gateway.write(Authority::Operation(&mut self.client, operation), None, draft).await?.0)
     }
 
-    async fn drop_lease(&mut self, operation: &Operation, lease: u64) -> Result<LeaseView, CallError> {
+    async fn drop_lease(&mut self, operation: &Operation, lease: u64) -> Result<LeaseView, ErrorReply> {
         let view = self.gateway.read_leases(move |gateway, root| gateway.lease_view(root, lease)).await?;
-        match self.change_as(operation, Command::DropLease { lease }).await? {
-            Reply::Count(0) => Err(errors::lease_not_found(lease).into()),
+        let authority = Authority::Operation(&mut self.client, operation);
+        let payload = |_: &_| Ok(Payload::Command(Command::DropLease { lease }));
+        match self.gateway.write_payload(authority, None, payload).await?.reply {
+            Reply::Count(0) => Err(errors::lease_not_found(lease)),
             _ => Ok(view),
         }
-    }
-
-    /// Executes a command for an operation whose permission covers it.
-    async fn change_as(&mut self, operation: &Operation, command: Command) -> Result<Reply, ErrorReply> {
-        let Self { gateway, client, .. } = self;
-        for _ in 0..ADMISSIONS_MAX {
-            // This also updates the identity to the rules that it checks.
-            gateway.check_operation(client, operation)?;
-            let revision = client.identity().map_or(0, Identity::revision);
-            let payload = Payload::Command(command.clone());
-            match gateway.0.node.propose(plain_proposal(client.connection_id(), revision, payload)).await {
-                Err(ProposeError::Stale) => {}
-                answer => return answer.map_err(proposal_error),
-            }
-        }
-        Err(errors::contended())
     }
 }
 
@@ -163,11 +150,17 @@ impl Gateway {
     }
 
     fn check_grant(&self, ttl: Duration, identity: &Identity) -> Result<(), ErrorReply> {
-        let (ttl_min, leases_max) = (self.0.node.lease_ttl_min(), self.limits().leases_per_user_max);
+        let ttl_min = self.0.node.lease_ttl_min();
         if !(ttl_min..=TTL_MAX).contains(&ttl) {
             let (least, most) = (ttl_min.as_secs_f64(), TTL_MAX.as_secs());
             return Err(errors::lease_ttl(format_args!("at least {least} and at most {most} seconds")));
         }
+        self.check_lease_count(identity)
+    }
+
+    /// Refuses a further lease of a user who has as many as a user may.
+    pub(crate) fn check_lease_count(&self, identity: &Identity) -> Result<(), ErrorReply> {
+        let leases_max = self.limits().leases_per_user_max;
         if self.0.reader.leases_of(identity.user()).leases >= leases_max {
             return Err(errors::user_limit(leases_max, "leases", "max-leases-per-user"));
         }

@@ -12,9 +12,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use tracing::Span;
-use vaylix_consensus::{
-    BoxFuture, Committed, Consistency, NODE_ITSELF, Payload, Proposal, ProposeError, ReadError, View,
-};
+use vaylix_consensus::{BoxFuture, Committed, Consistency, Payload, Proposal, ProposeError, ReadError, View};
 use vaylix_engine::dump::Purpose;
 use vaylix_engine::state::budget::KEYS_EXAMINED_MAX;
 use vaylix_engine::state::{ApplyError, Exceeded, ReadBudget, StateView};
@@ -27,10 +25,12 @@ use crate::auth::identity::Identity;
 use crate::backup::verification_reply;
 use crate::errors;
 use crate::gateway::Gateway;
-use crate::limits::{ADMISSIONS_MAX, KEYS_INLINE_MAX};
+use crate::limits::KEYS_INLINE_MAX;
 use crate::request::admission::{AuthorizedCommand, AuthorizedRequest, ExecutionKind, Queued};
 use crate::request::{AuditedResponse, RequestContext};
 use crate::status::counters::Metric;
+use crate::write::effects::Effects;
+use crate::write::{Authority, WriteError};
 
 /// Bytes of a transaction's response besides its results, and of each result besides its content.
 const EXEC_ANSWER_BYTES: usize = 4;
@@ -47,14 +47,13 @@ pub struct Pending {
     /// None once it is answered.
     context: Option<RequestContext>,
     stage: Stage,
-    admissions: usize,
 }
 
 enum Stage {
     /// In the queue or in the log.
     Proposed(vaylix_consensus::Pending),
-    /// Has to be authorized and proposed again.
-    Stale,
+    /// The access rules have changed since it was admitted.
+    Repeated(BoxFuture<'static, Result<Committed, ErrorReply>>),
 }
 
 impl Pending {
@@ -62,7 +61,7 @@ impl Pending {
         AuthorizedRequest { authorized, context }: AuthorizedRequest,
         answer: vaylix_consensus::Pending,
     ) -> Self {
-        Self { authorized, context: Some(context), stage: Stage::Proposed(answer), admissions: 1 }
+        Self { authorized, context: Some(context), stage: Stage::Proposed(answer) }
     }
 }
 
@@ -150,12 +149,12 @@ impl Gateway {
 
     /// Does what [`submit`](Self::submit) does if that takes no waiting; returns the write otherwise.
     pub fn try_submit(&self, admitted: AuthorizedRequest) -> ControlFlow<Pending, AuthorizedRequest> {
-        if admitted.context.lacks_audit_slot() {
+        let AuthorizedCommand { caller, revision, ref command, write, needs, .. } = admitted.authorized;
+        if needs.flag_check || admitted.context.lacks_audit_slot() {
             return ControlFlow::Continue(admitted);
         }
-        let AuthorizedCommand { caller, revision, ref command, write, is_recorded, .. } = admitted.authorized;
         let (node, span) = (&self.0.node, admitted.context.span());
-        let joined = if span.is_disabled() && !is_recorded {
+        let joined = if span.is_disabled() && !needs.author {
             node.try_submit_small(caller, revision, command, write)
         } else {
             None
@@ -169,16 +168,21 @@ impl Gateway {
     /// Puts a write ([`AuthorizedRequest::is_write`]) in the queue, behind those submitted before; the answer comes
     /// from [`Gateway::finish`]. Waits only while the queue of writes or of audit events is full, and not beyond
     /// `deadline`: then nothing was submitted, and the answer is `TRN-016`.
+    ///
+    /// A write that [may not follow others](AuthorizedRequest::may_follow_writes) is executed to its end.
     pub fn submit(
         &self,
         mut admitted: AuthorizedRequest,
         deadline: Option<Instant>,
     ) -> BoxFuture<'_, ControlFlow<AuditedResponse, Pending>> {
         Box::pin(async move {
+            if !admitted.may_follow_writes() {
+                let AuthorizedRequest { authorized, mut context } = admitted;
+                let outcome = Box::pin(self.write_command(authorized, Some(&mut context))).await;
+                return ControlFlow::Break(answer_write(context, outcome));
+            }
             let submit = async {
-                if admitted.context.lacks_audit_slot() {
-                    admitted.context.reserve_required_event().await?;
-                }
+                admitted.context.reserve_audit_slots().await?;
                 Ok(self.0.node.submit(proposal(&admitted.authorized, admitted.context.span())).await)
             };
             let submitted = match deadline {
@@ -212,22 +216,28 @@ impl Gateway {
         loop {
             let answer = match &mut pending.stage {
                 Stage::Proposed(answer) => answer.await,
-                Stage::Stale => {
-                    self.reauthorize(&mut pending.authorized)?;
-                    let span = pending.context.as_ref().map_or_else(Span::none, RequestContext::span);
-                    // Rare, so boxed: it does not make every waiting future larger.
-                    let answer = Box::pin(self.0.node.submit(proposal(&pending.authorized, span))).await;
-                    pending.stage = Stage::Proposed(answer);
-                    pending.admissions += 1;
-                    continue;
-                }
+                Stage::Repeated(answer) => return answer.await,
             };
-            if matches!(answer, Err(ProposeError::Stale)) && pending.admissions < ADMISSIONS_MAX {
-                pending.stage = Stage::Stale;
-            } else {
-                return answer.map_err(|error| write_error(error, std::slice::from_ref(&pending.authorized)));
+            if !matches!(answer, Err(ProposeError::Stale)) {
+                let commands = std::slice::from_ref(&pending.authorized);
+                return answer.map_err(|error| write_error(WriteError::Failed(error), commands));
             }
+            let gateway = self.clone();
+            let authorized = pending.authorized.clone();
+            pending.stage =
+                Stage::Repeated(Box::pin(async move { gateway.write_command(authorized, None).await }));
         }
+    }
+
+    async fn write_command(
+        &self,
+        mut authorized: AuthorizedCommand,
+        request: Option<&mut RequestContext>,
+    ) -> Result<Committed, ErrorReply> {
+        let payload = payload(&authorized);
+        let written =
+            self.write_payload(Authority::Command(&mut authorized), request, |_| Ok(payload.clone())).await;
+        written.map_err(|error| write_error(error, std::slice::from_ref(&authorized)))
     }
 
     /// Executes an authorized command and waits for its answer.
@@ -262,13 +272,8 @@ impl Gateway {
     ) -> BoxFuture<'_, AuditedResponse> {
         Box::pin(async move {
             context.set_audit_details(queue.iter().find_map(|queued| AuditDetails::of(&queued.0.command)));
-            context.name_changes(queue.iter().map(|queued| &queued.0.command));
-            if context.lacks_audit_slot()
-                && let Err(refusal) = context.reserve_required_event().await
-            {
-                return context.refuse(refusal);
-            }
-            let outcome = self.execute_transaction(context.span(), queue, write, answer_bytes_max).await;
+            let queue = queue.into_iter().map(|Queued(authorized)| authorized).collect();
+            let outcome = self.execute_transaction(&mut context, queue, write, answer_bytes_max).await;
             if outcome.is_ok() {
                 self.0.recorder.counters.increment(Metric::TransactionsCommitted);
             }
@@ -278,41 +283,27 @@ impl Gateway {
 
     async fn execute_transaction(
         &self,
-        span: Span,
-        queue: Vec<Queued>,
+        context: &mut RequestContext,
+        mut queue: Vec<AuthorizedCommand>,
         write: Option<WriteId>,
         answer_bytes_max: usize,
     ) -> Result<Committed, ErrorReply> {
-        let mut queue: Vec<AuthorizedCommand> =
-            queue.into_iter().map(|Queued(authorized)| authorized).collect();
-        let caller = queue.first().map_or(NODE_ITSELF, |authorized| authorized.caller);
-        let is_read_only = queue.iter().all(|authorized| authorized.kind == ExecutionKind::Read);
-        for _ in 0..ADMISSIONS_MAX {
-            let revision = self.policy()?.revision();
+        if queue.iter().all(|authorized| authorized.kind == ExecutionKind::Read) {
             for (authorized, position) in queue.iter_mut().zip(1..) {
-                self.reauthorize(authorized)
-                    .and_then(|()| self.check_memory(&authorized.command))
-                    .map_err(|refusal| errors::in_transaction(position, refusal))?;
+                self.reauthorize(authorized).map_err(|refusal| errors::in_transaction(position, refusal))?;
             }
-            if queue.iter().any(|authorized| authorized.revision != revision) {
-                continue;
-            }
-            if is_read_only {
-                let revision = self.revision();
-                let reply = self.read_snapshot(queue, answer_bytes_max).await?;
-                return Ok(Committed::new(reply, revision));
-            }
-            let commands = queue.iter().map(|authorized| authorized.command.clone()).collect();
-            let payload = Payload::Transaction { commands, answer_bytes_max };
-            let author = queue.iter().find_map(AuthorizedCommand::author);
-            let proposal =
-                Proposal { span: span.clone(), caller, access_revision: revision, payload, write, author };
-            match self.0.node.submit(proposal).await.await {
-                Err(ProposeError::Stale) => {}
-                answer => return answer.map_err(|error| write_error(error, &queue)),
-            }
+            let revision = self.revision();
+            return Ok(Committed::new(self.read_snapshot(queue, answer_bytes_max).await?, revision));
         }
-        Err(errors::contended())
+        let commands = queue.iter().map(|authorized| authorized.command.clone()).collect();
+        let payload = Payload::Transaction { commands, answer_bytes_max };
+        // The event of a refusal names the keys too.
+        if let Some(op) = payload.op() {
+            context.name_changes(&Effects::of(&op));
+        }
+        let authority = Authority::Transaction(&mut queue, write);
+        let written = self.write_payload(authority, Some(context), |_| Ok(payload.clone())).await;
+        written.map_err(|error| write_error(error, &queue))
     }
 
     async fn read(&self, mut authorized: AuthorizedCommand) -> Result<Reply, ErrorReply> {
@@ -408,11 +399,7 @@ impl Gateway {
             Command::RenewLease { lease } => self.renew_lease(*lease, &identity).await,
             Command::ShowLeases => self.show_leases(authorized.answer_bytes_max).await,
             Command::ShowLocks => self.show_locks(authorized.answer_bytes_max).await,
-            Command::RegisterWriter { writer } => {
-                let payload = Payload::RegisterWriter { writer: *writer, owner: identity.user().to_string() };
-                let proposal = Proposal { payload, ..proposal(&authorized, Span::none()) };
-                self.0.node.propose(proposal).await.map_err(proposal_error)
-            }
+            Command::RegisterWriter { .. } => Ok(self.write_command(authorized, None).await?.reply),
             Command::ShowUsers => self.show_users(),
             Command::ShowRoles => self.show_roles(),
             Command::ShowGrants => self.show_own_grants(&identity),
@@ -552,30 +539,25 @@ fn only_readable(mut page: ScanPage, identity: &Identity) -> ScanPage {
     page
 }
 
+/// The first attempt of a write in a pipeline.
 fn proposal(authorized: &AuthorizedCommand, span: Span) -> Proposal {
-    let AuthorizedCommand { caller, revision, .. } = *authorized;
-    Proposal {
-        span,
-        caller,
-        access_revision: revision,
-        payload: match authorized.command.clone() {
-            command @ Command::Txn { .. } => {
-                Payload::Txn { command, answer_bytes_max: authorized.answer_bytes_max }
-            }
-            Command::GrantLease { ttl_ms } => {
-                let owner = authorized.identity.as_ref().map(|identity| identity.user().to_string());
-                Payload::GrantLease { ttl_ms, owner: owner.unwrap_or_default() }
-            }
-            command => Payload::Command(command),
-        },
-        write: authorized.write,
-        author: authorized.author(),
-    }
+    let AuthorizedCommand { caller, revision, write, .. } = *authorized;
+    let payload = payload(authorized);
+    Proposal { span, caller, access_revision: revision, payload, write, author: authorized.author() }
 }
 
-/// A proposal that is neither traced nor numbered by its client, and has no author.
-pub(crate) fn plain_proposal(caller: u64, access_revision: u64, payload: Payload) -> Proposal {
-    Proposal { span: Span::none(), caller, access_revision, payload, write: None, author: None }
+/// What a write proposes.
+pub(crate) fn payload(authorized: &AuthorizedCommand) -> Payload {
+    let owner =
+        || authorized.identity.as_ref().map(|identity| identity.user().to_string()).unwrap_or_default();
+    match authorized.command.clone() {
+        command @ Command::Txn { .. } => {
+            Payload::Txn { command, answer_bytes_max: authorized.answer_bytes_max }
+        }
+        Command::GrantLease { ttl_ms } => Payload::GrantLease { ttl_ms, owner: owner() },
+        Command::RegisterWriter { writer } => Payload::RegisterWriter { writer, owner: owner() },
+        command => Payload::Command(command),
+    }
 }
 
 fn answer_write(context: RequestContext, outcome: Result<Committed, ErrorReply>) -> AuditedResponse {
@@ -588,8 +570,8 @@ fn pong(message: Option<&Text>) -> Reply {
 }
 
 /// The error of a write. It shows the value of a counter only to a user who may read that.
-fn write_error(error: ProposeError, commands: &[AuthorizedCommand]) -> ErrorReply {
-    let ProposeError::Failed(failure) = error else { return proposal_error(error) };
+fn write_error(error: WriteError, commands: &[AuthorizedCommand]) -> ErrorReply {
+    let WriteError::Failed(ProposeError::Failed(failure)) = error else { return error.into() };
     let may_read = |AuthorizedCommand { command, identity, .. }: &AuthorizedCommand| {
         let Some(rights) = identity.as_ref().map(Identity::rights) else { return false };
         // The kept answer of a repeated write can be that of any command.

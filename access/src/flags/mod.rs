@@ -1,6 +1,6 @@
 //! Feature flags: the keys of a managed prefix that is a flag set.
 //!
-//! - [`validation`] has the leader refuse a write that would store an invalid flag.
+//! - [`validation`] has the leader refuse a write that would store an invalid flag, or take one away.
 //! - [`sets`] keeps each set compiled, and follows the state.
 //! - [`stream`] gives one client each version of a set.
 //!
@@ -32,7 +32,7 @@ use crate::status::counters::Metric;
 use crate::status::entries::comma_list;
 
 /// The name of a flag set, and its prefix.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SetName {
     /// By this name clients select it.
     pub name: String,

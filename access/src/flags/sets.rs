@@ -80,6 +80,8 @@ pub(crate) struct FlagSets {
 pub(super) struct Slot {
     /// Locked while the set is compared or compiled.
     known: tokio::sync::Mutex<Option<Known>>,
+    /// Held by a write from its check to its commit.
+    pub(super) write_lock: Arc<tokio::sync::Mutex<()>>,
     /// The latest snapshot, so that thousands of streams need not take the lock in turn; none after an error. It
     /// also wakes them when they have to check whether they may go on.
     pub(super) news: watch::Sender<Option<Arc<Snapshot>>>,

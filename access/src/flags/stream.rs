@@ -46,7 +46,7 @@ impl FlagStream {
     pub fn next_version(&mut self) -> BoxFuture<'_, Result<Arc<Snapshot>, ErrorReply>> {
         Box::pin(async move {
             loop {
-                self.news.changed().await.map_err(|_| super::invalid("the flag set has ended"))?;
+                self.news.changed().await.map_err(|_| errors::invalid("the flag set has ended"))?;
                 let gateway = &self.caller.gateway;
                 if gateway.0.flags.outages.load(Ordering::Acquire) != self.outages {
                     return Err(errors::leaderless());

@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use vaylix_consensus::throttle;
 use vaylix_engine::state::{Entry, StateView};
-use vaylix_proto::{Command, ErrorReply};
+use vaylix_proto::ErrorReply;
 
 use crate::errors;
 use crate::gateway::{Gateway, Inner};
@@ -235,6 +235,11 @@ impl Memory {
         self.is_full.load(Ordering::Relaxed)
     }
 
+    #[cfg(test)]
+    pub(crate) fn set_full(&self, is_full: bool) {
+        self.is_full.store(is_full, Ordering::Relaxed);
+    }
+
     pub(crate) fn level(&self) -> MemoryLevel {
         if self.is_full() {
             MemoryLevel::Full
@@ -284,14 +289,6 @@ impl Gateway {
             memory.apply(&judge, resident);
             tokio::spawn(watch(Arc::downgrade(&self.0), judge));
         }
-    }
-
-    /// Refuses a command that adds data while the process is above its memory limit.
-    ///
-    /// # Errors
-    /// `SRV-101`.
-    pub(crate) fn check_memory(&self, command: &Command) -> Result<(), ErrorReply> {
-        if self.0.memory.is_full() && command.rules().adds_data { Err(errors::memory_full()) } else { Ok(()) }
     }
 
     /// Checks that a backup can be restored: its keys have to fit beside the present ones, which stay until all of them
@@ -401,7 +398,7 @@ mod tests {
     use vaylix_engine::sequence::Sequence;
     use vaylix_engine::state::State;
     use vaylix_proto::text::{Line, parse_line};
-    use vaylix_proto::{Code, Reply};
+    use vaylix_proto::{Code, Command, Reply};
 
     use crate::request::ClientContext;
     use crate::request::admission::{Admission, SessionState, Transaction};
@@ -564,7 +561,7 @@ mod tests {
     async fn open(dir: &std::path::Path) -> (Node, Gateway, ClientContext) {
         let node = Node::start(Config::new(dir)).await.unwrap();
         let gateway = Gateway::open(node.clone(), settings(&node, dir)).await.unwrap();
-        let client = gateway.new_client(1, "127.0.0.1:1".parse().unwrap());
+        let client = gateway.new_client(crate::request::tests::connection(1));
         (node, gateway, client)
     }
 

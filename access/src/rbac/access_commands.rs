@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use arc_swap::Guard;
-use vaylix_consensus::ProposeError;
+use vaylix_consensus::{Payload, ProposeError};
 use vaylix_engine::FeatureLevel;
 use vaylix_proto::{Command, ErrorReply, Reply, api_token};
 
@@ -12,23 +12,26 @@ use crate::auth::secret::Secret;
 use crate::errors;
 use crate::execute::proposal_error;
 use crate::gateway::Gateway;
-use crate::limits::ADMISSIONS_MAX;
 use crate::rbac::change::{self, Edit};
 use crate::rbac::policy::Policy;
 use crate::rbac::record::{self, MAINTENANCE_KEY, Maintenance, USER_PREFIX};
 use crate::request::admission::AuthorizedCommand;
+use crate::write::{Attempt, Authority, Draft};
 
 impl Gateway {
     /// Executes a change of users, roles or grants.
     ///
     /// # Errors
     /// The reason why the change is invalid, or why it did not become durable.
-    pub(crate) async fn change(&self, authorized: AuthorizedCommand) -> Result<Reply, ErrorReply> {
+    pub(crate) async fn change(&self, mut authorized: AuthorizedCommand) -> Result<Reply, ErrorReply> {
         self.policy_with_users()?;
         let password_hash = self.new_password_hash(&authorized).await?;
-        self.edit_rules(authorized, |policy, AuthorizedCommand { command, identity, .. }| {
-            let identity = identity.as_ref().ok_or_else(errors::login_required)?;
-            change::plan(command, &password_hash, policy, identity.rights())
+        let command = authorized.command.clone();
+        self.edit_rules(Authority::Command(&mut authorized), |attempt| {
+            Ok((
+                Reply::Ok,
+                change::plan(&command, &password_hash, &attempt.policy, attempt.identity()?.rights())?,
+            ))
         })
         .await
     }
@@ -37,62 +40,57 @@ impl Gateway {
     /// after it. Does nothing if the mode is already set.
     pub(crate) async fn set_maintenance(
         &self,
-        authorized: AuthorizedCommand,
+        mut authorized: AuthorizedCommand,
         enabled: bool,
     ) -> Result<Reply, ErrorReply> {
-        self.edit_rules(authorized, |policy, _| {
-            if policy.in_maintenance() == enabled {
-                return Ok(Vec::new());
+        self.edit_rules(Authority::Command(&mut authorized), |attempt| {
+            if attempt.policy.in_maintenance() == enabled {
+                return Ok((Reply::Ok, Vec::new()));
             }
             let record = record::encode(&Maintenance { enabled })?;
-            Ok(vec![Edit { key: MAINTENANCE_KEY.to_owned(), record: Some(record) }])
+            Ok((Reply::Ok, vec![Edit { key: MAINTENANCE_KEY.to_owned(), record: Some(record) }]))
         })
         .await
     }
 
     /// Changes the access rules by the edits that `plan` makes from them. They are in force on all connections of this
     /// node when this returns.
-    async fn edit_rules(
+    pub(crate) async fn edit_rules<T>(
         &self,
-        mut authorized: AuthorizedCommand,
-        plan: impl Fn(&Policy, &AuthorizedCommand) -> Result<Vec<Edit>, ErrorReply>,
-    ) -> Result<Reply, ErrorReply> {
+        authority: Authority<'_>,
+        plan: impl Fn(&Attempt) -> Result<(T, Vec<Edit>), ErrorReply>,
+    ) -> Result<T, ErrorReply> {
         let _lock = self.0.rules.change_lock.lock().await;
-        for _ in 0..ADMISSIONS_MAX {
-            self.reauthorize(&mut authorized)?;
-            let policy = Guard::into_inner(self.policy()?);
-            if policy.revision() == authorized.revision
-                && self.commit_edits(&policy, plan(&policy, &authorized)?).await?
-            {
-                return Ok(Reply::Ok);
+        let draft = |attempt: Attempt| {
+            let planned = plan(&attempt);
+            async move {
+                let (result, edits) = planned?;
+                let drops_user =
+                    edits.iter().any(|edit| edit.key.starts_with(USER_PREFIX) && edit.record.is_none());
+                Ok(((result, drops_user), self.draft_edits(&attempt.policy, edits).await?))
             }
+        };
+        let ((result, drops_user), _) = self.write(authority, None, draft).await?;
+        if drops_user && let Err(error) = self.end_orphans().await {
+            tracing::warn!(%error, "the user is dropped; the leader will end its remaining leases");
         }
-        Err(errors::contended())
+        Ok(result)
     }
 
-    /// Commits edits that were made from `policy`; false if the rules have changed since. The caller holds
-    /// the lock for changes.
-    pub(super) async fn commit_edits(&self, policy: &Policy, edits: Vec<Edit>) -> Result<bool, ErrorReply> {
-        if edits.is_empty() {
-            return Ok(true);
-        }
+    async fn draft_edits(
+        &self,
+        policy: &Policy,
+        edits: Vec<Edit>,
+    ) -> Result<Option<Draft<'static>>, ErrorReply> {
         self.check_feature_level(&edits)?;
         let creates_user = edits.iter().any(|edit| {
             edit.key.strip_prefix(USER_PREFIX).is_some_and(|name| !policy.users.contains_key(name))
         });
-        let drops_user = edits.iter().any(|edit| edit.key.starts_with(USER_PREFIX) && edit.record.is_none());
         // A new user must not get the leases of an earlier one of that name.
         if creates_user {
             self.end_orphans().await.map_err(proposal_error)?;
         }
-        match self.propose_edits(policy.revision(), edits).await {
-            Err(ProposeError::Stale) => return Ok(false),
-            answer => answer.map_err(proposal_error)?,
-        }
-        if drops_user && let Err(error) = self.end_orphans().await {
-            tracing::warn!(%error, "the user is dropped; the leader will end its remaining leases");
-        }
-        Ok(true)
+        Ok((!edits.is_empty()).then(|| Draft::Propose(edit_payload(policy, edits))))
     }
 
     /// Refuses records that not all nodes of the cluster may understand.
@@ -145,4 +143,10 @@ impl Gateway {
     pub(crate) fn policy_with_users(&self) -> Result<Guard<Arc<Policy>>, ErrorReply> {
         if self.0.auth.requires_login { self.policy() } else { Err(errors::without_users()) }
     }
+}
+
+/// The payload of edits that were made from `policy`.
+pub(crate) fn edit_payload(policy: &Policy, edits: Vec<Edit>) -> Payload {
+    let changes = edits.into_iter().map(Edit::into_change).collect();
+    Payload::System { expect_revision: policy.revision(), changes }
 }

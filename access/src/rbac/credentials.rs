@@ -1,6 +1,5 @@
 //! Credentials for applications: creates, lists and revokes API tokens, and makes users without a password.
 
-use arc_swap::Guard;
 use vaylix_proto::{Command, ErrorReply, OperationKind, Permission, Reply, Text};
 
 use crate::auth::api_token;
@@ -8,12 +7,13 @@ use crate::auth::identity::Identity;
 use crate::auth::secret::Secret;
 use crate::errors;
 use crate::gateway::Gateway;
-use crate::limits::{ADMISSIONS_MAX, size_limits};
+use crate::limits::size_limits;
 use crate::rbac::change::PolicyUpdate;
 use crate::rbac::record::Token;
 use crate::request::admin_operation::Operation;
 use crate::request::caller::{Call, Caller};
 use crate::status::entries::comma_list;
+use crate::write::{Attempt, Authority};
 
 /// An API token, without its secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -191,7 +191,7 @@ impl Caller {
     fn operate_on_rules<'a>(
         &'a mut self,
         operation: Operation,
-        change: impl Fn(&mut PolicyUpdate<'_>, &Identity) -> Result<(), ErrorReply> + Send + 'a,
+        change: impl Fn(&mut PolicyUpdate<'_>, &Identity) -> Result<(), ErrorReply> + Send + Sync + 'a,
     ) -> Call<'a, ()> {
         Box::pin(async move {
             let context = self.authorize_operation(&operation).await?;
@@ -206,22 +206,14 @@ impl Caller {
         operation: &Operation,
         change: impl Fn(&mut PolicyUpdate<'_>, &Identity) -> Result<T, ErrorReply>,
     ) -> Result<T, ErrorReply> {
-        let Self { gateway, client, .. } = self;
-        let _lock = gateway.0.rules.change_lock.lock().await;
-        for _ in 0..ADMISSIONS_MAX {
-            // This also updates the identity to the rules that it checks.
-            gateway.check_operation(client, operation)?;
-            let policy = Guard::into_inner(gateway.policy_with_users()?);
-            let Some(actor) = client.identity().filter(|actor| actor.revision() == policy.revision()) else {
-                continue;
-            };
-            let mut update = PolicyUpdate::new(&policy);
-            let result = change(&mut update, actor)?;
-            if gateway.commit_edits(&policy, update.edits()?).await? {
-                return Ok(result);
-            }
-        }
-        Err(errors::contended())
+        let gateway = &self.gateway;
+        let plan = |attempt: &Attempt| {
+            drop(gateway.policy_with_users()?);
+            let mut update = PolicyUpdate::new(&attempt.policy);
+            let result = change(&mut update, attempt.identity()?)?;
+            Ok((result, update.edits()?))
+        };
+        gateway.edit_rules(Authority::Operation(&mut self.client, operation), plan).await
     }
 
     /// Each change of the rules has all writes in flight authorized again. So users who need no permission

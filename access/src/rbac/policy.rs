@@ -2,11 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vaylix_engine::op::Op;
 use vaylix_engine::prefixes::ManagedPrefixes;
 use vaylix_engine::state::SystemRecords;
 use vaylix_proto::permission::Permission;
-use vaylix_proto::{Command, ErrorReply, Text};
+use vaylix_proto::{ErrorReply, Text};
 
 use crate::auth::identity::{Identity, Proof};
 use crate::errors;
@@ -77,15 +76,6 @@ impl Policy {
     /// Whether maintenance mode is on.
     pub(crate) fn in_maintenance(&self) -> bool {
         self.in_maintenance
-    }
-
-    /// Whether a command can change a key with history, so that it needs its author.
-    pub(crate) fn may_record(&self, command: &Command) -> bool {
-        match command {
-            _ if self.prefixes.is_empty() || !command.rules().leader_only => false,
-            Command::Restore(_) => self.prefixes.records_under(""),
-            _ => Op::from_command(command).is_some_and(|op| self.prefixes.may_record(&op)),
-        }
     }
 
     /// The hash to compare a password with, if this user has one and may log in at all.

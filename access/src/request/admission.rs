@@ -9,8 +9,9 @@ use vaylix_proto::reply::QUEUED;
 use vaylix_proto::{Command, ErrorReply, Reply, Text, WriteId};
 
 use crate::auth::identity::Identity;
-use crate::configuration;
+use crate::request::listener::Listener;
 use crate::request::{AuditedResponse, RequestContext};
+use crate::write::{self, rules};
 
 /// A command that passed the size, login, role and permission checks, with the context of its request. Only
 /// [`Gateway::admit`](crate::Gateway::admit) creates one, and only the gateway executes it.
@@ -25,6 +26,7 @@ pub(crate) struct AuthorizedCommand {
     pub(crate) command: Command,
     /// The connection that sent the command.
     pub(crate) caller: u64,
+    pub(crate) listener: Listener,
     /// The authenticated user; none only for commands that need no login.
     pub(crate) identity: Option<Identity>,
     /// The access revision that the authorization is based on.
@@ -36,8 +38,8 @@ pub(crate) struct AuthorizedCommand {
     pub(crate) write: Option<WriteId>,
     /// Bytes that the answer to a transaction may take as the payload of a response.
     pub(crate) answer_bytes_max: usize,
-    /// Whether it can change a key with history, under the rules of `revision`.
-    pub(crate) is_recorded: bool,
+    /// What it needed when it was admitted.
+    pub(crate) needs: rules::Needs,
     /// Why the client makes the change.
     pub(crate) message: Option<Arc<str>>,
 }
@@ -45,8 +47,8 @@ pub(crate) struct AuthorizedCommand {
 impl AuthorizedCommand {
     /// Its author, if a history may need one.
     pub(crate) fn author(&self) -> Option<Arc<Author>> {
-        let identity = self.identity.as_ref().filter(|_| self.is_recorded)?;
-        Some(configuration::author(identity, self.message.as_ref()))
+        let identity = self.identity.as_ref()?;
+        self.needs.author.then(|| write::author(identity, self.message.as_ref()))
     }
 }
 
@@ -73,6 +75,13 @@ impl AuthorizedRequest {
     #[must_use]
     pub fn is_write(&self) -> bool {
         self.authorized.kind == ExecutionKind::Write
+    }
+
+    /// Whether it is a write that may be submitted while earlier ones of its session are in flight. A write of
+    /// a flag may not: its check has to see them.
+    #[must_use]
+    pub fn may_follow_writes(&self) -> bool {
+        self.is_write() && !self.authorized.needs.flag_check
     }
 
     /// Makes this the write with that id, so that the client can repeat it, and limits its answer if it is a transaction.

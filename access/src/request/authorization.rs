@@ -12,7 +12,6 @@ use crate::audit::audit_details::AuditDetails;
 use crate::auth::identity::Identity;
 use crate::auth::session::SessionChoice;
 use crate::errors;
-use crate::flags::validation;
 use crate::gateway::Gateway;
 use crate::limits::size_limits;
 use crate::rbac::credentials::check_not_by_token;
@@ -26,6 +25,8 @@ use crate::request::admission::{
 };
 use crate::request::{ClientContext, RequestContext};
 use crate::status::counters::Metric;
+use crate::write::effects::Effects;
+use crate::write::rules::op_of;
 
 /// The access rules that this node has applied.
 #[derive(Default)]
@@ -75,16 +76,19 @@ impl Gateway {
             }
             client.renew(&policy);
         }
-        let (in_maintenance, is_recorded) = (policy.in_maintenance(), policy.may_record(&command));
         let identity = client.identity();
         let rules = command.rules();
         if identity.is_none() && rules.needs != Needs::Nothing {
             self.0.recorder.counters.increment(Metric::LoginsFailed);
             return refuse(context, errors::login_required());
         }
-        context.name_changes([&command]);
+        if context.names_changes()
+            && let Some(op) = op_of(&command)
+        {
+            context.name_changes(&Effects::of(&op));
+        }
         let queued = check!(self.check_transaction_time(session.transaction));
-        if in_maintenance && !rules.in_maintenance {
+        if policy.in_maintenance() && !rules.in_maintenance {
             return refuse(context, errors::in_maintenance());
         }
         // DISCARD of an open transaction writes nothing: it needs no leader.
@@ -122,24 +126,23 @@ impl Gateway {
         if let Some(identity) = identity {
             check!(self.check_lease(&mut command, identity));
         }
-        check!(self.check_memory(&command));
-        check!(validation::check_command(&policy.prefixes, &command));
+        let needs = check!(self.check_command(&command, client.listener(), &policy.prefixes));
         let kind = match rules.in_transaction {
             InTransaction::Queued if rules.leader_only => ExecutionKind::Write,
             InTransaction::Refused if rules.class == Class::Write => ExecutionKind::Write,
             InTransaction::Queued => ExecutionKind::Read,
             InTransaction::Immediate | InTransaction::Refused => ExecutionKind::Other,
         };
-        let (caller, linearizable) = (client.connection_id(), client.has_linearizable_reads());
         let authorized = AuthorizedCommand {
             command,
-            caller,
+            caller: client.connection_id(),
+            listener: client.listener(),
             identity: identity.cloned(),
             revision,
             kind,
-            linearizable,
+            linearizable: client.has_linearizable_reads(),
             write: None,
-            is_recorded,
+            needs,
             message: client.message.clone(),
             answer_bytes_max: self.0.server_info.frame_len_max,
         };
@@ -162,7 +165,7 @@ impl Gateway {
     ///
     /// # Errors
     /// `SRV-007` when the user or its API token is gone, `SRV-033` when maintenance mode has been turned on,
-    /// `SRV-017` when the permission is gone, `SRV-110` when it would now store an invalid flag.
+    /// `SRV-017` when the permission is gone.
     pub(crate) fn reauthorize(&self, authorized: &mut AuthorizedCommand) -> Result<(), ErrorReply> {
         if authorized.identity.as_ref().is_some_and(|identity| self.has_expired(identity)) {
             return Err(errors::login_required());
@@ -179,8 +182,6 @@ impl Gateway {
             return Err(errors::in_maintenance());
         }
         check_permission(rules.needs, authorized.identity.as_ref(), &authorized.command)?;
-        validation::check_command(&policy.prefixes, &authorized.command)?;
-        authorized.is_recorded = policy.may_record(&authorized.command);
         authorized.revision = policy.revision();
         Ok(())
     }

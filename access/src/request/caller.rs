@@ -13,13 +13,13 @@ use vaylix_proto::{Code, Command, ErrorReply, OperationKind, Reply};
 
 use crate::auth::identity::Identity;
 use crate::errors;
+use crate::execute::payload;
+use crate::forwarding::commands::{Execution, Executor, Forwarded};
 use crate::gateway::Gateway;
 use crate::request::admin_operation::Operation;
 use crate::request::admission::{Admission, AuthorizedRequest, SessionState};
-use crate::request::forwarded_command::{Execution, Executor, Forwarded};
-use crate::request::{
-    AuditOperation, AuditedResponse, CONTROL_PLANE_CONNECTION_ID_MIN, ClientContext, RequestContext,
-};
+use crate::request::listener::Listener;
+use crate::request::{AuditOperation, AuditedResponse, ClientContext, RequestContext};
 use crate::watch::Watches;
 
 /// The result of a method of [`Caller`].
@@ -65,8 +65,6 @@ pub struct Caller {
     pub(crate) gateway: Gateway,
     pub(crate) client: ClientContext,
     pub(crate) request_id: RequestId,
-    /// Whether `SRV-037` comes with the address of the leader's control plane, which costs a query.
-    pub(crate) names_control_plane: bool,
     pub(crate) span: Span,
     login_check: LoginCheck,
     /// How long the leader may take for a command; `None` if this node executes the commands.
@@ -83,7 +81,6 @@ impl Caller {
             gateway,
             client,
             request_id,
-            names_control_plane: true,
             span: Span::none(),
             login_check: Box::new(|_| Ok(())),
             leader_time_max: None,
@@ -183,7 +180,7 @@ impl Caller {
             let commands = [Forwarded { id: self.request_id, command, execution }];
             if let Some(time_max) = self.leader_time_max
                 && let Some(mut answer) =
-                    self.gateway.forward_commands(&mut self.client, &commands, true, time_max).await
+                    self.gateway.forward_commands(&mut self.client, &commands, time_max).await
                 && let Some(result) = answer.results.pop()
             {
                 self.executor = answer.executor;
@@ -195,28 +192,29 @@ impl Caller {
         })
     }
 
-    pub(super) async fn authorize_for(
+    pub(crate) async fn authorize_for(
         &mut self,
         command: Command,
         execution: Execution,
     ) -> Result<AuthorizedRequest, CallError> {
         let bytes_max = execution.answer_bytes_max.unwrap_or(self.gateway.0.server_info.frame_len_max);
-        let admitted = self.authorize(command).await?.for_client(execution.write, bytes_max);
-        if self.client.connection_id() >= CONTROL_PLANE_CONNECTION_ID_MIN
-            && let Err(refusal) = Box::pin(self.gateway.check_flag_sets(admitted.command())).await
-        {
-            return admitted.context.conclude(Err(refusal));
-        }
-        Ok(admitted)
+        Ok(self.authorize(command).await?.for_client(execution.write, bytes_max))
     }
 
-    pub(super) async fn execute_authorized(
+    pub(crate) async fn execute_authorized(
         &self,
         admitted: AuthorizedRequest,
         execution: Execution,
     ) -> Result<(Reply, Option<u64>), CallError> {
         if execution.is_dry_run {
-            admitted.context.finish_dry_run();
+            let AuthorizedRequest { authorized, context } = admitted;
+            if authorized.needs.flag_check
+                && let Err(refusal) =
+                    self.gateway.check_flag_sets(&payload(&authorized), authorized.listener).await
+            {
+                return context.conclude(Err(refusal));
+            }
+            context.finish_dry_run();
             return Ok((Reply::Ok, None));
         }
         let answer = match execution.if_version {
@@ -227,7 +225,7 @@ impl Caller {
     }
 
     /// Completes an answer. After a write, also returns the revision.
-    pub(super) async fn outcome(&self, answer: AuditedResponse) -> Result<(Reply, Option<u64>), CallError> {
+    pub(crate) async fn outcome(&self, answer: AuditedResponse) -> Result<(Reply, Option<u64>), CallError> {
         let revision = answer.revision();
         Ok((self.or_leader(answer.complete()).await?, revision))
     }
@@ -303,7 +301,7 @@ impl Caller {
         Ok(self.gateway.admit(&mut self.client, SessionState::default(), command, context))
     }
 
-    /// The result, whose error names the control plane of the leader if only the leader can do this.
+    /// The result. If only the leader can do this, a client of the control plane gets the leader's address.
     pub(crate) async fn or_leader<T, E: Into<CallError>>(
         &self,
         result: Result<T, E>,
@@ -311,7 +309,7 @@ impl Caller {
         let mut result = result.map_err(E::into);
         if let Err(CallError { reply, detail }) = &mut result
             && reply.known_code() == Some(Code::FollowerWriteRejected)
-            && self.names_control_plane
+            && self.client.listener() == Listener::ControlPlane
         {
             let address = self.gateway.query_leader().await.and_then(|report| report.admin_address);
             *detail = address.map(ErrorDetail::Leader);

@@ -10,9 +10,7 @@ pub(crate) mod admission;
 pub(crate) mod authorization;
 pub(crate) mod caller;
 mod denial;
-pub(crate) mod forwarded_command;
-mod forwarded_requests;
-pub(crate) mod forwarding;
+pub(crate) mod listener;
 pub(crate) mod recorder;
 
 use std::fmt;
@@ -26,12 +24,11 @@ use vaylix_consensus::BoxFuture;
 
 use parking_lot::Mutex;
 use tracing::Span;
-use vaylix_engine::etcd::Change;
 use vaylix_proto::error::WireError;
 use vaylix_proto::opcode::Opcode;
 use vaylix_proto::request::RequestId;
 use vaylix_proto::table::Class;
-use vaylix_proto::{Code, Command, ErrorReply, OperationKind, Reply, Text};
+use vaylix_proto::{Code, ErrorReply, OperationKind, Reply, Text};
 
 use crate::audit::audit_details::AuditDetails;
 use crate::audit::changed_keys::ChangedKeys;
@@ -43,15 +40,11 @@ use crate::errors;
 use crate::limits::{AUDIT_KEY_EVENTS_MAX, AUDIT_WAIT_MAX};
 use crate::rbac::policy::Policy;
 use crate::request::caller::CallError;
+use crate::request::listener::{Connection, Listener};
 use crate::request::recorder::Recorder;
 use crate::status::counters::Metric;
 use crate::status::latency::RequestClass;
-
-pub use forwarded_requests::ForwardedRequests;
-
-/// The connection ids of the control plane begin here, on every node. Their changes of keys are always
-/// audited.
-pub const CONTROL_PLANE_CONNECTION_ID_MIN: u64 = 1 << 48;
+use crate::write::effects::Effects;
 
 /// A client: where it connects from, and its current identity.
 #[derive(Debug)]
@@ -59,9 +52,9 @@ pub struct ClientContext {
     info: Arc<ClientInfo>,
     identity: Option<Identity>,
     /// Whether its reads must be linearizable, on a follower too.
-    linearizable_reads: bool,
+    pub(crate) linearizable_reads: bool,
     /// Whether `SRV-017` tells it which permission is missing.
-    explained_denials: bool,
+    pub(crate) explained_denials: bool,
     /// Why it changes keys, for their history.
     pub(crate) message: Option<Arc<str>>,
 }
@@ -69,8 +62,7 @@ pub struct ClientContext {
 /// The connection of a client.
 pub(crate) struct ClientInfo {
     recorder: Arc<Recorder>,
-    connection_id: u64,
-    peer: SocketAddr,
+    connection: Connection,
     /// The current user and the id of its API token, for events of requests that are answered later.
     login: Mutex<(Option<Text>, Option<Text>)>,
     since_ms: u64,
@@ -87,10 +79,10 @@ impl ClientInfo {
     pub(crate) fn view(&self) -> SessionView {
         let (user, token) = self.login.lock().clone();
         SessionView {
-            id: self.connection_id.to_string(),
+            id: self.connection.id.to_string(),
             user: user.map(Into::into),
             token: token.map(Into::into),
-            peer: self.peer,
+            peer: self.connection.peer,
             since_ms: self.since_ms,
             ends_at_ms: None,
             watches: self.watches.load(Ordering::Relaxed),
@@ -121,8 +113,8 @@ impl ClientInfo {
         }
         let (user, token) = self.login.lock().clone();
         let header = EventHeader {
-            connection_id: self.connection_id,
-            peer: Some(self.peer),
+            connection_id: self.connection.id,
+            peer: Some(self.connection.peer),
             username: user.as_deref(),
             token: token.as_deref(),
             request_id: id,
@@ -138,24 +130,15 @@ impl ClientInfo {
 
 impl fmt::Debug for ClientInfo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ClientInfo")
-            .field("connection_id", &self.connection_id)
-            .field("peer", &self.peer)
-            .finish_non_exhaustive()
+        f.debug_struct("ClientInfo").field("connection", &self.connection).finish_non_exhaustive()
     }
 }
 
 impl ClientContext {
-    pub(crate) fn new(
-        recorder: Arc<Recorder>,
-        connection_id: u64,
-        peer: SocketAddr,
-        identity: Option<Identity>,
-    ) -> Self {
+    pub(crate) fn new(recorder: Arc<Recorder>, connection: Connection, identity: Option<Identity>) -> Self {
         let info = Arc::new(ClientInfo {
             recorder,
-            connection_id,
-            peer,
+            connection,
             login: Mutex::default(),
             since_ms: now_ms(),
             is_terminated: AtomicBool::new(false),
@@ -189,11 +172,19 @@ impl ClientContext {
     }
 
     pub(crate) fn peer(&self) -> SocketAddr {
-        self.info.peer
+        self.info.connection.peer
     }
 
     pub(crate) fn connection_id(&self) -> u64 {
-        self.info.connection_id
+        self.info.connection.id
+    }
+
+    pub(crate) fn listener(&self) -> Listener {
+        self.info.connection.listener
+    }
+
+    pub(crate) fn connection(&self) -> Connection {
+        self.info.connection
     }
 
     /// The part of the session that administrators can see and terminate.
@@ -393,7 +384,7 @@ impl RequestContext {
     }
 
     /// Answers with what the leader has answered and audited.
-    fn answer_forwarded(mut self, result: Result<Reply, ErrorReply>) -> AuditedResponse {
+    pub(crate) fn answer_forwarded(mut self, result: Result<Reply, ErrorReply>) -> AuditedResponse {
         if let Some(entry) = &mut self.0 {
             entry.is_forwarded = true;
         }
@@ -423,24 +414,15 @@ impl RequestContext {
         }
     }
 
-    /// Has the audit event of the request, if it gets one, name what these commands change.
-    pub(crate) fn name_changes<'a>(&mut self, commands: impl IntoIterator<Item = &'a Command>) {
-        if let Some(entry) = self.0.as_mut().filter(|entry| entry.has_command_event()) {
-            entry.changed_keys = ChangedKeys::of(commands).map(Box::new);
-        }
+    /// Whether the request gets an audit event that names the keys which it changes.
+    pub(crate) fn names_changes(&self) -> bool {
+        self.0.as_ref().is_some_and(Entry::has_command_event)
     }
 
-    /// The same for a change of etcd's data model.
-    pub(crate) fn name_etcd_change(&mut self, change: &Change) {
+    /// Adds the keys that a write changes to its audit event, if it gets one.
+    pub(crate) fn name_changes(&mut self, effects: &Effects<'_>) {
         if let Some(entry) = self.0.as_mut().filter(|entry| entry.has_command_event()) {
-            entry.changed_keys = ChangedKeys::of_etcd(change).map(Box::new);
-        }
-    }
-
-    /// The same for the keys of a plan.
-    pub(crate) fn name_keys<'a>(&mut self, keys: impl IntoIterator<Item = &'a str>) {
-        if let Some(entry) = &mut self.0 {
-            entry.changed_keys = ChangedKeys::of_keys(keys).map(Box::new);
+            entry.changed_keys = ChangedKeys::of(effects).map(Box::new);
         }
     }
 
@@ -449,7 +431,7 @@ impl RequestContext {
         if let Some(audit_details) = self.0.as_mut().and_then(|entry| entry.audit_details.as_mut()) {
             audit_details.details.push(("validate_only", Text::from_static("true")));
         }
-        self.name_changes([]);
+        self.name_changes(&Effects::default());
         drop(self.answer(Ok(Reply::Ok)));
     }
 
@@ -461,19 +443,22 @@ impl RequestContext {
         self
     }
 
-    /// Whether the request has an event that its opcode does not require, so that no slot was reserved for it: a
-    /// transaction with a step that is always audited, or a change of more keys than one event names.
+    /// Whether the request has more events than slots: a transaction with a step that is always audited, or a
+    /// change of more keys than one event names.
     pub(crate) fn lacks_audit_slot(&self) -> bool {
         self.0.as_ref().is_some_and(|entry| {
-            entry.audit_details.is_some() && !entry.operation.is_audited() || entry.key_events_max() > 1
+            entry.events_max() as usize > entry.reservation.as_ref().map_or(0, AuditReservation::num_permits)
         })
     }
 
-    /// Waits for the slots of a request that [lacks](Self::lacks_audit_slot) one.
+    /// Waits for the slots that the request [lacks](Self::lacks_audit_slot).
     ///
     /// # Errors
     /// `SRV-004` while the audit log cannot be written.
-    pub(crate) async fn reserve_required_event(&mut self) -> Result<(), ErrorReply> {
+    pub(crate) async fn reserve_audit_slots(&mut self) -> Result<(), ErrorReply> {
+        if !self.lacks_audit_slot() {
+            return Ok(());
+        }
         // A request must not hold a slot while it waits for more.
         if let Some(entry) = &mut self.0 {
             entry.reservation = None;
@@ -538,10 +523,14 @@ impl Entry {
     /// always audited, it is executed while the log cannot be written: a delete must be possible on a full
     /// disk.
     fn has_command_event(&self) -> bool {
-        let is_write = |opcode: Opcode| opcode.rules().class == Class::Write && !opcode.rules().is_audited;
+        let names_keys = || match self.operation {
+            AuditOperation::Command(opcode) => {
+                opcode.rules().class == Class::Write && !opcode.rules().is_audited
+            }
+            operation => operation == AuditOperation::Admin(OperationKind::Apply),
+        };
         self.client.recorder.audit.settings().commands
-            || self.client.connection_id >= CONTROL_PLANE_CONNECTION_ID_MIN
-                && matches!(self.operation, AuditOperation::Command(opcode) if is_write(opcode))
+            || self.client.connection.listener == Listener::ControlPlane && names_keys()
     }
 
     /// Writes the audit events of the request.
@@ -566,8 +555,8 @@ impl Entry {
         }
         let (user, token) = self.client.login.lock().clone();
         let header = EventHeader {
-            connection_id: self.client.connection_id,
-            peer: Some(self.client.peer),
+            connection_id: self.client.connection.id,
+            peer: Some(self.client.connection.peer),
             username: user.as_deref(),
             token: token.as_deref(),
             request_id: self.id,

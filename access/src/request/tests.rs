@@ -17,6 +17,7 @@ use crate::audit::{self, AuditFile, Log, verify};
 use crate::auth::lockout::Lockout;
 use crate::gateway::Gateway;
 use crate::request::admission::{Admission, SessionState};
+use crate::request::listener::{Connection, Listener};
 use crate::request::recorder::Recorder;
 use crate::settings::{Administrator, Authentication, Limits, Settings};
 use crate::status::latency::RequestClass;
@@ -62,41 +63,18 @@ impl AuditFile for Full {
     }
 }
 
+pub(crate) fn connection(id: u64) -> Connection {
+    Listener::DataPlane.connection(id, SocketAddr::from(([127, 0, 0, 1], 1)))
+}
+
 pub(crate) fn settings(node: &Node, dir: &Path) -> Settings {
-    let server_info = ServerInfo {
-        version: "0.9.0".into(),
-        git_sha: "unknown".into(),
-        data_dir: dir.into(),
-        backup_dir: dir.join("backups"),
-        node_id: None,
-        group_id: "default".into(),
-        write_ack_mode: "majority".into(),
-        advertise_addr: "127.0.0.1:9173".into(),
-        local_reads: false,
-        stale_after: Duration::from_secs(15),
-        wal_sync_policy: "sync".into(),
-        wal_segment_size_bytes: 67_108_864,
-        wal_retain_segments: 128,
-        snapshot_interval: None,
-        expiration_sweep_interval: None,
-        idle_timeout: None,
-        sessions_max: 256,
-        hello_timeout: Duration::from_secs(5),
-        snapshot_log_bytes: None,
-        key_age_max: None,
-        tls: false,
-        mtls: false,
-        compression: true,
-        compression_threshold_bytes: 1024,
-        frame_len_max: 8_388_608,
-    };
     Settings {
         authentication: Authentication::Disabled,
         lockout: Lockout::default(),
         limits: Limits::default(),
         backups: vaylix_engine::BackupDir::open_or_create(&dir.join("backups"), node.data_dir()).unwrap(),
         audit: audit::Settings::new(dir.join("audit.log")),
-        report: server_info,
+        report: ServerInfo::example(dir),
         memory_limit_bytes: Some(0),
     }
 }
@@ -138,7 +116,7 @@ async fn while_the_log_cannot_be_written_audited_requests_are_refused_and_the_ot
     .unwrap();
     let gateway = Gateway::open_with(node.clone(), settings, log.clone()).await.unwrap();
     let peer: SocketAddr = "127.0.0.1:1".parse().unwrap();
-    let mut client = gateway.new_client(1, peer);
+    let mut client = gateway.new_client(Listener::DataPlane.connection(1, peer));
     let auth = || Command::Auth { user: "a".into(), password: "b".into() };
     let set = || Command::Set { key: "k".into(), value: "v".into(), options: Default::default() };
     assert_eq!(call(&gateway, &mut client, auth()).await, Ok(Reply::Ok));
@@ -192,15 +170,15 @@ async fn a_flood_without_a_login_is_counted_and_hides_nothing_that_users_do() {
         user: user.into(),
         password: password.into(),
     };
-    let mut administrator = gateway.new_client(1, peer);
+    let mut administrator = gateway.new_client(Listener::DataPlane.connection(1, peer));
     assert_eq!(call(&gateway, &mut administrator, login("vaylix", "vaylix")).await, Ok(Reply::Ok));
     let al = Command::CreateUser { user: "al".into(), password: "a long password 1".into() };
     assert_eq!(call(&gateway, &mut administrator, al).await, Ok(Reply::Ok));
-    let mut al = gateway.new_client(2, peer);
+    let mut al = gateway.new_client(Listener::DataPlane.connection(2, peer));
     assert_eq!(call(&gateway, &mut al, login("al", "a long password 1")).await, Ok(Reply::Ok));
 
     let drop_user = || Command::DropUser { user: "vaylix".into() };
-    let mut unknown = gateway.new_client(3, peer);
+    let mut unknown = gateway.new_client(Listener::DataPlane.connection(3, peer));
     for _ in 0..1_000 {
         let refusal = call(&gateway, &mut unknown, drop_user()).await.unwrap_err();
         assert_eq!(refusal.known_code(), Some(Code::AuthenticationRequired));
@@ -225,7 +203,7 @@ async fn a_request_is_recorded_without_a_node() {
     let path = folder.path().join("audit.log");
     let log = Log::open(audit::Settings::new(path.clone())).unwrap();
     let recorder = Arc::new(Recorder::new(log));
-    let client = ClientContext::new(Arc::clone(&recorder), 7, "127.0.0.1:9".parse().unwrap(), None);
+    let client = ClientContext::new(Arc::clone(&recorder), connection(7), None);
     let now = Instant::now();
     let mut context = client.context([1; 16], Some(Opcode::Clear), now).unwrap();
     context.set_audit_details(AuditDetails::of(&Command::Clear));

@@ -3,7 +3,7 @@
 //! The access layer does not depend on sockets, TLS or files; the server passes these values in. All values that change
 //! while the server runs come from the node or from the counters.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// How the server was set up, for INFO, SHOW CLUSTER, SHOW REPLICATION and MAINTENANCE STATUS.
@@ -60,4 +60,38 @@ pub struct ServerInfo {
     pub compression_threshold_bytes: usize,
     /// Largest frame, in bytes.
     pub frame_len_max: usize,
+}
+
+impl ServerInfo {
+    /// That of a standalone server in `dir` with the default settings, for tests of the gateway and of listeners.
+    #[must_use]
+    pub fn example(dir: &Path) -> Self {
+        Self {
+            version: "0.9.0".into(),
+            git_sha: "unknown".into(),
+            data_dir: dir.into(),
+            backup_dir: dir.join("backups"),
+            node_id: None,
+            group_id: "default".into(),
+            write_ack_mode: "majority".into(),
+            advertise_addr: "127.0.0.1:9173".into(),
+            local_reads: false,
+            stale_after: Duration::from_secs(15),
+            wal_sync_policy: "sync".into(),
+            wal_segment_size_bytes: 67_108_864,
+            wal_retain_segments: 128,
+            snapshot_interval: None,
+            snapshot_log_bytes: Some(268_435_456),
+            key_age_max: None,
+            expiration_sweep_interval: None,
+            idle_timeout: None,
+            sessions_max: 256,
+            hello_timeout: Duration::from_secs(5),
+            tls: false,
+            mtls: false,
+            compression: true,
+            compression_threshold_bytes: 1024,
+            frame_len_max: 8_388_608,
+        }
+    }
 }

@@ -22,7 +22,7 @@ use super::hub::{Signal, Slot};
 use super::{EVENTS_AT_ONCE, TURN_WORK};
 use crate::errors;
 use crate::etcd::rights::allows;
-use crate::etcd::{Call, Change, Error, conclude};
+use crate::etcd::{Change, Error, LeaderCall, conclude};
 use crate::gateway::Gateway;
 use crate::request::admin_operation::Operation;
 use crate::request::caller::Caller;
@@ -185,7 +185,8 @@ impl SpanWatches {
             // watches from that revision would fail again and again, until the next write.
             let is_stuck =
                 matches!(self.decided.back(), Some(Notice::Compacted { floor, .. }) if *floor > revision);
-            if is_stuck && let Err(error) = self.caller.etcd_call(&Call::Change(Change::Pass(revision))).await
+            if is_stuck
+                && let Err(error) = self.caller.etcd_call(&LeaderCall::Change(Change::Pass(revision))).await
             {
                 tracing::debug!(?error, "cannot leave a revision whose events are gone");
             }

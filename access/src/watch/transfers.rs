@@ -136,7 +136,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let node = Node::start(Config::new(dir.path())).await.unwrap();
         let gateway = Gateway::open(node.clone(), settings(&node, dir.path())).await.unwrap();
-        let mut client = gateway.new_client(1, "127.0.0.1:1".parse().unwrap());
+        let mut client = gateway.new_client(crate::request::tests::connection(1));
         let pairs = ["a", "b"].map(|key| (key.into(), vec![0; FRAME_BYTES].into())).to_vec();
         call(&gateway, &mut client, Command::MSet { pairs }).await.unwrap();
         let watch = Command::Watch { pattern: "*".into(), after: None, options: WatchOptions::default() };

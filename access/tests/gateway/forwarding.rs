@@ -109,7 +109,12 @@ fn a_forwarded_command_is_one_call_and_is_never_repeated() {
         };
         let leader = timeout(PATIENCE, ready).await.unwrap();
         let follower = &members[1 - leader].1;
-        let mut caller = Caller::new(follower.clone(), follower.new_client(7, PEER), ID).at_leader(PATIENCE);
+        let mut caller = Caller::new(
+            follower.clone(),
+            follower.new_client(vaylix_access::Listener::DataPlane.connection(7, PEER)),
+            ID,
+        )
+        .at_leader(PATIENCE);
         let incr = || Command::Incr { key: "n".into() };
         assert_eq!(code(caller.run(incr()).await), "SRV-007");
         caller.log_in("root", "rootpw").await.unwrap();
@@ -175,7 +180,7 @@ fn a_forwarded_login_holds_as_long_as_the_user_has_the_same_password() {
         let login = forwarded().unwrap();
         let client = server.gateway.client_from_forwarded(&login).unwrap();
         assert_eq!(client.identity().unwrap().user(), "bob");
-        assert_eq!(login.peer, PEER);
+        assert_eq!(login.connection().peer, PEER);
 
         assert_eq!(main.line("alter user bob password abcdefghijk1").await, "OK");
         server.gateway.client_from_forwarded(&login).expect("the password is the same");

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use vaylix_access::{
-    Administrator, Admission, AuditedResponse, Authentication, ClientContext, Gateway, Limits, Lockout,
-    Queued, RequestContext, ServerInfo, SessionState, Settings, Transaction, audit,
+    Administrator, Admission, AuditedResponse, Authentication, ClientContext, Gateway, Limits, Listener,
+    Lockout, Queued, RequestContext, ServerInfo, SessionState, Settings, Transaction, audit,
 };
 use vaylix_consensus::{Config, Node};
 use vaylix_engine::BackupDir;
@@ -34,33 +34,7 @@ pub(crate) fn required(administrator: Administrator) -> Authentication {
 }
 
 pub(crate) fn server_info(dir: &Path) -> ServerInfo {
-    ServerInfo {
-        version: "0.9.0".into(),
-        git_sha: "unknown".into(),
-        data_dir: dir.into(),
-        backup_dir: dir.join("backups"),
-        node_id: Some("n1".into()),
-        group_id: "default".into(),
-        write_ack_mode: "majority".into(),
-        advertise_addr: "127.0.0.1:9173".into(),
-        local_reads: false,
-        stale_after: Duration::from_secs(15),
-        wal_sync_policy: "sync".into(),
-        wal_segment_size_bytes: 67_108_864,
-        wal_retain_segments: 128,
-        snapshot_interval: None,
-        snapshot_log_bytes: Some(268_435_456),
-        key_age_max: None,
-        expiration_sweep_interval: None,
-        idle_timeout: None,
-        sessions_max: 256,
-        hello_timeout: Duration::from_secs(5),
-        tls: false,
-        mtls: false,
-        compression: true,
-        compression_threshold_bytes: 1024,
-        frame_len_max: 8_388_608,
-    }
+    ServerInfo { node_id: Some("n1".into()), ..ServerInfo::example(dir) }
 }
 
 /// Everything as the defaults have it.
@@ -157,7 +131,7 @@ impl Server {
     pub(crate) fn connect_from(&self, peer: SocketAddr) -> Session {
         Session {
             gateway: self.gateway.clone(),
-            client: self.gateway.new_client(7, peer),
+            client: self.gateway.new_client(Listener::DataPlane.connection(7, peer)),
             transaction: None,
             answer_bytes_max: 8_388_591,
         }

@@ -11,8 +11,7 @@ use prost::Message as _;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use uuid::Uuid;
-use vaylix_access::{BoxFuture, ForwardTarget, ForwardedLogin, Gateway};
-use vaylix_proto::Code;
+use vaylix_access::{BoxFuture, Format, ForwardTarget, ForwardedLogin, Gateway};
 
 use super::operation::{EncodedRequest, Mark, Operation};
 use super::table;
@@ -21,7 +20,6 @@ use crate::error::{ApiError, Result};
 use crate::lifecycle::Lifecycle;
 use crate::member_figures::FiguresRequest;
 
-/// MessagePack, struct as map.
 #[derive(Serialize, Deserialize)]
 struct ForwardedRequest {
     login: ForwardedLogin,
@@ -74,8 +72,13 @@ impl Forwarding {
             let Self { gateway, leader, login, request_id, operation } = self;
             let (request_id, method) = (request_id.to_string(), operation.grpc_path.to_owned());
             let request = ForwardedRequest { login, request_id, method, message };
-            let response =
-                gateway.forward_operation(&leader, encode(&request), operation.forwarding_time_max()).await?;
+            let response = gateway
+                .forward_operation(
+                    &leader,
+                    Format::Operation.encode(&request),
+                    operation.forwarding_time_max(),
+                )
+                .await?;
             response.map(|response| decode_response(&response)).transpose()
         })
     }
@@ -91,7 +94,7 @@ pub fn accept_forwarded(lifecycle: &Lifecycle, gateway: &Gateway) {
 /// Executes what another node has forwarded to this one. There is no `lifecycle` when the server has ended.
 fn answer(lifecycle: Option<Lifecycle>, request: Bytes) -> BoxFuture<'static, Bytes> {
     Box::pin(async move {
-        encode(&match execute(lifecycle, &request).await {
+        Format::Operation.encode(&match execute(lifecycle, &request).await {
             Ok(message) => ForwardedResponse::Done(message.into()),
             Err(error) => ForwardedResponse::Failed(error),
         })
@@ -100,11 +103,11 @@ fn answer(lifecycle: Option<Lifecycle>, request: Bytes) -> BoxFuture<'static, By
 
 async fn execute(lifecycle: Option<Lifecycle>, request: &[u8]) -> Result<Bytes> {
     let lifecycle = lifecycle.ok_or_else(ApiError::stopping)?;
-    if let Ok(request) = rmp_serde::from_slice::<FiguresRequest>(request) {
+    if Format::of(request) == Format::Figures {
+        let request: FiguresRequest = Format::Figures.decode(request)?;
         return Ok(request.answer(&lifecycle)?.encode_to_vec().into());
     }
-    let request: ForwardedRequest = rmp_serde::from_slice(request).map_err(|error| malformed(&error))?;
-    let ForwardedRequest { login, request_id, method, message } = request;
+    let ForwardedRequest { login, request_id, method, message } = Format::Operation.decode(request)?;
     let is_wanted = |operation: &&Operation| operation.is(Mark::Leader) && operation.grpc_path == method;
     let operation = table().iter().find(is_wanted).ok_or_else(ApiError::no_such_path)?;
     let request_id = Uuid::parse_str(&request_id).unwrap_or_default();
@@ -115,16 +118,34 @@ async fn execute(lifecycle: Option<Lifecycle>, request: &[u8]) -> Result<Bytes> 
 
 /// The message in the response of another node.
 pub(crate) fn decode_response(response: &[u8]) -> Result<Bytes> {
-    match rmp_serde::from_slice(response).map_err(|error| malformed(&error))? {
+    match Format::Operation.decode(response)? {
         ForwardedResponse::Done(message) => Ok(message.into()),
         ForwardedResponse::Failed(error) => Err(error),
     }
 }
 
-pub(crate) fn encode(message: &impl Serialize) -> Bytes {
-    rmp_serde::to_vec_named(message).expect("encoding into memory succeeds").into()
-}
+#[cfg(test)]
+mod tests {
+    use serde::de::DeserializeOwned;
+    use vaylix_access::convert::hex;
 
-fn malformed(error: &rmp_serde::decode::Error) -> ApiError {
-    ApiError::new(Code::CorruptedPayload, format!("corrupted payload: between nodes: {error}"))
+    use super::*;
+
+    /// A message that release 0.12.0 wrote has this format, and is written as it was read.
+    fn check<T: Serialize + DeserializeOwned>(name: &str, format: Format) {
+        let recorded = include_str!("../../../access/src/forwarding/recorded.txt");
+        let digits = recorded.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": ")).unwrap();
+        let byte = |at: usize| u8::from_str_radix(&digits[at..at + 2], 16).unwrap();
+        let bytes: Vec<u8> = (0..digits.len()).step_by(2).map(byte).collect();
+        assert_eq!(Format::of(&bytes), format, "{name}");
+        assert_eq!(hex(&format.encode(&format.decode::<T>(&bytes).unwrap())), digits, "{name}");
+    }
+
+    #[test]
+    fn operations_and_figures_keep_their_bytes() {
+        check::<ForwardedRequest>("operation request", Format::Operation);
+        check::<ForwardedResponse>("operation answer, done", Format::Operation);
+        check::<ForwardedResponse>("operation answer, failed", Format::Operation);
+        check::<FiguresRequest>("figures request", Format::Figures);
+    }
 }

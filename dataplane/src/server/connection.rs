@@ -384,7 +384,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         request: &Request,
         mut action: Action,
     ) -> Result<Option<AuditedResponse>, End> {
-        if !matches!(action, Action::Write(_)) && self.replies.has_writes() {
+        let may_follow_writes = matches!(&action, Action::Write(admitted) if admitted.may_follow_writes());
+        if !may_follow_writes && self.replies.has_writes() {
             self.drain_writes().await?;
             let now = Instant::now();
             if let Err(late) = check_deadline(deadline(request, self.clock.received_at), now) {
@@ -431,7 +432,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         Ok(())
     }
 
-    /// Submits a write. An answer means that it was rejected.
+    /// Submits a write. An answer means that it was rejected, or is complete.
     async fn write(
         &mut self,
         request: &Request,

@@ -105,7 +105,7 @@ impl Session {
         forwards: bool,
     ) -> Self {
         let bucket = Bucket::new(gateway.limits().request_rate, now);
-        let client = gateway.session(connection_id, peer);
+        let client = gateway.session(vaylix_access::Listener::DataPlane.connection(connection_id, peer));
         Self { client, transaction: None, stranded: None, bucket, gateway, answer_bytes_max, forwards }
     }
 

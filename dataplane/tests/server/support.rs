@@ -82,33 +82,8 @@ impl Server {
         } else {
             Authentication::Disabled
         };
-        let server_info = ServerInfo {
-            version: "0.9.0".into(),
-            git_sha: "unknown".into(),
-            data_dir: dir.path().into(),
-            backup_dir: dir.path().join("backups"),
-            node_id: None,
-            group_id: "default".into(),
-            write_ack_mode: "majority".into(),
-            advertise_addr: "127.0.0.1:9173".into(),
-            local_reads: false,
-            stale_after: Duration::from_secs(15),
-            wal_sync_policy: "sync".into(),
-            wal_segment_size_bytes: 67_108_864,
-            wal_retain_segments: 128,
-            snapshot_interval: None,
-            expiration_sweep_interval: None,
-            idle_timeout: None,
-            sessions_max: 256,
-            hello_timeout: std::time::Duration::from_secs(5),
-            snapshot_log_bytes: None,
-            key_age_max: None,
-            tls: false,
-            mtls: false,
-            compression: true,
-            compression_threshold_bytes: 1024,
-            frame_len_max: FRAME_LEN_MAX as usize,
-        };
+        let server_info =
+            ServerInfo { frame_len_max: FRAME_LEN_MAX as usize, ..ServerInfo::example(dir.path()) };
         let backups =
             vaylix_engine::BackupDir::open_or_create(&server_info.backup_dir, node.data_dir()).unwrap();
         let settings = vaylix_access::Settings {

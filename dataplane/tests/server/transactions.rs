@@ -244,7 +244,8 @@ async fn a_transaction_that_lost_its_login_is_not_executed_in_part() {
 async fn end_sessions_of_root(server: &Server) {
     let gateway = &server.gateway;
     let certificate = ("root", "a fingerprint");
-    let admin = gateway.client_from_certificate(0, server.address, id(1), certificate, false).await.unwrap();
+    let connection = vaylix_access::Listener::ControlPlane.connection(0, server.address);
+    let admin = gateway.client_from_certificate(connection, id(1), certificate, false).await.unwrap();
     let mut caller = Caller::new(gateway.clone(), admin, id(2));
     assert!(matches!(caller.end_sessions(SessionChoice::User("root".to_owned())).await, Ok(1..)));
 }

@@ -582,6 +582,25 @@ fn change_system(view: &mut StateView, changes: &[SystemChange<'_>]) -> Reply {
 }
 
 impl StateView {
+    /// The state as it would be if this operation were the next one, at `now_ms`. The time is that of the
+    /// operation, whatever the number of keys.
+    #[must_use]
+    pub fn after(&self, op: &Op<'_>, now_ms: u64) -> Self {
+        let mut view = self.clone();
+        view.keys.advance(now_ms);
+        // An operation asks the index only for keys that it writes.
+        let mut scratch = State::new();
+        op.for_each_written_key(&mut |key| {
+            if let Some(entry) = view.keys.get(key) {
+                scratch.changes.put(entry.clone(), None);
+            }
+        });
+        let State { shared, changes, recorder, .. } = &mut scratch;
+        shared.index.publish(changes, &view.keys);
+        OpContext { view: &mut view, changes, recorder, shared, author: NO_AUTHOR }.execute(op);
+        view
+    }
+
     /// The history of keys as it would be after these changes of system records.
     #[must_use]
     pub fn key_history_after(&self, changes: &[SystemChange<'_>]) -> key_history::KeyHistory {

@@ -271,7 +271,7 @@ fn json_that_nests_through_serde_jsons_raw_values_is_refused_on_every_port() {
     };
     let body = format!(r#"{{"context":{{"a":{}}}}}"#, (0..25).fold("1".to_owned(), nest));
     let etcd = address_after(server.startup_log(), "etcd's API listens on ").unwrap();
-    let login = format!("Bearer {}", create_token(&server, "vaylix", 0).1);
+    let login = format!("bearer {}", create_token(&server, "vaylix", 0).1);
     let admin = server.admin_address().unwrap();
     for (address, method, path) in [
         (admin, "POST", "/v1/login"),

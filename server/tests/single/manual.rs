@@ -18,7 +18,7 @@ const TOOLS: &str = "\
 const WORDS_MAX: usize = 33_000;
 
 /// No test builds this program, so that its options are read from their definition.
-const BENCH: &str = include_str!("../../../bench/src/flags.rs");
+const BENCH: &str = include_str!("../../../bench/src/options.rs");
 
 /// A page of the manual.
 struct Page {

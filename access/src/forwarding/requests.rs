@@ -1,16 +1,15 @@
 //! The requests of a session that a follower passes on together, so that a pipeline costs one round trip to
 //! the leader and keeps its order.
 
-use std::time::Duration;
-
 use vaylix_consensus::BoxFuture;
 use vaylix_proto::table::InTransaction;
 use vaylix_proto::{Command, WriteId};
 
+use super::LEADER_TIME_MAX;
+use super::commands::{Execution, Forwarded};
 use crate::errors;
 use crate::gateway::Gateway;
 use crate::request::admission::DeferredCommand;
-use crate::request::forwarded_command::{Execution, Forwarded};
 use crate::request::{AuditedResponse, ClientContext, RequestContext};
 
 /// The maximum number of requests in one message.
@@ -18,9 +17,6 @@ const REQUESTS_MAX: usize = 256;
 
 /// A message gets no more requests once they and their expected answers have this size.
 const BYTES_MAX: usize = 1024 * 1024;
-
-/// How long the leader may take. The wait ends earlier when the leader is replaced or silent.
-const TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Requests of one client that wait to be sent to the leader.
 #[derive(Default)]
@@ -82,7 +78,7 @@ impl Gateway {
         ForwardedRequests { commands, contexts, .. }: ForwardedRequests,
     ) -> BoxFuture<'a, Vec<AuditedResponse>> {
         Box::pin(async move {
-            let Some(answer) = self.forward_commands(client, &commands, false, TIME_MAX).await else {
+            let Some(answer) = self.forward_commands(client, &commands, LEADER_TIME_MAX).await else {
                 let refusal = match self.forwarded_login(client) {
                     Ok(Some(_)) => errors::not_leader(self.0.node.leader().as_ref()),
                     Ok(None) => errors::login_required(),

@@ -1,31 +1,28 @@
 //! Commands of one client that a follower has the leader execute, in their order and in one round trip.
 //!
-//! Request and answer are [`MARKER`] and then MessagePack with structs as maps, so their fields keep their
-//! names and types. Commands and replies inside them are encoded as in VTP2. A leader refuses a request with
-//! a field that it does not know: the field could be a condition.
+//! The fields of request and answer keep their names and types. Commands and replies inside them are encoded
+//! as in VTP2. A leader refuses a request with a field that it does not know: the field could be a condition.
 
-use std::fmt::Display;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use vaylix_consensus::BoxFuture;
 use vaylix_proto::hello::Capabilities;
-use vaylix_proto::{Code, Command, ErrorReply, Metadata, Reply, Request, RequestId, WriteId};
+use vaylix_proto::{Command, ErrorReply, Metadata, Reply, Request, RequestId, WriteId};
 
+use super::CatchUp;
+use super::format::{Format, WireError, corrupted};
+use super::login::ForwardedLogin;
 use crate::errors;
 use crate::execute::Pending;
 use crate::gateway::Gateway;
 use crate::request::ClientContext;
 use crate::request::caller::{CallError, Caller, ErrorDetail};
-use crate::request::forwarding::{CATCH_UP_TIME_MAX, ForwardedLogin, no_answer};
+use crate::request::listener::Listener;
 use crate::status::node_health::NodeHealth;
-
-/// No MessagePack value begins with this byte, so a leader of release 0.11 refuses the request.
-const MARKER: u8 = 0xC1;
 
 /// How a command is to be executed.
 #[derive(Clone, Copy, Debug, Default)]
@@ -82,13 +79,13 @@ pub(crate) struct LeaderAnswer {
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct WireRequest {
+pub(super) struct WireRequest {
     login: ForwardedLogin,
     commands: Vec<WireCommand>,
     timeout_ms: u64,
     linearizable: bool,
     explained_denials: bool,
-    /// Whether `SRV-037` comes with the address of the leader's control plane.
+    /// Whether `SRV-037` comes with the address of the leader's control plane. A leader of release 0.12 reads it.
     names_control_plane: bool,
     /// Why the client changes keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -107,7 +104,7 @@ struct WireCommand {
 }
 
 #[derive(Serialize, Deserialize)]
-struct WireAnswer {
+pub(super) struct WireAnswer {
     /// One for each command, or one failure that holds for all.
     results: Vec<WireResult>,
     executor: Option<Executor>,
@@ -121,9 +118,8 @@ enum WireResult {
         revision: Option<u64>,
     },
     Failed {
-        code: String,
-        name: String,
-        message: String,
+        #[serde(flatten)]
+        error: WireError,
         detail: Option<ErrorDetail>,
     },
 }
@@ -138,7 +134,6 @@ impl Gateway {
         &'a self,
         client: &'a mut ClientContext,
         commands: &'a [Forwarded],
-        names_control_plane: bool,
         time_max: Duration,
     ) -> BoxFuture<'a, Option<LeaderAnswer>> {
         Box::pin(async move {
@@ -156,38 +151,26 @@ impl Gateway {
                 timeout_ms: time_max.as_millis().try_into().unwrap_or(u64::MAX),
                 linearizable: client.has_linearizable_reads(),
                 explained_denials: client.explained_denials,
-                names_control_plane,
+                names_control_plane: client.listener() == Listener::ControlPlane,
                 message: client.message.as_deref().map(str::to_owned),
             };
-            let failed = |error: ErrorReply| {
-                let results = commands.iter().map(|_| Err(error.clone().into())).collect();
-                LeaderAnswer { results, executor: None }
-            };
-            let response = match self.send_to_leader(&leader, encode(&request), time_max).await {
-                // Without the marker, it is the refusal of a leader that has gone back to release 0.11.
-                Ok(response) => response.filter(|response| is_command(response))?,
-                Err(error) => return Some(failed(error)),
-            };
-            let answer = read_answer(&response, commands.len());
-            let answer = answer.unwrap_or_else(|error| failed(no_answer(&leader, error)));
             let has_logged = commands.iter().any(|forwarded| is_logged(&forwarded.command));
-            if let Some(executor) = answer.executor.as_ref().filter(|_| has_logged) {
-                // The client reads here next. A node that cannot catch up answers from the past, as followers
-                // do.
-                if timeout(CATCH_UP_TIME_MAX, self.0.node.catch_up_to(executor.applied_index)).await
-                    != Ok(true)
-                {
-                    tracing::debug!("answering a forwarded command before it is applied here");
-                }
-            }
-            Some(answer)
+            let read = |response: Bytes| {
+                let answer = read_answer(&response, commands.len())?;
+                let catch_up = match &answer.executor {
+                    Some(executor) if has_logged => CatchUp::Index(executor.applied_index),
+                    _ => CatchUp::Nothing,
+                };
+                Ok((answer, catch_up))
+            };
+            self.forward(&leader, Format::Commands.encode(&request), time_max, read).await.unwrap_or_else(
+                |error| {
+                    let results = commands.iter().map(|_| Err(error.clone().into())).collect();
+                    Some(LeaderAnswer { results, executor: None })
+                },
+            )
         })
     }
-}
-
-/// Whether a message between nodes belongs to a forwarded command.
-pub(super) fn is_command(message: &[u8]) -> bool {
-    message.first() == Some(&MARKER)
 }
 
 /// Whether the command may put an entry into the log.
@@ -223,28 +206,20 @@ impl WireResult {
             reply.encode_tagged(&mut encoded).map_err(ErrorReply::from)?;
             Ok(Self::Done { reply: encoded.into(), revision })
         });
-        done.unwrap_or_else(|CallError { reply: ErrorReply { code, name, message }, detail }| Self::Failed {
-            code: code.into(),
-            name: name.into(),
-            message: message.into(),
-            detail,
-        })
+        done.unwrap_or_else(|CallError { reply, detail }| Self::Failed { error: reply.into(), detail })
     }
 
     /// The outer error says that the result cannot be read.
     fn read(self) -> Result<Outcome, ErrorReply> {
         Ok(match self {
             Self::Done { reply, revision } => Ok((Reply::from_tagged(&reply.into())?, revision)),
-            Self::Failed { code, name, message, detail } => {
-                let reply = ErrorReply { code: code.into(), name: name.into(), message: message.into() };
-                Err(CallError { reply, detail })
-            }
+            Self::Failed { error, detail } => Err(CallError { reply: error.into(), detail }),
         })
     }
 }
 
 fn read_answer(response: &[u8], count: usize) -> Result<LeaderAnswer, ErrorReply> {
-    let WireAnswer { results, executor } = decode(response)?;
+    let WireAnswer { results, executor } = Format::Commands.decode(response)?;
     let mut results: Vec<_> = results.into_iter().map(WireResult::read).collect::<Result<_, _>>()?;
     if let [Err(CallError { reply, .. })] = results.as_slice() {
         let reply = reply.clone();
@@ -264,17 +239,17 @@ pub(super) async fn answer(gateway: Option<Gateway>, request: Bytes) -> Bytes {
     };
     let outcomes = outcomes.unwrap_or_else(|refusal| vec![Err(refusal.into())]);
     let results = outcomes.into_iter().map(WireResult::of).collect();
-    encode(&WireAnswer { results, executor: gateway.map(|gateway| gateway.node_health().into()) })
+    Format::Commands
+        .encode(&WireAnswer { results, executor: gateway.map(|gateway| gateway.node_health().into()) })
 }
 
 async fn execute(gateway: &Gateway, request: &[u8]) -> Result<Vec<Outcome>, ErrorReply> {
-    let request: WireRequest = decode(request)?;
+    let request: WireRequest = Format::Commands.decode(request)?;
     let commands: Vec<_> = request.commands.into_iter().map(WireCommand::read).collect::<Result<_, _>>()?;
     let mut client = gateway.client_from_forwarded(&request.login)?;
     client.linearizable_reads = request.linearizable;
     client.explained_denials = request.explained_denials;
     let mut caller = Caller::new(gateway.clone(), client, RequestId::default());
-    caller.names_control_plane = request.names_control_plane;
     caller.set_message(request.message.as_deref().unwrap_or_default())?;
     let follower_waits = commands.iter().any(|forwarded| is_logged(&forwarded.command));
     let outcomes =
@@ -289,12 +264,16 @@ async fn execute(gateway: &Gateway, request: &[u8]) -> Result<Vec<Outcome>, Erro
 /// As in a session, writes that follow each other share a log entry, and all else waits for those before.
 async fn execute_in_order(mut caller: Caller, commands: Vec<Forwarded>) -> Vec<Outcome> {
     let gateway = caller.gateway.clone();
-    let (mut outcomes, mut writes, mut access_revision) = (Vec::new(), Vec::new(), 0);
+    let mut outcomes = Vec::new();
+    let mut writes = Vec::new();
+    let mut access_revision = 0;
     for Forwarded { id, command, execution } in commands {
         caller.request_id = id;
         let last = match caller.authorize_for(command, execution).await {
             Ok(admitted)
-                if admitted.is_write() && !execution.is_dry_run && execution.if_version.is_none() =>
+                if admitted.may_follow_writes()
+                    && !execution.is_dry_run
+                    && execution.if_version.is_none() =>
             {
                 // Under new access rules it could overtake a write that has to be authorized again.
                 if std::mem::replace(&mut access_revision, admitted.authorized.revision) != access_revision {
@@ -326,18 +305,4 @@ async fn finish(caller: &Caller, writes: &mut Vec<Pending>, outcomes: &mut Vec<O
     for mut write in writes.drain(..) {
         outcomes.push(caller.outcome(caller.gateway.finish(&mut write).await).await);
     }
-}
-
-fn encode(message: &impl Serialize) -> Bytes {
-    let mut bytes = vec![MARKER];
-    rmp_serde::encode::write_named(&mut bytes, message).expect("encoding into memory succeeds");
-    bytes.into()
-}
-
-fn decode<T: DeserializeOwned>(message: &[u8]) -> Result<T, ErrorReply> {
-    rmp_serde::from_slice(message.get(1..).unwrap_or_default()).map_err(corrupted)
-}
-
-fn corrupted(reason: impl Display) -> ErrorReply {
-    ErrorReply::new(Code::CorruptedPayload, format!("corrupted payload: between nodes: {reason}"))
 }

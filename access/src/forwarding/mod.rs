@@ -1,0 +1,136 @@
+//! Requests that a follower forwards to the leader for its clients.
+//!
+//! The follower authenticates the client. The leader authorizes, executes and audits the request as one of the
+//! same user, from the same address: see [`login`]. [`format`] has the kinds of messages. Operations of the
+//! control plane are opaque here.
+
+pub(crate) mod commands;
+pub(crate) mod etcd;
+pub(crate) mod format;
+pub(crate) mod login;
+pub(crate) mod requests;
+#[cfg(test)]
+mod tests;
+
+use std::fmt::Display;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::timeout;
+use vaylix_consensus::{BoxFuture, Consistency, ForwardHandler, ForwardTarget, NodeId};
+use vaylix_proto::{Code, ErrorReply};
+
+use self::format::Format;
+use crate::gateway::Gateway;
+
+/// How long the leader may take for a client that names no time. The wait ends earlier when the leader is
+/// replaced or silent.
+const LEADER_TIME_MAX: Duration = Duration::from_secs(30);
+
+/// How long a response waits for this node to catch up with the leader.
+const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// What this node applies before it passes the leader's response on: the client reads here next.
+enum CatchUp {
+    /// The request has changed nothing.
+    Nothing,
+    /// The log up to this index.
+    Index(u64),
+    /// All that the leader has committed, because the response names no index.
+    All,
+}
+
+impl Gateway {
+    /// Has this node execute what other nodes forward. `control_plane` answers operations and figures.
+    pub fn accept_forwarded(&self, control_plane: ForwardHandler) {
+        // The node keeps the handler, and must not be kept by it.
+        let gateway = Arc::downgrade(&self.0);
+        self.0.node.set_forward_handler(Arc::new(move |request| match Format::of(&request) {
+            Format::Etcd => Box::pin(etcd::answer(gateway.upgrade().map(Self), request)),
+            Format::Commands => Box::pin(commands::answer(gateway.upgrade().map(Self), request)),
+            Format::Operation | Format::Figures => control_plane(request),
+        }));
+    }
+
+    /// Where this node forwards changes to; none if it leads, knows no leader, or the leader is of release
+    /// 0.10.
+    pub fn forward_target(&self) -> BoxFuture<'_, Option<ForwardTarget>> {
+        Box::pin(async move {
+            if self.0.node.is_leader() {
+                return None;
+            }
+            self.0.node.forward_target().await
+        })
+    }
+
+    /// Has the leader execute an operation that is no command, and returns its response once this node has
+    /// applied what the leader has done. `None` if the leader has certainly not executed it.
+    ///
+    /// # Errors
+    /// `SRV-036` without a response: the request may have been executed.
+    pub fn forward_operation<'a>(
+        &'a self,
+        leader: &'a ForwardTarget,
+        request: Bytes,
+        time_max: Duration,
+    ) -> BoxFuture<'a, Result<Option<Bytes>, ErrorReply>> {
+        Box::pin(self.forward(leader, request, time_max, |response| Ok((response, CatchUp::All))))
+    }
+
+    /// Has the control plane of another member answer a request that changes nothing; `None` without an
+    /// answer in time.
+    pub fn ask_member(
+        &self,
+        node: NodeId,
+        request: Bytes,
+        time_max: Duration,
+    ) -> BoxFuture<'_, Option<Bytes>> {
+        self.0.node.ask_member(node, request, time_max)
+    }
+
+    /// Sends a request to the leader, once, reads its response, and catches up. `None` if the leader has
+    /// certainly not executed it.
+    async fn forward<T>(
+        &self,
+        leader: &ForwardTarget,
+        request: Bytes,
+        time_max: Duration,
+        read: impl FnOnce(Bytes) -> Result<(T, CatchUp), ErrorReply>,
+    ) -> Result<Option<T>, ErrorReply> {
+        let node = &self.0.node;
+        let format = Format::of(&request);
+        let response = match node.forward(leader, request, time_max).await {
+            // A leader that has gone back to release 0.11 refuses in the only format that it knows.
+            Ok(response) if Format::of(&response) != format => return Ok(None),
+            Ok(response) => response,
+            Err(error) if error.is_unsent || error.code == Some(Code::UnsupportedRemoteCommand) => {
+                return Ok(None);
+            }
+            Err(error) => return Err(no_answer(leader, error)),
+        };
+        let (answer, catch_up) = read(response).map_err(|error| no_answer(leader, error))?;
+        let applied = async {
+            match catch_up {
+                CatchUp::Nothing => true,
+                CatchUp::Index(index) => node.catch_up_to(index).await,
+                CatchUp::All => node.read(Consistency::Linearizable).await.is_ok(),
+            }
+        };
+        // A node that cannot catch up answers reads from the past, as followers do.
+        if timeout(CATCH_UP_TIME_MAX, applied).await != Ok(true) {
+            tracing::debug!("answering a forwarded request before it is applied here");
+        }
+        Ok(Some(answer))
+    }
+}
+
+/// The error for a request that the leader may have executed.
+fn no_answer(leader: &ForwardTarget, reason: impl Display) -> ErrorReply {
+    let message = format!(
+        "replication write acknowledgement is unavailable: the leader at {} did not answer ({reason}); the outcome is \
+         unknown, so read before writing again",
+        leader.address()
+    );
+    ErrorReply::new(Code::ReplicationAcknowledgementUnavailable, message)
+}

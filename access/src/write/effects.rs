@@ -1,0 +1,180 @@
+//! What a write may do to keys and leases. Every rule for writes reads this, and none reads a command.
+
+use smallvec::SmallVec;
+use vaylix_engine::etcd::{Change, Span, Step};
+use vaylix_engine::glob::Pattern;
+use vaylix_engine::op::Op;
+
+/// One thing that a write does if its conditions hold.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Effect<'a> {
+    /// Writes a key.
+    Put(&'a str, Value<'a>),
+    /// Sets or removes the deadline of a key.
+    Expire(&'a str),
+    Delete(&'a str),
+    DeleteMatching(&'a str),
+    DeleteSpan(&'a Span),
+    /// Deletes all keys.
+    Clear,
+    /// Replaces all keys by those of a backup, as they were.
+    Restore,
+    GrantLease,
+    /// Ends a lease with its keys.
+    EndLease(u64),
+}
+
+/// Where the value of a put comes from.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Value<'a> {
+    Given(&'a [u8]),
+    /// The key keeps its value.
+    Kept,
+    /// A counter.
+    Counted,
+    /// A key that is deleted in the same step.
+    Moved,
+}
+
+/// The keys that an effect may change, besides those of a lease.
+pub(crate) enum Reach<'a> {
+    Nothing,
+    Key(&'a str),
+    Prefix(&'a str),
+}
+
+impl<'a> Effect<'a> {
+    pub(crate) fn reach(self) -> Reach<'a> {
+        match self {
+            Self::Put(key, _) | Self::Expire(key) | Self::Delete(key) => Reach::Key(key),
+            Self::DeleteMatching(pattern) => Reach::Prefix(Pattern::new(pattern).literal_prefix()),
+            Self::DeleteSpan(span) => {
+                Reach::Prefix(span.prefix().utf8_chunks().next().map_or("", |text| text.valid()))
+            }
+            Self::Clear | Self::Restore => Reach::Prefix(""),
+            Self::GrantLease | Self::EndLease(_) => Reach::Nothing,
+        }
+    }
+
+    /// Whether it can make the state larger. A longer time to live cannot: locks must be renewed.
+    pub(crate) fn adds_data(self) -> bool {
+        match self {
+            Self::Put(_, Value::Given(_) | Value::Kept | Value::Counted)
+            | Self::Restore
+            | Self::GrantLease => true,
+            Self::Put(_, Value::Moved) | Self::Expire(_) | Self::Delete(_) | Self::EndLease(_) => false,
+            Self::DeleteMatching(_) | Self::DeleteSpan(_) | Self::Clear => false,
+        }
+    }
+}
+
+/// The effects of one write, in order, of both branches of a transaction.
+#[derive(Debug, Default)]
+pub(crate) struct Effects<'a> {
+    all: SmallVec<[Effect<'a>; 2]>,
+    /// For a transaction with conditions: how many effects belong to its first branch.
+    then_count: Option<usize>,
+}
+
+impl<'a> Effects<'a> {
+    pub(crate) fn of(op: &'a Op<'_>) -> Self {
+        let mut effects = Self::default();
+        effects.add(op);
+        effects
+    }
+
+    pub(crate) fn of_etcd(change: &'a Change) -> Self {
+        let mut effects = Self::default();
+        effects.add_etcd(change);
+        effects
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Effect<'a>> {
+        self.all.iter().copied()
+    }
+
+    /// For a transaction with conditions: how many effects belong to its first branch.
+    pub(crate) fn then_count(&self) -> Option<usize> {
+        self.then_count
+    }
+
+    /// The match has no wildcard arm, so a new operation does not compile before it declares its effects.
+    fn add(&mut self, op: &'a Op<'_>) {
+        let all = &mut self.all;
+        match op {
+            Op::Set { key, value: [], ttl_ms: Some(0), .. } => all.push(Effect::Delete(key)),
+            Op::Set { key, value, .. } | Op::SetLeased { key, value, .. } | Op::Lock { key, value, .. } => {
+                all.push(Effect::Put(key, Value::Given(value)));
+            }
+            Op::MSet { pairs } => {
+                all.extend(pairs.iter().map(|pair| Effect::Put(pair.key, Value::Given(pair.value))));
+            }
+            Op::Incr { key } | Op::Decr { key } => all.push(Effect::Put(key, Value::Counted)),
+            Op::Rename { source, destination } | Op::RenameNx { source, destination } => {
+                all.extend([Effect::Delete(source), Effect::Put(destination, Value::Moved)]);
+            }
+            Op::GetEx { ttl_ms: None, persist: false, .. } => {}
+            Op::GetEx { key, .. } | Op::Expire { key, .. } | Op::Persist { key } => {
+                all.push(Effect::Expire(key))
+            }
+            Op::DelIf { key, .. } | Op::GetDel { key } | Op::Unlock { key, .. } => {
+                all.push(Effect::Delete(key))
+            }
+            Op::Del { keys } => all.extend(keys.iter().map(|key| Effect::Delete(key))),
+            Op::DelRange { pattern, .. } => all.push(Effect::DeleteMatching(pattern)),
+            Op::Clear => all.push(Effect::Clear),
+            Op::Restore { .. } | Op::RestoreCommit { .. } => all.push(Effect::Restore),
+            Op::GrantLease { .. } => all.push(Effect::GrantLease),
+            Op::EndLeases { leases } => all.extend(leases.iter().copied().map(Effect::EndLease)),
+            Op::Apply { writes, .. } => all.extend(writes.iter().map(|write| match &write.value {
+                Some(value) => Effect::Put(&write.key, Value::Given(value)),
+                None => Effect::Delete(&write.key),
+            })),
+            Op::Etcd(write) => self.add_etcd(&write.change),
+            Op::Exec(steps) | Op::ExecWithin { steps, .. } => steps.iter().for_each(|step| self.add(step)),
+            Op::Txn { then, otherwise, .. } => {
+                then.iter().for_each(|step| self.add(step));
+                self.then_count = Some(self.all.len());
+                otherwise.iter().for_each(|step| self.add(step));
+            }
+            Op::Numbered { op, .. } | Op::Attributed { op, .. } => self.add(op),
+            // These read.
+            Op::Get { .. } | Op::MGet { .. } | Op::Exists { .. } | Op::Ttl { .. } => {}
+            Op::Scan { .. } | Op::Count | Op::List | Op::Ping { .. } => {}
+            // These change no present key.
+            Op::System { .. } | Op::RegisterWriter { .. } | Op::Forget { .. } | Op::RestorePart { .. } => {}
+            // Only the node itself proposes these.
+            Op::Sweep { .. } | Op::EndGrants { .. } | Op::EndWriters { .. } => {}
+            Op::Mark | Op::Check { .. } | Op::Activate { .. } => {}
+        }
+    }
+
+    fn add_etcd(&mut self, change: &'a Change) {
+        match change {
+            Change::Txn(txn) => {
+                txn.success.iter().for_each(|step| self.add_etcd_step(step));
+                self.then_count = Some(self.all.len());
+                txn.failure.iter().for_each(|step| self.add_etcd_step(step));
+            }
+            Change::Grant { .. } => self.all.push(Effect::GrantLease),
+            Change::Revoke { id, .. } => self.all.push(Effect::EndLease(*id)),
+            Change::Compact(_) | Change::Pass(_) => {}
+        }
+    }
+
+    fn add_etcd_step(&mut self, step: &'a Step) {
+        match step {
+            Step::Put(put) => {
+                self.all.push(Effect::Put(&put.key, put.value.as_deref().map_or(Value::Kept, Value::Given)));
+            }
+            Step::Delete { span, .. } => self.all.push(match std::str::from_utf8(&span.key) {
+                Ok(key) if span.is_one() => Effect::Delete(key),
+                _ => Effect::DeleteSpan(span),
+            }),
+            Step::Txn(txn) => {
+                txn.success.iter().chain(&txn.failure).for_each(|step| self.add_etcd_step(step))
+            }
+            Step::Range(_) => {}
+        }
+    }
+}

@@ -1,0 +1,248 @@
+//! The one way to the log.
+//!
+//! [`Gateway::write`] authorizes a write, has its caller draft it, checks the [rules], reserves its audit
+//! events, sets its author and proposes it. The state refuses a write that was authorized under earlier access
+//! rules, and then all of that is repeated.
+//!
+//! Commands in a pipeline take a short cut for their first attempt: [`Gateway::admit`] checks the same rules,
+//! and [`Gateway::try_submit`] proposes them without waiting. A repetition comes here.
+
+pub(crate) mod effects;
+pub(crate) mod rules;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use arc_swap::Guard;
+use tracing::Span;
+use vaylix_consensus::{Author, Committed, NODE_ITSELF, Payload, Proposal, ProposeError, RestoreSession};
+use vaylix_engine::op::Op;
+use vaylix_engine::state::ApplyError;
+use vaylix_proto::{ErrorReply, Reply, Text, WriteId};
+
+use self::effects::Effects;
+use crate::auth::identity::Identity;
+use crate::errors;
+use crate::execute::proposal_error;
+use crate::gateway::Gateway;
+use crate::limits::ADMISSIONS_MAX;
+use crate::rbac::policy::Policy;
+use crate::request::admin_operation::Operation;
+use crate::request::admission::AuthorizedCommand;
+use crate::request::listener::Listener;
+use crate::request::{ClientContext, RequestContext};
+
+/// What allows a write. It is checked again before each attempt.
+pub(crate) enum Authority<'a> {
+    /// The node writes for itself.
+    Node,
+    Command(&'a mut AuthorizedCommand),
+    /// The commands between `MULTI` and `EXEC`, and the number of the write.
+    Transaction(&'a mut [AuthorizedCommand], Option<WriteId>),
+    Operation(&'a mut ClientContext, &'a Operation),
+}
+
+/// Who writes, under which access rules.
+#[derive(Clone)]
+pub(crate) struct Attempt {
+    pub(crate) policy: Arc<Policy>,
+    /// None for the node itself.
+    identity: Option<Identity>,
+    listener: Listener,
+    /// See [`Proposal::caller`].
+    caller: u64,
+    message: Option<Arc<str>>,
+    write: Option<WriteId>,
+}
+
+impl Attempt {
+    pub(crate) fn identity(&self) -> Result<&Identity, ErrorReply> {
+        self.identity.as_ref().ok_or_else(errors::login_required)
+    }
+}
+
+/// What an attempt proposes.
+pub(crate) enum Draft<'a> {
+    Propose(Payload),
+    /// A payload that was made from the state. It answers `false` if that has changed, and is drafted again.
+    Guarded(Payload),
+    /// A restore whose entries are in the log.
+    Restore(&'a RestoreSession),
+}
+
+/// Why a write has no result.
+#[derive(Debug)]
+pub(crate) enum WriteError {
+    /// It was not proposed.
+    Refused(ErrorReply),
+    /// [`ProposeError::Stale`] says that the rules or the state have changed under every attempt.
+    Failed(ProposeError),
+}
+
+impl From<ErrorReply> for WriteError {
+    fn from(refusal: ErrorReply) -> Self {
+        Self::Refused(refusal)
+    }
+}
+
+impl From<WriteError> for ErrorReply {
+    fn from(error: WriteError) -> Self {
+        match error {
+            WriteError::Refused(refusal) => refusal,
+            WriteError::Failed(error) => proposal_error(error),
+        }
+    }
+}
+
+impl Gateway {
+    /// Executes a write. `draft` makes it for one attempt, together with a value for the caller. It may read
+    /// the state: its result counts only if the access rules are the same afterwards. Without a draft nothing
+    /// is proposed, and the reply is `false`.
+    ///
+    /// The audit events of `request` name the keys that the write changes.
+    pub(crate) async fn write<'d, T, F>(
+        &self,
+        mut authority: Authority<'_>,
+        mut request: Option<&mut RequestContext>,
+        mut draft: impl FnMut(Attempt) -> F,
+    ) -> Result<(T, Committed), WriteError>
+    where
+        F: Future<Output = Result<(T, Option<Draft<'d>>), ErrorReply>>,
+    {
+        for _ in 0..ADMISSIONS_MAX {
+            let attempt = authority.authorize(self)?;
+            let revision = attempt.policy.revision();
+            let drafted = draft(attempt.clone()).await;
+            if self.0.reader.access_revision() != revision {
+                continue;
+            }
+            let (value, drafted) = drafted?;
+            let Some(drafted) = drafted else {
+                return Ok((value, Committed::new(Reply::Bool(false), self.revision())));
+            };
+            let is_guarded = matches!(drafted, Draft::Guarded(_));
+            match self.propose(attempt, drafted, request.as_deref_mut()).await {
+                Err(WriteError::Failed(ProposeError::Stale)) => {}
+                Ok(Committed { reply: Reply::Bool(false), .. }) if is_guarded => {}
+                result => return result.map(|committed| (value, committed)),
+            }
+        }
+        Err(WriteError::Failed(ProposeError::Stale))
+    }
+
+    /// The same for a payload that is made without waiting.
+    pub(crate) async fn write_payload(
+        &self,
+        authority: Authority<'_>,
+        request: Option<&mut RequestContext>,
+        mut payload: impl FnMut(&Attempt) -> Result<Payload, ErrorReply>,
+    ) -> Result<Committed, WriteError> {
+        let draft =
+            |attempt| std::future::ready(payload(&attempt).map(|made| ((), Some(Draft::Propose(made)))));
+        self.write(authority, request, draft).await.map(|((), committed)| committed)
+    }
+
+    async fn propose(
+        &self,
+        attempt: Attempt,
+        draft: Draft<'_>,
+        mut request: Option<&mut RequestContext>,
+    ) -> Result<Committed, WriteError> {
+        let op = match &draft {
+            Draft::Propose(payload) | Draft::Guarded(payload) => payload.op(),
+            // Its entries have their memory already. What is left is to remove the present keys.
+            Draft::Restore(_) => Some(Op::Clear),
+        };
+        let op = op.ok_or(WriteError::Failed(ProposeError::Failed(ApplyError::NotAStep)))?;
+        let effects = Effects::of(&op);
+        let needs = self.check_write(&effects, attempt.listener, &attempt.policy.prefixes)?;
+        if let Some(request) = &mut request {
+            request.name_changes(&effects);
+            request.reserve_audit_slots().await?;
+        }
+        drop(effects);
+        drop(op);
+
+        let access_revision = attempt.policy.revision();
+        let author = match &attempt.identity {
+            Some(identity) if needs.author => Some(author(identity, attempt.message.as_ref())),
+            _ => None,
+        };
+        let payload = match draft {
+            Draft::Propose(payload) | Draft::Guarded(payload) => payload,
+            Draft::Restore(restore) => {
+                return restore.commit(access_revision, author).await.map_err(WriteError::Failed);
+            }
+        };
+        let flag_locks = match needs.flag_check {
+            true => Box::pin(self.check_flag_sets(&payload, attempt.listener)).await?,
+            false => Vec::new(),
+        };
+        // A change of the rules must not wait behind the writes of its connection.
+        let caller = if matches!(payload, Payload::System { .. }) { NODE_ITSELF } else { attempt.caller };
+        let span = request.map_or_else(Span::none, |request| request.span());
+        let proposal = Proposal { span, caller, access_revision, payload, write: attempt.write, author };
+        let answer = self.0.node.submit(proposal).await;
+        if flag_locks.is_empty() {
+            return answer.await.map_err(WriteError::Failed);
+        }
+        // The next check of these sets must see this write, also if its client goes away.
+        let answer = tokio::spawn(async move {
+            let _locks = flag_locks;
+            answer.await
+        });
+        answer.await.unwrap_or(Err(ProposeError::OutcomeUnknown)).map_err(WriteError::Failed)
+    }
+}
+
+impl Authority<'_> {
+    fn authorize(&mut self, gateway: &Gateway) -> Result<Attempt, ErrorReply> {
+        // First: if the rules change before the checks below, the attempt is stale and does not count.
+        let policy = Guard::into_inner(gateway.policy()?);
+        let (client, write) = match self {
+            Self::Node => (None, None),
+            Self::Command(authorized) => {
+                gateway.reauthorize(authorized)?;
+                (Some(&**authorized), authorized.write)
+            }
+            Self::Transaction(queue, write) => {
+                for (queued, position) in queue.iter_mut().zip(1..) {
+                    let checked = gateway.reauthorize(queued).and_then(|()| {
+                        gateway.check_command(&queued.command, queued.listener, &policy.prefixes)
+                    });
+                    checked.map_err(|refusal| errors::in_transaction(position, refusal))?;
+                }
+                (queue.first(), *write)
+            }
+            Self::Operation(client, operation) => {
+                gateway.check_operation(client, operation)?;
+                return Ok(Attempt {
+                    policy,
+                    identity: client.identity().cloned(),
+                    listener: client.listener(),
+                    caller: client.connection_id(),
+                    message: client.message.clone(),
+                    write: None,
+                });
+            }
+        };
+        Ok(Attempt {
+            policy,
+            identity: client.and_then(|client| client.identity.clone()),
+            listener: client.map_or(Listener::DataPlane, |client| client.listener),
+            caller: client.map_or(NODE_ITSELF, |client| client.caller),
+            message: client.and_then(|client| client.message.clone()),
+            write,
+        })
+    }
+}
+
+/// The author of a change.
+pub(crate) fn author(identity: &Identity, message: Option<&Arc<str>>) -> Arc<Author> {
+    Arc::new(Author {
+        user: identity.user().clone(),
+        token: identity.token_id().cloned().unwrap_or_default(),
+        message: message.map(|message| Text::from(&**message)).unwrap_or_default(),
+    })
+}
