@@ -127,7 +127,6 @@ impl Node {
             snapshots: snapshots.clone(),
             gather_yields: config.gather_yields,
             stuck_timeout: config.stuck_timeout,
-            begins_at_second_revision: config.has_durable_history,
         };
         let (stop, stopping) = oneshot::channel();
         let worker = tokio::spawn(no_panic_in_task("engine worker", worker.run(stopping)));

@@ -80,9 +80,6 @@ pub(crate) struct Worker {
     /// How long the disk may keep a write waiting before its callers are told that its outcome is unknown. At this
     /// interval the worker also checks whether it is the disk that the write waits for.
     pub(crate) stuck_timeout: Duration,
-    /// Whether a new cluster is for etcd's clients. Tests of those take the revision 1 for the time before
-    /// any answer.
-    pub(crate) begins_at_second_revision: bool,
 }
 
 impl Worker {
@@ -268,13 +265,11 @@ impl Worker {
         let Parts { leadership_state, reader, .. } = &*self.node;
         // Before this node serves as leader its state may be too old to judge timestamps and access revisions.
         let leadership = leadership_state.may_write().ok_or_else(|| self.not_leader())?;
-        let initial = self.initial_level().await;
-        let level = initial.unwrap_or_else(|| reader.feature_level());
-        let repeats = 1 + usize::from(self.begins_at_second_revision);
-        let activated = initial.map_or_else(Vec::new, |level| vec![level; repeats]);
+        let activated = self.initial_level().await;
+        let level = activated.unwrap_or_else(|| reader.feature_level());
         self.refuse(jobs, |job| job.check(level, leadership).err())?;
         let time_ms = reader.now(leadership_state.log_time.next_stamp_ms());
-        let mut bytes = encode(jobs, &activated, time_ms, revision);
+        let mut bytes = encode(jobs, activated, time_ms, revision);
         if bytes.len() > ENTRY_BYTES_MAX {
             return Err(ProposeError::TooLarge { bytes: bytes.len(), bytes_max: ENTRY_BYTES_MAX });
         }
@@ -283,7 +278,7 @@ impl Worker {
             // A snapshot may free space.
             self.node.applied_state.snapshot_due.notify_one();
             self.refuse(jobs, |job| (!job.frees_space()).then(|| error.clone()))?;
-            bytes = encode(jobs, &activated, time_ms, revision);
+            bytes = encode(jobs, activated, time_ms, revision);
             self.reserve_log_space_for_deletes(needed(&bytes)).await?;
         }
         // Commands that come during a leadership transfer are for the new leader.
@@ -305,7 +300,7 @@ impl Worker {
         let may_be_followed = |_: &Duration| {
             // The peers get a larger entry only after the leader has written it.
             len <= PARALLEL_APPEND_BYTES_MAX
-                && activated.is_empty()
+                && activated.is_none()
                 && !self.node.reader.is_new()
                 && jobs.iter().all(|job| job.may_be_followed())
         };
@@ -321,7 +316,7 @@ impl Worker {
             traced,
             outcome: raft::propose(&self.node.raft, body).await,
             leadership,
-            activations: activated.len(),
+            activations: usize::from(activated.is_some()),
             proposed_at,
             deadline: proposed_at + self.write_timeout(),
             record_bytes: single_record_bytes(len),
@@ -349,7 +344,7 @@ impl Worker {
             Ok((sequence, mut outcomes)) => {
                 pace.record(proposed_at.elapsed(), self.node.wal.last_write_time());
                 record_position(&jobs, sequence);
-                // The first ones are those of the activations.
+                // The outcome of an activation comes first, and belongs to no caller.
                 outcomes.drain(..activations);
                 assert_eq!(outcomes.len(), commands(&jobs), "one outcome per operation of the entry");
                 self.answer(jobs, outcomes.into_iter().map(answer));
@@ -524,8 +519,8 @@ impl StopSignal {
 /// An entry that may be proposed.
 struct Prepared {
     leadership: LeaderId,
-    /// The feature levels that its first operations activate.
-    activated: Vec<FeatureLevel>,
+    /// The feature level that its first operation activates.
+    activated: Option<FeatureLevel>,
     body: EntryBody,
 }
 
@@ -550,9 +545,9 @@ fn answer((outcome, revision): (Outcome, u64)) -> Answer {
     }
 }
 
-fn encode(jobs: &[Job], activated: &[FeatureLevel], time_ms: u64, access_revision: u64) -> Bytes {
-    let activations = activated.iter().map(|level| BatchPart::Op(Op::Activate { level: level.get() }));
-    let parts: Vec<_> = activations.chain(jobs.iter().map(Job::part)).collect();
+fn encode(jobs: &[Job], activated: Option<FeatureLevel>, time_ms: u64, access_revision: u64) -> Bytes {
+    let activation = activated.map(|level| BatchPart::Op(Op::Activate { level: level.get() }));
+    let parts: Vec<_> = activation.into_iter().chain(jobs.iter().map(Job::part)).collect();
     let mut bytes = encode_batch(&[KIND_BATCH], time_ms, access_revision, &parts);
     // The log keeps the bytes in memory for a while, and counts their length, not their capacity.
     bytes.shrink_to_fit();
@@ -587,7 +582,7 @@ mod tests {
             Job::of_change(NODE_ITSELF, None, change, bytes, Span::none())
         };
         let jobs: Vec<_> = std::iter::repeat_with(job).take(BATCH_COMMANDS_MAX).collect();
-        let bytes = encode(&jobs, &[], 1, 0);
+        let bytes = encode(&jobs, None, 1, 0);
         let len = bytes.len();
         let capacity = bytes.try_into_mut().expect("the only reference").capacity();
         assert!(capacity < len + len / 8, "{capacity} bytes hold {len}");

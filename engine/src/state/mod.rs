@@ -464,7 +464,8 @@ impl OpContext<'_> {
         }
     }
 
-    /// Raises the feature level. From level 4 on, a second activation takes a new cluster to the revision 2.
+    /// Raises the feature level. From level 4 on, a second activation takes a new cluster to the revision 2:
+    /// the logs of release 0.12 begin with two if it served etcd's API.
     fn activate(&mut self, level: FeatureLevel) {
         if level <= self.view.level {
             if self.view.level >= FeatureLevel::ETCD {

@@ -5,7 +5,7 @@ Random sequences come first, then fixed cases. The first difference prints the l
 
 from scenario import FaultError, Options, main, parser, passed
 
-from .cases import CASES
+from .cases import CASES, beginning
 from .pair import Pair
 from .plants import PLANTS, Falsified
 from .sequence import Sequence
@@ -40,6 +40,8 @@ def scenario(options: Options) -> None:
             find_plant(options, plant)
         return
     pair = Pair(options)
+    beginning(pair)
+    passed(f"beginning: {beginning.__doc__}")
     if options.seeds or not options.case:
         seeds = options.seeds or SEEDS
         run_seeds(pair, seeds, options.calls)

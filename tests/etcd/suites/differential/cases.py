@@ -31,6 +31,18 @@ def numbered(start: bytes, numbers: Iterable[int]) -> list[bytes]:
     return [b"%s%05d" % (start, number) for number in numbers]
 
 
+def beginning(pair: Pair) -> None:
+    """the first revision of a new cluster can be read, watched and compacted"""
+    watches = Watches(pair)
+    for revision in 0, 1, 2:
+        pair.range(**EVERYTHING, revision=revision)
+        watches.create(**EVERYTHING, start_revision=revision)
+    pair.put(b"a", b"1")
+    pair.range(**EVERYTHING, revision=1)
+    watches.close()
+    pair.compact(1)
+
+
 def limits(pair: Pair) -> None:
     """128 operations in a branch, and 1.5 MiB in a request"""
     for count in 128, 129:

@@ -180,7 +180,7 @@ class Pair:
         self._learn(self.etcd.revision(), (client or self.clients[0]).revision())
 
     def _learn(self, reference: int, tested: int) -> None:
-        if tested < self.high.get(self.now, 1) + (reference > self.now):
+        if tested < self.high.get(self.now, 0) + (reference > self.now):
             before = self.high.get(self.now)
             self.differ("header.revision", f"{self.now}, then {reference}", f"{before}, then {tested}")
         self.low.setdefault(reference, tested)
@@ -219,7 +219,7 @@ class Pair:
             return self.high[self.now] + number - self.now
         if name == "revision" and isinstance(message, pb.RangeRequest):
             return self.random.choice((self.low, self.high))[number]
-        if name == "start_revision" and number > self.compacted and self.random.random() < 0.5:
+        if name == "start_revision" and number > max(self.compacted, 1) and self.random.random() < 0.5:
             return self.high[number - 1] + 1
         return self.low[number]
 

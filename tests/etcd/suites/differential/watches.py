@@ -132,7 +132,7 @@ class Watches:
         views = [pair.view(item, is_tested=side is self._tested) for item in side.heard.pop(number, [])]
         for view in views:
             # etcd has dropped the entry before a change at the compacted revision. Vaylix may have it.
-            if view.get("kv", {}).get("mod_revision") == pair.low[pair.compacted]:
+            if pair.compacted and view.get("kv", {}).get("mod_revision") == pair.low[pair.compacted]:
                 view.pop("prev_kv", None)
         return views
 
