@@ -16,6 +16,7 @@ mod credentials;
 mod crowd;
 mod ctl;
 mod disk;
+mod etcd_answers;
 mod first_steps;
 mod keys;
 mod library;

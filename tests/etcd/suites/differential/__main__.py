@@ -5,12 +5,15 @@ Random sequences come first, then fixed cases. The first difference prints the l
 
 from scenario import FaultError, Options, main, parser, passed
 
-from .cases import CASES, beginning
+from .cases import CASES, beginning, limits
 from .pair import Pair
 from .plants import PLANTS, Falsified
+from .recording import RECORDING, Recorder
 from .sequence import Sequence
 
 SEEDS = range(1, 21)
+# Few enough to be replayed in seconds.
+RECORDED_SEEDS = range(1, 9)
 
 
 def run_seeds(pair: Pair, seeds: range, calls: int) -> None:
@@ -34,7 +37,26 @@ def find_plant(options: Options, plant: str) -> None:
         node.end()
 
 
+def record(options: Options) -> None:
+    recorder = Recorder(options)
+    beginning(recorder)
+    run_seeds(recorder, options.seeds or RECORDED_SEEDS, options.calls)
+    recorder.reset()
+    limits(recorder)
+    recorder.save()
+    passed(f"etcd's answers are in {RECORDING}")
+    print_counts(recorder)
+
+
+def print_counts(pair: Pair) -> None:
+    for name, count in sorted(pair.counts.items()):
+        print(f"{count:9} {name}")
+
+
 def scenario(options: Options) -> None:
+    if options.record:
+        record(options)
+        return
     if options.plant:
         for plant in PLANTS if options.plant == "all" else [options.plant]:
             find_plant(options, plant)
@@ -51,8 +73,7 @@ def scenario(options: Options) -> None:
         pair.reset()
         CASES[name](pair)
         passed(f"{name}: {CASES[name].__doc__}")
-    for name, count in sorted(pair.counts.items()):
-        print(f"{count:9} {name}")
+    print_counts(pair)
 
 
 def numbers(text: str) -> range:
@@ -65,4 +86,5 @@ options.add_argument("--seeds", type=numbers, metavar="FIRST[-LAST]", help="defa
 options.add_argument("--calls", type=int, default=300, help="the length of a sequence; default: 300")
 options.add_argument("--case", choices=[*CASES, "all"], action="append", help="may be given again")
 options.add_argument("--plant", choices=[*PLANTS, "all"], help="falsifies answers, which the test must find")
+options.add_argument("--record", action="store_true", help="records the answers that `cargo test` replays")
 main(scenario, options)

@@ -38,7 +38,7 @@ REVISION_FILTERS = "min_mod_revision", "max_mod_revision", "min_create_revision"
 EXACT_REVISIONS = "create_revision", "mod_revision", *REVISION_FILTERS
 LEASE_IDS = "lease", "ID"
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}
-# The key with which a tested etcd takes a revision that changes nothing.
+# The key with which an etcd takes a revision that changes nothing.
 NOISE = b"\xff\xff\xff"
 
 
@@ -83,6 +83,17 @@ def ask_by_json(client: Client, method: str, request: Message) -> Any:
     return response
 
 
+def ask(client: Client, method: str, request: Message, *, as_json: bool) -> Any:
+    """The response or the Refusal."""
+    return ask_by_json(client, method, request) if as_json else ask_by_grpc(client, method, request)
+
+
+def skip_revision(etcd: Client) -> None:
+    """Makes an etcd take a revision without changes, as Vaylix does for leases."""
+    steps = [{"request_put": {"key": NOISE}}, {"request_delete_range": {"key": NOISE, "range_end": b"\0"}}]
+    etcd.call("Txn", pb.TxnRequest(success=steps))
+
+
 class Pair:
     def __init__(self, options: Options) -> None:
         self.reference = start_store(Options(server="etcd", nodes=1, server_options="", busy=False))
@@ -110,8 +121,9 @@ class Pair:
         # These calls may show an older state, so the node catches up first.
         if method not in KEY_METHODS or getattr(request, "serializable", False):
             self.observe(client)
-        ask, translated = ask_by_json if as_json else ask_by_grpc, self.translate(request)
-        expected, seen = ask(self.etcd, method, request), ask(client, method, translated)
+        translated = self.translate(request)
+        expected = self.ask_reference(method, request, as_json=as_json)
+        seen = ask(client, method, translated, as_json=as_json)
         self.counts[expected.message if isinstance(expected, Refusal) else method] += 1
         if isinstance(expected, Refusal) or isinstance(seen, Refusal):
             if expected != seen:
@@ -136,6 +148,12 @@ class Pair:
             self._skip_revision()
             self.observe()
         return expected
+
+    def ask_reference(self, method: str, request: Message, *, as_json: bool) -> Any:
+        return ask(self.etcd, method, request, as_json=as_json)
+
+    def note(self, step: str, **fields: object) -> None:
+        """Is told what the watches of the reference do. Only a recording keeps that."""
 
     def range(self, key: bytes, **fields: Any) -> Any:
         return self.call("Range", pb.RangeRequest(key=key, **fields))
@@ -187,13 +205,9 @@ class Pair:
         self.now, self.high[reference] = reference, tested
 
     def _skip_revision(self) -> None:
-        """Tests the mapping: a tested etcd takes a revision without changes, as Vaylix does for leases."""
+        """Tests the mapping: a tested etcd counts otherwise than the reference."""
         if isinstance(self.store, EtcdStore):
-            steps = [
-                {"request_put": {"key": NOISE}},
-                {"request_delete_range": {"key": NOISE, "range_end": b"\0"}},
-            ]
-            self.store.clients[0].call("Txn", pb.TxnRequest(success=steps))
+            skip_revision(self.store.clients[0])
 
     def translate(self, request: Message) -> Message:
         """The request with the numbers of the tested server."""

@@ -105,13 +105,18 @@ class Watches:
         pair.observe(self._client)
         expected = self._reference.create(self._created, request)
         seen = self._tested.create(self._created, pair.translate(request))
-        pair.counts[expected[1] or "Watch"] += 1
+        canceled, reason, watch_id = expected
+        pair.note(
+            "watch", number=self._created, request=request, canceled=canceled, reason=reason, id=watch_id
+        )
+        pair.counts[reason or "Watch"] += 1
         if expected != seen:
             pair.differ("the creation of a watch (canceled, reason, id)", expected, seen)
 
     def cancel(self, number: int) -> None:
         """Cancels a watch that has settled."""
         self._pair.recent.append(f"at {self._pair.now}: cancel watch {number}")
+        self._pair.note("cancel", number=number)
         self._reference.cancel(number)
         self._tested.cancel(number)
 
@@ -120,6 +125,7 @@ class Watches:
         pair = self._pair
         self._reference.settle(pair.now)
         self._tested.settle(pair.high[pair.now])
+        pair.note("settle", revision=pair.now, compacted=pair.compacted, heard=self._reference.heard)
         for number in sorted({*self._reference.heard, *self._tested.heard}):
             expected, seen = self._take(self._reference, number), self._take(self._tested, number)
             pair.counts.update("events" if "kv" in item else "compacted watches" for item in expected)
@@ -138,5 +144,6 @@ class Watches:
 
     def close(self) -> None:
         self.settle()
+        self._pair.note("close")
         self._reference.stream.close()
         self._tested.stream.close()
