@@ -20,7 +20,7 @@
 //!
 //! # Measured alternatives
 //!
-//! `engine/examples/state_map.rs` on two shared cores, so only ratios carry over: a million keys of 16 bytes with values of
+//! Measured on two shared cores, so only ratios carry over: a million keys of 16 bytes with values of
 //! 64 bytes, overwritten at random in batches of 1,024 beside one reader. Times in microseconds.
 //!
 //! | Candidate | Write alone | Write beside a reader | Read p50 | p99 | p99.9 | Bytes per key |
