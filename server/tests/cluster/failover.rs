@@ -1,96 +1,11 @@
-//! What happens when nodes die, freeze, or are told to stop.
-
-use std::sync::atomic::{AtomicU32, Ordering};
+//! What a leader acknowledges and refuses when other nodes are lost. `faults/` loses leaders, under load.
 
 use vaylix_proto::watch::WatchOptions;
 use vaylix_proto::{Command, Reply};
 use vaylix_testkit::Stall;
 use vaylix_testkit::wire::{Connection, set_command};
 
-use crate::support::{Cluster, FAST_ELECTIONS, SLOW_ELECTIONS, TIMEOUT, until};
-
-/// Writes that a leader acknowledges before it is killed.
-const WRITTEN_BEFORE: u32 = 100;
-
-/// Writes numbered keys at the leader until it stops answering, and counts the acknowledged ones.
-fn write_until_it_dies(cluster: &Cluster, at: usize, acknowledged: &AtomicU32) {
-    let mut connection = cluster.nodes[at].login();
-    for key in 0.. {
-        match connection.call(&set_command(&format!("w{key:06}"), "x")) {
-            Ok(Ok(Reply::Ok)) => acknowledged.store(key + 1, Ordering::Relaxed),
-            _ => break,
-        }
-    }
-}
-
-#[test]
-fn no_acknowledged_write_is_lost_when_the_leader_is_killed() {
-    let mut cluster = Cluster::start(3, &[]);
-    let leader = cluster.leader();
-    let acknowledged = AtomicU32::new(0);
-    std::thread::scope(|scope| {
-        scope.spawn(|| write_until_it_dies(&cluster, leader, &acknowledged));
-        until("some writes", || (acknowledged.load(Ordering::Relaxed) >= WRITTEN_BEFORE).then_some(()));
-        cluster.nodes[leader].signal("KILL");
-    });
-    cluster.kill(leader);
-    let next = cluster.leader();
-    let mut connection = cluster.nodes[next].login();
-    let acknowledged = acknowledged.into_inner();
-    for key in 0..acknowledged {
-        let read = connection.call(&Command::Get { key: format!("w{key:06}").into() }).unwrap().unwrap();
-        assert_eq!(read, Reply::Value("x".into()), "w{key:06} of {acknowledged}");
-    }
-    cluster.set("after", b"1");
-    cluster.nodes[leader].start();
-    cluster.expect_everywhere("after", b"1");
-    let term = |cluster: &Cluster, at: usize| {
-        cluster.nodes[at].entries(&Command::ShowCluster)["current_term"].clone()
-    };
-    assert_eq!(cluster.leader(), next, "the node that returns causes no election");
-    assert_eq!(term(&cluster, leader), term(&cluster, next));
-}
-
-#[test]
-fn a_cluster_whose_nodes_were_all_killed_keeps_its_data() {
-    let mut cluster = Cluster::start(3, &FAST_ELECTIONS);
-    for key in 0..50 {
-        cluster.set(&format!("k{key}"), b"v");
-    }
-    for at in 0..3 {
-        cluster.kill(at);
-    }
-    cluster.start_all();
-    cluster.set("after", b"1");
-    for key in 0..50 {
-        cluster.expect_everywhere(&format!("k{key}"), b"v");
-    }
-}
-
-#[test]
-fn a_frozen_leader_is_replaced_and_serves_no_stale_read() {
-    let cluster = Cluster::start(3, &[]);
-    let leader = cluster.leader();
-    cluster.set("k", b"old");
-    let mut reader = cluster.nodes[leader].login();
-    cluster.nodes[leader].signal("STOP");
-    let others: Vec<usize> = (0..3).filter(|at| *at != leader).collect();
-    until("another leader takes a write", || {
-        others.iter().find_map(|at| {
-            let mut writer = cluster.nodes[*at].try_login()?;
-            matches!(writer.call(&set_command("k", "new")), Ok(Ok(Reply::Ok))).then_some(())
-        })
-    });
-    // The request is there before the leader continues, so it is the first one that is answered.
-    reader.send(&Command::Get { key: "k".into() }).unwrap();
-    reader.flush().unwrap();
-    cluster.nodes[leader].signal("CONT");
-    match reader.receive(&Command::Get { key: "k".into() }).unwrap() {
-        Ok(reply) => assert_eq!(reply, Reply::Value("new".into())),
-        Err(refusal) => assert!(["SRV-036", "SRV-037"].contains(&&*refusal.code), "{refusal}"),
-    }
-    cluster.nodes[leader].expect("k", b"new");
-}
+use crate::support::{Cluster, SLOW_ELECTIONS, TIMEOUT, until};
 
 /// The followers run and answer, but their disks hang.
 #[test]
@@ -147,21 +62,6 @@ fn a_leader_without_a_majority_steps_down_and_takes_no_writes() {
     cluster.expect_everywhere("k", b"w");
 }
 
-/// The followers do not have to wait for an election timeout. `bench/failover` measures how long writers wait.
-#[test]
-fn a_leader_that_stops_transfers_leadership_first() {
-    let mut cluster = Cluster::start(3, &[]);
-    let leader = cluster.leader();
-    cluster.set("k", b"v");
-    cluster.nodes[leader].signal("TERM");
-    let target =
-        cluster.nodes[leader].server.as_ref().unwrap().wait_for_log("leadership transferred").unwrap();
-    println!("{target}");
-    cluster.nodes[leader].wait();
-    cluster.set("next", b"1");
-    cluster.expect_everywhere("next", b"1");
-}
-
 #[test]
 fn writes_in_mode_all_fail_when_a_node_is_missing() {
     let mut cluster = Cluster::start(3, &["--write-ack-mode", "all", "--replication-ack-timeout-ms", "2000"]);
@@ -180,47 +80,6 @@ fn writes_in_mode_all_fail_when_a_node_is_missing() {
     cluster.nodes[gone].start();
     cluster.set("k", b"x");
     cluster.expect_everywhere("k", b"x");
-}
-
-/// Two nodes of five may be lost. With three of them silent, what was accepted before the leader noticed has an unknown outcome
-/// (`SRV-036`), is visible on no node meanwhile, and is decided the same on all nodes when they are back.
-#[test]
-fn five_nodes_tolerate_the_loss_of_two_and_report_unknown_outcomes_after_three() {
-    let cluster = Cluster::start(5, &["--replication-ack-timeout-ms", "2000"]);
-    let leader = cluster.leader();
-    let followers = cluster.followers();
-    let mut connection = cluster.nodes[leader].login();
-    for at in &followers[..2] {
-        cluster.nodes[*at].signal("STOP");
-    }
-    until("three are enough", || connection.call(&set_command("k", "by three")).unwrap().ok());
-
-    cluster.nodes[followers[2]].signal("STOP");
-    let refusal = connection.call(&set_command("unknown", "x")).unwrap().unwrap_err();
-    assert_eq!(&*refusal.code, "SRV-036", "{refusal}");
-    assert!(refusal.message.contains("outcome is unknown"), "{refusal}");
-    for at in [leader, followers[3]] {
-        let node = &cluster.nodes[at];
-        until("it is not ready", || (node.health().get("ready")? == "false").then_some(()));
-    }
-    // Not visible before it is decided.
-    assert_eq!(cluster.nodes[followers[3]].get("unknown"), Some(Reply::NotFound));
-    assert_eq!(cluster.nodes[followers[3]].call(&Command::Count), Ok(Reply::Count(1)));
-    let refusal = cluster.nodes[leader].call(&Command::Get { key: "unknown".into() }).unwrap_err();
-    assert_eq!(refusal.code, "SRV-036");
-    let refusal = cluster.nodes[leader].call(&set_command("k", "by two")).unwrap_err();
-    assert!(["SRV-036", "SRV-037"].contains(&&*refusal.code), "{refusal}");
-
-    for at in &followers[..3] {
-        cluster.nodes[*at].signal("CONT");
-    }
-    cluster.set("after", b"x");
-    cluster.expect_everywhere("after", b"x");
-    let decided: Vec<_> = (0..5).map(|at| cluster.nodes[at].get("unknown")).collect();
-    assert!(decided.windows(2).all(|pair| pair[0] == pair[1]), "{decided:?}");
-    let kept: Vec<_> = (0..5).map(|at| cluster.nodes[at].get("k")).collect();
-    assert!(kept.windows(2).all(|pair| pair[0] == pair[1]), "{kept:?}");
-    assert_ne!(kept[0], Some(Reply::NotFound), "what a majority of five had");
 }
 
 /// The leader that added it had known it as a node without a cluster.

@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use vaylix_client::{Client, Options};
+use vaylix_testkit::Cluster;
 use vaylix_testkit::wire::DEFAULT_LOGIN;
-use vaylix_testkit::{Cluster, wait};
 
-use crate::trial::{TIMEOUT, assert_same_state, lock_cluster, rounds};
+use crate::trial::{
+    STABLE_ELECTIONS, TIMEOUT, assert_same_state, await_count, kill_leaders, lock_cluster, rounds,
+};
 
 const TASKS: u64 = 16;
 /// Rounds of all tasks between two kills.
@@ -40,7 +42,7 @@ async fn work(db: Client, task: u64, stop: Arc<AtomicBool>, rounds: Arc<AtomicU6
 #[test]
 fn no_call_fails_and_nothing_happens_twice_when_leaders_are_killed() {
     let _lock = lock_cluster();
-    let mut cluster = Cluster::start(3, &[]).unwrap();
+    let mut cluster = Cluster::start(3, &STABLE_ELECTIONS).unwrap();
     cluster.await_leader(TIMEOUT).unwrap();
     let addresses: Vec<_> = cluster.addresses().iter().map(ToString::to_string).collect();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
@@ -51,23 +53,7 @@ fn no_call_fails_and_nothing_happens_twice_when_leaders_are_killed() {
         .zip(clients.iter().cycle())
         .map(|(task, db)| runtime.spawn(work(db.clone(), task, Arc::clone(&stop), Arc::clone(&finished))))
         .collect();
-    let await_more = || {
-        let goal = finished.load(Ordering::Relaxed) + ROUNDS_BETWEEN;
-        let has_more = || {
-            let has_failed = tasks.iter().any(tokio::task::JoinHandle::is_finished);
-            (has_failed || finished.load(Ordering::Relaxed) >= goal).then_some(())
-        };
-        wait::within("the tasks go on", TIMEOUT, has_more).unwrap();
-    };
-    for _ in 0..3 * rounds() {
-        await_more();
-        let leader = cluster.await_leader(TIMEOUT).unwrap();
-        cluster.kill(leader).unwrap();
-        await_more();
-        cluster.start_node(leader).unwrap();
-        cluster.await_caught_up(TIMEOUT).unwrap();
-    }
-    await_more();
+    kill_leaders(&mut cluster, 3 * rounds(), || await_count(&tasks, &finished, ROUNDS_BETWEEN));
     stop.store(true, Ordering::Relaxed);
     let done: Vec<u64> = tasks.into_iter().map(|task| runtime.block_on(task).unwrap()).collect();
     runtime.block_on(async {

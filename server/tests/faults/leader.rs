@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use vaylix_proto::hello::Capabilities;
 use vaylix_proto::{Command, Reply};
 use vaylix_testkit::wire::{Connection, set_command};
 use vaylix_testkit::{Cluster, Link, Party, Stall, wait};
 
-use crate::trial::{Client, TIMEOUT, Trial, entries, rounds, setting};
+use crate::trial::{Client, TIMEOUT, Trial, call, entries, rounds, setting};
 
 /// Each round breaks what `fault` breaks about the leader, expects another leader and writes, repairs it, and expects
 /// everything to work again.
@@ -17,12 +18,18 @@ fn lose_the_leader<T>(
 ) {
     for _ in 0..rounds() {
         let leader = trial.leader();
-        let broken = trial.interrupt(|cluster| fault(cluster, leader));
-        assert_ne!(trial.acknowledged_by, Some(leader), "a lost leader acknowledged a write");
-        trial.cluster.await_other_leader(leader, TIMEOUT).unwrap();
+        let broken = replace_the_leader(trial, leader, |cluster| fault(cluster, leader));
         repair(&mut trial.cluster, leader, broken);
         trial.wait_until_recovered();
     }
+}
+
+/// Injects a fault, and returns when another node leads and has taken a write.
+fn replace_the_leader<T>(trial: &mut Trial, leader: usize, fault: impl FnOnce(&mut Cluster) -> T) -> T {
+    let broken = trial.interrupt(fault);
+    assert_ne!(trial.acknowledged_by, Some(leader), "a lost leader acknowledged a write");
+    trial.cluster.await_other_leader(leader, TIMEOUT).unwrap();
+    broken
 }
 
 fn kill(cluster: &mut Cluster, leader: usize) {
@@ -90,14 +97,29 @@ fn the_leader_is_killed_and_all_nodes_listen_on_every_address() {
     trial.finish_and_check();
 }
 
+/// When it continues, it serves no read from the state that it had.
 #[test]
 fn the_leader_is_frozen() {
     let mut trial = Trial::start("leader frozen", 3);
-    lose_the_leader(
-        &mut trial,
-        |cluster, leader| cluster.freeze(leader).unwrap(),
-        |cluster, leader, ()| cluster.thaw(leader).unwrap(),
-    );
+    let read = Command::Get { key: "frozen".into() };
+    for _ in 0..rounds() {
+        call(&trial.cluster, &set_command("frozen", "old"));
+        let leader = trial.leader();
+        // If it learns of its successor before it sees the read, it answers as a follower.
+        let mut reader = trial.cluster.nodes[leader].login_with(Capabilities::LINEARIZABLE_FOLLOWER_READS);
+        replace_the_leader(&mut trial, leader, |cluster| cluster.freeze(leader).unwrap());
+        call(&trial.cluster, &set_command("frozen", "new"));
+        // The request is there before the leader continues, so it is among the first that are answered.
+        reader.send(&read).unwrap();
+        reader.flush().unwrap();
+        trial.cluster.thaw(leader).unwrap();
+        match reader.receive(&read).unwrap() {
+            Ok(reply) => assert_eq!(reply, Reply::Value("new".into())),
+            Err(refusal) => assert!(["SRV-036", "SRV-037"].contains(&&*refusal.code), "{refusal}"),
+        }
+        trial.cluster.nodes[leader].expect("frozen", b"new");
+        trial.wait_until_recovered();
+    }
     trial.finish_and_check();
 }
 

@@ -35,7 +35,7 @@
 //! | A lease ends neither before its TTL nor later than documented | [`locks`], judged by [`lease_times`] |
 //! | Nodes are upgraded one by one, and can go back until the upgrade is finalized | [`upgrade`] |
 //! | Distant nodes with a full window lose nothing while rights, members and leaders change | [`window`] |
-//! | Five nodes survive the loss of two | [`members`]`::five_nodes_tolerate_the_loss_of_two` |
+//! | Five nodes survive the loss of two, and report unknown outcomes after that of three | [`members`]`::five_nodes_…` |
 //!
 //! How long writers wait is no matter of these tests: a busy machine takes its time. They print it, and `bench/failover` runs them often
 //! enough for a table.

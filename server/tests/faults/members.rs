@@ -2,14 +2,15 @@
 
 use std::time::{Duration, Instant};
 
-use vaylix_proto::Command;
+use vaylix_proto::{Command, Reply};
 use vaylix_testkit::cluster::node_name;
-use vaylix_testkit::wire::Connection;
+use vaylix_testkit::timeouts::ELECTIONS_UNDER_LOAD;
+use vaylix_testkit::wire::{Connection, set_command};
 use vaylix_testkit::{Cluster, Link, Party, wait};
 
 use crate::trial::{
-    STABLE_ELECTION_TIMEOUT_MAX, STABLE_ELECTIONS, TIMEOUT, Trial, WRITES_BETWEEN, percentile, report_times,
-    rounds,
+    STABLE_ELECTION_TIMEOUT_MAX, STABLE_ELECTIONS, TIMEOUT, Trial, WRITES_BETWEEN, call, lock_cluster,
+    percentile, report_times, rounds,
 };
 
 /// Bad logins, more than the server allows within its window.
@@ -181,6 +182,45 @@ fn five_nodes_tolerate_the_loss_of_two() {
         trial.wait_until_recovered();
     }
     trial.finish_and_check();
+}
+
+/// With three of five silent, what was accepted before the leader noticed has an unknown outcome (`SRV-036`),
+/// is visible on no node meanwhile, and is decided the same on all nodes when they are back.
+#[test]
+#[ignore = "long: tests/slow runs it"]
+fn five_nodes_report_unknown_outcomes_after_the_loss_of_three() {
+    let _lock = lock_cluster();
+    let flags = [&ELECTIONS_UNDER_LOAD[..], &["--replication-ack-timeout-ms", "2000"]].concat();
+    let mut cluster = Cluster::start(5, &flags).unwrap();
+    let leader = cluster.await_leader(TIMEOUT).unwrap();
+    let followers: Vec<usize> = (0..5).filter(|node| *node != leader).collect();
+    let mut connection = cluster.nodes[leader].login();
+    followers[..2].iter().for_each(|node| cluster.freeze(*node).unwrap());
+    wait::until("three are enough", || connection.call(&set_command("k", "by three")).unwrap().ok());
+    cluster.nodes[followers[3]].expect("k", b"by three");
+
+    cluster.freeze(followers[2]).unwrap();
+    let refusal = connection.call(&set_command("unknown", "x")).unwrap().unwrap_err();
+    assert_eq!(&*refusal.code, "SRV-036", "{refusal}");
+    assert!(refusal.message.contains("outcome is unknown"), "{refusal}");
+    for node in [leader, followers[3]] {
+        wait::until("it is not ready", || (cluster.status(node)?.get("ready") == "false").then_some(()));
+    }
+    assert_eq!(cluster.nodes[followers[3]].get("unknown"), Some(Reply::NotFound));
+    assert_eq!(cluster.nodes[followers[3]].call(&Command::Count), Ok(Reply::Count(1)));
+    let refusal = cluster.nodes[leader].call(&Command::Get { key: "unknown".into() }).unwrap_err();
+    assert_eq!(refusal.code, "SRV-036");
+    let refusal = cluster.nodes[leader].call(&set_command("k", "by two")).unwrap_err();
+    assert!(["SRV-036", "SRV-037"].contains(&&*refusal.code), "{refusal}");
+
+    followers[..3].iter().for_each(|node| cluster.thaw(*node).unwrap());
+    call(&cluster, &set_command("after", "x"));
+    cluster.nodes.iter().for_each(|node| node.expect("after", b"x"));
+    for key in ["unknown", "k"] {
+        let decided: Vec<_> = cluster.nodes.iter().map(|node| wait::until(key, || node.get(key))).collect();
+        assert!(decided.windows(2).all(|pair| pair[0] == pair[1]), "{key}: {decided:?}");
+    }
+    assert_ne!(call(&cluster, &Command::Get { key: "k".into() }), Reply::NotFound, "a majority had it");
 }
 
 /// The replication user is locked out on all nodes; elections do not depend on users.

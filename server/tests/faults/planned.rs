@@ -1,4 +1,4 @@
-//! A leader is stopped as planned. No write of a client that retries once fails.
+//! A leader is stopped as planned, and transfers leadership first. No write of a client that retries once fails.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -76,6 +76,9 @@ fn no_write_fails_twice_when_the_leader_is_stopped() {
         cluster.ask_to_stop(leader).unwrap();
         cluster.await_other_leader(leader, TIMEOUT).unwrap();
         assert!(cluster.wait_until_stopped(leader).unwrap().success());
+        let mut since_signal = cluster.log(leader).iter().rev().take_while(|line| *line != "--- SIGTERM");
+        let has_transferred = since_signal.any(|line| line.contains("leadership transferred"));
+        assert!(has_transferred, "the followers had to wait for an election timeout");
         tally.await_more();
         gaps.push(continuous_writers.longest_gap_since(stopped_at));
         cluster.start_node(leader).unwrap();

@@ -5,10 +5,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use vaylix_client::protocol::{self as client, ClusterConfig, Config, Credentials, Endpoint};
 use vaylix_proto::{Command, Reply};
+use vaylix_testkit::Cluster;
 use vaylix_testkit::wire::DEFAULT_LOGIN;
-use vaylix_testkit::{Cluster, wait};
 
-use crate::trial::{TIMEOUT, assert_same_state, call, lock_cluster, rounds};
+use crate::trial::{
+    STABLE_ELECTIONS, TIMEOUT, assert_same_state, await_count, call, kill_leaders, lock_cluster, rounds,
+};
 
 const CLIENTS: usize = 4;
 /// Answers between two kills.
@@ -36,7 +38,7 @@ async fn count(config: ClusterConfig, number: usize, stop: Arc<AtomicBool>, answ
 #[test]
 fn every_write_happens_once_when_leaders_are_killed() {
     let _lock = lock_cluster();
-    let mut cluster = Cluster::start(3, &[]).unwrap();
+    let mut cluster = Cluster::start(3, &STABLE_ELECTIONS).unwrap();
     cluster.await_leader(TIMEOUT).unwrap();
     let (user, password) = DEFAULT_LOGIN;
     let connection = Config { credentials: Some(Credentials::new(user, password)), ..Config::default() };
@@ -48,23 +50,7 @@ fn every_write_happens_once_when_leaders_are_killed() {
     let clients: Vec<_> = (0..CLIENTS)
         .map(|number| runtime.spawn(count(config.clone(), number, Arc::clone(&stop), Arc::clone(&answered))))
         .collect();
-    let await_more = || {
-        let goal = answered.load(Ordering::Relaxed) + ANSWERS_BETWEEN;
-        let has_more = || {
-            let has_failed = clients.iter().any(tokio::task::JoinHandle::is_finished);
-            (has_failed || answered.load(Ordering::Relaxed) >= goal).then_some(())
-        };
-        wait::within("more writes are acknowledged", TIMEOUT, has_more).unwrap();
-    };
-    for _ in 0..2 * rounds() {
-        await_more();
-        let leader = cluster.await_leader(TIMEOUT).unwrap();
-        cluster.kill(leader).unwrap();
-        await_more();
-        cluster.start_node(leader).unwrap();
-        cluster.await_caught_up(TIMEOUT).unwrap();
-    }
-    await_more();
+    kill_leaders(&mut cluster, 2 * rounds(), || await_count(&clients, &answered, ANSWERS_BETWEEN));
     stop.store(true, Ordering::Relaxed);
     for (number, client) in clients.into_iter().enumerate() {
         let last = runtime.block_on(client).unwrap();

@@ -1,9 +1,11 @@
 //! A cluster under load that is broken and repaired, and whose history is checked.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+use tokio::task::JoinHandle;
 use vaylix_proto::{Command, Reply};
 use vaylix_testkit::timeouts::{ELECTIONS_UNDER_LOAD, LONG_ACK_TIMEOUT};
 use vaylix_testkit::wire::Connection;
@@ -146,6 +148,34 @@ impl Trial {
         assert!(written > 0 && lost.is_empty(), "{name}: lost {lost:?}");
         assert_same_state(&cluster);
     }
+}
+
+/// Kills one leader after the other and starts it again. Before and after each kill, `await_progress` waits
+/// for the clients. The cluster has [`STABLE_ELECTIONS`], so only a node that returns could cause an election.
+pub(crate) fn kill_leaders(cluster: &mut Cluster, kills: u32, await_progress: impl Fn()) {
+    for _ in 0..kills {
+        await_progress();
+        let killed = cluster.await_leader(TIMEOUT).unwrap();
+        cluster.kill(killed).unwrap();
+        await_progress();
+        let next = cluster.await_leader(TIMEOUT).unwrap();
+        cluster.start_node(killed).unwrap();
+        cluster.await_caught_up(TIMEOUT).unwrap();
+        assert_eq!(cluster.await_leader(TIMEOUT).unwrap(), next, "the node that returns causes no election");
+        let term =
+            |node| wait::until("its term", || Some(cluster.status(node)?.get("current_term").to_owned()));
+        assert_eq!(term(killed), term(next));
+    }
+    await_progress();
+}
+
+/// Waits until tasks have counted `more`, or one of them has failed.
+pub(crate) fn await_count<T>(tasks: &[JoinHandle<T>], count: &AtomicU64, more: u64) {
+    let goal = count.load(Ordering::Relaxed) + more;
+    wait::until("the clients go on", || {
+        let has_failed = tasks.iter().any(JoinHandle::is_finished);
+        (has_failed || count.load(Ordering::Relaxed) >= goal).then_some(())
+    });
 }
 
 /// A client of the current leader. Its commands may be executed twice.
