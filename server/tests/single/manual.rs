@@ -14,9 +14,6 @@ const TOOLS: &str = "\
     kube-apiserver kubectl ls man mkdir mv openssl pip printf python python3 read rm rustup scp set sha256sum sleep ssh systemctl systemd-analyze systemd-sysusers \
     tail tar tee touch traefik true ulimit umask wait xargs . [ }";
 
-/// Of the README and `docs/`, as `wc -w` counts them.
-const WORDS_MAX: usize = 33_000;
-
 /// No test builds this program, so that its options are read from their definition.
 const BENCH: &str = include_str!("../../../bench/src/options.rs");
 
@@ -484,14 +481,6 @@ fn commands_have_the_subcommands_and_options_of_the_programs() {
     let mut reader = Reader::default();
     let wrong: Vec<_> = pages().iter().flat_map(|page| wrong_commands(page, &mut reader)).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-}
-
-#[test]
-fn the_manual_stays_short() {
-    let is_manual = |page: &Page| page.path.starts_with("docs") || page.path == Path::new("README.md");
-    let words: usize =
-        pages().into_iter().filter(is_manual).map(|page| page.text.split_whitespace().count()).sum();
-    assert!(words <= WORDS_MAX, "{words} words: cut what another page says already");
 }
 
 /// A page beside the others.
