@@ -285,9 +285,8 @@ fn a_script_needs_no_line_with_its_shell() {
 
 /// Runs a line of `sh` with job control at a terminal; `"$@"` in it is the client with these words.
 fn in_shell(server: &Server, line: &str, words: &[&str]) -> (Process, impl FnMut(&str) + use<>) {
-    // Tests that a script has started with `&` inherit an ignored SIGINT.
-    let mut shell = isolated("env");
-    shell.args(["--default-signal", "sh", "-m", "-c", line, "sh"]);
+    let mut shell = isolated("sh");
+    shell.args(["-m", "-c", line, "sh"]);
     let mut terminal = at_terminal(&run_under(shell, &client(server, words)));
     terminal.stdin(Stdio::piped());
     let mut terminal = Process::spawn(terminal).unwrap();

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, Once};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
@@ -37,6 +37,19 @@ const SIGNALS: [(&str, Signal); 11] = [
     ("WINCH", Signal::WINCH),
 ];
 
+/// The signals that the program which starts the tests may have ignored, and that tests depend on.
+const INHERITED_SIGNALS: [Signal; 9] = [
+    Signal::HUP,
+    Signal::INT,
+    Signal::QUIT,
+    Signal::TERM,
+    Signal::TSTP,
+    Signal::TTIN,
+    Signal::TTOU,
+    Signal::USR1,
+    Signal::USR2,
+];
+
 /// Fixes what only a running process can change of itself, and becomes the program. A machine that allows fewer open files keeps
 /// its limit.
 const SHELL_SETUP: &str = r#"umask 022; ulimit -c 0; ulimit -S -n 1024 2>/dev/null || :; exec "$0" "$@""#;
@@ -51,6 +64,23 @@ pub fn raise_file_limit() -> Result<()> {
         .context("cannot raise the limit of open files")
 }
 
+/// Keeps programs from inheriting ignored signals: `nohup` ignores SIGHUP, and a shell SIGINT and SIGQUIT for
+/// a job in the background. This process catches them instead and does nothing, and a caught signal has its
+/// default action again in a new program.
+fn stop_passing_on_ignored_signals() {
+    static DONE: Once = Once::new();
+    DONE.call_once(|| {
+        let status = std::fs::read_to_string("/proc/self/status").expect("the tests need Linux");
+        let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).expect("Linux has the field");
+        let ignored = u64::from_str_radix(mask.trim(), 16).expect("the mask is hexadecimal");
+        for signal in INHERITED_SIGNALS.map(Signal::as_raw) {
+            if ignored & 1 << (signal - 1) != 0 {
+                signal_hook::flag::register(signal, Arc::default()).expect("the signal can be caught");
+            }
+        }
+    });
+}
+
 /// Whether no thread of the process runs any more. A process that has ended counts as suspended.
 fn is_suspended(id: u32) -> bool {
     let Ok(threads) = std::fs::read_dir(format!("/proc/{id}/task")) else { return true };
@@ -62,7 +92,7 @@ fn is_suspended(id: u32) -> bool {
 }
 
 /// A command that runs `program`, to which the test adds arguments and variables. The program sees nothing else of the machine but
-/// `PATH`: its environment, standard input, umask and limits are the same in every shell, and its home directory is missing.
+/// `PATH`: its environment, standard input, signals, umask and limits are the same in every shell, and its home directory is missing.
 ///
 /// The command is that of a shell, which the program replaces. So the process id is that of the program, and `get_program` and
 /// `get_args` are of use together only.
@@ -89,6 +119,7 @@ pub(crate) fn with_shell_setup(command: &Command) -> Command {
 
 /// Takes away what the test process has inherited, and sets what programs look for.
 pub(crate) fn clear_environment(command: &mut Command) {
+    stop_passing_on_ignored_signals();
     // One by one, and not with `env_clear`: `get_envs` then tells everything to tests that wrap the command into another.
     for (name, _) in std::env::vars_os().filter(|(name, _)| name != "PATH") {
         command.env_remove(name);

@@ -2,7 +2,7 @@
 
 use vaylix_testkit::Server;
 use vaylix_testkit::port::Port;
-use vaylix_testkit::process::Process;
+use vaylix_testkit::process::{Process, isolated};
 use vaylix_testkit::wire::Connection;
 
 use super::{Folder, await_line, finish, server_with, set};
@@ -76,6 +76,24 @@ fn only_another_variable_restarts_the_program() {
     assert_eq!(finish(client).1, Some(9));
 }
 
+/// `nohup vaylix-client run …` must protect the program as `nohup PROGRAM` does.
+#[test]
+fn a_signal_that_was_ignored_at_the_start_stays_ignored() {
+    let (server, _) = server_with(&[("app/a", "1")]);
+    let folder = Folder::new();
+    let script = "echo started; until [ -e end ]; do sleep 0.1; done; kill -HUP $$; exit 7";
+    let direct = folder
+        .client(&[server.address()], &["run", "--prefix", "app/", "--restart", "--", "sh", "-c", script]);
+    let mut command = isolated("nohup");
+    command.arg(direct.get_program()).args(direct.get_args()).current_dir(&folder.0);
+    command.envs(direct.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    let client = Process::spawn(command).unwrap();
+    await_line(&client, "started");
+    client.signal("HUP").unwrap();
+    folder.write("end", "");
+    assert_eq!(finish(client).1, Some(7));
+}
+
 #[test]
 fn a_restart_kills_all_processes_that_ignore_sigterm() {
     let (server, mut connection) = server_with(&[("app/a", "1")]);
@@ -113,17 +131,7 @@ fn a_signal_that_the_program_survives_does_not_end_the_restarts() {
     let folder = Folder::new();
     let script = "trap 'echo threads' QUIT; echo start $A; [ $A = 2 ] || while :; do sleep 1 & wait; done";
     let words = ["run", "--prefix", "app/", "--restart", "--grace", "1", "--", "sh", "-c", script];
-    // A shell starts background jobs, such as these tests, with SIGQUIT ignored. `sh` cannot trap it then.
-    let direct = folder.client(&[server.address()], &words);
-    let mut command = std::process::Command::new("env");
-    command.arg("--default-signal").arg(direct.get_program()).args(direct.get_args()).current_dir(&folder.0);
-    for (name, value) in direct.get_envs() {
-        match value {
-            Some(value) => command.env(name, value),
-            None => command.env_remove(name),
-        };
-    }
-    let client = Process::spawn(command).unwrap();
+    let client = folder.start(&server, &words);
     await_line(&client, "start 1");
     client.signal("QUIT").unwrap();
     await_line(&client, "threads");
