@@ -42,12 +42,17 @@ pub(crate) fn scratch() -> Scratch {
 fn memory_tempdir() -> Option<TempDir> {
     let found = rustix::fs::statvfs(MEMORY_DIR).ok()?;
     let free_bytes = found.f_bavail.saturating_mul(found.f_frsize);
-    // This many tests run at a time.
-    let tests = std::thread::available_parallelism().map_or(1, NonZero::get) as u64;
-    if free_bytes < tests * MEMORY_BYTES_PER_TEST {
+    if free_bytes < tests_at_a_time() * MEMORY_BYTES_PER_TEST {
         return None;
     }
     tempfile::tempdir_in(MEMORY_DIR).ok()
+}
+
+fn tests_at_a_time() -> u64 {
+    match std::env::var("RUST_TEST_THREADS") {
+        Ok(threads) => threads.parse().expect("the test harness has accepted the number"),
+        Err(_) => std::thread::available_parallelism().map_or(1, NonZero::get) as u64,
+    }
 }
 
 /// Sets a flag that ends another thread, also when the test fails: otherwise the test would wait for that thread.
