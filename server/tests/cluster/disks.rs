@@ -63,7 +63,7 @@ fn a_node_with_the_data_of_another_cluster_is_refused_and_serves_none_of_it() {
     other.set("foreign", b"x");
     other.expect_everywhere("foreign", b"x");
     other.nodes[0].stop();
-    std::fs::rename(other.nodes[0].dir(), &foreign).unwrap();
+    copy(other.nodes[0].dir(), &foreign);
     drop(other);
 
     let mut cluster = Cluster::start(3, &[]);
@@ -71,7 +71,7 @@ fn a_node_with_the_data_of_another_cluster_is_refused_and_serves_none_of_it() {
     let mistaken = cluster.followers()[0];
     cluster.kill(mistaken);
     cluster.nodes[mistaken].wipe();
-    std::fs::rename(&foreign, cluster.nodes[mistaken].dir()).unwrap();
+    copy(&foreign, cluster.nodes[mistaken].dir());
     cluster.nodes[mistaken].start();
     for node in &cluster.nodes {
         let log_line = node.server.as_ref().unwrap().wait_for_log("foreign data directory").unwrap();

@@ -239,7 +239,7 @@ fn a_restore_of_many_log_entries_is_atomic_and_survives_a_kill() {
 
 #[test]
 fn a_kill_in_the_middle_of_a_restore_changes_nothing() {
-    let mut server = Server::start(&[]).unwrap();
+    let mut server = Server::start_on_disk(&[]).unwrap();
     let mut client = Client::login(&server);
     let value = vec![7; 200_000];
     for n in 0..60 {

@@ -169,7 +169,7 @@ fn sleep_randomly(dice: &mut Dice, ms_max: u64) {
 #[test]
 fn nothing_acknowledged_is_lost_when_the_process_is_killed() {
     let rounds = rounds(6);
-    let mut server = Server::start(&["--wal-segment-size-bytes", "262144"]).unwrap();
+    let mut server = Server::start_on_disk(&["--wal-segment-size-bytes", "262144"]).unwrap();
     let mut dice = Dice(0x9e37_79b9_7f4a_7c15);
     let mut load = Load::new();
     for round in 0..rounds {
@@ -188,7 +188,7 @@ fn nothing_acknowledged_is_lost_when_the_process_is_killed_while_it_takes_a_snap
     let rounds = rounds(2);
     // The acknowledgement mode makes no difference on a single node.
     let flags = ["--wal-segment-size-bytes", "262144", "--write-ack-mode", "all"];
-    let mut server = Server::start(&flags).unwrap();
+    let mut server = Server::start_on_disk(&flags).unwrap();
     let mut dice = Dice(0x2545_f491_4f6c_dd1d);
     let mut load = Load::new();
     for round in 0..rounds {
@@ -218,7 +218,7 @@ fn nothing_acknowledged_is_lost_when_the_process_is_killed_while_it_takes_a_snap
 #[test]
 fn nothing_acknowledged_is_lost_when_the_process_is_killed_while_it_stops() {
     let rounds = rounds(2);
-    let mut server = Server::start(&["--wal-segment-size-bytes", "262144"]).unwrap();
+    let mut server = Server::start_on_disk(&["--wal-segment-size-bytes", "262144"]).unwrap();
     let mut dice = Dice(0xd1b5_4a32_d192_ed03);
     let mut load = Load::new();
     for round in 0..rounds {

@@ -131,7 +131,7 @@ fn the_log_and_the_memory_are_bounded_however_long_it_writes() {
     let mut flags: Vec<&str> = settings.as_flattened().iter().map(String::as_str).collect();
     // What is kept for restores has a bound of its own, which minutes of writing do not reach.
     flags.extend(["--pitr-retain-seconds", "0"]);
-    let mut server = Server::start(&flags).unwrap();
+    let mut server = Server::start_on_disk(&flags).unwrap();
     let address = server.address();
 
     let (end, acknowledged) = (AtomicBool::new(false), AtomicU64::new(0));

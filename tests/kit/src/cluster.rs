@@ -17,6 +17,7 @@ use vaylix_proto::Command;
 
 pub use self::node::{Node, Status};
 use crate::network::Network;
+use crate::scratch;
 use crate::server::{PROGRAM, Server};
 use crate::stall::Stall;
 use crate::wait;
@@ -83,7 +84,7 @@ impl Cluster {
     /// # Errors
     /// When no temporary directory can be written.
     pub fn without_proxies(addresses: &[SocketAddr], flags: &[&str]) -> Result<Self> {
-        let dir = TempDir::new().context("no temporary directory")?;
+        let dir = scratch::directory()?;
         std::fs::write(dir.path().join("secret"), SECRET).context("cannot write the cluster's secret")?;
         let flags = flags.iter().map(ToString::to_string).collect();
         let mut cluster = Self { nodes: Vec::new(), network: None, flags, dir };

@@ -23,6 +23,7 @@ pub mod network;
 pub mod port;
 pub mod process;
 pub mod refusing;
+pub mod scratch;
 pub mod server;
 pub mod session;
 pub mod skip;

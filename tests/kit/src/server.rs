@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use tempfile::TempDir;
 
-use crate::binary;
 use crate::process::{self, Process};
+use crate::{binary, scratch};
 
 /// The text the server logs once it accepts connections, followed by its address.
 const READY: &str = "listener ready on ";
@@ -34,12 +34,23 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts a server with these flags on a fresh data directory.
+    /// Starts a server with these flags on a fresh data directory, [in memory](scratch::directory) if possible.
     ///
     /// # Errors
     /// When it cannot be started or ends before it is ready; the message holds its output.
     pub fn start(flags: &[&str]) -> Result<Self> {
-        let parent = TempDir::new().context("no temporary directory")?;
+        Self::start_below(scratch::directory()?, flags)
+    }
+
+    /// The same on the disk, for tests in which it matters that a sync takes time.
+    ///
+    /// # Errors
+    /// As [`Server::start`].
+    pub fn start_on_disk(flags: &[&str]) -> Result<Self> {
+        Self::start_below(TempDir::new().context("no temporary directory")?, flags)
+    }
+
+    fn start_below(parent: TempDir, flags: &[&str]) -> Result<Self> {
         let data_dir = parent.path().join("data");
         let mut server = Self::start_in(&data_dir, flags)?;
         server.owned_dir = Some(parent);
