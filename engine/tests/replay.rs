@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use bytes::BytesMut;
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
-use vaylix_engine::kv;
+use vaylix_engine::etcd;
 use vaylix_engine::op::{Batch, Guard, Op, Operand, SystemChange};
 use vaylix_engine::sequence::Sequence;
 use vaylix_engine::state::{Outcome, State};
@@ -90,8 +90,7 @@ fn a_recorded_log_gives_the_recorded_outcomes() {
     replay("0.12.0", |Applied { at, op, outcome, revision }| {
         let layers: Vec<_> = layers(op).collect();
         let tags: Vec<_> = layers.iter().map(tag).collect();
-        let is_etcd = matches!(layers.last(), Some(Op::Kv(_)));
-        let outcome = describe(outcome, is_etcd);
+        let outcome = describe(outcome);
         seen += &format!("{at} {} {revision} {outcome}\n", tags.join("."));
     });
     let written = Path::new(env!("CARGO_TARGET_TMPDIR")).join(FILE);
@@ -112,24 +111,17 @@ fn layers<'a>(op: &'a Op<'a>) -> impl Iterator<Item = &'a Op<'a>> {
 }
 
 /// An outcome in encoded forms, which do not depend on the names of Rust types.
-fn describe(outcome: Outcome, is_etcd: bool) -> String {
+fn describe(outcome: Outcome) -> String {
     match outcome {
         Outcome::Stale => "stale".to_owned(),
         Outcome::Failed(error) => format!("failed {} {error}", error.code().code()),
-        outcome if is_etcd => format!("etcd \"{}\"", etcd_answer(outcome).escape_ascii()),
+        Outcome::Etcd(result) => format!("etcd \"{}\"", rmp_serde::to_vec(&result).unwrap().escape_ascii()),
         Outcome::Reply(reply) => {
             let mut bytes = BytesMut::new();
             reply.encode_tagged(&mut bytes).unwrap();
             format!("reply \"{}\"", bytes.escape_ascii())
         }
     }
-}
-
-/// The answer or the refusal of a call of etcd's API, with its values, as MessagePack.
-fn etcd_answer(outcome: Outcome) -> Vec<u8> {
-    let Outcome::Reply(reply) = outcome else { panic!("no answer of etcd's API: {outcome:?}") };
-    let result: Result<kv::Answer, kv::Refusal> = kv::Answer::from_reply(reply).unwrap();
-    rmp_serde::to_vec(&result).unwrap()
 }
 
 #[test]
@@ -139,9 +131,9 @@ fn the_log_of_0_12_has_every_kind_of_operation() {
     missing.expect::<Operand<'_>>("Operand");
     missing.expect::<Guard<'_>>("Guard");
     missing.expect::<SystemChange<'_>>("SystemChange");
-    missing.expect::<kv::Change>("etcd Change");
-    missing.expect::<kv::Step>("etcd Step");
-    missing.expect::<kv::Operand>("etcd Operand");
+    missing.expect::<etcd::Change>("etcd Change");
+    missing.expect::<etcd::Step>("etcd Step");
+    missing.expect::<etcd::Operand>("etcd Operand");
     replay("0.12.0", |applied| missing.remove_all_in(applied.op));
     assert_eq!(Vec::from_iter(missing.0), NEVER_RECORDED);
 }
@@ -175,9 +167,9 @@ impl Missing {
             Op::System { changes, .. } => {
                 changes.iter().for_each(|change| self.remove("SystemChange", change))
             }
-            Op::Kv(write) => {
+            Op::Etcd(write) => {
                 self.remove("etcd Change", &write.change);
-                if let kv::Change::Txn(txn) = &write.change {
+                if let etcd::Change::Txn(txn) = &write.change {
                     txn.steps().for_each(|step| self.remove("etcd Step", step));
                     txn.all_compares().for_each(|compare| self.remove("etcd Operand", &compare.operand));
                 }
