@@ -50,7 +50,7 @@ fn check_change(transition: &Transition<'_>, key: &str, findings: &mut Findings)
     } else if !managed.flags.is_empty() && old.is_none() {
         "history/lease-hides-new-flag"
     } else if before.history_of(key).next().is_some() {
-        "history/lease-hides-value-of-deleted-key"
+        if old.is_none() { "history/lease-hides-value-of-deleted-key" } else { "history/lease-hides-change" }
     } else {
         // A registration or a lock.
         return;

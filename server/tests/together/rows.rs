@@ -227,7 +227,13 @@ static COMMANDS: &[Row] = &[
     command(6, "set KEY VALUE lease LEASE"),
     command(1, "set KEY VALUE lease ETCD_LEASE"),
     command(3, "set REGISTRATION VALUE lease LEASE").with(Effect::Register),
-    command(14, "lock MUTEX lease LEASE value VALUE"),
+    command(12, "lock MUTEX lease LEASE value VALUE"),
+    // The lock passes on while a user in its queue may not write it.
+    command(3, "lock plain/mutex lease LEASE value VALUE").then(&[
+        command(0, "revoke permission write on plain/* from USER").by_operator(Effect::Rights),
+        command(0, "del plain/mutex").by_operator(Effect::Keys),
+        command(0, "grant permission write on plain/* to USER").by_operator(Effect::Rights),
+    ]),
     command(2, "lock KEY lease LEASE value VALUE"),
     command(5, "unlock MUTEX lease LEASE"),
     command(1, "renew LEASE").reads(),
@@ -382,7 +388,8 @@ static OPERATIONS: &[Row] = &[
     method(1, "POST /v1/cluster/leader {}").by_operator(Effect::NewLeader),
     // A watch is open while its node restarts, after changes that do not concern it.
     open(1, Kind::EtcdWatch, "PREFIX").reads().then(&[
-        command(0, "set KEY VALUE").by_operator(Effect::Keys),
+        command(0, "set plain/a NUMBER").by_operator(Effect::Keys),
+        command(0, "set plain/b NUMBER").by_operator(Effect::Keys),
         method(0, r#"POST /v1/roles {"name":"NUMBER"}"#).by_operator(Effect::Nothing),
         row(0, Form::Restart, "TERM").by_operator(Effect::NewLeader),
     ]),
