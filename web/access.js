@@ -40,6 +40,8 @@ const PERMISSIONS = [
 /** The server refuses every change of this role. */
 const BUILT_IN_ROLE = "admin";
 const SESSIONS_EVERY_MS = 5000;
+// By the first part of the id of a session.
+const SESSION_KINDS = { token: "token", admin: "stream", etcd: "etcd stream", flags: "flag stream" };
 
 const TABS = [
   ["users", "Users"],
@@ -426,7 +428,7 @@ function sessions(body) {
         cell: (one) => (one.user ? visible(one.user) : h("span", { class: "muted" }, "not logged in")),
         text: (one) => one.user ?? "",
       },
-      { title: "Kind", cell: (one) => (one.id.startsWith("token-") ? "token" : "connection") },
+      { title: "Kind", cell: (one) => SESSION_KINDS[one.id.split("-")[0]] ?? "connection" },
       { title: "From", kind: "mono", cell: (one) => visible(one.peer ?? "–") },
       {
         title: "Since",

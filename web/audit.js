@@ -129,7 +129,9 @@ export function audit(root) {
       {
         title: "Status",
         cell: (event) => [
-          badge(event.status ?? "", KINDS[event.status] ?? "plain"),
+          event.status === "ok" && event.details?.changed === "false"
+            ? badge("unchanged", "plain")
+            : badge(event.status ?? "", KINDS[event.status] ?? "plain"),
           event.errorCode && [" ", h("span", { class: "code" }, event.errorCode)],
         ],
         text: (event) => `${event.status} ${event.errorCode}`,

@@ -114,7 +114,7 @@ export function changeDifference({ before, after, secret, erased }) {
     "p",
     { class: "hint" },
     erased
-      ? "An administrator has erased the values."
+      ? "The values are erased: by an administrator, or because the change was too large for the history."
       : secret
         ? "•••••• Secret"
         : "The values are too large to show here.",

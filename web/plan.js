@@ -80,6 +80,7 @@ export function planDialog({ title, request, label, note, typed, done }) {
             { class: "banner warn" },
             `No history records ${whole(plan.unrecordedCount)} of these changes, so they cannot be undone.`,
           ),
+        plan.warning && h("p", { class: "banner warn" }, `Warning: ${visible(plan.warning)}.`),
         plan.skippedCount &&
           h(
             "p",

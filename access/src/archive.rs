@@ -7,7 +7,7 @@ use vaylix_proto::{Code, ErrorReply, OperationKind};
 use crate::execute::read_error;
 use crate::gateway::Gateway;
 use crate::request::admin_operation::Operation;
-use crate::request::caller::{Call, CallError, Caller};
+use crate::request::caller::{CallError, CallFuture, Caller};
 
 /// The archive as one node knows it.
 #[derive(Clone, Debug)]
@@ -42,20 +42,20 @@ impl Gateway {
 
 impl Caller {
     /// The archive; `None` if the server has none.
-    pub fn archive(&mut self) -> Call<'_, Option<ArchiveReport>> {
+    pub fn archive(&mut self) -> CallFuture<'_, Option<ArchiveReport>> {
         self.operate(Operation::new(OperationKind::ShowArchive), |gateway| async {
             Ok(gateway.archive_report())
         })
     }
 
     /// Returns when the archive can restore every acknowledged write, with the last entry that it can restore.
-    pub fn flush_archive(&mut self) -> Call<'_, u64> {
+    pub fn flush_archive(&mut self) -> CallFuture<'_, u64> {
         let operation = Operation::new(OperationKind::FlushArchive).event("archive_flush", &[]);
         self.operate(operation, |gateway| async { gateway.archiver()?.flush().await.map_err(refusal) })
     }
 
     /// Requests a drill, and returns the time of the request.
-    pub fn start_drill(&mut self) -> Call<'_, u64> {
+    pub fn start_drill(&mut self) -> CallFuture<'_, u64> {
         let operation = Operation::new(OperationKind::StartDrill).event("archive_drill", &[]);
         self.operate(operation, |gateway| async { gateway.archiver()?.request_drill().map_err(refusal) })
     }

@@ -90,6 +90,11 @@ fixed! {
     /// The process is above its memory limit, and the command would add data.
     memory_full, MemoryLimitReached,
         "memory limit reached: writes that add data are refused until keys are deleted or expire";
+    /// The same, where deleting keys may free nothing.
+    memory_full_with_history, MemoryLimitReached,
+        "memory limit reached: writes that add data are refused until keys are deleted or expire. The history of a \
+         managed prefix keeps deleted values: `vaylixctl prefix list` shows its size, and `prefix set --history-bytes` \
+         or `--history off` frees it";
     /// The user lacks a permission.
     denied, PermissionDenied, "permission denied";
     /// The role `admin` keeps its name and its permission.

@@ -76,7 +76,7 @@ pub use rbac::credentials::{NewToken, TokenRequest, TokenView};
 pub use request::admission::{
     Admission, AuthorizedRequest, DeferredCommand, Login, Queued, SessionState, Transaction,
 };
-pub use request::caller::{Call, CallError, Caller, ErrorDetail};
+pub use request::caller::{CallError, CallFuture, Caller, ErrorDetail};
 pub use request::listener::{Connection, Listener, SharedConnection};
 pub use request::{AuditedResponse, ClientContext, RequestContext};
 pub use settings::{Administrator, Authentication, Limits, Settings};

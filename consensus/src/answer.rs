@@ -22,15 +22,17 @@ pub struct Committed {
     pub reply: Reply,
     /// The revision of the state after the change; 0 at feature level 0.
     pub revision: u64,
+    /// Whether it has changed a key, a lease or a queue. The repetition of a numbered write has not.
+    pub has_changed: bool,
     /// The result of a change of etcd's data model.
     pub etcd: Option<Box<Result<etcd::Answer, etcd::Refusal>>>,
 }
 
 impl Committed {
-    /// The answer to any change but one of etcd's data model.
+    /// The answer to a write that had nothing to change.
     #[must_use]
-    pub fn new(reply: Reply, revision: u64) -> Self {
-        Self { reply, revision, etcd: None }
+    pub fn unchanged(reply: Reply, revision: u64) -> Self {
+        Self { reply, revision, has_changed: false, etcd: None }
     }
 }
 

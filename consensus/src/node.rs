@@ -328,6 +328,27 @@ impl Node {
         })
     }
 
+    /// Ends the leases that these revisions have granted, in as many log entries as that takes.
+    ///
+    /// # Errors
+    /// [`ProposeError`]; some of them may have ended.
+    pub fn end_grants<'a>(&'a self, mut grants: &'a [u64]) -> BoxFuture<'a, Result<(), ProposeError>> {
+        Box::pin(async move {
+            let Parts { leadership_state, reader, queue, .. } = &*self.0.node;
+            while !grants.is_empty() {
+                let not_leader = || ProposeError::NotLeader { leader: self.leader() };
+                let leadership = leadership_state.may_write().ok_or_else(not_leader)?;
+                let state = current_state(reader).await.ok_or(ProposeError::Closed)?;
+                let ending = for_one_entry(&state, grants.iter().copied());
+                grants = &grants[ending.len()..];
+                let change = Change::end_grants(ending, state.feature_level(), leadership);
+                drop(state);
+                queue.commit(change).await?;
+            }
+            Ok(())
+        })
+    }
+
     /// Gives a new cluster its feature level without a write of a client, if this node leads and all members
     /// answer. Returns whether the level is settled.
     ///

@@ -435,7 +435,7 @@ mod tests {
         assert_eq!(poll(Pin::new(&mut late)), Some(Err(ProposeError::Closed)));
 
         let job = jobs.take_all().pop_front().expect("what was enqueued is served");
-        let committed = Committed::new(Reply::Ok, 7);
+        let committed = Committed::unchanged(Reply::Ok, 7);
         job.answers.send([Ok(committed.clone())]);
         assert_eq!(poll(Pin::new(&mut served)), Some(Ok(committed)));
     }
@@ -460,7 +460,7 @@ mod tests {
         let incr = Command::Incr { key: "n".into() };
         let pending = [7, 8, 7].map(|caller| small(&queue, caller, 0, &incr, None));
         assert_eq!(jobs.len(), 3);
-        let committed = |revision| Ok(Committed::new(Reply::Ok, revision));
+        let committed = |revision| Ok(Committed::unchanged(Reply::Ok, revision));
         for job in jobs.take_all() {
             assert_eq!(job.units as usize, job.commands());
             let answers = (10 * job.caller..).map(committed).take(job.commands());

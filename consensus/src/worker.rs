@@ -63,7 +63,7 @@ use crate::queue::Jobs;
 use crate::raft::cluster::Cluster;
 use crate::raft::codec::KIND_BATCH;
 use crate::raft::raft_status::{EntryOutcome, wait_until_replicated_to_all};
-use crate::raft::{self, EntryBody};
+use crate::raft::{self, EntryBody, OpResult};
 use crate::snapshots::Snapshots;
 use crate::window::{InFlight, Window};
 
@@ -534,11 +534,11 @@ enum Event {
     Abandoned,
 }
 
-fn answer((outcome, revision): (Outcome, u64)) -> Answer {
+fn answer(OpResult { outcome, revision, has_changed }: OpResult) -> Answer {
     match outcome {
-        Outcome::Reply(reply) => Ok(Committed::new(reply, revision)),
+        Outcome::Reply(reply) => Ok(Committed { reply, revision, has_changed, etcd: None }),
         Outcome::Etcd(result) => {
-            Ok(Committed { reply: vaylix_proto::Reply::Ok, revision, etcd: Some(result) })
+            Ok(Committed { reply: vaylix_proto::Reply::Ok, revision, has_changed, etcd: Some(result) })
         }
         Outcome::Failed(error) => Err(ProposeError::Failed(error)),
         Outcome::Stale => Err(ProposeError::Stale),

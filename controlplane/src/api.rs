@@ -319,8 +319,8 @@ async fn download_content(
     uri: Uri,
 ) -> Result<Response> {
     query::refuse_rest(&parameters(uri.query())?)?;
-    let (_, Download { size_bytes, chunks }) = backup::begin_download(auth, backup_name(name)?).await?;
-    let chunks = tokio_stream::wrappers::ReceiverStream::new(chunks);
+    let (caller, Download { size_bytes, chunks }) = backup::begin_download(auth, backup_name(name)?).await?;
+    let chunks = backup::while_permitted(caller, chunks);
     let headers = [
         (header::CONTENT_TYPE, "application/json".to_owned()),
         (header::CONTENT_LENGTH, size_bytes.to_string()),

@@ -223,7 +223,7 @@ impl RequestAuth {
         Ok(if self.is_forwarded() { caller } else { caller.at_leader(REQUEST_TIME_MAX) })
     }
 
-    /// Exchanges the permit of this request for one of a stream. A caller without a login takes none: the
+    /// Exchanges the permit of this request for one of a stream, and lists it as a session. A caller without a login takes none: the
     /// gateway is about to refuse it.
     ///
     /// # Errors
@@ -232,6 +232,7 @@ impl RequestAuth {
         if let Some((slot, identity)) = self.slot.as_ref().zip(caller.client().identity()) {
             let permit = slot.streams.acquire(kind, identity.user().clone(), self.uses_cookie())?;
             *slot.permit.lock() = Some(permit);
+            caller.begin_stream();
         }
         Ok(())
     }

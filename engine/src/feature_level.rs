@@ -11,6 +11,7 @@
 //! | 2 | 3 | 4 | 3 | transactions with conditions, deletion by pattern |
 //! | 3 | 4 | 5 | 4 | leases, locks |
 //! | 4 | 5 | 6 | 4 | a budget for each operation, more kept answers, a new token for a key that changes its lease, etcd's data model, the history in snapshots, plans, managed prefixes |
+//! | 5 | 5 | 6 | 4 | `CLEAR` and restores end etcd's leases; leases and large revisions in the history of keys; stamps |
 
 use std::fmt;
 
@@ -36,8 +37,14 @@ impl FeatureLevel {
     pub const HISTORY: Self = Self(4);
     /// API tokens, users without a password, and the permissions `inspect` and `evaluate`.
     pub const TOKENS: Self = Self(4);
+    /// Whatever replaces all keys ends the leases of etcd's API.
+    pub const ENDED_LEASES: Self = Self(5);
+    /// The history of keys follows a setting that gets a lease, and a large revision leaves older ones in it.
+    pub const WHOLE_HISTORY: Self = Self(5);
+    /// The state writes its revision into the records of [`STAMP_PREFIX`](crate::state::STAMP_PREFIX).
+    pub const STAMPS: Self = Self(5);
     /// The highest level that this release supports.
-    pub const LATEST: Self = Self(4);
+    pub const LATEST: Self = Self(5);
 
     /// The level with this number. It may be above [`LATEST`](Self::LATEST).
     #[must_use]

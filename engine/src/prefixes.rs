@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytestring::ByteString;
 use serde::{Deserialize, Serialize};
 
+use crate::feature_level::FeatureLevel;
 use crate::glob::Pattern;
 use crate::state::SystemRecords;
 
@@ -49,10 +50,17 @@ impl HistoryLimits {
         self.bytes.saturating_mul(4).min(64 << 20)
     }
 
-    /// The largest revision that it can keep.
+    /// A revision above this size is large.
     #[must_use]
-    pub fn revision_bytes_max(self) -> u64 {
-        self.bytes.saturating_add(self.exempt_bytes())
+    pub fn large_bytes(self) -> u64 {
+        self.bytes / 2
+    }
+
+    /// The largest revision whose values it keeps.
+    #[must_use]
+    pub fn revision_bytes_max(self, level: FeatureLevel) -> u64 {
+        let counted = if level >= FeatureLevel::WHOLE_HISTORY { self.large_bytes() } else { self.bytes };
+        counted.saturating_add(self.exempt_bytes())
     }
 }
 

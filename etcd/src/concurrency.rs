@@ -87,6 +87,7 @@ pub(crate) async fn leader(request: &mut Request, message: LeaderRequest) -> Res
 
 pub(crate) async fn observe(mut request: Request, mut incoming: Incoming, outgoing: &Outgoing) -> Result<()> {
     let LeaderRequest { name } = incoming.only().await?;
+    request.caller.begin_stream();
     let mut told = 0;
     loop {
         let ([mut leader], revision) = read(&mut request, [oldest(&name)]).await?;
@@ -131,6 +132,7 @@ async fn contend(
         Ok((written.created, Withdrawal((!was_holder).then_some((writer, span, written.modified)))))
     });
     let (created, mut withdrawal) = entered.await.map_err(|_| Status::STOPPED)??;
+    request.caller.begin_stream();
     let waited = wait_for_turn(request, name, own, created).await;
     // A client that goes on at another node keeps its place.
     if !matches!(&waited, Err(status) if status.code != Code::Unavailable) {

@@ -47,9 +47,11 @@ pub(crate) async fn keep_alive(
     mut incoming: Incoming,
     outgoing: &Outgoing,
 ) -> Result<()> {
+    request.caller.begin_stream();
     loop {
         let message = tokio::select! {
             message = incoming.next() => message?,
+            ended = request.caller.login_ended() => return Err(ended.into()),
             () = request.origin.shared.stopping() => return Err(Status::STOPPED),
         };
         let Some(LeaseKeepAliveRequest { id }) = message else { return Ok(()) };

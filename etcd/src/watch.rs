@@ -35,6 +35,7 @@ pub(crate) async fn watch(
     mut incoming: Incoming,
     outgoing: &Outgoing,
 ) -> Result<()> {
+    caller.begin_stream();
     let watches = caller.span_watches(origin.needs_leader);
     let mut stream = Stream { origin: &origin, outgoing, watches, next_id: 0, fragmented: HashSet::new() };
     let mut ticks = interval_at(Instant::now() + NOTIFY_EVERY, NOTIFY_EVERY);

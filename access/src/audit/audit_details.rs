@@ -2,6 +2,11 @@
 
 use vaylix_proto::{Command, Dump, Text};
 
+use crate::write::effects::{Effect, Effects};
+
+/// The ranges that the event of a transaction names. It counts all.
+const NAMED_RANGES_MAX: usize = 16;
+
 /// An event to be written when the outcome is known.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct AuditDetails {
@@ -56,6 +61,31 @@ impl AuditDetails {
             C::ResumeReplication => Self::new("replication_pause", &[("paused", "false")]),
             _ => return None,
         })
+    }
+
+    /// The same for a write: deleting all keys, a pattern or a range is always audited.
+    pub(crate) fn of_effects(effects: &Effects<'_>) -> Option<Self> {
+        let mut ranges = Vec::new();
+        for effect in effects.iter() {
+            match effect {
+                Effect::Clear => return Some(Self::new("clear", &[])),
+                Effect::DeleteMatching(pattern) => {
+                    return Some(Self::new("delete_range", &[("pattern", pattern)]));
+                }
+                Effect::DeleteSpan(span) if !span.is_one() => ranges.push(span),
+                _ => {}
+            }
+        }
+        let named: Vec<_> = ranges.iter().take(NAMED_RANGES_MAX).map(ToString::to_string).collect();
+        let count = ranges.len();
+        (count > 0).then(|| {
+            Self::new("delete_range", &[("range", &named.join(" ")), ("ranges", &count.to_string())])
+        })
+    }
+
+    /// Whether they are those of [`of_effects`](Self::of_effects).
+    pub(crate) fn is_of_deletion(&self) -> bool {
+        matches!(self.event_type, "clear" | "delete_range")
     }
 
     pub(crate) fn new(event_type: &'static str, details: &[(&'static str, &str)]) -> Self {

@@ -3,7 +3,7 @@
 //! The details are `key`, `key.2`, `key.3` and so on, and the same for `pattern`, `range` and `lease`. What
 //! does not fit in one event continues in further events of the same request.
 
-use vaylix_proto::{Reply, Text};
+use vaylix_proto::Text;
 
 use super::event::DETAIL_BYTES_MAX;
 use crate::write::effects::{Effect, Effects};
@@ -25,8 +25,6 @@ enum Kind {
 #[derive(Debug, Default)]
 pub(crate) struct ChangedKeys {
     named: Vec<(Kind, Text)>,
-    /// For a transaction with conditions: how many of them belong to its first branch.
-    then_count: Option<usize>,
 }
 
 impl ChangedKeys {
@@ -40,9 +38,7 @@ impl ChangedKeys {
             Effect::Clear | Effect::Restore | Effect::GrantLease => None,
         };
         let named: Vec<(Kind, Text)> = effects.iter().filter_map(name).collect();
-        let then_count =
-            effects.then_count().map(|count| effects.iter().take(count).filter_map(name).count());
-        (!named.is_empty()).then_some(Self { named, then_count })
+        (!named.is_empty()).then_some(Self { named })
     }
 
     /// The most events that it takes.
@@ -50,20 +46,16 @@ impl ChangedKeys {
         1 + self.named.iter().map(|(_, text)| size(text)).sum::<usize>() / EVENT_BYTES
     }
 
-    /// The details of each event; at least one list. Of a transaction with a `reply`, only the executed
-    /// branch counts.
-    pub(crate) fn details(&self, reply: Option<&Reply>) -> Vec<Vec<(String, &str)>> {
-        let (then, otherwise) = self.named.split_at(self.then_count.unwrap_or(0));
-        let named = match (self.then_count, reply) {
-            (Some(_), Some(Reply::Exec(replies))) if replies.first() == Some(&Reply::Bool(true)) => then,
-            (Some(_), Some(Reply::Exec(_))) => otherwise,
-            _ => &self.named,
-        };
-        let (mut events, mut details, mut bytes, mut counts) = (Vec::new(), Vec::new(), 0, [0_usize; 4]);
-        if matches!(reply, Some(Reply::Bool(false) | Reply::Count(0))) {
+    /// The details of each event; at least one list.
+    pub(crate) fn details(&self, is_unchanged: bool) -> Vec<Vec<(String, &str)>> {
+        let mut events = Vec::new();
+        let mut details = Vec::new();
+        let mut bytes = 0;
+        let mut counts = [0_usize; 4];
+        if is_unchanged {
             details.push(("changed".to_owned(), "false"));
         }
-        for (kind, text) in named {
+        for (kind, text) in &self.named {
             if bytes >= EVENT_BYTES {
                 events.push(std::mem::take(&mut details));
                 bytes = 0;

@@ -1,6 +1,5 @@
 //! The first step of a request: which user sends it.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
@@ -20,7 +19,7 @@ use crate::gateway::Gateway;
 use crate::limits::LOGIN_CONFIRMATION_TIMEOUT;
 use crate::limits::rate_limit::Buckets;
 use crate::request::admission::Login;
-use crate::request::listener::Connection;
+use crate::request::listener::{Connection, Listener};
 use crate::request::{AuditOperation, AuditedResponse, ClientContext};
 use crate::settings::{Administrator, are_default_credentials};
 use crate::status::counters::Metric;
@@ -129,7 +128,7 @@ impl Gateway {
                 return self.login_by_token(client, &Text::from(id), login).await;
             }
             let Login { user, password, context, is_awaited } = login;
-            match self.authenticate(&user, &password, client.peer(), is_awaited).await {
+            match self.authenticate(&user, &password, client.connection(), is_awaited).await {
                 Ok(identity) => {
                     client.set_identity(Some(identity));
                     context.answer(Ok(Reply::Ok))
@@ -143,7 +142,7 @@ impl Gateway {
         &self,
         user: &str,
         password: &str,
-        peer: SocketAddr,
+        Connection { listener, peer, .. }: Connection,
         is_awaited: bool,
     ) -> Result<Identity, ErrorReply> {
         if !self.0.auth.requires_login {
@@ -185,7 +184,10 @@ impl Gateway {
                 .is_ok_and(|read| read.is_ok());
         // The rules may have changed in between: the user must still have the hash that was checked.
         let policy = self.policy()?;
-        let identity = if is_confirmed { policy.identify(user) } else { policy.identify_unconfirmed(user) };
+        // A connection of the data plane outlasts a new password, so that programs can change theirs without an
+        // outage. That does not hold if the password may have been replaced already.
+        let is_lasting = is_confirmed && listener == Listener::DataPlane;
+        let identity = if is_lasting { policy.identify(user) } else { policy.identify_by_password(user) };
         let identity = identity.filter(|_| policy.password_hash(user) == hash.as_deref());
         match identity {
             Some(identity) if is_right => {

@@ -1,27 +1,35 @@
-//! The sessions of users: connections to the data plane and tokens of the control plane.
+//! The sessions of users: connections to the data plane, streams of the other listeners, and the tokens of logins.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use parking_lot::Mutex;
-use vaylix_proto::OperationKind;
+use vaylix_consensus::BoxFuture;
+use vaylix_proto::{ErrorReply, OperationKind};
 
 use crate::gateway::Gateway;
 use crate::request::admin_operation::Operation;
-use crate::request::caller::{Call, Caller};
+use crate::request::caller::{CallFuture, Caller};
+use crate::request::listener::Listener;
 use crate::request::{ClientContext, ClientInfo};
 
 /// Least number of entries at which those of closed connections are removed.
 const SWEEP_AT_MIN: usize = 64;
 
-/// The connections of the data plane.
+/// How often an idle stream checks its login. It also checks before each message.
+const LOGIN_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The connections of the data plane, and the streams of the other listeners.
 #[derive(Default)]
 pub(crate) struct Sessions(Mutex<SessionTable>);
 
 #[derive(Default)]
 struct SessionTable {
-    by_id: HashMap<u64, Weak<ClientInfo>>,
+    by_id: HashMap<String, Weak<ClientInfo>>,
+    /// The number of the last stream. One connection can have many.
+    streams: u64,
     /// The number of entries at which those of closed connections are removed.
     sweep_at: usize,
 }
@@ -29,8 +37,8 @@ struct SessionTable {
 /// A session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionView {
-    /// The id to terminate it by: the number of a connection, as in the audit log, or `token-` and the beginning of a
-    /// digest.
+    /// The id to terminate it by: the number of a connection of the data plane, as in the audit log; the name of
+    /// another listener and the number of a stream; or `token-` and the beginning of a digest.
     pub id: String,
     /// The user; none before a login.
     pub user: Option<String>,
@@ -53,11 +61,22 @@ impl Sessions {
             table.by_id.retain(|_, client| client.strong_count() > 0);
             table.sweep_at = table.by_id.len() * 2;
         }
-        table.by_id.insert(client.connection_id(), Arc::downgrade(client.info()));
+        table.streams += 1;
+        let id = match client.listener() {
+            Listener::DataPlane => client.connection_id().to_string(),
+            Listener::ControlPlane => format!("admin-{}", table.streams),
+            Listener::Etcd => format!("etcd-{}", table.streams),
+            Listener::Flags => format!("flags-{}", table.streams),
+        };
+        table.by_id.insert(id, Arc::downgrade(client.info()));
     }
 
-    fn connected(&self) -> Vec<Arc<ClientInfo>> {
-        self.0.lock().by_id.values().filter_map(Weak::upgrade).collect()
+    fn connected(&self) -> Vec<(SessionView, Arc<ClientInfo>)> {
+        let table = self.0.lock();
+        let open: Vec<_> =
+            table.by_id.iter().filter_map(|(id, client)| Some((id.clone(), client.upgrade()?))).collect();
+        drop(table);
+        open.into_iter().map(|(id, client)| (client.view(id), client)).collect()
     }
 }
 
@@ -83,13 +102,31 @@ impl SessionChoice {
 }
 
 impl Caller {
-    /// The connections and tokens, by id.
-    pub fn sessions(&mut self) -> Call<'_, Vec<SessionView>> {
+    /// Lists this request among the sessions while it lasts. Once an administrator ends it,
+    /// [`check_login`](Self::check_login) fails.
+    pub fn begin_stream(&self) {
+        self.gateway.0.sessions.add(&self.client);
+    }
+
+    /// Returns when [`check_login`](Self::check_login) fails, for a stream that waits for its client.
+    pub fn login_ended(&self) -> BoxFuture<'_, ErrorReply> {
+        Box::pin(async move {
+            loop {
+                tokio::time::sleep(LOGIN_CHECK_INTERVAL).await;
+                if let Err(ended) = self.check_login() {
+                    return ended;
+                }
+            }
+        })
+    }
+
+    /// The connections, streams and tokens, by id.
+    pub fn sessions(&mut self) -> CallFuture<'_, Vec<SessionView>> {
         self.operate(Operation::new(OperationKind::ListSessions), |gateway| async { Ok(gateway.sessions()) })
     }
 
     /// Makes these sessions log in again, and returns their number.
-    pub fn end_sessions(&mut self, choice: SessionChoice) -> Call<'_, usize> {
+    pub fn end_sessions(&mut self, choice: SessionChoice) -> CallFuture<'_, usize> {
         self.operate(choice.operation(), |gateway| async move { Ok(gateway.end_sessions(&choice)) })
     }
 }
@@ -97,7 +134,7 @@ impl Caller {
 impl Gateway {
     /// The sessions, by id.
     pub(crate) fn sessions(&self) -> Vec<SessionView> {
-        let mut views: Vec<_> = self.0.sessions.connected().iter().map(|client| client.view()).collect();
+        let mut views: Vec<_> = self.0.sessions.connected().into_iter().map(|(view, _)| view).collect();
         views.extend(self.0.auth.tokens.views());
         // A session learns of the end of its API token only with its next request.
         if let Ok(policy) = self.policy() {
@@ -118,8 +155,8 @@ impl Gateway {
             SessionChoice::User(user) => session.user.as_ref() == Some(user),
         };
         let mut ended = self.0.auth.tokens.end_matching(is_selected);
-        for client in self.0.sessions.connected() {
-            if is_selected(&client.view()) {
+        for (view, client) in self.0.sessions.connected() {
+            if is_selected(&view) {
                 client.terminate();
                 ended += 1;
             }

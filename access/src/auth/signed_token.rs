@@ -20,7 +20,7 @@ use crate::errors;
 use crate::gateway::Gateway;
 use crate::rbac::policy::Policy;
 use crate::request::ClientContext;
-use crate::request::caller::{Call, Caller};
+use crate::request::caller::{CallFuture, Caller};
 use crate::request::listener::Connection;
 use crate::status::counters::Metric;
 
@@ -72,7 +72,7 @@ impl Caller {
         key: &'a TokenKey,
         user: &'a str,
         password: &'a str,
-    ) -> Call<'a, Option<String>> {
+    ) -> CallFuture<'a, Option<String>> {
         Box::pin(async move {
             if !self.gateway.0.auth.requires_login {
                 return Ok(None);
@@ -134,8 +134,9 @@ impl Gateway {
             let policy = self.policy()?;
             let is_signed =
                 key.mac(&policy, &user, claims).is_some_and(|expected| expected.verify_slice(&mac).is_ok());
-            let identity =
-                policy.identify(&user).filter(|_| is_signed && self.0.node.local().now_ms < end_ms);
+            let identity = policy
+                .identify_by_password(&user)
+                .filter(|_| is_signed && self.0.node.local().now_ms < end_ms);
             client.set_identity(Some(identity.ok_or_else(refuse)?));
             Ok(client)
         })

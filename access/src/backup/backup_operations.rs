@@ -18,7 +18,7 @@ use crate::rbac::credentials::check_not_by_token;
 use crate::request::RequestContext;
 use crate::request::admin_operation::Operation;
 use crate::request::admission::{AuthorizedCommand, AuthorizedRequest};
-use crate::request::caller::{Call, CallError, Caller};
+use crate::request::caller::{CallError, CallFuture, Caller};
 
 /// Bytes of one chunk of a backup.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -57,7 +57,7 @@ pub struct Upload {
 
 impl Caller {
     /// The backups, by path.
-    pub fn backups(&mut self) -> Call<'_, Vec<BackupFile>> {
+    pub fn backups(&mut self) -> CallFuture<'_, Vec<BackupFile>> {
         self.operate(Operation::new(OperationKind::ListBackups), |gateway| async {
             let listed = gateway.with_file(&Text::new(), FileWork::Local, |dir, _, _| Ok(dir.list()?)).await;
             // A missing directory is a failure of the server, not a missing backup.
@@ -66,7 +66,7 @@ impl Caller {
     }
 
     /// Writes a backup into the backup directory; `with_users`, it has users, roles and API tokens too.
-    pub fn create_backup(&mut self, path: Text, with_users: bool) -> Call<'_, Summary> {
+    pub fn create_backup(&mut self, path: Text, with_users: bool) -> CallFuture<'_, Summary> {
         let operation = match with_users {
             true => Operation::new(OperationKind::CreateBackupWithUsers)
                 .event("backup", &[("path", &path), ("with_users", "true")]),
@@ -82,7 +82,7 @@ impl Caller {
     }
 
     /// Reads a backup and checks that it is intact.
-    pub fn verify_backup(&mut self, path: Text) -> Call<'_, Checked> {
+    pub fn verify_backup(&mut self, path: Text) -> CallFuture<'_, Checked> {
         self.operate(Operation::new(OperationKind::VerifyBackup), |gateway| async move {
             Ok(gateway.open_checked(&path, Purpose::Verify).await?.1)
         })
@@ -90,7 +90,12 @@ impl Caller {
 
     /// Executes RESTORE FROM, or RESTORE CHECK FROM. `with_users`, the users, roles and API tokens of the
     /// backup then replace those of the cluster.
-    pub fn restore_backup(&mut self, path: Text, is_check: bool, with_users: bool) -> Call<'_, Restored> {
+    pub fn restore_backup(
+        &mut self,
+        path: Text,
+        is_check: bool,
+        with_users: bool,
+    ) -> CallFuture<'_, Restored> {
         Box::pin(async move {
             let dump = Dump::File(path.clone());
             let command = if is_check { Command::RestoreCheck(dump) } else { Command::Restore(dump) };
@@ -150,7 +155,7 @@ impl Caller {
     }
 
     /// Removes a backup.
-    pub fn delete_backup(&mut self, path: Text) -> Call<'_, ()> {
+    pub fn delete_backup(&mut self, path: Text) -> CallFuture<'_, ()> {
         let operation =
             Operation::new(OperationKind::DeleteBackup).event("backup_delete", &[("path", &path)]);
         let is_admin = self.may_transfer_users();
@@ -165,7 +170,7 @@ impl Caller {
     }
 
     /// Starts a download.
-    pub fn download_backup(&mut self, path: Text) -> Call<'_, Download> {
+    pub fn download_backup(&mut self, path: Text) -> CallFuture<'_, Download> {
         let operation =
             Operation::new(OperationKind::ReadBackup).event("backup_download", &[("path", &path)]);
         let with_users = self.may_transfer_users();
@@ -203,7 +208,7 @@ impl Caller {
     }
 
     /// Starts an upload.
-    pub fn upload_backup(&mut self, path: Text) -> Call<'_, Upload> {
+    pub fn upload_backup(&mut self, path: Text) -> CallFuture<'_, Upload> {
         Box::pin(async move {
             let with_users = self.may_transfer_users()?;
             let context = self.authorize_operation(&upload_of(&path)).await?;
@@ -221,7 +226,7 @@ impl Caller {
     }
 
     /// Refuses a client that may upload no backup, before its name is known.
-    pub fn check_upload(&mut self) -> Call<'_, ()> {
+    pub fn check_upload(&mut self) -> CallFuture<'_, ()> {
         Box::pin(async move {
             if self.check_permission(OperationKind::WriteBackup).is_err() {
                 // Again, for the audit event.
@@ -238,7 +243,7 @@ fn upload_of(path: &str) -> Operation {
 
 impl Upload {
     /// Ends the document, and waits until it is checked and durable.
-    pub fn finish(self) -> Call<'static, Checked> {
+    pub fn finish(self) -> CallFuture<'static, Checked> {
         let Self { chunks, mut receiver, context } = self;
         Box::pin(async move {
             drop(chunks);

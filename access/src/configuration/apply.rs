@@ -17,14 +17,14 @@ use crate::gateway::Gateway;
 use crate::limits::size_limits;
 use crate::request::RequestContext;
 use crate::request::admin_operation::Operation;
-use crate::request::caller::{Call, Caller};
+use crate::request::caller::{CallFuture, Caller};
 use crate::settings::Limits;
 use crate::write::effects::Effects;
 use crate::write::{Attempt, Authority, Draft, WriteError};
 
 impl Caller {
     /// Makes a plan, and changes nothing.
-    pub fn plan(&mut self, request: PlanRequest) -> Call<'_, Plan> {
+    pub fn plan(&mut self, request: PlanRequest) -> CallFuture<'_, Plan> {
         Box::pin(async move {
             let operation = Operation::new(OperationKind::Plan);
             let context = self.authorize_operation(&operation).await?;
@@ -45,7 +45,7 @@ impl Caller {
     }
 
     /// Makes a plan and executes it: all changes at one revision, or none.
-    pub fn apply(&mut self, request: PlanRequest) -> Call<'_, Plan> {
+    pub fn apply(&mut self, request: PlanRequest) -> CallFuture<'_, Plan> {
         Box::pin(async move {
             let source = match request.source {
                 PlanSource::Entries { prunes: false, .. } => "entries".to_owned(),

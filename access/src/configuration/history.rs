@@ -1,8 +1,10 @@
 //! Reads the history of keys, and erases values in it.
 
+use std::ops::Bound;
 use std::sync::Arc;
 
 use vaylix_consensus::Payload;
+use vaylix_engine::glob::Pattern;
 use vaylix_engine::state::key_history::{At, Moment, Record};
 use vaylix_engine::state::{Entry, StateView};
 use vaylix_proto::{ErrorReply, OperationKind, Permission, Reply, Text};
@@ -13,7 +15,7 @@ use crate::convert::rfc3339;
 use crate::errors::{self, invalid};
 use crate::limits::size_limits;
 use crate::request::admin_operation::Operation;
-use crate::request::caller::{Call, Caller};
+use crate::request::caller::{CallFuture, Caller};
 use crate::write::Authority;
 
 /// How far the clock of a client may be ahead of the time of the log.
@@ -58,7 +60,7 @@ pub struct Forgotten {
 
 impl Caller {
     /// A page of the history.
-    pub fn history(&mut self, choice: HistoryChoice) -> Call<'_, HistoryPage> {
+    pub fn history(&mut self, choice: HistoryChoice) -> CallFuture<'_, HistoryPage> {
         Box::pin(async move {
             let operation = Operation::new(OperationKind::ListHistory);
             let context = self.authorize_operation(&operation).await?;
@@ -67,8 +69,37 @@ impl Caller {
         })
     }
 
+    /// A warning if the keys of a pattern are too many for their history. The caller has had their deletion
+    /// authorized, which deletes `revision_keys_max` keys at a time.
+    pub fn deletion_warning(
+        &mut self,
+        pattern: Text,
+        revision_keys_max: usize,
+    ) -> CallFuture<'_, Option<String>> {
+        let read = move |root: &StateView, _: &Identity, _| {
+            let pattern = Pattern::new(&pattern);
+            let prefix = pattern.literal_prefix();
+            if !root.key_history().prefixes().records_under(prefix) {
+                return Ok(None);
+            }
+            let matching = || {
+                let under = root
+                    .iter_from(Bound::Included(prefix))
+                    .take_while(|entry| entry.key().starts_with(prefix));
+                under.filter(|entry| pattern.matches(entry.key()) && root.key_history().follows(entry))
+            };
+            let sizes = matching()
+                .map(|entry| (entry.key(), Record::bytes_of(entry.key(), [Some(entry.value()), None])));
+            let is_one_revision = matching().nth(revision_keys_max).is_none();
+            Ok(root.key_history().strained_by(sizes, is_one_revision).map(strain_warning))
+        };
+        Box::pin(async move {
+            Ok(self.read_state(&Operation::new(OperationKind::ListHistory), false, read).await?)
+        })
+    }
+
     /// Erases the earlier values of a key on all nodes.
-    pub fn forget(&mut self, key: Text, is_dry_run: bool) -> Call<'_, Forgotten> {
+    pub fn forget(&mut self, key: Text, is_dry_run: bool) -> CallFuture<'_, Forgotten> {
         Box::pin(async move {
             let operation = Operation::new(OperationKind::ForgetKey).event("key_forget", &[("key", &key)]);
             let context = self.authorize_operation(&operation).await?;
@@ -125,6 +156,13 @@ impl Caller {
                 .to_owned(),
         ]
     }
+}
+
+pub(super) fn strain_warning(prefix: &str) -> String {
+    format!(
+        "these changes are large for the history of {prefix:?}: an undo of them, or of older changes, may become \
+         impossible. `vaylixctl prefix set --history-bytes` makes room beforehand"
+    )
 }
 
 /// How many records have values of a key, and warnings about what stays in the state.

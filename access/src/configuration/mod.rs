@@ -17,7 +17,7 @@ use crate::convert::rfc3339;
 use crate::errors;
 use crate::gateway::Gateway;
 use crate::request::admin_operation::Operation;
-use crate::request::caller::{Call, Caller};
+use crate::request::caller::{CallFuture, Caller};
 
 /// The longest message of a change.
 const MESSAGE_BYTES_MAX: usize = 1024;
@@ -43,7 +43,7 @@ impl Caller {
 
     /// Audits that the client gets the secret values of these keys, or of the keys that match this pattern.
     /// The request that has read them has checked the permission.
-    pub fn reveal(&mut self, kind: &'static str, names: &[&str]) -> Call<'_, ()> {
+    pub fn reveal(&mut self, kind: &'static str, names: &[&str]) -> CallFuture<'_, ()> {
         let details = [(kind, &*name_some(names.iter())), ("count", &names.len().to_string())];
         let operation = Operation::new(OperationKind::RevealSecrets).event("secret_reveal", &details);
         self.operate(operation, |_| async { Ok(()) })

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use sha2::{Digest as _, Sha256};
 use vaylix_consensus::Payload;
 use vaylix_engine::op::{Guard, KeyWrite};
-use vaylix_engine::prefixes::HistoryLimits;
 use vaylix_engine::state::key_history::{At, Record};
 use vaylix_engine::state::{Entry, StateView};
 use vaylix_proto::{Code, ErrorReply, Permission};
@@ -87,6 +86,8 @@ pub struct Plan {
     pub unchanged_count: u64,
     /// Changes that no history records.
     pub unrecorded_count: u64,
+    /// For the operator, if the changes are large for their history.
+    pub warning: Option<String>,
     /// Keys that stay as they are, because no history has their old values.
     pub skipped_count: u64,
     /// The first of them, as far as their names are known.
@@ -164,6 +165,7 @@ impl<'a> Planner<'a> {
             value: content.map(|(value, _)| Cow::Owned(value.to_vec())),
             expires_at_ms: content.and_then(|(_, deadline)| deadline),
         };
+        let sizes = keys.iter().map(|(key, content)| (*key, self.record_bytes(key, *content)));
         Ok(Plan {
             id: format!("{revision}-{present_count}-{hash}"),
             revision,
@@ -172,6 +174,7 @@ impl<'a> Planner<'a> {
             before: keys.iter().map(|(key, _)| self.root.get(key, self.now_ms).cloned()).collect(),
             unchanged_count: (wanted_count - keys.len()) as u64,
             unrecorded_count: self.count_unrecorded(&keys),
+            warning: self.root.key_history().strained_by(sizes, true).map(super::history::strain_warning),
             skipped_count,
             skipped_keys,
             guard: guard(revision, present_count),
@@ -260,6 +263,10 @@ impl<'a> Planner<'a> {
             let keys = name_some(erased.iter().map(|record| format!("{:?}", &*record.key)));
             return Err(history_unavailable(format_args!("the old values of {keys} were erased")));
         }
+        let mut entries = known.iter().flat_map(|record| record.old.iter().chain(&record.new));
+        if entries.all(|entry| entry.lease().is_some()) {
+            return Err(lease_conflict(&known[0].key));
+        }
         let has_changed = |record: &&&Arc<Record>| {
             [&record.new, &record.old]
                 .iter()
@@ -287,13 +294,14 @@ impl<'a> Planner<'a> {
         Ok(Wanted { keys, present_count: 0, skipped })
     }
 
-    /// What a key has now. Plans do not see keys with a lease.
     fn present(&self, key: &str) -> Content<'a> {
-        self.content(self.root.get(key, self.now_ms).filter(|entry| entry.lease().is_none()))
+        self.content(self.root.get(key, self.now_ms))
     }
 
+    /// Plans do not see keys with a lease, and so bring no lock back without its holder.
     fn content(&self, entry: Option<&'a Entry>) -> Content<'a> {
-        entry.filter(|entry| entry.is_live(self.now_ms)).map(|entry| (entry.value(), entry.expires_at_ms()))
+        let seen = entry.filter(|entry| entry.is_live(self.now_ms) && entry.lease().is_none());
+        seen.map(|entry| (entry.value(), entry.expires_at_ms()))
     }
 
     /// Refuses a plan from an earlier revision whose guard no longer holds, and names the keys.
@@ -359,14 +367,12 @@ impl<'a> Planner<'a> {
         }
         let is_leased =
             |key: &&str| self.root.get(key, self.now_ms).is_some_and(|entry| entry.lease().is_some());
-        match keys.iter().map(|(key, _)| *key).find(is_leased) {
-            Some(key) => {
-                let message =
-                    format!("the key {key:?} has a lease, and a plan does not write it; nothing was changed");
-                Err(ErrorReply::new(Code::LeaseConflict, message))
-            }
-            None => Ok(()),
-        }
+        keys.iter().map(|(key, _)| *key).find(is_leased).map_or(Ok(()), |key| Err(lease_conflict(key)))
+    }
+
+    /// The size of a change in the history.
+    fn record_bytes(&self, key: &str, content: Content<'_>) -> u64 {
+        Record::bytes_of(key, [self.present(key), content].map(|content| content.map(|(value, _)| value)))
     }
 
     /// The changes of keys without history, and those that are too much for theirs.
@@ -376,14 +382,11 @@ impl<'a> Planner<'a> {
             let managed = self.root.key_history().prefixes().deciding(key);
             let room = managed
                 .and_then(|managed| managed.rules.history)
-                .map_or(0, HistoryLimits::revision_bytes_max);
+                .map_or(0, |limits| limits.revision_bytes_max(self.root.feature_level()));
             let (count, bytes) =
                 by_prefix.entry((managed.map(|managed| &managed.prefix), room)).or_insert((0, 0));
             *count += 1;
-            *bytes += Record::bytes_of(
-                key,
-                [self.present(key), *content].map(|content| content.map(|(value, _)| value)),
-            );
+            *bytes += self.record_bytes(key, *content);
         }
         by_prefix
             .into_iter()
@@ -427,6 +430,14 @@ fn read_id(id: &str) -> Result<(u64, u64, &str), ErrorReply> {
         Some((revision.parse().ok()?, count.parse().ok()?, hash)).filter(|_| hash.len() == 2 * HASH_BYTES)
     };
     read().ok_or_else(|| invalid("this is not the id of a plan"))
+}
+
+fn lease_conflict(key: &str) -> ErrorReply {
+    let message = format!(
+        "the key {key:?} has a lease, and a plan does not write it; nothing was changed. Delete the key first, or end \
+         its lease"
+    );
+    ErrorReply::new(Code::LeaseConflict, message)
 }
 
 pub(super) fn conflict(problem: impl std::fmt::Display) -> ErrorReply {

@@ -19,7 +19,7 @@ use crate::limits::size_limits;
 use crate::rbac::access_commands::edit_payload;
 use crate::rbac::change::Edit;
 use crate::request::admin_operation::Operation;
-use crate::request::caller::{Call, Caller};
+use crate::request::caller::{CallFuture, Caller};
 use crate::settings::Limits;
 use crate::write::{Attempt, Authority, Draft};
 
@@ -76,7 +76,7 @@ pub struct PrefixChange {
 
 impl Caller {
     /// The managed prefixes that have keys which the user may read; with `inspect` all.
-    pub fn prefixes(&mut self) -> Call<'_, Vec<PrefixView>> {
+    pub fn prefixes(&mut self) -> CallFuture<'_, Vec<PrefixView>> {
         Box::pin(async move {
             let operation = Operation::new(OperationKind::ListPrefixes);
             let context = self.authorize_operation(&operation).await?;
@@ -95,7 +95,7 @@ impl Caller {
         prefix: String,
         update: Option<PrefixUpdate>,
         is_dry_run: bool,
-    ) -> Call<'_, PrefixChange> {
+    ) -> CallFuture<'_, PrefixChange> {
         Box::pin(async move {
             let operation = match &update {
                 Some(update) => Operation::new(OperationKind::SetPrefix)

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use vaylix_consensus::Payload;
-use vaylix_engine::etcd::{Answer, Change, Refusal, Step, Write};
+use vaylix_engine::etcd::{Answer, Change, Refusal, Write};
 use vaylix_engine::state::Lease;
-use vaylix_proto::{ErrorReply, OperationKind, Permission, Reply};
+use vaylix_proto::{ErrorReply, OperationKind, Permission};
 
 use super::rights::check_txn;
-use super::{LeaderCall, Outcome, conclude_as};
+use super::{LeaderCall, Outcome, conclude};
+use crate::audit::audit_details::AuditDetails;
 use crate::auth::identity::Identity;
 use crate::convert::millis;
 use crate::errors;
@@ -23,9 +24,6 @@ use crate::write::{Attempt, Authority};
 
 /// Compaction takes the right to write this key. Kubernetes writes it before each one.
 const COMPACTION_KEY: &str = "compact_rev_key";
-
-/// The ranges that the event of a transaction names. It counts all.
-const AUDITED_RANGES_MAX: usize = 16;
 
 impl Caller {
     /// Authorizes, executes and audits a call on this node; `SRV-037` if that does not lead.
@@ -41,11 +39,7 @@ impl Caller {
             LeaderCall::Renew(lease) => self.renew(lease).await,
             LeaderCall::TimeToLive { lease, with_keys } => self.time_to_live(lease, with_keys).await,
         };
-        let reply = match &outcome {
-            Ok((Answer::Txn { succeeded, .. }, _)) => Reply::Exec(vec![Reply::Bool(*succeeded)]),
-            _ => Reply::Ok,
-        };
-        conclude_as(context, reply, outcome)
+        conclude(context, outcome)
     }
 
     async fn change_etcd(
@@ -76,6 +70,10 @@ impl Caller {
                 .map(|lease| if lease.owner == *user { Ok(lease) } else { Err(Refusal::ForeignLease) })
         };
         own().transpose()?;
+        // Its keys stay until its TTL is over. Its holder learns that it may have lost some.
+        if self.gateway.root().await?.is_inherited(id) {
+            return Err(Refusal::LeaseNotFound.into());
+        }
         let is_renewed = node.renew_lease(id).await.map_err(read_error)?;
         // The lease may have been granted meanwhile.
         let Lease { ttl_ms, .. } = own().filter(|_| is_renewed).ok_or(Refusal::LeaseNotFound)??;
@@ -133,20 +131,9 @@ impl Gateway {
 
 fn operation(call: &LeaderCall) -> Operation {
     let kind = match call {
-        LeaderCall::Change(Change::Txn(txn)) => {
-            let operation = Operation::new(OperationKind::EtcdWrite);
-            // As the deletion of a pattern, that of a range is always audited.
-            let ranges = txn.steps().filter_map(|step| match step {
-                Step::Delete { span, .. } if !span.is_one() => Some(span),
-                _ => None,
-            });
-            let ranges: Vec<_> = ranges.collect();
-            let shown: Vec<_> = ranges.iter().take(AUDITED_RANGES_MAX).map(ToString::to_string).collect();
-            return match ranges.len() {
-                0 => operation,
-                count => operation
-                    .event("delete_range", &[("range", &shown.join(" ")), ("ranges", &count.to_string())]),
-            };
+        LeaderCall::Change(change @ Change::Txn(_)) => {
+            let details = AuditDetails::of_effects(&Effects::of_etcd(change));
+            return Operation { details, ..Operation::new(OperationKind::EtcdWrite) };
         }
         LeaderCall::Change(Change::Compact(_) | Change::Pass(_)) => OperationKind::EtcdCompact,
         LeaderCall::Change(Change::Grant { .. }) => OperationKind::EtcdGrant,

@@ -259,13 +259,8 @@ impl Gateway {
 
 /// Audits the outcome of a call, and counts it.
 pub(crate) fn conclude<T>(context: RequestContext, outcome: Result<T, Error>) -> Result<T, Error> {
-    conclude_as(context, Reply::Ok, outcome)
-}
-
-/// The same, with the reply that the audit log takes a success for.
-fn conclude_as<T>(context: RequestContext, reply: Reply, outcome: Result<T, Error>) -> Result<T, Error> {
     drop(context.answer(match &outcome {
-        Ok(_) => Ok(reply),
+        Ok(_) => Ok(Reply::Ok),
         Err(Error::Refused(refusal)) => Err(ErrorReply::new(refusal.code(), refusal.to_string())),
         Err(Error::Failed(reply)) => Err(reply.clone()),
     }));

@@ -72,6 +72,12 @@ impl Gateway {
             then.is_some_and(|then| spans.iter().all(|span| allows(&then, Permission::Read, span)))
         };
         let mut later = past.iter().rev().take_while(|(until, _)| *until > since);
-        later.find(|(_, records)| !could_read(records)).map_or(forgotten, |(until, _)| *until)
+        match later.find(|(_, records)| !could_read(records)) {
+            Some((until, _)) => *until,
+            None if forgotten <= since => forgotten,
+            None => {
+                self.0.reader.stamped_until(identity.user()).map_or(forgotten, |gained| gained.min(forgotten))
+            }
+        }
     }
 }

@@ -22,7 +22,7 @@ use crate::limits::size_limits;
 use crate::rbac::grant::EVERYWHERE;
 use crate::request::admin_operation::Operation;
 use crate::request::admission::AuthorizedRequest;
-use crate::request::caller::{Call, Caller};
+use crate::request::caller::{CallFuture, Caller};
 use crate::request::{AuditedResponse, ClientContext};
 use crate::status::counters::Metric;
 use crate::write::{Authority, Draft};
@@ -98,7 +98,7 @@ pub struct KeyPage {
 
 impl Caller {
     /// Executes GET; none when there is no such key.
-    pub fn key(&mut self, key: Text) -> Call<'_, Option<KeyRecord>> {
+    pub fn key(&mut self, key: Text) -> CallFuture<'_, Option<KeyRecord>> {
         Box::pin(async move {
             let command = Command::Get { key: key.clone() };
             let AuthorizedRequest { mut authorized, context } = self.authorize(command).await?;
@@ -111,7 +111,7 @@ impl Caller {
 
     /// A page of keys. It starts after a key, not at a cursor, so its position is found at once even if keys were added or
     /// removed since.
-    pub fn keys(&mut self, choice: KeyChoice) -> Call<'_, KeyPage> {
+    pub fn keys(&mut self, choice: KeyChoice) -> CallFuture<'_, KeyPage> {
         Box::pin(async move {
             let operation =
                 Operation { pattern: choice.pattern(), ..Operation::new(OperationKind::ListKeys) };
@@ -212,9 +212,7 @@ fn page(
             }
             // At a revision, a key exists until the log has removed it.
             let then_ms = if let At::Time(time_ms) = at { time_ms.min(root.now(now_ms)) } else { 0 };
-            let recorded =
-                |entry: &&Entry| entry.lease().is_none() && history.prefixes().records(entry.key());
-            (Box::new(past.entries(from, present.filter(recorded))), then_ms)
+            (Box::new(past.entries(from, present.filter(|entry| history.follows(entry)))), then_ms)
         }
     };
     let wanted = entries.filter(|entry| {

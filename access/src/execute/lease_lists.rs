@@ -12,7 +12,7 @@ use crate::convert::millis;
 use crate::errors;
 use crate::gateway::Gateway;
 use crate::request::admin_operation::Operation;
-use crate::request::caller::{Call, CallError, Caller};
+use crate::request::caller::{CallError, CallFuture, Caller};
 
 /// What a list of named values takes on the wire besides them, and each besides its name and value.
 const LIST_BYTES: usize = 4;
@@ -34,6 +34,8 @@ pub struct LeaseView {
     pub left_ms: Option<u64>,
     /// The number of its keys.
     pub keys: usize,
+    /// Whether etcd's API has granted it.
+    pub is_of_etcd: bool,
 }
 
 /// A key with a lease.
@@ -53,7 +55,7 @@ pub struct LockView {
 
 impl Caller {
     /// The first `count` keys with a lease after a key.
-    pub fn locks(&mut self, after: Option<Text>, count: usize) -> Call<'_, Vec<LockView>> {
+    pub fn locks(&mut self, after: Option<Text>, count: usize) -> CallFuture<'_, Vec<LockView>> {
         Box::pin(async move {
             let read = move |gateway: &Gateway, root: &StateView| {
                 let locks = leased_keys(root, after.as_deref(), count);
@@ -73,7 +75,7 @@ impl Caller {
     }
 
     /// The first `count` leases with an id above `after`.
-    pub fn leases(&mut self, after: u64, count: usize) -> Call<'_, Vec<LeaseView>> {
+    pub fn leases(&mut self, after: u64, count: usize) -> CallFuture<'_, Vec<LeaseView>> {
         self.operate(Operation::new(OperationKind::ListLeases), move |gateway| {
             gateway.read_leases(move |gateway, root| {
                 let leases = root.leases_from(after.saturating_add(1)).take(count);
@@ -84,7 +86,7 @@ impl Caller {
 
     /// The first `count` leases that were queued for a key after a revision, each with the revision of its
     /// place.
-    pub fn queue(&mut self, key: Text, after: u64, count: usize) -> Call<'_, Vec<(u64, LeaseView)>> {
+    pub fn queue(&mut self, key: Text, after: u64, count: usize) -> CallFuture<'_, Vec<(u64, LeaseView)>> {
         self.operate(Operation::new(OperationKind::ListLeases), move |gateway| {
             gateway.read_leases(move |gateway, root| {
                 let places = root.queued_after(&key, after).take(count);
@@ -94,7 +96,7 @@ impl Caller {
     }
 
     /// What each user holds who holds anything, by name.
-    pub fn usage(&mut self) -> Call<'_, Vec<(Text, Usage)>> {
+    pub fn usage(&mut self) -> CallFuture<'_, Vec<(Text, Usage)>> {
         self.operate(Operation::new(OperationKind::ListLeases), |gateway| {
             gateway.read_leases(|_, root| root.usage_by_owner().into_iter().collect())
         })
@@ -190,6 +192,7 @@ impl Gateway {
             ttl_ms: lease.map_or(0, |lease| lease.ttl_ms),
             left_ms: left.map(millis),
             keys: view.keys_of_lease(id).count(),
+            is_of_etcd: lease.is_some_and(|lease| lease.is_of_etcd(id)),
         }
     }
 }

@@ -1,20 +1,22 @@
 //! Leases and locks: whose they are, how many a user has, their renewal, and their end.
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use arc_swap::Guard;
 use vaylix_consensus::{Payload, ProposeError};
 use vaylix_engine::state::StateView;
-use vaylix_proto::{Command, ErrorReply, OperationKind, Reply, Text};
+use vaylix_proto::{Command, ErrorReply, OperationKind, Permission, Reply, Text};
 
 use crate::auth::identity::{ANONYMOUS, Identity};
 use crate::errors;
 use crate::execute::lease_lists::{LeaseView, LockView};
-use crate::execute::read_error;
+use crate::execute::{proposal_error, read_error};
 use crate::gateway::Gateway;
+use crate::rbac::policy::Policy;
 use crate::rbac::record::USER_PREFIX;
 use crate::request::admin_operation::Operation;
-use crate::request::caller::{Call, Caller};
+use crate::request::caller::{CallFuture, Caller};
 use crate::write::{Authority, Draft};
 
 /// The greatest TTL of a lease: 30 days.
@@ -27,7 +29,7 @@ const ORPHAN_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The result of breaking a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BrokenLock {
-    /// The key as it was. Its lease goes on.
+    /// The key as it was. Its lease goes on, unless it is one of etcd's API.
     Lock(LockView),
     /// There is no such key, or it has no lease.
     NoLock,
@@ -38,7 +40,12 @@ pub enum BrokenLock {
 impl Caller {
     /// Deletes a key with a lease of any client, so that the next lease in its queue gets it. With a `token`,
     /// it must have that one.
-    pub fn break_lock(&mut self, key: Text, token: Option<u64>, is_dry_run: bool) -> Call<'_, BrokenLock> {
+    pub fn break_lock(
+        &mut self,
+        key: Text,
+        token: Option<u64>,
+        is_dry_run: bool,
+    ) -> CallFuture<'_, BrokenLock> {
         Box::pin(async move {
             let operation = Operation::new(OperationKind::BreakLock).event("lock_break", &[("key", &key)]);
             if is_dry_run {
@@ -60,7 +67,7 @@ impl Caller {
 
     /// Ends a lease of any user with its keys, and returns it as it was. Without such a lease the error is
     /// `SRV-105`, and a dry run returns none.
-    pub fn end_lease(&mut self, lease: u64, is_dry_run: bool) -> Call<'_, Option<LeaseView>> {
+    pub fn end_lease(&mut self, lease: u64, is_dry_run: bool) -> CallFuture<'_, Option<LeaseView>> {
         Box::pin(async move {
             let id = lease.to_string();
             let operation = Operation::new(OperationKind::EndLease).event("lease_end", &[("lease", &id)]);
@@ -91,6 +98,11 @@ impl Caller {
             };
             if *meant.get_or_init(|| token.unwrap_or(lock.token)) != lock.token {
                 return Ok((BrokenLock::OtherHolder, None));
+            }
+            // A client of etcd learns of its loss only from the end of its lease.
+            if lock.lease.is_of_etcd {
+                let end = Command::DropLease { lease: lock.lease.id };
+                return Ok((BrokenLock::Lock(lock), Some(Draft::Propose(Payload::Command(end)))));
             }
             // Only this holder's key: another one has another revision. A new value of the same holder has
             // one too.
@@ -204,7 +216,35 @@ impl Gateway {
         self.0.node.end_holdings(is_gone).await
     }
 
-    /// Calls [`end_orphans`](Self::end_orphans) while this node leads. Never returns.
+    /// Ends the leases that have or wait for a key which their user may no longer write: such a lease could
+    /// delete the key, or take it as a lock. The caller holds the lock for changes of the access rules.
+    pub(crate) async fn end_leases_without_grant(&self) -> Result<(), ErrorReply> {
+        let policy = Guard::into_inner(self.policy()?);
+        let checked = self.0.rules.leases_checked.lock().clone();
+        let is_checked = checked.as_ref().is_some_and(|checked| checked.revision() == policy.revision());
+        if !self.0.auth.requires_login || is_checked {
+            return Ok(());
+        }
+        let root = self.root().await?;
+        if root.access_revision() != policy.revision() {
+            return Err(errors::contended());
+        }
+        // Across several changes, a user may have had a right that neither version shows.
+        let before = checked.filter(|checked| checked.revision() + 1 == policy.revision());
+        let rules = Arc::clone(&policy);
+        let found =
+            self.0.work.long_reads.run(move || leases_without_grant(&root, &rules, before.as_deref()));
+        for (user, grants) in found.await? {
+            self.0.node.end_grants(&grants).await.map_err(proposal_error)?;
+            let count = grants.len().to_string();
+            tracing::info!(%user, count, "ended leases with keys that their user may no longer write");
+            self.0.recorder.audit.record("lease_end", &[("count", &count), ("target_user", &user)]);
+        }
+        *self.0.rules.leases_checked.lock() = Some(policy);
+        Ok(())
+    }
+
+    /// Ends the leases of dropped users and those without a grant, while this node leads. Never returns.
     pub(crate) async fn watch_orphans(self) {
         loop {
             tokio::time::sleep(ORPHAN_CHECK_INTERVAL).await;
@@ -213,6 +253,34 @@ impl Gateway {
             if let Err(error) = self.end_orphans().await {
                 tracing::debug!(%error, "cannot end the leases of dropped users; will retry");
             }
+            if let Err(error) = self.end_leases_without_grant().await {
+                tracing::debug!(%error, "cannot end the leases without a grant; will retry");
+            }
         }
     }
+}
+
+/// By user, the revisions that granted such leases. With `before`, rules under which there were none, only users
+/// who have lost a right since are examined.
+fn leases_without_grant(root: &StateView, policy: &Policy, before: Option<&Policy>) -> Vec<(Text, Vec<u64>)> {
+    let mut found = Vec::new();
+    for owner in root.usage_by_owner().into_keys() {
+        if owner == ANONYMOUS
+            || before.is_some_and(|before| !before.exceeds(policy, &owner, Permission::Write))
+        {
+            continue;
+        }
+        let identity = policy.identify(&owner);
+        let may_write = |key| {
+            identity
+                .as_ref()
+                .is_some_and(|identity| identity.rights().allow_key(Permission::Write.into(), key))
+        };
+        let ending = root.leases_of(&owner).filter(|id| !root.claims_of_lease(*id).all(may_write));
+        let grants: Vec<_> = ending.filter_map(|id| Some(root.lease(id)?.granted)).collect();
+        if !grants.is_empty() {
+            found.push((owner, grants));
+        }
+    }
+    found
 }

@@ -30,6 +30,7 @@ use crate::request::admission::{AuthorizedCommand, AuthorizedRequest, ExecutionK
 use crate::request::{AuditedResponse, RequestContext};
 use crate::status::counters::Metric;
 use crate::write::effects::Effects;
+use crate::write::rules::op_of;
 use crate::write::{Authority, WriteError};
 
 /// Bytes of a transaction's response besides its results, and of each result besides its content.
@@ -208,7 +209,12 @@ impl Gateway {
     /// If it has returned before.
     pub async fn finish(&self, pending: &mut Pending) -> AuditedResponse {
         let outcome = self.outcome(pending).await;
-        let context = pending.context.take().expect("a write is answered once");
+        let mut context = pending.context.take().expect("a write is answered once");
+        if context.describes_changes()
+            && let (Ok(committed), Some(op)) = (&outcome, op_of(&pending.authorized.command))
+        {
+            context.name_executed(&Effects::executed(&op, committed));
+        }
         answer_write(context, outcome)
     }
 
@@ -293,7 +299,7 @@ impl Gateway {
                 self.reauthorize(authorized).map_err(|refusal| errors::in_transaction(position, refusal))?;
             }
             let revision = self.revision();
-            return Ok(Committed::new(self.read_snapshot(queue, answer_bytes_max).await?, revision));
+            return Ok(Committed::unchanged(self.read_snapshot(queue, answer_bytes_max).await?, revision));
         }
         let commands = queue.iter().map(|authorized| authorized.command.clone()).collect();
         let payload = Payload::Transaction { commands, answer_bytes_max };

@@ -14,7 +14,7 @@ use crate::audit;
 use crate::convert::now_ms;
 use crate::gateway::Gateway;
 use crate::request::admin_operation::Operation;
-use crate::request::caller::{Call, Caller};
+use crate::request::caller::{CallFuture, Caller};
 
 /// Messages that are queued for the client of a verification.
 const PROGRESS_BUFFER_MAX: usize = 16;
@@ -79,7 +79,7 @@ pub struct ScrubSummary {
 
 impl Caller {
     /// Verifies all files of the node. Dropping the receiver cancels it. One verification runs at a time; others wait.
-    pub fn verify_storage(&mut self) -> Call<'_, mpsc::Receiver<Result<Verification, ErrorReply>>> {
+    pub fn verify_storage(&mut self) -> CallFuture<'_, mpsc::Receiver<Result<Verification, ErrorReply>>> {
         Box::pin(async move {
             let operation = Operation::new(OperationKind::VerifyStorage).event("storage_verification", &[]);
             // The event of the request comes before those of the findings.

@@ -27,7 +27,7 @@ use crate::convert::now_ms;
 use crate::errors::{self, invalid};
 use crate::rbac::policy::Policy;
 use crate::request::admin_operation::Operation;
-use crate::request::caller::{Call, Caller};
+use crate::request::caller::{CallFuture, Caller};
 use crate::status::counters::Metric;
 use crate::status::entries::comma_list;
 
@@ -78,7 +78,7 @@ fn now_seconds() -> i64 {
 /// In each method, an empty `set` means the only one to which the user has the right.
 impl Caller {
     /// The sets that the user may read, by name.
-    pub fn flag_sets(&mut self) -> Call<'_, Vec<SetName>> {
+    pub fn flag_sets(&mut self) -> CallFuture<'_, Vec<SetName>> {
         Box::pin(async move {
             let context = self.authorize_operation(&Operation::new(OperationKind::ReadFlags)).await?;
             let sets = |policy: &Policy| Ok(permitted(policy, self.logged_in()?, Permission::Read));
@@ -100,12 +100,12 @@ impl Caller {
     }
 
     /// A set with its rules.
-    pub fn read_flags<'a>(&'a mut self, set: &'a str) -> Call<'a, Arc<Snapshot>> {
+    pub fn read_flags<'a>(&'a mut self, set: &'a str) -> CallFuture<'a, Arc<Snapshot>> {
         self.flags(OperationKind::ReadFlags, set, Permission::Read)
     }
 
     /// A set without its rules.
-    pub fn evaluate_flags<'a>(&'a mut self, set: &'a str) -> Call<'a, Evaluator> {
+    pub fn evaluate_flags<'a>(&'a mut self, set: &'a str) -> CallFuture<'a, Evaluator> {
         Box::pin(async move {
             let snapshot = self.flags(OperationKind::EvaluateFlags, set, Permission::Evaluate).await?;
             self.gateway.counters().increment(Metric::FlagEvaluations);
@@ -118,7 +118,7 @@ impl Caller {
         kind: OperationKind,
         set: &'a str,
         needed: Permission,
-    ) -> Call<'a, Arc<Snapshot>> {
+    ) -> CallFuture<'a, Arc<Snapshot>> {
         Box::pin(async move {
             let context = self.authorize_operation(&Operation::new(kind)).await?;
             let found = async {

@@ -3,7 +3,7 @@
 //! When the revision has changed, a set compares its entries with those of the state. It reads no history, so
 //! CLEAR, RESTORE, a snapshot from the leader and a node without watches are no special cases.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -198,14 +198,23 @@ impl Gateway {
     }
 
     async fn count_left_out_flags(&self) {
+        let mut known = HashSet::new();
         loop {
             let prefixes = self.managed_prefixes().unwrap_or_default();
-            let mut count = 0;
+            let mut left_out = HashSet::new();
             for set in prefixes.iter().filter_map(SetName::of) {
                 // A set that has ended meanwhile leaves nothing out.
-                count += self.flag_snapshot(&set).await.map_or(0, |snapshot| snapshot.flags.left_out().len());
+                let Ok(snapshot) = self.flag_snapshot(&set).await else { continue };
+                let key_of = |name: &String| format!("{}{name}", set.prefix);
+                let flags = snapshot.flags.left_out();
+                if let Some((name, problem)) = flags.iter().find(|(name, _)| !known.contains(&key_of(name))) {
+                    let count = flags.len();
+                    tracing::warn!(key = ?key_of(name), %problem, count, "a flag is invalid, and is not served");
+                }
+                left_out.extend(flags.keys().map(key_of));
             }
-            self.counters().set(Metric::FlagsLeftOut, count as u64);
+            self.counters().set(Metric::FlagsLeftOut, left_out.len() as u64);
+            known = left_out;
             tokio::time::sleep(ALL_EVERY).await;
         }
     }

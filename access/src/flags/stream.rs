@@ -9,7 +9,7 @@ use vaylix_proto::{ErrorReply, Permission};
 
 use super::{SetName, Snapshot};
 use crate::errors;
-use crate::request::caller::{Call, Caller};
+use crate::request::caller::{CallFuture, Caller};
 use crate::status::counters::Metric;
 
 /// The versions of a flag set. It needs [`follow_flags`](crate::Gateway::follow_flags) to run.
@@ -26,9 +26,10 @@ pub struct FlagStream {
 impl Caller {
     /// Follows a set with its rules; an empty `set` means the only one that the user may read.
     #[must_use]
-    pub fn stream_flags(mut self, set: &str) -> Call<'_, FlagStream> {
+    pub fn stream_flags(mut self, set: &str) -> CallFuture<'_, FlagStream> {
         Box::pin(async move {
             let set = self.read_flags(set).await?.set.clone();
+            self.begin_stream();
             let mut news = self.gateway.flag_slot(&set).news.subscribe();
             news.mark_changed();
             let outages = self.gateway.0.flags.outages.load(Ordering::Acquire);

@@ -291,6 +291,12 @@ impl Gateway {
         }
     }
 
+    /// The refusal of a write at the memory limit.
+    pub(crate) fn memory_full(&self) -> ErrorReply {
+        let has_history = self.policy().is_ok_and(|policy| policy.prefixes.records_under(""));
+        if has_history { errors::memory_full_with_history() } else { errors::memory_full() }
+    }
+
     /// Checks that a backup can be restored: its keys have to fit beside the present ones, which stay until all of them
     /// are there. `bytes` is the length of its document, which is about what its keys take in memory.
     ///
@@ -298,7 +304,7 @@ impl Gateway {
     /// `SRV-101`, or `SRV-005` when the keys cannot be counted.
     pub(crate) async fn check_memory_for_restore(&self, bytes: u64) -> Result<(), ErrorReply> {
         if self.0.memory.is_full() {
-            return Err(errors::memory_full());
+            return Err(self.memory_full());
         }
         let (Some(limit), Some(resident)) = (self.0.memory.limit_bytes(), resident_bytes()) else {
             return Ok(());

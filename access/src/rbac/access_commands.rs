@@ -74,6 +74,9 @@ impl Gateway {
         if drops_user && let Err(error) = self.end_orphans().await {
             tracing::warn!(%error, "the user is dropped; the leader will end its remaining leases");
         }
+        if let Err(error) = self.end_leases_without_grant().await {
+            tracing::warn!(%error, "the rules have changed; the leader will end the leases that lack a grant");
+        }
         Ok(result)
     }
 

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 use vaylix_engine::op::SystemChange;
+use vaylix_engine::state::STAMP_PREFIX;
 use vaylix_proto::permission::{Permission, Permissions};
 use vaylix_proto::{Command, ErrorReply, Text, api_token};
 
@@ -280,7 +281,20 @@ impl<'a> PolicyUpdate<'a> {
         let mut edits = differences(USER_PREFIX, &self.policy.users, &self.next.users, User::clone)?;
         edits.extend(differences(ROLE_PREFIX, &self.policy.roles, &self.next.roles, role_record)?);
         edits.extend(differences(TOKEN_PREFIX, &self.policy.tokens, &self.next.tokens, Token::clone)?);
+        edits.extend(self.stamps());
         Ok(edits)
+    }
+
+    /// A user's stamp has the last revision before the user could read more keys. Changes of other users then
+    /// hide no revision, also when the node no longer has the earlier rules.
+    fn stamps(&self) -> impl Iterator<Item = Edit> {
+        let stamp = |name, record| Edit { key: format!("{STAMP_PREFIX}{name}"), record };
+        let gaining =
+            self.next.users.keys().filter(|name| self.next.exceeds(self.policy, name, Permission::Read));
+        let dropped = self.policy.users.keys().filter(|name| !self.next.users.contains_key(*name));
+        gaining
+            .map(move |name| stamp(name, Some(Vec::new())))
+            .chain(dropped.map(move |name| stamp(name, None)))
     }
 }
 

@@ -11,7 +11,7 @@ use crate::limits::size_limits;
 use crate::rbac::change::PolicyUpdate;
 use crate::rbac::record::Token;
 use crate::request::admin_operation::Operation;
-use crate::request::caller::{Call, Caller};
+use crate::request::caller::{CallFuture, Caller};
 use crate::status::entries::comma_list;
 use crate::write::{Attempt, Authority};
 
@@ -66,7 +66,7 @@ impl TokenView {
 
 impl Caller {
     /// Creates an API token.
-    pub fn create_token(&mut self, request: TokenRequest) -> Call<'_, NewToken> {
+    pub fn create_token(&mut self, request: TokenRequest) -> CallFuture<'_, NewToken> {
         Box::pin(async move {
             let (id, record, new) = self.gateway.new_token(&request)?;
             let details = [("name", &*request.name), ("target_token", &id), ("target_user", &request.user)];
@@ -92,7 +92,7 @@ impl Caller {
         &mut self,
         request: TokenRequest,
         grants: Vec<(Text, Text)>,
-    ) -> Call<'_, NewToken> {
+    ) -> CallFuture<'_, NewToken> {
         Box::pin(async move {
             let (id, record, new) = self.gateway.new_token(&request)?;
             let name = request.user;
@@ -127,7 +127,7 @@ impl Caller {
     }
 
     /// Revokes an API token, and returns it; none if there is no such token.
-    pub fn revoke_token(&mut self, id: String) -> Call<'_, Option<TokenView>> {
+    pub fn revoke_token(&mut self, id: String) -> CallFuture<'_, Option<TokenView>> {
         Box::pin(async move {
             let user = self.gateway.policy()?.tokens.get(&*id).map(|token| Text::from(&*token.user));
             let details = [("target_token", &*id), ("target_user", user.as_deref().unwrap_or_default())];
@@ -155,7 +155,7 @@ impl Caller {
 
     /// The API tokens of a user, by id. Without one: those of all users, or without `user_admin` the caller's
     /// own.
-    pub fn tokens(&mut self, user: Option<Text>) -> Call<'_, Vec<TokenView>> {
+    pub fn tokens(&mut self, user: Option<Text>) -> CallFuture<'_, Vec<TokenView>> {
         let user = user.or_else(|| self.without_user_admin().map(|own| own.user().clone()));
         self.operate(Operation::new(OperationKind::ListTokens).of_user(user.clone()), |gateway| async move {
             let (policy, now_ms) = (gateway.policy_with_users()?, gateway.0.node.local().now_ms);
@@ -169,7 +169,7 @@ impl Caller {
     }
 
     /// Creates a user who logs in with API tokens or certificates only.
-    pub fn create_user_without_password(&mut self, user: Text) -> Call<'_, ()> {
+    pub fn create_user_without_password(&mut self, user: Text) -> CallFuture<'_, ()> {
         let operation = Operation::new(OperationKind::CreateUser)
             .event("rbac_create_user", &[("password", "none"), ("target_user", &user)]);
         let command = Command::CreateUser { user, password: Text::new() };
@@ -177,7 +177,7 @@ impl Caller {
     }
 
     /// Makes such a user of one with a password.
-    pub fn remove_password(&mut self, user: Text) -> Call<'_, ()> {
+    pub fn remove_password(&mut self, user: Text) -> CallFuture<'_, ()> {
         let operation = Operation::new(OperationKind::RemovePassword)
             .event("rbac_alter_user_password", &[("password", "none"), ("target_user", &user)]);
         let command = Command::AlterUserPassword { user, password: Text::new() };
@@ -192,7 +192,7 @@ impl Caller {
         &'a mut self,
         operation: Operation,
         change: impl Fn(&mut PolicyUpdate<'_>, &Identity) -> Result<(), ErrorReply> + Send + Sync + 'a,
-    ) -> Call<'a, ()> {
+    ) -> CallFuture<'a, ()> {
         Box::pin(async move {
             let context = self.authorize_operation(&operation).await?;
             let changed = context.conclude(self.change_rules(&operation, change).await);

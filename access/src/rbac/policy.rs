@@ -88,9 +88,8 @@ impl Policy {
         self.identify_with(name, Proof::Lasting)
     }
 
-    /// The same for rules that may be out of date: the login ends when the password changes, which may have happened
-    /// already.
-    pub(crate) fn identify_unconfirmed(&self, name: &str) -> Option<Identity> {
+    /// The same for a login that ends when the password changes.
+    pub(crate) fn identify_by_password(&self, name: &str) -> Option<Identity> {
         self.identify_with(name, Proof::Password(self.password_hash(name)?.to_owned()))
     }
 
@@ -124,6 +123,18 @@ impl Policy {
 
     pub(crate) fn enabled_user(&self, name: &str) -> Option<(&Text, &User)> {
         self.users.get_key_value(name).filter(|(_, user)| !user.disabled)
+    }
+
+    /// Whether a user may have the permission on a key under these rules, and lack it under the other ones.
+    pub(crate) fn exceeds(&self, other: &Self, name: &str, permission: Permission) -> bool {
+        let Some((_, user)) = self.enabled_user(name) else { return false };
+        let same =
+            other.enabled_user(name).filter(|(_, same)| same.created_revision == user.created_revision);
+        let Some((_, same)) = same else { return true };
+        let rights = Rights::of(other.grants(same));
+        let mut grants =
+            self.grants(user).filter(|grant| [permission, Permission::Admin].contains(&grant.permission()));
+        grants.any(|grant| !rights.allow_pattern(permission.into(), grant.pattern()))
     }
 
     /// Whether the role is `admin` or grants the admin permission on anything: changing it takes an

@@ -14,7 +14,7 @@ use crate::auth::session::SessionChoice;
 use crate::errors;
 use crate::execute::cluster::membership_error;
 use crate::gateway::Gateway;
-use crate::request::caller::{Call, Caller};
+use crate::request::caller::{CallFuture, Caller};
 
 /// What authorization and the audit log have to know of an operation.
 pub(crate) struct Operation {
@@ -48,7 +48,7 @@ impl Operation {
 impl Caller {
     /// Transfers leadership to the voter of this name, or to the most up-to-date one if it is empty. Returns the name of
     /// the new leader; `to` in a dry run.
-    pub fn transfer_leadership(&mut self, to: String, is_dry_run: bool) -> Call<'_, String> {
+    pub fn transfer_leadership(&mut self, to: String, is_dry_run: bool) -> CallFuture<'_, String> {
         let operation =
             Operation::new(OperationKind::TransferLeadership).event("leadership_transfer", &[("to", &to)]);
         if is_dry_run {
@@ -62,7 +62,7 @@ impl Caller {
     }
 
     /// Raises the feature level of the cluster.
-    pub fn finalize_upgrade(&mut self, is_dry_run: bool) -> Call<'_, ()> {
+    pub fn finalize_upgrade(&mut self, is_dry_run: bool) -> CallFuture<'_, ()> {
         let operation = Operation::new(OperationKind::FinalizeUpgrade).event("upgrade_finalized", &[]);
         if is_dry_run {
             return Box::pin(self.validate(operation));
@@ -74,7 +74,7 @@ impl Caller {
     }
 
     /// Drains the node, or ends draining.
-    pub fn drain(&mut self, draining: bool) -> Call<'_, ()> {
+    pub fn drain(&mut self, draining: bool) -> CallFuture<'_, ()> {
         let operation =
             Operation::new(OperationKind::Drain).event("drain", &[("draining", &draining.to_string())]);
         self.operate(operation, move |gateway| async move {
@@ -92,7 +92,7 @@ impl Caller {
     }
 
     /// Rotates the storage key. Returns the id of the new one, a UUID.
-    pub fn rotate_storage_key(&mut self) -> Call<'_, String> {
+    pub fn rotate_storage_key(&mut self) -> CallFuture<'_, String> {
         let operation = Operation::new(OperationKind::RotateStorageKey).event("storage_key_rotation", &[]);
         self.operate(operation, |gateway| async {
             gateway.0.node.rotate_storage_key().await.map_err(|error| match error {
@@ -103,12 +103,12 @@ impl Caller {
     }
 
     /// Checks that the client may see the settings of the server.
-    pub fn authorize_settings(&mut self) -> Call<'_, ()> {
+    pub fn authorize_settings(&mut self) -> CallFuture<'_, ()> {
         self.operate(Operation::new(OperationKind::ShowSettings), |_| async { Ok(()) })
     }
 
     /// Verifies the chain of the audit log.
-    pub fn verify_audit(&mut self) -> Call<'_, audit::Summary> {
+    pub fn verify_audit(&mut self) -> CallFuture<'_, audit::Summary> {
         self.operate(Operation::new(OperationKind::VerifyAudit), |gateway| async {
             let path = gateway.0.recorder.audit.settings().path.clone();
             let verified = gateway.0.work.audit_reads.spawn("audit", move |_| audit::verify(&path)).await?;
@@ -118,7 +118,7 @@ impl Caller {
 
     /// Opens the audit log after event `sequence`. The client finds in it whatever happened before its request. Also
     /// returns the number of the last event.
-    pub fn open_audit(&mut self, sequence: u64) -> Call<'_, (AuditCursor, u64)> {
+    pub fn open_audit(&mut self, sequence: u64) -> CallFuture<'_, (AuditCursor, u64)> {
         Box::pin(async move {
             let operation = Operation::new(OperationKind::ReadAudit).event("audit_read", &[]);
             let audit = self.operate(operation, |gateway| async { Ok(&gateway.0.recorder.audit) }).await?;

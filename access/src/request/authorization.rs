@@ -36,6 +36,8 @@ pub(crate) struct AccessRules {
     reload_lock: Mutex<()>,
     /// Held while this node changes access rules: its concurrent changes would invalidate each other.
     pub(crate) change_lock: tokio::sync::Mutex<()>,
+    /// Under these rules, this node has found that every lease has only keys which its user may write.
+    pub(crate) leases_checked: Mutex<Option<Arc<Policy>>>,
 }
 
 impl Gateway {
@@ -226,6 +228,7 @@ impl Gateway {
         let policy = self.policy()?;
         client.renew(&policy);
         self.apply_expiry(client);
+        client.check_not_terminated()?;
         let Some(identity) = client.identity() else {
             self.counters().increment(Metric::LoginsFailed);
             return Err(errors::login_required());
@@ -251,7 +254,7 @@ impl Gateway {
         }
         // A backup is uploaded to be restored.
         if operation.kind == OperationKind::WriteBackup && self.0.memory.is_full() {
-            return Err(errors::memory_full());
+            return Err(self.memory_full());
         }
         Ok(())
     }

@@ -23,7 +23,7 @@ use crate::request::{AuditOperation, AuditedResponse, ClientContext, RequestCont
 use crate::watch::Watches;
 
 /// The result of a method of [`Caller`].
-pub type Call<'a, T> = BoxFuture<'a, Result<T, CallError>>;
+pub type CallFuture<'a, T> = BoxFuture<'a, Result<T, CallError>>;
 
 /// Checks that the token or the certificate of a caller is still valid.
 type LoginCheck = Box<dyn Fn(&Gateway) -> Result<(), ErrorReply> + Send + Sync>;
@@ -119,11 +119,19 @@ impl Caller {
         &self.client
     }
 
-    /// Checks that the token or the certificate is still valid: streams end with them.
+    /// Checks that the session, the user, and its password, token or certificate still hold: streams end with them.
     ///
     /// # Errors
-    /// `SRV-007` when it is not.
+    /// `SRV-007` when one does not.
     pub fn check_login(&self) -> Result<(), ErrorReply> {
+        self.client.check_not_terminated()?;
+        if let Some(identity) = self.client.identity() {
+            let policy = self.gateway.policy()?;
+            let holds = identity.revision() == policy.revision() || policy.renew(identity).is_some();
+            if !holds || self.gateway.has_expired(identity) {
+                return Err(errors::login_required());
+            }
+        }
         (self.login_check)(&self.gateway)
     }
 
@@ -137,7 +145,7 @@ impl Caller {
     }
 
     /// Logs in as a user.
-    pub fn log_in<'a>(&'a mut self, user: &'a str, password: &'a str) -> Call<'a, ()> {
+    pub fn log_in<'a>(&'a mut self, user: &'a str, password: &'a str) -> CallFuture<'a, ()> {
         Box::pin(async move {
             let command = Command::Auth { user: user.into(), password: password.into() };
             let login = match self.admit(command).await? {
@@ -154,12 +162,12 @@ impl Caller {
     }
 
     /// Executes a command.
-    pub fn run(&mut self, command: Command) -> Call<'_, Reply> {
+    pub fn run(&mut self, command: Command) -> CallFuture<'_, Reply> {
         Box::pin(async { Ok(self.execute(command, Execution::default()).await?.0) })
     }
 
     /// Executes a transaction if its answer fits in `bytes_max`. Also returns the revision of the state after it.
-    pub fn run_transaction(&mut self, command: Command, bytes_max: usize) -> Call<'_, (Reply, u64)> {
+    pub fn run_transaction(&mut self, command: Command, bytes_max: usize) -> CallFuture<'_, (Reply, u64)> {
         Box::pin(async move {
             let execution = Execution { answer_bytes_max: Some(bytes_max), ..Execution::default() };
             let (reply, revision) = self.execute(command, execution).await?;
@@ -168,13 +176,17 @@ impl Caller {
     }
 
     /// Has a command authorized, and does not execute it. The audit event says so.
-    pub fn dry_run(&mut self, command: Command) -> Call<'_, ()> {
+    pub fn dry_run(&mut self, command: Command) -> CallFuture<'_, ()> {
         let execution = Execution { is_dry_run: true, ..Execution::default() };
         Box::pin(async move { self.execute(command, execution).await.map(drop) })
     }
 
     /// Executes a command here or [at the leader](Self::at_leader). After a write, also returns the revision.
-    pub fn execute(&mut self, command: Command, execution: Execution) -> Call<'_, (Reply, Option<u64>)> {
+    pub fn execute(
+        &mut self,
+        command: Command,
+        execution: Execution,
+    ) -> CallFuture<'_, (Reply, Option<u64>)> {
         Box::pin(async move {
             self.executor = None;
             let commands = [Forwarded { id: self.request_id, command, execution }];
@@ -231,7 +243,7 @@ impl Caller {
     }
 
     /// Begins a watch. In its frames, `expires_in_ms` counts from 1970.
-    pub fn watch(&mut self, command: Command) -> Call<'_, Watches> {
+    pub fn watch(&mut self, command: Command) -> CallFuture<'_, Watches> {
         Box::pin(async move {
             let admitted = self.authorize(command).await?;
             let mut watches = self.gateway.watches(&self.client).with_absolute_expiry();
@@ -245,7 +257,7 @@ impl Caller {
         &'a mut self,
         command: Command,
         read: impl FnOnce(&Gateway, Identity) -> Result<T, ErrorReply> + Send + 'a,
-    ) -> Call<'a, T> {
+    ) -> CallFuture<'a, T> {
         Box::pin(async move {
             let AuthorizedRequest { authorized, context } = self.authorize(command).await?;
             let identity = authorized.identity.ok_or_else(errors::login_required);
@@ -258,7 +270,7 @@ impl Caller {
         &'a mut self,
         operation: Operation,
         work: impl FnOnce(&'a Gateway) -> F + Send + 'a,
-    ) -> Call<'a, T> {
+    ) -> CallFuture<'a, T> {
         Box::pin(async move {
             let context = self.authorize_operation(&operation).await?;
             self.or_leader(context.conclude(work(&self.gateway).await)).await

@@ -75,11 +75,11 @@ pub(crate) struct ClientInfo {
 }
 
 impl ClientInfo {
-    /// The session, as administrators see it.
-    pub(crate) fn view(&self) -> SessionView {
+    /// The session with this id, as administrators see it.
+    pub(crate) fn view(&self, id: String) -> SessionView {
         let (user, token) = self.login.lock().clone();
         SessionView {
-            id: self.connection.id.to_string(),
+            id,
             user: user.map(Into::into),
             token: token.map(Into::into),
             peer: self.connection.peer,
@@ -201,6 +201,11 @@ impl ClientContext {
         }
     }
 
+    /// Refuses a client that cannot log in again on its stream, once an administrator has ended that.
+    pub(crate) fn check_not_terminated(&self) -> Result<(), ErrorReply> {
+        if self.info.terminations() == 0 { Ok(()) } else { Err(errors::login_required()) }
+    }
+
     /// Updates the identity to the access rules; removes it if its user is gone.
     pub(crate) fn renew(&mut self, policy: &Policy) {
         if self.identity.as_ref().is_some_and(|identity| identity.revision() != policy.revision()) {
@@ -277,6 +282,7 @@ impl ClientContext {
             audit_details: None,
             is_forwarded: false,
             changed_keys: None,
+            has_changed: None,
         }
     }
 }
@@ -336,6 +342,8 @@ struct Entry {
     /// Whether the leader has executed the request, and so writes its events.
     is_forwarded: bool,
     changed_keys: Option<Box<ChangedKeys>>,
+    /// Known for an executed write whose events name its keys.
+    has_changed: Option<bool>,
 }
 
 impl RequestContext {
@@ -423,6 +431,28 @@ impl RequestContext {
     pub(crate) fn name_changes(&mut self, effects: &Effects<'_>) {
         if let Some(entry) = self.0.as_mut().filter(|entry| entry.has_command_event()) {
             entry.changed_keys = ChangedKeys::of(effects).map(Box::new);
+        }
+    }
+
+    /// Whether an audit event of the request says what its write does.
+    pub(crate) fn describes_changes(&self) -> bool {
+        self.0.as_ref().is_some_and(|entry| entry.changed_keys.is_some() || entry.audit_details.is_some())
+    }
+
+    /// Replaces what the write has asked for by what it has done. If that is nothing, its events say so.
+    pub(crate) fn name_executed(&mut self, executed: &Effects<'_>) {
+        let Some(entry) = &mut self.0 else { return };
+        entry.has_changed = Some(!executed.is_empty());
+        if let Some(named) = &mut entry.changed_keys
+            && !executed.is_empty()
+        {
+            **named = ChangedKeys::of(executed).unwrap_or_default();
+        }
+        if let Some(asked) = entry.audit_details.as_mut().filter(|details| details.is_of_deletion()) {
+            match AuditDetails::of_effects(executed) {
+                Some(done) => **asked = done,
+                None => asked.details.push(("changed", Text::from_static("false"))),
+            }
         }
     }
 
@@ -562,7 +592,8 @@ impl Entry {
             request_id: self.id,
             opcode: self.operation.name(),
             status: match result {
-                Ok(Reply::NotFound) => "not_found",
+                // A write that returns the previous value may have created its key.
+                Ok(Reply::NotFound) if self.has_changed != Some(true) => "not_found",
                 Ok(_) => "ok",
                 Err(_) => "error",
             },
@@ -586,7 +617,7 @@ impl Entry {
                 // A refusal costs its client little, so it gets one event at most.
                 Some(changed) => {
                     let count = if suppression.is_some() { 1 } else { usize::MAX };
-                    for details in changed.details(result.as_ref().ok()).iter().take(count) {
+                    for details in changed.details(self.has_changed == Some(false)).iter().take(count) {
                         write(&details.iter().map(|(name, value)| (&**name, *value)).collect::<Vec<_>>());
                     }
                 }

@@ -14,7 +14,7 @@ use crate::rbac::grant::{EVERYWHERE, Grant};
 use crate::rbac::policy::{Policy, role_record};
 use crate::rbac::record::User;
 use crate::rbac::show::grants_by_role;
-use crate::request::caller::{Call, Caller};
+use crate::request::caller::{CallFuture, Caller};
 use crate::status::latency::RequestTimes;
 use crate::status::node_health::NodeHealth;
 use crate::status::server_info::ServerInfo;
@@ -123,12 +123,12 @@ pub struct RightsView {
 
 impl Caller {
     /// Executes SHOW CLUSTER.
-    pub fn overview(&mut self) -> Call<'_, NodeReport> {
+    pub fn overview(&mut self) -> CallFuture<'_, NodeReport> {
         self.query(Command::ShowCluster, |gateway, _| gateway.node_report())
     }
 
     /// The same for the plan of a change of the cluster, which needs `admin` as the change does.
-    pub fn overview_for_change(&mut self) -> Call<'_, NodeReport> {
+    pub fn overview_for_change(&mut self) -> CallFuture<'_, NodeReport> {
         self.query(Command::ShowCluster, |gateway, identity| {
             let is_allowed = identity.rights().allow_everywhere(Permission::Admin.into());
             if is_allowed { gateway.node_report() } else { Err(errors::denied()) }
@@ -136,17 +136,17 @@ impl Caller {
     }
 
     /// Executes METRICS PROM.
-    pub fn metrics(&mut self) -> Call<'_, MetricsReport> {
+    pub fn metrics(&mut self) -> CallFuture<'_, MetricsReport> {
         self.query(Command::MetricsProm, |gateway, _| gateway.unauthenticated_metrics())
     }
 
     /// Executes MAINTENANCE STATUS: whether the mode is on.
-    pub fn in_maintenance(&mut self) -> Call<'_, bool> {
+    pub fn in_maintenance(&mut self) -> CallFuture<'_, bool> {
         self.query(Command::MaintenanceStatus, |gateway, _| Ok(gateway.policy()?.in_maintenance()))
     }
 
     /// Executes SHOW USERS: the users, by name.
-    pub fn users(&mut self) -> Call<'_, Vec<UserView>> {
+    pub fn users(&mut self) -> CallFuture<'_, Vec<UserView>> {
         let view = |(name, user): (&Text, &User)| UserView {
             name: name.to_string(),
             enabled: !user.disabled,
@@ -159,7 +159,7 @@ impl Caller {
     }
 
     /// Executes SHOW ROLES: the roles, by name.
-    pub fn roles(&mut self) -> Call<'_, Vec<RoleView>> {
+    pub fn roles(&mut self) -> CallFuture<'_, Vec<RoleView>> {
         self.query(Command::ShowRoles, |gateway, _| {
             let policy = gateway.policy_with_users()?;
             let roles = policy.roles.iter().map(|(name, grants)| (name.to_string(), role_record(grants)));
@@ -168,7 +168,7 @@ impl Caller {
     }
 
     /// Executes WHOAMI.
-    pub fn whoami(&mut self) -> Call<'_, WhoAmI> {
+    pub fn whoami(&mut self) -> CallFuture<'_, WhoAmI> {
         self.query(Command::WhoAmI, |gateway, identity| {
             let policy = gateway.policy()?;
             let user = policy.users.get(identity.user()).filter(|_| identity.created_revision().is_some());
@@ -183,7 +183,12 @@ impl Caller {
 
     /// Executes SHOW GRANTS FOR USER: the permissions of the user, and whether they allow `requested` on `key`. For an empty
     /// key, or a permission that is not about keys, it must hold everywhere. A disabled user has none.
-    pub fn rights(&mut self, name: Text, requested: Option<Permission>, key: String) -> Call<'_, RightsView> {
+    pub fn rights(
+        &mut self,
+        name: Text,
+        requested: Option<Permission>,
+        key: String,
+    ) -> CallFuture<'_, RightsView> {
         self.query(Command::ShowGrantsForUser { user: name.clone() }, move |gateway, _| {
             let policy = gateway.policy_with_users()?;
             let user = policy.users.get(&name).ok_or_else(|| errors::no_such_user(&name))?;

@@ -141,7 +141,9 @@ impl Gateway {
             then.is_some_and(|then| then.rights().allow_pattern(Permission::Read.into(), pattern))
         };
         let past = || self.0.reader.history().records_after(revision);
-        !self.0.auth.requires_login || past().is_some_and(|past| past.iter().all(could_read))
+        !self.0.auth.requires_login
+            || past().is_some_and(|past| past.iter().all(could_read))
+            || self.0.reader.stamped_until(identity.user()).is_some_and(|gained| gained <= revision)
     }
 
     /// Refuses a watch while the state has no revisions. That is final only if an upgrade is not finalized.

@@ -376,8 +376,9 @@ impl SpanWatches {
             Some(_) if self.needs_leader => return Err(errors::not_leader(None)),
             _ => {}
         }
+        self.caller.client.info().set_watches(self.each.len());
         if self.each.is_empty() {
-            return Ok(());
+            return self.caller.check_login();
         }
         self.caller.check_permission(OperationKind::EtcdWatch)?;
         let identity = self.caller.logged_in()?.clone();

@@ -1,9 +1,11 @@
 //! What a write may do to keys and leases. Every rule for writes reads this, and none reads a command.
 
 use smallvec::SmallVec;
-use vaylix_engine::etcd::{Change, Span, Step};
+use vaylix_consensus::Committed;
+use vaylix_engine::etcd::{Answer, Change, Span, Step, Txn};
 use vaylix_engine::glob::Pattern;
-use vaylix_engine::op::Op;
+use vaylix_engine::op::{Op, When};
+use vaylix_proto::Reply;
 
 /// One thing that a write does if its conditions hold.
 #[derive(Clone, Copy, Debug)]
@@ -72,8 +74,6 @@ impl<'a> Effect<'a> {
 #[derive(Debug, Default)]
 pub(crate) struct Effects<'a> {
     all: SmallVec<[Effect<'a>; 2]>,
-    /// For a transaction with conditions: how many effects belong to its first branch.
-    then_count: Option<usize>,
 }
 
 impl<'a> Effects<'a> {
@@ -89,13 +89,27 @@ impl<'a> Effects<'a> {
         effects
     }
 
+    /// Those that have happened: of the executed branches, without the steps whose replies say that they have
+    /// changed nothing.
+    pub(crate) fn executed(op: &'a Op<'_>, committed: &Committed) -> Self {
+        let mut effects = Self::default();
+        match (op, committed.etcd.as_deref()) {
+            _ if !committed.has_changed => {}
+            (Op::Etcd(write), Some(Ok(answer))) => match &write.change {
+                Change::Txn(txn) => effects.add_executed_etcd(txn, answer),
+                other => effects.add_etcd(other),
+            },
+            _ => effects.add_executed(op, &committed.reply),
+        }
+        effects
+    }
+
     pub(crate) fn iter(&self) -> impl Iterator<Item = Effect<'a>> {
         self.all.iter().copied()
     }
 
-    /// For a transaction with conditions: how many effects belong to its first branch.
-    pub(crate) fn then_count(&self) -> Option<usize> {
-        self.then_count
+    pub(crate) fn is_empty(&self) -> bool {
+        self.all.is_empty()
     }
 
     /// The match has no wildcard arm, so a new operation does not compile before it declares its effects.
@@ -132,11 +146,7 @@ impl<'a> Effects<'a> {
             })),
             Op::Etcd(write) => self.add_etcd(&write.change),
             Op::Exec(steps) | Op::ExecWithin { steps, .. } => steps.iter().for_each(|step| self.add(step)),
-            Op::Txn { then, otherwise, .. } => {
-                then.iter().for_each(|step| self.add(step));
-                self.then_count = Some(self.all.len());
-                otherwise.iter().for_each(|step| self.add(step));
-            }
+            Op::Txn { then, otherwise, .. } => then.iter().chain(otherwise).for_each(|step| self.add(step)),
             Op::Numbered { op, .. } | Op::Attributed { op, .. } => self.add(op),
             // These read.
             Op::Get { .. } | Op::MGet { .. } | Op::Exists { .. } | Op::Ttl { .. } => {}
@@ -149,12 +159,47 @@ impl<'a> Effects<'a> {
         }
     }
 
+    fn add_executed(&mut self, op: &'a Op<'_>, reply: &Reply) {
+        let (steps, replies) = match (op, reply) {
+            (Op::Exec(steps) | Op::ExecWithin { steps, .. }, Reply::Exec(replies)) => (steps, &replies[..]),
+            (Op::Txn { then, otherwise, .. }, Reply::Exec(replies)) => match replies.split_first() {
+                Some((Reply::Bool(true), replies)) => (then, replies),
+                Some((_, replies)) => (otherwise, replies),
+                None => return,
+            },
+            // Their reply is the previous value.
+            (
+                Op::Set { return_previous: true, when, .. }
+                | Op::SetLeased { return_previous: true, when, .. },
+                _,
+            ) => {
+                let missed = if *reply == Reply::NotFound { When::Present } else { When::Missing };
+                if *when != missed {
+                    self.add(op);
+                }
+                return;
+            }
+            (_, Reply::Bool(false) | Reply::Count(0) | Reply::NotFound) => return,
+            _ => return self.add(op),
+        };
+        steps.iter().zip(replies).for_each(|(step, reply)| self.add_executed(step, reply));
+    }
+
+    fn add_executed_etcd(&mut self, txn: &'a Txn, answer: &Answer) {
+        let Answer::Txn { succeeded, answers } = answer else { return };
+        for (step, answer) in if *succeeded { &txn.success } else { &txn.failure }.iter().zip(answers) {
+            match (step, answer) {
+                (Step::Txn(nested), _) => self.add_executed_etcd(nested, answer),
+                (_, Answer::Delete { count: 0, .. }) => {}
+                _ => self.add_etcd_step(step),
+            }
+        }
+    }
+
     fn add_etcd(&mut self, change: &'a Change) {
         match change {
             Change::Txn(txn) => {
-                txn.success.iter().for_each(|step| self.add_etcd_step(step));
-                self.then_count = Some(self.all.len());
-                txn.failure.iter().for_each(|step| self.add_etcd_step(step));
+                txn.success.iter().chain(&txn.failure).for_each(|step| self.add_etcd_step(step))
             }
             Change::Grant { .. } => self.all.push(Effect::GrantLease),
             Change::Revoke { id, .. } => self.all.push(Effect::EndLease(*id)),

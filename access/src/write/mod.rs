@@ -119,14 +119,29 @@ impl Gateway {
             }
             let (value, drafted) = drafted?;
             let Some(drafted) = drafted else {
-                return Ok((value, Committed::new(Reply::Bool(false), self.revision())));
+                if let Some(request) = request {
+                    request.name_executed(&Effects::default());
+                }
+                return Ok((value, Committed::unchanged(Reply::Bool(false), self.revision())));
             };
             let is_guarded = matches!(drafted, Draft::Guarded(_));
-            match self.propose(attempt, drafted, request.as_deref_mut()).await {
-                Err(WriteError::Failed(ProposeError::Stale)) => {}
-                Ok(Committed { reply: Reply::Bool(false), .. }) if is_guarded => {}
-                result => return result.map(|committed| (value, committed)),
+            let described = match (&drafted, &request) {
+                (Draft::Propose(payload) | Draft::Guarded(payload), Some(request))
+                    if request.names_changes() || request.describes_changes() =>
+                {
+                    Some(payload.clone())
+                }
+                _ => None,
+            };
+            let committed = match self.propose(attempt, drafted, request.as_deref_mut()).await {
+                Err(WriteError::Failed(ProposeError::Stale)) => continue,
+                Ok(Committed { reply: Reply::Bool(false), .. }) if is_guarded => continue,
+                result => result?,
+            };
+            if let Some((request, op)) = request.zip(described.as_ref().and_then(Payload::op)) {
+                request.name_executed(&Effects::executed(&op, &committed));
             }
+            return Ok((value, committed));
         }
         Err(WriteError::Failed(ProposeError::Stale))
     }

@@ -37,14 +37,14 @@ impl Gateway {
             Listener::DataPlane | Listener::ControlPlane | Listener::Flags => refusal,
         })?;
         if self.0.memory.is_full() && effects.iter().any(Effect::adds_data) {
-            return Err(errors::memory_full());
+            return Err(self.memory_full());
         }
         if prefixes.is_empty() {
             return Ok(Needs::default());
         }
         validation::check_values(prefixes, effects)?;
         let author = effects.iter().any(|effect| match effect.reach() {
-            Reach::Nothing => false,
+            Reach::Nothing => matches!(effect, Effect::EndLease(_)) && prefixes.records_under(""),
             Reach::Key(key) => prefixes.records(key),
             Reach::Prefix(prefix) => prefixes.records_under(prefix),
         });

@@ -123,3 +123,45 @@ fn a_lease_that_is_not_renewed_ends_with_its_keys() {
         server.stop().await;
     });
 }
+
+#[test]
+fn a_lease_ends_when_its_user_may_no_longer_write_one_of_its_keys() {
+    let revocations = [
+        "revoke permission write on jobs/* from ann-role",
+        "revoke role ann-role from ann",
+        "drop role ann-role",
+    ];
+    for revocation in revocations {
+        run(async |dir| {
+            let server = Server::start(&dir, required(root(true))).await;
+            let mut root = server.login("root", "rootpw").await;
+            let mut ann = server.user_with(&mut root, "ann", &[("write", "jobs/*")]).await;
+            for more in
+                ["create role more", "grant permission write on own/* to more", "grant role more to ann"]
+            {
+                assert_eq!(line(&mut root, more).await, "OK");
+            }
+            let holder = grant(&mut root, HOUR_SECONDS).await;
+            line(&mut root, &format!("lock jobs/lock lease {holder}")).await;
+            let mut leases = Vec::new();
+            for claim in ["set jobs/host old", "lock jobs/lock", "set own/host old"] {
+                let lease = grant(&mut ann, HOUR_SECONDS).await;
+                assert!(
+                    !line(&mut ann, &format!("{claim} lease {lease}")).await.starts_with("SRV"),
+                    "{claim}"
+                );
+                leases.push(lease);
+            }
+
+            assert_eq!(line(&mut root, revocation).await, "OK");
+            for (lease, answer) in leases.iter().zip(["SRV-105", "SRV-105", "OK"]) {
+                assert_eq!(line(&mut ann, &format!("renew {lease}")).await, answer, "{revocation}");
+            }
+            line(&mut root, "set jobs/host new").await;
+            line(&mut ann, &format!("drop lease {}", leases[0])).await;
+            line(&mut root, &format!("unlock jobs/lock lease {holder}")).await;
+            assert_eq!(line(&mut root, "mget jobs/host jobs/lock own/host").await, "new, (nil), old");
+            server.stop().await;
+        });
+    }
+}

@@ -26,7 +26,7 @@ use super::damaged_log::DamagedLog;
 use super::membership::is_sole_voter;
 use super::quarantine::Quarantine;
 use super::snapshot_file::{self, PreviousSnapshot};
-use super::{Applied, Image, Member};
+use super::{Applied, Image, Member, OpResult};
 use crate::clock;
 use crate::fatal::no_panic;
 use crate::leadership::{LeaderId, LeadershipState};
@@ -255,7 +255,10 @@ impl AppliedState {
                 let outcomes = core.state.apply(at, batch);
                 self.leadership_state.log_time.record_applied(batch.time_ms, self.has_proposed(entry));
                 self.check_digest(&core, at.get(), batch, &outcomes);
-                outcomes.into_iter().zip(core.state.revisions().iter().copied()).collect()
+                let after = core.state.revisions().iter().zip(core.state.has_changed());
+                let result =
+                    |(outcome, (&revision, &has_changed))| OpResult { outcome, revision, has_changed };
+                outcomes.into_iter().zip(after).map(result).collect()
             }
             (None, payload) => {
                 core.state.skip(at);

@@ -68,7 +68,7 @@ pub(crate) fn write_restored(
     let membership = StoredMembership::new(Some(last), membership);
     let meta = codec::snapshot_meta(last, membership);
     let mut root = rebuilt.root.clone();
-    root.skip_revisions(clock::now_ms());
+    root.begin_rebuilt(clock::now_ms());
     snapshot_file::write(dir, &keyring, &meta, &root, PreviousSnapshot::Replaced, &|| ())?;
 
     // A term that the old leader never had. The next election is for a later one, so new entries are newer than

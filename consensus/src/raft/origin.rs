@@ -36,7 +36,7 @@ pub(super) async fn form(
     else {
         return raft.initialize(members).await.map_err(|error| failed(&error));
     };
-    root.skip_revisions(clock::now_ms());
+    root.begin_rebuilt(clock::now_ms());
     let meta = snapshot_meta(index, members);
     let (storing, received) = (applied_state.clone(), (meta.clone(), root.clone()));
     let stored = tokio::task::spawn_blocking(move || storing.store_received(&received.0, &received.1));

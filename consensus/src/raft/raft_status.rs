@@ -7,9 +7,8 @@ use openraft::error::ForwardToLeader;
 use openraft::error::{ClientWriteError, Fatal};
 use openraft::{LogId, RaftMetrics, ServerState};
 use tokio::time::timeout;
-use vaylix_engine::state::Outcome;
 
-use super::{EntryBody, Member, Raft, codec};
+use super::{EntryBody, Member, OpResult, Raft, codec};
 use crate::BoxFuture;
 use crate::error::{LeaderHint, ProposeError, SnapshotError};
 use crate::identity::NodeId;
@@ -113,7 +112,7 @@ pub(crate) async fn wait_until_replicated_to_all(raft: &Raft, record_index: u64)
 }
 
 /// The index of an entry, and the result of each of its operations with the revision after it.
-pub(crate) type EntryOutcome = Result<(u64, Vec<(Outcome, u64)>), ProposeError>;
+pub(crate) type EntryOutcome = Result<(u64, Vec<OpResult>), ProposeError>;
 
 /// Hands one entry to openraft, which appends entries in the order of these calls. The returned future ends
 /// when the entry is durable on a quorum and applied here.

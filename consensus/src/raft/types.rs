@@ -54,7 +54,17 @@ fn bytes_in<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Erro
 ///
 /// openraft wants it serialisable; it never leaves the process, so both directions refuse.
 #[derive(Debug, Default)]
-pub(crate) struct Applied(pub(crate) Vec<(Outcome, u64)>);
+pub(crate) struct Applied(pub(crate) Vec<OpResult>);
+
+/// What has become of one operation.
+#[derive(Debug)]
+pub(crate) struct OpResult {
+    pub(crate) outcome: Outcome,
+    /// See [`Committed::revision`](crate::Committed::revision).
+    pub(crate) revision: u64,
+    /// See [`Committed::has_changed`](crate::Committed::has_changed).
+    pub(crate) has_changed: bool,
+}
 
 impl Serialize for Applied {
     fn serialize<S: Serializer>(&self, _: S) -> Result<S::Ok, S::Error> {

@@ -8,7 +8,7 @@ use tokio_stream::{Stream, StreamExt as _};
 use tonic::Status;
 use vaylix_access::{AccessChanges, CallError, Caller, Download, NameChanges, Upload};
 use vaylix_admin_proto::v1::*;
-use vaylix_proto::{Code, Command, Dump, Reply, Text};
+use vaylix_proto::{Code, Command, Dump, OperationKind, Reply, Text};
 
 use crate::auth::{RequestAuth, header};
 use crate::error::{ApiError, Result};
@@ -113,6 +113,18 @@ pub(crate) async fn begin_download(auth: RequestAuth, name: String) -> Result<(C
     Ok((caller, download))
 }
 
+/// The chunks of a download. It is a session, and fails when its client loses the login or the permission.
+pub(crate) fn while_permitted(
+    mut caller: Caller,
+    chunks: tokio::sync::mpsc::Receiver<Result<Vec<u8>, CallError>>,
+) -> impl Stream<Item = Result<Vec<u8>, CallError>> {
+    caller.begin_stream();
+    ReceiverStream::new(chunks).map(move |chunk| {
+        caller.check_permission(OperationKind::ReadBackup)?;
+        chunk
+    })
+}
+
 /// Starts an upload.
 pub(crate) async fn begin_upload(auth: RequestAuth, name: String) -> Result<(Caller, Upload)> {
     let path = path(name)?;
@@ -134,7 +146,7 @@ pub(crate) async fn download(
 ) -> Result<impl Stream<Item = Result<DownloadBackupResponse>>> {
     let (caller, Download { size_bytes, chunks }) = begin_download(auth, request.name).await?;
     let first = DownloadBackupResponse { header: header(&caller), size_bytes, chunk: Vec::new() };
-    let chunks = ReceiverStream::new(chunks)
+    let chunks = while_permitted(caller, chunks)
         .map(|chunk| Ok(DownloadBackupResponse { header: None, size_bytes: 0, chunk: chunk? }));
     Ok(tokio_stream::once(Ok(first)).chain(chunks))
 }

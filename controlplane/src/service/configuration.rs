@@ -27,6 +27,7 @@ pub(crate) async fn apply(auth: RequestAuth, request: ApplyRequest) -> Result<Ap
         prefix: plan.prefix,
         unchanged_count: plan.unchanged_count,
         unrecorded_count: plan.unrecorded_count,
+        warning: plan.warning.unwrap_or_default(),
         skipped_count: plan.skipped_count,
         skipped_keys: plan.skipped_keys,
         ..ApplyResponse::default()

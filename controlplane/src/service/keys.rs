@@ -310,15 +310,24 @@ pub(crate) async fn delete_matching(
     let mut caller = auth.identify_for_leader().await?;
     caller.set_message(&message)?;
     let delete = Command::DelRange { pattern: pattern.clone(), limit: DELETED_KEYS_MAX };
+    let mut warning = String::new();
     let command = if validate_only {
         caller.dry_run(delete).await?;
+        warning =
+            caller.deletion_warning(pattern.clone(), DELETED_KEYS_MAX as usize).await?.unwrap_or_default();
         Command::Range { pattern, output: RangeOutput::Count, after: None, limit: 0 }
     } else {
         delete
     };
     let Reply::Count(count) = caller.run(command).await? else { return Err(ApiError::unexpected_reply()) };
     let more = !validate_only && count == u64::from(DELETED_KEYS_MAX);
-    Ok(DeleteKeysResponse { header: header(&caller), done: !validate_only, count: Some(count), more })
+    Ok(DeleteKeysResponse {
+        header: header(&caller),
+        done: !validate_only,
+        count: Some(count),
+        more,
+        warning,
+    })
 }
 
 pub(crate) async fn set_expiry(auth: RequestAuth, request: SetExpiryRequest) -> Result<SetExpiryResponse> {

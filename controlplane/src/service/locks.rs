@@ -92,8 +92,8 @@ fn lock(view: LockView, prefixes: &ManagedPrefixes) -> Lock {
 }
 
 fn lease(view: LeaseView) -> Lease {
-    let LeaseView { id, owner, ttl_ms, left_ms, keys } = view;
-    Lease { id, owner, ttl_ms, left_ms, key_count: keys as u64 }
+    let LeaseView { id, owner, ttl_ms, left_ms, keys, is_of_etcd } = view;
+    Lease { id, owner, ttl_ms, left_ms, key_count: keys as u64, of_etcd: is_of_etcd }
 }
 
 fn user_usage((user, usage): (Text, Usage)) -> UserUsage {

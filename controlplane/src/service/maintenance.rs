@@ -82,6 +82,7 @@ pub(crate) async fn verify_storage(
     let mut changes = auth.lifecycle.changes();
     let mut caller = auth.identify().await?;
     let mut events = caller.verify_storage().await?;
+    caller.begin_stream();
     Ok(stream::spawn(PROGRESS_BUFFER_MAX, |sender| async move {
         loop {
             let next = tokio::select! {

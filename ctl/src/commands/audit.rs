@@ -14,7 +14,7 @@ use crate::render::{or_none, time};
 
 /// Headings and fixed widths: events are printed as they arrive, so the widest cell is unknown.
 const HEADS: [&str; 9] = ["TIME", "SEQUENCE", "TYPE", "USER", "STATUS", "CODE", "COMMAND", "PEER", "KEY"];
-const WIDTHS: [usize; 9] = [24, 8, 24, 10, 6, 7, 19, 21, 0];
+const WIDTHS: [usize; 9] = [24, 8, 24, 10, 9, 7, 19, 21, 0];
 
 /// How many events to search backwards at first, and the factor by which this distance grows.
 const SEARCH_STEP: u64 = 1000;
@@ -100,13 +100,17 @@ fn to_proto(filter: &EventFilter) -> AuditFilter {
 }
 
 fn show(session: &Session, event: &AuditEvent) -> Result<(), Error> {
-    let is_plan = event.status == "ok" && event.details.contains_key("validate_only");
+    let status = match &*event.status {
+        "ok" if event.details.contains_key("validate_only") => "plan",
+        "ok" if event.details.get("changed").is_some_and(|changed| changed == "false") => "unchanged",
+        other => other,
+    };
     let cells = [
         time::timestamp_millis(event.timestamp_ms),
         event.sequence.to_string(),
         event.event_type.clone(),
         or_none(&event.user),
-        if is_plan { "plan".to_owned() } else { event.status.clone() },
+        status.to_owned(),
         or_none(&event.error_code),
         or_none(&event.opcode),
         or_none(&event.peer),
@@ -115,9 +119,9 @@ fn show(session: &Session, event: &AuditEvent) -> Result<(), Error> {
     session.ui.show_next(event, &line(&WIDTHS, &cells))
 }
 
-/// The first key or pattern that an event changes, and how many more it names.
+/// The first key, pattern or range that an event changes, and how many more it names.
 fn keys(event: &AuditEvent) -> String {
-    let is_key = |name: &str| matches!(name.split('.').next(), Some("key" | "pattern"));
+    let is_key = |name: &str| matches!(name.split('.').next(), Some("key" | "pattern" | "range"));
     let is_change = matches!(
         &*event.event_type,
         "command" | "delete_range" | "lock_break" | "key_forget" | "secret_reveal"

@@ -303,6 +303,9 @@ async fn delete_prefix(mut session: Session, prefix: &str, only_plan: bool, why:
         keys(planning.count()),
         if planning.count() == 1 { "begins" } else { "begin" }
     );
+    if !planning.warning.is_empty() {
+        crate::output::print_status(&format!("warning: {}", planning.warning))?;
+    }
     if only_plan || planning.count() == 0 {
         return session.show_plan(&planning, &what);
     }

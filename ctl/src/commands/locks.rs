@@ -89,6 +89,12 @@ pub(super) async fn break_lock(mut session: Session, key: &str, only_plan: bool)
 fn lock_text(lock: &Lock) -> String {
     let lease = lock.lease.clone().unwrap_or_default();
     let next = match lock.waiting.first() {
+        _ if lease.of_etcd => {
+            format!(
+                "the lease ends with its {}, so that its client of etcd learns of it",
+                keys(lease.key_count)
+            )
+        }
         Some(next) => format!("lease {next} gets it, the first of {} that wait", lock.waiting_count),
         None => "nothing waits for it".to_owned(),
     };

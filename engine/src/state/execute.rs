@@ -213,7 +213,9 @@ impl<'a> WriteSet<'a> {
                 Reply::Bool(self.live(destination).is_none() && self.rename(source, destination))
             }
             Op::Clear => {
-                if self.keys.len() > 0 {
+                let ends_leases =
+                    self.level >= FeatureLevel::ENDED_LEASES && self.keys.leases.of_etcd().next().is_some();
+                if self.keys.len() > 0 || ends_leases {
                     self.changes.replace_all(self.keys.clear());
                 }
                 Reply::Ok

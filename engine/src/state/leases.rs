@@ -100,6 +100,14 @@ pub struct Lease {
     pub granted: u64,
 }
 
+impl Lease {
+    /// Whether etcd's API has granted the lease with this id.
+    #[must_use]
+    pub fn is_of_etcd(&self, id: u64) -> bool {
+        self.granted != id
+    }
+}
+
 /// A lease that waits for a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Waiting {
@@ -140,6 +148,11 @@ impl Leases {
         let own = self.each.range(first..).take_while(move |(id, _)| **id <= last);
         let chosen = self.chosen.range(first..).filter_map(|(_, id)| self.each.get(id));
         own.filter(|(id, lease)| **id == lease.granted).map(|(_, lease)| lease).chain(chosen)
+    }
+
+    /// The ids of those that etcd's API has granted.
+    pub(super) fn of_etcd(&self) -> impl Iterator<Item = u64> {
+        self.chosen.values().copied()
     }
 
     /// The number of keys of a lease.

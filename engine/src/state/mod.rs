@@ -72,6 +72,7 @@ mod read_budget;
 mod reader;
 mod restore;
 mod scan;
+mod stamps;
 #[cfg(test)]
 mod tests;
 mod tree;
@@ -91,6 +92,7 @@ pub use outcome::{ApplyError, Outcome};
 pub use read_budget::{Exceeded, ReadBudget};
 pub use reader::{KeyRecord, Reader};
 pub use scan::ScanCursors;
+pub use stamps::STAMP_PREFIX;
 pub use usage::Usage;
 pub use view::{StateView, SystemRecords};
 
@@ -114,6 +116,7 @@ pub struct State {
     changes: Changes,
     recorder: Recorder,
     revisions: Vec<u64>,
+    has_changed: Vec<bool>,
 }
 
 impl Default for State {
@@ -137,6 +140,7 @@ impl State {
             changes: Changes::default(),
             recorder: Recorder::default(),
             revisions: Vec::new(),
+            has_changed: Vec::new(),
         }
     }
 
@@ -153,6 +157,7 @@ impl State {
         self.shared.publish_time(&view);
         let mut outcomes = Vec::with_capacity(batch.ops.len());
         self.revisions.clear();
+        self.has_changed.clear();
         self.recorder.begin(&self.shared.history);
         for op in &batch.ops {
             let (shared, changes, recorder) = (&*self.shared, &mut self.changes, &mut self.recorder);
@@ -160,8 +165,10 @@ impl State {
                 Op::Attributed { user, token, message, op } => ([*user, *token, *message], &**op),
                 op => (NO_AUTHOR, op),
             };
-            let mut context = OpContext { view: &mut view, changes, recorder, shared, author };
+            let mut context =
+                OpContext { view: &mut view, changes, recorder, shared, author, has_changed: false };
             let (outcome, revision) = context.apply(op, batch.access_revision);
+            self.has_changed.push(context.has_changed);
             view.keys.settle();
             outcomes.push(outcome);
             self.revisions.push(revision);
@@ -180,6 +187,12 @@ impl State {
     #[must_use]
     pub fn revisions(&self) -> &[u64] {
         &self.revisions
+    }
+
+    /// For each operation of the last batch, whether it has changed a key, a lease or a queue.
+    #[must_use]
+    pub fn has_changed(&self) -> &[bool] {
+        &self.has_changed
     }
 
     /// Skips a log entry without operations.
@@ -252,6 +265,8 @@ struct OpContext<'a> {
     shared: &'a Shared,
     /// See [`Source::author`].
     author: [&'a str; 3],
+    /// See [`State::has_changed`].
+    has_changed: bool,
 }
 
 const NO_AUTHOR: [&str; 3] = [""; 3];
@@ -295,10 +310,15 @@ impl OpContext<'_> {
             Op::Etcd(write) => Outcome::Etcd(Box::new(self.write_etcd(write))),
             _ => self.run(op).map_or_else(Outcome::Failed, Outcome::Reply),
         };
+        if self.changes.replaced().is_some() && self.view.level >= FeatureLevel::ENDED_LEASES {
+            // Clients of etcd learn only from the end of their lease that they have lost a lock.
+            self.end_leases(&self.view.keys.leases.of_etcd().collect::<Vec<_>>());
+        }
+        self.has_changed = self.view.revision != before || !self.changes.is_empty();
         if self.view.revision == before && !self.changes.is_empty() {
             self.view.revision = self.next_revision();
         }
-        self.record_changes(op);
+        self.record_changes(op, self.author);
         let revision = self.view.revision;
         self.pass_locks_on(op);
         (outcome, revision)
@@ -314,7 +334,8 @@ impl OpContext<'_> {
             self.shared.index.publish(self.changes, &self.view.keys);
             self.write_set().take_lock(&key, next.lease, &next.value);
             self.view.revision = self.next_revision();
-            self.record_changes(op);
+            let holder = self.view.keys.leases.get(next.lease).map(|lease| lease.owner.clone());
+            self.record_changes(op, [holder.as_deref().unwrap_or_default(), "", ""]);
         }
     }
 
@@ -352,9 +373,9 @@ impl OpContext<'_> {
     }
 
     /// Adds the changes of the operation to the history of keys, and to that of watches.
-    fn record_changes(&mut self, op: &Op<'_>) {
+    fn record_changes(&mut self, op: &Op<'_>, author: [&str; 3]) {
         let is_restore = matches!(op, Op::Restore { .. } | Op::RestoreCommit { .. });
-        let source = Source { at: self.view.moment(), author: self.author, is_restore };
+        let source = Source { at: self.view.moment(), author, is_restore, level: self.view.level };
         self.view.key_history.record(self.changes, &self.view.keys, source);
         if self.changes.replaced().is_some() {
             let reason = if is_restore { ResyncReason::Restored } else { ResyncReason::Cleared };
@@ -396,9 +417,7 @@ impl OpContext<'_> {
         });
         if !self.changes.is_empty() {
             self.view.revision = self.next_revision();
-            let author = std::mem::replace(&mut self.author, NO_AUTHOR);
-            self.record_changes(op);
-            self.author = author;
+            self.record_changes(op, NO_AUTHOR);
             self.shared.index.publish(self.changes, &self.view.keys);
         }
     }
@@ -474,8 +493,12 @@ impl OpContext<'_> {
             return;
         }
         let had_revisions = self.view.level >= FeatureLevel::REVISIONS;
+        let had_stamps = self.view.level >= FeatureLevel::STAMPS;
         self.view.level = level;
         if had_revisions {
+            if !had_stamps && level >= FeatureLevel::STAMPS {
+                self.view.stamp(STAMP_PREFIX);
+            }
             return;
         }
         if self.view.is_empty() && self.view.access_revision == 0 {
@@ -569,6 +592,11 @@ fn change_system(view: &mut StateView, changes: &[SystemChange<'_>]) -> Reply {
         let (SystemChange::Put { key, .. } | SystemChange::Delete { key }) = change;
         changes_prefixes |= key.starts_with(RECORD_PREFIX);
         match change {
+            SystemChange::Put { .. }
+                if key.starts_with(STAMP_PREFIX) && view.level >= FeatureLevel::STAMPS =>
+            {
+                view.stamp(key);
+            }
             SystemChange::Put { value, .. } => {
                 view.put_record(ByteString::from(&**key), Bytes::copy_from_slice(value));
             }
@@ -598,7 +626,8 @@ impl StateView {
         });
         let State { shared, changes, recorder, .. } = &mut scratch;
         shared.index.publish(changes, &view.keys);
-        OpContext { view: &mut view, changes, recorder, shared, author: NO_AUTHOR }.execute(op);
+        OpContext { view: &mut view, changes, recorder, shared, author: NO_AUTHOR, has_changed: false }
+            .execute(op);
         view
     }
 

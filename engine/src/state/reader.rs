@@ -210,6 +210,12 @@ impl Reader {
         self.0.view.lock().system_get(key).cloned()
     }
 
+    /// See [`StateView::stamped_until`].
+    #[must_use]
+    pub fn stamped_until(&self, name: &str) -> Option<u64> {
+        self.0.view.lock().stamped_until(name)
+    }
+
     /// The answer to a command that only reads keys; `None` for any other. Cursors are plain offsets here; a session
     /// that remembers them calls [`StateView::scan`]. Reads of single keys take nothing from the budget.
     ///

@@ -222,6 +222,12 @@ impl StateView {
         self.keys.leases.key_count(lease)
     }
 
+    /// The keys that a lease has or waits for.
+    pub fn claims_of_lease(&self, lease: u64) -> impl Iterator<Item = &str> {
+        let leases = &self.keys.leases;
+        leases.keys_of(lease).chain(leases.awaited_by(lease)).map(|key| &**key)
+    }
+
     /// The leases of a user, in order.
     pub fn leases_of(&self, owner: &str) -> impl Iterator<Item = u64> {
         self.keys.leases.of(owner)

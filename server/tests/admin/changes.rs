@@ -26,10 +26,19 @@ fn the_leader_names_the_keys_of_changes_through_any_control_plane() {
     let at = caught_up_leader(&cluster);
     let [leader, follower] = [at, (at + 1) % 3].map(|node| cluster.server(node).unwrap());
     let (id, token) = create_application(leader, "shop", &[("read", "*"), ("write", "k*")]);
+    for key in ["k2", "k3a"] {
+        Connection::login(leader.address()).unwrap().call(&set_command(key, VALUE)).unwrap().unwrap();
+    }
     let txn = json!({
         "if": [{ "key": "k", "text": "another" }],
         "then": [{ "put": "k-not-executed", "text": VALUE }],
-        "else": [{ "get": "k-read" }, { "put": "k", "text": VALUE }, { "delete": "k2" }, { "deleteGlob": "k3*" }],
+        "else": [
+            { "get": "k-read" },
+            { "put": "k", "text": VALUE },
+            { "delete": "k2" },
+            { "delete": "k-missing" },
+            { "deleteGlob": "k3*" },
+        ],
     });
     for (server, method, path, body, status) in [
         (leader, "PUT", "/v1/keys/k", json!({ "text": VALUE }), 200),

@@ -249,7 +249,11 @@ fn edits_say_what_they_changed_and_the_list_says_what_is_left_out() {
         );
     }
     let mut connection = Connection::login(server.address()).unwrap();
-    connection.call(&Command::Del { keys: vec!["f/$evaluators".into()] }).unwrap().unwrap();
+    let delete = |keys: &[&str]| Command::Del { keys: keys.iter().map(|key| (*key).into()).collect() };
+    assert_eq!(connection.call(&delete(&["f/$evaluators"])).unwrap().unwrap_err().code, "SRV-110");
+    connection.call(&delete(&["f/$evaluators", "f/z"])).unwrap().unwrap();
+    // The data plane takes a new flag before the rule that it refers to.
+    connection.call(&set_command("f/z", dangling)).unwrap().unwrap();
     // A flag that is left out already blocks no other change.
     change(&server, "POST", "/v1/flags/switch", json!({ "name": name, "variant": "off" }));
     change(&server, "POST", "/v1/prefixes", json!({ "prefix": "f/other/" }));

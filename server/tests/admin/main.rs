@@ -20,6 +20,7 @@ mod keys;
 mod listener;
 mod locks;
 mod probes;
+mod promises;
 mod storage;
 mod support;
 mod tokens;

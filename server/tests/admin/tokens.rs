@@ -171,7 +171,7 @@ fn a_token_ends_with_its_time_or_its_user_and_not_with_a_password_or_a_restart()
     assert_eq!(call_with(&server, Some(&login), "POST", "/v1/tokens", r#"{"user":"shop"}"#).0, 403);
     assert_eq!(by_token(&server, &token, "POST", "/v1/logout", "").0, 400, "it would end nothing");
     let sessions_of_token = || call(&server, "GET", "/v1/sessions", "").1.to_string().matches(&id).count();
-    assert_eq!(sessions_of_token(), 3);
+    assert_eq!(sessions_of_token(), 4, "two connections, a stream and a login");
 
     change(&server, "DELETE", "/v1/users/shop", Value::Null);
     assert_eq!(sessions_of_token(), 0);

@@ -121,7 +121,7 @@ fn an_identity_follows_its_user_and_not_its_name() {
 fn an_unconfirmed_login_ends_when_the_password_changes() {
     let mut records = Records::new();
     records.change(&create_user("bob"));
-    let unconfirmed = records.policy().identify_unconfirmed("bob").unwrap();
+    let unconfirmed = records.policy().identify_by_password("bob").unwrap();
     records.change(&create_role("app"));
     let unconfirmed = records.policy().renew(&unconfirmed).unwrap();
     let confirmed = records.policy().identify("bob").unwrap();

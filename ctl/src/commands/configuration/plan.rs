@@ -69,6 +69,9 @@ pub(super) async fn run(
         if let Some(lack @ (Lack::Room | Lack::Prefix)) = &lack {
             effect = format!("{effect}\n{lack}");
         }
+        if !plan.warning.is_empty() && !matches!(lack, Some(Lack::Room)) {
+            effect = format!("{effect}\nwarning: {}", plan.warning);
+        }
         session.confirm(&effect, "Make these changes").await?;
         if let Some(Lack::History(prefix)) = lack {
             prefixes::offer_history(session, &prefix).await?;
@@ -95,7 +98,11 @@ async fn note_missing_history(
     request: &ApplyRequest,
     plan: &ApplyResponse,
 ) -> Result<(), Error> {
-    Ok(lack(session, request, plan).await?.map_or(Ok(()), |lack| print_status(&lack.to_string()))?)
+    let lack = lack(session, request, plan).await?;
+    if !plan.warning.is_empty() && !matches!(lack, Some(Lack::Room)) {
+        print_status(&format!("warning: {}", plan.warning))?;
+    }
+    Ok(lack.map_or(Ok(()), |lack| print_status(&lack.to_string()))?)
 }
 
 /// Why changes cannot be undone.
@@ -116,7 +123,7 @@ impl fmt::Display for Lack {
             }
             Self::Prefix => f.write_str("note: history is kept by prefix, and --prefix gives these keys one"),
             Self::Room => f.write_str(
-                "warning: the changes are too large for their history, and push all earlier ones out of it; \
+                "warning: the changes are too large for their history, and cannot be undone; \
                  `vaylixctl prefix set --history-bytes` makes room beforehand",
             ),
         }

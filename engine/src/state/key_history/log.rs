@@ -66,6 +66,10 @@ impl Log {
         }
     }
 
+    pub(super) fn limits(&self) -> HistoryLimits {
+        self.limits
+    }
+
     pub(in crate::state) fn floor(&self) -> Moment {
         self.floor
     }
@@ -170,10 +174,35 @@ impl Log {
 
     /// Drops the oldest revisions until the others fit.
     pub(super) fn fit(&mut self) {
-        let exempt =
-            |log: &Self| log.by_size.get_max().map_or(0, |(bytes, _)| log.limits.exempt_bytes().min(*bytes));
-        while self.bytes - exempt(self) > self.limits.bytes {
+        while self.overflows_with(0) {
             self.drop_oldest_revision();
+        }
+    }
+
+    /// Whether it would exceed its limit with another revision of this size.
+    pub(super) fn overflows_with(&self, bytes: u64) -> bool {
+        let largest = self.by_size.get_max().map_or(0, |(largest, _)| *largest).max(bytes);
+        self.bytes + bytes - largest.min(self.limits.exempt_bytes()) > self.limits.bytes
+    }
+
+    /// If this revision is large, erases the values of earlier large ones, the oldest first, until all fit.
+    pub(super) fn make_room_for(&mut self, revision: u64) {
+        let large = self.by_size.range((self.limits.large_bytes() + 1, 0)..).map(|(_, revision)| *revision);
+        let mut large: Vec<_> = large.collect();
+        large.sort_unstable();
+        if large.pop() != Some(revision) {
+            return;
+        }
+        for earlier in large {
+            if !self.overflows_with(0) {
+                return;
+            }
+            let is_own = |record: &&Arc<Record>| record.origin.at.revision == earlier;
+            let keys = self.iter_from(earlier, "").take_while(is_own).map(|record| record.key.clone());
+            for key in keys.collect::<Vec<_>>() {
+                let place = self.of_key(&key).position(|record| is_own(&record));
+                self.replace(&key, place.expect("both maps have the same records"), Record::erased);
+            }
         }
     }
 

@@ -4,10 +4,15 @@
 //! Unlike the [history of watches](super::history) it is part of the state: in its image and its digest, and
 //! the same on every node. So its limits and sizes belong to the feature level.
 //!
-//! - **A record** is the net effect of a revision on a key. A key with a lease counts as missing.
+//! - **A record** is the net effect of a revision on a key. A key with a lease counts as missing, so that
+//!   locks and registrations fill no history. From feature level 5 on, that does not hold for a *setting*: a
+//!   flag, a key that has records, or one that has had no lease until now.
 //! - **The value at a revision** is the old one of the key's first later record, or else the present one.
 //! - **A prefix** drops its oldest revisions whole, by bytes and by age. That raises its *floor*. Its largest
 //!   revision [does not count](HistoryLimits::exempt_bytes).
+//! - **A large revision** leaves the small ones alone, from feature level 5 on. Earlier large ones lose their
+//!   values to it. One that is too large is recorded without values; if that does not fit either, it only raises
+//!   the floor.
 //! - **A key** drops its own oldest records when it has too many, so that it cannot evict other keys. Its
 //!   oldest record then follows a *gap*.
 
@@ -15,6 +20,7 @@ mod log;
 mod read;
 mod record;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytestring::ByteString;
@@ -27,6 +33,7 @@ use super::digest::Sum;
 use super::entry::Entry;
 use super::index::{Changes, discard};
 use super::keyspace::Keyspace;
+use crate::feature_level::FeatureLevel;
 use crate::prefixes::{HistoryLimits, ManagedPrefixes};
 
 /// The managed prefixes, and the recorded changes of their keys. Cloning is O(1).
@@ -45,6 +52,34 @@ pub(super) struct Source<'a> {
     /// The user, the id of the API token, and the message.
     pub(super) author: [&'a str; 3],
     pub(super) is_restore: bool,
+    pub(super) level: FeatureLevel,
+}
+
+/// The entries of a key before and after a revision, as its history sees them.
+struct Difference<'a> {
+    key: &'a str,
+    old: Option<&'a Entry>,
+    new: Option<&'a Entry>,
+}
+
+impl Difference<'_> {
+    fn bytes(&self, with_values: bool) -> u64 {
+        let values = [self.old, self.new].map(|entry| entry.map(Entry::value));
+        Record::bytes_of(self.key, if with_values { values } else { [None; 2] })
+    }
+
+    fn cause(&self, origin: &Origin) -> ChangeCause {
+        match (self.old, self.new) {
+            (None, _) => ChangeCause::Created,
+            (Some(old), None) if old.lease().is_some() && origin.user.is_empty() => ChangeCause::Expired,
+            (Some(old), None) if old.is_live(origin.at.time_ms) => ChangeCause::Deleted,
+            (Some(_), None) => ChangeCause::Expired,
+            (Some(old), Some(new)) if old.deadline() != new.deadline() && old.value() == new.value() => {
+                ChangeCause::ExpiryChanged
+            }
+            (Some(_), Some(_)) => ChangeCause::Updated,
+        }
+    }
 }
 
 impl Source<'_> {
@@ -140,63 +175,94 @@ impl KeyHistory {
         if !changes.each().iter().any(|change| is_recorded(change.key())) {
             return;
         }
-        let net = changes.net().into_iter().map(|(old, new)| (unleased(old), unleased(new)));
-        let net: Vec<_> = net.filter_map(|(old, new)| Some((old.or(new)?.key(), old, new))).collect();
-        let recorded_count = net.iter().filter(|(key, ..)| self.prefixes.records(key)).count();
-        let (origin, now_ms) = (source.origin(recorded_count, net.len() - recorded_count), source.at.time_ms);
-        let mut written = Vec::new();
-        for (key, old, new) in net {
-            let Some(prefix) = self.prefixes.deciding(key).map(|managed| &managed.prefix) else { continue };
-            let Some(log) = self.logs.get_mut(prefix) else { continue };
-            let cause = match (old, new) {
-                (None, _) => ChangeCause::Created,
-                (Some(old), None) if old.is_live(now_ms) => ChangeCause::Deleted,
-                (Some(_), None) => ChangeCause::Expired,
-                (Some(old), Some(new)) if old.deadline() != new.deadline() && old.value() == new.value() => {
-                    ChangeCause::ExpiryChanged
-                }
-                (Some(_), Some(_)) => ChangeCause::Updated,
-            };
-            log.push(Record::new(key.into(), &origin, cause, old, new));
-            if !written.contains(&prefix) {
-                written.push(prefix);
+        let net = changes.net().into_iter().filter_map(|(old, new)| self.difference(old, new, source.level));
+        let mut by_prefix = BTreeMap::<_, Vec<_>>::new();
+        let mut unrecorded_count = 0;
+        for difference in net {
+            match self.prefixes.deciding(difference.key).filter(|managed| managed.rules.history.is_some()) {
+                Some(managed) => by_prefix.entry(managed.prefix.clone()).or_default().push(difference),
+                None => unrecorded_count += 1,
             }
         }
-        for prefix in written {
-            self.logs.get_mut(prefix).expect("it has just got a record").fit();
-        }
+        self.add_revision(by_prefix, unrecorded_count, source, Difference::cause);
     }
 
     /// Compares the keys with history before and after all were replaced.
     fn record_replacement(&mut self, before: &Keyspace, after: &Keyspace, source: Source<'_>) {
-        let live = |entry| unleased(entry).filter(|entry| entry.is_live(source.at.time_ms));
-        let (mut differences, mut compared_count) = (Vec::new(), 0);
-        for managed in self.prefixes.iter() {
+        let live = |key| after.live(key, source.at.time_ms);
+        let prefixes = self.prefixes.clone();
+        let mut by_prefix = BTreeMap::new();
+        let mut compared_count = 0;
+        for managed in prefixes.iter() {
             let Some(limits) = managed.rules.history else { continue };
-            let own = |keys| decided_by(&self.prefixes, &managed.prefix, keys);
-            let kept = own(before).inspect(|_| compared_count += 1);
-            let kept = kept.map(|old| (old.key(), unleased(Some(old)), live(after.get(old.key()))));
+            let own = |keys| decided_by(&prefixes, &managed.prefix, keys);
+            let kept = own(before).inspect(|_| compared_count += 1).map(|old| (Some(old), live(old.key())));
             let added = own(after).filter(|new| before.get(new.key()).is_none());
-            let all = kept.chain(added.map(|new| (new.key(), None, live(Some(new)))));
-            // A revision that does not fit goes with all before it, so the rest of it need not be known.
+            let all = kept.chain(added.map(|new| (None, live(new.key()))));
+            let all = all.filter_map(|(old, new)| self.difference(old, new, source.level));
+            // A revision that does not fit leaves no record, so the rest of it need not be known.
             let mut bytes = 0;
-            let found = all.filter(|(_, old, new)| old.map(content) != new.map(content)).take_while(
-                |(key, old, new)| {
-                    let fits = bytes <= limits.revision_bytes_max();
-                    bytes += Record::bytes_of(key, [old, new].map(|entry| entry.map(Entry::value)));
+            let found =
+                all.filter(|found| found.old.map(content) != found.new.map(content)).take_while(|found| {
+                    let fits = bytes <= limits.revision_bytes_max(source.level);
+                    bytes += found.bytes(source.level < FeatureLevel::WHOLE_HISTORY);
                     fits
-                },
-            );
-            differences.push((&managed.prefix, found.collect::<Vec<_>>()));
+                });
+            by_prefix.insert(managed.prefix.clone(), found.collect());
         }
-        let recorded_count = differences.iter().map(|(_, found)| found.len()).sum();
-        let origin = source.origin(recorded_count, before.len() - compared_count);
         let cause = if source.is_restore { ChangeCause::Restored } else { ChangeCause::Cleared };
-        for (prefix, found) in differences {
-            let log = self.logs.get_mut(prefix).expect("each prefix with history has a log");
-            found
-                .into_iter()
-                .for_each(|(key, old, new)| log.push(Record::new(key.into(), &origin, cause, old, new)));
+        self.add_revision(by_prefix, before.len() - compared_count, source, |_, _| cause);
+    }
+
+    /// What the history sees of the change of a key; none if the key counts as missing before and after.
+    fn difference<'a>(
+        &self,
+        old: Option<&'a Entry>,
+        new: Option<&'a Entry>,
+        level: FeatureLevel,
+    ) -> Option<Difference<'a>> {
+        let key = old.or(new)?.key();
+        if level >= FeatureLevel::WHOLE_HISTORY && (unleased(old).is_some() || self.is_setting(key)) {
+            return Some(Difference { key, old, new });
+        }
+        let [old, new] = [old, new].map(unleased);
+        old.or(new).map(|_| Difference { key, old, new })
+    }
+
+    /// Whether the changes of a key are recorded also while it has a lease.
+    fn is_setting(&self, key: &str) -> bool {
+        let is_flag = self.prefixes.deciding(key).is_some_and(|managed| managed.rules.flags.is_some());
+        is_flag || self.of_key(key).next().is_some()
+    }
+
+    fn add_revision<'a>(
+        &mut self,
+        by_prefix: BTreeMap<ByteString, Vec<Difference<'a>>>,
+        unrecorded_count: usize,
+        source: Source<'_>,
+        cause: impl Fn(&Difference<'a>, &Origin) -> ChangeCause,
+    ) {
+        let origin = source.origin(by_prefix.values().map(Vec::len).sum(), unrecorded_count);
+        let spares_older = source.level >= FeatureLevel::WHOLE_HISTORY;
+        for (prefix, differences) in by_prefix {
+            let log = self.logs.get_mut(&prefix).expect("each prefix with history has a log");
+            let bytes_max = log.limits().revision_bytes_max(source.level);
+            let fits = |with_values| {
+                !spares_older
+                    || differences.iter().map(|found| found.bytes(with_values)).sum::<u64>() <= bytes_max
+            };
+            if !fits(false) {
+                log.raise_floor(source.at);
+                continue;
+            }
+            let has_values = fits(true);
+            for found in &differences {
+                let (old, new) = if has_values { (found.old, found.new) } else { (None, None) };
+                log.push(Record::new(found.key.into(), &origin, cause(found, &origin), old, new));
+            }
+            if spares_older {
+                log.make_room_for(source.at.revision);
+            }
             log.fit();
         }
     }

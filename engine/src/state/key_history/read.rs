@@ -142,6 +142,41 @@ impl KeyHistory {
         })
     }
 
+    /// A prefix whose history would lose older changes, or the values of these, if it got records of these keys
+    /// and [sizes](Record::bytes_of). Changes that are small for their history do not count.
+    pub fn strained_by<'k>(
+        &self,
+        records: impl Iterator<Item = (&'k str, u64)>,
+        is_one_revision: bool,
+    ) -> Option<&str> {
+        let mut by_prefix = BTreeMap::new();
+        for (key, bytes) in records {
+            if let Some(managed) = self.prefixes.deciding(key) {
+                *by_prefix.entry(&managed.prefix).or_insert(0) += bytes;
+            }
+        }
+        let is_strained = |log: &Log, bytes: u64| {
+            let overflows = match is_one_revision {
+                true => log.overflows_with(bytes),
+                false => log.bytes() + bytes > log.limits().bytes,
+            };
+            overflows && bytes > log.limits().large_bytes()
+        };
+        let mut all = by_prefix.into_iter();
+        let found =
+            all.find(|(prefix, bytes)| self.logs.get(*prefix).is_some_and(|log| is_strained(log, *bytes)));
+        found.map(|(prefix, _)| &**prefix)
+    }
+
+    /// Whether the history knows this present entry: one with a lease only if it has recorded it.
+    #[must_use]
+    pub fn follows(&self, entry: &Entry) -> bool {
+        match entry.lease() {
+            None => self.prefixes.records(entry.key()),
+            Some(_) => self.of_key(entry.key()).next().is_some_and(|last| last.new.is_some()),
+        }
+    }
+
     /// The records of a key, the newest first.
     pub fn of_key(&self, key: &str) -> impl Iterator<Item = &Arc<Record>> + use<'_> {
         self.log_of(key).map(|log| log.of_key(key).rev()).into_iter().flatten()

@@ -135,7 +135,7 @@ impl Record {
         Self { key, origin, cause, old, new, gap_until: None, entries_hash }
     }
 
-    /// Whether an administrator has erased its values.
+    /// Whether it lacks its values: an administrator has erased them, or its revision was too large.
     #[must_use]
     pub fn is_erased(&self) -> bool {
         self.old.is_none() && self.new.is_none()

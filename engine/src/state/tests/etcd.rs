@@ -181,3 +181,32 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn whatever_replaces_all_keys_ends_the_leases_of_this_api_from_level_5_on() {
+    let replacements = [Op::Clear, Op::Exec(vec![Op::Clear]), Op::Restore { entries: Vec::new() }];
+    for (level, ends) in [(FeatureLevel::ETCD, false), (FeatureLevel::ENDED_LEASES, true)] {
+        for op in &replacements {
+            let mut fixture = Fixture::activated(level);
+            change(&mut fixture, "ann", Change::Grant { id: 77, ttl_ms: 1000 }).unwrap();
+            fixture.apply(vec![Op::GrantLease { ttl_ms: 1000, owner: "ann" }]);
+            let native = fixture.state.root().revision();
+            fixture.apply(vec![op.clone()]);
+            let reader = fixture.state.reader();
+            assert_eq!([reader.lease(77).is_none(), reader.root().lease(77).is_none()], [ends; 2], "{op:?}");
+            assert!(reader.lease(native).is_some(), "its client watches its keys");
+        }
+    }
+}
+
+#[test]
+fn a_rebuilt_cluster_knows_the_leases_that_it_has_taken_over() {
+    let mut fixture = Fixture::latest();
+    change(&mut fixture, "ann", Change::Grant { id: 77, ttl_ms: 1000 }).unwrap();
+    let mut root = fixture.state.root();
+    assert!(!root.is_inherited(77));
+    root.begin_rebuilt(fixture.now_ms);
+    let mut rebuilt = Fixture::from_view(root);
+    change(&mut rebuilt, "ann", Change::Grant { id: 78, ttl_ms: 1000 }).unwrap();
+    assert_eq!([77, 78].map(|id| rebuilt.state.root().is_inherited(id)), [true, false]);
+}

@@ -156,7 +156,7 @@ proptest! {
             let history = root.key_history();
             for managed in history.prefixes().iter() {
                 let used = history.extent(&managed.prefix).map(|extent| extent.bytes);
-                prop_assert!(used <= managed.rules.history.map(HistoryLimits::revision_bytes_max));
+                prop_assert!(used <= managed.rules.history.map(|limits| limits.bytes + limits.exempt_bytes()));
             }
             for ((revision, then), prefix) in states.iter().flat_map(|state| ["", "a/", "a/b/"].map(|prefix| (state, prefix))) {
                 let Ok(past) = history.past(prefix, At::Revision(*revision)) else { continue };
@@ -320,4 +320,90 @@ fn a_part_without_history_leaves_a_gap_for_its_own_keys_only() {
         assert!(whole.knows("a/k") && !whole.knows("a/n/k"));
         assert!(matches!(past("a/n/"), Err(Unavailable::Before(_))));
     }
+}
+
+/// Gives a key a value and a new lease, and returns the lease.
+fn set_leased(fixture: &mut Fixture, user: &str, key: &str, value: &str) -> u64 {
+    fixture.apply(vec![Op::GrantLease { ttl_ms: 1000, owner: user }]);
+    let lease = fixture.revision();
+    let value = value.to_owned().into();
+    let command = Command::SetLease { key: text(key), lease, value, options: SetOptions::default() };
+    fixture.by(user, Op::from_command(&command).unwrap());
+    lease
+}
+
+#[test]
+fn a_lease_hides_no_change_of_a_setting_and_a_registration_fills_no_history() {
+    let mut fixture = Fixture::managed(1 << 20);
+    fixture.by("ann", Op::from_command(&set("a/k", "ours")).unwrap());
+    set_leased(&mut fixture, "eve", "a/k", "theirs");
+    fixture.by("ann", Op::from_command(&del(&["a/k"])).unwrap());
+    let lease = set_leased(&mut fixture, "eve", "a/k", "again");
+    fixture.apply(vec![Op::EndLeases { leases: vec![lease] }]);
+    let expected = [
+        (ChangeCause::Expired, "", Some("again")),
+        (ChangeCause::Created, "eve", None),
+        (ChangeCause::Deleted, "ann", Some("theirs")),
+        (ChangeCause::Updated, "eve", Some("ours")),
+        (ChangeCause::Created, "ann", None),
+    ];
+    let expected =
+        expected.map(|(cause, user, old)| (cause, user.to_owned(), old.map(|old| old.as_bytes().to_vec())));
+    assert_eq!(fixture.changes_of("a/k"), expected);
+
+    set_leased(&mut fixture, "eve", "a/hosts/1", "10.0.0.1");
+    assert_eq!(fixture.run(&get("a/hosts/1")), value("10.0.0.1"));
+    assert_eq!(fixture.changes_of("a/hosts/1"), []);
+}
+
+#[test]
+fn a_lock_that_passes_on_has_its_new_holder_as_author() {
+    let mut fixture = Fixture::managed(1 << 20);
+    fixture.run(&set("a/lock", "plain"));
+    let first = set_leased(&mut fixture, "ann", "a/lock", "1");
+    fixture.apply(vec![Op::GrantLease { ttl_ms: 1000, owner: "bob" }]);
+    fixture.apply(vec![Op::Lock { key: "a/lock", lease: fixture.revision(), value: b"2" }]);
+    fixture.by("ann", Op::Unlock { key: "a/lock", lease: first });
+    let authors: Vec<_> = fixture.changes_of("a/lock").into_iter().map(|(_, user, _)| user).collect();
+    assert_eq!(authors[..2], ["bob", "ann"]);
+}
+
+/// Writes `count` keys under `a/pages/` at one revision.
+fn write_pages(fixture: &mut Fixture, count: usize, value_bytes: usize) {
+    let pair = |number| (format!("a/pages/{number}").into(), "v".repeat(value_bytes).into());
+    fixture.run(&Command::MSet { pairs: (0..count).map(pair).collect() });
+}
+
+#[test]
+fn a_revision_that_is_too_large_leaves_the_history_of_other_keys() {
+    let delete = Command::DelRange { pattern: text("a/pages/*"), limit: 0 };
+    // The records of the second revision do not fit even without values.
+    for (count, value_bytes, is_recorded) in [(20, 50_000, true), (2000, 1, false)] {
+        for command in [&delete, &Command::Clear] {
+            let mut fixture = Fixture::latest();
+            write_pages(&mut fixture, count, value_bytes);
+            fixture.manage("a/", Some(64 << 10));
+            fixture.run(&set("a/pool", "10"));
+            let before = fixture.revision();
+            fixture.by("ann", Op::from_command(command).unwrap());
+            assert_eq!(fixture.changes_of("a/pool").last().unwrap().0, ChangeCause::Created);
+            assert_eq!(fixture.changes_of("a/pages/0").len(), usize::from(is_recorded));
+            let root = fixture.state.root();
+            let past = root.key_history().past("a/", At::Revision(before));
+            assert!(past.and_then(|past| past.check_known(|_| true)).is_err(), "the old values are gone");
+            assert_eq!(StateView::decode(&*image(&root)).unwrap().digest(), root.digest());
+        }
+    }
+}
+
+#[test]
+fn a_second_large_revision_takes_only_the_values_of_the_first() {
+    let mut fixture = Fixture::managed(64 << 10);
+    fixture.run(&set("a/pool", "10"));
+    write_pages(&mut fixture, 40, 2000);
+    write_pages(&mut fixture, 40, 2001);
+    assert_eq!(fixture.changes_of("a/pool").len(), 1);
+    let root = fixture.state.root();
+    let erased: Vec<_> = root.key_history().of_key("a/pages/0").map(|record| record.is_erased()).collect();
+    assert_eq!(erased, [false, true]);
 }

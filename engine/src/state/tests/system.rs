@@ -69,3 +69,22 @@ fn operations_authorized_under_an_older_revision_are_stale() {
     assert_eq!(fixture.apply_batch(&batch), expected);
     assert_eq!(fixture.run(&get("k")), value("2"));
 }
+
+#[test]
+fn a_stamp_has_the_revision_at_which_it_was_written_or_else_that_of_the_upgrade() {
+    let stamp = |fixture: &mut Fixture, name: &str| {
+        let changes =
+            vec![SystemChange::Put { key: format!("{STAMP_PREFIX}{name}").into(), value: Vec::new().into() }];
+        fixture.apply(vec![Op::System { expect_revision: fixture.state.access_revision(), changes }]);
+    };
+    let mut fixture = Fixture::activated(FeatureLevel::TOKENS);
+    stamp(&mut fixture, "early");
+    assert_eq!(fixture.state.root().stamped_until("early"), None, "a leader of that level may write none");
+    fixture.run(&set("a", "1"));
+    fixture.apply(vec![Op::Activate { level: FeatureLevel::STAMPS.get() }]);
+    fixture.run(&set("a", "2"));
+    stamp(&mut fixture, "late");
+    fixture.run(&set("a", "3"));
+    let root = fixture.state.root();
+    assert_eq!(["early", "never", "late"].map(|name| root.stamped_until(name)), [Some(2), Some(2), Some(3)]);
+}

@@ -210,9 +210,11 @@ impl World {
         let credential = &stream.credential;
         let is_of_user = credential.user == step.user;
         let needs_read = stream.kind != Kind::Renewals;
+        // A connection of the data plane outlives its password, so that a program can change it.
+        let ends_with_password = !credential.is_token() && stream.kind != Kind::Watch;
         match effect {
             Effect::EndSessions if is_of_user && stream.node == node => Some("session-end"),
-            Effect::NewPassword if is_of_user && !credential.is_token() => Some("password"),
+            Effect::NewPassword if is_of_user && ends_with_password => Some("password"),
             _ if self.revoked_tokens.contains(&credential.secret) => Some("token"),
             _ if !self.state.rights.contains_key(credential.user) => Some("user"),
             _ if needs_read && !self.state.allows(credential.user, "read", &stream.subject) => Some("grant"),
