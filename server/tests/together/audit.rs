@@ -91,6 +91,11 @@ impl Report {
         details.map(|(_, value)| value.as_str())
     }
 
+    /// The leader itself ends the leases of a user who has lost a grant.
+    fn is_of_leader(&self) -> bool {
+        self.opcode == "RUNTIME" && self.event_type == "lease_end" && self.user.is_empty()
+    }
+
     fn has_range(&self) -> bool {
         self.named("pattern").chain(self.named("range")).next().is_some()
     }
@@ -117,7 +122,7 @@ pub(crate) fn check(transition: &Transition<'_>, reports: &[Report], findings: &
             );
         } else if has_failed && report.has_range() {
             findings.add("audit/reports-other-branch", format!("the condition has failed: {report:?}"));
-        } else if report.user != step.actor {
+        } else if report.user != step.actor && !report.is_of_leader() {
             findings.add("audit/wrong-user", format!("the step is of {}: {report:?}", step.actor));
         }
     }
