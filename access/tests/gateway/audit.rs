@@ -306,7 +306,7 @@ fn events_are_written_without_authentication_too() {
             reported(&dir),
             [
                 r#"AUTH ok - anonymous auth {"result":"ok","username":"some"}"#,
-                r#"CLEAR ok - anonymous clear {"result":"ok"}"#,
+                r#"CLEAR ok - anonymous clear {"changed":"false","result":"ok"}"#,
                 r#"MAINTENANCE_ON ok - anonymous maintenance_mode {"enabled":"true","result":"ok"}"#,
                 r#"MAINTENANCE_OFF ok - anonymous maintenance_mode {"enabled":"false","result":"ok"}"#,
             ]

@@ -78,7 +78,7 @@ fn a_lease_belongs_to_the_user_who_granted_it() {
 }
 
 #[test]
-fn a_lease_and_its_lock_outlive_the_rights_of_their_user() {
+fn a_lease_and_its_lock_outlive_a_password_but_not_the_grant() {
     run(async |dir| {
         let server = Server::start(&dir, required(root(true))).await;
         let mut root = server.login("root", "rootpw").await;
@@ -86,15 +86,14 @@ fn a_lease_and_its_lock_outlive_the_rights_of_their_user() {
         let (lease, next) = (grant(&mut ann, HOUR_SECONDS).await, grant(&mut root, HOUR_SECONDS).await);
         assert!(line(&mut ann, &format!("lock jobs/a lease {lease} value ann")).await.starts_with("token="));
         assert_eq!(line(&mut root, &format!("lock jobs/a lease {next} value root")).await, "place=1");
-        for change in ["revoke role ann-role from ann", "alter user ann password abcdefghijk2"] {
-            assert_eq!(line(&mut root, change).await, "OK");
-        }
+        assert_eq!(line(&mut root, "alter user ann password abcdefghijk2").await, "OK");
         let mut ann = server.login("ann", "abcdefghijk2").await;
-        assert_eq!(line(&mut ann, &format!("set jobs/b 1 lease {lease}")).await, "SRV-017");
         assert_eq!(line(&mut ann, &format!("renew {lease}")).await, "OK");
         assert_eq!(line(&mut root, "get jobs/a").await, "ann");
-        // Ending the lease needs no right on its keys.
-        assert_eq!(line(&mut ann, &format!("drop lease {lease}")).await, "1");
+
+        assert_eq!(line(&mut root, "revoke role ann-role from ann").await, "OK");
+        assert_eq!(line(&mut ann, &format!("set jobs/b 1 lease {lease}")).await, "SRV-017");
+        assert_eq!(line(&mut ann, &format!("renew {lease}")).await, "SRV-105");
         assert_eq!(line(&mut root, "get jobs/a").await, "root");
         server.stop().await;
     });

@@ -251,7 +251,7 @@ fn sizes_are_not_underestimated() {
 fn foreign_bytes_are_refused() {
     let bytes = every_op().encode();
     assert!(matches!(Batch::decode(&[]), Err(DecodeError::Empty)));
-    assert!(matches!(Batch::decode(&[6, 0x93]), Err(DecodeError::Format(6))));
+    assert!(matches!(Batch::decode(&[7, 0x93]), Err(DecodeError::Format(7))));
     for len in 1..bytes.len() {
         assert!(matches!(Batch::decode(&bytes[..len]), Err(DecodeError::Malformed(_))), "cut at {len}");
     }

@@ -70,7 +70,7 @@ fn revoke(permission: &str, pattern: &str, role: &str) -> Command {
 fn the_first_start_writes_the_administrator_and_its_role() {
     let records = Records::new();
     let keys: Vec<&String> = records.records.keys().collect();
-    assert_eq!(keys, ["access/bootstrap", "access/role/admin", "access/user/root"]);
+    assert_eq!(keys, ["access/bootstrap", "access/role/admin", "access/user/root", "since/root"]);
     let root = records.policy().identify("root").unwrap();
     assert_eq!(root.rights().held(), Permissions::OF_ADMIN);
     assert!(records.policy().has_administrator());
@@ -80,22 +80,26 @@ fn the_first_start_writes_the_administrator_and_its_role() {
 fn a_change_writes_only_what_it_changes_and_nothing_twice() {
     let mut records = Records::new();
     for (change, keys) in [
-        (create_user("bob"), vec!["access/user/bob"]),
-        (create_user("eve"), vec!["access/user/eve"]),
+        (create_user("bob"), vec!["access/user/bob", "since/bob"]),
+        (create_user("eve"), vec!["access/user/eve", "since/eve"]),
         (create_role("app"), vec!["access/role/app"]),
         (grant("read", "app:*", "app"), vec!["access/role/app"]),
         (grant("READ", "app:*", "app"), vec![]),
-        (grant_role("app", "bob"), vec!["access/user/bob"]),
+        (grant_role("app", "bob"), vec!["access/user/bob", "since/bob"]),
         (grant_role("app", "bob"), vec![]),
         (revoke("read", "*", "app"), vec![]),
         (Command::RevokeRole { role: "app".into(), user: "eve".into() }, vec![]),
         (Command::RevokeRole { role: "no such role".into(), user: "eve".into() }, vec![]),
         (Command::DropRole { role: "app".into() }, vec!["access/user/bob", "access/role/app"]),
-        (Command::DropUser { user: "bob".into() }, vec!["access/user/bob"]),
+        (Command::DropUser { user: "bob".into() }, vec!["access/user/bob", "since/bob"]),
     ] {
         assert_eq!(records.change(&change), keys);
     }
-    assert_eq!(records.records.len(), 4, "eve, root, the role admin and the bootstrap record");
+    assert_eq!(
+        records.records.len(),
+        6,
+        "eve and root with their stamps, the role admin and the bootstrap record"
+    );
 }
 
 #[test]
