@@ -4,15 +4,7 @@ import { get, path, query, remove } from "./api.js";
 import { fill, h } from "./dom.js";
 import { asText, fromBase64, many, span, visible, whole } from "./format.js";
 import { menu } from "./menu.js";
-import {
-	card,
-	confirm,
-	empty,
-	pagedList,
-	pageHead,
-	table,
-	toast,
-} from "./parts.js";
+import { card, confirm, empty, pagedList, pageHead, table, toast } from "./parts.js";
 import { hash, folderOf } from "./key-store.js";
 import { may, mayOn } from "./session.js";
 
@@ -22,177 +14,153 @@ const LOAD_EVERY_MS = 3000;
 const owner = (lease) => (lease?.owner ? visible(lease.owner) : "–");
 
 export function locks(root) {
-	let loadedAt = Date.now();
-	/** The leader counts the time; between two answers the page does. */
-	const left = (lease) => {
-		if (lease?.leftMs === undefined) return "unknown";
-		const ms = Number(lease.leftMs) - (Date.now() - loadedAt);
-		return ms > 0 ? span(ms) : "ends";
-	};
-	const page = (url, list) => async (token) => {
-		const answer = await get(query(url, { pageSize: 100, pageToken: token }));
-		loadedAt = Date.now();
-		return { rows: answer[list] ?? [], nextToken: answer.nextToken };
-	};
-	const permission = "the permission inspect on *";
-	const holders = table({
-		caption: "Locks and leased keys",
-		key: (lock) => lock.key ?? "",
-		columns: [
-			{
-				title: "Key",
-				kind: "mono",
-				cell: ({ key = "" }) =>
-					h(
-						"a",
-						{
-							href: mayOn("read", key)
-								? hash({ prefix: folderOf(key), key })
-								: null,
-						},
-						visible(key) || "(empty)",
-					),
-				text: (lock) => lock.key ?? "",
-			},
-			{
-				title: "Holder",
-				cell: (lock) => `${owner(lock.lease)}, lease ${lock.lease?.id ?? "–"}`,
-			},
-			{
-				title: "Value",
-				kind: "mono",
-				cell: (lock) =>
-					lock.secret || lock.valueDenied
-						? "••••••"
-						: visible(
-								(asText(fromBase64(lock.value)) ?? "(bytes)").slice(0, 80),
-							),
-			},
-			{ title: "Time left", kind: "nowrap", cell: (lock) => left(lock.lease) },
-			{
-				title: "Waiting",
-				cell: (lock) =>
-					lock.waiting
-						? `${whole(lock.waitingCount)}, next: lease ${lock.waiting[0]}`
-						: "–",
-			},
-			{ title: "Token", kind: "number", cell: (lock) => lock.token ?? "" },
-			{
-				title: "Actions",
-				kind: "actions",
-				cell: (lock) =>
-					may("admin") &&
-					menu(`Actions for ${visible(lock.key)}`, () => [
-						["Break", () => breakLock(lock)],
-					]),
-				text: (lock) => `${lock.token} ${lock.waiting?.[0]}`,
-			},
-		],
-	});
-	const leases = table({
-		caption: "Leases",
-		key: (lease) => lease.id,
-		columns: [
-			{ title: "Lease", cell: (lease) => lease.id },
-			{ title: "User", cell: owner },
-			{
-				title: "TTL",
-				kind: "nowrap",
-				cell: (lease) => span(Number(lease.ttlMs)),
-			},
-			{ title: "Time left", kind: "nowrap", cell: left },
-			{ title: "Keys", kind: "number", cell: (lease) => whole(lease.keyCount) },
-			{
-				title: "Actions",
-				kind: "actions",
-				cell: (lease) =>
-					may("admin") &&
-					menu(`Actions for lease ${lease.id}`, () => [
-						["End", () => endLease(lease)],
-					]),
-				text: (lease) => `${lease.id} ${lease.keyCount}`,
-			},
-		],
-	});
-	const lists = [
-		pagedList({
-			what: "locks",
-			permission,
-			list: holders,
-			fetchPage: page("/v1/locks", "locks"),
-			emptyNode: () =>
-				empty(
-					"No locks",
-					"A key that ends with a lease appears here, with the clients that wait for it.",
-				),
-		}),
-		pagedList({
-			what: "leases",
-			permission,
-			list: leases,
-			fetchPage: page("/v1/leases", "leases"),
-			emptyNode: () => empty("No leases"),
-		}),
-	];
-	const reload = () => lists.forEach((list) => void list.reload());
+  let loadedAt = Date.now();
+  /** The leader counts the time; between two answers the page does. */
+  const left = (lease) => {
+    if (lease?.leftMs === undefined) return "unknown";
+    const ms = Number(lease.leftMs) - (Date.now() - loadedAt);
+    return ms > 0 ? span(ms) : "ends";
+  };
+  const page = (url, list) => async (token) => {
+    const answer = await get(query(url, { pageSize: 100, pageToken: token }));
+    loadedAt = Date.now();
+    return { rows: answer[list] ?? [], nextToken: answer.nextToken };
+  };
+  const permission = "the permission inspect on *";
+  const holders = table({
+    caption: "Locks and leased keys",
+    key: (lock) => lock.key ?? "",
+    columns: [
+      {
+        title: "Key",
+        kind: "mono",
+        cell: ({ key = "" }) =>
+          h(
+            "a",
+            {
+              href: mayOn("read", key) ? hash({ prefix: folderOf(key), key }) : null,
+            },
+            visible(key) || "(empty)",
+          ),
+        text: (lock) => lock.key ?? "",
+      },
+      {
+        title: "Holder",
+        cell: (lock) => `${owner(lock.lease)}, lease ${lock.lease?.id ?? "–"}`,
+      },
+      {
+        title: "Value",
+        kind: "mono",
+        cell: (lock) =>
+          lock.secret || lock.valueDenied
+            ? "••••••"
+            : visible((asText(fromBase64(lock.value)) ?? "(bytes)").slice(0, 80)),
+      },
+      { title: "Time left", kind: "nowrap", cell: (lock) => left(lock.lease) },
+      {
+        title: "Waiting",
+        cell: (lock) => (lock.waiting ? `${whole(lock.waitingCount)}, next: lease ${lock.waiting[0]}` : "–"),
+      },
+      { title: "Token", kind: "number", cell: (lock) => lock.token ?? "" },
+      {
+        title: "Actions",
+        kind: "actions",
+        cell: (lock) =>
+          may("admin") && menu(`Actions for ${visible(lock.key)}`, () => [["Break", () => breakLock(lock)]]),
+        text: (lock) => `${lock.token} ${lock.waiting?.[0]}`,
+      },
+    ],
+  });
+  const leases = table({
+    caption: "Leases",
+    key: (lease) => lease.id,
+    columns: [
+      { title: "Lease", cell: (lease) => lease.id },
+      { title: "User", cell: owner },
+      {
+        title: "TTL",
+        kind: "nowrap",
+        cell: (lease) => span(Number(lease.ttlMs)),
+      },
+      { title: "Time left", kind: "nowrap", cell: left },
+      { title: "Keys", kind: "number", cell: (lease) => whole(lease.keyCount) },
+      {
+        title: "Actions",
+        kind: "actions",
+        cell: (lease) =>
+          may("admin") && menu(`Actions for lease ${lease.id}`, () => [["End", () => endLease(lease)]]),
+        text: (lease) => `${lease.id} ${lease.keyCount}`,
+      },
+    ],
+  });
+  const lists = [
+    pagedList({
+      what: "locks",
+      permission,
+      list: holders,
+      fetchPage: page("/v1/locks", "locks"),
+      emptyNode: () =>
+        empty("No locks", "A key that ends with a lease appears here, with the clients that wait for it."),
+    }),
+    pagedList({
+      what: "leases",
+      permission,
+      list: leases,
+      fetchPage: page("/v1/leases", "leases"),
+      emptyNode: () => empty("No leases"),
+    }),
+  ];
+  const reload = () => lists.forEach((list) => void list.reload());
 
-	function breakLock(lock) {
-		const next = lock.waiting
-			? `Lease ${lock.waiting[0]} gets it next.`
-			: "Nothing waits for it.";
-		const lease = lock.lease?.ofEtcd
-			? " That lease ends too, with all its keys, so that its holder learns of it."
-			: "";
-		confirm({
-			title: "Break this lock?",
-			text: h(
-				"p",
-				{},
-				h("span", { class: "mono" }, visible(lock.key ?? "")),
-				` is deleted, although ${owner(lock.lease)} holds it with lease ${lock.lease?.id}.${lease} ${next}`,
-			),
-			label: "Break",
-			act: () =>
-				remove(
-					query(path`/v1/locks/${lock.key ?? ""}`, {
-						expectedToken: lock.token,
-					}),
-				),
-			done: () => (toast("Lock broken"), reload()),
-		});
-	}
+  function breakLock(lock) {
+    const next = lock.waiting ? `Lease ${lock.waiting[0]} gets it next.` : "Nothing waits for it.";
+    const lease = lock.lease?.ofEtcd
+      ? " That lease ends too, with all its keys, so that its holder learns of it."
+      : "";
+    confirm({
+      title: "Break this lock?",
+      text: h(
+        "p",
+        {},
+        h("span", { class: "mono" }, visible(lock.key ?? "")),
+        ` is deleted, although ${owner(lock.lease)} holds it with lease ${lock.lease?.id}.${lease} ${next}`,
+      ),
+      label: "Break",
+      act: () =>
+        remove(
+          query(path`/v1/locks/${lock.key ?? ""}`, {
+            expectedToken: lock.token,
+          }),
+        ),
+      done: () => (toast("Lock broken"), reload()),
+    });
+  }
 
-	function endLease(lease) {
-		confirm({
-			title: "End this lease?",
-			text: h(
-				"p",
-				{},
-				`Lease ${lease.id} of ${owner(lease)} ends, and ${many(lease.keyCount, "key")} with it.`,
-			),
-			label: "End",
-			act: () => remove(path`/v1/leases/${lease.id}`),
-			done: () => (toast("Lease ended"), reload()),
-		});
-	}
+  function endLease(lease) {
+    confirm({
+      title: "End this lease?",
+      text: h(
+        "p",
+        {},
+        `Lease ${lease.id} of ${owner(lease)} ends, and ${many(lease.keyCount, "key")} with it.`,
+      ),
+      label: "End",
+      act: () => remove(path`/v1/leases/${lease.id}`),
+      done: () => (toast("Lease ended"), reload()),
+    });
+  }
 
-	fill(
-		root,
-		pageHead("Locks"),
-		h(
-			"div",
-			{ class: "stack" },
-			card("Locks and leased keys", lists[0].node),
-			card("Leases", lists[1].node),
-		),
-	);
-	reload();
-	const counting = setInterval(() => {
-		if (document.hidden) return;
-		if (Date.now() - loadedAt >= LOAD_EVERY_MS)
-			for (const list of lists) list.refresh();
-		holders.set(lists[0].rows());
-		leases.set(lists[1].rows());
-	}, 1000);
-	return { recovered: reload, dispose: () => clearInterval(counting) };
+  fill(
+    root,
+    pageHead("Locks"),
+    h("div", { class: "stack" }, card("Locks and leased keys", lists[0].node), card("Leases", lists[1].node)),
+  );
+  reload();
+  const counting = setInterval(() => {
+    if (document.hidden) return;
+    if (Date.now() - loadedAt >= LOAD_EVERY_MS) for (const list of lists) list.refresh();
+    holders.set(lists[0].rows());
+    leases.set(lists[1].rows());
+  }, 1000);
+  return { recovered: reload, dispose: () => clearInterval(counting) };
 }
