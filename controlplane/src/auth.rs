@@ -32,7 +32,8 @@ pub(crate) struct RequestAuth {
     credentials: Credentials,
     /// Whether the connection is encrypted.
     is_encrypted: bool,
-    /// The cookie of this server; none for requests that do not come over HTTP, and before the server is ready.
+    /// The cookie of this server; none for requests that do not come over HTTP, and before the server is
+    /// ready.
     session_cookie: Option<SessionCookie>,
     /// The `Set-Cookie` header of the response.
     pub(crate) set_cookie_header: Arc<Mutex<Option<HeaderValue>>>,
@@ -104,8 +105,8 @@ impl RequestAuth {
         let session_cookie =
             if protocol == Protocol::Http { lifecycle.session_cookie(is_encrypted) } else { None };
         let token = session_cookie.as_ref().and_then(|cookie| cookie.token(headers));
-        // The header decides alone, whether it is valid or not; other credentials are ignored then. Without a header
-        // the same holds for a cookie.
+        // The header decides alone, whether it is valid or not; other credentials are ignored then. Without a
+        // header the same holds for a cookie.
         let credentials = match (Credentials::of(headers), token, certificate) {
             (Credentials::Missing, Some(token), _) => {
                 let changes_nothing = [Method::GET, Method::HEAD].contains(method);
@@ -190,8 +191,9 @@ impl RequestAuth {
     /// Authenticates the caller; without credentials it has no identity.
     ///
     /// # Errors
-    /// `SRV-005` before the server is ready, `SRV-007` for unreadable credentials, an invalid token or a certificate
-    /// that names no user, `SRV-008` and `SRV-031` as for AUTH, `SRV-017` for a change with only a cookie.
+    /// `SRV-005` before the server is ready, `SRV-007` for unreadable credentials, an invalid token or a
+    /// certificate that names no user, `SRV-008` and `SRV-031` as for AUTH, `SRV-017` for a change with only
+    /// a cookie.
     pub(crate) async fn identify(&self) -> Result<Caller> {
         let gateway = self.lifecycle.gateway().ok_or_else(ApiError::starting)?;
         let connection = self.connection;
@@ -223,8 +225,8 @@ impl RequestAuth {
         Ok(if self.is_forwarded() { caller } else { caller.at_leader(REQUEST_TIME_MAX) })
     }
 
-    /// Exchanges the permit of this request for one of a stream, and lists it as a session. A caller without a login takes none: the
-    /// gateway is about to refuse it.
+    /// Exchanges the permit of this request for one of a stream, and lists it as a session. A caller without
+    /// a login takes none: the gateway is about to refuse it.
     ///
     /// # Errors
     /// `SRV-012` when the node or the user has too many streams.

@@ -87,7 +87,7 @@ fn check_new_records(transition: &Transition<'_>, findings: &mut Findings) {
         }
         seen.push(key);
 
-        // What a lease or a queue does may be told as the change of its owner, or of nobody.
+        // What a lease or a queue does may be told as the change of its owner, or without an author.
         let leases = [old, new].map(|entry| entry.map_or(0, |entry| entry.lease));
         let is_owner = |lease| before.leases.get(lease) == Some(&record.user);
         let may_be_anonymous = leases != [0, 0] || transition.effect() == Effect::Lapse;

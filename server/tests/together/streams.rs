@@ -136,7 +136,7 @@ impl Stream {
         let subject = subject.to_owned();
         let mut stream =
             Self { kind, node, credential, subject, may_end: false, revision, mirror, flags: None, source };
-        // Observers get no message while nobody leads, and the first of an etcd watch has been read.
+        // Observers get no message without a leader, and the first of an etcd watch has been read.
         if !matches!(kind, Kind::EtcdWatch | Kind::Observe | Kind::Renewals)
             && let Err(reason) = stream.receive()?
         {

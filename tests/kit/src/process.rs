@@ -1,4 +1,5 @@
-//! Programs under test: what they see of the machine, and one child process whose output is collected line by line.
+//! Programs under test: what they see of the machine, and one child process whose output is collected line by
+//! line.
 
 use std::collections::VecDeque;
 use std::ffi::OsStr;
@@ -15,8 +16,8 @@ use crate::wait;
 /// How long anything a test waits for may take before the test fails.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A home directory that is missing, and that not even root can create: settings of the developer are out of sight, and a program
-/// that writes into its home needs one from its test.
+/// A home directory that is missing, and that not even root can create: settings of the developer are out of
+/// sight, and a program that writes into its home needs one from its test.
 const NO_HOME: &str = "/proc/no-home";
 
 /// Takes the place of the machine's certificate authorities, which may be missing. It is a self-signed
@@ -50,11 +51,12 @@ const INHERITED_SIGNALS: [Signal; 9] = [
     Signal::USR2,
 ];
 
-/// Fixes what only a running process can change of itself, and becomes the program. A machine that allows fewer open files keeps
-/// its limit.
+/// Fixes what only a running process can change of itself, and becomes the program. A machine that allows
+/// fewer open files keeps its limit.
 const SHELL_SETUP: &str = r#"umask 022; ulimit -c 0; ulimit -S -n 1024 2>/dev/null || :; exec "$0" "$@""#;
 
-/// Lets this process open as many files as the machine allows: the pipes and connections of all tests that run side by side are in it.
+/// Lets this process open as many files as the machine allows: the pipes and connections of all tests that
+/// run side by side are in it.
 ///
 /// # Errors
 /// When the system refuses that.
@@ -91,11 +93,12 @@ fn is_suspended(id: u32) -> bool {
     })
 }
 
-/// A command that runs `program`, to which the test adds arguments and variables. The program sees nothing else of the machine but
-/// `PATH`: its environment, standard input, signals, umask and limits are the same in every shell, and its home directory is missing.
+/// A command that runs `program`, to which the test adds arguments and variables. The program sees nothing
+/// else of the machine but `PATH`: its environment, standard input, signals, umask and limits are the same in
+/// every shell, and its home directory is missing.
 ///
-/// The command is that of a shell, which the program replaces. So the process id is that of the program, and `get_program` and
-/// `get_args` are of use together only.
+/// The command is that of a shell, which the program replaces. So the process id is that of the program, and
+/// `get_program` and `get_args` are of use together only.
 #[must_use]
 pub fn isolated(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new("sh");
@@ -120,7 +123,8 @@ pub(crate) fn with_shell_setup(command: &Command) -> Command {
 /// Takes away what the test process has inherited, and sets what programs look for.
 pub(crate) fn clear_environment(command: &mut Command) {
     stop_passing_on_ignored_signals();
-    // One by one, and not with `env_clear`: `get_envs` then tells everything to tests that wrap the command into another.
+    // One by one, and not with `env_clear`: `get_envs` then tells everything to tests that wrap the command
+    // into another.
     for (name, _) in std::env::vars_os().filter(|(name, _)| name != "PATH") {
         command.env_remove(name);
     }
@@ -208,8 +212,8 @@ impl Process {
         Self::signal_id(self.id(), name)
     }
 
-    /// Sends a signal by name to a child that is not one of ours to collect output from. After `STOP`, it waits until the process is
-    /// suspended.
+    /// Sends a signal by name to a child that is not one of ours to collect output from. After `STOP`, it
+    /// waits until the process is suspended.
     ///
     /// # Errors
     /// When the name is unknown or the process is gone, or when the process is never suspended.
@@ -218,8 +222,8 @@ impl Process {
         let process = Pid::from_raw(id.try_into()?).context("0 is no process")?;
         kill_process(process, *signal).with_context(|| format!("cannot send SIG{name} to process {id}"))?;
         if name == "STOP" {
-            // The kernel suspends the threads when the first of them handles the signal. On a busy machine, the others can answer
-            // requests until then.
+            // The kernel suspends the threads when the first of them handles the signal. On a busy machine,
+            // the others can answer requests until then.
             wait::within("the process is suspended", TIMEOUT, || is_suspended(id).then_some(()))?;
         }
         Ok(())
