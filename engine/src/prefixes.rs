@@ -197,6 +197,13 @@ impl ManagedPrefixes {
     }
 }
 
+/// The longest text with which both begin.
+#[must_use]
+pub fn common_prefix<'a>(one: &'a str, other: &'a str) -> &'a str {
+    let len = one.bytes().zip(other.bytes()).take_while(|(one, other)| one == other).count();
+    &one[..one.floor_char_boundary(len)]
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -10,13 +10,16 @@ use imbl::{OrdMap, OrdSet};
 use twox_hash::XxHash3_128;
 
 use super::record::{Moment, Record};
-use crate::prefixes::HistoryLimits;
+use crate::prefixes::{HistoryLimits, common_prefix};
 use crate::state::digest::Sum;
 
 /// The records that one key keeps, at most.
 const KEY_RECORDS_MAX: usize = 100;
 /// One key takes at most one in so many bytes of its prefix, but keeps its newest record.
 const KEY_SHARES: u64 = 8;
+
+/// A revision without values gives way to a large one if it takes more than one in so many bytes of its prefix.
+const ERASED_SHARES: u64 = 8;
 
 /// Parts of a prefix that have a floor of their own. A further one raises that of the whole prefix.
 const PART_FLOORS_MAX: usize = 64;
@@ -32,7 +35,8 @@ type Place = (Reverse<u64>, ByteString);
 pub(in crate::state) struct Log {
     limits: HistoryLimits,
     floor: Moment,
-    /// Later floors of longer prefixes that had less history while they were managed.
+    /// Later floors of longer prefixes: they had less history while they were managed, or a large revision of
+    /// their keys was dropped.
     part_floors: OrdMap<ByteString, Moment>,
     by_revision: OrdMap<Place, Arc<Record>>,
     /// The oldest first, and never empty.
@@ -185,11 +189,10 @@ impl Log {
         self.bytes + bytes - largest.min(self.limits.exempt_bytes()) > self.limits.bytes
     }
 
-    /// If this revision is large, erases the values of earlier large ones, the oldest first, until all fit.
-    pub(super) fn make_room_for(&mut self, revision: u64) {
-        let large = self.by_size.range((self.limits.large_bytes() + 1, 0)..).map(|(_, revision)| *revision);
-        let mut large: Vec<_> = large.collect();
-        large.sort_unstable();
+    /// If this revision is large, takes the room of earlier large ones, the oldest first, until all fit: first
+    /// that of their values, then that of their keys. `prefix` is that of this log.
+    pub(super) fn make_room_for(&mut self, revision: u64, prefix: &str) {
+        let mut large = self.revisions_above(self.limits.large_bytes());
         if large.pop() != Some(revision) {
             return;
         }
@@ -197,12 +200,52 @@ impl Log {
             if !self.overflows_with(0) {
                 return;
             }
-            let is_own = |record: &&Arc<Record>| record.origin.at.revision == earlier;
-            let keys = self.iter_from(earlier, "").take_while(is_own).map(|record| record.key.clone());
-            for key in keys.collect::<Vec<_>>() {
-                let place = self.of_key(&key).position(|record| is_own(&record));
-                self.replace(&key, place.expect("both maps have the same records"), Record::erased);
+            for (key, place) in self.places_of(earlier) {
+                self.replace(&key, place, Record::erased);
             }
+        }
+        for earlier in self.revisions_above(self.limits.bytes / ERASED_SHARES) {
+            if !self.overflows_with(0) {
+                return;
+            }
+            if earlier != revision && self.of_revision(earlier).all(|record| record.is_erased()) {
+                self.drop_revision(earlier, prefix);
+            }
+        }
+    }
+
+    /// The revisions that take more than these bytes, the oldest first.
+    fn revisions_above(&self, bytes: u64) -> Vec<u64> {
+        let mut found: Vec<_> = self.by_size.range((bytes + 1, 0)..).map(|(_, revision)| *revision).collect();
+        found.sort_unstable();
+        found
+    }
+
+    fn of_revision(&self, revision: u64) -> impl Iterator<Item = &Arc<Record>> {
+        self.iter_from(revision, "").take_while(move |record| record.origin.at.revision == revision)
+    }
+
+    /// The keys of a revision in order, each with the place of that record among its own.
+    fn places_of(&self, revision: u64) -> Vec<(ByteString, usize)> {
+        let with_place = |record: &Arc<Record>| {
+            let place = self.of_key(&record.key).position(|own| own.origin.at.revision == revision);
+            (record.key.clone(), place.expect("both maps have the same records"))
+        };
+        self.of_revision(revision).map(with_place).collect()
+    }
+
+    /// Drops a revision and keeps older ones. Only the common prefix of its keys gets it as its floor.
+    fn drop_revision(&mut self, revision: u64, prefix: &str) {
+        let Some(at) = self.of_revision(revision).next().map(|record| record.origin.at) else { return };
+        let places = self.places_of(revision);
+        for (key, place) in &places {
+            self.remove(key, *place);
+        }
+        let part = places.iter().map(|(key, _)| &**key).reduce(common_prefix).unwrap_or_default();
+        if part.len() > prefix.len() {
+            self.raise_floor_of(&part.into(), at);
+        } else {
+            self.raise_floor(at);
         }
     }
 
@@ -263,13 +306,18 @@ impl Log {
 
     /// Returns when the removed change was made.
     fn remove_oldest_of(&mut self, key: &str) -> Option<Moment> {
+        self.remove(key, 0)
+    }
+
+    /// The same for any record of a key; the oldest has the place 0.
+    fn remove(&mut self, key: &str, place: usize) -> Option<Moment> {
         let records = Arc::make_mut(self.by_key.get_mut(key)?);
-        let oldest = records.pop_front()?;
+        let removed = records.remove(place)?;
         if records.is_empty() {
             self.by_key.remove(key);
         }
-        self.leave(&oldest);
-        Some(oldest.origin.at)
+        self.leave(&removed);
+        Some(removed.origin.at)
     }
 
     fn enter(&mut self, record: &Arc<Record>) {

@@ -11,8 +11,9 @@
 //! - **A prefix** drops its oldest revisions whole, by bytes and by age. That raises its *floor*. Its largest
 //!   revision [does not count](HistoryLimits::exempt_bytes).
 //! - **A large revision** leaves the small ones alone, from feature level 5 on. Earlier large ones lose their
-//!   values to it. One that is too large is recorded without values; if that does not fit either, it only raises
-//!   the floor.
+//!   values to it, and then their records, which raises the floor of their keys. One that is too large is recorded
+//!   without values; if that does not fit either, it only raises the floor. So records can be older than a floor,
+//!   and changes between them are missing.
 //! - **A key** drops its own oldest records when it has too many, so that it cannot evict other keys. Its
 //!   oldest record then follows a *gap*.
 
@@ -261,7 +262,7 @@ impl KeyHistory {
                 log.push(Record::new(found.key.into(), &origin, cause(found, &origin), old, new));
             }
             if spares_older {
-                log.make_room_for(source.at.revision);
+                log.make_room_for(source.at.revision, &prefix);
             }
             log.fit();
         }
