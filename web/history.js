@@ -188,8 +188,10 @@ export function historyView(root, scope, changed) {
       if (pageToken === "") shown = signature;
       changes = (pageToken === "" ? [] : changes).concat(page.changes ?? []);
       draw();
+      const hasOlder = changes.some((one) => BigInt(one.revision) < BigInt(page.earliestRevision ?? 0));
+      const caveat = hasOlder ? " Up to then, changes or their values are missing from this list." : "";
       const since = page.earliestTimeMs
-        ? `The history reaches back to ${moment(page.earliestTimeMs)} ${zone()}.`
+        ? `The history reaches back to ${moment(page.earliestTimeMs)} ${zone()}.${caveat}`
         : "";
       fill(
         state,

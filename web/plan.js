@@ -48,7 +48,7 @@ export function planDialog({ title, request, label, note, typed, done }) {
       .filter(([count]) => count > 0);
     if (counts.length === 0)
       return toast(
-        `Nothing to change${plan.skippedCount ? `: ${many(plan.skippedCount, "key")} without old values` : ""}`,
+        `Nothing to change${plan.skippedCount ? `: ${many(plan.skippedCount, "key")} with a lease or without old values` : ""}`,
       );
     const message = messageInput();
     message.control.removeAttribute("autofocus");
@@ -85,7 +85,7 @@ export function planDialog({ title, request, label, note, typed, done }) {
           h(
             "p",
             { class: "banner warn" },
-            `Left as they are, because no history has their old values: ${many(plan.skippedCount, "key")}. ${(plan.skippedKeys ?? []).slice(0, OPEN_MAX).map(visible).join(", ")}`,
+            `Left as they are, because they have a lease or no history has their old values: ${many(plan.skippedCount, "key")}. ${(plan.skippedKeys ?? []).slice(0, OPEN_MAX).map(visible).join(", ")}`,
           ),
         h("div", { class: "changes-box", id: "plan-changes" }, changeList(plan.changes ?? [])),
         Number(plan.unrecordedCount ?? 0) < total && field(message.label, message.control),

@@ -21,6 +21,9 @@ use crate::write::Authority;
 /// How far the clock of a client may be ahead of the time of the log.
 const CLOCK_SKEW_MS_MAX: u64 = 15 * 60 * 1000;
 
+const HOLDER_WARNING: &str = "some of these keys have a lease of etcd's API. Its client does not notice their deletion, \
+                              so a lock can get two holders. `vaylixctl lock break` ends the lease too";
+
 /// Selects recorded changes.
 #[derive(Clone, Debug, Default)]
 pub struct HistoryChoice {
@@ -69,8 +72,8 @@ impl Caller {
         })
     }
 
-    /// A warning if the keys of a pattern are too many for their history. The caller has had their deletion
-    /// authorized, which deletes `revision_keys_max` keys at a time.
+    /// A warning if the keys of a pattern are too many for their history, or if a client of etcd's API holds one.
+    /// The caller has had their deletion authorized, which deletes `revision_keys_max` keys at a time.
     pub fn deletion_warning(
         &mut self,
         pattern: Text,
@@ -79,19 +82,25 @@ impl Caller {
         let read = move |root: &StateView, _: &Identity, _| {
             let pattern = Pattern::new(&pattern);
             let prefix = pattern.literal_prefix();
-            if !root.key_history().prefixes().records_under(prefix) {
-                return Ok(None);
-            }
             let matching = || {
                 let under = root
                     .iter_from(Bound::Included(prefix))
                     .take_while(|entry| entry.key().starts_with(prefix));
-                under.filter(|entry| pattern.matches(entry.key()) && root.key_history().follows(entry))
+                under.filter(|entry| pattern.matches(entry.key()))
             };
-            let sizes = matching()
-                .map(|entry| (entry.key(), Record::bytes_of(entry.key(), [Some(entry.value()), None])));
-            let is_one_revision = matching().nth(revision_keys_max).is_none();
-            Ok(root.key_history().strained_by(sizes, is_one_revision).map(strain_warning))
+            let mut warnings = Vec::new();
+            let history = root.key_history();
+            if history.prefixes().records_under(prefix) {
+                let recorded = || matching().filter(|entry| history.follows(entry));
+                let sizes = recorded()
+                    .map(|entry| (entry.key(), Record::bytes_of(entry.key(), [Some(entry.value()), None])));
+                let is_one_revision = recorded().nth(revision_keys_max).is_none();
+                warnings.extend(history.strained_by(sizes, is_one_revision).map(strain_warning));
+            }
+            if matching().any(|entry| has_lease_of_etcd(root, entry)) {
+                warnings.push(HOLDER_WARNING.to_owned());
+            }
+            Ok((!warnings.is_empty()).then(|| warnings.join("; ")))
         };
         Box::pin(async move {
             Ok(self.read_state(&Operation::new(OperationKind::ListHistory), false, read).await?)
@@ -156,6 +165,10 @@ impl Caller {
                 .to_owned(),
         ]
     }
+}
+
+fn has_lease_of_etcd(root: &StateView, entry: &Entry) -> bool {
+    entry.lease().is_some_and(|id| root.lease(id.get()).is_some_and(|lease| lease.is_of_etcd(id.get())))
 }
 
 pub(super) fn strain_warning(prefix: &str) -> String {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use sha2::{Digest as _, Sha256};
 use vaylix_consensus::Payload;
 use vaylix_engine::op::{Guard, KeyWrite};
+use vaylix_engine::prefixes::common_prefix;
 use vaylix_engine::state::key_history::{At, Record};
 use vaylix_engine::state::{Entry, StateView};
 use vaylix_proto::{Code, ErrorReply, Permission};
@@ -63,7 +64,7 @@ pub struct PlanRequest {
     /// What the keys are to become.
     pub source: PlanSource,
     /// Whether to write keys that have changed since the undone revision, and to skip those whose old values
-    /// are gone.
+    /// are gone or that have a lease.
     pub is_forced: bool,
     /// The id of the plan that the client has seen.
     pub expected: Option<String>,
@@ -86,9 +87,9 @@ pub struct Plan {
     pub unchanged_count: u64,
     /// Changes that no history records.
     pub unrecorded_count: u64,
-    /// For the operator, if the changes are large for their history.
+    /// For the operator, if the changes are large for their history, or values come back without their lease.
     pub warning: Option<String>,
-    /// Keys that stay as they are, because no history has their old values.
+    /// Keys that stay as they are, because they have a lease or no history has their old values.
     pub skipped_count: u64,
     /// The first of them, as far as their names are known.
     pub skipped_keys: Vec<String>,
@@ -105,12 +106,17 @@ impl Plan {
 type Content<'a> = Option<(&'a [u8], Option<u64>)>;
 
 /// What a source says of the keys.
+#[derive(Default)]
 struct Wanted<'a> {
     keys: Vec<(&'a str, Content<'a>)>,
     /// How many keys under the prefix a [`Guard::Prefix`] counts.
     present_count: u64,
-    /// The keys that stay as they are, and how many more whose names are not known.
-    skipped: (Vec<String>, u64),
+    /// The keys that stay as they are.
+    skipped_keys: Vec<String>,
+    /// How many more stay, whose names are not known.
+    unnamed_count: u64,
+    /// The keys that get a value which had a lease.
+    revived: Vec<&'a str>,
 }
 
 /// One state, as one user sees it at one time.
@@ -126,11 +132,11 @@ impl<'a> Planner<'a> {
         let PlanRequest { prefix, source, is_forced, expected } = request;
         let prefix = match source {
             PlanSource::Entries { entries, prunes: false, .. } if prefix.is_empty() => {
-                common_prefix(entries.iter().map(|entry| &*entry.key))
+                entries.iter().map(|entry| &*entry.key).reduce(common_prefix).unwrap_or_default()
             }
             _ => prefix,
         };
-        let Wanted { mut keys, present_count, skipped: (mut skipped_keys, unnamed_count) } = match source {
+        let Wanted { mut keys, present_count, mut skipped_keys, unnamed_count, revived } = match source {
             PlanSource::Entries { entries, prunes, keeps_secrets } => {
                 self.entries(prefix, entries, *prunes, *keeps_secrets)?
             }
@@ -166,6 +172,11 @@ impl<'a> Planner<'a> {
             expires_at_ms: content.and_then(|(_, deadline)| deadline),
         };
         let sizes = keys.iter().map(|(key, content)| (*key, self.record_bytes(key, *content)));
+        let mut warnings = Vec::new();
+        warnings.extend(self.root.key_history().strained_by(sizes, true).map(super::history::strain_warning));
+        if !revived.is_empty() {
+            warnings.push(revival_warning(&revived));
+        }
         Ok(Plan {
             id: format!("{revision}-{present_count}-{hash}"),
             revision,
@@ -174,7 +185,7 @@ impl<'a> Planner<'a> {
             before: keys.iter().map(|(key, _)| self.root.get(key, self.now_ms).cloned()).collect(),
             unchanged_count: (wanted_count - keys.len()) as u64,
             unrecorded_count: self.count_unrecorded(&keys),
-            warning: self.root.key_history().strained_by(sizes, true).map(super::history::strain_warning),
+            warning: (!warnings.is_empty()).then(|| warnings.join("; ")),
             skipped_count,
             skipped_keys,
             guard: guard(revision, present_count),
@@ -215,7 +226,7 @@ impl<'a> Planner<'a> {
         let others = present.iter().map(|entry| entry.key()).filter(|key| prunes && !named.contains(key));
         let is_kept = |key: &&str| keeps_secrets && self.root.key_history().prefixes().is_secret(key);
         keys.extend(others.filter(|key| !is_kept(key)).map(|key| (key, None)));
-        Ok(Wanted { keys, present_count: present.len() as u64, skipped: Default::default() })
+        Ok(Wanted { keys, present_count: present.len() as u64, ..Wanted::default() })
     }
 
     fn undo(
@@ -234,7 +245,7 @@ impl<'a> Planner<'a> {
         let Some(first) = records.first() else {
             return Err(history_unavailable(format_args!(
                 "no history has a change of these keys at revision {revision}: it has changed other keys, or is \
-                 too old"
+                 too old or too large"
             )));
         };
         // The error names no key: the user may not know them.
@@ -253,8 +264,8 @@ impl<'a> Planner<'a> {
                 || history.after(prefix, At::Revision(revision)).any(follows_it));
         if is_torn && !is_forced {
             return Err(conflict(format_args!(
-                "the history has dropped {dropped} of the changes of revision {revision}, so an undo would take back \
-                 only a part of it"
+                "the history lacks at least {dropped} of the changes of revision {revision}, so an undo would take \
+                 back only a part of it"
             )));
         }
         let unknown = u64::from(is_torn) * dropped + u64::from(is_whole) * first.origin.unrecorded_count;
@@ -263,25 +274,22 @@ impl<'a> Planner<'a> {
             let keys = name_some(erased.iter().map(|record| format!("{:?}", &*record.key)));
             return Err(history_unavailable(format_args!("the old values of {keys} were erased")));
         }
-        let mut entries = known.iter().flat_map(|record| record.old.iter().chain(&record.new));
-        if entries.all(|entry| entry.lease().is_some()) {
-            return Err(lease_conflict(&known[0].key));
-        }
         let has_changed = |record: &&&Arc<Record>| {
-            [&record.new, &record.old]
-                .iter()
-                .all(|then| self.content(then.as_ref()) != self.present(&record.key))
+            let present = self.content(self.recorded_entry(&record.key));
+            [&record.new, &record.old].iter().all(|then| self.content(then.as_ref()) != present)
         };
         let changed = self.describe(known.iter().filter(has_changed).map(|record| &*record.key));
         if !changed.is_empty() && !is_forced {
             return Err(conflict(format_args!("changed since revision {revision}: {changed}")));
         }
-        let keys = known.iter().map(|record| (&*record.key, self.content(record.old.as_ref()))).collect();
-        Ok(Wanted {
-            keys,
-            present_count: 0,
-            skipped: (erased.iter().map(|record| record.key.to_string()).collect(), unknown),
-        })
+        let mut wanted = self.take_back(known.iter().map(|&record| (&*record.key, record.old.as_ref())));
+        if let Some(leased) = wanted.skipped_keys.first()
+            && (!is_forced || wanted.keys.is_empty())
+        {
+            return Err(lease_conflict(leased));
+        }
+        wanted.skipped_keys.extend(erased.iter().map(|record| record.key.to_string()));
+        Ok(Wanted { unnamed_count: unknown, ..wanted })
     }
 
     fn return_to(&self, prefix: &'a str, at: At, is_forced: bool) -> Result<Wanted<'a>, ErrorReply> {
@@ -289,19 +297,45 @@ impl<'a> Planner<'a> {
         super::history::check_reached(self.root, at, self.now_ms)?;
         let past = self.root.key_history().past(prefix, at).map_err(|why| unavailable(prefix, why))?;
         past.check_known(|_| !is_forced).map_err(|why| unavailable(prefix, why))?;
-        let skipped = (past.gaps(|_| true).map(|(_, keys)| keys.into()).collect(), 0);
-        let keys = past.changed.into_iter().map(|(key, then)| (key, self.content(then))).collect();
-        Ok(Wanted { keys, present_count: 0, skipped })
+        let mut wanted = self.take_back(past.changed.iter().map(|(key, then)| (*key, *then)));
+        wanted.skipped_keys.extend(past.gaps(|_| true).map(|(_, keys)| String::from(keys)));
+        Ok(wanted)
     }
 
+    /// Gives keys their earlier entries, without leases: a plan cannot bring a holder back. A key that has a
+    /// lease now is skipped if it had one or was missing. Otherwise [`Self::check_changes`] refuses the plan.
+    fn take_back(&self, earlier: impl Iterator<Item = (&'a str, Option<&'a Entry>)>) -> Wanted<'a> {
+        let mut wanted = Wanted::default();
+        for (key, then) in earlier {
+            let present = self.recorded_entry(key);
+            let content = self.content(then);
+            let differs = content != self.content(present);
+            if present.is_some_and(has_lease) && then.is_none_or(has_lease) {
+                if differs {
+                    wanted.skipped_keys.push(key.to_owned());
+                }
+                continue;
+            }
+            if differs && then.is_some_and(has_lease) {
+                wanted.revived.push(key);
+            }
+            wanted.keys.push((key, content));
+        }
+        wanted
+    }
+
+    /// The present entry of a key as its history sees it.
+    fn recorded_entry(&self, key: &str) -> Option<&'a Entry> {
+        self.root.get(key, self.now_ms).filter(|entry| self.root.key_history().follows(entry))
+    }
+
+    /// A key with a lease counts as missing, so that a plan leaves locks alone.
     fn present(&self, key: &str) -> Content<'a> {
-        self.content(self.root.get(key, self.now_ms))
+        self.content(self.root.get(key, self.now_ms).filter(|entry| !has_lease(entry)))
     }
 
-    /// Plans do not see keys with a lease, and so bring no lock back without its holder.
     fn content(&self, entry: Option<&'a Entry>) -> Content<'a> {
-        let seen = entry.filter(|entry| entry.is_live(self.now_ms) && entry.lease().is_none());
-        seen.map(|entry| (entry.value(), entry.expires_at_ms()))
+        entry.filter(|entry| entry.is_live(self.now_ms)).map(|entry| (entry.value(), entry.expires_at_ms()))
     }
 
     /// Refuses a plan from an earlier revision whose guard no longer holds, and names the keys.
@@ -339,7 +373,12 @@ impl<'a> Planner<'a> {
     /// Some of these keys, each with its last change if the history has that.
     fn describe<'k>(&self, keys: impl Iterator<Item = &'k str>) -> String {
         name_some(keys.map(|key| {
-            let Some(last) = self.root.key_history().of_key(key).next() else { return format!("{key:?}") };
+            let history = self.root.key_history();
+            let Some(last) = history.of_key(key).next() else { return format!("{key:?}") };
+            let floor = history.extent(key).unwrap_or_default().floor;
+            if last.origin.at < floor {
+                return format!("{key:?} (the history lacks changes up to revision {})", floor.revision);
+            }
             let (origin, cause) = (&last.origin, last.cause.name());
             let by = if origin.user.is_empty() { String::new() } else { format!(" by {}", origin.user) };
             format!(
@@ -365,8 +404,7 @@ impl<'a> Planner<'a> {
                  prefixes, one at a time"
             )));
         }
-        let is_leased =
-            |key: &&str| self.root.get(key, self.now_ms).is_some_and(|entry| entry.lease().is_some());
+        let is_leased = |key: &&str| self.root.get(key, self.now_ms).is_some_and(has_lease);
         keys.iter().map(|(key, _)| *key).find(is_leased).map_or(Ok(()), |key| Err(lease_conflict(key)))
     }
 
@@ -432,6 +470,10 @@ fn read_id(id: &str) -> Result<(u64, u64, &str), ErrorReply> {
     read().ok_or_else(|| invalid("this is not the id of a plan"))
 }
 
+fn has_lease(entry: &Entry) -> bool {
+    entry.lease().is_some()
+}
+
 fn lease_conflict(key: &str) -> ErrorReply {
     let message = format!(
         "the key {key:?} has a lease, and a plan does not write it; nothing was changed. Delete the key first, or end \
@@ -444,10 +486,9 @@ pub(super) fn conflict(problem: impl std::fmt::Display) -> ErrorReply {
     ErrorReply::new(Code::PlanConflict, format!("plan conflict, nothing was changed: {problem}"))
 }
 
-fn common_prefix<'a>(keys: impl Iterator<Item = &'a str>) -> &'a str {
-    let common = |one: &'a str, other: &'a str| {
-        let len = one.bytes().zip(other.bytes()).take_while(|(one, other)| one == other).count();
-        &one[..one.floor_char_boundary(len)]
-    };
-    keys.reduce(common).unwrap_or_default()
+fn revival_warning(keys: &[&str]) -> String {
+    let keys = name_some(keys.iter().map(|key| format!("{key:?}")));
+    format!(
+        "the old values of {keys} had a lease, and come back without one: they stay until they are deleted"
+    )
 }

@@ -419,3 +419,28 @@ fn at_a_terminal_the_plan_has_colours_and_history_is_offered_once() {
     let history = desk.run("key history shop/A").ok();
     assert!(history.contains("+ shop/A: 1") && history.contains("~ shop/A: 1 -> 2"), "{history}");
 }
+
+#[test]
+fn the_history_says_that_a_revision_was_too_large_for_it() {
+    let desk = Desk::new();
+    let pairs =
+        (0..2000).map(|number| (format!("shop/pages/{number}").into(), "1".into())).collect::<Vec<_>>();
+    let mut connection = Connection::login(desk.server.address()).unwrap();
+    for part in pairs.chunks(200) {
+        connection.call(&DataCommand::MSet { pairs: part.to_vec() }).unwrap().unwrap();
+    }
+    desk.run("prefix set shop/ --history-bytes 64KiB").ok();
+    desk.run("key put shop/pool 10").ok();
+    desk.run("key put shop/pool 20").ok();
+    assert!(!desk.run("key history shop/pool").ok().contains("missing"));
+    desk.clear();
+    for line in ["key history shop/pool", "key history --prefix shop/"] {
+        let history = desk.run(line).ok();
+        assert!(
+            history.starts_with("(the history is incomplete") && history.contains("10 -> 20"),
+            "{history}"
+        );
+    }
+    let last = desk.run("key history shop/pool --json").json()["changes"][0]["revision"].take();
+    desk.run(&format!("key undo {} --yes", last.as_str().unwrap())).failed(1, "the history lacks changes");
+}

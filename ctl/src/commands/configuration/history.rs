@@ -49,7 +49,8 @@ pub(super) async fn list(mut session: Session, choice: &History) -> Result<(), E
             None => prefixes::no_history(&request.prefix, &request.prefix),
         });
     }
-    session.ui.show(&all, &text(&all, Style::of(&io::stdout(), choice.shown.keys_only)))?;
+    let style = Style::of(&io::stdout(), choice.shown.keys_only);
+    session.ui.show(&all, &text(&all, choice.key.is_some(), style))?;
     if all.changes.is_empty() && request.key.ends_with(['/', ':', '*']) {
         print_status("note: the argument is one key; --prefix shows all keys that begin with a text")?;
     }
@@ -59,7 +60,7 @@ pub(super) async fn list(mut session: Session, choice: &History) -> Result<(), E
     Ok(())
 }
 
-fn text(history: &ListHistoryResponse, style: Style) -> String {
+fn text(history: &ListHistoryResponse, is_one_key: bool, style: Style) -> String {
     if history.changes.is_empty() {
         return format!("no such changes since {}", time::timestamp(history.earliest_time_ms));
     }
@@ -82,8 +83,24 @@ fn text(history: &ListHistoryResponse, style: Style) -> String {
         }
         lines.join("\n")
     };
-    let revisions = history.changes.chunk_by(|one, other| heading(one) == heading(other));
-    revisions.map(revision).collect::<Vec<_>>().join("\n")
+    let revisions = |changes: &[HistoryChange]| {
+        changes.chunk_by(|one, other| heading(one) == heading(other)).map(revision).collect::<Vec<_>>()
+    };
+    let earliest = history.earliest_revision;
+    let (later, earlier) =
+        history.changes.split_at(history.changes.partition_point(|change| change.revision >= earliest));
+    // The history of one key also begins at an erased change, which speaks for itself.
+    let begins_erased =
+        is_one_key && later.last().is_some_and(|last| last.revision == earliest && last.erased);
+    let mut parts = revisions(later);
+    if !earlier.is_empty() && !begins_erased {
+        let when = time::timestamp_millis(history.earliest_time_ms);
+        parts.push(format!(
+            "(the history is incomplete up to revision {earliest}, {when}: changes may be missing)"
+        ));
+    }
+    parts.extend(revisions(earlier));
+    parts.join("\n")
 }
 
 /// When a change was made, by whom and why. The time has milliseconds, so that `--to` with it keeps the change.

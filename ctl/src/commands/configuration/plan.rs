@@ -186,7 +186,8 @@ fn summary(plan: &ApplyResponse) -> String {
         text.push_str(&format!("; {} cannot be undone", prefixes::changes(plan.unrecorded_count)));
     }
     if plan.skipped_count > 0 {
-        text.push_str(&format!("; {} skipped: no history has the old values", keys(plan.skipped_count)));
+        let skipped = keys(plan.skipped_count);
+        text.push_str(&format!("; {skipped} skipped, with a lease or without old values in the history"));
     }
     text
 }
