@@ -32,12 +32,23 @@ const FRAGMENT_BYTES: usize = VALUE_BYTES_DEFAULT;
 
 pub(crate) async fn watch(
     Request { origin, caller, .. }: Request,
-    mut incoming: Incoming,
+    incoming: Incoming,
     outgoing: &Outgoing,
 ) -> Result<()> {
     caller.begin_stream();
     let watches = caller.span_watches(origin.needs_leader);
     let mut stream = Stream { origin: &origin, outgoing, watches, next_id: 0, fragmented: HashSet::new() };
+    match serve(&mut stream, incoming).await {
+        // Go's client gives up after any other code. With this one it opens a new stream, which needs a login.
+        Err(_) if stream.watches.is_terminated() => {
+            Err(Status::own(Code::Unavailable, "an administrator has ended the session; log in again"))
+        }
+        ended => ended,
+    }
+}
+
+async fn serve(stream: &mut Stream<'_>, mut incoming: Incoming) -> Result<()> {
+    let origin = stream.origin;
     let mut ticks = interval_at(Instant::now() + NOTIFY_EVERY, NOTIFY_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut stopping = pin!(origin.shared.stopping());

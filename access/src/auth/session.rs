@@ -9,6 +9,9 @@ use parking_lot::Mutex;
 use vaylix_consensus::BoxFuture;
 use vaylix_proto::{ErrorReply, OperationKind};
 
+use crate::auth::identity::Identity;
+use crate::auth::signed_token;
+use crate::convert::millis;
 use crate::gateway::Gateway;
 use crate::request::admin_operation::Operation;
 use crate::request::caller::{CallFuture, Caller};
@@ -32,6 +35,8 @@ struct SessionTable {
     streams: u64,
     /// The number of entries at which those of closed connections are removed.
     sweep_at: usize,
+    /// When all sessions of a user were last ended, by the time of the log, while a signed token can be older.
+    ended_at_ms: HashMap<String, u64>,
 }
 
 /// A session.
@@ -40,7 +45,7 @@ pub struct SessionView {
     /// The id to terminate it by: the number of a connection of the data plane, as in the audit log; the name of
     /// another listener and the number of a stream; or `token-` and the beginning of a digest.
     pub id: String,
-    /// The user; none before a login.
+    /// The user; none before a login, and after its end.
     pub user: Option<String>,
     /// The id of the API token with which the user has logged in.
     pub token: Option<String>,
@@ -71,12 +76,24 @@ impl Sessions {
         table.by_id.insert(id, Arc::downgrade(client.info()));
     }
 
-    fn connected(&self) -> Vec<(SessionView, Arc<ClientInfo>)> {
+    /// Whether all sessions of a user were ended after a login at this time.
+    pub(crate) fn were_ended_after(&self, user: &str, login_ms: u64) -> bool {
+        self.0.lock().ended_at_ms.get(user).is_some_and(|ended_at_ms| login_ms < *ended_at_ms)
+    }
+
+    fn note_end(&self, user: &str, now_ms: u64) {
+        let mut table = self.0.lock();
+        let oldest_login_ms = now_ms.saturating_sub(millis(signed_token::LIFETIME));
+        table.ended_at_ms.retain(|_, ended_at_ms| *ended_at_ms > oldest_login_ms);
+        table.ended_at_ms.insert(user.to_owned(), now_ms);
+    }
+
+    fn connected(&self, holds: impl Fn(&Identity) -> bool) -> Vec<(SessionView, Arc<ClientInfo>)> {
         let table = self.0.lock();
         let open: Vec<_> =
             table.by_id.iter().filter_map(|(id, client)| Some((id.clone(), client.upgrade()?))).collect();
         drop(table);
-        open.into_iter().map(|(id, client)| (client.view(id), client)).collect()
+        open.into_iter().map(|(id, client)| (client.view(id, &holds), client)).collect()
     }
 }
 
@@ -120,6 +137,15 @@ impl Caller {
         })
     }
 
+    /// Returns when [`check_permission`](Self::check_permission) fails, for a stream that waits for its client.
+    pub fn permission_ended(&mut self, kind: OperationKind) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            while self.check_permission(kind).is_ok() {
+                tokio::time::sleep(LOGIN_CHECK_INTERVAL).await;
+            }
+        })
+    }
+
     /// The connections, streams and tokens, by id.
     pub fn sessions(&mut self) -> CallFuture<'_, Vec<SessionView>> {
         self.operate(Operation::new(OperationKind::ListSessions), |gateway| async { Ok(gateway.sessions()) })
@@ -134,16 +160,9 @@ impl Caller {
 impl Gateway {
     /// The sessions, by id.
     pub(crate) fn sessions(&self) -> Vec<SessionView> {
-        let mut views: Vec<_> = self.0.sessions.connected().into_iter().map(|(view, _)| view).collect();
+        self.drop_ended_tokens();
+        let mut views: Vec<_> = self.connected().into_iter().map(|(view, _)| view).collect();
         views.extend(self.0.auth.tokens.views());
-        // A session learns of the end of its API token only with its next request.
-        if let Ok(policy) = self.policy() {
-            let now_ms = self.0.node.local().now_ms;
-            let has_ended = |id: &str| policy.tokens.get(id).is_none_or(|token| token.has_expired(now_ms));
-            for view in views.iter_mut().filter(|view| view.token.as_deref().is_some_and(has_ended)) {
-                (view.user, view.token) = (None, None);
-            }
-        }
         views.sort_by(|a, b| a.id.cmp(&b.id));
         views
     }
@@ -154,8 +173,12 @@ impl Gateway {
             SessionChoice::Id(id) => session.id == *id && session.user.is_some(),
             SessionChoice::User(user) => session.user.as_ref() == Some(user),
         };
+        if let SessionChoice::User(user) = choice {
+            self.0.sessions.note_end(user, self.0.node.local().now_ms);
+        }
+        self.drop_ended_tokens();
         let mut ended = self.0.auth.tokens.end_matching(is_selected);
-        for (view, client) in self.0.sessions.connected() {
+        for (view, client) in self.connected() {
             if is_selected(&view) {
                 client.terminate();
                 ended += 1;
@@ -163,5 +186,12 @@ impl Gateway {
         }
         self.0.watches.check_all();
         ended
+    }
+
+    fn connected(&self) -> Vec<(SessionView, Arc<ClientInfo>)> {
+        let policy = self.policy().ok();
+        self.0.sessions.connected(|login| {
+            !self.has_expired(login) && policy.as_ref().is_none_or(|policy| policy.renew(login).is_some())
+        })
     }
 }

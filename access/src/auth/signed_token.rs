@@ -15,7 +15,7 @@ use vaylix_consensus::BoxFuture;
 use vaylix_proto::{ErrorReply, api_token};
 use zeroize::Zeroizing;
 
-use crate::convert::hex;
+use crate::convert::{hex, millis};
 use crate::errors;
 use crate::gateway::Gateway;
 use crate::rbac::policy::Policy;
@@ -27,7 +27,7 @@ use crate::status::counters::Metric;
 const PREFIX: &str = "vxe_";
 
 /// How long a token holds.
-const LIFETIME: Duration = Duration::from_secs(60 * 60);
+pub(super) const LIFETIME: Duration = Duration::from_secs(60 * 60);
 
 /// The key of the tokens: the same on all nodes of a cluster. Never shown.
 #[derive(Clone)]
@@ -134,10 +134,13 @@ impl Gateway {
             let policy = self.policy()?;
             let is_signed =
                 key.mac(&policy, &user, claims).is_some_and(|expected| expected.verify_slice(&mac).is_ok());
-            let identity = policy
-                .identify_by_password(&user)
-                .filter(|_| is_signed && self.0.node.local().now_ms < end_ms);
-            client.set_identity(Some(identity.ok_or_else(refuse)?));
+            let login_ms = end_ms.saturating_sub(millis(LIFETIME));
+            let has_ended =
+                self.0.node.local().now_ms >= end_ms || self.0.sessions.were_ended_after(&user, login_ms);
+            if !is_signed || has_ended {
+                return Err(refuse());
+            }
+            client.set_identity(Some(policy.identify_by_password(&user).ok_or_else(refuse)?));
             Ok(client)
         })
     }

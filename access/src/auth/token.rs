@@ -18,6 +18,7 @@ use crate::auth::session::SessionView;
 use crate::convert::{hex, unix_ms};
 use crate::errors;
 use crate::gateway::Gateway;
+use crate::rbac::policy::Policy;
 use crate::request::ClientContext;
 
 /// How long a token is good for.
@@ -188,18 +189,28 @@ impl Gateway {
         let policy = self.policy()?;
         let mut tokens = self.0.auth.tokens.0.lock();
         let digest = digest_of(token);
-        let record = tokens.get(&digest).filter(|record| record.ends_at > Instant::now());
-        let identity = record.and_then(|record| {
-            let holds = match record.identity.token_id() {
-                Some(_) => !self.has_expired(&record.identity),
-                None => policy.password_hash(record.identity.user()) == record.password_hash.as_deref(),
-            };
-            policy.renew(&record.identity).filter(|_| holds)
-        });
+        let identity = tokens.get(&digest).and_then(|record| self.identity_of(record, &policy));
         if identity.is_none() {
             tokens.remove(&digest);
         }
         Ok(identity)
+    }
+
+    fn identity_of(&self, record: &TokenRecord, policy: &Policy) -> Option<Identity> {
+        let holds = match record.identity.token_id() {
+            Some(_) => !self.has_expired(&record.identity),
+            None => policy.password_hash(record.identity.user()) == record.password_hash.as_deref(),
+        };
+        if holds && record.ends_at > Instant::now() { policy.renew(&record.identity) } else { None }
+    }
+
+    /// Removes the tokens that are no longer valid. Otherwise only their next use does.
+    pub(super) fn drop_ended_tokens(&self) {
+        let mut tokens = self.0.auth.tokens.0.lock();
+        // Read under the lock, so that no token is newer than these rules.
+        if let Ok(policy) = self.policy() {
+            tokens.retain(|_, record| self.identity_of(record, &policy).is_some());
+        }
     }
 
     /// Ends a token. Does nothing if it is not valid.

@@ -63,8 +63,8 @@ pub struct ClientContext {
 pub(crate) struct ClientInfo {
     recorder: Arc<Recorder>,
     connection: Connection,
-    /// The current user and the id of its API token, for events of requests that are answered later.
-    login: Mutex<(Option<Text>, Option<Text>)>,
+    /// The current login, for the list of sessions and for events of requests that are answered later.
+    login: Mutex<Option<Identity>>,
     since_ms: u64,
     /// Whether an administrator has terminated the session: the client must log in again.
     is_terminated: AtomicBool,
@@ -75,13 +75,23 @@ pub(crate) struct ClientInfo {
 }
 
 impl ClientInfo {
-    /// The session with this id, as administrators see it.
-    pub(crate) fn view(&self, id: String) -> SessionView {
-        let (user, token) = self.login.lock().clone();
+    /// The user and the id of its API token.
+    fn names(&self) -> (Option<Text>, Option<Text>) {
+        match &*self.login.lock() {
+            Some(login) => (Some(login.user().clone()), login.token_id().cloned()),
+            None => (None, None),
+        }
+    }
+
+    /// The session with this id, as administrators see it. A session learns of the end of its login only with its
+    /// next request, so `holds` decides whether it still has a user.
+    pub(crate) fn view(&self, id: String, holds: impl FnOnce(&Identity) -> bool) -> SessionView {
+        let login = self.login.lock().clone();
+        let login = login.filter(holds);
         SessionView {
             id,
-            user: user.map(Into::into),
-            token: token.map(Into::into),
+            user: login.as_ref().map(|login| login.user().to_string()),
+            token: login.as_ref().and_then(Identity::token_id).map(ToString::to_string),
             peer: self.connection.peer,
             since_ms: self.since_ms,
             ends_at_ms: None,
@@ -91,7 +101,7 @@ impl ClientInfo {
 
     /// Terminates the session: until the next login, the client acts as no user.
     pub(crate) fn terminate(&self) {
-        *self.login.lock() = (None, None);
+        *self.login.lock() = None;
         self.is_terminated.store(true, Ordering::Release);
         self.terminations.fetch_add(1, Ordering::Release);
     }
@@ -111,7 +121,7 @@ impl ClientInfo {
         if !audit.settings().commands {
             return;
         }
-        let (user, token) = self.login.lock().clone();
+        let (user, token) = self.names();
         let header = EventHeader {
             connection_id: self.connection.id,
             peer: Some(self.connection.peer),
@@ -215,8 +225,7 @@ impl ClientContext {
     }
 
     pub(crate) fn set_identity(&mut self, identity: Option<Identity>) {
-        let user = identity.as_ref().map(|identity| identity.user().clone());
-        *self.info.login.lock() = (user, identity.as_ref().and_then(Identity::token_id).cloned());
+        self.info.login.lock().clone_from(&identity);
         self.identity = identity;
     }
 
@@ -583,7 +592,7 @@ impl Entry {
         if self.audit_details.is_none() && suppression.is_none() && slow.is_none() && !has_command_event {
             return;
         }
-        let (user, token) = self.client.login.lock().clone();
+        let (user, token) = self.client.names();
         let header = EventHeader {
             connection_id: self.client.connection.id,
             peer: Some(self.client.connection.peer),

@@ -170,6 +170,12 @@ impl Caller {
 }
 
 impl SpanWatches {
+    /// Whether an administrator has ended the session of the stream.
+    #[must_use]
+    pub fn is_terminated(&self) -> bool {
+        self.caller.client.check_not_terminated().is_err()
+    }
+
     /// Whether a watch has this id.
     #[must_use]
     pub fn contains(&self, id: i64) -> bool {

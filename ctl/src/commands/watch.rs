@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 use vaylix_admin_proto::v1::*;
+use vaylix_proto::Code as Stable;
 
 use super::Session;
 use super::keys::{SECRET, value_cell};
@@ -32,6 +33,14 @@ struct Watch {
     silent_since: Option<Instant>,
 }
 
+/// Why a stream that was open sends nothing more.
+enum End {
+    /// The endpoint is lost, for this reason.
+    Endpoint(&'static str),
+    /// The server has ended the session. Whether the login still holds, only a new stream tells.
+    Session,
+}
+
 pub(super) async fn run(mut session: Session, choice: &WatchChoice) -> Result<(), Error> {
     let request = WatchRequest {
         pattern: choice.pattern.clone(),
@@ -45,7 +54,12 @@ pub(super) async fn run(mut session: Session, choice: &WatchChoice) -> Result<()
     let mut watch = Watch { request, has_begun: false, silent_since: None };
     loop {
         let reason = match watch.follow(&mut session).await {
-            Ok(reason) => reason.to_owned(),
+            Ok(End::Endpoint(reason)) => reason.to_owned(),
+            Ok(End::Session) => {
+                print_status("the server has ended the session; the watch logs in again")?;
+                sleep(RETRY_PAUSE).await;
+                continue;
+            }
             Err(error) if watch.has_begun && error.is_of_node() => {
                 if watch.silent_since.get_or_insert_with(Instant::now).elapsed() >= OUTAGE_TIME_MAX {
                     return Err(error);
@@ -62,8 +76,8 @@ pub(super) async fn run(mut session: Session, choice: &WatchChoice) -> Result<()
 }
 
 impl Watch {
-    /// Prints what one endpoint sends. Returns why it sends nothing more.
-    async fn follow(&mut self, session: &mut Session) -> Result<&'static str, Error> {
+    /// Prints what one endpoint sends.
+    async fn follow(&mut self, session: &mut Session) -> Result<End, Error> {
         let mut stream = session.client.open(self.request.clone()).await?;
         if !std::mem::replace(&mut self.has_begun, true) {
             session.ui.show_heads(&WIDTHS, &HEADS)?;
@@ -71,9 +85,10 @@ impl Watch {
         loop {
             let response = match timeout(SILENCE_TIME_MAX, stream.next()).await {
                 Ok(Ok(Some(response))) => response,
-                Ok(Ok(None)) => return Ok("the stream has ended"),
+                Ok(Ok(None)) => return Ok(End::Endpoint("the stream has ended")),
+                Ok(Err(error)) if error.is(Stable::AuthenticationRequired) => return Ok(End::Session),
                 Ok(Err(error)) => return Err(error),
-                Err(_elapsed) => return Ok("it is silent"),
+                Err(_elapsed) => return Ok(End::Endpoint("it is silent")),
             };
             self.silent_since = None;
             if !response.token.is_empty() {

@@ -967,3 +967,21 @@ fn a_watched_status_prints_each_change_until_the_server_stops() {
     assert_eq!(watching.wait().unwrap().code(), Some(1), "{rest:?}");
     assert!(rest.iter().any(|line| line.contains("vaylixctl: SRV-005 ")), "{rest:?}");
 }
+
+#[test]
+fn a_watch_logs_in_again_after_its_session_and_ends_with_its_password() {
+    let server = Server::start(&[]).unwrap();
+    let at = admin_address(&server);
+    ctl(&at, &["key", "put", "shop/a", "first"]).ok();
+    let mut watching = Process::spawn(program(&at, &["watch", "shop/*"])).unwrap();
+    let await_text = |text: &str| while !watching.next_line().unwrap().expect("it goes on").contains(text) {};
+    await_text("first");
+    ctl(&at, &["session", "end", "--of-user", "vaylix", "--yes"]).ok();
+    ctl(&at, &["key", "put", "shop/a", "later"]).ok();
+    await_text("later");
+
+    let change = DataCommand::AlterUserPassword { user: "vaylix".into(), password: "another-horse-2".into() };
+    Connection::login(server.address()).unwrap().call(&change).unwrap().unwrap();
+    await_text("SRV-008");
+    assert_eq!(watching.wait().unwrap().code(), Some(1));
+}
