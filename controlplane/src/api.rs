@@ -339,15 +339,9 @@ async fn upload_content(
 ) -> Result<Response> {
     query::refuse_rest(&parameters(uri.query())?)?;
     let (caller, upload) = backup::begin_upload(auth, backup_name(name)?).await?;
-    let mut body = body.into_data_stream();
-    while let Some(chunk) = body.next().await {
-        let chunk = chunk.map_err(|error| ApiError::field("body", error))?;
-        // The receiver ends after an error, which `finish_upload` returns.
-        if upload.chunks.send(chunk.to_vec()).await.is_err() {
-            break;
-        }
-    }
-    Ok(json::to_response(&backup::finish_upload(&caller, upload).await?))
+    let chunks = body.into_data_stream();
+    let chunks = chunks.map(|chunk| chunk.map(Vec::from).map_err(|error| ApiError::field("body", error)));
+    Ok(json::to_response(&backup::receive_upload(caller, upload, chunks).await?))
 }
 
 fn backup_name(name: Result<Path<String>, PathRejection>) -> Result<String> {

@@ -48,10 +48,14 @@ pub struct Restored {
 /// A backup that a client uploads.
 #[derive(Debug)]
 pub struct Upload {
-    /// One task. It is cancelled before `chunks` is dropped, so an upload that was not finished leaves no backup.
+    /// One task. It needs an answer to its `question`, so an upload that was not finished leaves no backup.
     receiver: JoinSet<Result<Checked, ErrorReply>>,
     /// Takes its bytes in chunks. Dropping it ends the document.
     pub chunks: mpsc::Sender<Vec<u8>>,
+    /// The task asks here before it replaces the file, and does so if it gets an answer.
+    question: oneshot::Receiver<oneshot::Sender<()>>,
+    /// Whether the upload has begun with the right to transfer users.
+    with_users: bool,
     context: RequestContext,
 }
 
@@ -207,7 +211,7 @@ impl Caller {
         })
     }
 
-    /// Starts an upload.
+    /// Starts an upload, and lists it as a session.
     pub fn upload_backup(&mut self, path: Text) -> CallFuture<'_, Upload> {
         Box::pin(async move {
             let with_users = self.may_transfer_users()?;
@@ -215,14 +219,44 @@ impl Caller {
             let (chunks, received) = mpsc::channel(CHUNKS_AHEAD_MAX);
             let (gateway, now_ms) = (self.gateway.clone(), self.gateway.0.node.local().now_ms);
             let mut document = ChunkReader { received, chunk: Cursor::default() };
+            let (ask, question) = oneshot::channel();
+            let may_publish = move || {
+                let (answer, answered) = oneshot::channel();
+                ask.send(answer).is_ok() && answered.blocking_recv().is_ok()
+            };
             let receive = move |dir: &BackupDir, path: &str, should_continue: ContinueCheck<'_>| {
                 check_replacement(dir, path, with_users, should_continue)?;
-                dir.receive(path, &mut document, with_users, now_ms, should_continue)
+                dir.receive(path, &mut document, with_users, now_ms, should_continue, may_publish)
             };
             let mut receiver = JoinSet::new();
             receiver.spawn(async move { Ok(gateway.with_file(&path, FileWork::Transfer, receive).await?) });
-            Ok(Upload { chunks, receiver, context })
+            self.begin_stream();
+            Ok(Upload { chunks, receiver, question, with_users, context })
         })
+    }
+
+    /// Ends the document, and waits until it is checked and durable. It gets its name only if the caller still has
+    /// the login and the rights with which the upload began.
+    pub fn finish_upload(&mut self, upload: Upload) -> CallFuture<'_, Checked> {
+        let Upload { mut receiver, chunks, question, with_users, context } = upload;
+        Box::pin(async move {
+            let checked = async {
+                // First too: a document that was cut off with the access is no fault of the document.
+                self.check_uploader(with_users)?;
+                drop(chunks);
+                if let Ok(answer) = question.await {
+                    self.check_uploader(with_users)?;
+                    _ = answer.send(());
+                }
+                receiver.join_next().await.and_then(Result::ok).unwrap_or_else(|| Err(errors::closed()))
+            };
+            context.conclude(checked.await)
+        })
+    }
+
+    fn check_uploader(&mut self, with_users: bool) -> Result<(), ErrorReply> {
+        self.check_permission(OperationKind::WriteBackup)?;
+        if with_users && !self.may_transfer_users()? { Err(errors::denied()) } else { Ok(()) }
     }
 
     /// Refuses a client that may upload no backup, before its name is known.
@@ -239,18 +273,6 @@ impl Caller {
 
 fn upload_of(path: &str) -> Operation {
     Operation::new(OperationKind::WriteBackup).event("backup_upload", &[("path", path)])
-}
-
-impl Upload {
-    /// Ends the document, and waits until it is checked and durable.
-    pub fn finish(self) -> CallFuture<'static, Checked> {
-        let Self { chunks, mut receiver, context } = self;
-        Box::pin(async move {
-            drop(chunks);
-            let checked = receiver.join_next().await.and_then(Result::ok);
-            context.conclude(checked.unwrap_or_else(|| Err(errors::closed())))
-        })
-    }
 }
 
 /// The chunks of a document as one stream.

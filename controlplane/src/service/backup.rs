@@ -1,6 +1,6 @@
 //! Logical backups in the backup directory of the node.
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -133,11 +133,29 @@ pub(crate) async fn begin_upload(auth: RequestAuth, name: String) -> Result<(Cal
     Ok((caller, upload))
 }
 
-/// Ends an upload.
-pub(crate) async fn finish_upload(caller: &Caller, upload: Upload) -> Result<UploadBackupResponse> {
-    let checked = upload.finish().await?;
+/// Takes the chunks of an upload until they end, or until its client loses the login or the permission.
+pub(crate) async fn receive_upload<E: From<ApiError>>(
+    mut caller: Caller,
+    upload: Upload,
+    chunks: impl Stream<Item = Result<Vec<u8>, E>>,
+) -> Result<UploadBackupResponse, E> {
+    let pass_on = async {
+        let mut chunks = pin!(chunks);
+        while let Some(chunk) = chunks.try_next().await? {
+            // The receiver ends after an error, which `finish_upload` returns.
+            if !chunk.is_empty() && upload.chunks.send(chunk).await.is_err() {
+                break;
+            }
+        }
+        Ok::<(), E>(())
+    };
+    tokio::select! {
+        passed = pass_on => passed?,
+        () = caller.permission_ended(OperationKind::WriteBackup) => {}
+    }
+    let checked = caller.finish_upload(upload).await.map_err(ApiError::from)?;
     let backup = to_proto(&checked.summary, checked.live_count);
-    Ok(UploadBackupResponse { header: header(caller), backup: Some(backup) })
+    Ok(UploadBackupResponse { header: header(&caller), backup: Some(backup) })
 }
 
 pub(crate) async fn download(
@@ -162,18 +180,8 @@ pub(crate) async fn upload(
         timeout(BODY_TIME_MAX, messages.next()).await.map_err(|_elapsed| ApiError::body_timed_out())?;
     let first = first.transpose()?.unwrap_or_default();
     let upload = caller.upload_backup(path(first.name)?).await.map_err(ApiError::from)?;
-    let mut chunk = first.chunk;
-    loop {
-        // The receiver ends after an error, which `finish_upload` returns.
-        if !chunk.is_empty() && upload.chunks.send(chunk).await.is_err() {
-            break;
-        }
-        match messages.next().await.transpose()? {
-            Some(next) => chunk = next.chunk,
-            None => break,
-        }
-    }
-    Ok(finish_upload(&caller, upload).await?)
+    let later = messages.map(|message| message.map(|message| message.chunk));
+    receive_upload(caller, upload, tokio_stream::once(Ok(first.chunk)).chain(later)).await
 }
 
 fn path(name: String) -> Result<Text> {

@@ -138,7 +138,7 @@ impl BackupDir {
 
     /// Copies a document from `source` and writes its manifest. Replaces a backup of that name. The document is checked
     /// as a whole before it gets its name. Durable on return. `now_ms` (unix milliseconds) decides which entries are
-    /// live.
+    /// live. `may_publish` is asked last, because a transfer can outlast the permission for it.
     ///
     /// # Errors
     /// [`BackupError::Rejected`], [`BackupError::Io`], [`BackupError::Stopped`], the error in the document,
@@ -151,6 +151,7 @@ impl BackupDir {
         accepts_access: bool,
         now_ms: u64,
         should_continue: ContinueCheck<'_>,
+        may_publish: impl FnOnce() -> bool,
     ) -> Result<Checked, BackupError> {
         let location = self.0.locate_output(path)?;
         let mut writer = self.0.begin(&location)?;
@@ -158,6 +159,9 @@ impl BackupDir {
         let checked = writer.open()?.check(now_ms, should_continue)?;
         if checked.summary.access.is_some() && !accepts_access {
             return Err(BackupError::HasAccess);
+        }
+        if !may_publish() {
+            return Err(BackupError::Stopped);
         }
         let _guard = self.0.lock_directory(&location.directory);
         writer.publish(&checked.summary)?;

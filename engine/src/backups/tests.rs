@@ -492,7 +492,9 @@ fn a_received_backup_gets_its_name_only_when_it_is_complete() {
     let backups = open(dir.path());
     write(&backups, "one.json", "one").unwrap();
     let document = fs::read(dir.path().join("one.json")).unwrap();
-    let receive = |bytes: &[u8]| backups.receive("two.json", &mut &*bytes, false, NOW_MS, CONTINUE);
+    let receive = |bytes: &[u8]| backups.receive("two.json", &mut &*bytes, false, NOW_MS, CONTINUE, || true);
+    let refused = backups.receive("two.json", &mut &*document, false, NOW_MS, CONTINUE, || false);
+    assert!(matches!(refused, Err(BackupError::Stopped)));
     for bytes in [&document[..document.len() - 1], b"".as_slice(), b"{}".as_slice(), b"text".as_slice()] {
         assert!(receive(bytes).is_err());
         assert_eq!(names(dir.path()), ["one.json", "one.json.manifest.json"], "nothing is left of it");
