@@ -123,13 +123,13 @@ async fn contend(
     let own = Range { span: Span { key: key.clone(), end: Bytes::new() }, ..Range::default() };
     // A call that is repeated keeps its place, and takes the key from the call before.
     let success = vec![put(key, value, Some(lease))?, Step::Range(own.clone()), Step::Range(oldest(name))];
-    let (mut writer, span) = (request.sibling(), own.span.clone());
+    let mut writer = request.sibling();
     // A task of its own withdraws also if the client goes during the write.
     let entered = tokio::spawn(async move {
         let (answer, _) = change(&mut writer, Change::Txn(Txn { success, ..Txn::default() })).await?;
         let [_, Some(written), Some(first)] = firsts(answer)? else { return Err(unexpected()) };
         let was_holder = first.key == written.key && written.created != written.modified;
-        Ok((written.created, Withdrawal((!was_holder).then_some((writer, span, written.modified)))))
+        Ok((written.created, Withdrawal((!was_holder).then_some((writer, written.key, written.modified)))))
     });
     let (created, mut withdrawal) = entered.await.map_err(|_| Status::STOPPED)??;
     request.caller.begin_stream();
@@ -159,22 +159,21 @@ async fn wait_for_turn(
 }
 
 /// Deletes the key of a contender whose call ends while it waits, if no later call has written the key.
-struct Withdrawal(Option<(Request, Span, u64)>);
+struct Withdrawal(Option<(Request, Bytes, u64)>);
 
 impl Drop for Withdrawal {
     fn drop(&mut self) {
-        let (Some((mut request, span, modified)), Ok(runtime)) =
+        let (Some((request, key, modified)), Ok(runtime)) =
             (self.0.take(), tokio::runtime::Handle::try_current())
         else {
             return;
         };
         runtime.spawn(async move {
-            let withdrawal = provided(span.clone(), Operand::Modified(modified.cast_signed()), delete(span));
             for _ in 0..WITHDRAWALS_MAX {
-                match change(&mut request, withdrawal.clone()).await {
+                match request.caller.etcd_withdraw(key.clone(), modified).await.map_err(Status::from) {
                     Err(status) if status.code == Code::Unavailable => tokio::time::sleep(WITHDRAWAL_PAUSE).await,
                     Err(status) => return tracing::debug!(target: "etcd.lock", ?status, "a contender that has gone keeps its key"),
-                    Ok(_) => return,
+                    Ok(()) => return,
                 }
             }
         });

@@ -9,6 +9,7 @@ pub(crate) mod rights;
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 use vaylix_consensus::{BoxFuture, Consistency};
@@ -149,15 +150,54 @@ impl Caller {
         })
     }
 
+    /// Deletes the key that a failed call of this caller has written at the revision `modified`, unless it was
+    /// written since. That call may have failed because its login or its right to read has ended, so this needs
+    /// neither: only that the user exists, and may write the key.
+    pub fn etcd_withdraw(&self, key: Bytes, modified: u64) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let mut withdrawer = self.without_proof()?;
+            let name = String::from_utf8_lossy(&key).into_owned();
+            let span = Span { key, end: Bytes::new() };
+            let mut txn = Txn::of(Step::Delete { span: span.clone(), returns_previous: false });
+            if rights::allows(withdrawer.logged_in()?, Permission::Read, &span) {
+                let operand = Operand::Modified(modified.cast_signed());
+                txn.compares.push(Compare { span, relation: Relation::Equal, operand });
+            } else {
+                // A condition needs `read`. So does a call that contends, so none writes the key after this look.
+                let root = self.gateway.etcd_view(false).await?;
+                if root.get(&name, 0).is_none_or(|entry| root.revisions_of(entry).1 != modified) {
+                    return Ok(());
+                }
+            }
+            withdrawer.etcd_call(&LeaderCall::Change(Change::Txn(txn))).await.map(drop)
+        })
+    }
+
+    /// A caller of the same user and connection, with its present rights, whatever has become of its password or
+    /// token.
+    fn without_proof(&self) -> Result<Self, ErrorReply> {
+        let mut client = self.gateway.same_client(&self.client);
+        if self.gateway.requires_login() {
+            let own = self.logged_in()?;
+            let present = self.gateway.policy()?.identify(own.user());
+            client.set_identity(present.filter(|present| present.is_same_user(own)));
+        }
+        Ok(Self::new(self.gateway.clone(), client, self.request_id))
+    }
+
     /// The ids of the user's leases; for an administrator those of all users.
     pub fn etcd_leases(&mut self) -> BoxFuture<'_, Outcome<Vec<u64>>> {
         Box::pin(async move {
             let context = self.begin_etcd(&Operation::new(OperationKind::EtcdLeases)).await?;
             let outcome = async {
                 let (root, identity) = (self.gateway.etcd_view(false).await?, self.logged_in()?.clone());
-                let list = move || match identity.rights().allow_everywhere(Permission::Admin.into()) {
-                    true => (root.leases_from(0).map(|(id, _)| id).collect(), root.revision()),
-                    false => (root.leases_of(identity.user()).collect(), root.revision()),
+                let list = move || {
+                    let mut ids: Vec<_> = match identity.rights().allow_everywhere(Permission::Admin.into()) {
+                        true => root.leases_from(0).map(|(id, _)| id).collect(),
+                        false => root.leases_of(identity.user()).collect(),
+                    };
+                    ids.retain(|id| !root.is_inherited(*id));
+                    (ids, root.revision())
                 };
                 Ok(self.gateway.0.work.long_reads.run(list).await?)
             };
