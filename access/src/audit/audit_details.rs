@@ -2,6 +2,7 @@
 
 use vaylix_proto::{Command, Dump, Text};
 
+use super::changed_keys::ChangedKeys;
 use crate::write::effects::{Effect, Effects};
 
 /// The ranges that the event of a transaction names. It counts all.
@@ -13,6 +14,8 @@ pub(crate) struct AuditDetails {
     pub(crate) event_type: &'static str,
     /// Names and values. Never a password, a value or a document.
     pub(crate) details: Vec<(&'static str, Text)>,
+    /// Further details, which may take several events.
+    pub(crate) named: ChangedKeys,
 }
 
 impl AuditDetails {
@@ -90,6 +93,22 @@ impl AuditDetails {
 
     pub(crate) fn new(event_type: &'static str, details: &[(&'static str, &str)]) -> Self {
         let details = details.iter().map(|(name, value)| (*name, Text::from(*value))).collect();
-        Self { event_type, details }
+        Self { event_type, details, named: ChangedKeys::default() }
+    }
+
+    /// The details of an operation that has ended a lease with these keys.
+    pub(crate) fn of_lease_end(event_type: &'static str, lease: u64, keys: Vec<Text>) -> Self {
+        let mut ended = Self::new(event_type, &[]);
+        ended.named.add_lease(lease);
+        ended.named.add_keys(keys);
+        ended
+    }
+
+    /// Calls `write` with the details of each event; at least once.
+    pub(crate) fn for_each_event(&self, mut write: impl FnMut(Vec<(&str, &str)>)) {
+        for named in self.named.details(false) {
+            let own = self.details.iter().map(|(name, value)| (*name, &**value));
+            write(own.chain(named.iter().map(|(name, value)| (&**name, *value))).collect());
+        }
     }
 }

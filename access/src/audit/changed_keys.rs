@@ -13,7 +13,7 @@ const EVENT_BYTES: usize = 32 * 1024;
 /// Bytes of a detail besides its value, at most.
 const NAME_BYTES: usize = 24;
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Key,
     Pattern,
@@ -22,7 +22,7 @@ enum Kind {
 }
 
 /// What the writes of one request name.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ChangedKeys {
     named: Vec<(Kind, Text)>,
 }
@@ -39,6 +39,15 @@ impl ChangedKeys {
         };
         let named: Vec<(Kind, Text)> = effects.iter().filter_map(name).collect();
         (!named.is_empty()).then_some(Self { named })
+    }
+
+    pub(crate) fn add_lease(&mut self, lease: u64) {
+        self.named.push((Kind::Lease, lease.to_string().into()));
+    }
+
+    /// Adds keys that no write has named: those that end with a lease.
+    pub(crate) fn add_keys(&mut self, keys: impl IntoIterator<Item = Text>) {
+        self.named.extend(keys.into_iter().map(|key| (Kind::Key, key)));
     }
 
     /// The most events that it takes.

@@ -14,7 +14,7 @@ use crate::audit::audit_details::AuditDetails;
 use crate::auth::identity::Identity;
 use crate::convert::millis;
 use crate::errors;
-use crate::execute::read_error;
+use crate::execute::{proposal_error, read_error};
 use crate::gateway::Gateway;
 use crate::request::RequestContext;
 use crate::request::admin_operation::Operation;
@@ -48,17 +48,45 @@ impl Caller {
         context: &mut RequestContext,
         change: &Change,
     ) -> Outcome {
+        if let Change::Txn(txn) = change
+            && txn.puts().filter_map(|put| put.lease).any(|id| self.owns_inherited(id))
+        {
+            return Err(Refusal::LeaseNotFound.into());
+        }
+        let ending = match *change {
+            Change::Revoke { id, .. } => Some(id),
+            Change::Grant { id, .. } if self.owns_inherited(id) => Some(id),
+            _ => None,
+        };
         let gateway = &self.gateway;
+        let mut ended_keys = Vec::new();
+        if let Some(id) = ending {
+            if context.names_changes() {
+                ended_keys = gateway.keys_of_lease(id).await?;
+            }
+            if matches!(change, Change::Grant { .. }) {
+                gateway.end_inherited(id).await?;
+            }
+        }
         let payload = |attempt: &Attempt| {
             let identity = attempt.identity()?;
             let change = gateway.authorize_change(identity, change)?;
             Ok(Payload::Etcd(Arc::new(Write { user: identity.user().clone(), change })))
         };
-        let written =
-            gateway.write_payload(Authority::Operation(&mut self.client, operation), Some(context), payload);
+        let authority = Authority::Operation(&mut self.client, operation);
+        let written = gateway.write_payload(authority, Some(&mut *context), payload);
         let committed = written.await.map_err(ErrorReply::from)?;
-        let answer = *committed.etcd.ok_or_else(errors::outcome_unknown)?;
-        Ok((answer?, committed.revision))
+        let answer = (*committed.etcd.ok_or_else(errors::outcome_unknown)?)?;
+        if !ended_keys.is_empty() {
+            context.name_ended_keys(ended_keys);
+        }
+        Ok((answer, committed.revision))
+    }
+
+    fn owns_inherited(&self, id: u64) -> bool {
+        let reader = &self.gateway.0.reader;
+        let is_own = |lease: Lease| self.logged_in().is_ok_and(|identity| lease.owner == *identity.user());
+        reader.is_inherited(id) && reader.lease(id).is_some_and(is_own)
     }
 
     async fn renew(&self, id: u64) -> Outcome {
@@ -71,7 +99,7 @@ impl Caller {
         };
         own().transpose()?;
         // Its keys stay until its TTL is over. Its holder learns that it may have lost some.
-        if self.gateway.root().await?.is_inherited(id) {
+        if reader.is_inherited(id) {
             return Err(Refusal::LeaseNotFound.into());
         }
         let is_renewed = node.renew_lease(id).await.map_err(read_error)?;
@@ -87,6 +115,9 @@ impl Caller {
         let (revision, lease) = (root.revision(), root.lease(id).ok_or(Refusal::LeaseNotFound)?);
         if lease.owner != *identity.user() && !identity.rights().allow_everywhere(Permission::Admin.into()) {
             return Err(Refusal::ForeignLease.into());
+        }
+        if root.is_inherited(id) {
+            return Err(Refusal::LeaseNotFound.into());
         }
         let ttl_ms = lease.ttl_ms;
         // The leader begins to count with its next tick.
@@ -104,6 +135,16 @@ impl Caller {
 }
 
 impl Gateway {
+    /// Ends an inherited lease whose client grants its id anew: that client was told that the lease is gone.
+    async fn end_inherited(&self, id: u64) -> Result<(), ErrorReply> {
+        let root = self.root().await?;
+        let Some(granted) = root.lease(id).map(|lease| lease.granted) else { return Ok(()) };
+        if root.is_inherited(id) {
+            self.0.node.end_grants(&[granted]).await.map_err(proposal_error)?;
+        }
+        Ok(())
+    }
+
     /// The change as it enters the log, if the rights and the limits of its user allow it.
     fn authorize_change(&self, identity: &Identity, change: &Change) -> Result<Change, ErrorReply> {
         Ok(match *change {

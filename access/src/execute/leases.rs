@@ -1,20 +1,20 @@
 //! Leases and locks: whose they are, how many a user has, their renewal, and their end.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 use std::time::Duration;
 
-use arc_swap::Guard;
 use vaylix_consensus::{Payload, ProposeError};
 use vaylix_engine::state::StateView;
-use vaylix_proto::{Command, ErrorReply, OperationKind, Permission, Reply, Text};
+use vaylix_proto::{Command, ErrorReply, OperationKind, Reply, Text};
 
+use crate::audit::audit_details::AuditDetails;
 use crate::auth::identity::{ANONYMOUS, Identity};
 use crate::errors;
 use crate::execute::lease_lists::{LeaseView, LockView};
-use crate::execute::{proposal_error, read_error};
+use crate::execute::read_error;
 use crate::gateway::Gateway;
-use crate::rbac::policy::Policy;
 use crate::rbac::record::USER_PREFIX;
+use crate::request::RequestContext;
 use crate::request::admin_operation::Operation;
 use crate::request::caller::{CallFuture, Caller};
 use crate::write::{Authority, Draft};
@@ -58,8 +58,8 @@ impl Caller {
                     Some((lock, _)) => BrokenLock::Lock(lock),
                 });
             }
-            let context = self.authorize_operation(&operation).await?;
-            let broken = self.delete_lock(&operation, &key, token).await;
+            let mut context = self.authorize_operation(&operation).await?;
+            let broken = self.delete_lock(&operation, &mut context, &key, token).await;
             let reply = if matches!(broken, Ok(BrokenLock::Lock(_))) { Reply::Ok } else { Reply::NotFound };
             self.or_leader(context.conclude_as(reply, broken.map_err(Into::into))).await
         })
@@ -77,8 +77,8 @@ impl Caller {
                     self.gateway.read_leases(move |gateway, root| gateway.lease_view(root, lease)).await?;
                 return Ok(self.gateway.0.reader.lease(lease).map(|_| found));
             }
-            let context = self.authorize_operation(&operation).await?;
-            let ended = self.drop_lease(&operation, lease).await;
+            let mut context = self.authorize_operation(&operation).await?;
+            let ended = self.drop_lease(&operation, &mut context, lease).await;
             self.or_leader(context.conclude(ended)).await.map(Some)
         })
     }
@@ -86,6 +86,7 @@ impl Caller {
     async fn delete_lock(
         &mut self,
         operation: &Operation,
+        context: &mut RequestContext,
         key: &Text,
         token: Option<u64>,
     ) -> Result<BrokenLock, ErrorReply> {
@@ -94,31 +95,48 @@ impl Caller {
         let meant = OnceLock::new();
         let draft = |_| async {
             let Some((lock, modified)) = gateway.find_lock(key.clone()).await? else {
-                return Ok((BrokenLock::NoLock, None));
+                return Ok(((BrokenLock::NoLock, None), None));
             };
             if *meant.get_or_init(|| token.unwrap_or(lock.token)) != lock.token {
-                return Ok((BrokenLock::OtherHolder, None));
+                return Ok(((BrokenLock::OtherHolder, None), None));
             }
             // A client of etcd learns of its loss only from the end of its lease.
             if lock.lease.is_of_etcd {
-                let end = Command::DropLease { lease: lock.lease.id };
-                return Ok((BrokenLock::Lock(lock), Some(Draft::Propose(Payload::Command(end)))));
+                let lease = lock.lease.id;
+                let mut keys = gateway.keys_of_lease(lease).await?;
+                // The detail `key` is the lock, as for other leases.
+                keys.sort_by_key(|other| other != key);
+                let details = AuditDetails::of_lease_end("lock_break", lease, keys);
+                let end = Draft::Propose(Payload::Command(Command::DropLease { lease }));
+                return Ok(((BrokenLock::Lock(lock), Some(details)), Some(end)));
             }
             // Only this holder's key: another one has another revision. A new value of the same holder has
             // one too.
             let delete = Command::DelIf { key: key.clone(), revision: modified };
-            Ok((BrokenLock::Lock(lock), Some(Draft::Guarded(Payload::Command(delete)))))
+            Ok(((BrokenLock::Lock(lock), None), Some(Draft::Guarded(Payload::Command(delete)))))
         };
-        Ok(gateway.write(Authority::Operation(&mut self.client, operation), None, draft).await?.0)
+        let authority = Authority::Operation(&mut self.client, operation);
+        let ((broken, details), _) = gateway.write(authority, None, draft).await?;
+        context.set_audit_details(details);
+        Ok(broken)
     }
 
-    async fn drop_lease(&mut self, operation: &Operation, lease: u64) -> Result<LeaseView, ErrorReply> {
+    async fn drop_lease(
+        &mut self,
+        operation: &Operation,
+        context: &mut RequestContext,
+        lease: u64,
+    ) -> Result<LeaseView, ErrorReply> {
         let view = self.gateway.read_leases(move |gateway, root| gateway.lease_view(root, lease)).await?;
+        let keys = self.gateway.keys_of_lease(lease).await?;
         let authority = Authority::Operation(&mut self.client, operation);
         let payload = |_: &_| Ok(Payload::Command(Command::DropLease { lease }));
         match self.gateway.write_payload(authority, None, payload).await?.reply {
             Reply::Count(0) => Err(errors::lease_not_found(lease)),
-            _ => Ok(view),
+            _ => {
+                context.set_audit_details(Some(AuditDetails::of_lease_end("lease_end", lease, keys)));
+                Ok(view)
+            }
         }
     }
 }
@@ -143,6 +161,11 @@ impl Gateway {
                 return Err(errors::lease_not_found(lease));
             }
             self.check_owner(lease, identity)?;
+            // The client of an inherited lease can only give back what it has.
+            let gives_back = matches!(command, Command::DropLease { .. } | Command::Unlock { .. });
+            if !gives_back && self.0.reader.is_inherited(lease) {
+                return Err(errors::lease_not_found(lease));
+            }
         }
         match command {
             Command::Lock { key, lease, .. } => self.check_queue(key, *lease, identity),
@@ -197,6 +220,14 @@ impl Gateway {
         Ok(())
     }
 
+    /// The keys of a lease, for the audit event of its end.
+    pub(crate) async fn keys_of_lease(&self, lease: u64) -> Result<Vec<Text>, ErrorReply> {
+        let root = self.root().await?;
+        let list =
+            move || -> Vec<Text> { root.keys_of_lease(lease).map(|entry| entry.key().into()).collect() };
+        self.0.work.long_reads.run(list).await
+    }
+
     /// Answers `RENEW`.
     pub(crate) async fn renew_lease(&self, lease: u64, identity: &Identity) -> Result<Reply, ErrorReply> {
         match self.0.node.renew_lease(lease).await.map_err(read_error)? {
@@ -216,71 +247,18 @@ impl Gateway {
         self.0.node.end_holdings(is_gone).await
     }
 
-    /// Ends the leases that have or wait for a key which their user may no longer write: such a lease could
-    /// delete the key, or take it as a lock. The caller holds the lock for changes of the access rules.
-    pub(crate) async fn end_leases_without_grant(&self) -> Result<(), ErrorReply> {
-        let policy = Guard::into_inner(self.policy()?);
-        let checked = self.0.rules.leases_checked.lock().clone();
-        let is_checked = checked.as_ref().is_some_and(|checked| checked.revision() == policy.revision());
-        if !self.0.auth.requires_login || is_checked {
-            return Ok(());
-        }
-        let root = self.root().await?;
-        if root.access_revision() != policy.revision() {
-            return Err(errors::contended());
-        }
-        // Across several changes, a user may have had a right that neither version shows.
-        let before = checked.filter(|checked| checked.revision() + 1 == policy.revision());
-        let rules = Arc::clone(&policy);
-        let found =
-            self.0.work.long_reads.run(move || leases_without_grant(&root, &rules, before.as_deref()));
-        for (user, grants) in found.await? {
-            self.0.node.end_grants(&grants).await.map_err(proposal_error)?;
-            let count = grants.len().to_string();
-            tracing::info!(%user, count, "ended leases with keys that their user may no longer write");
-            self.0.recorder.audit.record("lease_end", &[("count", &count), ("target_user", &user)]);
-        }
-        *self.0.rules.leases_checked.lock() = Some(policy);
-        Ok(())
-    }
-
     /// Ends the leases of dropped users and those without a grant, while this node leads. Never returns.
     pub(crate) async fn watch_orphans(self) {
         loop {
             tokio::time::sleep(ORPHAN_CHECK_INTERVAL).await;
             self.0.node.wait_until_leader().await;
             let _lock = self.0.rules.change_lock.lock().await;
+            if let Err(error) = self.end_leases_without_grant(None).await {
+                tracing::debug!(%error, "cannot end the leases without a grant; will retry");
+            }
             if let Err(error) = self.end_orphans().await {
                 tracing::debug!(%error, "cannot end the leases of dropped users; will retry");
             }
-            if let Err(error) = self.end_leases_without_grant().await {
-                tracing::debug!(%error, "cannot end the leases without a grant; will retry");
-            }
         }
     }
-}
-
-/// By user, the revisions that granted such leases. With `before`, rules under which there were none, only users
-/// who have lost a right since are examined.
-fn leases_without_grant(root: &StateView, policy: &Policy, before: Option<&Policy>) -> Vec<(Text, Vec<u64>)> {
-    let mut found = Vec::new();
-    for owner in root.usage_by_owner().into_keys() {
-        if owner == ANONYMOUS
-            || before.is_some_and(|before| !before.exceeds(policy, &owner, Permission::Write))
-        {
-            continue;
-        }
-        let identity = policy.identify(&owner);
-        let may_write = |key| {
-            identity
-                .as_ref()
-                .is_some_and(|identity| identity.rights().allow_key(Permission::Write.into(), key))
-        };
-        let ending = root.leases_of(&owner).filter(|id| !root.claims_of_lease(*id).all(may_write));
-        let grants: Vec<_> = ending.filter_map(|id| Some(root.lease(id)?.granted)).collect();
-        if !grants.is_empty() {
-            found.push((owner, grants));
-        }
-    }
-    found
 }

@@ -67,15 +67,17 @@ impl Gateway {
                 let (result, edits) = planned?;
                 let drops_user =
                     edits.iter().any(|edit| edit.key.starts_with(USER_PREFIX) && edit.record.is_none());
-                Ok(((result, drops_user), self.draft_edits(&attempt.policy, edits).await?))
+                let draft = self.draft_edits(&attempt.policy, edits).await?;
+                Ok(((result, drops_user, attempt.policy), draft))
             }
         };
-        let ((result, drops_user), _) = self.write(authority, None, draft).await?;
+        let ((result, drops_user, replaced), _) = self.write(authority, None, draft).await?;
+        // First, because it keeps the values that other users have written.
+        if let Err(error) = self.end_leases_without_grant(Some(replaced)).await {
+            tracing::warn!(%error, "the rules have changed; the leader will end the leases that lack a grant");
+        }
         if drops_user && let Err(error) = self.end_orphans().await {
             tracing::warn!(%error, "the user is dropped; the leader will end its remaining leases");
-        }
-        if let Err(error) = self.end_leases_without_grant().await {
-            tracing::warn!(%error, "the rules have changed; the leader will end the leases that lack a grant");
         }
         Ok(result)
     }

@@ -36,7 +36,7 @@ pub(crate) struct AccessRules {
     reload_lock: Mutex<()>,
     /// Held while this node changes access rules: its concurrent changes would invalidate each other.
     pub(crate) change_lock: tokio::sync::Mutex<()>,
-    /// Under these rules, this node has found that every lease has only keys which its user may write.
+    /// Under these rules, this node has ended the leases with keys that their user may not write.
     pub(crate) leases_checked: Mutex<Option<Arc<Policy>>>,
 }
 

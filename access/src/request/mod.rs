@@ -443,6 +443,13 @@ impl RequestContext {
         }
     }
 
+    /// Adds the keys that have ended with a lease to the audit event of the request, if it gets one.
+    pub(crate) fn name_ended_keys(&mut self, keys: Vec<Text>) {
+        if let Some(entry) = self.0.as_mut().filter(|entry| entry.has_command_event()) {
+            entry.changed_keys.get_or_insert_default().add_keys(keys);
+        }
+    }
+
     /// Whether an audit event of the request says what its write does.
     pub(crate) fn describes_changes(&self) -> bool {
         self.0.as_ref().is_some_and(|entry| entry.changed_keys.is_some() || entry.audit_details.is_some())
@@ -633,14 +640,14 @@ impl Entry {
             }
         }
         if let Some(audit_details) = self.audit_details.filter(|_| is_written) {
-            let mut details: Vec<(&str, &str)> =
-                audit_details.details.iter().map(|(name, value)| (*name, &**value)).collect();
-            details.push(("result", if result.is_ok() { "ok" } else { "error" }));
-            audit.write(
-                event(code, audit_details.event_type, &details),
-                reservation.as_mut(),
-                SuppressionKind::Unwritable,
-            );
+            audit_details.for_each_event(|mut details| {
+                details.push(("result", if result.is_ok() { "ok" } else { "error" }));
+                audit.write(
+                    event(code, audit_details.event_type, &details),
+                    reservation.as_mut(),
+                    SuppressionKind::Unwritable,
+                );
+            });
         }
         if let Some(threshold) = slow {
             recorder.counters.increment(Metric::SlowCommands);

@@ -124,7 +124,7 @@ fn keys(event: &AuditEvent) -> String {
     let is_key = |name: &str| matches!(name.split('.').next(), Some("key" | "pattern" | "range"));
     let is_change = matches!(
         &*event.event_type,
-        "command" | "delete_range" | "lock_break" | "key_forget" | "secret_reveal"
+        "command" | "delete_range" | "lock_break" | "lease_end" | "key_forget" | "secret_reveal"
     );
     let keys = event.details.iter().filter(|(name, _)| is_change && is_key(name));
     let first = keys.clone().min_by_key(|(name, _)| (name.len(), *name)).map_or("", |(_, key)| key);

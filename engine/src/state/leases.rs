@@ -106,6 +106,11 @@ impl Lease {
     pub fn is_of_etcd(&self, id: u64) -> bool {
         self.granted != id
     }
+
+    /// See [`StateView::is_inherited`](super::StateView::is_inherited).
+    pub(super) fn is_inherited(&self, id: u64, rebuilt_revision: u64) -> bool {
+        self.is_of_etcd(id) && self.granted <= rebuilt_revision
+    }
 }
 
 /// A lease that waits for a key.

@@ -38,6 +38,7 @@
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use bytestring::ByteString;
@@ -242,6 +243,7 @@ impl State {
         self.changes.replace_all(replaced.keys);
         self.shared.index.publish(&mut self.changes, &current.keys);
         self.shared.publish_stats(&current);
+        self.shared.rebuilt_revision.store(current.rebuilt_revision(), Ordering::Release);
         *self.shared.leases.write() =
             current.keys.leases.iter().map(|(id, lease)| (id, lease.clone())).collect();
         self.shared.history.restart(&mut self.recorder, current.revision, current.access_revision, past);

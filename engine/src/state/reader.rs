@@ -36,6 +36,8 @@ pub(super) struct Shared {
     pub(super) access_revision: AtomicU64,
     pub(super) level: AtomicU8,
     pub(super) revision: AtomicU64,
+    /// No log entry changes this one: only another state does.
+    pub(super) rebuilt_revision: AtomicU64,
     /// The earliest deadline of all entries; `u64::MAX` if none has one.
     pub(super) first_deadline_ms: AtomicU64,
 }
@@ -51,6 +53,7 @@ impl Shared {
             access_revision: AtomicU64::new(view.access_revision),
             level: AtomicU8::new(view.level.get()),
             revision: AtomicU64::new(view.revision),
+            rebuilt_revision: AtomicU64::new(view.rebuilt_revision()),
             first_deadline_ms: AtomicU64::new(view.first_deadline_ms().unwrap_or(u64::MAX)),
             view: Mutex::new(view),
         }
@@ -154,6 +157,13 @@ impl Reader {
     #[must_use]
     pub fn lease(&self, id: u64) -> Option<Lease> {
         self.0.leases.read().get(&id).cloned()
+    }
+
+    /// See [`StateView::is_inherited`].
+    #[must_use]
+    pub fn is_inherited(&self, id: u64) -> bool {
+        let rebuilt_revision = self.0.rebuilt_revision.load(Ordering::Acquire);
+        rebuilt_revision > 0 && self.lease(id).is_some_and(|lease| lease.is_inherited(id, rebuilt_revision))
     }
 
     /// What all users hold besides keys.

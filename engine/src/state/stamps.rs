@@ -22,6 +22,12 @@ impl StateView {
         (self.level >= FeatureLevel::STAMPS).then(|| stamp.unwrap_or(0))
     }
 
+    /// The revision at which the cluster got the feature level of stamps; none below that level.
+    #[must_use]
+    pub fn stamps_begin(&self) -> Option<u64> {
+        self.stamped_until("")
+    }
+
     /// Makes a copy of an earlier state the beginning of a new cluster.
     pub fn begin_rebuilt(&mut self, now_ms: u64) {
         self.skip_revisions(now_ms);
@@ -34,8 +40,12 @@ impl StateView {
     /// have got locks that the copy lacks.
     #[must_use]
     pub fn is_inherited(&self, lease: u64) -> bool {
-        let rebuilt = self.revision_in(REBUILT_RECORD).unwrap_or(0);
-        self.lease(lease).is_some_and(|found| found.is_of_etcd(lease) && found.granted <= rebuilt)
+        self.lease(lease).is_some_and(|found| found.is_inherited(lease, self.rebuilt_revision()))
+    }
+
+    /// The revision with which a rebuilt cluster began; 0 for any other.
+    pub(super) fn rebuilt_revision(&self) -> u64 {
+        self.revision_in(REBUILT_RECORD).unwrap_or(0)
     }
 
     pub(super) fn stamp(&mut self, record: &str) {

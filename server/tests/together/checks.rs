@@ -169,6 +169,19 @@ impl<'a> Transition<'a> {
         }
     }
 
+    /// A lease of etcd's API from before a rebuild gets no further key.
+    pub(crate) fn check_inherited(&self, inherited: &BTreeSet<u64>, findings: &mut Findings) {
+        for key in self.changed_keys() {
+            let (old, new) = self.entries(key);
+            if let Some(new) = new
+                && inherited.contains(&new.lease)
+                && old.is_none_or(|old| old.lease != new.lease)
+            {
+                findings.add("locks/inherited-lease-takes-key", format!("{key} is {new:?}"));
+            }
+        }
+    }
+
     /// A service can register itself under a managed prefix.
     pub(crate) fn check_registration(&self, lease: Option<u64>, findings: &mut Findings) {
         let Step { actor, key, .. } = self.step;

@@ -41,6 +41,8 @@ pub(crate) struct World {
     passwords: BTreeMap<&'static str, String>,
     revoked_tokens: BTreeSet<String>,
     etcd_leases: BTreeSet<u64>,
+    /// Those from before the last rebuild. They are listed, but their clients are told that they have ended.
+    inherited_leases: BTreeSet<u64>,
     backups: BTreeMap<&'static str, BTreeMap<String, String>>,
     /// What each key was before its last change.
     replaced: BTreeMap<String, Entry>,
@@ -66,6 +68,7 @@ impl World {
             passwords: BTreeMap::from([(ADMIN, Credential::of_admin().secret)]),
             revoked_tokens: BTreeSet::new(),
             etcd_leases: BTreeSet::new(),
+            inherited_leases: BTreeSet::new(),
             backups: BTreeMap::new(),
             replaced: BTreeMap::new(),
             hidden_until: BTreeMap::new(),
@@ -162,6 +165,7 @@ impl World {
             }
             Form::Rebuild => {
                 let flushed = self.clients[node].ask(FlushArchiveRequest {})?;
+                self.inherited_leases.clone_from(&self.etcd_leases);
                 self.streams.clear();
                 self.clients.clear();
                 self.nodes.rebuild(&flushed.header.context("no header")?.cluster_id)?;
@@ -226,6 +230,7 @@ impl World {
             Effect::GrantEtcdLease => {
                 let lease = text(&answer.content["ID"])?;
                 self.etcd_leases.insert(lease.parse()?);
+                self.inherited_leases.remove(&lease.parse()?);
                 self.variables.insert(format!("{user}_etcd_lease"), lease);
             }
             Effect::NewToken => {
@@ -289,6 +294,7 @@ impl World {
         transition.check_refusal(findings);
         transition.check_rights(findings);
         transition.check_leases(&self.etcd_leases, findings);
+        transition.check_inherited(&self.inherited_leases, findings);
         transition.check_flags(findings);
         transition.check_continuity(findings);
         history::check(&transition, findings);
@@ -296,7 +302,9 @@ impl World {
         if step.row.effect == Effect::Register {
             let variable = if step.row.form == Form::Call { "etcd_lease" } else { "lease" };
             let lease = self.variables.get(&format!("{}_{variable}", step.user));
-            transition.check_registration(lease.and_then(|lease| lease.parse().ok()), findings);
+            let lease = lease.and_then(|lease| lease.parse::<u64>().ok());
+            transition
+                .check_registration(lease.filter(|lease| !self.inherited_leases.contains(lease)), findings);
         }
         let effect = transition.effect();
         if let Effect::Restore(name) | Effect::RestoreWithUsers(name) = effect {

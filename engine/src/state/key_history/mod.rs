@@ -70,9 +70,11 @@ impl Difference<'_> {
     }
 
     fn cause(&self, origin: &Origin) -> ChangeCause {
+        // The leader gives a message when it ends a lease before its time.
+        let has_no_author = origin.user.is_empty() && origin.message.is_empty();
         match (self.old, self.new) {
             (None, _) => ChangeCause::Created,
-            (Some(old), None) if old.lease().is_some() && origin.user.is_empty() => ChangeCause::Expired,
+            (Some(old), None) if old.lease().is_some() && has_no_author => ChangeCause::Expired,
             (Some(old), None) if old.is_live(origin.at.time_ms) => ChangeCause::Deleted,
             (Some(_), None) => ChangeCause::Expired,
             (Some(old), Some(new)) if old.deadline() != new.deadline() && old.value() == new.value() => {

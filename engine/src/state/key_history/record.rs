@@ -27,7 +27,7 @@ pub struct Moment {
 pub struct Origin {
     /// The revision and its time.
     pub at: Moment,
-    /// Who made the change; empty for an expiry.
+    /// Who made the change; empty for an expiry, and for what the leader does by itself.
     pub user: Box<str>,
     /// The id of the user's API token; empty for other logins.
     pub token: Box<str>,

@@ -209,4 +209,9 @@ fn a_rebuilt_cluster_knows_the_leases_that_it_has_taken_over() {
     let mut rebuilt = Fixture::from_view(root);
     change(&mut rebuilt, "ann", Change::Grant { id: 78, ttl_ms: 1000 }).unwrap();
     assert_eq!([77, 78].map(|id| rebuilt.state.root().is_inherited(id)), [true, false]);
+    // A node that gets the state as a snapshot knows them too.
+    fixture.state.replace(rebuilt.state.root());
+    for reader in [rebuilt.state.reader(), fixture.state.reader()] {
+        assert_eq!([77, 78].map(|id| reader.is_inherited(id)), [true, false]);
+    }
 }

@@ -407,3 +407,36 @@ fn a_second_large_revision_takes_only_the_values_of_the_first() {
     let erased: Vec<_> = root.key_history().of_key("a/pages/0").map(|record| record.is_erased()).collect();
     assert_eq!(erased, [false, true]);
 }
+
+#[test]
+fn large_revisions_of_small_keys_take_only_the_room_of_each_other() {
+    // Without their values, the first are still large, and the second are not.
+    for (count, value_bytes) in [(300, 1), (70, 400)] {
+        let mut fixture = Fixture::managed(64 << 10);
+        fixture.run(&set("a/pool", "10"));
+        let before = fixture.revision();
+        fixture.run(&set("a/pool", "20"));
+        for _ in 0..4 {
+            write_pages(&mut fixture, count, value_bytes);
+            fixture.run(&Command::DelRange { pattern: text("a/pages/*"), limit: 0 });
+        }
+        assert_eq!(fixture.changes_of("a/pool").len(), 2);
+        let root = fixture.state.root();
+        let history = root.key_history();
+        assert!(!history.of_key("a/pages/0").next().unwrap().is_erased(), "the last one can be undone");
+        let past = history.past("a/", At::Revision(before)).unwrap();
+        assert_eq!(past.changed["a/pool"].unwrap().value(), b"10");
+        assert!(past.gaps(|_| true).any(|(_, keys)| keys == "a/pages/*"));
+        assert!(history.past("a/pool", At::Revision(before)).unwrap().check_known(|_| true).is_ok());
+        assert_eq!(StateView::decode(&*image(&root)).unwrap().digest(), root.digest());
+    }
+}
+
+#[test]
+fn a_lease_that_the_leader_ends_with_a_message_has_not_expired() {
+    let mut fixture = Fixture::managed(1 << 20);
+    fixture.run(&set("a/k", "plain"));
+    let lease = set_leased(&mut fixture, "eve", "a/k", "leased");
+    fixture.by("", Op::EndLeases { leases: vec![lease] });
+    assert_eq!(fixture.changes_of("a/k")[0].0, ChangeCause::Deleted);
+}

@@ -28,6 +28,9 @@ impl World {
         if matches!(kind, Kind::Lock | Kind::Campaign) {
             return self.contend(kind, node, credential, subject.parse()?);
         }
+        if kind == Kind::Renewals && self.inherited_leases.contains(&subject.parse()?) {
+            return Ok(Answer::refused("the lease is inherited"));
+        }
         // A login may be a session of its own, and must not pass for that of the stream.
         if matches!(kind, Kind::EtcdWatch | Kind::Renewals | Kind::Observe)
             && let Err(refusal) = self.clients[node].etcd_token(credential)?

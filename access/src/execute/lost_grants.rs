@@ -1,0 +1,212 @@
+//! Ends the leases that have or wait for a key which their user may no longer write: such a lease could delete
+//! the key, or take it as a lock.
+//!
+//! - **A value of another user stays.** A plain write keeps the lease of its key. If the history has another user
+//!   than the owner as the author of a value, the key leaves the lease before that ends.
+//! - **An upgrade ends no lease.** Release 0.12 let leases outlive their grant, and did not record who wrote their
+//!   keys. So a lease from before feature level 5 ends only with a change of the rules that takes one of its keys.
+
+use std::sync::Arc;
+
+use arc_swap::Guard;
+use bytes::Bytes;
+use tracing::Span;
+use vaylix_consensus::{Author, NODE_ITSELF, Payload, Proposal};
+use vaylix_engine::etcd::{self, Change, Compare, Operand, Put, Step, Txn, Write};
+use vaylix_engine::op::Relation;
+use vaylix_engine::state::{Entry, StateView};
+use vaylix_proto::{Command, ErrorReply, Permission, Text};
+
+use crate::audit::audit_details::AuditDetails;
+use crate::auth::identity::{ANONYMOUS, Identity};
+use crate::errors;
+use crate::execute::proposal_error;
+use crate::gateway::Gateway;
+use crate::rbac::policy::Policy;
+
+/// A lease that has to end.
+struct LostLease {
+    id: u64,
+    /// The revision that granted it.
+    granted: u64,
+    /// The keys that end with it.
+    deleted: Vec<Text>,
+    /// The keys that have the value of another user.
+    kept: Vec<Text>,
+    /// Whether a history records the end of one of its keys.
+    is_recorded: bool,
+}
+
+/// Looks for such leases in one state.
+struct Search {
+    root: StateView,
+    policy: Arc<Policy>,
+    /// The rules just before, if they are known.
+    before: Option<Arc<Policy>>,
+    /// Whether all leases were checked under those rules.
+    was_checked: bool,
+}
+
+impl Gateway {
+    /// The caller holds the lock for changes of the access rules. `replaced` are the rules that it has changed.
+    pub(crate) async fn end_leases_without_grant(
+        &self,
+        replaced: Option<Arc<Policy>>,
+    ) -> Result<(), ErrorReply> {
+        let policy = Guard::into_inner(self.policy()?);
+        let checked = self.0.rules.leases_checked.lock().clone();
+        let is_checked = checked.as_ref().is_some_and(|checked| checked.revision() == policy.revision());
+        if !self.0.auth.requires_login || is_checked {
+            return Ok(());
+        }
+        let root = self.root().await?;
+        if root.access_revision() != policy.revision() {
+            return Err(errors::contended());
+        }
+        // Across several changes, a user may have had a right that neither version shows.
+        let precedes = |rules: &Arc<Policy>| rules.revision() + 1 == policy.revision();
+        let checked = checked.filter(precedes);
+        let was_checked = checked.is_some();
+        let before = checked.or(replaced.filter(precedes));
+        let search = Search { root, policy: Arc::clone(&policy), before, was_checked };
+        for (user, leases) in self.0.work.long_reads.run(move || search.by_user()).await? {
+            self.end_lost_leases(&user, leases, policy.revision()).await?;
+        }
+        *self.0.rules.leases_checked.lock() = Some(policy);
+        Ok(())
+    }
+
+    async fn end_lost_leases(
+        &self,
+        user: &str,
+        leases: Vec<LostLease>,
+        access_revision: u64,
+    ) -> Result<(), ErrorReply> {
+        let mut unrecorded = Vec::new();
+        for lease in &leases {
+            let reason = format!("{user} may no longer write a key of the lease {}", lease.id);
+            for key in &lease.kept {
+                let message = format!("the value stays without its lease: {reason}");
+                self.write_for_history(release(key, lease.id), message, access_revision).await?;
+            }
+            if lease.is_recorded {
+                let end = Payload::Command(Command::DropLease { lease: lease.id });
+                self.write_for_history(end, reason, access_revision).await?;
+            } else {
+                unrecorded.push(lease.granted);
+            }
+        }
+        self.0.node.end_grants(&unrecorded).await.map_err(proposal_error)?;
+
+        let count = leases.len().to_string();
+        tracing::info!(%user, count, "ended leases with keys that their user may no longer write; the audit log names them");
+        let mut ended = AuditDetails::new("lease_end", &[("count", &count), ("target_user", user)]);
+        for lease in leases {
+            ended.named.add_lease(lease.id);
+            ended.named.add_keys(lease.deleted);
+        }
+        ended.for_each_event(|details| self.0.recorder.audit.record(ended.event_type, &details));
+        Ok(())
+    }
+
+    /// A write of the leader itself, whose message the history keeps. It adds no data and changes no value, so the
+    /// rules for the writes of clients must not refuse it.
+    async fn write_for_history(
+        &self,
+        payload: Payload,
+        message: String,
+        access_revision: u64,
+    ) -> Result<(), ErrorReply> {
+        let author =
+            Some(Arc::new(Author { user: Text::new(), token: Text::new(), message: message.into() }));
+        let proposal = Proposal {
+            span: Span::none(),
+            caller: NODE_ITSELF,
+            access_revision,
+            payload,
+            write: None,
+            author,
+        };
+        let answer = self.0.node.submit(proposal).await;
+        answer.await.map(drop).map_err(proposal_error)
+    }
+}
+
+impl Search {
+    fn by_user(&self) -> Vec<(Text, Vec<LostLease>)> {
+        let mut found = Vec::new();
+        for owner in self.root.usage_by_owner().into_keys() {
+            let has_lost = |before: &Arc<Policy>| before.exceeds(&self.policy, &owner, Permission::Write);
+            if owner == ANONYMOUS || self.was_checked && !self.before.as_ref().is_some_and(has_lost) {
+                continue;
+            }
+            let leases = self.of_user(&owner);
+            if !leases.is_empty() {
+                found.push((owner, leases));
+            }
+        }
+        found
+    }
+
+    fn of_user(&self, owner: &str) -> Vec<LostLease> {
+        let present = self.policy.identify(owner);
+        let earlier = self.before.as_ref().and_then(|before| before.identify(owner));
+        let level_begin = self.root.stamps_begin();
+        let mut found = Vec::new();
+        let mut spared_count = 0;
+        for id in self.root.leases_of(owner) {
+            let Some(lease) = self.root.lease(id) else { continue };
+            let lacking = || self.root.claims_of_lease(id).filter(|key| !may_write(present.as_ref(), key));
+            if lacking().next().is_none() {
+                continue;
+            }
+            let is_recent = level_begin.is_some_and(|begin| lease.granted > begin);
+            if is_recent || lacking().any(|key| may_write(earlier.as_ref(), key)) {
+                found.push(self.lost(id, lease.granted, owner));
+            } else {
+                spared_count += 1;
+            }
+        }
+        if spared_count > 0 {
+            tracing::warn!(
+                user = owner,
+                count = spared_count,
+                "leases from before the upgrade have keys that their user may not write; see vaylixctl lock list"
+            );
+        }
+        found
+    }
+
+    fn lost(&self, id: u64, granted: u64, owner: &str) -> LostLease {
+        let mut lost = LostLease { id, granted, deleted: Vec::new(), kept: Vec::new(), is_recorded: false };
+        for entry in self.root.keys_of_lease(id) {
+            if self.is_kept(entry, owner) {
+                lost.kept.push(entry.key().into());
+            } else {
+                lost.deleted.push(entry.key().into());
+                lost.is_recorded |= self.root.key_history().follows(entry);
+            }
+        }
+        lost
+    }
+
+    /// A lock that others wait for passes on, whoever wrote its value.
+    fn is_kept(&self, entry: &Entry, owner: &str) -> bool {
+        let origin = self.root.key_history().origin_of(entry);
+        let is_foreign = origin.is_some_and(|origin| !origin.user.is_empty() && *origin.user != *owner);
+        is_foreign && self.root.waiting_for(entry.key()).next().is_none()
+    }
+}
+
+fn may_write(identity: Option<&Identity>, key: &str) -> bool {
+    identity.is_some_and(|identity| identity.rights().allow_key(Permission::Write.into(), key))
+}
+
+/// Takes a key off this lease, if it still has it, and keeps its value.
+fn release(key: &Text, lease: u64) -> Payload {
+    let span = etcd::Span { key: key.as_bytes().clone(), end: Bytes::new() };
+    let has_lease = Compare { span, relation: Relation::Equal, operand: Operand::Lease(lease.cast_signed()) };
+    let put = Put { key: key.clone(), value: None, lease: Some(0), returns_previous: false };
+    let txn = Txn { compares: vec![has_lease], ..Txn::of(Step::Put(put)) };
+    Payload::Etcd(Arc::new(Write { user: Text::new(), change: Change::Txn(txn) }))
+}
