@@ -29,13 +29,15 @@ impl Caller {
             let operation = Operation::new(OperationKind::Plan);
             let context = self.authorize_operation(&operation).await?;
             let planning = Planning::new(&self.gateway, Arc::new(request));
-            let listener = self.client.listener();
+            let (gateway, listener) = (self.gateway.clone(), self.client.listener());
             let read = move |root: &StateView, identity: &Identity, now_ms| {
                 let plan = planning.plan(root, identity, now_ms)?;
-                // The operator learns now of a flag for which its execution would be refused.
+                // The operator learns now of a value for which its execution would be refused.
                 if let Some(op) = plan.payload().op() {
-                    validation::check_values(root.key_history().prefixes(), &Effects::of(&op))?;
-                    validation::check_sets(root, &op, listener, now_ms)?;
+                    let effects = Effects::of(&op);
+                    gateway.check_sizes(&effects)?;
+                    validation::check_values(root.key_history().prefixes(), &effects)?;
+                    gateway.check_sets(root, &op, listener, now_ms)?;
                 }
                 Ok(plan)
             };

@@ -15,6 +15,7 @@ use vaylix_proto::{ErrorReply, OperationKind, Permission};
 use crate::auth::identity::Identity;
 use crate::errors::{self, invalid};
 use crate::execute::proposal_error;
+use crate::gateway::Gateway;
 use crate::limits::size_limits;
 use crate::rbac::access_commands::edit_payload;
 use crate::rbac::change::Edit;
@@ -126,9 +127,9 @@ impl Caller {
         let draft = |attempt: Attempt| {
             let prefix = name.clone();
             let update = update.clone();
-            let limits = gateway.limits().clone();
+            let planner = gateway.clone();
             gateway.read_for_write(move |root, _| {
-                let (edit, change) = plan(root, &prefix, update.as_ref(), &limits)?;
+                let (edit, change) = plan(&planner, root, &prefix, update.as_ref())?;
                 let payload = edit.map(|edit| edit_payload(&attempt.policy, vec![edit]));
                 Ok((change, if is_dry_run { None } else { payload.map(Draft::Propose) }))
             })
@@ -146,10 +147,10 @@ impl Caller {
 
 /// The edit of the record, if something changes, and its effect.
 fn plan(
+    gateway: &Gateway,
     root: &StateView,
     prefix: &str,
     update: Option<&PrefixUpdate>,
-    limits: &Limits,
 ) -> Result<(Option<Edit>, PrefixChange), ErrorReply> {
     // Earlier releases ignore the record, and would mask no secret.
     let (needed, current) = (FeatureLevel::HISTORY, root.feature_level());
@@ -166,11 +167,12 @@ fn plan(
         return Ok((None, PrefixChange { view: view_of(before, prefix), dropped_count: 0 }));
     }
     if let Some(rules) = &rules {
-        check(prefix, rules, before.prefixes(), limits)?;
+        check(prefix, rules, before.prefixes(), gateway.limits())?;
     }
     let edit =
         Edit { key: format!("{RECORD_PREFIX}{prefix}"), record: rules.as_ref().map(PrefixRules::encode) };
     let after = root.key_history_after(&[edit.clone().into_change()]);
+    gateway.check_new_prefix(root, prefix, after.prefixes())?;
     let view = view_of(&after, prefix).or_else(|| view_of(before, prefix));
     Ok((
         Some(edit),

@@ -12,6 +12,7 @@
 pub(crate) mod sets;
 mod stream;
 pub(crate) mod validation;
+mod ways;
 
 use std::sync::Arc;
 

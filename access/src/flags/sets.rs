@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use vaylix_consensus::BoxFuture;
 use vaylix_engine::prefixes::{self, ManagedPrefixes};
 use vaylix_engine::state::{Entry, KeyRecord, StateView};
-use vaylix_flags::{Bucketing, FlagSet};
+use vaylix_flags::{Bucketing, Checker, FlagSet};
 use vaylix_proto::{Code, ErrorReply};
 
 use super::SetName;
@@ -82,6 +82,8 @@ pub(super) struct Slot {
     known: tokio::sync::Mutex<Option<Known>>,
     /// Held by a write from its check to its commit.
     pub(super) write_lock: Arc<tokio::sync::Mutex<()>>,
+    /// For the checks of writes. Locked only on threads that may block.
+    pub(super) checker: Mutex<Checker>,
     /// The latest snapshot, so that thousands of streams need not take the lock in turn; none after an error. It
     /// also wakes them when they have to check whether they may go on.
     pub(super) news: watch::Sender<Option<Arc<Snapshot>>>,

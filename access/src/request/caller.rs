@@ -222,7 +222,7 @@ impl Caller {
             let AuthorizedRequest { authorized, context } = admitted;
             if authorized.needs.flag_check
                 && let Err(refusal) =
-                    self.gateway.check_flag_sets(&payload(&authorized), authorized.listener).await
+                    self.gateway.check_flag_sets(&payload(&authorized), None, authorized.listener).await
             {
                 return context.conclude(Err(refusal));
             }

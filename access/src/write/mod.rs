@@ -191,7 +191,7 @@ impl Gateway {
             }
         };
         let flag_locks = match needs.flag_check {
-            true => Box::pin(self.check_flag_sets(&payload, attempt.listener)).await?,
+            true => Box::pin(self.check_flag_sets(&payload, attempt.write, attempt.listener)).await?,
             false => Vec::new(),
         };
         // A change of the rules must not wait behind the writes of its connection.

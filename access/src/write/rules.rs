@@ -64,7 +64,7 @@ impl Gateway {
         }
     }
 
-    fn check_sizes(&self, effects: &Effects<'_>) -> Result<(), ErrorReply> {
+    pub(crate) fn check_sizes(&self, effects: &Effects<'_>) -> Result<(), ErrorReply> {
         effects.iter().try_for_each(|effect| match effect {
             Effect::Put(key, Value::Given(value)) => size_limits::check_entry(key, value, self.limits()),
             Effect::Put(key, _) => size_limits::check_entry(key, &[], self.limits()),

@@ -5,18 +5,18 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use vaylix_consensus::{Config, Node};
-use vaylix_engine::etcd::{Change, Put, Span, Step, Txn};
-use vaylix_engine::op::KeyWrite;
+use vaylix_engine::etcd::{Change, Compare, Operand, Put, Span, Step, Txn};
+use vaylix_engine::op::{KeyWrite, Relation};
 use vaylix_proto::table::Class;
 use vaylix_proto::text::{Line, parse_line};
-use vaylix_proto::{Code, Command, ErrorReply, Opcode, Reply};
+use vaylix_proto::{Code, Command, ErrorReply, Opcode, Reply, WriteId};
 
 use super::effects::{Effect, Effects};
 use super::rules::op_of;
 use crate::etcd::{Error, LeaderCall};
 use crate::request::tests::{connection, settings};
 use crate::{
-    Admission, Caller, Connection, Execution, Gateway, Listener, PlanRequest, PlanSource, PrefixUpdate,
+    Admission, At, Caller, Connection, Execution, Gateway, Listener, PlanRequest, PlanSource, PrefixUpdate,
     SessionState, Transaction,
 };
 
@@ -347,11 +347,100 @@ async fn a_flag_set_is_judged_by_what_a_write_really_does() {
         fixture.write(on_data_plane("set KEY VALUE"), "f/a", &dangling).await,
         Some(Code::InvalidFlag)
     );
+    // A deletion in pages takes the rules first.
     assert_eq!(
-        fixture.write(on_data_plane("delrange KEY* limit 1"), "f/", "").await,
+        fixture.write(on_data_plane("delrange KEY* limit 1"), "f/$", "").await,
         Some(Code::InvalidFlag)
     );
-    assert_eq!(fixture.run("delrange f/*").await, Reply::Count(2));
+    for _ in 0..2 {
+        assert_eq!(fixture.run("delrange f/* limit 1").await, Reply::Count(1));
+    }
+    fixture.close().await;
+}
+
+#[tokio::test]
+async fn a_condition_on_a_key_outside_of_the_set_may_go_either_way() {
+    let fixture = Fixture::open().await;
+    fixture.run(&format!("mset f/$evaluators {RULES:?} f/a {FLAG:?} taken 1")).await;
+    let span = |key: &'static str| Span { key: key.into(), end: Bytes::new() };
+    for (key, expected) in [("gate", Some(Code::InvalidFlag)), ("f/gate", None)] {
+        let compare = Compare { span: span(key), relation: Relation::Greater, operand: Operand::Version(0) };
+        let delete = Step::Delete { span: span("f/$evaluators"), returns_previous: false };
+        let nested = Txn { compares: vec![compare], success: vec![delete], failure: Vec::new() };
+        assert_eq!(
+            fixture.etcd(Step::Txn(nested)).await.err().and_then(|error| error.known_code()),
+            expected
+        );
+        let (relation, operand) = (vaylix_proto::Relation::Equal, vaylix_proto::Operand::Exists(true));
+        let compares = vec![vaylix_proto::Compare { key: key.into(), relation, operand }];
+        let txn = Command::Txn { compares, then: vec![command("del f/$evaluators")], otherwise: Vec::new() };
+        let refusal = fixture.caller(Listener::DataPlane).run(txn).await.err();
+        assert_eq!(refusal.and_then(|error| error.reply.known_code()), expected);
+    }
+    let rename = Way::Command(Listener::DataPlane, "renamenx KEY taken");
+    assert_eq!(fixture.write(rename, "f/$evaluators", "").await, Some(Code::InvalidFlag));
+    fixture.close().await;
+}
+
+#[tokio::test]
+async fn rules_that_expire_serve_their_flags_until_then() {
+    let fixture = Fixture::open().await;
+    fixture.run(&format!("set f/$evaluators {RULES:?} ex 1000")).await;
+    fixture.run(&format!("set f/a {FLAG:?}")).await;
+    let set = Way::Command(Listener::ControlPlane, "set KEY VALUE");
+    assert_eq!(fixture.write(set, "f/a", &FLAG.replace("ENABLED", "DISABLED")).await, None);
+    let delete = Way::Command(Listener::DataPlane, "del KEY");
+    assert_eq!(fixture.write(delete, "f/$evaluators", "").await, Some(Code::InvalidFlag));
+    fixture.close().await;
+}
+
+#[tokio::test]
+async fn a_repeated_write_gets_its_first_answer_although_the_set_has_changed() {
+    let fixture = Fixture::open().await;
+    let mut caller = fixture.caller(Listener::DataPlane);
+    caller.run(Command::RegisterWriter { writer: 7 }).await.unwrap();
+    let write = Some(WriteId { writer: 7, number: 1, confirmed_below: 1 });
+    let execution = Execution { write, ..Execution::default() };
+    let first = caller.execute(command("set f/$evaluators {}"), execution).await.unwrap();
+    fixture.run(&format!("mset f/$evaluators {RULES:?} f/a {FLAG:?}")).await;
+    assert_eq!(caller.execute(command("set f/$evaluators {}"), execution).await.unwrap(), first);
+    fixture.close().await;
+}
+
+#[tokio::test]
+async fn only_a_whole_set_returns_to_a_flag_that_is_left_out() {
+    let fixture = Fixture::open().await;
+    fixture.run(&format!("set f/a {FLAG:?}")).await;
+    let then = fixture.gateway.revision();
+    fixture.run(&format!("set f/a {:?}", FLAG.replace(r#"{"$ref":"staff"}"#, "true"))).await;
+    for (prefix, expected) in [("f/a", Some(Code::InvalidFlag)), ("f/", None)] {
+        let source = PlanSource::Return(At::Revision(then));
+        let request = PlanRequest { prefix: prefix.into(), source, is_forced: false, expected: None };
+        let refusal = fixture.caller(Listener::ControlPlane).apply(request).await.err();
+        assert_eq!(refusal.and_then(|error| error.reply.known_code()), expected, "{prefix}");
+    }
+    fixture.close().await;
+}
+
+#[tokio::test]
+async fn a_new_prefix_takes_no_flag_away() {
+    let fixture = Fixture::open().await;
+    fixture.run(&format!("mset f/$evaluators {RULES:?} f/team/a {FLAG:?}")).await;
+    let refused = Some(Code::InvalidFlag);
+    for (prefix, flags, expected) in [
+        ("f/$", None, refused),
+        ("f/team/", None, refused),
+        ("f/other/", None, None),
+        ("f/team/", Some("team"), None),
+    ] {
+        let update = PrefixUpdate { flags: flags.map(str::to_owned), ..PrefixUpdate::default() };
+        let refusal = fixture
+            .caller(Listener::ControlPlane)
+            .change_prefix(prefix.into(), Some(update), false)
+            .await
+            .err();
+        assert_eq!(refusal.and_then(|error| error.reply.known_code()), expected, "{prefix}");
+    }
     fixture.close().await;
 }
 

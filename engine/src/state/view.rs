@@ -76,6 +76,12 @@ impl StateView {
         self.checkpoint
     }
 
+    /// Whether this numbered write has been executed: a repetition changes nothing.
+    #[must_use]
+    pub fn has_answer_to(&self, write: &vaylix_proto::WriteId) -> bool {
+        self.writers.has_answer_to(write)
+    }
+
     /// The feature level.
     #[must_use]
     pub fn feature_level(&self) -> FeatureLevel {

@@ -168,6 +168,11 @@ impl Writers {
         self.each.insert(id, writer);
     }
 
+    pub(super) fn has_answer_to(&self, write: &WriteId) -> bool {
+        let answers = self.each.get(&write.writer).map(|writer| &writer.answers);
+        answers.is_some_and(|kept| kept.binary_search_by_key(&write.number, |answer| answer.number).is_ok())
+    }
+
     /// Finds out whether a write is a repeated one. Forgets the answers that the client has confirmed.
     pub(super) fn look_up(&mut self, write: &WriteId, now_ms: u64) -> Result<Known, ApplyError> {
         let &WriteId { writer: id, number, confirmed_below } = write;

@@ -14,6 +14,7 @@
 //! | `edit` | creates and switches a flag, and rolls it out |
 //! | `limits` | every limit |
 
+mod checker;
 mod context;
 pub mod edit;
 mod flag;
@@ -24,6 +25,7 @@ mod operators;
 mod rule;
 mod set;
 
+pub use checker::Checker;
 pub use context::Context;
 pub use flag::{EVALUATORS, Flag, METADATA, validate};
 pub use fractional::Bucketing;

@@ -26,7 +26,7 @@ pub struct FlagSet {
     document: String,
 }
 
-struct Served {
+pub(crate) struct Served {
     flag: Flag,
     rule: Option<Rule>,
 }
@@ -93,20 +93,21 @@ impl FlagSet {
     #[must_use]
     pub fn new(entries: &[(&str, &[u8])], bucketing: Bucketing) -> Self {
         let mut set = Self::default();
-        let mut shared = |name: &str, read: Reader| {
-            let (_, value) = entries.iter().find(|(other, _)| *other == name)?;
-            read(value).map_err(|problem| set.left_out.insert(name.to_owned(), problem)).ok()
-        };
-        let evaluators = shared(EVALUATORS, flag::evaluators).unwrap_or_default();
-        set.metadata = shared(METADATA, flag::metadata).unwrap_or_default();
-        let (mut members, mut room) = (Vec::new(), Room { bytes: SET_BYTES_MAX, work: SET_WORK_MAX });
-        for (name, value) in entries.iter().filter(|(name, _)| ![EVALUATORS, METADATA].contains(name)) {
-            match serve(name, value, &evaluators, bucketing, &mut room) {
+        let evaluators = shared(entries, EVALUATORS, flag::evaluators, &mut set.left_out);
+        set.metadata = shared(entries, METADATA, flag::metadata, &mut set.left_out);
+        let mut members = Vec::new();
+        let mut room = Room::WHOLE;
+        for (name, value) in flags_of(entries) {
+            let served = room.read(value).and_then(|()| {
+                let (needs, prepared) = prepare(name, value, &evaluators, bucketing);
+                room.take(needs).and(prepared)
+            });
+            match served {
                 Ok((served, member)) => {
                     members.push(member);
-                    set.flags.insert((*name).to_owned(), served);
+                    set.flags.insert(name.to_owned(), served);
                 }
-                Err(problem) => _ = set.left_out.insert((*name).to_owned(), problem),
+                Err(problem) => _ = set.left_out.insert(name.to_owned(), problem),
             }
         }
         members.sort();
@@ -167,41 +168,79 @@ impl FlagSet {
     }
 }
 
-/// What is left of the limits of a set.
-struct Room {
+/// The flags among the entries of a set.
+pub(crate) fn flags_of<'e>(entries: &[(&'e str, &'e [u8])]) -> impl Iterator<Item = (&'e str, &'e [u8])> {
+    entries.iter().copied().filter(|(name, _)| ![EVALUATORS, METADATA].contains(name))
+}
+
+/// The entry that all flags share under this name; empty if it is missing or left out.
+pub(crate) fn shared(
+    entries: &[(&str, &[u8])],
+    name: &str,
+    read: Reader,
+    left_out: &mut BTreeMap<String, Invalid>,
+) -> Map<String, Value> {
+    let Some((_, value)) = entries.iter().find(|(other, _)| *other == name) else { return Map::new() };
+    read(value).map_err(|problem| left_out.insert(name.to_owned(), problem)).unwrap_or_default()
+}
+
+/// A part of the limits of a set: what is left of them, or what a flag needs.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Room {
     bytes: usize,
     work: usize,
 }
 
-/// A flag that is ready for evaluation, and its member of the document.
-fn serve(
+impl Room {
+    pub(crate) const WHOLE: Self = Self { bytes: SET_BYTES_MAX, work: SET_WORK_MAX };
+
+    /// Takes the work of reading a value.
+    pub(crate) fn read(&mut self, value: &[u8]) -> Result<(), Invalid> {
+        self.work = self.work.checked_sub(value.len().min(FLAG_BYTES_MAX)).ok_or_else(full)?;
+        Ok(())
+    }
+
+    /// Takes what a flag needs after it has been read. An invalid flag needs some room too.
+    pub(crate) fn take(&mut self, needs: Self) -> Result<(), Invalid> {
+        self.work = self.work.saturating_sub(needs.work);
+        self.bytes = self.bytes.checked_sub(needs.bytes).ok_or_else(full)?;
+        Ok(())
+    }
+}
+
+fn full() -> Invalid {
+    Invalid::new(format_args!("the set is full: its flags have at most {SET_BYTES_MAX} bytes"))
+}
+
+/// The room that a flag needs; and the flag, ready for evaluation, with its member of the document.
+pub(crate) fn prepare(
     name: &str,
     value: &[u8],
     evaluators: &Map<String, Value>,
     bucketing: Bucketing,
-    room: &mut Room,
-) -> Result<(Served, String), Invalid> {
-    let full = || Invalid::new(format_args!("the set is full: its flags have at most {SET_BYTES_MAX} bytes"));
-    room.work = room.work.checked_sub(value.len().min(FLAG_BYTES_MAX)).ok_or_else(full)?;
-    let flag = Flag::parse(name, value)?;
-    let mut expanded = rule::Expansion::default();
-    let targeting = flag.definition.targeting.as_ref().map(|targeting| {
-        rule::expand(targeting, evaluators, 0, &mut expanded)?;
-        let targeting: Value = serde_json::from_str(&expanded.json).map_err(Invalid::new)?;
-        if !targeting.is_object() {
-            refuse!("targeting must be a JSON object with one operator");
-        }
-        rule::check(&targeting).map(|()| targeting)
+) -> (Room, Result<(Served, String), Invalid>) {
+    let mut needs = Room::default();
+    let prepared = Flag::parse(name, value).and_then(|flag| {
+        let mut expanded = rule::Expansion::default();
+        let targeting = flag.definition.targeting.as_ref().map(|targeting| {
+            rule::expand(targeting, evaluators, 0, &mut expanded)?;
+            let targeting: Value = serde_json::from_str(&expanded.json).map_err(Invalid::new)?;
+            if !targeting.is_object() {
+                refuse!("targeting must be a JSON object with one operator");
+            }
+            rule::check(&targeting).map(|()| targeting)
+        });
+        needs.work = expanded.work();
+        let targeting = targeting.transpose()?;
+        // Of two variants with one name, only the last was checked.
+        let variants = serde_json::value::to_raw_value(&flag.variants).map_err(Invalid::new)?;
+        let definition = Definition { variants, targeting, description: None, ..flag.definition.clone() };
+        let member = format!("{}:{}", Value::from(name), definition.to_json());
+        needs.bytes = member.len() + 1;
+        let rule = definition.targeting.map(|targeting| Rule::compile(&targeting, bucketing)).transpose()?;
+        Ok((Served { flag, rule }, member))
     });
-    room.work = room.work.saturating_sub(expanded.work());
-    let targeting = targeting.transpose()?;
-    // Of two variants with one name, only the last was checked.
-    let variants = serde_json::value::to_raw_value(&flag.variants).map_err(Invalid::new)?;
-    let definition = Definition { variants, targeting, description: None, ..flag.definition.clone() };
-    let member = format!("{}:{}", Value::from(name), definition.to_json());
-    room.bytes = room.bytes.checked_sub(member.len() + 1).ok_or_else(full)?;
-    let rule = definition.targeting.map(|targeting| Rule::compile(&targeting, bucketing)).transpose()?;
-    Ok((Served { flag, rule }, member))
+    (needs, prepared)
 }
 
 impl Served {
