@@ -1,6 +1,7 @@
 //! The settings of a log.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use crate::error::StorageError;
 
@@ -36,6 +37,15 @@ pub type OnFatal = Arc<dyn Fn(&StorageError) + Send + Sync>;
 /// Called when the disk has no more space for writes.
 pub type OnDiskFull = Arc<dyn Fn() + Send + Sync>;
 
+/// Makes a log that has no thread: its owner calls [`Wal::step`](super::Wal::step). A simulation needs that.
+#[derive(Clone)]
+pub struct Stepping {
+    /// Replaces [`Instant::now`].
+    pub clock: fn() -> Instant,
+    /// Called when there is work for a step. It must not use the log.
+    pub on_work: Arc<dyn Fn() + Send + Sync>,
+}
+
 /// The settings of a log.
 #[derive(Clone)]
 pub struct Config {
@@ -60,6 +70,8 @@ pub struct Config {
     pub on_fatal: OnFatal,
     /// Called on the log's thread when no more space can be allocated for writes, before the first of them is rejected.
     pub on_disk_full: OnDiskFull,
+    /// `None`: the log has a thread of its own.
+    pub stepping: Option<Stepping>,
 }
 
 impl Default for Config {
@@ -73,6 +85,7 @@ impl Default for Config {
             tail_bytes_max: 16 << 20,
             on_fatal: Arc::new(|_| std::process::abort()),
             on_disk_full: Arc::new(|| ()),
+            stepping: None,
         }
     }
 }

@@ -64,7 +64,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use tracing::Span;
 use vaylix_proto::Code;
 
-pub use config::{Config, OnDiskFull, OnFatal, SyncPolicy};
+pub use config::{Config, OnDiskFull, OnFatal, Stepping, SyncPolicy};
 pub use frame::{BODY_BYTES_MAX, single_record_bytes};
 pub(crate) use purge_marker::{KIND as PURGE_MARKER, load as load_purge_marker};
 pub use read_only::{ReadOnlyLog, SegmentInfo};
@@ -102,7 +102,15 @@ struct Handle {
     shared: Arc<Shared>,
     presence: Arc<Presence>,
     reserve_bytes: u64,
-    thread: Mutex<Option<JoinHandle<()>>>,
+    /// `None` once the log is closed.
+    driver: Mutex<Option<Driver>>,
+}
+
+/// Who executes the work of the log.
+enum Driver {
+    Thread(JoinHandle<()>),
+    /// See [`Stepping`].
+    Owner(Box<Writer>),
 }
 
 impl Wal {
@@ -192,9 +200,12 @@ impl Wal {
             failed: None,
         };
         let reserve_bytes = config.reserve_bytes;
+        let clock =
+            config.stepping.as_ref().map_or(Instant::now as fn() -> Instant, |stepping| stepping.clock);
         let shared = Arc::new(Shared {
             state: Mutex::new(state),
-            progress: Progress::new(),
+            progress: Progress::new(clock),
+            stepping: config.stepping.clone(),
             work: Condvar::new(),
             queue_space: Condvar::new(),
         });
@@ -211,16 +222,19 @@ impl Wal {
             reserve,
             purge_reserve,
             obsolete_files: VecDeque::new(),
-            last_retry: Instant::now(),
+            last_retry: clock(),
             unsynced_since: None,
             spans: Vec::new(),
         };
-        let thread = std::thread::Builder::new()
-            .name("vaylix-wal".into())
-            .spawn(move || writer.run())
-            .map_err(failed_to("start the WAL thread", &dir.wal()))?;
-        let (presence, thread) = (Arc::clone(dir.disk().presence()), Mutex::new(Some(thread)));
-        Ok((Self(Arc::new(Handle { shared, presence, reserve_bytes, thread })), recovery))
+        let driver = if shared.stepping.is_some() {
+            Driver::Owner(Box::new(writer))
+        } else {
+            let thread = std::thread::Builder::new().name("vaylix-wal".into()).spawn(move || writer.run());
+            Driver::Thread(thread.map_err(failed_to("start the WAL thread", &dir.wal()))?)
+        };
+        let presence = Arc::clone(dir.disk().presence());
+        let handle = Handle { shared, presence, reserve_bytes, driver: Mutex::new(Some(driver)) };
+        Ok((Self(Arc::new(handle)), recovery))
     }
 
     /// Appends records. Returns immediately, unless 64 MiB are waiting to be written: then it blocks until the queue is
@@ -262,7 +276,7 @@ impl Wal {
         state.log.push(&records);
         state.queued_bytes += size_bytes(&records);
         state.queue.push_back(Work::Append(Batch { records, span, done }));
-        shared.work.notify_one();
+        shared.wake();
     }
 
     /// Whether there is space for a record that takes this many bytes alone ([`single_record_bytes`]), for this purpose.
@@ -299,13 +313,27 @@ impl Wal {
         match refusal {
             None => {
                 state.queue.push_back(Work::ReserveSpace(bytes, purpose, done));
-                self.0.shared.work.notify_one();
+                self.0.shared.wake();
             }
             Some(refusal) => {
                 drop(state);
                 done(Err(refusal));
             }
         }
+    }
+
+    /// Whether the disk is at work on records, or work waits for it.
+    #[must_use]
+    pub fn is_busy(&self) -> bool {
+        let shared = &self.0.shared;
+        let has_queued = !shared.state.lock().queue.is_empty();
+        has_queued || shared.progress.is_writing()
+    }
+
+    /// Executes the next work of a log with [`Stepping`], which the disk has begun at `begun`. Returns whether
+    /// there was any.
+    pub fn step(&self, begun: Instant) -> bool {
+        self.0.step(begun)
     }
 
     /// Whether records wait to be written because the disk returns errors.
@@ -405,8 +433,9 @@ impl Wal {
         }
         let (reply, receiver) = sync_channel(1);
         state.queue.push_back(work(reply));
-        self.0.shared.work.notify_one();
+        self.0.shared.wake();
         drop(state);
+        while self.step(self.0.shared.progress.now()) {}
         receiver.recv().unwrap_or_else(|_| Err(invalid_operation("WAL failed".into())))
     }
 
@@ -481,13 +510,24 @@ impl Wal {
 }
 
 impl Handle {
+    fn step(&self, begun: Instant) -> bool {
+        let mut driver = self.driver.lock();
+        let Some(Driver::Owner(writer)) = &mut *driver else { return false };
+        let Some(next) = self.shared.take_next(&mut self.shared.state.lock()) else { return false };
+        if writer.execute(next, begun).is_break() {
+            *driver = None;
+        }
+        true
+    }
+
     fn stop(&self) {
         self.shared.state.lock().closing = true;
-        self.shared.work.notify_one();
+        self.shared.wake();
         self.shared.queue_space.notify_all();
-        let thread = self.thread.lock().take();
+        while self.step(self.shared.progress.now()) {}
+        let driver = self.driver.lock().take();
         // A completion may own the last handle; the thread cannot join itself, and ends right after.
-        if let Some(thread) = thread
+        if let Some(Driver::Thread(thread)) = driver
             && thread.thread().id() != std::thread::current().id()
             && thread.join().is_err()
         {

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tracing::Span;
 
+use super::config::Stepping;
 use super::log::Log;
 use super::record::{Record, RecordId};
 use super::reserve::{Purpose, ReserveCompletion};
@@ -66,6 +67,7 @@ pub(super) struct Shared {
     pub(super) progress: Progress,
     /// There is work, or the log is closing.
     pub(super) work: Condvar,
+    pub(super) stepping: Option<Stepping>,
     /// There is space in the queue, or the log is closing.
     pub(super) queue_space: Condvar,
 }
@@ -90,7 +92,10 @@ pub(super) struct State {
 }
 
 /// The progress of writing records. It has its own lock, which is never held during an operation of the disk.
-pub(super) struct Progress(Mutex<Step>);
+pub(super) struct Progress {
+    step: Mutex<Step>,
+    clock: fn() -> Instant,
+}
 
 struct Step {
     /// When the last step ended, or the first one began.
@@ -100,47 +105,56 @@ struct Step {
 }
 
 impl Progress {
-    pub(super) fn new() -> Self {
-        Self(Mutex::new(Step { at: Instant::now(), is_writing: false, is_failing: false }))
+    pub(super) fn new(clock: fn() -> Instant) -> Self {
+        Self { step: Mutex::new(Step { at: clock(), is_writing: false, is_failing: false }), clock }
+    }
+
+    /// The time by the clock of the log.
+    pub(super) fn now(&self) -> Instant {
+        (self.clock)()
     }
 
     /// Notes that the writing of records begins.
     pub(super) fn begin(&self) {
-        *self.0.lock() = Step { at: Instant::now(), is_writing: true, is_failing: false };
+        *self.step.lock() = Step { at: self.now(), is_writing: true, is_failing: false };
     }
 
     /// Notes that the disk has completed a part of it.
     pub(super) fn advance(&self) {
-        let mut step = self.0.lock();
+        let mut step = self.step.lock();
         if !step.is_failing {
-            step.at = Instant::now();
+            step.at = self.now();
         }
     }
 
     /// Notes that the disk returns errors repeatedly: what it completes in between is no progress.
     pub(super) fn mark_failing(&self) {
-        self.0.lock().is_failing = true;
+        self.step.lock().is_failing = true;
     }
 
     /// Notes that the disk has completed what it rejected before.
     pub(super) fn mark_recovered(&self) {
-        let mut step = self.0.lock();
-        *step = Step { at: Instant::now(), is_failing: false, ..*step };
+        let mut step = self.step.lock();
+        *step = Step { at: self.now(), is_failing: false, ..*step };
     }
 
     /// Notes that the records are written, or that writing them has failed.
     pub(super) fn end(&self) {
-        *self.0.lock() = Step { at: Instant::now(), is_writing: false, is_failing: false };
+        *self.step.lock() = Step { at: self.now(), is_writing: false, is_failing: false };
     }
 
     pub(super) fn last_progress(&self) -> Instant {
-        self.0.lock().at
+        self.step.lock().at
+    }
+
+    pub(super) fn is_writing(&self) -> bool {
+        self.step.lock().is_writing
     }
 
     /// How long the current step has taken so far.
     pub(super) fn writing_for(&self) -> Duration {
-        let step = self.0.lock();
-        if step.is_writing { step.at.elapsed() } else { Duration::ZERO }
+        let step = self.step.lock();
+        if step.is_writing { self.now() - step.at } else { Duration::ZERO }
     }
 }
 
@@ -182,27 +196,40 @@ impl State {
 }
 
 impl Shared {
+    /// Tells whoever executes the work that there is more, or that the log is closing.
+    pub(super) fn wake(&self) {
+        match &self.stepping {
+            Some(stepping) => (stepping.on_work)(),
+            None => _ = self.work.notify_one(),
+        }
+    }
+
     /// Waits for work, at most until the deadline.
     pub(super) fn next(&self, deadline: Instant) -> Next {
         let mut state = self.state.lock();
         self.spin_before_sleep(&mut state);
         loop {
-            match state.queue.pop_front() {
-                Some(Work::Append(first)) => return Next::Append(self.drain(&mut state, first)),
-                Some(Work::Truncate(index, reply)) => return Next::Truncate(index, reply),
-                Some(Work::Purge(up_to, reply)) => return Next::Purge(up_to, reply),
-                Some(Work::Renew(reply)) => return Next::Renew(reply),
-                Some(Work::Rotate(may_lose_reserve, reply)) => return Next::Rotate(may_lose_reserve, reply),
-                Some(Work::ReserveSpace(bytes, purpose, done)) => {
-                    return Next::ReserveSpace(bytes, purpose, done);
-                }
-                None if state.closing => return Next::Close,
-                None => {}
+            if let Some(next) = self.take_next(&mut state) {
+                return next;
             }
             if self.work.wait_until(&mut state, deadline).timed_out() && state.queue.is_empty() {
                 return Next::Deadline;
             }
         }
+    }
+
+    /// The work that is there now.
+    pub(super) fn take_next(&self, state: &mut State) -> Option<Next> {
+        Some(match state.queue.pop_front() {
+            Some(Work::Append(first)) => Next::Append(self.drain(state, first)),
+            Some(Work::Truncate(index, reply)) => Next::Truncate(index, reply),
+            Some(Work::Purge(up_to, reply)) => Next::Purge(up_to, reply),
+            Some(Work::Renew(reply)) => Next::Renew(reply),
+            Some(Work::Rotate(may_lose_reserve, reply)) => Next::Rotate(may_lose_reserve, reply),
+            Some(Work::ReserveSpace(bytes, purpose, done)) => Next::ReserveSpace(bytes, purpose, done),
+            None if state.closing => Next::Close,
+            None => return None,
+        })
     }
 
     /// Spins for a short time before the thread sleeps: a client that has just got its answer often sends the next

@@ -23,6 +23,7 @@
 //! The process goes on, because its memory may have the only copy of the data.
 
 use std::collections::VecDeque;
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -121,28 +122,49 @@ impl Writer {
     /// Works until the log is closed or fails.
     pub(super) fn run(mut self) {
         loop {
-            if self.needs_retry() && self.last_retry.elapsed() >= SPACE_CHECK_INTERVAL {
+            if self.needs_retry() && self.since(self.last_retry) >= SPACE_CHECK_INTERVAL {
                 self.top_up();
             }
-            let outcome = match self.shared.next(self.deadline()) {
-                Next::Append(batches) => self.append(batches),
-                Next::Truncate(index, reply) => self.truncate(index).map(|()| send_reply(&reply, Ok(()))),
-                Next::Purge(up_to, reply) => reply_unless_fatal(&reply, self.purge(up_to)),
-                Next::Renew(reply) => reply_unless_fatal(&reply, self.renew()),
-                Next::Rotate(may_lose_reserve, reply) => {
-                    reply_unless_fatal(&reply, self.rotate(may_lose_reserve))
-                }
-                Next::ReserveSpace(bytes, purpose, done) => {
-                    done(self.reserve_space(bytes, purpose));
-                    Ok(())
-                }
-                Next::Deadline => self.on_deadline(),
-                Next::Close => return self.close(),
-            };
-            if let Err(error) = outcome {
-                return self.fail(&error);
+            let next = self.shared.next(self.deadline());
+            if self.execute(next, self.now()).is_break() {
+                return;
             }
         }
+    }
+
+    /// Executes work that the disk has begun at `begun`. Breaks when the log is closed or has failed.
+    pub(super) fn execute(&mut self, next: Next, begun: Instant) -> ControlFlow<()> {
+        let outcome = match next {
+            Next::Append(batches) => self.append(batches, begun),
+            Next::Truncate(index, reply) => self.truncate(index).map(|()| send_reply(&reply, Ok(()))),
+            Next::Purge(up_to, reply) => reply_unless_fatal(&reply, self.purge(up_to)),
+            Next::Renew(reply) => reply_unless_fatal(&reply, self.renew()),
+            Next::Rotate(may_lose_reserve, reply) => {
+                reply_unless_fatal(&reply, self.rotate(may_lose_reserve))
+            }
+            Next::ReserveSpace(bytes, purpose, done) => {
+                done(self.reserve_space(bytes, purpose));
+                Ok(())
+            }
+            Next::Deadline => self.on_deadline(),
+            Next::Close => {
+                self.close();
+                return ControlFlow::Break(());
+            }
+        };
+        if let Err(error) = outcome {
+            self.fail(&error);
+            return ControlFlow::Break(());
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn now(&self) -> Instant {
+        self.shared.progress.now()
+    }
+
+    fn since(&self, earlier: Instant) -> Duration {
+        self.now() - earlier
     }
 
     /// When there is something to do even without new work.
@@ -154,7 +176,7 @@ impl Writer {
         let check = if self.config.reserve_bytes > 0 && self.needs_retry() {
             self.last_retry + SPACE_CHECK_INTERVAL
         } else {
-            Instant::now() + IDLE_CHECK_INTERVAL
+            self.now() + IDLE_CHECK_INTERVAL
         };
         flush.map_or(check, |flush| flush.min(check))
     }
@@ -173,7 +195,7 @@ impl Writer {
         // The log goes on after a loss, which the check has logged and recorded.
         drop(self.check_presence());
         match self.unsynced_since {
-            Some(since) if since.elapsed() >= FLUSH_INTERVAL => self.sync(),
+            Some(since) if self.since(since) >= FLUSH_INTERVAL => self.sync(),
             _ => Ok(()),
         }
     }
@@ -261,7 +283,7 @@ impl Writer {
         outcome
     }
 
-    fn append(&mut self, batches: Vec<Batch>) -> Result<()> {
+    fn append(&mut self, batches: Vec<Batch>, begun: Instant) -> Result<()> {
         let (count, mut dones) = (batches.len() as u64, Vec::with_capacity(batches.len()));
         let mut records = Vec::new();
         for mut batch in batches {
@@ -276,13 +298,12 @@ impl Writer {
             }
         }
         self.shared.progress.begin();
-        let begun = Instant::now();
         let written = self.write(&records);
         self.spans.clear();
         self.shared.progress.end();
         let mut state = self.shared.state.lock();
         if written.is_ok() {
-            state.last_write_time = begun.elapsed();
+            state.last_write_time = self.since(begun);
             state.stats.append_batches += count;
             state.stats.appended_records += records.len() as u64;
         }
@@ -353,9 +374,9 @@ impl Writer {
         match self.config.sync {
             SyncPolicy::Sync => self.mark_synced(),
             SyncPolicy::Flush => match self.unsynced_since {
-                Some(since) if since.elapsed() >= FLUSH_INTERVAL => self.sync()?,
+                Some(since) if self.since(since) >= FLUSH_INTERVAL => self.sync()?,
                 Some(_) => {}
-                None => self.unsynced_since = Some(Instant::now()),
+                None => self.unsynced_since = Some(self.now()),
             },
             SyncPolicy::Buffered => {}
         }
@@ -380,7 +401,7 @@ impl Writer {
         let urgent = available < self.config.reserve_bytes + STEPS_BYTES[STEPS_BYTES.len() - 1];
         if self.config.reserve_bytes > 0
             && available < self.low_bytes()
-            && (urgent || self.last_retry.elapsed() >= RETRY_INTERVAL)
+            && (urgent || self.since(self.last_retry) >= RETRY_INTERVAL)
         {
             self.top_up();
         }
@@ -393,7 +414,7 @@ impl Writer {
 
     /// Creates the reserve again if it was released, and allocates space for writes.
     fn top_up(&mut self) {
-        self.last_retry = Instant::now();
+        self.last_retry = self.now();
         for reserve in [&self.purge_reserve, &self.reserve].into_iter().filter(|reserve| reserve.is_missing())
         {
             if let Err(error) = reserve.create() {
@@ -825,10 +846,10 @@ fn sync_span(spans: &[Span]) -> Span {
 
 /// Syncs a segment and counts the sync.
 fn sync(shared: &Shared, sync: impl FnOnce() -> Result<()>) -> Result<()> {
-    let begun = Instant::now();
+    let begun = shared.progress.now();
     sync()?;
     shared.progress.advance();
-    shared.state.lock().stats.syncs.count(begun.elapsed());
+    shared.state.lock().stats.syncs.count(shared.progress.now() - begun);
     Ok(())
 }
 
