@@ -12,7 +12,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 use vaylix_archive::Archiver;
-use vaylix_consensus::{BoxFuture, MemberRelease, Node, ProposeError};
+use vaylix_consensus::{BoxFuture, MemberRelease, Node, ProposeError, host};
 use vaylix_engine::BackupDir;
 use vaylix_engine::state::Reader;
 use vaylix_proto::{ErrorReply, api_token};
@@ -107,7 +107,7 @@ impl Gateway {
     pub fn open(node: Node, settings: Settings) -> BoxFuture<'static, Result<Self, OpenError>> {
         Box::pin(async move {
             let audit = settings.audit.clone();
-            let audit = tokio::task::spawn_blocking(move || audit::Log::open(audit));
+            let audit = host::blocking(move || audit::Log::open(audit));
             let audit = audit.await.map_err(|_| errors::closed())??;
             Self::open_with(node, settings, audit).await
         })
@@ -137,7 +137,7 @@ impl Gateway {
                 requires_login: administrator.is_some(),
                 accepts_default_credentials: accepts_well_known,
                 has_default_credentials: administrator.as_ref().is_some_and(Administrator::is_default),
-                hasher: Hasher::new().await?,
+                hasher: Hasher::new()?,
                 failures: Failures::new(lockout),
                 tokens: Tokens::default(),
                 token_logins: Buckets::new(TOKEN_LOGIN_EVENTS),
@@ -194,7 +194,7 @@ impl Gateway {
         Box::pin(async move {
             self.0.tasks.lock().drain(..).for_each(|task| task.abort());
             let audit = self.0.recorder.audit.clone();
-            if let Err(error) = tokio::task::spawn_blocking(move || audit.close()).await {
+            if let Err(error) = host::blocking(move || audit.close()).await {
                 tracing::error!(%error, "failed to close audit log");
             }
         })
@@ -226,6 +226,13 @@ impl Gateway {
     #[must_use]
     pub fn revision(&self) -> u64 {
         self.0.reader.revision()
+    }
+
+    /// Whether this node has not caught up with its cluster since its start, and is expected to.
+    #[must_use]
+    pub fn is_joining(&self) -> bool {
+        let node = &self.0.node;
+        !node.is_caught_up() && !node.is_removed() && !node.is_quarantined()
     }
 
     /// The id of the cluster; all zero while this node has not joined one.

@@ -5,6 +5,6 @@
 
 pub use vaylix_consensus::limits::ENTRY_BYTES_MAX;
 pub use vaylix_consensus::{
-    Connections, NodeId, NodeIdentity, Peer, PeerCall, PeerResponseFuture, PeerTransport, PreconnectFuture,
-    RpcHandler, Unreachable,
+    AppendQueue, Connections, NodeId, NodeIdentity, Peer, PeerCall, PeerResponseFuture, PeerTransport,
+    PreconnectFuture, RpcHandler, Unreachable,
 };

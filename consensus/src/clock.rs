@@ -1,9 +1,9 @@
-//! The wall clock, and the timers of background tasks.
+//! The timers of background tasks.
 
 use std::time::Duration;
 
 use tokio::time::{Interval, MissedTickBehavior, interval};
-pub(crate) use vaylix_settings::timestamp::{millis, now_ms};
+pub(crate) use vaylix_settings::timestamp::millis;
 
 /// Ticks at once, and then after each `period`. Ticks that a frozen process has missed are not made up for.
 pub(crate) fn ticks(period: Duration) -> Interval {

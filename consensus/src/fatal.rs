@@ -6,7 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 /// Logs the reason, then ends the process at once.
 pub(crate) fn end_process(reason: &str) -> ! {
     tracing::error!(reason, "fatal: ending the process");
-    std::process::abort()
+    crate::host::abort()
 }
 
 /// Runs `work`, in which a panic ends the process: the node must not continue with work that is half done.

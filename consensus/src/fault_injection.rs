@@ -3,11 +3,12 @@
 use parking_lot::Mutex;
 use vaylix_engine::op::Batch;
 
-use crate::clock;
+use crate::host;
 
 /// What is wrong with a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fault {
+#[cfg_attr(not(feature = "simulation"), expect(unreachable_pub, reason = "only a simulator needs it"))]
+pub enum Fault {
     /// It does not store its vote.
     VoteNotStored,
     /// As long as it thinks that it leads, it answers reads without a ReadIndex confirmation.
@@ -16,6 +17,8 @@ pub(crate) enum Fault {
     EarlierRelease,
     /// It stores a snapshot from the leader and gets no further, as if it had crashed there.
     SnapshotNotInstalled,
+    /// At its start it keeps a log that conflicts with its snapshot.
+    ConflictingLogKept,
     /// It judges expiry by its own clock when it applies an entry, and that clock is so far ahead.
     ExpiryByOwnClock {
         /// Milliseconds.
@@ -24,10 +27,18 @@ pub(crate) enum Fault {
 }
 
 /// The fault of one node, if it has any.
-#[derive(Default)]
+#[cfg_attr(not(feature = "simulation"), derive(Default))]
 pub(crate) struct InjectedFault(Mutex<Option<Fault>>);
 
+#[cfg(feature = "simulation")]
+impl Default for InjectedFault {
+    fn default() -> Self {
+        Self(Mutex::new(host::simulated::current().and_then(|machine| machine.injected_fault())))
+    }
+}
+
 impl InjectedFault {
+    #[cfg(test)]
     pub(crate) fn inject(&self, fault: Fault) {
         *self.0.lock() = Some(fault);
     }
@@ -40,7 +51,7 @@ impl InjectedFault {
     pub(crate) fn apply_fault<'b>(&self, batch: Option<Batch<'b>>) -> Option<Batch<'b>> {
         match (*self.0.lock(), batch) {
             (Some(Fault::ExpiryByOwnClock { ahead_ms }), Some(batch)) => {
-                Some(Batch { time_ms: clock::now_ms() + ahead_ms, ..batch })
+                Some(Batch { time_ms: host::wall_ms() + ahead_ms, ..batch })
             }
             (_, batch) => batch,
         }

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::num::NonZeroU64;
 
+use crate::host;
+
 /// Bits of a node id: few enough that a JavaScript number holds it exactly.
 const NODE_ID_BITS: u32 = 48;
 
@@ -41,9 +43,8 @@ impl ClusterId {
 
     /// A new cluster.
     pub(crate) fn generate() -> Result<Self, getrandom::Error> {
-        let mut cluster = [0; 16];
-        getrandom::fill(&mut cluster)?;
-        Ok(Self(cluster))
+        let bits = u128::from(host::random()?) << u64::BITS | u128::from(host::random()?);
+        Ok(Self(bits.to_be_bytes()))
     }
 
     /// An id read from a file or a peer.
@@ -88,7 +89,7 @@ impl Identity {
 
     /// A new node that does not belong to a cluster yet.
     pub(crate) fn generate_unattached() -> Result<Self, getrandom::Error> {
-        let node = getrandom::u64()? >> (u64::BITS - NODE_ID_BITS);
+        let node = host::random()? >> (u64::BITS - NODE_ID_BITS);
         // One draw in 2^48 is 0; 1 is as good a number as any.
         Ok(Self { node: NodeId::new(node).unwrap_or(NodeId(NonZeroU64::MIN)), cluster: ClusterId::NONE })
     }

@@ -14,6 +14,7 @@ use vaylix_engine::error::StorageError;
 
 use crate::clock;
 use crate::error::{RotationError, SnapshotError};
+use crate::host;
 use crate::limits::KEY_AGE_CHECK_MAX;
 use crate::parts::Parts;
 use crate::snapshots::Snapshots;
@@ -51,7 +52,7 @@ impl KeyRotator {
     }
 
     fn age(&self) -> Duration {
-        Duration::from_millis(clock::now_ms().saturating_sub(self.node.keyring.active().created_ms()))
+        Duration::from_millis(host::wall_ms().saturating_sub(self.node.keyring.active().created_ms()))
     }
 
     /// Returns the id of the new key when everything that is written from now on is encrypted under it. A snapshot that
@@ -59,7 +60,7 @@ impl KeyRotator {
     pub(crate) async fn rotate(self: &Arc<Self>) -> Result<String, RotationError> {
         let _guard = self.lock.lock().await;
         let keys = Arc::clone(self);
-        let rotated = tokio::task::spawn_blocking(move || keys.replace_active());
+        let rotated = host::blocking(move || keys.replace_active());
         let id = rotated.await.map_err(|_cancelled| RotationError::Closed)??;
         match self.snapshots.take().await {
             Ok(()) => {}
@@ -74,7 +75,7 @@ impl KeyRotator {
 
     fn replace_active(&self) -> Result<String, StorageError> {
         let old = self.node.keyring.active().id();
-        let new = self.node.keyring.rotate(&self.node.dir, clock::now_ms())?.id();
+        let new = self.node.keyring.rotate(&self.node.dir, host::wall_ms())?.id();
         tracing::info!(
             %old, %new,
             "storage key rotated: back up keyring.bin again, older copies cannot decrypt new data"

@@ -29,7 +29,7 @@ use crate::leader_contact::LeaderContact;
 use crate::log_time::LogTime;
 
 /// The leadership an entry or a vote belongs to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct LeaderId {
     pub(crate) term: u64,
     pub(crate) node: u64,
@@ -117,7 +117,7 @@ pub(crate) struct LeadershipState {
     /// The entries in flight, for tracing.
     pub(crate) entry_traces: EntryTraces,
     /// A fault that a test has injected.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "simulation"))]
     pub(crate) injected_fault: crate::fault_injection::InjectedFault,
 }
 

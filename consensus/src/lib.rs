@@ -21,8 +21,9 @@ mod entry_trace;
 mod error;
 mod fair_queue;
 mod fatal;
-#[cfg(test)]
+#[cfg(any(test, feature = "simulation"))]
 mod fault_injection;
+pub mod host;
 mod identity;
 mod incoming_snapshot;
 mod job;
@@ -58,7 +59,7 @@ pub use leadership::Consistency;
 pub use node::Node;
 pub use proposal::{Author, Payload, Proposal};
 pub use queue::{NODE_ITSELF, RestoreSession};
-pub use raft::cluster::RpcHandler;
+pub use raft::cluster::{AppendQueue, RpcHandler};
 pub use raft::offline::RaftContent;
 pub use status::{
     BatchStatus, ClusterStatus, KeyStatus, LeaderReport, MemberRelease, MemberReport, MemberStatus,

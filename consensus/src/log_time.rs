@@ -10,10 +10,11 @@
 //! So a clock that jumps ahead ends no lock, and a clock that was ahead and is corrected does not stop expiry: until the
 //! difference is gone, a TTL lasts a tenth longer.
 //!
-//! - Every node remembers when it applied the last stamp. A new leader continues from there. If it applied the stamp late,
-//!   keys live a little longer, never shorter.
+//! - Every node keeps this time, and a new leader continues with its own. A stamp moves the time of a follower only
+//!   ahead: one that is behind may have arrived late. The follower then asks the leader whether the log has slowed
+//!   down (`raft::cluster::time_sync`).
 //! - A node that has just started does not know the time of the log, since its last stamp may be old. A standalone node
-//!   takes its clock, but never less than the last stamp. A cluster member asks the others (`raft::cluster::time_sync`).
+//!   takes its clock, but never less than the last stamp. A cluster member asks the others.
 //! - On each node this time never goes back. Where it would, it stands still.
 //!
 //! Elapsed time is `CLOCK_BOOTTIME`, which also counts while the machine is suspended. On macOS,
@@ -24,10 +25,10 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rustix::time::{ClockId, clock_gettime};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::clock;
+use crate::host::{self, boot_us};
 use crate::leadership::LeadershipState;
 
 /// The parts of the elapsed time by which a stamp may approach a wall clock that is behind or ahead.
@@ -35,6 +36,9 @@ const SLOWER_PART: i64 = 10;
 const FASTER_PART: i64 = 100;
 
 const MICROS_PER_MILLI: i64 = 1_000;
+
+/// A stamp that is further behind the time of a follower is a reason to compare that with the leader's.
+const STAMP_AGE_MAX_US: i64 = 100_000;
 
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// A wall clock is off if it differs by more than this.
@@ -51,6 +55,8 @@ pub(crate) struct LogTime {
     /// The last stamp that this node gave, milliseconds.
     own_stamp_ms: AtomicU64,
     known: watch::Sender<bool>,
+    /// Notified by a stamp that is old, or of a log that has slowed down.
+    old_stamp: Notify,
 }
 
 impl Default for LogTime {
@@ -61,6 +67,7 @@ impl Default for LogTime {
             stamped_at_us: Mutex::new(boot_us()),
             own_stamp_ms: AtomicU64::new(0),
             known: watch::Sender::new(false),
+            old_stamp: Notify::new(),
         }
     }
 }
@@ -102,13 +109,31 @@ impl LogTime {
             return;
         }
         let (boot_us, stamp_us) = (boot_us(), to_micros(stamp_ms));
-        if *self.known.borrow() {
-            *self.stamped_at_us.lock() = boot_us;
-            self.set(boot_us, stamp_us);
-        } else {
+        if !self.is_known() {
             // The entry may be from before the start.
             self.floor_us.fetch_max(stamp_us, Ordering::AcqRel);
+            return;
         }
+        let mut stamped_at = self.stamped_at_us.lock();
+        *stamped_at = boot_us;
+        let offset_us = stamp_us - boot_us;
+        if self.offset_us.fetch_max(offset_us, Ordering::AcqRel) - offset_us > STAMP_AGE_MAX_US {
+            self.old_stamp.notify_one();
+        }
+    }
+
+    /// Returns when the time of this node may be ahead of the leader's.
+    pub(crate) async fn wait_for_old_stamp(&self) {
+        self.old_stamp.notified().await;
+    }
+
+    /// The leader's time was `time_ms` at some moment within the last `round_trip`.
+    pub(crate) fn follow(&self, time_ms: u64, round_trip: Duration) {
+        let _stamping = self.stamped_at_us.lock();
+        let boot_us = boot_us();
+        let earliest = to_micros(time_ms);
+        let latest = to_micros(time_ms.saturating_add(clock::millis(round_trip) + 1));
+        self.set(boot_us, (self.offset_us.load(Ordering::Acquire) + boot_us).clamp(earliest, latest));
     }
 
     /// Makes `time_us` the time at `boot_us`, unless a later time has been seen.
@@ -174,15 +199,7 @@ fn to_micros(time_ms: u64) -> i64 {
 }
 
 fn wall_us() -> i64 {
-    to_micros(clock::now_ms())
-}
-
-fn boot_us() -> i64 {
-    #[cfg(target_os = "linux")]
-    let time = clock_gettime(ClockId::Boottime);
-    #[cfg(not(target_os = "linux"))]
-    let time = clock_gettime(ClockId::Monotonic);
-    time.tv_sec * 1_000_000 + time.tv_nsec / 1_000
+    to_micros(host::wall_ms())
 }
 
 #[cfg(test)]
@@ -253,6 +270,22 @@ mod tests {
         time.stamp(2 * SECOND, START + 2 * SECOND);
         time.record_applied(first, true);
         assert_eq!(time.offset_us.load(Ordering::Acquire), START);
+    }
+
+    #[tokio::test]
+    async fn a_late_entry_does_not_set_the_time_back_but_the_leader_does() {
+        let time = LogTime::default();
+        time.learn(100_000, 0);
+        let offset_us = || time.offset_us.load(Ordering::Acquire);
+        let before = offset_us();
+        time.record_applied(80_000, false);
+        time.wait_for_old_stamp().await;
+        assert_eq!(offset_us(), before);
+        time.follow(90_000, Duration::from_secs(3_600));
+        assert_eq!(offset_us(), before, "the answer may be that old");
+        time.follow(90_000, Duration::ZERO);
+        assert!(offset_us() < before - 9 * SECOND);
+        assert!(time.now_ms() >= 100_000, "time stands still");
     }
 
     #[test]

@@ -23,6 +23,7 @@ use crate::error::{
     LeaderHint, MembershipError, ProposeError, ReadError, RotationError, SnapshotError, StartError,
 };
 use crate::fatal::{end_process, no_panic_in_task};
+use crate::host;
 use crate::identity::{Identity, NodeId};
 use crate::job::SmallCommand;
 use crate::keys::KeyRotator;
@@ -349,18 +350,19 @@ impl Node {
         })
     }
 
-    /// Gives a new cluster its feature level without a write of a client, if this node leads and all members
-    /// answer. Returns whether the level is settled.
+    /// Gives a new cluster its feature level without a write of a client, if this node leads and knows what all
+    /// members support. Returns whether the level is settled.
     ///
     /// # Errors
     /// [`ProposeError`].
     pub fn settle_feature_level(&self) -> BoxFuture<'_, Result<bool, ProposeError>> {
         Box::pin(async move {
             let Parts { reader, queue, .. } = &*self.0.node;
-            if reader.is_new()
-                && self.is_leader()
-                && self.releases().await.iter().all(|member| member.supported.is_some())
-            {
+            let is_known = async || match &self.0.cluster {
+                Some(cluster) => cluster.common_level().await.is_some(),
+                None => true,
+            };
+            if reader.is_new() && self.is_leader() && is_known().await {
                 // The worker activates the level with the first batch, whatever that holds.
                 queue.commit(Change::Sweep { limit: 0 }).await?;
             }
@@ -802,7 +804,7 @@ impl Node {
             tracing::error!(%error, "raft shutdown failed");
         }
         let wal = self.0.node.wal.clone();
-        match tokio::task::spawn_blocking(move || wal.close()).await {
+        match host::blocking(move || wal.close()).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::error!(%error, "WAL close failed"),
             Err(error) => tracing::error!(%error, "WAL close failed"),

@@ -14,8 +14,8 @@ use vaylix_engine::pitr::{self, RecoveryTarget};
 use vaylix_engine::verify::{self, Inspection, Verified};
 use vaylix_proto::Code;
 
-use crate::clock;
 use crate::error::StartError;
+use crate::host;
 use crate::raft::offline::{RaftContent, write_restored};
 
 /// The result of a restore.
@@ -77,7 +77,7 @@ pub fn restore(
     let (dir, keyring) = open(source, kek.clone(), LockMode::Shared)?;
     let target = pitr::Target::prepare(&dir, target)?;
     let rebuilt = pitr::rebuild(&dir, &keyring, &RaftContent, point)?;
-    let keyring = Keyring::open_or_create_with(target.dir(), kek, clock::now_ms())?;
+    let keyring = Keyring::open_or_create_with(target.dir(), kek, host::wall_ms())?;
     write_restored(target.dir(), keyring, &rebuilt)?;
     target.publish()?;
     Ok(Restored {

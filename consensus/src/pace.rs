@@ -1,7 +1,8 @@
 //! When the leader proposes an entry although earlier ones are in flight, or further commands are expected.
 //!
 //! A commit takes a round trip to the followers, and the *work* of disks and processors. Entries can share
-//! the time on the network, but not the work: openraft syncs each entry separately, on every node. So the
+//! the time on the network, but not the work: the leader syncs each entry separately, and so does a follower
+//! that keeps up. So the
 //! leader proposes an entry each time that the work for one can be done. Nearby nodes get one large entry at
 //! a time: there the round trip is short, and shorter than the work.
 //!
@@ -13,7 +14,7 @@ use std::time::Duration;
 use crate::limits::{BATCH_COMMANDS_MAX, BURST_COMMANDS_MAX, WINDOW_ENTRIES_MAX};
 
 /// The resolution of the timers.
-const INTERVAL_MIN: Duration = Duration::from_millis(1);
+pub(crate) const INTERVAL_MIN: Duration = Duration::from_millis(1);
 
 /// A shorter round trip can be the waiting of a busy machine for its processors.
 const DISTANT_FROM: Duration = Duration::from_millis(5);
@@ -57,6 +58,12 @@ impl Pace {
     pub(crate) fn record(&mut self, commit: Duration, own_write: Duration) {
         self.commit.record(commit);
         self.own_write.record(own_write);
+    }
+
+    /// An entry has taken longer than its callers wait. No entry is proposed ahead until the next one has shown
+    /// how long a commit takes now.
+    pub(crate) fn forget(&mut self) {
+        self.commit = RecentMinimum::default();
     }
 
     /// How many commands make an entry that waits for no others: as many as the processor serves during one

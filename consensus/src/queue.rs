@@ -22,8 +22,8 @@ use vaylix_engine::op::RestoreEntry;
 
 use crate::BoxFuture;
 use crate::answer::{Answer, Committed, Pending};
-use crate::clock;
 use crate::error::ProposeError;
+use crate::host;
 use crate::job::{Job, SmallCommand, units};
 use crate::limits::QUEUE_UNITS_MAX;
 use crate::proposal::{Author, Change, Payload, Proposal, restore_parts};
@@ -64,7 +64,7 @@ pub(crate) struct Jobs(Arc<Shared>);
 pub(crate) fn channel() -> (Queue, Jobs) {
     let shared =
         Arc::new(Shared { capacity: Semaphore::new(QUEUE_UNITS_MAX as usize), enqueued: Mutex::default() });
-    let next_restore = AtomicU64::new(clock::now_ms() << 16);
+    let next_restore = AtomicU64::new(host::wall_ms() << 16);
     (Queue { shared: Arc::clone(&shared), next_restore, restore_lock: Arc::default() }, Jobs(shared))
 }
 

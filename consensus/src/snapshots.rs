@@ -15,8 +15,8 @@ use vaylix_engine::error::{DiskErrorKind, StorageError};
 use vaylix_engine::snapshot::{self, Retention};
 use vaylix_engine::wal::Wal;
 
-use crate::clock;
 use crate::error::SnapshotError;
+use crate::host;
 use crate::parts::Parts;
 use crate::raft::applied_state::{Stored, View};
 use crate::raft::{self, codec};
@@ -457,7 +457,7 @@ impl Snapshots {
     /// when that is not known, so that nothing of the log may be purged.
     async fn retain(&self, retention: Retention) -> Result<Option<u64>, SnapshotError> {
         let (dir, wal) = (self.node.dir.clone(), self.node.wal.clone());
-        let now_ms = clock::now_ms();
+        let now_ms = host::wall_ms();
         let retained = blocking(move || {
             let listing = snapshot::list(&dir)?;
             for error in &listing.unreadable {
@@ -498,5 +498,5 @@ fn find_end_of_damage(wal: &Wal, damaged: u64, covered: u64) -> u64 {
 
 /// Runs work that waits for the disk on a thread that may block.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, SnapshotError> {
-    tokio::task::spawn_blocking(work).await.map_err(|_cancelled| SnapshotError::Closed)
+    host::blocking(work).await.map_err(|_cancelled| SnapshotError::Closed)
 }

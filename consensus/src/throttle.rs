@@ -6,6 +6,8 @@
 //! it stops completely on a machine that is never idle, cannot leave the class again, and blocks every thread that
 //! waits for a lock that it holds, if only in the allocator or the kernel.
 
+#![expect(clippy::disallowed_methods, reason = "pauses follow the real time of the processor")]
+
 use std::cell::Cell;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,6 +16,8 @@ use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::oneshot;
+
+use crate::BoxFuture;
 
 /// Where all cores are busy, a thread of normal priority gets three times the time of one with this nice value.
 const NICENESS: i32 = 5;
@@ -39,23 +43,33 @@ const SERVING_MIN: f64 = 0.1;
 /// CPU time that the background work of this process has taken, in nanoseconds.
 static BACKGROUND_CPU_NS: AtomicU64 = AtomicU64::new(0);
 
-/// Runs `work` on a separate thread of lower priority.
+/// Starts `work` on a separate thread of lower priority, and returns a future of its result. A simulated machine
+/// does the work when the future is awaited.
 ///
 /// # Errors
 /// When no thread can be started, or the work panicked.
-pub async fn run<T: Send + 'static>(
+pub fn run<T: Send + 'static>(
     name: &str,
     work: impl FnOnce(&Throttle) -> T + Send + 'static,
-) -> io::Result<T> {
+) -> BoxFuture<'static, io::Result<T>> {
+    #[cfg(feature = "simulation")]
+    if let Some(machine) = crate::host::simulated::current() {
+        let work = move || Ok(work(&Throttle::begin()));
+        return Box::pin(crate::host::simulated::run_inline(machine, work));
+    }
     let (done, result) = oneshot::channel();
-    spawn_low(
+    let started = spawn_low(
         name,
         Box::new(move |throttle| {
             // The receiver is gone when the node is being dropped.
             _ = done.send(work(throttle));
         }),
-    )?;
-    result.await.map_err(|_dropped| io::Error::other(format!("{name} panicked")))
+    );
+    let name = name.to_owned();
+    Box::pin(async move {
+        started?;
+        result.await.map_err(|_dropped| io::Error::other(format!("{name} panicked")))
+    })
 }
 
 /// As [`run`], for a caller that does not wait.

@@ -35,7 +35,7 @@ pub enum PeerCall {
 }
 
 /// A peer as the membership or the operator names it.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Peer {
     /// Its id; `None` for any node at this address.
     pub node: Option<NodeId>,

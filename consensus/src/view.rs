@@ -2,6 +2,7 @@
 
 use vaylix_engine::state::{Reader, StateView};
 
+use crate::host;
 use crate::log_time::LogTime;
 
 /// The state to read from and the time at which the read takes place.
@@ -35,5 +36,5 @@ pub(crate) async fn current_state(reader: &Reader) -> Option<StateView> {
     }
     // Waiting for a long batch must not block the threads that serve clients.
     let reader = reader.clone();
-    tokio::task::spawn_blocking(move || reader.root()).await.ok()
+    host::blocking(move || reader.root()).await.ok()
 }

@@ -57,7 +57,7 @@ use crate::fair_queue::FairQueue;
 use crate::job::{Job, commands};
 use crate::leadership::LeaderId;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, ENTRY_BYTES_MAX, PARALLEL_APPEND_BYTES_MAX};
-use crate::pace::Pace;
+use crate::pace::{INTERVAL_MIN, Pace};
 use crate::parts::Parts;
 use crate::queue::Jobs;
 use crate::raft::cluster::Cluster;
@@ -172,6 +172,8 @@ impl Worker {
         let may_write =
             leadership_state.may_write() == Some(leadership) && !leadership_state.are_writes_paused();
         let bytes = window.record_bytes() + single_record_bytes(BATCH_BYTES_MAX);
+        // openraft syncs each entry by itself, so entries must not pile up at a disk that has become slow.
+        let turn = if wal.is_busy() { turn.max(Instant::now() + INTERVAL_MIN) } else { turn };
         (may_write && wal.has_space(bytes, Purpose::Write)).then_some(turn)
     }
 
@@ -333,7 +335,7 @@ impl Worker {
         }
         match outcome {
             // All callers were answered before.
-            _ if jobs.is_empty() => {}
+            _ if jobs.is_empty() => pace.forget(),
             // The results on this node differ from those on the other nodes.
             Ok(_) if self.node.applied_state.quarantine.is_imposed() => {
                 self.fail(jobs, &ProposeError::OutcomeUnknown);

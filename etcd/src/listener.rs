@@ -143,6 +143,10 @@ impl Service for Listener {
 
     const MENDS_AUTHORITY: bool = true;
 
+    fn takes_grpc(&self) -> bool {
+        !self.0.gateway.is_joining()
+    }
+
     fn connect(&self, client: Client<'_>) -> Self::Connection {
         let Shared { gateway, settings, .. } = &*self.0;
         let certificate =

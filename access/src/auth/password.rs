@@ -36,6 +36,9 @@ const MEMORY_KIB: u32 = 19 * 1024;
 const PASSES: u32 = 2;
 /// Lanes, that is threads, of one hash.
 const LANES: u32 = 1;
+/// The hash that passwords of unknown users are compared with, so that the work is the same. It is all zeros.
+const DECOY: &str =
+    "$argon2id$v=19$m=19456,t=2,p=1$AAAAAAAAAAAAAAAAAAAAAA$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
 /// Most concurrent hashes, however many cores there are.
 const CONCURRENCY_MAX: usize = 4;
 
@@ -74,8 +77,6 @@ pub(crate) struct Hasher {
     concurrency: usize,
     /// The logins in progress, by address.
     queues: Mutex<HashMap<IpAddr, AddressQueue>>,
-    /// The hash that passwords of unknown users are compared with, so that the work is the same.
-    decoy: String,
     cache: PasswordCache,
 }
 
@@ -112,16 +113,17 @@ impl Hasher {
     ///
     /// # Errors
     /// `SRV-009` when the system provides no random bytes.
-    pub(crate) async fn new() -> Result<Self, ErrorReply> {
+    pub(crate) fn new() -> Result<Self, ErrorReply> {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let concurrency = cores.saturating_sub(1).clamp(1, CONCURRENCY_MAX);
         let permits = || Arc::new(Semaphore::new(concurrency));
-        let (queues, decoy) = (Mutex::default(), String::new());
-        let cache = PasswordCache::new()?;
-        let mut hasher =
-            Self { permits: permits(), low_priority: permits(), concurrency, queues, decoy, cache };
-        hasher.decoy = hasher.hash(Secret::from("")).await?;
-        Ok(hasher)
+        Ok(Self {
+            permits: permits(),
+            low_priority: permits(),
+            concurrency,
+            queues: Mutex::default(),
+            cache: PasswordCache::new()?,
+        })
     }
 
     /// The PHC string of `password` with a fresh salt.
@@ -191,7 +193,7 @@ impl Hasher {
     }
 
     fn is_cached(&self, password: &Secret, hash: Option<&str>) -> bool {
-        let hash = hash.unwrap_or(&self.decoy);
+        let hash = hash.unwrap_or(DECOY);
         let proof = self.cache.proof(hash, password);
         proof.is_some_and(|proof| self.cache.contains(hash, &proof, Instant::now()))
     }
@@ -203,7 +205,7 @@ impl Hasher {
         hash: Option<String>,
     ) -> Result<bool, ErrorReply> {
         let is_known = hash.is_some();
-        let hash = hash.unwrap_or_else(|| self.decoy.clone());
+        let hash = hash.unwrap_or_else(|| DECOY.to_owned());
         let proof = self.cache.proof(&hash, &password);
         let expected = hash.clone();
         let is_right = run_job(permit, Arc::clone(&self.low_priority), move || {
@@ -335,7 +337,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_right_password_of_a_known_user_verifies() {
-        let hasher = Hasher::new().await.unwrap();
+        let hasher = Hasher::new().unwrap();
         let hash = hasher.hash("correct horse".into()).await.unwrap();
         assert!(hash.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"), "{hash}");
         assert_ne!(hash, hasher.hash("correct horse".into()).await.unwrap(), "salted");
@@ -343,12 +345,19 @@ mod tests {
         assert!(!is_usable_hash(&hash.replace("m=19456", "m=19456000")), "it would take 19 GB");
         assert!(hasher.verify("correct horse".into(), Some(hash.clone())).await.unwrap());
         assert!(!hasher.verify("correct hors".into(), Some(hash)).await.unwrap());
-        assert!(!hasher.verify("".into(), None).await.unwrap(), "not even with the decoy's password");
+        assert!(!hasher.verify("".into(), None).await.unwrap());
+    }
+
+    #[tokio::test]
+    async fn the_decoy_costs_as_much_as_a_real_hash() {
+        let hash = Hasher::new().unwrap().hash("correct horse".into()).await.unwrap();
+        let parameters = |hash: &str| hash.rsplitn(3, '$').last().map(str::to_owned);
+        assert_eq!((parameters(DECOY), DECOY.len()), (parameters(&hash), hash.len()));
     }
 
     #[tokio::test]
     async fn a_password_that_was_right_is_not_hashed_again() {
-        let hasher = Hasher::new().await.unwrap();
+        let hasher = Hasher::new().unwrap();
         let hash = hasher.hash("correct horse".into()).await.unwrap();
         let verify = |password: &str, uses_cache| {
             hasher.verify_for(HERE, password.into(), Some(hash.clone()), uses_cache)
@@ -366,7 +375,7 @@ mod tests {
     /// After a failover all clients of a service log in at once, with one password.
     #[tokio::test]
     async fn logins_that_wait_while_the_same_password_is_verified_need_no_hash() {
-        let hasher = Arc::new(Hasher::new().await.unwrap());
+        let hasher = Arc::new(Hasher::new().unwrap());
         let all = acquire_all_permits(&hasher).await;
         // Every comparison of a password with it fails.
         let hash = "unreadable";
@@ -388,14 +397,14 @@ mod tests {
 
     #[tokio::test]
     async fn an_unreadable_hash_is_an_error_and_not_a_refusal() {
-        let hasher = Hasher::new().await.unwrap();
+        let hasher = Hasher::new().unwrap();
         let refusal = hasher.verify("x".into(), Some("not a hash".into())).await.unwrap_err();
         assert_eq!(refusal.known_code(), Some(Code::AuthenticationConfigurationInvalid));
     }
 
     #[tokio::test]
     async fn a_flood_of_logins_delays_those_from_elsewhere_by_a_few_hashes() {
-        let hasher = Arc::new(Hasher::new().await.unwrap());
+        let hasher = Arc::new(Hasher::new().unwrap());
         let concurrency = hasher.concurrency;
         let all = acquire_all_permits(&hasher).await;
         let served = Arc::new(Mutex::new(Vec::new()));
@@ -429,9 +438,7 @@ mod tests {
     /// If a job gets no time at the lowest priority, it runs again at normal priority, and the caller gets one result.
     #[tokio::test]
     async fn a_busy_machine_hashes_at_normal_priority() {
-        let mut hasher = Hasher::new().await.unwrap();
-        // On a machine that is really busy, the hash of the decoy still holds one of the original permits.
-        hasher.low_priority = Arc::new(tokio::sync::Semaphore::new(hasher.concurrency));
+        let hasher = Hasher::new().unwrap();
         let may_end = Arc::new(AtomicBool::new(false));
         let is_low_priority = || thread::current().name() == Some("password");
         let job = {
@@ -459,7 +466,7 @@ mod tests {
     /// On a runtime with a single thread, other tasks run while a password is hashed.
     #[tokio::test(flavor = "current_thread")]
     async fn hashing_never_occupies_a_thread_of_the_runtime() {
-        let hasher = Hasher::new().await.unwrap();
+        let hasher = Hasher::new().unwrap();
         let other_task_ran = Arc::new(AtomicBool::new(false));
         let job = {
             let other_task_ran = Arc::clone(&other_task_ran);

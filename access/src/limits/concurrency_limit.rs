@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use tokio::sync::{Semaphore, oneshot};
+use vaylix_consensus::host;
 use vaylix_consensus::throttle::{self, Throttle};
 use vaylix_proto::ErrorReply;
 
@@ -106,5 +107,5 @@ impl ConcurrencyLimit {
 
 /// Not generic, so that the runtime's code for a task is compiled once.
 fn run_blocking(job: Box<dyn FnOnce() + Send>) {
-    drop(tokio::task::spawn_blocking(job));
+    drop(host::blocking(job));
 }

@@ -6,9 +6,10 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 use vaylix_engine::state::StateView;
 use vaylix_proto::Text;
 
@@ -140,7 +141,7 @@ mod tests {
         let pairs = ["a", "b"].map(|key| (key.into(), vec![0; FRAME_BYTES].into())).to_vec();
         call(&gateway, &mut client, Command::MSet { pairs }).await.unwrap();
         let watch = Command::Watch { pattern: "*".into(), after: None, options: WatchOptions::default() };
-        let context = client.context([1; 16], Some(Opcode::Watch), Instant::now()).unwrap();
+        let context = client.context([1; 16], Some(Opcode::Watch), Instant::now().into_std()).unwrap();
         let Admission::Run(admitted) = gateway.admit(&mut client, SessionState::default(), watch, context)
         else {
             panic!("the watch was refused")

@@ -5,11 +5,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use openraft::{EntryPayload, LogId, SnapshotMeta, StoredMembership};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 use vaylix_engine::error::{DiskErrorKind, StorageError};
 use vaylix_engine::keyring::Keyring;
 use vaylix_engine::layout::DataDir;
@@ -29,6 +30,7 @@ use super::snapshot_file::{self, PreviousSnapshot};
 use super::{Applied, Image, Member, OpResult};
 use crate::clock;
 use crate::fatal::no_panic;
+use crate::host;
 use crate::leadership::{LeaderId, LeadershipState};
 use crate::limits::{APPLY_INLINE_OPS_MAX, SNAPSHOT_RESUME_TIME_MAX};
 use crate::status::{KeyStatus, SnapshotCounts};
@@ -239,7 +241,7 @@ impl AppliedState {
     /// The batch in an entry; `None` for openraft's own entries.
     fn batch<'e>(&self, entry: &'e Entry) -> Result<Option<Batch<'e>>, BadRecord> {
         let batch = codec::batch(entry)?;
-        #[cfg(test)]
+        #[cfg(any(test, feature = "simulation"))]
         let batch = self.leadership_state.injected_fault.apply_fault(batch);
         Ok(batch)
     }
@@ -409,7 +411,7 @@ impl AppliedState {
     pub(crate) fn count_failed_snapshot(&self) {
         let mut counts = self.counts.lock();
         counts.failed += 1;
-        counts.last_failed_ms = Some(clock::now_ms());
+        counts.last_failed_ms = Some(host::wall_ms());
     }
 
     /// Bytes of log on disk that a restart would have to apply again.

@@ -32,6 +32,7 @@ use super::hard_state::HardState;
 use super::membership::is_sole_voter;
 use super::network::PeerReplicators;
 use super::storage_error;
+use crate::host;
 use crate::identity::{ClusterId, Identity};
 use crate::leadership::{LeaderId, LeadershipState};
 use crate::limits::{LOG_READ_BYTES_MAX, PARALLEL_APPEND_BYTES_MAX};
@@ -254,7 +255,7 @@ impl LogStore {
         work: impl FnOnce(Self) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let store = self.clone();
-        tokio::task::spawn_blocking(move || work(store)).await.map_err(storage_error::write_logs)?
+        host::blocking(move || work(store)).await.map_err(storage_error::write_logs)?
     }
 }
 
@@ -356,7 +357,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 return Ok(());
             }
             let store_vote = || {
-                #[cfg(test)]
+                #[cfg(any(test, feature = "simulation"))]
                 if store
                     .shared
                     .leadership_state

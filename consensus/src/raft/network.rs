@@ -6,12 +6,12 @@
 
 mod append_state;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashSet};
 use std::future::{Future, poll_fn};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::error::{
@@ -24,6 +24,7 @@ use openraft::raft::{
 use openraft::{LogId, OptionalSend, RaftNetwork, RaftNetworkFactory, Snapshot, Vote};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
+use tokio::time::Instant;
 use tracing::Span;
 use tracing::field::Empty;
 use vaylix_engine::histogram::SharedDurationHistogram;
@@ -35,6 +36,7 @@ use super::cluster::{
     CommitNotifier, PeerCommitIndex, RaftResponse, VoteResponses, VoteRpc, encode, send_snapshot,
 };
 use super::{Member, TypeConfig, codec};
+use crate::host;
 use crate::identity::NodeId;
 use crate::leadership::LeaderId;
 use crate::limits::{APPEND_TIME_MAX, PARALLEL_APPEND_BYTES_MAX, WINDOW_ENTRIES_MAX};
@@ -74,7 +76,7 @@ pub(crate) struct PeerReplicators {
     pub(crate) commit_notifier: CommitNotifier,
     pub(crate) applied_state: Arc<AppliedState>,
     pub(crate) votes: Arc<VoteResponses>,
-    replicators: Mutex<HashMap<Peer, Arc<PeerReplicator>>>,
+    replicators: Mutex<BTreeMap<Peer, Arc<PeerReplicator>>>,
     /// The peers that take several messages with entries at a time.
     windowed: Mutex<HashSet<u64>>,
 }
@@ -280,7 +282,7 @@ impl PeerReplicator {
         let answer = tokio::spawn(async move {
             let body = if is_large {
                 // Encoding takes a while and must not block the threads that serve connections.
-                let encoded = tokio::task::spawn_blocking(move || encode(&request)).await;
+                let encoded = host::blocking(move || encode(&request)).await;
                 encoded.map_err(|error| NetworkError::new(&error))?
             } else {
                 encode(&request)

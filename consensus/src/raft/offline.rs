@@ -18,8 +18,8 @@ use super::Member;
 use super::codec;
 use super::hard_state::HardState;
 use super::snapshot_file::{self, PreviousSnapshot};
-use crate::clock;
 use crate::error::StartError;
+use crate::host;
 use crate::identity::Identity;
 
 /// The content of files that a node wrote.
@@ -68,7 +68,7 @@ pub(crate) fn write_restored(
     let membership = StoredMembership::new(Some(last), membership);
     let meta = codec::snapshot_meta(last, membership);
     let mut root = rebuilt.root.clone();
-    root.begin_rebuilt(clock::now_ms());
+    root.begin_rebuilt(host::wall_ms());
     snapshot_file::write(dir, &keyring, &meta, &root, PreviousSnapshot::Replaced, &|| ())?;
 
     // A term that the old leader never had. The next election is for a later one, so new entries are newer than

@@ -15,9 +15,9 @@ use vaylix_engine::wal::RecordId;
 
 use super::applied_state::{AppliedState, Meta};
 use super::{Image, Member, Raft, codec};
-use crate::clock;
 use crate::config::Origin;
 use crate::error::StartError;
+use crate::host;
 
 /// The state with which the new cluster begins; `None` for the empty one.
 pub(super) async fn ask(origin: Option<&Origin>) -> Option<StateView> {
@@ -36,10 +36,10 @@ pub(super) async fn form(
     else {
         return raft.initialize(members).await.map_err(|error| failed(&error));
     };
-    root.begin_rebuilt(clock::now_ms());
+    root.begin_rebuilt(host::wall_ms());
     let meta = snapshot_meta(index, members);
     let (storing, received) = (applied_state.clone(), (meta.clone(), root.clone()));
-    let stored = tokio::task::spawn_blocking(move || storing.store_received(&received.0, &received.1));
+    let stored = host::blocking(move || storing.store_received(&received.0, &received.1));
     stored.await.map_err(|error| failed(&error))??;
     applied_state.leadership_state().incoming_snapshot.expect(index);
     let snapshot = Snapshot { meta, snapshot: Box::new(Image(Some(root))) };

@@ -16,7 +16,7 @@ use vaylix_proto::Code;
 use super::Member;
 use super::applied_state::Meta;
 use super::codec;
-use crate::clock;
+use crate::host;
 
 /// The position of a snapshot in the log, stored in its meta bytes: MessagePack, struct as map.
 #[derive(Serialize, Deserialize)]
@@ -37,7 +37,7 @@ pub(crate) fn write(
     let last_log = meta.last_log_id.expect("a snapshot has an applied entry");
     let position = SnapshotPosition { last_log, membership: meta.last_membership.clone() };
     let position = rmp_serde::to_vec_named(&position).expect("encoding into memory succeeds");
-    let head = Head { last: Some(codec::record_id(&last_log)), time_ms: clock::now_ms(), meta: position };
+    let head = Head { last: Some(codec::record_id(&last_log)), time_ms: host::wall_ms(), meta: position };
     let body = |sink: &mut dyn Write| root.encode(&mut ThrottledWriter { sink, throttle });
     snapshot::write(dir, keyring, &head, previous, body)
 }
@@ -101,7 +101,7 @@ mod tests {
     fn the_position_of_a_snapshot_is_stored_as_it_was_released() {
         let mut recorded = Recorded::new(include_str!("recorded/snapshot_file.txt"));
         let last_log = LogId::new(CommittedLeaderId::new(3, 2), 41);
-        let member = Member { addr: "n1.example:9173".into(), name: "n1".into() };
+        let member = Member::new("n1", "n1.example:9173");
         let membership = Membership::new(vec![[1].into()], std::collections::BTreeMap::from([(1, member)]));
         let membership = StoredMembership::new(Some(LogId::new(CommittedLeaderId::new(2, 1), 7)), membership);
         recorded.check("label", &SnapshotPosition { last_log, membership });

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use openraft::SnapshotPolicy;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 use vaylix_engine::error::StorageError;
 use vaylix_engine::keyring::Keyring;
 use vaylix_engine::layout::DataDir;
@@ -25,9 +26,10 @@ use super::raft_status::wait_until_stopped;
 use super::snapshot_file::PreviousSnapshot;
 use super::state_machine::StateMachine;
 use super::{Member, Raft, codec, conflicting_log, origin};
-use crate::clock::{self, millis};
+use crate::clock::millis;
 use crate::config::{Config, Timing};
 use crate::error::StartError;
+use crate::host;
 use crate::identity::{ClusterId, Identity};
 use crate::leadership::{LeaderId, LeadershipState};
 use crate::limits::{APPEND_TIME_MAX, LOG_READ_BYTES_MAX, REPLICATED_ENTRIES_MAX};
@@ -56,12 +58,19 @@ pub(crate) async fn start(
     queue: Queue,
 ) -> Result<Parts, StartError> {
     let started_at = Instant::now();
-    let settings = config.clone();
-    let opened = tokio::task::spawn_blocking(move || open(settings))
+    #[cfg_attr(not(feature = "simulation"), expect(unused_mut, reason = "a simulation changes it"))]
+    let mut settings = config.clone();
+    #[cfg(feature = "simulation")]
+    let log_driver = host::simulated::LogDriver::attach(&mut settings.wal);
+    let opened = host::blocking(move || open(settings))
         .await
         .map_err(|error| StartError::Consensus(error.to_string()))??;
     let Opened { dir, keyring, wal, hard_state, leadership_state, applied_state, mut recovery, newer_access } =
         opened;
+    #[cfg(feature = "simulation")]
+    if let Some(driver) = log_driver {
+        tokio::spawn(driver.run(wal.clone()));
+    }
     let node = hard_state.identity.node.get();
     let found = &recovery.wal;
     let log_store =
@@ -182,7 +191,7 @@ fn open(config: Config) -> Result<Opened, StartError> {
         Some(dir) => dir,
         None => DataDir::open_or_create(&config.data_dir)?,
     };
-    let keyring = Arc::new(Keyring::open_or_create_with(&dir, config.kek, clock::now_ms())?);
+    let keyring = Arc::new(Keyring::open_or_create_with(&dir, config.kek, host::wall_ms())?);
     match keyring.kek_id() {
         Some(kek) => tracing::info!(%kek, keys = keyring.count(), "the keyring is wrapped"),
         None => tracing::info!(
@@ -240,13 +249,17 @@ fn open(config: Config) -> Result<Opened, StartError> {
         tracing::info!(node = %hard_state.identity.node, cluster = %hard_state.identity.cluster, "new node");
     }
     // An only voter has received no snapshot, and all of its log is committed.
-    if let Some(snapshot) = applied_state.position().0.filter(|_| !applied_state.is_sole_voter()) {
+    let may_conflict = !applied_state.is_sole_voter();
+    #[cfg(any(test, feature = "simulation"))]
+    let may_conflict = may_conflict
+        && !leadership_state.injected_fault.is(crate::fault_injection::Fault::ConflictingLogKept);
+    if may_conflict && let Some(snapshot) = applied_state.position().0 {
         conflicting_log::delete(&wal, &mut found, codec::record_id(&snapshot))?;
     }
     replay(&wal, &applied_state, &dir, &found, &tracker)?;
     if config.cluster.is_none() {
         let last_stamp_ms = applied_state.reader().now(0);
-        let now_ms = clock::now_ms();
+        let now_ms = host::wall_ms();
         log_jump(applied_state.reader(), now_ms, last_stamp_ms);
         leadership_state.log_time.learn(now_ms, last_stamp_ms);
     }

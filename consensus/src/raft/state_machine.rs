@@ -17,6 +17,7 @@ use vaylix_engine::wal::Wal;
 use super::applied_state::{AppliedState, Meta, Stored};
 use super::codec::{self, Entry};
 use super::{Applied, Image, Member, TypeConfig, storage_error};
+use crate::host;
 use crate::limits::{APPLY_INLINE_BYTES_MAX, LOG_READ_BYTES_MAX};
 
 pub(crate) struct StateMachine {
@@ -72,7 +73,7 @@ impl LogContent<'_> {
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(storage_error::apply)?
+    host::blocking(work).await.map_err(storage_error::apply)?
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
@@ -136,8 +137,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig>>> {
-        let purged = self.wal.purged().map_or(0, |purged| purged.index);
-        let begins_after = purged.max(self.applied_state.damaged_log.up_to());
+        // openraft expects nothing older than the last snapshot that it knows, and counts the log as purged before
+        // the disk has done that. An older view would also set the progress of the follower back.
+        let stored = self.applied_state.stored().map_or(0, |stored| stored.record_index());
+        let begins_after = stored.max(self.applied_state.damaged_log.up_to());
         Ok(self.applied_state.outgoing_snapshot(begins_after + 1))
     }
 }

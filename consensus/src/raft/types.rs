@@ -22,9 +22,22 @@ pub(crate) struct Member {
     /// Its name, chosen by the operator; empty for a node that was never part of a cluster.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) name: String,
+    /// The highest feature level that it supported when it formed the cluster with others. Releases up to 0.12
+    /// neither write nor read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) founding_level: Option<u8>,
 }
 
 impl Member {
+    pub(crate) fn new(name: &str, address: &str) -> Self {
+        Self { addr: address.to_owned(), name: name.to_owned(), founding_level: None }
+    }
+
+    /// Whether the two have the same name and address.
+    pub(crate) fn is_like(&self, other: &Self) -> bool {
+        (&self.name, &self.addr) == (&other.name, &other.addr)
+    }
+
     pub(crate) fn name_or_id(&self, node: u64) -> String {
         if self.name.is_empty() { node.to_string() } else { self.name.clone() }
     }

@@ -49,8 +49,11 @@ const CALLS_MAX: usize = 64;
 /// How long a peer may accept no data.
 const STALL_MAX: Duration = Duration::from_secs(5);
 
-/// How long connection, hello and handshake of the nodes may take together.
+/// How long a peer may take to accept a connection: one round trip.
 const CONNECT_TIME_MAX: Duration = Duration::from_millis(1_500);
+
+/// How long TLS, the hello and the handshake of the nodes may take together: four round trips.
+const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The pauses after failed connection attempts: the first, and the longest.
 const BACKOFF_MIN: Duration = Duration::from_millis(25);

@@ -6,9 +6,8 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{Semaphore, mpsc};
-use tokio::task::JoinHandle;
 use tokio::time::timeout;
-use vaylix_access::peers::{NodeIdentity, PeerCall, RpcHandler};
+use vaylix_access::peers::{AppendQueue, NodeIdentity, PeerCall, RpcHandler};
 use vaylix_proto::error::WireError;
 use vaylix_proto::frame::{Compression, FRAME_LEN_MAX, FrameEncoder};
 use vaylix_proto::opcode::Opcode;
@@ -106,7 +105,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> PeerSession<'a, S> {
 
 type Answer = (RequestId, Result<Bytes, ErrorReply>);
 
-/// Answers all requests, several at a time. Appends are answered one after the other: each continues the log
+/// Answers all requests, several at a time. Appends are answered in their order: each continues the log
 /// where the one before it ends.
 async fn read_requests<R: AsyncRead + Unpin>(
     read: &mut R,
@@ -117,7 +116,7 @@ async fn read_requests<R: AsyncRead + Unpin>(
 ) -> Result<(), End> {
     let permits = Arc::new(Semaphore::new(CALLS_MAX));
     let mut reassembler = Reassembler::default();
-    let mut last_append: Option<JoinHandle<()>> = None;
+    let mut appends = None;
     loop {
         let request = next_request(&mut input, read).await?;
         let Some(call) = call_of(request.opcode) else {
@@ -127,22 +126,20 @@ async fn read_requests<R: AsyncRead + Unpin>(
         };
         let id = request.id;
         let Some(message) = reassembler.add(id, request.payload)? else { continue };
+        if call == PeerCall::Append {
+            let slot = answers.clone().reserve_owned().await.map_err(|_| End::Closed)?;
+            let queue = appends.get_or_insert_with(|| AppendQueue::start(handler.clone(), (*caller).clone()));
+            queue.push(message, Box::new(move |answer| drop(slot.send((id, answer))))).await;
+            continue;
+        }
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return Ok(()) };
         let (handler, caller, answers) = (handler.clone(), Arc::clone(&caller), answers.clone());
-        let earlier = last_append.take_if(|_| call == PeerCall::Append);
-        let task = tokio::spawn(async move {
-            if let Some(earlier) = earlier {
-                // Only its end matters: the node checks whether an append continues its log.
-                drop(earlier.await);
-            }
+        tokio::spawn(async move {
             let answer = handler.answer(&caller, call, message).await;
             // The connection may be gone.
             drop(answers.send((id, answer)).await);
             drop(permit);
         });
-        if call == PeerCall::Append {
-            last_append = Some(task);
-        }
     }
 }
 

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -21,7 +22,7 @@ use vaylix_access::peers::{
 use vaylix_proto::frame::Compression;
 
 use super::connection::PeerConnection;
-use super::{BACKOFF_MAX, BACKOFF_MIN, CONNECT_TIME_MAX, Channel, ClusterSecret, route};
+use super::{BACKOFF_MAX, BACKOFF_MIN, CONNECT_TIME_MAX, Channel, ClusterSecret, HANDSHAKE_TIME_MAX, route};
 use vaylix_client::protocol::{Stream, certificates, sockets};
 use vaylix_tls::{SharedTlsConfig, TlsConfig};
 
@@ -43,10 +44,19 @@ pub struct Transport {
 /// The connection to one peer on one channel.
 #[derive(Default)]
 struct PeerSlot {
-    connection: tokio::sync::Mutex<Option<Arc<PeerConnection>>>,
+    link: tokio::sync::Mutex<Link>,
     backoff: Mutex<Backoff>,
     /// Whether there ever was a connection.
     was_open: AtomicBool,
+}
+
+#[derive(Default)]
+enum Link {
+    #[default]
+    Closed,
+    /// The attempt is a task of its own: with a distant peer it takes longer than a heartbeat waits.
+    Opening(JoinHandle<Result<PeerConnection, Unreachable>>),
+    Open(Arc<PeerConnection>),
 }
 
 #[derive(Default)]
@@ -94,23 +104,27 @@ impl Transport {
         channel: Channel,
     ) -> Result<Arc<PeerConnection>, Unreachable> {
         let handler = self.handler.get().ok_or_else(|| Unreachable::new("the node has not started"))?;
-        let mut connection = slot.connection.lock().await;
-        if let Some(connection) = connection.as_ref().filter(|connection| connection.is_usable(handler)) {
-            return Ok(Arc::clone(connection));
-        }
-        *connection = None;
-        slot.backoff.lock().check()?;
-        let connect = async {
-            let stream = TcpStream::connect(&peer.address).await.map_err(Unreachable::new)?;
-            prepare(&stream).map_err(Unreachable::new)?;
-            let stream = match self.tls.as_ref().map(|tls| Arc::clone(&tls.borrow())) {
-                Some(tls) => Stream::Tls(Box::new(tls_handshake(stream, &tls, &peer.address).await?)),
-                None => Stream::Tcp(stream),
-            };
-            PeerConnection::open(stream, &self.secret, handler, peer, channel, self.compression).await
+        let mut link = slot.link.lock().await;
+        let opened = loop {
+            match &mut *link {
+                Link::Open(connection) if connection.is_usable(handler) => return Ok(Arc::clone(connection)),
+                Link::Opening(attempt) => {
+                    let is_stale = attempt.is_finished();
+                    match attempt.await.unwrap_or_else(|error| Err(Unreachable::new(error))) {
+                        // Its callers have left, and the peer may have returned since.
+                        Err(_) if is_stale => *link = Link::Closed,
+                        Ok(connection) if is_stale && !connection.is_usable(handler) => *link = Link::Closed,
+                        opened => break opened,
+                    }
+                }
+                Link::Open(_) => *link = Link::Closed,
+                Link::Closed => {
+                    slot.backoff.lock().check()?;
+                    *link = Link::Opening(tokio::spawn(self.open(handler.clone(), peer.clone(), channel)));
+                }
+            }
         };
-        let opened = timeout(CONNECT_TIME_MAX, connect).await;
-        let opened = opened.unwrap_or_else(|_| Err(Unreachable::new("connection timed out")));
+        *link = Link::Closed;
         let opened = Arc::new(opened.inspect_err(|error| slot.backoff.lock().begin(error, &peer.address))?);
         // The peer is reachable: end the pauses on its other channels.
         for channel in Channel::ALL {
@@ -121,7 +135,33 @@ impl Transport {
         counts.reopened += u64::from(slot.was_open.swap(true, Ordering::Relaxed));
         drop(counts);
         tracing::debug!(target: "server.peers", address = %peer.address, lane = ?channel, "connected to peer");
-        Ok(Arc::clone(connection.insert(opened)))
+        *link = Link::Open(Arc::clone(&opened));
+        Ok(opened)
+    }
+
+    /// One attempt to connect.
+    fn open(
+        &self,
+        handler: RpcHandler,
+        peer: Peer,
+        channel: Channel,
+    ) -> impl Future<Output = Result<PeerConnection, Unreachable>> + use<> {
+        let (secret, compression) = (self.secret.clone(), self.compression);
+        let tls = self.tls.as_ref().map(|tls| Arc::clone(&tls.borrow()));
+        let timed_out = |_elapsed| Unreachable::new("connection timed out");
+        async move {
+            let connected = timeout(CONNECT_TIME_MAX, TcpStream::connect(&peer.address)).await;
+            let stream = connected.map_err(timed_out)?.map_err(Unreachable::new)?;
+            prepare(&stream).map_err(Unreachable::new)?;
+            let handshake = async {
+                let stream = match tls {
+                    Some(tls) => Stream::Tls(Box::new(tls_handshake(stream, &tls, &peer.address).await?)),
+                    None => Stream::Tcp(stream),
+                };
+                PeerConnection::open(stream, &secret, &handler, &peer, channel, compression).await
+            };
+            timeout(HANDSHAKE_TIME_MAX, handshake).await.map_err(timed_out)?
+        }
     }
 
     async fn send_call(
@@ -157,9 +197,9 @@ impl Transport {
             let is_silent = connection.is_silent_since(begun);
             if (was_late || channel != Channel::Control) && is_silent {
                 // Responses that are due on this connection will not come.
-                let mut current = slot.connection.lock().await;
-                if current.as_ref().is_some_and(|current| Arc::ptr_eq(current, &connection)) {
-                    *current = None;
+                let mut link = slot.link.lock().await;
+                if matches!(&*link, Link::Open(current) if Arc::ptr_eq(current, &connection)) {
+                    *link = Link::Closed;
                 }
                 if channel == Channel::Control {
                     self.count_disconnect(peer);

@@ -20,10 +20,12 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{timeout, timeout_at};
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::rustls::server::Acceptor;
 use vaylix_tls::SharedTlsConfig;
 
 use crate::authority::MendedAuthority;
+use crate::grpc_gate;
 use crate::limits::{
     HEAD_BUFFER_BYTES_MIN, HEAD_FIELDS_MAX, LOCAL_RESETS_MAX, Limits, PENDING_RESETS_MAX, PING_INTERVAL,
     PING_TIME_MAX, SEND_BUFFER_BYTES, STREAM_WINDOW_BYTES,
@@ -158,18 +160,34 @@ pub(crate) async fn serve_connection<S: Service>(
     if let Err(error) = stream.set_nodelay(true) {
         service.report(Failure::Connection(peer, &error));
     }
+    let deadline = Instant::now() + limits.handshake_time_max;
     let Some(tls) = tls else {
-        let conn = service.connect(Client { id, peer, certificates: &[] });
-        return serve(stream, peer, conn, activity, shared).await;
+        if timeout_at(deadline.into(), grpc_gate::pass_plain(&stream, service)).await.is_ok() {
+            let conn = service.connect(Client { id, peer, certificates: &[] });
+            serve(stream, peer, conn, activity, shared).await;
+        }
+        return;
     };
-    let acceptor = TlsAcceptor::from(Arc::clone(tls.borrow().http_config()));
-    match timeout(limits.handshake_time_max, Box::pin(acceptor.accept(stream))).await {
+    let mut is_at_gate = false;
+    let handshake = async {
+        let started = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+        if grpc_gate::offers_only_http2(&started.client_hello()) {
+            is_at_gate = true;
+            grpc_gate::wait(service).await;
+            is_at_gate = false;
+        }
+        let config = Arc::clone(tls.borrow().http_config());
+        started.into_stream(config).await
+    };
+    match timeout_at(deadline.into(), Box::pin(handshake)).await {
         Ok(Ok(stream)) => {
             let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
             let conn = service.connect(Client { id, peer, certificates });
             Box::pin(serve(stream, peer, conn, activity, shared)).await;
         }
         Ok(Err(error)) => service.report(Failure::Handshake(peer, &error)),
+        // The client has done nothing wrong, and connects again.
+        Err(_elapsed) if is_at_gate => {}
         Err(_elapsed) => service.report(Failure::Handshake(peer, &"not finished in time")),
     }
 }

@@ -9,6 +9,7 @@ mod bearer;
 mod client_certificate;
 mod connection;
 pub mod grpc;
+mod grpc_gate;
 mod limits;
 mod listener;
 mod pending_bodies;

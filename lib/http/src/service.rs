@@ -18,6 +18,11 @@ pub trait Service: Send + Sync + 'static {
     /// authority.
     const MENDS_AUTHORITY: bool = false;
 
+    /// Whether new connections of gRPC are served. Until then they wait, and other clients, such as probes, pass.
+    fn takes_grpc(&self) -> bool {
+        true
+    }
+
     /// Called once for each connection, after its TLS handshake.
     fn connect(&self, client: Client<'_>) -> Self::Connection;
 

@@ -18,6 +18,7 @@ use super::rpc::{ClusterRequest, NodeInfo};
 use super::{Cluster, ClusterError, RpcError};
 use crate::config::Seed;
 use crate::error::StartError;
+use crate::host;
 use crate::identity::ClusterId;
 use crate::limits::PEER_REQUEST_TIME_MAX;
 use crate::transport::Peer;
@@ -160,8 +161,8 @@ async fn is_member(cluster: &Cluster) -> Option<bool> {
 }
 
 /// Reconciles the membership. A leader that is the only member updates its own name and address, and any leader
-/// finishes an interrupted change. A learner whose name also belongs to an old voter asks the leader to replace that
-/// voter: the leader that added the learner may not have got to it.
+/// finishes an interrupted change. A node that has lost its disk and is no voter yet asks again to replace its former
+/// self: the leader that began that may not have finished it.
 async fn reconcile_membership(cluster: &Cluster) -> Result<(), ClusterError> {
     if cluster.0.leadership_state.may_write().is_some() {
         cluster.update_own_address().await?;
@@ -169,15 +170,23 @@ async fn reconcile_membership(cluster: &Cluster) -> Result<(), ClusterError> {
     }
     let members = cluster.members();
     let own = cluster.id();
-    let is_learner = members.iter().any(|listed| listed.node == own && !listed.voter);
+    let is_voter = members.iter().any(|listed| listed.node == own && listed.voter);
     let is_replacing = members
         .iter()
         .any(|listed| listed.node != own && listed.voter && listed.member.name == cluster.0.config.name);
-    if !is_learner || !is_replacing {
+    // Without members, it has got a heartbeat of that leader and no entry.
+    if is_voter || !(is_replacing || members.is_empty()) {
         return Ok(());
     }
-    let request = ClusterRequest::Rejoin { node: own, member: cluster.as_member() };
-    cluster.delegate(&cluster.listed_leader()?, &request).await
+    if let Ok(leader) = cluster.listed_leader() {
+        return cluster
+            .delegate(&leader, &ClusterRequest::Rejoin { node: own, member: cluster.as_member() })
+            .await;
+    }
+    // The entry that added this node may be lost, and then the next leader never calls it.
+    let responses = query_seeds(cluster).join_all().await.into_iter();
+    let present: Vec<_> = responses.filter_map(|(seed, info)| Some((seed, info.ok()?))).collect();
+    rejoin(cluster, &present).await
 }
 
 /// One round of discovery. Fails with the reason why this node has no cluster yet.
@@ -214,7 +223,7 @@ async fn discover(cluster: &Cluster) -> Result<(), ClusterError> {
         check_seed(cluster, seed, info)?;
     }
     if seeds.is_empty() {
-        let Member { name, addr: address } = cluster.as_member();
+        let Member { name, addr: address, .. } = cluster.as_member();
         return Err(ClusterError::NoSeeds { name, address });
     }
     let first = seeds.iter().map(|seed| &seed.name).min();
@@ -240,16 +249,20 @@ fn check_seed(cluster: &Cluster, seed: &Seed, info: &NodeInfo) -> Result<(), Clu
 }
 
 async fn initialize_cluster(cluster: &Cluster, others: &[(Seed, NodeInfo)]) -> Result<(), ClusterError> {
-    let mut members = BTreeMap::from([(cluster.id(), cluster.as_member())]);
+    let own = Member { founding_level: Some(cluster.supported_level().get()), ..cluster.as_member() };
+    let mut members = BTreeMap::from([(cluster.id(), own)]);
     for (seed, info) in others {
-        members.insert(info.node, Member { addr: seed.address.clone(), name: seed.name.clone() });
+        members.insert(
+            info.node,
+            Member { founding_level: Some(info.level), ..Member::new(&seed.name, &seed.address) },
+        );
     }
     if members.len() != others.len() + 1 {
         return Err(ClusterError::SameId);
     }
     let state = origin::ask(cluster.0.origin.as_ref()).await;
     let log_store = cluster.0.log_store.clone();
-    let adopted = tokio::task::spawn_blocking(move || {
+    let adopted = host::blocking(move || {
         let id = ClusterId::generate().map_err(ClusterError::failed)?;
         log_store.adopt_cluster_id(id).map_err(ClusterError::failed)
     });
@@ -287,7 +300,7 @@ async fn rejoin(cluster: &Cluster, present: &[(Seed, NodeInfo)]) -> Result<(), C
             reason: Box::new(reason),
         });
     }
-    let Member { name, addr: address } = cluster.as_member();
+    let Member { name, addr: address, .. } = cluster.as_member();
     Err(if is_listed {
         ClusterError::KnownUnderOtherId(name)
     } else {

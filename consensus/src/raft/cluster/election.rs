@@ -21,6 +21,7 @@ use super::rpc::{MemberEntry, VoteRpc};
 use super::vote_round::run_election;
 use super::{Cluster, heartbeat, peer};
 use crate::config::Timing;
+use crate::host;
 use crate::transport::PeerCall;
 
 /// A drained node becomes a candidate after this many maximum election timeouts without a leader.
@@ -94,7 +95,10 @@ pub(super) async fn run(cluster: Cluster) {
             sleep(inner.timing.heartbeat).await;
             continue;
         }
-        if run_pre_vote(&cluster).await {
+        let voted_before = inner.leadership_state.last_vote();
+        // Between distant nodes another candidate may get this node's vote during the pre-vote. An election in the
+        // next term would depose it, and the two would go on deposing each other.
+        if run_pre_vote(&cluster).await && inner.leadership_state.last_vote() == voted_before {
             tracing::info!("no leader, and the pre-vote was won: starting an election");
             if run_election(&cluster).await.is_err() {
                 return;
@@ -174,6 +178,6 @@ async fn run_pre_vote(cluster: &Cluster) -> bool {
 fn random_election_timeout(timing: Timing) -> Duration {
     let spread = timing.election_max.saturating_sub(timing.election_min);
     // Without random numbers all nodes use the minimum; then only chance keeps them from splitting the vote.
-    let part = getrandom::u32().unwrap_or_default();
+    let part = host::random().map_or(0, |bits| (bits >> u32::BITS) as u32);
     timing.election_min + spread.mul_f64(f64::from(part) / f64::from(u32::MAX))
 }

@@ -10,7 +10,7 @@
 //! and votes for no node there. When its data directory is gone, it stops for good.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
@@ -198,7 +198,7 @@ impl Cluster {
         if inner.leadership_state.are_reads_open() {
             return Ok(());
         }
-        #[cfg(test)]
+        #[cfg(any(test, feature = "simulation"))]
         if inner.leadership_state.injected_fault.is(crate::fault_injection::Fault::ReadsUnconfirmed) {
             return Ok(());
         }
@@ -293,7 +293,7 @@ pub(super) async fn run(cluster: Cluster) {
     let inner = &*cluster.0;
     let own = cluster.id();
     let mut metrics = inner.raft.server_metrics();
-    let mut tasks = HashMap::new();
+    let mut tasks = BTreeMap::new();
     let mut logged = None;
     // Since when this node has been leader with a diverged state.
     let mut quarantined_since = None;

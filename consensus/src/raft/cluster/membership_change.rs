@@ -54,7 +54,7 @@ impl Cluster {
     /// Why it is not a voter. A node that has not caught up in time stays a learner; the caller can try again.
     pub(crate) async fn join(&self, name: &str, address: &str) -> Result<(), ClusterError> {
         let node = self.check_new_member(name, address).await?;
-        let member = Member { addr: address.to_owned(), name: name.to_owned() };
+        let member = Member::new(name, address);
         match self.member_named(name) {
             Ok(listed) if listed.node != node => replace(self, node, member).await,
             _ => {
@@ -114,7 +114,9 @@ impl Cluster {
         let own = self.id();
         let listed = self.members();
         let wanted = self.as_member();
-        if listed.len() != 1 || listed.iter().any(|listed| listed.node == own && listed.member == wanted) {
+        if listed.len() != 1
+            || listed.iter().any(|listed| listed.node == own && listed.member.is_like(&wanted))
+        {
             return Ok(());
         }
         self.commit_membership(ChangeMembers::SetNodes(BTreeMap::from([(own, wanted)])), true).await
@@ -156,7 +158,7 @@ impl Cluster {
         replaced: Option<u64>,
     ) -> Result<(), ClusterError> {
         let listed = self.member(node);
-        if listed.as_ref().is_none_or(|listed| listed.member != member) {
+        if listed.as_ref().is_none_or(|listed| !listed.member.is_like(&member)) {
             self.commit_membership(ChangeMembers::SetNodes(BTreeMap::from([(node, member.clone())])), true)
                 .await?;
         }
@@ -263,7 +265,11 @@ pub(super) async fn remove_node(cluster: &Cluster, node: u64) -> Result<(), Clus
 pub(super) async fn replace(cluster: &Cluster, node: u64, member: Member) -> Result<(), ClusterError> {
     cluster.leadership()?;
     let _guard = cluster.lock_membership().await?;
-    if cluster.members().iter().any(|listed| listed.node == node && listed.voter && listed.member == member) {
+    if cluster
+        .members()
+        .iter()
+        .any(|listed| listed.node == node && listed.voter && listed.member.is_like(&member))
+    {
         return Ok(());
     }
     let former =

@@ -3,6 +3,7 @@
 //! | Module | Job |
 //! |---|---|
 //! | `rpc_handler` | answers RPCs of other nodes |
+//! | `append_queue` | a follower syncs the appends that wait together |
 //! | `heartbeat` | heartbeats, linearizable reads (ReadIndex), and stepping down without a quorum |
 //! | `commit_notifier` | notifies followers of the commit index |
 //! | `election` | election timeout and pre-vote |
@@ -16,7 +17,7 @@
 //! | `preconnect` | opens connections to other voters early |
 //! | `state_check` | compares the states of the nodes |
 //! | `state_repair` | repairs a diverged state from the leader |
-//! | `time_sync` | learns the time of the log after a start |
+//! | `time_sync` | learns the time of the log, and keeps it in step with the leader's |
 //! | `vote_round` | asks for votes before openraft starts an election |
 //! | `rpc` | requests and responses |
 //! | `upgrade` | the feature level: which members support the next one, and the switch to it |
@@ -60,6 +61,7 @@
 //! - **A node whose data directory is gone takes no part.** It answers no other node, is no candidate, and
 //!   ends its leadership.
 
+mod append_queue;
 mod bootstrap;
 mod commit_notifier;
 mod disk_speed;
@@ -92,6 +94,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::AbortHandle;
 
+pub use append_queue::AppendQueue;
 pub(crate) use commit_notifier::{CommitNotifier, PeerCommitIndex};
 pub(crate) use error::ClusterError;
 pub(crate) use rpc::{RaftResponse, VoteRpc, encode};
@@ -112,6 +115,7 @@ use crate::clock;
 use crate::config::{ClusterConfig, Origin, Timing};
 use crate::error::{LeaderHint, ReadError};
 use crate::fatal::no_panic_in_task;
+use crate::host;
 use crate::identity::NodeId;
 use crate::leader_contact::LeaderContact;
 use crate::leadership::{LeaderId, LeadershipState, RaftView};
@@ -345,7 +349,7 @@ impl Cluster {
 
     /// The entry that the membership should have for this node.
     fn as_member(&self) -> Member {
-        Member { addr: self.0.config.address.clone(), name: self.0.config.name.clone() }
+        Member::new(&self.0.config.name, &self.0.config.address)
     }
 
     /// The members in the newest membership that this node has.
@@ -544,7 +548,7 @@ impl Cluster {
             admin: self.0.config.admin_address.clone(),
             heard: self.member_contacts(),
             log_time_ms: Some(log_time).filter(|time| time.is_known()).map(LogTime::now_ms),
-            clock_ms: Some(clock::now_ms()),
+            clock_ms: Some(host::wall_ms()),
             forwards: self.executes_forwarded(),
             forwards_commands: self.executes_forwarded(),
             restores: self.restores(),

@@ -3,7 +3,7 @@
 //! Opening a connection takes several round trips: TCP, TLS and the handshake of the nodes. A candidate that began with
 //! that would be elected later, and commit its first entry later still.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use super::Cluster;
 use super::heartbeat::AbortOnDrop;
@@ -13,7 +13,7 @@ use crate::clock;
 pub(super) async fn run(cluster: Cluster) {
     let inner = &*cluster.0;
     let mut ticks = clock::ticks(inner.timing.election_min);
-    let mut opening = HashMap::new();
+    let mut opening = BTreeMap::new();
     loop {
         ticks.tick().await;
         let (own, others): (Vec<_>, Vec<_>) =

@@ -19,6 +19,7 @@ use super::{
 };
 use crate::BoxFuture;
 use crate::fatal::end_process;
+use crate::host;
 use crate::identity::NodeId;
 use crate::leadership::LeaderId;
 use crate::transport::{NodeIdentity, PeerCall, refused};
@@ -29,6 +30,9 @@ pub(super) const PENDING_MAX: usize = 16;
 
 /// A heartbeat: an AppendEntries request without entries.
 pub(super) type Heartbeat = AppendEntriesRequest<TypeConfig>;
+
+/// What openraft answers to an AppendEntries request.
+type AppendResult = Result<AppendEntriesResponse<u64>, RaftError<u64>>;
 
 /// Answers requests of authenticated nodes. Clones share it.
 #[derive(Clone)]
@@ -65,7 +69,7 @@ impl RpcHandler {
         Ok(())
     }
 
-    /// Answers one request.
+    /// Answers one request. A connection passes its appends to an [`AppendQueue`](crate::AppendQueue) instead.
     ///
     /// # Errors
     /// `SRV-030` when the request is malformed or comes from a node of another cluster; `SRV-036` when too many earlier
@@ -77,19 +81,22 @@ impl RpcHandler {
         body: Bytes,
     ) -> BoxFuture<'a, Result<Bytes, ErrorReply>> {
         Box::pin(async move {
-            self.0.0.log_store.dir().ensure_present().map_err(|gone| storage_failure(&gone))?;
-            if call != PeerCall::Ask {
-                self.ensure_same_cluster(caller).await?;
-            }
+            self.admit(caller, call).await?;
             match call {
                 PeerCall::Ask => Ok(encode(&self.handle(decode(&body)?).await)),
                 PeerCall::Vote => self.vote(decode(&body)?).await,
                 PeerCall::Heartbeat => self.heartbeat(decode(&body)?).await,
-                PeerCall::Append => self.append(decode(&body)?).await,
+                PeerCall::Append => Ok(encode(&self.append(decode(&body)?).await?)),
                 PeerCall::Snapshot => snapshot_transfer::receive(&self.0, decode(&body)?).await,
                 PeerCall::Forward => self.0.execute_forwarded(body).await,
             }
         })
+    }
+
+    /// Checks that this node may answer such a request of the caller.
+    pub(super) async fn admit(&self, caller: &NodeIdentity, call: PeerCall) -> Result<(), ErrorReply> {
+        self.0.0.log_store.dir().ensure_present().map_err(|gone| storage_failure(&gone))?;
+        if call == PeerCall::Ask { Ok(()) } else { self.ensure_same_cluster(caller).await }
     }
 
     /// Makes sure that this node and the caller belong to the same cluster. A node without a cluster adopts that of the
@@ -104,7 +111,7 @@ impl RpcHandler {
             return Ok(());
         }
         let log_store = self.0.0.log_store.clone();
-        let adopted = tokio::task::spawn_blocking(move || log_store.adopt_cluster_id(cluster)).await;
+        let adopted = host::blocking(move || log_store.adopt_cluster_id(cluster)).await;
         match adopted {
             Ok(Ok(adopted)) if adopted == cluster => {
                 tracing::info!(%cluster, by = %caller.name, "joined cluster");
@@ -253,7 +260,10 @@ impl RpcHandler {
         Ok(encode(&answer))
     }
 
-    async fn append(&self, mut request: AppendEntriesRequest<TypeConfig>) -> Result<Bytes, ErrorReply> {
+    pub(super) async fn append(
+        &self,
+        mut request: AppendEntriesRequest<TypeConfig>,
+    ) -> Result<AppendResult, ErrorReply> {
         let inner = &self.0.0;
         if request.vote.leader_id.term >= inner.raft.metrics().borrow().current_term {
             self.0.contact().record();
@@ -278,7 +288,7 @@ impl RpcHandler {
         if last.is_some() && matches!(answer, Ok(AppendEntriesResponse::Success)) {
             inner.applied_state.forget_lack_of_snapshot_space();
         }
-        Ok(encode(&answer))
+        Ok(answer)
     }
 
     /// A permit for a message that openraft may keep waiting.
@@ -339,7 +349,7 @@ pub(super) async fn forward_heartbeats(raft: Raft, mut heartbeats: mpsc::Receive
 /// Ends the process if this node has lost acknowledged entries. A heartbeat names the last entry that the leader knows
 /// to be on this node's disk, so a conflict has no other cause. With the vote of such a node, a candidate could win
 /// that lacks entries acknowledged with its help.
-fn end_process_after_log_loss(answer: &Result<AppendEntriesResponse<u64>, RaftError<u64>>) {
+fn end_process_after_log_loss(answer: &AppendResult) {
     if matches!(answer, Ok(AppendEntriesResponse::Conflict)) {
         end_process(
             "SRV-030 the data directory is an old copy: entries are missing that this node had acknowledged. Start the \

@@ -19,6 +19,7 @@ use bytes::Bytes;
 use openraft::error::{Fatal, NetworkError, StreamingError, Unreachable};
 use openraft::raft::SnapshotResponse;
 use openraft::{Snapshot, Vote};
+use tokio::sync::mpsc::error::{TryRecvError, TrySendError};
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 use vaylix_engine::state::StateView;
@@ -27,6 +28,8 @@ use vaylix_proto::ErrorReply;
 use super::super::{Image, TypeConfig, codec};
 use super::rpc::{InstallSnapshotRequest, InstallSnapshotResponse, decode, encode};
 use super::{Cluster, state_repair};
+use crate::BoxFuture;
+use crate::host;
 use crate::limits::{
     INSTALL_TIME_MAX, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNK_TIME_MAX, SNAPSHOT_CHUNKS_WAITING_MAX,
     SNAPSHOT_IDLE_MAX, SNAPSHOT_REFUSED_FOR, SNAPSHOT_RESUME_TIME_MAX, SNAPSHOT_RETRY_INTERVAL,
@@ -90,7 +93,7 @@ struct PartialSnapshot {
     meta: super::super::applied_state::Meta,
     offset: u64,
     chunks: mpsc::Sender<Vec<u8>>,
-    decoding: tokio::task::JoinHandle<io::Result<io::Result<StateView>>>,
+    decoding: BoxFuture<'static, io::Result<io::Result<StateView>>>,
 }
 
 impl PartialSnapshot {
@@ -160,12 +163,12 @@ pub(super) async fn receive(cluster: &Cluster, request: InstallSnapshotRequest) 
 
 fn begin(id: u64, meta: super::super::applied_state::Meta, is_repair: bool) -> PartialSnapshot {
     let (chunks, received) = mpsc::channel(SNAPSHOT_CHUNKS_WAITING_MAX);
-    let decoding = tokio::spawn(throttle::run("vaylix-receive", move |_| {
+    let decoding = throttle::run("vaylix-receive", move |_| {
         let source = ChunkReader { chunks: received, current: io::Cursor::default() };
         let mut source = zstd::stream::read::Decoder::new(source)?;
         let root = StateView::decode(&mut source).map_err(io::Error::other)?;
         if source.read(&mut [0])? == 0 { Ok(root) } else { Err(io::Error::other("trailing bytes")) }
-    }));
+    });
     PartialSnapshot { id, is_repair, meta, offset: 0, chunks, decoding }
 }
 
@@ -181,7 +184,7 @@ async fn install(
     let PartialSnapshot { meta, chunks, decoding, is_repair, .. } = partial;
     drop(chunks);
     let unreadable = |detail: String| refused(format!("cannot decode the snapshot: {detail}"));
-    let decoded = decoding.await.map_err(refuse_stopping)?.flatten();
+    let decoded = decoding.await.flatten();
     let root = decoded.map_err(|error| unreadable(error.to_string()))?;
     let last = codec::record_index(meta.last_log_id);
     if root.applied().map_or(0, vaylix_engine::sequence::Sequence::get) != last || last == 0 {
@@ -194,7 +197,7 @@ async fn install(
         };
     }
     let (applied_state, received) = (cluster.0.applied_state.clone(), (meta.clone(), root.clone()));
-    let stored = tokio::task::spawn_blocking(move || applied_state.store_received(&received.0, &received.1));
+    let stored = host::blocking(move || applied_state.store_received(&received.0, &received.1));
     if let Err(error) = stored.await.map_err(refuse_stopping)? {
         tracing::error!(code = %error.code(), %error, "cannot store the snapshot from the leader; will retry");
         // The log and the older snapshots of this node may hold the space.
@@ -230,7 +233,12 @@ impl Read for ChunkReader {
             if read > 0 || out.is_empty() {
                 return Ok(read);
             }
-            match self.chunks.blocking_recv() {
+            // A simulation decodes within a task, where even a call that need not wait must not be a blocking one.
+            let next = match self.chunks.try_recv() {
+                Err(TryRecvError::Empty) => self.chunks.blocking_recv(),
+                received => received.ok(),
+            };
+            match next {
                 Some(chunk) => self.current = io::Cursor::new(chunk),
                 None => return Ok(0),
             }
@@ -260,7 +268,12 @@ impl Write for ChunkWriter {
             return Ok(());
         }
         let chunk = std::mem::take(&mut self.chunk);
-        self.chunks.blocking_send(chunk).map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))
+        // A simulation encodes within a task, where even a call that need not wait must not be a blocking one.
+        let is_sent = match self.chunks.try_send(chunk) {
+            Err(TrySendError::Full(chunk)) => self.chunks.blocking_send(chunk).is_ok(),
+            sent => sent.is_ok(),
+        };
+        if is_sent { Ok(()) } else { Err(io::ErrorKind::BrokenPipe.into()) }
     }
 }
 

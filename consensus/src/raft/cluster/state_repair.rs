@@ -16,6 +16,7 @@ use vaylix_engine::state::StateView;
 
 use super::rpc::ClusterRequest;
 use super::{Cluster, ClusterError, snapshot_transfer};
+use crate::host;
 use crate::limits::{PEER_REQUEST_TIME_MAX, REPAIR_IDLE_MAX};
 
 /// The pause before the leader is asked again.
@@ -86,8 +87,7 @@ pub(super) async fn install_state(cluster: &Cluster, root: StateView) -> Result<
     }
     let (applied_state, log_store) = (inner.applied_state.clone(), inner.log_store.clone());
     tracing::info!(index = last, "installing state from the leader");
-    let repaired = tokio::task::spawn_blocking(move || {
-        applied_state.repair_state(root, |from, to| log_store.entries(from, to))
-    });
+    let repaired =
+        host::blocking(move || applied_state.repair_state(root, |from, to| log_store.entries(from, to)));
     repaired.await.map_err(ClusterError::failed)?.map_err(ClusterError::failed)
 }

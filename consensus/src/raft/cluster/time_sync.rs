@@ -1,30 +1,45 @@
-//! Learns the time of the log after a start: see [`crate::log_time`].
+//! Learns the time of the log after a start, and keeps it in step with the leader's: see [`crate::log_time`].
 //!
 //! A follower asks the leader. A new leader asks the members. If none knows the time, as after a restart of all nodes, it
 //! takes the median of the wall clocks of a majority: one wrong clock does not decide.
 
+use std::time::Duration;
+
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 
 use super::Cluster;
-use crate::clock;
+use crate::host;
+
+/// A follower compares its time with the leader's at most this often. A distant one has a reason with every entry.
+const COMPARISON_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A larger difference between the time and the last stamp is logged.
 const LOGGED_JUMP_MS: u64 = 60 * 60 * 1000;
 
-/// Runs until this node knows the time of the log.
+/// Runs until the node stops.
 pub(super) async fn run(cluster: Cluster) {
     let log_time = &cluster.0.leadership_state.log_time;
-    loop {
+    while !log_time.is_known() {
+        let asked = Instant::now();
         let time_ms =
-            if cluster.is_elected() { Some(ask_members(&cluster).await) } else { ask_leader(&cluster).await };
-        if let Some(time_ms) = time_ms {
-            learn(&cluster, time_ms);
-            return;
+            if cluster.is_elected() { ask_members(&cluster).await } else { ask_leader(&cluster).await };
+        match time_ms {
+            // A process that was frozen may find an old answer.
+            Some(time_ms) if asked.elapsed() <= cluster.quorum_timeout() => learn(&cluster, time_ms),
+            _ => sleep(cluster.0.timing.heartbeat / 2).await,
         }
-        sleep(cluster.0.timing.heartbeat / 2).await;
-        if log_time.is_known() {
-            return;
+    }
+    loop {
+        log_time.wait_for_old_stamp().await;
+        let mut is_compared = false;
+        while !is_compared && !cluster.is_elected() {
+            let asked = Instant::now();
+            if let Some(time_ms) = ask_leader(&cluster).await {
+                log_time.follow(time_ms, asked.elapsed());
+                is_compared = true;
+            }
+            sleep(COMPARISON_INTERVAL).await;
         }
     }
 }
@@ -50,37 +65,36 @@ pub(in crate::raft) fn log_jump(reader: &vaylix_engine::state::Reader, time_ms: 
     );
 }
 
-/// The time of the log, if the leader knows it. A leader of an earlier release takes its clock.
+/// The time of the log, if the leader knows it. A leader of release 0.10 stamps by its clock, and does not tell it.
 async fn ask_leader(cluster: &Cluster) -> Option<u64> {
     let leader = cluster.listed_leader().ok()?.peer();
-    let info = cluster.query(&leader, cluster.0.timing.election_min).await.ok()?;
+    let info = cluster.query(&leader, cluster.quorum_timeout()).await.ok()?;
     match (info.log_time_ms, info.clock_ms) {
         (Some(time_ms), _) => Some(time_ms),
         (None, Some(_)) => None,
-        (None, None) => Some(clock::now_ms()),
+        (None, None) => Some(host::wall_ms()),
     }
 }
 
-async fn ask_members(cluster: &Cluster) -> u64 {
+/// The time of the log, if a majority answers.
+async fn ask_members(cluster: &Cluster) -> Option<u64> {
     let own = cluster.id();
-    let members = cluster.members();
-    let voters = members.iter().filter(|listed| listed.voter).count();
+    let voters = cluster.voters();
+    let mut missing = voters.len() / 2;
     let mut calls = JoinSet::new();
-    for listed in members.into_iter().filter(|listed| listed.voter && listed.node != own) {
+    for listed in voters.into_iter().filter(|listed| listed.node != own) {
         let cluster = cluster.clone();
-        calls.spawn(async move { cluster.query(&listed.peer(), cluster.0.timing.election_min).await });
+        calls.spawn(async move { cluster.query(&listed.peer(), cluster.0.timing.election_max).await });
     }
-    let deadline = Instant::now() + cluster.0.timing.election_min;
-    let mut clocks = vec![clock::now_ms()];
+    let mut clocks = vec![host::wall_ms()];
     let mut known = None;
-    while clocks.len() <= voters / 2
-        && let Ok(Some(answer)) = timeout_at(deadline, calls.join_next()).await
-    {
-        if let Ok(Ok(info)) = answer {
+    while missing > 0 {
+        if let Ok(Ok(info)) = calls.join_next().await? {
+            missing -= 1;
             known = known.max(info.log_time_ms);
             clocks.extend(info.clock_ms);
         }
     }
     clocks.sort_unstable();
-    known.unwrap_or(clocks[(clocks.len() - 1) / 2])
+    Some(known.unwrap_or(clocks[(clocks.len() - 1) / 2]))
 }

@@ -56,14 +56,23 @@ impl Cluster {
         }
     }
 
-    /// The level at which a new cluster begins: the highest that all members support.
+    /// The highest level that all members of a new cluster support. A founding member that does not answer now has
+    /// answered when the cluster was formed.
+    pub(crate) async fn common_level(&self) -> Option<FeatureLevel> {
+        let mut common = FeatureLevel::LATEST;
+        for MemberRelease { node, supported, .. } in self.releases().await {
+            let founding = || self.member(node?.get())?.member.founding_level.map(FeatureLevel::new);
+            common = common.min(supported.or_else(founding)?);
+        }
+        Some(common)
+    }
+
+    /// The level at which a new cluster begins.
     pub(crate) async fn initial_level(&self) -> FeatureLevel {
         let deadline = Instant::now() + NEW_CLUSTER_TIME_MAX;
         loop {
-            let supported: Option<Vec<_>> =
-                self.releases().await.into_iter().map(|release| release.supported).collect();
-            if let Some(level) = supported.and_then(|levels| levels.into_iter().min()) {
-                return level.min(FeatureLevel::LATEST);
+            if let Some(level) = self.common_level().await {
+                return level;
             }
             if Instant::now() >= deadline || !self.is_elected() {
                 return FeatureLevel::BASE;

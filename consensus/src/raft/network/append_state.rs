@@ -4,12 +4,13 @@ use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use openraft::error::NetworkError;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::{LogId, Vote};
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 use super::CallError;
 use crate::raft::TypeConfig;

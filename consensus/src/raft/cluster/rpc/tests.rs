@@ -12,7 +12,7 @@ fn log_id(term: u64, node: u64, index: u64) -> LogId<u64> {
 }
 
 fn member(name: &str) -> Member {
-    Member { addr: format!("{name}.example:9173"), name: name.to_owned() }
+    Member::new(name, &format!("{name}.example:9173"))
 }
 
 fn membership() -> Membership<u64, Member> {

@@ -1,0 +1,90 @@
+//! Runs a node on a simulated machine, without any thread.
+//!
+//! The simulator gives each node a runtime of one thread with a paused clock, and drives it within [`on`].
+
+use std::cell::RefCell;
+use std::sync::Arc;
+
+use tokio::sync::Notify;
+use tokio::time::Instant;
+use vaylix_engine::wal::{self, Stepping, Wal};
+
+use crate::BoxFuture;
+pub use crate::fault_injection::Fault;
+
+/// What a simulator gives a node in place of its machine.
+pub trait Machine: Send + Sync {
+    /// The wall clock, in unix milliseconds.
+    fn wall_ms(&self) -> u64;
+
+    /// The time since the boot, in microseconds.
+    fn boot_us(&self) -> i64;
+
+    /// The next random number.
+    fn random(&self) -> u64;
+
+    /// How many syncs the node has made.
+    fn syncs(&self) -> u64;
+
+    /// Returns after the time that the disk takes for so many syncs.
+    fn wait_for_syncs(&self, count: u64) -> BoxFuture<'_, ()>;
+
+    /// The node has ended its process. It has logged why.
+    fn abort(&self);
+
+    /// A fault in the code of the node, to show that the simulator finds it.
+    fn injected_fault(&self) -> Option<Fault>;
+}
+
+thread_local! {
+    static CURRENT: RefCell<Option<Arc<dyn Machine>>> = const { RefCell::new(None) };
+}
+
+/// Runs `work`, in which all nodes on this thread use `machine`.
+pub fn on<T>(machine: Arc<dyn Machine>, work: impl FnOnce() -> T) -> T {
+    let outer = CURRENT.replace(Some(machine));
+    let result = work();
+    CURRENT.set(outer);
+    result
+}
+
+pub(crate) fn current() -> Option<Arc<dyn Machine>> {
+    CURRENT.with_borrow(Clone::clone)
+}
+
+/// Does the work at once, and returns its result when the disk would have finished it.
+pub(crate) async fn run_inline<T>(machine: Arc<dyn Machine>, work: impl FnOnce() -> T) -> T {
+    let before = machine.syncs();
+    let result = work();
+    machine.wait_for_syncs(machine.syncs() - before).await;
+    result
+}
+
+/// Takes the place of the log's thread.
+pub(crate) struct LogDriver {
+    machine: Arc<dyn Machine>,
+    work: Arc<Notify>,
+}
+
+impl LogDriver {
+    /// Makes `config` that of a log without a thread, if this machine is simulated.
+    pub(crate) fn attach(config: &mut wal::Config) -> Option<Self> {
+        let driver = Self { machine: current()?, work: Arc::default() };
+        let work = Arc::clone(&driver.work);
+        let on_work = Arc::new(move || work.notify_one());
+        config.stepping = Some(Stepping { clock: || Instant::now().into_std(), on_work });
+        Some(driver)
+    }
+
+    /// Runs until the runtime ends.
+    pub(crate) async fn run(self, wal: Wal) {
+        loop {
+            while !wal.is_busy() {
+                self.work.notified().await;
+            }
+            let begun = Instant::now().into_std();
+            self.machine.wait_for_syncs(1).await;
+            wal.step(begun);
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! The appends of one connection, answered in the order of their arrival.
+//!
+//! openraft syncs each request by itself. A leader has up to a window of them in flight, so a follower whose disk
+//! has become slow would take that many syncs to answer the last one. Here the requests that wait become one.
+
+use bytes::Bytes;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use tokio::sync::mpsc;
+use vaylix_proto::ErrorReply;
+
+use super::super::{TypeConfig, codec};
+use super::rpc::{decode, encode};
+use super::rpc_handler::RpcHandler;
+use crate::limits::{LOG_READ_BYTES_MAX, WINDOW_ENTRIES_MAX};
+use crate::transport::{NodeIdentity, PeerCall};
+
+/// Requests that wait. Each entry in flight may be followed by a request with a new commit index.
+const WAITING_MAX: usize = 2 * WINDOW_ENTRIES_MAX;
+
+type Request = AppendEntriesRequest<TypeConfig>;
+
+/// Takes the answer to one request.
+type Respond = Box<dyn FnOnce(Result<Bytes, ErrorReply>) + Send>;
+
+/// Takes the [appends](PeerCall::Append) of one connection. Those that it has are still answered after it is
+/// dropped.
+#[derive(Clone)]
+pub struct AppendQueue(mpsc::Sender<(Bytes, Respond)>);
+
+impl AppendQueue {
+    /// A queue for the appends of `caller`, with a task that answers them.
+    #[must_use]
+    pub fn start(handler: RpcHandler, caller: NodeIdentity) -> Self {
+        let (sender, receiver) = mpsc::channel(WAITING_MAX);
+        tokio::spawn(serve(handler, caller, receiver));
+        Self(sender)
+    }
+
+    /// Adds a request, and waits while the queue is full. `respond` gets what [`RpcHandler::answer`] would return,
+    /// or is dropped when the runtime ends.
+    pub async fn push(&self, body: Bytes, respond: Respond) {
+        if self.0.send((body, respond)).await.is_err() {
+            tracing::debug!("append dropped: the node is stopping");
+        }
+    }
+}
+
+async fn serve(handler: RpcHandler, caller: NodeIdentity, mut receiver: mpsc::Receiver<(Bytes, Respond)>) {
+    let mut arrived = Vec::new();
+    while receiver.recv_many(&mut arrived, WAITING_MAX).await > 0 {
+        let mut run: Vec<(Request, Respond)> = Vec::new();
+        let mut whole: Option<Request> = None;
+        for (body, respond) in arrived.drain(..) {
+            let request: Request = match decode(&body) {
+                Ok(request) => request,
+                Err(malformed) => {
+                    respond(Err(malformed));
+                    continue;
+                }
+            };
+            if !whole.as_mut().is_some_and(|whole| extend(whole, &request))
+                && let Some(complete) = whole.replace(request.clone())
+            {
+                answer(&handler, &caller, complete, std::mem::take(&mut run)).await;
+            }
+            run.push((request, respond));
+        }
+        if let Some(complete) = whole {
+            answer(&handler, &caller, complete, run).await;
+        }
+    }
+}
+
+/// Adds `next` to `whole`, if the success of the result implies that of both. Returns whether it has.
+///
+/// The requests of one leadership are parts of one log. So a follower that has an entry of it has all earlier ones.
+fn extend(whole: &mut Request, next: &Request) -> bool {
+    let last = whole.entries.last().map_or(whole.prev_log_id, |entry| Some(entry.log_id));
+    let follows = if next.entries.is_empty() { next.prev_log_id <= last } else { next.prev_log_id == last };
+    let bytes: usize = whole.entries.iter().chain(&next.entries).map(codec::body_len).sum();
+    if next.vote != whole.vote || !follows || bytes > LOG_READ_BYTES_MAX {
+        return false;
+    }
+    whole.entries.extend(next.entries.iter().cloned());
+    whole.leader_commit = whole.leader_commit.max(next.leader_commit);
+    true
+}
+
+/// Answers the requests of `run`, which together are `whole`.
+async fn answer(handler: &RpcHandler, caller: &NodeIdentity, whole: Request, run: Vec<(Request, Respond)>) {
+    if let Err(refusal) = handler.admit(caller, PeerCall::Append).await {
+        return run.into_iter().for_each(|(_, respond)| respond(Err(refusal.clone())));
+    }
+    let is_stored =
+        run.len() > 1 && matches!(handler.append(whole).await, Ok(Ok(AppendEntriesResponse::Success)));
+    for (request, respond) in run {
+        // Any other answer says nothing about the single requests. Repeating an append does no harm.
+        let answer =
+            if is_stored { Ok(Ok(AppendEntriesResponse::Success)) } else { handler.append(request).await };
+        respond(answer.map(|answer| encode(&answer)));
+    }
+}

@@ -1,0 +1,113 @@
+//! Holds new connections of gRPC while the service cannot answer their calls.
+//!
+//! A client of gRPC spreads its calls over all servers that have completed a connection, and repeats no write. So
+//! a server that would only refuse calls must not complete one. Such a client offers nothing but HTTP/2.
+
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+use tokio_rustls::rustls::server::ClientHello;
+
+use crate::service::Service;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The beginning of HTTP/2's preface. No method of HTTP/1.1 begins like this.
+const PREFACE_START: &[u8] = b"PRI ";
+
+/// Returns when the service takes connections of gRPC.
+pub(crate) async fn wait(service: &impl Service) {
+    while !service.takes_grpc() {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns when a connection without TLS may be served. Reads nothing from it.
+pub(crate) async fn pass_plain(stream: &TcpStream, service: &impl Service) {
+    let mut start = [0; PREFACE_START.len()];
+    while !service.takes_grpc() {
+        if let Ok(peeked) = tokio::time::timeout(POLL_INTERVAL, stream.peek(&mut start)).await {
+            if !peeked.is_ok_and(|len| len > 0 && start[..len] == PREFACE_START[..len]) {
+                return;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+pub(crate) fn offers_only_http2(hello: &ClientHello<'_>) -> bool {
+    let offers = |wanted: &[u8]| hello.alpn().is_some_and(|mut names| names.any(|name| name == wanted));
+    offers(b"h2") && !offers(b"http/1.1")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use axum::body::Body;
+    use http::{Request, Response};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio_rustls::rustls::server::Acceptor;
+    use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, crypto};
+
+    use super::*;
+    use crate::{Client, Failure, Limits, Permit, Settings, Socket};
+
+    struct Gated(Arc<AtomicBool>);
+
+    impl Service for Gated {
+        type Connection = ();
+
+        fn takes_grpc(&self) -> bool {
+            self.0.load(Ordering::Relaxed)
+        }
+
+        fn connect(&self, _: Client<'_>) {}
+
+        async fn handle(&self, _: Request<Body>, (): ()) -> (Response<Body>, Option<Permit>) {
+            (Response::new(Body::empty()), None)
+        }
+
+        fn report(&self, _: Failure<'_>) {}
+    }
+
+    #[tokio::test]
+    async fn a_probe_passes_while_a_client_of_grpc_waits() {
+        let socket = Socket::bind("a test", "127.0.0.1", 0, "").unwrap();
+        let address = socket.local_addr();
+        let is_open = Arc::new(AtomicBool::new(false));
+        let limits = Limits { handshake_time_max: Duration::from_secs(60), ..Limits::DEFAULT };
+        let settings = Settings { tls: None, limits, connection_id_base: 0 };
+        tokio::spawn(socket.serve(Gated(Arc::clone(&is_open)), settings, std::future::pending()));
+        let mut grpc = TcpStream::connect(address).await.unwrap();
+        grpc.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
+        for _ in 0..3 {
+            let mut probe = TcpStream::connect(address).await.unwrap();
+            probe.write_all(b"GET /livez HTTP/1.1\r\nhost: a\r\n\r\n").await.unwrap();
+            assert_eq!(probe.read_u8().await.unwrap(), b'H');
+        }
+        assert_eq!(grpc.try_read(&mut [0]).unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
+        is_open.store(true, Ordering::Relaxed);
+        grpc.read_u8().await.unwrap();
+    }
+
+    #[test]
+    fn with_tls_the_offered_protocols_tell_a_client_of_grpc() {
+        let is_grpc = |protocols: &[&str]| {
+            let builder = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()));
+            let builder = builder.with_safe_default_protocol_versions().unwrap();
+            let mut config = builder.with_root_certificates(RootCertStore::empty()).with_no_client_auth();
+            config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
+            let mut client =
+                ClientConnection::new(Arc::new(config), "localhost".try_into().unwrap()).unwrap();
+            let mut hello = Vec::new();
+            client.write_tls(&mut hello).unwrap();
+            let mut acceptor = Acceptor::default();
+            acceptor.read_tls(&mut hello.as_slice()).unwrap();
+            offers_only_http2(&acceptor.accept().ok().flatten().unwrap().client_hello())
+        };
+        assert!(is_grpc(&["h2"]) && is_grpc(&["grpc-exp", "h2"]));
+        assert!(!is_grpc(&["h2", "http/1.1"]) && !is_grpc(&[]));
+    }
+}
