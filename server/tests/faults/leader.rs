@@ -5,9 +5,9 @@ use std::time::Duration;
 use vaylix_proto::hello::Capabilities;
 use vaylix_proto::{Command, Reply};
 use vaylix_testkit::wire::{Connection, set_command};
-use vaylix_testkit::{Cluster, Link, Party, Stall, wait};
+use vaylix_testkit::{Cluster, Link, Stall, wait};
 
-use crate::trial::{Client, TIMEOUT, Trial, call, entries, rounds, setting};
+use crate::trial::{TIMEOUT, Trial, call, entries, rounds};
 
 /// Each round breaks what `fault` breaks about the leader, expects another leader and writes, repairs it, and expects
 /// everything to work again.
@@ -164,69 +164,6 @@ fn connections_of_the_leader_are_reset() {
         });
     }
     trial.wait_until_recovered();
-    trial.finish_and_check();
-}
-
-fn others(leader: usize) -> impl Iterator<Item = usize> {
-    (0..3).filter(move |node| *node != leader)
-}
-
-#[test]
-#[ignore = "long: tests/slow runs it"]
-fn the_leader_is_cut_off_in_one_direction() {
-    let mut trial = Trial::start("leader not heard, or hears nothing", 3);
-    lose_the_leader(
-        &mut trial,
-        |cluster, leader| {
-            for other in others(leader) {
-                cluster.network().set(Party::Node(leader), Party::Node(other), Link::Drop);
-            }
-        },
-        heal,
-    );
-    // The other way round it keeps speaking, but hears no acknowledgement.
-    lose_the_leader(
-        &mut trial,
-        |cluster, leader| {
-            for other in others(leader) {
-                cluster.network().set(Party::Node(other), Party::Node(leader), Link::Drop);
-            }
-        },
-        heal,
-    );
-    trial.finish_and_check();
-}
-
-/// A leader, back after a crash, gets a long log from the next one; that one dies as soon as it leads. Nothing that was
-/// acknowledged may go, and two of three nodes are enough.
-#[test]
-#[ignore = "long: tests/slow runs it"]
-fn two_leaders_in_a_row_are_killed() {
-    let mut trial = Trial::start("two leaders killed", 3);
-    let mut client = Client::default();
-    for entry in 0..setting("VAYLIX_FAULT_ENTRIES", 500) {
-        let command = set_command(&format!("entry:{entry}"), "x");
-        assert_eq!(client.call(&trial.cluster, &command), Reply::Ok);
-    }
-    let mut deaths = 0;
-    while deaths < rounds() {
-        let first = trial.leader();
-        // It is back before there is another.
-        trial.interrupt(|cluster| {
-            cluster.kill(first).unwrap();
-            cluster.start_node(first).unwrap();
-        });
-        let second = trial.leader();
-        // Unless it was in time to be elected once more.
-        deaths += u32::from(second != first);
-        trial.interrupt(|cluster| cluster.kill(second).unwrap());
-        trial.cluster.start_node(second).unwrap();
-        trial.wait_until_recovered();
-    }
-    for entry in 0..setting("VAYLIX_FAULT_ENTRIES", 500) {
-        let read = client.call(&trial.cluster, &Command::Get { key: format!("entry:{entry}").into() });
-        assert_eq!(read, Reply::Value("x".into()), "entry {entry}");
-    }
     trial.finish_and_check();
 }
 

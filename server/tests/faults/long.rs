@@ -51,7 +51,7 @@ const FAULTS: [Fault; 4] = [
 
 /// Loses one leader after the other, by all faults in turn.
 #[test]
-#[ignore = "long: tests/slow runs it"]
+#[ignore = "a measurement: bench/failover runs it"]
 fn many_leaders_are_lost() {
     if !Stall::is_allowed() {
         return;

@@ -11,9 +11,7 @@
 //! | Promise | Tests |
 //! |---|---|
 //! | Nothing acknowledged is lost with a leader that is killed, and another one takes its place | [`leader`]`::the_leader_is_killed`, [`long`] |
-//! | The same when it is frozen, cut off, not heard, has a disk that hangs; when all listen on `0.0.0.0`; over TLS | [`leader`]; `cluster/tls.rs` |
-//! | All nodes are killed at once: nothing is missing, and writes go on when they are back | [`members`]`::all_nodes_are_killed_at_once` |
-//! | A leader is killed and started again, and the next one killed as soon as it leads | [`leader`]`::two_leaders_in_a_row_are_killed` |
+//! | The same when it is frozen, cut off, has a disk that hangs; when all listen on `0.0.0.0`; over TLS | [`leader`]; `cluster/tls.rs` |
 //! | A node that missed much catches up, from the log and from a snapshot | [`content`]`::a_node_that_missed_much_catches_up`; `cluster/transfer.rs` |
 //! | Everything that may be written is replicated, however large, and is there after a restart | [`content`]`::the_largest_values_and_requests_are_on_all_nodes`; `cluster/transfer.rs` |
 //! | Values, versions and expiries are the same on all nodes | the end of every test here; [`content`]`::expiries_and_counters_are_the_same_on_all_nodes` |
@@ -22,7 +20,7 @@
 //! | No key ends early or late because clocks are set or machines suspended | [`clocks`] |
 //! | Users are the same on all nodes and survive a failover | `cluster/forming.rs` |
 //! | What is not acknowledged is never seen; a leader without a majority steps down and says so | [`leader`]`::unacknowledged_writes_are_never_visible`; `cluster/failover.rs` |
-//! | Nodes join and leave, also the leader; invalid changes are refused | [`members`]`::nodes_leave_and_join_under_load`; `cluster/membership.rs` |
+//! | Nodes join and leave, also the leader; invalid changes are refused | `cluster/membership.rs` |
 //! | A node that lost its disk gets everything again, and writes continue meanwhile | [`cost`]`::writes_continue_while_a_node_gets_a_snapshot` |
 //! | Failed logins prevent no election | [`members`]`::failed_logins_do_not_prevent_an_election` |
 //! | A leader that is told to stop transfers leadership, and no write fails that is made twice | [`planned`] |
@@ -35,7 +33,9 @@
 //! | A lease ends neither before its TTL nor later than documented | [`locks`], judged by [`lease_times`] |
 //! | Nodes are upgraded one by one, and can go back until the upgrade is finalized | [`upgrade`] |
 //! | Distant nodes with a full window lose nothing while rights, members and leaders change | [`window`] |
-//! | Five nodes survive the loss of two, and report unknown outcomes after that of three | [`members`]`::five_nodes_…` |
+//! | Five nodes report unknown outcomes after the loss of three | [`members`]`::five_nodes_…` |
+//!
+//! `tests/simulation` has the faults that overlap, losses of power, and links that fail in one direction.
 //!
 //! How long writers wait is no matter of these tests: a busy machine takes its time. They print it, and `bench/failover` runs them often
 //! enough for a table.
@@ -43,7 +43,7 @@
 //! # Longer runs
 //! What takes longest is left to `tests/slow`, which runs all of it (`--include-ignored`), in release builds.
 //! `VAYLIX_FAULT_ROUNDS` sets how often each test breaks things (default 1), `VAYLIX_FAULT_MEGABYTES` how much a node misses
-//! (default 8), `VAYLIX_FAULT_ENTRIES` how long the log is before leaders die in a row (default 500),
+//! (default 8),
 //! `VAYLIX_FAULT_KILLS`, `VAYLIX_FAULT_PAUSES`, `VAYLIX_FAULT_CUTS` and `VAYLIX_FAULT_STALLS` how often one run kills leaders,
 //! freezes them, cuts them off, and lets their disks hang (default 2, 1, 1 and 1), `VAYLIX_FAULT_IDLE_SECONDS` for how long a cluster
 //! without work is watched (default 2).

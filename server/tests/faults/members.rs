@@ -74,37 +74,6 @@ fn writers_do_not_wait_for_one_follower_that_is_slow_or_silent() {
 
 #[test]
 #[ignore = "long: tests/slow runs it"]
-fn slow_and_lossy_links_lose_nothing() {
-    let mut trial = Trial::start("slow links", 3);
-    let kinds = [
-        Link::Delay(Duration::from_millis(20)),
-        Link::Bandwidth(500_000),
-        Link::Lossy { delay: Duration::ZERO, one_in: 50, stall: Duration::from_millis(200) },
-    ];
-    for _ in 0..rounds() {
-        for kind in kinds {
-            trial.interrupt(|cluster| cluster.network().set_between_nodes(kind));
-            trial.load.await_writes(WRITES_BETWEEN, TIMEOUT).unwrap();
-        }
-        trial.interrupt(|cluster| cluster.network().heal());
-        trial.wait_until_recovered();
-        // One direction of one link: requests of the leader arrive late, the responses do not.
-        for kind in kinds {
-            let leader = trial.leader();
-            let follower = (leader + 1) % 3;
-            trial.interrupt(|cluster| {
-                cluster.network().set(Party::Node(leader), Party::Node(follower), kind);
-            });
-            trial.load.await_writes(WRITES_BETWEEN, TIMEOUT).unwrap();
-            trial.interrupt(|cluster| cluster.network().heal());
-        }
-        trial.wait_until_recovered();
-    }
-    trial.finish_and_check();
-}
-
-#[test]
-#[ignore = "long: tests/slow runs it"]
 fn nodes_are_restarted_one_after_the_other() {
     let mut trial = Trial::start_with("rolling restart", 3, &STABLE_ELECTIONS);
     for _ in 0..rounds() {
@@ -117,17 +86,17 @@ fn nodes_are_restarted_one_after_the_other() {
     trial.finish_and_check();
 }
 
+/// Its handshake takes three round trips, and so longer than a heartbeat waits.
 #[test]
-fn all_nodes_are_killed_at_once() {
-    let mut trial = Trial::start("all nodes killed", 3);
-    for _ in 0..rounds() {
-        trial.interrupt(|cluster| {
-            (0..3).for_each(|node| cluster.kill(node).unwrap());
-            (0..3).for_each(|node| cluster.start_node(node).unwrap());
-        });
-        trial.wait_until_recovered();
-    }
-    trial.finish_and_check();
+fn a_node_that_is_600_ms_away_connects_and_gets_the_log() {
+    let _lock = lock_cluster();
+    let mut cluster = Cluster::start(3, &[]).unwrap();
+    let distant = (cluster.await_leader(TIMEOUT).unwrap() + 1) % 3;
+    cluster.kill(distant).unwrap();
+    cluster.network().isolate(distant, Link::Delay(Duration::from_millis(300)));
+    cluster.start_node(distant).unwrap();
+    call(&cluster, &set_command("k", "v"));
+    cluster.nodes[distant].expect("k", b"v");
 }
 
 /// Repeats this command at the leader until the node is a member, or is none: the leader refuses a change that the other nodes do not
@@ -143,45 +112,6 @@ pub(crate) fn change(cluster: &Cluster, command: &Command, node: usize, is_membe
         }
         Some(())
     });
-}
-
-/// First a follower, then the leader. The node that returns has the same name and no data.
-#[test]
-#[ignore = "long: tests/slow runs it"]
-fn nodes_leave_and_join_under_load() {
-    let mut trial = Trial::start_with("nodes leave and join", 3, &STABLE_ELECTIONS);
-    for _ in 0..rounds() {
-        let leader = trial.leader();
-        for leaving in [(leader + 1) % 3, leader] {
-            let remove = Command::ClusterRemove { node: node_name(leaving).into() };
-            trial.disturb(|cluster| change(cluster, &remove, leaving, false));
-            trial.cluster.await_other_leader(leaving, TIMEOUT).unwrap();
-            trial.interrupt(|cluster| cluster.kill(leaving).unwrap());
-            trial.cluster.wipe(leaving).unwrap();
-            trial.cluster.start_node(leaving).unwrap();
-            let address = trial.cluster.addresses()[leaving].to_string().into();
-            let join = Command::ClusterJoin { node: node_name(leaving).into(), address };
-            trial.disturb(|cluster| change(cluster, &join, leaving, true));
-            trial.wait_until_recovered();
-        }
-    }
-    trial.finish_and_check();
-}
-
-#[test]
-#[ignore = "long: tests/slow runs it"]
-fn five_nodes_tolerate_the_loss_of_two() {
-    let mut trial = Trial::start("two of five nodes killed", 5);
-    for _ in 0..rounds() {
-        let leader = trial.leader();
-        let lost = [leader, (leader + 2) % 5];
-        trial.interrupt(|cluster| lost.iter().for_each(|node| cluster.kill(*node).unwrap()));
-        trial.cluster.await_other_leader(leader, TIMEOUT).unwrap();
-        trial.load.await_writes(WRITES_BETWEEN, TIMEOUT).unwrap();
-        lost.iter().for_each(|node| trial.cluster.start_node(*node).unwrap());
-        trial.wait_until_recovered();
-    }
-    trial.finish_and_check();
 }
 
 /// With three of five silent, what was accepted before the leader noticed has an unknown outcome (`SRV-036`),

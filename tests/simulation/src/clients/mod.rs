@@ -1,0 +1,180 @@
+//! The clients of a run. They share a runtime that no fault touches, and call the gateways of the nodes.
+
+mod counter;
+mod expiry;
+mod operator;
+mod probe;
+mod registers;
+mod watcher;
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::runtime::Runtime;
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+use vaylix_access::{Caller, Execution, Gateway, Listener};
+use vaylix_consensus::{BoxFuture, Node};
+use vaylix_proto::{Code, Command, ErrorReply, Reply, SetOptions};
+
+pub(crate) use self::operator::Operator;
+pub(crate) use self::probe::add_load;
+use self::registers::Registers;
+use self::watcher::Watchers;
+use crate::journal::as_speaker;
+use crate::plan::FAULTY_TIME;
+use crate::world::{World, millis, seconds};
+
+/// How long a client waits for an answer.
+const PATIENCE: Duration = seconds(8);
+
+/// The pause before a client repeats a call.
+const RETRY_INTERVAL: Duration = millis(200);
+
+pub(crate) struct Clients {
+    world: Arc<World>,
+    runtime: Runtime,
+    /// Those that end after the faults, once the cluster has answered their last calls.
+    finite: Vec<(&'static str, JoinHandle<()>)>,
+    last_probe: Arc<Mutex<Option<Duration>>>,
+    registers: Arc<Registers>,
+    watchers: Watchers,
+    pub(crate) operator: Arc<Operator>,
+}
+
+impl Clients {
+    pub(crate) fn start(world: &Arc<World>) -> Self {
+        let runtime = world.new_runtime();
+        let entered = runtime.enter();
+        let last_probe = Arc::default();
+        let registers = Arc::new(Registers::default());
+        let operator = Arc::new(Operator::default());
+        let finite = vec![
+            ("the registers", tokio::spawn(Arc::clone(&registers).run(world.clone()))),
+            ("the counter", tokio::spawn(counter::run(world.clone()))),
+            ("the holder of leases", tokio::spawn(expiry::hold_leases(world.clone()))),
+            ("the writer of expiring keys", tokio::spawn(expiry::write_expiring_keys(world.clone()))),
+            ("the manager of the prefix", tokio::spawn(registers::keep_history(world.clone()))),
+        ];
+        tokio::spawn(probe::run(world.clone(), Arc::clone(&last_probe)));
+        tokio::spawn(Arc::clone(&operator).run(world.clone()));
+        let watchers = Watchers::start(world);
+        drop(entered);
+        Self { world: Arc::clone(world), runtime, finite, last_probe, registers, watchers, operator }
+    }
+
+    pub(crate) fn take_turn(&self) {
+        as_speaker(&self.world, "a client", || {
+            self.runtime.block_on(async { sleep(self.world.shape.step).await })
+        });
+    }
+
+    /// When the cluster last acknowledged a probe.
+    pub(crate) fn last_probe(&self) -> Option<Duration> {
+        *self.last_probe.lock()
+    }
+
+    /// A client that still waits for the cluster.
+    pub(crate) fn unfinished(&self) -> Option<&'static str> {
+        let waiting = self.finite.iter().find(|(_, task)| !task.is_finished());
+        let is_behind = || self.watchers.least_revision() < self.registers.last_revision();
+        waiting.map(|(name, _)| *name).or_else(|| is_behind().then_some("a watcher"))
+    }
+
+    /// Judges all that the clients have seen.
+    pub(crate) fn judge(&self) {
+        self.registers.judge(&self.world);
+        self.watchers.judge(&self.world, &self.registers.written());
+    }
+}
+
+/// Why a call has no result.
+#[derive(Debug)]
+enum Failure {
+    /// The node does not serve, so it has not got the call.
+    Down,
+    NoAnswer,
+    Error(ErrorReply),
+}
+
+impl Failure {
+    fn is(&self, code: Code) -> bool {
+        matches!(self, Self::Error(error) if error.known_code() == Some(code))
+    }
+
+    /// Whether the call has certainly had no effect.
+    fn is_refusal(&self) -> bool {
+        matches!(self, Self::Down) || self.is(Code::FollowerWriteRejected)
+    }
+}
+
+fn is_over(world: &World) -> bool {
+    world.now() >= FAULTY_TIME
+}
+
+/// Runs `work` on a node. Its result counts only if the process is alive when it has it.
+async fn on_node<T: Send + 'static>(
+    world: &World,
+    node: usize,
+    work: impl FnOnce(Node, Gateway) -> BoxFuture<'static, Result<T, ErrorReply>> + Send + 'static,
+) -> Result<T, Failure> {
+    let process = world.process(node).ok_or(Failure::Down)?;
+    let (server, gateway) = process.server().ok_or(Failure::Down)?;
+    let call = process.runtime.clone().spawn(async move {
+        let result = work(server, gateway).await;
+        process.is_alive().then_some(result)
+    });
+    world.count("calls");
+    match timeout(PATIENCE, call).await {
+        Ok(Ok(Some(result))) => result.map_err(Failure::Error),
+        Ok(Ok(None) | Err(_)) | Err(_) => Err(Failure::NoAnswer),
+    }
+}
+
+/// A client whose reads are linearizable.
+fn caller(gateway: Gateway, listener: Listener) -> Caller {
+    let mut client =
+        gateway.new_client(listener.connection(1, SocketAddr::from((Ipv4Addr::LOCALHOST, 40_000))));
+    client.set_linearizable_reads();
+    Caller::new(gateway, client, [1; 16])
+}
+
+/// Has a node execute a command. A follower forwards what only the leader executes. Also returns the revision after
+/// a write.
+async fn execute(
+    world: &World,
+    node: usize,
+    command: Command,
+    execution: Execution,
+) -> Result<(Reply, Option<u64>), Failure> {
+    on_node(world, node, move |_, gateway| {
+        Box::pin(async move {
+            let mut caller = caller(gateway, Listener::DataPlane);
+            if command.rules().leader_only {
+                caller = caller.at_leader(PATIENCE);
+            }
+            Ok(caller.execute(command, execution).await?)
+        })
+    })
+    .await
+}
+
+async fn on_any_node(world: &World, command: Command) -> Result<Reply, Failure> {
+    Ok(execute(world, world.any_node(), command, Execution::default()).await?.0)
+}
+
+/// Repeats a command until a node has executed it.
+async fn insist(world: &World, command: Command, execution: Execution) -> Reply {
+    loop {
+        match execute(world, world.any_node(), command.clone(), execution).await {
+            Ok((reply, _)) => return reply,
+            Err(_) => sleep(RETRY_INTERVAL).await,
+        }
+    }
+}
+
+fn set(key: &str, value: impl ToString) -> Command {
+    Command::Set { key: key.into(), value: value.to_string().into(), options: SetOptions::default() }
+}

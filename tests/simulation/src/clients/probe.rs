@@ -1,0 +1,55 @@
+//! Writes that do not wait for each other: probes that show progress, and bursts of load.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::sleep;
+use vaylix_access::Listener;
+
+use super::{Failure, caller, on_node, set};
+use crate::judge::check_stamp;
+use crate::world::{World, millis};
+
+const PROBE_INTERVAL: Duration = millis(1_000);
+
+/// Writes to the leader at every interval, and notes in `last_success` when it acknowledges a write.
+pub(super) async fn run(world: Arc<World>, last_success: Arc<Mutex<Option<Duration>>>) {
+    loop {
+        sleep(PROBE_INTERVAL).await;
+        let Some(leader) = *world.leader.lock() else { continue };
+        let (world, last_success) = (world.clone(), last_success.clone());
+        tokio::spawn(async move {
+            let sent = world.now();
+            if let Ok(stamp_ms) = write(&world, leader, "probe").await {
+                *last_success.lock() = Some(world.now());
+                check_stamp(&world, stamp_ms, sent);
+            }
+        });
+    }
+}
+
+/// Has a node get many writes during this time. They stay with the node, as those of a connection do.
+pub(crate) fn add_load(world: &Arc<World>, node: usize, time: Duration) {
+    let Some(process) = world.process(node) else { return };
+    let world = Arc::clone(world);
+    process.runtime.spawn(async move {
+        let end = world.now() + time;
+        while world.now() < end {
+            let writer = world.clone();
+            tokio::spawn(async move { write(&writer, node, "load").await });
+            sleep(world.random_time(20..50)).await;
+        }
+    });
+}
+
+/// Returns the stamp of the last entry after the write.
+async fn write(world: &World, node: usize, key: &'static str) -> Result<u64, Failure> {
+    on_node(world, node, move |server, gateway| {
+        Box::pin(async move {
+            caller(gateway, Listener::DataPlane).run(set(key, 1)).await?;
+            Ok(server.local().reader.now(0))
+        })
+    })
+    .await
+}

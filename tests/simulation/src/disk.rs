@@ -1,0 +1,93 @@
+//! The disk of a process: it knows what has been synced, and ends the process at its crash point.
+
+use std::io;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use vaylix_engine::disk::{Operation, Probe};
+
+use crate::durable_files::{CrashMode, DurableFiles, Files};
+use crate::plan::CrashPoint;
+
+pub(crate) struct Disk {
+    root: Box<Path>,
+    state: Mutex<State>,
+    pub(crate) syncs: AtomicU64,
+    has_crashed: AtomicBool,
+}
+
+struct State {
+    durable: DurableFiles,
+    /// The crash to come.
+    armed: Option<(CrashMode, CrashPoint)>,
+    remains: Option<(CrashMode, Files)>,
+}
+
+impl Disk {
+    pub(crate) fn new(root: &Path, seed: u64) -> Self {
+        let state = State { durable: DurableFiles::new(root, seed | 1), armed: None, remains: None };
+        Self {
+            root: root.into(),
+            state: Mutex::new(state),
+            syncs: AtomicU64::new(0),
+            has_crashed: false.into(),
+        }
+    }
+
+    pub(crate) fn crash_at(&self, mode: CrashMode, point: CrashPoint) {
+        let mut state = self.state.lock();
+        match point {
+            CrashPoint::Now => self.crash(&mut state, mode),
+            CrashPoint::OnDisk { .. } => state.armed = Some((mode, point)),
+        }
+    }
+
+    pub(crate) fn disarm(&self) {
+        self.state.lock().armed = None;
+    }
+
+    pub(crate) fn has_crashed(&self) -> bool {
+        self.has_crashed.load(Ordering::Relaxed)
+    }
+
+    /// The files that the crash has left. Whatever the process has done since is not among them.
+    pub(crate) fn take_remains(&self) -> Option<(CrashMode, Files)> {
+        self.state.lock().remains.take()
+    }
+
+    fn crash(&self, state: &mut State, mode: CrashMode) {
+        if !self.has_crashed.swap(true, Ordering::Relaxed) {
+            state.remains = Some((mode, state.durable.after_crash(mode)));
+        }
+    }
+}
+
+impl Probe for Disk {
+    fn before(&self, _: Operation, path: &Path) -> io::Result<()> {
+        let mut state = self.state.lock();
+        let Some((mode, CrashPoint::OnDisk { file, changes })) = &mut state.armed else { return Ok(()) };
+        if path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(*file)) {
+            // From here on, each change counts.
+            *file = "";
+            let mode = *mode;
+            match changes.checked_sub(1) {
+                Some(left) => *changes = left,
+                None => self.crash(&mut state, mode),
+            }
+        }
+        Ok(())
+    }
+
+    fn after(&self, operation: Operation, path: &Path) {
+        if self.has_crashed() || !path.starts_with(&self.root) {
+            return;
+        }
+        match operation {
+            Operation::Sync => self.state.lock().durable.sync(path),
+            Operation::SyncDirectory => self.state.lock().durable.sync_directory(path),
+            _ => return,
+        }
+        self.syncs.fetch_add(1, Ordering::Relaxed);
+    }
+}

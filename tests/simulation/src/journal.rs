@@ -1,0 +1,107 @@
+//! What has happened in a run: the faults, the logs of the nodes, and the rare states that these logs show.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::fmt::{Debug, Display, Write};
+use std::sync::{Arc, Once};
+use std::time::Duration;
+
+use tracing::field::Field;
+use tracing::span::{Attributes, Id, Record};
+use tracing::{Event, Level, Metadata, Subscriber};
+
+use crate::world::World;
+
+/// The states that runs have to reach, the rarest last, each with the words by which a node logs it.
+pub(crate) const RARE_STATES: [(&str, &str); 8] = [
+    ("a snapshot from the leader", "installing a snapshot from the leader"),
+    ("a leader without a quorum", "no quorum: stepping down"),
+    ("a full window", "the window is full"),
+    ("a leader whose disk hangs", "disk unresponsive"),
+    ("an early election", "the process of the leader has ended"),
+    ("a member that returns without its data", "member rejoins without data"),
+    ("a membership change that another leader finishes", "finishing interrupted membership change"),
+    ("a crash between a snapshot and a conflicting log", "the installation of a snapshot was interrupted"),
+];
+
+#[derive(Default)]
+pub(crate) struct Journal {
+    pub(crate) lines: Vec<String>,
+    pub(crate) counts: BTreeMap<&'static str, u64>,
+    /// The first broken promise.
+    pub(crate) finding: Option<String>,
+}
+
+impl Journal {
+    pub(crate) fn write(&mut self, now: Duration, text: impl Display) {
+        self.lines.push(format!("{:8.3} {text}", now.as_secs_f64()));
+    }
+
+    pub(crate) fn count(&mut self, what: &'static str) {
+        *self.counts.entry(what).or_default() += 1;
+    }
+}
+
+thread_local! {
+    /// The run on this thread, and who has the turn.
+    static SPEAKER: RefCell<Option<(Arc<World>, &'static str)>> = const { RefCell::new(None) };
+}
+
+/// Runs `work`, whose logs go to the journal under this name. A panic in one of its tasks is a finding.
+pub(crate) fn as_speaker<T>(world: &Arc<World>, name: &'static str, work: impl FnOnce() -> T) -> T {
+    static INSTALL: Once = Once::new();
+    INSTALL.call_once(|| {
+        tracing::subscriber::set_global_default(Listener).unwrap();
+        let print = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| {
+            if let Some((world, name)) = SPEAKER.with_borrow(Clone::clone) {
+                world.fail(format_args!("{name} {panic}"));
+            }
+            print(panic);
+        }));
+    });
+    let outer = SPEAKER.replace(Some((Arc::clone(world), name)));
+    let result = work();
+    SPEAKER.set(outer);
+    result
+}
+
+/// Takes what an operator sees in the log of a node.
+struct Listener;
+
+impl Subscriber for Listener {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        let target = metadata.target();
+        let is_ours = target.starts_with("vaylix") || target.starts_with("server");
+        metadata.is_event() && is_ours && (*metadata.level() <= Level::INFO || target == "server.window")
+    }
+
+    fn event(&self, event: &Event<'_>) {
+        let Some((world, name)) = SPEAKER.with_borrow(Clone::clone) else { return };
+        let mut line = String::from(name);
+        event.record(&mut |field: &Field, value: &dyn Debug| match field.name() {
+            "message" => write!(line, " {value:?}").unwrap(),
+            // The path of a directory differs between two runs of a seed.
+            "file" | "path" => {}
+            field => write!(line, " {field}={value:?}").unwrap(),
+        });
+        for (state, words) in RARE_STATES {
+            if line.contains(words) {
+                world.count(state);
+            }
+        }
+        world.note(line);
+    }
+
+    fn new_span(&self, _: &Attributes<'_>) -> Id {
+        unreachable!("no span is enabled")
+    }
+
+    fn record(&self, _: &Id, _: &Record<'_>) {}
+
+    fn record_follows_from(&self, _: &Id, _: &Id) {}
+
+    fn enter(&self, _: &Id) {}
+
+    fn exit(&self, _: &Id) {}
+}

@@ -1,0 +1,192 @@
+//! Looks into the nodes, as no client can: at their votes, states and times, and whether writes should succeed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use vaylix_consensus::{Node, NodeId, Status};
+use vaylix_engine::state::StateDigest;
+
+use crate::clients::Clients;
+use crate::world::{EPOCH_MS, World, millis, name_of, seconds, whole_millis};
+
+const LOOK_INTERVAL: Duration = millis(100);
+
+/// A healthy majority takes a write within this time, whatever the other nodes do.
+const HEALTHY_OUTAGE_MAX: Duration = seconds(15);
+
+/// A leader that keeps a majority with slow disks takes a write within this time.
+const SLOW_OUTAGE_MAX: Duration = seconds(10);
+
+/// A disk with slower syncs does not store a vote within an election timeout.
+const HEALTHY_SYNC_TIME_MAX: Duration = millis(50);
+
+/// How far the time of the log may be from clocks that are right. A node warns beyond it.
+const TIME_ERROR_MAX_MS: u64 = 1_000;
+
+pub(crate) struct Judge {
+    world: Arc<World>,
+    next_look: Duration,
+    terms: BTreeMap<NodeId, u64>,
+    leaders: BTreeMap<u64, NodeId>,
+    digests: BTreeMap<u64, StateDigest>,
+    health: Vec<Health>,
+    /// The present leader, its term, and since when it leads.
+    reign: Option<(usize, u64, Duration)>,
+    /// Whether all nodes run, vote, and have caught up.
+    pub(crate) is_whole: bool,
+}
+
+/// Since when a node has been so well; `None` if it is not.
+#[derive(Clone, Copy, Default)]
+struct Health {
+    healthy_since: Option<Duration>,
+    /// Healthy but for a slow disk.
+    usable_since: Option<Duration>,
+}
+
+impl Judge {
+    pub(crate) fn new(world: &Arc<World>) -> Self {
+        Self {
+            world: Arc::clone(world),
+            next_look: Duration::ZERO,
+            terms: BTreeMap::new(),
+            leaders: BTreeMap::new(),
+            digests: BTreeMap::new(),
+            health: vec![Health::default(); world.shape.nodes],
+            reign: None,
+            is_whole: false,
+        }
+    }
+
+    /// Looks at all nodes, if that is due.
+    pub(crate) fn step(&mut self, clients: &Clients) {
+        if self.world.now() < self.next_look {
+            return;
+        }
+        self.next_look += LOOK_INTERVAL;
+        let mut statuses = Vec::new();
+        let mut leader: Option<(usize, u64)> = None;
+        for node in self.world.nodes() {
+            let process = self.world.process(node);
+            let server = process.and_then(|process| Some((process.server()?.0, process)));
+            self.record_health(node, server.is_some() && clients.operator.changing() != Some(node));
+            let Some((server, process)) = server else {
+                statuses.push(None);
+                continue;
+            };
+            if let Some(first) = process.running.lock().first_status.take() {
+                self.check_vote(node, &first);
+            }
+            let status = process.within(|| server.status());
+            self.check_vote(node, &status);
+            self.check_state(node, &server);
+            if server.is_leader() {
+                self.check_leader(&status);
+                if leader.is_none_or(|(_, term)| term < status.term) {
+                    leader = Some((node, status.term));
+                }
+            }
+            statuses.push(Some(status));
+        }
+        *self.world.leader.lock() = leader.map(|(node, _)| node);
+        if self.reign.map(|(node, term, _)| (node, term)) != leader {
+            self.reign = leader.map(|(node, term)| (node, term, self.world.now()));
+        }
+        self.is_whole = leader.is_some_and(|(leader, _)| is_whole(&statuses, leader));
+        if self.is_whole {
+            clients.operator.end_change();
+        }
+        if let Some(written) = clients.last_probe() {
+            self.check_progress(written);
+        }
+    }
+
+    fn check_vote(&mut self, node: usize, status: &Status) {
+        let before = self.terms.insert(status.identity.node, status.term).unwrap_or_default();
+        if status.term < before {
+            let name = name_of(node);
+            self.world
+                .fail(format_args!("{name} has forgotten its vote: term {} after {before}", status.term));
+        }
+    }
+
+    fn check_leader(&mut self, status: &Status) {
+        if *self.leaders.entry(status.term).or_insert(status.identity.node) != status.identity.node {
+            self.world.fail(format_args!("term {} has two leaders", status.term));
+        }
+    }
+
+    fn check_state(&mut self, node: usize, server: &Node) {
+        let Some((last, state)) = server.applied_state() else { return };
+        let digest = state.digest();
+        if *self.digests.entry(last.index).or_insert(digest) != digest || server.is_quarantined() {
+            self.world.fail(format_args!("the state of {} differs at entry {}", name_of(node), last.index));
+        }
+    }
+
+    fn record_health(&mut self, node: usize, is_serving: bool) {
+        let (now, conditions) = (self.world.now(), self.world.machine(node).conditions);
+        let is_usable =
+            is_serving && !conditions.is_frozen && !conditions.is_disk_hung && !conditions.has_bad_network;
+        let is_healthy = is_usable && conditions.sync_time <= HEALTHY_SYNC_TIME_MAX;
+        let health = &mut self.health[node];
+        health.usable_since = is_usable.then(|| health.usable_since.unwrap_or(now));
+        health.healthy_since = is_healthy.then(|| health.healthy_since.unwrap_or(now));
+    }
+
+    /// `written` is when the last probe was acknowledged.
+    fn check_progress(&self, written: Duration) {
+        let lasts =
+            |since: Option<Duration>, time| since.is_some_and(|since| self.world.now() - since > time);
+        let is_majority = |is_well: &dyn Fn(&Health) -> bool| {
+            self.health.iter().filter(|health| is_well(health)).count() > self.world.shape.nodes / 2
+        };
+        if lasts(Some(written), HEALTHY_OUTAGE_MAX)
+            && is_majority(&|health| lasts(health.healthy_since, HEALTHY_OUTAGE_MAX))
+        {
+            self.world.fail(format_args!("a healthy majority has taken no write for {HEALTHY_OUTAGE_MAX:?}"));
+        }
+        let is_usable = |health: &Health| lasts(health.usable_since, SLOW_OUTAGE_MAX);
+        if let Some((leader, _, since)) = self.reign
+            && lasts(Some(written.max(since)), SLOW_OUTAGE_MAX)
+            && is_usable(&self.health[leader])
+            && is_majority(&is_usable)
+        {
+            self.world
+                .fail(format_args!("a leader with slow disks has taken no write for {SLOW_OUTAGE_MAX:?}"));
+        }
+    }
+}
+
+/// Judges the stamp of an entry that was proposed after `sent`, and has just been acknowledged.
+pub(crate) fn check_stamp(world: &World, stamp_ms: u64, sent: Duration) {
+    let behind_ms = (EPOCH_MS + whole_millis(sent)).saturating_sub(stamp_ms);
+    let ahead_ms = stamp_ms.saturating_sub(EPOCH_MS + whole_millis(world.now()));
+    // A wrong clock may move the log ahead by a hundredth of the time, and may hold it back.
+    let is_wrong = if world.shape.has_bad_clocks {
+        let mut lag_max = world.log_lag_max.lock();
+        *lag_max = lag_max.max(millis(behind_ms));
+        ahead_ms > TIME_ERROR_MAX_MS + whole_millis(world.now()) / 100
+    } else {
+        ahead_ms.max(behind_ms) > TIME_ERROR_MAX_MS
+    };
+    if is_wrong {
+        world.fail(format_args!("the time of the log is {behind_ms} ms behind, {ahead_ms} ms ahead"));
+    }
+}
+
+fn is_whole(statuses: &[Option<Status>], leader: usize) -> bool {
+    let Some(listed) = statuses[leader].as_ref().and_then(|status| status.cluster.as_ref()) else {
+        return false;
+    };
+    let leader_status = statuses[leader].as_ref().unwrap();
+    let is_in_order = |status: &Status| {
+        listed.members.iter().any(|member| member.node == status.identity.node && member.voter)
+            && status.membership_index == leader_status.membership_index
+            && status.applied_index >= status.membership_index
+            && status.cluster.as_ref().is_some_and(|cluster| cluster.is_caught_up)
+    };
+    listed.members.len() == statuses.len()
+        && statuses.iter().all(|status| status.as_ref().is_some_and(is_in_order))
+}

@@ -1,0 +1,164 @@
+//! Clusters with gateways in one thread, on virtual time, under faults that a seed draws.
+//!
+//! The nodes run the shipped code with the shipped timeouts. Each process has a runtime with a paused clock, and
+//! all take turns of one step. Sockets, TLS and logins are not simulated, and neither is a full disk.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `plan` | draws the cluster and its faults |
+//! | `nemesis` | carries the faults out, and gives the nodes their turns |
+//! | `process`, `disk`, `network` | what a node runs on |
+//! | `clients` | the workload, and the promises that a client can check |
+//! | `judge` | the promises that need a look into the nodes |
+//!
+//! `tests/simulation/run` tries fresh seeds, and repeats a seed exactly.
+
+#![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+#![expect(unexpected_cfgs, reason = "tokio defines `tokio_unstable`")]
+
+mod clients;
+mod disk;
+#[path = "../../../engine/src/crash_simulator/durable_files.rs"]
+#[expect(dead_code, reason = "no sync fails here")]
+mod durable_files;
+mod journal;
+mod judge;
+mod nemesis;
+mod network;
+mod plan;
+mod process;
+mod run;
+mod world;
+
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use vaylix_consensus::host::simulated::Fault as InjectedFault;
+
+use self::journal::RARE_STATES;
+use self::run::{Run, Summary};
+
+/// The seeds of `cargo test`.
+const FIXED_SEEDS: Range<u64> = 0..8;
+
+/// The faults in the code that the simulator has to find, each with the words of its finding.
+const KNOWN_FAULTS: [(InjectedFault, &[&str]); 4] = [
+    (InjectedFault::VoteNotStored, &["has forgotten its vote"]),
+    (InjectedFault::ReadsUnconfirmed, &["not linearizable", "watcher"]),
+    (InjectedFault::ExpiryByOwnClock { ahead_ms: 0 }, &["differs at entry"]),
+    (InjectedFault::ConflictingLogKept, &["panicked", "has ended its process", "does not start"]),
+];
+
+/// A search for a known fault gives up after so many runs.
+const SEARCH_RUNS_MAX: u64 = 2_000;
+
+/// Runs the seeds on all processors, until one has a finding or `is_enough` says so. Returns that run too.
+fn run_seeds(
+    seeds: Range<u64>,
+    injected_fault: Option<InjectedFault>,
+    is_enough: impl Fn(&Summary) -> bool + Sync,
+) -> (Summary, Option<Run>) {
+    let next = AtomicU64::new(seeds.start);
+    let is_over = AtomicBool::new(false);
+    let outcome = Mutex::new((Summary::default(), None));
+    let work = || {
+        while !is_over.load(Ordering::Relaxed) {
+            let seed = next.fetch_add(1, Ordering::Relaxed);
+            if !seeds.contains(&seed) {
+                return;
+            }
+            let run = Run::of(seed, injected_fault);
+            let (summary, failed) = &mut *outcome.lock();
+            summary.add(&run);
+            if run.journal.finding.is_some() {
+                failed.get_or_insert(run);
+            }
+            is_over.store(failed.is_some() || is_enough(summary), Ordering::Relaxed);
+        }
+    };
+    std::thread::scope(|scope| {
+        for _ in 0..std::thread::available_parallelism().unwrap().get() {
+            scope.spawn(work);
+        }
+    });
+    outcome.into_inner()
+}
+
+fn expect_no_finding(seeds: Range<u64>, is_enough: impl Fn(&Summary) -> bool + Sync) -> Summary {
+    let (summary, failed) = run_seeds(seeds, None, is_enough);
+    println!("{summary}");
+    if let Some(run) = failed {
+        panic!("{run}");
+    }
+    summary
+}
+
+fn expect_finding(first_seed: u64, (fault, words): (InjectedFault, &[&str])) -> Summary {
+    let (summary, failed) = run_seeds(first_seed..first_seed + SEARCH_RUNS_MAX, Some(fault), |_| false);
+    let run = failed.unwrap_or_else(|| panic!("{fault:?} was not found in {summary}"));
+    let finding = run.journal.finding.as_deref().unwrap();
+    assert!(words.iter().any(|words| finding.contains(words)), "{fault:?} has another finding:\n{run}");
+    summary
+}
+
+fn variable(name: &str) -> u64 {
+    std::env::var(name).ok().and_then(|text| text.parse().ok()).expect("tests/simulation/run sets it")
+}
+
+fn fresh_seed() -> u64 {
+    fastrand::u64(..u64::MAX / 2)
+}
+
+#[test]
+fn fixed_seeds_keep_all_promises() {
+    let summary = expect_no_finding(FIXED_SEEDS, |_| false);
+    // The last states of the list take hours.
+    summary.expect_states(&RARE_STATES[..5]);
+}
+
+/// The last one takes too long without optimisation.
+#[test]
+fn three_known_faults_are_found() {
+    for known in &KNOWN_FAULTS[..3] {
+        expect_finding(0, *known);
+    }
+}
+
+#[test]
+#[ignore = "long: tests/simulation/run --hours"]
+fn fresh_seeds_keep_all_promises() {
+    let first = fresh_seed();
+    println!("seeds from {first}");
+    let time = world::seconds(3_600 * variable("VAYLIX_SIMULATION_HOURS"));
+    expect_no_finding(first..u64::MAX, |summary| summary.simulated >= time).expect_states(&RARE_STATES);
+}
+
+#[test]
+#[ignore = "long: tests/simulation/run --known-faults"]
+fn fresh_seeds_find_all_known_faults() {
+    for known in KNOWN_FAULTS {
+        let begun = Instant::now();
+        let runs = expect_finding(fresh_seed(), known).runs;
+        println!("{:?} is found after {runs} runs and {:.0?}", known.0, begun.elapsed());
+    }
+}
+
+#[test]
+#[ignore = "tests/simulation/run --seed"]
+fn one_seed() {
+    let run = Run::of(variable("VAYLIX_SIMULATION_SEED"), None);
+    println!("{}", run.journal.lines.join("\n"));
+    assert_eq!(run.journal.finding, None);
+}
+
+#[test]
+#[cfg(tokio_unstable)]
+fn a_seed_repeats_exactly() {
+    for seed in FIXED_SEEDS.chain([fresh_seed()]) {
+        let [first, second] = [(); 2].map(|()| Run::of(seed, None).journal);
+        let difference = first.lines.iter().zip(&second.lines).find(|(first, second)| first != second);
+        assert_eq!((difference, first.counts), (None, second.counts), "seed {seed}");
+    }
+}

@@ -1,0 +1,216 @@
+//! Carries out the incidents of a plan, and restarts the nodes that have crashed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use vaylix_consensus::host::simulated::Fault as InjectedFault;
+
+use crate::clients::{self, Operator};
+use crate::durable_files::{CrashMode, Files};
+use crate::network::Link;
+use crate::plan::{CrashPoint, FAULTY_TIME, Fault, Incident, Plan, Victim};
+use crate::process::Driver;
+use crate::world::{Conditions, World, name_of};
+
+pub(crate) struct Nemesis {
+    world: Arc<World>,
+    operator: Arc<Operator>,
+    injected_fault: Option<InjectedFault>,
+    /// The incidents to come, by their beginning and their number.
+    coming: BTreeMap<(Duration, usize), Incident>,
+    /// The first victim of each incident that has begun.
+    victims: BTreeMap<usize, usize>,
+    /// The faults that last: their victim and their end.
+    active: Vec<(usize, Fault, Duration)>,
+    slots: Vec<Slot>,
+}
+
+/// The place of one node.
+#[derive(Default)]
+struct Slot {
+    driver: Option<Driver>,
+    /// What the next start finds; `None` for an empty disk.
+    files: Option<Files>,
+    /// How long the node stays down after its next crash.
+    downtime: Duration,
+    restart_at: Duration,
+}
+
+impl Nemesis {
+    pub(crate) fn new(
+        world: &Arc<World>,
+        plan: &Plan,
+        operator: Arc<Operator>,
+        injected_fault: Option<InjectedFault>,
+    ) -> Self {
+        let numbered = plan.incidents.iter().enumerate().filter(|(_, incident)| incident.at < FAULTY_TIME);
+        Self {
+            world: Arc::clone(world),
+            operator,
+            injected_fault,
+            coming: numbered.map(|(number, incident)| ((incident.at, number), *incident)).collect(),
+            victims: BTreeMap::new(),
+            active: Vec::new(),
+            slots: world.nodes().map(|_| Slot::default()).collect(),
+        }
+    }
+
+    /// Begins and ends the faults that are due, and gives each node its turn.
+    pub(crate) fn step(&mut self) {
+        let now = self.world.now();
+        self.end_faults(now);
+        for node in self.world.nodes() {
+            if self.slots[node].driver.is_none() && self.slots[node].restart_at.min(FAULTY_TIME) <= now {
+                self.start(node);
+            }
+        }
+        while let Some(first) = self.coming.first_entry().filter(|first| first.key().0 <= now) {
+            let ((_, number), incident) = first.remove_entry();
+            self.begin(number, incident);
+        }
+        for node in self.world.nodes() {
+            self.world.deliver();
+            let Some(driver) = &self.slots[node].driver else { continue };
+            if now >= FAULTY_TIME {
+                driver.process.disk.disarm();
+            }
+            if driver.process.is_alive() && !self.world.machine(node).conditions.is_frozen {
+                driver.take_turn();
+            }
+            if !driver.process.is_alive() {
+                self.bury(node);
+            }
+        }
+    }
+
+    fn start(&mut self, node: usize) {
+        self.world.note(format_args!("{} starts", name_of(node)));
+        let slot = &mut self.slots[node];
+        slot.driver = Some(Driver::start(&self.world, node, slot.files.as_ref(), self.injected_fault));
+    }
+
+    fn bury(&mut self, node: usize) {
+        let slot = &mut self.slots[node];
+        slot.restart_at = self.world.now() + slot.downtime;
+        if let Some(driver) = slot.driver.take() {
+            self.world.note(format_args!("{} has crashed", name_of(node)));
+            self.world.count("crashes");
+            slot.files = Some(driver.end());
+        }
+    }
+
+    fn begin(&mut self, number: usize, Incident { victim, fault, lasts, .. }: Incident) {
+        let leader = *self.world.leader.lock();
+        let victims: Vec<usize> = match victim {
+            Victim::Node(node) => vec![node],
+            Victim::Leader => leader.into_iter().collect(),
+            Victim::Followers => self.world.nodes().filter(|node| Some(*node) != leader).collect(),
+            Victim::All => self.world.nodes().collect(),
+            Victim::SameAs(earlier) => self.victims.get(&earlier).copied().into_iter().collect(),
+        };
+        let Some(first) = victims.first() else { return };
+        if matches!(fault, Fault::LostDisk | Fault::Leaves) && !self.operator.begin_change(*first) {
+            return;
+        }
+        self.victims.insert(number, *first);
+        self.world.note(format_args!("FAULT {victims:?} {fault:?} for {lasts:?}"));
+        self.world.count(if fault == Fault::Load { "bursts of load" } else { "faults" });
+        for node in victims {
+            self.hit(node, fault, lasts);
+        }
+        self.apply_active();
+    }
+
+    fn hit(&mut self, node: usize, fault: Fault, lasts: Duration) {
+        let slot = &mut self.slots[node];
+        match fault {
+            Fault::Crash(mode, point) => {
+                if let Some(driver) = &slot.driver {
+                    slot.downtime = lasts;
+                    driver.process.disk.crash_at(mode, point);
+                }
+            }
+            Fault::LostDisk => {
+                self.hit(node, Fault::Crash(CrashMode::PowerLoss, CrashPoint::Now), lasts);
+                self.bury(node);
+                self.slots[node].files = None;
+            }
+            Fault::Leaves => self.operator.keep_out_until(FAULTY_TIME.min(self.world.now() + lasts)),
+            Fault::TakesOver => self.request(node, async |node| node.request_leadership().await.is_ok()),
+            Fault::Load => clients::add_load(&self.world, node, lasts),
+            Fault::Snapshot => self.request(node, async |node| node.snapshot().await.is_ok()),
+            _ => self.active.push((node, fault, FAULTY_TIME.min(self.world.now() + lasts))),
+        }
+    }
+
+    /// Has a node execute an operator's request, which it may refuse.
+    fn request<F: Future<Output = bool> + Send + 'static>(
+        &self,
+        node: usize,
+        request: impl FnOnce(vaylix_consensus::Node) -> F,
+    ) {
+        let Some(process) = self.world.process(node) else { return };
+        let Some((server, _)) = process.server() else { return };
+        let (world, done) = (Arc::clone(&self.world), request(server));
+        process.runtime.spawn(async move {
+            let outcome = if done.await { "done" } else { "refused" };
+            world.note(format_args!("the request to {} is {outcome}", name_of(node)));
+        });
+    }
+
+    fn end_faults(&mut self, now: Duration) {
+        let before = self.active.len();
+        for (node, fault, _) in self.active.extract_if(.., |(_, _, end)| *end <= now) {
+            self.world.note(format_args!("OVER [{node}] {fault:?}"));
+        }
+        if self.active.len() < before {
+            self.apply_active();
+        }
+    }
+
+    /// Derives the state of machines and links from the faults that last.
+    fn apply_active(&self) {
+        let nodes = self.world.shape.nodes;
+        let mut conditions = vec![Conditions::default(); nodes];
+        let mut links = vec![vec![Link::default(); nodes]; nodes];
+        for &(victim, fault, _) in &self.active {
+            let own = &mut conditions[victim];
+            match fault {
+                Fault::Frozen => own.is_frozen = true,
+                Fault::HungDisk => own.is_disk_hung = true,
+                Fault::SlowDisk(time) => own.sync_time = own.sync_time.max(time),
+                Fault::WrongClock(offset_ms) => own.clock_offset_ms = offset_ms,
+                _ => own.has_bad_network = true,
+            }
+            for other in (0..nodes).filter(|other| *other != victim) {
+                for (from, to) in [(victim, other), (other, victim)] {
+                    let link = &mut links[from][to];
+                    match fault {
+                        Fault::Isolated => link.is_cut = true,
+                        Fault::Deaf => link.is_cut |= to == victim,
+                        Fault::Mute => link.is_cut |= from == victim,
+                        Fault::CutFrom(places) => link.is_cut |= other == (victim + places) % nodes,
+                        Fault::Lossy(percent) => link.lost_percent = percent,
+                        Fault::Delayed(delay) => link.delay = delay,
+                        Fault::Reordered(jitter) => link.jitter = jitter,
+                        _ => {}
+                    }
+                }
+            }
+        }
+        *self.world.network.links.lock() = links;
+        for (node, conditions) in conditions.into_iter().enumerate() {
+            self.world.machine(node).conditions = conditions;
+        }
+    }
+}
+
+impl Drop for Nemesis {
+    fn drop(&mut self) {
+        for driver in self.slots.drain(..).filter_map(|slot| slot.driver) {
+            driver.end();
+        }
+        self.world.network.clear();
+    }
+}

@@ -1,0 +1,210 @@
+//! The network between the nodes: messages on their way, and the transport of a node.
+//!
+//! As with TCP, the messages of one kind keep their order on a sound link, a cut link holds them for a while, and
+//! a lost message breaks its call.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+use vaylix_consensus::{
+    BoxFuture, NodeIdentity, Peer, PeerCall, PeerResponseFuture, PeerTransport, RpcHandler, Unreachable,
+};
+use vaylix_proto::ErrorReply;
+
+use crate::process::Process;
+use crate::world::{World, millis, seconds, whole_millis};
+
+/// How long a silent peer takes to count as unreachable: the timeout of a heartbeat.
+const SILENCE_MAX: Duration = seconds(1);
+
+/// How often a message is sent again over a cut link.
+const RETRANSMISSION_INTERVAL: Duration = millis(200);
+
+/// What the present faults do to the messages in one direction.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Link {
+    pub(crate) is_cut: bool,
+    pub(crate) lost_percent: u8,
+    pub(crate) delay: Duration,
+    /// Each message takes up to this much longer.
+    pub(crate) jitter: Duration,
+}
+
+struct Message {
+    from: usize,
+    to: usize,
+    sent: Duration,
+    /// Dropping it breaks the call.
+    deliver: Box<dyn FnOnce() + Send>,
+}
+
+pub(crate) struct Network {
+    /// By sender and receiver.
+    pub(crate) links: Mutex<Vec<Vec<Link>>>,
+    in_flight: Mutex<InFlight>,
+}
+
+#[derive(Default)]
+struct InFlight {
+    /// By arrival, and then in the order of sending.
+    messages: BTreeMap<(Duration, u64), Message>,
+    sent: u64,
+}
+
+impl Network {
+    pub(crate) fn new(nodes: usize) -> Self {
+        Self { links: Mutex::new(vec![vec![Link::default(); nodes]; nodes]), in_flight: Mutex::default() }
+    }
+
+    fn link(&self, from: usize, to: usize) -> Link {
+        self.links.lock()[from][to]
+    }
+
+    /// Drops the messages on their way, which hold the world.
+    pub(crate) fn clear(&self) {
+        let messages = std::mem::take(&mut self.in_flight.lock().messages);
+        drop(messages);
+    }
+}
+
+impl World {
+    pub(crate) fn send(&self, from: usize, to: usize, deliver: impl FnOnce() + Send + 'static) {
+        let link = self.network.link(from, to);
+        if link.lost_percent > 0 && self.rng().u8(..100) < link.lost_percent {
+            return;
+        }
+        let jitter = self.random_time(0..whole_millis(link.jitter) + 1);
+        let arrival = self.now() + self.shape.distance + link.delay + jitter;
+        let mut in_flight = self.network.in_flight.lock();
+        in_flight.sent += 1;
+        let key = (arrival, in_flight.sent);
+        in_flight.messages.insert(key, Message { from, to, sent: self.now(), deliver: Box::new(deliver) });
+    }
+
+    /// Delivers the messages that have arrived.
+    pub(crate) fn deliver(&self) {
+        let now = self.now();
+        loop {
+            let mut in_flight = self.network.in_flight.lock();
+            let Some(first) = in_flight.messages.first_entry().filter(|first| first.key().0 <= now) else {
+                return;
+            };
+            let ((_, number), message) = first.remove_entry();
+            if !self.network.link(message.from, message.to).is_cut {
+                drop(in_flight);
+                (message.deliver)();
+            } else if now < message.sent + SILENCE_MAX {
+                in_flight.messages.insert((now + RETRANSMISSION_INTERVAL, number), message);
+            }
+        }
+    }
+}
+
+/// The transport of one process.
+pub(crate) struct Transport(pub(crate) Arc<Process>);
+
+/// A call on its way to the node `to`.
+struct Request {
+    from: usize,
+    to: usize,
+    caller: NodeIdentity,
+    peer: Peer,
+    call: PeerCall,
+    body: Bytes,
+    answer: oneshot::Sender<Result<(NodeIdentity, Bytes), Unreachable>>,
+}
+
+impl PeerTransport for Transport {
+    fn call<'a>(
+        &'a self,
+        peer: &'a Peer,
+        call: PeerCall,
+        body: Bytes,
+        within: Duration,
+    ) -> PeerResponseFuture<'a> {
+        Box::pin(async move {
+            let answer = timeout(within, self.exchange(peer, call, body)).await;
+            answer.unwrap_or_else(|_elapsed| Err(Unreachable::new("no answer in time")))
+        })
+    }
+
+    fn is_refused<'a>(&'a self, peer: &'a Peer) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            let (world, own, to) = (&self.0.world, self.0.node, node_at(peer));
+            let is_cut = world.network.link(own, to).is_cut || world.network.link(to, own).is_cut;
+            if is_cut || world.machine(to).has_lost_power {
+                sleep(SILENCE_MAX).await;
+                return false;
+            }
+            sleep(2 * world.shape.distance).await;
+            world.process(to).is_none()
+        })
+    }
+
+    fn set_handler(&self, handler: RpcHandler) {
+        self.0.running.lock().handler = Some(handler);
+    }
+}
+
+impl Transport {
+    async fn exchange(&self, peer: &Peer, call: PeerCall, body: Bytes) -> Result<Bytes, Unreachable> {
+        let (world, from, to) = (&self.0.world, self.0.node, node_at(peer));
+        let handler = self.0.handler().ok_or_else(|| Unreachable::new("the process has ended"))?;
+        let (answer, answered) = oneshot::channel();
+        let request =
+            Request { from, to, caller: handler.identity(), peer: peer.clone(), call, body, answer };
+        let arrived = Arc::clone(world);
+        world.send(from, to, move || accept(&arrived, request));
+        let Ok(answer) = answered.await else {
+            if world.machine(to).has_lost_power {
+                sleep(SILENCE_MAX).await;
+            }
+            return Err(Unreachable::new("the connection broke"));
+        };
+        let (callee, body) = answer?;
+        handler.verify_peer(&callee, peer.node)?;
+        Ok(body)
+    }
+}
+
+fn node_at(peer: &Peer) -> usize {
+    peer.address.parse().unwrap()
+}
+
+/// Hands a request that has arrived to the process of its receiver.
+fn accept(world: &Arc<World>, request: Request) {
+    let process = world.process(request.to);
+    match process.and_then(|process| Some((process.handler()?, process))) {
+        Some((handler, process)) => drop(process.runtime.clone().spawn(serve(process, handler, request))),
+        None if world.machine(request.to).has_lost_power => {}
+        None => {
+            let refusal = Unreachable { is_unsent: true, ..Unreachable::new("connection refused") };
+            world.send(request.to, request.from, move || drop(request.answer.send(Err(refusal))));
+        }
+    }
+}
+
+async fn serve(process: Arc<Process>, handler: RpcHandler, request: Request) {
+    let Request { from, to, caller, peer, call, body, answer } = request;
+    let (callee, sender) = (handler.identity(), Arc::clone(&process));
+    let send = move |result: Result<Bytes, Unreachable>| {
+        // A process runs on after its crash point, until its turn is over.
+        if sender.is_alive() {
+            sender.world.send(to, from, move || drop(answer.send(result.map(|body| (callee, body)))));
+        }
+    };
+    if let Err(refusal) = handler.check_peer(&caller, peer.node) {
+        return send(Err(Unreachable { is_unsent: true, ..refusal.into() }));
+    }
+    let respond = move |result: Result<Bytes, ErrorReply>| send(result.map_err(Unreachable::from));
+    if call == PeerCall::Append {
+        process.append_queue(&handler, &caller).push(body, Box::new(respond)).await;
+    } else {
+        respond(handler.answer(&caller, call, body).await);
+    }
+}

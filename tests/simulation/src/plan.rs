@@ -1,0 +1,193 @@
+//! What a seed decides before a run begins: the shape of the cluster, and its faults.
+
+use std::time::Duration;
+
+use fastrand::Rng;
+
+use crate::durable_files::CrashMode;
+use crate::world::{millis, seconds};
+
+/// Faults begin during this time. The cluster then has to recover.
+pub(crate) const FAULTY_TIME: Duration = seconds(120);
+
+/// The slowest sync. With the shipped timeouts such a disk can follow and lead, but not take part in an election.
+pub(crate) const SYNC_TIME_MAX_MS: u64 = 700;
+
+#[derive(Debug)]
+pub(crate) struct Plan {
+    pub(crate) seed: u64,
+    pub(crate) shape: Shape,
+    pub(crate) incidents: Vec<Incident>,
+}
+
+/// The settings that differ between runs. All timeouts are the shipped ones.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Shape {
+    pub(crate) nodes: usize,
+    /// How long each node runs before it is the next one's turn. A message takes about half of it at least.
+    pub(crate) step: Duration,
+    /// How long a message between any two nodes is on its way.
+    pub(crate) distance: Duration,
+    pub(crate) sync_time: Duration,
+    pub(crate) segment_bytes: u64,
+    pub(crate) snapshot_log_bytes: u64,
+    /// Whether the clocks of a minority, the nodes below `nodes / 2`, may jump.
+    pub(crate) has_bad_clocks: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Incident {
+    pub(crate) at: Duration,
+    pub(crate) victim: Victim,
+    pub(crate) fault: Fault,
+    /// For a crash: how long the node stays down.
+    pub(crate) lasts: Duration,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Victim {
+    Node(usize),
+    Leader,
+    Followers,
+    All,
+    /// The victim of the incident with this number.
+    SameAs(usize),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Fault {
+    Isolated,
+    /// It sends, and gets nothing.
+    Deaf,
+    /// It gets messages, and sends none.
+    Mute,
+    /// Nothing gets to the node that is so many places further, or back.
+    CutFrom(usize),
+    /// This percentage of its messages is lost.
+    Lossy(u8),
+    Delayed(Duration),
+    /// Its messages take up to this long, and overtake each other.
+    Reordered(Duration),
+    Frozen,
+    SlowDisk(Duration),
+    HungDisk,
+    /// Its wall clock is so many milliseconds ahead.
+    WrongClock(i64),
+    Crash(CrashMode, CrashPoint),
+    /// It crashes, and returns with an empty disk.
+    LostDisk,
+    /// The operator removes it, and adds it again.
+    Leaves,
+    /// The operator makes it the leader.
+    TakesOver,
+    Snapshot,
+    /// Clients send it writes quickly enough to fill the window.
+    Load,
+}
+
+/// When a crash happens.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum CrashPoint {
+    Now,
+    /// Before so many more changes of the disk, counted from the next change of a file whose name begins like this.
+    OnDisk {
+        file: &'static str,
+        changes: u32,
+    },
+}
+
+const KINDS: usize = 20;
+
+/// A burst of load lasts until a leader without a quorum has stepped down.
+const LOAD_TIME: Duration = millis(1_500);
+
+impl Plan {
+    pub(crate) fn draw(seed: u64) -> Self {
+        let rng = &mut Rng::with_seed(seed);
+        let shape = Shape {
+            nodes: pick(rng, [3, 3, 5]),
+            step: millis(pick(rng, [2, 10, 10, 10, 20])),
+            distance: millis(pick(rng, [0, 0, 10, 80])),
+            sync_time: millis(pick(rng, [0, 0, 1, 10])),
+            segment_bytes: pick(rng, [4 << 10, 32 << 10]),
+            snapshot_log_bytes: pick(rng, [2 << 10, 2 << 10, 16 << 10, 256 << 10]),
+            has_bad_clocks: rng.u8(..4) == 0,
+        };
+        // A run with few kinds of faults repeats them, and reaches states that a mix of all would hide.
+        let mut kinds: Vec<_> = (0..KINDS).collect();
+        rng.shuffle(&mut kinds);
+        kinds.truncate(rng.usize(2..=KINDS));
+        let pause_max_ms = pick(rng, [4_000, 10_000, 25_000]);
+        let mut incidents = Vec::new();
+        let mut at = millis(rng.u64(..5_000));
+        while at < FAULTY_TIME {
+            let kind = kinds[rng.usize(..kinds.len())];
+            let (victim, fault) = draw_fault(rng, kind, shape);
+            let lasts = draw_duration(rng);
+            // A busy leader has entries in flight when its fault begins.
+            if matches!(victim, Victim::Leader | Victim::Followers) && rng.u8(..3) > 0 {
+                incidents.push(Incident { at, victim: Victim::Leader, fault: Fault::Load, lasts: LOAD_TIME });
+            }
+            incidents.push(Incident { at, victim, fault, lasts });
+            // Recovery has the least travelled code, so a second fault often hits the node that recovers.
+            if rng.bool() {
+                let victim = Victim::SameAs(incidents.len() - 1);
+                let fault = draw_crash(rng);
+                incidents.push(Incident { at: at + lasts, victim, fault, lasts: draw_duration(rng) });
+            }
+            at += millis(rng.u64(..pause_max_ms));
+        }
+        Self { seed, shape, incidents }
+    }
+}
+
+pub(crate) fn pick<T: Copy, const N: usize>(rng: &mut Rng, choices: [T; N]) -> T {
+    choices[rng.usize(..N)]
+}
+
+/// Mostly near the timeouts of elections, where the races are.
+fn draw_duration(rng: &mut Rng) -> Duration {
+    let most_ms = pick(rng, [500, 3_000, 3_000, 10_000, 30_000]);
+    millis(rng.u64(most_ms / 3..most_ms))
+}
+
+fn draw_fault(rng: &mut Rng, kind: usize, shape: Shape) -> (Victim, Fault) {
+    let any = Victim::Node(rng.usize(..shape.nodes));
+    let one = pick(rng, [any, Victim::Leader]);
+    let slow_disk = Fault::SlowDisk(millis(pick(rng, [50, 300, SYNC_TIME_MAX_MS])));
+    match kind {
+        0 | 17 | 18 => (Victim::Leader, Fault::Isolated),
+        1 => (any, Fault::Isolated),
+        2 => (one, pick(rng, [Fault::Deaf, Fault::Mute])),
+        3 => (one, Fault::CutFrom(rng.usize(1..shape.nodes))),
+        4 => (one, Fault::Lossy(rng.u8(5..50))),
+        5 => (one, Fault::Delayed(millis(rng.u64(50..400)))),
+        6 => (one, Fault::Reordered(millis(rng.u64(20..300)))),
+        7 => (one, Fault::Frozen),
+        8 => (one, slow_disk),
+        9 => (Victim::Followers, slow_disk),
+        10 => (one, Fault::HungDisk),
+        11 if shape.has_bad_clocks => {
+            let offset_ms = pick(rng, [-86_400_000, -5_000, 5_000, 3_600_000]);
+            (Victim::Node(rng.usize(..shape.nodes / 2)), Fault::WrongClock(offset_ms))
+        }
+        11 | 12 => (one, draw_crash(rng)),
+        13 => {
+            let mode = pick(rng, [CrashMode::PowerLoss, CrashMode::PartialPowerLoss]);
+            (Victim::All, Fault::Crash(mode, CrashPoint::Now))
+        }
+        14 => (one, Fault::LostDisk),
+        15 => (one, Fault::Leaves),
+        16 => (any, Fault::TakesOver),
+        _ => (Victim::All, Fault::Snapshot),
+    }
+}
+
+fn draw_crash(rng: &mut Rng) -> Fault {
+    let mode = pick(rng, [CrashMode::Killed, CrashMode::PowerLoss, CrashMode::PartialPowerLoss]);
+    let point = match pick(rng, [None, Some(""), Some("vote"), Some("snapshot"), Some("snapshot")]) {
+        None => CrashPoint::Now,
+        Some(file) => CrashPoint::OnDisk { file, changes: rng.u32(..20) },
+    };
+    Fault::Crash(mode, point)
+}

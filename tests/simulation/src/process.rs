@@ -1,0 +1,270 @@
+//! One life of a node with its gateway, from a start to a crash.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tempfile::TempDir;
+use tokio::runtime::{Handle, Runtime};
+use tokio::time::{Instant, sleep, sleep_until};
+use vaylix_access::{Authentication, Gateway, Limits, Lockout, ServerInfo, Settings, audit};
+use vaylix_consensus::host::simulated::{self, Fault as InjectedFault};
+use vaylix_consensus::limits::STATE_CHECK_ENTRIES_DEFAULT;
+use vaylix_consensus::{
+    Acknowledge, AppendQueue, BoxFuture, ClusterConfig, Config, Node, NodeIdentity, RpcHandler, Seed, Status,
+};
+use vaylix_engine::{BackupDir, DataDir, wal};
+
+use crate::disk::Disk;
+use crate::durable_files::{self, CrashMode, Files};
+use crate::journal::as_speaker;
+use crate::network::Transport;
+use crate::plan::CrashPoint;
+use crate::world::{EPOCH_MS, World, millis, name_of, seconds, whole_millis};
+
+/// The default of `--replication-ack-timeout-ms`.
+const ACKNOWLEDGE_TIMEOUT: Duration = seconds(5);
+
+/// How often a sync looks whether its disk has recovered.
+const DISK_POLL_INTERVAL: Duration = millis(100);
+
+const NAMES: [&str; 5] = ["n0", "n1", "n2", "n3", "n4"];
+
+pub(crate) struct Process {
+    pub(crate) world: Arc<World>,
+    pub(crate) node: usize,
+    pub(crate) runtime: Handle,
+    pub(crate) disk: Arc<Disk>,
+    /// The start, by the true time and by the clock of the runtime.
+    started: (Duration, Instant),
+    injected_fault: Option<InjectedFault>,
+    pub(crate) running: Mutex<Running>,
+}
+
+/// What a process has once it has started. It holds the process, so a crash has to take it away.
+#[derive(Default)]
+pub(crate) struct Running {
+    pub(crate) handler: Option<RpcHandler>,
+    server: Option<(Node, Gateway)>,
+    /// The status right after the start, until the judge has taken it.
+    pub(crate) first_status: Option<Status>,
+    /// By the identity of the caller.
+    append_queues: BTreeMap<Vec<u8>, AppendQueue>,
+}
+
+impl Process {
+    pub(crate) fn is_alive(&self) -> bool {
+        !self.disk.has_crashed()
+    }
+
+    pub(crate) fn handler(&self) -> Option<RpcHandler> {
+        if self.is_alive() { self.running.lock().handler.clone() } else { None }
+    }
+
+    pub(crate) fn server(&self) -> Option<(Node, Gateway)> {
+        self.running.lock().server.clone()
+    }
+
+    pub(crate) fn append_queue(&self, handler: &RpcHandler, caller: &NodeIdentity) -> AppendQueue {
+        let start = || AppendQueue::start(handler.clone(), caller.clone());
+        self.running.lock().append_queues.entry(caller.encode()).or_insert_with(start).clone()
+    }
+
+    /// Runs `work` with the clocks of this process, outside of its turn.
+    pub(crate) fn within<T>(self: &Arc<Self>, work: impl FnOnce() -> T) -> T {
+        let _runtime = self.runtime.enter();
+        simulated::on(self.clone(), work)
+    }
+
+    async fn boot(self: Arc<Self>, dir: Box<Path>) -> Result<(), Box<dyn std::error::Error>> {
+        let shape = self.world.shape;
+        let seeds = self.world.nodes().map(|node| Seed { name: name_of(node), address: node.to_string() });
+        let data_dir = DataDir::with_probe(dir.join("data"), self.disk.clone())?;
+        let backups = BackupDir::open_or_create(&dir.join("backups"), &data_dir)?;
+        let config = Config {
+            held: Some(data_dir),
+            wal: wal::Config {
+                segment_size_bytes: shape.segment_bytes,
+                tail_bytes_max: 8 << 10,
+                // The first needs a thread. The second is for full disks, which real processes test.
+                prezero: false,
+                reserve_bytes: 0,
+                ..wal::Config::default()
+            },
+            snapshot_log_bytes: Some(shape.snapshot_log_bytes),
+            cluster: Some(ClusterConfig {
+                name: name_of(self.node),
+                address: self.node.to_string(),
+                admin_address: None,
+                seeds: seeds.collect(),
+                acknowledge: Acknowledge::Majority,
+                acknowledge_timeout: ACKNOWLEDGE_TIMEOUT,
+                state_check_entries: STATE_CHECK_ENTRIES_DEFAULT,
+            }),
+            ..Config::new(dir.join("data"))
+        };
+        let node = Node::start_clustered(config, Arc::new(Transport(self.clone()))).await?;
+        self.running.lock().first_status = Some(node.status());
+        let mut audit = audit::Settings::new(dir.join("audit.log"));
+        // The audit log keeps its thread. No event may depend on real time, or fill its queue.
+        audit.slow_command_threshold = None;
+        let settings = Settings {
+            authentication: Authentication::Disabled,
+            lockout: Lockout::default(),
+            limits: Limits::default(),
+            audit,
+            backups,
+            report: ServerInfo { node_id: Some(name_of(self.node)), ..ServerInfo::example(&dir) },
+            memory_limit_bytes: Some(0),
+        };
+        let gateway = Gateway::open(node.clone(), settings).await?;
+        gateway.accept_forwarded(Arc::new(|_| unreachable!("no client uses the control plane")));
+        self.running.lock().server = Some((node, gateway));
+        Ok(())
+    }
+}
+
+impl simulated::Machine for Process {
+    fn wall_ms(&self) -> u64 {
+        let now = self.started.0 + self.started.1.elapsed();
+        let offset_ms = self.world.machine(self.node).conditions.clock_offset_ms;
+        (EPOCH_MS + whole_millis(now)).saturating_add_signed(offset_ms)
+    }
+
+    fn boot_us(&self) -> i64 {
+        i64::try_from(self.started.1.elapsed().as_micros()).unwrap()
+    }
+
+    fn random(&self) -> u64 {
+        self.world.rng().u64(..)
+    }
+
+    fn syncs(&self) -> u64 {
+        self.disk.syncs.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
+    fn wait_for_syncs(&self, count: u64) -> BoxFuture<'_, ()> {
+        let conditions = || self.world.machine(self.node).conditions;
+        Box::pin(async move {
+            for _ in 0..count {
+                while conditions().is_disk_hung {
+                    sleep(DISK_POLL_INTERVAL).await;
+                }
+                let time = self.world.shape.sync_time + conditions().sync_time;
+                if !time.is_zero() {
+                    sleep(time).await;
+                }
+            }
+        })
+    }
+
+    fn abort(&self) {
+        if self.is_alive() {
+            self.world.fail(format_args!("{} has ended its process", name_of(self.node)));
+        }
+    }
+
+    fn injected_fault(&self) -> Option<InjectedFault> {
+        self.injected_fault
+    }
+}
+
+/// A process, with what only the simulator's loop may touch.
+pub(crate) struct Driver {
+    pub(crate) process: Arc<Process>,
+    runtime: Runtime,
+    _dir: TempDir,
+}
+
+impl Driver {
+    /// Starts a process on a copy of these files, or on an empty disk.
+    pub(crate) fn start(
+        world: &Arc<World>,
+        node: usize,
+        files: Option<&Files>,
+        injected_fault: Option<InjectedFault>,
+    ) -> Self {
+        let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+        let path: Box<Path> = dir.path().canonicalize().unwrap().into();
+        let data = path.join("data");
+        std::fs::create_dir(&data).unwrap();
+        if let Some(files) = files {
+            durable_files::restore(files, &data);
+        }
+        let runtime = world.new_runtime();
+        let disk_seed = world.rng().u64(..);
+        let process = Arc::new(Process {
+            world: Arc::clone(world),
+            node,
+            runtime: runtime.handle().clone(),
+            disk: Arc::new(Disk::new(&data, disk_seed)),
+            started: (world.now(), runtime.block_on(async { Instant::now() })),
+            injected_fault,
+            running: Mutex::default(),
+        });
+        let mut machine = world.machine(node);
+        machine.process = Some(Arc::clone(&process));
+        machine.has_lost_power = false;
+        let booting = Arc::clone(&process);
+        runtime.spawn(async move {
+            if let Err(error) = Arc::clone(&booting).boot(path).await {
+                booting.world.fail(format_args!("{} does not start: {error}", name_of(node)));
+            }
+        });
+        Self { process, runtime, _dir: dir }
+    }
+
+    /// Runs the process for one step. After a freeze its clocks leap first.
+    pub(crate) fn take_turn(&self) {
+        let Process { world, node, started, .. } = &*self.process;
+        let now = started.1 + (world.now() - started.0);
+        let turn = async {
+            let missed = now.saturating_duration_since(Instant::now());
+            if !missed.is_zero() {
+                tokio::time::advance(missed).await;
+            }
+            sleep_until(now + world.shape.step).await;
+        };
+        as_speaker(world, NAMES[*node], || {
+            simulated::on(self.process.clone(), || self.runtime.block_on(turn))
+        });
+    }
+
+    /// Ends all tasks of the process, and returns what is left on its disk.
+    pub(crate) fn end(self) -> Files {
+        let Self { process, runtime, _dir } = self;
+        let (world, node) = (&process.world, process.node);
+        process.disk.crash_at(CrashMode::Killed, CrashPoint::Now);
+        let (mode, files) = process.disk.take_remains().unwrap();
+        let has_lost_power = mode != CrashMode::Killed;
+        let mut machine = world.machine(node);
+        machine.process = None;
+        machine.has_lost_power = has_lost_power;
+        drop(machine);
+        let running = std::mem::take(&mut *process.running.lock());
+        if !has_lost_power && let Some(handler) = &running.handler {
+            close_connections(world, node, &handler.identity());
+        }
+        simulated::on(process.clone(), || {
+            drop(running);
+            drop(runtime);
+        });
+        files
+    }
+}
+
+/// The system closes the connections of a process that has ended.
+fn close_connections(world: &Arc<World>, ended: usize, identity: &NodeIdentity) {
+    for node in world.nodes().filter(|node| *node != ended) {
+        let (arrived, identity) = (Arc::clone(world), identity.clone());
+        world.send(ended, node, move || {
+            if let Some(process) = arrived.process(node)
+                && let Some(handler) = process.handler()
+            {
+                process.runtime.spawn(async move { handler.connection_ended(&identity) });
+            }
+        });
+    }
+}

@@ -1,0 +1,101 @@
+//! Runs of seeds, and their summary.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use vaylix_consensus::host::simulated::Fault as InjectedFault;
+
+use crate::clients::Clients;
+use crate::journal::Journal;
+use crate::judge::Judge;
+use crate::nemesis::Nemesis;
+use crate::plan::{FAULTY_TIME, Plan};
+use crate::world::{World, seconds};
+
+/// After the faults, the cluster is whole and has answered all clients within this time.
+const RECOVERY_TIME_MAX: Duration = seconds(60);
+
+/// The lines of the journal that a failure shows.
+const LINES_SHOWN: usize = 150;
+
+pub(crate) struct Run {
+    plan: Plan,
+    pub(crate) journal: Journal,
+    simulated: Duration,
+}
+
+impl Run {
+    pub(crate) fn of(seed: u64, injected_fault: Option<InjectedFault>) -> Self {
+        let plan = Plan::draw(seed);
+        let world = World::new(plan.shape, seed);
+        let clients = Clients::start(&world);
+        let mut nemesis = Nemesis::new(&world, &plan, clients.operator.clone(), injected_fault);
+        let mut judge = Judge::new(&world);
+        while world.journal.lock().finding.is_none() {
+            nemesis.step();
+            clients.take_turn();
+            world.advance();
+            judge.step(&clients);
+            if world.now() <= FAULTY_TIME {
+                continue;
+            }
+            let waiting = if judge.is_whole { clients.unfinished() } else { Some("a member") };
+            match waiting {
+                None => {
+                    clients.judge();
+                    break;
+                }
+                Some(who) if world.now() > FAULTY_TIME + RECOVERY_TIME_MAX => {
+                    world.fail(format_args!("{who} still waits {RECOVERY_TIME_MAX:?} after the last fault"));
+                }
+                Some(_) => {}
+            }
+        }
+        let journal = std::mem::take(&mut *world.journal.lock());
+        Self { plan, journal, simulated: world.now() }
+    }
+}
+
+/// The finding, and how to see it again.
+impl fmt::Display for Run {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Plan { seed, shape, .. } = &self.plan;
+        let lines = &self.journal.lines;
+        writeln!(f, "{}", lines[lines.len().saturating_sub(LINES_SHOWN)..].join("\n"))?;
+        writeln!(f, "{shape:?}")?;
+        writeln!(f, "seed {seed}: {}", self.journal.finding.as_deref().unwrap_or("no finding"))?;
+        write!(f, "for the whole journal: tests/simulation/run --seed {seed}")
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Summary {
+    pub(crate) runs: u64,
+    pub(crate) simulated: Duration,
+    counts: BTreeMap<&'static str, u64>,
+}
+
+impl Summary {
+    /// Runs that miss a state say nothing about it.
+    pub(crate) fn expect_states(&self, states: &[(&str, &str)]) {
+        for (state, _) in states {
+            assert!(self.counts.contains_key(state), "no run has reached {state}");
+        }
+    }
+
+    pub(crate) fn add(&mut self, run: &Run) {
+        self.runs += 1;
+        self.simulated += run.simulated;
+        for (what, count) in &run.journal.counts {
+            *self.counts.entry(what).or_default() += count;
+        }
+    }
+}
+
+impl fmt::Display for Summary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} runs, {:.2} simulated hours", self.runs, self.simulated.as_secs_f64() / 3_600.0)?;
+        self.counts.iter().try_for_each(|(what, count)| write!(f, "\n{count:10} {what}"))
+    }
+}

@@ -1,0 +1,140 @@
+//! What all parts of a run share: the true time, the random numbers, the machines and the journal.
+
+use std::fmt::Display;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use fastrand::Rng;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::runtime::{Builder, Runtime};
+
+use crate::journal::Journal;
+use crate::network::Network;
+use crate::plan::Shape;
+use crate::process::Process;
+
+/// The true time at the beginning of a run, in unix milliseconds.
+pub(crate) const EPOCH_MS: u64 = 1_800_000_000_000;
+
+pub(crate) const fn millis(count: u64) -> Duration {
+    Duration::from_millis(count)
+}
+
+pub(crate) const fn seconds(count: u64) -> Duration {
+    Duration::from_secs(count)
+}
+
+pub(crate) fn whole_millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap()
+}
+
+pub(crate) struct World {
+    pub(crate) shape: Shape,
+    now_ms: AtomicU64,
+    rng: Mutex<Rng>,
+    pub(crate) network: Network,
+    machines: Vec<Mutex<Machine>>,
+    /// The node that served as the leader of the highest term at the judge's last look.
+    pub(crate) leader: Mutex<Option<usize>>,
+    /// The most that wrong clocks have held the time of the log back so far.
+    pub(crate) log_lag_max: Mutex<Duration>,
+    pub(crate) journal: Mutex<Journal>,
+}
+
+/// One machine, and what the present faults do to it.
+#[derive(Default)]
+pub(crate) struct Machine {
+    pub(crate) process: Option<Arc<Process>>,
+    /// Without a process, a machine that has power refuses connections. One without is silent.
+    pub(crate) has_lost_power: bool,
+    pub(crate) conditions: Conditions,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Conditions {
+    pub(crate) is_frozen: bool,
+    pub(crate) is_disk_hung: bool,
+    /// In addition to that of the shape.
+    pub(crate) sync_time: Duration,
+    pub(crate) clock_offset_ms: i64,
+    pub(crate) has_bad_network: bool,
+}
+
+impl World {
+    pub(crate) fn new(shape: Shape, seed: u64) -> Arc<Self> {
+        Arc::new(Self {
+            shape,
+            now_ms: AtomicU64::new(0),
+            rng: Mutex::new(Rng::with_seed(!seed)),
+            network: Network::new(shape.nodes),
+            machines: (0..shape.nodes).map(|_| Mutex::default()).collect(),
+            leader: Mutex::default(),
+            log_lag_max: Mutex::default(),
+            journal: Mutex::default(),
+        })
+    }
+
+    /// The time since the beginning of the run. During its turn a node is up to one step ahead of it.
+    pub(crate) fn now(&self) -> Duration {
+        millis(self.now_ms.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn advance(&self) {
+        self.now_ms.fetch_add(whole_millis(self.shape.step), Ordering::Relaxed);
+    }
+
+    pub(crate) fn rng(&self) -> MutexGuard<'_, Rng> {
+        self.rng.lock()
+    }
+
+    pub(crate) fn random_time(&self, range_ms: Range<u64>) -> Duration {
+        millis(self.rng().u64(range_ms))
+    }
+
+    pub(crate) fn nodes(&self) -> Range<usize> {
+        0..self.shape.nodes
+    }
+
+    pub(crate) fn any_node(&self) -> usize {
+        self.rng().usize(self.nodes())
+    }
+
+    pub(crate) fn machine(&self, node: usize) -> MutexGuard<'_, Machine> {
+        self.machines[node].lock()
+    }
+
+    pub(crate) fn process(&self, node: usize) -> Option<Arc<Process>> {
+        self.machine(node).process.clone().filter(|process| process.is_alive())
+    }
+
+    /// A runtime whose time passes only while all its tasks wait.
+    pub(crate) fn new_runtime(&self) -> Runtime {
+        let mut builder = Builder::new_current_thread();
+        // `select!` and `watch` draw random numbers, which only this build can seed.
+        #[cfg(tokio_unstable)]
+        builder.rng_seed(tokio::runtime::RngSeed::from_bytes(&self.rng().u64(..).to_le_bytes()));
+        builder.enable_time().start_paused(true).build().unwrap()
+    }
+
+    /// Writes a line of the journal.
+    pub(crate) fn note(&self, text: impl Display) {
+        self.journal.lock().write(self.now(), text);
+    }
+
+    /// Counts an event for the summary.
+    pub(crate) fn count(&self, what: &'static str) {
+        self.journal.lock().count(what);
+    }
+
+    /// A promise is broken. The run ends after this step.
+    pub(crate) fn fail(&self, finding: impl Display) {
+        self.note(format_args!("FINDING: {finding}"));
+        self.journal.lock().finding.get_or_insert_with(|| finding.to_string());
+    }
+}
+
+pub(crate) fn name_of(node: usize) -> String {
+    format!("n{node}")
+}
