@@ -2,9 +2,8 @@
 //!
 //! A commit takes a round trip to the followers, and the *work* of disks and processors. Entries can share
 //! the time on the network, but not the work: the leader syncs each entry separately, and so does a follower
-//! that keeps up. So the
-//! leader proposes an entry each time that the work for one can be done. Nearby nodes get one large entry at
-//! a time: there the round trip is short, and shorter than the work.
+//! that keeps up. So the leader proposes an entry each time that the work for one can be done. Nearby nodes get
+//! one large entry at a time: there the round trip is short, and shorter than the work.
 //!
 //! The work is the commit time minus the round trip of heartbeats, which touch no disk. If entries queue up
 //! at a follower, commits take longer and the leader slows down. None of this matters for safety.

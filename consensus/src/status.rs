@@ -99,7 +99,7 @@ pub struct ClusterStatus {
     pub phase: Phase,
     /// Whether the node has applied everything acknowledged before its start.
     pub is_caught_up: bool,
-    /// On a leader: whether a majority has responded lately.
+    /// Whether this node leads, has committed its first entry, and hears from a majority.
     pub has_quorum: bool,
     /// Time since the last contact with a leader; `None` before the first one, and on a leader.
     pub since_leader_contact: Option<Duration>,

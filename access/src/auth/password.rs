@@ -295,7 +295,7 @@ mod tests {
     use tokio::task::{JoinSet, yield_now};
     use vaylix_proto::Code;
 
-    use super::{Hasher, is_usable_hash, run_job, weakness};
+    use super::{DECOY, Hasher, is_usable_hash, run_job, weakness};
     use crate::auth::secret::Secret;
 
     const PATIENCE: Duration = Duration::from_secs(60);

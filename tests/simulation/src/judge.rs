@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use vaylix_consensus::{Node, NodeId, Status};
+use vaylix_consensus::{Node, NodeId, Role, Status};
 use vaylix_engine::state::StateDigest;
 
 use crate::clients::Clients;
@@ -69,9 +69,9 @@ impl Judge {
         let mut leader: Option<(usize, u64)> = None;
         for node in self.world.nodes() {
             let process = self.world.process(node);
-            let server = process.and_then(|process| Some((process.server()?.0, process)));
+            let server = process.and_then(|process| Some((process.server()?, process)));
             self.record_health(node, server.is_some() && clients.operator.changing() != Some(node));
-            let Some((server, process)) = server else {
+            let Some(((server, gateway), process)) = server else {
                 statuses.push(None);
                 continue;
             };
@@ -81,6 +81,11 @@ impl Judge {
             let status = process.within(|| server.status());
             self.check_vote(node, &status);
             self.check_state(node, &server);
+            let health = process.within(|| gateway.node_health());
+            if health.ready && health.role == Role::Leader && !server.is_leader() {
+                self.world
+                    .fail(format_args!("{} is ready as the leader, and takes no writes", name_of(node)));
+            }
             if server.is_leader() {
                 self.check_leader(&status);
                 if leader.is_none_or(|(_, term)| term < status.term) {

@@ -281,7 +281,8 @@ impl Cluster {
             members: status.members.iter().map(member).collect(),
             phase,
             is_caught_up: inner.leadership_state.is_caught_up(),
-            has_quorum: is_leader && inner.heartbeats.has_quorum(self.quorum_timeout()),
+            has_quorum: inner.leadership_state.holds_leadership()
+                && inner.heartbeats.has_quorum(self.quorum_timeout()),
             since_leader_contact,
             is_leader_silent: self.current_leader().is_some() && self.leader().is_none(),
             calls: PeerCounts {
