@@ -832,7 +832,7 @@ fn callers_wait_for_the_disk_as_long_as_configured() {
     life(async {
         // Longer than the default, so that the default cannot pass for it.
         let stuck_timeout = Duration::from_secs(6);
-        let begun = std::time::Instant::now();
+        let begun = tokio::time::Instant::now();
         let (node, obstacle, unknown) = stuck(&temp, stuck_timeout).await;
         assert!(begun.elapsed() >= stuck_timeout);
         // A node that goes away while it is stuck ends its process.

@@ -14,6 +14,7 @@
 //! `tests/simulation/run` tries fresh seeds, and repeats a seed exactly.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+#![expect(clippy::print_stdout, reason = "the summary of the runs is the result")]
 #![expect(unexpected_cfgs, reason = "tokio defines `tokio_unstable`")]
 
 mod clients;
