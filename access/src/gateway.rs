@@ -228,11 +228,10 @@ impl Gateway {
         self.0.reader.revision()
     }
 
-    /// Whether this node has not caught up with its cluster since its start, and is expected to.
+    /// Whether this node can serve clients: it has caught up since its start, and is neither removed nor quarantined.
     #[must_use]
-    pub fn is_joining(&self) -> bool {
-        let node = &self.0.node;
-        !node.is_caught_up() && !node.is_removed() && !node.is_quarantined()
+    pub fn is_caught_up(&self) -> bool {
+        self.0.node.is_caught_up()
     }
 
     /// The id of the cluster; all zero while this node has not joined one.

@@ -144,7 +144,7 @@ impl Service for Listener {
     const MENDS_AUTHORITY: bool = true;
 
     fn takes_grpc(&self) -> bool {
-        !self.0.gateway.is_joining()
+        self.0.gateway.is_caught_up()
     }
 
     fn connect(&self, client: Client<'_>) -> Self::Connection {

@@ -86,6 +86,10 @@ pub(crate) type Answer = (Response<Body>, Option<Permit>);
 impl Service for Listener {
     type Connection = Arc<SharedConnection>;
 
+    fn takes_grpc(&self) -> bool {
+        self.gateway.is_caught_up()
+    }
+
     fn connect(&self, client: Client<'_>) -> Self::Connection {
         Arc::new(SharedConnection::new(&self.gateway, LISTENER.connection(client.id, client.peer)))
     }

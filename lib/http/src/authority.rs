@@ -1,9 +1,9 @@
-//! Mends the `:authority` of clients that put a comment there.
+//! Mends the `:authority` of clients that put something else than a host there.
 //!
-//! etcd's Go client 3.5.0, which programs such as CoreDNS have built in, sends `#initially=[…]`. The library
-//! for HTTP/2 refuses that, so the value is overwritten with `X` before the library reads it. The bytes on
-//! the wire keep their number. The decoded value gets no longer, so HPACK's table here keeps all that the
-//! client's has.
+//! etcd's Go client 3.5.0, which programs such as CoreDNS have built in, sends `#initially=[…]`. gRPC's C core
+//! sends all addresses of its target. The library for HTTP/2 refuses both, so the value is overwritten with `X`
+//! before the library reads it. The bytes on the wire keep their number. The decoded value gets no longer, so
+//! HPACK's table here keeps all that the client's has. In Huffman code that is certain only for Go's comment.
 
 use std::io;
 use std::pin::Pin;
@@ -20,11 +20,17 @@ const PADDED_OR_PRIORITY: u8 = 0x28;
 /// seventh.
 const AUTHORITY: u8 = 1;
 const LAST_PSEUDO_HEADER: u8 = 7;
+const AUTHORITY_NAME: &[u8] = b":authority";
 
-/// The first byte of a value that begins with `#`, and the byte of `X`: as they are, and in Huffman code.
-type Code = (u8, u8);
-const PLAIN: Code = (b'#', b'X');
-const HUFFMAN: Code = (0xff, 0xfc);
+/// The first byte of a value in Huffman code that begins with `#`, and the code of `X`.
+const HUFFMAN_COMMENT: u8 = 0xff;
+const HUFFMAN_X: u8 = 0xfc;
+
+#[derive(Clone, Copy)]
+enum Code {
+    Plain,
+    Huffman,
+}
 
 /// A stream whose requests are mended while they are read.
 pub(crate) struct MendedAuthority<S> {
@@ -44,6 +50,14 @@ enum Next {
     Field,
     /// A further byte of the number in a field without a value.
     Number,
+    /// The length of a name that is spelled out.
+    NameLen,
+    /// A byte of that name, and whether the bytes so far are those of `:authority`.
+    Name {
+        at: usize,
+        len: usize,
+        is_authority: bool,
+    },
     ValueLen {
         is_authority: bool,
     },
@@ -81,7 +95,7 @@ impl<S> MendedAuthority<S> {
         }
     }
 
-    /// Takes a byte, and returns what follows it. A form that Go does not write leaves the frame as it is.
+    /// Takes a byte, and returns what follows it. A form that neither client writes leaves the frame as it is.
     fn take(&mut self, byte: &mut u8) -> Next {
         let value = |len, filler| if len == 0 { Next::Field } else { Next::Value(len, filler) };
         match self.next {
@@ -107,13 +121,27 @@ impl<S> MendedAuthority<S> {
                     name @ AUTHORITY..=LAST_PSEUDO_HEADER => {
                         Next::ValueLen { is_authority: name == AUTHORITY }
                     }
+                    0 => Next::NameLen,
                     _ => Next::RestOfFrame,
                 },
             },
+            Next::NameLen => match usize::from(*byte) {
+                len @ 1..0x7f => Next::Name { at: 0, len, is_authority: len == AUTHORITY_NAME.len() },
+                _ => Next::RestOfFrame,
+            },
+            Next::Name { at: 0, .. } if *byte != b':' => Next::RestOfFrame,
+            Next::Name { at, len, is_authority } => {
+                let is_authority = is_authority && AUTHORITY_NAME[at] == *byte;
+                if at + 1 < len {
+                    Next::Name { at: at + 1, len, is_authority }
+                } else {
+                    Next::ValueLen { is_authority }
+                }
+            }
             Next::Number if *byte >= 0x80 => Next::Number,
             Next::Number => Next::Field,
             Next::ValueLen { is_authority } => {
-                let code = if *byte >= 0x80 { HUFFMAN } else { PLAIN };
+                let code = if *byte >= 0x80 { Code::Huffman } else { Code::Plain };
                 match (usize::from(*byte & 0x7f), is_authority) {
                     (0x7f, true) => Next::AuthorityLen(0x7f, code, 0),
                     (0x7f, false) => Next::RestOfFrame,
@@ -126,9 +154,13 @@ impl<S> MendedAuthority<S> {
                 len if shift == 0 => Next::AuthorityLen(len, code, 7),
                 _ => Next::RestOfFrame,
             },
-            Next::Authority(len, (comment, filler)) if *byte == comment => {
-                *byte = filler;
-                value(len - 1, Some(filler))
+            Next::Authority(len, Code::Plain) => {
+                *byte = b'X';
+                value(len - 1, Some(*byte))
+            }
+            Next::Authority(len, Code::Huffman) if *byte == HUFFMAN_COMMENT => {
+                *byte = HUFFMAN_X;
+                value(len - 1, Some(*byte))
             }
             Next::Value(len, filler) => {
                 *byte = filler.unwrap_or(*byte);
@@ -200,12 +232,12 @@ mod tests {
     }
 
     #[test]
-    fn only_an_authority_with_a_comment_changes_however_the_bytes_arrive() {
+    fn only_the_authority_changes_however_the_bytes_arrive() {
         let long = |first, rest| [&[0x7f, 0x81, 0x01, first][..], &[rest; 255]].concat();
         let cases: [(&[u8], &[u8]); 5] = [
             (b"\x03#a[", b"\x03XXX"),
             (b"\x83\xff\xa3\x55", b"\x83\xfc\xfc\xfc"),
-            (b"\x03a:1", b"\x03a:1"),
+            (b"\x83\x1d\xc0\x7f", b"\x83\x1d\xc0\x7f"),
             (b"\x00", b"\x00"),
             (&long(b'#', b';'), &long(b'X', b'X')),
         ];
@@ -216,6 +248,17 @@ mod tests {
         }
         let of_http_1 = [b"POST / HTTP/1.1\r\n", &connection(b"\x01#")[..]].concat();
         assert_eq!(mended(of_http_1.clone(), 5), of_http_1);
+    }
+
+    #[test]
+    fn the_addresses_of_a_client_that_spells_the_names_out_are_overwritten() {
+        let request = |authority: &[u8]| {
+            let head = [b"\x40\x05:path\x02/,\x40\x0a:authority\x07", authority, b"\x83\x40\x02te\x01,"];
+            [PREFACE, &frame(HEADERS, &head.concat())].concat()
+        };
+        for piece_len in [1, 3, 1000] {
+            assert_eq!(mended(request(b"a:1,b:2"), piece_len), request(b"XXXXXXX"));
+        }
     }
 
     #[test]

@@ -77,6 +77,21 @@ impl Activity {
         self.0.borrow().is_evicted
     }
 
+    /// The result of `opening`; none if the connection is evicted before.
+    async fn unless_evicted<T>(&self, opening: impl Future<Output = T>) -> Option<T> {
+        let mut changes = self.0.subscribe();
+        tokio::select! {
+            opened = opening => Some(opened),
+            _ = changes.wait_for(|state| state.is_evicted) => None,
+        }
+    }
+
+    /// Whether it was evicted before its first request.
+    fn is_evicted_unused(&self) -> bool {
+        let state = self.0.borrow();
+        state.is_evicted && !state.has_begun
+    }
+
     /// Registers a request. It is in progress until the result is dropped.
     pub(crate) fn begin(self: &Arc<Self>) -> InProgress {
         self.update(|state| {
@@ -162,32 +177,34 @@ pub(crate) async fn serve_connection<S: Service>(
     }
     let deadline = Instant::now() + limits.handshake_time_max;
     let Some(tls) = tls else {
-        if timeout_at(deadline.into(), grpc_gate::pass_plain(&stream, service)).await.is_ok() {
+        let passed = timeout_at(deadline.into(), grpc_gate::pass_plain(&stream, service));
+        if activity.unless_evicted(passed).await.is_some_and(|passed| passed.is_ok()) {
             let conn = service.connect(Client { id, peer, certificates: &[] });
             serve(stream, peer, conn, activity, shared).await;
         }
         return;
     };
-    let mut is_at_gate = false;
+    let mut was_held = false;
     let handshake = async {
         let started = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
         if grpc_gate::offers_only_http2(&started.client_hello()) {
-            is_at_gate = true;
+            was_held = !service.takes_grpc();
             grpc_gate::wait(service).await;
-            is_at_gate = false;
         }
         let config = Arc::clone(tls.borrow().http_config());
         started.into_stream(config).await
     };
-    match timeout_at(deadline.into(), Box::pin(handshake)).await {
+    let handshake = timeout_at(deadline.into(), Box::pin(handshake));
+    let Some(outcome) = activity.unless_evicted(handshake).await else { return };
+    match outcome {
         Ok(Ok(stream)) => {
             let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
             let conn = service.connect(Client { id, peer, certificates });
             Box::pin(serve(stream, peer, conn, activity, shared)).await;
         }
+        // A client that was held may have given up. It has done nothing wrong, and connects again.
+        _ if was_held => {}
         Ok(Err(error)) => service.report(Failure::Handshake(peer, &error)),
-        // The client has done nothing wrong, and connects again.
-        Err(_elapsed) if is_at_gate => {}
         Err(_elapsed) => service.report(Failure::Handshake(peer, &"not finished in time")),
     }
 }
@@ -224,6 +241,8 @@ async fn serve<S: Service>(
     };
     let ended = match ended {
         Some(ended) => ended,
+        // Its place is taken, and waiting for such clients would let them use up the file descriptors.
+        None if activity.is_evicted_unused() => Ok(()),
         None => {
             // Announces the end, finishes the requests in progress, and does not wait long for the client to confirm.
             // Before the first request the protocol is unknown, so nothing is sent.

@@ -12,6 +12,9 @@ use crate::service::Service;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// Longer, because a gate is open for nearly all of a server's life.
+const OPEN_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
 /// The beginning of HTTP/2's preface. No method of HTTP/1.1 begins like this.
 const PREFACE_START: &[u8] = b"PRI ";
 
@@ -19,6 +22,14 @@ const PREFACE_START: &[u8] = b"PRI ";
 pub(crate) async fn wait(service: &impl Service) {
     while !service.takes_grpc() {
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns when the service has taken connections of gRPC, and takes none any more.
+pub(crate) async fn closed(service: &impl Service) {
+    wait(service).await;
+    while service.takes_grpc() {
+        tokio::time::sleep(OPEN_POLL_INTERVAL).await;
     }
 }
 
@@ -42,6 +53,7 @@ pub(crate) fn offers_only_http2(hello: &ClientHello<'_>) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::net::SocketAddr;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -53,6 +65,8 @@ mod tests {
 
     use super::*;
     use crate::{Client, Failure, Limits, Permit, Settings, Socket};
+
+    const PATIENCE: Duration = Duration::from_secs(60);
 
     struct Gated(Arc<AtomicBool>);
 
@@ -72,16 +86,51 @@ mod tests {
         fn report(&self, _: Failure<'_>) {}
     }
 
-    #[tokio::test]
-    async fn a_probe_passes_while_a_client_of_grpc_waits() {
+    /// A listener for so many connections, and the switch of its gate.
+    fn listen(connections_max: usize) -> (SocketAddr, Arc<AtomicBool>) {
         let socket = Socket::bind("a test", "127.0.0.1", 0, "").unwrap();
         let address = socket.local_addr();
         let is_open = Arc::new(AtomicBool::new(false));
-        let limits = Limits { handshake_time_max: Duration::from_secs(60), ..Limits::DEFAULT };
+        // Only the gate ends a connection before the test does.
+        let limits = Limits { handshake_time_max: PATIENCE * 2, connections_max, ..Limits::DEFAULT };
         let settings = Settings { tls: None, limits, connection_id_base: 0 };
         tokio::spawn(socket.serve(Gated(Arc::clone(&is_open)), settings, std::future::pending()));
+        (address, is_open)
+    }
+
+    async fn connect_grpc(address: SocketAddr) -> TcpStream {
         let mut grpc = TcpStream::connect(address).await.unwrap();
         grpc.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
+        grpc
+    }
+
+    /// A reset counts too.
+    async fn expect_end(mut stream: TcpStream) {
+        assert!(tokio::time::timeout(PATIENCE, stream.read_to_end(&mut Vec::new())).await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn connections_that_wait_count_against_the_limit() {
+        let (address, _is_open) = listen(1);
+        let first = connect_grpc(address).await;
+        let _second = connect_grpc(address).await;
+        expect_end(first).await;
+    }
+
+    #[tokio::test]
+    async fn a_gate_that_closes_ends_the_connections() {
+        let (address, is_open) = listen(8);
+        is_open.store(true, Ordering::Relaxed);
+        let mut grpc = connect_grpc(address).await;
+        grpc.read_u8().await.unwrap();
+        is_open.store(false, Ordering::Relaxed);
+        expect_end(grpc).await;
+    }
+
+    #[tokio::test]
+    async fn a_probe_passes_while_a_client_of_grpc_waits() {
+        let (address, is_open) = listen(8);
+        let mut grpc = connect_grpc(address).await;
         for _ in 0..3 {
             let mut probe = TcpStream::connect(address).await.unwrap();
             probe.write_all(b"GET /livez HTTP/1.1\r\nhost: a\r\n\r\n").await.unwrap();

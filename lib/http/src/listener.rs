@@ -18,6 +18,7 @@ use vaylix_proto::Code;
 use vaylix_tls::SharedTlsConfig;
 
 use crate::connection::{Activity, Shared, serve_connection};
+use crate::grpc_gate;
 use crate::limits::{ACCEPT_PAUSE, Limits};
 use crate::service::{Failure, Service};
 
@@ -86,10 +87,15 @@ impl Socket {
         let connections = ConnectionTable::default();
         let mut tasks = JoinSet::new();
         let mut shutdown = pin!(shutdown);
+        let mut gate_closed = pin!(grpc_gate::closed(&shared.service));
         loop {
             tokio::select! {
                 biased;
                 () = &mut shutdown => break,
+                () = &mut gate_closed => {
+                    connections.evict_all();
+                    gate_closed.set(grpc_gate::closed(&shared.service));
+                }
                 Some(ended) = tasks.join_next() => {
                     if let Err(error) = ended {
                         shared.service.report(Failure::Task(&error));
@@ -155,6 +161,10 @@ impl ConnectionTable {
         let activity = Arc::new(Activity::default());
         all.insert(id, Arc::clone(&activity));
         Some(ConnectionPermit { connections: self.clone(), id, activity })
+    }
+
+    fn evict_all(&self) {
+        self.0.lock().values().for_each(|activity| activity.evict());
     }
 }
 

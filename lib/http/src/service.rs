@@ -14,11 +14,11 @@ pub trait Service: Send + Sync + 'static {
     /// What the service keeps about a connection. Each request gets a clone.
     type Connection: Clone + Send + Sync + 'static;
 
-    /// Whether requests of HTTP/2 pass whose `:authority` begins with `#`. The service must not use the
-    /// authority.
+    /// Whether requests of HTTP/2 pass whose `:authority` is no host. The service must not use the authority.
     const MENDS_AUTHORITY: bool = false;
 
     /// Whether new connections of gRPC are served. Until then they wait, and other clients, such as probes, pass.
+    /// When this turns false, the listener closes the connections that it has.
     fn takes_grpc(&self) -> bool {
         true
     }
