@@ -35,8 +35,9 @@ struct PendingCall {
 /// An open connection. Dropping it closes it, and its requests fail.
 pub(super) struct PeerConnection {
     calls: mpsc::Sender<PendingCall>,
-    /// When the last response arrived; `None` before the first.
-    last_received: Arc<Mutex<Option<Instant>>>,
+    /// When the last response arrived. The end of the handshake is one: a request that has spent its time waiting
+    /// for the connection says nothing against it.
+    last_received: Arc<Mutex<Instant>>,
     /// Whether this node belonged to a cluster when it sent its identity.
     was_member: bool,
     task: AbortHandle,
@@ -80,7 +81,7 @@ impl PeerConnection {
         initiator.verify(handler, counter_proof).map_err(Unreachable::from)?;
 
         let (calls, receiver) = mpsc::channel(CALLS_MAX);
-        let last_received = Arc::default();
+        let last_received = Arc::new(Mutex::new(Instant::now()));
         let encoder = chunking::encoder(agreement.compression);
         let task =
             tokio::spawn(run(stream, input, encoder, receiver, Arc::clone(&last_received))).abort_handle();
@@ -95,7 +96,7 @@ impl PeerConnection {
 
     /// Whether no response has arrived on it since `at`.
     pub(super) fn is_silent_since(&self, at: Instant) -> bool {
-        self.last_received.lock().is_none_or(|received| received <= at)
+        *self.last_received.lock() <= at
     }
 
     /// Sends a request and returns its response.
@@ -164,7 +165,7 @@ async fn run(
     mut input: Input,
     mut encoder: FrameEncoder,
     mut receiver: mpsc::Receiver<PendingCall>,
-    last_received: Arc<Mutex<Option<Instant>>>,
+    last_received: Arc<Mutex<Instant>>,
 ) {
     let (mut read, mut write) = tokio::io::split(stream);
     let pending = Pending::default();
@@ -173,7 +174,7 @@ async fn run(
         loop {
             let response =
                 Response::decode(next_frame(&mut input, &mut read).await?).map_err(Unreachable::new)?;
-            *last_received.lock() = Some(Instant::now());
+            *last_received.lock() = Instant::now();
             let id = response.id;
             if let Some(answer) = reassemble(&mut reassembler, response)?
                 && let Some(waiting) = pending.lock().remove(&id)

@@ -97,6 +97,12 @@ fn a_node_that_is_600_ms_away_connects_and_gets_the_log() {
     cluster.start_node(distant).unwrap();
     call(&cluster, &set_command("k", "v"));
     cluster.nodes[distant].expect("k", b"v");
+    wait::until("it answers heartbeats", || {
+        let report = cluster.nodes[cluster.leader()?].entries(&Command::ShowReplication);
+        let silence_ms: u64 = report.get(&format!("follower.{}.lag_ms", node_name(distant)))?.parse().ok()?;
+        // Its handshake alone has taken longer.
+        (silence_ms < 1_000).then_some(())
+    });
 }
 
 /// Repeats this command at the leader until the node is a member, or is none: the leader refuses a change that the other nodes do not

@@ -8,6 +8,7 @@ use vaylix_consensus::{Node, NodeId, Role, Status};
 use vaylix_engine::state::StateDigest;
 
 use crate::clients::Clients;
+use crate::plan::HEALTHY_SYNC_TIME_MAX_MS;
 use crate::world::{EPOCH_MS, World, millis, name_of, seconds, whole_millis};
 
 const LOOK_INTERVAL: Duration = millis(100);
@@ -17,9 +18,6 @@ const HEALTHY_OUTAGE_MAX: Duration = seconds(15);
 
 /// A leader that keeps a majority with slow disks takes a write within this time.
 const SLOW_OUTAGE_MAX: Duration = seconds(10);
-
-/// A disk with slower syncs does not store a vote within an election timeout.
-const HEALTHY_SYNC_TIME_MAX: Duration = millis(50);
 
 /// How far the time of the log may be from clocks that are right. A node warns beyond it.
 const TIME_ERROR_MAX_MS: u64 = 1_000;
@@ -134,7 +132,7 @@ impl Judge {
         let (now, conditions) = (self.world.now(), self.world.machine(node).conditions);
         let is_usable =
             is_serving && !conditions.is_frozen && !conditions.is_disk_hung && !conditions.has_bad_network;
-        let is_healthy = is_usable && conditions.sync_time <= HEALTHY_SYNC_TIME_MAX;
+        let is_healthy = is_usable && conditions.sync_time <= millis(HEALTHY_SYNC_TIME_MAX_MS);
         let health = &mut self.health[node];
         health.usable_since = is_usable.then(|| health.usable_since.unwrap_or(now));
         health.healthy_since = is_healthy.then(|| health.healthy_since.unwrap_or(now));

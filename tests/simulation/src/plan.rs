@@ -10,6 +10,9 @@ use crate::world::{millis, seconds};
 /// Faults begin during this time. The cluster then has to recover.
 pub(crate) const FAULTY_TIME: Duration = seconds(120);
 
+/// With the sync of the shape, nearly a quarter of the election timeout: the most that the manual allows.
+pub(crate) const HEALTHY_SYNC_TIME_MAX_MS: u64 = 110;
+
 /// The slowest sync. With the shipped timeouts such a disk can follow and lead, but not take part in an election.
 pub(crate) const SYNC_TIME_MAX_MS: u64 = 700;
 
@@ -154,7 +157,7 @@ fn draw_duration(rng: &mut Rng) -> Duration {
 fn draw_fault(rng: &mut Rng, kind: usize, shape: Shape) -> (Victim, Fault) {
     let any = Victim::Node(rng.usize(..shape.nodes));
     let one = pick(rng, [any, Victim::Leader]);
-    let slow_disk = Fault::SlowDisk(millis(pick(rng, [50, 300, SYNC_TIME_MAX_MS])));
+    let slow_disk = Fault::SlowDisk(millis(pick(rng, [HEALTHY_SYNC_TIME_MAX_MS, 300, SYNC_TIME_MAX_MS])));
     match kind {
         0 | 17 | 18 => (Victim::Leader, Fault::Isolated),
         1 => (any, Fault::Isolated),

@@ -96,9 +96,13 @@ pub(super) async fn run(cluster: Cluster) {
             continue;
         }
         let voted_before = inner.leadership_state.last_vote();
-        // Between distant nodes another candidate may get this node's vote during the pre-vote. An election in the
-        // next term would depose it, and the two would go on deposing each other.
-        if run_pre_vote(&cluster).await && inner.leadership_state.last_vote() == voted_before {
+        // Another candidate may get this node's vote during the pre-vote, or a slow disk may only then finish storing
+        // that vote. An election in the next term would depose it, and the two would go on deposing each other.
+        let is_still_due = || {
+            inner.leadership_state.last_vote() == voted_before
+                && cluster.contact().election_timeout_began() <= last_attempt
+        };
+        if run_pre_vote(&cluster).await && is_still_due() {
             tracing::info!("no leader, and the pre-vote was won: starting an election");
             if run_election(&cluster).await.is_err() {
                 return;

@@ -71,6 +71,8 @@ struct PeerHeartbeat {
     read_id: u64,
     /// When the last heartbeat that the peer has acknowledged was sent.
     last_ack: Instant,
+    /// When that acknowledgement arrived.
+    last_response: Instant,
     /// How long its last heartbeats took.
     round_trip: RecentMinimum,
 }
@@ -85,7 +87,7 @@ impl Heartbeats {
 
     /// Time since a member's last response; `None` for a node that gets no heartbeats.
     pub(crate) fn since_last_ack(&self, node: u64) -> Option<Duration> {
-        self.state.lock().peers.get(&node).map(|peer| peer.last_ack.elapsed())
+        self.state.lock().peers.get(&node).map(|peer| peer.last_response.elapsed())
     }
 
     /// How long this node has been leader without a break; `None` if it is not.
@@ -126,6 +128,7 @@ impl Heartbeats {
             state.peers.entry(*node).or_insert(PeerHeartbeat {
                 read_id: 0,
                 last_ack: now,
+                last_response: now,
                 round_trip: RecentMinimum::default(),
             });
         }
@@ -150,6 +153,7 @@ impl Heartbeats {
         if let Some(peer) = state.peers.get_mut(&node) {
             peer.read_id = peer.read_id.max(read_id);
             peer.last_ack = peer.last_ack.max(sent);
+            peer.last_response = Instant::now();
             peer.round_trip.record(sent.elapsed());
         }
         let read_id = state.quorum_of(|id| {
