@@ -47,7 +47,8 @@ const FIXED_SEEDS: Range<u64> = 0..8;
 /// The faults in the code that the simulator has to find, each with the words of its finding.
 const KNOWN_FAULTS: [(InjectedFault, &[&str]); 4] = [
     (InjectedFault::VoteNotStored, &["has forgotten its vote"]),
-    (InjectedFault::ReadsUnconfirmed, &["not linearizable", "watcher"]),
+    // A stale read that misses a new key looks like its early end.
+    (InjectedFault::ReadsUnconfirmed, &["not linearizable", "watcher", " early"]),
     (InjectedFault::ExpiryByOwnClock { ahead_ms: 0 }, &["differs at entry"]),
     (InjectedFault::ConflictingLogKept, &["panicked", "has ended its process", "does not start"]),
 ];
