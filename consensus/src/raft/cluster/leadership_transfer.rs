@@ -166,7 +166,9 @@ pub(super) async fn transfer_leadership_to(cluster: &Cluster, target: u64) -> Re
     let at = listed.peer();
     let begun = Instant::now();
     let mut metrics = inner.raft.server_metrics();
-    while begun.elapsed() < TRANSFER_TIME_MAX {
+    // Once this node has voted for the target, giving up helps no client, and the election needs its configured time.
+    let election_time = inner.timing.lease() + inner.timing.election_max;
+    while begun.elapsed() < TRANSFER_TIME_MAX || !cluster.is_elected() && begun.elapsed() < election_time {
         // Writes are paused, so this request has a shorter timeout than others.
         let response = cluster.call(&at, PeerCall::Ask, &request, inner.timing.election_max);
         match response.await {
