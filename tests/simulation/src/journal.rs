@@ -12,9 +12,11 @@ use tracing::{Event, Level, Metadata, Subscriber};
 
 use crate::world::World;
 
+pub(crate) const SNAPSHOT_INSTALLED: &str = "a snapshot from the leader";
+
 /// The states that runs have to reach, the rarest last, each with the words by which a node logs it.
 pub(crate) const RARE_STATES: [(&str, &str); 8] = [
-    ("a snapshot from the leader", "installing a snapshot from the leader"),
+    (SNAPSHOT_INSTALLED, "installing a snapshot from the leader"),
     ("a leader without a quorum", "no quorum: stepping down"),
     ("a full window", "the window is full"),
     ("a leader whose disk hangs", "disk unresponsive"),
@@ -28,6 +30,8 @@ pub(crate) const RARE_STATES: [(&str, &str); 8] = [
 pub(crate) struct Journal {
     pub(crate) lines: Vec<String>,
     pub(crate) counts: BTreeMap<&'static str, u64>,
+    /// When each of these was last counted.
+    pub(crate) last_counted: BTreeMap<&'static str, Duration>,
     /// The first broken promise.
     pub(crate) finding: Option<String>,
 }
@@ -37,7 +41,8 @@ impl Journal {
         self.lines.push(format!("{:8.3} {text}", now.as_secs_f64()));
     }
 
-    pub(crate) fn count(&mut self, what: &'static str) {
+    pub(crate) fn count(&mut self, now: Duration, what: &'static str) {
+        self.last_counted.insert(what, now);
         *self.counts.entry(what).or_default() += 1;
     }
 }

@@ -8,6 +8,7 @@ use vaylix_consensus::{Node, NodeId, Role, Status};
 use vaylix_engine::state::StateDigest;
 
 use crate::clients::Clients;
+use crate::journal::SNAPSHOT_INSTALLED;
 use crate::plan::HEALTHY_SYNC_TIME_MAX_MS;
 use crate::world::{EPOCH_MS, World, millis, name_of, seconds, whole_millis};
 
@@ -151,8 +152,10 @@ impl Judge {
             self.world.fail(format_args!("a healthy majority has taken no write for {HEALTHY_OUTAGE_MAX:?}"));
         }
         let is_usable = |health: &Health| lasts(health.usable_since, SLOW_OUTAGE_MAX);
+        // The majority may need a follower that installs a snapshot, which takes a slow disk many syncs.
+        let installed = self.world.journal.lock().last_counted.get(SNAPSHOT_INSTALLED).copied();
         if let Some((leader, _, since)) = self.reign
-            && lasts(Some(written.max(since)), SLOW_OUTAGE_MAX)
+            && lasts(Some(written.max(since).max(installed.unwrap_or_default())), SLOW_OUTAGE_MAX)
             && is_usable(&self.health[leader])
             && is_majority(&is_usable)
         {

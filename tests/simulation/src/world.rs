@@ -125,7 +125,7 @@ impl World {
 
     /// Counts an event for the summary.
     pub(crate) fn count(&self, what: &'static str) {
-        self.journal.lock().count(what);
+        self.journal.lock().count(self.now(), what);
     }
 
     /// A promise is broken. The run ends after this step.
