@@ -14,9 +14,15 @@ pub enum Error {
     /// A setting cannot be used.
     #[error("{0}")]
     Settings(String),
-    /// The store is away or has refused, or this machine has failed. Another attempt may succeed.
+    /// The store is away or busy, or this machine has failed. Another attempt may succeed.
     #[error("{0}")]
     Store(String),
+    /// The store has refused a request, and will refuse it again until an operator changes something.
+    #[error("{0}")]
+    Denied(String),
+    /// The store, or a gateway before it, takes no request of this size.
+    #[error("{0}")]
+    TooLarge(String),
     /// An object is damaged or missing, or stands in for another one.
     #[error("the object {name} {problem}")]
     Damaged {
@@ -64,13 +70,18 @@ impl Error {
     pub fn code(&self) -> Code {
         match self {
             Self::Settings(_) => Code::InvalidArguments,
-            Self::Store(_) => Code::EngineFilesystemIoFailure,
+            Self::Store(_) | Self::Denied(_) | Self::TooLarge(_) => Code::EngineFilesystemIoFailure,
             Self::Damaged { .. } => Code::ChecksumValidationFailure,
             Self::UnknownKey { .. } => Code::EncryptedStorageFailure,
             Self::Unavailable(_) | Self::Broken { .. } => Code::RestorePointUnavailable,
             Self::Conflict(_) | Self::Refused(_) => Code::InvalidStorageOperation,
             Self::Leadership(_) => Code::FollowerWriteRejected,
         }
+    }
+
+    /// Whether a request to the store has failed.
+    pub(crate) fn is_of_store(&self) -> bool {
+        matches!(self, Self::Store(_) | Self::Denied(_) | Self::TooLarge(_))
     }
 
     /// Whether it is about one object, so that another object may serve.

@@ -337,7 +337,7 @@ impl Folder {
 
     /// Whether an object exists, without a listing: that of a directory reads all its names.
     pub(crate) fn has(&self, name: &str) -> Result<bool> {
-        Ok(self.archive.store.read(&[(name.to_owned(), 0..1)])?.pop().flatten().is_some())
+        Ok(self.archive.store.read(&[(name.to_owned(), 0..1)]).pop().transpose()?.flatten().is_some())
     }
 
     pub(crate) fn bases(&self) -> Result<Vec<Object>> {
@@ -349,7 +349,7 @@ impl Folder {
         let filled = objects.iter().filter(|object| object.size_bytes > 0);
         let wanted: Vec<_> =
             filled.map(|object| (object.name.clone(), 0..object.size_bytes.min(bytes_max))).collect();
-        let mut found = self.archive.store.read(&wanted)?.into_iter();
+        let mut found = self.archive.store.read(&wanted).into_iter().collect::<Result<Vec<_>>>()?.into_iter();
         let content = |object: &Object| if object.size_bytes > 0 { found.next()? } else { Some(Vec::new()) };
         Ok(objects.iter().map(content).collect())
     }
@@ -528,7 +528,11 @@ impl Read for PartReader {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         if !self.part.has_remaining() && self.offset < self.object.size_bytes {
             let end = self.object.size_bytes.min(self.offset + PART_BYTES as u64);
-            let found = self.store.read(&[(self.object.name.clone(), self.offset..end)]);
+            let found = self
+                .store
+                .read(&[(self.object.name.clone(), self.offset..end)])
+                .into_iter()
+                .collect::<Result<Vec<_>>>();
             let part = found.and_then(|mut found| found.pop().flatten().ok_or_else(|| self.object.missing()));
             (self.part, self.offset) = (Cursor::new(part.map_err(io::Error::other)?), end);
         }

@@ -55,7 +55,7 @@ impl NewCluster {
                 (None, None) => Ok(None),
             };
             match found {
-                Err(error @ Error::Store(_)) => {
+                Err(error) if error.is_of_store() => {
                     tracing::warn!(%error, "this node is empty, and forms no cluster before the archive answers");
                     std::thread::sleep(backoff.next());
                 }

@@ -150,7 +150,7 @@ impl Uploader {
         }
         let uploaded = self.probe().and_then(|()| self.upload());
         // Also after a failure of the store: only the retention after a drill frees one that is full.
-        if matches!(uploaded, Ok(()) | Err(Error::Store(_))) {
+        if uploaded.as_ref().err().is_none_or(Error::is_of_store) {
             return uploaded.and(self.maintain());
         }
         uploaded

@@ -85,7 +85,7 @@ impl Store for Directory {
         Ok(Box::new(self.begin(name)?))
     }
 
-    fn read(&self, wanted: &[(String, Range<u64>)]) -> Result<Vec<Option<Vec<u8>>>> {
+    fn read(&self, wanted: &[(String, Range<u64>)]) -> Vec<Result<Option<Vec<u8>>>> {
         let read = |path: &Path, range: &Range<u64>| {
             let mut file = File::open(path)?;
             file.seek(SeekFrom::Start(range.start))?;

@@ -36,8 +36,8 @@ pub(crate) trait Store: Send + Sync {
     fn upload(&self, name: &str) -> Result<Box<dyn Upload + '_>>;
 
     /// A range of each object, or as much of the range as it has; `None` for an object that does not exist.
-    /// No range is empty.
-    fn read(&self, wanted: &[(String, Range<u64>)]) -> Result<Vec<Option<Vec<u8>>>>;
+    /// No range is empty. Each object has a result of its own.
+    fn read(&self, wanted: &[(String, Range<u64>)]) -> Vec<Result<Option<Vec<u8>>>>;
 
     /// The first `count_max` objects of a folder whose names sort after `after`, in order.
     fn list(&self, folder: &str, after: &str, count_max: usize) -> Result<Vec<Listed>>;

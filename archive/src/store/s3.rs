@@ -91,10 +91,15 @@ impl S3 {
 
     /// Waits for requests. `what` completes "cannot …".
     fn run<T>(&self, what: &str, requests: impl Future<Output = object_store::Result<T>>) -> Result<T> {
-        let runtime = self.runtime.as_ref().expect("only the drop takes the runtime");
-        runtime.block_on(requests).map_err(|error| {
-            Error::Store(format!("cannot {what} {}: {}", self.location, reason(&error.to_string())))
-        })
+        self.block_on(requests).map_err(|error| self.error(what, &error))
+    }
+
+    fn block_on<T>(&self, requests: impl Future<Output = T>) -> T {
+        self.runtime.as_ref().expect("only the drop takes the runtime").block_on(requests)
+    }
+
+    fn error(&self, what: &str, error: &object_store::Error) -> Error {
+        Error::Store(format!("cannot {what} {}: {}", self.location, reason(&error.to_string())))
     }
 
     async fn read_range(&self, name: &str, range: Range<u64>) -> object_store::Result<Option<Vec<u8>>> {
@@ -141,9 +146,10 @@ impl Store for S3 {
         Ok(Box::new(Multipart { store: self, parts, is_finished: false }))
     }
 
-    fn read(&self, wanted: &[(String, Range<u64>)]) -> Result<Vec<Option<Vec<u8>>>> {
+    fn read(&self, wanted: &[(String, Range<u64>)]) -> Vec<Result<Option<Vec<u8>>>> {
         let reads = wanted.iter().map(|(name, range)| self.read_range(name, range.clone()));
-        self.run("read from", future::try_join_all(reads))
+        let results = self.block_on(future::join_all(reads)).into_iter();
+        results.map(|result| result.map_err(|error| self.error("read from", &error))).collect()
     }
 
     fn list(&self, folder: &str, after: &str, count_max: usize) -> Result<Vec<Listed>> {

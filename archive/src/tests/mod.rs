@@ -94,8 +94,11 @@ impl Store for FaultyStore {
         self.reach().and_then(|_| self.inner.upload(name))
     }
 
-    fn read(&self, wanted: &[(String, Range<u64>)]) -> Result<Vec<Option<Vec<u8>>>> {
-        self.reach().and_then(|_| self.inner.read(wanted))
+    fn read(&self, wanted: &[(String, Range<u64>)]) -> Vec<Result<Option<Vec<u8>>>> {
+        match self.reach() {
+            Ok(_) => self.inner.read(wanted),
+            Err(error) => vec![Err(error); wanted.len()],
+        }
     }
 
     fn list(&self, folder: &str, after: &str, count_max: usize) -> Result<Vec<Listed>> {
