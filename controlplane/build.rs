@@ -1,4 +1,6 @@
-//! Embeds the files of `web/` in the program.
+//! Embeds the files of `web/` in the program, without their indentation: it is a tenth of their bytes.
+//!
+//! Lines keep their numbers. No text in these files may rely on the spaces at the beginning of a line.
 
 use std::error::Error;
 use std::fmt::Write as _;
@@ -31,8 +33,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     files.sort();
     let mut table = String::from("static FILES: &[(&str, &str, &[u8])] = &[\n");
     for (name, media_type, path) in files {
-        let path = path.to_str().ok_or("the path of a file is no text")?;
-        writeln!(table, "    ({name:?}, {media_type:?}, include_bytes!({path:?})),")?;
+        let source = std::fs::read_to_string(path)?;
+        let content: String = source.split_inclusive('\n').map(|line| line.trim_start_matches(' ')).collect();
+        writeln!(table, "    ({name:?}, {media_type:?}, {content:?}.as_bytes()),")?;
     }
     table.push_str("];\n");
     let out = PathBuf::from(std::env::var_os("OUT_DIR").ok_or("no OUT_DIR")?);

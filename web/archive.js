@@ -43,6 +43,10 @@ export function archiveState(signal) {
     );
   }
 
+  const lossTrouble = () => archive.lostFromMs && "The archive has lost its oldest times";
+  const retentionTrouble = () =>
+    archive.retentionError && `The archive keeps old objects: ${visible(archive.retentionError)}`;
+
   function tiles() {
     const { lagMs = 0, lastDrill: drill, drillProgress, restorable } = archive;
     const outcome = {
@@ -73,6 +77,7 @@ export function archiveState(signal) {
   }
   return {
     tiles: () => archive && tiles(),
-    troubles: () => (archive ? [lagTrouble(), drillTrouble()].filter(Boolean) : []),
+    troubles: () =>
+      archive ? [lagTrouble(), drillTrouble(), lossTrouble(), retentionTrouble()].filter(Boolean) : [],
   };
 }

@@ -2,18 +2,21 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver, SyncSender};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use vaylix_consensus::{BoxFuture, ClusterId, Consistency, Node, ReadError};
+use vaylix_engine::wal::RecordId;
 
 use crate::error::{Error, Result};
-use crate::folder::{Archive, Drill, RestoredFrom};
+use crate::folder::{Archive, Drill};
 use crate::follower::Follower;
+use crate::inspection::Inspection;
 use crate::limits::{RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, STANDBY_INTERVAL, STOP_TIME_MAX};
 use crate::location::Location;
+use crate::memory::Memory;
 use crate::survey::Range;
 use crate::uploader::Uploader;
 
@@ -22,6 +25,8 @@ use crate::uploader::Uploader;
 pub struct Schedule {
     /// The time between uploads of the log.
     pub interval: Duration,
+    /// The time between the marks of an idle cluster, by which a restore knows that it misses nothing.
+    pub idle_interval: Duration,
     /// How far back the archive can restore; `None`: it deletes nothing.
     pub keep: Option<Duration>,
     /// The time between drills; `None`: only on request.
@@ -29,7 +34,7 @@ pub struct Schedule {
 }
 
 /// Runs a drill, which is [`Folder::verify`](crate::Folder::verify) outside of the memory of the server. Blocks.
-pub type Driller = Arc<dyn Fn(&DrillContext<'_>) -> Verdict + Send + Sync>;
+pub type Driller = Arc<dyn Fn(&DrillContext<'_>) -> (Verdict, Option<Inspection>) + Send + Sync>;
 
 /// What a [`Driller`] gets.
 pub struct DrillContext<'a> {
@@ -41,7 +46,7 @@ pub struct DrillContext<'a> {
     pub is_cancelled: &'a AtomicBool,
 }
 
-/// What a [`Driller`] has found.
+/// What a [`Driller`] has found out about the newest state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// The archive was restored.
@@ -93,6 +98,12 @@ pub struct Status {
     pub archived_index: u64,
     /// The times that it can restore.
     pub restorable: Vec<Range>,
+    /// The times before those, which it should still have and has lost.
+    pub lost: Option<Range>,
+    /// The damaged objects that drills have found, oldest first.
+    pub damage: Vec<String>,
+    /// Why the leader could not delete old objects.
+    pub retention_error: Option<String>,
     /// The gaps that this process has found.
     pub gaps: u64,
     /// The last drill of the cluster.
@@ -103,6 +114,15 @@ pub struct Status {
     pub drill_progress: Option<String>,
     /// The bytes of the base that is being uploaded.
     pub base_uploaded_bytes: Option<u64>,
+}
+
+impl Status {
+    /// The length of all gaps, and of the lost times before them.
+    #[must_use]
+    pub fn unrestorable_ms(&self) -> u64 {
+        let gaps = self.restorable.windows(2).map(|pair| pair[1].from_ms.saturating_sub(pair[0].to_ms));
+        gaps.chain(self.lost.map(|lost| lost.to_ms - lost.from_ms)).sum()
+    }
 }
 
 /// What the thread tells the handles.
@@ -124,7 +144,9 @@ pub(crate) struct Shared {
     pub(crate) archive: Archive,
     pub(crate) schedule: Schedule,
     pub(crate) driller: Driller,
-    pub(crate) restored_from: Arc<OnceLock<RestoredFrom>>,
+    /// When the process began to archive.
+    pub(crate) started: Instant,
+    memory: Mutex<Memory>,
     pub(crate) published: watch::Sender<Published>,
     /// Has the thread begin its next attempt at once.
     pub(crate) wake: SyncSender<()>,
@@ -140,6 +162,40 @@ impl Shared {
         self.node.local().now_ms
     }
 
+    /// What this node remembers of the archive of its present cluster.
+    pub(crate) fn memory(&self) -> MutexGuard<'_, Memory> {
+        // Only the thread of the archive takes it.
+        let mut memory = self.memory.lock().unwrap_or_else(PoisonError::into_inner);
+        if memory.cluster != self.node.identity().cluster {
+            *memory = load_memory(&self.node, &self.archive);
+        }
+        memory
+    }
+
+    /// Whether this node was the leader that made the entry.
+    pub(crate) fn has_led(&self, entry: RecordId) -> bool {
+        entry.leader == self.node.identity().node.get()
+    }
+
+    /// Remembers what a follower has seen.
+    fn remember(&self, follower: &Follower) {
+        if self.node.identity().cluster == ClusterId::NONE {
+            return;
+        }
+        let mut memory = self.memory();
+        if follower.has_seen_upload {
+            memory.adopt();
+        }
+        // Of its own terms, the archive has only what this node has sent.
+        let applied = self.node.applied_state().map(|(last, _)| last).filter(|last| !self.has_led(*last));
+        memory.change(|facts| {
+            facts.is_used |= follower.has_seen_base;
+            if let Some(applied) = applied {
+                facts.witness(applied);
+            }
+        });
+    }
+
     pub(crate) fn wake(&self) {
         // A full channel has a message already, and a closed one has no thread.
         _ = self.wake.try_send(());
@@ -148,6 +204,10 @@ impl Shared {
     pub(crate) fn update(&self, change: impl FnOnce(&mut Status)) {
         self.published.send_modify(|published| change(&mut published.status));
     }
+}
+
+fn load_memory(node: &Node, archive: &Archive) -> Memory {
+    Memory::load(node.data_dir().root(), &archive.location, node.identity().cluster)
 }
 
 /// Archives a node whenever it leads, until [`stop`](Self::stop). Clones share it.
@@ -164,15 +224,15 @@ impl Archiver {
         archive: Archive,
         schedule: Schedule,
         driller: Driller,
-        restored_from: Arc<OnceLock<RestoredFrom>>,
     ) -> std::io::Result<Self> {
         let (wake, woken) = mpsc::sync_channel(1);
         let shared = Arc::new(Shared {
+            memory: Mutex::new(load_memory(&node, &archive)),
             node,
             archive,
             schedule,
             driller,
-            restored_from,
+            started: Instant::now(),
             published: watch::Sender::default(),
             wake,
             runtime: Handle::current(),
@@ -314,7 +374,7 @@ fn run(shared: &Arc<Shared>, woken: &Receiver<()>) {
             let uploader = uploader.get_or_insert_with(|| Uploader::new(shared.clone()));
             let attempt = uploader.attempt(is_flush);
             let phase = match &attempt {
-                Err(Error::Conflict(_)) => Phase::Conflict,
+                Err(Error::Conflict(_) | Error::Unproven(_)) => Phase::Conflict,
                 Err(_) => Phase::Failing,
                 Ok(()) if uploader.base_error().is_some() => Phase::Failing,
                 Ok(()) if uploader.is_restorable() => Phase::Archiving,
@@ -331,6 +391,7 @@ fn run(shared: &Arc<Shared>, woken: &Receiver<()>) {
                 let status = Status { error, gaps, ..Status::default() };
                 *published = Published { status, answered_flush, ..Published::default() };
             });
+            shared.remember(&follower);
             (Phase::Standby, follower.check(&shared.node, &shared.archive, Instant::now()), None)
         };
         let has_succeeded = attempt.is_ok();
@@ -369,7 +430,7 @@ fn wait(shared: &Shared, woken: &Receiver<()>, leads: bool, pause: Duration) {
 fn log_change(before: Option<&Error>, now: Option<&Error>) {
     match now {
         _ if before == now => {}
-        Some(error @ Error::Conflict(_)) => {
+        Some(error @ (Error::Conflict(_) | Error::Unproven(_))) => {
             tracing::error!(code = %error.code(), %error, "archiving has stopped")
         }
         Some(error) => {

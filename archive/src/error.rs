@@ -56,6 +56,13 @@ pub enum Error {
          archived there, or this cluster runs on an old copy. Give this cluster another path in --archive"
     )]
     Conflict(String),
+    /// This node cannot tell whether its cluster has written the end of the archive.
+    #[error(
+        "this node has purged the log that the object {0} ends with, and does not remember that object: it may \
+         run on a copy of a data directory. Transfer the leadership to another node, or give this cluster \
+         another path in --archive"
+    )]
+    Unproven(String),
     /// The operation would be unsafe.
     #[error("{0}")]
     Refused(String),
@@ -74,7 +81,7 @@ impl Error {
             Self::Damaged { .. } => Code::ChecksumValidationFailure,
             Self::UnknownKey { .. } => Code::EncryptedStorageFailure,
             Self::Unavailable(_) | Self::Broken { .. } => Code::RestorePointUnavailable,
-            Self::Conflict(_) | Self::Refused(_) => Code::InvalidStorageOperation,
+            Self::Conflict(_) | Self::Unproven(_) | Self::Refused(_) => Code::InvalidStorageOperation,
             Self::Leadership(_) => Code::FollowerWriteRejected,
         }
     }

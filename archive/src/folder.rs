@@ -4,7 +4,8 @@
 //! CLUSTER/base/INDEX-TIME   the image of the state after the entry INDEX, taken at TIME
 //! CLUSTER/log/FIRST         committed entries from FIRST on, each: term u64, leader u64, time u64,
 //!                           length u32, body
-//! CLUSTER/drill/TIME        no content: the head has the result
+//! CLUSTER/drill/TIME        the head has the result; the content is the ledger of the drills, in MessagePack
+//! CLUSTER/idle/TIME         no content: the cluster had no entry after that of the head until TIME
 //! CLUSTER/probe             empty: shows whether the store refuses a name that is taken
 //! ```
 //! Numbers in names have 20 digits, times are those of the log in milliseconds since 1970, and integers are
@@ -27,9 +28,15 @@ use vaylix_engine::state::{StateDigest, StateView};
 use vaylix_engine::wal::{Record, RecordId};
 use vaylix_engine::{Kek, StorageError};
 
+use crate::drills::Ledger;
 use crate::error::{Error, Result, one_line};
-use crate::limits::{FETCH_OBJECTS_MAX, HEAD_BYTES_MAX, LISTED_MAX, OBJECT_BYTES_MAX, PART_BYTES};
+use crate::fetch::{Experience, Patience, Waiting};
+use crate::limits::{
+    FETCH_BYTES_MAX, FETCH_OBJECTS_MAX, HEAD_BYTES_MAX, LISTED_BY_S3_MAX, LISTED_MAX, OBJECT_BYTES_MAX,
+    PART_BYTES,
+};
 use crate::location::{Location, parse_cluster};
+use crate::moment::Setback;
 use crate::store::{self, Listed, S3Settings, Store, Upload};
 
 /// A location and its keys. Clones share them.
@@ -39,6 +46,8 @@ pub struct Archive {
     pub(crate) store: Arc<dyn Store>,
     /// The first one encrypts; all decrypt. Never empty.
     pub(crate) keys: Arc<[Kek]>,
+    pub(crate) patience: Patience,
+    pub(crate) experience: Arc<Experience>,
 }
 
 impl Archive {
@@ -54,7 +63,25 @@ impl Archive {
                     .into(),
             ));
         }
-        Ok(Self { store: store::open(&location, settings)?, location, keys: keys.into() })
+        let store = store::open(&location, settings)?;
+        Ok(Self { store, location, keys: keys.into(), patience: Patience::None, experience: Arc::default() })
+    }
+
+    /// The same archive, whose readers wait for the store in this way.
+    #[must_use]
+    pub fn with_patience(self, patience: Patience) -> Self {
+        Self { patience, ..self }
+    }
+
+    fn waiting(&self) -> Waiting<'_> {
+        Waiting::new(self.patience, &self.experience)
+    }
+
+    /// The clusters that have a folder, in order.
+    pub(crate) fn clusters(&self) -> Result<Vec<ClusterId>> {
+        let mut names = self.waiting().repeat(|| self.store.folders())?;
+        names.sort();
+        Ok(names.iter().filter_map(|name| parse_cluster(name).ok()).collect())
     }
 
     /// Its location.
@@ -74,10 +101,8 @@ impl Archive {
     /// # Errors
     /// [`Error::Store`].
     pub fn folders(&self) -> Result<Vec<Folder>> {
-        let mut names = self.store.folders()?;
-        names.sort();
         let mut folders = Vec::new();
-        for folder in names.iter().filter_map(|name| parse_cluster(name).ok()).map(|id| self.folder(id)) {
+        for folder in self.clusters()?.into_iter().map(|id| self.folder(id)) {
             if !folder.bases()?.is_empty() {
                 folders.push(folder);
             }
@@ -90,7 +115,7 @@ impl Archive {
     /// # Errors
     /// [`Error::Store`].
     pub fn hint(&self) -> Result<Option<String>> {
-        let names = self.store.folders()?;
+        let names = self.waiting().repeat(|| self.store.folders())?;
         Ok(match names.len() {
             0 => None,
             _ if names.iter().any(|name| name == BASE) => {
@@ -98,34 +123,6 @@ impl Archive {
             }
             _ => Some(format!("it has the folders {}", one_line(&names.join(", ")))),
         })
-    }
-
-    /// The folder of `cluster`, or else the only one. `option` is how the operator names a cluster.
-    ///
-    /// # Errors
-    /// [`Error::Unavailable`] without such a folder; [`Error::Store`].
-    pub fn choose(&self, cluster: Option<ClusterId>, option: &str) -> Result<Folder> {
-        let (folders, location) = (self.folders()?, &self.location);
-        let ids = folders.iter().map(|folder| folder.cluster.to_string()).collect::<Vec<_>>().join(", ");
-        let problem = match (cluster, &folders[..]) {
-            (_, []) => format!(
-                "{location} has no archive{}",
-                self.hint()?.map(|hint| format!(": {hint}")).unwrap_or_default()
-            ),
-            (None, [only]) => return Ok(only.clone()),
-            (None, several) => {
-                let times =
-                    several.iter().map(|folder| Ok((folder.modified_ms()?, folder.cluster.to_string())));
-                let (_, last) = times.collect::<Result<Vec<_>>>()?.into_iter().max().unwrap_or_default();
-                format!(
-                    "{location} has several clusters: choose one of {ids} with {option}; {last} has archived \
-                     last, and `vaylix archive list` describes them"
-                )
-            }
-            (Some(id), _) if folders.iter().any(|folder| folder.cluster == id) => return Ok(self.folder(id)),
-            (Some(id), _) => format!("{location} has no cluster {id}, but {ids}"),
-        };
-        Err(Error::Unavailable(problem))
     }
 }
 
@@ -152,6 +149,9 @@ pub struct RestoredFrom {
     pub cluster: String,
     /// The restored time, in milliseconds since 1970.
     pub time_ms: u64,
+    /// When it was restored; `None` if 0.12 has done that.
+    #[serde(default)]
+    pub rebuilt_ms: Option<u64>,
 }
 
 /// How a drill ended.
@@ -190,6 +190,7 @@ pub(crate) struct Meta {
     pub(crate) name: String,
     pub(crate) chain: Chain,
     /// The log objects of the chain up to its last entry. So a listing shows whether one is missing.
+    /// Of a drill: that of its ledger.
     pub(crate) ordinal: u64,
     /// The digest of the state after the last entry. Empty in the log objects of a backlog.
     #[serde(with = "serde_bytes")]
@@ -201,6 +202,12 @@ pub(crate) struct Meta {
     /// In such a base, if the damage is in the log: the last time before it.
     pub(crate) broken_after_ms: Option<u64>,
     pub(crate) drill: Option<Drill>,
+    /// The wall clock of the leader at the upload. 0.12 writes none of the fields from here on.
+    pub(crate) written_ms: Option<u64>,
+    /// That wall clock minus the time of the log; 0 if they agreed.
+    pub(crate) clock_offset_ms: i64,
+    /// The last time that this clock went back.
+    pub(crate) setback: Option<Setback>,
 }
 
 /// An object in a listing.
@@ -208,7 +215,7 @@ pub(crate) struct Meta {
 pub(crate) struct Object {
     /// Its name below the location.
     pub(crate) name: String,
-    /// The first number in its name: of a base the last entry, of a log object the first, of a drill the time.
+    /// The first number in its name: of a base the last entry, of a log object the first, of a drill or an idle mark the time.
     pub(crate) number: u64,
     /// The time in the name of a base.
     pub(crate) time_ms: u64,
@@ -221,7 +228,7 @@ impl Object {
         Error::Damaged { name: self.name.clone(), problem: problem.into() }
     }
 
-    fn missing(&self) -> Error {
+    pub(crate) fn missing(&self) -> Error {
         self.damaged("is missing")
     }
 
@@ -257,6 +264,11 @@ pub(crate) struct ObjectHead {
 }
 
 impl ObjectHead {
+    /// When it was uploaded, by the wall clock of its leader if it has that.
+    pub(crate) fn written_ms(&self) -> u64 {
+        self.meta.written_ms.unwrap_or(self.time_ms)
+    }
+
     /// Whether it has a digest that differs from this one.
     pub(crate) fn contradicts(&self, digest: StateDigest) -> bool {
         !self.meta.digest.is_empty() && self.meta.digest != digest.as_bytes()
@@ -267,18 +279,12 @@ impl ObjectHead {
 pub(crate) const BASE: &str = "base";
 pub(crate) const LOG: &str = "log";
 pub(crate) const DRILL: &str = "drill";
+pub(crate) const IDLE: &str = "idle";
 
 /// Stands for the last entry of an object without entries.
 const NO_ENTRY: RecordId = RecordId { term: 0, leader: 0, index: 0 };
 
 impl Folder {
-    /// When the cluster last stored a base or a part of its log, in milliseconds since 1970; 0 if never.
-    pub(crate) fn modified_ms(&self) -> Result<u64> {
-        let base = self.bases()?.pop();
-        let log = self.tail(base.as_ref().map_or(0, |base| base.number))?.last.pop_back();
-        Ok(base.iter().chain(&log).map(|object| object.modified_ms).max().unwrap_or(0))
-    }
-
     /// The id of its cluster.
     #[must_use]
     pub fn cluster(&self) -> ClusterId {
@@ -287,6 +293,10 @@ impl Folder {
 
     pub(crate) fn name(&self, kind: &str, number: u64) -> String {
         format!("{}/{kind}/{number:020}", self.cluster)
+    }
+
+    pub(crate) fn log_object(&self, first: u64, size_bytes: u64) -> Object {
+        Object { name: self.name(LOG, first), number: first, time_ms: 0, size_bytes, modified_ms: 0 }
     }
 
     /// Checks that the store refuses a name that is taken: otherwise two leaders could overwrite each other.
@@ -313,13 +323,18 @@ impl Folder {
         let folder = format!("{}/{kind}", self.cluster);
         // `~` sorts after the rest of every name with the number before.
         let mut after = first.checked_sub(1).map(|before| format!("{before:020}~")).unwrap_or_default();
+        let archive = &self.archive;
+        // Each listing of a directory reads all its names.
+        let asked =
+            if matches!(archive.location, Location::S3 { .. }) { LISTED_BY_S3_MAX } else { LISTED_MAX };
+        let mut page = Vec::new();
         loop {
-            let page = self.archive.store.list(&folder, &after, LISTED_MAX)?;
-            let Some(last) = page.last() else { return Ok(()) };
-            let is_last = page.len() < LISTED_MAX || last.name <= after;
-            after.clone_from(&last.name);
-            let objects = page.into_iter().filter_map(|listed| parse(&folder, kind, listed)).collect();
-            if each(objects)?.is_break() || is_last {
+            let listed = archive.waiting().repeat(|| archive.store.list(&folder, &after, asked))?;
+            let is_last = listed.len() < asked || listed.last().is_some_and(|last| last.name <= after);
+            after = listed.last().map(|last| last.name.clone()).unwrap_or_default();
+            page.extend(listed.into_iter().filter_map(|listed| parse(&folder, kind, listed)));
+            let is_due = page.len() >= LISTED_MAX || is_last && !page.is_empty();
+            if is_due && each(std::mem::take(&mut page))?.is_break() || is_last {
                 return Ok(());
             }
         }
@@ -335,23 +350,24 @@ impl Folder {
         Ok(all)
     }
 
-    /// Whether an object exists, without a listing: that of a directory reads all its names.
-    pub(crate) fn has(&self, name: &str) -> Result<bool> {
-        Ok(self.archive.store.read(&[(name.to_owned(), 0..1)]).pop().transpose()?.flatten().is_some())
+    /// Whether an object exists and can be read, without a listing: that of a directory reads all its names.
+    pub(crate) fn has(&self, object: &Object) -> Result<bool> {
+        Ok(self.read(&[(object, 0..1)])?.iter().all(Result::is_ok))
     }
 
     pub(crate) fn bases(&self) -> Result<Vec<Object>> {
         self.all(BASE)
     }
 
-    /// The first `bytes_max` of each object, fetched at once.
-    pub(crate) fn fetch(&self, objects: &[Object], bytes_max: u64) -> Result<Vec<Option<Vec<u8>>>> {
-        let filled = objects.iter().filter(|object| object.size_bytes > 0);
-        let wanted: Vec<_> =
-            filled.map(|object| (object.name.clone(), 0..object.size_bytes.min(bytes_max))).collect();
-        let mut found = self.archive.store.read(&wanted).into_iter().collect::<Result<Vec<_>>>()?.into_iter();
-        let content = |object: &Object| if object.size_bytes > 0 { found.next()? } else { Some(Vec::new()) };
-        Ok(objects.iter().map(content).collect())
+    /// The first `bytes_max` of each object, fetched at once, or what is wrong with the object.
+    pub(crate) fn fetch(&self, objects: &[Object], bytes_max: u64) -> Result<Vec<Result<Vec<u8>>>> {
+        let wanted = objects.iter().map(|object| (object, 0..object.size_bytes.min(bytes_max)));
+        self.read(&wanted.collect::<Vec<_>>())
+    }
+
+    fn fetch_whole(&self, object: &Object) -> Result<Vec<u8>> {
+        let mut contents = self.fetch(std::slice::from_ref(object), OBJECT_BYTES_MAX)?;
+        contents.pop().unwrap_or_else(|| Err(object.missing()))
     }
 
     fn open(&self, object: &Object, source: impl Read + Send + 'static) -> Result<(Reader, ObjectHead)> {
@@ -370,7 +386,6 @@ impl Folder {
         let mut heads = Vec::new();
         for chunk in objects.chunks(FETCH_OBJECTS_MAX) {
             for (object, content) in chunk.iter().zip(self.fetch(chunk, HEAD_BYTES_MAX)?) {
-                let content = content.ok_or_else(|| object.missing());
                 heads.push(content.and_then(|content| Ok(self.open(object, Cursor::new(content))?.1)));
             }
         }
@@ -385,11 +400,9 @@ impl Folder {
     pub(crate) fn decode_log(
         &self,
         object: &Object,
-        content: Option<Vec<u8>>,
+        content: Result<Vec<u8>>,
     ) -> Result<(ObjectHead, Vec<Record>)> {
-        let (mut reader, head) = self.open(object, Cursor::new(content.ok_or_else(|| object.missing())?))?;
-        let mut plain = Vec::new();
-        reader.read_to_end(&mut plain).map_err(|error| object.error(error.into()))?;
+        let (head, plain) = self.decode(object, content?)?;
         let (mut plain, mut records) = (Bytes::from(plain), Vec::new());
         while !plain.is_empty() {
             let record = decode_record(&mut plain, object.number.saturating_add(records.len() as u64));
@@ -402,22 +415,40 @@ impl Folder {
     }
 
     pub(crate) fn read_log(&self, object: &Object) -> Result<(ObjectHead, Vec<Record>)> {
-        self.decode_log(object, self.fetch(std::slice::from_ref(object), OBJECT_BYTES_MAX)?.pop().flatten())
+        self.decode_log(object, self.fetch_whole(object))
+    }
+
+    pub(crate) fn read_ledger(&self, drill: &Object) -> Result<Ledger> {
+        let (_, plain) = self.decode(drill, self.fetch_whole(drill)?)?;
+        rmp_serde::from_slice(&plain).map_err(|_| drill.damaged("is of a later release"))
+    }
+
+    fn decode(&self, object: &Object, content: Vec<u8>) -> Result<(ObjectHead, Vec<u8>)> {
+        let (mut reader, head) = self.open(object, Cursor::new(content))?;
+        let mut plain = Vec::new();
+        reader.read_to_end(&mut plain).map_err(|error| object.error(error.into()))?;
+        Ok((head, plain))
     }
 
     fn open_base(&self, base: &Object) -> Result<(Reader, ObjectHead)> {
-        let store = self.archive.store.clone();
-        self.open(base, PartReader { store, object: base.clone(), offset: 0, part: Cursor::default() })
+        self.open(
+            base,
+            PartReader { folder: self.clone(), object: base.clone(), offset: 0, part: Cursor::default() },
+        )
     }
 
     /// The state in a base, checked against its digest.
-    pub(crate) fn load_base(&self, base: &Object, progress: &mut Progress) -> Result<StateView> {
+    pub(crate) fn load_base(
+        &self,
+        base: &Object,
+        progress: &mut Progress,
+    ) -> Result<(StateView, ObjectHead)> {
         let (reader, head) = self.open_base(base)?;
         let (state, _) = snapshot::read_state(reader, progress).map_err(|error| base.error(error))?;
         if head.contradicts(state.digest()) {
             return Err(base.damaged("has another state than its digest says"));
         }
-        Ok(state)
+        Ok((state, head))
     }
 
     /// Checks all of a base without keeping its keys.
@@ -462,6 +493,7 @@ impl Folder {
         (last, time_ms): (RecordId, u64),
         state: StateView,
         meta: Meta,
+        part_bytes: usize,
         pace: &dyn Fn(u64) -> io::Result<()>,
     ) -> Result<u64> {
         let name = format!("{}-{time_ms:020}", self.name(BASE, last.index));
@@ -471,6 +503,7 @@ impl Folder {
             name: &meta.name,
             upload: None,
             part: Vec::new(),
+            part_bytes,
             written: 0,
             pace,
         };
@@ -481,14 +514,36 @@ impl Folder {
         sink.finish().map(|()| plain_bytes)
     }
 
-    pub(crate) fn write_drill(&self, drill: &Drill) -> Result<()> {
-        let meta =
-            Meta { name: self.name(DRILL, drill.ended_ms), drill: Some(drill.clone()), ..Meta::default() };
+    pub(crate) fn write_drill(&self, drill: &Drill, ledger: &Ledger) -> Result<()> {
+        let name = self.name(DRILL, drill.ended_ms);
+        let meta = Meta { name, ordinal: ledger.ordinal, drill: Some(drill.clone()), ..Meta::default() };
+        let ledger = rmp_serde::to_vec_named(ledger).expect("encoding into memory succeeds");
+        self.write_small(&meta, (None, drill.ended_ms), &ledger)
+    }
+
+    /// Records that the cluster had no entry after `last` until this time.
+    pub(crate) fn write_mark(&self, last: RecordId, time_ms: u64, meta: Meta) -> Result<ObjectHead> {
+        let meta = Meta { name: self.name(IDLE, time_ms), ..meta };
+        self.write_small(&meta, (Some(last), time_ms), &[])?;
+        Ok(ObjectHead { meta, last, time_ms, key: self.archive.keys[0].id() })
+    }
+
+    fn write_small(&self, meta: &Meta, head: (Option<RecordId>, u64), plain: &[u8]) -> Result<()> {
         let mut content = Vec::new();
-        self.write(&mut content, &meta, (None, drill.ended_ms), &mut |_| Ok(()))?;
+        self.write(&mut content, meta, head, &mut |sink| sink.write_all(plain))?;
         // The name is taken if a request was repeated.
         self.archive.store.create(&meta.name, content.into()).map(drop)
     }
+}
+
+/// How many of these objects are fetched together; at least one.
+pub(crate) fn fetched_at_once(objects: &[Object]) -> usize {
+    let mut bytes = 0_u64;
+    let fitting = objects.iter().take(FETCH_OBJECTS_MAX).take_while(|object| {
+        bytes = bytes.saturating_add(object.size_bytes);
+        bytes <= FETCH_BYTES_MAX
+    });
+    fitting.count().max(1)
 }
 
 fn parse(folder: &str, kind: &str, listed: Listed) -> Option<Object> {
@@ -517,7 +572,7 @@ fn decode_record(plain: &mut Bytes, index: u64) -> Option<Record> {
 
 /// Reads an object in parts.
 struct PartReader {
-    store: Arc<dyn Store>,
+    folder: Folder,
     object: Object,
     /// The end of `part` in the object.
     offset: u64,
@@ -528,12 +583,8 @@ impl Read for PartReader {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         if !self.part.has_remaining() && self.offset < self.object.size_bytes {
             let end = self.object.size_bytes.min(self.offset + PART_BYTES as u64);
-            let found = self
-                .store
-                .read(&[(self.object.name.clone(), self.offset..end)])
-                .into_iter()
-                .collect::<Result<Vec<_>>>();
-            let part = found.and_then(|mut found| found.pop().flatten().ok_or_else(|| self.object.missing()));
+            let found = self.folder.read(&[(&self.object, self.offset..end)]);
+            let part = found.and_then(|mut found| found.pop().unwrap_or_else(|| Err(self.object.missing())));
             (self.part, self.offset) = (Cursor::new(part.map_err(io::Error::other)?), end);
         }
         self.part.read(out)
@@ -546,6 +597,7 @@ struct PartWriter<'a> {
     name: &'a str,
     upload: Option<Box<dyn Upload + 'a>>,
     part: Vec<u8>,
+    part_bytes: usize,
     written: u64,
     pace: &'a dyn Fn(u64) -> io::Result<()>,
 }
@@ -572,10 +624,10 @@ impl Write for PartWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         (self.pace)(self.written)?;
         // All parts but the last have one size, as some stores demand, and the last is not empty.
-        if self.part.len() == PART_BYTES {
+        if self.part.len() == self.part_bytes {
             self.send_part().map_err(io::Error::other)?;
         }
-        let taken = bytes.len().min(PART_BYTES - self.part.len());
+        let taken = bytes.len().min(self.part_bytes - self.part.len());
         self.part.extend_from_slice(&bytes[..taken]);
         self.written += taken as u64;
         Ok(taken)

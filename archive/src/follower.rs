@@ -17,6 +17,9 @@ pub(crate) struct Follower {
     backoff: Backoff,
     /// An entry that this node has applied, and the time by which the store must have it.
     expected: Option<(u64, Instant)>,
+    /// Whether the store has had a base, and whether it has got such an entry.
+    pub(crate) has_seen_base: bool,
+    pub(crate) has_seen_upload: bool,
 }
 
 impl Follower {
@@ -40,6 +43,7 @@ impl Follower {
 
     fn read(&mut self, folder: &Folder, applied: u64, now: Instant) -> Result<()> {
         let base = folder.bases()?.pop().map(|newest| folder.head(&newest)).transpose()?;
+        self.has_seen_base |= base.is_some();
         let (index, due) = *self.expected.get_or_insert((applied, now + CHECK_INTERVAL));
         if now < due {
             return Ok(());
@@ -51,6 +55,7 @@ impl Follower {
                 folder.archive.location
             )));
         }
+        self.has_seen_upload = true;
         self.expected = Some((applied, now + LOG_CHECK_INTERVAL));
         Ok(())
     }

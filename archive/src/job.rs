@@ -1,8 +1,9 @@
-//! Long work of the leader beside its uploads of the log: a base, or a drill.
+//! Long work of the leader beside its uploads of the log: a base, a drill, or reading old objects.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{self, Receiver, SyncSender, TryRecvError};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
+use std::time::Duration;
 
 use vaylix_consensus::throttle::{self, Throttle};
 
@@ -36,10 +37,17 @@ impl<T: Send + 'static> Job<T> {
 
     /// Takes the job out of `slot` if it has ended, and returns its result.
     pub(crate) fn collect(slot: &mut Option<Self>) -> Option<Result<T>> {
-        let result = match slot.as_ref()?.result.try_recv() {
+        Self::collect_within(slot, Duration::ZERO)
+    }
+
+    /// As [`collect`](Self::collect), but waits for the job for this long.
+    pub(crate) fn collect_within(slot: &mut Option<Self>, wait: Duration) -> Option<Result<T>> {
+        let result = match slot.as_ref()?.result.recv_timeout(wait) {
             Ok(result) => Ok(result),
-            Err(TryRecvError::Empty) => return None,
-            Err(TryRecvError::Disconnected) => Err(Error::Store("a thread of the archive panicked".into())),
+            Err(RecvTimeoutError::Timeout) => return None,
+            Err(RecvTimeoutError::Disconnected) => {
+                Err(Error::Store("a thread of the archive panicked".into()))
+            }
         };
         *slot = None;
         Some(result)

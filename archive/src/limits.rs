@@ -12,6 +12,8 @@ pub(crate) const OBJECT_BYTES_MAX: u64 = (vaylix_engine::wal::BODY_BYTES_MAX + 2
 pub(crate) const HEAD_BYTES_MAX: u64 = 8 << 10;
 /// A base is written and read in parts of this size. S3 takes 10,000 parts of at least 5 MiB.
 pub(crate) const PART_BYTES: usize = 16 << 20;
+/// The size of the parts after the store has refused one as too large.
+pub(crate) const PART_BYTES_MIN: usize = 5 << 20;
 
 /// A base is due after this many log objects, which a restore has to fetch.
 pub(crate) const BASE_AFTER_OBJECTS: u64 = 10_000;
@@ -25,14 +27,36 @@ pub(crate) const FETCH_OBJECTS_MAX: usize = 32;
 pub(crate) const FETCH_BYTES_MAX: u64 = 32 << 20;
 /// Names in one page of a listing.
 pub(crate) const LISTED_MAX: usize = 50_000;
+/// Names that S3 lists for one request. A listing that fails goes on from there.
+pub(crate) const LISTED_BY_S3_MAX: usize = 1_000;
+/// Objects that are fetched at once after a failure, which may be a limit on the rate.
+pub(crate) const RETRIED_AT_ONCE: usize = 4;
+/// Names among which a reader looks for an object that shows that the store works.
+pub(crate) const WITNESS_NAMES_MAX: usize = 5_000;
 /// The last log objects among which a reader looks for one that is intact.
 pub(crate) const TAIL_OBJECTS_MAX: usize = 16;
 /// The last results of drills that are read.
 pub(crate) const DRILLS_READ_MAX: usize = 64;
+/// The last of those among which a reader looks for an intact ledger.
+pub(crate) const LEDGERS_READ_MAX: usize = 3;
+/// The terms that a node remembers. They fit into one block of its disk.
+pub(crate) const TERMS_REMEMBERED_MAX: usize = 64;
+
+/// So many drills read all objects before the newest base.
+pub(crate) const INSPECTIONS_FOR_ALL: usize = 7;
+/// A drill reads more than its share of them, up to these objects and bytes.
+pub(crate) const INSPECTED_OBJECTS_MIN: usize = 5_000;
+pub(crate) const INSPECTED_BYTES_MIN: u64 = 256 << 20;
 
 /// The pause after a failure doubles from the first of these to the second.
 pub(crate) const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
 pub(crate) const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The longest pause of a reader. An object is damaged after about four times as long.
+pub(crate) const READ_PAUSE_MAX: Duration = Duration::from_secs(4);
+/// How long a reader waits for a store that has never answered.
+pub(crate) const FIRST_ANSWER_WAIT: Duration = Duration::from_secs(3);
+/// How long readers remember that an object cannot be read.
+pub(crate) const UNREADABLE_REMEMBERED: Duration = Duration::from_secs(600);
 /// A connection to the store ends after this time without progress.
 pub(crate) const STALL_MAX: Duration = Duration::from_secs(30);
 /// Immediate repetitions of a request, within the time after its first attempt.
@@ -41,6 +65,12 @@ pub(crate) const REQUEST_RETRY_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// How often each node reads the head of the newest base.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// How long uploads wait for the heads of old objects. The leader reads the rest beside them.
+pub(crate) const PAST_WAIT_MAX: Duration = Duration::from_secs(5);
+/// The time between idle marks while the store does not delete them.
+pub(crate) const UNDELETED_MARK_INTERVAL: Duration = Duration::from_secs(3600);
+/// A cluster that has archived this much longer than one that began later was not replaced by it.
+pub(crate) const OUTLIVED_MS: u64 = 5 * 60 * 1000;
 /// How often a follower checks that its store gets the log. That takes a listing.
 pub(crate) const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// How often a follower checks whether it leads.

@@ -9,22 +9,25 @@ use vaylix_settings::timestamp::now_ms;
 
 use crate::archiver::Backoff;
 use crate::error::{Error, Result};
+use crate::fetch::Patience;
 use crate::folder::{Archive, Folder, RestoredFrom};
 use crate::location::Location;
+use crate::moment::Moment;
+use crate::restore::Restored;
 use crate::shown_time;
 
-/// A cluster that has archived within this time may still be running.
-const RECENT_MS: u64 = 60_000;
+/// A cluster that has archived within this time may still be running. An idle one leaves a mark each minute.
+const RECENT_MS: u64 = 120_000;
 
 /// What to restore.
 #[derive(Clone)]
 pub struct RestoreRequest {
     /// The archive.
     pub archive: Archive,
-    /// `None`: its only cluster.
+    /// `None`: the cluster that has followed all others.
     pub cluster: Option<ClusterId>,
-    /// In milliseconds since 1970; `None`: the newest time.
-    pub at_ms: Option<u64>,
+    /// `None`: the newest time.
+    pub at: Option<Moment>,
 }
 
 /// How a new cluster begins.
@@ -34,7 +37,7 @@ pub struct NewCluster {
     pub restore: Option<RestoreRequest>,
     /// Its own archive, if that must have no cluster but the restored one and those that did not follow it.
     pub unused: Option<Archive>,
-    /// Gets what was restored, for the bases of the new cluster.
+    /// Gets what was restored.
     pub restored_from: Arc<OnceLock<RestoredFrom>>,
     /// Gets the progress.
     pub tracker: ProgressTracker,
@@ -66,18 +69,23 @@ impl NewCluster {
 
     fn restore(&self, request: &RestoreRequest) -> Result<StateView> {
         require_present(&request.archive)?;
-        let folder = request.archive.choose(request.cluster, "--restore-cluster")?;
-        let cluster = folder.cluster;
-        self.unused.as_ref().map_or(Ok(()), |own| require_no_successor(own, &folder))?;
-        tracing::info!(%cluster, location = %request.archive.location, "restoring from the archive");
-        let restored = folder.restore(request.at_ms, &self.tracker)?;
+        let archive = request.archive.clone().with_patience(Patience::Unlimited);
+        let folder = archive.choose(request.cluster, "--restore-cluster")?;
+        let own = self.unused.clone().map(|own| own.with_patience(Patience::Unlimited));
+        own.as_ref().map_or(Ok(()), |own| require_no_successor(own, &folder))?;
+        tracing::info!(cluster = %folder.cluster, location = %archive.location, "restoring from the archive");
+        let mut restored = folder.restore_along_origins(request.at, &self.tracker)?;
+        let cluster = restored.cluster;
+        if own.is_some() && cluster != folder.cluster {
+            require_no_repetition(&archive, &restored)?;
+        }
         if restored.ends_early {
             tracing::warn!("the archive ends at {}, before --restore-at", shown_time(restored.time_ms));
         }
-        if has_archived_recently(&folder)? {
+        if now_ms().saturating_sub(folder.life()?.last_ms) < RECENT_MS {
             tracing::warn!(
-                %cluster,
-                "the restored cluster has archived within the last minute: if it still runs, clients must use \
+                cluster = %folder.cluster,
+                "the restored cluster has archived within the last two minutes: if it still runs, clients must use \
                  only one of the two"
             );
         }
@@ -91,15 +99,24 @@ impl NewCluster {
              their TTL again; maintenance mode is as it was then",
             shown_time(restored.time_ms)
         );
-        let origin = RestoredFrom { cluster: cluster.to_string(), time_ms: restored.time_ms };
+        let origin = RestoredFrom {
+            cluster: cluster.to_string(),
+            time_ms: restored.time_ms,
+            rebuilt_ms: Some(now_ms()),
+        };
+        // In the state, so that every later leader knows it.
+        restored
+            .state
+            .set_origin(rmp_serde::to_vec_named(&origin).expect("encoding into memory succeeds").into());
         self.restored_from.get_or_init(|| origin);
         self.tracker.begin("storing the restored state");
         Ok(restored.state)
     }
 }
 
-fn has_archived_recently(folder: &Folder) -> Result<bool> {
-    Ok(now_ms().saturating_sub(folder.modified_ms()?) < RECENT_MS)
+/// What the cluster with this state was restored from.
+pub(crate) fn origin_of(state: &StateView) -> Option<RestoredFrom> {
+    rmp_serde::from_slice(state.origin()?).ok()
 }
 
 /// A missing directory is more likely a mistake in its name than a store that comes back.
@@ -118,16 +135,32 @@ fn require_no_successor(own: &Archive, restored: &Folder) -> Result<()> {
     let folders = own.folders()?;
     // By its content: two texts can name one location.
     let is_same_location = folders.iter().any(|folder| folder.cluster == restored.cluster);
+    let last_ms = restored.life()?.last_ms;
     for folder in folders.iter().filter(|folder| folder.cluster != restored.cluster) {
-        let origin = folder.heads(&folder.bases()?)?.into_iter().find_map(|head| head.ok()?.meta.origin);
-        let names_it = origin.is_some_and(|origin| origin.cluster == restored.cluster.to_string());
-        // A cluster from `pitr restore` names no origin.
-        if !is_same_location || names_it || folder.modified_ms()? > restored.modified_ms()? {
+        // By time, and not by origin: a cluster from `pitr restore` names none, and a rehearsal names one.
+        if !is_same_location || folder.life()?.last_ms > last_ms {
             let (location, other) = (&own.location, folder.cluster);
             return Err(Error::Refused(format!(
                 "{location} has the cluster {other}, which may have followed the cluster {}: rebuild it with \
                  --restore-from {location} --restore-cluster {other}, or go on with --archive-shared",
                 restored.cluster
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// A `--restore-at` that is left from an earlier rebuild would undo all that has happened since.
+fn require_no_repetition(archive: &Archive, restored: &Restored) -> Result<()> {
+    for folder in archive.folders()? {
+        let is_same = |origin: RestoredFrom| {
+            origin.cluster == restored.cluster.to_string() && origin.time_ms == restored.time_ms
+        };
+        if folder.life()?.origin.is_some_and(is_same) {
+            return Err(Error::Refused(format!(
+                "the cluster {} was rebuilt from this time already, and may have later writes: remove \
+                 --restore-at to rebuild it, or go on with --archive-shared",
+                folder.cluster
             )));
         }
     }

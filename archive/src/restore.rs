@@ -5,7 +5,7 @@
 
 use std::ops::ControlFlow;
 
-use vaylix_consensus::RaftContent;
+use vaylix_consensus::{ClusterId, RaftContent};
 use vaylix_engine::content::Content as _;
 use vaylix_engine::op::Op;
 use vaylix_engine::progress::{Progress, ProgressTracker};
@@ -15,37 +15,64 @@ use vaylix_engine::wal::Record;
 use vaylix_proto::Reply;
 
 use crate::error::{Error, Result};
-use crate::folder::{Folder, LOG, Object, ObjectHead};
-use crate::limits::{FETCH_BYTES_MAX, FETCH_OBJECTS_MAX, LOG_ENTRIES_MAX, OBJECT_BYTES_MAX};
+use crate::folder::{Chain, Folder, LOG, Object, ObjectHead, fetched_at_once};
+use crate::inspection::Inspection;
+use crate::limits::{LOG_ENTRIES_MAX, OBJECT_BYTES_MAX};
+use crate::moment::{Clock, Moment, Setback};
 use crate::shown_time;
 
 /// A restored state.
 pub struct Restored {
+    /// The cluster that had the state.
+    pub cluster: ClusterId,
     /// The state.
     pub state: StateView,
     /// Its last log entry.
     pub index: u64,
     /// The time of its last change, or that of its base if that is later, in milliseconds since 1970.
     pub time_ms: u64,
+    /// The time of the log that was asked for, by which keys have expired; without one, that of the last change.
+    pub expiry_ms: u64,
     /// The last entry of the base that the restore began with.
     pub base_index: u64,
     /// The digests that it has compared.
     pub digests: u64,
-    /// Whether the archive ends before the time that was asked for. The cluster was idle then, or did not archive.
+    /// Whether the archive ends before the time that was asked for.
     pub ends_early: bool,
 }
 
+/// What a drill has found.
+pub struct Verification {
+    /// The newest state.
+    pub newest: Result<Restored>,
+    /// The objects before the newest base; `None` if the store has failed.
+    pub inspection: Option<Inspection>,
+}
+
 impl Folder {
-    /// The state before the first change after `at_ms`; without that, the newest state.
+    /// The state before the first change after `at`; without that, the newest state.
     ///
     /// # Errors
     /// [`Error::Unavailable`] or [`Error::Broken`] with the times that can be restored; what is wrong with
-    /// the newest base, if no base can be read; [`Error::Store`].
-    pub fn restore(&self, at_ms: Option<u64>, tracker: &ProgressTracker) -> Result<Restored> {
+    /// the newest base, if no base can be read; that of the store.
+    pub fn restore(&self, at: Option<Moment>, tracker: &ProgressTracker) -> Result<Restored> {
         let bases = self.bases()?;
+        let newest = bases.last().ok_or_else(|| self.without_base())?;
+        let mut target = Target { at, setbacks: Vec::new(), mark: self.last_mark()? };
+        let mut times: Vec<u64> = bases.iter().map(|base| base.time_ms).collect();
+        if let Some(at) = at {
+            let heads = self.heads(&bases)?;
+            for (time_ms, head) in times.iter_mut().zip(&heads) {
+                *time_ms = at.read(*time_ms, head.as_ref().map_or(0, |head| head.meta.clock_offset_ms));
+            }
+            let last = self.last_head(newest.number)?;
+            target.setbacks =
+                heads.iter().flatten().chain(&last).filter_map(|head| head.meta.setback).collect();
+            target.setbacks.retain(|setback| setback.wall_ms <= at.ms);
+        }
         let mut unusable = None;
-        for base in bases.iter().rev().filter(|base| at_ms.is_none_or(|at_ms| base.time_ms <= at_ms)) {
-            let mut replay = match Replay::begin(self, base, at_ms, tracker) {
+        for (base, _) in bases.iter().zip(&times).rev().filter(|(_, ms)| at.is_none_or(|at| **ms <= at.ms)) {
+            let mut replay = match Replay::begin(self, base, &target, tracker) {
                 Ok(replay) => replay,
                 Err(error) if error.is_of_object() => {
                     tracing::warn!(%error, "cannot use a base: trying an older one");
@@ -54,55 +81,82 @@ impl Folder {
                 }
                 Err(error) => return Err(error),
             };
-            if let Some(fork_ms) = self.fork_before(base, &bases)? {
+            if let Some(fork_ms) = self.fork_before(replay.chain, &bases)? {
                 let problem = format!(
                     "two copies of the cluster have archived here, and the newest base may be that of the wrong \
                      one: name a time; those before {} are of the first copy",
                     shown_time(fork_ms)
                 );
-                match at_ms {
+                match at {
                     None => return Err(Error::Unavailable(problem)),
                     Some(_) => tracing::warn!("{problem}"),
                 }
             }
             // An older base would need the same log objects.
-            let ended = replay.run(bases.last().unwrap_or(base).number);
+            let ended = replay.run(newest.number);
             return replay.finish(ended, &bases, unusable);
         }
-        Err(unusable.unwrap_or_else(|| match (bases.first(), at_ms) {
-            (Some(first), Some(at_ms)) => Error::Unavailable(format!(
+        Err(unusable.unwrap_or_else(|| {
+            Error::Unavailable(format!(
                 "{} is before the oldest base: the archive can restore from {} on",
-                shown_time(at_ms),
-                shown_time(first.time_ms)
-            )),
-            _ => self.without_base(),
+                shown_time(at.map_or(0, |at| at.ms)),
+                shown_time(times[0])
+            ))
         }))
     }
 
-    /// Restores the newest state by the longest way that proves the newest base too: from the base before it,
-    /// if the log connects them.
-    ///
-    /// # Errors
-    /// As [`restore`](Self::restore), but for any damage on that way.
-    pub fn verify(&self, tracker: &ProgressTracker) -> Result<Restored> {
-        let bases = self.bases()?;
-        let (newest, older) = bases.split_last().ok_or_else(|| self.without_base())?;
-        let head = self
-            .check_base(newest, &mut Progress::bytes("checking the base", newest.size_bytes).on(tracker))?;
-        let previous =
-            older.last().filter(|base| !head.meta.is_repair && head.meta.chain.after <= base.number);
-        // The operator may drop an old key when its objects are of no interest any more.
-        let previous = previous.filter(|base| !matches!(self.head(base), Err(Error::UnknownKey { .. })));
-        let mut replay = Replay::begin(self, previous.unwrap_or(newest), None, tracker)?;
-        replay.passes = Some((newest, head));
-        let ended = replay.compare_passed_base().and_then(|()| replay.run(newest.number));
-        replay.finish(ended, &bases, None)
+    /// Inspects the objects before the newest base, from where the last drill has ended. Then restores the newest
+    /// state by the longest way that proves the newest base too: from the base before it, if the log connects them.
+    #[must_use]
+    pub fn verify(&self, tracker: &ProgressTracker) -> Verification {
+        let inspect = || {
+            let earlier = self.drills(u64::MAX)?.ledger.inspection;
+            loop {
+                let bases = self.bases()?;
+                let inspection = self.inspect(&bases, &earlier, tracker)?;
+                // The retention of the leader may have deleted objects meanwhile.
+                if inspection.damage.is_empty() || self.bases()?.first() == bases.first() {
+                    return Ok((inspection, bases));
+                }
+            }
+        };
+        match inspect() {
+            Ok((mut inspection, bases)) => {
+                let newest = self.verify_newest(&bases, &mut inspection, tracker);
+                Verification { newest, inspection: Some(inspection) }
+            }
+            Err(error) => Verification { newest: Err(error), inspection: None },
+        }
     }
 
-    /// The time of the first base in the chain of `base`, if the chain before it has a later change. That
-    /// happens when a copy of a data directory has purged its log, and so takes the archive for its own.
-    fn fork_before(&self, base: &Object, bases: &[Object]) -> Result<Option<u64>> {
-        let chain = self.head(base)?.meta.chain;
+    fn verify_newest(
+        &self,
+        bases: &[Object],
+        inspection: &mut Inspection,
+        tracker: &ProgressTracker,
+    ) -> Result<Restored> {
+        let (newest, older) = bases.split_last().ok_or_else(|| self.without_base())?;
+        let mut progress = Progress::bytes("checking the base", newest.size_bytes).on(tracker);
+        let head = self.check_base(newest, &mut progress).inspect_err(|error| {
+            if error.is_of_object() {
+                inspection.add_lost_base(newest, error);
+            }
+        })?;
+        let is_connected = |base: &&Object| {
+            let is_whole = inspection.damage_of(&base.name).is_none();
+            is_whole && !head.meta.is_repair && head.meta.chain.after <= base.number
+        };
+        let first = older.last().filter(is_connected).unwrap_or(newest);
+        let target = Target { at: None, setbacks: Vec::new(), mark: self.last_mark()? };
+        let mut replay = Replay::begin(self, first, &target, tracker)?;
+        replay.passes = Some((newest, head));
+        let ended = replay.compare_passed_base().and_then(|()| replay.run(newest.number));
+        replay.finish(ended, bases, None)
+    }
+
+    /// The time of the first base of `chain`, if the chain before it has a later change. That happens when a copy
+    /// of a data directory has purged its log, and 0.12 takes the archive for its own.
+    fn fork_before(&self, chain: Chain, bases: &[Object]) -> Result<Option<u64>> {
         let (earlier, own) = bases.split_at(bases.partition_point(|base| base.number < chain.after));
         let Some((earlier, first)) = earlier.last().zip(own.first()) else { return Ok(None) };
         let mut last = None;
@@ -127,17 +181,59 @@ impl Folder {
     }
 }
 
-/// A state on its way along the log.
+/// Where a replay is to end.
+struct Target {
+    at: Option<Moment>,
+    /// The times that the wall clock went back to before `at`.
+    setbacks: Vec<Setback>,
+    /// The last idle mark. It is read before the log is listed, so the log has its entry.
+    mark: Option<ObjectHead>,
+}
+
+impl Target {
+    /// A time of the log with this offset, by the clock that selects the state.
+    fn read(&self, time_ms: u64, offset_ms: i64) -> u64 {
+        self.at.map_or(time_ms, |at| at.read(time_ms, offset_ms))
+    }
+
+    /// The offset, if the two clocks disagree about such a time.
+    fn dispute(&self, time_ms: u64, offset_ms: i64) -> Option<i64> {
+        self.at.is_some_and(|at| at.is_disputed(time_ms, offset_ms)).then_some(offset_ms)
+    }
+
+    /// A setback after this entry: the wall clock has shown the wanted time once more.
+    fn setback_after(&self, index: u64) -> Option<&Setback> {
+        self.setbacks.iter().find(|setback| setback.index >= index)
+    }
+
+    /// Whether the mark shows that no change up to the wanted time follows the entry `index`.
+    fn is_idle_after(&self, index: u64) -> bool {
+        let (Some(at), Some(mark)) = (self.at, &self.mark) else { return false };
+        let offset_ms = mark.meta.clock_offset_ms;
+        mark.last.index <= index
+            && (at.ms <= at.read(mark.time_ms, offset_ms) || at.is_disputed(mark.time_ms, offset_ms))
+    }
+}
+
+/// A state on its way along the log. Its times are by the clock of its target.
 struct Replay<'a> {
     folder: &'a Folder,
     base: &'a Object,
+    chain: Chain,
+    base_ms: u64,
     tracker: &'a ProgressTracker,
     state: State,
     /// The last applied entry.
     index: u64,
-    at_ms: Option<u64>,
-    /// The state at `at_ms`, once a later change is found. The replay goes on to the next digest.
-    reached: Option<StateView>,
+    /// The time of the last applied change, or that of the base.
+    changed_ms: u64,
+    target: &'a Target,
+    /// The offset of the wall clock at the last change before the target.
+    offset_ms: i64,
+    /// That offset, if the two clocks disagree about a change beside the target.
+    dispute: Option<i64>,
+    /// The state at the target and its time, once a later change is found. The replay goes on to the next digest.
+    reached: Option<(StateView, u64)>,
     /// A later base, which the state must equal when it gets there.
     passes: Option<(&'a Object, ObjectHead)>,
     /// The latest time before any state that a digest contradicts.
@@ -150,32 +246,40 @@ impl<'a> Replay<'a> {
     fn begin(
         folder: &'a Folder,
         base: &'a Object,
-        at_ms: Option<u64>,
+        target: &'a Target,
         tracker: &'a ProgressTracker,
     ) -> Result<Self> {
-        let view =
+        let (view, head) =
             folder.load_base(base, &mut Progress::bytes("loading the base", base.size_bytes).on(tracker))?;
         let index = view.applied().map_or(0, Sequence::get);
         let state = State::from_root(view);
         state.reader().history().set_bytes_max(0);
-        let trusted_ms = base.time_ms;
+        let offset_ms = head.meta.clock_offset_ms;
+        let base_ms = target.read(base.time_ms, offset_ms);
         Ok(Self {
             folder,
             base,
+            chain: head.meta.chain,
+            base_ms,
             tracker,
             state,
             index,
-            at_ms,
+            changed_ms: base_ms,
+            target,
+            offset_ms,
+            dispute: target.dispute(base.time_ms, offset_ms),
             reached: None,
             passes: None,
-            trusted_ms,
+            trusted_ms: base_ms,
             has_diverged: false,
             digests: 1,
         })
     }
 
-    /// Applies the log until the time is reached or the log ends, which must not be before `last_min`.
-    fn run(&mut self, last_min: u64) -> Result<()> {
+    /// Applies the log until the time is reached or the log ends, which must not be before the entry `newest_base`,
+    /// nor before that of the idle mark.
+    fn run(&mut self, newest_base: u64) -> Result<()> {
+        let last_min = newest_base.max(self.target.mark.as_ref().map_or(0, |mark| mark.last.index));
         let mut is_gap = self.apply_log(self.index.saturating_sub(LOG_ENTRIES_MAX))?;
         // A listing can miss an object that is created meanwhile, and have the next one.
         while is_gap {
@@ -186,10 +290,7 @@ impl<'a> Replay<'a> {
             }
         }
         if is_gap || self.reached.is_none() && self.index < last_min {
-            return Err(Error::Damaged {
-                name: self.folder.name(LOG, self.index + 1),
-                problem: "is missing".into(),
-            });
+            return Err(self.folder.log_object(self.index + 1, 0).missing());
         }
         Ok(())
     }
@@ -219,7 +320,7 @@ impl<'a> Replay<'a> {
     }
 
     /// Breaks when a digest has confirmed the way to the wanted time.
-    fn apply_object(&mut self, object: &Object, content: Option<Vec<u8>>) -> Result<ControlFlow<()>> {
+    fn apply_object(&mut self, object: &Object, content: Result<Vec<u8>>) -> Result<ControlFlow<()>> {
         let (head, records) = match self.folder.decode_log(object, content) {
             // If it had entries that are needed, the next object shows the gap.
             Err(_) if object.number <= self.index => return Ok(ControlFlow::Continue(())),
@@ -227,7 +328,7 @@ impl<'a> Replay<'a> {
         };
         for record in &records {
             if record.id.index > self.index {
-                self.apply_record(object, record)?;
+                self.apply_record(object, record, head.meta.clock_offset_ms)?;
             }
         }
         if head.last.index != self.index || head.meta.digest.is_empty() {
@@ -237,16 +338,14 @@ impl<'a> Replay<'a> {
         Ok(if self.reached.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     }
 
-    fn apply_record(&mut self, object: &Object, record: &Record) -> Result<()> {
+    fn apply_record(&mut self, object: &Object, record: &Record, offset_ms: i64) -> Result<()> {
         let at = self.state.applied().map_or(Sequence::FIRST, Sequence::next);
         let batch = RaftContent.batch(record);
         match batch.map_err(|error| object.damaged(format!("is of a later release ({})", error.message())))? {
             // Entries without operations have the time of one node's clock.
             None => self.state.skip(at),
             Some(batch) => {
-                if self.reached.is_none() && self.at_ms.is_some_and(|at_ms| record.time_ms > at_ms) {
-                    self.reached = Some(self.state.root());
-                }
+                self.meet_change(record, offset_ms);
                 let outcomes = self.state.apply(at, &batch);
                 let has_failed = |(op, outcome): (&Op<'_>, &Outcome)| {
                     matches!(op, Op::Check { .. }) && *outcome == Outcome::Reply(Reply::Bool(false))
@@ -263,6 +362,28 @@ impl<'a> Replay<'a> {
         self.compare_passed_base()
     }
 
+    /// Keeps the state if this change is the first one after the target.
+    fn meet_change(&mut self, record: &Record, offset_ms: i64) {
+        let time_ms = self.target.read(record.time_ms, offset_ms);
+        if let Some(at) = self.target.at.filter(|_| self.reached.is_none()) {
+            let dispute = self.target.dispute(record.time_ms, offset_ms);
+            let setback = self.target.setback_after(record.id.index);
+            if time_ms <= at.ms {
+                self.dispute = dispute;
+                self.offset_ms = offset_ms;
+            } else if at.clock == Some(Clock::Wall) && setback.is_some() {
+                // Of a time that the wall clock has shown twice, the later one counts.
+                return;
+            } else {
+                self.reached = Some((self.state.root(), self.changed_ms));
+                if at.clock.is_none() {
+                    self.dispute = self.dispute.or(dispute).or(setback.map(|setback| setback.offset_ms));
+                }
+            }
+        }
+        self.changed_ms = self.changed_ms.max(time_ms);
+    }
+
     fn compare_passed_base(&mut self) -> Result<()> {
         match self.passes.take_if(|(base, _)| base.number == self.index) {
             Some((base, head)) => self.compare(base, &head),
@@ -276,45 +397,50 @@ impl<'a> Replay<'a> {
             return Err(object.damaged("has another digest than the state that the log leads to"));
         }
         self.digests += 1;
-        self.trusted_ms = self.trusted_ms.max(self.state.time_ms());
+        self.trusted_ms = self.changed_ms;
         Ok(())
     }
 
     /// The result of a run. `unusable` is what is wrong with a newer base.
     fn finish(self, ended: Result<()>, bases: &[Object], unusable: Option<Error>) -> Result<Restored> {
-        let known_ms =
-            if self.has_diverged { self.trusted_ms } else { self.trusted_ms.max(self.state.time_ms()) };
-        let is_known = |at_ms| at_ms <= known_ms || bases.iter().any(|base| at_ms <= base.time_ms);
-        let ends_early = self.reached.is_none() && !self.at_ms.is_none_or(is_known);
-        let state = match (ended, self.reached) {
-            (Ok(()), reached) => reached.unwrap_or_else(|| self.state.root()),
-            (Err(error), _) if !error.is_of_object() => return Err(error),
-            (Err(error), reached)
-                if self.at_ms.is_some_and(|at_ms| at_ms <= known_ms)
-                    && (reached.is_some() || !self.has_diverged) =>
+        let known_ms = if self.has_diverged { self.trusted_ms } else { self.changed_ms };
+        let at = self.target.at;
+        match ended {
+            Ok(()) => {}
+            Err(error) if !error.is_of_object() => return Err(error),
+            Err(error)
+                if at.is_some_and(|at| at.ms <= known_ms)
+                    && (self.reached.is_some() || !self.has_diverged) =>
             {
                 tracing::warn!(%error, "the archive is damaged after the restored time");
-                reached.unwrap_or_else(|| self.state.root())
             }
-            (Err(error), _) => {
+            Err(error) => {
                 let next = bases.iter().find(|base| base.number > self.index && unusable.is_none());
                 let problem = format!(
                     "{}{error}; the archive can restore {} to {}{}",
                     unusable.as_ref().map(|error| format!("{error}; ")).unwrap_or_default(),
-                    shown_time(self.base.time_ms),
+                    shown_time(self.base_ms),
                     shown_time(known_ms),
                     next.map(|base| format!(", and from {} on", shown_time(base.time_ms)))
                         .unwrap_or_default()
                 );
                 return Err(Error::Broken { problem, reached_ms: known_ms });
             }
-        };
-        let (index, time_ms) =
-            (state.applied().map_or(0, Sequence::get), state.time_ms().max(self.base.time_ms));
+        }
+        if let Some((at, offset_ms)) = at.zip(self.dispute) {
+            return Err(at.dispute(offset_ms));
+        }
+        let newest_ms = self.target.read(bases.last().map_or(0, |base| base.time_ms), self.offset_ms);
+        let is_known = |at: Moment| at.ms <= known_ms.max(newest_ms) || self.target.is_idle_after(self.index);
+        let ends_early = self.reached.is_none() && !at.is_none_or(is_known);
+        let (state, time_ms) = self.reached.unwrap_or_else(|| (self.state.root(), self.changed_ms));
         Ok(Restored {
+            cluster: self.folder.cluster,
+            index: state.applied().map_or(0, Sequence::get),
             state,
-            index,
             time_ms,
+            // The way back from the clock of the target.
+            expiry_ms: at.map_or(time_ms, |at| at.read(at.ms, self.offset_ms.saturating_neg())),
             base_index: self.base.number,
             digests: self.digests,
             ends_early,
@@ -325,14 +451,4 @@ impl<'a> Replay<'a> {
 /// Whether an entry has operations, and so a time of the log.
 pub(crate) fn is_change(record: &Record) -> bool {
     matches!(RaftContent.batch(record), Ok(Some(_)))
-}
-
-/// How many of these objects are fetched together; at least one.
-fn fetched_at_once(objects: &[Object]) -> usize {
-    let mut bytes = 0_u64;
-    let fitting = objects.iter().take(FETCH_OBJECTS_MAX).take_while(|object| {
-        bytes = bytes.saturating_add(object.size_bytes);
-        bytes <= FETCH_BYTES_MAX
-    });
-    fitting.count().max(1)
 }

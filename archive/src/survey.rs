@@ -1,12 +1,15 @@
-//! What a folder can restore, by the heads of its bases and the end of its log. Damage within objects, and a log
-//! object that is missing before the newest base, show only after a drill has met them.
+//! What a folder can restore, by the heads of its bases, the end of its log, and what drills have found.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
+use vaylix_settings::timestamp::now_ms;
+
 use crate::error::{Error, Result};
-use crate::folder::{Chain, DRILL, Drill, DrillOutcome, Folder, LOG, Object, ObjectHead, RestoredFrom};
-use crate::limits::{DRILLS_READ_MAX, LOG_ENTRIES_MAX, TAIL_OBJECTS_MAX};
+use crate::folder::{Chain, Drill, Folder, IDLE, LOG, Object, ObjectHead, RestoredFrom};
+use crate::inspection::Inspection;
+use crate::limits::{LOG_ENTRIES_MAX, TAIL_OBJECTS_MAX};
+use crate::moment::FUTURE_MS;
 
 /// Every time from the first to the second can be restored, in milliseconds since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +35,8 @@ pub struct Survey {
     pub drill_passed_ms: Option<u64>,
     /// The objects that it has read and cannot use.
     pub problems: Vec<Error>,
+    /// What drills have found.
+    pub inspection: Inspection,
 }
 
 /// The end of the archived log.
@@ -54,6 +59,13 @@ impl End {
             ordinal: head.meta.ordinal,
         }
     }
+
+    /// Takes the time of an idle mark at or before this end.
+    pub(crate) fn extend(&mut self, mark: &ObjectHead) {
+        if mark.last.index <= self.index {
+            self.time_ms = self.time_ms.max(mark.time_ms);
+        }
+    }
 }
 
 /// The log around and after a base.
@@ -71,6 +83,7 @@ impl Folder {
     /// # Errors
     /// [`Error::Store`].
     pub fn survey(&self) -> Result<Survey> {
+        let mark = self.last_mark()?;
         let bases = self.bases()?;
         let mut problems = Vec::new();
         let mut intact = |heads: Vec<Result<ObjectHead>>| -> Vec<ObjectHead> {
@@ -79,24 +92,58 @@ impl Folder {
         let heads = intact(self.heads(&bases)?);
         let mut tail = self.tail(heads.last().map_or(0, |base| base.last.index))?;
         let log = intact(self.heads(tail.last.make_contiguous())?);
-        let mut end = log.last().into_iter().chain(heads.last()).map(End::of).max_by_key(|end| end.index);
-        if let Some((base, end)) = heads.last().zip(end.as_mut())
+        let last = log.last().into_iter().chain(heads.last()).max_by_key(|head| head.last.index);
+        let mut end = last.map(End::of);
+        let mut hole = None;
+        if let Some(base) = heads.last()
             && self.find_hole(base, &tail)?.is_some()
-            // The first listing may have missed an object that was created meanwhile.
-            && let Some((time_ms, missing)) = self.find_hole(base, &self.tail(base.last.index)?)?
         {
+            // The first listing may have missed an object that was created meanwhile.
+            hole = self.find_hole(base, &self.tail(base.last.index)?)?;
+        }
+        if let Some(((time_ms, missing), end)) = hole.zip(end.as_mut()) {
             end.time_ms = time_ms;
             problems.push(missing);
+        } else if let Some((mark, end)) = mark.zip(end.as_mut()) {
+            end.extend(&mark);
         }
-        let (last_drill, drill_passed_ms) = self.drills()?;
+        let offset_ms = last.map_or(0, |last| last.meta.clock_offset_ms);
+        let log_now_ms = now_ms().saturating_add_signed(offset_ms.saturating_neg());
+        let drills = self.drills(log_now_ms.max(end.map_or(0, |end| end.time_ms)))?;
+        let inspection = drills.ledger.inspection;
         Ok(Survey {
             origin: heads.iter().find_map(|base| base.meta.origin.clone()),
             bases: bases.len(),
-            restorable: end.map(|end| restorable(&heads, end)).unwrap_or_default(),
-            last_drill,
-            drill_passed_ms,
+            restorable: end.map(|end| restorable(&heads, &inspection, end)).unwrap_or_default(),
+            last_drill: drills.last,
+            drill_passed_ms: drills.passed_ms,
             problems,
+            inspection,
         })
+    }
+
+    /// The head of the last log object that can be read, from the object that may have the entry `base` on.
+    pub(crate) fn last_head(&self, base: u64) -> Result<Option<ObjectHead>> {
+        for object in self.tail(base)?.last.iter().rev() {
+            match self.head(object) {
+                Err(error) if error.is_of_object() => {}
+                head => return head.map(Some),
+            }
+        }
+        Ok(None)
+    }
+
+    /// The last idle mark, if it can be read.
+    pub(crate) fn last_mark(&self) -> Result<Option<ObjectHead>> {
+        // The leader may replace the mark between the listing and the read.
+        for _ in 0..2 {
+            let Some(mark) = self.all(IDLE)?.pop() else { break };
+            match self.head(&mark) {
+                Err(error) if error.is_of_object() => {}
+                head => return head.map(Some),
+            }
+        }
+        Ok(None)
     }
 
     /// Lists the log from the object that may have the entry `base` on.
@@ -122,9 +169,7 @@ impl Folder {
         // The end of the object at this position, unless objects are missing before it.
         let whole_end = |at: usize| {
             let (number, size_bytes) = tail.after[at];
-            let object =
-                Object { name: self.name(LOG, number), number, time_ms: 0, size_bytes, modified_ms: 0 };
-            let head = self.heads(&[object])?.pop().and_then(Result::ok);
+            let head = self.heads(&[self.log_object(number, size_bytes)])?.pop().and_then(Result::ok);
             let is_after_hole = |head: &ObjectHead| {
                 head.meta.chain == base.meta.chain && head.meta.ordinal > base.meta.ordinal + at as u64 + 1
             };
@@ -142,51 +187,43 @@ impl Folder {
                 None => after_hole = at,
             }
         }
-        Ok(Some((
-            end.time_ms,
-            Error::Damaged { name: self.name(LOG, end.index + 1), problem: "is missing".into() },
-        )))
-    }
-
-    /// The last drill that can be read, and when the last one ended that passed.
-    pub(crate) fn drills(&self) -> Result<(Option<Drill>, Option<u64>)> {
-        let all = self.all(DRILL)?;
-        let heads = self.heads(&all[all.len().saturating_sub(DRILLS_READ_MAX)..])?;
-        let mut drills: Vec<Drill> = heads.into_iter().filter_map(|head| head.ok()?.meta.drill).collect();
-        let passed = drills.iter().rfind(|drill| drill.outcome == DrillOutcome::Passed);
-        let passed_ms = passed.map(|drill| drill.ended_ms);
-        Ok((drills.pop(), passed_ms))
+        Ok(Some((end.time_ms, self.log_object(end.index + 1, 0).missing())))
     }
 }
 
 /// The times that these bases, oldest first, and a log with this end can restore.
-pub(crate) fn restorable(bases: &[ObjectHead], end: End) -> Vec<Range> {
-    let mut ranges: Vec<Range> = Vec::new();
-    let mut previous = None;
-    // Extends the last range along a chain, and returns whether the chain continues it.
-    let extend = |ranges: &mut Vec<Range>, previous: Option<u64>, next: End| {
-        let is_connected = previous.is_some_and(|index| next.chain.after <= index);
-        if let Some(last) = ranges.last_mut() {
-            let reached_ms = if is_connected { Some(next.time_ms) } else { next.chain.gap_from_ms };
-            last.to_ms = last.to_ms.max(reached_ms.unwrap_or(0));
-        }
-        is_connected
+pub(crate) fn restorable(bases: &[ObjectHead], inspection: &Inspection, end: End) -> Vec<Range> {
+    let of_repairs = bases.iter().filter_map(|base| base.meta.broken_after_ms);
+    let breaks: Vec<u64> =
+        of_repairs.chain(inspection.damage.iter().filter_map(|damage| damage.broken_after_ms)).collect();
+    // Extends a range that has reached the entry `index`, and returns whether it reaches `next`.
+    let extend = |range: &mut Range, index: u64, next: End| {
+        let is_connected = next.chain.after <= index;
+        let reached_ms = if is_connected { next.time_ms } else { next.chain.gap_from_ms.unwrap_or(0) };
+        let broken_ms =
+            breaks.iter().filter(|after_ms| (range.from_ms..reached_ms).contains(*after_ms)).min();
+        range.to_ms = broken_ms.copied().unwrap_or(range.to_ms.max(reached_ms));
+        is_connected && broken_ms.is_none()
     };
-    for base in bases {
-        if !extend(&mut ranges, previous, End::of(base)) {
+    let mut ranges: Vec<Range> = Vec::new();
+    // The entry that the last range has reached, unless it has ended.
+    let mut reached = None;
+    for (at, base) in bases.iter().enumerate() {
+        let next_ms = bases.get(at + 1).map_or(u64::MAX, |next| next.time_ms);
+        // It was taken with a wrong clock.
+        if base.time_ms > next_ms.saturating_add(FUTURE_MS) {
+            continue;
+        }
+        let is_reached =
+            reached.zip(ranges.last_mut()).is_some_and(|(index, last)| extend(last, index, End::of(base)));
+        let is_lost = inspection.damage_of(&base.meta.name).is_some_and(|damage| damage.is_base_lost);
+        if !is_reached && !is_lost {
             ranges.push(Range { from_ms: base.time_ms, to_ms: base.time_ms });
         }
-        previous = Some(base.last.index);
+        reached = (is_reached || !is_lost).then_some(base.last.index);
     }
-    extend(&mut ranges, previous, end);
-    // Log that a drill has found broken is a gap up to the next base.
-    for after_ms in bases.iter().filter_map(|base| base.meta.broken_after_ms) {
-        let Some(next) = bases.iter().find(|base| base.time_ms > after_ms) else { continue };
-        let covers = |range: &Range| range.from_ms <= after_ms && next.time_ms <= range.to_ms;
-        if let Some(at) = ranges.iter().position(covers) {
-            let to_ms = std::mem::replace(&mut ranges[at].to_ms, after_ms);
-            ranges.insert(at + 1, Range { from_ms: next.time_ms, to_ms });
-        }
+    if let Some((index, last)) = reached.zip(ranges.last_mut()) {
+        extend(last, index, end);
     }
     ranges
 }

@@ -264,6 +264,25 @@ groups:
           summary: "{{ $labels.instance }} has left a gap in the archive"
           description: "vaylixctl archive status shows the times that cannot be restored. See docs/recovery.md, When the archive fails."
 
+      # It fires for a day after the loss. The times stay lost until the retention passes them.
+      - alert: VaylixArchiveLostTimes
+        expr: |
+          max by (job) (vaylix_archive_unrestorable_seconds{job="vaylix"}) > 0
+          unless max by (job) (vaylix_archive_unrestorable_seconds{job="vaylix"})
+            <= max by (job) (max_over_time(vaylix_archive_unrestorable_seconds{job="vaylix"}[1h] offset 1d))
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "the archive has lost times that it should restore"
+          description: "vaylixctl archive status shows them. See docs/recovery.md, When the archive fails."
+
+      - alert: VaylixArchiveRetentionFailed
+        expr: max by (job) (vaylix_archive_retention_failed{job="vaylix"}) == 1
+        labels: { severity: ticket }
+        annotations:
+          summary: "the leader cannot delete old objects of the archive"
+          description: "vaylixctl archive status has the reason. See docs/recovery.md, Drills."
+
       - alert: VaylixArchiveDrillFailed
         expr: max by (job) (vaylix_archive_drill_failed{job="vaylix"}) == 1
         labels: { severity: page }

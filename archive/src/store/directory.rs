@@ -1,5 +1,6 @@
 //! Objects as files. An object is written under a temporary name, synced, and then linked to its name: unlike
-//! a rename, a link fails if the name is taken, also over NFS.
+//! a rename, a link fails if the name is taken, also over NFS. A share without hard links needs a rename that
+//! replaces nothing.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -9,6 +10,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
+use rustix::fs::{CWD, RenameFlags};
+use rustix::io::Errno;
 use vaylix_settings::timestamp::millis;
 
 use super::{Listed, Store, Upload};
@@ -24,11 +27,21 @@ const UNFINISHED_AGE_MAX: Duration = Duration::from_secs(60 * 60);
 const SPARED_PART: u64 = 10;
 const SPARED_BYTES_MAX: u64 = 2 << 30;
 
+/// How file systems say that they have no hard links.
+const NO_LINKS: [Errno; 3] = [Errno::OPNOTSUPP, Errno::PERM, Errno::NOSYS];
+
 /// The directory of the location. It is never created: it may be a mount that is missing.
 pub(super) struct Directory(pub(super) PathBuf);
 
 fn failed(what: &str, path: &Path) -> impl Fn(io::Error) -> Error {
-    move |error| Error::Store(format!("cannot {what} {}: {error}", path.display()))
+    move |error| {
+        let problem = format!("cannot {what} {}: {error}", path.display());
+        if error.kind() == io::ErrorKind::PermissionDenied {
+            Error::Denied(problem)
+        } else {
+            Error::Store(problem)
+        }
+    }
 }
 
 impl Directory {
@@ -40,21 +53,12 @@ impl Directory {
         }
     }
 
-    /// Creates a folder below the root, and those above it, durably.
-    fn create_folder(&self, path: &Path) -> Result<()> {
-        let Some(parent) = path.parent().filter(|_| path != self.0 && !path.is_dir()) else { return Ok(()) };
-        self.create_folder(parent)?;
-        match DirBuilder::new().mode(0o700).create(path) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(failed("create", path)(error)),
-            _ => sync_folder(parent),
-        }
-    }
-
     fn begin(&self, name: &str) -> Result<Unfinished<'_>> {
         let cluster = name.split('/').next().unwrap_or_default();
         let (path, unfinished) = (self.0.join(name), self.0.join(cluster).join(UNFINISHED));
-        self.create_folder(path.parent().unwrap_or(&self.0))?;
-        self.create_folder(&unfinished)?;
+        self.require_folder(cluster)?;
+        make_folder(path.parent().unwrap_or(&self.0))?;
+        make_folder(&unfinished)?;
         remove_abandoned(&unfinished);
         let temporary = unfinished.join(uuid::Uuid::new_v4().simple().to_string());
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary);
@@ -75,6 +79,22 @@ impl Directory {
 }
 
 impl Store for Directory {
+    fn create_folder(&self, cluster: &str) -> Result<()> {
+        make_folder(&self.0.join(cluster))
+    }
+
+    fn require_folder(&self, cluster: &str) -> Result<()> {
+        let folder = self.0.join(cluster);
+        match fs::metadata(&folder) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(Error::Store(format!(
+                "{} is gone, and this cluster has archived there: mount the directory again, or create that \
+                 folder to begin anew, without the earlier times",
+                folder.display()
+            ))),
+            found => found.map(drop).map_err(failed("stat", &folder)),
+        }
+    }
+
     fn create(&self, name: &str, content: Bytes) -> Result<bool> {
         let mut unfinished = self.begin(name)?;
         unfinished.add(content)?;
@@ -147,10 +167,27 @@ impl Unfinished<'_> {
         let is_new = match fs::hard_link(&self.temporary, &self.path) {
             Ok(()) => true,
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => false,
+            Err(error) if Errno::from_io_error(&error).is_some_and(|errno| NO_LINKS.contains(&errno)) => {
+                self.rename(&error)?
+            }
             Err(error) => return Err(failed("create", &self.path)(error)),
         };
         // Also for a name that is taken: its writer may have crashed before this step.
         sync_folder(self.path.parent().unwrap_or(self.root)).map(|()| is_new)
+    }
+
+    /// `false`: the name is taken. `link_error` is why there is no link.
+    fn rename(&self, link_error: &io::Error) -> Result<bool> {
+        match rustix::fs::renameat_with(CWD, &self.temporary, CWD, &self.path, RenameFlags::NOREPLACE) {
+            Ok(()) => Ok(true),
+            Err(Errno::EXIST) => Ok(false),
+            Err(errno) if errno == Errno::INVAL || NO_LINKS.contains(&errno) => Err(Error::Denied(format!(
+                "{} has no hard links ({link_error}) and no rename that refuses a taken name, so leaders could \
+                 overwrite each other's objects: use another share, or S3",
+                self.root.display()
+            ))),
+            Err(errno) => Err(failed("create", &self.path)(errno.into())),
+        }
     }
 }
 
@@ -179,9 +216,20 @@ impl Upload for Unfinished<'_> {
 
 impl Drop for Unfinished<'_> {
     fn drop(&mut self) {
-        if let Err(error) = fs::remove_file(&self.temporary) {
+        if let Err(error) = fs::remove_file(&self.temporary)
+            && error.kind() != io::ErrorKind::NotFound
+        {
             tracing::debug!(%error, file = %self.temporary.display(), "cannot delete an unfinished object");
         }
+    }
+}
+
+/// Creates a folder durably, but none above it.
+fn make_folder(path: &Path) -> Result<()> {
+    let Some(parent) = path.parent().filter(|_| !path.is_dir()) else { return Ok(()) };
+    match DirBuilder::new().mode(0o700).create(path) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(failed("create", path)(error)),
+        _ => sync_folder(parent),
     }
 }
 
@@ -201,5 +249,25 @@ fn remove_abandoned(folder: &Path) {
     };
     if let Err(error) = remove() {
         tracing::debug!(%error, folder = %folder.display(), "cannot delete unfinished objects; will retry");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rename_in_the_place_of_a_link_replaces_nothing() {
+        let root = tempfile::TempDir::new().unwrap();
+        let directory = Directory(root.path().to_owned());
+        directory.create_folder("c").unwrap();
+        let created = ["first", "second"].map(|content| {
+            let mut unfinished = directory.begin("c/log/1").unwrap();
+            unfinished.add(content.into()).unwrap();
+            unfinished.rename(&Errno::OPNOTSUPP.into()).unwrap()
+        });
+        assert_eq!(created, [true, false]);
+        assert_eq!(fs::read(root.path().join("c/log/1")).unwrap(), b"first");
+        assert_eq!(fs::read_dir(root.path().join("c").join(UNFINISHED)).unwrap().count(), 0);
     }
 }

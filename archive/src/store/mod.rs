@@ -29,6 +29,16 @@ pub(crate) struct Listed {
 /// Names are relative to the location, with `/` after each folder. An object appears whole or not at all,
 /// and is durable when a method returns.
 pub(crate) trait Store: Send + Sync {
+    /// Creates the folder of a cluster, where the store has folders. No other method does.
+    fn create_folder(&self, _cluster: &str) -> Result<()> {
+        Ok(())
+    }
+
+    /// Fails if the store has folders, and lacks that of this cluster.
+    fn require_folder(&self, _cluster: &str) -> Result<()> {
+        Ok(())
+    }
+
     /// Creates an object. `false`: the name is taken, and nothing has changed.
     fn create(&self, name: &str, content: Bytes) -> Result<bool>;
 

@@ -53,7 +53,7 @@ fn each_mishap_of_each_object_gives_the_right_state_or_an_error() {
                             && (number < 2 || object.number > bases[1].number)
                     }
                 };
-                match folder.restore(at_ms, &tracker) {
+                match folder.restore(at(at_ms), &tracker) {
                     Ok(restored) => {
                         assert!(restored.state.iter().eq(expected.iter()), "{}: state {number}", object.name)
                     }
@@ -63,11 +63,11 @@ fn each_mishap_of_each_object_gives_the_right_state_or_an_error() {
                 }
             }
             let may_pass = is_unnoticed || is_base && mishap.is_none();
-            assert!(folder.verify(&tracker).is_err() || may_pass, "the drill passes without {}", object.name);
+            assert!(verify(&folder).is_err() || may_pass, "the drill passes without {}", object.name);
         }
         fs::write(&path, content).unwrap();
     }
-    assert_eq!(folder.verify(&tracker).unwrap().base_index, bases[0].number);
+    assert_eq!(verify(&folder).unwrap().base_index, bases[0].number);
 }
 
 #[test]
@@ -155,4 +155,38 @@ fn a_listing_a_flush_and_a_new_leader_find_a_missing_log_object() {
         let status = node.archiver.status();
         assert_eq!((status.gaps, status.restorable.len(), status.restorable[0].to_ms), (1, 2, before_ms));
     }
+}
+
+#[test]
+fn an_idle_mark_shows_that_the_last_object_is_missing() {
+    let site = Site::new();
+    let node = site.start("a");
+    let before = node.step("one");
+    node.step("two");
+    node.flush().unwrap();
+    fs::remove_file(site.path(&node.log().pop().unwrap())).unwrap();
+    assert!(
+        matches!(node.restore(None), Err(Error::Broken { reached_ms, .. }) if reached_ms == before.time_ms())
+    );
+}
+
+#[test]
+fn the_leader_replaces_a_base_that_the_store_cannot_read() {
+    let site = Site::new();
+    let node = site.start("a");
+    node.step("one");
+    site.spoil(&node.folder.bases().unwrap()[0], Mishap::Unreadable);
+    node.await_bases(2);
+    node.assert_restores(None, &node.step("two"));
+}
+
+#[test]
+fn a_store_that_reads_nothing_has_no_damage() {
+    let site = Site::new();
+    let node = site.start("a");
+    node.step("one");
+    for object in node.folder.bases().unwrap().iter().chain(&node.log()) {
+        site.spoil(object, Mishap::Cold);
+    }
+    assert!(matches!(node.restore(None), Err(Error::Denied(_))));
 }

@@ -1,15 +1,7 @@
 //! Drills, and the retention that follows them.
 
 use super::*;
-
-/// Restarts with a new first key, and so with a new base.
-fn with_new_base<'a>(node: Running<'a>, keys: &[u8], keep: Option<Duration>) -> Running<'a> {
-    let (site, bases) = (node.site, node.folder.bases().unwrap().len());
-    node.stop();
-    let node = site.start_with(site.config("a"), keys, Schedule { keep, ..ON_REQUEST });
-    node.await_bases(bases + 1);
-    node
-}
+use crate::Range;
 
 #[test]
 fn the_first_drill_runs_by_itself_and_the_next_leader_knows_it() {
@@ -109,4 +101,97 @@ fn retention_frees_a_store_that_takes_no_more_objects() {
     assert_eq!(node.flush(), Err(Error::Store("full".into())));
     assert_eq!(node.drill().outcome, DrillOutcome::Passed);
     assert_eq!(node.folder.bases().unwrap().len(), 2);
+}
+
+/// A node with four bases, and the states of the two steps after each.
+fn with_four_bases(site: &Site, keep: Option<Duration>) -> (Running<'_>, Vec<StateView>) {
+    let mut node = site.start("a");
+    let mut states = vec![node.step("0a"), node.step("0b")];
+    for keys in [&[2, 1][..], &[3, 2, 1], &[4, 3, 2, 1]] {
+        node = with_new_base(node, keys, keep);
+        states.extend(["a", "b"].map(|step| node.step(&format!("{}{step}", keys.len()))));
+    }
+    (node, states)
+}
+
+#[test]
+fn old_damage_fails_one_drill_stays_in_the_status_and_may_heal() {
+    for mishap in [Mishap::Gone, Mishap::Cold, Mishap::Unreadable, Mishap::Changed] {
+        let site = Site::new();
+        let (node, states) = with_four_bases(&site, None);
+        assert_eq!(node.drill().outcome, DrillOutcome::Passed);
+        let index = states[1].applied().unwrap().get();
+        let object = node.log().into_iter().rfind(|object| object.number <= index).unwrap();
+        site.spoil(&object, mishap);
+        let drill = node.drill();
+        assert!(drill.outcome == DrillOutcome::Failed && drill.reason.contains(&object.name), "{drill:?}");
+        assert_eq!(node.archiver.status().gaps, 1);
+        assert_eq!(node.drill().outcome, DrillOutcome::Passed);
+        node.stop();
+
+        let node = site.start_with(site.config("a"), &[4, 3, 2, 1], ON_REQUEST);
+        until("the next leader knows it", || {
+            node.flush().is_ok() && node.archiver.status().damage.len() == 1
+        });
+        let bases = node.folder.bases().unwrap();
+        let status = node.archiver.status();
+        assert_eq!(bases.len(), 4, "no base can mend old damage");
+        assert_eq!(status.unrestorable_ms(), bases[1].time_ms - states[0].time_ms(), "{mishap:?}");
+        assert_eq!(node.folder.survey().unwrap().restorable, status.restorable);
+
+        site.illness.lock().unwrap().mishaps.clear();
+        assert_eq!(node.drill().outcome, DrillOutcome::Passed);
+        let status = node.archiver.status();
+        assert_eq!((status.damage.len(), status.unrestorable_ms()), (0, 0));
+    }
+}
+
+#[test]
+fn lost_bases_are_lost_times_but_those_that_the_retention_deletes_are_not() {
+    let site = Site::new();
+    let (node, _) = with_four_bases(&site, None);
+    let bases = node.folder.bases().unwrap();
+    node.drill();
+    site.spoil(&bases[0], Mishap::Gone);
+    node.flush().unwrap();
+    let lost = Some(Range { from_ms: bases[0].time_ms, to_ms: bases[1].time_ms });
+    assert_eq!(node.archiver.status().lost, lost);
+    node.stop();
+
+    // Another node knows it from the store.
+    fs::remove_file(site.root.path().join("a/archive.state")).unwrap();
+    let node = site.start_with(site.config("a"), &[4, 3, 2, 1], ON_REQUEST);
+    until("it shows the loss", || node.flush().is_ok() && node.archiver.status().lost == lost);
+    let node = with_new_base(node, &[5, 4, 3, 2, 1], Some(Duration::ZERO));
+    node.drill();
+    node.stop();
+    let node = site.start_with(site.config("a"), &[5, 4, 3, 2, 1], ON_REQUEST);
+    node.drill();
+    assert_eq!((node.folder.bases().unwrap().len(), node.archiver.status().lost), (2, None));
+}
+
+#[test]
+fn cold_bases_stop_neither_uploads_nor_the_retention() {
+    let site = Site::new();
+    let (node, _) = with_four_bases(&site, None);
+    let bases = node.folder.bases().unwrap();
+    node.stop();
+    bases[..3].iter().for_each(|base| site.spoil(base, Mishap::Cold));
+    let node = site.start_with(site.config("a"), &[4, 3, 2, 1], ON_REQUEST);
+    node.assert_restores(None, &node.step("later"));
+    assert_eq!(node.folder.survey().unwrap().restorable[0].from_ms, bases[3].time_ms);
+    assert!(node.folder.expire(bases[2].time_ms, bases[3].number).unwrap() > 2);
+    assert_eq!(node.folder.bases().unwrap(), bases[2..]);
+}
+
+#[test]
+fn a_retention_that_fails_shows_until_it_succeeds() {
+    let site = Site::new();
+    let (node, _) = with_four_bases(&site, Some(Duration::ZERO));
+    site.fail(Fault::RefusesDeletes);
+    assert_eq!(node.drill().outcome, DrillOutcome::Passed);
+    assert_eq!(node.archiver.status().retention_error.as_deref(), Some("no deletes"));
+    site.fail(Fault::None);
+    node.drill();
+    assert_eq!(node.archiver.status().retention_error, None);
 }

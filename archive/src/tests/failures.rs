@@ -31,7 +31,7 @@ fn a_node_with_data_starts_while_the_store_is_away_and_an_empty_one_waits() {
     let site = Site::new();
     site.start("a").stop();
     site.fail(Fault::Away);
-    let restore = Some(RestoreRequest { archive: site.archive(&[1]), cluster: None, at_ms: None });
+    let restore = Some(RestoreRequest { archive: site.archive(&[1]), cluster: None, at: None });
     let new = NewCluster {
         restore,
         unused: None,
@@ -111,30 +111,6 @@ fn a_store_that_ignores_if_none_match_gets_nothing() {
 }
 
 #[test]
-fn a_copy_of_a_data_directory_stops_archiving_for_good() {
-    for writes in [1, 5] {
-        let site = Site::new();
-        site.start("a").stop();
-        copy_directory(&site.root.path().join("a"), &site.root.path().join("copy"));
-        let (node, copy) = (site.start("a"), site.start("copy"));
-        node.step("one");
-        let state = node.step("two");
-        (0..writes).for_each(|_| copy.set("foreign", "value"));
-        assert!(matches!(copy.flush(), Err(Error::Conflict(_))), "with {writes} writes");
-        assert_eq!(copy.archiver.status().phase, Phase::Conflict);
-        node.assert_restores(None, &state);
-
-        // Without its log, the copy could not compare any more.
-        (0..5).for_each(|_| copy.set("foreign", "value"));
-        copy.purge_log();
-        copy.stop();
-        let copy = site.start_with(site.config("copy"), &[1], ON_REQUEST);
-        assert!(matches!(copy.flush(), Err(Error::Conflict(_))));
-        node.assert_restores(None, &node.step("three"));
-    }
-}
-
-#[test]
 fn a_used_location_takes_no_empty_cluster_unasked_and_needs_the_id_of_one_of_several() {
     let site = Site::new();
     let archive = site.archive(&[1]);
@@ -142,8 +118,7 @@ fn a_used_location_takes_no_empty_cluster_unasked_and_needs_the_id_of_one_of_sev
         NewCluster { restore, unused, restored_from: Arc::default(), tracker: ProgressTracker::default() }
             .state()
     };
-    let restore =
-        |cluster| begin(Some(RestoreRequest { archive: archive.clone(), cluster, at_ms: None }), None);
+    let restore = |cluster| begin(Some(RestoreRequest { archive: archive.clone(), cluster, at: None }), None);
     assert!(begin(None, Some(archive.clone())).unwrap().is_none());
     assert!(restore(None).err().unwrap().to_string().contains("has no archive"));
     let (one, other) = (site.start("a"), site.start("b"));
@@ -157,17 +132,17 @@ fn a_used_location_takes_no_empty_cluster_unasked_and_needs_the_id_of_one_of_sev
         let error = site.archive_at(&path, &[1]).choose(None, "").err().unwrap().to_string();
         assert!(error.contains(hint), "{error}");
     }
-    assert_eq!(restore(Some(one.folder.cluster)).unwrap().unwrap().digest(), state.digest());
+    assert!(restore(Some(one.folder.cluster)).unwrap().unwrap().iter().eq(state.iter()));
 
     // A cluster that names no origin, like one from `pitr restore`, may have followed all the same.
     until("the times differ", || {
         other.step("later");
-        other.folder.modified_ms().unwrap() > one.folder.modified_ms().unwrap()
+        other.folder.life().unwrap().last_ms > one.folder.life().unwrap().last_ms
     });
     let error = restore(None).err().unwrap().to_string();
     assert!(error.contains(&format!("{} has archived last", other.folder.cluster)), "{error}");
     let rebuild = |cluster| {
-        let request = RestoreRequest { archive: archive.clone(), cluster: Some(cluster), at_ms: None };
+        let request = RestoreRequest { archive: archive.clone(), cluster: Some(cluster), at: None };
         begin(Some(request), Some(archive.clone()))
     };
     assert!(rebuild(one.folder.cluster).err().unwrap().to_string().contains("may have followed"));
@@ -175,7 +150,7 @@ fn a_used_location_takes_no_empty_cluster_unasked_and_needs_the_id_of_one_of_sev
 }
 
 #[test]
-fn an_archive_that_was_deleted_begins_again_and_a_missing_directory_is_not_created() {
+fn an_empty_mount_point_gets_nothing_until_the_operator_begins_anew() {
     let site = Site::new();
     let node = site.start("a");
     node.step("one");
@@ -183,35 +158,20 @@ fn an_archive_that_was_deleted_begins_again_and_a_missing_directory_is_not_creat
     fs::remove_dir_all(&root).unwrap();
     assert!(matches!(node.flush(), Err(Error::Store(_))) && !root.exists());
     fs::create_dir(&root).unwrap();
+    let is_refused = |node: &Running<'_>| {
+        node.set("two", "value");
+        node.flush().unwrap_err().to_string().contains("mount the directory again")
+    };
+    assert!(is_refused(&node));
+    node.stop();
+    let node = site.start_with(site.config("a"), &[1], ON_REQUEST);
+    assert!(is_refused(&node));
+    assert_eq!(fs::read_dir(&root).unwrap().count(), 0);
+
+    fs::create_dir(root.join(node.folder.cluster.to_string())).unwrap();
     node.flush().unwrap();
     node.assert_restores(None, &node.state());
-    assert_eq!(node.archiver.status().gaps, 1);
-}
-
-#[test]
-fn the_base_of_a_copy_without_its_log_is_a_conflict_and_is_not_restored_unasked() {
-    let site = Site::new();
-    site.start("a").stop();
-    copy_directory(&site.root.path().join("a"), &site.root.path().join("copy"));
-    let node = site.start("a");
-    let before = node.step("one");
-    site.fail(Fault::Away);
-    let copy = site.start_with(site.config("copy"), &[1], ON_REQUEST);
-    (0..20).for_each(|_| copy.set("foreign", "value"));
-    copy.purge_log();
-    site.fail(Fault::None);
-    copy.flush().unwrap();
-    let taken_ms = copy.folder.bases().unwrap()[1].time_ms;
-    until("time passes", || node.node.local().now_ms > taken_ms + 1);
-
-    // The request wakes the thread as its interval would: unlike a flush, that looks at no base first.
-    node.set("two", "value");
-    node.archiver.request_drill().unwrap();
-    until("the restore refuses", || {
-        node.restore(None).is_err_and(|error| error.to_string().contains("two copies"))
-    });
-    assert!(matches!(node.flush(), Err(Error::Conflict(_))));
-    node.assert_restores(Some(before.time_ms()), &before);
+    until("the earlier times are lost", || node.archiver.status().lost.is_some());
 }
 
 #[test]
@@ -223,7 +183,13 @@ fn a_flush_finds_a_base_of_another_writer() {
     assert_eq!(state.applied(), index, "only the digest tells the two apart");
     let (last, _) = node.node.applied_state().unwrap();
     node.folder
-        .write_base((last, state.time_ms()), state, crate::folder::Meta::default(), &|_| Ok(()))
+        .write_base(
+            (last, state.time_ms()),
+            state,
+            crate::folder::Meta::default(),
+            limits::PART_BYTES,
+            &|_| Ok(()),
+        )
         .unwrap();
     assert!(matches!(node.flush(), Err(Error::Conflict(_))));
 }

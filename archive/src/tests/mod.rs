@@ -2,10 +2,14 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod clocks;
+mod copies;
 mod damage;
 mod drills;
 mod failures;
+mod origins;
 mod restoring;
+mod unwell;
 
 use std::fs;
 use std::ops::Range;
@@ -23,7 +27,9 @@ use vaylix_engine::state::StateView;
 use vaylix_engine::{Kek, wal};
 use vaylix_proto::{Command, SetOptions};
 
+use self::unwell::{Illness, Mishap};
 use crate::error::Result;
+use crate::fetch::Experience;
 use crate::folder::{LOG, Object};
 use crate::store::{Listed, Store, Upload};
 use crate::*;
@@ -31,9 +37,11 @@ use crate::*;
 /// Only a hang takes this long.
 const PATIENCE: Duration = Duration::from_secs(60);
 
+const HOUR: Duration = Duration::from_secs(3600);
+
 /// Nothing happens by the clock: the tests flush, and request drills.
 const ON_REQUEST: Schedule =
-    Schedule { interval: Duration::from_secs(3600), keep: None, drill_interval: None };
+    Schedule { interval: HOUR, idle_interval: HOUR, keep: None, drill_interval: None };
 
 fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let begun = Instant::now();
@@ -41,6 +49,25 @@ fn until(what: &str, mut holds: impl FnMut() -> bool) {
         assert!(begun.elapsed() < PATIENCE, "not yet: {what}");
         std::thread::sleep(Duration::from_millis(2));
     }
+}
+
+fn at(ms: Option<u64>) -> Option<Moment> {
+    ms.map(|ms| Moment { ms, clock: None })
+}
+
+/// What `vaylix archive verify` says.
+fn verify(folder: &Folder) -> Result<Restored> {
+    let Verification { newest, inspection } = folder.verify(&ProgressTracker::default());
+    inspection.and_then(|found| found.news()).map_or(newest, Err)
+}
+
+/// Restarts with a new first key, and so with a new base.
+fn with_new_base<'a>(node: Running<'a>, keys: &[u8], keep: Option<Duration>) -> Running<'a> {
+    let (site, bases) = (node.site, node.folder.bases().unwrap().len());
+    node.stop();
+    let node = site.start_with(site.config("a"), keys, Schedule { keep, ..ON_REQUEST });
+    node.await_bases(bases + 1);
+    node
 }
 
 fn key(number: u8) -> Kek {
@@ -60,16 +87,21 @@ enum Fault {
     RefusesBases,
     /// It creates no object.
     Full,
+    /// It takes no object above this size.
+    LimitsSize(usize),
+    RefusesDeletes,
 }
 
 struct FaultyStore {
     inner: Arc<dyn Store>,
     fault: Arc<Mutex<Fault>>,
+    illness: Arc<Mutex<Illness>>,
 }
 
 impl FaultyStore {
     fn reach(&self) -> Result<Fault> {
         until("the store thaws", || *self.fault.lock().unwrap() != Fault::Frozen);
+        self.illness.lock().unwrap().admit()?;
         match *self.fault.lock().unwrap() {
             Fault::Away => Err(Error::Store("away".into())),
             fault => Ok(fault),
@@ -78,6 +110,14 @@ impl FaultyStore {
 }
 
 impl Store for FaultyStore {
+    fn create_folder(&self, cluster: &str) -> Result<()> {
+        self.inner.create_folder(cluster)
+    }
+
+    fn require_folder(&self, cluster: &str) -> Result<()> {
+        self.inner.require_folder(cluster)
+    }
+
     fn create(&self, name: &str, content: Bytes) -> Result<bool> {
         match self.reach()? {
             Fault::LosesAnswers => {
@@ -85,6 +125,7 @@ impl Store for FaultyStore {
             }
             Fault::IgnoresIfNoneMatch => self.inner.create(name, content).map(|_| true),
             Fault::Full => Err(Error::Store("full".into())),
+            Fault::LimitsSize(bytes_max) if content.len() > bytes_max => Err(Error::TooLarge("413".into())),
             Fault::RefusesBases if name.contains("/base/") => Err(Error::Store("no bases".into())),
             _ => self.inner.create(name, content),
         }
@@ -95,14 +136,18 @@ impl Store for FaultyStore {
     }
 
     fn read(&self, wanted: &[(String, Range<u64>)]) -> Vec<Result<Option<Vec<u8>>>> {
-        match self.reach() {
-            Ok(_) => self.inner.read(wanted),
-            Err(error) => vec![Err(error); wanted.len()],
-        }
+        let read = |wanted: &(String, Range<u64>)| {
+            self.reach()?;
+            let content = self.inner.read(std::slice::from_ref(wanted)).pop().unwrap()?;
+            self.illness.lock().unwrap().spoil(&wanted.0, content)
+        };
+        wanted.iter().map(read).collect()
     }
 
     fn list(&self, folder: &str, after: &str, count_max: usize) -> Result<Vec<Listed>> {
-        self.reach().and_then(|_| self.inner.list(folder, after, count_max))
+        let mut listed = self.reach().and_then(|_| self.inner.list(folder, after, count_max))?;
+        listed.retain(|object| !self.illness.lock().unwrap().is_gone(&format!("{folder}/{}", object.name)));
+        Ok(listed)
     }
 
     fn folders(&self) -> Result<Vec<String>> {
@@ -110,7 +155,10 @@ impl Store for FaultyStore {
     }
 
     fn delete(&self, names: &[String]) -> Result<()> {
-        self.reach().and_then(|_| self.inner.delete(names))
+        match self.reach()? {
+            Fault::RefusesDeletes if !names.is_empty() => Err(Error::Denied("no deletes".into())),
+            _ => self.inner.delete(names),
+        }
     }
 }
 
@@ -119,6 +167,7 @@ struct Site {
     runtime: Runtime,
     root: TempDir,
     fault: Arc<Mutex<Fault>>,
+    illness: Arc<Mutex<Illness>>,
 }
 
 impl Site {
@@ -126,11 +175,15 @@ impl Site {
         let root = TempDir::new().unwrap();
         fs::create_dir(root.path().join("archive")).unwrap();
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-        Self { runtime: runtime.unwrap(), root, fault: Arc::default() }
+        Self { runtime: runtime.unwrap(), root, fault: Arc::default(), illness: Arc::default() }
     }
 
     fn fail(&self, fault: Fault) {
         *self.fault.lock().unwrap() = fault;
+    }
+
+    fn spoil(&self, object: &Object, mishap: Mishap) {
+        self.illness.lock().unwrap().mishaps.insert(object.name.clone(), mishap);
     }
 
     fn path(&self, object: &Object) -> PathBuf {
@@ -151,7 +204,12 @@ impl Site {
         let location = Location::Directory(self.root.path().join(path));
         let archive = Archive::open(location, &settings, keys.iter().copied().map(key).collect()).unwrap();
         Archive {
-            store: Arc::new(FaultyStore { inner: archive.store.clone(), fault: self.fault.clone() }),
+            store: Arc::new(FaultyStore {
+                inner: archive.store.clone(),
+                fault: self.fault.clone(),
+                illness: self.illness.clone(),
+            }),
+            experience: Arc::new(Experience::with_pause(Duration::from_micros(100))),
             ..archive
         }
     }
@@ -181,9 +239,11 @@ impl Site {
     fn start_with(&self, config: Config, keys: &[u8], schedule: Schedule) -> Running<'_> {
         let node = self.block_on(Node::start(config)).unwrap();
         let archive = self.archive(keys);
-        let of_drill = archive.clone();
+        let of_drill = archive.clone().with_patience(Patience::Limited(PATIENCE));
         let driller: Driller = Arc::new(move |context| {
-            match of_drill.folder(context.cluster).verify(&ProgressTracker::default()) {
+            let Verification { newest, inspection } =
+                of_drill.folder(context.cluster).verify(&ProgressTracker::default());
+            let verdict = match newest {
                 Ok(restored) => Verdict::Passed {
                     base_index: restored.base_index,
                     index: restored.index,
@@ -193,11 +253,13 @@ impl Site {
                     Verdict::Failed { reason: error.to_string(), broken_after_ms: Some(reached_ms) }
                 }
                 Err(error) => Verdict::Failed { reason: error.to_string(), broken_after_ms: None },
-            }
+            };
+            // As from the process of a drill.
+            (verdict, inspection.map(|found| Inspection::from_word(&found.to_word()).unwrap()))
         });
         let folder = archive.folder(node.identity().cluster);
         let _within = self.runtime.enter();
-        let archiver = Archiver::start(node.clone(), archive, schedule, driller, Arc::default()).unwrap();
+        let archiver = Archiver::start(node.clone(), archive, schedule, driller).unwrap();
         Running { site: self, node, archiver, folder }
     }
 }
@@ -217,10 +279,14 @@ impl Running<'_> {
         self.site.block_on(self.node.propose(proposal)).unwrap();
     }
 
-    /// Sets a key at a time of its own, archives it in an object of its own, and returns the state.
-    fn step(&self, key: &str) -> StateView {
+    fn let_time_pass(&self) {
         let before_ms = self.node.local().now_ms;
         until("the next millisecond", || self.node.local().now_ms > before_ms + 1);
+    }
+
+    /// Sets a key at a time of its own, archives it in an object of its own, and returns the state.
+    fn step(&self, key: &str) -> StateView {
+        self.let_time_pass();
         self.set(key, "value");
         self.flush().unwrap();
         self.state()
@@ -256,7 +322,7 @@ impl Running<'_> {
     }
 
     fn restore(&self, at_ms: Option<u64>) -> Result<Restored> {
-        self.folder.restore(at_ms, &ProgressTracker::default())
+        self.folder.restore(at(at_ms), &ProgressTracker::default())
     }
 
     #[track_caller]

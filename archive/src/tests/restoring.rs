@@ -39,12 +39,20 @@ fn every_time_gives_the_state_of_that_time() {
 }
 
 #[test]
-fn an_idle_node_uploads_nothing_and_a_stopping_one_the_rest() {
+fn an_idle_node_keeps_one_mark_and_a_stopping_one_uploads_the_rest() {
     let site = Site::new();
     let node = site.start("a");
-    node.step("one");
-    let before = files(&site.root.path().join("archive")).len();
+    let state = node.step("one");
     node.flush().unwrap();
+    let before = files(&site.root.path().join("archive")).len();
+    node.let_time_pass();
+    let idle_ms = node.node.local().now_ms;
+    assert!(node.restore(Some(idle_ms)).unwrap().ends_early);
+    node.let_time_pass();
+    node.flush().unwrap();
+    assert!(!node.restore(Some(idle_ms)).unwrap().ends_early);
+    assert!(node.archiver.status().restorable[0].to_ms >= idle_ms);
+    node.assert_restores(Some(idle_ms), &state);
     assert_eq!(files(&site.root.path().join("archive")).len(), before);
     assert_eq!(node.archiver.status().lag_ms, 0);
     node.set("two", "value");
@@ -119,8 +127,8 @@ fn a_new_first_key_starts_a_base_that_needs_no_other_key() {
     node.assert_restores(Some(early.time_ms()), &early);
     let (tracker, only_new) = (ProgressTracker::default(), site.archive(&[2]).folder(node.folder.cluster));
     assert_eq!(only_new.restore(None, &tracker).unwrap().state.digest(), late.digest());
-    assert_eq!(only_new.verify(&tracker).unwrap().state.digest(), late.digest());
-    assert!(matches!(only_new.restore(Some(early.time_ms()), &tracker), Err(Error::UnknownKey { .. })));
+    assert_eq!(verify(&only_new).unwrap().state.digest(), late.digest());
+    assert!(matches!(only_new.restore(at(Some(early.time_ms())), &tracker), Err(Error::UnknownKey { .. })));
 }
 
 #[test]
@@ -128,7 +136,7 @@ fn an_empty_node_begins_with_the_restored_state_and_keeps_it() {
     let site = Site::new();
     let old = site.start("a");
     let state = old.step("one");
-    let restore = Some(RestoreRequest { archive: site.archive(&[1]), cluster: None, at_ms: None });
+    let restore = Some(RestoreRequest { archive: site.archive(&[1]), cluster: None, at: None });
     let new = NewCluster {
         restore,
         unused: None,
@@ -151,5 +159,16 @@ fn an_empty_node_begins_with_the_restored_state_and_keeps_it() {
     let node = site.start_with(config(), &[1], ON_REQUEST);
     node.step("three");
     assert_eq!(node.state().len(), 3, "a node with data does not restore");
+    node.assert_restores(None, &node.state());
+}
+
+#[test]
+fn a_gateway_that_limits_the_size_of_requests_gets_smaller_objects() {
+    let site = Site::new();
+    let node = site.start("a");
+    site.fail(Fault::Away);
+    (0..20).for_each(|number| node.set(&format!("key{number}"), noise(number, 10_000)));
+    site.fail(Fault::LimitsSize(50_000));
+    node.flush().unwrap();
     node.assert_restores(None, &node.state());
 }

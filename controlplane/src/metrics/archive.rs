@@ -36,8 +36,18 @@ pub(super) fn write(page: &mut Page, ArchiveReport { schedule, status, .. }: &Ar
             u64::from(is_conflict).to_string(),
         ),
         (
+            "vaylix_archive_unrestorable_seconds",
+            "Length of the times within the retention that the archive cannot restore (leader only).",
+            of_ms(status.unrestorable_ms()),
+        ),
+        (
+            "vaylix_archive_retention_failed",
+            "1 if the leader could not delete old objects after the last drill (leader only).",
+            u64::from(status.retention_error.is_some()).to_string(),
+        ),
+        (
             "vaylix_archive_drill_failed",
-            "1 if the last drill could not restore the archive (leader only).",
+            "1 if the last drill could not restore the archive, or found new damage (leader only).",
             u64::from(has_failed).to_string(),
         ),
         (

@@ -35,6 +35,9 @@ pub(crate) async fn get(auth: RequestAuth, _: GetArchiveRequest) -> Result<GetAr
         drill_interval_ms: schedule.drill_interval.map_or(0, millis),
         drill_progress: status.drill_progress.unwrap_or_default(),
         base_uploaded_bytes: status.base_uploaded_bytes,
+        lost_from_ms: status.lost.map(|lost| lost.from_ms),
+        damage: status.damage,
+        retention_error: status.retention_error.unwrap_or_default(),
     })
 }
 

@@ -14,6 +14,8 @@ use crate::render::{bytes, keys, time};
 
 /// How often a drill is asked for its progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The damaged objects that the text of the status names.
+const DAMAGE_SHOWN_MAX: usize = 5;
 
 #[derive(Clone, Copy, Debug, clap::Subcommand)]
 pub(crate) enum ArchiveVerb {
@@ -103,10 +105,24 @@ fn text(status: &GetArchiveResponse) -> String {
     lines.extend(status.base_uploaded_bytes.map(|count| ("New base", format!("{} so far", bytes(count)))));
     let span =
         |from_ms, to_ms| format!("{} to {}", time::timestamp_millis(from_ms), time::timestamp_millis(to_ms));
+    if let Some(from_ms) = status.lost_from_ms {
+        let lost = match status.restorable.first() {
+            Some(first) => span(from_ms, first.from_ms),
+            None => format!("all since {}", time::timestamp_millis(from_ms)),
+        };
+        lines.push(("Lost", lost));
+    }
     let mut previous = None;
     for RestorableRange { from_ms, to_ms } in &status.restorable {
         lines.extend(previous.replace(*to_ms).map(|end_ms| ("Gap", span(end_ms, *from_ms))));
         lines.push(("Restorable", span(*from_ms, *to_ms)));
+    }
+    lines.extend(status.damage.iter().take(DAMAGE_SHOWN_MAX).map(|problem| ("Damage", problem.clone())));
+    if status.damage.len() > DAMAGE_SHOWN_MAX {
+        lines.push(("Damage", format!("{} more: see --json", status.damage.len() - DAMAGE_SHOWN_MAX)));
+    }
+    if !status.retention_error.is_empty() {
+        lines.push(("Retention", format!("failed: {}", status.retention_error)));
     }
     let last = |drill: &Drill| format!("{}, {}", time::timestamp(drill.ended_at_ms), outcome(drill));
     lines.push(("Last drill", status.last_drill.as_ref().map_or("-".to_owned(), last)));

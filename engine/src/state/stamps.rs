@@ -12,6 +12,8 @@ pub const STAMP_PREFIX: &str = "since/";
 
 /// The revision with which the cluster began, if it was made from an archive or from an earlier time.
 const REBUILT_RECORD: &str = "kv/rebuilt";
+/// What such a cluster was made from. The archive defines its content.
+const ORIGIN_RECORD: &str = "archive/origin";
 
 impl StateView {
     /// A revision after which the stamp of this name was not written; none below the feature level of stamps.
@@ -34,6 +36,17 @@ impl StateView {
         if self.level >= FeatureLevel::ENDED_LEASES {
             self.stamp(REBUILT_RECORD);
         }
+    }
+
+    /// Records where a restored state comes from. Call it before the state begins a cluster.
+    pub fn set_origin(&mut self, origin: Bytes) {
+        self.put_record(ORIGIN_RECORD.into(), origin);
+    }
+
+    /// What [`set_origin`](Self::set_origin) has recorded.
+    #[must_use]
+    pub fn origin(&self) -> Option<&Bytes> {
+        self.system_get(ORIGIN_RECORD)
     }
 
     /// Whether this is a lease of etcd's API that the cluster has taken over when it was rebuilt. Its holder may

@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
 
-use vaylix_archive::{DrillContext, Driller, Verdict};
+use vaylix_archive::{DrillContext, Driller, Inspection, Verdict};
 use vaylix_engine::{Kek, progress};
 use vaylix_proto::Code;
 use zeroize::Zeroizing;
@@ -23,6 +23,8 @@ use super::options::StoreOptions;
 
 /// The key in the output of a failed verification with the last time before damaged log.
 pub(crate) const BROKEN_AFTER: &str = "broken_after_ms";
+/// The key in the output of a drill with what it has found before the newest base.
+pub(crate) const INSPECTION: &str = "inspection";
 /// The exit status of a child that has reached its memory limit.
 const OUT_OF_MEMORY: i32 = 3;
 /// The server keeps this part (1/4) of the free memory, to grow meanwhile.
@@ -37,14 +39,19 @@ pub(super) fn in_child_process(store: StoreOptions, keys: Vec<Kek>) -> Driller {
     Arc::new(move |context| {
         // A pipe would keep the child waiting.
         if let Some(file) = store.archive_credentials_file.as_ref().filter(|file| !file.is_file()) {
-            return Verdict::Skipped(format!("it reads {} again, which is no regular file", file.display()));
+            let reason = format!("it reads {} again, which is no regular file", file.display());
+            return (Verdict::Skipped(reason), None);
         }
         run(&store.arguments(), &keys, context)
-            .unwrap_or_else(|error| Verdict::Skipped(format!("cannot run the drill: {error}")))
+            .unwrap_or_else(|error| (Verdict::Skipped(format!("cannot run the drill: {error}")), None))
     })
 }
 
-fn run(store: &[OsString], keys: &[Kek], context: &DrillContext<'_>) -> io::Result<Verdict> {
+fn run(
+    store: &[OsString],
+    keys: &[Kek],
+    context: &DrillContext<'_>,
+) -> io::Result<(Verdict, Option<Inspection>)> {
     let memory_bytes = vaylix_access::free_memory_bytes().map_or(u64::MAX, |free| free - free / SPARED_PART);
     // This release, also after an upgrade has replaced its file.
     let program = Some(PathBuf::from("/proc/self/exe")).filter(|path| path.exists());
@@ -61,7 +68,11 @@ fn run(store: &[OsString], keys: &[Kek], context: &DrillContext<'_>) -> io::Resu
         // Its exit status says why.
         tracing::debug!(%error, "the drill has ended before it had its keys");
     }
+    let mut results = child.stdout.take().expect("it is piped");
+    let mut output = String::new();
     let (status, last_line) = thread::scope(|scope| {
+        // The findings may be more than a pipe holds.
+        let collector = thread::Builder::new().spawn_scoped(scope, || results.read_to_string(&mut output));
         let reader = thread::Builder::new().spawn_scoped(scope, || {
             let lines = BufReader::new(messages).lines().map_while(Result::ok);
             let marker = format!("{}: ", progress::TARGET);
@@ -72,25 +83,24 @@ fn run(store: &[OsString], keys: &[Kek], context: &DrillContext<'_>) -> io::Resu
                 .last()
         });
         loop {
-            if reader.is_err() || context.is_cancelled.load(Ordering::Relaxed) {
+            if reader.is_err() || collector.is_err() || context.is_cancelled.load(Ordering::Relaxed) {
                 drop(input.take());
             }
             if let Some(status) = child.try_wait()? {
+                collector?.join().map_err(|_| io::Error::other("a thread panicked"))??;
                 return io::Result::Ok((status, reader?.join().ok().flatten().unwrap_or_default()));
             }
             thread::sleep(CHECK_INTERVAL);
         }
     })?;
-    let mut output = String::new();
-    child.stdout.take().expect("it is piped").read_to_string(&mut output)?;
-    let number =
-        |key: &str| output.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('=')?.parse().ok());
+    let value = |key: &str| output.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
+    let number = |key: &str| value(key)?.parse().ok();
     let (code, reason) = last_line.split_once(": ").unwrap_or_default();
     let is_of_archive =
         [Code::ChecksumValidationFailure, Code::EncryptedStorageFailure, Code::RestorePointUnavailable]
             .iter()
             .any(|known| code.contains(known.code()));
-    Ok(match (status.code(), ["base_index", "restored_index", "keys"].map(number)) {
+    let verdict = match (status.code(), ["base_index", "restored_index", "keys"].map(number)) {
         (Some(0), [Some(base_index), Some(index), Some(keys)]) => Verdict::Passed { base_index, index, keys },
         (Some(OUT_OF_MEMORY), _) => Verdict::Skipped(format!(
             "it needs more than the {} MiB of memory that are free: run `vaylix archive verify` elsewhere",
@@ -101,7 +111,8 @@ fn run(store: &[OsString], keys: &[Kek], context: &DrillContext<'_>) -> io::Resu
         }
         (Some(1), _) => Verdict::Skipped(reason.to_owned()),
         _ => Verdict::Skipped(format!("the drill has ended with {status}: {last_line}")),
-    })
+    };
+    Ok((verdict, value(INSPECTION).and_then(Inspection::from_word)))
 }
 
 /// Makes this process the child of a drill, and returns the keys from the server. Call it before other threads

@@ -9,8 +9,8 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use vaylix_access::Gateway;
 use vaylix_archive::{
-    Archive, Archiver, Credentials, Error, Location, NewCluster, RestoreRequest, RestoredFrom, S3Settings,
-    Schedule,
+    Archive, Archiver, Credentials, Error, Location, Moment, NewCluster, RestoreRequest, RestoredFrom,
+    S3Settings, Schedule,
 };
 use vaylix_consensus::{BoxFuture, Node, Origin};
 use vaylix_engine::Kek;
@@ -21,12 +21,20 @@ use crate::error::{ServerError, refuse};
 use crate::kek::KekSource;
 use crate::options::{Options, SECONDS_PER_DAY};
 
+/// The time between the marks of an idle cluster.
+const IDLE_INTERVAL: Duration = Duration::from_secs(60);
+
 /// Checks the settings against each other.
 pub(crate) fn check(options: &Options) -> Result<(), ServerError> {
-    let ArchiveOptions { store, restore_from, restore_at, restore_cluster, .. } = &options.archive;
+    let ArchiveOptions { store, restore_from, restore_at, restore_clock, restore_cluster, .. } =
+        &options.archive;
     if restore_from.is_none() && (restore_at.is_some() || restore_cluster.is_some()) {
         return refuse("--restore-at and --restore-cluster need --restore-from");
     }
+    if restore_at.is_none() && restore_clock.is_some() {
+        return refuse("--restore-clock needs --restore-at");
+    }
+    restored_moment(&options.archive)?;
     let resolved = |path: &std::path::Path| path.canonicalize().or_else(|_| std::path::absolute(path)).ok();
     if let Some(Location::Directory(directory)) = &store.archive
         && resolved(directory)
@@ -36,6 +44,10 @@ pub(crate) fn check(options: &Options) -> Result<(), ServerError> {
         return refuse("--archive is within the data directory, and would be lost with it");
     }
     Ok(())
+}
+
+fn restored_moment(options: &ArchiveOptions) -> Result<Option<Moment>, ServerError> {
+    options::moment("--restore-at", options.restore_at, options.restore_clock).or_else(refuse)
 }
 
 /// Reads the keys, each file once: it may be a pipe.
@@ -89,13 +101,15 @@ impl Setup {
         let open = |location: &Option<Location>| {
             location.as_ref().map(|location| open(location, &store, keys.clone())).transpose()
         };
-        let (cluster, at_ms) = (options.restore_cluster, options.restore_at);
+        let cluster = options.restore_cluster;
+        let at = restored_moment(options)?;
         let unless_zero = |seconds| (seconds > 0).then(|| Duration::from_secs(seconds));
         Ok(Self {
             archive: open(&store.archive)?,
-            restore: open(&options.restore_from)?.map(|archive| RestoreRequest { archive, cluster, at_ms }),
+            restore: open(&options.restore_from)?.map(|archive| RestoreRequest { archive, cluster, at }),
             schedule: Schedule {
                 interval: Duration::from_millis(options.archive_interval_ms),
+                idle_interval: IDLE_INTERVAL,
                 keep: unless_zero(options.archive_keep_days * SECONDS_PER_DAY),
                 drill_interval: unless_zero(options.archive_drill_hours * 60 * 60),
             },
@@ -156,8 +170,7 @@ impl Setup {
         let Some(archive) = self.archive.clone() else { return Ok(None) };
         tracing::info!(location = %archive.location(), "the leader archives the log");
         let driller = drill::in_child_process(self.store.clone(), self.keys.clone());
-        let archiver =
-            Archiver::start(node.clone(), archive, self.schedule, driller, self.restored_from.clone());
+        let archiver = Archiver::start(node.clone(), archive, self.schedule, driller);
         let archiver = archiver.map_err(ServerError::Runtime)?;
         gateway.set_archiver(archiver.clone());
         Ok(Some(archiver))

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
-use vaylix_archive::{Location, parse_cluster};
+use vaylix_archive::{Clock, Location, Moment, parse_cluster};
 use vaylix_consensus::ClusterId;
 use vaylix_settings::Unit::{Bytes, Count, Days, Milliseconds};
 use vaylix_settings::boolean;
@@ -46,10 +46,14 @@ pub(crate) struct ArchiveOptions {
     pub(crate) restore_from: Option<Location>,
 
     /// Time to restore, such as 2026-01-31T08:00:00Z, 1h (ago), or milliseconds since 1970 [default: the newest].
-    #[arg(long, value_name = "TIME", help_heading = ARCHIVE, value_parser = past_time)]
+    #[arg(long, value_name = "TIME", help_heading = ARCHIVE, value_parser = time)]
     pub(crate) restore_at: Option<u64>,
 
-    /// Cluster to restore, if the location has several.
+    /// Clock of --restore-at, for a time at which the leader's wall clock and the time of the log differed.
+    #[arg(long, value_name = "CLOCK", help_heading = ARCHIVE, value_parser = word::<ClockName>())]
+    pub(crate) restore_clock: Option<ClockName>,
+
+    /// Cluster to restore [default: the one that has followed all others at the location].
     #[arg(long, value_name = "ID", help_heading = ARCHIVE, value_parser = parse_cluster)]
     pub(crate) restore_cluster: Option<ClusterId>,
 }
@@ -139,13 +143,22 @@ pub(crate) enum CredentialSource {
     Instance,
 }
 
+/// The clocks by which an archive has times.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum ClockName {
+    /// The wall clock of the leader
+    Wall,
+    /// The time of the log, which lists and the status show
+    Log,
+}
+
 /// Tools that read an archive.
 #[derive(Subcommand)]
 #[command(after_help = "With the settings of a server: vaylix --config FILE archive list")]
 pub(crate) enum ArchiveCommand {
     /// Show the clusters at a location, their origins, the times that they can restore, gaps and drills.
     List(StoreOptions),
-    /// Restore the newest state in memory, from the base before the newest, and compare all digests.
+    /// Restore the newest state in memory, compare all digests, and read the older objects that are due.
     Verify(Verify),
     /// Write the keys as they were at a time into a backup file, without users and without keys of leases.
     Export(Export),
@@ -153,7 +166,7 @@ pub(crate) enum ArchiveCommand {
 
 #[derive(Args)]
 pub(crate) struct Verify {
-    /// Cluster to verify, if the location has several.
+    /// Cluster to verify [default: the one that has followed all others at the location].
     #[arg(long, value_name = "ID", value_parser = parse_cluster)]
     pub(crate) cluster: Option<ClusterId>,
 
@@ -173,14 +186,18 @@ pub(crate) struct Export {
     pub(crate) to: PathBuf,
 
     /// Time to restore, such as 2026-01-31T08:00:00Z, 1h (ago), or milliseconds since 1970 [default: the newest].
-    #[arg(long, value_name = "TIME", value_parser = past_time)]
+    #[arg(long, value_name = "TIME", value_parser = time)]
     pub(crate) at: Option<u64>,
+
+    /// Clock of --at, for a time at which the leader's wall clock and the time of the log differed.
+    #[arg(long, requires = "at", value_parser = word::<ClockName>())]
+    pub(crate) clock: Option<ClockName>,
 
     /// Export only the keys that begin with this text.
     #[arg(long, default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
 
-    /// Cluster to read, if the location has several.
+    /// Cluster to read [default: the one that has followed all others at the location].
     #[arg(long, value_name = "ID", value_parser = parse_cluster)]
     pub(crate) cluster: Option<ClusterId>,
 
@@ -197,12 +214,24 @@ fn hours(text: &str) -> Result<u64, String> {
     if text.contains(char::is_alphabetic) { with_unit() } else { between(Count, 0, DAYS_MAX * 24)(text) }
 }
 
-/// A time in the future is a local time without its offset, and would restore the damage too.
-fn past_time(text: &str) -> Result<u64, &'static str> {
+/// The time of the option `name`. One in the future is a local time without its offset, and would restore the
+/// damage too. Only the time of the log can be ahead.
+pub(crate) fn moment(
+    name: &str,
+    ms: Option<u64>,
+    clock: Option<ClockName>,
+) -> Result<Option<Moment>, String> {
     const CLOCK_OFFSET_MAX_MS: u64 = 60_000;
-    let time_ms = time(text)?;
-    if time_ms > vaylix_settings::timestamp::now_ms() + CLOCK_OFFSET_MAX_MS {
-        return Err("the time is in the future; a time without an offset is in UTC");
+    let Some(ms) = ms else { return Ok(None) };
+    if clock != Some(ClockName::Log) && ms > vaylix_settings::timestamp::now_ms() + CLOCK_OFFSET_MAX_MS {
+        return Err(format!(
+            "{name} is in the future: a time without an offset is in UTC; for a time from `vaylix archive list`, \
+             name the clock `log`"
+        ));
     }
-    Ok(time_ms)
+    let clock = clock.map(|clock| match clock {
+        ClockName::Wall => Clock::Wall,
+        ClockName::Log => Clock::Log,
+    });
+    Ok(Some(Moment { ms, clock }))
 }

@@ -4,22 +4,27 @@ use std::fs::{self, OpenOptions};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
+use std::time::Duration;
 
-use vaylix_archive::{Archive, DrillOutcome, Error, Restored, Survey, shown_time};
+use vaylix_archive::{Archive, DrillOutcome, Error, Patience, Restored, Survey, Verification, shown_time};
 use vaylix_engine::progress::ProgressTracker;
 use vaylix_engine::{Kek, dump};
 use vaylix_settings::shown;
 
 use super::{line, or_none, print};
-use crate::archive::options::{ArchiveCommand, ArchiveOptions, Export, StoreOptions, Verify};
+use crate::archive::options::{ArchiveCommand, ArchiveOptions, Export, StoreOptions, Verify, moment};
 use crate::archive::{self, drill};
 use crate::error::{ServerError, refuse};
+
+/// How long a tool waits for a store that has stopped answering.
+const PATIENCE: Patience = Patience::Limited(Duration::from_secs(120));
 
 pub(super) fn run(command: ArchiveCommand, server: &ArchiveOptions) -> Result<String, ServerError> {
     let open = |store: StoreOptions, keys: Option<Vec<Kek>>| {
         let store = store.or(&server.store);
         let Some(location) = &store.archive else { return refuse("name the location with --archive") };
-        archive::open(location, &store, keys.map_or_else(|| archive::keys(&store), Ok)?)
+        let keys = keys.map_or_else(|| archive::keys(&store), Ok)?;
+        Ok(archive::open(location, &store, keys)?.with_patience(PATIENCE))
     };
     let tracker = ProgressTracker::default();
     match command {
@@ -27,13 +32,12 @@ pub(super) fn run(command: ArchiveCommand, server: &ArchiveOptions) -> Result<St
         ArchiveCommand::Verify(Verify { cluster, drill_memory_bytes, store }) => {
             let keys = drill_memory_bytes.map(drill::confine).transpose().map_err(ServerError::Runtime)?;
             let verified = open(store, keys)?.choose(cluster, "--cluster")?.verify(&tracker);
-            if let Err(Error::Broken { reached_ms, .. }) = &verified {
-                print(&format!("{}={reached_ms}\n", drill::BROKEN_AFTER))?;
-            }
-            let restored = verified?;
-            Ok(summary(&restored, restored.state.len() as u64))
+            report(verified, drill_memory_bytes.is_some())
         }
-        ArchiveCommand::Export(Export { to, at, prefix, cluster, store }) => {
+        ArchiveCommand::Export(Export { to, at, clock, prefix, cluster, store }) => {
+            let at = moment("--at", at, clock).unwrap_or_else(|problem| {
+                clap::Error::raw(clap::error::ErrorKind::ValueValidation, problem + "\n").exit()
+            });
             if to == Path::new("-") {
                 return refuse("--to names a file, not standard output");
             }
@@ -41,17 +45,40 @@ pub(super) fn run(command: ArchiveCommand, server: &ArchiveOptions) -> Result<St
             if to.symlink_metadata().is_ok() {
                 return Err(not_written(&to)(io::ErrorKind::AlreadyExists.into()));
             }
-            let restored = open(store, None)?.choose(cluster, "--cluster")?.restore(at, &tracker)?;
+            let restored =
+                open(store, None)?.choose(cluster, "--cluster")?.restore_along_origins(at, &tracker)?;
             // Applied with --prune, an older state would delete keys that existed at that time.
             if restored.ends_early {
                 let end = shown_time(restored.time_ms);
-                let problem =
-                    format!("the archive ends at {end}, before --at: leave that out for the newest state");
+                let problem = format!(
+                    "the archive ends at {end}, before --at: run `vaylixctl archive flush` if the cluster \
+                     runs, or leave --at out for the newest state"
+                );
                 return Err(Error::Unavailable(problem).into());
             }
-            let keys = export(&restored, at.unwrap_or(restored.time_ms), &prefix, &to)?;
+            let keys = export(&restored, restored.expiry_ms, &prefix, &to)?;
             Ok(summary(&restored, keys))
         }
+    }
+}
+
+/// The server of a drill gets all findings, and judges old damage itself.
+fn report(Verification { newest, inspection }: Verification, is_drill: bool) -> Result<String, ServerError> {
+    if let Err(Error::Broken { reached_ms, .. }) = &newest {
+        print(&format!("{}={reached_ms}\n", drill::BROKEN_AFTER))?;
+    }
+    if let Some(inspection) = &inspection {
+        if is_drill {
+            print(&format!("{}={}\n", drill::INSPECTION, inspection.to_word()))?;
+        } else {
+            inspection.problems().for_each(|problem| tracing::warn!("{problem}"));
+        }
+    }
+    let restored = newest?;
+    let summary = summary(&restored, restored.state.len() as u64);
+    match inspection.and_then(|inspection| inspection.news()) {
+        Some(news) if !is_drill => print(&summary).and(Err(news.into())),
+        _ => Ok(summary),
     }
 }
 
@@ -67,7 +94,8 @@ fn list(archive: &Archive) -> Result<String, ServerError> {
     let mut problem = None;
     let mut is_any_readable = false;
     for folder in folders {
-        let Survey { origin, bases, restorable, last_drill, drill_passed_ms, problems } = folder.survey()?;
+        let Survey { origin, bases, restorable, last_drill, drill_passed_ms, problems, inspection } =
+            folder.survey()?;
         is_any_readable |= !restorable.is_empty();
         // One wrong key is the problem of every object.
         if let Some(last) = problems.last() {
@@ -89,6 +117,9 @@ fn list(archive: &Archive) -> Result<String, ServerError> {
                 line(&mut out, "gap", span(end_ms, range.from_ms));
             }
             line(&mut out, "restorable", span(range.from_ms, range.to_ms));
+        }
+        for problem in inspection.problems() {
+            line(&mut out, "damage", problem);
         }
         let drill = last_drill.map(|drill| match drill.outcome {
             DrillOutcome::Passed => format!("{} passed", shown_time(drill.ended_ms)),

@@ -11,39 +11,40 @@
 //! object has taken the next name, the leader begins a new [`Chain`] at its present state, and uploads a base
 //! beside it. Bases are taken where a log object ends.
 
+mod idle;
+mod window;
+
 use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use vaylix_consensus::{Consistency, ReadError};
-
 use vaylix_engine::state::{StateDigest, StateView};
-use vaylix_engine::wal::{Record, RecordId};
-use vaylix_settings::timestamp::millis;
+use vaylix_engine::wal::RecordId;
+use vaylix_settings::timestamp;
 
-use crate::archiver::{Backoff, DrillContext, Phase, Shared, Status, Verdict};
-use crate::error::{Error, Result, one_line};
-use crate::folder::{Chain, Drill, DrillOutcome, Folder, LOG, Meta, Object, ObjectHead};
+use self::window::Past;
+use crate::archiver::{Backoff, Phase, Shared};
+use crate::error::{Error, Result};
+use crate::folder::{Chain, Folder, LOG, Meta, Object, ObjectHead};
 use crate::job::Job;
 use crate::limits::{
-    BASE_AFTER_BYTES, BASE_AFTER_MS, BASE_AFTER_OBJECTS, CHECK_INTERVAL, DRILL_RETRY_MS, LOG_BYTES_MAX,
-    LOG_ENTRIES_MAX,
+    BASE_AFTER_BYTES, BASE_AFTER_MS, BASE_AFTER_OBJECTS, CHECK_INTERVAL, LOG_BYTES_MAX, LOG_ENTRIES_MAX,
+    PART_BYTES, PART_BYTES_MIN,
 };
+use crate::moment::{FUTURE_MS, OFFSET_IGNORED_MS, Setback};
+use crate::origin::origin_of;
+use crate::ownership::Ownership;
 use crate::restore::is_change;
 use crate::shown_time;
-use crate::survey::{End, Tail, restorable};
-
-/// The file in the data directory that remembers a conflict: the location, and in a second line the object.
-/// Once the node has purged its log, it could not find the conflict again, and would upload a base.
-const CONFLICT_FILE: &str = "archive.conflict";
+use crate::survey::{End, Tail};
 
 /// The archive during one leadership of this node.
 pub(crate) struct Uploader {
     shared: Arc<Shared>,
     folder: Folder,
+    ownership: Ownership,
     conflict: Option<Error>,
     is_probed: bool,
     /// Whether `end` is what the store has.
@@ -67,14 +68,21 @@ pub(crate) struct Uploader {
     is_repairing: bool,
     /// If that damage is in the log: the last time before it.
     broken_after_ms: Option<u64>,
-    /// The name of the log object that ends at `end`.
-    last_log: Option<String>,
+    /// The log object that ends at `end`.
+    last_log: Option<Object>,
+    /// The sizes of log objects and of the parts of bases. They shrink when the store refuses them.
+    log_bytes_max: usize,
+    part_bytes: usize,
+    /// The wall clock at the last upload of any leader, and the last time that it went back.
+    written_ms: u64,
+    setback: Option<Setback>,
+    /// The last idle mark, and when the next one is due.
+    mark: Option<ObjectHead>,
+    mark_due: Instant,
     base_job: Option<Job<Result<u64>>>,
     /// The last base has failed: why, when the next may begin, and the pauses.
     base_failure: Option<(Error, Instant, Backoff)>,
-    /// Whether the status has the drills of earlier leaders.
-    knows_drills: bool,
-    drill_job: Option<Job<Drill>>,
+    past: Past,
 }
 
 impl Uploader {
@@ -85,8 +93,11 @@ impl Uploader {
             published.status.phase = Phase::Starting;
             published.pending_since_ms = now_ms;
         });
+        let ownership = Ownership::new(shared.clone());
         Self {
-            conflict: remembered_conflict(&shared),
+            conflict: ownership.remembered_conflict(),
+            ownership,
+            mark_due: Instant::now() + shared.schedule.idle_interval,
             shared,
             folder,
             is_probed: false,
@@ -103,10 +114,14 @@ impl Uploader {
             is_repairing: false,
             broken_after_ms: None,
             last_log: None,
+            log_bytes_max: LOG_BYTES_MAX,
+            part_bytes: PART_BYTES,
+            written_ms: 0,
+            setback: None,
+            mark: None,
             base_job: None,
             base_failure: None,
-            knows_drills: false,
-            drill_job: None,
+            past: Past::default(),
         }
     }
 
@@ -118,13 +133,10 @@ impl Uploader {
         }
         let attempt = self.work(is_flush);
         if let Err(Error::Conflict(object)) = &attempt {
-            (self.base_job, self.drill_job) = (None, None);
+            (self.base_job, self.past.drill_job) = (None, None);
             self.shared.update(|status| (status.base_uploaded_bytes, status.drill_progress) = (None, None));
             self.conflict = Some(Error::Conflict(object.clone()));
-            let content = format!("{}\n{object}\n", self.folder.archive.location);
-            if let Err(error) = std::fs::write(conflict_file(&self.shared), content) {
-                tracing::warn!(%error, "cannot write {CONFLICT_FILE}: the next start forgets the conflict");
-            }
+            self.ownership.remember_conflict(object);
         }
         self.publish();
         attempt
@@ -148,7 +160,7 @@ impl Uploader {
         if is_flush && let Some(base) = self.base() {
             self.repair_hole(&self.folder.tail(base.last.index)?)?;
         }
-        let uploaded = self.probe().and_then(|()| self.upload());
+        let uploaded = self.probe().and_then(|()| self.upload(is_flush));
         // Also after a failure of the store: only the retention after a drill frees one that is full.
         if uploaded.as_ref().err().is_none_or(Error::is_of_store) {
             return uploaded.and(self.maintain());
@@ -156,45 +168,57 @@ impl Uploader {
         uploaded
     }
 
-    fn upload(&mut self) -> Result<()> {
+    fn upload(&mut self, is_flush: bool) -> Result<()> {
+        let before = self.end.map(|end| end.index);
         self.upload_log(false)?;
         // In a second pass: while the view for a base is held, writes copy what they change.
-        let is_due = self.is_base_due(self.shared.node.applied_index(), self.shared.now_ms());
-        if is_due { self.upload_log(true) } else { Ok(()) }
+        if self.is_base_due(self.shared.node.applied_index(), self.shared.now_ms()) {
+            self.upload_log(true)?;
+        }
+        let is_idle = self.is_restorable() && self.end.map(|end| end.index) == before;
+        if is_idle && (is_flush || self.mark_due <= Instant::now()) {
+            self.mark_idle()?;
+        }
+        Ok(())
     }
 
     fn probe(&mut self) -> Result<()> {
         if !self.is_probed {
+            if !self.shared.memory().facts().is_used {
+                self.folder.archive.store.create_folder(&self.folder.cluster.to_string())?;
+            }
             self.folder.probe()?;
             self.is_probed = true;
         }
         Ok(())
     }
 
+    /// The clocks for the head of an object that is uploaded now.
+    fn dated_meta(&mut self) -> Meta {
+        let wall_ms = timestamp::now_ms();
+        let offset_ms = wall_ms.checked_signed_diff(self.shared.now_ms()).unwrap_or(0);
+        let clock_offset_ms = if offset_ms.unsigned_abs() > OFFSET_IGNORED_MS { offset_ms } else { 0 };
+        if wall_ms + OFFSET_IGNORED_MS < self.written_ms {
+            let index = self.end.map_or(0, |end| end.index);
+            self.setback = Some(Setback { index, wall_ms, offset_ms });
+        }
+        self.written_ms = wall_ms;
+        self.mark_due = Instant::now() + self.shared.schedule.idle_interval;
+        Meta { written_ms: Some(wall_ms), clock_offset_ms, setback: self.setback, ..Meta::default() }
+    }
+
     /// What can wait for the upload of the log.
     fn maintain(&mut self) -> Result<()> {
-        if !self.knows_drills || self.refreshed.is_none_or(|at| at.elapsed() >= CHECK_INTERVAL) {
+        if self.refreshed.is_none_or(|at| at.elapsed() >= CHECK_INTERVAL) {
             self.refresh()?;
         }
-        if !self.knows_drills {
-            let (last_drill, drill_passed_ms) = self.folder.drills()?;
-            let has_failed = last_drill.as_ref().filter(|drill| drill.outcome == DrillOutcome::Failed);
-            if let Some(drill) =
-                has_failed.filter(|drill| self.base().is_some_and(|base| base.time_ms < drill.ended_ms))
-            {
-                (self.needs_repair, self.broken_after_ms) = (true, drill.broken_after_ms);
-                self.shared.wake();
-            }
-            self.shared
-                .update(|status| *status = Status { last_drill, drill_passed_ms, ..std::mem::take(status) });
-            self.knows_drills = true;
-        }
+        self.read_past()?;
         self.start_drill_if_due()
     }
 
     /// Uploads the rest once more: when all nodes stop, no leader follows.
     pub(crate) fn step_down(mut self) {
-        (self.base_job, self.drill_job) = (None, None);
+        (self.base_job, self.past.drill_job) = (None, None);
         let is_working = self.shared.published.borrow().status.phase == Phase::Archiving;
         if is_working
             && !self.shared.node.is_quarantined()
@@ -221,17 +245,6 @@ impl Uploader {
         self.bases.values().next_back()
     }
 
-    fn publish(&self) {
-        let heads: Vec<_> = self.bases.values().cloned().collect();
-        let archived = self.end.filter(|_| self.is_restorable() && self.conflict.is_none());
-        self.shared.update(|status| {
-            status.archived_index = archived.map_or(0, |end| end.index);
-            if let Some(end) = self.end {
-                status.restorable = restorable(&heads, end);
-            }
-        });
-    }
-
     /// Records that the archive lacks no entry before this time, unless it lacks a base.
     fn set_pending_since(&self, time_ms: u64) {
         if self.is_restorable() {
@@ -242,21 +255,21 @@ impl Uploader {
     /// Finds the end of the archive, and checks that this cluster has written it.
     fn locate(&mut self) -> Result<()> {
         self.is_located = false;
-        let bases = self.folder.bases()?;
+        let mark = self.folder.last_mark()?;
+        let bases = self.list_bases()?;
         let base = self.read_newest(&bases)?;
         let tail = self.folder.tail(base.map_or(0, |base| base.number))?;
-        let mut end = None;
-        if let Some((base, head)) = base.zip(self.base()) {
-            self.require_own(base, head, &[])?;
-            end = Some(End::of(head));
+        let mut last = base.and(self.base()).cloned();
+        if let Some(head) = &last {
+            self.ownership.require_own(head, &[])?;
         }
         (self.is_tail_damaged, self.last_log) = (false, None);
         for object in tail.last.iter().rev() {
             match self.folder.read_log(object) {
                 Ok((head, records)) => {
-                    self.require_own(object, &head, &records)?;
-                    self.last_log = Some(object.name.clone());
-                    end = end.filter(|base| base.index >= head.last.index).or(Some(End::of(&head)));
+                    self.ownership.require_own(&head, &records)?;
+                    self.last_log = Some(object.clone());
+                    last = last.filter(|base| base.last.index >= head.last.index).or(Some(head));
                     break;
                 }
                 Err(error)
@@ -271,11 +284,35 @@ impl Uploader {
                 Err(error) => return Err(error),
             }
         }
+        let mut end = None;
+        if let Some(last) = &last {
+            self.ownership.require_heir(last, mark.as_ref())?;
+            self.written_ms = last.meta.written_ms.unwrap_or(0);
+            self.setback = last.meta.setback.or(self.setback);
+            end = Some(End::of(last));
+        }
+        // Times from the future come from a start with a wrong clock.
+        let now_ms = self.shared.now_ms();
+        if let Some(end) = end.as_mut().filter(|end| end.time_ms > now_ms + FUTURE_MS) {
+            end.time_ms = self.shared.node.applied_state().map_or(0, |(_, state)| state.time_ms());
+        }
+        self.mark = mark.filter(|mark| mark.time_ms <= now_ms + FUTURE_MS);
         self.base_bytes = base.map_or(0, |base| base.size_bytes);
         (self.log_objects, self.log_bytes) =
             (tail.after.len() as u64, tail.after.iter().map(|(_, bytes)| bytes).sum());
         (self.end, self.is_located, self.refreshed) = (end, true, Some(Instant::now()));
         self.repair_hole(&tail)
+    }
+
+    /// Lists the bases. A directory that has lost the whole folder is more likely a mount that is missing.
+    fn list_bases(&self) -> Result<Vec<Object>> {
+        let bases = self.folder.bases()?;
+        let mut memory = self.shared.memory();
+        if bases.is_empty() && memory.facts().is_used {
+            self.folder.archive.store.require_folder(&self.folder.cluster.to_string())?;
+        }
+        memory.change(|facts| facts.is_used |= !bases.is_empty());
+        Ok(bases)
     }
 
     /// Has a base follow if the log after the newest one lacks an object.
@@ -293,10 +330,13 @@ impl Uploader {
     fn read_newest<'b>(&mut self, bases: &'b [Object]) -> Result<Option<&'b Object>> {
         self.bases.retain(|name, _| bases.binary_search_by(|base| base.name.cmp(name)).is_ok());
         let now = (self.shared.node.applied_index(), self.shared.now_ms());
-        for base in bases.iter().rev() {
+        self.past.expect(Vec::new());
+        for (at, base) in bases.iter().enumerate().rev() {
             match self.folder.head(base) {
                 Ok(head) => {
                     self.bases.insert(base.name.clone(), head);
+                    let unknown = bases[..at].iter().filter(|older| !self.bases.contains_key(&older.name));
+                    self.past.expect(unknown.cloned().collect());
                     return Ok(Some(base));
                 }
                 // No base that this node takes now would sort after one from the future.
@@ -316,10 +356,10 @@ impl Uploader {
     /// Learns the bases that the store has now.
     fn refresh(&mut self) -> Result<()> {
         let known = self.base().map(|base| base.meta.name.clone());
-        let mut bases = self.folder.bases()?;
+        let bases = self.list_bases()?;
         let is_base_gone = known.as_ref().is_some_and(|name| !bases.iter().any(|base| base.name == *name));
-        if is_base_gone || !self.last_log.as_ref().map_or(Ok(true), |name| self.folder.has(name))? {
-            tracing::warn!("the newest objects have been deleted from the archive: uploading what they had");
+        if is_base_gone || !self.last_log.as_ref().map_or(Ok(true), |object| self.folder.has(object))? {
+            tracing::warn!("the archive has lost its newest objects: uploading what they had");
             self.gap_from_ms = self.end.map(|end| end.time_ms);
             self.locate()?;
             self.shared.wake();
@@ -327,40 +367,10 @@ impl Uploader {
         if let Some((newest, head)) = self.read_newest(&bases)?.zip(self.base())
             && known.as_ref() != Some(&newest.name)
         {
-            self.require_own(newest, head, &[])?;
+            self.ownership.require_own(head, &[])?;
         }
-        bases.retain(|base| !self.bases.contains_key(&base.name));
-        // An older base that cannot be read is not among the restorable times.
-        let heads = self.folder.heads(&bases)?.into_iter().flatten();
-        self.bases.extend(heads.map(|head| (head.meta.name.clone(), head)));
         self.refreshed = Some(Instant::now());
         Ok(())
-    }
-
-    /// Checks that an object with this head and these entries is of the log of this cluster.
-    fn require_own(&self, object: &Object, head: &ObjectHead, records: &[Record]) -> Result<()> {
-        let (node, last) = (&self.shared.node, head.last);
-        if last.index > node.applied_index() {
-            // A later leader may have written it. If this node still leads, it has all committed entries.
-            drop(self.shared.runtime.block_on(node.read(Consistency::Linearizable))?);
-            if !node.is_leader() {
-                return Err(ReadError::NotLeader { leader: node.leader() }.into());
-            }
-        }
-        // What this node has purged or cannot read, it cannot compare.
-        let own =
-            |from: u64| node.read_log(from, last.index, LOG_BYTES_MAX).ok().flatten().unwrap_or_default();
-        // Not the times: entries without operations have that of each node's clock.
-        let differ = |(own, archived): (&Record, &Record)| own.id != archived.id || own.body != archived.body;
-        let own_last = own(last.index);
-        let is_foreign = last.index > node.applied_index()
-            || own_last.iter().any(|own| own.id != last)
-            || node
-                .applied_state()
-                .is_some_and(|(own, state)| own.index == last.index && head.contradicts(state.digest()))
-            || own_last.iter().zip(records.last()).any(differ)
-            || records.first().is_some_and(|first| own(first.id.index).iter().zip(records).any(differ));
-        if is_foreign { Err(Error::Conflict(object.name.clone())) } else { Ok(()) }
     }
 
     /// Uploads the log up to the present state, and then may start a base of that state.
@@ -396,7 +406,8 @@ impl Uploader {
     fn upload_object(&mut self, end: End, last: u64, digest: StateDigest) -> Result<()> {
         let first = end.index + 1;
         let records =
-            match self.shared.node.read_log(first, last.min(end.index + LOG_ENTRIES_MAX), LOG_BYTES_MAX) {
+            match self.shared.node.read_log(first, last.min(end.index + LOG_ENTRIES_MAX), self.log_bytes_max)
+            {
                 Ok(Some(records)) if records.first().is_some_and(|record| record.id.index == first) => {
                     records
                 }
@@ -416,16 +427,25 @@ impl Uploader {
         let time_ms = changed.map_or(0, |record| record.time_ms).max(end.time_ms);
         let digest = if index == last { digest.as_bytes().to_vec() } else { Vec::new() };
         let ordinal = end.ordinal + 1;
-        if self.folder.write_log(
-            &records,
-            time_ms,
-            Meta { chain: end.chain, ordinal, digest, ..Meta::default() },
-        )? {
-            self.end = Some(End { index, time_ms, ordinal, ..end });
-            self.last_log = Some(self.folder.name(LOG, first));
-            self.log_objects += 1;
-            self.log_bytes += records.iter().map(|record| record.body.len() as u64).sum::<u64>();
-            return Ok(());
+        let meta = Meta { chain: end.chain, ordinal, digest, ..self.dated_meta() };
+        let bytes: usize = records.iter().map(|record| record.body.len()).sum();
+        // Before the request, whose answer may be lost.
+        self.shared.memory().change(|facts| facts.witness(records[records.len() - 1].id));
+        match self.folder.write_log(&records, time_ms, meta) {
+            Ok(true) => {
+                self.end = Some(End { index, time_ms, ordinal, ..end });
+                self.last_log = Some(self.folder.log_object(first, 0));
+                self.log_objects += 1;
+                self.log_bytes += bytes as u64;
+                return Ok(());
+            }
+            Ok(false) => {}
+            Err(error @ Error::TooLarge(_)) if records.len() > 1 => {
+                tracing::warn!(%error, "uploading smaller objects");
+                self.log_bytes_max = self.log_bytes_max.min(bytes) / 2;
+                return Ok(());
+            }
+            Err(error) => return Err(error),
         }
         self.locate()?;
         match self.end {
@@ -464,13 +484,17 @@ impl Uploader {
             || base.key != self.folder.archive.keys[0].id()
             || self.log_objects >= BASE_AFTER_OBJECTS
             || self.log_bytes > BASE_AFTER_BYTES.max(self.base_bytes)
-            || index > base.last.index && now_ms.saturating_sub(base.time_ms) >= BASE_AFTER_MS
+            || index > base.last.index && now_ms.abs_diff(base.time_ms) >= BASE_AFTER_MS
     }
 
     fn start_base(&mut self, last: RecordId, time_ms: u64, end: End, state: StateView) -> Result<()> {
-        // Two bases of one entry differ in their times.
-        let time_ms = time_ms.max(self.base().map_or(0, |base| base.time_ms + 1));
-        let origin = self.shared.restored_from.get().or_else(|| self.base()?.meta.origin.as_ref()).cloned();
+        // Two bases of one entry differ in their times. A time from a wrong clock is not handed on.
+        let before =
+            self.base().filter(|base| base.last.index == last.index || base.time_ms <= time_ms + FUTURE_MS);
+        let time_ms = time_ms.max(before.map_or(0, |base| base.time_ms + 1));
+        // A cluster that 0.12 has rebuilt has its origin in its bases only.
+        let origin = self.base().and_then(|base| base.meta.origin.clone()).or_else(|| origin_of(&state));
+        self.shared.memory().change(|facts| facts.witness(last));
         let (is_repair, broken_after_ms) = (self.needs_repair, self.broken_after_ms);
         let meta = Meta {
             chain: end.chain,
@@ -478,11 +502,12 @@ impl Uploader {
             origin,
             is_repair,
             broken_after_ms,
-            ..Meta::default()
+            ..self.dated_meta()
         };
         // Until this base is there, no new write is safe.
         let pause_factor = if self.is_restorable() { 1.0 } else { 0.0 };
         let (shared, folder) = (self.shared.clone(), self.folder.clone());
+        let part_bytes = self.part_bytes;
         let job = Job::start("vaylix-base", self.shared.wake.clone(), move |throttle, is_cancelled| {
             let pace = |uploaded| {
                 if is_cancelled.load(Ordering::Relaxed) {
@@ -492,7 +517,7 @@ impl Uploader {
                 throttle.pause_if_busy(pause_factor);
                 Ok(())
             };
-            let written = folder.write_base((last, time_ms), state, meta, &pace);
+            let written = folder.write_base((last, time_ms), state, meta, part_bytes, &pace);
             if let Ok(bytes) = written {
                 tracing::info!(index = last.index, time = shown_time(time_ms), bytes, "archived a base");
             }
@@ -514,130 +539,14 @@ impl Uploader {
                         (self.needs_repair, self.broken_after_ms) = (false, None);
                     }
                 }
-                Err(error) => self.base_failure = Some((error, Instant::now() + backoff.next(), backoff)),
-            }
-        }
-        if let Some(drill) = Job::collect(&mut self.drill_job) {
-            let ended_ms = self.shared.now_ms();
-            let drill =
-                drill.unwrap_or_else(|error| result_of(Verdict::Skipped(error.to_string()), ended_ms, 0));
-            if drill.outcome == DrillOutcome::Failed {
-                (self.needs_repair, self.is_repairing) = (true, false);
-                self.broken_after_ms = drill.broken_after_ms.or(self.broken_after_ms);
-            }
-            // Retention may have deleted bases.
-            self.refreshed = None;
-            self.shared.update(|status| {
-                if drill.outcome == DrillOutcome::Passed {
-                    status.drill_passed_ms = Some(drill.ended_ms);
-                }
-                status.gaps += u64::from(drill.broken_after_ms.is_some());
-                (status.last_drill, status.drill_progress) = (Some(drill), None);
-            });
-        }
-    }
-
-    fn start_drill_if_due(&mut self) -> Result<()> {
-        let awaits_base = self.base_job.is_some() || !self.is_restorable() && self.base_failure.is_none();
-        if self.drill_job.is_some() || awaits_base || self.base().is_none() {
-            return Ok(());
-        }
-        let (now_ms, interval_ms) = (self.shared.now_ms(), self.shared.schedule.drill_interval.map(millis));
-        let is_due = self.shared.published.send_if_modified(|published| {
-            let is_scheduled = interval_ms.is_some_and(|interval_ms| match &published.status.last_drill {
-                None => true,
-                Some(last) => {
-                    let retry_ms =
-                        if last.outcome == DrillOutcome::Passed { u64::MAX } else { DRILL_RETRY_MS };
-                    now_ms.saturating_sub(last.ended_ms) >= interval_ms.min(retry_ms)
-                }
-            });
-            let is_due = std::mem::take(&mut published.is_drill_requested) || is_scheduled;
-            if is_due {
-                published.status.drill_progress = Some("starting".to_owned());
-            }
-            is_due
-        });
-        if is_due {
-            let (shared, folder) = (self.shared.clone(), self.folder.clone());
-            let archived = self.end.filter(|_| self.has_base_in_chain()).map_or(0, |end| end.index);
-            let job = Job::start("vaylix-drill", self.shared.wake.clone(), move |_, is_cancelled| {
-                let report = &|line: &str| {
-                    if !is_cancelled.load(Ordering::Relaxed) {
-                        shared.update(|status| status.drill_progress = Some(one_line(line)));
+                Err(error) => {
+                    if matches!(error, Error::TooLarge(_)) {
+                        self.part_bytes = PART_BYTES_MIN;
                     }
-                };
-                drill(
-                    &shared,
-                    &folder,
-                    archived,
-                    &DrillContext { cluster: folder.cluster, report, is_cancelled },
-                )
-            });
-            self.drill_job =
-                Some(job.inspect_err(|_| self.shared.update(|status| status.drill_progress = None))?);
-        }
-        Ok(())
-    }
-}
-
-/// Runs a drill, which must get to the entry `archived`, and archives its result. After a pass, deletes what is
-/// older than the retention.
-fn drill(shared: &Shared, folder: &Folder, archived: u64, context: &DrillContext<'_>) -> Drill {
-    let begun = Instant::now();
-    let verdict = match (shared.driller)(context) {
-        Verdict::Passed { index, .. } if index < archived => Verdict::Failed {
-            reason: format!(
-                "the archive ends with entry {index}, but the leader has uploaded entry {archived}"
-            ),
-            broken_after_ms: None,
-        },
-        verdict => verdict,
-    };
-    let drill = result_of(verdict.clone(), shared.now_ms(), millis(begun.elapsed()));
-    if context.is_cancelled.load(Ordering::Relaxed) {
-        return drill;
-    }
-    let Drill { duration_ms, keys, reason, .. } = &drill;
-    match drill.outcome {
-        DrillOutcome::Passed => tracing::info!(duration_ms, keys, "the drill has restored the archive"),
-        DrillOutcome::Failed => tracing::error!(%reason, "the drill has failed; uploading a base"),
-        DrillOutcome::Skipped => tracing::warn!(%reason, "the drill was skipped"),
-    }
-    if let Err(error) = folder.write_drill(&drill) {
-        tracing::warn!(%error, "cannot archive the result of the drill");
-    }
-    if let (Verdict::Passed { base_index, .. }, Some(keep)) = (verdict, shared.schedule.keep) {
-        (context.report)("deleting old objects");
-        match folder.expire(drill.ended_ms.saturating_sub(millis(keep)), base_index) {
-            Ok(0) => {}
-            Ok(objects) => tracing::info!(objects, "deleted what is older than --archive-keep-days"),
-            Err(error) => {
-                tracing::warn!(%error, "cannot delete old objects; will retry after the next drill")
+                    self.base_failure = Some((error, Instant::now() + backoff.next(), backoff));
+                }
             }
         }
+        self.collect_drill();
     }
-    drill
-}
-
-fn result_of(verdict: Verdict, ended_ms: u64, duration_ms: u64) -> Drill {
-    let (outcome, keys, reason, broken_after_ms) = match verdict {
-        Verdict::Passed { keys, .. } => (DrillOutcome::Passed, keys, String::new(), None),
-        Verdict::Failed { reason, broken_after_ms } => {
-            (DrillOutcome::Failed, 0, one_line(&reason), broken_after_ms)
-        }
-        Verdict::Skipped(reason) => (DrillOutcome::Skipped, 0, one_line(&reason), None),
-    };
-    Drill { outcome, ended_ms, duration_ms, keys, reason, broken_after_ms }
-}
-
-fn conflict_file(shared: &Shared) -> PathBuf {
-    shared.node.data_dir().root().join(CONFLICT_FILE)
-}
-
-/// The conflict that this node has found at the same location earlier.
-fn remembered_conflict(shared: &Shared) -> Option<Error> {
-    let content = std::fs::read_to_string(conflict_file(shared)).ok()?;
-    let object = content.strip_prefix(&format!("{}\n", shared.archive.location))?;
-    Some(Error::Conflict(one_line(object)))
 }

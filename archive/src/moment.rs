@@ -1,0 +1,69 @@
+//! The time that an operator asks for, and the two clocks by which it can be read.
+//!
+//! Entries have the time of the log, which follows a corrected wall clock only slowly. Objects also have the
+//! difference to the wall clock of their leader. No object tells which of the two was right. So a restore is
+//! refused where they lead to different states, unless the operator names the clock.
+
+use serde::{Deserialize, Serialize};
+
+use crate::error::Error;
+use crate::shown_time;
+
+/// Clocks that differ by no more than this agree.
+pub(crate) const OFFSET_IGNORED_MS: u64 = 1_000;
+/// A time that is further ahead comes from a wrong clock.
+pub(crate) const FUTURE_MS: u64 = 60_000;
+
+/// A clock by which the archive has times.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Clock {
+    /// The wall clock of the leader.
+    Wall,
+    /// The time of the log, which lists and the status show.
+    Log,
+}
+
+/// A time to restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Moment {
+    /// In milliseconds since 1970.
+    pub ms: u64,
+    /// `None`: both clocks must lead to the same state.
+    pub clock: Option<Clock>,
+}
+
+impl Moment {
+    /// A time of the log with this offset, by the clock that selects the state.
+    pub(crate) fn read(self, time_ms: u64, offset_ms: i64) -> u64 {
+        if self.clock == Some(Clock::Wall) { time_ms.saturating_add_signed(offset_ms) } else { time_ms }
+    }
+
+    /// Whether the operator has named no clock, and the two put such a time on different sides of this moment.
+    pub(crate) fn is_disputed(self, time_ms: u64, offset_ms: i64) -> bool {
+        self.clock.is_none() && (time_ms > self.ms) != (time_ms.saturating_add_signed(offset_ms) > self.ms)
+    }
+
+    /// The refusal for a moment at which the wall clock was `offset_ms` ahead of the log.
+    pub(crate) fn dispute(self, offset_ms: i64) -> Error {
+        let side = if offset_ms > 0 { "ahead of" } else { "behind" };
+        Error::Unavailable(format!(
+            "around {} the leader's wall clock was {} s {side} the time of the log, and the two clocks lead to \
+             different states: name the one that was right, wall or log, with --restore-clock or, for an \
+             export, --clock",
+            shown_time(self.ms),
+            offset_ms.unsigned_abs() / 1000,
+        ))
+    }
+}
+
+/// The wall clock of the leader went back, so some of its times occur twice.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Setback {
+    /// The last entry that was archived before.
+    pub(crate) index: u64,
+    /// The wall clock afterwards.
+    pub(crate) wall_ms: u64,
+    /// The wall clock minus the time of the log afterwards.
+    pub(crate) offset_ms: i64,
+}

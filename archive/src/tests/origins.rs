@@ -1,0 +1,85 @@
+//! Locations with clusters that were rebuilt from each other.
+
+use super::*;
+
+/// What an empty node with the usual settings restores.
+fn restore(site: &Site, cluster: Option<&Folder>, at_ms: Option<u64>) -> Result<StateView> {
+    let archive = site.archive(&[1]);
+    let request =
+        RestoreRequest { archive: archive.clone(), cluster: cluster.map(Folder::cluster), at: at(at_ms) };
+    let new = NewCluster {
+        restore: Some(request),
+        unused: Some(archive),
+        restored_from: Arc::default(),
+        tracker: ProgressTracker::default(),
+    };
+    new.state().map(Option::unwrap)
+}
+
+/// Forms a cluster with this state. Its first process ends before it has archived.
+fn rebuild<'a>(site: &'a Site, name: &str, state: StateView) -> Running<'a> {
+    let origin = vaylix_consensus::Origin {
+        restores: true,
+        state: Arc::new(move || Box::pin(std::future::ready(Some(state.clone())))),
+    };
+    let node = site.block_on(Node::start(Config { origin: Some(origin), ..site.config(name) })).unwrap();
+    site.block_on(node.shutdown()).unwrap();
+    until("the directory is free", || {
+        vaylix_engine::DataDir::open_existing(site.root.path().join(name)).is_ok()
+    });
+    site.start(name)
+}
+
+#[test]
+fn rebuilds_need_no_id_and_follow_their_origins_back() {
+    let site = Site::new();
+    let first = site.start("a");
+    let times = ["one", "two", "three"].map(|key| first.step(key).time_ms());
+    let oldest = first.folder.clone();
+    first.stop();
+    let second = rebuild(&site, "b", restore(&site, None, Some(times[1])).unwrap());
+    assert_eq!(second.folder.survey().unwrap().origin.unwrap().cluster, oldest.cluster.to_string());
+    second.step("four");
+    second.step("five");
+    second.stop();
+    let third = rebuild(&site, "c", restore(&site, None, None).unwrap());
+    third.step("six");
+    let newest = third.folder.cluster;
+    third.stop();
+
+    assert_eq!(restore(&site, None, None).unwrap().len(), 5);
+    assert_eq!(restore(&site, None, Some(times[0])).unwrap().len(), 1);
+    assert_eq!(restore(&site, None, Some(times[2])).unwrap().len(), 3);
+    // Settings that are left from the first rebuild.
+    for (cluster, expected) in [(None, "was rebuilt from this time"), (Some(&oldest), "may have followed")] {
+        let error = restore(&site, cluster, Some(times[1])).err().unwrap().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+
+    // In this copy, the files of the oldest cluster are the newest.
+    for name in [String::new(), oldest.cluster.to_string()] {
+        copy_directory(
+            &site.root.path().join("archive").join(&name),
+            &site.root.path().join("copy").join(&name),
+        );
+    }
+    assert_eq!(site.archive_at("copy", &[1]).choose(None, "").unwrap().cluster, newest);
+
+    fs::remove_dir_all(site.root.path().join(format!("archive/{newest}/base"))).unwrap();
+    assert!(restore(&site, None, None).err().unwrap().to_string().contains("has no base"));
+}
+
+#[test]
+fn a_rehearsal_is_never_taken_for_production_which_was_idle_meanwhile() {
+    let site = Site::new();
+    let production = site.start("a");
+    production.step("real");
+    let rehearsal = rebuild(&site, "b", restore(&site, None, None).unwrap());
+    rehearsal.step("rehearsed");
+    rehearsal.stop();
+    production.let_time_pass();
+    production.flush().unwrap();
+    let error = restore(&site, None, None).err().unwrap().to_string();
+    assert!(error.contains(&format!("{} has archived last", production.folder.cluster)), "{error}");
+    assert_eq!(restore(&site, Some(&production.folder), None).unwrap().len(), 1);
+}

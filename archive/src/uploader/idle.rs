@@ -1,0 +1,45 @@
+//! Idle marks. Without one, a reader cannot tell a cluster that had no change from one that did not archive.
+
+use std::time::Instant;
+
+use vaylix_consensus::Consistency;
+
+use super::Uploader;
+use crate::error::Result;
+use crate::folder::IDLE;
+use crate::limits::UNDELETED_MARK_INTERVAL;
+
+impl Uploader {
+    /// Records in the store that the cluster has had no further entry until now.
+    pub(super) fn mark_idle(&mut self) -> Result<()> {
+        let node = &self.shared.node;
+        // A change may still get the present millisecond.
+        let time_ms = self.shared.now_ms().saturating_sub(1);
+        // Otherwise another leader may have written meanwhile.
+        if let Err(error) = self.shared.runtime.block_on(node.read(Consistency::Linearizable)) {
+            tracing::debug!(%error, "no idle mark");
+            return Ok(());
+        }
+        let Some((last, _)) = node.applied_state() else { return Ok(()) };
+        // An entry that is still on its way may have an earlier time.
+        if self.end.is_none_or(|end| end.index != last.index) || node.status().last_index > last.index {
+            return Ok(());
+        }
+        // After a start, the node takes a mark that it does not remember for that of a copy.
+        self.shared.memory().change(|facts| facts.marked_ms = Some(time_ms));
+        if let Err(error) = self.shared.memory().sync() {
+            tracing::debug!(%error, "no idle mark");
+            return Ok(());
+        }
+        let meta = self.dated_meta();
+        let mark = self.folder.write_mark(last, time_ms, meta)?;
+        let names = self.folder.all(IDLE)?.into_iter().map(|object| object.name);
+        let others: Vec<_> = names.filter(|name| *name != mark.meta.name).collect();
+        self.mark = Some(mark);
+        if let Err(error) = self.folder.archive.store.delete(&others) {
+            tracing::debug!(%error, "the retention deletes the earlier idle marks, or reports this");
+            self.mark_due = Instant::now() + UNDELETED_MARK_INTERVAL;
+        }
+        Ok(())
+    }
+}
