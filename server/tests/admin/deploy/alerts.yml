@@ -537,6 +537,29 @@ tests:
             exp_annotations:
               summary: "no drill has passed for two intervals"
               description: "The archive deletes nothing meanwhile. See docs/recovery.md, Drills."
+  # The archive loses an hour on the second day, and then refuses deletions.
+  - interval: 2m
+    input_series:
+      - { series: 'vaylix_archive_unrestorable_seconds{job="vaylix",instance="a"}', values: "0x900 3600x900" }
+      - { series: 'vaylix_archive_retention_failed{job="vaylix",instance="a"}', values: "0x1200 1x600" }
+    alert_rule_test:
+      - { eval_time: 30h, alertname: VaylixArchiveLostTimes, exp_alerts: [] }
+      - eval_time: 53h
+        alertname: VaylixArchiveLostTimes
+        exp_alerts:
+          - exp_labels: { job: vaylix, severity: ticket }
+            exp_annotations:
+              summary: "the archive has lost times that it should restore"
+              description: "vaylixctl archive status shows them. See docs/recovery.md, When the archive fails."
+      - { eval_time: 55h, alertname: VaylixArchiveLostTimes, exp_alerts: [] }
+      - { eval_time: 39h, alertname: VaylixArchiveRetentionFailed, exp_alerts: [] }
+      - eval_time: 41h
+        alertname: VaylixArchiveRetentionFailed
+        exp_alerts:
+          - exp_labels: { job: vaylix, severity: ticket }
+            exp_annotations:
+              summary: "the leader cannot delete old objects of the archive"
+              description: "vaylixctl archive status has the reason. See docs/recovery.md, Drills."
   # After a quarter of an hour, a node without an archive leads.
   - interval: 1m
     input_series:
