@@ -182,18 +182,20 @@ impl Shared {
         if self.node.identity().cluster == ClusterId::NONE {
             return;
         }
+        self.witness_applied();
         let mut memory = self.memory();
         if follower.has_seen_upload {
             memory.adopt();
         }
-        // Of its own terms, the archive has only what this node has sent.
-        let applied = self.node.applied_state().map(|(last, _)| last).filter(|last| !self.has_led(*last));
-        memory.change(|facts| {
-            facts.is_used |= follower.has_seen_base;
-            if let Some(applied) = applied {
-                facts.witness(applied);
-            }
-        });
+        memory.change(|facts| facts.is_used |= follower.has_seen_base);
+    }
+
+    /// Notes the last applied entry if another node has led its term. Of its own terms, the archive has only what
+    /// this node has sent.
+    fn witness_applied(&self) {
+        if let Some((last, _)) = self.node.applied_state().filter(|(last, _)| !self.has_led(*last)) {
+            self.memory().note(last);
+        }
     }
 
     pub(crate) fn wake(&self) {
@@ -424,7 +426,10 @@ fn wait(shared: &Shared, woken: &Receiver<()>, leads: bool, pause: Duration) {
     while let Some(left) = pause.checked_sub(begun.elapsed())
         && woken.recv_timeout(left.min(STANDBY_INTERVAL)).is_err()
         && shared.node.is_leader() == leads
-    {}
+    {
+        // Often, so that the node knows the end of a term when it begins to lead.
+        shared.witness_applied();
+    }
 }
 
 fn log_change(before: Option<&Error>, now: Option<&Error>) {

@@ -134,6 +134,12 @@ impl Memory {
         self.change(|_| {});
     }
 
+    /// Witnesses an entry, and leaves the file to the next change.
+    pub(crate) fn note(&mut self, entry: RecordId) {
+        self.is_behind |= !self.facts.has_witnessed(entry);
+        self.facts.witness(entry);
+    }
+
     /// Changes the facts. A file that cannot be written stops no upload: the disk may be full.
     pub(crate) fn change(&mut self, change: impl FnOnce(&mut Facts)) {
         let before = self.facts.clone();

@@ -39,6 +39,8 @@ fn is_leader_behind(upgrade: &UpgradeStatus) -> bool {
 
 fn text(upgrade: &UpgradeStatus) -> String {
     let UpgradeStatus { feature_level, next_feature_level, members, obstacle } = upgrade;
+    let mut members: Vec<_> = members.iter().collect();
+    members.sort_by_key(|member| &member.name);
     let rows = members.iter().map(|member| {
         vec![or_none(&member.name), or_none(&member.version), member.supported_feature_level.to_string()]
     });

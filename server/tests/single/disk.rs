@@ -192,7 +192,12 @@ fn on_a_full_disk_a_lease_that_is_not_renewed_ends() {
         mount.fill();
         entries(call(&mut connection, &Command::ShowLeases).unwrap()).is_empty()
     });
-    check_refusal(&put(&mut connection, "key:0", 0).unwrap_err());
+    // A snapshot may have freed space since the last fill.
+    let refusal = wait::until("a write is refused", || {
+        mount.fill();
+        put(&mut connection, "key:0", 0).err()
+    });
+    check_refusal(&refusal);
 }
 
 #[test]
