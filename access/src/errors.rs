@@ -48,6 +48,11 @@ fixed! {
     /// The client wants the users of a backup that has none.
     backup_without_users, InvalidArguments,
         "invalid arguments: this backup was made without users, roles and tokens; nothing was restored";
+    /// A restore asks for settings of prefixes that its backup lacks.
+    backup_without_prefixes, InvalidArguments,
+        "invalid arguments: this backup was made without the settings of prefixes; nothing was restored";
+    /// The client of a backup has stopped reading.
+    backup_not_read, EngineWorkerClosed, "the backup is incomplete: the client has not read it in time";
     /// The node keeps no more tokens.
     too_many_tokens, RateLimitExceeded, "request rate limit exceeded: too many tokens are valid; try again later";
     /// Only the tokens of browsers can be renewed.
@@ -197,6 +202,19 @@ pub fn transaction_not_begun(refusal: &ErrorReply) -> ErrorReply {
 /// The refusal of EXEC because of the command at `position`, in the words of the engine.
 pub(crate) fn in_transaction(position: usize, mut refusal: ErrorReply) -> ErrorReply {
     refusal.message = format!("{} (command {position} of the transaction)", refusal.message).into();
+    refusal
+}
+
+/// The refusal of a backup by a node whose state may be old. Nothing has happened, and another node may be current.
+pub(crate) fn backup_not_current(reason: &str) -> ErrorReply {
+    ErrorReply::new(Code::EngineWorkerClosed, format!("no backup was made: {reason}"))
+}
+
+/// The failure to restore the keys of a backup whose prefixes are restored.
+pub(crate) fn after_prefixes(mut refusal: ErrorReply) -> ErrorReply {
+    refusal.message =
+        format!("the prefixes have their settings, but the restore of the keys failed: {}", refusal.message)
+            .into();
     refusal
 }
 

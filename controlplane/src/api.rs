@@ -25,6 +25,7 @@ use vaylix_access::Download;
 use vaylix_admin_proto::Rpc as _;
 use vaylix_admin_proto::v1::*;
 use vaylix_http::grpc::is_grpc;
+use vaylix_proto::OperationKind;
 
 pub(crate) use self::operation::{Mark, Operation};
 pub(crate) use self::routes::{Audience, Route, describe, find, with_escaped_key};
@@ -86,6 +87,7 @@ operations! {
     service BackupService {
         GET "/v1/backups" [Long] => list_backups(ListBackupsRequest) = backup::list;
         POST "/v1/backups" [Long] => create_backup(CreateBackupRequest) = backup::create;
+        POST "/v1/backups/last/confirm" => confirm_backup(ConfirmBackupRequest) = backup::confirm;
         POST "/v1/backups/{name}/verify" [Long ReadOnly] =>
             verify_backup(VerifyBackupRequest) = backup::verify;
         POST "/v1/backups/{name}/restore" [Long] => restore_backup(RestoreBackupRequest) = backup::restore;
@@ -320,7 +322,7 @@ async fn download_content(
 ) -> Result<Response> {
     query::refuse_rest(&parameters(uri.query())?)?;
     let (caller, Download { size_bytes, chunks }) = backup::begin_download(auth, backup_name(name)?).await?;
-    let chunks = backup::while_permitted(caller, chunks);
+    let chunks = backup::while_permitted(caller, OperationKind::ReadBackup, chunks);
     let headers = [
         (header::CONTENT_TYPE, "application/json".to_owned()),
         (header::CONTENT_LENGTH, size_bytes.to_string()),

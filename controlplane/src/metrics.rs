@@ -224,7 +224,7 @@ fn storage(page: &mut Page, report: &MetricsReport) {
     if overview.last_backup_ms > 0 {
         page.gauge(
             "vaylix_backup_taken_timestamp_seconds",
-            "Unix time of this node's last backup; after a restart, of the newest file in its backup directory.",
+            "Unix time of the last backup that this node has made, also of one that vaylixctl has saved elsewhere.",
             seconds(Duration::from_millis(overview.last_backup_ms)),
         );
     }

@@ -390,7 +390,7 @@ impl Client {
     }
 
     /// The timeout for a request of this kind.
-    fn timeout(&self, kind: Kind) -> Duration {
+    pub(crate) fn timeout(&self, kind: Kind) -> Duration {
         let default = if kind.is_long { LONG_ANSWER_TIME_MAX } else { ANSWER_TIME_MAX };
         self.timeout.unwrap_or(default)
     }

@@ -69,6 +69,11 @@ impl Error {
         matches!(self, Self::Refused(refusal) if refusal.is(code))
     }
 
+    /// Whether the server lacks the method. Its code also refuses what a server cannot do for its settings.
+    pub(crate) fn is_unknown_method(&self) -> bool {
+        matches!(self, Self::Refused(refusal) if refusal.message.ends_with("there is no such service or method"))
+    }
+
     /// Whether it is about the node that was asked, so that another one may answer: the node is starting or stopping, or
     /// hears from no leader.
     pub(crate) fn is_of_node(&self) -> bool {
@@ -175,7 +180,7 @@ impl ServerError {
             Stable::AuthenticationLocked => {
                 "wait until the lockout expires, or have an administrator give the user a new password: `vaylixctl user password`"
             }
-            Stable::EngineWorkerClosed => "this is temporary, and another endpoint may answer",
+            Stable::EngineWorkerClosed => "another endpoint or a later attempt may succeed",
             Stable::FollowerWriteRejected if self.leader.is_none() => {
                 "no control plane of a leader is known: name it with --endpoint, or there is no leader because a majority is missing"
             }
@@ -291,8 +296,8 @@ mod tests {
     #[test]
     fn advice_does_not_repeat_the_message() {
         for (message, expected) in [
-            ("closed", "SRV-005 closed (this is temporary, and another endpoint may answer)"),
-            ("x; try again", "SRV-005 x; try again (this is temporary, and another endpoint may answer)"),
+            ("closed", "SRV-005 closed (another endpoint or a later attempt may succeed)"),
+            ("x; try again", "SRV-005 x; try again (another endpoint or a later attempt may succeed)"),
         ] {
             let status = refused(Code::Unavailable, "SRV-005", message, &[]);
             let ErrorKind::Refused(refusal) = ErrorKind::of(&status, Effect::Read) else {
@@ -315,6 +320,7 @@ mod tests {
         let status = refused(Code::Unimplemented, "SRV-016", "there is no such service or method", &[]);
         let ErrorKind::Refused(refusal) = ErrorKind::of(&status, Effect::Change) else { panic!("{status}") };
         assert!(refusal.to_string().ends_with("an earlier release than vaylixctl)"), "{refusal}");
+        assert!(Error::Refused(Box::new(refusal)).is_unknown_method());
     }
 
     #[test]

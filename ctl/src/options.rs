@@ -182,7 +182,7 @@ pub(crate) enum Command {
     /// Show and end leases
     #[command(subcommand)]
     Lease(LeaseVerb),
-    /// Manage logical backups in the node's backup directory
+    /// Save and restore logical backups, and manage those on a node
     #[command(subcommand)]
     Backup(BackupVerb),
     /// Show, flush and drill the continuous archive
@@ -576,16 +576,43 @@ pub(crate) struct NewValue {
     pub(crate) stdin: bool,
 }
 
+/// What a new backup has beside the keys.
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct BackupContent {
+    /// Add users, roles and API tokens, as hashes, and the settings of prefixes; needs admin
+    #[arg(long)]
+    pub(crate) with_users: bool,
+    /// Add the settings of prefixes: secrets, flag sets and limits of the history
+    #[arg(long)]
+    pub(crate) with_prefixes: bool,
+}
+
+/// A backup to this machine.
+#[derive(Debug, Args)]
+pub(crate) struct SaveBackup {
+    /// Target file; - is standard output
+    pub(crate) file: PathBuf,
+    #[command(flatten)]
+    pub(crate) content: BackupContent,
+    /// Replace the target file if it exists
+    #[arg(long)]
+    pub(crate) replace: bool,
+    /// Take the state of a node that has no majority; it may lack acknowledged writes
+    #[arg(long)]
+    pub(crate) stale: bool,
+}
+
 /// The commands for backups.
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupVerb {
-    /// Create a backup
+    /// Save a current, verified backup on this machine; no node keeps a file
+    Save(SaveBackup),
+    /// Create a backup in the node's backup directory
     Create {
         /// Backup name
         name: String,
-        /// Add users, roles and API tokens, as hashes; needs admin
-        #[arg(long)]
-        with_users: bool,
+        #[command(flatten)]
+        content: BackupContent,
     },
     /// List backups
     List,
@@ -610,9 +637,13 @@ pub(crate) enum BackupVerb {
         /// input
         #[arg(long, value_name = "LOCAL", conflicts_with = "name")]
         file: Option<PathBuf>,
-        /// Also replace all users, roles and API tokens by those of the backup; you keep your password
+        /// Also replace all users, roles and API tokens by those of the backup, and restore its prefixes; you keep your
+        /// password
         #[arg(long)]
         with_users: bool,
+        /// Also give the prefixes of the backup their settings; needs admin
+        #[arg(long)]
+        with_prefixes: bool,
         /// Dry run
         #[arg(long)]
         plan: bool,

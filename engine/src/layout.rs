@@ -25,6 +25,7 @@ use crate::lock::{DirectoryLock, LockMode};
 /// | `wal/active-<start>.wal` | [the segment](crate::wal) being written |
 /// | `wal/<start>-<end>.wal` | a closed segment, both ends inclusive |
 /// | `wal/spare.tmp`, `wal/reserve.tmp` | preallocated: next segment, and [reserve](crate::wal) for a full disk |
+/// | `last-backup` | the time of the last [backup](crate::backups) |
 /// | `*.tmp` | the next content of a file; never read, and may be overwritten or removed |
 ///
 /// Directories are created 0700, files 0600.

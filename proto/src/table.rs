@@ -829,6 +829,9 @@ operations! {
     CreateBackupWithUsers "CREATE_BACKUP" acts(Permission::Admin);
     RestoreWithUsers "RESTORE_FROM" changes(Permission::Admin).long().node_local();
     ReadBackup "READ_BACKUP" shows(Everywhere(Permission::Backup)).audited();
+    SaveBackup "SAVE_BACKUP" shows(Everywhere(Permission::Backup)).audited();
+    SaveBackupWithUsers "SAVE_BACKUP" shows(Everywhere(Permission::Admin)).audited();
+    ConfirmBackup "CONFIRM_BACKUP" shows(Everywhere(Permission::Backup));
     WriteBackup "WRITE_BACKUP" acts(Permission::Restore);
     VerifyBackup "VERIFY_BACKUP" shows(Everywhere(Permission::Backup));
     DeleteBackup "DELETE_BACKUP" acts(Permission::Backup);

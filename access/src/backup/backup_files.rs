@@ -16,12 +16,11 @@ use vaylix_engine::backups::{BackupDir, BackupError, BackupReader, ContinueCheck
 use vaylix_engine::dump::access::has_access;
 use vaylix_engine::dump::{Checked, Purpose, Summary};
 use vaylix_engine::op::RestoreEntry;
-use vaylix_proto::{Command, ErrorReply, Reply, Text};
+use vaylix_proto::{Code, Command, ErrorReply, Reply, Text};
 
-use crate::backup::document_error;
+use crate::backup::{Scope, document_error};
 use crate::execute::proposal_error;
 use crate::gateway::Gateway;
-use crate::rbac::backup::access_of;
 use crate::request::admission::AuthorizedCommand;
 use crate::request::caller::{CallError, ErrorDetail};
 use crate::write::{Authority, Draft};
@@ -56,21 +55,38 @@ pub(super) fn check_replacement(
 }
 
 impl Gateway {
-    /// Finds out when the newest backup in the directory was written, in the background: the directory may be on a slow
-    /// network file system.
+    /// Finds out when the last backup was made, in the background: the directory may be on a slow network file system.
     pub(crate) fn find_last_backup(&self) {
-        let (backups, gateway) = (self.0.backups.clone(), Arc::downgrade(&self.0));
-        let scan = move || match backups.list() {
-            Ok(files) => {
-                let written = files.iter().filter(|file| file.has_manifest).map(|file| file.modified_at_ms);
-                if let (Some(newest_ms), Some(gateway)) = (written.max(), gateway.upgrade()) {
-                    gateway.last_backup_ms.fetch_max(newest_ms, Ordering::Relaxed);
+        let backups = self.0.backups.clone();
+        let gateway = Arc::downgrade(&self.0);
+        let scan = move || match backups.last_ms() {
+            Ok(last_ms) => {
+                if let (Some(last_ms), Some(gateway)) = (last_ms, gateway.upgrade()) {
+                    gateway.last_backup_ms.fetch_max(last_ms, Ordering::Relaxed);
                 }
             }
-            Err(error) => tracing::warn!(%error, "cannot read backup directory"),
+            Err(error) => tracing::warn!(%error, "cannot read the time of the last backup"),
         };
         if let Err(error) = throttle::spawn_nicest("vaylix-backups", Box::new(scan)) {
             tracing::warn!(%error, "cannot start backup scan thread");
+        }
+    }
+
+    /// Makes this the time of the last backup, also for the next start, unless a later one is known.
+    pub(super) async fn record_backup(&self, created_at_ms: u64) -> Result<(), ErrorReply> {
+        let last_ms = self.0.last_backup_ms.fetch_max(created_at_ms, Ordering::Relaxed).max(created_at_ms);
+        let backups = self.0.backups.clone();
+        let recorded = self.0.work.documents.run(move || backups.record_last(last_ms)).await?;
+        recorded.map_err(|error| {
+            let message = format!("filesystem I/O failed: cannot record the time of the backup: {error}");
+            ErrorReply::new(Code::ServerFilesystemIoFailure, message)
+        })
+    }
+
+    /// The same for a backup that must not fail for it: it may be the rescue from a full or lost data directory.
+    pub(super) async fn note_backup(&self, created_at_ms: u64) {
+        if let Err(error) = self.record_backup(created_at_ms).await {
+            tracing::warn!(%error, "the backup is made, but a restart will forget its time");
         }
     }
 
@@ -78,22 +94,21 @@ impl Gateway {
     pub(crate) async fn write_backup(
         &self,
         path: &Text,
-        linearizable: bool,
-        with_users: bool,
+        scope: Scope,
         is_admin: bool,
     ) -> Result<Summary, ErrorReply> {
-        let View { reader, now_ms } = self.view(linearizable).await?;
+        let View { reader, now_ms } = self.current_view().await?;
         let write = self.with_file(path, FileWork::Local, move |dir, path, should_continue| {
             check_replacement(dir, path, is_admin, should_continue)?;
-            // Keys and users come from one state.
+            // Keys and settings come from one state.
             let root = reader.root();
-            match with_users.then(|| access_of(&root)).transpose() {
-                Ok(access) => dir.write(path, &root, access, now_ms, should_continue).map(Ok),
+            match scope.settings_of(&root) {
+                Ok(settings) => dir.write(path, &root, settings, now_ms, should_continue).map(Ok),
                 Err(unreadable) => Ok(Err(unreadable)),
             }
         });
         let summary = write.await??;
-        self.0.last_backup_ms.fetch_max(now_ms, Ordering::Relaxed);
+        self.note_backup(now_ms).await;
         Ok(summary)
     }
 
@@ -104,10 +119,11 @@ impl Gateway {
         path: &Text,
     ) -> Result<Reply, CallError> {
         let (backup, checked) = self.open_checked(path, Purpose::Restore).await?;
+        self.check_memory_for_restore(checked.summary.byte_len).await?;
         self.restore_checked(authorized, path, backup, checked).await
     }
 
-    /// The same for a backup that has been checked.
+    /// The same for a backup that has been checked, and fits in memory.
     pub(super) async fn restore_checked(
         &self,
         mut authorized: AuthorizedCommand,
@@ -115,7 +131,6 @@ impl Gateway {
         backup: BackupReader,
         checked: Checked,
     ) -> Result<Reply, CallError> {
-        self.check_memory_for_restore(checked.summary.byte_len).await?;
         if !matches!(authorized.command, Command::Restore(_)) {
             return Ok(Reply::Count(checked.live_count));
         }

@@ -10,9 +10,11 @@ use vaylix_engine::dump::{Access, Checked, Purpose, Summary};
 use vaylix_proto::{Command, Dump, ErrorReply, OperationKind, Permission, Reply, Text};
 
 use crate::audit::audit_details::AuditDetails;
+use crate::backup::Scope;
 use crate::backup::backup_files::{FileWork, check_replacement};
+use crate::configuration::backup::{PrefixPlan, plan_without_prefixes};
 use crate::errors;
-use crate::rbac::backup::AccessChanges;
+use crate::rbac::backup::{AccessChanges, NameChanges};
 use crate::rbac::change::PolicyUpdate;
 use crate::rbac::credentials::check_not_by_token;
 use crate::request::RequestContext;
@@ -21,9 +23,9 @@ use crate::request::admission::{AuthorizedCommand, AuthorizedRequest};
 use crate::request::caller::{CallError, CallFuture, Caller};
 
 /// Bytes of one chunk of a backup.
-const CHUNK_BYTES: usize = 64 << 10;
+pub(super) const CHUNK_BYTES: usize = 64 << 10;
 /// Chunks that are read before the client has taken the earlier ones.
-const CHUNKS_AHEAD_MAX: usize = 4;
+pub(super) const CHUNKS_AHEAD_MAX: usize = 4;
 
 /// A backup that a client downloads.
 #[derive(Debug)]
@@ -43,6 +45,8 @@ pub struct Restored {
     pub summary: Summary,
     /// None if users, roles and tokens stay as they are.
     pub changes: Option<AccessChanges>,
+    /// What it means for the settings of prefixes.
+    pub prefixes: PrefixPlan,
 }
 
 /// A backup that a client uploads.
@@ -69,19 +73,19 @@ impl Caller {
         })
     }
 
-    /// Writes a backup into the backup directory; `with_users`, it has users, roles and API tokens too.
-    pub fn create_backup(&mut self, path: Text, with_users: bool) -> CallFuture<'_, Summary> {
-        let operation = match with_users {
-            true => Operation::new(OperationKind::CreateBackupWithUsers)
-                .event("backup", &[("path", &path), ("with_users", "true")]),
-            false => Operation::new(OperationKind::CreateBackup).event("backup", &[("path", &path)]),
+    /// Writes a backup into the backup directory.
+    pub fn create_backup(&mut self, path: Text, scope: Scope) -> CallFuture<'_, Summary> {
+        let kind = match scope {
+            Scope::Keys | Scope::Prefixes => OperationKind::CreateBackup,
+            Scope::Users => OperationKind::CreateBackupWithUsers,
         };
+        let operation = Operation::new(kind).event("backup", &details_of(&path, scope));
         let is_admin = self.may_transfer_users();
         self.operate(operation, move |gateway| async move {
-            if with_users {
+            if scope == Scope::Users {
                 gateway.policy_with_users()?;
             }
-            Ok(gateway.write_backup(&path, false, with_users, is_admin?).await?)
+            Ok(gateway.write_backup(&path, scope, is_admin?).await?)
         })
     }
 
@@ -92,23 +96,16 @@ impl Caller {
         })
     }
 
-    /// Executes RESTORE FROM, or RESTORE CHECK FROM. `with_users`, the users, roles and API tokens of the
-    /// backup then replace those of the cluster.
-    pub fn restore_backup(
-        &mut self,
-        path: Text,
-        is_check: bool,
-        with_users: bool,
-    ) -> CallFuture<'_, Restored> {
+    /// Executes RESTORE FROM, or RESTORE CHECK FROM, and restores what else `scope` covers.
+    pub fn restore_backup(&mut self, path: Text, is_check: bool, scope: Scope) -> CallFuture<'_, Restored> {
         Box::pin(async move {
             let dump = Dump::File(path.clone());
             let command = if is_check { Command::RestoreCheck(dump) } else { Command::Restore(dump) };
             let AuthorizedRequest { authorized, mut context } = self.authorize(command).await?;
-            if with_users && !is_check {
-                let details = [("path", &*path), ("with_users", "true")];
-                context.set_audit_details(Some(AuditDetails::new("restore", &details)));
+            if scope != Scope::Keys && !is_check {
+                context.set_audit_details(Some(AuditDetails::new("restore", &details_of(&path, scope))));
             }
-            let restored = context.conclude(self.restore(authorized, &path, with_users).await);
+            let restored = context.conclude(self.restore(authorized, &path, scope).await);
             self.or_leader(restored).await
         })
     }
@@ -117,28 +114,44 @@ impl Caller {
         &mut self,
         authorized: AuthorizedCommand,
         path: &Text,
-        with_users: bool,
+        scope: Scope,
     ) -> Result<Restored, CallError> {
+        let with_users = scope == Scope::Users;
         let operation = Operation::new(OperationKind::RestoreWithUsers);
-        if with_users {
-            self.gateway.check_operation(&mut self.client, &operation)?;
+        match scope {
+            Scope::Keys => {}
+            Scope::Prefixes => self.check_permission(OperationKind::SetPrefix)?,
+            Scope::Users => self.gateway.check_operation(&mut self.client, &operation)?,
         }
         let (backup, checked) = self.gateway.open_checked(path, Purpose::Restore).await?;
         let summary = checked.summary.clone();
         let access = with_users
             .then(|| summary.access.as_ref().ok_or_else(errors::backup_without_users))
             .transpose()?;
-        // Whatever refuses the users does so before the keys are replaced.
+        // Whatever refuses the users or the size does so before anything changes.
         let mut changes = access.map(|access| self.plan_users(access)).transpose()?;
+        self.gateway.check_memory_for_restore(summary.byte_len).await?;
         let is_check = matches!(authorized.command, Command::RestoreCheck(_));
-        let reply = self.gateway.restore_checked(authorized, path, backup, checked).await?;
-        // The keys come first, so that no application logs in and finds none.
+        // The prefixes come before the keys, so that no secret is shown in between.
+        let prefixes = match (summary.prefixes.as_deref(), scope) {
+            (Some(saved), Scope::Prefixes | Scope::Users) => self.restore_prefixes(saved, is_check).await?,
+            (None, Scope::Prefixes) => return Err(errors::backup_without_prefixes().into()),
+            (saved, Scope::Keys | Scope::Users) => {
+                plan_without_prefixes(saved, &self.gateway.managed_prefixes()?)
+            }
+        };
+        let has_changed_prefixes = !is_check && prefixes.changes != NameChanges::default();
+        let reply = match self.gateway.restore_checked(authorized, path, backup, checked).await {
+            Err(failure) if has_changed_prefixes => return Err(errors::after_prefixes(failure.reply).into()),
+            result => result?,
+        };
+        // The keys come before the users, so that no application logs in and finds none.
         if let Some(access) = access.filter(|_| !is_check) {
             let restored =
                 self.change_rules(&operation, |update, actor| update.restore(access, actor.user()));
             changes = Some(restored.await.map_err(errors::after_keys)?);
         }
-        Ok(Restored { reply, summary, changes })
+        Ok(Restored { reply, summary, changes, prefixes })
     }
 
     /// What a restore of these users would change.
@@ -269,6 +282,13 @@ impl Caller {
             Ok(())
         })
     }
+}
+
+/// The details of the audit event of a backup or a restore.
+fn details_of(path: &str, scope: Scope) -> Vec<(&'static str, &str)> {
+    let mut details = vec![("path", path)];
+    details.extend(scope.audit_detail());
+    details
 }
 
 fn upload_of(path: &str) -> Operation {

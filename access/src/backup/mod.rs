@@ -1,23 +1,58 @@
 //! Logical backups sent and received inside requests, and physical snapshots on demand.
 //!
 //! Documents can be large, so they are written and read on the blocking pool, a few at a time. They are taken from a
-//! consistent view of the keys that neither waits for writers nor blocks them.
+//! consistent view of the keys that neither waits for writers nor blocks them, and that has every acknowledged write.
 
 pub(crate) mod backup_files;
 pub(crate) mod backup_operations;
+pub(crate) mod save;
 
 use std::io::{self, ErrorKind, Write};
-use std::sync::atomic::Ordering;
 
-use vaylix_consensus::{Payload, SnapshotError, View};
-use vaylix_engine::dump::{self, Checked, Document, DumpError, Purpose};
+use vaylix_consensus::{Consistency, Payload, ReadError, SnapshotError, View};
+use vaylix_engine::dump::{self, Checked, Document, DumpError, Purpose, Settings};
+use vaylix_engine::state::StateView;
 use vaylix_proto::{Code, ErrorReply, Reply, Text};
 
+use crate::configuration::backup::prefixes_of;
 use crate::errors;
+use crate::execute::read_error;
 use crate::gateway::Gateway;
+use crate::rbac::backup::access_of;
 use crate::request::admission::AuthorizedCommand;
 use crate::status::entries::Entries;
 use crate::write::Authority;
+
+/// What a backup or a restore covers. Each includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// The keys.
+    Keys,
+    /// The settings of prefixes.
+    Prefixes,
+    /// Users, roles and API tokens.
+    Users,
+}
+
+impl Scope {
+    /// What a backup of this state has beside the keys.
+    fn settings_of(self, state: &StateView) -> Result<Option<Settings>, ErrorReply> {
+        let access = match self {
+            Self::Keys => return Ok(None),
+            Self::Prefixes => None,
+            Self::Users => Some(access_of(state)?),
+        };
+        Ok(Some(Settings { access, prefixes: prefixes_of(state) }))
+    }
+
+    fn audit_detail(self) -> Option<(&'static str, &'static str)> {
+        match self {
+            Self::Keys => None,
+            Self::Prefixes => Some(("with_prefixes", "true")),
+            Self::Users => Some(("with_users", "true")),
+        }
+    }
+}
 
 impl Gateway {
     /// SAVE and SNAPSHOT.
@@ -29,10 +64,22 @@ impl Gateway {
         }
     }
 
-    /// BACKUP: the whole keyspace as a document, if it fits in a frame. It has the consistency of any read on this
-    /// node: a follower's backup contains the follower's keys.
-    pub(crate) async fn backup(&self, linearizable: bool) -> Result<Reply, ErrorReply> {
-        let View { reader, now_ms } = self.view(linearizable).await?;
+    /// A view for a backup: it has every write that was acknowledged before the call, whatever consistency the client
+    /// has chosen for its reads.
+    async fn current_view(&self) -> Result<View, ErrorReply> {
+        self.0.node.read(Consistency::Linearizable).await.map_err(|error| match error {
+            ReadError::NotLeader { .. } | ReadError::Unconfirmed => {
+                errors::backup_not_current("no majority confirms that the state of this node is current")
+            }
+            ReadError::Removed => errors::backup_not_current("this node was removed from its cluster"),
+            ReadError::Paused => errors::backup_not_current("replication is paused on this node"),
+            ReadError::Quarantined | ReadError::Closed => read_error(error),
+        })
+    }
+
+    /// BACKUP: the whole keyspace as a document, if it fits in a frame.
+    pub(crate) async fn backup(&self) -> Result<Reply, ErrorReply> {
+        let View { reader, now_ms } = self.current_view().await?;
         let len_max = self.0.server_info.frame_len_max;
         let written = self.0.work.documents.run(move || {
             let mut document = LimitedBuffer { bytes: Vec::new(), len_max };
@@ -45,7 +92,7 @@ impl Gateway {
             }
         });
         let document = written.await??;
-        self.0.last_backup_ms.fetch_max(now_ms, Ordering::Relaxed);
+        self.note_backup(now_ms).await;
         Ok(document)
     }
 

@@ -1,6 +1,7 @@
 //! Managed prefixes, the history of their keys, and plans that change many keys at once.
 
 pub(crate) mod apply;
+pub(crate) mod backup;
 pub(crate) mod history;
 pub(crate) mod plan;
 pub(crate) mod prefixes;

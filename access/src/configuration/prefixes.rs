@@ -24,7 +24,7 @@ use crate::request::caller::{CallFuture, Caller};
 use crate::settings::Limits;
 use crate::write::{Attempt, Authority, Draft};
 
-const PREFIXES_MAX: usize = 256;
+pub(super) const PREFIXES_MAX: usize = 256;
 const SECRETS_MAX: usize = 32;
 /// The longest pattern of secrets, and the longest name of a flag set.
 const TEXT_BYTES_MAX: usize = 128;
@@ -152,11 +152,7 @@ fn plan(
     prefix: &str,
     update: Option<&PrefixUpdate>,
 ) -> Result<(Option<Edit>, PrefixChange), ErrorReply> {
-    // Earlier releases ignore the record, and would mask no secret.
-    let (needed, current) = (FeatureLevel::HISTORY, root.feature_level());
-    if current < needed {
-        return Err(proposal_error(ProposeError::FeatureNotActive { needed, current }));
-    }
+    check_level(root)?;
     let before = root.key_history();
     let present = before.prefixes().get(prefix);
     // A new prefix takes the history of its keys along, and so the limits under which that was kept.
@@ -180,15 +176,33 @@ fn plan(
     ))
 }
 
+/// Earlier releases ignore the record of a prefix, and would mask no secret.
+pub(super) fn check_level(root: &StateView) -> Result<(), ErrorReply> {
+    let needed = FeatureLevel::HISTORY;
+    let current = root.feature_level();
+    if current < needed {
+        return Err(proposal_error(ProposeError::FeatureNotActive { needed, current }));
+    }
+    Ok(())
+}
+
+/// No rules, with a new salt.
+pub(super) fn new_rules() -> Result<PrefixRules, ErrorReply> {
+    let random = || getrandom::u64().map_err(|_| errors::hashing_failed());
+    Ok(PrefixRules { salt: [random()?, random()?], ..PrefixRules::default() })
+}
+
+pub(super) fn too_many_prefixes() -> ErrorReply {
+    errors::quota_exceeded(format_args!("there are at most {PREFIXES_MAX} managed prefixes"))
+}
+
 impl PrefixUpdate {
     fn apply_to(
         &self,
         present: Option<&PrefixRules>,
         default: HistoryLimits,
     ) -> Result<PrefixRules, ErrorReply> {
-        let random = || getrandom::u64().map_err(|_| errors::hashing_failed());
-        let new = PrefixRules { salt: [random()?, random()?], ..PrefixRules::default() };
-        let mut rules = present.cloned().unwrap_or(new);
+        let mut rules = present.cloned().map_or_else(new_rules, Ok)?;
         let has_limits = self.history_ms.is_some() || self.history_bytes.is_some();
         if has_limits && self.history == Some(false) {
             return Err(invalid("a prefix without history has no limits of it"));
@@ -235,7 +249,7 @@ impl PrefixUpdate {
 }
 
 /// Refuses rules that exceed a limit, or contradict those of other prefixes.
-fn check(
+pub(super) fn check(
     prefix: &str,
     rules: &PrefixRules,
     all: &ManagedPrefixes,
@@ -249,9 +263,7 @@ fn check(
     }
     let others = || all.iter().filter(|managed| managed.prefix != prefix);
     if others().count() >= PREFIXES_MAX {
-        return Err(errors::quota_exceeded(format_args!(
-            "there are at most {PREFIXES_MAX} managed prefixes"
-        )));
+        return Err(too_many_prefixes());
     }
     if let Some(HistoryLimits { age_ms, bytes }) = rules.history {
         if age_ms < HISTORY_AGE_MS_MIN || !HISTORY_BYTES.contains(&bytes) {

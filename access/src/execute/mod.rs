@@ -23,7 +23,7 @@ use vaylix_proto::{Code, Command, Dump, ErrorReply, NamedValue, Reply, ScanPage,
 
 use crate::audit::audit_details::AuditDetails;
 use crate::auth::identity::Identity;
-use crate::backup::verification_reply;
+use crate::backup::{Scope, verification_reply};
 use crate::errors;
 use crate::gateway::Gateway;
 use crate::limits::KEYS_INLINE_MAX;
@@ -417,7 +417,7 @@ impl Gateway {
             Command::MaintenanceStatus => self.maintenance_status(&identity),
             Command::Save | Command::Snapshot => self.snapshot().await,
             Command::Backup => {
-                let document = self.backup(authorized.linearizable).await?;
+                let document = self.backup().await?;
                 self.reauthorize(&mut authorized)?;
                 Ok(document)
             }
@@ -425,7 +425,7 @@ impl Gateway {
                 let rights = authorized.identity.as_ref().map(|own| own.rights());
                 let is_admin = rights
                     .is_some_and(|rights| rights.allow_everywhere(vaylix_proto::Permission::Admin.into()));
-                self.write_backup(path, authorized.linearizable, false, is_admin).await.map(|_| Reply::Ok)
+                self.write_backup(path, Scope::Keys, is_admin).await.map(|_| Reply::Ok)
             }
             Command::BackupVerify(Dump::Inline(document)) => self.verify_backup(document).await,
             Command::BackupVerify(Dump::File(path)) => {

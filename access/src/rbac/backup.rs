@@ -22,6 +22,8 @@ pub struct AccessChanges {
     pub roles: NameChanges,
     /// The API tokens, by id.
     pub tokens: NameChanges,
+    /// The configured administrator, who stays. None if that is the operator, or was dropped.
+    pub configured_administrator: Option<String>,
 }
 
 /// What a restore changes of one kind of records. The names are sorted.
@@ -78,7 +80,8 @@ pub(crate) fn access_of(state: &StateView) -> Result<Access, ErrorReply> {
 
 impl PolicyUpdate<'_> {
     /// Replaces all users, roles and tokens by those of a backup. The user `operator` keeps the password and
-    /// gets the role `admin`: the passwords of the backup's administrators may be lost.
+    /// gets the role `admin`: the passwords of the backup's administrators may be lost. The configured
+    /// administrator stays too: probes log in as that user, and a start with the same settings would not bring it back.
     ///
     /// A user who exists already keeps the leases, and the sessions if the password stays the same.
     pub(crate) fn restore(&mut self, access: &Access, operator: &Text) -> Result<AccessChanges, ErrorReply> {
@@ -90,12 +93,18 @@ impl PolicyUpdate<'_> {
         let everything = Grant::new(Permission::Admin, Text::from_static(EVERYWHERE));
         next.roles.entry(Text::from_static(ADMIN_ROLE)).or_default().insert(everything);
 
-        next.users.retain(|name, _| name == operator);
+        let configured = before.bootstrap.as_ref().map(|applied| applied.user.as_str());
+        let configured = configured.filter(|name| *name != &**operator && before.users.contains_key(*name));
+        let stays = |name: &str| name == &**operator || Some(name) == configured;
+        next.users.retain(|name, _| stays(name));
         for access::User { name, password_hash, roles, disabled } in &access.users {
             if password_hash.as_deref().is_some_and(|hash| !is_usable_hash(hash)) {
                 let problem =
                     format!("backup verification failed: the password_hash of user {name} is not usable");
                 return Err(ErrorReply::new(Code::BackupVerificationFailure, problem));
+            }
+            if Some(name.as_str()) == configured {
+                continue;
             }
             let mut user =
                 before.users.get(name.as_str()).cloned().unwrap_or_else(|| User::new(before.revision()));
@@ -111,27 +120,31 @@ impl PolicyUpdate<'_> {
             }
             next.users.insert(name.as_str().into(), user);
         }
-        let own = &mut next.users.get_mut(operator).ok_or_else(errors::login_required)?.roles;
-        own.retain(|role| next.roles.contains_key(role.as_str()));
-        own.insert(ADMIN_ROLE.to_owned());
+        for user in next.users.values_mut() {
+            user.roles.retain(|role| next.roles.contains_key(role.as_str()));
+        }
+        next.users.get_mut(operator).ok_or_else(errors::login_required)?.roles.insert(ADMIN_ROLE.to_owned());
 
         let token = |token: &access::Token| {
             let access::Token { id, user, name, sha256, created_at_ms, expires_at_ms } = token.clone();
             (id.into(), Token { user, name, sha256, created_at_ms, expires_at_ms })
         };
         // A token that has ended must not come back with more rights than it ever had.
-        let was_admin = access
-            .users
-            .iter()
-            .any(|user| *operator == user.name && !user.disabled && user.roles.contains(ADMIN_ROLE));
+        let was_admin = |name: &str| {
+            access
+                .users
+                .iter()
+                .any(|user| user.name == name && !user.disabled && user.roles.contains(ADMIN_ROLE))
+        };
         let may_return = |token: &&access::Token| {
-            was_admin || *operator != token.user || before.tokens.contains_key(&*token.id)
+            !stays(&token.user) || was_admin(&token.user) || before.tokens.contains_key(&*token.id)
         };
         next.tokens = access.tokens.iter().filter(may_return).map(token).collect();
         Ok(AccessChanges {
             users: NameChanges::between(&before.users, &next.users),
             roles: NameChanges::between(&before.roles, &next.roles),
             tokens: NameChanges::between(&before.tokens, &next.tokens),
+            configured_administrator: configured.map(str::to_owned),
         })
     }
 }

@@ -18,7 +18,8 @@ use tower::{Service, service_fn};
 use vaylix_access::BoxFuture;
 use vaylix_admin_proto::health::health_server::HealthServer;
 use vaylix_admin_proto::v1::{
-    DownloadBackupRequest, TailEventsRequest, VerifyStorageRequest, WatchRequest, WatchStatusRequest,
+    DownloadBackupRequest, SaveBackupRequest, TailEventsRequest, VerifyStorageRequest, WatchRequest,
+    WatchStatusRequest,
 };
 use vaylix_admin_proto::{DESCRIPTORS, EncodedMessages, Rpc};
 use vaylix_http::grpc::is_grpc;
@@ -38,10 +39,11 @@ type OpenStream = fn(RequestAuth, Bytes) -> OpeningStream;
 type OpeningStream = BoxFuture<'static, Result<EncodedStream>>;
 
 /// The methods that respond with a stream.
-pub(super) const STREAMS: [(&str, OpenStream); 5] = [
+pub(super) const STREAMS: [(&str, OpenStream); 6] = [
     (WatchStatusRequest::PATH, |auth, _| encode_stream(cluster::watch_status(auth))),
     (VerifyStorageRequest::PATH, |auth, request| open(auth, request, maintenance::verify_storage)),
     (DownloadBackupRequest::PATH, |auth, request| open(auth, request, backup::download)),
+    (SaveBackupRequest::PATH, |auth, request| open(auth, request, backup::save)),
     (TailEventsRequest::PATH, |auth, request| open(auth, request, audit::tail)),
     (WatchRequest::PATH, |auth, request| open(auth, request, watch::messages)),
 ];

@@ -1,4 +1,4 @@
-//! Logical backups in the backup directory of the node.
+//! Logical backups: in the backup directory of the node, or straight to the client.
 
 use std::pin::{Pin, pin};
 
@@ -6,7 +6,10 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::Status;
-use vaylix_access::{AccessChanges, CallError, Caller, Download, NameChanges, Upload};
+use vaylix_access::{
+    AccessChanges, BackupContent, BackupScope, CallError, Caller, Download, NameChanges, PrefixPlan,
+    SavedPart, Saving, Upload,
+};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::{Code, Command, Dump, OperationKind, Reply, Text};
 
@@ -31,9 +34,49 @@ pub(crate) async fn list(auth: RequestAuth, request: ListBackupsRequest) -> Resu
 pub(crate) async fn create(auth: RequestAuth, request: CreateBackupRequest) -> Result<CreateBackupResponse> {
     let path = path(request.name)?;
     let mut caller = auth.identify().await?;
-    let summary = caller.create_backup(path, request.with_users).await?;
+    let summary = caller.create_backup(path, scope(request.with_users, request.with_prefixes)).await?;
     let live_count = summary.entry_count;
     Ok(CreateBackupResponse { header: header(&caller), backup: Some(to_proto(&summary, live_count)) })
+}
+
+pub(crate) async fn save(
+    auth: RequestAuth,
+    request: SaveBackupRequest,
+) -> Result<impl Stream<Item = Result<SaveBackupResponse>>> {
+    let SaveBackupRequest { with_users, with_prefixes, stale } = request;
+    let mut caller = auth.identify().await?;
+    let Saving { operation, parts } = caller.save_backup(scope(with_users, with_prefixes), stale).await?;
+    let first = SaveBackupResponse { header: header(&caller), ..Default::default() };
+    let parts = while_permitted(caller, operation, parts).map(|part| {
+        Ok(match part? {
+            SavedPart::Chunk(chunk) => SaveBackupResponse { chunk, ..Default::default() },
+            SavedPart::Summary(summary) => SaveBackupResponse {
+                backup: Some(to_proto(&summary, summary.entry_count)),
+                ..Default::default()
+            },
+        })
+    });
+    Ok(tokio_stream::once(Ok(first)).chain(parts))
+}
+
+pub(crate) async fn confirm(
+    auth: RequestAuth,
+    request: ConfirmBackupRequest,
+) -> Result<ConfirmBackupResponse> {
+    if request.created_at_ms == 0 {
+        return Err(ApiError::field("created_at_ms", "a backup has one"));
+    }
+    let mut caller = auth.identify().await?;
+    caller.confirm_backup(request.created_at_ms).await?;
+    Ok(ConfirmBackupResponse { header: header(&caller) })
+}
+
+fn scope(with_users: bool, with_prefixes: bool) -> BackupScope {
+    match (with_users, with_prefixes) {
+        (true, _) => BackupScope::Users,
+        (false, true) => BackupScope::Prefixes,
+        (false, false) => BackupScope::Keys,
+    }
 }
 
 pub(crate) async fn verify(auth: RequestAuth, request: VerifyBackupRequest) -> Result<VerifyBackupResponse> {
@@ -48,7 +91,8 @@ pub(crate) async fn restore(
     auth: RequestAuth,
     request: RestoreBackupRequest,
 ) -> Result<RestoreBackupResponse> {
-    let RestoreBackupRequest { name, validate_only, with_users } = request;
+    let RestoreBackupRequest { name, validate_only, with_users, with_prefixes } = request;
+    let scope = scope(with_users, with_prefixes);
     let path = path(name)?;
     let mut caller = auth.identify().await?;
     let health = caller.gateway().node_health();
@@ -57,22 +101,32 @@ pub(crate) async fn restore(
         let refused = caller.dry_run(Command::Restore(Dump::File(path.clone()))).await;
         refused.map_err(|error| of_follower(error).with_leader_address(None))?;
     }
-    let restored = caller.restore_backup(path, validate_only, with_users).await.map_err(of_follower)?;
+    let restored = caller.restore_backup(path, validate_only, scope).await.map_err(of_follower)?;
     let Reply::Count(entry_count) = restored.reply else { return Err(ApiError::unexpected_reply()) };
+    let AccessChanges { users, roles, tokens, configured_administrator } =
+        restored.changes.unwrap_or_default();
+    let PrefixPlan { changes, mut warnings } = restored.prefixes;
+    let warning_count = warnings.len() as u64;
+    warnings.truncate(RESTORED_NAMES_LISTED_MAX);
     Ok(RestoreBackupResponse {
         header: header(&caller),
         entry_count,
         done: !validate_only,
         access: access(&restored.summary),
-        access_changes: restored.changes.map(access_changes).unwrap_or_default(),
+        access_changes: listed([("user", users), ("role", roles), ("token", tokens)]),
+        prefixes: Some(PrefixRestore {
+            in_backup: prefixes(&restored.summary),
+            changes: listed([("prefix", changes)]),
+            warnings,
+            warning_count,
+        }),
+        configured_administrator: configured_administrator.unwrap_or_default(),
     })
 }
 
-fn access_changes(AccessChanges { users, roles, tokens }: AccessChanges) -> Vec<AccessChange> {
+fn listed(kinds: impl IntoIterator<Item = (&'static str, NameChanges)>) -> Vec<AccessChange> {
     let mut all = Vec::new();
-    for (kind, NameChanges { added, changed, removed }) in
-        [("user", users), ("role", roles), ("token", tokens)]
-    {
+    for (kind, NameChanges { added, changed, removed }) in kinds {
         for (action, mut names) in [("added", added), ("changed", changed), ("removed", removed)] {
             let count = names.len() as u64;
             names.truncate(RESTORED_NAMES_LISTED_MAX);
@@ -113,14 +167,15 @@ pub(crate) async fn begin_download(auth: RequestAuth, name: String) -> Result<(C
     Ok((caller, download))
 }
 
-/// The chunks of a download. It is a session, and fails when its client loses the login or the permission.
-pub(crate) fn while_permitted(
+/// The chunks of a backup. They are a session, which fails when its client loses the login or the permission.
+pub(crate) fn while_permitted<T>(
     mut caller: Caller,
-    chunks: tokio::sync::mpsc::Receiver<Result<Vec<u8>, CallError>>,
-) -> impl Stream<Item = Result<Vec<u8>, CallError>> {
+    operation: OperationKind,
+    chunks: tokio::sync::mpsc::Receiver<Result<T, CallError>>,
+) -> impl Stream<Item = Result<T, CallError>> {
     caller.begin_stream();
     ReceiverStream::new(chunks).map(move |chunk| {
-        caller.check_permission(OperationKind::ReadBackup)?;
+        caller.check_permission(operation)?;
         chunk
     })
 }
@@ -164,7 +219,7 @@ pub(crate) async fn download(
 ) -> Result<impl Stream<Item = Result<DownloadBackupResponse>>> {
     let (caller, Download { size_bytes, chunks }) = begin_download(auth, request.name).await?;
     let first = DownloadBackupResponse { header: header(&caller), size_bytes, chunk: Vec::new() };
-    let chunks = while_permitted(caller, chunks)
+    let chunks = while_permitted(caller, OperationKind::ReadBackup, chunks)
         .map(|chunk| Ok(DownloadBackupResponse { header: None, size_bytes: 0, chunk: chunk? }));
     Ok(tokio_stream::once(Ok(first)).chain(chunks))
 }
@@ -188,7 +243,7 @@ fn path(name: String) -> Result<Text> {
     if name.is_empty() { Err(ApiError::field("name", "a backup needs one")) } else { Ok(name.into()) }
 }
 
-fn to_proto(summary: &vaylix_access::BackupContent, live_count: u64) -> BackupSummary {
+fn to_proto(summary: &BackupContent, live_count: u64) -> BackupSummary {
     BackupSummary {
         version: summary.header.version,
         created_at_ms: summary.header.created_at_ms,
@@ -197,10 +252,15 @@ fn to_proto(summary: &vaylix_access::BackupContent, live_count: u64) -> BackupSu
         size_bytes: summary.byte_len,
         sha256: summary.sha256.clone(),
         access: access(summary),
+        prefixes: prefixes(summary),
     }
 }
 
-fn access(summary: &vaylix_access::BackupContent) -> Option<BackupAccess> {
+fn prefixes(summary: &BackupContent) -> Option<BackupPrefixes> {
+    summary.prefixes.as_ref().map(|prefixes| BackupPrefixes { count: prefixes.len() as u64 })
+}
+
+fn access(summary: &BackupContent) -> Option<BackupAccess> {
     summary.access.as_ref().map(|access| BackupAccess {
         user_count: access.users.len() as u64,
         role_count: access.roles.len() as u64,

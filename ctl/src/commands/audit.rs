@@ -32,6 +32,7 @@ const TYPES: &[&str] = &[
     "backup",
     "backup_delete",
     "backup_download",
+    "backup_save",
     "backup_upload",
     "clear",
     "cluster_join",

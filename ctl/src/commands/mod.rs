@@ -159,7 +159,7 @@ fn check_preconditions(command: &Command, ui: Ui) -> Result<(), Error> {
         Command::Leader(LeaderVerb::Transfer { .. }) => ui.check_can_confirm("leader transfer"),
         Command::Upgrade(UpgradeVerb::Finalize { plan: false }) => ui.check_can_confirm("upgrade finalize"),
         Command::Backup(BackupVerb::Create { name, .. }) => {
-            backup::check_name(name, "use backup download afterwards")
+            backup::check_name(name, "use backup save, or backup download afterwards")
         }
         Command::Backup(BackupVerb::Verify { name: Some(name), .. }) => {
             backup::check_name(name, "use --file")

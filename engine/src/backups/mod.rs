@@ -24,6 +24,7 @@
 
 mod cleanup;
 mod error;
+mod last;
 mod listing;
 mod path;
 mod reader;
@@ -44,7 +45,7 @@ pub use listing::BackupFile;
 pub use reader::BackupReader;
 
 use crate::disk::{Operation, Probe, if_exists, resolve_path};
-use crate::dump::{self, Access, Checked, Summary};
+use crate::dump::{self, Checked, Settings, Summary};
 use crate::error::{Result, StorageError, failed_to};
 use crate::layout::DataDir;
 use crate::state::StateView;
@@ -63,6 +64,10 @@ struct Inner {
     probe: OptionalProbe,
     /// Locked while a pair is published or opened.
     lock: Mutex<()>,
+    /// The file with the time of the [last] backup.
+    last_path: PathBuf,
+    /// Locked while that file is written.
+    last_lock: Mutex<()>,
 }
 
 impl BackupDir {
@@ -77,7 +82,7 @@ impl BackupDir {
         // Before anything is created, and again when the whole path exists and can be resolved.
         reject_data_directory(path, &real_path(path).map_err(failed)?, &data)?;
         data_dir.disk().create_directory(path)?;
-        let dir = Self::with_probe(path, OptionalProbe::default())?;
+        let dir = Self::with_probe(path, &data, OptionalProbe::default())?;
         reject_data_directory(path, &dir.0.real_path, &data)?;
         Ok(dir)
     }
@@ -97,11 +102,18 @@ impl BackupDir {
         if_exists(Directory::open(path)).map(drop).map_err(failed)
     }
 
-    fn with_probe(path: &Path, probe: OptionalProbe) -> Result<Self> {
+    fn with_probe(path: &Path, data: &Path, probe: OptionalProbe) -> Result<Self> {
         let failed = failed_to("use the backup directory", path);
         let real_path = fs::canonicalize(path).map_err(failed)?;
         let path = std::path::absolute(path).map_err(failed)?;
-        let dir = Self(Arc::new(Inner { path, real_path, probe, lock: Mutex::default() }));
+        let dir = Self(Arc::new(Inner {
+            path,
+            real_path,
+            probe,
+            lock: Mutex::default(),
+            last_path: data.join(last::FILE_NAME),
+            last_lock: Mutex::default(),
+        }));
         dir.0.root().and_then(|root| dir.0.lock_and_clean_up(&root)).map_err(failed)?;
         Ok(dir)
     }
@@ -112,7 +124,7 @@ impl BackupDir {
         &self.0.path
     }
 
-    /// Writes the keys of `view` that are live at `created_at_ms` (unix milliseconds), `access`, and the
+    /// Writes the keys of `view` that are live at `created_at_ms` (unix milliseconds), `settings`, and the
     /// manifest. Replaces a backup of that name. Durable on return. The time it takes grows with the size of
     /// the keys and values; it stops soon after `should_continue` returns false.
     ///
@@ -124,13 +136,14 @@ impl BackupDir {
         &self,
         path: &str,
         view: &StateView,
-        access: Option<Access>,
+        settings: Option<Settings>,
         created_at_ms: u64,
         should_continue: ContinueCheck<'_>,
     ) -> Result<Summary, BackupError> {
         let location = self.0.locate_output(path)?;
         let mut writer = self.0.begin(&location)?;
-        let summary = writer.fill(should_continue, |sink| dump::write(view, access, created_at_ms, sink))?;
+        let summary =
+            writer.fill(should_continue, |sink| dump::write(view, settings, created_at_ms, sink))?;
         let _guard = self.0.lock_directory(&location.directory);
         writer.publish(&summary)?;
         Ok(summary)

@@ -31,11 +31,11 @@ fn view(word: &str, bytes: usize) -> StateView {
 }
 
 fn open(path: &Path) -> BackupDir {
-    BackupDir::with_probe(path, OptionalProbe::default()).unwrap()
+    BackupDir::with_probe(path, path.parent().unwrap(), OptionalProbe::default()).unwrap()
 }
 
 fn open_with_probe(path: &Path, probe: Arc<dyn Probe>) -> BackupDir {
-    BackupDir::with_probe(path, OptionalProbe(Some(probe))).unwrap()
+    BackupDir::with_probe(path, path.parent().unwrap(), OptionalProbe(Some(probe))).unwrap()
 }
 
 fn write(dir: &BackupDir, path: &str, word: &str) -> Result<Summary, BackupError> {

@@ -7,8 +7,8 @@ use std::io::{self, Read, Write};
 use std::ops::Bound;
 
 pub use vaylix_backup::{
-    Access, Checked, DumpError, ENTRY_BYTES_MAX, Header, Manifest, ManifestError, Purpose, Summary, access,
-    check,
+    Access, Checked, DumpError, ENTRY_BYTES_MAX, Header, Manifest, ManifestError, Purpose, Settings, Summary,
+    access, check, prefixes,
 };
 use vaylix_backup::{Entry, is_live};
 
@@ -16,18 +16,18 @@ use crate::op::RestoreEntry;
 use crate::sequence::Sequence;
 use crate::state::StateView;
 
-/// Writes the keys that are live at `created_at_ms` (unix milliseconds), and `access`. Returns what the
+/// Writes the keys that are live at `created_at_ms` (unix milliseconds), and `settings`. Returns what the
 /// manifest records.
 ///
 /// # Errors
 /// Those of `sink`.
 pub fn write(
     view: &StateView,
-    access: Option<Access>,
+    settings: Option<Settings>,
     created_at_ms: u64,
     sink: &mut impl Write,
 ) -> io::Result<Summary> {
-    write_prefix(view, "", access, created_at_ms, sink)
+    write_prefix(view, "", settings, created_at_ms, sink)
 }
 
 /// As [`write`], for the keys that begin with `prefix`.
@@ -37,7 +37,7 @@ pub fn write(
 pub fn write_prefix(
     view: &StateView,
     prefix: &str,
-    access: Option<Access>,
+    settings: Option<Settings>,
     created_at_ms: u64,
     sink: &mut impl Write,
 ) -> io::Result<Summary> {
@@ -49,7 +49,7 @@ pub fn write_prefix(
         expires_at_ms: entry.expires_at_ms(),
         version: entry.version(),
     });
-    vaylix_backup::write(entries, access, created_at_ms, view.applied().map_or(0, Sequence::get), sink)
+    vaylix_backup::write(entries, settings, created_at_ms, view.applied().map_or(0, Sequence::get), sink)
 }
 
 /// As [`vaylix_backup::entries`], in the form that the log takes.

@@ -104,7 +104,10 @@ impl Access {
     }
 }
 
-fn unique<'a>(what: &str, names: impl Iterator<Item = &'a str>) -> Result<BTreeSet<&'a str>, String> {
+pub(super) fn unique<'a>(
+    what: &str,
+    names: impl Iterator<Item = &'a str>,
+) -> Result<BTreeSet<&'a str>, String> {
     let mut all = BTreeSet::new();
     for name in names {
         if !all.insert(name) {

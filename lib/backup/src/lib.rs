@@ -4,6 +4,7 @@
 //! One compact JSON object without a final newline, members in this order:
 //! ```text
 //! access                 only in a backup with users: an object of users, roles and tokens, see `access`
+//! prefixes               only in a backup with prefixes or users: an array, see `prefixes`
 //! version                2
 //! created_at_ms          unix milliseconds
 //! source_engine_version  3
@@ -23,7 +24,7 @@
 //! as 1, and of entries with the same key the last one is used.
 //!
 //! Only `access` has a fixed place, the first: so the start of a file tells who may read it. Earlier releases
-//! ignore it.
+//! ignore it. `prefixes` stands beside `access`, not in it, so that release 0.12 restores keys and users of any backup.
 //!
 //! Documents are written and read entry by entry: neither needs memory in proportion to the document.
 //!
@@ -32,6 +33,7 @@
 pub mod access;
 mod error;
 mod manifest;
+pub mod prefixes;
 mod read;
 mod source;
 mod write;
@@ -43,6 +45,7 @@ use serde::{Deserialize, Serialize};
 pub use access::Access;
 pub use error::{DumpError, Purpose};
 pub use manifest::{Manifest, ManifestError};
+pub use prefixes::Prefix;
 pub use read::{Checked, check, entries};
 pub use write::write;
 
@@ -67,6 +70,15 @@ pub struct Header {
     pub source_engine_version: u32,
     /// The last log entry it contains, 0 when there is none.
     pub source_sequence: u64,
+}
+
+/// What a document may have beside the keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Settings {
+    /// None for a backup without users.
+    pub access: Option<Access>,
+    /// All managed prefixes, in order.
+    pub prefixes: Vec<Prefix>,
 }
 
 /// A key in a document.
@@ -112,6 +124,8 @@ pub struct Summary {
     pub sha256: String,
     /// Its users, roles and tokens, if it has them. The manifest covers them by the hash alone.
     pub access: Option<Access>,
+    /// The same for the settings of prefixes.
+    pub prefixes: Option<Vec<Prefix>>,
 }
 
 /// Bytes in lower-case hexadecimal.

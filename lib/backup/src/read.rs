@@ -16,7 +16,7 @@ use serde::de::{DeserializeSeed, Deserializer as _, Error as _, IgnoredAny, MapA
 use serde_json::value::RawValue;
 
 use super::source::{Budget, Source};
-use super::{Access, DumpError, ENTRY_BYTES_MAX, Entry, EntryV2, Header, Summary, is_live};
+use super::{Access, DumpError, ENTRY_BYTES_MAX, Entry, EntryV2, Header, Prefix, Summary, is_live, prefixes};
 
 /// Deadlines that are dates of our time in seconds, and of the year 1970 in milliseconds.
 const SECONDS: Range<u64> = 1_000_000_000..100_000_000_000;
@@ -74,7 +74,8 @@ pub fn check(source: impl Read, now_ms: u64) -> Result<Checked, DumpError> {
     {
         return Err(DumpError::DeadlineInSeconds { position, expires_at_ms });
     }
-    let summary = Summary { header, entry_count, byte_len, sha256, access: members.access };
+    let summary =
+        Summary { header, entry_count, byte_len, sha256, access: members.access, prefixes: members.prefixes };
     Ok(Checked { summary, live_count: count.live })
 }
 
@@ -131,12 +132,14 @@ struct DocumentHeader {
     source_sequence: Option<u64>,
     has_entries: bool,
     access: Option<Access>,
+    prefixes: Option<Vec<Prefix>>,
 }
 
 #[derive(Clone, Copy, Deserialize)]
 #[serde(field_identifier, rename_all = "snake_case")]
 enum Member {
     Access,
+    Prefixes,
     Version,
     CreatedAtMs,
     SourceEngineVersion,
@@ -170,6 +173,11 @@ impl<'de> Visitor<'de> for &mut DocumentVisitor<'_> {
                     members.access = Some(access);
                 }
                 Member::Access => return Err(A::Error::custom("access must be the first member")),
+                Member::Prefixes => {
+                    once(&mut members.prefixes, "prefixes", &mut map)?;
+                    prefixes::check(members.prefixes.as_deref().unwrap_or_default())
+                        .map_err(A::Error::custom)?;
+                }
                 Member::Version => once(&mut members.version, "version", &mut map)?,
                 Member::CreatedAtMs => once(&mut members.created_at_ms, "created_at_ms", &mut map)?,
                 Member::SourceEngineVersion => {

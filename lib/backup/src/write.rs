@@ -6,19 +6,19 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use sha2::{Digest as _, Sha256};
 
-use super::{Access, Entry, EntryV2, Header, SOURCE_ENGINE_VERSION, Summary, VERSION, hex};
+use super::{Entry, EntryV2, Header, SOURCE_ENGINE_VERSION, Settings, Summary, VERSION, hex};
 
 /// The size of writes to the sink.
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// Writes the `entries` of the state after the log entry `source_sequence`, and `access`. Returns what the
+/// Writes the `entries` of the state after the log entry `source_sequence`, and `settings`. Returns what the
 /// manifest records.
 ///
 /// # Errors
 /// Those of `sink`.
 pub fn write<'a>(
     entries: impl Iterator<Item = Entry<'a>>,
-    access: Option<Access>,
+    settings: Option<Settings>,
     created_at_ms: u64,
     source_sequence: u64,
     sink: &mut impl Write,
@@ -31,10 +31,19 @@ pub fn write<'a>(
     };
     let sink = HashingWriter { sink, hash: Sha256::new(), byte_len: 0 };
     let mut sink = BufWriter::with_capacity(BUFFER_BYTES, sink);
+    let (access, prefixes) = match settings {
+        Some(Settings { access, prefixes }) => (access, Some(prefixes)),
+        None => (None, None),
+    };
     sink.write_all(b"{")?;
     if let Some(access) = &access {
         sink.write_all(b"\"access\":")?;
         serde_json::to_writer(&mut sink, access)?;
+        sink.write_all(b",")?;
+    }
+    if let Some(prefixes) = &prefixes {
+        sink.write_all(b"\"prefixes\":")?;
+        serde_json::to_writer(&mut sink, prefixes)?;
         sink.write_all(b",")?;
     }
     // The members of the header, without its braces.
@@ -55,7 +64,8 @@ pub fn write<'a>(
     }
     sink.write_all(b"]}")?;
     let sink = sink.into_inner().map_err(io::IntoInnerError::into_error)?;
-    Ok(Summary { header, entry_count, byte_len: sink.byte_len, sha256: hex(&sink.hash.finalize()), access })
+    let sha256 = hex(&sink.hash.finalize());
+    Ok(Summary { header, entry_count, byte_len: sink.byte_len, sha256, access, prefixes })
 }
 
 /// A sink that counts and hashes the bytes written to it.

@@ -58,6 +58,8 @@ const REQUIRED_PERMISSIONS: &[(&str, Option<&str>)] = &[
     ("StartDrill", Some("backup")),
     ("ListBackups", Some("backup")),
     ("CreateBackup", Some("backup")),
+    ("SaveBackup", Some("backup")),
+    ("ConfirmBackup", Some("backup")),
     ("VerifyBackup", Some("backup")),
     ("DeleteBackup", Some("backup")),
     ("DownloadBackup", Some("backup")),
@@ -115,7 +117,9 @@ const REQUIRED_PERMISSIONS: &[(&str, Option<&str>)] = &[
     ("CreateApplication", Some("admin")),
     ("ListOwnTokens", None),
     ("CreateBackupWithUsers", Some("admin")),
+    ("SaveBackupWithUsers", Some("admin")),
     ("RestoreBackupWithUsers", Some("admin")),
+    ("RestoreBackupWithPrefixes", Some("admin")),
     ("ListRoles", Some("role_admin")),
     ("CreateRole", Some("role_admin")),
     ("DropRole", Some("role_admin")),
@@ -192,8 +196,10 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
         "StartDrill" => call!(archive.start_drill(StartDrillRequest {})),
         "ListBackups" => call!(backup.list_backups(ListBackupsRequest::default())),
         "CreateBackup" => {
-            call!(backup.create_backup(CreateBackupRequest { name: name(), with_users: false }))
+            call!(backup.create_backup(CreateBackupRequest { name: name(), ..Default::default() }))
         }
+        "SaveBackup" => call!(backup.save_backup(SaveBackupRequest::default())),
+        "ConfirmBackup" => call!(backup.confirm_backup(ConfirmBackupRequest { created_at_ms: 1 })),
         "VerifyBackup" => call!(backup.verify_backup(VerifyBackupRequest { name: name() })),
         "DeleteBackup" => call!(backup.delete_backup(DeleteBackupRequest { name: name() })),
         "DownloadBackup" => call!(backup.download_backup(DownloadBackupRequest { name: name() })),
@@ -205,7 +211,7 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
             call!(backup.restore_backup(RestoreBackupRequest {
                 name: name(),
                 validate_only: true,
-                with_users: false
+                ..Default::default()
             }))
         }
         "ReadEvents" => call!(audit.read_events(ReadEventsRequest::default())),
@@ -320,11 +326,31 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
             call!(access.create_application(CreateApplicationRequest { name, grants, ttl_ms: 0 }))
         }
         "CreateBackupWithUsers" => {
-            call!(backup.create_backup(CreateBackupRequest { name: "users".to_owned(), with_users: true }))
+            call!(backup.create_backup(CreateBackupRequest {
+                name: "users".to_owned(),
+                with_users: true,
+                ..Default::default()
+            }))
+        }
+        "SaveBackupWithUsers" => {
+            call!(backup.save_backup(SaveBackupRequest { with_users: true, ..Default::default() }))
+        }
+        "RestoreBackupWithPrefixes" => {
+            let request = RestoreBackupRequest {
+                name: "users".to_owned(),
+                validate_only: true,
+                with_prefixes: true,
+                ..Default::default()
+            };
+            call!(backup.restore_backup(request))
         }
         "RestoreBackupWithUsers" => {
-            let request =
-                RestoreBackupRequest { name: "users".to_owned(), validate_only: true, with_users: true };
+            let request = RestoreBackupRequest {
+                name: "users".to_owned(),
+                validate_only: true,
+                with_users: true,
+                ..Default::default()
+            };
             call!(backup.restore_backup(request))
         }
         "DropUser" => call!(access.drop_user(DropUserRequest { name: name() })),

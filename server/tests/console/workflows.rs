@@ -424,6 +424,7 @@ fn a_backup_is_downloaded_uploaded_and_restored() {
     node.set("new", b"after");
     browser.pick(&actions("again.json"), "Restore");
     browser.await_text("#restore-count", "1");
+    browser.await_text("dialog .restore-warning", "no secret is masked");
     // Not by mistake: the name has to be typed.
     assert_eq!(browser.script("return document.querySelector('dialog .danger').disabled", &[]), true);
     browser.save_screenshot("restore");

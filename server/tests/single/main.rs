@@ -38,3 +38,4 @@ mod telemetry;
 mod tls;
 mod tls_support;
 mod transcripts;
+mod whole_backups;

@@ -95,6 +95,7 @@ const METHODS: &[Excuse] = &[
     ("it streams what only an operator may see, and no keys", &["EVENTS", "MEMBER_EVENTS", "AUDIT_EVENTS"]),
     ("it changes only the login of its request", &["logout", "renew_session"]),
     ("it only handles files of backups", &["delete_backup", "BACKUP_CONTENT"]),
+    ("it only sets the time of the last backup, for the status and a metric", &["confirm_backup"]),
     ("it restores in a process of its own; a rebuild shows more", &["start_drill"]),
     ("steps switch that mode by the commands", &["set_maintenance_mode"]),
     (

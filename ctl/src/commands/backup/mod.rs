@@ -1,5 +1,8 @@
 //! Backups, with download and upload.
 
+mod draft;
+mod save;
+
 use std::io::{ErrorKind, Read, Write as _};
 use std::path::Path;
 
@@ -10,12 +13,13 @@ use vaylix_admin_proto::v1::*;
 use vaylix_backup::{Checked, Manifest, Purpose};
 use vaylix_proto::Code;
 
+use self::draft::Draft;
 use super::access::unless_denied;
 use super::maintenance::node;
 use super::{STANDARD_STREAM, Session, open};
 use crate::connection::{Client, Kind};
 use crate::error::{Effect, Error, file_error};
-use crate::options::BackupVerb;
+use crate::options::{BackupContent, BackupVerb};
 use crate::output::{Progress, Ui, can_ask, print_status, write};
 use crate::render::table::{fields, table};
 use crate::render::{bytes, time, yes_or_no};
@@ -24,18 +28,32 @@ use crate::render::{bytes, time, yes_or_no};
 const CHUNK_BYTES: usize = 64 * 1024;
 const CHUNKS_BUFFERED_MAX: usize = 4;
 
+const NO_PREFIXES: &str = "an earlier release, which restores no settings of prefixes";
+
 pub(super) async fn run(mut session: Session, verb: &BackupVerb) -> Result<(), Error> {
     match verb {
         BackupVerb::List => list(session).await,
-        BackupVerb::Create { name, with_users } => {
+        BackupVerb::Save(options) => save::run(session, options).await,
+        BackupVerb::Create { name, content } => {
+            let BackupContent { with_users, with_prefixes } = *content;
             confirm_replacement(&mut session, name).await?;
-            let message = CreateBackupRequest { name: name.clone(), with_users: *with_users };
+            let message = CreateBackupRequest { name: name.clone(), with_users, with_prefixes };
             let answer = session.client.call(Kind::LONG_CHANGE, message).await?;
-            // An earlier release ignores the option.
-            if *with_users && answer.backup.as_ref().is_none_or(|backup| backup.access.is_none()) {
+            // An earlier release ignores the options.
+            if with_users && answer.backup.as_ref().is_none_or(|backup| backup.access.is_none()) {
                 return Err(Error::Local(format!(
                     "backup {name} has no users: the node runs an earlier release"
                 )));
+            }
+            if (with_users || with_prefixes)
+                && answer.backup.as_ref().is_none_or(|backup| backup.prefixes.is_none())
+            {
+                let lack =
+                    format!("backup {name} has no settings of prefixes: the node runs an earlier release");
+                if with_prefixes {
+                    return Err(Error::Local(lack));
+                }
+                print_status(&format!("warning: {lack}"))?;
             }
             session.ui.show(&answer, &summary(&on_node(name, answer.header.as_ref()), answer.backup.as_ref()))
         }
@@ -45,9 +63,14 @@ pub(super) async fn run(mut session: Session, verb: &BackupVerb) -> Result<(), E
                 session.client.call(Kind::LONG_READ, VerifyBackupRequest { name: name.clone() }).await?;
             session.ui.show(&answer, &summary(&on_node(name, answer.header.as_ref()), answer.backup.as_ref()))
         }
-        BackupVerb::Restore { name, file, with_users, plan } => {
+        BackupVerb::Restore { name, file, with_users, with_prefixes, plan } => {
             let name = name.clone().unwrap_or_else(temporary_name);
-            let message = RestoreBackupRequest { name, validate_only: *plan, with_users: *with_users };
+            let message = RestoreBackupRequest {
+                name,
+                validate_only: *plan,
+                with_users: *with_users,
+                with_prefixes: *with_prefixes,
+            };
             // On another node, the same name may mean a different backup.
             session.client.switch_to_leader().await?;
             match file {
@@ -135,6 +158,7 @@ pub(super) fn verify_file(file: &Path, ui: Ui) -> Result<(), Error> {
             role_count: access.roles.len() as u64,
             token_count: access.tokens.len() as u64,
         }),
+        prefixes: found.prefixes.map(|prefixes| BackupPrefixes { count: prefixes.len() as u64 }),
     };
     let text = summary(&file.display().to_string(), Some(&backup));
     ui.show(&VerifyBackupResponse { header: None, backup: Some(backup) }, &text)?;
@@ -151,7 +175,11 @@ fn access_text(BackupAccess { user_count, role_count, token_count }: BackupAcces
 }
 
 pub(super) fn counted(count: u64, what: &str) -> String {
-    format!("{count} {what}{}", if count == 1 { "" } else { "s" })
+    match count {
+        1 => format!("1 {what}"),
+        _ if what.ends_with('x') => format!("{count} {what}es"),
+        _ => format!("{count} {what}s"),
+    }
 }
 
 fn summary(name: &str, backup: Option<&BackupSummary>) -> String {
@@ -165,6 +193,7 @@ fn summary(name: &str, backup: Option<&BackupSummary>) -> String {
         ("SHA-256", backup.sha256),
     ];
     rows.extend(backup.access.map(|access| ("Access", access_text(access))));
+    rows.extend(backup.prefixes.map(|prefixes| ("Prefixes", prefixes.count.to_string())));
     fields(&rows)
 }
 
@@ -208,7 +237,14 @@ async fn restore(session: &mut Session, label: &str, message: RestoreBackupReque
     if message.with_users && plan.access.is_none() {
         return Err(Error::Local("the leader runs an earlier release, which restores no users".to_owned()));
     }
-    let effect = plan_text(&plan, label, message.with_users);
+    if message.with_prefixes && plan.prefixes.is_none() {
+        return Err(Error::Local(format!("the leader runs {NO_PREFIXES}")));
+    }
+    let effect = format!(
+        "{}\n{}",
+        plan_text(&plan, label, message.with_users),
+        prefixes_text(plan.prefixes.as_ref(), message.with_users || message.with_prefixes)
+    );
     if message.validate_only {
         return session.show_plan(&plan, &effect);
     }
@@ -232,50 +268,69 @@ fn plan_text(plan: &RestoreBackupResponse, label: &str, with_users: bool) -> Str
             "{keys}\nusers, roles and tokens stay as they are; --with-users restores its {access}"
         );
     }
+    let configured = match &*plan.configured_administrator {
+        "" => String::new(),
+        name => {
+            format!("\nthe configured administrator {} stays, with its present password", name.escape_debug())
+        }
+    };
+    format!(
+        "{keys}\nall users, roles and tokens are replaced by its {access}{}{configured}\n\
+         you keep your password and have the role admin; passwords and tokens that have ended since the backup are valid again",
+        changes_text(&plan.access_changes)
+    )
+}
+
+/// An indented line for each change.
+fn changes_text(changes: &[AccessChange]) -> String {
     let change = |AccessChange { kind, action, count, names }: &AccessChange| {
         let names: Vec<_> = names.iter().map(|name| name.escape_debug().to_string()).collect();
         let more = if names.len() as u64 == *count { "" } else { ", …" };
         format!("\n  {} {action}: {}{more}", counted(*count, kind), names.join(", "))
     };
-    format!(
-        "{keys}\nall users, roles and tokens are replaced by its {access}{}\n\
-         you keep your password and have the role admin; passwords and tokens that have ended since the backup are valid again",
-        plan.access_changes.iter().map(change).collect::<String>()
-    )
+    changes.iter().map(change).collect()
 }
 
-/// Downloads into a temporary file, which is renamed when it is complete. Only its owner can read it.
+/// What a restore means for prefixes. `is_wanted`: whether the options ask for those of the backup.
+fn prefixes_text(plan: Option<&PrefixRestore>, is_wanted: bool) -> String {
+    const STAY: &str = "the settings of prefixes stay as they are";
+    let Some(PrefixRestore { in_backup, changes, warnings, warning_count }) = plan else {
+        return format!(
+            "warning: only the cluster's own prefixes mask secrets and serve flags: the leader runs {NO_PREFIXES}"
+        );
+    };
+    let mut lines = vec![match in_backup.map(|prefixes| counted(prefixes.count, "prefix")) {
+        None => STAY.to_owned(),
+        Some(prefixes) if is_wanted => format!(
+            "the settings of its {prefixes} are restored; other prefixes and all secret patterns stay{}",
+            changes_text(changes)
+        ),
+        Some(prefixes) => format!("{STAY}; --with-prefixes restores its {prefixes}"),
+    }];
+    lines.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
+    let unlisted = warning_count.saturating_sub(warnings.len() as u64);
+    if unlisted > 0 {
+        lines.push(format!("and {}", counted(unlisted, "more warning")));
+    }
+    lines.join("\n")
+}
+
 async fn download(mut session: Session, name: &str, file: &Path, replaces: bool) -> Result<(), Error> {
     if file == Path::new(STANDARD_STREAM) {
-        // A reader that has gone has no backup, so this is a failure.
-        let to_output = |chunk: &[u8]| write(chunk).map_err(|error| Error::file(file, error));
         let answer = receive(&mut session, name, file, to_output).await?;
         return Ok(print_status(&format!("{} to standard output", bytes(answer.size_bytes)))?);
     }
-    // The rename would replace a link, a pipe or a device, and not write to it.
-    if file.symlink_metadata().is_ok_and(|found| !found.is_file()) {
-        return Err(Error::file(
-            file,
-            "already exists, and is no regular file: name one, or - for standard output",
-        ));
-    }
-    if file.exists() && !replaces {
-        return Err(Error::file(file, "already exists; --replace replaces it"));
-    }
-    let file_name = file.file_name().ok_or_else(|| Error::file(file, "is not a file name"))?;
-    let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let mut draft = tempfile::Builder::new()
-        .prefix(file_name)
-        .suffix(".draft")
-        .tempfile_in(directory)
-        .map_err(file_error(directory))?;
+    let draft = Draft::begin(file, replaces)?;
     let answer =
-        receive(&mut session, name, file, |chunk| draft.write_all(chunk).map_err(file_error(file))).await?;
-    draft.as_file().sync_all().map_err(file_error(file))?;
-    // Without `--replace`, a file that has been created meanwhile stays too.
-    let renamed = if replaces { draft.persist(file) } else { draft.persist_noclobber(file) };
-    renamed.map_err(|failed| file_error(file)(failed.error))?;
+        receive(&mut session, name, file, |chunk| draft.content().write_all(chunk).map_err(file_error(file)))
+            .await?;
+    draft.publish()?;
     session.ui.show(&answer, &format!("{} in {}", bytes(answer.size_bytes), file.display()))
+}
+
+/// Writes a part of a backup to standard output. A reader that has gone has no backup, so that is a failure.
+fn to_output(chunk: &[u8]) -> Result<(), Error> {
+    write(chunk).map_err(|error| Error::file(Path::new(STANDARD_STREAM), error))
 }
 
 /// Passes all bytes of a backup to `write`. Returns the first response, which describes the backup.

@@ -1,0 +1,155 @@
+//! Backups that go straight to a client. The node writes no file of them.
+
+use std::io::{self, ErrorKind, Write};
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use vaylix_consensus::View;
+use vaylix_engine::backups::ContinueCheck;
+use vaylix_engine::dump::{self, Summary};
+use vaylix_proto::{Code, ErrorReply, OperationKind, Text};
+
+use super::Scope;
+use super::backup_files::FileWork;
+use super::backup_operations::{CHUNK_BYTES, CHUNKS_AHEAD_MAX};
+use crate::errors;
+use crate::gateway::Gateway;
+use crate::request::admin_operation::Operation;
+use crate::request::caller::{CallError, CallFuture, Caller};
+
+/// How long a client may take no chunk. Meanwhile it holds one of the few transfers, and an old state in memory.
+const STALL_MAX: Duration = Duration::from_secs(60);
+
+/// A backup on its way to a client.
+#[derive(Debug)]
+pub struct Saving {
+    /// The operation whose permission the client needs until the end.
+    pub operation: OperationKind,
+    /// The last one is the summary, or an error.
+    pub parts: mpsc::Receiver<Result<SavedPart, CallError>>,
+}
+
+/// A part of such a backup.
+#[derive(Debug)]
+pub enum SavedPart {
+    /// The next bytes of the document.
+    Chunk(Vec<u8>),
+    /// What all chunks together are.
+    Summary(Summary),
+}
+
+type Parts = mpsc::Sender<Result<SavedPart, CallError>>;
+
+impl Caller {
+    /// Starts a backup for the client. It has every acknowledged write, unless the client `accepts_stale`.
+    pub fn save_backup(&mut self, scope: Scope, accepts_stale: bool) -> CallFuture<'_, Saving> {
+        let kind = match scope {
+            Scope::Keys | Scope::Prefixes => OperationKind::SaveBackup,
+            Scope::Users => OperationKind::SaveBackupWithUsers,
+        };
+        let mut details = Vec::from_iter(scope.audit_detail());
+        if accepts_stale {
+            details.push(("stale", "true"));
+        }
+        self.operate(Operation::new(kind).event("backup_save", &details), move |gateway| async move {
+            if scope == Scope::Users {
+                gateway.policy_with_users()?;
+            }
+            let view = if accepts_stale { gateway.stale_view()? } else { gateway.current_view().await? };
+            let (sender, parts) = mpsc::channel(CHUNKS_AHEAD_MAX);
+            let gateway = gateway.clone();
+            tokio::spawn(async move {
+                tokio::select! {
+                    sent = gateway.send_backup(view, scope, &sender) => {
+                        // The client may have gone.
+                        _ = sender.send(sent.map(SavedPart::Summary)).await;
+                    }
+                    () = sender.closed() => {}
+                }
+            });
+            Ok(Saving { operation: kind, parts })
+        })
+    }
+
+    /// Records that the client has checked and stored the backup of this time. The node cannot see that by itself.
+    pub fn confirm_backup(&mut self, created_at_ms: u64) -> CallFuture<'_, ()> {
+        self.operate(Operation::new(OperationKind::ConfirmBackup), move |gateway| async move {
+            // A time in the future would hide that later backups fail.
+            let created_at_ms = created_at_ms.min(gateway.0.node.local().now_ms);
+            Ok(gateway.record_backup(created_at_ms).await?)
+        })
+    }
+}
+
+impl Gateway {
+    /// The state of this node, however old it is.
+    fn stale_view(&self) -> Result<View, ErrorReply> {
+        if self.0.node.is_quarantined() { Err(errors::quarantined()) } else { Ok(self.0.node.local()) }
+    }
+
+    /// Sends the chunks of a backup, and returns its summary.
+    async fn send_backup(&self, view: View, scope: Scope, parts: &Parts) -> Result<Summary, CallError> {
+        let (chunks, written) = mpsc::channel(1);
+        let write = move |_: &_, _: &_, should_continue: ContinueCheck<'_>| {
+            let root = view.reader.root();
+            let mut sink = ChunkWriter { chunks, should_continue };
+            Ok(scope.settings_of(&root).and_then(|settings| {
+                dump::write(&root, settings, view.now_ms, &mut sink)
+                    .map_err(|error| errors::engine(Code::SnapshotSerializationFailure, error))
+            }))
+        };
+        let no_path = Text::new();
+        let writing = self.with_file(&no_path, FileWork::Transfer, write);
+        let (summary, ()) = tokio::try_join!(writing, relay(written, parts, STALL_MAX))?;
+        Ok(summary?)
+    }
+}
+
+/// Passes chunks on to the client. Fails if that takes none for `stall_max`, which ends their writer too.
+async fn relay(
+    mut written: mpsc::Receiver<Vec<u8>>,
+    parts: &Parts,
+    stall_max: Duration,
+) -> Result<(), CallError> {
+    while let Some(chunk) = written.recv().await {
+        let sent = parts.send_timeout(Ok(SavedPart::Chunk(chunk)), stall_max).await;
+        sent.map_err(|_unsent| errors::backup_not_read())?;
+    }
+    Ok(())
+}
+
+/// Cuts a document into chunks. Blocks while their receiver is behind.
+struct ChunkWriter<'a> {
+    chunks: mpsc::Sender<Vec<u8>>,
+    should_continue: ContinueCheck<'a>,
+}
+
+impl Write for ChunkWriter<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let chunk = &bytes[..bytes.len().min(CHUNK_BYTES)];
+        if !(self.should_continue)() || self.chunks.blocking_send(chunk.to_vec()).is_err() {
+            return Err(ErrorKind::BrokenPipe.into());
+        }
+        Ok(chunk.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_client_that_stops_reading_frees_the_writer() {
+        let (chunks, written) = mpsc::channel(2);
+        let (parts, _unread) = mpsc::channel(1);
+        chunks.send(vec![1]).await.unwrap();
+        chunks.send(vec![2]).await.unwrap();
+        let refusal = relay(written, &parts, Duration::from_millis(1)).await.unwrap_err();
+        assert_eq!(refusal.reply.known_code(), Some(Code::EngineWorkerClosed));
+        assert!(chunks.is_closed());
+    }
+}

@@ -1,0 +1,205 @@
+//! The settings of prefixes on their way into a backup, and back.
+//!
+//! A restore gives the prefixes of the backup their settings. It removes no prefix and no secret pattern, so it shows
+//! no value that was masked before it, also if it fails half-way. Whatever else it loses is a warning of its plan.
+
+use vaylix_engine::dump::prefixes::{self as saved, Prefix};
+use vaylix_engine::prefixes::{
+    Bucketing, FlagSet, HistoryLimits, ManagedPrefix, ManagedPrefixes, PrefixRules, RECORD_PREFIX,
+};
+use vaylix_engine::state::StateView;
+use vaylix_proto::{ErrorReply, OperationKind};
+
+use super::prefixes::{PREFIXES_MAX, check, check_level, new_rules, too_many_prefixes};
+use crate::rbac::access_commands::edit_payload;
+use crate::rbac::backup::NameChanges;
+use crate::rbac::change::Edit;
+use crate::request::admin_operation::Operation;
+use crate::request::caller::Caller;
+use crate::settings::Limits;
+use crate::write::{Attempt, Authority, Draft};
+
+/// What a restore does to the settings of prefixes, and what it leaves undone.
+#[derive(Clone, Debug, Default)]
+pub struct PrefixPlan {
+    /// The prefixes whose settings change. None is removed.
+    pub changes: NameChanges,
+    /// Sentences for the operator: which secrets are shown afterwards, which flags are not served, and what is dropped.
+    pub warnings: Vec<String>,
+}
+
+/// The prefixes of a state, as a backup has them.
+pub(crate) fn prefixes_of(state: &StateView) -> Vec<Prefix> {
+    let save = |ManagedPrefix { prefix, rules, .. }: &ManagedPrefix| Prefix {
+        prefix: prefix.to_string(),
+        history: rules.history.map(|HistoryLimits { age_ms, bytes }| saved::History { age_ms, bytes }),
+        secrets: rules.secrets.clone(),
+        flags: rules.flags.clone().map(|FlagSet { name, bucketing }| saved::FlagSet {
+            name,
+            bucketing: match bucketing {
+                Bucketing::V2 => saved::Bucketing::V2,
+                Bucketing::V3 => saved::Bucketing::V3,
+            },
+        }),
+    };
+    state.key_history().prefixes().iter().map(save).collect()
+}
+
+fn flag_set_of(settings: &Prefix) -> Option<FlagSet> {
+    settings.flags.clone().map(|saved::FlagSet { name, bucketing }| FlagSet {
+        name,
+        bucketing: match bucketing {
+            saved::Bucketing::V2 => Bucketing::V2,
+            saved::Bucketing::V3 => Bucketing::V3,
+        },
+    })
+}
+
+impl Caller {
+    /// Gives the prefixes of a backup their settings, in one log entry.
+    pub(crate) async fn restore_prefixes(
+        &mut self,
+        backup: &[Prefix],
+        is_dry_run: bool,
+    ) -> Result<PrefixPlan, ErrorReply> {
+        let gateway = &self.gateway;
+        let _lock = gateway.0.rules.change_lock.lock().await;
+        let draft = |attempt: Attempt| {
+            let backup = backup.to_vec();
+            let planner = gateway.clone();
+            gateway.read_for_write(move |root, _| {
+                let (edits, plan) = plan(root, &backup, planner.limits())?;
+                if is_dry_run || edits.is_empty() {
+                    return Ok((plan, None));
+                }
+                Ok((plan, Some(Draft::Propose(edit_payload(&attempt.policy, edits)))))
+            })
+        };
+        let operation = Operation::new(OperationKind::SetPrefix);
+        let (plan, _) =
+            gateway.write(Authority::Operation(&mut self.client, &operation), None, draft).await?;
+        Ok(plan)
+    }
+}
+
+/// The plan of a restore that leaves the settings of the cluster as they are. `backup` is none if the backup has none.
+pub(crate) fn plan_without_prefixes(backup: Option<&[Prefix]>, present: &ManagedPrefixes) -> PrefixPlan {
+    let warnings = match backup {
+        Some(backup) => losses(backup, present, present),
+        None if present.is_empty() => vec![
+            "neither the backup nor the cluster has settings of prefixes: no secret is masked, and no flag is served"
+                .to_owned(),
+        ],
+        None => vec![
+            "the backup has no settings of prefixes: only the cluster's own mask secrets and serve flags".to_owned(),
+        ],
+    };
+    PrefixPlan { changes: NameChanges::default(), warnings }
+}
+
+/// The edits of the records, and their effect.
+fn plan(root: &StateView, backup: &[Prefix], limits: &Limits) -> Result<(Vec<Edit>, PrefixPlan), ErrorReply> {
+    if backup.len() > PREFIXES_MAX {
+        return Err(too_many_prefixes());
+    }
+    let before = root.key_history();
+    let mut edits = Vec::new();
+    let mut changed = Vec::new();
+    let mut changes = NameChanges::default();
+    for settings in backup {
+        let prefix = &settings.prefix;
+        let present = before.prefixes().get(prefix);
+        let rules = restored_rules(settings, present)?;
+        if Some(&rules) == present {
+            continue;
+        }
+        check_level(root)?;
+        // By itself first: what follows computes with its limits.
+        check(prefix, &rules, &ManagedPrefixes::default(), limits).map_err(of_prefix(prefix))?;
+        edits.push(Edit { key: format!("{RECORD_PREFIX}{prefix}"), record: Some(rules.encode()) });
+        changed.push((prefix, rules));
+        let names = if present.is_some() { &mut changes.changed } else { &mut changes.added };
+        names.push(prefix.clone());
+    }
+    let records: Vec<_> = edits.iter().cloned().map(Edit::into_change).collect();
+    let after = root.key_history_after(&records);
+    for (prefix, rules) in &changed {
+        check(prefix, rules, after.prefixes(), limits).map_err(of_prefix(prefix))?;
+    }
+    let mut warnings = losses(backup, before.prefixes(), after.prefixes());
+    let dropped_count = before.record_count() - after.record_count();
+    if dropped_count > 0 {
+        warnings.push(format!(
+            "the settings of the backup drop recorded changes from the history: {dropped_count}"
+        ));
+    }
+    changes.added.sort_unstable();
+    changes.changed.sort_unstable();
+    Ok((edits, PrefixPlan { changes, warnings }))
+}
+
+fn restored_rules(settings: &Prefix, present: Option<&PrefixRules>) -> Result<PrefixRules, ErrorReply> {
+    let mut rules = present.cloned().map_or_else(new_rules, Ok)?;
+    rules.history = settings.history.map(|saved::History { age_ms, bytes }| HistoryLimits { age_ms, bytes });
+    rules.flags = flag_set_of(settings);
+    rules.secrets.extend(settings.secrets.iter().cloned());
+    rules.secrets.sort_unstable();
+    rules.secrets.dedup();
+    Ok(rules)
+}
+
+fn of_prefix(prefix: &str) -> impl FnOnce(ErrorReply) -> ErrorReply {
+    move |mut refusal| {
+        refusal.message = format!("{} (the prefix {prefix:?} of the backup)", refusal.message).into();
+        refusal
+    }
+}
+
+/// What the backup or the cluster `before` masks or serves, and the cluster `after` does not.
+fn losses(backup: &[Prefix], before: &ManagedPrefixes, after: &ManagedPrefixes) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let set_after = |prefix: &str| after.get(prefix).and_then(|rules| rules.flags.as_ref());
+    for settings in backup {
+        let prefix = &settings.prefix;
+        let kept = after.get(prefix).map(|rules| &*rules.secrets).unwrap_or_default();
+        let lost: Vec<_> = settings.secrets.iter().filter(|pattern| !kept.contains(pattern)).collect();
+        if !lost.is_empty() {
+            warnings.push(format!("secrets are unmasked: the prefix {prefix:?} lacks the patterns {lost:?}"));
+        }
+        warnings.extend(set_loss(prefix, flag_set_of(settings).as_ref(), set_after(prefix)));
+    }
+    for ManagedPrefix { prefix, rules, .. } in before.iter() {
+        warnings.extend(set_loss(prefix, rules.flags.as_ref(), set_after(prefix)));
+    }
+
+    // A longer prefix takes its keys out of a flag set. That is new if one side has the set without that prefix.
+    let in_backup = |prefix: &str| backup.iter().find(|settings| settings.prefix == prefix);
+    for ManagedPrefix { prefix, .. } in after.iter() {
+        let Some(outer) = after.covering(prefix).nth(1) else { continue };
+        let Some(set) = &outer.rules.flags else { continue };
+        let leaves_saved_set =
+            in_backup(prefix).is_none() && in_backup(&outer.prefix).is_some_and(|own| own.flags.is_some());
+        let leaves_present_set =
+            before.get(prefix).is_none() && before.get(&outer.prefix).is_some_and(|own| own.flags.is_some());
+        if leaves_saved_set || leaves_present_set {
+            let prefix = &**prefix;
+            warnings.push(format!(
+                "flags are not served: the prefix {prefix:?} takes its keys out of the set {:?}",
+                set.name
+            ));
+        }
+    }
+    warnings
+}
+
+/// What the providers of a flag set lose if its prefix has the set `after`.
+fn set_loss(prefix: &str, wanted: Option<&FlagSet>, after: Option<&FlagSet>) -> Option<String> {
+    let FlagSet { name, bucketing } = wanted?;
+    match after {
+        Some(set) if set.name == *name && set.bucketing == *bucketing => None,
+        Some(set) if set.name == *name => Some(format!(
+            "users get other variants: the flag set {name:?} of the prefix {prefix:?} has another bucketing"
+        )),
+        _ => Some(format!("flags are not served: the prefix {prefix:?} will not have the set {name:?}")),
+    }
+}

@@ -1,0 +1,149 @@
+//! `backup save`: a new backup, straight from a node to this machine.
+//!
+//! It goes into a temporary file first, also on its way to standard output. So only a checked backup leaves this
+//! program, another node can begin again after a failure, and a slow reader of the output keeps no node waiting.
+
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Seek as _, Write as _};
+use std::path::Path;
+
+use vaylix_admin_proto::v1::{BackupSummary, ConfirmBackupRequest, SaveBackupRequest, SaveBackupResponse};
+use vaylix_backup::Purpose;
+use vaylix_proto::Code;
+
+use super::draft::Draft;
+use super::{CHUNK_BYTES, summary, to_output};
+use crate::commands::maintenance::node;
+use crate::commands::{STANDARD_STREAM, Session};
+use crate::connection::{Client, Kind};
+use crate::error::{Error, FailedEndpoint, file_error};
+use crate::options::{BackupContent, SaveBackup};
+use crate::output::print_status;
+use crate::render::time;
+
+/// A backup that has arrived and is checked.
+struct Saved {
+    /// A client for the node that has made it.
+    client: Client,
+    /// The header of the first response, and the summary of the last.
+    answer: SaveBackupResponse,
+}
+
+pub(super) async fn run(session: Session, options: &SaveBackup) -> Result<(), Error> {
+    let SaveBackup { file, content, replace, stale } = options;
+    let BackupContent { with_users, with_prefixes } = *content;
+    let request = SaveBackupRequest { with_users, with_prefixes, stale: *stale };
+    let is_output = file == Path::new(STANDARD_STREAM);
+    let Saved { mut client, answer } = if is_output {
+        save_to_output(&session.client, request).await?
+    } else {
+        let draft = Draft::begin(file, *replace)?;
+        let saved = fetch(&session.client, request, draft.content(), file).await?;
+        draft.publish()?;
+        saved
+    };
+
+    if *stale {
+        print_status("warning: with --stale, the backup may lack acknowledged writes")?;
+    } else if let Some(BackupSummary { created_at_ms, .. }) = answer.backup {
+        // The node closes a connection whose pings got no answer while this program checked and wrote.
+        client.disconnect();
+        // The backup is good without it, and the alert shows if this keeps failing.
+        if let Err(error) = client.call(Kind::READ, ConfirmBackupRequest { created_at_ms }).await {
+            print_status(&format!(
+                "warning: the backup is saved, but the node's metric may miss it: {error}"
+            ))?;
+        }
+    }
+    let name = format!("{} from the node {}", file.display(), node(answer.header.as_ref()));
+    let text = summary(&name, answer.backup.as_ref());
+    if is_output { Ok(print_status(&text)?) } else { session.ui.show(&answer, &text) }
+}
+
+async fn save_to_output(client: &Client, request: SaveBackupRequest) -> Result<Saved, Error> {
+    if io::stdout().is_terminal() {
+        return Err(Error::usage(
+            "a backup has all values, also secrets: name a file, or redirect the output",
+        ));
+    }
+    let directory = std::env::temp_dir();
+    // It has no name, so nothing stays if the program is killed.
+    let mut spool = tempfile::tempfile().map_err(file_error(&directory))?;
+    let saved = fetch(client, request, &spool, &directory).await?;
+    spool.rewind().map_err(file_error(&directory))?;
+    let mut spool = BufReader::with_capacity(CHUNK_BYTES, spool);
+    loop {
+        let chunk = spool.fill_buf().map_err(file_error(&directory))?;
+        if chunk.is_empty() {
+            return Ok(saved);
+        }
+        to_output(chunk)?;
+        let count = chunk.len();
+        spool.consume(count);
+    }
+}
+
+/// Fills `file` with the backup of the first endpoint that gives a whole one. `path` names the file in errors.
+async fn fetch(
+    client: &Client,
+    request: SaveBackupRequest,
+    file: &File,
+    path: &Path,
+) -> Result<Saved, Error> {
+    let mut failures = Vec::new();
+    let mut refusals = Vec::new();
+    for endpoint in client.endpoints() {
+        let mut client = client.for_endpoint(endpoint);
+        match fetch_from(&mut client, request, file, path).await {
+            Ok(answer) => return Ok(Saved { client, answer }),
+            Err(Error::Unreachable(more)) => failures.extend(more),
+            Err(error) if error.is_unknown_method() => refusals.push(format!(
+                "{endpoint}: the node runs an earlier release, which has only `backup create` and `backup download`"
+            )),
+            Err(error) if error.is_of_node() || error.is(Code::RequestDeadlineExceeded) => {
+                refusals.push(format!("{endpoint}: {error}"));
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    if refusals.is_empty() {
+        return Err(Error::Unreachable(failures));
+    }
+    refusals.extend(failures.iter().map(FailedEndpoint::to_string));
+    Err(Error::Local(format!("no endpoint has given a backup: {}", refusals.join("; "))))
+}
+
+/// Replaces the content of `file` by a backup of one node, reads it again, and compares it with the node's summary.
+async fn fetch_from(
+    client: &mut Client,
+    request: SaveBackupRequest,
+    mut file: &File,
+    path: &Path,
+) -> Result<SaveBackupResponse, Error> {
+    file.set_len(0).map_err(file_error(path))?;
+    file.rewind().map_err(file_error(path))?;
+    let mut stream = client.open(request).await?;
+    let failed = |reason: &str| {
+        Error::Unreachable(vec![FailedEndpoint::unreachable(&client.address(), reason.to_owned())])
+    };
+    let silence_max = client.timeout(Kind::LONG_READ);
+    let mut answer = SaveBackupResponse::default();
+    loop {
+        let next = tokio::time::timeout(silence_max, stream.next()).await;
+        let next = next.map_err(|_elapsed| failed("the backup has stopped arriving"))?;
+        let Some(SaveBackupResponse { header, chunk, backup }) = next? else { break };
+        file.write_all(&chunk).map_err(file_error(path))?;
+        answer.header = answer.header.or(header);
+        answer.backup = backup;
+    }
+    let sent = answer.backup.as_ref().ok_or_else(|| failed("the backup was cut off"))?;
+
+    file.rewind().map_err(file_error(path))?;
+    let found = vaylix_backup::check(file, time::now_ms())
+        .map_err(|error| failed(&error.message(Purpose::Verify)))?
+        .summary;
+    if found.sha256 != sent.sha256 {
+        return Err(failed("the backup has changed on its way: its SHA-256 differs"));
+    }
+    Ok(answer)
+}

@@ -1,0 +1,416 @@
+//! A backup that an operator saves is current and whole, and a restore brings back or names all that the cluster had.
+
+use std::fs;
+use std::io::{self, Read as _, Write as _};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::os::unix::fs::PermissionsExt as _;
+use std::process::Stdio;
+use std::thread;
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use vaylix_proto::{Code, Command};
+use vaylix_testkit::network::Link;
+use vaylix_testkit::process::TIMEOUT;
+use vaylix_testkit::wire::{self, Connection};
+use vaylix_testkit::{Cluster, Server, cluster, http, wait};
+
+use crate::ctl::{Outcome, admin_address, ctl, outcome, program};
+
+const SECRET: &str = "sample-secret-1";
+
+/// Runs `vaylixctl` with these words, as the administrator.
+fn run(endpoints: &str, line: &str) -> Outcome {
+    ctl(endpoints, &line.split(' ').collect::<Vec<_>>())
+}
+
+fn run_all(endpoints: &str, lines: &[&str]) {
+    for line in lines {
+        run(endpoints, line).ok();
+    }
+}
+
+fn run_as(user: &str, password: &str, endpoints: &str, line: &str) -> Outcome {
+    let mut command = program(endpoints, &line.split(' ').collect::<Vec<_>>());
+    command.args(["--user", user]).env("VAYLIX_PASSWORD", password);
+    outcome(command)
+}
+
+fn file_in(dir: &TempDir, name: &str) -> String {
+    dir.path().join(name).display().to_string()
+}
+
+fn document(file: &str) -> Value {
+    serde_json::from_slice(&fs::read(file).unwrap()).unwrap()
+}
+
+fn keys_in(file: &str) -> Vec<Value> {
+    document(file)["entries"].as_array().unwrap().iter().map(|entry| entry["key"].clone()).collect()
+}
+
+/// A server whose backup has many chunks, and does not fit in a pipe.
+fn server_with_large_values() -> Server {
+    let server = Server::start(&[]).unwrap();
+    for key in ["a", "b", "c", "d", "e"] {
+        wire::set(server.address(), key, &[b'v'; 120_000]).unwrap();
+    }
+    server
+}
+
+fn last_backup_seconds(server: &Server) -> Option<f64> {
+    let authorization = http::basic("vaylix", "vaylix");
+    let headers = [("authorization", authorization.as_str())];
+    let page = http::request(server.admin_address().unwrap(), "GET", "/metrics", &headers, b"").unwrap();
+    assert_eq!(page.status, 200);
+    let page = page.text();
+    let value = page.lines().find_map(|line| line.strip_prefix("vaylix_backup_taken_timestamp_seconds "));
+    value.map(|value| value.parse().unwrap())
+}
+
+#[test]
+fn a_saved_backup_is_private_verified_and_leaves_no_file_on_the_node() {
+    let server = server_with_large_values();
+    let at = admin_address(&server);
+    let dir = TempDir::new().unwrap();
+    let file = file_in(&dir, "nightly.json");
+    let saved = run(&at, &format!("backup save {file} --json")).json();
+    assert_eq!(saved["backup"]["entryCount"], "5");
+    assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(run(&at, &format!("backup verify --file {file} --json")).json()["backup"], saved["backup"]);
+    assert_eq!(fs::read_dir(server.data_dir().join("backups")).unwrap().count(), 0);
+    let plain = document(&file);
+    let mut members: Vec<_> = plain.as_object().unwrap().keys().collect();
+    members.sort();
+    assert_eq!(members, ["created_at_ms", "entries", "source_engine_version", "source_sequence", "version"]);
+
+    run_all(&at, &["key put f 1", "maintenance on --yes"]);
+    run(&at, &format!("backup save {file}")).failed(1, "already exists");
+    run(&at, &format!("backup save {file} --replace")).ok();
+    assert_eq!(keys_in(&file).len(), 6);
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "a draft is left");
+    wait::until("the audit event", || {
+        run(&at, "audit list --type backup_save").ok().lines().nth(2).map(drop)
+    });
+}
+
+/// What a proxy does to the answers of a node, once a part of the backup has passed.
+#[derive(Clone, Copy)]
+enum Damage {
+    Cut,
+    ChangeValue,
+}
+
+/// The address of a proxy for one connection to the control plane.
+fn damaging_proxy(server: &Server, damage: Damage) -> SocketAddr {
+    const INTACT_BYTES: usize = 300_000;
+    /// `vvv` in Base64, twice.
+    const IN_VALUE: &[u8] = b"dnZ2dnZ2";
+    let node = server.admin_address().unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    thread::spawn(move || -> io::Result<()> {
+        let (mut client, _) = listener.accept()?;
+        let mut node = TcpStream::connect(node)?;
+        let mut requests = client.try_clone()?;
+        let mut to_node = node.try_clone()?;
+        thread::spawn(move || io::copy(&mut requests, &mut to_node));
+        let mut buffer = vec![0; 16 << 10];
+        let mut passed = 0;
+        loop {
+            let count = node.read(&mut buffer)?;
+            let bytes = &mut buffer[..count];
+            passed += count;
+            if count == 0 || passed > INTACT_BYTES && matches!(damage, Damage::Cut) {
+                return client.shutdown(Shutdown::Both);
+            }
+            if passed > INTACT_BYTES
+                && let Some(place) = bytes.windows(IN_VALUE.len()).position(|part| part == IN_VALUE)
+            {
+                bytes[place] = b'e';
+            }
+            client.write_all(bytes)?;
+        }
+    });
+    address
+}
+
+#[test]
+fn a_cut_or_changed_stream_is_no_backup_and_the_next_endpoint_begins_again() {
+    let server = server_with_large_values();
+    let dir = TempDir::new().unwrap();
+    let file = file_in(&dir, "nightly.json");
+    fs::write(&file, "yesterday").unwrap();
+    let save = format!("backup save {file} --replace");
+    for (damage, message) in [(Damage::Cut, "cannot reach"), (Damage::ChangeValue, "SHA-256 differs")] {
+        run(&damaging_proxy(&server, damage).to_string(), &save).failed(3, message);
+        assert_eq!(fs::read_to_string(&file).unwrap(), "yesterday");
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "a draft is left");
+        let piped =
+            program(&damaging_proxy(&server, damage).to_string(), &["backup", "save", "-"]).output().unwrap();
+        assert_eq!((piped.status.code(), piped.stdout.len()), (Some(3), 0));
+    }
+    assert_eq!(last_backup_seconds(&server), None);
+
+    let [cutting, changing] =
+        [Damage::Cut, Damage::ChangeValue].map(|damage| damaging_proxy(&server, damage));
+    run(&format!("{cutting},{changing},{}", admin_address(&server)), &save).ok();
+    assert_eq!(keys_in(&file), ["a", "b", "c", "d", "e"]);
+}
+
+#[test]
+fn a_slow_reader_of_the_output_needs_no_node_and_one_that_goes_is_a_failure() {
+    let mut server = server_with_large_values();
+    let begin = |server: &Server| {
+        let mut command = program(&admin_address(server), &["backup", "save", "-"]);
+        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let mut first = [0];
+        child.stdout.as_mut().unwrap().read_exact(&mut first).unwrap();
+        assert_eq!(&first, b"{");
+        child
+    };
+    let mut left = begin(&server);
+    drop(left.stdout.take());
+    assert_eq!(left.wait().unwrap().code(), Some(1));
+    assert_eq!(last_backup_seconds(&server), None);
+
+    let slow = begin(&server);
+    server.kill().unwrap();
+    let rest = slow.wait_with_output().unwrap();
+    assert!(rest.status.success(), "{}", String::from_utf8_lossy(&rest.stderr));
+    let saved: Value = serde_json::from_slice(&[b"{", &*rest.stdout].concat()).unwrap();
+    assert_eq!(saved["entries"].as_array().unwrap().len(), 5);
+}
+
+#[test]
+fn the_time_of_the_last_backup_outlasts_its_file_and_a_restart() {
+    let mut server = Server::start(&[]).unwrap();
+    let dir = TempDir::new().unwrap();
+    run(&admin_address(&server), &format!("backup save {} --stale", file_in(&dir, "stale.json"))).ok();
+    assert_eq!(last_backup_seconds(&server), None);
+    let save = format!("backup save {}", file_in(&dir, "nightly.json"));
+    let mut previous = 0.0;
+    for lines in [&[&*save][..], &["backup create one.json", "backup delete one.json --yes"]] {
+        run_all(&admin_address(&server), lines);
+        let taken = last_backup_seconds(&server).unwrap();
+        assert!(taken > previous);
+        server.kill().unwrap();
+        server.restart().unwrap();
+        previous = wait::until("it is found again", || last_backup_seconds(&server));
+        assert_eq!(previous.to_bits(), taken.to_bits());
+    }
+}
+
+#[test]
+fn a_node_that_is_cut_off_or_removed_makes_no_backup() {
+    let cluster = Cluster::start(3, &[]).unwrap();
+    let leader = cluster.await_leader(TIMEOUT).unwrap();
+    cluster.await_caught_up(TIMEOUT).unwrap();
+    let [cut_off, other] = [1, 2].map(|step| (leader + step) % 3);
+    let at = |node: usize| cluster.admin_address(node).unwrap().to_string();
+    let dir = TempDir::new().unwrap();
+    let file = file_in(&dir, "nightly.json");
+    let save = format!("backup save {file} --replace");
+    run(&at(leader), "key put early 1").ok();
+    run(&at(cut_off), &save).ok();
+    assert_eq!(keys_in(&file), ["early"]);
+
+    let mut data = Connection::login(cluster.server(cut_off).unwrap().address()).unwrap();
+    cluster.network().isolate(cut_off, Link::Reset);
+    run(&at(leader), "key put late 2").ok();
+    for command in [Command::Backup, Command::BackupTo { path: "old.json".into() }] {
+        let refusal = data.call(&command).unwrap().unwrap_err();
+        assert_eq!(refusal.known_code(), Some(Code::EngineWorkerClosed), "{refusal}");
+    }
+    let all = format!("{},{}", at(cut_off), at(other));
+    for line in ["backup create nightly.json", &save] {
+        run(&at(cut_off), line).failed(1, "no backup was made: no majority");
+        run(&all, line).ok();
+    }
+    assert_eq!(fs::read_dir(cluster.data_dir(cut_off).join("backups")).unwrap().count(), 0);
+    assert_eq!(keys_in(&file), ["early", "late"]);
+    assert_eq!(
+        keys_in(cluster.data_dir(other).join("backups/nightly.json").to_str().unwrap()),
+        ["early", "late"]
+    );
+    // The way out for the last node of a cluster.
+    run(&at(cut_off), &format!("{save} --stale")).ok();
+    assert_eq!(keys_in(&file), ["early"]);
+
+    cluster.network().heal();
+    cluster.await_caught_up(TIMEOUT).unwrap();
+    run(&at(leader), &format!("member remove {} --yes", cluster::node_name(cut_off))).ok();
+    wait::until("the node knows of its removal", || {
+        let refusal = data.call(&Command::Backup).unwrap().err()?;
+        refusal.message.contains("removed").then_some(())
+    });
+    for line in ["backup create nightly.json", &save] {
+        run(&at(cut_off), line).failed(1, "no backup was made: this node was removed");
+        run(&all, line).ok();
+    }
+}
+
+/// Saves a backup of a cluster with a secret and a flag. Returns the settings of its prefixes.
+fn save_shop(file: &str, option: &str) -> Vec<Value> {
+    let server = Server::start(&[]).unwrap();
+    let at = admin_address(&server);
+    run_all(
+        &at,
+        &[
+            "prefix set shop/ --secret *password",
+            "prefix set flags/shop/ --flags shop --bucketing v2",
+            "flag create new-checkout",
+            &format!("key put shop/db/password {SECRET}"),
+            &format!("backup save {file} {option}"),
+        ],
+    );
+    settings(&at)
+}
+
+fn settings(at: &str) -> Vec<Value> {
+    let listed = run(at, "prefix list --json").json();
+    let all = listed["prefixes"].as_array().cloned().unwrap_or_default();
+    let names = ["prefix", "history", "historyMs", "historyBytes", "secrets", "flags", "bucketing"];
+    all.iter().map(|prefix| names.iter().map(|name| prefix[name].clone()).collect()).collect()
+}
+
+fn shows_secret(at: &str) -> bool {
+    run(at, "key list --prefix shop/ --values").ok().contains(SECRET)
+}
+
+#[test]
+fn a_restore_brings_masks_and_flags_back_or_says_that_it_does_not() {
+    for option in ["--with-prefixes", "--with-users"] {
+        let dir = TempDir::new().unwrap();
+        let file = file_in(&dir, "all.json");
+        let saved = save_shop(&file, option);
+        assert!(!fs::read_to_string(&file).unwrap().contains("salt"));
+        let server = Server::start(&[]).unwrap();
+        let at = admin_address(&server);
+
+        let plan = run(&at, &format!("backup restore --file {file} --plan")).ok();
+        for part in [
+            "--with-prefixes restores its 2 prefixes",
+            r#"warning: secrets are unmasked: the prefix "shop/" lacks the patterns ["*password"]"#,
+            r#"warning: flags are not served: the prefix "flags/shop/" will not have the set "shop""#,
+        ] {
+            assert!(plan.contains(part), "{plan}");
+        }
+        let plan = run(&at, &format!("backup restore --file {file} {option} --plan")).ok();
+        assert!(plan.contains("2 prefixes added: flags/shop/, shop/") && !plan.contains("warning"), "{plan}");
+        assert!(settings(&at).is_empty(), "it was only a plan");
+
+        run(&at, &format!("backup restore --file {file} {option} --yes")).ok();
+        assert_eq!(settings(&at), saved);
+        assert!(!shows_secret(&at));
+        assert!(run(&at, "flag list").ok().contains("new-checkout"));
+        let plan = run(&at, &format!("backup restore --file {file} --plan")).ok();
+        assert!(!plan.contains("warning"), "{plan}");
+    }
+}
+
+#[test]
+fn the_plan_says_that_a_plain_backup_has_no_prefixes() {
+    let dir = TempDir::new().unwrap();
+    let file = file_in(&dir, "plain.json");
+    save_shop(&file, "--replace");
+    assert_eq!(document(&file).get("prefixes"), None);
+    let server = Server::start(&[]).unwrap();
+    let at = admin_address(&server);
+    let plan = format!("backup restore --file {file} --plan");
+    assert!(run(&at, &plan).ok().contains("no secret is masked, and no flag is served"));
+    run(&at, "prefix set other/").ok();
+    assert!(run(&at, &plan).ok().contains("warning: the backup has no settings of prefixes"));
+    run(&at, &format!("backup restore --file {file} --with-prefixes --yes"))
+        .failed(1, "nothing was restored");
+}
+
+#[test]
+fn a_restore_keeps_the_masks_of_the_cluster_and_names_what_it_drops() {
+    let dir = TempDir::new().unwrap();
+    let file = file_in(&dir, "all.json");
+    save_shop(&file, "--with-prefixes");
+    let mut edited = document(&file);
+    edited["prefixes"][1] =
+        json!({ "prefix": "shop/", "history": null, "secrets": ["*token"], "flags": null });
+    fs::write(&file, edited.to_string()).unwrap();
+    let server = Server::start(&[]).unwrap();
+    let at = admin_address(&server);
+    run_all(
+        &at,
+        &["prefix set shop/ --secret *password --flags old", "flag create gone", "prefix set flags/shop/new"],
+    );
+
+    let restore = format!("backup restore --file {file} --with-prefixes");
+    let plan = run(&at, &format!("{restore} --plan")).ok();
+    for part in [
+        "1 prefix changed: shop/",
+        r#"the prefix "shop/" will not have the set "old""#,
+        r#"the prefix "flags/shop/new" takes its keys out of the set "shop""#,
+        "drop recorded changes from the history: 1",
+    ] {
+        assert!(plan.contains(part), "{plan}");
+    }
+    run(&at, &format!("{restore} --yes")).ok();
+    assert!(!shows_secret(&at));
+    assert_eq!(settings(&at).len(), 3);
+}
+
+#[test]
+fn unfit_prefixes_are_refused_before_anything_changes() {
+    let dir = TempDir::new().unwrap();
+    let file = file_in(&dir, "all.json");
+    save_shop(&file, "--with-prefixes");
+    let whole = document(&file);
+    let server = Server::start(&[]).unwrap();
+    let at = admin_address(&server);
+    run_all(&at, &["key put kept 1", "prefix set elsewhere/ --flags shop"]);
+    let before = settings(&at);
+    let restore = format!("backup restore --file {file} --with-prefixes --yes");
+    run(&at, &restore).failed(1, r#"the flag set shop has the prefix "elsewhere/""#);
+    for (member, value, message) in [
+        ("history", json!({ "age_ms": 1000, "bytes": u64::MAX }), "from 64 KiB to 256 MiB"),
+        ("prefix", json!("shop/*"), "literal text"),
+        ("prefix", json!("flags/shop/"), "is there twice"),
+        ("masks", json!(["*"]), "unknown field"),
+    ] {
+        let mut edited = whole.clone();
+        edited["prefixes"][1][member] = value;
+        fs::write(&file, edited.to_string()).unwrap();
+        run(&at, &restore).failed(1, message);
+    }
+    assert_eq!(settings(&at), before);
+    run(&at, "key get kept").ok();
+}
+
+#[test]
+fn a_restore_by_another_user_keeps_the_configured_administrator() {
+    const ROOT: &str = "sample-root-password-1";
+    const OTHER: &str = "sample-other-password-1";
+    let dir = TempDir::new().unwrap();
+    let [without, with] = ["without.json", "with.json"].map(|name| file_in(&dir, name));
+    let old = Server::start(&[]).unwrap();
+    let at = admin_address(&old);
+    run_all(
+        &at,
+        &[
+            &format!("backup save {without} --with-users"),
+            &format!("user create root --new-password {OTHER}"),
+        ],
+    );
+    let token = run(&at, "token create root").ok();
+    run(&at, &format!("backup save {with} --with-users")).ok();
+
+    let new = Server::start(&["--user", "root", "--password", ROOT]).unwrap();
+    let at = admin_address(&new);
+    run_as("root", ROOT, &at, &format!("user create ops --new-password {OTHER}")).ok();
+    run_as("root", ROOT, &at, "role grant ops admin").ok();
+    for file in [without, with] {
+        let restore = format!("backup restore --file {file} --with-users");
+        let plan = run_as("ops", OTHER, &at, &format!("{restore} --plan")).ok();
+        assert!(plan.contains("the configured administrator root stays"), "{plan}");
+        run_as("ops", OTHER, &at, &format!("{restore} --yes")).ok();
+        run_as("root", ROOT, &at, "prefix set only-for-administrators/").ok();
+    }
+    // It was the token of a user without rights.
+    run_as("root", token.trim(), &at, "whoami").failed(1, "SRV-008");
+}
