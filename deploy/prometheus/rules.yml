@@ -199,6 +199,15 @@ groups:
           summary: "files of {{ $labels.instance }} are not what was written"
           description: "The server's log says which, where, and what to do; so does vaylixctl storage verify. Act before the node is restarted."
 
+      # A daily backup with two hours to spare. Without any backup there is no series, and no alert. The range keeps the
+      # time of a node that is down, or was replaced.
+      - alert: VaylixBackupOld
+        expr: time() - max by (job) (max_over_time(vaylix_backup_taken_timestamp_seconds{job="vaylix"}[7d])) > 26 * 3600
+        labels: { severity: ticket }
+        annotations:
+          summary: "the last backup is older than 26 hours"
+          description: "Check the job that runs vaylixctl backup save. See docs/recovery.md, Backups."
+
       - alert: VaylixCertificateEnds
         expr: vaylix_server_tls_certificate_remaining{job="vaylix"} < 14 * 24 * 3600 and vaylix_server_tls_certificate_not_after{job="vaylix"} > 0
         labels: { severity: ticket }

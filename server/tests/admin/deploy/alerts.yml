@@ -2,6 +2,26 @@
 rule_files: [../../../../deploy/prometheus/rules.yml]
 evaluation_interval: 15s
 tests:
+  # The last backup of node a is two days old at the start. That of b is 25 hours old, and b is lost ten minutes later.
+  - interval: 5m
+    input_series:
+      - { series: 'vaylix_backup_taken_timestamp_seconds{job="vaylix",instance="a"}', values: "-172800x15" }
+      - { series: 'vaylix_backup_taken_timestamp_seconds{job="vaylix",instance="b"}', values: "-90000x2 stale" }
+    alert_rule_test:
+      - { eval_time: 59m, alertname: VaylixBackupOld, exp_alerts: [] }
+      - eval_time: 61m
+        alertname: VaylixBackupOld
+        exp_alerts:
+          - exp_labels: { job: vaylix, severity: ticket }
+            exp_annotations:
+              summary: "the last backup is older than 26 hours"
+              description: "Check the job that runs vaylixctl backup save. See docs/recovery.md, Backups."
+  # Nobody has ever made a backup.
+  - interval: 5m
+    input_series:
+      - { series: 'up{job="vaylix",instance="a"}', values: "1x2" }
+    alert_rule_test:
+      - { eval_time: 10m, alertname: VaylixBackupOld, exp_alerts: [] }
   # The leader dies after two and a half minutes, and the other node does not take over.
   - interval: 15s
     input_series:

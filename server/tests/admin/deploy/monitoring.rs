@@ -7,8 +7,10 @@ use std::process::Stdio;
 
 use serde_json::Value;
 use tempfile::TempDir;
+use vaylix_proto::Command;
 use vaylix_testkit::port::Port;
 use vaylix_testkit::process::{TIMEOUT, isolated};
+use vaylix_testkit::wire::Connection;
 use vaylix_testkit::{Cluster, http, wait};
 
 use super::{Program, deployed};
@@ -51,6 +53,9 @@ fn every_metric_of_rules_and_dashboard_exists() {
     let (_archive, cluster) = start(3);
     let leader = cluster.await_leader(TIMEOUT).unwrap();
     cluster.await_caught_up(TIMEOUT).unwrap();
+    // Without a backup there is no metric of its time.
+    let mut connection = Connection::login(cluster.server(leader).unwrap().address()).unwrap();
+    connection.call(&Command::Backup).unwrap().unwrap();
     let exported = || names(&http::get(metrics(&cluster, leader), "/metrics").unwrap().text());
     for file in ["prometheus/rules.yml", "grafana/vaylix.json"] {
         let text = fs::read_to_string(deployed(file)).unwrap();
