@@ -69,11 +69,6 @@ impl Error {
         matches!(self, Self::Refused(refusal) if refusal.is(code))
     }
 
-    /// Whether the server lacks the method. Its code also refuses what a server cannot do for its settings.
-    pub(crate) fn is_unknown_method(&self) -> bool {
-        matches!(self, Self::Refused(refusal) if refusal.message.ends_with("there is no such service or method"))
-    }
-
     /// Whether it is about the node that was asked, so that another one may answer: the node is starting or stopping, or
     /// hears from no leader.
     pub(crate) fn is_of_node(&self) -> bool {
@@ -320,7 +315,6 @@ mod tests {
         let status = refused(Code::Unimplemented, "SRV-016", "there is no such service or method", &[]);
         let ErrorKind::Refused(refusal) = ErrorKind::of(&status, Effect::Change) else { panic!("{status}") };
         assert!(refusal.to_string().ends_with("an earlier release than vaylixctl)"), "{refusal}");
-        assert!(Error::Refused(Box::new(refusal)).is_unknown_method());
     }
 
     #[test]

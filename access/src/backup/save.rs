@@ -52,8 +52,9 @@ impl Caller {
             details.push(("stale", "true"));
         }
         self.operate(Operation::new(kind).event("backup_save", &details), move |gateway| async move {
-            if scope == Scope::Users {
-                gateway.policy_with_users()?;
+            // Not the usual `SRV-016`, by which a client knows a release without this operation.
+            if scope == Scope::Users && !gateway.0.auth.requires_login {
+                return Err(errors::invalid("a server without authentication has no users to save").into());
             }
             let view = if accepts_stale { gateway.stale_view()? } else { gateway.current_view().await? };
             let (sender, parts) = mpsc::channel(CHUNKS_AHEAD_MAX);

@@ -1,5 +1,7 @@
 //! A backup that an operator saves is current and whole, and a restore brings back or names all that the cluster had.
 
+use std::collections::HashMap;
+use std::convert::Infallible;
 use std::fs;
 use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -7,8 +9,11 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::Stdio;
 use std::thread;
 
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use tonic::Status;
+use tonic_types::{ErrorDetails, StatusExt as _};
 use vaylix_proto::{Code, Command};
 use vaylix_testkit::network::Link;
 use vaylix_testkit::process::TIMEOUT;
@@ -155,6 +160,53 @@ fn a_cut_or_changed_stream_is_no_backup_and_the_next_endpoint_begins_again() {
         [Damage::Cut, Damage::ChangeValue].map(|damage| damaging_proxy(&server, damage));
     run(&format!("{cutting},{changing},{}", admin_address(&server)), &save).ok();
     assert_eq!(keys_in(&file), ["a", "b", "c", "d", "e"]);
+}
+
+/// The address of a control plane that refuses methods as release 0.12 refuses those it lacks. It takes one connection.
+fn earlier_release() -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let answer = |request: hyper::Request<_>| {
+        let status = if request.uri().path().starts_with("/grpc.health") {
+            Status::not_found("no such service")
+        } else {
+            let details = ErrorDetails::with_error_info("SRV-016", "vaylix", HashMap::new());
+            Status::with_error_details(tonic::Code::Unimplemented, "there is nothing at this path", details)
+        };
+        std::future::ready(Ok::<_, Infallible>(status.into_http::<tonic::body::Body>()))
+    };
+    thread::spawn(move || -> anyhow::Result<()> {
+        let (socket, _) = listener.accept()?;
+        socket.set_nonblocking(true)?;
+        tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+            let socket = TokioIo::new(tokio::net::TcpStream::from_std(socket)?);
+            let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+            Ok(server.serve_connection(socket, hyper::service::service_fn(answer)).await?)
+        })
+    });
+    address
+}
+
+#[test]
+fn a_node_of_an_earlier_release_is_named_and_passed_over() {
+    let server = Server::start(&["--disable-auth"]).unwrap();
+    let at = admin_address(&server);
+    let dir = TempDir::new().unwrap();
+    let save = format!("--disable-auth backup save {}", file_in(&dir, "nightly.json"));
+    run(&earlier_release().to_string(), &save).failed(1, "earlier release, which has only `backup create`");
+    run(&at, &format!("{save} --with-users")).failed(1, "has no users to save");
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+    run(&format!("{},{at}", earlier_release()), &save).ok();
+}
+
+#[test]
+fn a_server_whose_data_directory_is_gone_gives_a_backup() {
+    let server = server_with_large_values();
+    let dir = TempDir::new().unwrap();
+    let file = file_in(&dir, "rescue.json");
+    fs::remove_dir_all(server.data_dir()).unwrap();
+    run(&admin_address(&server), &format!("backup save {file} --with-users")).ok();
+    assert_eq!(keys_in(&file).len(), 5);
 }
 
 #[test]

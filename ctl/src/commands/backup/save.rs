@@ -97,7 +97,7 @@ async fn fetch(
         match fetch_from(&mut client, request, file, path).await {
             Ok(answer) => return Ok(Saved { client, answer }),
             Err(Error::Unreachable(more)) => failures.extend(more),
-            Err(error) if error.is_unknown_method() => refusals.push(format!(
+            Err(error) if error.is(Code::UnsupportedRemoteCommand) => refusals.push(format!(
                 "{endpoint}: the node runs an earlier release, which has only `backup create` and `backup download`"
             )),
             Err(error) if error.is_of_node() || error.is(Code::RequestDeadlineExceeded) => {
