@@ -2,14 +2,13 @@
 //!
 //! The file `last-backup` in the data directory has it as unix milliseconds, in decimal digits and with a line feed.
 
-use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 
 use super::BackupDir;
 use crate::disk::if_exists;
 
-pub(super) const FILE_NAME: &str = "last-backup";
+const FILE_NAME: &str = "last-backup";
+const NEXT_NAME: &str = "last-backup.tmp";
 
 impl BackupDir {
     /// The time that was [recorded](Self::record_last) last. Without one, when the newest backup in the directory was
@@ -18,7 +17,9 @@ impl BackupDir {
     /// # Errors
     /// I/O errors, and a record that is no number.
     pub fn last_ms(&self) -> io::Result<Option<u64>> {
-        if let Some(text) = if_exists(fs::read_to_string(&self.0.last_path))? {
+        let record = if_exists(self.0.data.lock().open_file(FILE_NAME))?;
+        if let Some(file) = record.flatten() {
+            let text = io::read_to_string(file)?;
             return text
                 .trim()
                 .parse()
@@ -34,11 +35,12 @@ impl BackupDir {
     /// # Errors
     /// I/O errors.
     pub fn record_last(&self, created_at_ms: u64) -> io::Result<()> {
-        let _guard = self.0.last_lock.lock();
-        let next = self.0.last_path.with_added_extension("tmp");
-        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&next)?;
+        let probe = &self.0.probe;
+        let data = self.0.data.lock();
+        data.remove(NEXT_NAME, probe)?;
+        let mut file = data.create(NEXT_NAME, probe)?;
         file.write_all(format!("{created_at_ms}\n").as_bytes())?;
         file.sync_all()?;
-        fs::rename(&next, &self.0.last_path)
+        data.rename(NEXT_NAME, FILE_NAME, probe)
     }
 }

@@ -64,10 +64,9 @@ struct Inner {
     probe: OptionalProbe,
     /// Locked while a pair is published or opened.
     lock: Mutex<()>,
-    /// The file with the time of the [last] backup.
-    last_path: PathBuf,
-    /// Locked while that file is written.
-    last_lock: Mutex<()>,
+    /// The data directory, for the time of the [last] backup. It stays open, because its path may come to lead
+    /// elsewhere: below a disk that is unmounted, nothing must be written.
+    data: Mutex<Directory>,
 }
 
 impl BackupDir {
@@ -106,14 +105,8 @@ impl BackupDir {
         let failed = failed_to("use the backup directory", path);
         let real_path = fs::canonicalize(path).map_err(failed)?;
         let path = std::path::absolute(path).map_err(failed)?;
-        let dir = Self(Arc::new(Inner {
-            path,
-            real_path,
-            probe,
-            lock: Mutex::default(),
-            last_path: data.join(last::FILE_NAME),
-            last_lock: Mutex::default(),
-        }));
+        let data = Mutex::new(Directory::open(data).map_err(failed_to("open the data directory", data))?);
+        let dir = Self(Arc::new(Inner { path, real_path, probe, lock: Mutex::default(), data }));
         dir.0.root().and_then(|root| dir.0.lock_and_clean_up(&root)).map_err(failed)?;
         Ok(dir)
     }
