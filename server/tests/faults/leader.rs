@@ -202,7 +202,12 @@ fn unacknowledged_writes_are_never_visible() {
                     Ok(Reply::NotFound) => false,
                     Ok(other) => panic!("{command:?} answered {other:?}"),
                     Err(refusal) => {
-                        assert!(["SRV-036", "SRV-037"].contains(&&*refusal.code), "{refusal}");
+                        let codes: &[&str] = if matches!(command, Command::Backup) {
+                            &["SRV-005"]
+                        } else {
+                            &["SRV-036", "SRV-037"]
+                        };
+                        assert!(codes.contains(&&*refusal.code), "{refusal}");
                         false
                     }
                 };
