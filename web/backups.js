@@ -202,7 +202,9 @@ export function backups(root) {
           { class: "banner bad" },
           "All keys of the cluster are replaced in one step. Writes since the backup are lost.",
         ),
-        ...(plan.prefixes?.warnings ?? []).map((warning) => h("p", { class: "banner warn restore-warning" }, warning)),
+        ...(plan.prefixes?.warnings ?? []).map((warning) =>
+          h("p", { class: "banner warn restore-warning" }, warning),
+        ),
         facts([
           ["Entries to be restored", h("span", { id: "restore-count" }, whole(plan.entryCount))],
           ["Written", moment(row.modifiedAtMs)],
