@@ -2,16 +2,20 @@
 //! source but `instance` is refused here unless it is complete.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
+use futures_util::future::{self, BoxFuture};
+use object_store::CredentialProvider;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, AwsCredential};
 use vaylix_settings::{Secret, clean};
 
+use super::s3::Renewed;
 use crate::error::{Error, Result};
 
 /// Where the credentials come from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Credentials {
-    /// This file, or else `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and `AWS_SESSION_TOKEN`.
+    /// This file, which is read again when it changes, or else `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and `AWS_SESSION_TOKEN`.
     Static(Option<PathBuf>),
     /// AWS STS, for the token in `AWS_WEB_IDENTITY_TOKEN_FILE` and the role `AWS_ROLE_ARN`.
     WebIdentity,
@@ -21,53 +25,51 @@ pub enum Credentials {
     Instance,
 }
 
+impl Default for Credentials {
+    fn default() -> Self {
+        Self::Static(None)
+    }
+}
+
 /// Returns the value of a variable that is set and not empty.
 pub(super) type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 impl Credentials {
+    /// Whether they come from an agent at a local address. A proxy would see them, or ask its own agent.
+    pub(super) fn are_from_agent(&self) -> bool {
+        matches!(self, Self::Container | Self::Instance)
+    }
+
     pub(super) fn apply(
         &self,
         builder: AmazonS3Builder,
         variables: Variables<'_>,
     ) -> Result<AmazonS3Builder> {
         // The builder gets all variables of `required`, and those of `optional` that are set.
-        let with =
-            |variables: Variables<'_>, required: &[(&str, Key)], optional: &[(&str, Key)], needs: &str| {
-                if required.iter().any(|(name, _)| variables(name).is_none()) {
-                    return Err(Error::Settings(needs.to_owned()));
-                }
-                let mut builder = builder.clone();
-                for (name, key) in required.iter().chain(optional) {
-                    let Some(value) = variables(name) else { continue };
-                    // They become parts of headers and addresses.
-                    if !name.ends_with("_FILE") && !value.chars().all(|c| c.is_ascii_graphic() || c == ' ') {
-                        return Err(Error::Settings(format!(
-                            "{name} has a character that is not printable ASCII"
-                        )));
-                    }
+        let with = |required: &[(&str, Key)], optional: &[(&str, Key)], needs: &str| {
+            if required.iter().any(|(name, _)| variables(name).is_none()) {
+                return Err(Error::Settings(needs.to_owned()));
+            }
+            let mut builder = builder.clone();
+            for (name, key) in required.iter().chain(optional) {
+                if let Some(value) = printable(variables, name)? {
                     builder = builder.with_config(*key, value);
                 }
-                Ok(builder)
-            };
-        let keys = [("AWS_ACCESS_KEY_ID", Key::AccessKeyId), ("AWS_SECRET_ACCESS_KEY", Key::SecretAccessKey)];
-        let token = [("AWS_SESSION_TOKEN", Key::Token)];
+            }
+            Ok(builder)
+        };
         let relative = [("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", Key::ContainerCredentialsRelativeUri)];
         match self {
             Self::Static(None) => with(
-                variables,
-                &keys,
-                &token,
+                &[("AWS_ACCESS_KEY_ID", Key::AccessKeyId), ("AWS_SECRET_ACCESS_KEY", Key::SecretAccessKey)],
+                &[("AWS_SESSION_TOKEN", Key::Token)],
                 "an archive in S3 needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, --archive-credentials-file, \
                  or another source in --archive-credentials",
             ),
             Self::Static(Some(path)) => {
-                let text = read_file(path)?;
-                let needs = "--archive-credentials-file needs the lines AWS_ACCESS_KEY_ID=… and \
-                             AWS_SECRET_ACCESS_KEY=…, before any profile other than [default]";
-                with(&|name| value_in(text.expose(), name), &keys, &token, needs)
+                Ok(builder.with_credentials(Arc::new(Renewed::follow(path, read_file)?)))
             }
             Self::WebIdentity => with(
-                variables,
                 &[("AWS_WEB_IDENTITY_TOKEN_FILE", Key::WebIdentityTokenFile), ("AWS_ROLE_ARN", Key::RoleArn)],
                 &[
                     ("AWS_ROLE_SESSION_NAME", Key::RoleSessionName),
@@ -82,20 +84,47 @@ impl Credentials {
                 ];
                 let needs = "--archive-credentials container needs AWS_CONTAINER_CREDENTIALS_RELATIVE_URI, or \
                              AWS_CONTAINER_CREDENTIALS_FULL_URI and AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE";
-                with(
-                    variables,
-                    if variables(relative[0].0).is_some() { &relative } else { &full },
-                    &[],
-                    needs,
-                )
+                with(if variables(relative[0].0).is_some() { &relative } else { &full }, &[], needs)
             }
             Self::Instance => Ok(builder),
         }
     }
 }
 
-fn read_file(path: &Path) -> Result<Secret> {
-    Secret::read(path).map_err(|error| Error::Settings(format!("--archive-credentials-file: {error}")))
+impl CredentialProvider for Renewed<AwsCredential> {
+    type Credential = AwsCredential;
+
+    fn get_credential<'file: 'call, 'call>(
+        &'file self,
+    ) -> BoxFuture<'call, object_store::Result<Arc<AwsCredential>>> {
+        Box::pin(future::ok(self.get()))
+    }
+}
+
+/// The value of a variable. All but the names of files become parts of headers and addresses.
+fn printable(variables: Variables<'_>, name: &str) -> Result<Option<String>> {
+    let value = variables(name);
+    let is_printable = |value: &str| value.chars().all(|c| c.is_ascii_graphic() || c == ' ');
+    if name.ends_with("_FILE") || value.as_deref().is_none_or(is_printable) {
+        return Ok(value);
+    }
+    Err(Error::Settings(format!("{name} has a character that is not printable ASCII")))
+}
+
+fn read_file(path: &Path) -> Result<AwsCredential> {
+    let text = Secret::read(path);
+    let text = text.map_err(|error| Error::Settings(format!("--archive-credentials-file: {error}")))?;
+    let value = |name| printable(&|name| value_in(text.expose(), name), name);
+    match (value("AWS_ACCESS_KEY_ID")?, value("AWS_SECRET_ACCESS_KEY")?) {
+        (Some(key_id), Some(secret_key)) => {
+            Ok(AwsCredential { key_id, secret_key, token: value("AWS_SESSION_TOKEN")? })
+        }
+        _ => Err(Error::Settings(
+            "--archive-credentials-file needs the lines AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=…, before \
+             any profile other than [default]"
+                .to_owned(),
+        )),
+    }
 }
 
 /// The value of `name` in lines `NAME=VALUE`: a file of variables, or the default profile of AWS's own file.

@@ -1,7 +1,10 @@
 //! The HTTP client of `object_store`: HTTP/1.1 by hyper, with the TLS of the other programs. Its own client
 //! needs aws-lc.
 
+mod proxy;
+
 use std::error::Error;
+use std::fmt;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -9,7 +12,10 @@ use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
 use http::Uri;
+use http::header::PROXY_AUTHORIZATION;
+use http::uri::Scheme;
 use http_body_util::BodyExt as _;
+use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::client::legacy::{self, Client};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -25,34 +31,68 @@ use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tower::Service as _;
 
+pub(super) use self::proxy::Proxies;
+use super::s3::Renewed;
 use crate::limits::STALL_MAX;
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
-/// Opens connections. Without a configuration of TLS, it opens only those of `http`.
+/// Opens connections.
 #[derive(Clone, Debug)]
-pub(super) struct Dialer(pub(super) Option<Arc<ClientConfig>>);
-
-impl HttpConnector for Dialer {
-    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
-        let mut builder = Client::builder(TokioExecutor::new());
-        builder.pool_timer(TokioTimer::new()).pool_idle_timeout(STALL_MAX / 2);
-        Ok(HttpClient::new(Pool(builder.build(self.clone()))))
-    }
+pub(super) struct Dialer {
+    /// Without it, only connections of `http` are opened.
+    pub(super) tls: Option<Arc<Renewed<ClientConfig>>>,
+    pub(super) proxies: Arc<Proxies>,
 }
 
 impl Dialer {
-    async fn dial(self, uri: Uri) -> Result<Box<dyn Stream>, BoxError> {
+    /// A client with a pool of its own.
+    pub(super) fn client(self) -> HttpClient {
+        let mut builder = Client::builder(TokioExecutor::new());
+        builder.pool_timer(TokioTimer::new()).pool_idle_timeout(STALL_MAX / 2);
+        let proxies = self.proxies.clone();
+        HttpClient::new(Pool { client: builder.build(self), proxies })
+    }
+
+    async fn dial(self, uri: Uri) -> Result<Watched, BoxError> {
         let mut connector = legacy::connect::HttpConnector::new();
         connector.enforce_http(false);
         connector.set_nodelay(true);
-        let stream = connector.call(uri.clone()).await?.into_inner();
-        if uri.scheme_str() == Some("http") {
-            return Ok(Box::new(stream));
+        let proxy = self.proxies.of(&uri);
+        if is_plain(&uri) {
+            let peer = proxy.as_ref().map_or(&uri, |proxy| proxy.uri());
+            let stream = connector.call(peer.clone()).await?.into_inner();
+            return Ok(Watched { is_to_proxy: proxy.is_some(), ..Watched::new(stream) });
         }
+        let tls = self.tls.ok_or("no certificate authority is configured")?;
+        let stream = match proxy {
+            None => connector.call(uri.clone()).await?,
+            Some(proxy) => {
+                let mut tunnel = Tunnel::new(proxy.uri().clone(), connector);
+                if let Some(login) = proxy.basic_auth() {
+                    tunnel = tunnel.with_auth(login.clone());
+                }
+                tunnel.call(uri.clone()).await?
+            }
+        };
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-        let tls = TlsConnector::from(self.0.ok_or("no certificate authority is configured")?);
-        Ok(Box::new(tls.connect(ServerName::try_from(host)?, stream).await?))
+        let handshake =
+            TlsConnector::from(tls.get()).connect(ServerName::try_from(host)?, stream.into_inner());
+        Ok(Watched::new(handshake.await?))
+    }
+}
+
+fn is_plain(uri: &Uri) -> bool {
+    uri.scheme() == Some(&Scheme::HTTP)
+}
+
+/// Gives `object_store` a client that exists.
+#[derive(Debug)]
+pub(super) struct Shared(pub(super) HttpClient);
+
+impl HttpConnector for Shared {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(self.0.clone())
     }
 }
 
@@ -69,33 +109,57 @@ impl tower::Service<Uri> for Dialer {
         let dialer = self.clone();
         Box::pin(async move {
             let stream = timeout(STALL_MAX, Box::pin(dialer.dial(uri))).await.map_err(|_| stalled())??;
-            Ok(TokioIo::new(Watched { stream, stall: Box::pin(sleep(STALL_MAX)) }))
+            Ok(TokioIo::new(stream))
         })
     }
 }
 
 #[derive(Debug)]
-struct Pool(Client<Dialer, HttpRequestBody>);
+struct Pool {
+    client: Client<Dialer, HttpRequestBody>,
+    proxies: Arc<Proxies>,
+}
 
 impl HttpService for Pool {
     fn call<'pool: 'call, 'call>(
         &'pool self,
-        request: HttpRequest,
+        mut request: HttpRequest,
     ) -> BoxFuture<'call, Result<HttpResponse, HttpError>> {
         Box::pin(async move {
-            // Every request of the archive may be repeated: a second creation finds the name taken.
-            let response =
-                self.0.request(request).await.map_err(|error| failure(HttpErrorKind::Request, &error))?;
-            let interrupted = |error| failure(HttpErrorKind::Interrupted, &error);
+            let proxy = self.proxies.of(request.uri());
+            // Within a tunnel, the login would reach the store.
+            if is_plain(request.uri())
+                && let Some(login) = proxy.as_ref().and_then(|proxy| proxy.basic_auth())
+            {
+                request.headers_mut().insert(PROXY_AUTHORIZATION, login.clone());
+            }
+            let route = Route(proxy.map(|proxy| proxy.uri().clone()));
+            let mut response = self.client.request(request).await.map_err(|error| {
+                let reason = format!("{}{route}", last_cause(&error));
+                // Every request of the archive may be repeated: a second creation finds the name taken.
+                HttpError::new_boxed(HttpErrorKind::Request, reason.into())
+            })?;
+            response.extensions_mut().insert(route);
+            let interrupted =
+                |error| HttpError::new_boxed(HttpErrorKind::Interrupted, last_cause(&error).into());
             Ok(response.map(|body| HttpResponseBody::new(body.map_err(interrupted))))
         })
     }
 }
 
-/// Keeps the last cause: the errors above it say no more than "client error".
-fn failure(kind: HttpErrorKind, error: &(dyn Error + 'static)) -> HttpError {
-    let cause = std::iter::successors(Some(error), |error| (*error).source()).last().unwrap_or(error);
-    HttpError::new_boxed(kind, cause.to_string().into())
+/// The proxy of a request, without its login, for the end of a message. Each response has it as an extension.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Route(Option<Uri>);
+
+impl fmt::Display for Route {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.as_ref().map_or(Ok(()), |proxy| write!(f, " (through the proxy {proxy})"))
+    }
+}
+
+/// The errors above the last cause say no more than "client error".
+fn last_cause(error: &(dyn Error + 'static)) -> String {
+    std::iter::successors(Some(error), |error| (*error).source()).last().unwrap_or(error).to_string()
 }
 
 fn stalled() -> io::Error {
@@ -110,9 +174,15 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 pub(super) struct Watched {
     stream: Box<dyn Stream>,
     stall: Pin<Box<Sleep>>,
+    /// Whether a proxy reads the requests, which then name their whole URL.
+    is_to_proxy: bool,
 }
 
 impl Watched {
+    fn new(stream: impl Stream + 'static) -> Self {
+        Self { stream: Box::new(stream), stall: Box::pin(sleep(STALL_MAX)), is_to_proxy: false }
+    }
+
     fn watch<T>(&mut self, context: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if polled.is_ready() {
             self.stall.as_mut().reset(Instant::now() + STALL_MAX);
@@ -124,7 +194,7 @@ impl Watched {
 
 impl Connection for Watched {
     fn connected(&self) -> Connected {
-        Connected::new()
+        Connected::new().proxy(self.is_to_proxy)
     }
 }
 
@@ -174,7 +244,7 @@ mod tests {
     async fn progress_postpones_the_end_of_a_connection_and_silence_does_not() {
         let (near, _silent) = tokio::io::duplex(1);
         let begun = Instant::now();
-        let mut watched = Watched { stream: Box::new(near), stall: Box::pin(sleep_until(begun)) };
+        let mut watched = Watched { stall: Box::pin(sleep_until(begun)), ..Watched::new(near) };
         watched.flush().await.unwrap();
         assert_eq!(watched.read_u8().await.unwrap_err().kind(), io::ErrorKind::TimedOut);
         watched.write_u8(0).await.unwrap();

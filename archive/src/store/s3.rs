@@ -1,42 +1,41 @@
 //! Objects in a bucket of S3, or of a server with its API.
 
+mod answer;
+mod renewed;
+mod settings;
+#[cfg(test)]
+mod tests;
+
 use std::ops::Range;
-use std::path::PathBuf;
 use std::sync::Arc;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, future, stream};
-use http::Uri;
+use http::{HeaderMap, HeaderValue};
+use md5::{Digest as _, Md5};
 use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::client::HttpClient;
+use object_store::multipart::{MultipartStore as _, PartId};
 use object_store::path::Path;
-use object_store::{
-    GetOptions, MultipartUpload, ObjectStore as _, ObjectStoreExt as _, PutMode, RetryConfig,
-};
+use object_store::{ClientOptions, GetOptions, MultipartId, ObjectStore as _, PutMode, RetryConfig};
 use tokio::runtime::{Builder, Runtime};
-use vaylix_settings::{clean, timestamp};
-use vaylix_tls::ClientFiles;
+use vaylix_settings::clean;
 
-use super::http::Dialer;
-use super::{Credentials, Listed, Store, Upload};
+use self::answer::{Judged, Kind};
+pub(super) use self::renewed::Renewed;
+pub use self::settings::S3Settings;
+use super::credentials::Variables;
+use super::http::{Dialer, Proxies, Shared};
+use super::{Listed, Store, Upload};
 use crate::error::{Error, Result, one_line};
 use crate::limits::{REQUEST_RETRIES_MAX, REQUEST_RETRY_TIME_MAX};
 use crate::location::Location;
 
-/// How to reach S3. A directory needs none of it.
-#[derive(Clone, Debug)]
-pub struct S3Settings {
-    /// The URL of the server; `None`: that in `AWS_ENDPOINT_URL_S3` or `AWS_ENDPOINT_URL`, or else AWS.
-    pub endpoint: Option<String>,
-    /// `None`: that in `AWS_REGION` or `AWS_DEFAULT_REGION`, or else `us-east-1`.
-    pub region: Option<String>,
-    /// The authorities that issue the certificate of the server; `None`: those of the system.
-    pub ca_cert: Option<PathBuf>,
-    /// The source of the credentials.
-    pub credentials: Credentials,
-}
-
 pub(super) struct S3 {
     client: AmazonS3,
+    /// Builds variants of the client, which share its connections and its credentials.
+    builder: AmazonS3Builder,
     /// The path of the location within the bucket.
     root: String,
     /// For messages.
@@ -47,42 +46,58 @@ pub(super) struct S3 {
 
 impl S3 {
     pub(super) fn new(location: &Location, bucket: &str, root: &str, settings: &S3Settings) -> Result<Self> {
-        let variable =
+        let variables =
             |name: &str| Some(clean(&std::env::var(name).ok()?).to_owned()).filter(|text| !text.is_empty());
-        let or_variables = |given: &Option<String>, names: [&str; 2]| {
-            given.clone().or_else(|| names.into_iter().find_map(variable))
-        };
+        Self::with_variables(location, bucket, root, settings, &variables)
+    }
+
+    fn with_variables(
+        location: &Location,
+        bucket: &str,
+        root: &str,
+        settings: &S3Settings,
+        variables: Variables<'_>,
+    ) -> Result<Self> {
         let retry = RetryConfig {
             max_retries: REQUEST_RETRIES_MAX,
             retry_timeout: REQUEST_RETRY_TIME_MAX,
             ..RetryConfig::default()
         };
-        let mut builder = AmazonS3Builder::new().with_bucket_name(bucket).with_retry(retry);
-        if let Some(region) = or_variables(&settings.region, ["AWS_REGION", "AWS_DEFAULT_REGION"]) {
-            if region.is_empty() || !region.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)) {
-                return Err(Error::Settings("--archive-region: expected a name such as eu-central-1".into()));
-            }
-            builder = builder.with_region(region);
+        let builder = settings.builder(bucket, variables)?.with_retry(retry);
+        let source = settings.credentials.apply(builder.clone(), variables)?;
+        let to_store = Dialer {
+            tls: settings.tls(variables)?.map(Arc::new),
+            proxies: Arc::new(Proxies::from_variables(variables)),
+        };
+        let mut to_source = to_store.clone();
+        if settings.credentials.are_from_agent() {
+            to_source.proxies = Arc::new(Proxies::none());
         }
-        let mut needs_tls = true;
-        if let Some(endpoint) = or_variables(&settings.endpoint, ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"])
-        {
-            needs_tls = is_https(&endpoint)? || settings.credentials == Credentials::WebIdentity;
-            builder = builder.with_endpoint(endpoint);
-        }
-        if !needs_tls && settings.ca_cert.is_some() {
-            return Err(Error::Settings("--archive-ca-cert needs an endpoint with https://".into()));
-        }
-        let builder = settings.credentials.apply(builder, &variable)?;
-        let files = ClientFiles { ca: settings.ca_cert.clone(), identity: None };
-        let tls = needs_tls.then(|| files.config(timestamp::now_ms())).transpose();
-        let tls = tls.map_err(|error| Error::Settings(format!("--archive-ca-cert: {error}")))?;
-        let client = builder.with_http_connector(Dialer(tls.map(Arc::new))).build();
-        let client = client.map_err(|error| Error::Settings(one_line(&error.to_string())))?;
+        // `object_store` makes its providers of credentials only as parts of a client.
+        let source = build(source.with_http_connector(Shared(to_source.client())))?;
+        let builder = builder
+            .with_credentials(source.credentials().clone())
+            .with_http_connector(Shared(HttpClient::new(Judged(to_store.client()))));
+        let client = build(builder.clone())?;
         let runtime =
             Builder::new_multi_thread().worker_threads(1).thread_name("vaylix-s3").enable_all().build();
         let runtime = runtime.map_err(|error| Error::Store(format!("cannot start a thread: {error}")))?;
-        Ok(Self { client, root: root.to_owned(), location: location.clone(), runtime: Some(runtime) })
+        Ok(Self {
+            client,
+            builder,
+            root: root.to_owned(),
+            location: location.clone(),
+            runtime: Some(runtime),
+        })
+    }
+
+    /// A client that sends and signs the `Content-MD5` of this content. A bucket with object lock demands a checksum,
+    /// and the `x-amz-checksum-…` headers that `object_store` offers are refused by some stores.
+    fn client_for(&self, content: &[u8]) -> Result<AmazonS3> {
+        let checksum = BASE64_STANDARD.encode(Md5::digest(content));
+        let mut headers = HeaderMap::new();
+        headers.insert("content-md5", HeaderValue::try_from(checksum).expect("Base64 is printable"));
+        build(self.builder.clone().with_client_options(ClientOptions::new().with_default_headers(headers)))
     }
 
     fn path(&self, name: &str) -> Path {
@@ -99,7 +114,7 @@ impl S3 {
     }
 
     fn error(&self, what: &str, error: &object_store::Error) -> Error {
-        Error::Store(format!("cannot {what} {}: {}", self.location, reason(&error.to_string())))
+        answer::error(&format!("cannot {what} {}", self.location), error)
     }
 
     async fn read_range(&self, name: &str, range: Range<u64>) -> object_store::Result<Option<Vec<u8>>> {
@@ -107,8 +122,13 @@ impl S3 {
         let options = GetOptions { range: Some(range.into()), ..GetOptions::default() };
         let mut chunks = match self.client.get_opts(&self.path(name), options).await {
             Ok(found) => found.into_stream(),
-            Err(object_store::Error::NotFound { .. }) => return Ok(None),
-            Err(error) => return Err(error),
+            Err(error) => {
+                return match answer::kind(&error) {
+                    Some(Kind::Missing) => Ok(None),
+                    Some(Kind::BeyondEnd) => Ok(Some(Vec::new())),
+                    _ => Err(error),
+                };
+            }
         };
         // It grows with the bytes that arrive, whatever length the server announces.
         let mut content = Vec::new();
@@ -120,6 +140,19 @@ impl S3 {
         content.truncate(len);
         Ok(Some(content))
     }
+
+    fn delete_one_by_one(&self, names: &[String]) -> Result<()> {
+        let client = build(self.builder.clone().with_disable_bulk_delete(true))?;
+        let paths: Vec<_> = names.iter().map(|name| Ok(self.path(name))).collect();
+        let errors =
+            client.delete_stream(stream::iter(paths).boxed()).filter_map(|done| future::ready(done.err()));
+        let mut failures = errors.filter(|error| future::ready(answer::kind(error) != Some(Kind::Missing)));
+        self.block_on(failures.next()).map_or(Ok(()), |error| Err(self.error("delete in", &error)))
+    }
+}
+
+fn build(builder: AmazonS3Builder) -> Result<AmazonS3> {
+    builder.build().map_err(|error| Error::Settings(one_line(&error.to_string())))
 }
 
 impl Drop for S3 {
@@ -133,17 +166,18 @@ impl Drop for S3 {
 
 impl Store for S3 {
     fn create(&self, name: &str, content: Bytes) -> Result<bool> {
-        self.run("write to", async {
-            match self.client.put_opts(&self.path(name), content.into(), PutMode::Create.into()).await {
-                Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
-                created => created.map(|_| true),
-            }
-        })
+        let client = self.client_for(&content)?;
+        match self.block_on(client.put_opts(&self.path(name), content.into(), PutMode::Create.into())) {
+            Ok(_) => Ok(true),
+            Err(error) if answer::kind(&error) == Some(Kind::Taken) => Ok(false),
+            Err(error) => Err(self.error("write to", &error)),
+        }
     }
 
     fn upload(&self, name: &str) -> Result<Box<dyn Upload + '_>> {
-        let parts = self.run("write to", self.client.put_multipart(&self.path(name)))?;
-        Ok(Box::new(Multipart { store: self, parts, is_finished: false }))
+        let path = self.path(name);
+        let id = self.run("write to", self.client.create_multipart(&path))?;
+        Ok(Box::new(Multipart { store: self, path, id, parts: Vec::new(), is_finished: false }))
     }
 
     fn read(&self, wanted: &[(String, Range<u64>)]) -> Vec<Result<Option<Vec<u8>>>> {
@@ -179,23 +213,34 @@ impl Store for S3 {
     fn delete(&self, names: &[String]) -> Result<()> {
         let paths: Vec<_> = names.iter().map(|name| Ok(self.path(name))).collect();
         let deleted = self.client.delete_stream(stream::iter(paths).boxed());
-        self.run("delete in", deleted.try_for_each(|_| future::ok(())))
+        match self.block_on(deleted.try_for_each(|_| future::ok(()))) {
+            Ok(()) => Ok(()),
+            Err(error) if answer::kind(&error) == Some(Kind::Passing) => Err(self.error("delete in", &error)),
+            // The store lacks DeleteObjects, or has refused an object. Single requests succeed, or say why not.
+            Err(_) => self.delete_one_by_one(names),
+        }
     }
 }
 
 struct Multipart<'a> {
     store: &'a S3,
-    parts: Box<dyn MultipartUpload>,
+    path: Path,
+    id: MultipartId,
+    parts: Vec<PartId>,
     is_finished: bool,
 }
 
 impl Upload for Multipart<'_> {
     fn add(&mut self, part: Bytes) -> Result<()> {
-        self.store.run("write to", self.parts.put_part(part.into()))
+        let client = self.store.client_for(&part)?;
+        let request = client.put_part(&self.path, &self.id, self.parts.len(), part.into());
+        self.parts.push(self.store.run("write to", request)?);
+        Ok(())
     }
 
     fn finish(&mut self) -> Result<()> {
-        self.store.run("write to", self.parts.complete())?;
+        let request = self.store.client.complete_multipart(&self.path, &self.id, self.parts.clone());
+        self.store.run("write to", request)?;
         self.is_finished = true;
         Ok(())
     }
@@ -203,68 +248,12 @@ impl Upload for Multipart<'_> {
 
 impl Drop for Multipart<'_> {
     fn drop(&mut self) {
-        if !self.is_finished
-            && let Err(error) = self.store.run("abort an upload to", self.parts.abort())
-        {
+        if self.is_finished {
+            return;
+        }
+        let request = self.store.client.abort_multipart(&self.path, &self.id);
+        if let Err(error) = self.store.run("abort an upload to", request) {
             tracing::warn!(%error, "the parts of an unfinished base stay in the bucket");
         }
-    }
-}
-
-/// Checks an endpoint, and returns whether it has TLS.
-fn is_https(endpoint: &str) -> Result<bool> {
-    let uri = endpoint.parse::<Uri>().ok().filter(|uri| {
-        let is_host = |authority: &str| {
-            let host = uri.host().unwrap_or_default();
-            let has_port = uri.port_u16().is_some_and(|port| authority == format!("{host}:{port}"));
-            !host.is_empty() && (authority == host || has_port)
-        };
-        uri.authority().is_some_and(|authority| is_host(authority.as_str()))
-            && uri.query().is_none()
-            && url::Url::parse(endpoint).is_ok_and(|url| url.fragment().is_none())
-    });
-    match uri.as_ref().and_then(Uri::scheme_str) {
-        Some(scheme @ ("http" | "https")) => Ok(scheme == "https"),
-        _ => Err(Error::Settings(
-            "--archive-endpoint: expected https://HOST[:PORT] or http://HOST[:PORT], without a login".into(),
-        )),
-    }
-}
-
-/// What matters of an error of `object_store`: the code and message of the server, or the last cause. The rest
-/// differs with each attempt, and the server's answer may repeat the request with its session token.
-fn reason(error: &str) -> String {
-    let element =
-        |name: &str| error.split_once(&format!("<{name}>"))?.1.split_once('<').map(|(text, _)| text);
-    one_line(&match (element("Code"), element("Message")) {
-        (Some(code), message) => format!("{code}: {}", message.unwrap_or_default()),
-        _ => error.split_once(" - ").map_or(error, |(_, cause)| cause).replace("HTTP error: ", ""),
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_endpoint_is_a_url_without_a_login() {
-        assert_eq!(is_https("https://s3.example/"), Ok(true));
-        assert_eq!(is_https("http://[::1]:9000"), Ok(false));
-        for text in
-            ["", "s3.example:9000", "ftp://h", "http://a:b@h", "http://h:99999", "http://h?x", "http://h#x"]
-        {
-            assert!(is_https(text).is_err(), "{text}");
-        }
-    }
-
-    #[test]
-    fn a_refusal_is_one_line_without_the_request() {
-        let answer = "Error performing PUT x in 3ms - 403: <Error>\n<Code>SignatureDoesNotMatch</Code>\
-                      <Message>Check\n\u{1b}it.</Message><CanonicalRequest>token</CanonicalRequest></Error>";
-        assert_eq!(reason(answer), "SignatureDoesNotMatch: Check it.");
-        assert_eq!(
-            reason("Error performing GET x in 1s - HTTP error: Connection refused"),
-            "Connection refused"
-        );
     }
 }

@@ -72,8 +72,15 @@ pub(crate) fn open(
         (Some(CredentialSource::Container), None) => Credentials::Container,
         (Some(CredentialSource::Instance), None) => Credentials::Instance,
     };
-    let (endpoint, region) = (store.archive_endpoint.clone(), store.archive_region.clone());
-    let settings = S3Settings { endpoint, region, ca_cert: store.archive_ca_cert.clone(), credentials };
+    let settings = S3Settings {
+        endpoint: store.archive_endpoint.clone(),
+        region: store.archive_region.clone(),
+        ca_cert: store.archive_ca_cert.clone(),
+        credentials,
+        is_virtual_hosted: store.archive_addressing == Some(options::Addressing::VirtualHosted),
+        server_encryption: options::name(store.archive_server_encryption),
+        kms_key_id: store.archive_kms_key_id.clone(),
+    };
     Ok(Archive::open(location.clone(), &settings, keys)?)
 }
 

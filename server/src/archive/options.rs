@@ -80,6 +80,18 @@ pub(crate) struct StoreOptions {
     #[arg(long, value_name = "REGION", help_heading = ARCHIVE, value_parser = text)]
     pub(crate) archive_region: Option<String>,
 
+    /// Where requests to S3 name the bucket [default: path].
+    #[arg(long, value_name = "STYLE", help_heading = ARCHIVE, value_parser = word::<Addressing>())]
+    pub(crate) archive_addressing: Option<Addressing>,
+
+    /// Encryption to ask of S3, in addition to that with the key of the archive [default: that of the bucket].
+    #[arg(long, value_name = "METHOD", help_heading = ARCHIVE, value_parser = word::<ServerEncryption>())]
+    pub(crate) archive_server_encryption: Option<ServerEncryption>,
+
+    /// Id, alias or ARN of the key for --archive-server-encryption aws:kms [default: that of the store].
+    #[arg(long, value_name = "ID", help_heading = ARCHIVE, value_parser = text)]
+    pub(crate) archive_kms_key_id: Option<String>,
+
     /// PEM file with certificate authorities to trust for the S3 server instead of the system's.
     #[arg(long, value_name = "FILE", help_heading = ARCHIVE, value_parser = path())]
     pub(crate) archive_ca_cert: Option<PathBuf>,
@@ -88,7 +100,8 @@ pub(crate) struct StoreOptions {
     #[arg(long, value_name = "SOURCE", help_heading = ARCHIVE, value_parser = word::<CredentialSource>())]
     pub(crate) archive_credentials: Option<CredentialSource>,
 
-    /// File with static credentials: the lines AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=….
+    /// File with static credentials: the lines AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=…. It is read again
+    /// when it changes.
     #[arg(long, value_name = "FILE", help_heading = ARCHIVE, value_parser = path())]
     pub(crate) archive_credentials_file: Option<PathBuf>,
 }
@@ -108,6 +121,9 @@ impl StoreOptions {
             archive_key_file: if has_keys { self.archive_key_file } else { server.archive_key_file },
             archive_endpoint: self.archive_endpoint.or(server.archive_endpoint),
             archive_region: self.archive_region.or(server.archive_region),
+            archive_addressing: self.archive_addressing.or(server.archive_addressing),
+            archive_server_encryption: self.archive_server_encryption.or(server.archive_server_encryption),
+            archive_kms_key_id: self.archive_kms_key_id.or(server.archive_kms_key_id),
             archive_ca_cert: self.archive_ca_cert.or(server.archive_ca_cert),
             archive_credentials: self.archive_credentials.or(server.archive_credentials),
             archive_credentials_file: self.archive_credentials_file.or(server.archive_credentials_file),
@@ -116,18 +132,45 @@ impl StoreOptions {
 
     /// These settings as a command line, without the keys.
     pub(crate) fn arguments(&self) -> Vec<OsString> {
-        let source = self.archive_credentials.and_then(|source| source.to_possible_value());
         let single = [
             ("--archive=", self.archive.as_ref().map(|location| location.to_string().into())),
             ("--archive-endpoint=", self.archive_endpoint.clone().map(OsString::from)),
             ("--archive-region=", self.archive_region.clone().map(OsString::from)),
+            ("--archive-addressing=", name(self.archive_addressing).map(OsString::from)),
+            ("--archive-server-encryption=", name(self.archive_server_encryption).map(OsString::from)),
+            ("--archive-kms-key-id=", self.archive_kms_key_id.clone().map(OsString::from)),
             ("--archive-ca-cert=", self.archive_ca_cert.clone().map(OsString::from)),
-            ("--archive-credentials=", source.map(|source| source.get_name().into())),
+            ("--archive-credentials=", name(self.archive_credentials).map(OsString::from)),
             ("--archive-credentials-file=", self.archive_credentials_file.clone().map(OsString::from)),
         ];
         let given = single.into_iter();
         given.filter_map(|(option, value)| Some([option.into(), value?].into_iter().collect())).collect()
     }
+}
+
+/// The word that an option has for its value.
+pub(super) fn name(value: Option<impl ValueEnum>) -> Option<String> {
+    Some(value?.to_possible_value()?.get_name().to_owned())
+}
+
+/// The forms of the address of a bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Addressing {
+    /// HOST/BUCKET
+    Path,
+    /// BUCKET.HOST
+    VirtualHosted,
+}
+
+/// The methods of encryption by S3, named as in its header.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum ServerEncryption {
+    /// With keys of the store
+    #[value(name = "AES256")]
+    Aes256,
+    /// With a key of KMS
+    #[value(name = "aws:kms")]
+    Kms,
 }
 
 /// The sources of credentials for S3.

@@ -1,0 +1,288 @@
+//! What the answers of S3 mean.
+//!
+//! `object_store` hides the status and the code of a refusal, reads any 404 as a missing object and any 409 as a
+//! name that is taken, and accepts any XML as a listing. So each answer is judged here before it gets there.
+
+use std::fmt;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http::header::{CONTENT_TYPE, IF_NONE_MATCH};
+use http::response::Parts;
+use http::{Method, StatusCode};
+use http_body_util::{BodyExt as _, Limited};
+use object_store::client::{
+    HttpClient, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
+};
+use quick_xml::events::Event;
+
+use crate::error::{Error, one_line};
+use crate::store::http::Route;
+
+/// No larger answer is read, except for objects. A page of a listing has 1,000 names of up to 1 KiB.
+const DOCUMENT_BYTES_MAX: usize = 16 << 20;
+
+/// Codes of refusals that pass, whatever their status. So does every code that speaks of throttling.
+const PASSING_CODES: &[&str] = &[
+    "SlowDown",
+    "RequestLimitExceeded",
+    "RequestTimeout",
+    "RequestTimeTooSkewed",
+    // The request was damaged on its way.
+    "BadDigest",
+    "IncompleteBody",
+    "XAmzContentSHA256Mismatch",
+    // Credentials are renewed without a restart.
+    "ExpiredToken",
+    "TokenRefreshRequired",
+    // The next upload gets another id.
+    "NoSuchUpload",
+    "KMS.DependencyTimeoutException",
+    "KMS.KMSInternalException",
+    "KMS.KeyUnavailableException",
+];
+
+/// A client that turns every answer but a success of S3 into a [`Refusal`].
+#[derive(Debug)]
+pub(super) struct Judged(pub(super) HttpClient);
+
+impl HttpService for Judged {
+    fn call<'client: 'call, 'call>(
+        &'client self,
+        request: HttpRequest,
+    ) -> BoxFuture<'call, Result<HttpResponse, HttpError>> {
+        Box::pin(async move {
+            let call = Call::of(&request);
+            let (head, body) = self.0.execute(request).await?.into_parts();
+            if call == Call::Read && head.status == StatusCode::PARTIAL_CONTENT && !is_web_page(&head) {
+                return Ok(HttpResponse::from_parts(head, body));
+            }
+            let document = read(body).await?;
+            judge(call, &head, &String::from_utf8_lossy(&document))?;
+            Ok(HttpResponse::from_parts(head, document.into()))
+        })
+    }
+}
+
+/// The kinds of requests whose answers differ.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Call {
+    List,
+    Read,
+    Create,
+    Other,
+}
+
+impl Call {
+    fn of(request: &HttpRequest) -> Self {
+        let mut parameters = request.uri().query().unwrap_or_default().split('&');
+        match *request.method() {
+            Method::GET if parameters.any(|parameter| parameter == "list-type=2") => Self::List,
+            Method::GET => Self::Read,
+            Method::PUT if request.headers().contains_key(IF_NONE_MATCH) => Self::Create,
+            _ => Self::Other,
+        }
+    }
+}
+
+async fn read(body: HttpResponseBody) -> Result<Bytes, HttpError> {
+    let collected = Limited::new(body, DOCUMENT_BYTES_MAX).collect().await;
+    // Every request of the archive may be repeated.
+    Ok(collected.map_err(|error| HttpError::new_boxed(HttpErrorKind::Request, error))?.to_bytes())
+}
+
+/// A web server also answers requests for a range of its page.
+fn is_web_page(head: &Parts) -> bool {
+    let is_html =
+        head.headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"text/html"));
+    is_html && !is_from_s3(head)
+}
+
+fn is_from_s3(head: &Parts) -> bool {
+    head.headers.contains_key("x-amz-request-id")
+}
+
+fn judge(call: Call, head: &Parts, document: &str) -> Result<(), Refusal> {
+    let root = root(document).unwrap_or_default();
+    // The end of an upload can fail with status 200.
+    if !head.status.is_success() || root == "Error" {
+        return Err(Refusal::of(call, head, document));
+    }
+    // Stores differ in the names of their documents, and some send one where AWS sends nothing.
+    let (is_expected, expected) = match call {
+        Call::List => (root.starts_with("ListBucket") || root.starts_with("ListObjects"), "listing"),
+        Call::Read => (false, "range of an object"),
+        Call::Create | Call::Other => {
+            let is_receipt = root.ends_with("Result") || root.ends_with("Response");
+            (is_receipt || document.trim().is_empty(), "receipt")
+        }
+    };
+    if is_expected {
+        return Ok(());
+    }
+    let status = status(head);
+    let reason =
+        format!("the answer has status {status}, but is no {expected}: is --archive-endpoint the API of S3?");
+    Err(Refusal { kind: Kind::Passing, reason })
+}
+
+/// The status of an answer that may be the proxy's own.
+fn status(head: &Parts) -> String {
+    let route = head.extensions.get::<Route>().cloned().unwrap_or_default();
+    format!("{}{route}", head.status)
+}
+
+/// The name of the first element of a document.
+fn root(document: &str) -> Option<String> {
+    let mut reader = quick_xml::Reader::from_str(document);
+    loop {
+        match reader.read_event().ok()? {
+            Event::Start(tag) | Event::Empty(tag) => {
+                return Some(String::from_utf8_lossy(tag.local_name().as_ref()).into_owned());
+            }
+            Event::Eof => return None,
+            _ => {}
+        }
+    }
+}
+
+/// The text of the first element of this name, without escapes.
+fn element(document: &str, name: &str) -> Option<String> {
+    let (_, rest) = document.split_once(&format!("<{name}>"))?;
+    let (text, _) = rest.split_once('<')?;
+    // A text that is not escaped correctly still says why.
+    Some(quick_xml::escape::unescape(text).unwrap_or(text.into()).into_owned())
+}
+
+/// The code and message of an error of S3 or STS. The rest may repeat the request with its session token.
+fn code_and_message(document: &str) -> Option<String> {
+    let code = element(document, "Code")?;
+    let message = element(document, "Message").unwrap_or_default();
+    Some(one_line(&format!("{code}: {message}")))
+}
+
+/// What a refusal means for the caller.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// The bucket exists, and has no object of this name.
+    Missing,
+    /// The object ends before the range begins.
+    BeyondEnd,
+    /// An object of this name exists.
+    Taken,
+    TooLarge,
+    /// A repetition gets the same answer.
+    Lasting,
+    /// A repetition may succeed.
+    Passing,
+}
+
+impl Kind {
+    /// `code` is empty if the answer is no error document of S3.
+    fn of(call: Call, head: &Parts, code: &str) -> Self {
+        match (head.status.as_u16(), code) {
+            (413, _) | (_, "EntityTooLarge") => Self::TooLarge,
+            _ if PASSING_CODES.contains(&code) || code.contains("Throttl") => Self::Passing,
+            (404, "NoSuchKey" | "NoSuchObject" | "NotFound") => Self::Missing,
+            (404, "") if is_from_s3(head) => Self::Missing,
+            // A gateway has no route while the store behind it restarts.
+            (404, "") => Self::Passing,
+            (416, _) if call == Call::Read => Self::BeyondEnd,
+            (304 | 412, _) if call == Call::Create => Self::Taken,
+            // The other request of a conflict may fail too, and leave the name free.
+            (408 | 409 | 425 | 429, _) => Self::Passing,
+            (301 | 308 | 400..=499 | 501 | 505, _) => Self::Lasting,
+            _ => Self::Passing,
+        }
+    }
+}
+
+/// An answer that is no success.
+#[derive(Debug)]
+pub(super) struct Refusal {
+    kind: Kind,
+    /// One line. It has nothing of a body but the code and message of S3.
+    reason: String,
+}
+
+impl Refusal {
+    fn of(call: Call, head: &Parts, document: &str) -> Self {
+        let code = element(document, "Code").unwrap_or_default();
+        let kind = Kind::of(call, head, &code);
+        let reason = code_and_message(document).unwrap_or_else(|| format!("status {}", status(head)));
+        let is_unimplemented = head.status == StatusCode::NOT_IMPLEMENTED || code == "NotImplemented";
+        if call != Call::Create || !is_unimplemented {
+            return Self { kind, reason };
+        }
+        // The store does not say which header it means.
+        let need = "the archive needs a store that implements the header If-None-Match";
+        let encryption = "and the encryption of --archive-server-encryption, if that is set";
+        Self { kind, reason: format!("{need}, {encryption}. The store says {reason}") }
+    }
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.reason)
+    }
+}
+
+impl std::error::Error for Refusal {}
+
+impl From<Refusal> for HttpError {
+    fn from(refusal: Refusal) -> Self {
+        // `object_store` makes its quick repetitions after the first kind, and none after the second.
+        let is_passing = refusal.kind == Kind::Passing;
+        Self::new(if is_passing { HttpErrorKind::Request } else { HttpErrorKind::Unknown }, refusal)
+    }
+}
+
+fn cause<E: std::error::Error + 'static>(error: &object_store::Error) -> Option<&E> {
+    let first: &(dyn std::error::Error + 'static) = error;
+    std::iter::successors(Some(first), |error| (*error).source()).find_map(|error| error.downcast_ref())
+}
+
+/// The kind of the refusal behind an error. A failure of the network is a passing one. `None`: `object_store`
+/// has failed otherwise, such as with a document that it cannot read, or with no credentials.
+pub(super) fn kind(error: &object_store::Error) -> Option<Kind> {
+    match cause::<Refusal>(error) {
+        Some(refusal) => Some(refusal.kind),
+        None => cause::<HttpError>(error).map(|_| Kind::Passing),
+    }
+}
+
+/// The error of the archive for one of `object_store`. `failure` begins its message.
+pub(super) fn error(failure: &str, error: &object_store::Error) -> Error {
+    let reason = cause::<Refusal>(error).map_or_else(|| reason(&error.to_string()), ToString::to_string);
+    let message = format!("{failure}: {reason}");
+    match kind(error) {
+        Some(Kind::TooLarge) => Error::TooLarge(message),
+        Some(Kind::Lasting) => Error::Denied(message),
+        _ => Error::Store(message),
+    }
+}
+
+/// What matters of the text of an error: the answer of a source of credentials, or the last cause. The rest differs
+/// with each attempt.
+fn reason(error: &str) -> String {
+    code_and_message(error).unwrap_or_else(|| {
+        let cause = error.split_once(" - ").map_or(error, |(_, cause)| cause);
+        one_line(&cause.replace("HTTP error: ", ""))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_is_one_line_without_the_request() {
+        let answer = "Error performing PUT x in 3ms - 403: <Error>\n<Code>SignatureDoesNotMatch</Code>\
+                      <Message>Check\n\u{1b}it.</Message><CanonicalRequest>token</CanonicalRequest></Error>";
+        assert_eq!(reason(answer), "SignatureDoesNotMatch: Check it.");
+        assert_eq!(
+            reason("Error performing GET x in 1s - HTTP error: Connection refused"),
+            "Connection refused"
+        );
+    }
+}
