@@ -140,7 +140,7 @@ def rendered_by_kubectl(folder: pathlib.Path) -> list[Any]:
 
 def manifests() -> Iterator[tuple[str, list[Any]]]:
     """Each of the directories that docs/deployment.md has one apply, and what is in it."""
-    for overlay in ("base", "tls", "etcd", "archive", "leader-service"):
+    for overlay in ("base", "tls", "etcd", "archive", "archive-two-keys", "leader-service"):
         folder = DEPLOY / "kubernetes" / overlay
         yield overlay, rendered(folder)
         if shutil.which("kubectl"):
@@ -230,6 +230,11 @@ def the_manifests_match_the_server_and_each_other(binary: pathlib.Path) -> None:
         for name, container in containers.items():
             mounted = {one["name"] for one in container["volumeMounts"]}
             require(mounted <= volumes, f"{name} mounts {mounted - volumes}, which is not there")
+        if key_files := settings.get("VAYLIX_ARCHIVE_KEY_FILE"):
+            secret, = (one["secret"] for one in pod["spec"]["volumes"] if one["name"] == "archive")
+            files = {f"/run/vaylix-archive/{item['path']}" for item in secret["items"]}
+            named = {*key_files.split(","), settings["VAYLIX_ARCHIVE_CREDENTIALS_FILE"]}
+            require(named == files, f"{overlay}: the archive has the files {files}, and its settings name {named}")
         require(not any("kubernetes" == one["name"] for one in server["volumeMounts"]), "the server needs no token of Kubernetes")
 
 

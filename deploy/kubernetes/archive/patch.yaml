@@ -29,6 +29,10 @@ spec:
             - name: VAYLIX_RESTORE_CLUSTER
               valueFrom:
                 secretKeyRef: { name: vaylix-archive, key: restore-cluster, optional: true }
+            # "true" lets them form a cluster beside another one. Remove it afterwards: it also admits an empty cluster.
+            - name: VAYLIX_ARCHIVE_SHARED
+              valueFrom:
+                secretKeyRef: { name: vaylix-archive, key: shared, optional: true }
           volumeMounts:
             - { name: archive, mountPath: /run/vaylix-archive, readOnly: true }
       volumes:
