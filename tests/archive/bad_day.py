@@ -1,0 +1,105 @@
+"""The newest base is damaged, the store is throttled, and all nodes are lost. Twice."""
+
+import signal
+
+import vaylix
+from clusters import (
+    PREFIX,
+    VALUE,
+    has_large,
+    lose_all,
+    missing,
+    new_key,
+    rebuild,
+    showing_logs,
+    status,
+    succeed,
+    write_large,
+)
+from gateways import Throttle
+from stores import CREDENTIALS
+
+from harness.measuring import THREE, UNLIMITED
+from harness.processes import environment, run, to_flags, wait_for
+from harness.servers import Vaylix
+
+FOLDER = "archive/bad-day"
+LOCATION = f"s3://{FOLDER}"
+# The base has a file of its own in MinIO, and its middle is far from its head.
+LARGE_VALUES = 4
+
+
+def write_log(cluster, name):
+    """Writes more objects of the log than the throttle passes at once, and returns their keys."""
+    keys = [f"{PREFIX}{name}-{number}" for number in range(Throttle.PASSED_REQUESTS + 5)]
+    with vaylix.connect(cluster.url()) as db:
+        for key in keys:
+            db.set(key, VALUE)
+            succeed(cluster, "archive", "flush")
+    return keys
+
+
+def restart(cluster, **options):
+    """Restarts all nodes, without the options of a restore."""
+    for node in cluster.nodes:
+        node.end(signal.SIGTERM)
+        node.options.pop("restore_from", None)
+        node.options.update(options)
+    cluster.start()
+    wait_for("all nodes are ready", lambda: all(node.is_ready() for node in cluster.nodes))
+
+
+def cluster_id(cluster):
+    return wait_for("a status", lambda: status(cluster))["header"]["clusterId"]
+
+
+def rebuild_throttled(cluster, throttle, store):
+    """Follows "Rebuilding a cluster" in docs/recovery.md, and returns the list of the archive."""
+    throttle.is_on = True
+    listed = run(["vaylix", "archive", "list", *store], env=environment(**CREDENTIALS))
+    bursts = throttle.bursts
+    rebuild(cluster, LOCATION)
+    assert throttle.bursts > bursts
+    throttle.is_on = False
+    return listed
+
+
+def check(server):
+    throttle = Throttle(server)
+    store = to_flags(archive=LOCATION, archive_endpoint=f"http://{throttle.address}")
+    old_key = new_key("old-key")
+    both_keys = f"{new_key('new-key')},{old_key}"
+    # Drills could repair the damage before the rebuild meets it.
+    cluster = Vaylix("vaylix", THREE, [*UNLIMITED, *store, *to_flags(archive_drill_hours=0)], admin=True)
+    store += to_flags(archive_key_file=both_keys)
+    for node in cluster.nodes:
+        node.variables = CREDENTIALS
+        node.options["archive_key_file"] = old_key
+    with cluster, showing_logs(cluster):
+        succeed(cluster, "archive", "flush")
+        first_id = cluster_id(cluster)
+        large = write_large(cluster, LARGE_VALUES)
+        keys = write_log(cluster, "first")
+        # A new key starts a base.
+        restart(cluster, archive_key_file=both_keys)
+        bases = f"{FOLDER}/{first_id}/base/"
+        wait_for("a second base", lambda: len(server.names(bases)) > 1)
+        keys += write_log(cluster, "second")
+        lose_all(cluster)
+        server.damage(server.names(bases)[-1])
+
+        assert f"cluster={first_id}" in rebuild_throttled(cluster, throttle, store)
+        assert not missing(cluster.url(), keys)
+        assert has_large(cluster, large)
+        succeed(cluster, "archive", "flush")
+        restart(cluster)
+        second_id = cluster_id(cluster)
+        keys += write_log(cluster, "third")
+        lose_all(cluster)
+
+        assert f"restored_from={first_id}" in rebuild_throttled(cluster, throttle, store)
+        assert not missing(cluster.url(), keys)
+        assert has_large(cluster, large)
+        assert cluster_id(cluster) not in (first_id, second_id)
+    print(f"two rebuilds have all {len(keys)} writes, after {throttle.bursts} bursts of refusals")
+    throttle.shutdown()
