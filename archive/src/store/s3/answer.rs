@@ -267,7 +267,7 @@ pub(super) fn error(failure: &str, error: &object_store::Error) -> Error {
 fn reason(error: &str) -> String {
     code_and_message(error).unwrap_or_else(|| {
         let cause = error.split_once(" - ").map_or(error, |(_, cause)| cause);
-        one_line(&cause.replace("HTTP error: ", ""))
+        one_line(&cause.replace("HTTP error: ", "").replace("Generic S3 error: ", ""))
     })
 }
 

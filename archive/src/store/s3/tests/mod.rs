@@ -107,7 +107,8 @@ fn a_cut_answer_is_a_failure_of_the_store() {
     let whole = answer(206, "Content-Range: bytes 0-3/4\r\n", "abcd");
     assert_eq!(read(&open(&Mock::always(whole.clone()))), Ok(Some(b"abcd".to_vec())));
     let cut = Mock::always(whole.trim_end_matches("cd").to_owned());
-    assert!(matches!(read(&open(&cut)), Err(Error::Store(_))));
+    let message = "cannot read from s3://bucket/root: end of file before message length reached";
+    assert_eq!(read(&open(&cut)), Err(Error::Store(message.to_owned())));
     let cut = Mock::always(answer(200, "", "<ListBucketResult><Name>bucket</Name>"));
     assert!(matches!(open(&cut).folders(), Err(Error::Store(_))));
 }
