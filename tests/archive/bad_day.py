@@ -10,7 +10,6 @@ from clusters import (
     lose_all,
     missing,
     new_key,
-    rebuild,
     showing_logs,
     status,
     succeed,
@@ -27,6 +26,8 @@ FOLDER = "archive/bad-day"
 LOCATION = f"s3://{FOLDER}"
 # The base has a file of its own in MinIO, and its middle is far from its head.
 LARGE_VALUES = 4
+# Only a hang takes this long. A restore pauses for each burst, and before it gives an object up.
+RESTORE_SECONDS = 300
 
 
 def write_log(cluster, name):
@@ -58,7 +59,16 @@ def rebuild_throttled(cluster, throttle, store):
     throttle.is_on = True
     listed = run(["vaylix", "archive", "list", *store], env=environment(**CREDENTIALS))
     bursts = throttle.bursts
-    rebuild(cluster, LOCATION)
+    for node in cluster.nodes:
+        node.options["restore_from"] = LOCATION
+        node.start()
+    first = cluster.nodes[0]
+    wait_for(
+        "the restore ends",
+        lambda: first.process.poll() is not None or "restored from the archive" in first.log(),
+        RESTORE_SECONDS,
+    )
+    wait_for("all nodes are ready", lambda: all(node.is_ready() for node in cluster.nodes))
     assert throttle.bursts > bursts
     throttle.is_on = False
     return listed

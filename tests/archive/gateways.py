@@ -72,21 +72,25 @@ class Throttle(Gateway):
 class Relay(Handler):
     SLOW_DOWN = b"<Error><Code>SlowDown</Code><Message>Please reduce your request rate.</Message></Error>"
 
+    def handle(self):
+        # One connection for all requests of a client: a handshake costs more than a request.
+        self.store = http.client.HTTPSConnection(self.server.store.address, context=self.server.tls)
+        with contextlib.closing(self.store):
+            super().handle()
+
     def relay(self):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         if not self.server.admits():
             self.answer(http.client.SERVICE_UNAVAILABLE, {}, self.SLOW_DOWN)
             return
-        store = http.client.HTTPSConnection(self.server.store.address, context=self.server.tls)
-        with contextlib.closing(store):
-            # With the same Host, which is signed.
-            store.request(self.command, self.path, body, dict(self.headers))
-            response = store.getresponse()
-            try:
-                content = response.read()
-            except http.client.IncompleteRead as cut:
-                content = cut.partial
-                self.close_connection = True
+        # With the same Host, which is signed.
+        self.store.request(self.command, self.path, body, dict(self.headers))
+        response = self.store.getresponse()
+        try:
+            content = response.read()
+        except http.client.IncompleteRead as cut:
+            content = cut.partial
+            self.close_connection = True
         headers = {name.lower(): value for name, value in response.getheaders()}
         headers.pop("transfer-encoding", None)
         self.answer(response.status, headers, content)
