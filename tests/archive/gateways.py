@@ -91,6 +91,9 @@ class Relay(Handler):
         except http.client.IncompleteRead as cut:
             content = cut.partial
             self.close_connection = True
+        if response.status >= http.client.BAD_REQUEST:
+            # MinIO may close the connection after a refusal. The next request opens another one.
+            self.store.close()
         headers = {name.lower(): value for name, value in response.getheaders()}
         headers.pop("transfer-encoding", None)
         self.answer(response.status, headers, content)
