@@ -25,6 +25,7 @@ x-environment: &environment
   # file:///mnt/archive rebuilds the cluster if the volumes of all nodes are empty.
   VAYLIX_RESTORE_FROM: ${VAYLIX_RESTORE_FROM:-}
   VAYLIX_RESTORE_AT: ${VAYLIX_RESTORE_AT:-}
+  VAYLIX_RESTORE_CLOCK: ${VAYLIX_RESTORE_CLOCK:-}
   VAYLIX_RESTORE_CLUSTER: ${VAYLIX_RESTORE_CLUSTER:-}
   # The certificate authority that the nodes trust, with TLS.
   SSL_CERT_FILE: /run/vaylix/ca.pem

@@ -26,6 +26,9 @@ spec:
             - name: VAYLIX_RESTORE_AT
               valueFrom:
                 secretKeyRef: { name: vaylix-archive, key: restore-at, optional: true }
+            - name: VAYLIX_RESTORE_CLOCK
+              valueFrom:
+                secretKeyRef: { name: vaylix-archive, key: restore-clock, optional: true }
             - name: VAYLIX_RESTORE_CLUSTER
               valueFrom:
                 secretKeyRef: { name: vaylix-archive, key: restore-cluster, optional: true }
