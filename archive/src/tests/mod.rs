@@ -195,12 +195,7 @@ impl Site {
     }
 
     fn archive_at(&self, path: &str, keys: &[u8]) -> Archive {
-        let settings = S3Settings {
-            endpoint: None,
-            region: None,
-            ca_cert: None,
-            credentials: Credentials::Static(None),
-        };
+        let settings = S3Settings::default();
         let location = Location::Directory(self.root.path().join(path));
         let archive = Archive::open(location, &settings, keys.iter().copied().map(key).collect()).unwrap();
         Archive {
