@@ -9,6 +9,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use vaylix_consensus::{BoxFuture, ClusterId, Consistency, Node, ReadError};
 use vaylix_engine::wal::RecordId;
+use vaylix_settings::timestamp;
 
 use crate::error::{Error, Result};
 use crate::folder::{Archive, Drill};
@@ -17,6 +18,7 @@ use crate::inspection::Inspection;
 use crate::limits::{RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, STANDBY_INTERVAL, STOP_TIME_MAX};
 use crate::location::Location;
 use crate::memory::Memory;
+use crate::moment::clock_offset_ms;
 use crate::survey::Range;
 use crate::uploader::Uploader;
 
@@ -108,7 +110,7 @@ pub struct Status {
     pub gaps: u64,
     /// The last drill of the cluster.
     pub last_drill: Option<Drill>,
-    /// When the last drill ended that passed.
+    /// When the last drill ended that passed, by the wall clock.
     pub drill_passed_ms: Option<u64>,
     /// What a running or requested drill does.
     pub drill_progress: Option<String>,
@@ -267,6 +269,10 @@ impl Archiver {
         if status.phase != Phase::Standby && applied > status.archived_index {
             status.lag_ms = now_ms.saturating_sub(published.pending_since_ms);
         }
+        // Alerts compare it with their wall clock.
+        let offset_ms = clock_offset_ms(timestamp::now_ms(), now_ms);
+        status.drill_passed_ms =
+            status.drill_passed_ms.map(|passed_ms| passed_ms.saturating_add_signed(offset_ms));
         if published.is_drill_requested {
             status.drill_progress.get_or_insert_with(|| "waiting for the uploads".to_owned());
         }

@@ -19,12 +19,14 @@ use crate::limits::{
 };
 
 /// The strikes that make an object damaged.
-const STRIKES_MAX: u32 = 16;
+const STRIKES_MAX: u32 = 160;
 /// The strikes for a refusal, which no repetition changes.
-const STRIKES_OF_REFUSAL: u32 = 8;
-/// The strikes for another failure. S3 throttles by folder, so a witness in the same folder says more.
-const STRIKES_BESIDE_SIBLING: u32 = 2;
-const STRIKES_BESIDE_STRANGER: u32 = 1;
+const STRIKES_OF_REFUSAL: u32 = 80;
+/// The strikes for another failure. S3 throttles by folder, so a witness in the same folder says most, and a whole
+/// folder that fails says least. With the usual pauses, damage takes 15 s, 50 s and 10 minutes.
+const STRIKES_BESIDE_SIBLING: u32 = 20;
+const STRIKES_OF_ONLY_OBJECT: u32 = 10;
+const STRIKES_OF_WHOLE_FOLDER: u32 = 1;
 /// The first pause is this part of the longest.
 const FIRST_PAUSE_PART: u32 = 16;
 
@@ -250,10 +252,10 @@ impl Folder {
             Ok(STRIKES_BESIDE_SIBLING)
         } else if !strangers.iter().any(&mut can_read) {
             Err(outage)
-        } else if siblings.is_empty() {
-            Ok(STRIKES_BESIDE_SIBLING)
+        } else if siblings.is_empty() && failing.len() == 1 {
+            Ok(STRIKES_OF_ONLY_OBJECT)
         } else {
-            Ok(STRIKES_BESIDE_STRANGER)
+            Ok(STRIKES_OF_WHOLE_FOLDER)
         }
     }
 

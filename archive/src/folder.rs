@@ -152,6 +152,9 @@ pub struct RestoredFrom {
     /// When it was restored; `None` if 0.12 has done that.
     #[serde(default)]
     pub rebuilt_ms: Option<u64>,
+    /// The clusters at the location then, and when each had last archived by its own clock.
+    #[serde(default)]
+    pub(crate) followed: Vec<(String, u64)>,
 }
 
 /// How a drill ended.

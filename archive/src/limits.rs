@@ -51,7 +51,7 @@ pub(crate) const INSPECTED_BYTES_MIN: u64 = 256 << 20;
 /// The pause after a failure doubles from the first of these to the second.
 pub(crate) const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
 pub(crate) const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
-/// The longest pause of a reader. An object is damaged after about four times as long.
+/// The longest pause of a reader.
 pub(crate) const READ_PAUSE_MAX: Duration = Duration::from_secs(4);
 /// How long a reader waits for a store that has never answered.
 pub(crate) const FIRST_ANSWER_WAIT: Duration = Duration::from_secs(3);
@@ -69,8 +69,12 @@ pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) const PAST_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The time between idle marks while the store does not delete them.
 pub(crate) const UNDELETED_MARK_INTERVAL: Duration = Duration::from_secs(3600);
-/// A cluster that has archived this much longer than one that began later was not replaced by it.
+/// A cluster was a rehearsal if it ran for no longer than the first of these, and an older one took writes the second
+/// after its end.
+pub(crate) const REHEARSAL_MS_MAX: u64 = 24 * 60 * 60 * 1000;
 pub(crate) const OUTLIVED_MS: u64 = 5 * 60 * 1000;
+/// The earlier clusters that a rebuilt one names in the heads of its bases.
+pub(crate) const FOLLOWED_MAX: usize = 64;
 /// How often a follower checks that its store gets the log. That takes a listing.
 pub(crate) const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// How often a follower checks whether it leads.

@@ -8,10 +8,11 @@ use vaylix_engine::progress::ProgressTracker;
 
 use crate::error::{Error, Result};
 use crate::folder::{Archive, Folder, Object, RestoredFrom};
-use crate::limits::OUTLIVED_MS;
+use crate::limits::{FOLLOWED_MAX, OUTLIVED_MS, REHEARSAL_MS_MAX};
 use crate::location::parse_cluster;
 use crate::moment::Moment;
-use crate::restore::Restored;
+use crate::restore::{Restored, is_change};
+use crate::shown_time;
 
 /// When a cluster has archived, by the wall clocks of its leaders.
 #[derive(Clone, Debug)]
@@ -19,6 +20,8 @@ pub(crate) struct Life {
     pub(crate) cluster: ClusterId,
     pub(crate) origin: Option<RestoredFrom>,
     began_ms: u64,
+    /// The last change in its log.
+    changed_ms: u64,
     pub(crate) last_ms: u64,
 }
 
@@ -27,12 +30,33 @@ impl Life {
         parse_cluster(&self.origin.as_ref()?.cluster).ok()
     }
 
-    /// Whether `other`, of the same family, has taken the place of this cluster, or this one was a rehearsal.
-    fn is_superseded_by(&self, other: &Self) -> bool {
-        let is_older = self.parent() == Some(other.cluster) || other.began_ms < self.began_ms;
-        let has_followed = other.began_ms >= self.last_ms && self.parent() != Some(other.cluster);
-        has_followed || is_older && other.last_ms > self.last_ms.saturating_add(OUTLIVED_MS)
+    /// Whether `other` has archived nothing since this cluster began. The clocks of the two need not agree.
+    pub(crate) fn has_followed(&self, other: &Self) -> bool {
+        let Some(origin) = &self.origin else { return false };
+        if origin.rebuilt_ms.is_none() {
+            // 0.12 does not record what it has found.
+            return other.last_ms <= self.began_ms && other.parent() != Some(self.cluster);
+        }
+        let id = other.cluster.to_string();
+        origin.followed.iter().any(|(cluster, last_ms)| *cluster == id && other.last_ms <= *last_ms)
     }
+
+    /// Whether `other`, of the same family, has taken the place of this cluster, or this one was a rehearsal
+    /// beside it. An old server that merely runs again takes no place.
+    fn is_superseded_by(&self, other: &Self) -> bool {
+        let is_short = self.last_ms.saturating_sub(self.began_ms) <= REHEARSAL_MS_MAX;
+        let is_older = self.parent() == Some(other.cluster) || other.began_ms < self.began_ms;
+        let has_gone_on =
+            !self.has_followed(other) && other.changed_ms > self.last_ms.saturating_add(OUTLIVED_MS);
+        other.has_followed(self) || is_short && is_older && has_gone_on
+    }
+}
+
+/// Those that no other has superseded.
+fn candidates(lives: &[Life]) -> Vec<&Life> {
+    let is_superseded =
+        |life: &Life| lives.iter().any(|other| other.cluster != life.cluster && life.is_superseded_by(other));
+    lives.iter().filter(|life| !is_superseded(life)).collect()
 }
 
 /// The one cluster that no other has superseded, if all are of one family.
@@ -49,9 +73,7 @@ fn present(lives: &[Life]) -> Option<ClusterId> {
     if lives.iter().any(|life| ancestor(life) != family) {
         return None;
     }
-    let is_superseded =
-        |life: &Life| lives.iter().any(|other| other.cluster != life.cluster && life.is_superseded_by(other));
-    match lives.iter().filter(|life| !is_superseded(life)).collect::<Vec<_>>()[..] {
+    match candidates(lives)[..] {
         [only] => Some(only.cluster),
         _ => None,
     }
@@ -77,18 +99,24 @@ impl Archive {
                 "{location} has no archive{}",
                 self.hint()?.map(|hint| format!(": {hint}")).unwrap_or_default()
             ),
-            (None, [only]) => return Ok(only.clone()),
             (None, several) => {
+                let baseless = self.baseless(several)?;
+                if let ([only], []) = (several, &baseless[..]) {
+                    return Ok(only.clone());
+                }
                 let lives = several.iter().map(Folder::life).collect::<Result<Vec<_>>>()?;
-                let last = lives.iter().max_by_key(|life| life.last_ms).expect("there are several").cluster;
-                match present(&lives) {
-                    Some(cluster) => {
-                        self.require_no_later_folder(cluster, &lives, option)?;
-                        return Ok(self.folder(cluster));
-                    }
-                    None => format!(
-                        "{location} has several clusters: choose one of {ids} with {option}; {last} has \
-                         archived last, and `vaylix archive list` describes them"
+                let last =
+                    candidates(&lives).into_iter().max_by_key(|life| life.last_ms).unwrap_or(&lives[0]);
+                match (present(&lives), later_than(last, &baseless)?) {
+                    (_, Some(later)) => format!(
+                        "the cluster {later} has archived last in {location}, but has no base: choose one of \
+                         the earlier clusters {ids} with {option}"
+                    ),
+                    (Some(cluster), None) => return Ok(self.folder(cluster)),
+                    (None, None) => format!(
+                        "{location} has several clusters: choose one of {ids} with {option}; {} has archived \
+                         last, and `vaylix archive list` describes them",
+                        last.cluster
                     ),
                 }
             }
@@ -97,21 +125,38 @@ impl Archive {
         Err(Error::Unavailable(problem))
     }
 
-    /// A later cluster that has lost its bases must not make an earlier one look like the present.
-    fn require_no_later_folder(&self, cluster: ClusterId, lives: &[Life], option: &str) -> Result<()> {
-        let last_ms = lives.iter().map(|life| life.last_ms).max().unwrap_or(0);
-        for other in self.clusters()? {
-            if lives.iter().all(|life| life.cluster != other) && self.folder(other).life()?.last_ms > last_ms
-            {
-                return Err(Error::Unavailable(format!(
-                    "the cluster {other} has archived last in {}, but has no base: choose the earlier cluster \
-                     {cluster} with {option}",
-                    self.location
-                )));
-            }
-        }
-        Ok(())
+    /// The folders beside those that have a base.
+    ///
+    /// # Errors
+    /// That of the store.
+    pub fn baseless(&self, with_bases: &[Folder]) -> Result<Vec<Folder>> {
+        let others =
+            self.clusters()?.into_iter().filter(|id| with_bases.iter().all(|folder| folder.cluster != *id));
+        Ok(others.map(|id| self.folder(id)).collect())
     }
+
+    /// What a cluster that is rebuilt now records of the others.
+    pub(crate) fn followed(&self) -> Result<Vec<(String, u64)>> {
+        let mut followed = Vec::new();
+        for cluster in self.clusters()? {
+            followed.push((cluster.to_string(), self.folder(cluster).life()?.last_ms));
+        }
+        followed.sort_by_key(|(_, last_ms)| std::cmp::Reverse(*last_ms));
+        followed.truncate(FOLLOWED_MAX);
+        Ok(followed)
+    }
+}
+
+/// One of these folders that has archived after `last`. A cluster that has lost its bases must not make an earlier
+/// one look like the present.
+fn later_than(last: &Life, folders: &[Folder]) -> Result<Option<ClusterId>> {
+    for folder in folders {
+        let life = folder.life()?;
+        if life.last_ms > last.last_ms && !last.has_followed(&life) {
+            return Ok(Some(folder.cluster));
+        }
+    }
+    Ok(None)
 }
 
 impl Folder {
@@ -129,7 +174,24 @@ impl Folder {
         let end = self.last_head(bases.last().map_or(0, |base| base.number))?;
         let mark = self.last_mark()?;
         let last_ms = end.iter().chain(&mark).map(|head| head.written_ms()).fold(newest_ms, u64::max);
-        Ok(Life { cluster: self.cluster, origin: self.origin(&bases)?, began_ms, last_ms })
+        let changed_ms = self.last_change_ms(bases.last().map_or(0, |base| base.number))?;
+        let origin = match heads.into_iter().flatten().last() {
+            Some(head) => head.meta.origin,
+            None => self.origin(&bases)?,
+        };
+        Ok(Life { cluster: self.cluster, origin, began_ms, changed_ms, last_ms })
+    }
+
+    /// When the last of the last log objects was uploaded that has a change; 0 without one.
+    fn last_change_ms(&self, base: u64) -> Result<u64> {
+        for object in self.tail(base)?.last.iter().rev() {
+            match self.read_log(object) {
+                Ok((head, records)) if records.iter().any(is_change) => return Ok(head.written_ms()),
+                Err(error) if !error.is_of_object() => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(0)
     }
 
     /// What the newest readable base says that its cluster was restored from.
@@ -159,7 +221,23 @@ impl Folder {
             visited.push(earlier.cluster);
             folder = earlier;
         }
-        folder.restore(at, tracker)
+        let restored = folder.restore(at, tracker)?;
+        if let Some(at) = at.filter(|_| restored.ends_early && visited.len() > 1) {
+            // An earlier attempt to rebuild may have served at that time.
+            for other in self.archive.folders()?.iter().filter(|other| !visited.contains(&other.cluster)) {
+                let life = other.life()?;
+                if life.began_ms <= at.ms && life.last_ms > restored.time_ms {
+                    return Err(Error::Unavailable(format!(
+                        "the cluster {} had ended by {}, and the cluster {} had begun: name one of them with \
+                         --restore-cluster or, for an export, --cluster",
+                        folder.cluster,
+                        shown_time(at.ms),
+                        other.cluster
+                    )));
+                }
+            }
+        }
+        Ok(restored)
     }
 
     /// The folder of the origin, if this cluster did not exist at that moment and the location has its origin.
@@ -187,36 +265,56 @@ mod tests {
 
     const MINUTE_MS: u64 = 60_000;
 
-    /// A cluster with its origin, and the minutes in which it began and ended.
-    fn life(number: u8, parent: Option<u8>, began: u64, last: u64) -> Life {
-        let id = |number| ClusterId::from_bytes([number; 16]);
-        let origin = parent.map(|parent| RestoredFrom {
-            cluster: id(parent).to_string(),
+    fn id(number: u8) -> ClusterId {
+        ClusterId::from_bytes([number; 16])
+    }
+
+    /// A cluster that began and took writes until these minutes. It was rebuilt from the first of the clusters that
+    /// it found, each with its last minute.
+    fn life(number: u8, found: &[(u8, u64)], began: u64, last: u64) -> Life {
+        let followed = found.iter().map(|(other, last)| (id(*other).to_string(), last * MINUTE_MS)).collect();
+        let origin = found.first().map(|(parent, _)| RestoredFrom {
+            cluster: id(*parent).to_string(),
             time_ms: 0,
-            rebuilt_ms: None,
+            rebuilt_ms: Some(began * MINUTE_MS),
+            followed,
         });
-        Life { cluster: id(number), origin, began_ms: began * MINUTE_MS, last_ms: last * MINUTE_MS }
+        let last_ms = last * MINUTE_MS;
+        Life { cluster: id(number), origin, began_ms: began * MINUTE_MS, changed_ms: last_ms, last_ms }
     }
 
     #[test]
     fn the_present_of_a_family_is_certain_or_is_not_named() {
-        let first = life(1, None, 0, 100);
+        let first = life(1, &[], 0, 9000);
+        let second = life(2, &[(1, 9000)], 9010, 9020);
+        let rehearsal = |last| life(2, &[(1, 8000)], 8000, last);
+        let mut by_earlier_release = second.clone();
+        by_earlier_release.origin =
+            Some(RestoredFrom { rebuilt_ms: None, followed: Vec::new(), ..second.origin.clone().unwrap() });
         for (what, others, expected) in [
-            ("a rebuild", vec![life(2, Some(1), 110, 200)], Some(2)),
-            ("two rebuilds", vec![life(2, Some(1), 110, 200), life(3, Some(2), 210, 220)], Some(3)),
-            ("a second attempt", vec![life(2, Some(1), 110, 115), life(3, Some(1), 120, 130)], Some(3)),
-            ("a past rehearsal", vec![life(2, Some(1), 20, 30)], Some(1)),
+            ("a rebuild", vec![second.clone()], Some(2)),
+            ("a rebuild by 0.12", vec![by_earlier_release], Some(2)),
+            ("the first clock was ahead", vec![life(2, &[(1, 9000)], 100, 200)], Some(2)),
+            ("two rebuilds", vec![second.clone(), life(3, &[(2, 9020), (1, 9000)], 9030, 9040)], Some(3)),
+            ("a second attempt", vec![second.clone(), life(3, &[(1, 9000), (2, 9020)], 9030, 9040)], Some(3)),
+            ("a past rehearsal", vec![rehearsal(8010)], Some(1)),
             (
                 "a rehearsal, and a rebuild",
-                vec![life(2, Some(1), 20, 99), life(3, Some(1), 110, 120)],
+                vec![rehearsal(8999), life(3, &[(1, 9000), (2, 8999)], 9010, 9020)],
                 Some(3),
             ),
-            ("a rehearsal that has just ended", vec![life(2, Some(1), 20, 99)], None),
-            ("a rehearsal that outlives production", vec![life(2, Some(1), 20, 9000)], None),
-            ("a stranger", vec![life(2, None, 110, 200)], None),
+            ("a rehearsal that has just ended", vec![rehearsal(8999)], None),
+            ("a rehearsal that outlives production", vec![rehearsal(20_000)], None),
+            ("the old server returns after days", vec![life(2, &[(1, 100)], 110, 8000)], None),
+            ("a stranger", vec![life(2, &[], 9010, 9020)], None),
         ] {
-            let lives = [vec![first.clone()], others].concat();
-            assert_eq!(present(&lives), expected.map(|number| ClusterId::from_bytes([number; 16])), "{what}");
+            assert_eq!(present(&[vec![first.clone()], others].concat()), expected.map(id), "{what}");
         }
+        let idle = Life { changed_ms: 7000 * MINUTE_MS, ..first };
+        assert_eq!(
+            present(&[idle, rehearsal(8010)]),
+            None,
+            "an old server that takes no write proves nothing"
+        );
     }
 }

@@ -46,18 +46,28 @@ struct Term {
     last_index: u64,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// A clone of a disk keeps the inodes, but is mounted elsewhere or on another machine.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct FileIdentity {
     inode: u64,
     /// `None` where the file system does not keep it.
     created_ms: Option<u64>,
+    place: String,
 }
 
 impl FileIdentity {
-    fn of(metadata: &fs::Metadata) -> Self {
+    fn of(metadata: &fs::Metadata, place: &str) -> Self {
         let created = metadata.created().ok().and_then(|created| created.duration_since(UNIX_EPOCH).ok());
-        Self { inode: metadata.ino(), created_ms: created.map(millis) }
+        Self { inode: metadata.ino(), created_ms: created.map(millis), place: place.to_owned() }
     }
+}
+
+/// The machine and the path of a data directory. Not the host name: a new container has another one.
+fn place_of(data_dir: &Path) -> String {
+    // Containers and macOS have no such file.
+    let machine = fs::read_to_string("/etc/machine-id").unwrap_or_default();
+    let path = data_dir.canonicalize().unwrap_or_else(|_| data_dir.to_owned());
+    format!("{}:{}", machine.trim(), path.display())
 }
 
 impl Facts {
@@ -83,6 +93,7 @@ impl Facts {
 /// The file, and what it has.
 pub(crate) struct Memory {
     path: PathBuf,
+    place: String,
     pub(crate) cluster: ClusterId,
     facts: Facts,
     /// Whether the file lacks a change.
@@ -94,14 +105,15 @@ impl Memory {
     /// Reads what the node in `data_dir` knows of the folder of `cluster` at `location`.
     pub(crate) fn load(data_dir: &Path, location: &Location, cluster: ClusterId) -> Self {
         let path = data_dir.join(FILE);
+        let place = place_of(data_dir);
         let folder = format!("{location}/{cluster}");
         let read = || {
             let facts: Facts = rmp_serde::from_slice(&fs::read(&path)?).map_err(io::Error::other)?;
-            io::Result::Ok((facts, FileIdentity::of(&fs::metadata(&path)?)))
+            io::Result::Ok((facts, FileIdentity::of(&fs::metadata(&path)?, &place)))
         };
         let (facts, is_copy) = match read() {
             Ok((facts, identity)) => {
-                let is_copy = facts.file != Some(identity);
+                let is_copy = facts.file.as_ref() != Some(&identity);
                 if facts.folder == folder {
                     (facts, is_copy)
                 } else {
@@ -116,7 +128,7 @@ impl Memory {
                 (Facts { folder, ..Facts::default() }, false)
             }
         };
-        Self { path, cluster, facts, is_behind: false, is_copy }
+        Self { path, place, cluster, facts, is_behind: false, is_copy }
     }
 
     pub(crate) fn facts(&self) -> &Facts {
@@ -162,7 +174,7 @@ impl Memory {
         let file =
             OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&self.path)?;
         if !self.is_copy {
-            self.facts.file = Some(FileIdentity::of(&file.metadata()?));
+            self.facts.file = Some(FileIdentity::of(&file.metadata()?, &self.place));
         }
         let content = rmp_serde::to_vec_named(&self.facts).expect("encoding into memory succeeds");
         file.write_all_at(&content, 0)?;

@@ -14,6 +14,12 @@ pub(crate) const OFFSET_IGNORED_MS: u64 = 1_000;
 /// A time that is further ahead comes from a wrong clock.
 pub(crate) const FUTURE_MS: u64 = 60_000;
 
+/// The wall clock minus the time of the log; 0 if they agree.
+pub(crate) fn clock_offset_ms(wall_ms: u64, log_ms: u64) -> i64 {
+    let offset_ms = wall_ms.checked_signed_diff(log_ms).unwrap_or(0);
+    if offset_ms.unsigned_abs() > OFFSET_IGNORED_MS { offset_ms } else { 0 }
+}
+
 /// A clock by which the archive has times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Clock {
@@ -64,6 +70,17 @@ pub(crate) struct Setback {
     pub(crate) index: u64,
     /// The wall clock afterwards.
     pub(crate) wall_ms: u64,
-    /// The wall clock minus the time of the log afterwards.
-    pub(crate) offset_ms: i64,
+}
+
+impl Setback {
+    /// The refusal for a moment that this setback has made ambiguous.
+    pub(crate) fn dispute(self, at: Moment) -> Error {
+        Error::Unavailable(format!(
+            "the leader's wall clock was set back to {}, and {} may mean two states. Name a clock with \
+             --restore-clock or, for an export, --clock: log if the clock was right before, wall if it was \
+             right afterwards and has shown that time again",
+            shown_time(self.wall_ms),
+            shown_time(at.ms),
+        ))
+    }
 }

@@ -74,6 +74,8 @@ impl NewCluster {
         let own = self.unused.clone().map(|own| own.with_patience(Patience::Unlimited));
         own.as_ref().map_or(Ok(()), |own| require_no_successor(own, &folder))?;
         tracing::info!(cluster = %folder.cluster, location = %archive.location, "restoring from the archive");
+        // Before the restore: what these clusters archive from now on is not in it.
+        let followed = archive.followed()?;
         let mut restored = folder.restore_along_origins(request.at, &self.tracker)?;
         let cluster = restored.cluster;
         if own.is_some() && cluster != folder.cluster {
@@ -103,6 +105,7 @@ impl NewCluster {
             cluster: cluster.to_string(),
             time_ms: restored.time_ms,
             rebuilt_ms: Some(now_ms()),
+            followed,
         };
         // In the state, so that every later leader knows it.
         restored
@@ -135,10 +138,13 @@ fn require_no_successor(own: &Archive, restored: &Folder) -> Result<()> {
     let folders = own.folders()?;
     // By its content: two texts can name one location.
     let is_same_location = folders.iter().any(|folder| folder.cluster == restored.cluster);
-    let last_ms = restored.life()?.last_ms;
+    let life = restored.life()?;
     for folder in folders.iter().filter(|folder| folder.cluster != restored.cluster) {
-        // By time, and not by origin: a cluster from `pitr restore` names none, and a rehearsal names one.
-        if !is_same_location || folder.life()?.last_ms > last_ms {
+        // A cluster from `pitr restore` names no origin, and a rehearsal names one.
+        let other = folder.life()?;
+        let is_later =
+            other.has_followed(&life) || other.last_ms > life.last_ms && !life.has_followed(&other);
+        if !is_same_location || is_later {
             let (location, other) = (&own.location, folder.cluster);
             return Err(Error::Refused(format!(
                 "{location} has the cluster {other}, which may have followed the cluster {}: rebuild it with \
@@ -171,11 +177,12 @@ fn require_no_repetition(archive: &Archive, restored: &Restored) -> Result<()> {
 /// configuration from it.
 fn require_unused(archive: &Archive) -> Result<()> {
     require_present(archive)?;
-    let Some(other) = archive.folders()?.pop() else { return Ok(()) };
+    if archive.folders()?.is_empty() {
+        return Ok(());
+    }
     let location = &archive.location;
     Err(Error::Refused(format!(
-        "this node is empty, and {location} has the archive of the cluster {}: rebuild that cluster with \
-         --restore-from {location}, or form an empty one beside it with --archive-shared",
-        other.cluster
+        "this node is empty, and {location} has the archive of a cluster: rebuild that cluster with \
+         --restore-from {location}, or form an empty one beside it with --archive-shared"
     )))
 }

@@ -232,6 +232,8 @@ struct Replay<'a> {
     offset_ms: i64,
     /// That offset, if the two clocks disagree about a change beside the target.
     dispute: Option<i64>,
+    /// A setback after the first change beyond the target.
+    setback: Option<Setback>,
     /// The state at the target and its time, once a later change is found. The replay goes on to the next digest.
     reached: Option<(StateView, u64)>,
     /// A later base, which the state must equal when it gets there.
@@ -268,6 +270,7 @@ impl<'a> Replay<'a> {
             target,
             offset_ms,
             dispute: target.dispute(base.time_ms, offset_ms),
+            setback: None,
             reached: None,
             passes: None,
             trusted_ms: base_ms,
@@ -367,18 +370,18 @@ impl<'a> Replay<'a> {
         let time_ms = self.target.read(record.time_ms, offset_ms);
         if let Some(at) = self.target.at.filter(|_| self.reached.is_none()) {
             let dispute = self.target.dispute(record.time_ms, offset_ms);
-            let setback = self.target.setback_after(record.id.index);
             if time_ms <= at.ms {
                 self.dispute = dispute;
                 self.offset_ms = offset_ms;
-            } else if at.clock == Some(Clock::Wall) && setback.is_some() {
-                // Of a time that the wall clock has shown twice, the later one counts.
-                return;
             } else {
-                self.reached = Some((self.state.root(), self.changed_ms));
-                if at.clock.is_none() {
-                    self.dispute = self.dispute.or(dispute).or(setback.map(|setback| setback.offset_ms));
+                let setback = self.target.setback_after(record.id.index).copied();
+                self.setback = self.setback.or(setback);
+                // Of a time that the wall clock has shown twice, the later one counts.
+                if at.clock == Some(Clock::Wall) && setback.is_some() {
+                    return;
                 }
+                self.reached = Some((self.state.root(), self.changed_ms));
+                self.dispute = self.dispute.or(dispute);
             }
         }
         self.changed_ms = self.changed_ms.max(time_ms);
@@ -427,12 +430,17 @@ impl<'a> Replay<'a> {
                 return Err(Error::Broken { problem, reached_ms: known_ms });
             }
         }
-        if let Some((at, offset_ms)) = at.zip(self.dispute) {
-            return Err(at.dispute(offset_ms));
-        }
         let newest_ms = self.target.read(bases.last().map_or(0, |base| base.time_ms), self.offset_ms);
         let is_known = |at: Moment| at.ms <= known_ms.max(newest_ms) || self.target.is_idle_after(self.index);
         let ends_early = self.reached.is_none() && !at.is_none_or(is_known);
+        if let Some((at, setback)) = at.zip(self.setback)
+            && (at.clock.is_none() || at.clock == Some(Clock::Wall) && ends_early)
+        {
+            return Err(setback.dispute(at));
+        }
+        if let Some((at, offset_ms)) = at.zip(self.dispute) {
+            return Err(at.dispute(offset_ms));
+        }
         let (state, time_ms) = self.reached.unwrap_or_else(|| (self.state.root(), self.changed_ms));
         Ok(Restored {
             cluster: self.folder.cluster,

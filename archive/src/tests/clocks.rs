@@ -49,10 +49,19 @@ fn a_time_that_the_wall_clock_showed_twice_is_the_later_one() {
     let states = ["before", "ahead", "right", "mistake"].map(|key| node.step(key));
     // The clock goes back to the time of the first step.
     let offset_ms = states[0].time_ms().checked_signed_diff(states[2].time_ms()).unwrap();
-    let setback =
-        Setback { index: states[1].applied().unwrap().get(), wall_ms: states[0].time_ms(), offset_ms };
+    let setback = Setback { index: states[1].applied().unwrap().get(), wall_ms: states[0].time_ms() };
     states[2..].iter().for_each(|state| redate(&node, state, offset_ms, Some(setback)));
     assert_eq!(keys_at(&node, states[0].time_ms()), [None, Some(3), Some(1)]);
+}
+
+#[test]
+fn a_wall_clock_that_has_not_shown_a_time_again_restores_nothing_after_it() {
+    let site = Site::new();
+    let node = site.start("a");
+    let states = ["right", "mistake", "behind"].map(|key| node.step(key));
+    let wall_ms = states[2].time_ms().strict_add_signed(-HOUR_MS);
+    redate(&node, &states[2], -HOUR_MS, Some(Setback { index: states[1].applied().unwrap().get(), wall_ms }));
+    assert_eq!(keys_at(&node, states[0].time_ms() + 1), [None, None, Some(1)]);
 }
 
 #[test]

@@ -70,6 +70,14 @@ fn a_copy_of_an_idle_server_waits_and_finds_that_the_original_lives() {
 }
 
 #[test]
+fn a_clone_of_a_disk_waits_although_its_files_have_the_same_inodes() {
+    let site = Site::new();
+    site.start("a").stop();
+    fs::rename(site.root.path().join("a"), site.root.path().join("copy")).unwrap();
+    assert!(start_copy(&site).flush().unwrap_err().to_string().contains("was copied or moved"));
+}
+
+#[test]
 fn a_moved_directory_continues_when_no_original_answers() {
     let site = Site::new();
     let node = site.start("a");

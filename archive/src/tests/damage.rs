@@ -190,3 +190,13 @@ fn a_store_that_reads_nothing_has_no_damage() {
     }
     assert!(matches!(node.restore(None), Err(Error::Denied(_))));
 }
+
+#[test]
+fn a_folder_that_is_throttled_for_many_attempts_is_no_damage() {
+    let site = Site::new();
+    let node = site.start("a");
+    node.step("one");
+    let state = node.step("two");
+    site.fail(Fault::ThrottlesLog(100));
+    node.assert_restores(None, &state);
+}

@@ -90,6 +90,8 @@ enum Fault {
     /// It takes no object above this size.
     LimitsSize(usize),
     RefusesDeletes,
+    /// So many further reads of log objects fail.
+    ThrottlesLog(u32),
 }
 
 struct FaultyStore {
@@ -137,7 +139,12 @@ impl Store for FaultyStore {
 
     fn read(&self, wanted: &[(String, Range<u64>)]) -> Vec<Result<Option<Vec<u8>>>> {
         let read = |wanted: &(String, Range<u64>)| {
-            self.reach()?;
+            if let Fault::ThrottlesLog(left @ 1..) = self.reach()?
+                && wanted.0.contains("/log/")
+            {
+                *self.fault.lock().unwrap() = Fault::ThrottlesLog(left - 1);
+                return Err(Error::Store("slow down".into()));
+            }
             let content = self.inner.read(std::slice::from_ref(wanted)).pop().unwrap()?;
             self.illness.lock().unwrap().spoil(&wanted.0, content)
         };

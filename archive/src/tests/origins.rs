@@ -83,3 +83,30 @@ fn a_rehearsal_is_never_taken_for_production_which_was_idle_meanwhile() {
     assert!(error.contains(&format!("{} has archived last", production.folder.cluster)), "{error}");
     assert_eq!(restore(&site, Some(&production.folder), None).unwrap().len(), 1);
 }
+
+#[test]
+fn a_time_of_an_earlier_attempt_to_rebuild_names_that_cluster() {
+    let site = Site::new();
+    let first = site.start("a");
+    let times = ["one", "two", "mistake"].map(|key| first.step(key).time_ms());
+    first.stop();
+    let attempt = rebuild(&site, "b", restore(&site, None, Some(times[0])).unwrap());
+    let served_ms = attempt.step("served").time_ms();
+    let folder = attempt.folder.clone();
+    attempt.stop();
+    rebuild(&site, "c", restore(&site, None, Some(times[1])).unwrap()).stop();
+    let error = restore(&site, None, Some(served_ms)).err().unwrap().to_string();
+    assert!(error.contains(&format!("{} had begun", folder.cluster)), "{error}");
+}
+
+#[test]
+fn the_only_successor_is_not_passed_over_without_its_bases() {
+    let site = Site::new();
+    site.start("a").stop();
+    let second = rebuild(&site, "b", restore(&site, None, None).unwrap());
+    second.step("later");
+    let bases = second.folder.bases().unwrap();
+    second.stop();
+    bases.iter().for_each(|base| site.spoil(base, Mishap::Gone));
+    assert!(restore(&site, None, None).err().unwrap().to_string().contains("has no base"));
+}

@@ -33,7 +33,7 @@ use crate::limits::{
     BASE_AFTER_BYTES, BASE_AFTER_MS, BASE_AFTER_OBJECTS, CHECK_INTERVAL, LOG_BYTES_MAX, LOG_ENTRIES_MAX,
     PART_BYTES, PART_BYTES_MIN,
 };
-use crate::moment::{FUTURE_MS, OFFSET_IGNORED_MS, Setback};
+use crate::moment::{FUTURE_MS, OFFSET_IGNORED_MS, Setback, clock_offset_ms};
 use crate::origin::origin_of;
 use crate::ownership::Ownership;
 use crate::restore::is_change;
@@ -196,11 +196,10 @@ impl Uploader {
     /// The clocks for the head of an object that is uploaded now.
     fn dated_meta(&mut self) -> Meta {
         let wall_ms = timestamp::now_ms();
-        let offset_ms = wall_ms.checked_signed_diff(self.shared.now_ms()).unwrap_or(0);
-        let clock_offset_ms = if offset_ms.unsigned_abs() > OFFSET_IGNORED_MS { offset_ms } else { 0 };
+        let clock_offset_ms = clock_offset_ms(wall_ms, self.shared.now_ms());
         if wall_ms + OFFSET_IGNORED_MS < self.written_ms {
             let index = self.end.map_or(0, |end| end.index);
-            self.setback = Some(Setback { index, wall_ms, offset_ms });
+            self.setback = Some(Setback { index, wall_ms });
         }
         self.written_ms = wall_ms;
         self.mark_due = Instant::now() + self.shared.schedule.idle_interval;

@@ -91,6 +91,9 @@ fn list(archive: &Archive) -> Result<String, ServerError> {
     {
         tracing::warn!("{} has no archive: {hint}", archive.location());
     }
+    for folder in archive.baseless(&folders)? {
+        tracing::warn!("the cluster {} has no base, and cannot be restored", folder.cluster());
+    }
     let mut problem = None;
     let mut is_any_readable = false;
     for folder in folders {
