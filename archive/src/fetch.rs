@@ -17,6 +17,7 @@ use crate::limits::{
     FIRST_ANSWER_WAIT, LOG_ENTRIES_MAX, READ_PAUSE_MAX, RETRIED_AT_ONCE, UNREADABLE_REMEMBERED,
     WITNESS_NAMES_MAX,
 };
+use crate::location::parse_cluster;
 
 /// The strikes that make an object damaged.
 const STRIKES_MAX: u32 = 160;
@@ -250,13 +251,27 @@ impl Folder {
         let Witnesses { siblings, strangers } = self.witnesses(failing)?;
         if siblings.iter().any(&mut can_read) {
             Ok(STRIKES_BESIDE_SIBLING)
-        } else if !strangers.iter().any(&mut can_read) {
+        } else if !strangers.iter().any(&mut can_read) && !self.neighbours()?.iter().any(&mut can_read) {
             Err(outage)
         } else if siblings.is_empty() && failing.len() == 1 {
             Ok(STRIKES_OF_ONLY_OBJECT)
         } else {
             Ok(STRIKES_OF_WHOLE_FOLDER)
         }
+    }
+
+    /// The last bases of the other clusters. All objects of a cluster that has ended may be cold.
+    fn neighbours(&self) -> Result<Vec<String>> {
+        let store = &self.archive.store;
+        let mut names = Vec::new();
+        for other in
+            store.folders()?.iter().filter(|name| parse_cluster(name).is_ok_and(|id| id != self.cluster))
+        {
+            let folder = format!("{other}/{BASE}");
+            let last = store.list(&folder, "", WITNESS_NAMES_MAX)?.pop();
+            names.extend(last.map(|last| format!("{folder}/{}", last.name)));
+        }
+        Ok(names)
     }
 
     /// The first and the last of some objects of each kind: old objects may be cold, and new ones damaged.

@@ -124,13 +124,7 @@ impl Folder {
 
     /// The head of the last log object that can be read, from the object that may have the entry `base` on.
     pub(crate) fn last_head(&self, base: u64) -> Result<Option<ObjectHead>> {
-        for object in self.tail(base)?.last.iter().rev() {
-            match self.head(object) {
-                Err(error) if error.is_of_object() => {}
-                head => return head.map(Some),
-            }
-        }
-        Ok(None)
+        Ok(self.heads(self.tail(base)?.last.make_contiguous())?.into_iter().flatten().last())
     }
 
     /// The last idle mark, if it can be read.

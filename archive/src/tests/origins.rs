@@ -110,3 +110,20 @@ fn the_only_successor_is_not_passed_over_without_its_bases() {
     bases.iter().for_each(|base| site.spoil(base, Mishap::Gone));
     assert!(restore(&site, None, None).err().unwrap().to_string().contains("has no base"));
 }
+
+#[test]
+fn an_old_cluster_that_is_all_cold_stops_no_rebuild_and_no_list() {
+    let site = Site::new();
+    let first = site.start("a");
+    first.step("one");
+    let old = first.folder.clone();
+    first.stop();
+    let second = rebuild(&site, "b", restore(&site, None, None).unwrap());
+    second.step("two");
+    second.stop();
+    for kind in [folder::BASE, LOG, folder::IDLE] {
+        old.all(kind).unwrap().iter().for_each(|object| site.spoil(object, Mishap::Cold));
+    }
+    assert_eq!(restore(&site, None, None).unwrap().len(), 2);
+    assert_eq!(site.archive(&[1]).folder(old.cluster).survey().unwrap().restorable, []);
+}
