@@ -173,8 +173,11 @@ impl Caller {
 
     /// Removes a backup.
     pub fn delete_backup(&mut self, path: Text) -> CallFuture<'_, ()> {
-        let operation =
-            Operation::new(OperationKind::DeleteBackup).event("backup_delete", &[("path", &path)]);
+        // Whoever may upload such a file may also replace it.
+        let is_own_upload =
+            is_temporary(&path) && self.check_permission(OperationKind::DeleteBackup).is_err();
+        let kind = if is_own_upload { OperationKind::WriteBackup } else { OperationKind::DeleteBackup };
+        let operation = Operation::new(kind).event("backup_delete", &[("path", &path)]);
         let is_admin = self.may_transfer_users();
         self.operate(operation, |gateway| async move {
             let is_admin = is_admin?;
@@ -289,6 +292,12 @@ fn details_of(path: &str, scope: Scope) -> Vec<(&'static str, &str)> {
     let mut details = vec![("path", path)];
     details.extend(scope.audit_detail());
     details
+}
+
+/// Whether this is the name under which `vaylixctl` uploads a local file for one restore.
+fn is_temporary(path: &str) -> bool {
+    let numbers = path.strip_prefix("vaylixctl-").and_then(|rest| rest.strip_suffix(".vdbk"));
+    numbers.is_some_and(|numbers| numbers.chars().all(|c| c.is_ascii_digit() || c == '-'))
 }
 
 fn upload_of(path: &str) -> Operation {

@@ -85,7 +85,19 @@ impl Caller {
 impl Gateway {
     /// The state of this node, however old it is.
     fn stale_view(&self) -> Result<View, ErrorReply> {
-        if self.0.node.is_quarantined() { Err(errors::quarantined()) } else { Ok(self.0.node.local()) }
+        let node = &self.0.node;
+        if node.is_quarantined() {
+            return Err(errors::quarantined());
+        }
+        // After a crash, a node applies its log only when a leader has committed it.
+        let unapplied = node.status().last_index.saturating_sub(node.applied_index());
+        if unapplied > 0 && !node.is_caught_up() {
+            return Err(errors::backup_not_current(&format!(
+                "this node has not applied {unapplied} entries of its log since its start; without a majority, \
+                 stop it and use `vaylix pitr restore`"
+            )));
+        }
+        Ok(node.local())
     }
 
     /// Sends the chunks of a backup, and returns its summary.

@@ -133,6 +133,14 @@ fn plan(root: &StateView, backup: &[Prefix], limits: &Limits) -> Result<(Vec<Edi
             "the settings of the backup drop recorded changes from the history: {dropped_count}"
         ));
     }
+    for (prefix, rules) in &changed {
+        let present = before.prefixes().get(prefix).and_then(|present| present.history);
+        if present.zip(rules.history).is_some_and(|(present, saved)| saved.age_ms < present.age_ms) {
+            warnings.push(format!(
+                "older changes are dropped: the backup keeps the history of the prefix {prefix:?} for a shorter time"
+            ));
+        }
+    }
     changes.added.sort_unstable();
     changes.changed.sort_unstable();
     Ok((edits, PrefixPlan { changes, warnings }))

@@ -146,8 +146,12 @@ impl Uploader {
         self.collect_jobs();
         if is_flush {
             self.refreshed = None;
-            if self.base_failure.take().is_some() {
-                self.log_objects = BASE_AFTER_OBJECTS;
+            if let Some((_, retry_at, _)) = &mut self.base_failure {
+                *retry_at = Instant::now();
+            }
+            // Without a base, the flush waits for the outcome of the next one.
+            if !self.is_restorable() {
+                self.base_failure = None;
             }
         }
         if !self.is_located {
@@ -538,9 +542,11 @@ impl Uploader {
                         (self.needs_repair, self.broken_after_ms) = (false, None);
                     }
                 }
-                Err(error) => {
-                    if matches!(error, Error::TooLarge(_)) {
+                Err(mut error) => {
+                    if let Error::TooLarge(problem) = &mut error {
                         self.part_bytes = PART_BYTES_MIN;
+                        problem
+                            .push_str(": a base needs requests of 5 MiB, so raise the limit of the gateway");
                     }
                     self.base_failure = Some((error, Instant::now() + backoff.next(), backoff));
                 }

@@ -21,7 +21,7 @@ const PASSWORD: &str = "vaylix";
 /// What an invocation left behind.
 #[derive(Debug)]
 pub(crate) struct Outcome {
-    status: i32,
+    pub(crate) status: i32,
     stdout: String,
     stderr: String,
 }

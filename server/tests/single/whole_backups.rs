@@ -466,3 +466,71 @@ fn a_restore_by_another_user_keeps_the_configured_administrator() {
     // It was the token of a user without rights.
     run_as("root", token.trim(), &at, "whoami").failed(1, "SRV-008");
 }
+
+#[test]
+fn a_node_that_has_not_applied_its_log_after_a_crash_saves_no_stale_backup() {
+    let mut cluster = Cluster::start(3, &[]).unwrap();
+    let leader = cluster.await_leader(TIMEOUT).unwrap();
+    let at = cluster.admin_address(leader).unwrap().to_string();
+    run(&at, "key put acknowledged 1").ok();
+    (0..3).for_each(|node| cluster.kill(node).unwrap());
+    cluster.start_node(leader).unwrap();
+    let dir = TempDir::new().unwrap();
+    let file = file_in(&dir, "stale.json");
+    let at = cluster.admin_address(leader).unwrap().to_string();
+    let saved = run(&at, &format!("backup save {file} --stale"));
+    assert!(saved.status != 0 || keys_in(&file) == ["acknowledged"]);
+}
+
+#[test]
+fn a_local_file_is_restored_only_if_it_is_plain_and_matches_its_manifest() {
+    let server = Server::start(&[]).unwrap();
+    let at = admin_address(&server);
+    let dir = TempDir::new().unwrap();
+    let file = file_in(&dir, "all.json");
+    run_all(&at, &["key put a 1", "backup create all.json", "key put a 2", &format!("backup save {file}")]);
+    let manifest = server.data_dir().join("backups/all.json.manifest.json");
+    fs::copy(manifest, format!("{file}.manifest.json")).unwrap();
+    let restore = format!("backup restore --file {file} --yes");
+    run(&at, &restore).failed(1, "SRV-029");
+    run_all(&at, &[&format!("backup save {file} --replace"), &restore]);
+    fs::write(&file, [0x1f, 0x8b, 8, 0]).unwrap();
+    run(&at, &restore).failed(1, "is compressed");
+}
+
+#[test]
+fn the_permission_to_restore_is_enough_for_a_local_file() {
+    let server = Server::start(&[]).unwrap();
+    let at = admin_address(&server);
+    let dir = TempDir::new().unwrap();
+    let file = file_in(&dir, "all.json");
+    run_all(&at, &["key put a 1", &format!("backup save {file}"), "backup create kept.json"]);
+    let mut connection = Connection::login(server.address()).unwrap();
+    for line in [
+        "create user restorer password sample-restorer-1",
+        "create role restorers",
+        "grant permission restore to restorers",
+        "grant role restorers to restorer",
+    ] {
+        let Ok(vaylix_proto::text::Line::Command(command)) = vaylix_proto::text::parse_line(line) else {
+            panic!("{line}")
+        };
+        connection.call(&command).unwrap().unwrap();
+    }
+    let as_restorer = |line: &str| run_as("restorer", "sample-restorer-1", &at, line);
+    as_restorer(&format!("backup restore --file {file} --yes")).ok();
+    assert_ne!(as_restorer("backup delete kept.json --yes").status, 0);
+    assert_eq!(fs::read_dir(server.data_dir().join("backups")).unwrap().count(), 2, "it and its manifest");
+}
+
+#[test]
+fn a_plan_says_that_the_backup_keeps_a_shorter_history() {
+    let server = Server::start(&[]).unwrap();
+    let at = admin_address(&server);
+    let dir = TempDir::new().unwrap();
+    let file = file_in(&dir, "all.json");
+    let save = format!("backup save {file} --with-prefixes");
+    run_all(&at, &["prefix set shop/ --history 1d", &save, "prefix set shop/ --history 365d"]);
+    let plan = run(&at, &format!("backup restore --file {file} --with-prefixes --plan")).ok();
+    assert!(plan.contains("older changes are dropped"), "{plan}");
+}

@@ -1,16 +1,19 @@
 //! A local file that appears whole or not at all.
 
-use std::fs::File;
-use std::io::ErrorKind;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use tempfile::NamedTempFile;
+use tempfile::TempPath;
 
+use super::manifest_of;
 use crate::error::{Error, file_error};
 
 /// A temporary file beside its target. Only its owner can read it, and dropping it removes it.
 pub(super) struct Draft<'a> {
-    temporary: NamedTempFile,
+    content: File,
+    /// `None` where the file system has files without a name. Then nothing stays if the program is killed.
+    name: Option<TempPath>,
     target: &'a Path,
     directory: &'a Path,
     replaces: bool,
@@ -29,28 +32,43 @@ impl<'a> Draft<'a> {
         if target.exists() && !replaces {
             return Err(Error::file(target, "already exists; --replace replaces it"));
         }
-        let file_name = target.file_name().ok_or_else(|| Error::file(target, "is not a file name"))?;
+        if target.file_name().is_none() {
+            return Err(Error::file(target, "is not a file name"));
+        }
         let directory =
             target.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let temporary = tempfile::Builder::new()
-            .prefix(file_name)
-            .suffix(".draft")
-            .tempfile_in(directory)
-            .map_err(file_error(directory))?;
-        Ok(Self { temporary, target, directory, replaces })
+        if let Some(content) = unnamed::create(directory) {
+            return Ok(Self { content, name: None, target, directory, replaces });
+        }
+        let (content, name) =
+            names_for(target).tempfile_in(directory).map_err(file_error(directory))?.into_parts();
+        Ok(Self { content, name: Some(name), target, directory, replaces })
     }
 
     pub(super) fn content(&self) -> &File {
-        self.temporary.as_file()
+        &self.content
     }
 
     /// Gives it the name of the target. Durable on return, if the user may read the directory.
     pub(super) fn publish(self) -> Result<(), Error> {
-        let Self { temporary, target, directory, replaces } = self;
-        temporary.as_file().sync_all().map_err(file_error(target))?;
+        let Self { content, name, target, directory, replaces } = self;
+        content.sync_all().map_err(file_error(target))?;
+        let name = match name {
+            Some(name) => name,
+            None => {
+                let linked = names_for(target).make_in(directory, |name| unnamed::link(&content, name));
+                linked.map_err(file_error(directory))?.into_temp_path()
+            }
+        };
+        let is_replacement = target.exists();
         // Without `--replace`, a file that has been created meanwhile stays too.
-        let renamed = if replaces { temporary.persist(target) } else { temporary.persist_noclobber(target) };
+        let renamed = if replaces { name.persist(target) } else { name.persist_noclobber(target) };
         renamed.map_err(|failed| file_error(target)(failed.error))?;
+        // The manifest of the replaced backup would refuse the new one.
+        let manifest = manifest_of(target);
+        if is_replacement && manifest.exists() {
+            fs::remove_file(&manifest).map_err(file_error(&manifest))?;
+        }
         match File::open(directory).and_then(|directory| directory.sync_all()) {
             // A directory may be only writable, and some network file systems sync none.
             Err(error) if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::InvalidInput) => {
@@ -58,5 +76,67 @@ impl<'a> Draft<'a> {
             }
             synced => synced.map_err(file_error(directory)),
         }
+    }
+}
+
+fn names_for(target: &Path) -> tempfile::Builder<'_, 'static> {
+    let mut names = tempfile::Builder::new();
+    names.prefix(target.file_name().unwrap_or_default()).suffix(".draft");
+    names
+}
+
+/// Files that get their name later.
+#[cfg(target_os = "linux")]
+mod unnamed {
+    use std::os::fd::AsRawFd as _;
+    use std::path::PathBuf;
+
+    use rustix::fs::{AtFlags, CWD, Mode, OFlags};
+
+    use super::{File, Path, io};
+
+    /// `None` if the file system or the missing `/proc` does not allow it. A named file reports other failures.
+    pub(super) fn create(directory: &Path) -> Option<File> {
+        let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
+        let file = File::from(rustix::fs::open(directory, flags, Mode::RUSR | Mode::WUSR).ok()?);
+        path_of(&file).exists().then_some(file)
+    }
+
+    pub(super) fn link(file: &File, name: &Path) -> io::Result<()> {
+        Ok(rustix::fs::linkat(CWD, path_of(file), CWD, name, AtFlags::SYMLINK_FOLLOW)?)
+    }
+
+    fn path_of(file: &File) -> PathBuf {
+        format!("/proc/self/fd/{}", file.as_raw_fd()).into()
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+mod unnamed {
+    use super::{File, Path, io};
+
+    pub(super) fn create(_directory: &Path) -> Option<File> {
+        None
+    }
+
+    pub(super) fn link(_file: &File, _name: &Path) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_draft_has_no_name_until_it_is_whole() {
+        let directory = tempfile::tempdir().unwrap();
+        let target = directory.path().join("nightly.json");
+        let draft = Draft::begin(&target, false).unwrap();
+        let expected = usize::from(unnamed::create(directory.path()).is_none());
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), expected);
+        draft.publish().unwrap();
+        assert!(target.exists());
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
     }
 }

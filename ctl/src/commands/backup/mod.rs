@@ -4,7 +4,7 @@ mod draft;
 mod save;
 
 use std::io::{ErrorKind, Read, Write as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -127,15 +127,17 @@ pub(super) fn temporary_name() -> String {
     format!("vaylixctl-{}-{}.vdbk", time::now_ms(), std::process::id())
 }
 
-/// Checks a local file as a restore would, and compares it with its manifest if that lies beside it.
-pub(super) fn verify_file(file: &Path, ui: Ui) -> Result<(), Error> {
+/// Checks a local file as a restore would, and compares it with its manifest if that lies beside it. Returns
+/// a note about the manifest too.
+fn check_file(file: &Path) -> Result<(Checked, String), Error> {
+    refuse_compressed(file)?;
     let damaged = |code: Code, message: String| Error::file(file, format_args!("{} {message}", code.code()));
-    let Checked { summary: found, live_count } = vaylix_backup::check(open(file)?, time::now_ms())
+    let checked = vaylix_backup::check(open(file)?, time::now_ms())
         .map_err(|error| damaged(error.code(Purpose::Verify), error.message(Purpose::Verify)))?;
-    let manifest = file.with_added_extension("manifest.json");
+    let manifest = manifest_of(file);
     let note = match std::fs::read(&manifest) {
         Ok(text) => {
-            Manifest::parse(text).and_then(|read| read.verify(&found)).map_err(|error| {
+            Manifest::parse(text).and_then(|read| read.verify(&checked.summary)).map_err(|error| {
                 damaged(Code::BackupVerificationFailure, format!("backup verification failed: {error}"))
             })?;
             format!("it matches {}", manifest.display())
@@ -146,6 +148,31 @@ pub(super) fn verify_file(file: &Path, ui: Ui) -> Result<(), Error> {
         }
         Err(error) => return Err(file_error(&manifest)(error)),
     };
+    Ok((checked, note))
+}
+
+fn manifest_of(file: &Path) -> PathBuf {
+    file.with_added_extension("manifest.json")
+}
+
+/// A parser would only say that such a file is no text.
+fn refuse_compressed(file: &Path) -> Result<(), Error> {
+    // A read would take bytes from a pipe.
+    if file == Path::new(STANDARD_STREAM) || !file.is_file() {
+        return Ok(());
+    }
+    let mut start = Vec::new();
+    open(file)?.take(4).read_to_end(&mut start).map_err(file_error(file))?;
+    match start[..] {
+        [0x1f, 0x8b, ..] | [0x28, 0xb5, 0x2f, 0xfd] => {
+            Err(Error::file(file, "is compressed: unpack it, or pipe it to - for standard input"))
+        }
+        _ => Ok(()),
+    }
+}
+
+pub(super) fn verify_file(file: &Path, ui: Ui) -> Result<(), Error> {
+    let (Checked { summary: found, live_count }, note) = check_file(file)?;
     let backup = BackupSummary {
         version: found.header.version,
         created_at_ms: found.header.created_at_ms,
@@ -212,6 +239,9 @@ async fn list(mut session: Session) -> Result<(), Error> {
 
 async fn restore_file(mut session: Session, file: &Path, message: RestoreBackupRequest) -> Result<(), Error> {
     let (name, done) = (message.name.clone(), if message.validate_only { "checked" } else { "restored" });
+    if file.is_file() && manifest_of(file).exists() {
+        check_file(file)?;
+    }
     upload(&mut session.client, local(file)?, &name).await?;
     let restored = restore(&mut session, &file.display().to_string(), message).await;
     // The uploaded file is deleted, unless the outcome is unknown. An error of the restore is reported first.
@@ -361,6 +391,7 @@ async fn receive(
 type Upload<'a> = (&'a Path, Box<dyn Read>, u64);
 
 fn local(file: &Path) -> Result<Upload<'_>, Error> {
+    refuse_compressed(file)?;
     Ok((file, open(file)?, file.metadata().map_or(0, |metadata| metadata.len())))
 }
 

@@ -110,7 +110,11 @@ async fn fetch(
         return Err(Error::Unreachable(failures));
     }
     refusals.extend(failures.iter().map(FailedEndpoint::to_string));
-    Err(Error::Local(format!("no endpoint has given a backup: {}", refusals.join("; "))))
+    let mut reasons = refusals.join("; ");
+    if !request.stale && reasons.contains("no majority confirms") {
+        reasons.push_str("; --stale takes the state of a node without a majority");
+    }
+    Err(Error::Local(format!("no endpoint has given a backup: {reasons}")))
 }
 
 /// Replaces the content of `file` by a backup of one node, reads it again, and compares it with the node's summary.
