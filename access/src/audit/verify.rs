@@ -14,6 +14,8 @@ use super::files::{self, ClosedFile};
 const LINE_BYTES_MAX: usize = 1024 * 1024;
 /// How often to read a log that a server is writing, until its files stay the same.
 const READS_MAX: usize = 5;
+/// The same while the chain seems broken, which a file that is closed during the read also causes.
+const FAILED_READS_MAX: usize = 100;
 const BUFFER_BYTES: usize = 256 * 1024;
 
 /// Summary of an intact log.
@@ -137,14 +139,15 @@ pub fn verify(path: &Path) -> Result<Summary, VerifyError> {
 /// Reads the whole chain. Repeats that if a server closed a file in between: then the files read are inconsistent.
 fn read_stable(path: &Path) -> Result<Chain, VerifyError> {
     let names = || files::closed(path).map_err(|source| VerifyError::Io { path: path.to_owned(), source });
-    for _ in 1..READS_MAX {
+    for reads in 1..=FAILED_READS_MAX {
         let before = names()?;
         let chain = read(path);
-        if names()? == before {
+        if names()? == before || chain.is_ok() && reads >= READS_MAX {
             return chain;
         }
     }
-    read(path)
+    let source = io::Error::other("the server closes its files faster than they can be read: try again");
+    Err(VerifyError::Io { path: path.to_owned(), source })
 }
 
 /// Reads the whole chain.
