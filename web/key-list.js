@@ -160,6 +160,8 @@ export function keyList(root, place, tree, { changed, loaded }) {
   function draw() {
     const folder = glob === "" ? tree.folder(prefix) : { folders: [] };
     if (page === null || (folder.folders === undefined && mayScan(prefix))) return;
+    // While a page is turned, the old one would disable both buttons, and lose the focus.
+    if (page.number !== tokens.length) return;
     const all = tokens.length === 1 ? (folder.folders ?? []) : [];
     const folders = showsAll || page.keys.length === 0 ? all : all.slice(0, FOLDERS_FIRST);
     const rows = [
@@ -220,7 +222,8 @@ export function keyList(root, place, tree, { changed, loaded }) {
         }),
       );
       if (own !== loads) return;
-      page = { ...answer, keys: (answer.keys ?? []).map((row) => ({ key: "", ...row })) };
+      const keys = (answer.keys ?? []).map((row) => ({ key: "", ...row }));
+      page = { ...answer, keys, number: tokens.length };
       draw();
       // Without revisions there is no token, and no watch.
       if (answer.token) loaded(answer.token);
