@@ -44,7 +44,10 @@ pub(crate) fn boot_us() -> i64 {
 }
 
 /// A random number for ids and timeouts. Keys come from the engine, and are never simulated.
-pub(crate) fn random() -> Result<u64, getrandom::Error> {
+///
+/// # Errors
+/// When the operating system has none.
+pub fn random() -> Result<u64, getrandom::Error> {
     #[cfg(feature = "simulation")]
     if let Some(machine) = simulated::current() {
         return Ok(machine.random());

@@ -188,7 +188,7 @@ pub(super) fn check_level(root: &StateView) -> Result<(), ErrorReply> {
 
 /// No rules, with a new salt.
 pub(super) fn new_rules() -> Result<PrefixRules, ErrorReply> {
-    let random = || getrandom::u64().map_err(|_| errors::hashing_failed());
+    let random = || vaylix_consensus::host::random().map_err(|_| errors::hashing_failed());
     Ok(PrefixRules { salt: [random()?, random()?], ..PrefixRules::default() })
 }
 
