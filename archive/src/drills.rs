@@ -156,9 +156,13 @@ fn run(
     let ledger = &mut record.ledger;
     ledger.ordinal += 1;
     ledger.restored_ms = (drill.outcome == DrillOutcome::Passed).then_some(drill.ended_ms);
-    // A drill that was skipped has told nobody what it found.
-    if let Some(inspection) = inspection.filter(|_| drill.outcome != DrillOutcome::Skipped) {
-        if let Some(news) = inspection.news().filter(|_| drill.outcome == DrillOutcome::Passed) {
+    // A skipped drill reports no damage to the operator, so the next drill must still find it new.
+    if let Some(inspection) = inspection
+        && drill.outcome != DrillOutcome::Skipped
+    {
+        if let Some(news) = inspection.news()
+            && drill.outcome == DrillOutcome::Passed
+        {
             drill.outcome = DrillOutcome::Failed;
             drill.reason = one_line(&news.to_string());
         }

@@ -218,7 +218,8 @@ pub(crate) struct Meta {
 pub(crate) struct Object {
     /// Its name below the location.
     pub(crate) name: String,
-    /// The first number in its name: of a base the last entry, of a log object the first, of a drill or an idle mark the time.
+    /// The first number in its name: of a base the last entry, of a log object the first, of a drill
+    /// or an idle mark the time.
     pub(crate) number: u64,
     /// The time in the name of a base.
     pub(crate) time_ms: u64,

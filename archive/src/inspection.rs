@@ -263,7 +263,7 @@ fn take_turn(sections: &[Section<'_>], turn: &str, is_due: &mut [bool]) -> Strin
     last
 }
 
-/// Whether nobody has been told of this damage yet.
+/// Whether the leader has yet to report this damage to the operator.
 fn is_news(section: &Section<'_>, damage: &Damage, error: &Error, earlier: &Inspection) -> bool {
     // The operator may drop an old key when its objects are of no interest any more.
     if matches!(error, Error::UnknownKey { .. }) {

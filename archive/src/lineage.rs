@@ -222,7 +222,10 @@ impl Folder {
             folder = earlier;
         }
         let restored = folder.restore(at, tracker)?;
-        if let Some(at) = at.filter(|_| restored.ends_early && visited.len() > 1) {
+        if let Some(at) = at
+            && restored.ends_early
+            && visited.len() > 1
+        {
             // An earlier attempt to rebuild may have served at that time.
             for other in self.archive.folders()?.iter().filter(|other| !visited.contains(&other.cluster)) {
                 let life = other.life()?;

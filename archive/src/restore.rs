@@ -368,7 +368,9 @@ impl<'a> Replay<'a> {
     /// Keeps the state if this change is the first one after the target.
     fn meet_change(&mut self, record: &Record, offset_ms: i64) {
         let time_ms = self.target.read(record.time_ms, offset_ms);
-        if let Some(at) = self.target.at.filter(|_| self.reached.is_none()) {
+        if let Some(at) = self.target.at
+            && self.reached.is_none()
+        {
             let dispute = self.target.dispute(record.time_ms, offset_ms);
             if time_ms <= at.ms {
                 self.dispute = dispute;

@@ -173,7 +173,7 @@ impl Caller {
 
     /// Removes a backup.
     pub fn delete_backup(&mut self, path: Text) -> CallFuture<'_, ()> {
-        // Whoever may upload such a file may also replace it.
+        // A client that may upload such a file may also replace it.
         let is_own_upload =
             is_temporary(&path) && self.check_permission(OperationKind::DeleteBackup).is_err();
         let kind = if is_own_upload { OperationKind::WriteBackup } else { OperationKind::DeleteBackup };

@@ -15,7 +15,8 @@ use crate::error::{Error, Result};
 /// Where the credentials come from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Credentials {
-    /// This file, which is read again when it changes, or else `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and `AWS_SESSION_TOKEN`.
+    /// This file, which is read again when it changes, or else `AWS_ACCESS_KEY_ID`,
+    /// `AWS_SECRET_ACCESS_KEY` and `AWS_SESSION_TOKEN`.
     Static(Option<PathBuf>),
     /// AWS STS, for the token in `AWS_WEB_IDENTITY_TOKEN_FILE` and the role `AWS_ROLE_ARN`.
     WebIdentity,

@@ -226,7 +226,10 @@ impl Drop for Unfinished<'_> {
 
 /// Creates a folder durably, but none above it.
 fn make_folder(path: &Path) -> Result<()> {
-    let Some(parent) = path.parent().filter(|_| !path.is_dir()) else { return Ok(()) };
+    if path.is_dir() {
+        return Ok(());
+    }
+    let Some(parent) = path.parent() else { return Ok(()) };
     match DirBuilder::new().mode(0o700).create(path) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(failed("create", path)(error)),
         _ => sync_folder(parent),

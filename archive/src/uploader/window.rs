@@ -87,7 +87,7 @@ impl Uploader {
 
     pub(super) fn publish(&mut self) {
         let heads: Vec<_> = self.bases.values().cloned().collect();
-        let archived = self.end.filter(|_| self.is_restorable() && self.conflict.is_none());
+        let archived = if self.is_restorable() && self.conflict.is_none() { self.end } else { None };
         let record = self.past.drills.clone().unwrap_or_default();
         let ranges = self.end.map(|mut end| {
             if let Some(mark) = &self.mark {
