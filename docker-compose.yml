@@ -3,7 +3,8 @@
 #   docker compose up -d --build                    the cluster
 #   docker compose --profile lb up -d        ... and HAProxy in front of it
 #   docker compose --profile observability up -d    ... and Prometheus
-#   docker compose --profile tls up -d       all of it with TLS; docs/deployment.md says how
+#   VAYLIX_TLS=auto docker compose up -d     all of it with TLS; docs/deployment.md says how
+#   docker compose --profile tls up -d       the same with certificates in files
 #   docker compose --profile archive up -d   all of it with a continuous archive in a volume
 #   docker compose --profile fourth --profile lb --profile observability --profile tls --profile archive down -v    everything away, the data too
 #
@@ -175,7 +176,7 @@ services:
         RUNTIME_IMAGE: ${VAYLIX_RUNTIME_IMAGE:-}
     command: ["vaylix", "provision", "--dir", "/run/vaylix"]
 
-  # Certificates, and settings that name them: without TLS, unless there are settings already.
+  # Certificates, and settings that name them: without TLS, unless VAYLIX_TLS is `auto` or there are settings already.
   settings:
     <<: *provision
     container_name: vaylix-settings
@@ -183,7 +184,7 @@ services:
       secrets:
         condition: service_completed_successfully
     command: ["vaylix", "provision", "--dir", "/run/vaylix", "--tls-host", "n1", "--tls-host", "n2", "--tls-host", "n3",
-              "--tls-host", "n4", "--tls-name", "haproxy", "--settings", "plain"]
+              "--tls-host", "n4", "--tls-name", "haproxy", "--settings", "${VAYLIX_TLS:-plain}"]
 
   # The same with TLS. A profile can add services, and change none: so this one waits for nothing, and has written its settings
   # before `settings`, which waits for `secrets`, looks for some.

@@ -1,6 +1,7 @@
 // Requests to the node that serves this page.
 
 import { advice } from "./advice.js";
+import { keyFields, unescapeKeys } from "./key-bytes.js";
 
 /** A request that was refused, or whose answer never came. */
 export class Refusal extends Error {
@@ -87,6 +88,12 @@ export function query(url, parameters) {
   }
   const text = search.toString();
   return text === "" ? url : `${url}?${text}`;
+}
+
+/** The address of one of the `keys` or `locks`, with parameters. */
+export function keyUrl(kind, name, parameters) {
+  const { key, escaped } = keyFields(name);
+  return query(path`/v1/${kind}/${key}`, { ...parameters, escaped });
 }
 
 /** The error of a response. `reads`: the request changes nothing. */
@@ -180,7 +187,7 @@ export async function call(method, url, options = {}) {
     throw refusal;
   }
   try {
-    return await response.json();
+    return unescapeKeys(await response.json());
   } catch (error) {
     throw noAnswer(error, method === "GET");
   }

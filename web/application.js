@@ -19,7 +19,8 @@ function showUrl(name, { token, dataPlane, info, grants }) {
   const addresses = dataPlane.addresses.map((address) =>
     address.replace(/^(0\.0\.0\.0|\[::\])(?=:)/, location.hostname),
   );
-  const url = `${dataPlane.tls ? "vaylixs" : "vaylix"}://${encodeURIComponent(name)}:${token}@${addresses.join(",")}`;
+  const query = dataPlane.authority ? `?ca=${dataPlane.authority}` : "";
+  const url = `${dataPlane.tls ? "vaylixs" : "vaylix"}://${encodeURIComponent(name)}:${token}@${addresses.join(",")}${query}`;
   const shown = (id, value) =>
     textInput({ id, class: "mono", value, readonly: true, onfocus: (event) => event.target.select() });
   dialog(

@@ -45,13 +45,16 @@ const REASONS = {
 const isSwitch = (flag) => flag.variants?.join() === "off,on";
 const isTargeted = (flag) => Boolean(flag.hasRules || flag.rollout);
 /** A flag is on when at least some users can get `on`. */
-const isOn = (flag) => Boolean(flag.enabled) && (isTargeted(flag) || flag.defaultVariant === "on");
+const isOn = (flag) =>
+  Boolean(flag.enabled) &&
+  (flag.pausedVariant ? flag.pausedVariant === "on" : isTargeted(flag) || flag.defaultVariant === "on");
 
 /** What users get of a flag. */
 function serving(flag) {
   if (flag.problem) return [badge("Not served", "bad"), " ", visible(flag.problem)];
   if (!flag.enabled)
     return [badge("Disabled"), h("span", { class: "muted" }, " Applications use their own default")];
+  if (flag.pausedVariant) return [badge("Paused", "warn"), ` ${visible(flag.pausedVariant)} for all users`];
   const shares =
     isSwitch(flag) && flag.rollout
       ? [flag.rollout.find((share) => share.variant === "on") ?? { variant: "on" }]
@@ -171,6 +174,14 @@ function flagList(body, actions, { name: set, prefix }) {
         body: { variant },
       }),
     );
+  const resume = (flag) =>
+    change(flag, "resume", {
+      title: `Resume ${visible(flag.name)}?`,
+      intro: "Its rules and its rollout decide again.",
+      label: "Resume",
+    });
+  const flip = (flag) =>
+    flag.pausedVariant === "off" ? resume(flag) : turn(flag, isOn(flag) ? "off" : "on");
   const choose = (flag) =>
     change(flag, "switch", {
       title: `Switch ${visible(flag.name)}`,
@@ -262,11 +273,7 @@ function flagList(body, actions, { name: set, prefix }) {
           h(
             "span",
             { class: isOn(flag) && isTargeted(flag) ? "partly" : null },
-            toggle(
-              visible(flag.name),
-              isOn(flag),
-              mayOn("write", flag.key) && (() => turn(flag, isOn(flag) ? "off" : "on")),
-            ),
+            toggle(visible(flag.name), isOn(flag), mayOn("write", flag.key) && (() => flip(flag))),
           ),
         text: revised,
       },

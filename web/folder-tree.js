@@ -29,6 +29,7 @@ export function folderTree(loaded) {
       for (let page = 0; page === 0 || (page < folder.pages && found.next); page += 1) {
         const answer = await get(
           query("/v1/keys", {
+            binaryKeys: true,
             prefix,
             delimiters: DELIMITERS,
             only: "folders",

@@ -1,5 +1,7 @@
 // Numbers, times and bytes for people, and texts of strangers without what cannot be seen.
 
+import { escapeKey, isBinary } from "./key-bytes.js";
+
 const grouped = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const short = new Intl.NumberFormat("en", { maximumSignificantDigits: 3, notation: "compact" });
 
@@ -96,6 +98,7 @@ const UNSEEN =
 
 /** A name or key from another user, with invisible characters escaped. */
 export function visible(text) {
+  if (isBinary(text ?? "")) return escapeKey(text);
   return String(text ?? "").replace(UNSEEN, (letter) => `\\u{${letter.codePointAt(0).toString(16)}}`);
 }
 

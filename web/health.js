@@ -22,6 +22,7 @@ const REASONS = {
   disk_failing: "the disk fails",
   disk_full: "the disk is full",
   data_directory_gone: "the data directory is gone",
+  certificate_expired: "the certificate has expired",
 };
 
 /** Whether the node knows no reachable leader. */

@@ -4,6 +4,7 @@ import { get, post, query } from "./api.js";
 import { changeDifference } from "./diff.js";
 import { fill, h } from "./dom.js";
 import { moment, visible, zone } from "./format.js";
+import { keyFields } from "./key-bytes.js";
 import { folderOf, invalid, loadPrefixes, nameIn } from "./key-store.js";
 import { menu } from "./menu.js";
 import {
@@ -180,7 +181,14 @@ export function historyView(root, scope, changed) {
     if (own === 1) fill(state, loading("Loading the history"));
     try {
       const page = await get(
-        query("/v1/history", { ...scope, reveal: reveal || undefined, pageSize: PAGE_SIZE, pageToken }),
+        query("/v1/history", {
+          prefix,
+          ...keyFields(key),
+          binaryKeys: true,
+          reveal: reveal || undefined,
+          pageSize: PAGE_SIZE,
+          pageToken,
+        }),
       );
       // What the user has opened stays open while nothing is new.
       const signature = JSON.stringify([page.changes, page.recorded]);

@@ -1,6 +1,6 @@
 // The dialogs that create, rename, expire and delete a key.
 
-import { path, post, put, query, Refusal, remove } from "./api.js";
+import { keyUrl, path, post, put, Refusal, remove } from "./api.js";
 import { h } from "./dom.js";
 import { editor } from "./editor.js";
 import { parseSpan, toBase64, visible } from "./format.js";
@@ -11,9 +11,9 @@ import {
   hasHistory,
   ifUnchanged,
   invalid,
-  isSecret,
   loadPrefixes,
   readKey,
+  staysSecret,
 } from "./key-store.js";
 import { confirm, field, focusCancel, formDialog, mono, textInput, toast } from "./parts.js";
 
@@ -85,7 +85,7 @@ export function rename(from, entry) {
     label: "Rename",
     check: ({ key }) =>
       entry.secret &&
-      !isSecret(key) && [
+      !staysSecret(from, key) && [
         "Under this name the value is no secret. Nothing was changed.",
         "Lists and the history would show it, also after an undo.",
       ],
@@ -148,7 +148,7 @@ export async function drop(key, entry, done) {
     label: entry.lease ? "Break the lock" : "Delete",
     act: () =>
       ifUnchanged(key, entry, (condition) =>
-        remove(query(path`/v1/keys/${key}`, { ...condition, message: message?.control.value })),
+        remove(keyUrl("keys", key, { ...condition, message: message?.control.value })),
       ),
     done,
   });

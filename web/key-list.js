@@ -68,7 +68,7 @@ export function keyList(root, place, tree, { changed, loaded }) {
     if (row.key === undefined)
       return row.keyCount && h("span", { class: "muted" }, many(row.keyCount, "key"));
     const value =
-      ["true", "false"].includes(row.preview) && !row.lease
+      ["true", "false"].includes(row.preview) && !row.lease && !row.escaped
         ? [
             toggle(
               visible(row.key),
@@ -89,6 +89,7 @@ export function keyList(root, place, tree, { changed, loaded }) {
     return h(
       "div",
       {},
+      row.escaped && badge("Escaped"),
       row.lease && badge("Lock", "accent"),
       row.secret && badge("Secret"),
       expiry(row) && badge(expiry(row), "warn"),
@@ -217,6 +218,7 @@ export function keyList(root, place, tree, { changed, loaded }) {
           ...choice,
           details: true,
           preview: true,
+          binaryKeys: true,
           pageSize: PAGE_SIZE,
           pageToken: tokens.at(-1),
         }),

@@ -19,6 +19,7 @@ import {
 } from "./format.js";
 import { historyView, undo } from "./history.js";
 import { icon } from "./icons.js";
+import { isBinary, keyFields } from "./key-bytes.js";
 import { drop, newKey, rename, setExpiry } from "./key-dialogs.js";
 import { beginDraft, conflictView, drafts, editForm } from "./key-edit.js";
 import { folderOf, hash, hasHistory, isSameVersion, readKey } from "./key-store.js";
@@ -87,6 +88,9 @@ export function keyPanel(root, key, place, changed) {
   let entry;
   let [view, isRevealed, isDisposed, history] = [null, false, false, null];
   let [loads, appliedThen] = [0, undefined];
+  /** The commands that change a key take only text, and so does the prefix of a list. */
+  const isText = !isBinary(key);
+  const isListed = () => isText && mayScan(key);
   const close = () => location.assign(hash(place));
   const [left, author, marks] = [h("span"), h("span"), h("span", { class: "actions" })];
   const [news, body, past] = [h("div", { role: "status" }), h("div"), h("div")];
@@ -140,7 +144,7 @@ export function keyPanel(root, key, place, changed) {
 
   function actions() {
     const mayChange = entry && mayOn("write", key);
-    const isPlain = mayChange && !entry.lease;
+    const isPlain = mayChange && isText && !entry.lease;
     const deleted = () => {
       drafts.delete(key);
       toast("Deleted");
@@ -149,7 +153,7 @@ export function keyPanel(root, key, place, changed) {
       close();
     };
     return [
-      ["Copy the name", () => copy(key)],
+      ["Copy the name", () => copy(keyFields(key).key)],
       isPlain &&
         entry.text !== undefined &&
         !entry.secret &&
@@ -197,13 +201,18 @@ export function keyPanel(root, key, place, changed) {
 
   /** The row of the key in a list, which has no value; undefined without one. */
   async function summary() {
-    if (!mayScan(key)) return undefined;
+    if (!isListed()) return undefined;
     const { keys = [] } = await get(query("/v1/keys", { prefix: key, pageSize: 1, details: true }));
     return keys.find((row) => (row.key ?? "") === key);
   }
 
   function draw() {
-    fill(marks, entry?.lease && badge("Lock", "accent"), entry?.secret && badge("Secret"));
+    fill(
+      marks,
+      !isText && badge("Escaped"),
+      entry?.lease && badge("Lock", "accent"),
+      entry?.secret && badge("Secret"),
+    );
     const based = drafts.get(key)?.based;
     if (based === undefined) return entry === null ? showMissing() : showValue();
     if (
@@ -229,7 +238,7 @@ export function keyPanel(root, key, place, changed) {
         }),
       );
     // Without an answer the history tab offers the same.
-    get(query("/v1/history", { key, pageSize: 1, keysOnly: true })).then(offer, () => {});
+    get(query("/v1/history", { ...keyFields(key), pageSize: 1, keysOnly: true })).then(offer, () => {});
   }
 
   async function reveal(isWanted) {
@@ -295,6 +304,7 @@ export function keyPanel(root, key, place, changed) {
             button(isRevealed ? "Hide" : "Reveal", () => reveal(!isRevealed), { id: "key-reveal" }),
           !isMasked() && button("Copy", () => copy(text ?? toHex(data)), { id: "key-copy" }),
           mayWrite &&
+            isText &&
             !entry.lease &&
             button("Edit", edit, {
               kind: "primary",
@@ -306,6 +316,12 @@ export function keyPanel(root, key, place, changed) {
       shown,
       isMasked() && h("p", { class: "hint" }, "The audit log records who reveals a secret."),
       !mayWrite && h("p", { class: "hint", id: "key-read-only" }, "You may read this key, not change it."),
+      !isText &&
+        h(
+          "p",
+          { class: "hint", id: "key-binary" },
+          "This key is not UTF-8: \\xNN stands for a byte. Clients of etcd's API write it.",
+        ),
       data.length > VALUE_BYTES_MAX &&
         h("p", { class: "hint" }, `A value above ${whole(VALUE_BYTES_MAX)} bytes is not edited here.`),
       facts([
@@ -330,7 +346,7 @@ export function keyPanel(root, key, place, changed) {
     if (before === undefined) return;
     let found;
     try {
-      found = (mayScan(key) ? await summary() : await readKey(key)) ?? null;
+      found = (isListed() ? await summary() : await readKey(key)) ?? null;
     } catch (_refusal) {
       // The frame tells of a node that is away, and the next look tries again.
       return;
@@ -367,7 +383,7 @@ export function keyPanel(root, key, place, changed) {
     // A user who may not list the key would get its value each time.
     if (
       (applied !== undefined && applied === appliedThen) ||
-      (!mayScan(key) && entry?.value?.length > TEXT_LENGTH)
+      (!isListed() && entry?.value?.length > TEXT_LENGTH)
     )
       return;
     appliedThen = applied;

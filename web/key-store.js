@@ -1,7 +1,8 @@
 // How the pages name, read and guard keys.
 
-import { get, path, query, Refusal } from "./api.js";
+import { get, keyUrl, query, Refusal } from "./api.js";
 import { matches, visible } from "./format.js";
+import { keyFields } from "./key-bytes.js";
 import { session } from "./session.js";
 import { listen } from "./stream.js";
 
@@ -14,9 +15,9 @@ const FOLDER_LENGTH_MAX = 32 << 20;
 /** The address of a list, or of a key in it. The key may be empty; the other parameters are then left out. */
 export function hash({ key, ...list }) {
   const place = query("#/keys", list);
-  return key === undefined
-    ? place
-    : `${place}${place.includes("?") ? "&" : "?"}key=${encodeURIComponent(key)}`;
+  if (key === undefined) return place;
+  const { key: name, escaped } = keyFields(key);
+  return `${place}${place.includes("?") ? "&" : "?"}key=${encodeURIComponent(name)}${escaped ? "&escaped=true" : ""}`;
 }
 
 /** The folders that a text lies in or names, from the outermost. */
@@ -46,7 +47,7 @@ export const invalid = (detail, advice) =>
 /** The entry of a key, or null. A secret has its value only with `reveal`, which the node audits. */
 export async function readKey(key, reveal = false) {
   try {
-    return (await get(query(path`/v1/keys/${key}`, { reveal }))).entry ?? {};
+    return (await get(keyUrl("keys", key, { reveal }))).entry ?? {};
   } catch (refusal) {
     if (refusal.status === 404) return null;
     throw refusal;
@@ -97,14 +98,42 @@ export async function loadPrefixes() {
 export const rulesOf = (key) => managed.findLast((one) => key.startsWith(one.prefix));
 
 /** Whether a key of this name is a secret. */
-export const isSecret = (key) =>
+const isSecret = (key) =>
   managed.some(
-    ({ prefix, secrets = [] }) =>
+    ({ prefix, secrets = [], caselessSecrets = [] }) =>
       key.startsWith(prefix) &&
-      secrets.some((pattern) => matches(pattern, key) || matches(pattern, key.slice(prefix.length))),
+      [key, key.slice(prefix.length)].some(
+        (name) =>
+          secrets.some((pattern) => matches(pattern, name)) ||
+          caselessSecrets.some((pattern) => matches(pattern.toLowerCase(), name.toLowerCase())),
+      ),
   );
 
+/** Whether the secret in `from` is one in `key` too: for that name, or for the same names inside its value. */
+export function staysSecret(from, key) {
+  if (isSecret(key)) return true;
+  const searching = managed.filter((one) => one.caselessSecrets && from.startsWith(one.prefix));
+  return !isSecret(from) && searching.length > 0 && searching.every((one) => key.startsWith(one.prefix));
+}
+
 export const hasHistory = (key) => Boolean(rulesOf(key)?.history);
+
+/** Refuses a folder with a key that is not UTF-8. A watch leaves it out without a word. */
+async function checkText(prefix) {
+  let pageToken = "";
+  do {
+    const page = await get(
+      query("/v1/keys", { prefix, binaryKeys: true, details: true, pageSize: 1000, pageToken }),
+    );
+    const found = page.keys?.find((row) => row.escaped && !row.lease);
+    if (found)
+      throw invalid(
+        `the key ${visible(found.key)} is not UTF-8`,
+        "Exports and comparisons have only names of text. Choose a smaller folder, or make a backup.",
+      );
+    pageToken = page.nextToken;
+  } while (pageToken);
+}
 
 /** All keys below a prefix with their values, at one revision: the first state of a watch. Keys with a lease are left out. */
 export async function readFolder(prefix, reveal) {
@@ -137,7 +166,7 @@ export async function readFolder(prefix, reveal) {
   } catch (refusal) {
     outcome ??= refusal;
   }
-  if (outcome === entries) return entries;
+  if (outcome === entries) return checkText(prefix).then(() => entries);
   throw (
     outcome ??
     new Refusal({

@@ -6,6 +6,7 @@ import { configureFolder, deleteFolder, exportFolder } from "./folder-dialogs.js
 import { folderTree } from "./folder-tree.js";
 import { visible } from "./format.js";
 import { historyView, rollBackToTime } from "./history.js";
+import { unescapeKey } from "./key-bytes.js";
 import { newKey } from "./key-dialogs.js";
 import { isPattern, keyList } from "./key-list.js";
 import { keyPanel } from "./key-panel.js";
@@ -168,7 +169,7 @@ export function keys(root, parameters) {
 
   function update(wanted) {
     let asked = { prefix: wanted.get("prefix") ?? "", glob: wanted.get("glob") ?? "" };
-    const key = wanted.get("key");
+    const key = wanted.has("escaped") ? unescapeKey(wanted.get("key") ?? "") : wanted.get("key");
     // Users who may not see all keys begin with those that they may see.
     if (asked.prefix === "" && !mayScan("") && readable().length > 0 && !isPattern(asked.glob)) {
       asked = { ...asked, ...readable()[0].place };

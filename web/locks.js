@@ -1,6 +1,6 @@
 // Locks and leases: who holds a key, who waits for it, and for how long.
 
-import { get, path, query, remove } from "./api.js";
+import { get, keyUrl, path, query, remove } from "./api.js";
 import { fill, h } from "./dom.js";
 import { asText, fromBase64, many, span, visible, whole } from "./format.js";
 import { menu } from "./menu.js";
@@ -21,8 +21,8 @@ export function locks(root) {
     const ms = Number(lease.leftMs) - (Date.now() - loadedAt);
     return ms > 0 ? span(ms) : "ends";
   };
-  const page = (url, list) => async (token) => {
-    const answer = await get(query(url, { pageSize: 100, pageToken: token }));
+  const page = (url, list, more) => async (token) => {
+    const answer = await get(query(url, { ...more, pageSize: 100, pageToken: token }));
     loadedAt = Date.now();
     return { rows: answer[list] ?? [], nextToken: answer.nextToken };
   };
@@ -34,12 +34,13 @@ export function locks(root) {
       {
         title: "Key",
         kind: "mono",
-        cell: ({ key = "" }) =>
+        cell: ({ key = "", escaped }) =>
           h(
             "a",
             {
               href: mayOn("read", key) ? hash({ prefix: folderOf(key), key }) : null,
             },
+            escaped && "(escaped) ",
             visible(key) || "(empty)",
           ),
         text: (lock) => lock.key ?? "",
@@ -59,7 +60,10 @@ export function locks(root) {
       { title: "Time left", kind: "nowrap", cell: (lock) => left(lock.lease) },
       {
         title: "Waiting",
-        cell: (lock) => (lock.waiting ? `${whole(lock.waitingCount)}, next: lease ${lock.waiting[0]}` : "–"),
+        cell: (lock) => {
+          if (lock.isWaiter) return "This key waits";
+          return lock.waiting ? `${whole(lock.waitingCount)}, next: lease ${lock.waiting[0]}` : "–";
+        },
       },
       { title: "Token", kind: "number", cell: (lock) => lock.token ?? "" },
       {
@@ -98,7 +102,7 @@ export function locks(root) {
       what: "locks",
       permission,
       list: holders,
-      fetchPage: page("/v1/locks", "locks"),
+      fetchPage: page("/v1/locks", "locks", { binaryKeys: true }),
       emptyNode: () =>
         empty("No locks", "A key that ends with a lease appears here, with the clients that wait for it."),
     }),
@@ -113,7 +117,9 @@ export function locks(root) {
   const reload = () => lists.forEach((list) => void list.reload());
 
   function breakLock(lock) {
-    const next = lock.waiting ? `Lease ${lock.waiting[0]} gets it next.` : "Nothing waits for it.";
+    const queue = lock.waiting ? `Lease ${lock.waiting[0]} gets it next.` : "Nothing waits for it.";
+    const next = lock.isWaiter ? "The holder keeps the lock." : queue;
+    const role = lock.isWaiter ? "waits for the lock" : "holds it";
     const lease = lock.lease?.ofEtcd
       ? " That lease ends too, with all its keys, so that its holder learns of it."
       : "";
@@ -123,12 +129,12 @@ export function locks(root) {
         "p",
         {},
         h("span", { class: "mono" }, visible(lock.key ?? "")),
-        ` is deleted, although ${owner(lock.lease)} holds it with lease ${lock.lease?.id}.${lease} ${next}`,
+        ` is deleted, although ${owner(lock.lease)} ${role} with lease ${lock.lease?.id}.${lease} ${next}`,
       ),
       label: "Break",
       act: () =>
         remove(
-          query(path`/v1/locks/${lock.key ?? ""}`, {
+          keyUrl("locks", lock.key ?? "", {
             expectedToken: lock.token,
           }),
         ),

@@ -4,6 +4,7 @@ import { post } from "./api.js";
 import { changeDifference } from "./diff.js";
 import { h } from "./dom.js";
 import { many, visible, whole } from "./format.js";
+import { keyFields } from "./key-bytes.js";
 import { messageInput } from "./key-edit.js";
 import { badge, button, confirm, dialog, dialogActions, field, loading, problem, toast } from "./parts.js";
 
@@ -27,7 +28,14 @@ export function changeList(changes, name = visible) {
       const node = h(
         "details",
         { class: "change", open: changes.length <= OPEN_MAX },
-        h("summary", {}, h("span", { class: "mono break" }, name(change.key ?? "")), " ", causeBadge(cause)),
+        h(
+          "summary",
+          {},
+          h("span", { class: "mono break" }, name(change.key ?? "")),
+          " ",
+          change.escaped && [badge("Escaped"), " "],
+          causeBadge(cause),
+        ),
       );
       const complete = () => node.open && node.children.length === 1 && node.append(changeDifference(change));
       node.addEventListener("toggle", complete);
@@ -42,6 +50,7 @@ export function changeList(changes, name = visible) {
 
 /** `request` is the source of `POST /v1/apply`. With `typed`, the user has to type that name first. */
 export function planDialog({ title, request, label, note, typed, done }) {
+  const source = { ...request, ...keyFields(request.key), binaryKeys: true };
   const ask = (plan, force) => {
     const counts = ["created", "updated", "deleted"]
       .map((cause) => [Number(plan[`${cause}Count`] ?? 0), cause])
@@ -92,7 +101,7 @@ export function planDialog({ title, request, label, note, typed, done }) {
       ],
       act: () =>
         post("/v1/apply", {
-          ...request,
+          ...source,
           force,
           expectedPlan: plan.planId,
           message: message.control.value,
@@ -108,7 +117,7 @@ export function planDialog({ title, request, label, note, typed, done }) {
     async function makePlan(force) {
       show(loading("Making the plan"));
       try {
-        const plan = await post("/v1/apply", { ...request, force, validateOnly: true });
+        const plan = await post("/v1/apply", { ...source, force, validateOnly: true });
         // After the focus has returned, so that the next dialog returns it to the same place.
         state.closed = () => setTimeout(() => ask(plan, force));
         close();

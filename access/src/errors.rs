@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytestring::ByteString;
 use vaylix_consensus::LeaderHint;
+use vaylix_engine::key::Shown;
 use vaylix_proto::api_token::redact;
 use vaylix_proto::{Code, ErrorReply};
 
@@ -61,6 +62,12 @@ fixed! {
     without_revisions, FeatureNotActive, "the cluster has no revisions yet: run `vaylixctl upgrade finalize`";
     /// The feature level of the cluster is too low for etcd's API.
     without_etcd, FeatureNotActive, "the cluster cannot serve etcd's API yet: run `vaylixctl upgrade finalize`";
+    /// Nodes of release 0.12 would not serve a flag.
+    without_default_variant, FeatureNotActive,
+        "the cluster cannot serve a flag without defaultVariant yet: set it to null, or run `vaylixctl upgrade finalize`";
+    /// Nodes of release 0.12 would not serve all flags of a set.
+    without_linked_rules, FeatureNotActive,
+        "the cluster cannot serve a flag set with so many uses of its shared rules yet: run `vaylixctl upgrade finalize`";
     /// A call of etcd's API exceeds a size limit.
     key_or_value_too_long, FrameTooLarge, "a key or a value is too long (--max-key-bytes, --max-value-bytes)";
     /// The node cannot tell yet whether its cluster has revisions.
@@ -149,10 +156,46 @@ pub fn quota_exceeded(excess: impl Display) -> ErrorReply {
     ErrorReply::new(Code::QuotaExceeded, format!("request exceeds configured quotas: {excess}"))
 }
 
+/// The user has its share of something, for now. `reason` names it.
+#[must_use]
+pub fn busy(reason: impl Display) -> ErrorReply {
+    ErrorReply::new(Code::RateLimitExceeded, format!("request rate limit exceeded: {reason}"))
+}
+
 /// What is wrong with the arguments of a request.
 #[must_use]
 pub fn invalid(problem: impl Display) -> ErrorReply {
     ErrorReply::new(Code::InvalidArguments, format!("invalid arguments: {problem}"))
+}
+
+/// Begins the message of [`key_too_long`].
+const KEY_TOO_LONG: &str = "the key ";
+/// The characters that a message has of such a key.
+const KEY_START_LEN: usize = 64;
+
+/// A key of etcd's API is longer than `--max-key-bytes`. The message has its beginning.
+pub(crate) fn key_too_long(key: &[u8], bytes_max: usize) -> ErrorReply {
+    let start_len = str::from_utf8(key)
+        .map_or(KEY_START_LEN, |text| text.chars().take(KEY_START_LEN).map(char::len_utf8).sum());
+    let start = Shown(&key[..start_len.min(key.len())]);
+    let len = key.len();
+    let message =
+        format!("{KEY_TOO_LONG}{start:?}... has {len} bytes where {bytes_max} are allowed (--max-key-bytes)");
+    ErrorReply::new(Code::FrameTooLarge, message)
+}
+
+/// A key that, with its value, does not fit into an answer of so many bytes.
+pub(crate) fn entry_too_large(key: &str, bytes_max: usize) -> ErrorReply {
+    let start: String = key.chars().take(256).collect();
+    let message = format!("{} at the key {start:?}", answer_too_large(bytes_max).message);
+    ErrorReply::new(Code::FrameTooLarge, message)
+}
+
+/// Whether this refuses a key of etcd's API for its length. Followers of release 0.12 need the code of all
+/// requests that are too large, so only the message tells.
+#[must_use]
+pub fn is_key_too_long(reply: &ErrorReply) -> bool {
+    reply.known_code() == Some(Code::FrameTooLarge) && reply.message.starts_with(KEY_TOO_LONG)
 }
 
 /// The user has as many of something as the option with this name allows.
@@ -269,6 +312,10 @@ named! {
     transaction_expired, TransactionExpired, "transaction expired after {} seconds";
     /// The audit log cannot be read.
     audit_unreadable, ServerFilesystemIoFailure, "filesystem I/O failed: the audit log cannot be read: {}";
+    /// A backup would take the room of the next snapshot.
+    no_room_for_backup, ServerFilesystemIoFailure,
+        "filesystem I/O failed: the disk is nearly full, and backups leave {} bytes free for the log and its \
+         snapshots; delete backups, or use `vaylixctl backup save`";
     /// An access record cannot be written.
     record_unwritable, AuthStoreSerializationFailure, "auth store serialization failed: {}";
     /// An access record cannot be read.
@@ -288,6 +335,10 @@ named! {
     restore_too_large, MemoryLimitReached,
         "memory limit reached: the restore needs about {} bytes beside the present keys, which stay until it is complete; \
          delete keys first, or raise the limit";
+    /// The user of this name has taken its share of the memory reserve.
+    memory_share_taken, MemoryLimitReached,
+        "memory limit reached for the user {}: the rest of the memory is kept for other users; delete keys or end \
+         leases, or ask an administrator to raise --memory-limit-bytes. `vaylixctl usage` shows what takes it";
     /// A backup that no frame of this many bytes can carry.
     backup_too_large, FrameTooLarge, "frame too large: the backup exceeds maximum {} bytes";
 }

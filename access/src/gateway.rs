@@ -15,6 +15,7 @@ use vaylix_archive::Archiver;
 use vaylix_consensus::{BoxFuture, MemberRelease, Node, ProposeError, host};
 use vaylix_engine::BackupDir;
 use vaylix_engine::state::Reader;
+use vaylix_fairness::Rooms;
 use vaylix_proto::{ErrorReply, api_token};
 
 use crate::audit;
@@ -23,10 +24,14 @@ use crate::auth::identity::Identity;
 use crate::auth::lockout::Failures;
 use crate::auth::password::Hasher;
 use crate::auth::session::Sessions;
+use crate::auth::signed_uses::SignedUses;
 use crate::auth::token::Tokens;
 use crate::errors;
+use crate::etcd::locks::LockScans;
+use crate::etcd::monitoring::MetricsWriter;
 use crate::execute::scrub::ScrubSummary;
 use crate::flags::sets::FlagSets;
+use crate::forwarding;
 use crate::limits::concurrency_limit::WorkLimits;
 use crate::limits::memory::Memory;
 use crate::limits::rate_limit::Buckets;
@@ -57,6 +62,8 @@ pub(crate) struct Inner {
     pub(crate) auth: Authenticator,
     pub(crate) rules: AccessRules,
     pub(crate) work: WorkLimits,
+    /// The requests of each user that are on their way to the leader.
+    pub(crate) forwarded: Rooms,
     pub(crate) recorder: Arc<Recorder>,
     /// The memory limit of the process.
     pub(crate) memory: Memory,
@@ -66,12 +73,15 @@ pub(crate) struct Inner {
     pub(crate) last_backup_ms: AtomicU64,
     /// The archive, if the server has one.
     pub(crate) archiver: OnceLock<Archiver>,
+    /// Writes the metrics with etcd's names, if the server has that listener.
+    pub(crate) etcd_metrics: OnceLock<MetricsWriter>,
     /// The result of the last verification that was completed.
     pub(crate) last_verified: Mutex<Option<ScrubSummary>>,
     pub(crate) tls: Tls,
     /// The connections to the data plane.
     pub(crate) sessions: Sessions,
     pub(crate) watches: Hub,
+    pub(crate) lock_scans: LockScans,
     pub(crate) flags: FlagSets,
     /// Whether the node is drained.
     pub(crate) draining: AtomicBool,
@@ -130,6 +140,13 @@ impl Gateway {
         if administrator.as_ref().is_some_and(|given| api_token::id_of(given.password.expose()).is_some()) {
             return Err(errors::token_as_password().into());
         }
+        let recorder = Arc::new(Recorder::new(audit));
+        if administrator.is_some() {
+            let recorder = Arc::clone(&recorder);
+            let load = move || recorder.token_uses.load(&recorder.audit.settings().path);
+            host::blocking(load).await.map_err(|_| errors::closed())?;
+        }
+        let memory = Memory::new(memory_limit_bytes);
         let gateway = Self(Arc::new(Inner {
             limits,
             server_info: report,
@@ -137,20 +154,24 @@ impl Gateway {
                 requires_login: administrator.is_some(),
                 accepts_default_credentials: accepts_well_known,
                 has_default_credentials: administrator.as_ref().is_some_and(Administrator::is_default),
-                hasher: Hasher::new()?,
+                hasher: Hasher::new(memory.limit_bytes())?,
                 failures: Failures::new(lockout),
                 tokens: Tokens::default(),
+                signed_uses: SignedUses::default(),
                 token_logins: Buckets::new(TOKEN_LOGIN_EVENTS),
                 token_creations: Buckets::new(TOKEN_CREATIONS),
                 has_applied_administrator: AtomicBool::new(false),
             },
             rules: AccessRules::default(),
             work: WorkLimits::default(),
-            recorder: Arc::new(Recorder::new(audit)),
-            memory: Memory::new(memory_limit_bytes),
+            forwarded: Rooms::new(forwarding::PLACES_PER_USER),
+            recorder,
+            memory,
+            lock_scans: LockScans::default(),
             backups,
             last_backup_ms: AtomicU64::new(0),
             archiver: OnceLock::new(),
+            etcd_metrics: OnceLock::new(),
             last_verified: Mutex::default(),
             tls: Tls::default(),
             sessions: Sessions::default(),
@@ -170,10 +191,12 @@ impl Gateway {
         gateway.spawn(gateway.clone().serve_watches());
         if administrator.is_some() {
             gateway.spawn(gateway.clone().watch_orphans());
+            gateway.spawn(gateway.clone().keep_token_uses());
         }
         match administrator {
             Some(administrator) if gateway.0.node.rpc_handler().is_some() => {
-                gateway.spawn(gateway.clone().bootstrap_when_leader(administrator));
+                let is_changed = gateway.is_administrator_changed(&administrator).await?;
+                gateway.spawn(gateway.clone().settle_administrator(administrator, is_changed));
             }
             Some(administrator) => gateway.bootstrap(&administrator).await?,
             // With logins, storing the administrator settles the feature level.
@@ -193,6 +216,9 @@ impl Gateway {
     pub fn close(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.0.tasks.lock().drain(..).for_each(|task| task.abort());
+            if self.0.auth.requires_login {
+                self.save_token_uses().await;
+            }
             let audit = self.0.recorder.audit.clone();
             if let Err(error) = host::blocking(move || audit.close()).await {
                 tracing::error!(%error, "failed to close audit log");
@@ -228,6 +254,12 @@ impl Gateway {
         self.0.reader.revision()
     }
 
+    /// The feature level that this node has applied.
+    #[must_use]
+    pub fn feature_level(&self) -> vaylix_engine::FeatureLevel {
+        self.0.reader.feature_level()
+    }
+
     /// Whether this node can serve clients: it has caught up since its start, and is neither removed nor quarantined.
     #[must_use]
     pub fn is_caught_up(&self) -> bool {
@@ -252,6 +284,12 @@ impl Gateway {
         let identity =
             (!self.0.auth.requires_login).then(|| Identity::anonymous(self.0.rules.policy.load().revision()));
         ClientContext::new(Arc::clone(&self.0.recorder), connection, identity)
+    }
+
+    /// What a login of this user would be now; none if there is no such user, or it is disabled.
+    #[must_use]
+    pub fn identify(&self, user: &str) -> Option<Identity> {
+        self.policy().ok()?.identify(user)
     }
 
     /// Another context of the same connection and login.

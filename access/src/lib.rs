@@ -17,7 +17,8 @@
 //! 6. leadership, where only the leader executes it (`SRV-037`); an undiverged state, where it needs one (`SRV-005`),
 //! 7. the transaction: full (`SRV-013`), active or missing (`SRV-014`, `SRV-015`), or not for this command (`SRV-016`),
 //! 8. permission (`SRV-017`); the owner of a lease, and the limits of the user (`SRV-013`),
-//! 9. the rules for every write (`write::rules`): the memory limit (`SRV-101`), valid flags (`SRV-110`).
+//! 9. the rules for every write (`write::rules`): the memory limit (`SRV-101`), valid flags (`SRV-110`),
+//! 10. the user's share of the memory reserve (`SRV-101`).
 //!
 //! # Access rules are data
 //! Users, roles and grants are records in the system part of the replicated state (see `record`). Their revision is
@@ -59,6 +60,7 @@ pub use configuration::backup::PrefixPlan;
 pub use configuration::history::{Forgotten, HistoryChoice, HistoryPage};
 pub use configuration::plan::{Plan, PlanRequest, PlanSource};
 pub use configuration::prefixes::{PrefixChange, PrefixUpdate, PrefixView};
+pub use configuration::quotas::QuotaChange;
 pub use execute::Pending;
 pub use execute::cluster;
 pub use execute::folders::Grouping;
@@ -85,11 +87,13 @@ pub use request::{AuditedResponse, ClientContext, RequestContext};
 pub use settings::{Administrator, Authentication, Limits, Settings};
 pub use status::counters::{Counters, Metric};
 pub use status::latency::{RequestClass, RequestTimes};
+pub use status::metrics_page::MetricsPage;
 pub use status::metrics_sample::{LeaderInfo, MetricsSample};
 pub use status::node_health::NodeHealth;
 pub use status::node_status::{MetricsReport, NodeReport, RightView, RightsView, RoleView, UserView, WhoAmI};
 pub use status::server_info::ServerInfo;
 pub use status::tls::Certificate;
+pub use status::usage::{PrefixUse, UsageReport, UserUse};
 pub use vaylix_consensus::{
     BoxFuture, ForwardHandler, ForwardTarget, LeaderReport, MemberRelease, MemberStatus, Role, Status,
 };
@@ -97,7 +101,8 @@ pub use vaylix_engine::FeatureLevel;
 pub use vaylix_engine::backups::BackupFile;
 pub use vaylix_engine::dump::Summary as BackupContent;
 pub use vaylix_engine::glob::Pattern;
-pub use vaylix_engine::histogram::{DurationHistogram, SizeHistogram};
+pub use vaylix_engine::histogram::{DurationHistogram, SharedDurationHistogram, SizeHistogram};
+pub use vaylix_engine::key::{Key, Shown, is_binary, text_len_max};
 pub use vaylix_engine::op::KeyWrite;
 pub use vaylix_engine::prefixes::{Bucketing, FlagSet, ManagedPrefixes};
 pub use vaylix_engine::state::key_history::{At, Origin, Record};

@@ -8,6 +8,7 @@ use vaylix_proto::Text;
 use crate::audit;
 use crate::auth::lockout::Lockout;
 use crate::auth::secret::Secret;
+use crate::auth::signed_token::TOKEN_TTL_DEFAULT;
 use crate::limits::rate_limit::Rate;
 use crate::status::server_info::ServerInfo;
 
@@ -26,6 +27,8 @@ pub struct Limits {
     pub transaction_commands_max: usize,
     /// How long a transaction may stay open after its MULTI.
     pub transaction_time_max: Duration,
+    /// How long a token of etcd's `Authenticate` holds after its last use.
+    pub etcd_token_ttl: Duration,
     /// How fast one connection may send requests.
     pub request_rate: Rate,
     /// Leases of one user.
@@ -47,6 +50,7 @@ impl Default for Limits {
             request_payload_bytes_max: 1024 * 1024,
             transaction_commands_max: 128,
             transaction_time_max: Duration::from_secs(30),
+            etcd_token_ttl: TOKEN_TTL_DEFAULT,
             request_rate: Rate::default(),
             leases_per_user_max: 100_000,
             waiters_per_user_max: 50_000,

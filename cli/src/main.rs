@@ -35,8 +35,8 @@ use repl::Prompt;
 use session::{Outcome, Session};
 use settings::Settings;
 use settings_file::SettingsFile;
-use tasks::guard;
 use tasks::words::Task;
+use tasks::{guard, renderer, tether};
 
 fn main() -> ExitCode {
     run().unwrap_or_else(|error| {
@@ -55,6 +55,12 @@ fn exit_with_usage_error(error: impl std::fmt::Display) -> ! {
 
 fn run() -> Result<ExitCode, Error> {
     let arguments = guard::arguments();
+    if matches!(&*arguments, [_, only] if only == renderer::RENDERER_OPTION) {
+        return Ok(renderer::serve()?);
+    }
+    if matches!(&*arguments, [_, only] if only == tether::TETHER_OPTION) {
+        return Ok(tether::serve()?);
+    }
     let options = &Options::read(arguments.clone()).unwrap_or_else(|error| error.exit());
     let has_separator = options.has_separator(&arguments);
     if options.internal_guard.is_none()

@@ -23,7 +23,7 @@ use crate::options::{Options, Output};
 use crate::output::{Log, print, print_error, warn};
 use crate::render::{Escape, Renderer};
 use crate::repl;
-use crate::session::{Answer, Outcome, Session};
+use crate::session::{self, Answer, Outcome, Session};
 use crate::settings::Settings;
 use crate::tasks::guard::Guard;
 use crate::tasks::locking::settle;
@@ -140,11 +140,14 @@ impl Invocation<'_> {
 
     /// Does what takes more than one command.
     fn work(mut self, task: Task, settings: Settings) -> Result<ExitCode, Error> {
-        let session = match self.open(settings)? {
-            Ok(session) => session,
-            Err(status) => return Ok(status),
+        let (runtime, client) = if task.starts_without_server() {
+            (session::runtime()?, settings.cluster.into())
+        } else {
+            match self.open(settings)? {
+                Ok(session) => session.into_library(),
+                Err(status) => return Ok(status),
+            }
         };
-        let (runtime, client) = session.into_library();
         let end = runtime.block_on(async {
             let end = match task {
                 Task::Watch { subject, json_replies, program, .. } if program.is_empty() => {

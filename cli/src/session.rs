@@ -28,6 +28,8 @@ pub(crate) struct Session {
     renderer: Renderer,
     pub log: Log,
     cluster: Cluster,
+    /// See [`Settings::forwards`].
+    forwards: bool,
     /// Whether the password was given by the user.
     has_password: bool,
     /// Whether the rest of a transaction that has expired is still to come. Only scripts have one: at the prompt the user
@@ -81,15 +83,16 @@ pub(crate) enum Outcome {
 impl Session {
     /// Connects and logs in; the reply to the login is printed. A refused login leaves the session unauthenticated.
     pub(crate) fn open(settings: Settings, renderer: Renderer, log: Log) -> Result<(Self, Outcome), Error> {
-        let Settings { cluster: config, has_password, .. } = settings;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let cluster = connect(&runtime, &config, log)?;
+        let Settings { cluster: config, has_password, forwards, .. } = settings;
+        let runtime = runtime()?;
+        let cluster = connect(&runtime, &config, forwards, log)?;
         let mut session = Self {
             runtime,
             config,
             renderer,
             log,
             cluster,
+            forwards,
             has_password,
             skips_transaction: false,
             is_multi_aborted: false,
@@ -107,7 +110,7 @@ impl Session {
             self.config.connection.credentials = Some(login.clone());
             self.has_password = true;
         }
-        self.cluster = connect(&self.runtime, &self.config, self.log)?;
+        self.cluster = connect(&self.runtime, &self.config, self.forwards, self.log)?;
         self.log_in()?;
         Ok(())
     }
@@ -365,6 +368,11 @@ impl Answer {
     }
 }
 
+/// The runtime of the client, on its one thread.
+pub(crate) fn runtime() -> std::io::Result<Runtime> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build()
+}
+
 /// The result of `work`; none if the user presses Ctrl-C first.
 async fn until_interrupt<T>(work: impl Future<Output = T>) -> std::io::Result<Option<T>> {
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -374,12 +382,12 @@ async fn until_interrupt<T>(work: impl Future<Output = T>) -> std::io::Result<Op
     }
 }
 
-fn connect(runtime: &Runtime, config: &ClusterConfig, log: Log) -> Result<Cluster, Error> {
+fn connect(runtime: &Runtime, config: &ClusterConfig, forwards: bool, log: Log) -> Result<Cluster, Error> {
     let seeds: Vec<_> = config.seeds.iter().map(Endpoint::to_string).collect();
     let ssl = config.connection.tls.is_some();
     log.info("client.startup", &format!("connecting to {} ssl={ssl}", seeds.join(",")))?;
     // A job under `lock` has got the lock through this address, and must be able to record its work there.
-    let cluster = match config.seeds.len() == 1 && std::env::var_os("VAYLIX_LOCK").is_some() {
+    let cluster = match config.seeds.len() == 1 && (forwards || std::env::var_os("VAYLIX_LOCK").is_some()) {
         true => runtime.block_on(Cluster::connect_with_forwarding(config.clone())),
         false => runtime.block_on(Cluster::connect(config.clone())),
     };

@@ -29,6 +29,8 @@ pub(crate) struct Settings {
     pub output: Output,
     /// Whether the user has given a password, or the client sends the default one.
     pub has_password: bool,
+    /// Whether a single server that does not lead passes writes on to its leader.
+    pub forwards: bool,
     /// Warnings about the given settings.
     pub warnings: Vec<String>,
 }
@@ -130,7 +132,13 @@ impl Settings {
             ..Config::default()
         };
         let output = options.output.or(url_output).or(environment.output).or(file.output).unwrap_or_default();
-        Ok(Self { cluster: ClusterConfig::new(seeds, config), output, has_password, warnings })
+        Ok(Self {
+            cluster: ClusterConfig::new(seeds, config),
+            output,
+            has_password,
+            forwards: file.forward,
+            warnings,
+        })
     }
 
     /// Without a password, logs in with that of the server that is installed on this machine, if the user may read it.

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
-use vaylix_settings::{FileError, user_file};
+use vaylix_settings::{FileError, file_in_force};
 
 use crate::options::{Consistency, Output};
 
@@ -20,6 +20,8 @@ pub(crate) struct SettingsFile {
     pub user: Option<String>,
     pub output: Option<Output>,
     pub consistency: Option<Consistency>,
+    /// Whether a single server that does not lead passes writes on to its leader.
+    pub forward: bool,
 }
 
 /// A settings file that cannot be used.
@@ -40,7 +42,7 @@ impl SettingsFile {
         named: Option<&Path>,
         get: impl Fn(&str) -> Option<String>,
     ) -> Result<Self, InvalidFile> {
-        let Some(path) = named.map(Path::to_owned).or_else(|| user_file(get, "client.toml")) else {
+        let Some(path) = named.map(Path::to_owned).or_else(|| file_in_force(get, "client.toml")) else {
             return Ok(Self::default());
         };
         let read = match vaylix_settings::read_toml::<Self>(&path) {
@@ -101,7 +103,7 @@ mod tests {
     #[test]
     fn every_setting_is_read() {
         let text = "host = 'h'\nport = 7\nssl = true\ntls-ca-cert = '/ca'\ntls-client-cert = '/c'\ntls-client-key = '/k'\n\
-                    user = 'u'\noutput = 'table'\nconsistency = 'linearizable'\n";
+                    user = 'u'\noutput = 'table'\nconsistency = 'linearizable'\nforward = true\n";
         let file = parse(text).unwrap();
         let wanted = SettingsFile {
             host: Some("h".to_owned()),
@@ -113,6 +115,7 @@ mod tests {
             user: Some("u".to_owned()),
             output: Some(Output::Table),
             consistency: Some(Consistency::Linearizable),
+            forward: true,
         };
         assert_eq!(file, wanted);
     }

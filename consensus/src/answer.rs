@@ -24,6 +24,8 @@ pub struct Committed {
     pub revision: u64,
     /// Whether it has changed a key, a lease or a queue. The repetition of a numbered write has not.
     pub has_changed: bool,
+    /// The keys that a `DEL` of several keys has not found, if it has found others.
+    pub absent_keys: Option<Box<vaylix_engine::state::AbsentKeys>>,
     /// The result of a change of etcd's data model.
     pub etcd: Option<Box<Result<etcd::Answer, etcd::Refusal>>>,
 }
@@ -32,7 +34,7 @@ impl Committed {
     /// The answer to a write that had nothing to change.
     #[must_use]
     pub fn unchanged(reply: Reply, revision: u64) -> Self {
-        Self { reply, revision, has_changed: false, etcd: None }
+        Self { reply, revision, has_changed: false, absent_keys: None, etcd: None }
     }
 }
 

@@ -82,6 +82,8 @@ pub struct ClusterConfig {
     /// All nodes from which the cluster is bootstrapped, this one included. Once it exists, only addresses to ask for
     /// it.
     pub seeds: Vec<Seed>,
+    /// Whether this node, if it has no log, asks an existing cluster to add it.
+    pub joins: bool,
     /// Which disks a write waits for.
     pub acknowledge: Acknowledge,
     /// How long a write waits for them.

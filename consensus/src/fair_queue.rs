@@ -1,25 +1,36 @@
 //! The jobs that wait for a batch, in the order in which they get into one.
 //!
-//! Jobs of one caller stay in order; callers are served round robin. So a caller that has sent little does not wait
-//! behind one that has sent a lot, and a caller that floods delays the others by one job in each round.
+//! Users are served round robin, and so are the callers of each user. Jobs of one caller stay in order. So a user
+//! that floods delays the others by one job in each round, however many connections it has.
 
 use std::collections::{HashMap, VecDeque};
+
+use vaylix_fairness::User;
 
 use crate::job::Job;
 
 /// Empty queues that are kept for reuse.
 const SPARE_QUEUES_MAX: usize = 1_024;
 
-/// Jobs by caller.
+/// Jobs by user and caller.
 #[derive(Default)]
 pub(crate) struct FairQueue {
-    queues: HashMap<u64, VecDeque<Job>>,
-    /// Callers with waiting jobs, the next to be served first.
-    callers: VecDeque<u64>,
-    /// Callers whose next job waits for a later batch.
-    postponed: Vec<u64>,
+    queues: HashMap<(User, u64), VecDeque<Job>>,
+    /// Users with waiting jobs, the next to be served first.
+    users: VecDeque<Callers>,
+    /// Users of whom every caller's next job waits for a later batch.
+    postponed: Vec<Callers>,
     len: usize,
     spare: Vec<VecDeque<Job>>,
+}
+
+/// The callers of one user that have waiting jobs.
+struct Callers {
+    user: User,
+    /// The next to be served first.
+    ready: VecDeque<u64>,
+    /// Callers whose next job waits for a later batch.
+    postponed: Vec<u64>,
 }
 
 impl FairQueue {
@@ -33,12 +44,15 @@ impl FairQueue {
         self.len == 0
     }
 
-    /// Puts a job behind the others of its caller.
+    /// Puts a job behind the others of its caller. No caller may be postponed.
     pub(crate) fn push(&mut self, job: Job) {
-        let caller = job.caller;
-        let queue = self.queues.entry(caller).or_insert_with(|| self.spare.pop().unwrap_or_default());
+        let Job { user, caller, .. } = job;
+        let queue = self.queues.entry((user, caller)).or_insert_with(|| self.spare.pop().unwrap_or_default());
         if queue.is_empty() {
-            self.callers.push_back(caller);
+            match self.users.iter_mut().find(|callers| callers.user == user) {
+                Some(callers) => callers.ready.push_back(caller),
+                None => self.users.push_back(Callers { user, ready: [caller].into(), postponed: Vec::new() }),
+            }
         }
         self.len += job.commands();
         queue.push_back(job);
@@ -46,33 +60,50 @@ impl FairQueue {
 
     /// The job that is next.
     pub(crate) fn peek(&self) -> Option<&Job> {
-        self.queues.get(self.callers.front()?)?.front()
+        let callers = self.users.front()?;
+        self.queues.get(&(callers.user, *callers.ready.front()?))?.front()
     }
 
     /// Passes over the caller that is next, until [`resume`](Self::resume).
     pub(crate) fn postpone(&mut self) {
-        self.postponed.extend(self.callers.pop_front());
+        let Some(callers) = self.users.front_mut() else { return };
+        callers.postponed.extend(callers.ready.pop_front());
+        if callers.ready.is_empty() {
+            self.postponed.extend(self.users.pop_front());
+        }
     }
 
     /// Gives the callers that were passed over the next turns, in their order.
     pub(crate) fn resume(&mut self) {
-        self.postponed.drain(..).rev().for_each(|caller| self.callers.push_front(caller));
+        self.postponed.drain(..).rev().for_each(|callers| self.users.push_front(callers));
+        for Callers { ready, postponed, .. } in &mut self.users {
+            postponed.drain(..).rev().for_each(|caller| ready.push_front(caller));
+        }
     }
 
     /// Takes the next job, if `accepts` agrees.
     pub(crate) fn pop_if(&mut self, accepts: impl FnOnce(&Job) -> bool) -> Option<Job> {
-        let caller = *self.callers.front()?;
-        let queue = self.queues.get_mut(&caller).expect("each waiting caller has a queue");
+        let callers = self.users.front_mut()?;
+        let caller = *callers.ready.front()?;
+        let key = (callers.user, caller);
+        let queue = self.queues.get_mut(&key).expect("each waiting caller has a queue");
         let job = queue.pop_front_if(|job| accepts(job))?;
         self.len -= job.commands();
-        self.callers.pop_front();
+        callers.ready.pop_front();
         if queue.is_empty() {
-            let queue = self.queues.remove(&caller).expect("the queue exists");
+            let queue = self.queues.remove(&key).expect("the queue exists");
             if self.spare.len() < SPARE_QUEUES_MAX {
                 self.spare.push(queue);
             }
         } else {
-            self.callers.push_back(caller);
+            callers.ready.push_back(caller);
+        }
+        if callers.ready.is_empty() && callers.postponed.is_empty() {
+            self.users.pop_front();
+        } else if callers.ready.is_empty() {
+            self.postponed.extend(self.users.pop_front());
+        } else {
+            self.users.rotate_left(1);
         }
         Some(job)
     }

@@ -6,6 +6,8 @@
 use tracing::Span;
 use vaylix_engine::FeatureLevel;
 use vaylix_engine::op::{BatchPart, EncodedOps, Op};
+use vaylix_engine::state::Reader;
+use vaylix_fairness::User;
 use vaylix_proto::{Command, WriteId};
 
 use crate::answer::{Answers, Pending};
@@ -15,6 +17,8 @@ use crate::limits::{BURST_BYTES_MAX, BURST_COMMANDS_MAX, QUEUE_UNIT_BYTES, QUEUE
 use crate::proposal::Change;
 
 pub(crate) struct Job {
+    /// The user of the task that has enqueued it.
+    pub(crate) user: User,
     /// See [`Proposal::caller`](crate::Proposal::caller).
     pub(crate) caller: u64,
     /// The access revision that authorized it; `None` for the node's own housekeeping.
@@ -36,6 +40,7 @@ enum Content {
 
 /// A command that can be part of a burst: it is small, and its work follows from its bytes.
 pub(crate) struct SmallCommand<'a> {
+    pub(crate) user: User,
     pub(crate) caller: u64,
     access_revision: u64,
     op: Op<'a>,
@@ -54,13 +59,17 @@ impl<'a> SmallCommand<'a> {
         if matches!(command, Command::Txn { .. } | Command::GrantLease { .. }) {
             return None;
         }
-        let op = Op::from_command(command).filter(|op| op.work() == 0 && !op.visits_many_keys())?;
+        let op = Op::from_command(command)?;
         let op = match write {
             Some(write) => op.numbered(write),
             None => op,
         };
+        if op.has_work() || op.visits_many_keys() {
+            return None;
+        }
         let (bytes, frees_space) = (op.size_estimate_bytes(), command.rules().frees_space);
-        (bytes <= BURST_BYTES_MAX).then_some(Self { caller, access_revision, op, bytes, frees_space })
+        let user = vaylix_fairness::current();
+        (bytes <= BURST_BYTES_MAX).then_some(Self { user, caller, access_revision, op, bytes, frees_space })
     }
 }
 
@@ -80,6 +89,7 @@ impl Job {
     ) -> Self {
         let content = Content::Change(Box::new(change));
         Self {
+            user: vaylix_fairness::current(),
             caller,
             access_revision,
             content,
@@ -99,6 +109,7 @@ impl Job {
         let (access_revision, pending) = (Some(access_revision), answers.pending(0));
         (
             Self {
+                user: command.user,
                 caller,
                 access_revision,
                 content,
@@ -170,9 +181,9 @@ impl Job {
     }
 
     /// See [`Change::work`].
-    pub(crate) fn work(&self) -> usize {
+    pub(crate) fn work(&self, state: &Reader) -> usize {
         match &self.content {
-            Content::Change(change) => change.work(),
+            Content::Change(change) => change.work(state),
             Content::Burst { .. } => 0,
         }
     }

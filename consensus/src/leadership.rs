@@ -44,6 +44,8 @@ pub enum Consistency {
     LinearizableOnLeader,
     /// What the node has applied, on the leader too.
     Local,
+    /// The same, and also on a former leader that has not caught up with the next one.
+    Stale,
 }
 
 /// Whether a node may answer a read that begins now.
@@ -103,6 +105,9 @@ pub(crate) struct LeadershipState {
     is_removed: AtomicBool,
     /// The last applied record, 0 before the first.
     applied_index: AtomicU64,
+    /// The term of the last applied entry, and how often that has risen since this node caught up.
+    applied_term: AtomicU64,
+    leader_changes: AtomicU64,
     /// The commit index that a leader reported first after the start. Everything acknowledged before the start is at or
     /// below it.
     first_commit_index: OnceLock<u64>,
@@ -110,6 +115,8 @@ pub(crate) struct LeadershipState {
     pub(crate) contact: LeaderContact,
     /// The number of leadership transfers in progress.
     write_pauses: watch::Sender<usize>,
+    /// Held from the last look at the pauses until openraft has the entry.
+    proposing: tokio::sync::Mutex<()>,
     /// The snapshot from the leader that is being stored.
     pub(crate) incoming_snapshot: IncomingSnapshot,
     /// The time of the log.
@@ -164,7 +171,7 @@ impl LeadershipState {
         }
         // In this order: a node that loses its leadership is marked as stale first.
         match (self.holds_leadership(), consistency) {
-            (true, Consistency::Local) => return MayRead::Now,
+            (true, Consistency::Local | Consistency::Stale) => return MayRead::Now,
             (true, _) => return MayRead::AfterQuorum,
             (false, _) if self.is_taking_over() => return MayRead::AfterQuorum,
             (false, _) => {}
@@ -173,7 +180,7 @@ impl LeadershipState {
             MayRead::No(NoRead::Removed)
         } else if consistency == Consistency::Linearizable {
             self.who_leads().map_or(MayRead::No(NoRead::NoLeader), |_| MayRead::AfterLeader)
-        } else if self.is_stale_after_step_down.load(Ordering::Acquire) {
+        } else if consistency != Consistency::Stale && self.is_stale_after_step_down.load(Ordering::Acquire) {
             MayRead::AfterStepDown
         } else if self.has_applied_first_commit_index() && self.log_time.is_known() {
             MayRead::Now
@@ -320,9 +327,20 @@ impl LeadershipState {
         *self.write_pauses.borrow() > 0
     }
 
-    /// Returns when no leadership transfer is in progress, usually at once.
-    pub(crate) async fn wait_until_writable(&self) {
-        if self.are_writes_paused() {
+    /// Returns when openraft has every entry that was allowed before writes were paused.
+    pub(crate) async fn wait_for_allowed_entries(&self) {
+        drop(self.proposing.lock().await);
+    }
+
+    /// Returns when no leadership transfer is in progress, usually at once. The result allows one entry: drop it when
+    /// openraft has that.
+    pub(crate) async fn wait_until_writable(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        loop {
+            let allowed = self.proposing.lock().await;
+            if !self.are_writes_paused() {
+                return allowed;
+            }
+            drop(allowed);
             let mut write_pauses = self.write_pauses.subscribe();
             write_pauses.wait_for(|pauses| *pauses == 0).await.expect("the sender lives as long as `self`");
         }
@@ -349,9 +367,18 @@ impl LeadershipState {
 
     /// An entry of `leadership` was applied. Cheap when nothing changes, which is nearly always.
     pub(crate) fn record_applied(&self, leadership: LeaderId) {
+        if leadership.term > self.applied_term.load(Ordering::Relaxed) {
+            self.applied_term.store(leadership.term, Ordering::Relaxed);
+            self.leader_changes.fetch_add(self.has_applied_first_commit_index().into(), Ordering::Relaxed);
+        }
         if leadership.node == self.node && !self.holds_leadership.load(Ordering::Acquire) {
             self.update(|facts| facts.applied = Some(leadership));
         }
+    }
+
+    /// How many leaders have taken over since this node caught up after its start.
+    pub(crate) fn leader_changes(&self) -> u64 {
+        self.leader_changes.load(Ordering::Relaxed)
     }
 
     /// Closes reads and ends the leadership for good: the node is stopping.
@@ -485,6 +512,9 @@ mod tests {
         state.record_vote(LeaderId { term: MINE.term + 1, node: ME + 1 });
         assert_eq!(state.may_write(), None);
         assert_eq!(state.may_read(Local), MayRead::AfterStepDown);
+        state.record_commit_index(0);
+        state.log_time.learn(1, 1);
+        assert_eq!(state.may_read(Consistency::Stale), MayRead::Now);
         assert_eq!(state.may_read(Linearizable), MayRead::AfterLeader);
     }
 

@@ -69,6 +69,9 @@ pub const APPLY_INLINE_BYTES_MAX: usize = 2 * BATCH_BYTES_MAX;
 /// another thread, and sessions read their next requests meanwhile.
 pub const APPLY_INLINE_OPS_MAX: usize = 128;
 
+/// The same in the units of [`Op::work`](vaylix_engine::op::Op::work): a few milliseconds.
+pub const APPLY_INLINE_WORK_MAX: usize = vaylix_engine::op::WORK_MAX / 25;
+
 /// Bytes of an entry that is sent to the peers while this node writes it. Encoding it blocks other work, so a larger
 /// entry, which is a single command, waits until it is on disk here and a separate task can encode it.
 pub const PARALLEL_APPEND_BYTES_MAX: usize = 2 * BATCH_BYTES_MAX;

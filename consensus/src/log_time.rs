@@ -38,7 +38,8 @@ const FASTER_PART: i64 = 100;
 const MICROS_PER_MILLI: i64 = 1_000;
 
 /// A stamp that is further behind the time of a follower is a reason to compare that with the leader's.
-const STAMP_AGE_MAX_US: i64 = 100_000;
+/// A follower can be this far ahead unnoticed, and as the next leader it ends keys that much early.
+const STAMP_AGE_MAX_US: i64 = 20_000;
 
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// A wall clock is off if it differs by more than this.

@@ -394,10 +394,37 @@ impl Node {
         self.0.node.leadership_state.holds_leadership()
     }
 
+    /// Whether this node leads, and its last heartbeats have had no answer from a majority yet.
+    #[must_use]
+    pub fn doubts_leadership(&self) -> bool {
+        self.is_leader() && self.0.cluster.as_ref().is_some_and(|cluster| !cluster.has_recent_quorum())
+    }
+
     /// Whether this node has applied everything acknowledged before its start; always so for a standalone node.
     #[must_use]
     pub fn is_caught_up(&self) -> bool {
         self.0.cluster.is_none() || self.0.node.leadership_state.is_caught_up()
+    }
+
+    /// Notes on disk how far this cluster node has applied its log, so that its next start gets as far without a
+    /// leader. A node that has not caught up keeps its earlier note. Blocks.
+    ///
+    /// # Errors
+    /// I/O errors.
+    pub fn remember_commit(&self) -> Result<(), vaylix_engine::error::StorageError> {
+        match self.applied_state() {
+            Some((record, _)) if self.0.cluster.is_some() && self.is_caught_up() => {
+                vaylix_engine::committed::store(&self.0.node.dir, record)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether this node has started with the state of its last [`remember_commit`](Self::remember_commit), or a
+    /// later one, and is neither removed nor quarantined.
+    #[must_use]
+    pub fn has_remembered_state(&self) -> bool {
+        self.0.node.has_remembered_state && !self.is_removed() && !self.is_quarantined()
     }
 
     /// Whether the passwords and permissions of users that this node knows are current, as far as it can tell. It
@@ -477,14 +504,21 @@ impl Node {
         })
     }
 
-    /// Has another member answer a request that changes nothing; `None` without an answer in time.
+    /// Has another member answer a request that changes nothing.
+    ///
+    /// # Errors
+    /// [`Unreachable`] without a response in time, and as soon as the member is silent.
     pub fn ask_member(
         &self,
         node: NodeId,
         request: Bytes,
         timeout: Duration,
-    ) -> BoxFuture<'_, Option<Bytes>> {
-        Box::pin(async move { self.0.cluster.as_ref()?.ask_member(node, request, timeout).await })
+    ) -> BoxFuture<'_, Result<Bytes, Unreachable>> {
+        Box::pin(async move {
+            let cluster =
+                self.0.cluster.as_ref().ok_or_else(|| Unreachable::new("this node has no peers"))?;
+            cluster.ask_member(node, request, timeout).await
+        })
     }
 
     /// Has this leader tell its followers at once what is committed.
@@ -522,6 +556,12 @@ impl Node {
             // The sender lives as long as the node.
             drop(leadership.wait_for(Option::is_some).await);
         })
+    }
+
+    /// Whether this node of a cluster has no log yet, and is not meant to restore one.
+    #[must_use]
+    pub fn is_newcomer(&self) -> bool {
+        self.0.cluster.as_ref().is_some_and(Cluster::is_newcomer)
     }
 
     /// The handler for requests of other nodes; `None` for a standalone node.
@@ -682,6 +722,7 @@ impl Node {
             role: if wal.is_directory_gone && !self.is_leader() { Role::Follower } else { status.role },
             term: status.term,
             leader: inner.cluster.as_ref().map_or(status.leader, Cluster::leader_id),
+            leader_changes: inner.node.leadership_state.leader_changes(),
             voters: status.voters,
             membership_index: status.membership_index,
             reads_open: inner.node.leadership_state.are_reads_open(),

@@ -22,8 +22,12 @@ const DISTANT_FROM: Duration = Duration::from_millis(5);
 /// many of the time.
 const DISK_PARTS: u32 = 2;
 
-/// About the processor time of a small pipelined write, from its request to its answer.
-const COMMAND_TIME: Duration = Duration::from_micros(5);
+/// Fewer commands that arrive together say more about the pauses of their callers than about the processor.
+const ARRIVALS_MIN: u32 = 8;
+
+/// A sync costs processor time too. So an entry is closed early only if its commands have taken as long as this many
+/// writes of the disk.
+const WRITES_PER_ENTRY: u32 = 4;
 
 const SAMPLES: usize = 8;
 
@@ -50,6 +54,8 @@ impl RecentMinimum {
 pub(crate) struct Pace {
     commit: RecentMinimum,
     own_write: RecentMinimum,
+    /// The time that the node takes to answer a command and to read the next one.
+    command: RecentMinimum,
 }
 
 impl Pace {
@@ -59,16 +65,26 @@ impl Pace {
         self.own_write.record(own_write);
     }
 
+    /// So many commands have arrived while the worker let other tasks run for this time.
+    pub(crate) fn record_arrivals(&mut self, count: usize, time: Duration) {
+        if let Ok(count @ ARRIVALS_MIN..) = u32::try_from(count) {
+            self.command.record(time / count);
+        }
+    }
+
     /// An entry has taken longer than its callers wait. No entry is proposed ahead until the next one has shown
     /// how long a commit takes now.
     pub(crate) fn forget(&mut self) {
         self.commit = RecentMinimum::default();
     }
 
-    /// How many commands make an entry that waits for no others: as many as the processor serves during one
-    /// write of the disk. Two groups of callers then keep both busy; on a slower disk, they share one sync.
+    /// How many commands make an entry that waits for no others: as many as the processor serves during a few
+    /// writes of the disk. Two groups of callers then keep both busy; on a slower disk, they share one sync.
     pub(crate) fn enough(&self) -> usize {
-        let served = self.own_write.get().map(|write| write.as_micros() / COMMAND_TIME.as_micros());
+        let times = self.own_write.get().zip(self.command.get());
+        let served = times.and_then(|(write, command)| {
+            (write * WRITES_PER_ENTRY).as_nanos().checked_div(command.as_nanos())
+        });
         let served = served.and_then(|served| usize::try_from(served).ok()).unwrap_or(usize::MAX);
         served.clamp(BURST_COMMANDS_MAX, BATCH_COMMANDS_MAX)
     }
@@ -95,13 +111,18 @@ mod tests {
     }
 
     #[test]
-    fn a_slower_disk_gets_larger_entries() {
-        let enough = |own_write_us| {
+    fn a_slower_disk_and_a_faster_processor_get_larger_entries() {
+        let enough = |(own_write_us, command_us): (u64, u64)| {
             let mut pace = Pace::default();
+            pace.record_arrivals(100, Duration::from_micros(100 * command_us));
+            pace.record_arrivals(1, Duration::ZERO);
             pace.record(Duration::from_secs(1), Duration::from_micros(own_write_us));
             pace.enough()
         };
-        assert_eq!([0, 300, 2_000, 10_000].map(enough), [BURST_COMMANDS_MAX, 60, 400, BATCH_COMMANDS_MAX]);
+        assert_eq!(
+            [(0, 20), (300, 20), (300, 8), (2_000, 20), (2_000, 80), (10_000, 20)].map(enough),
+            [BURST_COMMANDS_MAX, 60, 150, 400, 100, BATCH_COMMANDS_MAX]
+        );
         assert_eq!(Pace::default().enough(), BATCH_COMMANDS_MAX, "nothing is known yet");
     }
 

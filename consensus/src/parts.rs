@@ -31,6 +31,8 @@ pub(crate) struct Parts {
     pub(crate) recovery: Recovery,
     /// Users, passwords and permissions are current only when the log is applied up to this entry; `None` if they are.
     pub(crate) newer_access: Option<u64>,
+    /// Whether the start has applied the log up to the commit that the node had remembered.
+    pub(crate) has_remembered_state: bool,
     pub(crate) batches: Mutex<BatchStatus>,
     pub(crate) sweeps: Mutex<SweepStatus>,
 }

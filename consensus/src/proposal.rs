@@ -4,7 +4,9 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use tracing::Span;
+use vaylix_engine::Key;
 use vaylix_engine::op::{Guard, KeyWrite, Op, RestoreEntry, SystemChange};
+use vaylix_engine::state::Reader;
 use vaylix_engine::state::{ApplyError, Mark};
 use vaylix_engine::{FeatureLevel, etcd};
 use vaylix_proto::{Command, Text, WriteId};
@@ -96,7 +98,7 @@ pub enum Payload {
         writes: Arc<Vec<KeyWrite<'static>>>,
     },
     /// See [`Op::Forget`].
-    Forget(Text),
+    Forget(Key),
 }
 
 /// A payload that can be written to the log.
@@ -247,7 +249,7 @@ impl Change {
                 _,
             ) => {
                 let op = self.op();
-                op.work() > 0 || !op.visits_many_keys()
+                op.has_work() || !op.visits_many_keys()
             }
             Self::Attributed(_, change) => change.may_be_followed(),
             Self::Proposed(Payload::RegisterWriter { .. } | Payload::GrantLease { .. }, _)
@@ -265,13 +267,12 @@ impl Change {
         }
     }
 
-    /// See [`Op::work`]. The node's own changes count as none: it makes one at a time, and they must not
-    /// wait.
-    pub(crate) fn work(&self) -> usize {
+    /// See [`Op::work`]. Of the node's own changes only the end of leases can be much work.
+    pub(crate) fn work(&self, state: &Reader) -> usize {
         match self {
             Self::Proposed(Payload::Restore(_) | Payload::System { .. }, _) => 0,
-            Self::Proposed(payload, _) => op_of(payload).work(),
-            Self::Attributed(_, change) => change.work(),
+            Self::Proposed(..) | Self::EndGrants(..) => self.op().work(state),
+            Self::Attributed(_, change) => change.work(state),
             _ => 0,
         }
     }
@@ -313,7 +314,7 @@ impl Payload {
             Self::Apply { guard, writes } => {
                 Op::Apply { guard: guard.clone(), writes: writes.iter().map(KeyWrite::borrowed).collect() }
             }
-            Self::Forget(key) => Op::Forget { key },
+            Self::Forget(key) => Op::Forget { key: key.clone() },
         })
     }
 }
@@ -345,7 +346,7 @@ fn op_of(payload: &Payload) -> Op<'_> {
 
 fn borrow_entry<'a>(entry: &'a RestoreEntry<'static>) -> RestoreEntry<'a> {
     RestoreEntry {
-        key: Cow::Borrowed(&*entry.key),
+        key: entry.key.clone(),
         value: Cow::Borrowed(&*entry.value),
         expires_at_ms: entry.expires_at_ms,
         version: entry.version,

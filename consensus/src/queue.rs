@@ -2,7 +2,8 @@
 //!
 //! A caller first acquires capacity for its command, in units of memory, then enqueues. Capacity is granted in the
 //! order of the requests, so commands of one caller stay in order, and is released when the command is answered. So the
-//! queue is bounded by bytes and by count at once, and a flood waits at its source.
+//! queue is bounded by bytes and by count at once, and a flood waits at its source. Of each user, one command at a time
+//! waits for capacity, so users get it in turns.
 //!
 //! A small command joins the last job of its caller while the worker has not taken that. So the commands that
 //! a connection has read at once reach the worker as one [job](crate::job).
@@ -15,10 +16,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Poll, Waker};
 
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{OwnedMutexGuard, Semaphore, SemaphorePermit};
+use tokio::sync::{AcquireError, OwnedMutexGuard, Semaphore, SemaphorePermit};
 use tracing::Span;
 use tracing::field::Empty;
 use vaylix_engine::op::RestoreEntry;
+use vaylix_fairness::Rooms;
 
 use crate::BoxFuture;
 use crate::answer::{Answer, Committed, Pending};
@@ -52,6 +54,8 @@ struct Enqueued {
 /// The callers' end.
 pub(crate) struct Queue {
     shared: Arc<Shared>,
+    /// The one place of each user among those who wait for capacity.
+    waiting: Rooms,
     /// The number of the next restore in parts. It begins with the time, so that no number repeats after a restart.
     next_restore: AtomicU64,
     /// Held by the restore that is being prepared: a second one would discard what the first has prepared.
@@ -65,7 +69,15 @@ pub(crate) fn channel() -> (Queue, Jobs) {
     let shared =
         Arc::new(Shared { capacity: Semaphore::new(QUEUE_UNITS_MAX as usize), enqueued: Mutex::default() });
     let next_restore = AtomicU64::new(host::wall_ms() << 16);
-    (Queue { shared: Arc::clone(&shared), next_restore, restore_lock: Arc::default() }, Jobs(shared))
+    (
+        Queue {
+            shared: Arc::clone(&shared),
+            waiting: Rooms::new(1),
+            next_restore,
+            restore_lock: Arc::default(),
+        },
+        Jobs(shared),
+    )
 }
 
 /// Adds a job with one command, and wakes the worker.
@@ -122,8 +134,9 @@ impl Queue {
         let permits = self.shared.capacity.try_acquire_many(units(command.bytes)).ok()?;
         let mut enqueued = self.enter(permits)?;
         let mut newest = enqueued.jobs.iter_mut().rev().take(JOBS_SEARCHED_MAX);
-        if let Some(pending) =
-            newest.find(|job| job.caller == command.caller).and_then(|job| job.extend(command))
+        if let Some(pending) = newest
+            .find(|job| job.user == command.user && job.caller == command.caller)
+            .and_then(|job| job.extend(command))
         {
             return Some(pending);
         }
@@ -177,10 +190,18 @@ impl Queue {
         change: Change,
     ) -> Pending {
         let bytes = change.bytes();
-        match self.shared.capacity.acquire_many(units(bytes)).await {
+        match self.acquire(units(bytes)).await {
             Ok(permits) => self.send(permits, within, caller, access_revision, change, bytes),
             Err(_closed) => Pending::refused(ProposeError::Closed),
         }
+    }
+
+    async fn acquire(&self, units: u32) -> Result<SemaphorePermit<'_>, AcquireError> {
+        if let Ok(permits) = self.shared.capacity.try_acquire_many(units) {
+            return Ok(permits);
+        }
+        let _place = self.waiting.of(vaylix_fairness::current()).acquire_owned().await?;
+        self.shared.capacity.acquire_many(units).await
     }
 
     fn send(

@@ -41,8 +41,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
+use tokio::sync::{MutexGuard, oneshot};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tracing::Span;
 use vaylix_engine::FeatureLevel;
@@ -121,7 +121,7 @@ impl Worker {
             }
             // In a cluster an entry costs every node's processor, so fewer entries pay more than the overlap.
             let enough = if self.member.is_some() { BATCH_COMMANDS_MAX } else { pace.enough() };
-            self.gather(&mut waiting, expected.min(enough)).await;
+            self.gather(&mut waiting, expected.min(enough), &mut pace).await;
             let revision = self.node.reader.access_revision();
             let batch = self.take_batch(&mut waiting, revision);
             answered = commands(&batch);
@@ -214,15 +214,22 @@ impl Worker {
 
     /// Moves what has arrived into `waiting`, letting other tasks run in between until `enough` commands are
     /// there.
-    async fn gather(&mut self, waiting: &mut FairQueue, enough: usize) {
-        for round in 0..=self.gather_yields {
-            // All of them: the caller to be served next may have come last.
-            self.jobs.take_all().into_iter().for_each(|job| waiting.push(job));
-            if waiting.len() >= enough || round == self.gather_yields {
-                return;
-            }
-            tokio::task::yield_now().await;
+    async fn gather(&mut self, waiting: &mut FairQueue, enough: usize, pace: &mut Pace) {
+        // All of them: the caller to be served next may have come last.
+        self.jobs.take_all().into_iter().for_each(|job| waiting.push(job));
+        let count_before = waiting.len();
+        if count_before >= enough {
+            return;
         }
+        let begun = Instant::now();
+        for _ in 0..self.gather_yields {
+            tokio::task::yield_now().await;
+            self.jobs.take_all().into_iter().for_each(|job| waiting.push(job));
+            if waiting.len() >= enough {
+                break;
+            }
+        }
+        pace.record_arrivals(waiting.len() - count_before, begun.elapsed());
     }
 
     /// Takes as many commands as fit in one entry, round robin among the callers. Those authorized under another
@@ -235,9 +242,10 @@ impl Worker {
         };
         let (mut costly_work, mut other_work) = (0, 0);
         while let Some(next) = waiting.peek() {
-            let work = next.work();
+            let work = next.work(&self.node.reader);
             let taken = if work == WORK_MAX { &mut costly_work } else { &mut other_work };
-            if *taken + work > WORK_MAX {
+            // The node makes its own changes one at a time, and a lease must end on time.
+            if *taken + work > WORK_MAX && work > 0 && next.access_revision.is_some() {
                 waiting.postpone();
                 continue;
             }
@@ -263,7 +271,7 @@ impl Worker {
         jobs: &mut Vec<Job>,
         revision: u64,
         promised_bytes: u64,
-    ) -> Result<Prepared, ProposeError> {
+    ) -> Result<Prepared<'_>, ProposeError> {
         let Parts { leadership_state, reader, .. } = &*self.node;
         // Before this node serves as leader its state may be too old to judge timestamps and access revisions.
         let leadership = leadership_state.may_write().ok_or_else(|| self.not_leader())?;
@@ -284,16 +292,16 @@ impl Worker {
             self.reserve_log_space_for_deletes(needed(&bytes)).await?;
         }
         // Commands that come during a leadership transfer are for the new leader.
-        leadership_state.wait_until_writable().await;
+        let allowed = leadership_state.wait_until_writable().await;
         if leadership_state.may_write() != Some(leadership) {
             return Err(self.not_leader());
         }
-        Ok(Prepared { leadership, activated, body: EntryBody { time_ms, bytes } })
+        Ok(Prepared { leadership, activated, body: EntryBody { time_ms, bytes }, allowed })
     }
 
     /// Hands the batch to the log as the newest entry of the window, or answers it.
     async fn propose(&self, mut jobs: Vec<Job>, revision: u64, window: &mut Window, pace: &Pace) {
-        let Prepared { leadership, activated, body } =
+        let Prepared { leadership, activated, body, allowed } =
             match self.prepare(&mut jobs, revision, window.record_bytes()).await {
                 Ok(prepared) => prepared,
                 Err(error) => return self.fail(jobs, &error),
@@ -308,15 +316,17 @@ impl Worker {
         };
         let round_trip = self.member.as_ref().and_then(Cluster::quorum_round_trip);
         let interval = round_trip.and_then(|round_trip| pace.interval(round_trip)).filter(may_be_followed);
-        let work = interval.map_or(0, |_| jobs.iter().map(|job| job.work()).sum());
+        let work = interval.map_or(0, |_| jobs.iter().map(|job| job.work(&self.node.reader)).sum());
         self.node.batches.lock().count(commands(&jobs) as u64, len as u64);
         let traced = self.node.leadership_state.entry_traces.begin(&body.bytes, &batch_span(&jobs));
         self.node.applied_state.keep_outcomes_from(leadership.term);
         let proposed_at = Instant::now();
+        let outcome = raft::propose(&self.node.raft, body).await;
+        drop(allowed);
         window.push(InFlight {
             jobs,
             traced,
-            outcome: raft::propose(&self.node.raft, body).await,
+            outcome,
             leadership,
             activations: usize::from(activated.is_some()),
             proposed_at,
@@ -519,11 +529,13 @@ impl StopSignal {
 }
 
 /// An entry that may be proposed.
-struct Prepared {
+struct Prepared<'a> {
     leadership: LeaderId,
     /// The feature level that its first operation activates.
     activated: Option<FeatureLevel>,
     body: EntryBody,
+    /// A leadership transfer waits for it.
+    allowed: MutexGuard<'a, ()>,
 }
 
 /// What the worker has waited for while entries are in flight.
@@ -536,12 +548,16 @@ enum Event {
     Abandoned,
 }
 
-fn answer(OpResult { outcome, revision, has_changed }: OpResult) -> Answer {
+fn answer(OpResult { outcome, revision, has_changed, absent_keys }: OpResult) -> Answer {
     match outcome {
-        Outcome::Reply(reply) => Ok(Committed { reply, revision, has_changed, etcd: None }),
-        Outcome::Etcd(result) => {
-            Ok(Committed { reply: vaylix_proto::Reply::Ok, revision, has_changed, etcd: Some(result) })
-        }
+        Outcome::Reply(reply) => Ok(Committed { reply, revision, has_changed, absent_keys, etcd: None }),
+        Outcome::Etcd(result) => Ok(Committed {
+            reply: vaylix_proto::Reply::Ok,
+            revision,
+            has_changed,
+            absent_keys,
+            etcd: Some(result),
+        }),
         Outcome::Failed(error) => Err(ProposeError::Failed(error)),
         Outcome::Stale => Err(ProposeError::Stale),
     }

@@ -15,8 +15,8 @@ use tokio::time::{sleep, timeout};
 use vaylix_consensus::{
     Committed, Config, Consistency, Node, Payload, Proposal, ProposeError, Role, StartError, limits,
 };
-use vaylix_engine::op::{RestoreEntry, SystemChange};
-use vaylix_engine::wal;
+use vaylix_engine::op::{RestoreEntry, SystemChange, WORK_MAX};
+use vaylix_engine::{etcd, wal};
 use vaylix_proto::{Command, Expiration, Reply, SetOptions};
 
 /// Longer than any of these tests takes; a hang fails instead of blocking.
@@ -840,4 +840,38 @@ fn callers_wait_for_the_disk_as_long_as_configured() {
         until(|| get(&node, &format!("k{unknown}")).is_some()).await;
     });
     assert_eq!(config(&temp).stuck_timeout, Duration::from_secs(5));
+}
+
+#[test]
+fn the_ends_of_leases_with_many_keys_do_not_share_a_log_entry() {
+    const LEASES: [u64; 2] = [1 << 40, 1 << 41];
+    let temp = TempDir::new().unwrap();
+    life(async {
+        let node = start(Config::new(temp.path())).await;
+        let of_etcd = |caller, change| {
+            let payload = Payload::Etcd(Arc::new(etcd::Write { user: "ann".into(), change }));
+            Proposal { caller, payload, ..proposal(Command::Count) }
+        };
+        for id in LEASES {
+            let put = |number| {
+                let key = format!("{id}-{number}").into();
+                etcd::Step::Put(etcd::Put {
+                    key,
+                    value: Some(Bytes::new()),
+                    lease: Some(id),
+                    returns_previous: false,
+                })
+            };
+            let fill = etcd::Txn { success: (0..=WORK_MAX / 2).map(put).collect(), ..etcd::Txn::default() };
+            for change in [etcd::Change::Grant { id, ttl_ms: 3_600_000 }, etcd::Change::Txn(fill)] {
+                node.propose(of_etcd(0, change)).await.unwrap();
+            }
+        }
+        let revoke =
+            |id| node.try_submit(of_etcd(id, etcd::Change::Revoke { id, of_any_user: false })).unwrap();
+        let before = node.status().batches.batches;
+        let [one, other] = LEASES.map(revoke);
+        assert!(one.await.is_ok() && other.await.is_ok());
+        assert_eq!(node.status().batches.batches, before + 2);
+    });
 }

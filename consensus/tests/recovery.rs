@@ -127,10 +127,12 @@ impl Lab {
             files(&path)
         });
         let fork_root = restore(&earlier);
-        let fork = life(async {
+        life(async {
             let node = Node::start(config(fork_root.path())).await.unwrap();
             write(&node, 0..5).await;
             node.shutdown().await.unwrap();
+        });
+        let fork = life(async {
             let node = Node::start(config(fork_root.path())).await.unwrap();
             // Longer records, so that no segment begins and ends where one of `good` does.
             write_values(&node, 0..30, 400).await;

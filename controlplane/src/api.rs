@@ -5,6 +5,7 @@ pub(crate) mod forwarding;
 mod grpc;
 mod json;
 mod large;
+pub(crate) mod members;
 mod operation;
 mod raw;
 mod routes;
@@ -21,7 +22,7 @@ use axum::routing::{MethodFilter, MethodRouter, get, on};
 use axum::{Extension, Router};
 use http::{HeaderMap, Method, StatusCode, Uri, header};
 use tokio_stream::StreamExt as _;
-use vaylix_access::Download;
+use vaylix_access::{Caller, Download};
 use vaylix_admin_proto::Rpc as _;
 use vaylix_admin_proto::v1::*;
 use vaylix_http::grpc::is_grpc;
@@ -36,8 +37,8 @@ use crate::lifecycle::Lifecycle;
 use crate::limits::SAMPLE_TIME_MAX;
 use crate::query::{self, parameters, switch};
 use crate::service::{
-    access, archive, audit, backup, cluster, configuration, flags, keys, locks, maintenance, prefixes,
-    tokens, txn,
+    access, archive, audit, audit_merge, backup, cluster, configuration, flags, keys, locks, maintenance,
+    prefixes, tokens, txn, usage,
 };
 use crate::{console, events, metrics, openapi, probes};
 
@@ -99,7 +100,8 @@ operations! {
         POST "/v1/archive/drills" [Leader] => start_drill(StartDrillRequest) = archive::start_drill;
     }
     service AuditService {
-        POST "/v1/audit/events" [Long ReadOnly] => read_events(ReadEventsRequest) = audit::read;
+        POST "/v1/audit/list" [Long ReadOnly] => list_events(ListEventsRequest) = audit_merge::list;
+        POST "/v1/audit/events" [Member Long ReadOnly] => read_events(ReadEventsRequest) = audit::read;
         POST "/v1/audit/verify" [Long ReadOnly] => verify_audit(VerifyAuditRequest) = audit::verify;
     }
     service KeyService {
@@ -119,14 +121,23 @@ operations! {
         GET "/v1/prefixes" => list_prefixes(ListPrefixesRequest) = prefixes::list;
         POST "/v1/prefixes" [Leader] => set_prefix(SetPrefixRequest) = prefixes::set;
         DELETE "/v1/prefixes" [Leader] => delete_prefix(DeletePrefixRequest) = prefixes::delete;
+        POST "/v1/quotas" [Leader] => set_quota(SetQuotaRequest) = usage::set_quota;
+        GET "/v1/team-usage" [Member] => get_team_usage(GetTeamUsageRequest) = usage::get;
     }
     service FlagService {
         // The leader shows the effect of a change that the client has just made.
         GET "/v1/flag-sets" [Leader] => list_flag_sets(ListFlagSetsRequest) = flags::list_sets;
         GET "/v1/flags" [Leader] => list_flags(ListFlagsRequest) = flags::list;
+        GET "/v1/flag" [Leader] => get_flag(GetFlagRequest) = flags::get;
         POST "/v1/flags" [Leader] => create_flag(CreateFlagRequest) = flags::create;
         POST "/v1/flags/switch" [Leader] => switch_flag(SwitchFlagRequest) = flags::switch;
         POST "/v1/flags/rollout" [Leader] => roll_out_flag(RollOutFlagRequest) = flags::roll_out;
+        POST "/v1/flags/pause" [Leader] => pause_flag(PauseFlagRequest) = flags::pause;
+        POST "/v1/flags/resume" [Leader] => resume_flag(ResumeFlagRequest) = flags::resume;
+        POST "/v1/flags/add-rule" [Leader] => add_flag_rule(AddFlagRuleRequest) = flags::add_rule;
+        POST "/v1/flags/remove-rule" [Leader] => remove_flag_rule(RemoveFlagRuleRequest) = flags::remove_rule;
+        POST "/v1/flags/describe" [Leader] => describe_flag(DescribeFlagRequest) = flags::describe;
+        POST "/v1/flags/delete" [Leader] => delete_flag(DeleteFlagRequest) = flags::delete;
         POST "/v1/flags/evaluate" [Leader ReadOnly] => evaluate_flag(EvaluateFlagRequest) = flags::evaluate;
     }
     service LockService {
@@ -154,7 +165,7 @@ operations! {
         PUT "/v1/users/{user}/roles/{role}" [Leader] => grant_role(GrantRoleRequest) = access::grant_role;
         DELETE "/v1/users/{user}/roles/{role}" [Leader] =>
             revoke_role(RevokeRoleRequest) = access::revoke_role;
-        GET "/v1/tokens" => list_tokens(ListTokensRequest) = tokens::list;
+        GET "/v1/tokens" [Member] => list_tokens(ListTokensRequest) = tokens::list;
         POST "/v1/tokens" [Leader] => create_token(CreateTokenRequest) = tokens::create;
         DELETE "/v1/tokens/{id}" [Leader] => revoke_token(RevokeTokenRequest) = tokens::revoke;
         POST "/v1/applications" [Leader] =>
@@ -352,25 +363,41 @@ fn backup_name(name: Result<Path<String>, PathRejection>) -> Result<String> {
 
 /// `/metrics` for users with the permission for METRICS.
 async fn metrics_for_users(Extension(auth): Extension<RequestAuth>) -> Result<Response> {
-    let report = auth.identify().await?.metrics().await?;
-    Ok(metrics_page(&report, &auth.lifecycle).await)
+    let mut caller = auth.identify().await?;
+    let report = caller.metrics().await?;
+    Ok(metrics_page(&report, Some(&caller), &auth.lifecycle).await)
 }
 
 /// `/metrics` on a listener that the operator opened for it.
 async fn metrics_for_collectors(Extension(auth): Extension<RequestAuth>) -> Result<Response> {
     let gateway = auth.lifecycle.gateway().ok_or_else(ApiError::starting)?;
-    Ok(metrics_page(&gateway.unauthenticated_metrics()?, &auth.lifecycle).await)
+    Ok(metrics_page(&gateway.unauthenticated_metrics()?, None, &auth.lifecycle).await)
 }
 
-async fn metrics_page(report: &vaylix_access::MetricsReport, lifecycle: &Lifecycle) -> Response {
+/// Without a caller, the page names no prefix and no user.
+async fn metrics_page(
+    report: &vaylix_access::MetricsReport,
+    caller: Option<&Caller>,
+    lifecycle: &Lifecycle,
+) -> Response {
     let revision = lifecycle.gateway().map_or(0, |gateway| gateway.revision());
     // If the file system does not answer in time, the page has the other metrics.
     let sample = async { lifecycle.gateway()?.sample_metrics().await.ok() };
-    let sample = tokio::time::timeout(SAMPLE_TIME_MAX, sample).await.ok().flatten();
+    let fullest_quota = async { lifecycle.gateway()?.fullest_quota().await.ok() };
+    let usage = async { caller?.usage_metrics().await.ok() };
+    let of_etcd = async { lifecycle.gateway()?.etcd_metrics().await.ok() };
+    let (usage, fullest_quota, sample, of_etcd) =
+        tokio::join!(in_time(usage), in_time(fullest_quota), in_time(sample), in_time(of_etcd));
     let archive = lifecycle.gateway().and_then(|gateway| gateway.archive_report());
-    let page =
+    let mut page =
         metrics::page(report, revision, sample.as_ref(), archive.as_ref(), lifecycle.request_metrics());
-    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], page).into_response()
+    page.push_str(&metrics::usage::text(fullest_quota, &usage.unwrap_or_default()));
+    page.push_str(&of_etcd.unwrap_or_default());
+    ([(header::CONTENT_TYPE, vaylix_access::MetricsPage::MEDIA_TYPE)], page).into_response()
+}
+
+async fn in_time<T>(part: impl Future<Output = Option<T>>) -> Option<T> {
+    tokio::time::timeout(SAMPLE_TIME_MAX, part).await.ok().flatten()
 }
 
 async fn openapi_document() -> Response {

@@ -9,17 +9,21 @@ use http::{HeaderMap, HeaderValue, Method};
 use parking_lot::Mutex;
 use tracing::Span;
 use uuid::Uuid;
-use vaylix_access::{Caller, ClientContext, Connection, Executor, ForwardedLogin, Gateway, Listener};
+use vaylix_access::{
+    Caller, ClientContext, Connection, Executor, FeatureLevel, ForwardedLogin, Gateway, Identity, Listener,
+    network,
+};
 use vaylix_admin_proto::v1::ResponseHeader;
-use vaylix_http::{ClientCertificate, Permit, bearer_token};
+use vaylix_http::{ClientCertificate, bearer_token};
 
 use crate::conn_info::ConnInfo;
 use crate::cookie::{self, SessionCookie};
 use crate::error::{ApiError, Result};
 use crate::lifecycle::Lifecycle;
 use crate::limits::{AUTHORIZATION_BYTES_MAX, REQUEST_TIME_MAX};
+use crate::permits::PermitSlot;
 use crate::request_metrics::Protocol;
-use crate::stream_limits::{StreamKind, StreamLimits};
+use crate::stream_limits::StreamKind;
 
 /// The origin and the credentials of a request. Added to every request before its handler.
 #[derive(Clone)]
@@ -39,12 +43,6 @@ pub(crate) struct RequestAuth {
     pub(crate) set_cookie_header: Arc<Mutex<Option<HeaderValue>>>,
     /// None for a forwarded request, which is never a stream.
     pub(crate) slot: Option<Arc<PermitSlot>>,
-}
-
-/// The permit that a request holds until its response has been sent.
-pub(crate) struct PermitSlot {
-    pub(crate) permit: Mutex<Option<Permit>>,
-    pub(crate) streams: Arc<StreamLimits>,
 }
 
 /// The credentials of a request.
@@ -145,6 +143,11 @@ impl RequestAuth {
         }
     }
 
+    /// Whether this node does not know the cluster to have this feature level.
+    pub(crate) fn is_below(&self, level: FeatureLevel) -> bool {
+        self.lifecycle.gateway().is_none_or(|gateway| gateway.feature_level() < level)
+    }
+
     pub(crate) fn is_forwarded(&self) -> bool {
         matches!(self.credentials, Credentials::Forwarded(_))
     }
@@ -169,6 +172,14 @@ impl RequestAuth {
         }
     }
 
+    /// The user whose password the request has.
+    pub(crate) fn claimed_name(&self) -> Option<&str> {
+        match &self.credentials {
+            Credentials::Password { user, .. } => Some(user),
+            _ => None,
+        }
+    }
+
     /// Whether the credentials are a cookie.
     pub(crate) fn uses_cookie(&self) -> bool {
         matches!(self.credentials, Credentials::Cookie { .. })
@@ -179,12 +190,13 @@ impl RequestAuth {
         matches!(self.credentials, Credentials::Cookie { is_csrf_safe: false, .. })
     }
 
-    /// The user, if the client can be identified without hashing a password. Guessed credentials never pass
+    /// The login, if the client can be identified without hashing a password. Guessed credentials never pass
     /// this check.
-    pub(crate) fn user_of_token_or_certificate(&self) -> Option<String> {
+    pub(crate) fn known_login(&self) -> Option<Identity> {
+        let gateway = self.lifecycle.gateway()?;
         match self.token() {
-            Some(token) => Some(self.lifecycle.gateway()?.check_token(token).ok()?.user().to_string()),
-            None => self.certificate()?.user.as_deref().map(str::to_owned),
+            Some(token) => gateway.check_token(token).ok(),
+            None => gateway.identify(self.certificate()?.user.as_deref()?),
         }
     }
 
@@ -193,7 +205,7 @@ impl RequestAuth {
     /// # Errors
     /// `SRV-005` before the server is ready, `SRV-007` for unreadable credentials, an invalid token or a
     /// certificate that names no user, `SRV-008` and `SRV-031` as for AUTH, `SRV-017` for a change with only
-    /// a cookie.
+    /// a cookie, `SRV-012` when the user has its share of requests or connections.
     pub(crate) async fn identify(&self) -> Result<Caller> {
         let gateway = self.lifecycle.gateway().ok_or_else(ApiError::starting)?;
         let connection = self.connection;
@@ -201,7 +213,7 @@ impl RequestAuth {
             Credentials::Missing | Credentials::Password { .. } => gateway.new_client(connection),
             Credentials::Cookie { is_csrf_safe: false, .. } => return Err(ApiError::missing_csrf_token()),
             Credentials::Token(token) | Credentials::Cookie { token, is_csrf_safe: true } => {
-                gateway.client_from_bearer(connection, token).await?
+                gateway.client_from_bearer(connection, self.request_id.into_bytes(), token).await?
             }
             Credentials::Certificate(certificate) => {
                 let request = self.request_id.into_bytes();
@@ -215,6 +227,9 @@ impl RequestAuth {
         let mut caller = self.caller(&gateway, client);
         if let Credentials::Password { user, password } = &self.credentials {
             caller.log_in(user, password).await?;
+        }
+        if let Some((slot, identity)) = self.slot.as_ref().zip(caller.client().identity()) {
+            slot.acquire_for_user(identity)?;
         }
         Ok(caller)
     }
@@ -232,18 +247,20 @@ impl RequestAuth {
     /// `SRV-012` when the node or the user has too many streams.
     pub(crate) fn begin_stream(&self, caller: &Caller, kind: StreamKind) -> Result<()> {
         if let Some((slot, identity)) = self.slot.as_ref().zip(caller.client().identity()) {
-            let permit = slot.streams.acquire(kind, identity.user().clone(), self.uses_cookie())?;
-            *slot.permit.lock() = Some(permit);
+            slot.acquire_for_stream(kind, identity, self.uses_cookie())?;
             caller.begin_stream();
         }
         Ok(())
     }
 
-    /// A caller without identity, whatever credentials the request has.
+    /// A caller without identity that is about to log in as `name`, whatever credentials the request has.
     ///
     /// # Errors
-    /// `SRV-005` before the server is ready.
-    pub(crate) fn unauthenticated(&self) -> Result<Caller> {
+    /// `SRV-005` before the server is ready, `SRV-012` when too many logins are in progress.
+    pub(crate) fn for_login(&self, name: &str) -> Result<Caller> {
+        if let Some(slot) = &self.slot {
+            slot.acquire_for_login(network(self.connection.peer.ip()), Some(name))?;
+        }
         let gateway = self.lifecycle.gateway().ok_or_else(ApiError::starting)?;
         Ok(self.caller(&gateway, gateway.new_client(self.connection)))
     }

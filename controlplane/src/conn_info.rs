@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tracing::Span;
-use vaylix_http::{Client, ClientCertificate};
+use vaylix_http::{Client, ClientCertificate, Place};
 use vaylix_telemetry::CONNECTION;
 use vaylix_tls::{SharedTlsConfig, UserRule};
 
@@ -14,6 +14,7 @@ use vaylix_tls::{SharedTlsConfig, UserRule};
 pub(crate) struct ConnInfo {
     pub(crate) peer: SocketAddr,
     pub(crate) id: u64,
+    pub(crate) place: Place,
     /// Whether the connection uses TLS.
     pub(crate) is_encrypted: bool,
     /// The client's verified certificate, if certificates can authenticate users.
@@ -33,6 +34,6 @@ impl ConnInfo {
         let span =
             tracing::info_span!(target: CONNECTION, parent: None, "connection", connection_id = id, %peer);
         let certificate = ClientCertificate::of(&client, tls, user_rule, Duration::ZERO).map(Arc::new);
-        Self { peer, id, is_encrypted: tls.is_some(), certificate, span }
+        Self { peer, id, place: client.place, is_encrypted: tls.is_some(), certificate, span }
     }
 }

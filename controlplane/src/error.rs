@@ -130,6 +130,12 @@ fixed! {
     revision_condition_too_new, FeatureNotActive,
         "expected_revision needs a leader of release 0.12 or later, and a cluster with revisions; nothing was done: \
          finish the upgrade, or use expected_version";
+    /// The leader might ignore that a prefix is to be audited.
+    audit_too_new, FeatureNotActive,
+        "the audit of a prefix needs feature level 5; nothing was done: upgrade all nodes, and run vaylixctl upgrade finalize";
+    /// The leader might take the missing password for an empty one.
+    no_password_too_new, FeatureNotActive,
+        "a user without a password needs feature level 4; nothing was done: upgrade all nodes, and run vaylixctl upgrade finalize";
     /// The leader does not know the operation.
     leader_too_old, FeatureNotActive,
         "the leader runs an earlier release without this operation; nothing was done: upgrade all nodes, and run \

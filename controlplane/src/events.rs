@@ -136,9 +136,9 @@ fn sequence_of(id: &str, node: &str) -> Result<u64> {
 /// resumes.
 pub(crate) async fn keys(auth: RequestAuth, request: WatchRequest) -> Result<Response> {
     let messages = watch::messages(auth, request).await?;
-    Ok(response(
-        messages.map(|message| message.map(|message| event(&message.kind, &message.token, &message))),
-    ))
+    let events =
+        messages.map(|message| message.map(|message| event(&message.kind, &message.token, &message)));
+    Ok(response(stream::ahead(events)))
 }
 
 /// A response with these events. Their error becomes the event `end`.

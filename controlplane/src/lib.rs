@@ -36,11 +36,13 @@
 
 mod api;
 mod auth;
+mod binary_keys;
 mod conn_info;
 mod console;
 mod cookie;
 mod error;
 mod events;
+mod handlers;
 mod health;
 mod lifecycle;
 mod limits;
@@ -50,6 +52,7 @@ mod metrics_history;
 mod middleware;
 mod openapi;
 mod pagination;
+mod permits;
 mod probes;
 mod query;
 mod request_metrics;

@@ -2,10 +2,12 @@
 
 use std::sync::{Arc, OnceLock};
 
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use vaylix_access::{Gateway, NodeHealth};
 
 use crate::cookie::SessionCookie;
+use crate::handlers::Handlers;
 use crate::metrics_history::MetricsHistory;
 use crate::request_metrics::RequestMetrics;
 use crate::settings::Setting;
@@ -40,6 +42,7 @@ struct ServerState {
 
 struct Shared {
     state: watch::Sender<ServerState>,
+    handlers: Handlers,
     progress: Box<ProgressFn>,
     request_metrics: RequestMetrics,
     settings: Vec<Setting>,
@@ -49,14 +52,17 @@ struct Shared {
 }
 
 impl Lifecycle {
-    /// A server that is starting with these settings; `progress` returns its progress.
+    /// A server that is starting with these settings; `progress` returns its progress. Requests run on
+    /// `handlers`, which must serve neither probes nor other nodes.
     #[must_use]
     pub fn starting(
         settings: Vec<Setting>,
+        handlers: Handle,
         progress: impl Fn() -> Option<StartupProgress> + Send + Sync + 'static,
     ) -> Self {
         Self(Arc::new(Shared {
             state: watch::Sender::default(),
+            handlers: Handlers::new(handlers),
             progress: Box::new(progress),
             request_metrics: RequestMetrics::default(),
             settings,
@@ -91,6 +97,10 @@ impl Lifecycle {
     /// The gateway, once the server is ready.
     pub(crate) fn gateway(&self) -> Option<Gateway> {
         self.0.state.borrow().gateway.clone()
+    }
+
+    pub(crate) fn handlers(&self) -> &Handlers {
+        &self.0.handlers
     }
 
     /// The settings that the server was started with.

@@ -23,13 +23,19 @@ pub(crate) const MONITOR_STREAMS_MAX: usize = 64;
 /// word.
 pub(crate) const STREAMS_PER_CONNECTION_MAX: u32 = 128;
 
-/// Concurrent requests over all connections. The limit holds separately for requests with a token or a
-/// certificate, for those that have to log in, and for those that need no login. Probes are not counted, nor
-/// are the streams that have limits of their own.
+/// Concurrent requests over all connections. The limit holds separately for each user, for requests that have
+/// to log in, and for those that need no login. Probes are not counted, nor are the streams that have limits
+/// of their own.
 pub(crate) const REQUESTS_MAX: usize = 64;
+
+/// Concurrent requests of all users together. Administrators have as many.
+pub(crate) const USERS_REQUESTS_MAX: usize = 2 * REQUESTS_MAX;
 
 /// Concurrent requests of one address before a login: one machine cannot keep out others.
 pub(crate) const UNAUTHENTICATED_SHARE_MAX: usize = 48;
+
+/// Concurrent logins with one name from one address that do not count for the address.
+pub(crate) const FIRST_LOGINS_MAX: usize = 2;
 
 /// Timeout of a request with its response; for a stream, until its response begins.
 pub(crate) const REQUEST_TIME_MAX: Duration = Duration::from_secs(60);
@@ -87,7 +93,7 @@ pub(crate) const REQUEST_ID_BYTES_MAX: usize = 64;
 pub(crate) const PAGE_DEFAULT: usize = 100;
 pub(crate) const PAGE_MAX: usize = 1000;
 
-/// Bytes of a page of locks or leases, even if more were requested.
+/// Bytes of a page of locks, leases or audit events, even if more were requested.
 pub(crate) const PAGE_BYTES_MAX: usize = 1024 * 1024;
 
 /// Size of the value of a lock in a list, and how many of the leases that wait for it are listed.
@@ -104,8 +110,9 @@ pub(crate) const WATCH_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) const EVENTS_BUFFERED_MAX: usize = 64;
 pub(crate) const EVENT_STALL_MAX: Duration = Duration::from_secs(10);
 
-/// Size of the keys and changes in one message of a watch: a value, and the one before it. A response contains text twice.
-pub(crate) const WATCH_MESSAGE_BYTES_MAX: usize = TRANSACTION_ANSWER_BYTES_MAX;
+/// Size of the keys and changes in one message of a watch. An export reads by a watch, so the largest key and value
+/// that etcd's API takes by default must fit. A response contains text twice.
+pub(crate) const WATCH_MESSAGE_BYTES_MAX: usize = 1536 * 1024 + 64 * 1024;
 
 /// Messages of a watch that are made before the client has taken the earlier ones.
 pub(crate) const WATCH_MESSAGES_BUFFERED_MAX: usize = 2;
@@ -128,6 +135,12 @@ pub(crate) const LEADER_REPORT_TIMEOUT: Duration = Duration::from_millis(250);
 /// How long a node waits for the figures of another member. A timeout closes the connection that forwarded
 /// requests use too, so it is long.
 pub(crate) const MEMBER_FIGURES_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a node waits for a member's part of an answer. A member that is frozen or gone is noticed sooner.
+pub(crate) const MEMBER_ANSWER_TIME_MAX: Duration = Duration::from_secs(20);
+
+/// Turns in which one request reads the audit log. Each reads 4 MiB at most, and other requests come between.
+pub(crate) const AUDIT_READ_TURNS_MAX: usize = 16;
 
 /// Events of the audit log that one request for the newest events reads.
 pub(crate) const AUDIT_STRETCH_EVENTS_MAX: u64 = 20_000;
@@ -162,6 +175,8 @@ const _: () = assert!(
     2 * PAGE_BYTES_MAX + CHANGE_VALUES_BYTES_MAX < RESPONSE_BYTES_MAX,
     "an executed plan must be answered"
 );
+const _: () =
+    assert!(2 * WATCH_MESSAGE_BYTES_MAX < RESPONSE_BYTES_MAX, "a message of a watch must fit, also as text");
 const _: () = assert!(PAGE_DEFAULT <= PAGE_MAX, "the default page size must be allowed");
 const _: () = assert!(
     AUTHORIZATION_BYTES_MAX + REQUEST_ID_BYTES_MAX < Limits::DEFAULT.head_bytes_max as usize,

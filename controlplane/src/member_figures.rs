@@ -90,6 +90,6 @@ async fn ask(lifecycle: Lifecycle, member: Option<NodeId>, figures_after_ms: u64
     let Some(member) = member else { return request.answer(&lifecycle).ok() };
     let gateway = lifecycle.gateway()?;
     let response: Bytes =
-        gateway.ask_member(member, Format::Figures.encode(&request), MEMBER_FIGURES_TIMEOUT).await?;
+        gateway.ask_member(member, Format::Figures.encode(&request), MEMBER_FIGURES_TIMEOUT).await.ok()?;
     MemberFigures::decode(forwarding::decode_response(&response).ok()?).ok()
 }

@@ -1,15 +1,15 @@
 //! `/metrics`: the text of METRICS PROM, whose names are a contract, followed by metrics that only this page has.
 //!
 //! Names of the second part contain their unit, or what is counted. Labels have fixed sets of values, except for
-//! `member`, which has one for each member of the cluster.
+//! `member`, which has one for each member of the cluster, and those of [`usage`].
 
 mod archive;
+pub(crate) mod usage;
 
-use std::fmt::Write as _;
 use std::time::Duration;
 
 use vaylix_access::archive::ArchiveReport;
-use vaylix_access::{DurationHistogram, MemoryLevel, MetricsReport, MetricsSample, Role, SizeHistogram};
+use vaylix_access::{MemoryLevel, MetricsPage as Page, MetricsReport, MetricsSample, Role};
 
 use crate::request_metrics::{Protocol, RequestMetrics};
 
@@ -21,8 +21,7 @@ pub(crate) fn page(
     archive: Option<&ArchiveReport>,
     request_metrics: &RequestMetrics,
 ) -> String {
-    let mut page = Page(report.contract.clone());
-    page.0.push('\n');
+    let mut page = Page::default();
     node(&mut page, report);
     page.gauge(
         "vaylix_state_revision",
@@ -54,7 +53,7 @@ pub(crate) fn page(
         let label = format!("surface=\"{}\"", protocol.name());
         page.durations("vaylix_admin_request_duration_seconds", &label, &counts[protocol as usize].durations);
     }
-    page.0
+    format!("{}\n{}", report.contract, page.into_text())
 }
 
 fn node(page: &mut Page, report: &MetricsReport) {
@@ -110,7 +109,7 @@ fn node(page: &mut Page, report: &MetricsReport) {
     page.gauge(
         "vaylix_clock_offset_seconds",
         "Wall clock of the node minus the time by which keys expire.",
-        format_args!("{sign}{}", seconds(offset)),
+        format_args!("{sign}{}", Page::seconds(offset)),
     );
 }
 
@@ -160,7 +159,7 @@ fn members(page: &mut Page, report: &MetricsReport) {
     for member in followers() {
         if let Some(elapsed) = member.since_last_contact {
             let label = format!("{{member=\"{}\"}}", label_value(&member.name));
-            page.sample("vaylix_peer_silence_seconds", &label, seconds(elapsed));
+            page.sample("vaylix_peer_silence_seconds", &label, Page::seconds(elapsed));
         }
     }
     page.family(
@@ -225,14 +224,14 @@ fn storage(page: &mut Page, report: &MetricsReport) {
         page.gauge(
             "vaylix_backup_taken_timestamp_seconds",
             "Unix time of the last backup that this node has made, also of one that vaylixctl has saved elsewhere.",
-            seconds(Duration::from_millis(overview.last_backup_ms)),
+            Page::seconds(Duration::from_millis(overview.last_backup_ms)),
         );
     }
     if let Some(verified) = overview.last_verification {
         page.gauge(
             "vaylix_storage_verified_timestamp_seconds",
             "Unix time of the last completed storage verification.",
-            seconds(Duration::from_millis(verified.ended_at_ms)),
+            Page::seconds(Duration::from_millis(verified.ended_at_ms)),
         );
     }
     if let Some(snapshot) = status.snapshot {
@@ -240,7 +239,7 @@ fn storage(page: &mut Page, report: &MetricsReport) {
         page.gauge(
             "vaylix_snapshot_taken_timestamp_seconds",
             "Unix time of the last snapshot.",
-            seconds(taken),
+            Page::seconds(taken),
         );
     }
 }
@@ -259,65 +258,6 @@ fn resources(page: &mut Page, sample: &MetricsSample) {
     }
 }
 
-/// A page being written.
-struct Page(String);
-
-impl Page {
-    fn family(&mut self, name: &str, kind: &str, help: &str) {
-        self.line(format_args!("# HELP {name} {help}\n# TYPE {name} {kind}"));
-    }
-
-    fn sample(&mut self, name: &str, label: &str, value: impl std::fmt::Display) {
-        self.line(format_args!("{name}{label} {value}"));
-    }
-
-    fn gauge(&mut self, name: &str, help: &str, value: impl std::fmt::Display) {
-        self.family(name, "gauge", help);
-        self.sample(name, "", value);
-    }
-
-    fn durations(&mut self, name: &str, label: &str, durations: &DurationHistogram) {
-        let in_seconds = |us| seconds(Duration::from_micros(us));
-        let buckets = durations.cumulative().map(|(bound, count)| (bound.map(in_seconds), count));
-        self.histogram(name, label, buckets, &in_seconds(durations.sum()));
-    }
-
-    fn sizes(&mut self, name: &str, sizes: &SizeHistogram) {
-        let buckets = sizes.cumulative().map(|(bound, count)| (bound.map(|bound| bound.to_string()), count));
-        self.histogram(name, "", buckets, &sizes.sum().to_string());
-    }
-
-    /// The last bucket has no upper bound and contains all values.
-    fn histogram(
-        &mut self,
-        name: &str,
-        label: &str,
-        buckets: impl Iterator<Item = (Option<String>, u64)>,
-        sum: &str,
-    ) {
-        let comma = if label.is_empty() { "" } else { "," };
-        let mut all = 0;
-        for (bound, count) in buckets {
-            let bound = bound.as_deref().unwrap_or("+Inf");
-            self.line(format_args!("{name}_bucket{{{label}{comma}le=\"{bound}\"}} {count}"));
-            all = count;
-        }
-        let label = if label.is_empty() { String::new() } else { format!("{{{label}}}") };
-        self.line(format_args!("{name}_sum{label} {sum}"));
-        self.line(format_args!("{name}_count{label} {all}"));
-    }
-
-    fn line(&mut self, line: std::fmt::Arguments<'_>) {
-        writeln!(self.0, "{line}").expect("writing to a string does not fail");
-    }
-}
-
-/// Seconds in decimal digits, without rounding.
-fn seconds(time: Duration) -> String {
-    let text = format!("{}.{:06}", time.as_secs(), time.subsec_micros());
-    text.trim_end_matches('0').trim_end_matches('.').to_owned()
-}
-
 /// A label's value, escaped.
 fn label_value(text: &str) -> String {
     text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
@@ -326,48 +266,6 @@ fn label_value(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn seconds_are_written_in_full() {
-        assert_eq!(seconds(Duration::from_micros(100)), "0.0001");
-        assert_eq!(seconds(Duration::from_secs(10)), "10");
-        assert_eq!(seconds(Duration::from_millis(2500)), "2.5");
-        assert_eq!(seconds(Duration::ZERO), "0");
-    }
-
-    #[test]
-    fn the_last_bucket_of_a_histogram_counts_all_values() {
-        let mut durations = DurationHistogram::default();
-        durations.count(Duration::from_millis(3));
-        let mut page = Page(String::new());
-        page.durations("x_seconds", "surface=\"grpc\"", &durations);
-        let lines: Vec<_> = page.0.lines().collect();
-        assert_eq!(lines[0], "x_seconds_bucket{surface=\"grpc\",le=\"0.0001\"} 0");
-        assert_eq!(lines[5], "x_seconds_bucket{surface=\"grpc\",le=\"0.005\"} 1");
-        assert_eq!(lines[16], "x_seconds_bucket{surface=\"grpc\",le=\"+Inf\"} 1");
-        assert_eq!(
-            &lines[17..],
-            ["x_seconds_sum{surface=\"grpc\"} 0.003", "x_seconds_count{surface=\"grpc\"} 1"]
-        );
-    }
-
-    #[test]
-    fn sizes_are_whole_numbers() {
-        let mut sizes = SizeHistogram::default();
-        sizes.count(3);
-        sizes.count(5000);
-        let mut page = Page(String::new());
-        page.sizes("x_records", &sizes);
-        let lines: Vec<_> = page.0.lines().collect();
-        assert_eq!(
-            lines[..3],
-            ["x_records_bucket{le=\"1\"} 0", "x_records_bucket{le=\"2\"} 0", "x_records_bucket{le=\"4\"} 1"]
-        );
-        assert_eq!(
-            lines[13..],
-            ["x_records_bucket{le=\"+Inf\"} 2", "x_records_sum 5003", "x_records_count 2"]
-        );
-    }
 
     #[test]
     fn names_cannot_end_a_label() {

@@ -2,7 +2,6 @@
 //! metrics.
 
 use std::future::{Future, poll_fn};
-use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
@@ -13,7 +12,6 @@ use axum::body::Body;
 use axum::response::Response;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, header};
 use http_body_util::{BodyExt as _, Limited};
-use parking_lot::Mutex;
 use tokio::time::timeout;
 use tonic_types::StatusExt as _;
 use tower::ServiceExt as _;
@@ -21,11 +19,12 @@ use tracing::field::Empty;
 use tracing::{Instrument as _, Span};
 use uuid::Uuid;
 use vaylix_access::network;
+use vaylix_fairness::User;
 use vaylix_http::{PendingBodies, Permit, ShareLimit};
 use vaylix_telemetry::Trace;
 
 use crate::api::{self, Audience, Route};
-use crate::auth::{PermitSlot, RequestAuth};
+use crate::auth::RequestAuth;
 use crate::conn_info::ConnInfo;
 use crate::cookie::CSRF_TOKEN;
 use crate::error::{ApiError, ErrorSummary, Result};
@@ -33,10 +32,10 @@ use crate::events;
 use crate::lifecycle::Lifecycle;
 use crate::limits::{
     BODY_TIME_MAX, LARGE_BODIES_MAX, LARGE_BODY_SHARE_MAX, PENDING_BODIES_MAX, REQUEST_ID_BYTES_MAX,
-    REQUESTS_MAX, UNAUTHENTICATED_SHARE_MAX, VALUE_BODY_BYTES_MAX,
+    VALUE_BODY_BYTES_MAX,
 };
+use crate::permits::{PermitSlot, Permits};
 use crate::request_metrics::Protocol;
-use crate::stream_limits::StreamLimits;
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 const GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
@@ -47,19 +46,12 @@ const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resour
 pub(crate) struct Middleware {
     lifecycle: Lifecycle,
     router: Router,
-    /// Concurrency limit for requests of authenticated clients.
-    users: ShareLimit<IpAddr>,
-    /// The same for requests that have to log in. Password guessing therefore slows down neither authenticated clients
-    /// nor logins from other addresses.
-    logins: ShareLimit<IpAddr>,
-    /// The same for requests that need no login, so that unauthenticated clients cannot keep out administrators.
-    unauthenticated: ShareLimit<IpAddr>,
-    /// Requests whose bodies have not arrived yet do not count for these limits.
+    permits: Arc<Permits>,
+    /// Requests whose bodies have not arrived yet need no permit.
     authenticated_bodies: PendingBodies,
     unauthenticated_bodies: PendingBodies,
     /// A body takes a permit when it outgrows that of one value.
-    large_bodies: ShareLimit<String>,
-    streams: Arc<StreamLimits>,
+    large_bodies: ShareLimit<User>,
 }
 
 impl Middleware {
@@ -67,13 +59,10 @@ impl Middleware {
         Self {
             lifecycle,
             router,
-            users: ShareLimit::new(REQUESTS_MAX, REQUESTS_MAX),
-            logins: ShareLimit::new(REQUESTS_MAX, UNAUTHENTICATED_SHARE_MAX),
-            unauthenticated: ShareLimit::new(REQUESTS_MAX, UNAUTHENTICATED_SHARE_MAX),
+            permits: Arc::new(Permits::new(streams_max)),
             authenticated_bodies: PendingBodies::new(PENDING_BODIES_MAX),
             unauthenticated_bodies: PendingBodies::new(PENDING_BODIES_MAX),
             large_bodies: ShareLimit::new(LARGE_BODIES_MAX, LARGE_BODY_SHARE_MAX),
-            streams: Arc::new(StreamLimits::new(streams_max)),
         }
     }
 
@@ -97,8 +86,8 @@ impl Middleware {
         );
         let trace_span = request_span(&request, &route, protocol, &conn);
         let head = (request.method(), request.headers());
+        let slot = Arc::new(PermitSlot::new(Arc::clone(&self.permits), conn.place.clone()));
         let mut auth = RequestAuth::new(self.lifecycle.clone(), conn, id, trace_span.clone(), protocol, head);
-        let slot = Arc::new(PermitSlot { permit: Mutex::default(), streams: Arc::clone(&self.streams) });
         auth.slot = Some(Arc::clone(&slot));
         let reconnects = route.is_event_stream && may_be_event_source(request.headers());
         let answer = self.answer(request, &route, auth, protocol, &slot).instrument(span.clone()).await;
@@ -136,8 +125,7 @@ impl Middleware {
             target: "admin.request", parent: &span,
             status = response.status().as_u16(), latency_us = begun.elapsed().as_micros(), "request finished"
         );
-        let permit = slot.permit.lock().take();
-        (response, permit)
+        (response, slot.take())
     }
 
     /// Puts a permit for the request into `slot`, and has its handler answer it.
@@ -157,10 +145,11 @@ impl Middleware {
         }
         let time_max = time_max(&request, route.time_max);
         let peer = network(auth.connection.peer.ip());
-        let user = (audience == Audience::Users).then(|| auth.user_of_token_or_certificate()).flatten();
-        let is_authenticated = user.is_some();
+        let login = if audience == Audience::Users { auth.known_login() } else { None };
+        let sender = login.as_ref().map_or(User::at(peer), |login| login.claim().user);
+        vaylix_fairness::work_for(sender);
         let pending_bodies =
-            if is_authenticated { &self.authenticated_bodies } else { &self.unauthenticated_bodies };
+            if login.is_some() { &self.authenticated_bodies } else { &self.unauthenticated_bodies };
         // The body is read first: refusing a request before that would end the HTTP/2 stream, so that some clients miss
         // the response. And a client that sends no body must not hold a permit.
         let mut _large_body = None;
@@ -168,22 +157,23 @@ impl Middleware {
             let permit_large = || {
                 let is_open = self.lifecycle.gateway().is_some_and(|gateway| !gateway.requires_login());
                 // The password is checked later, and a stranger must not take that much memory.
-                let user = user.clone().or_else(|| is_open.then(String::new)).ok_or_else(|| {
-                    ApiError::too_large(VALUE_BODY_BYTES_MAX).with_advice("a larger one needs a token")
-                })?;
-                self.large_bodies.acquire(user).map_err(|_| ApiError::busy())
+                if login.is_none() && !is_open {
+                    let refusal = ApiError::too_large(VALUE_BODY_BYTES_MAX);
+                    return Err(refusal.with_advice("a larger one needs a token"));
+                }
+                self.large_bodies.acquire(sender).map_err(|_| ApiError::busy())
             };
             (request, _large_body) =
-                with_whole_body(request, bytes_max, pending_bodies, permit_large, peer).await?;
+                with_whole_body(request, bytes_max, pending_bodies, permit_large, sender).await?;
         }
-        let limit = match audience {
-            Audience::Probes => None,
-            Audience::Public => Some(&self.unauthenticated),
-            Audience::Users if is_authenticated => Some(&self.users),
-            Audience::Users => Some(&self.logins),
-        };
-        *slot.permit.lock() =
-            limit.map(|limit| limit.acquire(peer).map_err(|_| ApiError::busy())).transpose()?;
+        match (audience, &login) {
+            (Audience::Probes, _) => {}
+            (Audience::Public, _) => slot.acquire_public(peer)?,
+            (Audience::Users, Some(login)) => slot.acquire_for_user(login)?,
+            // The name of this login is in its body, so the handler takes the permit.
+            (Audience::Users, None) if route.ignores_credentials => {}
+            (Audience::Users, None) => slot.acquire_for_login(peer, auth.claimed_name())?,
+        }
         if protocol == Protocol::Http && is_cross_origin(&request) {
             return Err(ApiError::cross_origin());
         }
@@ -198,8 +188,17 @@ impl Middleware {
             request.headers_mut().remove(secret);
         }
         request.extensions_mut().insert(auth);
-        let answer = timeout(time_max, self.router.clone().oneshot(request)).await;
-        let Ok(mut response) = answer.map_err(|_elapsed| ApiError::deadline_exceeded(route.may_change))?;
+        let routed = self.router.clone().oneshot(request);
+        let answer = async {
+            match audience {
+                Audience::Probes => Ok(routed.await),
+                Audience::Public | Audience::Users => {
+                    self.lifecycle.handlers().run(sender, Box::pin(routed)).await
+                }
+            }
+        };
+        let answer = timeout(time_max, answer).await;
+        let Ok(mut response) = answer.map_err(|_elapsed| ApiError::deadline_exceeded(route.may_change))??;
         if let Some(line) = set_cookie_header.lock().take() {
             response.headers_mut().insert(header::SET_COOKIE, line);
         }
@@ -228,7 +227,7 @@ async fn with_whole_body(
     bytes_max: usize,
     pending_bodies: &PendingBodies,
     permit_large: impl Fn() -> Result<Permit>,
-    peer: IpAddr,
+    sender: User,
 ) -> Result<(Request<Body>, Option<Permit>)> {
     let (parts, body) = request.into_parts();
     let mut whole = pin!(async {
@@ -245,7 +244,7 @@ async fn with_whole_body(
     let arrived = match poll_fn(|context| Poll::Ready(whole.as_mut().poll(context))).await {
         Poll::Ready(arrived) => arrived,
         Poll::Pending => {
-            let arrived = pending_bodies.wait(peer, timeout(BODY_TIME_MAX, whole)).await;
+            let arrived = pending_bodies.wait(sender, timeout(BODY_TIME_MAX, whole)).await;
             arrived.ok_or_else(ApiError::busy)?.map_err(|_elapsed| ApiError::body_timed_out())?
         }
     };

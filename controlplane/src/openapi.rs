@@ -385,12 +385,12 @@ mod tests {
         };
         assert_eq!(
             names("/v1/keys", "get").join(" "),
-            "after atRevision atTimeMs contains count delimiters details glob only pageSize pageToken prefix \
-             preview reveal skipGaps values"
+            "after atRevision atTimeMs binaryKeys contains count delimiters details glob only pageSize pageToken \
+             prefix preview reveal skipGaps values"
         );
         assert_eq!(
             names("/v1/keys/{key}", "delete"),
-            ["key", "expectedRevision", "expectedVersion", "message"]
+            ["key", "escaped", "expectedRevision", "expectedVersion", "message"]
         );
         assert_eq!(names("/v1/keys/{key}", "put"), ["key", "raw"]);
         assert_eq!(document["paths"]["/v1/login"]["post"]["security"], json!([]));

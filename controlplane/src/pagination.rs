@@ -1,8 +1,10 @@
 //! Pagination. A token contains the last item of its page, so pages stay correct when items are added or removed.
 
+use vaylix_access::Key;
 use vaylix_admin_proto::v1::PageRequest;
-use vaylix_proto::Text;
+use vaylix_settings::unescape;
 
+use crate::binary_keys::fields_of;
 use crate::error::{ApiError, Result};
 use crate::limits::{PAGE_DEFAULT, PAGE_MAX};
 
@@ -33,15 +35,25 @@ pub(crate) fn page<T>(
 }
 
 /// The token of the page after a key. It has a prefix, so that it is not empty: the empty text may be a key.
-pub(crate) fn token_of_key(key: &str) -> String {
-    format!("={key}")
+pub(crate) fn token_of_key(key: impl AsRef<[u8]>) -> String {
+    let (key, is_escaped) = fields_of(key.as_ref());
+    token_of_fields(&key, is_escaped)
+}
+
+/// The same for a key as a response has it.
+pub(crate) fn token_of_fields(key: &str, is_escaped: bool) -> String {
+    format!("{}{key}", if is_escaped { '~' } else { '=' })
 }
 
 /// The key in such a token; none for the first page.
-pub(crate) fn key_of_token(token: &str) -> Result<Option<Text>> {
-    match token.strip_prefix('=') {
-        None if !token.is_empty() => Err(invalid_page_token()),
-        key => Ok(key.map(Text::from)),
+pub(crate) fn key_of_token(token: &str) -> Result<Option<Key>> {
+    match token.split_at_checked(1) {
+        Some(("=", text)) => Ok(Some(text.into())),
+        Some(("~", escaped)) => {
+            unescape(escaped).map(|key| Some(key.into())).map_err(|_| invalid_page_token())
+        }
+        _ if token.is_empty() => Ok(None),
+        _ => Err(invalid_page_token()),
     }
 }
 

@@ -6,6 +6,7 @@
 //! | `/livez` | the process answers: neither the disk nor other nodes are involved |
 //! | `/startupz` | the start is complete; until then the body contains the progress |
 //! | `/readyz` | every check passes; `?verbose` lists them, `?exclude=name` leaves one out |
+//! | `/health` | `/readyz` passes; with `?serializable=true`, `/livez`. It answers as etcd does on the port of its metrics |
 //! | `/leader` | this node is the leader and accepts writes |
 //! | `/follower` | this node follows a leader and can serve reads |
 //! | `/read-write` | this node accepts writes, and neither maintenance mode nor the disk prevents them |
@@ -34,10 +35,11 @@ use crate::query;
 type Probe = fn(&Lifecycle, Option<&str>) -> Response;
 
 /// The probes by path. They never wait for a permit.
-pub(crate) const PROBES: [(&str, Probe); 7] = [
+pub(crate) const PROBES: [(&str, Probe); 8] = [
     ("/livez", |_, _| text_response(true, "ok\n".to_owned())),
     ("/startupz", |lifecycle, _| probe_started(lifecycle)),
     ("/readyz", probe_ready),
+    ("/health", probe_as_etcd),
     ("/leader", |lifecycle, _| role(lifecycle, |node| node.is_leader)),
     ("/follower", |lifecycle, _| {
         role(lifecycle, |node| node.takes_clients() && node.clustered && !node.is_leader)
@@ -48,7 +50,7 @@ pub(crate) const PROBES: [(&str, Probe); 7] = [
     ("/read-only", probe_read_only),
 ];
 
-pub(crate) fn routes() -> [(&'static str, MethodRouter); 7] {
+pub(crate) fn routes() -> [(&'static str, MethodRouter); 8] {
     PROBES.map(|(path, probe)| {
         let handler =
             move |auth: Extension<RequestAuth>, uri: Uri| ready(probe(&auth.lifecycle, uri.query()));
@@ -110,6 +112,15 @@ fn probe_ready(lifecycle: &Lifecycle, query: Option<&str>) -> Response {
     }
     body.push_str(if is_ready { "ok\n" } else { "not ready\n" });
     text_response(is_ready, body)
+}
+
+fn probe_as_etcd(lifecycle: &Lifecycle, query: Option<&str>) -> Response {
+    let failure = match query::values(query, "serializable").next() {
+        Some("true") => None,
+        _ => checks(lifecycle).into_iter().find_map(|(_, failure)| failure),
+    };
+    let body = json!({ "health": failure.is_none().to_string(), "reason": failure.unwrap_or_default() });
+    json_response(failure.is_none(), &body)
 }
 
 fn probe_read_only(lifecycle: &Lifecycle, query: Option<&str>) -> Response {

@@ -3,23 +3,10 @@
 use std::collections::BTreeMap;
 
 use percent_encoding::percent_decode_str;
+use vaylix_http::query::pairs;
+pub(crate) use vaylix_http::query::{has, values};
 
 use crate::error::{ApiError, Result};
-
-/// Names and values, not decoded.
-fn pairs(query: Option<&str>) -> impl Iterator<Item = (&str, &str)> {
-    let pairs = query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
-    pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")))
-}
-
-/// The values of a parameter that needs no escapes.
-pub(crate) fn values<'q>(query: Option<&'q str>, name: &str) -> impl Iterator<Item = &'q str> {
-    pairs(query).filter(move |(found, _)| *found == name).map(|(_, value)| value)
-}
-
-pub(crate) fn has(query: Option<&str>, name: &str) -> bool {
-    values(query, name).next().is_some()
-}
 
 /// The error for a parameter that the route does not take.
 pub(crate) fn unknown(name: &str) -> ApiError {

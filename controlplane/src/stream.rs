@@ -1,10 +1,12 @@
 //! Streams of responses, for gRPC and for event streams over HTTP.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use tokio::sync::mpsc::{self, Sender};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{Stream, StreamExt as _};
 use vaylix_access::BoxFuture;
 
 use crate::error::{ApiError, Result};
@@ -23,13 +25,33 @@ pub(crate) fn spawn<M: Send + 'static, F: Future<Output = Result<()>> + Send + '
     let (sender, receiver) = mpsc::channel(buffered_max + 1);
     // The error has a slot of its own, so that it also follows the messages of a client that reads late.
     let last = sender.clone().try_reserve_owned().expect("a new channel has room");
-    let task = tokio::spawn(task(sender));
+    let task = vaylix_fairness::spawn(task(sender));
     tokio::spawn(async move {
         if let Err(error) = task.await.unwrap_or_else(|_panic| Err(ApiError::broken_stream())) {
             last.send(Err(error));
         }
     });
     receiver.into()
+}
+
+/// The same messages, made by a task of the handlers. The task of a connection would otherwise encode them, on
+/// the thread that serves probes.
+pub(crate) fn ahead<M: Send + 'static>(
+    messages: impl Stream<Item = Result<M>> + Send + 'static,
+) -> Messages<M> {
+    spawn(1, |sender| async move {
+        let mut messages = pin!(messages);
+        while let Ok(place) = sender.reserve().await {
+            tokio::select! {
+                () = sender.closed() => break,
+                message = messages.next() => match message {
+                    Some(message) => place.send(Ok(message?)),
+                    None => break,
+                },
+            }
+        }
+        Ok(())
+    })
 }
 
 /// Sends a message.
@@ -90,7 +112,6 @@ pub(crate) fn poll<S: Send + 'static, K: PartialEq + Send + 'static, M: Send + '
 #[cfg(test)]
 mod tests {
     use tokio::sync::oneshot;
-    use tokio_stream::StreamExt as _;
 
     use super::*;
 

@@ -51,7 +51,9 @@ impl StreamLimits {
         permit.map_err(|exhausted| {
             let problem = match exhausted {
                 Exhausted::Total(count) => format!("this node serves at most {count} {what}"),
-                Exhausted::Share(count) => format!("one user may have {count}, three quarters of the {what}"),
+                Exhausted::Share(count) => {
+                    format!("this user may have {count}: three quarters of the {what} that other users leave")
+                }
             };
             ApiError::new(Code::RateLimitExceeded, format!("request rate limit exceeded: {problem}"))
         })

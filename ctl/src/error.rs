@@ -26,6 +26,9 @@ pub(crate) enum Error {
     /// No endpoint could be reached.
     #[error("{}", unreachable_message(.0))]
     Unreachable(Vec<FailedEndpoint>),
+    /// The answer has been printed, but lacks the part of some nodes.
+    #[error("the answer is incomplete: {0}")]
+    Incomplete(String),
     /// A change was requested, and its outcome is unknown.
     #[error("outcome unknown: {0}; check before retrying")]
     OutcomeUnknown(FailedEndpoint),
@@ -59,7 +62,7 @@ impl Error {
         match self {
             Self::Refused(_) | Self::Local(_) | Self::Negative | Self::Io(_) => 1,
             Self::Usage(_) => 2,
-            Self::Unreachable(_) => 3,
+            Self::Unreachable(_) | Self::Incomplete(_) => 3,
             Self::OutcomeUnknown(_) => 4,
         }
     }
@@ -67,6 +70,16 @@ impl Error {
     /// Whether a server has refused the request with this code.
     pub(crate) fn is(&self, code: Stable) -> bool {
         matches!(self, Self::Refused(refusal) if refusal.is(code))
+    }
+
+    /// Whether a server has refused this field of the request.
+    pub(crate) fn is_about(&self, field: &str) -> bool {
+        matches!(self, Self::Refused(refusal) if refusal.field.as_deref() == Some(field))
+    }
+
+    /// Whether a server does not have what the request names.
+    pub(crate) fn is_missing(&self) -> bool {
+        matches!(self, Self::Refused(refusal) if refusal.status == Code::NotFound)
     }
 
     /// Whether it is about the node that was asked, so that another one may answer: the node is starting or stopping, or

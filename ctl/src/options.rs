@@ -167,9 +167,19 @@ pub(crate) enum Command {
     /// Switch, roll out and evaluate feature flags
     #[command(subcommand)]
     Flag(crate::commands::feature_flags::FlagVerb),
-    /// Manage the history and the secrets of prefixes
+    /// Manage the history, the secrets and the quotas of prefixes
     #[command(subcommand)]
     Prefix(PrefixVerb),
+    /// Show bytes and keys by prefix, and sessions, watches and leases by user
+    #[command(
+        after_help = "Lists each prefix that has a quota, is managed, or is the subject of a write grant. Without inspect, \
+                      you see the prefixes that you may read, and yourself."
+    )]
+    Usage {
+        /// Only this prefix, whichever it is; needs read on it
+        #[arg(long, value_parser = crate::commands::configuration::literal_prefix)]
+        prefix: Option<String>,
+    },
     /// Print the keys that match a pattern, and then every change of them
     #[command(
         after_help = "Needs read permission on all keys that the pattern can match. Continues at the next endpoint when one is \
@@ -243,15 +253,21 @@ pub(crate) enum Command {
 /// The verbs of `import`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ImportVerb {
-    /// Copy the keys and leases of a running etcd; stop its clients first
+    /// Copy the keys and leases of a running etcd, or of a snapshot; stop its clients first
     Etcd(EtcdImport),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct EtcdImport {
     /// A member of etcd: http://HOST:PORT or https://HOST:PORT
-    #[arg(id = "source", value_name = "URL")]
-    pub(crate) url: String,
+    #[arg(id = "source", value_name = "URL", required_unless_present = "snapshot")]
+    pub(crate) url: Option<String>,
+    /// A file of `etcdctl snapshot save`, or the file member/snap/db of a stopped member
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["source", "from_user", "from_ca_cert", "from_cert"])]
+    pub(crate) snapshot: Option<PathBuf>,
+    /// Accept a snapshot without a checksum, such as the file of a member
+    #[arg(long, requires = "snapshot")]
+    pub(crate) skip_hash_check: bool,
     /// Only the keys with this prefix; may be repeated
     #[arg(long, value_name = "PREFIX")]
     pub(crate) prefix: Vec<String>,
@@ -309,7 +325,7 @@ pub(crate) enum MemberVerb {
     Add {
         /// Node name (--node-id)
         name: String,
-        /// Data plane address of the node, host:port
+        /// Data plane address of the node, host[:port]
         address: String,
         /// Dry run
         #[arg(long)]
@@ -370,6 +386,9 @@ pub(crate) enum KeyVerb {
     Get {
         /// Key
         key: String,
+        /// The key has escapes, as lists show a key that is not UTF-8: \xNN is a byte
+        #[arg(long)]
+        escaped: bool,
         /// Print the raw value only
         #[arg(long)]
         raw: bool,
@@ -383,6 +402,9 @@ pub(crate) enum KeyVerb {
         /// Key
         #[arg(required_unless_present = "prefix")]
         key: Option<String>,
+        /// The key has escapes, as lists show a key that is not UTF-8: \xNN is a byte
+        #[arg(long, conflicts_with = "prefix")]
+        escaped: bool,
         /// Delete all keys with this prefix
         #[arg(long, value_name = "TEXT", conflicts_with_all = ["key", "expected_version", "expected_revision"])]
         prefix: Option<String>,
@@ -510,6 +532,9 @@ pub(crate) enum LockVerb {
     Break {
         /// Key
         key: String,
+        /// The key has escapes, as lists show a key that is not UTF-8: \xNN is a byte
+        #[arg(long)]
+        escaped: bool,
         /// Dry run
         #[arg(long)]
         plan: bool,
@@ -525,7 +550,8 @@ pub(crate) enum LeaseVerb {
     Usage,
     /// End a lease and delete its keys
     End {
-        /// Lease id, as in the list
+        /// Lease id, as in the list or as etcdctl prints it
+        #[arg(value_parser = crate::commands::lease_id)]
         id: u64,
         /// Dry run
         #[arg(long)]
@@ -698,6 +724,9 @@ pub(crate) enum AppVerb {
         /// Life of the token, with a unit: 12h, 90d [default: for ever]
         #[arg(long, value_name = "DURATION", value_parser = life)]
         expires: Option<u64>,
+        /// Give each prefix of --write this quota, such as 100MiB; needs admin
+        #[arg(long, value_name = "SIZE", requires = "write", value_parser = quota_bytes)]
+        quota: Option<u64>,
         /// Print the token instead of the URL
         #[arg(long)]
         print_token: bool,
@@ -726,6 +755,14 @@ fn prefix_pattern(text: &str) -> Result<String, &'static str> {
         _ if text.is_empty() => Err("it is empty; * is every key"),
         prefix if prefix.contains(['*', '?']) => Err("a prefix is literal text; `grant add` takes patterns"),
         prefix => Ok(format!("{prefix}*")),
+    }
+}
+
+/// Reads a quota. 0 could mean no bytes or no quota.
+pub(crate) fn quota_bytes(text: &str) -> Result<u64, String> {
+    match vaylix_settings::number(text, vaylix_settings::Unit::Bytes).map_err(|error| error.to_string())? {
+        0 => Err("a quota has at least one byte; `prefix set --quota off` removes one".to_owned()),
+        bytes => Ok(bytes),
     }
 }
 
@@ -885,7 +922,7 @@ pub(crate) struct EventFilter {
     /// Only events of this type, for example auth
     #[arg(long = "type", value_name = "TYPE")]
     pub(crate) event_type: Option<String>,
-    /// Only changes of this key that this node has led; those of clients need --audit-commands on the server
+    /// Only changes of this key; those of clients need --audit-commands on the server
     #[arg(long, value_name = "KEY", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) key: Option<String>,
     /// Only events with this status
@@ -896,7 +933,7 @@ pub(crate) struct EventFilter {
 /// The commands for the audit log.
 #[derive(Debug, Subcommand)]
 pub(crate) enum AuditVerb {
-    /// Show the last events
+    /// Show the last events of one node
     Tail {
         /// Number of events
         #[arg(short = 'n', long, value_name = "N", default_value_t = 10,
@@ -908,11 +945,17 @@ pub(crate) enum AuditVerb {
         #[command(flatten)]
         filter: EventFilter,
     },
-    /// List events, oldest first
+    /// List the events of all nodes, oldest first; the exit status is 3 if a node is missing
     List {
-        /// After this event number
-        #[arg(long, value_name = "SEQUENCE", default_value_t = 0)]
-        after: u64,
+        /// Only the log of the node that answers
+        #[arg(long)]
+        local: bool,
+        /// After this event number of the node that answers; implies --local
+        #[arg(long, value_name = "SEQUENCE")]
+        after: Option<u64>,
+        /// Continue an earlier list where it has ended
+        #[arg(long, value_name = "POSITION", conflicts_with_all = ["local", "after"])]
+        from: Option<String>,
         /// Maximum number of events
         #[arg(long, value_name = "N", default_value_t = 100)]
         limit: u64,
@@ -939,8 +982,15 @@ pub(crate) enum ContextVerb {
         /// Context name
         name: String,
     },
-    /// Save --endpoint, --user, --password-file, --ssl and --tls-… as a context
+    /// Save --endpoint, --user, --password-file, --ssl and --tls-… as a context; without --endpoint, change only those
     Set {
+        /// Context name
+        name: String,
+    },
+    /// Print the endpoints and the CA of the cluster, without a secret
+    Export,
+    /// Save the export on standard input as a context, with --user, --password-file, --tls-cert and --tls-key
+    Import {
         /// Context name
         name: String,
     },

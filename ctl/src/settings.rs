@@ -28,7 +28,7 @@ const LOOPBACK: &str = "127.0.0.1";
 /// The default port of an endpoint.
 const DEFAULT_PORT: u16 = 9174;
 /// The default port of a data plane.
-const DATA_PORT: u16 = 9173;
+pub(crate) const DATA_PORT: u16 = 9173;
 /// The default user.
 const DEFAULT_USER: &str = "vaylix";
 
@@ -354,7 +354,8 @@ fn current(
     options: &Global,
     variable: &impl Fn(&str) -> Option<String>,
 ) -> Result<Option<(String, Context)>, Error> {
-    let Ok(path) = config_path(options, variable) else { return Ok(None) };
+    let path = options.config.clone().or_else(|| vaylix_settings::file_in_force(variable, Contexts::FILE));
+    let Some(path) = path else { return Ok(None) };
     // An explicitly configured file must exist; the default one may be missing.
     if options.config.is_some() && !path.exists() {
         return Err(Error::Usage(format!("{}: no such contexts file", path.display())));

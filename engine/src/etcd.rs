@@ -7,18 +7,22 @@
 
 mod answer;
 
-use std::fmt;
-
 use bytes::Bytes;
 use bytestring::ByteString;
 use serde::{Deserialize, Serialize};
 
 pub use answer::{Answer, KeyValue, Refusal};
 
+use crate::feature_level::FeatureLevel;
+use crate::key::{Key, is_binary};
 use crate::op::Relation;
 
-/// How deeply transactions may nest, the outermost one included.
-pub const DEPTH_MAX: usize = 8;
+/// How deeply transactions may nest, the outermost one included. The libraries for protobuf and JSON read
+/// little more.
+pub const DEPTH_MAX: usize = 40;
+
+/// The same at feature level 4, whose nodes cannot decode more.
+const SHALLOW_DEPTH_MAX: usize = 8;
 
 /// The keys from `key` up to before `end`, by their bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,6 +34,12 @@ pub struct Span {
 }
 
 impl Span {
+    /// All keys.
+    #[must_use]
+    pub fn all() -> Self {
+        Self { key: Bytes::new(), end: Bytes::from_static(&[0]) }
+    }
+
     /// Whether it names one key.
     #[must_use]
     pub fn is_one(&self) -> bool {
@@ -52,6 +62,22 @@ impl Span {
         }
     }
 
+    /// Whether a bound is not UTF-8.
+    #[must_use]
+    pub fn is_binary(&self) -> bool {
+        is_binary(&self.key) || is_binary(&self.end)
+    }
+
+    /// The key, or `first..end`, with the bytes as `write` gives them.
+    #[must_use]
+    pub fn written(&self, write: impl Fn(&[u8]) -> String) -> String {
+        if self.is_one() {
+            write(&self.key)
+        } else {
+            format!("{}..{}", write(&self.key), write(self.bound().unwrap_or_default()))
+        }
+    }
+
     /// Bytes with which all its keys begin.
     #[must_use]
     pub fn prefix(&self) -> &[u8] {
@@ -64,18 +90,6 @@ impl Span {
         let is_next = end.len() == common + 1
             && self.key.get(common).and_then(|byte| byte.checked_add(1)) == Some(end[common]);
         &self.key[..common + usize::from(is_next)]
-    }
-}
-
-/// The key, or `first..end`.
-impl fmt::Display for Span {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&String::from_utf8_lossy(&self.key))?;
-        if self.is_one() {
-            Ok(())
-        } else {
-            write!(f, "..{}", String::from_utf8_lossy(self.bound().unwrap_or_default()))
-        }
     }
 }
 
@@ -104,7 +118,7 @@ pub enum Change {
     /// Grants a lease.
     #[serde(rename = "G")]
     Grant {
-        /// Its id; 0 leaves the choice to the state.
+        /// Its id; 0 leaves the choice to the leader, and in the log to the state.
         id: u64,
         /// How long it lives without a renewal, in milliseconds.
         ttl_ms: u64,
@@ -183,7 +197,7 @@ pub enum Step {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Put {
     /// The key.
-    pub key: ByteString,
+    pub key: Key,
     /// Its value; none keeps that of the key, which must exist.
     pub value: Option<Bytes>,
     /// Its lease, or 0 for no lease; none keeps that of the key, which must exist.
@@ -282,6 +296,12 @@ impl Txn {
         self.steps().filter_map(|step| if let Step::Put(put) = step { Some(put) } else { None })
     }
 
+    /// Its levels of transactions, itself included.
+    fn depth(&self) -> usize {
+        let depth_of = |step: &Step| if let Step::Txn(nested) = step { nested.depth() } else { 0 };
+        1 + self.success.iter().chain(&self.failure).map(depth_of).max().unwrap_or(0)
+    }
+
     /// Whether a branch writes.
     #[must_use]
     pub fn writes(&self) -> bool {
@@ -299,6 +319,16 @@ impl Txn {
 }
 
 impl Change {
+    /// The least feature level whose nodes can apply it.
+    #[must_use]
+    pub fn feature_level(&self) -> FeatureLevel {
+        match self {
+            Self::Txn(txn) if txn.depth() > SHALLOW_DEPTH_MAX => FeatureLevel::DEEP_TRANSACTIONS,
+            _ if self.puts_binary_key() => FeatureLevel::BINARY_KEYS,
+            _ => FeatureLevel::ETCD,
+        }
+    }
+
     /// Whether it can make the state larger.
     #[must_use]
     pub fn adds_data(&self) -> bool {
@@ -307,6 +337,12 @@ impl Change {
             Self::Grant { .. } => true,
             Self::Compact(_) | Self::Pass(_) | Self::Revoke { .. } => false,
         }
+    }
+
+    /// Whether it may put a key that is not UTF-8.
+    #[must_use]
+    pub fn puts_binary_key(&self) -> bool {
+        matches!(self, Self::Txn(txn) if txn.puts().any(|put| is_binary(&put.key)))
     }
 
     /// Whether the time to apply it grows with the number of keys, rather than with its own length.

@@ -11,7 +11,7 @@
 //! | 2 | 3 | 4 | 3 | transactions with conditions, deletion by pattern |
 //! | 3 | 4 | 5 | 4 | leases, locks |
 //! | 4 | 5 | 6 | 4 | a budget for each operation, more kept answers, a new token for a key that changes its lease, etcd's data model, the history in snapshots, plans, managed prefixes |
-//! | 5 | 5 | 6 | 4 | `CLEAR` and restores end etcd's leases; leases and large revisions in the history of keys; stamps |
+//! | 5 | 6 | 6 | 4 | keys that are not UTF-8; `CLEAR` and restores end etcd's leases; leases and large revisions in the history of keys; stamps; quotas; patterns of secrets that ignore case; one author's share of a history; budgets count bytes and sorting; revisions below 10^14; deeper transactions of etcd |
 
 use std::fmt;
 
@@ -39,10 +39,28 @@ impl FeatureLevel {
     pub const TOKENS: Self = Self(4);
     /// Whatever replaces all keys ends the leases of etcd's API.
     pub const ENDED_LEASES: Self = Self(5);
+    /// A [managed prefix](crate::prefixes) can be audited.
+    pub const AUDITED_PREFIXES: Self = Self(5);
+    /// The patterns of secrets can [ignore case](crate::prefixes::PrefixRules::caseless_secrets).
+    pub const CASELESS_SECRETS: Self = Self(5);
     /// The history of keys follows a setting that gets a lease, and a large revision leaves older ones in it.
     pub const WHOLE_HISTORY: Self = Self(5);
     /// The state writes its revision into the records of [`STAMP_PREFIX`](crate::state::STAMP_PREFIX).
     pub const STAMPS: Self = Self(5);
+    /// The state refuses a write beyond the [quota](crate::quotas) of a prefix.
+    pub const QUOTAS: Self = Self(5);
+    /// An author with more than half of a full history of keys loses its own changes first.
+    pub const HISTORY_SHARES: Self = Self(5);
+    /// The budget of a write counts the bytes that it compares, and its sorting.
+    pub const WEIGHED_BUDGETS: Self = Self(5);
+    /// Revisions jump to numbers of at most 14 digits.
+    pub const SHORT_REVISIONS: Self = Self(5);
+    /// Transactions of etcd's data model nest [deeper](crate::etcd::DEPTH_MAX).
+    pub const DEEP_TRANSACTIONS: Self = Self(5);
+    /// A [key](crate::key) can have any bytes.
+    pub const BINARY_KEYS: Self = Self(5);
+    /// Flags without `defaultVariant`, and flag sets that fit only because their flags share rules.
+    pub const FLAGD_FILES: Self = Self(5);
     /// The highest level that this release supports.
     pub const LATEST: Self = Self(5);
 

@@ -68,6 +68,22 @@ impl<'a> Pattern<'a> {
         move |key_len| if is_prefix { 1 } else { 1 + (key_len + len) / BYTES_PER_KEY + stars / STARS_PER_KEY }
     }
 
+    /// The same as [`matches`](Self::matches) for any bytes. Each byte that is not UTF-8 counts as one character,
+    /// which only `*` and `?` match.
+    #[must_use]
+    pub fn matches_bytes(self, key: &[u8]) -> bool {
+        if let Ok(text) = str::from_utf8(key) {
+            return self.matches(text);
+        }
+        let mut text = String::with_capacity(key.len());
+        for chunk in key.utf8_chunks() {
+            text.push_str(chunk.valid());
+            // No pattern has a literal `?`.
+            text.extend(chunk.invalid().iter().map(|_| '?'));
+        }
+        self.matches(&text)
+    }
+
     /// Whether the whole of `key` matches.
     #[must_use]
     pub fn matches(self, key: &str) -> bool {

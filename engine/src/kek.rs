@@ -29,8 +29,9 @@ const KEY_BYTES: usize = 32;
 /// Enough for the longest text form with a line end.
 const FILE_BYTES_MAX: u64 = 256;
 const ID_PURPOSE: &[u8] = b"vaylix id of a key-encryption key";
-/// Mode bits that give access to users other than the owner.
-const OTHERS: u32 = 0o077;
+/// Mode bits that give access to all users, and to the group of a file.
+const OTHERS: u32 = 0o007;
+const GROUP: u32 = 0o070;
 
 /// A key-encryption key. Has no `Debug`, and is wiped when dropped.
 #[derive(Clone)]
@@ -103,8 +104,8 @@ impl Kek {
         Self::from_text(std::str::from_utf8(content).map_err(|_| InvalidKek::Form)?)
     }
 
-    /// Reads a key from a file, which may be a pipe. Logs a warning when users other than the owner have access to the
-    /// file.
+    /// Reads a key from a file, which may be a pipe. Logs a warning when others than its owner and a group of this
+    /// process have access to the file.
     ///
     /// # Errors
     /// [`KekFileError`].
@@ -117,10 +118,11 @@ impl Kek {
         };
         let file = File::open(path).map_err(failed)?;
         let metadata = file.metadata().map_err(failed)?;
-        if metadata.is_file() && metadata.mode() & OTHERS != 0 {
+        let strangers = if is_own_group(metadata.gid()) { OTHERS } else { OTHERS | GROUP };
+        if metadata.is_file() && metadata.mode() & strangers != 0 {
             tracing::warn!(
                 file = %path.display(), mode = format_args!("{:04o}", metadata.mode() & 0o7777),
-                "key file is readable by other users: set its mode to 0400"
+                "key file is readable by other users: set its mode to 0400, or to 0640 with the group of the server"
             );
         }
         // Allocated in full, so that no part of the key stays behind in a smaller buffer that was freed.
@@ -183,6 +185,13 @@ fn decode_base64(text: &str) -> Option<Zeroizing<[u8; KEY_BYTES]>> {
         let bytes = out.first_chunk().filter(|_| len == KEY_BYTES)?;
         Some(Zeroizing::new(*bytes))
     })
+}
+
+/// Whether this process is in the group. Root reads the key of a service without being in its group.
+fn is_own_group(group: u32) -> bool {
+    let others = rustix::process::getgroups().unwrap_or_default();
+    let mut own = others.into_iter().chain([rustix::process::getegid()]);
+    rustix::process::geteuid().is_root() || own.any(|own| own.as_raw() == group)
 }
 
 #[cfg(test)]

@@ -7,9 +7,12 @@ use std::sync::Arc;
 
 use vaylix_proto::Code;
 
-use crate::disk::{Disk, OnFailedSync, Operation, Probe, list_directory, temporary};
+use crate::disk::{Disk, OnFailedSync, Operation, Probe, list_directory, read_small, temporary};
 use crate::error::{Result, StorageError, failed_to};
 use crate::lock::{DirectoryLock, LockMode};
+
+const ADMINISTRATOR_FILE: &str = "administrator.bin";
+const ADMINISTRATOR_BYTES_MAX: u64 = 1 << 20;
 
 /// A data directory that this process has locked: exclusively, unless it is opened read-only. Clones share the lock;
 /// dropping the last one releases it.
@@ -26,6 +29,9 @@ use crate::lock::{DirectoryLock, LockMode};
 /// | `wal/<start>-<end>.wal` | a closed segment, both ends inclusive |
 /// | `wal/spare.tmp`, `wal/reserve.tmp` | preallocated: next segment, and [reserve](crate::wal) for a full disk |
 /// | `last-backup` | the time of the last [backup](crate::backups) |
+/// | `administrator.bin` | on a cluster node, the [configured administrator](Self::known_administrator) that is not news |
+/// | `committed.bin` | on a cluster node that serves flags, [a record that is committed](crate::committed) |
+/// | `ca.pem`, `tls-secret` | with automatic TLS: the authority for clients, and the secret of a single server |
 /// | `*.tmp` | the next content of a file; never read, and may be overwritten or removed |
 ///
 /// Directories are created 0700, files 0600.
@@ -39,6 +45,31 @@ pub struct Space {
     pub free_bytes: u64,
     /// The total size.
     pub total_bytes: u64,
+}
+
+impl Space {
+    /// Backups and the archive leave this part of a file system free, or these bytes if they are fewer.
+    const SPARED_PART: u64 = 10;
+    const SPARED_BYTES_MAX: u64 = 2 << 30;
+
+    /// From what the system reports.
+    #[must_use]
+    pub fn of(found: &rustix::fs::StatVfs) -> Self {
+        let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
+        Self { free_bytes: bytes(found.f_bavail), total_bytes: bytes(found.f_blocks) }
+    }
+
+    /// What backups and the archive leave free for the log.
+    #[must_use]
+    pub fn spared_bytes(self) -> u64 {
+        (self.total_bytes / Self::SPARED_PART).min(Self::SPARED_BYTES_MAX)
+    }
+
+    /// Whether that much stays free after a write. Some file systems of networks report no size.
+    #[must_use]
+    pub fn has_room_for(self, bytes: u64) -> bool {
+        self.total_bytes == 0 || self.free_bytes >= self.spared_bytes().saturating_add(bytes)
+    }
 }
 
 struct Inner {
@@ -174,9 +205,24 @@ impl DataDir {
     /// # Errors
     /// I/O errors.
     pub fn space(&self) -> io::Result<Space> {
-        let found = rustix::fs::statvfs(self.root())?;
-        let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-        Ok(Space { free_bytes: bytes(found.f_bavail), total_bytes: bytes(found.f_blocks) })
+        Ok(Space::of(&rustix::fs::statvfs(self.root())?))
+    }
+
+    /// The record of the configured administrator with which this node has last been in agreement with its cluster, or
+    /// has joined it. The gateway encodes it.
+    ///
+    /// # Errors
+    /// I/O errors.
+    pub fn known_administrator(&self) -> Result<Option<Vec<u8>>> {
+        read_small(&self.0.root.join(ADMINISTRATOR_FILE), ADMINISTRATOR_BYTES_MAX)
+    }
+
+    /// Replaces that record. Durable on return.
+    ///
+    /// # Errors
+    /// I/O errors.
+    pub fn set_known_administrator(&self, record: &[u8]) -> Result<()> {
+        self.disk().replace(&self.0.root.join(ADMINISTRATOR_FILE), record)
     }
 
     /// The storage keys.

@@ -3,6 +3,7 @@
 //! Synchronous throughout: no runtime, no sockets, and no clock except the times that callers pass in.
 
 pub mod backups;
+pub mod committed;
 pub mod content;
 #[cfg(test)]
 mod crash_simulator;
@@ -17,6 +18,7 @@ pub mod feature_level;
 pub mod glob;
 pub mod histogram;
 pub mod kek;
+pub mod key;
 pub mod keyring;
 pub mod layout;
 pub mod lock;
@@ -25,6 +27,7 @@ pub mod pitr;
 pub mod prefixes;
 mod presence;
 pub mod progress;
+pub mod quotas;
 #[cfg(test)]
 #[path = "../../proto/tests/it/random.rs"]
 mod random;
@@ -44,5 +47,6 @@ pub use backups::BackupDir;
 pub use error::StorageError;
 pub use feature_level::FeatureLevel;
 pub use kek::Kek;
+pub use key::Key;
 pub use keyring::Keyring;
 pub use layout::DataDir;

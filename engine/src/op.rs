@@ -11,10 +11,10 @@
 //! ```
 //! An operation without arguments is its tag as a string; any other is a map of one pair, from the tag to its
 //! arguments as an array in the order of the fields of [`Op`]. Tags are in the `rename` attributes and never
-//! change their meaning; arguments may only be added at the end, with a default. Keys are strings, values are
+//! change their meaning; arguments may only be added at the end, with a default. Keys are strings if they are UTF-8. Other keys and values are
 //! `bin`, durations are milliseconds, absent options are nil.
 //!
-//! Decoding borrows keys and values from its input. It rejects unknown tags, transactions within transactions, trailing
+//! Decoding borrows values, and the keys of commands, from its input. It rejects unknown tags, transactions within transactions, trailing
 //! bytes and nesting deeper than [`DEPTH_MAX`], and allocates at most one mebibyte per list ahead of the data (a limit
 //! of serde).
 
@@ -26,6 +26,7 @@ use vaylix_proto::{Command, Condition, Expiration, SetOptions, WriteId};
 
 use crate::etcd;
 use crate::feature_level::FeatureLevel;
+use crate::key::{Key, is_binary};
 
 mod encoding;
 mod plan;
@@ -399,7 +400,7 @@ pub enum Op<'a> {
     #[serde(rename = "FG")]
     Forget {
         /// The key.
-        key: &'a str,
+        key: Key,
     },
     /// An operation with its author, for the history of the keys that it changes.
     #[serde(rename = "AU")]
@@ -563,8 +564,7 @@ pub struct Pair<'a> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreEntry<'a> {
     /// The key.
-    #[serde(borrow)]
-    pub key: Cow<'a, str>,
+    pub key: Key,
     /// Its value.
     #[serde(borrow, with = "serde_bytes")]
     pub value: Cow<'a, [u8]>,
@@ -783,8 +783,8 @@ impl<'a> Op<'a> {
             Op::Activate { .. } => (Level::REVISIONS, Alone, Many),
             Op::EndWriters { .. } => (Level::BUDGETS, Alone, Many),
             Op::EndGrants { .. } => (Level::ETCD, Alone, Many),
-            Op::Etcd(write) if write.change.visits_many_keys() => (Level::ETCD, Alone, Many),
-            Op::Etcd(_) => (Level::ETCD, Alone, Few),
+            Op::Etcd(write) if write.change.visits_many_keys() => (write.change.feature_level(), Alone, Many),
+            Op::Etcd(write) => (write.change.feature_level(), Alone, Few),
             Op::Attributed { .. } => (Level::HISTORY, Alone, Few),
             Op::Apply { .. } | Op::Forget { .. } => (Level::HISTORY, Alone, Many),
         };
@@ -824,12 +824,25 @@ impl<'a> Op<'a> {
     /// The feature level from which on it may be in the log.
     #[must_use]
     pub fn feature_level(&self) -> FeatureLevel {
-        self.inner().map(Op::feature_level).fold(self.rules().level, FeatureLevel::max)
+        let own = if self.has_binary_key() { FeatureLevel::BINARY_KEYS } else { self.rules().level };
+        self.inner().map(Op::feature_level).fold(own, FeatureLevel::max)
+    }
+
+    /// Whether it restores, plans or forgets a key that is not UTF-8.
+    fn has_binary_key(&self) -> bool {
+        match self {
+            Op::Restore { entries } | Op::RestorePart { entries, .. } => {
+                entries.iter().any(|entry| is_binary(&entry.key))
+            }
+            Op::Apply { writes, .. } => writes.iter().any(|write| is_binary(&write.key)),
+            Op::Forget { key } => is_binary(key),
+            _ => false,
+        }
     }
 
     /// Calls `visit` with each key that it may write. Old logs depend on which these are: such a key is removed
     /// first if it has expired.
-    pub(crate) fn for_each_written_key(&self, visit: &mut dyn FnMut(&str)) {
+    pub(crate) fn for_each_written_key(&self, visit: &mut dyn FnMut(&[u8])) {
         match self {
             Op::Set { key, .. }
             | Op::SetLeased { key, .. }
@@ -840,12 +853,12 @@ impl<'a> Op<'a> {
             | Op::Decr { key }
             | Op::Expire { key, .. }
             | Op::Persist { key }
-            | Op::Lock { key, .. } => visit(key),
-            Op::Del { keys } => keys.iter().for_each(|key| visit(key)),
-            Op::MSet { pairs } => pairs.iter().for_each(|pair| visit(pair.key)),
+            | Op::Lock { key, .. } => visit(key.as_bytes()),
+            Op::Del { keys } => keys.iter().for_each(|key| visit(key.as_bytes())),
+            Op::MSet { pairs } => pairs.iter().for_each(|pair| visit(pair.key.as_bytes())),
             Op::Rename { source, destination } | Op::RenameNx { source, destination } => {
-                visit(source);
-                visit(destination);
+                visit(source.as_bytes());
+                visit(destination.as_bytes());
             }
             Op::Etcd(write) => {
                 if let etcd::Change::Txn(txn) = &write.change {
@@ -907,8 +920,8 @@ impl<'a> Op<'a> {
             | Op::Get { key }
             | Op::Exists { key }
             | Op::Ttl { key }
-            | Op::Forget { key }
             | Op::Unlock { key, .. } => key.len(),
+            Op::Forget { key } => key.len(),
             Op::Attributed { user, token, message, .. } => user.len() + token.len() + message.len(),
             Op::Apply { guard, writes } => {
                 guard.prefix().len() + writes.iter().map(KeyWrite::size_estimate_bytes).sum::<usize>()

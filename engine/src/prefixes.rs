@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::feature_level::FeatureLevel;
 use crate::glob::Pattern;
+use crate::key::text_start;
 use crate::state::SystemRecords;
 
 /// The names of the records begin with this.
@@ -27,8 +28,16 @@ pub struct PrefixRules {
     /// Patterns of the keys whose values are masked. One may match the whole key, or its part after the
     /// prefix.
     pub secrets: Vec<String>,
+    /// Those of the patterns that ignore case, and that also match the names inside a value of JSON. They need
+    /// [`FeatureLevel::CASELESS_SECRETS`], so the record has the field only if there are any.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub caseless_secrets: Vec<String>,
     /// None if the keys are no feature flags.
     pub flags: Option<FlagSet>,
+    /// Whether reads and writes are audited, also under longer prefixes. It needs
+    /// [`FeatureLevel::AUDITED_PREFIXES`], so the record has it only if it is set.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub audit: bool,
     /// Random, and never shown. A hash of a secret with it tells nothing about the secret.
     pub salt: [u64; 2],
 }
@@ -92,6 +101,19 @@ impl PrefixRules {
         bytes
     }
 
+    /// Adds patterns of secrets. One that ignores case already goes on doing so.
+    pub fn add_secrets(&mut self, patterns: &[String], ignores_case: bool) {
+        let add = |present: &mut Vec<String>| {
+            present.extend_from_slice(patterns);
+            present.sort_unstable();
+            present.dedup();
+        };
+        add(&mut self.secrets);
+        if ignores_case {
+            add(&mut self.caseless_secrets);
+        }
+    }
+
     fn decode(record: &[u8]) -> Option<Self> {
         rmp_serde::from_slice(record.strip_prefix(&[VERSION])?).ok()
     }
@@ -109,6 +131,8 @@ pub struct ManagedPrefix {
     pub prefix: ByteString,
     /// Its rules.
     pub rules: PrefixRules,
+    /// [`PrefixRules::caseless_secrets`] in lower case.
+    lowered_secrets: Vec<String>,
     /// The place of the longest other prefix with which this one begins.
     enclosing: Option<usize>,
 }
@@ -118,13 +142,21 @@ pub struct ManagedPrefix {
 pub struct ManagedPrefixes(Arc<[ManagedPrefix]>);
 
 impl ManagedPrefixes {
+    /// One prefix with these rules.
+    #[must_use]
+    pub fn only(prefix: &str, rules: &PrefixRules) -> Self {
+        Self::of(&SystemRecords::unit(format!("{RECORD_PREFIX}{prefix}").into(), rules.encode().into()))
+    }
+
     pub(crate) fn of(records: &SystemRecords) -> Self {
         let mut all: Vec<ManagedPrefix> = Vec::new();
         for (name, record) in records.range(ByteString::from_static(RECORD_PREFIX)..) {
             let Some(prefix) = name.strip_prefix(RECORD_PREFIX) else { break };
             let rules = PrefixRules::decode(record).unwrap_or_else(PrefixRules::strictest);
             let enclosing = all.iter().rposition(|earlier| prefix.starts_with(&*earlier.prefix));
-            all.push(ManagedPrefix { prefix: prefix.into(), rules, enclosing });
+            let lowered_secrets =
+                rules.caseless_secrets.iter().map(|text| lowered(text.as_bytes())).collect();
+            all.push(ManagedPrefix { prefix: prefix.into(), rules, lowered_secrets, enclosing });
         }
         Self(all.into())
     }
@@ -147,7 +179,8 @@ impl ManagedPrefixes {
     }
 
     /// Those with which a key begins, the longest first.
-    pub fn covering(&self, key: &str) -> impl Iterator<Item = &ManagedPrefix> {
+    pub fn covering(&self, key: &[u8]) -> impl Iterator<Item = &ManagedPrefix> {
+        let key = text_start(key);
         // Each prefix of the key encloses the last prefix that sorts before the key, or is that one.
         let last = self.0.partition_point(|managed| *managed.prefix <= *key).checked_sub(1);
         let places = std::iter::successors(last, |place| self.0[*place].enclosing);
@@ -156,11 +189,12 @@ impl ManagedPrefixes {
 
     /// The one that decides about the history of a key, and whether it is a flag.
     #[must_use]
-    pub fn deciding(&self, key: &str) -> Option<&ManagedPrefix> {
+    pub fn deciding(&self, key: impl AsRef<[u8]>) -> Option<&ManagedPrefix> {
+        let key = key.as_ref();
         // Every write asks, and most keys differ from a prefix in their first bytes. So loops over the bytes
         // cost less than the calls of `memcmp` that `<=` and `starts_with` make.
-        let is_before = |managed: &ManagedPrefix| managed.prefix.bytes().le(key.bytes());
-        let is_under = |prefix: &str| prefix.bytes().eq(key.bytes().take(prefix.len()));
+        let is_before = |managed: &ManagedPrefix| managed.prefix.bytes().le(key.iter().copied());
+        let is_under = |prefix: &str| prefix.bytes().eq(key.iter().copied().take(prefix.len()));
         let mut place = self.0.partition_point(is_before).checked_sub(1)?;
         while !is_under(&self.0[place].prefix) {
             place = self.0[place].enclosing?;
@@ -177,7 +211,7 @@ impl ManagedPrefixes {
 
     /// Whether the changes of a key are recorded.
     #[must_use]
-    pub fn records(&self, key: &str) -> bool {
+    pub fn records(&self, key: impl AsRef<[u8]>) -> bool {
         self.deciding(key).is_some_and(|managed| managed.rules.history.is_some())
     }
 
@@ -187,14 +221,48 @@ impl ManagedPrefixes {
         self.deciding_under(prefix).any(|managed| managed.rules.history.is_some())
     }
 
-    /// Whether the value of a key is masked.
+    /// Whether every value of a key is masked.
     #[must_use]
-    pub fn is_secret(&self, key: &str) -> bool {
-        self.covering(key).any(|ManagedPrefix { prefix, rules, .. }| {
-            let mut patterns = rules.secrets.iter().map(|pattern| Pattern::new(pattern));
-            patterns.any(|pattern| pattern.matches(key) || pattern.matches(&key[prefix.len()..]))
-        })
+    pub fn is_secret(&self, key: impl AsRef<[u8]>) -> bool {
+        self.covering(key.as_ref()).any(|managed| managed.masks_key(key.as_ref()))
     }
+
+    /// Whether this value of a key is masked: for the key, or for a name inside the value.
+    #[must_use]
+    pub fn masks(&self, key: impl AsRef<[u8]>, value: &[u8]) -> bool {
+        let key = key.as_ref();
+        self.covering(key).any(|managed| managed.masks_key(key) || managed.masks_name_in(value))
+    }
+}
+
+impl ManagedPrefix {
+    fn masks_key(&self, key: &[u8]) -> bool {
+        let names = [key, &key[self.prefix.len()..]];
+        let matches_exactly =
+            |name| self.rules.secrets.iter().any(|text| Pattern::new(text).matches_bytes(name));
+        if names.into_iter().any(matches_exactly) {
+            return true;
+        }
+        !self.lowered_secrets.is_empty() && names.into_iter().any(|name| self.matches_lowered(&lowered(name)))
+    }
+
+    fn masks_name_in(&self, value: &[u8]) -> bool {
+        // The separator in front is for patterns such as `*/password`.
+        let matches = |name| {
+            let nested = format!("/{}", lowered(name));
+            self.matches_lowered(&nested) || self.matches_lowered(&nested[1..])
+        };
+        !self.lowered_secrets.is_empty() && vaylix_settings::names_in_json(value).any(matches)
+    }
+
+    fn matches_lowered(&self, name: &str) -> bool {
+        self.lowered_secrets.iter().any(|text| Pattern::new(text).matches(name))
+    }
+}
+
+/// A name in lower case. Each character is lowered by itself, so that a `*` beside it makes no difference.
+fn lowered(name: &[u8]) -> String {
+    String::from_utf8_lossy(name).chars().flat_map(char::to_lowercase).collect()
 }
 
 /// The longest text with which both begin.
@@ -229,7 +297,10 @@ mod tests {
             ("bb", vec![]),
             ("b*c", vec!["b*"]),
         ] {
-            assert_eq!(all.covering(key).map(|managed| &*managed.prefix).collect::<Vec<_>>(), expected);
+            assert_eq!(
+                all.covering(key.as_bytes()).map(|managed| &*managed.prefix).collect::<Vec<_>>(),
+                expected
+            );
             assert_eq!(all.deciding(key).map(|managed| &*managed.prefix), expected.first().copied());
         }
     }
@@ -242,6 +313,22 @@ mod tests {
         }
         for key in ["shop/db/api-key", "shop/db/host", "other/password"] {
             assert!(!all.is_secret(key), "{key}");
+        }
+    }
+
+    #[test]
+    fn only_a_caseless_pattern_masks_other_cases_and_names_inside_a_value() {
+        for ignores_case in [false, true] {
+            let mut rules = PrefixRules::default();
+            rules.add_secrets(&["*/Password".to_owned(), "schlüssel".to_owned()], ignores_case);
+            let all = ManagedPrefixes::only("Shop/", &rules);
+            assert!(all.masks("Shop/db/Password", b""));
+            assert!(!all.masks("shop/db/Password", b"") && !all.masks("Shop/a", br#"["password"]"#));
+            assert_eq!(all.is_secret("Shop/db/PASSWORD"), ignores_case);
+            assert_eq!(all.is_secret("Shop/SCHLÜSSEL"), ignores_case);
+            assert_eq!(all.masks("Shop/pools", br#"[{"password":"x"}]"#), ignores_case);
+            // Release 0.12 refuses a record with the field.
+            assert_eq!(String::from_utf8_lossy(&rules.encode()).contains("caseless"), ignores_case);
         }
     }
 

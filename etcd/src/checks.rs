@@ -2,7 +2,6 @@
 //! same order.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 
 use bytes::Bytes;
 use vaylix_access::etcd::{
@@ -12,21 +11,15 @@ use vaylix_etcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, Tar
 use vaylix_etcd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use vaylix_etcd_proto::etcdserverpb::request_op::Request;
 use vaylix_etcd_proto::etcdserverpb::{self as pb, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
-use vaylix_proto::Text;
 
-use crate::limits::{BRANCH_LEN_MAX, TXN_LEN_MAX};
+use crate::limits::TXN_WEIGHT_MAX;
 use crate::status::{Code, Result, Status};
 
 pub(crate) fn span(key: Bytes, end: Bytes) -> Result<Span> {
     if key.is_empty() { Err(Status::EMPTY_KEY) } else { Ok(Span { key, end }) }
 }
 
-/// A key that is written.
-pub(crate) fn key(key: Bytes) -> Result<Text> {
-    Text::try_from(key).map_err(|_| Status::own(Code::InvalidArgument, "a key must be UTF-8"))
-}
-
-pub(crate) fn range(request: RangeRequest) -> Result<Step> {
+pub(crate) fn range(request: RangeRequest) -> Result<Range> {
     let span = span(request.key, request.range_end)?;
     let order = SortOrder::try_from(request.sort_order).map_err(|_| Status::INVALID_SORT)?;
     let sort = match SortTarget::try_from(request.sort_target).map_err(|_| Status::INVALID_SORT)? {
@@ -36,7 +29,7 @@ pub(crate) fn range(request: RangeRequest) -> Result<Step> {
         SortTarget::Mod => Sort::Modified,
         SortTarget::Value => Sort::Value,
     };
-    Ok(Step::Range(Range {
+    Ok(Range {
         span,
         revision: request.revision.try_into().unwrap_or(0),
         limit: request.limit.try_into().unwrap_or(0),
@@ -49,7 +42,7 @@ pub(crate) fn range(request: RangeRequest) -> Result<Step> {
         },
         created: (request.min_create_revision, request.max_create_revision),
         modified: (request.min_mod_revision, request.max_mod_revision),
-    }))
+    })
 }
 
 pub(crate) fn put(request: PutRequest) -> Result<Step> {
@@ -63,7 +56,7 @@ pub(crate) fn put(request: PutRequest) -> Result<Step> {
         return Err(Status::LEASE_PROVIDED);
     }
     Ok(Step::Put(Put {
-        key: key(request.key)?,
+        key: request.key.into(),
         value: (!request.ignore_value).then_some(request.value),
         lease: (!request.ignore_lease).then_some(request.lease.cast_unsigned()),
         returns_previous: request.prev_kv,
@@ -74,9 +67,10 @@ pub(crate) fn delete(request: DeleteRangeRequest) -> Result<Step> {
     Ok(Step::Delete { span: span(request.key, request.range_end)?, returns_previous: request.prev_kv })
 }
 
-pub(crate) fn txn(request: TxnRequest) -> Result<Txn> {
-    let txn = nested(request, BRANCH_LEN_MAX, DEPTH_MAX)?;
-    if txn.steps().count() + txn.all_compares().count() > TXN_LEN_MAX {
+/// A transaction whose branches may have `len_max` steps.
+pub(crate) fn txn(request: TxnRequest, len_max: usize) -> Result<Txn> {
+    let txn = nested(request, len_max, DEPTH_MAX)?;
+    if weight(&txn, 1) > TXN_WEIGHT_MAX {
         return Err(Status::TOO_MANY_OPERATIONS);
     }
     for branch in txn.all().flat_map(|txn| [&txn.success, &txn.failure]) {
@@ -88,6 +82,20 @@ pub(crate) fn txn(request: TxnRequest) -> Result<Txn> {
     Ok(txn)
 }
 
+/// Whether the node may answer from its own state: all steps are reads that allow it.
+pub(crate) fn is_serializable(request: &TxnRequest) -> bool {
+    let mut steps = request.success.iter().chain(&request.failure).peekable();
+    steps.peek().is_some()
+        && steps.all(|step| matches!(&step.request, Some(Request::RequestRange(range)) if range.serializable))
+}
+
+/// See [`TXN_WEIGHT_MAX`]. The outermost transaction has the `depth` 1.
+fn weight(txn: &Txn, depth: usize) -> usize {
+    let of_step =
+        |step: &Step| depth + if let Step::Txn(nested) = step { weight(nested, depth + 1) } else { 0 };
+    depth * txn.compares.len() + txn.success.iter().chain(&txn.failure).map(of_step).sum::<usize>()
+}
+
 /// A transaction whose branches may have `len_max` steps, with `depth_max` levels.
 fn nested(request: TxnRequest, len_max: usize, depth_max: usize) -> Result<Txn> {
     let len = request.compare.len().max(request.success.len()).max(request.failure.len());
@@ -96,7 +104,7 @@ fn nested(request: TxnRequest, len_max: usize, depth_max: usize) -> Result<Txn> 
         || Status::own(Code::InvalidArgument, format_args!("transactions nest at most {DEPTH_MAX} deep"));
     let depth_max = depth_max.checked_sub(1).ok_or_else(too_deep)?;
     let step = |operation: pb::RequestOp| match operation.request.ok_or(Status::KEY_NOT_FOUND)? {
-        Request::RequestRange(request) => range(request),
+        Request::RequestRange(request) => range(request).map(Step::Range),
         Request::RequestPut(request) => put(request),
         Request::RequestDeleteRange(request) => delete(request),
         Request::RequestTxn(request) => nested(request, len_max, depth_max).map(Step::Txn),
@@ -144,9 +152,7 @@ fn check_overlaps(branch: &[Step]) -> Result<()> {
         let inner = if let Step::Txn(nested) = step { Some(nested.steps()) } else { None };
         for step in inner.into_iter().flatten().chain([step]) {
             match step {
-                Step::Put(put)
-                    if *puts.entry(put.key.as_bytes() as &[u8]).or_insert(position) != position =>
-                {
+                Step::Put(put) if *puts.entry(&*put.key).or_insert(position) != position => {
                     return Err(Status::DUPLICATE_KEY);
                 }
                 Step::Delete { span, .. } => deletes.push((span, position)),
@@ -154,11 +160,14 @@ fn check_overlaps(branch: &[Step]) -> Result<()> {
             }
         }
     }
+    let puts = Vec::from_iter(puts);
+    let runs: Vec<_> = puts.chunk_by(|one, other| one.1 == other.1).collect();
+    // Of two runs that follow each other, one is that of another step.
     let hits_put = |(span, position): &(&Span, usize)| {
-        let mut covered = puts
-            .range::<[u8], _>((Bound::Included(&*span.key), Bound::Unbounded))
-            .take_while(|(key, _)| span.contains(key));
-        covered.any(|(_, other)| other != position)
+        let is_before = |(key, _): &(&[u8], usize)| **key < *span.key;
+        let later = &runs[runs.partition_point(|run| run.last().is_some_and(is_before))..];
+        let mut firsts = later.iter().take(2).map(|run| run[run.partition_point(is_before)]);
+        firsts.any(|(key, other)| other != *position && span.contains(key))
     };
     if deletes.iter().any(hits_put) { Err(Status::DUPLICATE_KEY) } else { Ok(()) }
 }
@@ -166,6 +175,7 @@ fn check_overlaps(branch: &[Step]) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::BRANCH_LEN_DEFAULT;
 
     fn step(request: Request) -> pb::RequestOp {
         pb::RequestOp { request: Some(request) }
@@ -188,7 +198,7 @@ mod tests {
     }
 
     fn refusal(success: Vec<pb::RequestOp>) -> Option<Status> {
-        txn(TxnRequest { success, ..TxnRequest::default() }).err()
+        txn(TxnRequest { success, ..TxnRequest::default() }, BRANCH_LEN_DEFAULT).err()
     }
 
     #[test]
@@ -203,6 +213,9 @@ mod tests {
             None
         );
         assert_eq!(refusal(vec![erase("a", "b"), erase("a", ""), write("b")]), None);
+        let own = |end| either(vec![write("a"), write("b"), write("c"), write("e")], vec![erase("b", end)]);
+        assert_eq!(refusal(vec![own("d"), write("d")]), None);
+        assert_eq!(refusal(vec![own("e"), write("d")]), twice);
     }
 
     #[test]
@@ -210,7 +223,10 @@ mod tests {
         let deep = |levels| (1..levels).fold(vec![write("a")], |inner, _| vec![either(inner, vec![])]);
         assert_eq!(refusal(deep(DEPTH_MAX)), None);
         assert_eq!(refusal(deep(DEPTH_MAX + 1)).unwrap().code, Code::InvalidArgument);
-        let wide = vec![either(vec![erase("a", ""); 60], vec![erase("a", ""); 60]); 60];
-        assert_eq!(refusal(wide), Some(Status::TOO_MANY_OPERATIONS));
+        let wide = |len, inner| vec![either(vec![inner; len], vec![erase("a", ""); len]); len];
+        assert_eq!(refusal(wide(64, erase("a", ""))), None, "the widest that etcd takes in two levels");
+        assert_eq!(refusal(wide(65, erase("a", ""))), Some(Status::TOO_MANY_OPERATIONS));
+        let third = either(vec![erase("a", ""); 30], vec![]);
+        assert_eq!(refusal(wide(30, third)), Some(Status::TOO_MANY_OPERATIONS));
     }
 }

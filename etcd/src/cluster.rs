@@ -1,8 +1,8 @@
 //! What etcd's API tells about the cluster, and its logins: the services Cluster, Maintenance and Auth,
-//! `/version` and `/health`.
+//! and `/version`.
 
 use axum::body::Body;
-use http::{Response, StatusCode};
+use http::Response;
 use serde_json::json;
 use vaylix_access::etcd::Standing;
 use vaylix_etcd_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -12,33 +12,17 @@ use vaylix_etcd_proto::etcdserverpb::{
     MemberListRequest, MemberListResponse, StatusRequest, StatusResponse,
 };
 
-use crate::listener::Shared;
 use crate::outgoing::Form;
 use crate::request::Request;
 use crate::status::{Code, Result, Status};
 
-/// The release of etcd whose behaviour is served. Kubernetes sends progress requests only from 3.5.13 on, and
-/// Patroni reads nothing but digits.
-const VERSION: &str = "3.5.16";
+/// The release of etcd whose behaviour is served. Kubernetes sends progress requests only from 3.5.13 on,
+/// kubeadm 1.34 takes none before 3.5.24, and Patroni reads nothing but digits.
+pub(crate) const VERSION: &str = "3.5.30";
 const CLUSTER_VERSION: &str = "3.5.0";
 
 pub(crate) fn version() -> Response<Body> {
     Form::Json.answer(json!({ "etcdserver": VERSION, "etcdcluster": CLUSTER_VERSION }).to_string().into())
-}
-
-pub(crate) fn health(shared: &Shared) -> Response<Body> {
-    let Standing { leader, is_full, .. } = shared.gateway.etcd_standing();
-    let reason = match () {
-        () if leader == 0 || !shared.gateway.node_health().takes_clients() && !is_full => "RAFT NO LEADER",
-        () if is_full => "ALARM NOSPACE",
-        () => "",
-    };
-    let mut response = Form::Json
-        .answer(json!({ "health": reason.is_empty().to_string(), "reason": reason }).to_string().into());
-    if !reason.is_empty() {
-        *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
-    }
-    response
 }
 
 /// `etcdctl --cluster` asks without its login. Such a client is not told the addresses between the nodes.
@@ -47,13 +31,14 @@ pub(crate) async fn member_list(request: &mut Request, _: MemberListRequest) -> 
     if has_login {
         request.caller.etcd_status().await?;
     }
-    let Shared { gateway, settings, .. } = &*request.origin.shared;
+    let gateway = &request.origin.shared.gateway;
     let Standing { node, members, .. } = gateway.etcd_standing();
+    let own_url = request.origin.own_url(members.len() == 1);
     let members = members.into_iter().map(|member| Member {
         id: member.id,
         peer_ur_ls: Vec::from_iter(has_login.then(|| format!("vaylix://{}", member.address))),
         client_ur_ls: Vec::from_iter(if member.id == node {
-            settings.url.clone()
+            Some(own_url.clone())
         } else {
             gateway.etcd_url_of(&member.name)
         }),
@@ -84,7 +69,10 @@ pub(crate) async fn status(request: &mut Request, _: StatusRequest) -> Result<St
 }
 
 pub(crate) async fn alarm(request: &mut Request, message: AlarmRequest) -> Result<AlarmResponse> {
-    request.caller.etcd_status().await?;
+    // `etcdctl endpoint health` asks with any certificate.
+    if request.caller.client().identity().is_some() {
+        request.caller.etcd_status().await?;
+    }
     if message.action != i32::from(AlarmAction::Get) {
         let reason = "alarms begin and end by themselves, with full memory or disk; see `vaylixctl status`";
         return Err(Status::own(Code::Unimplemented, reason));

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use vaylix_access::etcd::{
     Answer, Change, Compare, KeyEvent, KeyValue, Notice, Operand, Put, Range, Relation, Sort, Span,
-    SpanWatches, Step, Subject, Txn,
+    SpanWatches, Step, Subject, Turn, Txn,
 };
 use vaylix_etcd_proto::etcdserverpb::LeaseGrantRequest;
 use vaylix_etcd_proto::v3electionpb::{
@@ -57,7 +57,7 @@ pub(crate) async fn campaign(request: &mut Request, message: CampaignRequest) ->
 
 pub(crate) async fn proclaim(request: &mut Request, message: ProclaimRequest) -> Result<ProclaimResponse> {
     let LeaderKey { key, rev, lease, .. } = message.leader.ok_or(Status::NO_LEADER_KEY)?;
-    let step = put(key.clone(), message.value, (lease != 0).then_some(lease))?;
+    let step = put(key.clone(), message.value, (lease != 0).then_some(lease));
     // A missing key has the revision 0.
     if rev == 0 {
         return Err(Status::NOT_ELECTED);
@@ -121,19 +121,31 @@ async fn contend(
     let sign = if lease < 0 { "-" } else { "" };
     let key = Bytes::from([name, format!("/{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat());
     let own = Range { span: Span { key: key.clone(), end: Bytes::new() }, ..Range::default() };
-    // A call that is repeated keeps its place, and takes the key from the call before.
-    let success = vec![put(key, value, Some(lease))?, Step::Range(own.clone()), Step::Range(oldest(name))];
+    let is_new = Compare { span: own.span.clone(), relation: Relation::Equal, operand: Operand::Created(0) };
+    let success = vec![put(key.clone(), value, Some(lease)), Step::Range(own)];
+    // A call that is repeated keeps its place, and takes the key from the call before. Only such a call may
+    // have the lock already, so only it pays for a search of the holder.
+    let failure = [&success[..], &[Step::Range(oldest(name))]].concat();
     let mut writer = request.sibling();
     // A task of its own withdraws also if the client goes during the write.
-    let entered = tokio::spawn(async move {
-        let (answer, _) = change(&mut writer, Change::Txn(Txn { success, ..Txn::default() })).await?;
-        let [_, Some(written), Some(first)] = firsts(answer)? else { return Err(unexpected()) };
-        let was_holder = first.key == written.key && written.created != written.modified;
+    let entered = vaylix_fairness::spawn(async move {
+        let txn = Txn { compares: vec![is_new], success, failure };
+        let (written, was_holder) = match change(&mut writer, Change::Txn(txn)).await?.0 {
+            answer @ Answer::Txn { succeeded: true, .. } => {
+                let [_, Some(written)] = firsts(answer)? else { return Err(unexpected()) };
+                (written, false)
+            }
+            answer => {
+                let [_, Some(written), Some(first)] = firsts(answer)? else { return Err(unexpected()) };
+                let was_holder = first.key == written.key;
+                (written, was_holder)
+            }
+        };
         Ok((written.created, Withdrawal((!was_holder).then_some((writer, written.key, written.modified)))))
     });
     let (created, mut withdrawal) = entered.await.map_err(|_| Status::STOPPED)??;
     request.caller.begin_stream();
-    let waited = wait_for_turn(request, name, own, created).await;
+    let waited = wait_for_turn(request, key, created).await;
     // A client that goes on at another node keeps its place.
     if !matches!(&waited, Err(status) if status.code != Code::Unavailable) {
         withdrawal.0 = None;
@@ -141,18 +153,15 @@ async fn contend(
     waited
 }
 
-async fn wait_for_turn(
-    request: &mut Request,
-    name: &[u8],
-    own: Range,
-    created: u64,
-) -> Result<(KeyValue, u64)> {
-    let before = Range { is_descending: true, created: (0, created.cast_signed() - 1), ..oldest(name) };
+async fn wait_for_turn(request: &mut Request, key: Bytes, created: u64) -> Result<(KeyValue, u64)> {
+    let contender = request.caller.etcd_contender(key.clone().into(), created);
     loop {
-        let ([found, before], revision) = read(request, [own.clone(), before.clone()]).await?;
-        let found = found.filter(|found| found.created == created).ok_or(Status::SESSION_EXPIRED)?;
-        let Some(before) = before else { return Ok((found, revision)) };
-        let spans = [own.span.clone(), Span { key: before.key, end: Bytes::new() }];
+        let (before, revision) = match request.caller.etcd_turn(&contender).await? {
+            (Turn::Holds(own), revision) => return Ok((own, revision)),
+            (Turn::Behind(before), revision) => (before.into_bytes(), revision),
+            (Turn::Gone, _) => return Err(Status::SESSION_EXPIRED),
+        };
+        let spans = [key.clone(), before].map(|key| Span { key, end: Bytes::new() });
         let mut changes = Changes::after(request, revision, spans).await?;
         while changes.next(request).await?.is_some_and(|event| !event.is_delete) {}
     }
@@ -243,13 +252,13 @@ fn oldest(name: &[u8]) -> Range {
     Range { span: contenders(name), limit: 1, sort: Sort::Created, ..Range::default() }
 }
 
-fn put(key: Bytes, value: Bytes, lease: Option<i64>) -> Result<Step> {
-    Ok(Step::Put(Put {
-        key: checks::key(key)?,
+fn put(key: Bytes, value: Bytes, lease: Option<i64>) -> Step {
+    Step::Put(Put {
+        key: key.into(),
         value: Some(value),
         lease: lease.map(i64::cast_unsigned),
         returns_previous: false,
-    }))
+    })
 }
 
 fn delete(span: Span) -> Step {

@@ -5,13 +5,13 @@ use bytes::{Buf, Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 use vaylix_http::grpc;
 
+use crate::documents::Search;
 use crate::limits::{JSON_VALUES_MAX, LARGE_MESSAGE_BYTES, MESSAGE_TIME_MAX};
 use crate::outgoing::Form;
-use crate::room::{Room, Use};
+use crate::room::{Room, Taken, Use};
 use crate::status::{Code, Result, Status};
 
 /// A message that a client sends.
@@ -25,12 +25,14 @@ pub(crate) struct Incoming {
     body: Body,
     form: Form,
     buffer: BytesMut,
+    /// For the end of a stream's next message in JSON.
+    search: Search,
     has_ended: bool,
     /// The one message of a call, once it has arrived.
     only: Option<Bytes>,
     /// The longest message, on the wire.
     bytes_max: usize,
-    permit: Option<OwnedSemaphorePermit>,
+    permit: Option<Taken>,
 }
 
 impl Incoming {
@@ -43,6 +45,7 @@ impl Incoming {
             body,
             form,
             buffer: BytesMut::new(),
+            search: Search::default(),
             has_ended: false,
             only: None,
             bytes_max,
@@ -71,7 +74,9 @@ impl Incoming {
         let late = |_| Status::own(Code::DeadlineExceeded, "the request has not arrived in time");
         let message = timeout(MESSAGE_TIME_MAX, read).await.map_err(late)??;
         // The call may take long, and needs only the room of what has arrived.
-        self.permit = self.permit.take().and_then(|mut all| all.split(message.len().min(all.num_permits())));
+        if let Some(permit) = &mut self.permit {
+            permit.shrink_to(message.len());
+        }
         self.only = Some(message);
         Ok(())
     }
@@ -81,6 +86,10 @@ impl Incoming {
     pub(crate) async fn next<T: Received>(&mut self) -> Result<Option<T>> {
         let bytes =
             if self.form == Form::Grpc { self.next_frame().await? } else { self.next_document().await? };
+        // A stream lasts, and must not keep the memory of a large message.
+        if self.permit.take().is_some() {
+            self.buffer = BytesMut::from(&*self.buffer);
+        }
         bytes.map(|bytes| self.form.decode(bytes)).transpose()
     }
 
@@ -99,31 +108,26 @@ impl Incoming {
                 }
             }
             if !self.fill().await? {
-                return if self.buffer.is_empty() {
-                    Ok(None)
-                } else {
-                    Err(invalid("the request ends within a message"))
-                };
+                return self.end();
             }
         }
     }
 
     async fn next_document(&mut self) -> Result<Option<Bytes>> {
         loop {
-            let mut documents =
-                serde_json::Deserializer::from_slice(&self.buffer).into_iter::<serde::de::IgnoredAny>();
-            match documents.next() {
-                Some(Ok(_)) => {
-                    let len = documents.byte_offset();
-                    return Ok(Some(self.buffer.split_to(len).freeze()));
-                }
-                Some(Err(error)) if !error.is_eof() || self.has_ended => return Err(invalid(error)),
-                None if self.has_ended => return Ok(None),
-                None => self.buffer.clear(),
-                Some(Err(_)) => {}
+            if let Some(len) = self.search.resume(&self.buffer) {
+                return Ok(Some(self.buffer.split_to(len).freeze()));
             }
-            self.fill().await?;
+            self.buffer.advance(self.search.skip_space());
+            if !self.fill().await? {
+                return self.end();
+            }
         }
+    }
+
+    /// The body has ended.
+    fn end(&self) -> Result<Option<Bytes>> {
+        if self.buffer.is_empty() { Ok(None) } else { Err(invalid("the request ends within a message")) }
     }
 
     /// Reads more, after the buffer was found to have no whole message. `false` at the end of the body.
@@ -137,6 +141,7 @@ impl Incoming {
         while !self.has_ended {
             match self.body.frame().await.transpose().map_err(invalid)?.map(|frame| frame.into_data()) {
                 Some(Ok(data)) => {
+                    self.room.shared.metrics.count_received(data.len());
                     self.buffer.extend_from_slice(&data);
                     return Ok(true);
                 }

@@ -10,16 +10,14 @@ use vaylix_etcd_proto::etcdserverpb::{
 use vaylix_etcd_proto::mvccpb;
 
 use crate::checks;
+use crate::listing::Listed;
 use crate::request::Request;
 use crate::status::{Code, Result, Status};
 
-pub(crate) async fn range(request: &mut Request, message: RangeRequest) -> Result<RangeResponse> {
+pub(crate) async fn range(request: &mut Request, message: RangeRequest) -> Result<Listed> {
     let is_serializable = message.serializable;
-    let (answer, revision) = request.read(Txn::of(checks::range(message)?), is_serializable).await?;
-    match only(request, answer, revision) {
-        Some(Response::ResponseRange(response)) => Ok(response),
-        _ => Err(unexpected()),
-    }
+    let (listing, revision) = request.list(checks::range(message)?, is_serializable).await?;
+    Ok(Listed { header: request.header(revision), listing })
 }
 
 pub(crate) async fn put(request: &mut Request, message: PutRequest) -> Result<PutResponse> {
@@ -43,9 +41,13 @@ pub(crate) async fn delete_range(
 
 pub(crate) async fn txn(request: &mut Request, message: TxnRequest) -> Result<TxnResponse> {
     let len = message.encoded_len();
-    let txn = checks::txn(message)?;
-    let (answer, revision) =
-        if txn.writes() { write(request, txn, len).await? } else { request.read(txn, false).await? };
+    let is_serializable = checks::is_serializable(&message);
+    let txn = checks::txn(message, request.origin.shared.settings.branch_len_max)?;
+    let (answer, revision) = if txn.writes() {
+        write(request, txn, len).await?
+    } else {
+        request.read(txn, is_serializable).await?
+    };
     match response(answer, request.header(revision)) {
         Some(Response::ResponseTxn(response)) => Ok(response),
         _ => Err(unexpected()),
@@ -59,7 +61,8 @@ pub(crate) async fn compact(request: &mut Request, message: CompactionRequest) -
 
 /// Has the leader make a change. Returns the answer and its revision.
 pub(crate) async fn change(request: &mut Request, change: Change) -> Result<(Answer, u64)> {
-    Ok(request.caller.etcd_call(&etcd::LeaderCall::Change(change)).await?)
+    let outcome = request.caller.etcd_call(&etcd::LeaderCall::Change(change)).await.map_err(Status::from);
+    outcome.inspect_err(|status| request.origin.shared.metrics.count_failed_change(status))
 }
 
 /// Executes the transaction of a request of `len` bytes.

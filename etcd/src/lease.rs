@@ -52,6 +52,7 @@ pub(crate) async fn keep_alive(
         let message = tokio::select! {
             message = incoming.next() => message?,
             ended = request.caller.login_ended() => return Err(ended.into()),
+            lost = request.origin.leader_lost() => return Err(lost),
             () = request.origin.shared.stopping() => return Err(Status::STOPPED),
         };
         let Some(LeaseKeepAliveRequest { id }) = message else { return Ok(()) };

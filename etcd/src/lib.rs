@@ -9,26 +9,38 @@
 //! | `routes` | the table of methods, by their paths in gRPC and in JSON |
 //! | `request` | one request: its login, and the headers of its responses |
 //! | `incoming`, `outgoing` | messages on the wire, in both forms |
+//! | `documents`, `listing` | streams of JSON; the response to a Range |
 //! | `room` | the memory of large messages |
 //! | `status` | etcd's errors |
 //! | `checks` | etcd's requests about keys as those of the engine, if they are valid |
 //! | `kv`, `watch`, `lease`, `cluster`, `concurrency` | the services |
+//! | `range_stream`, `snapshot`, `maintenance` | further calls of the services KV and Maintenance |
+//! | `health`, `metrics` | what probes and Prometheus ask |
 //! | `limits` | every limit |
 
 mod checks;
 mod cluster;
 mod concurrency;
+mod documents;
+mod health;
 mod incoming;
 mod kv;
 mod lease;
 mod limits;
 mod listener;
+mod listing;
+mod maintenance;
+mod metrics;
 mod outgoing;
+mod range_stream;
 mod request;
 mod room;
 mod routes;
+mod snapshot;
 mod status;
 mod watch;
 
-pub use limits::{VALUE_BYTES_DEFAULT, connections_within};
+pub use limits::{
+    BRANCH_LEN_DEFAULT, BRANCH_LEN_MAX, KEY_BYTES_DEFAULT, VALUE_BYTES_DEFAULT, connections_within,
+};
 pub use listener::{Settings, serve};

@@ -5,17 +5,28 @@ use std::time::Duration;
 /// etcd's limit for a request that writes, and so the default for a value.
 pub const VALUE_BYTES_DEFAULT: usize = 1536 * 1024;
 
+/// etcd has no other limit for a key. This default is the longest key that the data plane can name.
+pub const KEY_BYTES_DEFAULT: usize = u16::MAX as usize;
+
 /// What a message may have beyond that: it is read, and then refused as etcd refuses it.
 pub(crate) const MESSAGE_SLACK_BYTES: usize = 512 * 1024;
 
-/// A message of a stream, or of a client without a login.
+/// A message of a client without a login. That of a stream may have two keys more.
 pub(crate) const SMALL_MESSAGE_BYTES_MAX: usize = 16 * 1024;
 
 /// A message above this size waits for room among such messages of its user.
 pub(crate) const LARGE_MESSAGE_BYTES: usize = 64 * 1024;
 
-/// Reads of many keys whose answers one user can have in memory before they are encoded.
-pub(crate) const LONG_READS_MAX: u32 = 4;
+/// A response up to this size needs no room.
+pub(crate) const SMALL_RESPONSE_BYTES: usize = 4 * 1024;
+
+/// A longer response to a Range is encoded in pieces of about this size.
+pub(crate) const WHOLE_LISTING_BYTES_MAX: usize = 1024 * 1024;
+pub(crate) const PIECE_BYTES: usize = 256 * 1024;
+
+/// Reads of many keys whose answers one connection can have in memory before they are encoded. Its user has
+/// twice as many.
+pub(crate) const LONG_READS_MAX: usize = 2;
 
 /// How long the message of a call may take to arrive.
 pub(crate) const MESSAGE_TIME_MAX: Duration = Duration::from_secs(30);
@@ -23,23 +34,45 @@ pub(crate) const MESSAGE_TIME_MAX: Duration = Duration::from_secs(30);
 /// Requests without a login whose bodies have not arrived.
 pub(crate) const ANONYMOUS_BODIES_MAX: usize = 256;
 
-/// Conditions or steps of one branch, as in etcd; and of a whole request with its nested transactions.
-pub(crate) const BRANCH_LEN_MAX: usize = 128;
-pub(crate) const TXN_LEN_MAX: usize = 4096;
+/// Conditions, or steps of one branch: etcd's default.
+pub const BRANCH_LEN_DEFAULT: usize = 128;
+
+/// The most that an operator can allow.
+pub const BRANCH_LEN_MAX: usize = 10_000;
+
+/// Conditions and steps of a whole request. Each counts once for every transaction that it is in, since each of
+/// those is checked with all that it contains.
+pub(crate) const TXN_WEIGHT_MAX: usize = 65_536;
 
 /// The values in a request in JSON. Each takes memory while it is read.
-pub(crate) const JSON_VALUES_MAX: usize = 16 * TXN_LEN_MAX;
+pub(crate) const JSON_VALUES_MAX: usize = 65_536;
+
+/// Probes that wait for a majority, and streams that watch the health. One address has a quarter of the streams.
+pub(crate) const WAITING_PROBES_MAX: usize = 256;
+pub(crate) const HEALTH_WATCHES_MAX: usize = 4096;
+
+/// A message of a snapshot. It stays below [`LARGE_MESSAGE_BYTES`], and so never waits behind large answers.
+pub(crate) const SNAPSHOT_CHUNK_BYTES: usize = 60 * 1024;
 
 /// The longest TTL of a lease, as in etcd.
 pub(crate) const TTL_SECONDS_MAX: i64 = 9_000_000_000;
 
-/// Calls and streams in progress, of which one user may have three quarters; and those of one connection.
+/// Calls and streams in progress, of which one user may have three quarters.
 pub(crate) const CALLS_MAX: usize = 32_768;
+/// With logins there are fewer calls where the memory limit has less than this for each.
+pub(crate) const MEMORY_PER_CALL_BYTES: u64 = 64 * 1024;
+/// Calls and streams of one connection.
 pub(crate) const CALLS_PER_CONNECTION_MAX: u32 = 4096;
 
 /// Go's client sends the renewals of all its leases at once, each in a frame. This window has room for as
 /// many of them as two streams can have unread.
 pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 6 << 20;
+
+/// How long calls in progress may take when the server stops.
+pub(crate) const STOP_GRACE: Duration = Duration::from_secs(10);
+
+/// How often an idle stream that needs a leader looks for one.
+pub(crate) const LEADER_POLL: Duration = Duration::from_millis(250);
 
 /// How often a quiet watch tells its revision, if it asks for that.
 pub(crate) const NOTIFY_EVERY: Duration = Duration::from_secs(5);

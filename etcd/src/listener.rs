@@ -1,6 +1,7 @@
 //! etcd's API as the service of a listener, and what its requests share.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -9,20 +10,23 @@ use http::{Request, Response};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use uuid::Uuid;
-use vaylix_access::etcd::TokenKey;
+use vaylix_access::etcd::{LastToken, TokenKey};
 use vaylix_access::{BoxFuture, Gateway, Metric, SharedConnection};
 use vaylix_etcd_proto::etcdserverpb::ResponseHeader;
+use vaylix_fairness::User;
 use vaylix_http::{
-    Client, ClientCertificate, Failure, Limits, PendingBodies, Permit, Service, ShareLimit, Socket,
+    Client, ClientCertificate, Failure, Limits, PendingBodies, Permit, Place, Service, ShareLimit, Socket,
 };
-use vaylix_proto::{RequestId, Text};
+use vaylix_proto::RequestId;
 use vaylix_tls::{SharedTlsConfig, UserRule};
 
 use crate::limits::{
     ANONYMOUS_BODIES_MAX, CALLS_MAX, CALLS_PER_CONNECTION_MAX, CERTIFICATE_AGE_MAX, CONNECTION_WINDOW_BYTES,
-    TERM_AGE_MAX, VALUE_BYTES_DEFAULT,
+    HEALTH_WATCHES_MAX, MEMORY_PER_CALL_BYTES, STOP_GRACE, TERM_AGE_MAX, VALUE_BYTES_DEFAULT,
+    WAITING_PROBES_MAX,
 };
-use crate::room::Rooms;
+use crate::metrics::Metrics;
+use crate::room::{ConnectionRooms, UserRooms};
 use crate::routes;
 
 const LISTENER: vaylix_access::Listener = vaylix_access::Listener::Etcd;
@@ -36,10 +40,12 @@ pub struct Settings {
     pub user_rule: Option<UserRule>,
     /// The key of the tokens that `Authenticate` returns.
     pub token_key: TokenKey,
-    /// Where clients reach this node, if they can from elsewhere.
+    /// Where clients reach this node; none if each is told the address that it has used.
     pub url: Option<String>,
     /// Concurrent connections.
     pub connections_max: usize,
+    /// Conditions, and steps of one branch, of a transaction.
+    pub branch_len_max: usize,
 }
 
 /// Serves until `shutdown` completes, then gives calls in progress a short time to finish.
@@ -56,6 +62,7 @@ pub fn serve(
         connections_max: settings.connections_max,
         streams_per_connection_max: CALLS_PER_CONNECTION_MAX,
         connection_window_bytes: CONNECTION_WINDOW_BYTES,
+        stop_grace: STOP_GRACE,
         ..Limits::DEFAULT
     };
     let http = vaylix_http::Settings {
@@ -63,15 +70,21 @@ pub fn serve(
         limits,
         connection_id_base: LISTENER.connection_id_base(),
     };
-    let room_bytes = gateway.etcd_answer_bytes_max();
+    let rooms = UserRooms::new(gateway.room_bytes());
+    let calls_max = gateway.within_memory(CALLS_MAX, MEMORY_PER_CALL_BYTES);
+    let metrics = Arc::new(Metrics::new(routes::grpc_methods()));
+    let shown = Arc::clone(&metrics);
+    gateway.set_etcd_metrics(move |figures| shown.text(figures));
     let shared = Arc::new(Shared {
         request_bytes_max: gateway.limits().value_bytes_max.max(VALUE_BYTES_DEFAULT),
         gateway,
         settings,
-        calls: ShareLimit::new(CALLS_MAX, CALLS_MAX / 4 * 3),
+        calls: ShareLimit::new(calls_max, calls_max / 4 * 3),
         anonymous_bodies: PendingBodies::new(ANONYMOUS_BODIES_MAX),
-        rooms: Rooms::default(),
-        room_bytes,
+        probes: PendingBodies::new(WAITING_PROBES_MAX),
+        health_watches: ShareLimit::new(HEALTH_WATCHES_MAX, HEALTH_WATCHES_MAX / 4),
+        metrics,
+        rooms,
         header: Mutex::default(),
         stopping: watch::Sender::new(false),
     });
@@ -90,11 +103,13 @@ pub(crate) struct Shared {
     /// The largest request that writes.
     pub(crate) request_bytes_max: usize,
     /// Calls in progress, by user.
-    pub(crate) calls: ShareLimit<Text>,
+    pub(crate) calls: ShareLimit<User>,
     pub(crate) anonymous_bodies: PendingBodies,
-    /// The memory of large messages, and how much of it a user has for each direction.
-    pub(crate) rooms: Rooms,
-    pub(crate) room_bytes: u32,
+    /// Probes that wait for a majority.
+    pub(crate) probes: PendingBodies,
+    pub(crate) health_watches: ShareLimit<User>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) rooms: UserRooms,
     /// The last header, and when its term was read.
     header: Mutex<Option<(Instant, ResponseHeader)>>,
     stopping: watch::Sender<bool>,
@@ -113,6 +128,10 @@ impl Shared {
         Some(ResponseHeader { revision: revision.cast_signed(), ..*header })
     }
 
+    pub(crate) fn is_stopping(&self) -> bool {
+        *self.stopping.borrow()
+    }
+
     /// Returns when the listener begins to stop.
     pub(crate) async fn stopping(&self) {
         // The sender lives as long as `self`.
@@ -124,6 +143,11 @@ impl Shared {
 pub(crate) struct Connection {
     pub(crate) shared: SharedConnection,
     pub(crate) certificate: Option<Arc<ClientCertificate>>,
+    /// The address at which it has reached this machine.
+    pub(crate) local: SocketAddr,
+    pub(crate) place: Place,
+    pub(crate) rooms: ConnectionRooms,
+    pub(crate) last_token: LastToken,
     /// The id of its next request: a UUID, counted up.
     request_id: Mutex<u128>,
 }
@@ -148,12 +172,16 @@ impl Service for Listener {
     }
 
     fn connect(&self, client: Client<'_>) -> Self::Connection {
-        let Shared { gateway, settings, .. } = &*self.0;
+        let Shared { gateway, settings, rooms, .. } = &*self.0;
         let certificate =
             ClientCertificate::of(&client, settings.tls.as_ref(), settings.user_rule, CERTIFICATE_AGE_MAX);
         Arc::new(Connection {
             shared: SharedConnection::new(gateway, LISTENER.connection(client.id, client.peer)),
             certificate: certificate.map(Arc::new),
+            local: client.local,
+            place: client.place,
+            rooms: rooms.for_connection(),
+            last_token: LastToken::default(),
             request_id: Mutex::new(Uuid::now_v7().as_u128()),
         })
     }

@@ -9,11 +9,15 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response};
 use serde::Serialize;
 use serde_json::json;
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::mpsc;
 use vaylix_http::grpc;
 
-use crate::room::{Room, Use};
+use crate::room::{Room, Taken, Use};
 use crate::status::{Code, Result, Status};
+
+/// The header, or metadata of gRPC, with the [reason](Status::reason) of a refusal. Clients match etcd's
+/// messages whole.
+const REASON_HEADER: &str = "vaylix-reason";
 
 /// How messages are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,10 +31,23 @@ pub(crate) trait Reply: prost::Message + Serialize {}
 
 impl<T: prost::Message + Serialize> Reply for T {}
 
+/// What answers a call.
+pub(crate) trait Respond {
+    /// The response, once there is room for it.
+    async fn respond(self, form: Form, room: Room) -> Result<Response<Body>>;
+}
+
+impl<T: Reply> Respond for T {
+    async fn respond(self, form: Form, room: Room) -> Result<Response<Body>> {
+        Ok(form.answer(form.encode(&room, &self, false).await?))
+    }
+}
+
 impl Form {
     /// The bytes of a message, once there is room for them. In JSON those of a stream are lines.
     pub(crate) async fn encode(self, room: &Room, message: &impl Reply, is_streamed: bool) -> Result<Bytes> {
         let len = message.encoded_len();
+        room.shared.metrics.count_sent(len);
         let room = room.for_message(Use::Response, len).await;
         let mut bytes = Vec::with_capacity(grpc::PREFIX_LEN + len);
         if self == Self::Grpc {
@@ -72,13 +89,15 @@ impl Form {
 
     /// The response of a call that has failed before its first message.
     pub(crate) fn refusal(self, status: &Status) -> Response<Body> {
-        if self == Self::Grpc {
-            return grpc::refusal(grpc_status(status));
+        let mut response = match self {
+            Self::Grpc => grpc::refusal(grpc_status(status)),
+            Self::Json => json_refusal(status),
+        };
+        if let Some(reason) = &status.reason {
+            // A header takes visible ASCII only.
+            let escaped = reason.as_bytes().escape_ascii().to_string().replace("\\'", "'");
+            response.headers_mut().insert(REASON_HEADER, escaped.try_into().expect("it is escaped"));
         }
-        let document =
-            json!({ "error": status.message, "code": status.code as u8, "message": status.message });
-        let mut response = json_response(document.to_string().into());
-        *response.status_mut() = status.code.http();
         response
     }
 }
@@ -98,6 +117,11 @@ impl Outgoing {
         Ok(())
     }
 
+    /// Waits for the same, so that the next message need not be in memory meanwhile.
+    pub(crate) async fn wait_until_taken(&self) -> Result<()> {
+        self.sender.reserve().await.map(drop).map_err(|_| Status::STOPPED)
+    }
+
     /// Runs what writes the stream until it ends or the client has gone, and tells the client its error.
     pub(crate) async fn run(&self, work: impl Future<Output = Result<()>>) {
         tokio::select! {
@@ -113,7 +137,7 @@ impl Outgoing {
 /// A message that holds its room until it has been sent.
 struct Large {
     bytes: Vec<u8>,
-    _room: OwnedSemaphorePermit,
+    _room: Taken,
 }
 
 impl AsRef<[u8]> for Large {
@@ -122,22 +146,29 @@ impl AsRef<[u8]> for Large {
     }
 }
 
-fn grpc_status(status: &Status) -> grpc::Status {
+pub(crate) fn grpc_status(status: &Status) -> grpc::Status {
     grpc::Status::new(status.code as u16, &status.message)
 }
 
-fn json_response(body: Body) -> Response<Body> {
+fn json_refusal(status: &Status) -> Response<Body> {
+    let document = json!({ "error": status.message, "code": status.code as u8, "message": status.message });
+    let mut response = json_response(document.to_string().into());
+    *response.status_mut() = status.code.http();
+    response
+}
+
+pub(crate) fn json_response(body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
 }
 
 /// The last line of a stream in JSON that has failed.
-fn error_line(Status { code, message }: Status) -> Bytes {
+fn error_line(Status { code, message, .. }: Status) -> Bytes {
     let error = json!({ "grpc_code": code as u8, "http_code": code.http().as_u16(), "message": message });
     format!("{}\n", json!({ "error": error })).into()
 }
 
-fn internal(error: impl std::fmt::Display) -> Status {
+pub(crate) fn internal(error: impl std::fmt::Display) -> Status {
     Status::own(Code::Internal, format_args!("cannot encode the response: {error}"))
 }

@@ -1,26 +1,34 @@
 //! One request: its login, and the way to the gateway.
 
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use http::HeaderMap;
-use http::header::AUTHORIZATION;
-use tokio::sync::OwnedSemaphorePermit;
+use axum::body::Body;
+use http::header::{AUTHORIZATION, HOST};
+use http::uri::Authority;
+use http::{HeaderMap, HeaderValue};
 use tracing::Span;
-use vaylix_access::etcd::{Answer, Txn};
+use vaylix_access::etcd::{Answer, Listing, Range, Txn};
 use vaylix_access::{Caller, ClientContext, Gateway};
 use vaylix_etcd_proto::etcdserverpb::ResponseHeader;
-use vaylix_http::{ClientCertificate, bearer_token};
+use vaylix_fairness::User;
+use vaylix_http::{ClientCertificate, NoPlace, bearer_token};
 
+use crate::limits::LEADER_POLL;
 use crate::listener::{Connection, Shared};
-use crate::room::Room;
-use crate::status::{Result, Status};
+use crate::room::{Room, Taken};
+use crate::status::{Code, Result, Status};
+
+/// The names of metadata in gRPC, and in etcd's gateway for JSON.
+const HAS_LEADER: [&str; 2] = ["hasleader", "grpc-metadata-hasleader"];
+const TOKEN: [&str; 2] = ["token", "grpc-metadata-token"];
 
 /// A request whose client has logged in, or needs no login.
 pub(crate) struct Request {
     pub(crate) origin: Origin,
     pub(crate) caller: Caller,
     /// Held from a read of many keys to the end of the call.
-    long_read: Option<OwnedSemaphorePermit>,
+    long_read: Option<Taken>,
 }
 
 /// Where a request comes from.
@@ -29,23 +37,66 @@ pub(crate) struct Origin {
     pub(crate) shared: Arc<Shared>,
     connection: Arc<Connection>,
     pub(crate) span: Span,
-    /// Whether a stream ends when the node has no leader.
+    /// Whether the call fails when the node has no leader.
     pub(crate) needs_leader: bool,
+    /// The host that the client has named, where the node has no URL of its own.
+    authority: Option<Box<Authority>>,
 }
 
 impl Origin {
     pub(crate) fn new(
         shared: Arc<Shared>,
         connection: Arc<Connection>,
-        headers: &HeaderMap,
+        request: &http::Request<Body>,
         span: Span,
     ) -> Self {
-        let needs_leader = headers.get("hasleader").is_some_and(|value| value == "true");
-        Self { shared, connection, span, needs_leader }
+        let headers = request.headers();
+        let needs_leader = metadata(headers, HAS_LEADER).is_some_and(|value| value == "true");
+        let of_header = || headers.get(HOST)?.as_bytes().try_into().ok();
+        let named = || request.uri().authority().cloned().or_else(of_header).map(Box::new);
+        let authority = shared.settings.url.is_none().then(named).flatten();
+        Self { shared, connection, span, needs_leader, authority }
     }
 
-    pub(crate) fn address(&self) -> std::net::IpAddr {
-        self.connection.shared.client.peer.ip()
+    /// The URL at which this client reaches the node. Only a node that `is_alone` takes the client's word: in a
+    /// cluster, Go's client names its first endpoint to all nodes.
+    pub(crate) fn own_url(&self, is_alone: bool) -> String {
+        let settings = &self.shared.settings;
+        let is_usable = |named: &&Authority| {
+            let ip = named.host().trim_matches(['[', ']']).parse::<IpAddr>();
+            is_alone && named.port().is_some() && !ip.is_ok_and(|ip| ip.is_unspecified())
+        };
+        let local = SocketAddr::new(self.connection.local.ip().to_canonical(), self.connection.local.port());
+        let address =
+            self.authority.as_deref().filter(is_usable).map_or(local.to_string(), Authority::to_string);
+        let scheme = if settings.tls.is_some() { "https" } else { "http" };
+        settings.url.clone().unwrap_or(format!("{scheme}://{address}"))
+    }
+
+    /// Refuses a call that needs a leader while the node has none.
+    pub(crate) async fn check_leader(&self) -> Result<()> {
+        if self.needs_leader {
+            self.shared.gateway.etcd_require_leader().await?;
+        }
+        Ok(())
+    }
+
+    /// Returns when [`check_leader`](Self::check_leader) fails, for a stream that waits for its client.
+    pub(crate) async fn leader_lost(&self) -> Status {
+        if !self.needs_leader {
+            return std::future::pending().await;
+        }
+        loop {
+            tokio::time::sleep(LEADER_POLL).await;
+            if let Err(lost) = self.check_leader().await {
+                return lost;
+            }
+        }
+    }
+
+    /// The sender of a request without a login.
+    pub(crate) fn stranger(&self) -> User {
+        User::at(self.connection.shared.client.peer.ip())
     }
 
     /// Counts a message towards the rate limit of its connection.
@@ -58,7 +109,8 @@ impl Origin {
         self.request(self.shared.gateway.new_client(self.connection.shared.client), None)
     }
 
-    /// The request of the user that the token names, or else the certificate.
+    /// The request of the user that the token names, or else the certificate. As in etcd, a certificate whose
+    /// name is no user is [denied](Status::DENIED).
     pub(crate) async fn identify(&self, headers: &HeaderMap) -> Result<Request> {
         let Shared { gateway, settings, .. } = &*self.shared;
         let connection = self.connection.shared.client;
@@ -66,18 +118,29 @@ impl Origin {
             return Ok(self.anonymous());
         }
         if let Some(token) =
-            headers.get("token").or_else(|| headers.get(AUTHORIZATION)).filter(|token| !token.is_empty())
+            metadata(headers, TOKEN).or_else(|| headers.get(AUTHORIZATION)).filter(|token| !token.is_empty())
         {
-            let token = token.to_str().map_err(|_| Status::INVALID_TOKEN)?;
-            let token = bearer_token(token).unwrap_or(token);
-            return Ok(
-                self.request(gateway.client_from_signed(connection, &settings.token_key, token).await?, None)
-            );
+            let token = String::from_utf8_lossy(token.as_bytes());
+            let token = bearer_token(&token).unwrap_or(&token);
+            let request_id = self.connection.next_request_id();
+            let client = gateway
+                .client_from_signed(
+                    connection,
+                    request_id,
+                    &settings.token_key,
+                    token,
+                    &self.connection.last_token,
+                )
+                .await?;
+            return Ok(self.request(client, None));
         }
         let certificate = self.connection.certificate.as_ref().ok_or(Status::NO_USER)?;
         let request_id = self.connection.next_request_id();
         let log_in = |user, is_new| gateway.client_from_certificate(connection, request_id, user, is_new);
-        let client = certificate.log_in(log_in).await?.ok_or(Status::NO_USER)?;
+        let client = match certificate.log_in(log_in).await.map_err(Status::from) {
+            Err(status) if status == Status::LOGIN_FAILED => return Err(Status::DENIED),
+            client => client?.ok_or(Status::NO_USER)?,
+        };
         Ok(self.request(client, Some(Arc::clone(certificate))))
     }
 
@@ -90,10 +153,23 @@ impl Origin {
 }
 
 impl Request {
+    /// Counts the connection for the user of this request, and returns that user.
+    pub(crate) fn claim_connection(&self) -> Result<User> {
+        let claim = self.caller.client().identity().ok_or(Status::NO_USER)?.claim();
+        self.origin.connection.place.claim(claim).map_err(|NoPlace(places)| {
+            // With this code, clients try another node.
+            let reason =
+                format_args!("this node has {places} connections, and this user has its share of them");
+            Status::own(Code::Unavailable, reason)
+        })?;
+        Ok(claim.user)
+    }
+
     pub(crate) fn room(&self) -> Room {
-        let user =
-            self.caller.client().identity().map(|identity| identity.user().clone()).unwrap_or_default();
-        Room { shared: Arc::clone(&self.origin.shared), user }
+        let Origin { shared, connection, .. } = &self.origin;
+        let identity = self.caller.client().identity();
+        let user = identity.map_or_else(|| self.origin.stranger(), |identity| User::named(identity.user()));
+        Room { shared: Arc::clone(shared), connection: Arc::clone(connection), user }
     }
 
     /// Executes the one read of a call.
@@ -101,6 +177,13 @@ impl Request {
         let room = self.room();
         let turn = Box::pin(async { self.long_read = room.for_long_read().await });
         Ok(self.caller.etcd_read(txn, is_serializable, turn).await?)
+    }
+
+    /// The same for one range.
+    pub(crate) async fn list(&mut self, range: Range, is_serializable: bool) -> Result<(Listing, u64)> {
+        let room = self.room();
+        let turn = Box::pin(async { self.long_read = room.for_long_read().await });
+        Ok(self.caller.etcd_list(range, is_serializable, turn).await?)
     }
 
     /// The header of a response about the state at this revision.
@@ -117,4 +200,8 @@ impl Request {
     pub(crate) fn sibling(&self) -> Self {
         self.origin.request(self.origin.shared.gateway.same_client(self.caller.client()), None)
     }
+}
+
+fn metadata<'h>(headers: &'h HeaderMap, names: [&str; 2]) -> Option<&'h HeaderValue> {
+    names.into_iter().find_map(|name| headers.get(name))
 }

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use axum::body::Body;
+use futures_util::FutureExt as _;
 use http::header::ORIGIN;
-use http::{Method as Verb, Response};
+use http::{HeaderMap, Method as Verb, Response, Uri};
 use tracing::Span;
 use tracing::field::Empty;
 use vaylix_access::BoxFuture;
@@ -15,10 +16,11 @@ use vaylix_telemetry::Trace;
 use crate::incoming::Incoming;
 use crate::limits::{MESSAGE_SLACK_BYTES, SMALL_MESSAGE_BYTES_MAX};
 use crate::listener::{Connection, Shared};
-use crate::outgoing::Form;
+use crate::metrics::Call;
+use crate::outgoing::{Form, Respond as _};
 use crate::request::{Origin, Request};
 use crate::status::{Code, Result, Status};
-use crate::{cluster, concurrency, kv, lease, watch};
+use crate::{cluster, concurrency, health, kv, lease, maintenance, metrics, range_stream, snapshot, watch};
 
 /// A method that is served.
 struct Method {
@@ -26,8 +28,10 @@ struct Method {
     /// Its paths in JSON, after `/v3/`.
     json: &'static [&'static str],
     kind: Kind,
-    run: fn(Request, Incoming, Form) -> BoxFuture<'static, Result<Response<Body>>>,
+    run: Handler,
 }
+
+type Handler = fn(Request, Incoming, Form, Arc<Call>) -> BoxFuture<'static, Result<Response<Body>>>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -35,10 +39,25 @@ enum Kind {
     Open,
     /// One request, from a client that may have no login.
     Public,
+    /// One small request, from a client with a login or with a certificate whose name is no user.
+    Vouched,
     /// One request.
     Unary,
     /// Small requests, and any number of responses.
     Stream,
+    /// One request, and any number of responses.
+    Parts,
+    /// The same with a small request, from a client without a login.
+    OpenParts,
+}
+
+/// The path of each method, and its type in the metrics of gRPC.
+pub(crate) fn grpc_methods() -> impl Iterator<Item = (&'static str, &'static str)> {
+    METHODS.iter().map(|method| match method.kind {
+        Kind::Stream => (method.grpc, "bidi_stream"),
+        Kind::Parts | Kind::OpenParts => (method.grpc, "server_stream"),
+        _ => (method.grpc, "unary"),
+    })
 }
 
 macro_rules! methods {
@@ -46,19 +65,24 @@ macro_rules! methods {
         const METHODS: &[Method] = &[$(Method { grpc: $grpc, json: &$json, kind: Kind::$kind, run: methods!(@$kind $handler) },)+];
     };
     (@Stream $handler:path) => {
-        |request, incoming, form| {
+        |request, incoming, form, call| {
             let (response, outgoing) = form.stream(request.room());
-            tokio::spawn(async move { outgoing.run($handler(request, incoming, &outgoing)).await });
+            vaylix_fairness::spawn(async move {
+                outgoing.run($handler(request, incoming, &outgoing).inspect(|ended| call.end(ended))).await
+            });
             Box::pin(std::future::ready(Ok(response)))
         }
     };
+    (@Parts $handler:path) => { methods!(@Stream $handler) };
+    (@OpenParts $handler:path) => { methods!(@Stream $handler) };
     (@$unary:ident $handler:path) => {
-        |mut request, mut incoming, form| {
+        |mut request, mut incoming, form, call| {
             Box::pin(async move {
                 let message = incoming.only().await?;
                 let response = $handler(&mut request, message).await?;
                 drop(incoming);
-                Ok(form.answer(form.encode(&request.room(), &response, false).await?))
+                call.end(&Ok(()));
+                response.respond(form, request.room()).await
             })
         }
     };
@@ -66,6 +90,7 @@ macro_rules! methods {
 
 methods! {
     "/etcdserverpb.KV/Range" ["kv/range"] Unary kv::range;
+    "/etcdserverpb.KV/RangeStream" ["kv/rangestream"] Parts range_stream::range_stream;
     "/etcdserverpb.KV/Put" ["kv/put"] Unary kv::put;
     "/etcdserverpb.KV/Txn" ["kv/txn"] Unary kv::txn;
     "/etcdserverpb.KV/DeleteRange" ["kv/deleterange"] Unary kv::delete_range;
@@ -78,8 +103,12 @@ methods! {
     "/etcdserverpb.Lease/LeaseLeases" ["lease/leases", "kv/lease/leases"] Unary lease::leases;
     "/etcdserverpb.Cluster/MemberList" ["cluster/member/list"] Public cluster::member_list;
     "/etcdserverpb.Maintenance/Status" ["maintenance/status"] Unary cluster::status;
-    "/etcdserverpb.Maintenance/Alarm" ["maintenance/alarm"] Unary cluster::alarm;
+    "/etcdserverpb.Maintenance/Alarm" ["maintenance/alarm"] Vouched cluster::alarm;
     "/etcdserverpb.Maintenance/Defragment" ["maintenance/defragment"] Unary cluster::defragment;
+    "/etcdserverpb.Maintenance/Hash" ["maintenance/hash"] Unary maintenance::hash;
+    "/etcdserverpb.Maintenance/HashKV" ["maintenance/hashkv"] Unary maintenance::hash_kv;
+    "/etcdserverpb.Maintenance/Snapshot" ["maintenance/snapshot"] Parts snapshot::snapshot;
+    "/etcdserverpb.Maintenance/MoveLeader" ["maintenance/transfer-leadership"] Unary maintenance::move_leader;
     "/etcdserverpb.Auth/Authenticate" ["auth/authenticate"] Open cluster::authenticate;
     "/etcdserverpb.Auth/AuthStatus" ["auth/status"] Open cluster::auth_status;
     "/v3lockpb.Lock/Lock" ["lock/lock"] Unary concurrency::lock;
@@ -87,8 +116,10 @@ methods! {
     "/v3electionpb.Election/Campaign" ["election/campaign"] Unary concurrency::campaign;
     "/v3electionpb.Election/Proclaim" ["election/proclaim"] Unary concurrency::proclaim;
     "/v3electionpb.Election/Leader" ["election/leader"] Unary concurrency::leader;
-    "/v3electionpb.Election/Observe" ["election/observe"] Stream concurrency::observe;
+    "/v3electionpb.Election/Observe" ["election/observe"] Parts concurrency::observe;
     "/v3electionpb.Election/Resign" ["election/resign"] Unary concurrency::resign;
+    "/grpc.health.v1.Health/Check" [] Open health::check;
+    "/grpc.health.v1.Health/Watch" [] OpenParts health::watch;
 }
 
 /// What is not served, by the beginnings of its paths in gRPC and in JSON, and what to do instead.
@@ -101,17 +132,6 @@ const REFUSED: &[(&str, &str, &str)] = &[
         "logins are on unless the server has --disable-auth; see `vaylixctl user`",
     ),
     ("/etcdserverpb.Cluster/", "cluster/", "change members with `vaylixctl member`"),
-    (
-        "/etcdserverpb.Maintenance/Snapshot",
-        "maintenance/snapshot",
-        "take a backup with `vaylixctl backup create`",
-    ),
-    (
-        "/etcdserverpb.Maintenance/Hash",
-        "maintenance/hash",
-        "the nodes compare their states by themselves; see `vaylixctl status`",
-    ),
-    ("/etcdserverpb.Maintenance/MoveLeader", "maintenance/transfer", "use `vaylixctl leader transfer`"),
     ("/etcdserverpb.Maintenance/Downgrade", "maintenance/downgrade", "see `vaylixctl upgrade status`"),
 ];
 
@@ -122,23 +142,39 @@ pub(crate) async fn handle(
     request: http::Request<Body>,
 ) -> (Response<Body>, Option<Permit>) {
     let form = if is_grpc(request.headers()) { Form::Grpc } else { Form::Json };
-    match (request.method(), request.uri().path()) {
-        (&Verb::GET | &Verb::HEAD, "/version") => return (cluster::version(), None),
-        (&Verb::GET | &Verb::HEAD, "/livez") => return (Response::new("ok\n".into()), None),
-        (&Verb::GET | &Verb::HEAD, "/health" | "/readyz") => return (cluster::health(&shared), None),
-        _ => {}
+    // HAProxy checks with OPTIONS by default.
+    if matches!(*request.method(), Verb::GET | Verb::HEAD | Verb::OPTIONS) {
+        let origin = Origin::new(Arc::clone(&shared), Arc::clone(&connection), &request, Span::none());
+        if let Some(page) = Box::pin(page(origin, request.uri(), request.headers())).await {
+            return (page, None);
+        }
     }
     let method = find(&request, form);
-    let span = request_span(&request, method.as_ref().map_or("", |method| method.grpc));
-    let origin = Origin::new(shared, connection, request.headers(), span);
-    let answered = serve(&origin, method, request, form).await;
+    let span = request_span(&request, method.as_ref().map_or("", |position| METHODS[*position].grpc));
+    let call = Arc::new(shared.metrics.begin_call(method.as_ref().ok().copied()));
+    let method = method.map(|position| &METHODS[position]);
+    let origin = Origin::new(shared, connection, &request, span);
+    let answered = serve(&origin, method, Arc::clone(&call), request, form).await;
     vaylix_telemetry::finish(&origin.span);
+    if answered.is_err() {
+        call.end(&answered);
+    }
     answered.unwrap_or_else(|status| (form.refusal(&status), None))
+}
+
+/// The page at this address, if there is one.
+async fn page(origin: Origin, uri: &Uri, headers: &HeaderMap) -> Option<Response<Body>> {
+    match uri.path() {
+        "/version" => Some(cluster::version()),
+        "/metrics" => Some(metrics::page(&origin, headers).await),
+        _ => health::probe(&origin, uri).await,
+    }
 }
 
 async fn serve(
     origin: &Origin,
     method: Result<&Method>,
+    call: Arc<Call>,
     request: http::Request<Body>,
     form: Form,
 ) -> Result<(Response<Body>, Option<Permit>)> {
@@ -146,16 +182,30 @@ async fn serve(
     let admitted = async {
         let method = method?;
         origin.check_rate()?;
-        if method.kind == Kind::Open {
+        if shared.gateway.requires_login() {
+            shared.gateway.etcd_start().await;
+        }
+        origin.check_leader().await?;
+        if matches!(method.kind, Kind::Open | Kind::OpenParts) {
             return Ok((method, origin.anonymous(), None));
         }
         let request = match origin.identify(&head.headers).await {
             Err(status) if status == Status::NO_USER && method.kind == Kind::Public => {
                 return Ok((method, origin.anonymous(), None));
             }
+            Err(status)
+                if status == Status::DENIED && matches!(method.kind, Kind::Public | Kind::Vouched) =>
+            {
+                return Ok((method, origin.anonymous(), None));
+            }
+            Err(status) if status == Status::DENIED => {
+                // `etcdctl endpoint health` takes a denial as proof that a majority answers.
+                shared.gateway.etcd_require_majority().await?;
+                return Err(status);
+            }
             request => request?,
         };
-        let user = request.caller.client().identity().ok_or(Status::NO_USER)?.user().clone();
+        let user = request.claim_connection()?;
         Ok((method, request, Some(shared.calls.acquire(user).map_err(|_| Status::TOO_MANY_REQUESTS)?)))
     };
     let (method, request, permit) = match admitted.await {
@@ -166,28 +216,32 @@ async fn serve(
                 // refusal.
                 let mut unread =
                     Incoming::new(origin.anonymous().room(), body, form, SMALL_MESSAGE_BYTES_MAX);
-                drop(shared.anonymous_bodies.wait(origin.address(), unread.arrival()).await);
+                drop(shared.anonymous_bodies.wait(origin.stranger(), unread.arrival()).await);
             }
             return Err(status);
         }
     };
-    let bytes_max = if method.kind == Kind::Unary {
-        shared.request_bytes_max + MESSAGE_SLACK_BYTES
-    } else {
-        SMALL_MESSAGE_BYTES_MAX
+    let bytes_max = match method.kind {
+        Kind::Unary | Kind::Parts => shared.request_bytes_max + MESSAGE_SLACK_BYTES,
+        Kind::Stream => {
+            let keys = shared.gateway.limits().key_bytes_max.saturating_mul(2);
+            SMALL_MESSAGE_BYTES_MAX + keys.min(shared.request_bytes_max)
+        }
+        Kind::Open | Kind::OpenParts | Kind::Public | Kind::Vouched => SMALL_MESSAGE_BYTES_MAX,
     };
     let mut incoming = Incoming::new(request.room(), body, form, bytes_max);
     if permit.is_none() {
         shared
             .anonymous_bodies
-            .wait(origin.address(), incoming.arrival())
+            .wait(origin.stranger(), incoming.arrival())
             .await
             .ok_or(Status::TOO_MANY_REQUESTS)??;
     }
-    Ok(((method.run)(request, incoming, form).await?, permit))
+    Ok(((method.run)(request, incoming, form, call).await?, permit))
 }
 
-fn find(request: &http::Request<Body>, form: Form) -> Result<&'static Method> {
+/// The position of the method of a request in the table.
+fn find(request: &http::Request<Body>, form: Form) -> Result<usize> {
     // Calls in JSON need no content type, so any page could make a browser send them.
     if request.headers().contains_key(ORIGIN) {
         return Err(Status::own(Code::PermissionDenied, "etcd's API takes no requests of browsers"));
@@ -196,11 +250,11 @@ fn find(request: &http::Request<Body>, form: Form) -> Result<&'static Method> {
     let json =
         ["/v3/", "/v3beta/"].into_iter().find_map(|prefix| path.strip_prefix(prefix)).unwrap_or_default();
     let is_meant =
-        |method: &&Method| if form == Form::Grpc { method.grpc == path } else { method.json.contains(&json) };
-    if let Some(method) = METHODS.iter().find(is_meant) {
+        |method: &Method| if form == Form::Grpc { method.grpc == path } else { method.json.contains(&json) };
+    if let Some(position) = METHODS.iter().position(is_meant) {
         let is_post = request.method() == Verb::POST;
         return if is_post {
-            Ok(method)
+            Ok(position)
         } else {
             Err(Status::own(Code::Unimplemented, "this call takes POST"))
         };

@@ -3,8 +3,9 @@
 use std::borrow::Cow;
 
 use http::StatusCode;
-use vaylix_access::CallError;
 use vaylix_access::etcd::{self, Refusal};
+use vaylix_access::{CallError, errors};
+use vaylix_http::ClientCertificate;
 use vaylix_proto::{self as proto, ErrorReply};
 
 pub(crate) type Result<T> = std::result::Result<T, Status>;
@@ -48,11 +49,13 @@ impl Code {
 pub(crate) struct Status {
     pub(crate) code: Code,
     pub(crate) message: Cow<'static, str>,
+    /// What a message of etcd leaves out.
+    pub(crate) reason: Option<String>,
 }
 
 macro_rules! of_etcd {
     ($($name:ident $code:ident $message:literal;)+) => {
-        $(pub(crate) const $name: Self = Self { code: Code::$code, message: Cow::Borrowed($message) };)+
+        $(pub(crate) const $name: Self = Self { code: Code::$code, message: Cow::Borrowed($message), reason: None };)+
     };
 }
 
@@ -79,6 +82,9 @@ impl Status {
         WITHOUT_LOGINS FailedPrecondition "etcdserver: authentication is not enabled";
         DENIED PermissionDenied "etcdserver: permission denied";
         NO_LEADER Unavailable "etcdserver: no leader";
+        NOT_LEADER FailedPrecondition "etcdserver: not leader";
+        BAD_TRANSFEREE FailedPrecondition "etcdserver: bad leader transferee";
+        UNKNOWN_SERVICE NotFound "unknown service";
         TIMED_OUT Unavailable "etcdserver: request timed out";
         NOT_CAPABLE Unavailable "etcdserver: not capable";
         STOPPED Unavailable "etcdserver: server stopped";
@@ -90,7 +96,7 @@ impl Status {
 
     /// An error that etcd does not have.
     pub(crate) fn own(code: Code, message: impl std::fmt::Display) -> Self {
-        Self { code, message: format!("vaylix: {message}").into() }
+        Self { code, message: format!("vaylix: {message}").into(), reason: None }
     }
 
     /// The error in the `cancel_reason` of a watch, as Go prints it.
@@ -108,8 +114,9 @@ impl From<Refusal> for Status {
             Refusal::ForeignLease => Self::DENIED,
             Refusal::Compacted => Self::COMPACTED,
             Refusal::FutureRevision => Self::FUTURE_REVISION,
-            Refusal::Awaited => Self::own(Code::FailedPrecondition, refusal),
+            Refusal::Awaited | Refusal::BinaryKeyTooEarly => Self::own(Code::FailedPrecondition, refusal),
             Refusal::OverBudget(_) => Self::own(Code::ResourceExhausted, refusal),
+            Refusal::OverQuota(exceeded) => Self { reason: Some(exceeded.to_string()), ..Self::NO_SPACE },
         }
     }
 }
@@ -118,16 +125,25 @@ impl From<ErrorReply> for Status {
     fn from(reply: ErrorReply) -> Self {
         use proto::Code as Native;
         match reply.known_code() {
-            Some(
-                Native::FollowerWriteRejected | Native::MaintenanceModeEnabled | Native::EngineWorkerClosed,
-            ) => Self::NO_LEADER,
+            Some(Native::FollowerWriteRejected | Native::EngineWorkerClosed) => Self::NO_LEADER,
+            Some(Native::MaintenanceModeEnabled) => Self::own(Code::Unavailable, reply),
             Some(
                 Native::ReplicationAcknowledgementUnavailable | Native::ReplicationAcknowledgementTimeout,
             ) => Self::TIMED_OUT,
-            Some(Native::MemoryLimitReached) => Self::NO_SPACE,
+            Some(Native::MemoryLimitReached) => {
+                Self { reason: Some(reply.message.to_string()), ..Self::NO_SPACE }
+            }
             // The log has no room for the write.
             _ if reply.code == "ENG-002" => Self::NO_SPACE,
+            // etcd has no limit for keys. A value keeps the exact text, at which Kubernetes sends a smaller
+            // object.
+            _ if errors::is_key_too_long(&reply) => Self {
+                message: format!("{}: {}", Self::TOO_LARGE.message, reply.message).into(),
+                ..Self::TOO_LARGE
+            },
             Some(Native::FrameTooLarge) => Self::TOO_LARGE,
+            // The connection is being closed. With this code, a client goes on with its renewed certificate.
+            _ if ClientCertificate::is_lapse(&reply) => Self::own(Code::Unavailable, reply),
             Some(Native::AuthenticationRequired) => Self::INVALID_TOKEN,
             Some(Native::AuthenticationFailed) => Self::LOGIN_FAILED,
             Some(Native::PermissionDenied) => Self::DENIED,

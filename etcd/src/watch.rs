@@ -104,6 +104,9 @@ impl Stream<'_> {
     }
 
     async fn create(&mut self, request: WatchCreateRequest) -> Result<WatchResponse> {
+        if request.start_revision < 0 {
+            return Ok(self.refused(Status::COMPACTED.message.into_owned()));
+        }
         let key = if request.key.is_empty() { "\0".into() } else { request.key };
         let span = Span { key, end: request.range_end };
         if span.bound().is_some_and(|end| *span.key >= *end) {
@@ -122,9 +125,14 @@ impl Stream<'_> {
             skips_puts: skips(FilterType::Noput),
             skips_deletes: skips(FilterType::Nodelete),
             notifies: request.progress_notify,
+            takes_fragments: request.fragment,
         };
         let watch_id = match request.watch_id {
-            ANY_ID => (self.next_id..).find(|id| !self.watches.contains(*id)).unwrap_or_default(),
+            ANY_ID => {
+                // Also for a watch that is refused, so that no id is passed over twice.
+                self.next_id = (self.next_id..).find(|id| !self.watches.contains(*id)).unwrap_or_default();
+                self.next_id
+            }
             chosen => chosen,
         };
         match self.watches.create(watch_id, subject).await.map_err(Status::from) {

@@ -1,23 +1,25 @@
-//! Both protocols as the service of a listener, and what their requests share.
+//! All protocols as the service of a listener, and what their requests share.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
 use axum::body::Body;
-use http::header::ORIGIN;
 use http::{Method, Request, Response, StatusCode};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use vaylix_access::{BoxFuture, Bucket, Gateway, Metric, SharedConnection};
-use vaylix_http::{Client, Failure, Limits, PendingBodies, Permit, Service, ShareLimit, Socket, grpc};
+use vaylix_http::{Client, Failure, Limits, PendingBodies, Permit, Place, Service, ShareLimit, Socket};
 use vaylix_proto::{Code, ErrorReply, Text};
 use vaylix_tls::SharedTlsConfig;
 
+use crate::cors::Page;
 use crate::limits::{
-    CALLS_PER_CONNECTION_MAX, LARGE_RESPONSES_MAX, PENDING_BODIES_MAX, RESPONSES_MAX, WARNINGS, share_of,
+    CALLS_PER_CONNECTION_MAX, LARGE_RESPONSES_MAX, MEMORY_PER_RESPONSE_BYTES, PENDING_BODIES_MAX,
+    RESPONSES_MAX, WARNINGS, share_of,
 };
-use crate::{cors, ofrep, sync};
+use crate::rpc::{self, Form};
+use crate::{evaluation, health, ofrep, sync};
 
 const LISTENER: vaylix_access::Listener = vaylix_access::Listener::Flags;
 
@@ -51,7 +53,7 @@ pub fn serve(
         origins,
         bodies: PendingBodies::new(PENDING_BODIES_MAX),
         streams: shared_limit(connections_max),
-        responses: shared_limit(RESPONSES_MAX),
+        responses: shared_limit(gateway.within_memory(RESPONSES_MAX, MEMORY_PER_RESPONSE_BYTES)),
         large_responses: shared_limit(LARGE_RESPONSES_MAX),
         stopping: stopping.subscribe(),
         warnings: Mutex::new(Bucket::new(WARNINGS, Instant::now())),
@@ -62,6 +64,7 @@ pub fn serve(
             () = gateway.follow_flags() => {}
         }
         stopping.send_replace(true);
+        gateway.remember_flags().await;
     };
     let http = vaylix_http::Settings { tls, limits, connection_id_base: LISTENER.connection_id_base() };
     Box::pin(socket.serve(listener, http, shutdown))
@@ -80,46 +83,47 @@ pub(crate) struct Listener {
     warnings: Mutex<Bucket>,
 }
 
+/// The client of a connection.
+pub(crate) struct Connection {
+    pub(crate) shared: SharedConnection,
+    pub(crate) place: Place,
+}
+
 /// A response, and what it holds until it has been sent.
 pub(crate) type Answer = (Response<Body>, Option<Permit>);
 
 impl Service for Listener {
-    type Connection = Arc<SharedConnection>;
+    type Connection = Arc<Connection>;
+
+    /// Python's resolver `rpc` sends its whole list of addresses as the authority.
+    const MENDS_AUTHORITY: bool = true;
 
     fn takes_grpc(&self) -> bool {
-        self.gateway.is_caught_up()
+        self.gateway.serves_flags()
     }
 
     fn connect(&self, client: Client<'_>) -> Self::Connection {
-        Arc::new(SharedConnection::new(&self.gateway, LISTENER.connection(client.id, client.peer)))
+        let shared = SharedConnection::new(&self.gateway, LISTENER.connection(client.id, client.peer));
+        Arc::new(Connection { shared, place: client.place })
     }
 
     async fn handle(&self, request: Request<Body>, connection: Self::Connection) -> Answer {
-        if grpc::is_grpc(request.headers()) {
-            let is_expected = request.uri().path() == sync::GET_METADATA;
-            let answer = Box::pin(sync::answer(self, &connection, request)).await;
-            // flagd's providers retry without a word, so this is the only trace of a wrong setting.
-            if let Err(refusal) = &answer
-                && !is_expected
-                && self.warnings.lock().take(Instant::now())
-            {
-                tracing::warn!(target: "flags.sync", peer = %connection.client.peer, "refused a provider: {refusal}");
-            }
-            return answer.unwrap_or_else(|refusal| (grpc::refusal(sync::status(&refusal)), None));
-        }
-        let origin = request.headers().get(ORIGIN).cloned();
-        if origin.as_ref().is_some_and(|origin| !cors::is_allowed(&self.origins, origin)) {
+        let page = Page::of(&request, &self.origins);
+        if page.as_ref().is_some_and(|page| !page.is_allowed) {
             const MESSAGE: &str = "permission denied: the origin of this page is not in --flags-origins";
-            return (ofrep::refusal(&ErrorReply::new(Code::PermissionDenied, MESSAGE)), None);
+            return (ofrep::refusal(&ErrorReply::new(Code::PermissionDenied, MESSAGE), None), None);
         }
         let (mut response, permit) = if request.method() == Method::OPTIONS {
             (ofrep::without_body(StatusCode::NO_CONTENT), None)
+        } else if let Some(form) = Form::of(&request) {
+            Box::pin(self.call(form, &connection, request)).await
+        } else if let Some(response) = health::probe(self, &request) {
+            (response, None)
         } else {
-            let answer = Box::pin(ofrep::answer(self, &connection, request)).await;
-            answer.unwrap_or_else(|refusal| (ofrep::refusal(&refusal), None))
+            Box::pin(ofrep::answer(self, &connection, request)).await
         };
-        if let Some(origin) = origin {
-            cors::allow(response.headers_mut(), origin);
+        if let Some(page) = page {
+            page.allow(response.headers_mut());
         }
         (response, permit)
     }
@@ -129,5 +133,46 @@ impl Service for Listener {
             self.gateway.counters().increment(Metric::TlsHandshakeFailures);
         }
         vaylix_http::log_failure!(failure, "flags", full: warn "flags.accept");
+    }
+}
+
+impl Listener {
+    /// Answers a call of gRPC or Connect.
+    async fn call(&self, form: Form, connection: &Connection, request: Request<Body>) -> Answer {
+        let (head, body) = request.into_parts();
+        let path = rpc::Path::of(head.uri.path());
+        let answer = async {
+            let body = self.body(connection, body).await?;
+            let call = rpc::Call {
+                form,
+                path,
+                headers: &head.headers,
+                message: form.message(&head.headers, &body)?,
+            };
+            match path.service {
+                sync::SERVICE if form == Form::Grpc => sync::answer(self, connection, call).await,
+                health::SERVICE if form == Form::Grpc => health::check(self, &call),
+                _ => evaluation::answer(self, connection, call).await,
+            }
+        };
+        answer.await.unwrap_or_else(|refusal| {
+            if path.service != health::SERVICE {
+                self.warn_of_refusal(connection, &refusal);
+            }
+            let failure = if evaluation::is_evaluation(path) {
+                evaluation::failure(&refusal)
+            } else {
+                (&refusal).into()
+            };
+            (form.refusal(&failure), None)
+        })
+    }
+
+    /// flagd's providers retry without a word, so the log is the only trace of a wrong setting.
+    fn warn_of_refusal(&self, connection: &Connection, refusal: &ErrorReply) {
+        if self.warnings.lock().take(Instant::now()) {
+            let peer = &connection.shared.client.peer;
+            tracing::warn!(target: "flags.sync", %peer, "refused a provider: {refusal}");
+        }
     }
 }

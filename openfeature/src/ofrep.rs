@@ -1,28 +1,34 @@
 //! The OpenFeature Remote Evaluation Protocol: `POST /ofrep/v1/evaluate/flags[/{key}]`.
 
+mod events;
+
 use std::collections::BTreeMap;
 
 use axum::body::Body;
+use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH, RETRY_AFTER, WWW_AUTHENTICATE};
+use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use percent_encoding::percent_decode_str;
 use serde::Serialize;
 use serde_json::value::RawValue;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use twox_hash::XxHash3_128;
-use vaylix_access::SharedConnection;
 use vaylix_access::flags::Evaluator;
 use vaylix_flags::{Context, Evaluation, Failure};
 use vaylix_proto::api_token::redact;
 use vaylix_proto::{Code, ErrorReply};
 
-use crate::limits::LARGE_RESPONSE_BYTES;
-use crate::listener::{Answer, Listener};
-use crate::request::permit;
+use crate::listener::{Answer, Connection, Listener};
+use crate::request::Login;
 
 const PATH: &str = "/ofrep/v1/evaluate/flags";
 
-const TOO_MANY: &str = "too many responses have not been read";
+/// What a request asks for.
+enum Wanted {
+    One(String),
+    All { event_stream: Value },
+}
 
 /// The result for one flag.
 #[derive(Serialize)]
@@ -43,58 +49,89 @@ enum Outcome<'a> {
         key: Option<&'a str>,
         error_code: &'static str,
         error_details: String,
+        #[serde(skip_serializing_if = "Map::is_empty")]
+        metadata: Map<String, Value>,
     },
 }
 
 #[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
 struct All<'a> {
     flags: Vec<Outcome<'a>>,
     metadata: &'a Map<String, Value>,
+    event_streams: [Value; 1],
 }
 
-pub(crate) async fn answer(
-    listener: &Listener,
-    connection: &SharedConnection,
-    request: Request<Body>,
-) -> Result<Answer, ErrorReply> {
+pub(crate) async fn answer(listener: &Listener, connection: &Connection, request: Request<Body>) -> Answer {
     let (head, body) = request.into_parts();
-    let body = listener.body(connection, body).await?;
+    let rest = head.uri.path().strip_prefix(PATH);
     // Providers do not escape the `/` in a key.
-    let key = match head.uri.path().strip_prefix(PATH).filter(|_| head.method == Method::POST) {
-        Some("") => None,
-        Some(rest) if rest.starts_with('/') => Some(percent_decode_str(&rest[1..]).decode_utf8_lossy()),
-        _ => {
-            let message =
-                format!("unsupported remote command: this port has POST {PATH}[/KEY], and flagd.sync.v1");
-            return Err(ErrorReply::new(Code::UnsupportedRemoteCommand, message));
+    let key =
+        rest.and_then(|rest| rest.strip_prefix('/')).map(|key| percent_decode_str(key).decode_utf8_lossy());
+    let answer = async {
+        let body = listener.body(connection, body).await?;
+        if head.method == Method::GET && head.uri.path() == events::PATH {
+            events::answer(listener, connection, head.uri.query()).await
+        } else if head.method == Method::POST && (key.is_some() || rest == Some("")) {
+            evaluate(listener, connection, &head, key.as_deref().map(str::to_owned), body).await
+        } else {
+            let message = format!(
+                "unsupported remote command: this port has POST {PATH}[/KEY], flagd's protocols, /healthz and /readyz"
+            );
+            Err(ErrorReply::new(Code::UnsupportedRemoteCommand, message))
         }
     };
-    let (mut caller, set) = listener.identify(connection, &head.headers, "").await?;
-    let mut held = permit(&listener.responses, &caller, TOO_MANY)?;
+    answer.await.unwrap_or_else(|failure| (refusal(&failure, key.as_deref()), None))
+}
+
+/// The result for the flag `key`, or those for all flags.
+async fn evaluate(
+    listener: &Listener,
+    connection: &Connection,
+    head: &Parts,
+    key: Option<String>,
+    body: Bytes,
+) -> Result<Answer, ErrorReply> {
+    let Login { mut caller, set, .. } = listener.identify(connection, &head.headers, "").await?;
+    let held = listener.response_permit(&caller)?;
+    if let Some(revision) = events::announced_revision(head.uri.query()) {
+        listener.gateway.await_flag_revision(revision).await;
+    }
     let evaluator = caller.evaluate_flags(set).await?;
-    let (status, json) = match (context(&body), key.as_deref()) {
-        (Err(error_details), key) => (
-            StatusCode::BAD_REQUEST,
-            to_json(&Outcome::Failure { key, error_code: "INVALID_CONTEXT", error_details }),
-        ),
-        (Ok(context), Some(key)) => one(&evaluator, key, &context),
-        (Ok(context), None) => (StatusCode::OK, all(&evaluator, &context)),
+    let is_for_all = key.is_none();
+    let wanted = match key {
+        Some(key) => Wanted::One(key),
+        None => Wanted::All { event_stream: events::description(&head.headers, &caller, evaluator.set()) },
     };
+    let (status, json) = evaluator.run(move |evaluator| results(evaluator, wanted, &body)).await?;
     // The tag is that of the results: they depend on the context and the time too.
     let tag =
-        (key.is_none() && status.is_success()).then(|| format!("\"{:032x}\"", XxHash3_128::oneshot(&json)));
-    let mut response = if tag.as_ref().is_some_and(|tag| is_known(&head.headers, tag)) {
-        without_body(StatusCode::NOT_MODIFIED)
+        (is_for_all && status.is_success()).then(|| format!("\"{:032x}\"", XxHash3_128::oneshot(&json)));
+    let (mut response, held) = if tag.as_ref().is_some_and(|tag| is_known(&head.headers, tag)) {
+        (without_body(StatusCode::NOT_MODIFIED), held)
     } else {
-        if json.len() > LARGE_RESPONSE_BYTES {
-            held = permit(&listener.large_responses, &caller, TOO_MANY)?;
-        }
-        response(status, json)
+        let held = listener.sized_permit(held, &caller, json.len())?;
+        (response(status, json), held)
     };
     if let Some(Ok(tag)) = tag.map(HeaderValue::try_from) {
         response.headers_mut().insert(ETAG, tag);
     }
     Ok((response, Some(held)))
+}
+
+fn results(evaluator: &Evaluator, wanted: Wanted, body: &[u8]) -> (StatusCode, Vec<u8>) {
+    match (context(body), wanted) {
+        (Err(error_details), wanted) => {
+            let key = if let Wanted::One(key) = &wanted { Some(&**key) } else { None };
+            let metadata = evaluator.metadata().clone();
+            let failure = Outcome::Failure { key, error_code: "INVALID_CONTEXT", error_details, metadata };
+            (StatusCode::BAD_REQUEST, to_json(&failure))
+        }
+        (Ok(context), Wanted::One(key)) => one(evaluator, &key, &context),
+        (Ok(context), Wanted::All { event_stream }) => {
+            (StatusCode::OK, all(evaluator, &context, event_stream))
+        }
+    }
 }
 
 fn context(body: &[u8]) -> Result<Context, String> {
@@ -122,10 +159,10 @@ fn one(evaluator: &Evaluator, key: &str, context: &Context) -> (StatusCode, Vec<
     (status, to_json(&outcome(key, result, evaluator.metadata().clone())))
 }
 
-fn all(evaluator: &Evaluator, context: &Context) -> Vec<u8> {
+fn all(evaluator: &Evaluator, context: &Context, event_stream: Value) -> Vec<u8> {
     let flags =
         evaluator.evaluate_all(context).into_iter().map(|(key, result)| outcome(key, result, Map::new()));
-    to_json(&All { flags: flags.collect(), metadata: evaluator.metadata() })
+    to_json(&All { flags: flags.collect(), metadata: evaluator.metadata(), event_streams: [event_stream] })
 }
 
 /// The flag's own metadata is added to `metadata`.
@@ -152,7 +189,7 @@ fn outcome<'a>(
                 Failure::LeftOut => "PARSE_ERROR",
                 Failure::NoVariant | Failure::Operation | Failure::TooCostly => "GENERAL",
             };
-            Outcome::Failure { key: Some(key), error_code, error_details: failure.to_string() }
+            Outcome::Failure { key: Some(key), error_code, error_details: failure.to_string(), metadata }
         }
     }
 }
@@ -163,8 +200,8 @@ fn is_known(headers: &HeaderMap, tag: &str) -> bool {
     known.flat_map(|tags| tags.split(',')).any(|known| known.trim().trim_start_matches("W/") == tag)
 }
 
-/// The response to a request that was not evaluated.
-pub(crate) fn refusal(refusal: &ErrorReply) -> Response<Body> {
+/// The response to a request that was not evaluated; `key` is the flag that it names.
+pub(crate) fn refusal(refusal: &ErrorReply, key: Option<&str>) -> Response<Body> {
     let (status, error_code) = match refusal.known_code() {
         Some(Code::InvalidArguments) => (StatusCode::BAD_REQUEST, "GENERAL"),
         Some(Code::QuotaExceeded) => (StatusCode::BAD_REQUEST, "INVALID_CONTEXT"),
@@ -176,8 +213,8 @@ pub(crate) fn refusal(refusal: &ErrorReply) -> Response<Body> {
         _ => (StatusCode::SERVICE_UNAVAILABLE, "GENERAL"),
     };
     let details = format!("{}: {}", refusal.code, redact(&refusal.message));
-    let mut response =
-        response(status, to_json(&json!({ "errorCode": error_code, "errorDetails": details })));
+    let failure = Outcome::Failure { key, error_code, error_details: details, metadata: Map::new() };
+    let mut response = response(status, to_json(&failure));
     if status == StatusCode::UNAUTHORIZED {
         response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
     }

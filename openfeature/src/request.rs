@@ -9,30 +9,48 @@ use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use uuid::Uuid;
-use vaylix_access::errors::invalid;
-use vaylix_access::{Caller, SharedConnection, errors};
+use vaylix_access::errors::{busy, invalid};
+use vaylix_access::{Caller, ClientContext, errors};
 use vaylix_http::{Permit, ShareLimit, bearer_token};
 use vaylix_proto::{Code, ErrorReply, Text, api_token};
 
-use crate::limits::{BODY_BYTES_MAX, BODY_TIME_MAX};
-use crate::listener::Listener;
+use crate::limits::{BODY_BYTES_MAX, BODY_TIME_MAX, LARGE_RESPONSE_BYTES};
+use crate::listener::{Connection, Listener};
 
-fn busy(reason: &str) -> ErrorReply {
-    ErrorReply::new(Code::RateLimitExceeded, format!("request rate limit exceeded: {reason}"))
+const TOO_MANY_RESPONSES: &str = "too many responses have not been read";
+
+/// Who asks, and for which set.
+pub(crate) struct Login<'r> {
+    pub(crate) caller: Caller,
+    /// Empty if the request names none.
+    pub(crate) set: &'r str,
+    pub(crate) has_token_in_selector: bool,
 }
 
-/// A permit for the user of the caller; `reason` is for the client if there is none.
-pub(crate) fn permit(limit: &ShareLimit<Text>, caller: &Caller, reason: &str) -> Result<Permit, ErrorReply> {
-    let user = caller.client().identity().ok_or_else(errors::login_required)?.user();
+/// A permit for the user of a client; `reason` is for the client if there is none.
+pub(crate) fn permit(
+    limit: &ShareLimit<Text>,
+    client: &ClientContext,
+    reason: &str,
+) -> Result<Permit, ErrorReply> {
+    let user = client.identity().ok_or_else(errors::login_required)?.user();
     limit.acquire(user.clone()).map_err(|_| busy(reason))
+}
+
+impl Connection {
+    /// Counts the connection for the user of a client.
+    pub(crate) fn claim(&self, client: &ClientContext) -> Result<(), ErrorReply> {
+        let claim = client.identity().ok_or_else(errors::login_required)?.claim();
+        self.place.claim(claim).map_err(|_| busy("too many connections; see --flags-max-connections"))
+    }
 }
 
 impl Listener {
     /// Reads a body. Every refusal comes after it: HTTP/1.1 closes a connection whose request was not read, and the
     /// client may miss the response.
-    pub(crate) async fn body(&self, connection: &SharedConnection, body: Body) -> Result<Bytes, ErrorReply> {
+    pub(crate) async fn body(&self, connection: &Connection, body: Body) -> Result<Bytes, ErrorReply> {
         let read = tokio::time::timeout(BODY_TIME_MAX, Limited::new(body, BODY_BYTES_MAX).collect());
-        let body = match self.bodies.wait(connection.client.peer.ip(), read).await {
+        let body = match self.bodies.wait(vaylix_fairness::current(), read).await {
             Some(Ok(Ok(body))) => body.to_bytes(),
             Some(Ok(Err(error))) if error.is::<LengthLimitError>() => {
                 let bytes_max = vaylix_flags::CONTEXT_BYTES_MAX;
@@ -42,41 +60,68 @@ impl Listener {
             Some(Err(_elapsed)) => return Err(errors::too_late()),
             None => return Err(busy("too many requests wait for their bodies")),
         };
-        if connection.count_request() { Ok(body) } else { Err(errors::rate_limited()) }
+        if connection.shared.count_request() { Ok(body) } else { Err(errors::rate_limited()) }
     }
 
-    /// The caller of a request, and the name of its set; empty if it names none. The header `Flagd-Selector` wins
-    /// over the `selector` of the message.
+    /// The permit for a result, before the evaluation.
+    pub(crate) fn response_permit(&self, caller: &Caller) -> Result<Permit, ErrorReply> {
+        permit(&self.responses, caller.client(), TOO_MANY_RESPONSES)
+    }
+
+    /// The permit for a result of `len` bytes, in exchange for that one.
+    pub(crate) fn sized_permit(
+        &self,
+        held: Permit,
+        caller: &Caller,
+        len: usize,
+    ) -> Result<Permit, ErrorReply> {
+        if len > LARGE_RESPONSE_BYTES {
+            permit(&self.large_responses, caller.client(), TOO_MANY_RESPONSES)
+        } else {
+            Ok(held)
+        }
+    }
+
+    /// Logs a request in. The header `Flagd-Selector` wins over the `selector` of the message or the path.
     pub(crate) async fn identify<'r>(
         &self,
-        connection: &SharedConnection,
+        connection: &Connection,
         headers: &'r HeaderMap,
         selector: &'r str,
-    ) -> Result<(Caller, &'r str), ErrorReply> {
+    ) -> Result<Login<'r>, ErrorReply> {
         let header = |name: &str| {
             let text = headers.get(name).map(|value| std::str::from_utf8(value.as_bytes())).transpose();
             text.map_err(|_| invalid(format_args!("the header {name} is not UTF-8")))
         };
         let Selector { set, token } = Selector::parse(header("flagd-selector")?.unwrap_or(selector))?;
         let bearer = header(AUTHORIZATION.as_str())?.and_then(bearer_token);
-        let client = match bearer.or(header("x-api-key")?).or(token) {
-            _ if !self.gateway.requires_login() => self.gateway.new_client(connection.client),
+        let request_id = Uuid::now_v7().into_bytes();
+        let offered = [bearer, header("x-api-key")?, token].into_iter().flatten();
+        // A gateway in front of the node may have added a token of its own.
+        let client = match offered.min_by_key(|token| !token.starts_with(api_token::PREFIX)) {
+            _ if !self.gateway.requires_login() => self.gateway.new_client(connection.shared.client),
             // A stream would outlive the token of a login.
             Some(token) if api_token::id_of(token).is_some() => {
-                self.gateway.client_from_bearer(connection.client, token).await?
+                self.gateway.client_from_bearer(connection.shared.client, request_id, token).await?
             }
-            _ => {
-                self.gateway.counters().increment(vaylix_access::Metric::LoginsFailed);
+            token => {
                 const MESSAGE: &str = "client authentication is required: send a whole API token (vxt_…) as \
                                        Authorization: Bearer, as X-API-Key, or as token=… in the selector";
-                return Err(ErrorReply::new(Code::AuthenticationRequired, MESSAGE));
+                let refusal = ErrorReply::new(Code::AuthenticationRequired, MESSAGE);
+                let Some(token) = token else {
+                    self.gateway.counters().increment(vaylix_access::Metric::LoginsFailed);
+                    return Err(refusal);
+                };
+                return Err(self.gateway.refuse_token(connection.shared.client, request_id, token, refusal));
             }
         };
-        Ok((Caller::new(self.gateway.clone(), client, Uuid::now_v7().into_bytes()), set))
+        connection.claim(&client)?;
+        let caller = Caller::new(self.gateway.clone(), client, request_id);
+        Ok(Login { caller, set, has_token_in_selector: token.is_some() })
     }
 }
 
-/// `flagSetId=NAME,token=TOKEN`; each part may be missing.
+/// `flagSetId=NAME,token=TOKEN`; each part may be missing. As in flagd, the name may also be alone, or follow `source=`.
 #[derive(Default)]
 struct Selector<'a> {
     set: &'a str,
@@ -88,7 +133,8 @@ impl<'a> Selector<'a> {
         let mut selector = Self::default();
         for part in text.split(',').filter(|part| !part.trim().is_empty()) {
             match part.split_once('=').map(|(name, value)| (name.trim(), value.trim())) {
-                Some(("flagSetId", set)) if selector.set.is_empty() => selector.set = set,
+                Some(("flagSetId" | "source", set)) if selector.set.is_empty() => selector.set = set,
+                None if selector.set.is_empty() => selector.set = part.trim(),
                 Some(("token", token)) if selector.token.is_none() => selector.token = Some(token),
                 _ => return Err(invalid("a selector is flagSetId=NAME, or flagSetId=NAME,token=TOKEN")),
             }

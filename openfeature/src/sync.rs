@@ -1,27 +1,21 @@
 //! flagd's sync protocol, `flagd.sync.v1`, over gRPC.
 //!
-//! A version of a set is encoded once, and all streams send those bytes. A stream has no task and no queue.
+//! A version of a set is encoded once, and all streams send those bytes.
 
-use axum::body::Body;
 use bytes::Bytes;
-use futures_util::stream;
-use http::{Request, Response};
+use futures_util::StreamExt as _;
 use prost::Message;
-use tokio::sync::watch;
-use vaylix_access::SharedConnection;
-use vaylix_access::errors::{self, invalid};
-use vaylix_access::flags::FlagStream;
+use prost_types::Struct;
+use vaylix_access::errors::invalid;
+use vaylix_access::flags::{FlagStream, Snapshot};
 use vaylix_http::grpc;
-use vaylix_proto::{Code, ErrorReply};
+use vaylix_proto::ErrorReply;
 
-use crate::listener::{Answer, Listener};
-use crate::request::permit;
+use crate::listener::{Answer, Connection, Listener};
+use crate::request::Login;
+use crate::rpc::{self, Call};
 
-const SYNC_FLAGS: &str = "/flagd.sync.v1.FlagSyncService/SyncFlags";
-const FETCH_ALL_FLAGS: &str = "/flagd.sync.v1.FlagSyncService/FetchAllFlags";
-
-/// Providers begin with this method, which has no selector. They go on only if it is unimplemented.
-pub(crate) const GET_METADATA: &str = "/flagd.sync.v1.FlagSyncService/GetMetadata";
+pub(crate) const SERVICE: &str = "flagd.sync.v1.FlagSyncService";
 
 /// The request of both methods.
 #[derive(Message)]
@@ -37,67 +31,50 @@ struct FlagsResponse {
     flag_configuration: String,
 }
 
+/// Providers add this to each context. It is always empty.
+#[derive(Message)]
+struct MetadataResponse {
+    #[prost(message, optional, tag = "2")]
+    metadata: Option<Struct>,
+}
+
 pub(crate) async fn answer(
     listener: &Listener,
-    connection: &SharedConnection,
-    request: Request<Body>,
+    connection: &Connection,
+    call: Call<'_>,
 ) -> Result<Answer, ErrorReply> {
-    let (head, body) = request.into_parts();
-    let body = listener.body(connection, body).await?;
-    if ![SYNC_FLAGS, FETCH_ALL_FLAGS].contains(&head.uri.path()) {
-        const MESSAGE: &str = "unsupported remote command: this port has SyncFlags and FetchAllFlags of \
-                               flagd.sync.v1; set FLAGD_RESOLVER=in-process";
-        return Err(ErrorReply::new(Code::UnsupportedRemoteCommand, MESSAGE));
-    }
-    let FlagsRequest { selector } = decode(&body)?;
-    let (mut caller, set) = listener.identify(connection, &head.headers, &selector).await?;
-    let permit = permit(&listener.streams, &caller, "too many streams; see --flags-max-connections")?;
-    let response = if head.uri.path() == SYNC_FLAGS {
-        versions(caller.stream_flags(set).await?, listener.stopping.clone())
+    let follows = match call.path.method {
+        "SyncFlags" => true,
+        "FetchAllFlags" => false,
+        // Providers begin with this call, which has no selector and so no login. Older ones stop if it fails.
+        "GetMetadata" => {
+            return Ok((
+                call.form.answer(MetadataResponse { metadata: Some(Struct::default()) }.encode_to_vec()),
+                None,
+            ));
+        }
+        _ => return Err(rpc::unknown_method()),
+    };
+    let FlagsRequest { selector } = FlagsRequest::decode(call.message).map_err(invalid)?;
+    let Login { mut caller, set, has_token_in_selector } =
+        listener.identify(connection, call.headers, &selector).await?;
+    let permit = listener.stream_permit(caller.client())?;
+    let response = if follows {
+        let versions = listener.stream(caller.stream_flags(set).await?, FlagStream::next_version);
+        call.form.stream(versions.map(move |version| match version {
+            Ok(snapshot) => Ok(message(&snapshot, has_token_in_selector)),
+            Err(failure) => Err((&failure).into()),
+        }))
     } else {
-        grpc::answer(caller.read_flags(set).await?.message(encode))
+        grpc::answer(message(&*caller.read_flags(set).await?, has_token_in_selector))
     };
     Ok((response, Some(permit)))
 }
 
-/// The response with each version of a set, until the stream fails or the listener stops.
-fn versions(flags: FlagStream, stopping: watch::Receiver<bool>) -> Response<Body> {
-    let messages = stream::unfold((flags, stopping), |(mut flags, mut stopping)| async move {
-        let next = tokio::select! {
-            next = flags.next_version() => next,
-            _ = stopping.wait_for(|is_stopping| *is_stopping) => Err(errors::closed()),
-        };
-        let message = next.map(|snapshot| snapshot.message(encode)).map_err(|failure| status(&failure));
-        Some((message, (flags, stopping)))
-    });
-    grpc::stream(Box::pin(messages))
-}
-
-fn decode(body: &[u8]) -> Result<FlagsRequest, ErrorReply> {
-    match body.split_first_chunk() {
-        Some((prefix, message)) if grpc::message_len(prefix) == Some(message.len()) => {
-            FlagsRequest::decode(message).map_err(invalid)
-        }
-        _ => Err(invalid("the request must be one message without compression")),
-    }
-}
-
-fn encode(document: &str) -> Bytes {
-    let message = FlagsResponse { flag_configuration: document.to_owned() }.encode_to_vec();
-    let prefix = grpc::prefix(message.len()).expect("a set has a few MiB at most");
-    [&prefix[..], &message].concat().into()
-}
-
-pub(crate) fn status(failure: &ErrorReply) -> grpc::Status {
-    let code = match failure.known_code() {
-        Some(Code::InvalidArguments) => 3,
-        Some(Code::RequestDeadlineExceeded) => 4,
-        Some(Code::PermissionDenied) => 7,
-        Some(Code::RateLimitExceeded | Code::QuotaExceeded) => 8,
-        Some(Code::UnsupportedRemoteCommand) => 12,
-        Some(Code::AuthenticationRequired) => 16,
-        // UNAVAILABLE: providers try again.
-        _ => 14,
-    };
-    grpc::Status::new(code, &format!("{}: {}", failure.code, failure.message))
+/// The provider for JavaScript puts its selector into the details of each evaluation, unless the set has a `scope`.
+fn message(snapshot: &Snapshot, needs_scope: bool) -> Bytes {
+    snapshot.message(if needs_scope { "document with scope" } else { "document" }, |snapshot| {
+        let flag_configuration = snapshot.flags.document(needs_scope.then_some(&snapshot.set.name));
+        rpc::with_prefix(&FlagsResponse { flag_configuration }.encode_to_vec())
+    })
 }

@@ -10,7 +10,8 @@ pub const ID_BYTES: usize = 8;
 /// Random bytes of the secret.
 pub const SECRET_BYTES: usize = 32;
 
-const PREFIX: &str = "vxt_";
+/// Every token begins with this.
+pub const PREFIX: &str = "vxt_";
 const CHECKSUM_DIGITS: usize = 8;
 
 /// The token with this id and secret, both in hexadecimal digits.
@@ -26,6 +27,12 @@ pub fn id_of(text: &str) -> Option<&str> {
     let (id, rest) = split_id(text.strip_prefix(PREFIX)?)?;
     let (secret, checksum) = rest.split_at_checked(2 * SECRET_BYTES)?;
     (checksum.len() == CHECKSUM_DIGITS && compose(id, secret).ends_with(checksum)).then_some(id)
+}
+
+/// The id with which a text begins like a token, also if the rest is damaged.
+#[must_use]
+pub fn claimed_id(text: &str) -> Option<&str> {
+    split_id(text.strip_prefix(PREFIX)?).map(|(id, _)| id)
 }
 
 /// Whether the text has the form of an id.

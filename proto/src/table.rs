@@ -775,6 +775,9 @@ impl Command {
             }
             // A time to live of 0 deletes the key.
             Self::Expire { seconds: 0, .. } => rules.frees(),
+            Self::Rename { source, destination } | Self::RenameNx { source, destination } => {
+                Rules { adds_data: destination.len() > source.len(), ..rules }
+            }
             Self::Txn { .. } => Rules {
                 adds_data: self.steps().any(|step| step.rules().adds_data),
                 frees_space: Self::free_space(self.steps()),
@@ -819,6 +822,9 @@ operations! {
     RevealSecrets "REVEAL_SECRETS" reads(Login).audited();
     SetPrefix "SET_PREFIX" changes(Permission::Admin).in_maintenance();
     DeletePrefix "DELETE_PREFIX" changes(Permission::Admin).in_maintenance();
+    SetQuota "SET_QUOTA" changes(Permission::Admin).in_maintenance();
+    // `access/src/status/usage.rs` has what a user sees.
+    ShowUsage "SHOW_USAGE" shows(Login);
     ForgetKey "FORGET_KEY" changes(Permission::Admin).in_maintenance();
     TransferLeadership "TRANSFER_LEADERSHIP" changes(Permission::Admin).in_maintenance();
     FinalizeUpgrade "FINALIZE_UPGRADE" changes(Permission::Admin).in_maintenance();
@@ -873,4 +879,6 @@ operations! {
     EtcdLeases "ETCD_LEASE_LIST" reads(Login);
     EtcdStatus "ETCD_STATUS" shows(Login);
     EtcdDefragment "ETCD_DEFRAGMENT" shows(Everywhere(Permission::Admin));
+    EtcdHash "ETCD_HASH" shows(Everywhere(Permission::Admin));
+    EtcdSnapshot "ETCD_SNAPSHOT" shows(Everywhere(Permission::Admin)).audited();
 }

@@ -16,6 +16,9 @@ use crate::options::{AckMode, Options, Role};
 /// The environment variable that holds the secret itself.
 const SECRET_VARIABLE: &str = "VAYLIX_CLUSTER_SECRET";
 
+/// The certificate of automatic TLS is public, so a client can test guesses of the secret offline.
+const TLS_SECRET_BYTES_MIN: usize = 32;
+
 /// Checked settings of a cluster.
 pub(crate) struct Cluster {
     seeds: Vec<Seed>,
@@ -38,6 +41,9 @@ impl Cluster {
         warnings: &mut Vec<String>,
     ) -> Result<Option<Self>, ServerError> {
         let has_peers = !options.cluster_peers.is_empty();
+        if options.cluster_join && !has_peers {
+            return refuse("--cluster-join needs --cluster-peers: the nodes to ask");
+        }
         if !has_peers && options.replication_role == Role::Standalone {
             return Ok(None);
         }
@@ -73,7 +79,8 @@ impl Cluster {
         if let Some([seed, _]) = seeds.array_windows().find(|[a, b]| a.name == b.name) {
             return refuse(format!("--cluster-peers names {} twice", seed.name));
         }
-        Ok(Some(Self { seeds, secret: secret(options, variable(SECRET_VARIABLE), warnings)? }))
+        let secret = configured_secret(options, variable, warnings)?;
+        Ok(Some(Self { seeds, secret: secret.map_or_else(|| from_password(options), Ok)? }))
     }
 
     /// The cluster configuration of the node; `address` is the one it listens on.
@@ -121,6 +128,7 @@ impl Cluster {
             admin_address: control.advertised(options, &own_address),
             address: own_address,
             seeds,
+            joins: options.cluster_join,
             acknowledge: match options.write_ack_mode {
                 AckMode::All => Acknowledge::All,
                 AckMode::Replica | AckMode::Local => Acknowledge::Majority,
@@ -141,7 +149,7 @@ pub(crate) fn timing(options: &Options) -> Timing {
 }
 
 /// A node of the list, or why it is none.
-fn seed(text: &str) -> Result<Seed, String> {
+pub(crate) fn seed(text: &str) -> Result<Seed, String> {
     let Some((name, rest)) = text.split_once('@') else {
         return Err(format!("{} is not of the form node_id@host:port", shown(text)));
     };
@@ -149,7 +157,7 @@ fn seed(text: &str) -> Result<Seed, String> {
     Ok(Seed { name: name.to_owned(), address: parse_address(rest)? })
 }
 
-fn check_name(name: &str) -> Result<(), String> {
+pub(crate) fn check_name(name: &str) -> Result<(), String> {
     // Parts of another syntax: a URL, JSON, or quotes that a tool has left.
     let is_other_syntax = name.contains("://") || name.starts_with(['"', '\'', '[', '{']);
     if name.is_empty() || is_other_syntax || name.contains(['@', ',', ' ', '=', ';']) {
@@ -173,37 +181,57 @@ fn parse_address(text: &str) -> Result<String, String> {
     }
 }
 
-/// The secret, from the first of these that is given: file, environment, replication password.
-fn secret(
+/// The secret from the files or from the environment; none if neither is given.
+pub(crate) fn configured_secret(
     options: &Options,
-    variable: Option<OsString>,
+    variable: impl Fn(&'static str) -> Option<OsString>,
     warnings: &mut Vec<String>,
-) -> Result<ClusterSecret, ServerError> {
-    let text = variable.filter(|text| vaylix_settings::is_set(text));
-    let (source, bytes) = match (&options.cluster_secret_file, text) {
-        (Some(_), Some(_)) => {
+) -> Result<Option<ClusterSecret>, ServerError> {
+    let mut sources = Vec::new();
+    if let Some(text) = variable(SECRET_VARIABLE).filter(|text| vaylix_settings::is_set(text)) {
+        if !options.cluster_secret_file.is_empty() {
             return refuse_secret(format!("give --cluster-secret-file or {SECRET_VARIABLE}, not both"));
         }
-        (Some(path), None) if may_be_secret(path) => {
+        sources.push((SECRET_VARIABLE.to_owned(), Zeroizing::new(text.into_encoded_bytes())));
+    }
+    for path in &options.cluster_secret_file {
+        if may_be_secret(path) {
             return refuse_secret(format!("--cluster-secret-file: {}", FileError::NoSecretFile));
         }
-        (Some(path), None) => {
-            let bytes = std::fs::read(path).map(Zeroizing::new);
-            let bytes = bytes.or_else(|error| refuse_secret(format!("{}: {error}", path.display())))?;
-            (path.display().to_string(), bytes)
+        let bytes = std::fs::read(path).map(Zeroizing::new);
+        let bytes = bytes.or_else(|error| refuse_secret(format!("{}: {error}", path.display())))?;
+        sources.push((path.display().to_string(), bytes));
+    }
+    let mut secrets = Vec::new();
+    for (source, bytes) in sources {
+        // Every byte counts, as nodes of earlier releases must derive the same key.
+        let odd_beginnings: [&[u8]; 5] = [b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff", b"\"", b"'"];
+        if odd_beginnings.iter().any(|beginning| bytes.starts_with(beginning)) {
+            warnings.push(format!(
+                "the cluster secret in {source} begins with a byte-order mark or a quote, which belongs to it: every node needs \
+                 exactly the same bytes"
+            ));
         }
-        (None, Some(text)) => (SECRET_VARIABLE.to_owned(), Zeroizing::new(text.into_encoded_bytes())),
-        (None, None) => return from_password(options),
-    };
-    // Every byte counts, as nodes of earlier releases must derive the same key.
-    let odd_beginnings: [&[u8]; 5] = [b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff", b"\"", b"'"];
-    if odd_beginnings.iter().any(|beginning| bytes.starts_with(beginning)) {
-        warnings.push(format!(
-            "the cluster secret in {source} begins with a byte-order mark or a quote, which belongs to it: every node needs \
-             exactly the same bytes"
+        secrets.push(secret_from(&source, &bytes, options.tls_auto)?);
+    }
+    Ok(secrets.into_iter().reduce(ClusterSecret::also_accepting))
+}
+
+/// The secret in the bytes of this file or variable.
+pub(crate) fn secret_from(
+    source: &str,
+    bytes: &[u8],
+    is_for_tls: bool,
+) -> Result<ClusterSecret, ServerError> {
+    let bytes = bytes.trim_ascii_end();
+    if is_for_tls && bytes.len() < TLS_SECRET_BYTES_MIN {
+        return refuse_secret(format!(
+            "invalid cluster secret in {source}: it has {} bytes; --tls-auto needs at least {TLS_SECRET_BYTES_MIN} random \
+             ones (head -c 32 /dev/urandom | base64)",
+            bytes.len()
         ));
     }
-    ClusterSecret::new(bytes.trim_ascii_end())
+    ClusterSecret::new(bytes)
         .or_else(|error| refuse_secret(format!("invalid cluster secret in {source}: {error}")))
 }
 

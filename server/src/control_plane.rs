@@ -55,8 +55,9 @@ impl BoundListeners {
 
     /// The connections that they can have together.
     pub(crate) fn connections_max(&self) -> usize {
-        let admin = self.admin.as_ref().map_or(0, |_| connections_max(self.streams_max));
-        admin + self.metrics.as_ref().map_or(0, |_| connections_max(0))
+        let files = |streams_max| open_files::with_guests(connections_max(streams_max));
+        let admin = self.admin.as_ref().map_or(0, |_| files(self.streams_max));
+        admin + self.metrics.as_ref().map_or(0, |_| files(0))
     }
 
     /// The advertised address of this node's control plane: the configured one, or else its port on the host in

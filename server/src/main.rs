@@ -19,18 +19,24 @@ mod offline;
 mod open_files;
 mod openfeature;
 mod options;
+mod own_files;
 mod settings_file;
 mod signals;
 mod startup;
+mod tls;
 mod value_parser;
 
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-use tokio::runtime::Builder;
+use tokio::runtime::{Builder, Runtime};
 use vaylix_telemetry::Telemetry;
 
 use crate::error::ServerError;
 use crate::startup::Ended;
+
+/// Threads for the requests of the control plane. With two, one long request leaves a thread for others.
+const HANDLER_THREADS: usize = 2;
 
 fn main() -> ExitCode {
     let mut parsed = options::read(std::env::args_os()).unwrap_or_else(|error| error.exit());
@@ -60,6 +66,20 @@ fn async_threads() -> usize {
     std::thread::available_parallelism().map_or(1, |cores| cores.get().saturating_sub(1).max(1))
 }
 
+/// A runtime whose worker threads have this name. The threads that it starts later do blocking work.
+fn start_runtime(name: &'static str, workers: usize) -> Result<Runtime, ServerError> {
+    let started = AtomicUsize::new(0);
+    let next_name =
+        move || if started.fetch_add(1, Ordering::Relaxed) < workers { name } else { "blocking" }.into();
+    let mut builder = Builder::new_multi_thread();
+    builder
+        .worker_threads(workers)
+        .thread_name_fn(next_name)
+        .enable_all()
+        .build()
+        .map_err(ServerError::Runtime)
+}
+
 /// The exporter of spans, if the environment names a collector.
 fn telemetry() -> Result<Option<Telemetry>, ServerError> {
     let unusable = |error: &dyn std::fmt::Display| ServerError::Arguments(error.to_string());
@@ -73,16 +93,18 @@ fn run(parsed: options::ParsedSettings) -> Result<(), ServerError> {
     let config = startup::Config::check(parsed)?;
     let telemetry = telemetry()?;
     logging::start(config.options.log_format, telemetry.as_ref());
-    let start = |builder: &mut Builder| builder.enable_all().build().map_err(ServerError::Runtime);
-    let runtime = start(Builder::new_multi_thread().worker_threads(async_threads()))?;
-    // A separate thread: probes are answered while the others are busy, and administration does not delay clients.
-    let control = start(Builder::new_multi_thread().worker_threads(1).thread_name("control-plane"))?;
-    let ended = runtime.block_on(startup::serve(config, control.handle(), telemetry.as_ref()));
+    let runtime = start_runtime("serving", async_threads())?;
+    // The control plane's connections have a thread of their own, so probes are answered while all others are busy.
+    let control = start_runtime("control-plane", 1)?;
+    let handlers = start_runtime("handlers", HANDLER_THREADS)?;
+    let runtimes = startup::ControlRuntimes { connections: control.handle(), handlers: handlers.handle() };
+    let ended = runtime.block_on(startup::serve(config, runtimes, telemetry.as_ref()));
     if let Some(telemetry) = telemetry {
         telemetry.stop();
     }
     // Tasks that are still running are not needed.
     control.shutdown_background();
+    handlers.shutdown_background();
     if ended? == Ended::BeforeReady {
         // Recovery is abandoned as in a crash, which every step of it tolerates.
         runtime.shutdown_background();

@@ -26,6 +26,11 @@ pub(crate) fn limit() -> usize {
     getrlimit(Resource::Nofile).current.and_then(|files| files.try_into().ok()).unwrap_or(usize::MAX)
 }
 
+/// The open files of a listener for HTTP with so many connections.
+pub(crate) fn with_guests(connections_max: usize) -> usize {
+    connections_max + vaylix_http::Limits::guests_max(connections_max)
+}
+
 /// The sessions that the data plane serves at once. Only the default adapts to the open files.
 pub(crate) fn sessions_max(configured: usize, other_connections: usize) -> usize {
     let files_max = limit();

@@ -20,8 +20,8 @@ const HEADING: &str = "Feature flags";
 /// The options of the listener.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct OpenFeatureOptions {
-    /// Port of a listener for the providers of OpenFeature: flagd's sync protocol and OFREP (0: any free port);
-    /// uses the server's TLS settings. flagd's providers expect 8015 [default: no listener].
+    /// Port of a listener for the providers of OpenFeature: flagd's protocols and OFREP (0: any free port); uses
+    /// the server's TLS settings. flagd's providers expect 8013, or 8015 in-process [default: no listener].
     #[arg(long, help_heading = HEADING, value_parser = port)]
     pub(crate) flags_port: Option<u16>,
 
@@ -29,8 +29,8 @@ pub(crate) struct OpenFeatureOptions {
     #[arg(long, default_value = "127.0.0.1", help_heading = HEADING, value_parser = text)]
     pub(crate) flags_bind: String,
 
-    /// Origins of the pages that may evaluate flags from a browser, separated by commas; * is every page
-    /// [default: none].
+    /// Origins of the pages that may evaluate flags from a browser, separated by commas; https://*.example.com
+    /// is every subdomain, and * every page [default: only the listener's own origin].
     #[arg(long, help_heading = HEADING, value_delimiter = ',', value_parser = parse_origin)]
     flags_origins: Vec<String>,
 
@@ -65,13 +65,13 @@ impl Bound {
 
     /// The connections that it can have.
     pub(crate) fn connections_max(&self) -> usize {
-        self.0.as_ref().map_or(0, |(_, settings)| settings.connections_max)
+        self.0.as_ref().map_or(0, |(_, settings)| open_files::with_guests(settings.connections_max))
     }
 
     /// Serves from now on.
     pub(crate) fn serve(self, listeners: &mut Listeners, gateway: &Gateway, tls: Option<SharedTlsConfig>) {
         let Some((socket, settings)) = self.0 else { return };
-        info!("feature flags listen on {} (flagd's sync protocol and OFREP)", socket.local_addr());
+        info!("feature flags listen on {} (flagd's protocols and OFREP)", socket.local_addr());
         let name = "the listener for feature flags";
         listeners.start(&Handle::current(), name, socket, tls.is_none(), |socket, shutdown| {
             let settings = Settings { tls, ..settings };

@@ -12,9 +12,11 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use vaylix_access::Limits;
+use vaylix_access::etcd::TOKEN_TTL_DEFAULT;
 use vaylix_consensus::limits::{
     KEY_AGE_MAX_DEFAULT, SNAPSHOT_LOG_BYTES_DEFAULT, STATE_CHECK_ENTRIES_DEFAULT, WATCH_HISTORY_BYTES_DEFAULT,
 };
+use vaylix_etcd::{BRANCH_LEN_DEFAULT, BRANCH_LEN_MAX};
 use vaylix_settings::Unit::{Bytes, Count, Days, Milliseconds, Seconds};
 use vaylix_settings::{Secret, boolean, name};
 use vaylix_tls::UserRule;
@@ -24,9 +26,11 @@ use crate::console::Color;
 use crate::effective_settings::{self, EffectiveSetting};
 use crate::error::ServerError;
 use crate::etcd;
+use crate::offline::setup::options::{Init, Invite, Join};
 use crate::settings_file::SettingsFile;
 use crate::value_parser::{
-    any, between, listener, password, path, port, positive, shared_password, text, time, word,
+    any, between, certificate_name, listener, password, path, port, positive, shared_password, text, time,
+    word,
 };
 
 /// The settings from the command line and the environment, before they are checked.
@@ -86,6 +90,15 @@ pub(crate) struct Options {
     #[arg(long, num_args = 0..=1, default_missing_value = "true", help_heading = TLS, value_parser = boolean)]
     pub(crate) ssl: Option<bool>,
 
+    /// Serve TLS only, with a certificate that the node issues and renews itself. Its CA follows from the cluster
+    /// secret (32+ bytes); clients find it as ca.pem in the data directory.
+    #[arg(long, help_heading = TLS, value_parser = boolean)]
+    pub(crate) tls_auto: bool,
+
+    /// Further name in the certificate of --tls-auto, such as that of a load balancer; may be repeated.
+    #[arg(long, value_name = "NAME", value_delimiter = ',', help_heading = TLS, value_parser = certificate_name)]
+    pub(crate) tls_name: Vec<String>,
+
     /// PEM file with the server's certificate chain. The TLS files are reloaded on SIGHUP and when they change.
     #[arg(long, help_heading = TLS, value_parser = path())]
     pub(crate) tls_cert: Option<PathBuf>,
@@ -93,6 +106,11 @@ pub(crate) struct Options {
     /// PEM file with the server's private key (PKCS#8, RSA or EC), not encrypted.
     #[arg(long, help_heading = TLS, value_parser = path())]
     pub(crate) tls_key: Option<PathBuf>,
+
+    /// PEM file with the certificate authorities that nodes trust for each other [default: --tls-client-ca, else
+    /// those of the system].
+    #[arg(long, help_heading = TLS, value_parser = path())]
+    pub(crate) tls_ca: Option<PathBuf>,
 
     /// PEM file with certificate authorities. Every client must then present a certificate of one of them, and still
     /// log in.
@@ -148,8 +166,8 @@ pub(crate) struct Options {
     pub(crate) metrics_without_tls: bool,
 
     /// Port of a listener for etcd's v3 API (0: any free port); uses the server's TLS settings. Give it to
-    /// all nodes. With it, --max-value-bytes is 1536KiB by default, and --watch-history-bytes 256MiB
-    /// [default: no listener].
+    /// all nodes. With it, --max-key-bytes is 65535 by default, --max-value-bytes 1536KiB, and
+    /// --watch-history-bytes 256MiB [default: no listener].
     #[arg(long, help_heading = ETCD, value_parser = port)]
     pub(crate) etcd_port: Option<u16>,
 
@@ -158,9 +176,19 @@ pub(crate) struct Options {
     pub(crate) etcd_bind: String,
 
     /// Advertised `host:port` of this node's listener for etcd's API [default: --etcd-port on the node's
-    /// advertised host, unless --etcd-bind is a loopback address].
+    /// advertised host if it listens there, and otherwise the address that the client has used].
     #[arg(long, help_heading = ETCD, value_parser = text)]
     pub(crate) etcd_advertise_addr: Option<String>,
+
+    /// Most comparisons, and most steps in each branch, of a Txn.
+    #[arg(long, default_value_t = BRANCH_LEN_DEFAULT, help_heading = ETCD,
+          value_parser = between::<usize>(Count, 1, BRANCH_LEN_MAX as u64))]
+    pub(crate) etcd_max_txn_ops: usize,
+
+    /// How long a token of etcd's Authenticate holds after its last use.
+    #[arg(long, default_value_t = TOKEN_TTL_DEFAULT.as_secs(), help_heading = ETCD,
+          value_parser = positive::<u64>(Seconds))]
+    pub(crate) etcd_token_ttl_seconds: u64,
 
     #[command(flatten)]
     pub(crate) openfeature: crate::openfeature::OpenFeatureOptions,
@@ -360,9 +388,14 @@ pub(crate) struct Options {
     #[arg(long, value_delimiter = ',', help_heading = CLUSTER)]
     pub(crate) cluster_peers: Vec<String>,
 
-    /// File with the shared cluster secret (16+ bytes); VAYLIX_CLUSTER_SECRET can contain the secret instead.
+    /// File with the shared cluster secret (16+ bytes); VAYLIX_CLUSTER_SECRET can contain the secret instead. If
+    /// repeated, the node proves itself with the first one, and accepts all.
     #[arg(long, help_heading = CLUSTER, value_parser = path())]
-    pub(crate) cluster_secret_file: Option<PathBuf>,
+    pub(crate) cluster_secret_file: Vec<PathBuf>,
+
+    /// With an empty data directory, ask the cluster of --cluster-peers to add this node.
+    #[arg(long, help_heading = CLUSTER, value_parser = boolean)]
+    pub(crate) cluster_join: bool,
 
     /// Advertised `host:port` of this node, for other nodes and clients [default: the one in --cluster-peers].
     #[arg(long, help_heading = CLUSTER, value_parser = text)]
@@ -448,6 +481,12 @@ pub(crate) fn with_variable(prefix: &'static str) -> impl Fn(clap::Arg) -> clap:
 /// The subcommands.
 #[derive(Subcommand)]
 pub(crate) enum Command {
+    /// Write the files of the first node of a cluster with automatic TLS.
+    Init(Box<Init>),
+    /// Print what another node needs to join: secrets and settings, in one line.
+    Invite(Invite),
+    /// Write the files of a node from the invitation on standard input.
+    Join(Join),
     /// Offline storage tools.
     #[command(subcommand)]
     Storage(StorageCommand),
@@ -473,14 +512,22 @@ pub(crate) struct Provision {
     #[arg(long, value_parser = path())]
     pub(crate) dir: PathBuf,
 
-    /// Host name or address of a node; repeat it for every node. Each gets a certificate of a new authority, whose key
-    /// is discarded.
+    /// Host name or address of a node; repeat it for every node. Each gets a certificate of a new authority.
     #[arg(long = "tls-host", value_name = "HOST", value_parser = host_name)]
     pub(crate) tls_hosts: Vec<String>,
 
     /// Additional name in every certificate, for example that of a load balancer; may be repeated.
     #[arg(long = "tls-name", value_name = "NAME", value_parser = host_name, requires = "tls_hosts")]
     pub(crate) tls_names: Vec<String>,
+
+    /// Keep the key of the authority, which then lasts ten years. A later run adds hosts and names, and replaces
+    /// expired certificates.
+    #[arg(long, requires = "tls_hosts")]
+    pub(crate) keep_ca_key: bool,
+
+    /// Issue the certificates of these hosts again, for a year; needs the key of the authority.
+    #[arg(long, requires = "tls_hosts")]
+    pub(crate) renew: bool,
 
     /// Also write settings for each node (HOST.toml, for `vaylix --config`) and for the clients (with XDG_CONFIG_HOME
     /// set to the directory). They refer to the files in the directory by its path.
@@ -497,6 +544,8 @@ pub(crate) struct Provision {
 pub(crate) enum ProvisionSettings {
     /// With TLS; settings without TLS are replaced
     Tls,
+    /// With --tls-auto; other settings are replaced
+    Auto,
     /// Without TLS, unless existing settings have it
     Plain,
 }
@@ -632,15 +681,15 @@ pub(crate) struct Healthcheck {
     #[arg(long, default_value = "liveness", value_parser = word::<HealthcheckKind>())]
     pub(crate) kind: HealthcheckKind,
 
-    /// Address of the server.
-    #[arg(long, default_value = "127.0.0.1", value_parser = text)]
-    pub(crate) host: String,
+    /// Address of the server [default: VAYLIX_BIND if that is one address, else 127.0.0.1].
+    #[arg(long, value_parser = text)]
+    pub(crate) host: Option<String>,
 
     /// Port of the server [default: VAYLIX_PORT, else 9173].
     #[arg(long, value_parser = port)]
     pub(crate) port: Option<u16>,
 
-    /// User for `readiness` [default: VAYLIX_USER].
+    /// User for `readiness` [default: VAYLIX_USER, or the default user of the server's password].
     #[arg(long, value_parser = name)]
     pub(crate) user: Option<String>,
 
@@ -844,7 +893,10 @@ fn read_options(mut command: clap::Command, arguments: Vec<OsString>) -> Result<
             || file.sets(&long)
     };
     for name in ["tls_cert", "tls_key", "tls_client_ca"] {
-        if matches.value_source(name) == Some(ValueSource::CommandLine) && !is_configured("ssl") {
+        if matches.value_source(name) == Some(ValueSource::CommandLine)
+            && !is_configured("ssl")
+            && !matches.get_flag("tls_auto")
+        {
             let message = format!("--{} needs --ssl", name.replace('_', "-"));
             return Err(Options::command().error(ErrorKind::MissingRequiredArgument, message));
         }

@@ -54,6 +54,9 @@ impl SettingsFile {
             let at = error.span().map_or(0, |span| span.start);
             let what = match Lookalike::on_line(text, at) {
                 Some(found) => format!("the line has {found}"),
+                None if error.message() == "duplicate key" => {
+                    duplicate(text, error.span().unwrap_or_default())
+                }
                 None => error.message().replace('\n', " "),
             };
             refuse(at, what)
@@ -91,6 +94,16 @@ impl SettingsFile {
             Some(values) => option.default_values(values.iter().map(OsStr::from)),
             None => option,
         })
+    }
+}
+
+/// The message for the second use of the name at this place.
+fn duplicate(text: &str, place: std::ops::Range<usize>) -> String {
+    let name = text.get(place).unwrap_or_default();
+    let sets_it = |line: &str| line.split_once('=').is_some_and(|(found, _)| found.trim() == name);
+    match text.lines().position(sets_it) {
+        Some(index) => format!("duplicate key `{name}`: line {} sets it too", index + 1),
+        None => "duplicate key".to_owned(),
     }
 }
 
@@ -177,7 +190,7 @@ mod tests {
             ("port = [1]", "/etc/x.toml:1: port: expected one value, not several"),
             ("peers = [['a']]", "/etc/x.toml:1: peers: expected a string"),
             ("[server]\nport = 1", "/etc/x.toml:1: [server]: a settings file has no sections"),
-            ("port = 1\nport = 2", "/etc/x.toml:2: duplicate key"),
+            ("port = 1\nport = 2", "/etc/x.toml:2: duplicate key `port`: line 1 sets it too"),
             ("port", "/etc/x.toml:1: "),
         ] {
             let error = read(text).unwrap_err();

@@ -11,21 +11,19 @@ use tokio::sync::{Notify, oneshot};
 use tracing::{info, warn};
 use vaylix_access::etcd::TokenKey;
 use vaylix_access::{
-    Administrator, Authentication, Certificate, Gateway, Limits, Lockout, Rate, Secret, ServerInfo, Settings,
-    audit,
+    Administrator, Authentication, Gateway, Limits, Lockout, Rate, Secret, ServerInfo, Settings, audit,
 };
 use vaylix_consensus::{ClusterConfig, NoPeers, Node, PeerTransport};
 use vaylix_controlplane::{Lifecycle, Setting};
-use vaylix_dataplane::peers::Transport;
+use vaylix_dataplane::peers::{ClusterSecret, Transport};
 use vaylix_dataplane::server::{BindError, Settings as ListenerSettings, Socket};
 use vaylix_engine::snapshot::Retention;
 use vaylix_engine::wal::SyncPolicy;
 use vaylix_engine::{BackupDir, DataDir, Kek};
 use vaylix_proto::frame::{Compression, FRAME_LEN_MAX};
 use vaylix_proto::{Code, Text};
-use vaylix_settings::Address;
 use vaylix_telemetry::Telemetry;
-use vaylix_tls as tls;
+use vaylix_tls::CertReloader;
 
 use crate::administrator;
 use crate::archive;
@@ -34,6 +32,7 @@ use crate::control_plane::{self, BoundListeners};
 use crate::error::{ServerError, refuse};
 use crate::etcd;
 use crate::kek::KekSource;
+use crate::listeners::Listeners;
 use crate::logging::ALWAYS_LOGGED;
 use crate::open_files;
 use crate::openfeature;
@@ -41,6 +40,7 @@ use crate::options::{
     DEFAULT_PASSWORD, DEFAULT_USER, Options, ParsedSettings, ReadConsistency, SECONDS_PER_DAY, WalSync,
 };
 use crate::signals::Signals;
+use crate::tls;
 
 /// Replies of at least this many bytes are compressed, where compression was negotiated.
 const COMPRESSION_THRESHOLD_BYTES: usize = 1024;
@@ -55,8 +55,6 @@ const GENERATED_PASSWORD_BYTES: usize = 18;
 pub(crate) struct Config {
     pub(crate) options: Options,
     credentials: Credentials,
-    /// The TLS files of the listeners, if TLS is enabled.
-    tls: Option<tls::Files>,
     /// `None` for a node without a cluster.
     cluster: Option<Cluster>,
     /// What the operator should know of the given values.
@@ -101,10 +99,7 @@ impl Config {
             parsed.options.password = password;
             parsed.password_configured = true;
         }
-        let tls = tls_files(&parsed.options)?;
-        if parsed.options.admin_cert_user.is_some() && parsed.options.tls_client_ca.is_none() {
-            return Err(ServerError::TlsSettings("--admin-cert-user needs --tls-client-ca"));
-        }
+        tls::check(&parsed.options)?;
         let cluster =
             Cluster::check(&parsed.options, parsed.role_configured, std::env::var_os, &mut parsed.warnings)?;
         control_plane::check(&parsed.options)?;
@@ -130,14 +125,7 @@ impl Config {
             Credentials::Generated(generate_password()?)
         };
         let all_settings = parsed.effective_settings.into_iter().map(|found| found.setting).collect();
-        Ok(Self {
-            options: parsed.options,
-            credentials,
-            tls,
-            cluster,
-            warnings: parsed.warnings,
-            all_settings,
-        })
+        Ok(Self { options: parsed.options, credentials, cluster, warnings: parsed.warnings, all_settings })
     }
 
     fn authentication(&self) -> Authentication {
@@ -204,6 +192,7 @@ impl Config {
             request_payload_bytes_max: options.max_request_payload_bytes,
             transaction_commands_max: options.max_transaction_queue_len,
             transaction_time_max: Duration::from_secs(options.transaction_max_seconds),
+            etcd_token_ttl: Duration::from_secs(options.etcd_token_ttl_seconds),
             request_rate: Rate { per_second: options.requests_per_second, burst: options.request_burst },
             leases_per_user_max: options.max_leases_per_user,
             waiters_per_user_max: options.max_lock_waiters_per_user,
@@ -240,7 +229,7 @@ impl Config {
 
     fn server_info(
         &self,
-        address: SocketAddr,
+        advertised: String,
         cluster: Option<&ClusterConfig>,
         backups: &BackupDir,
     ) -> ServerInfo {
@@ -253,10 +242,7 @@ impl Config {
             node_id: cluster.map(|cluster| cluster.name.clone()).or_else(|| options.node_id.clone()),
             group_id: options.replication_group_id.clone(),
             write_ack_mode: options.write_ack_mode.name().to_owned(),
-            advertise_addr: match cluster {
-                Some(cluster) => cluster.address.clone(),
-                None => options.replication_advertise_addr.clone().unwrap_or_else(|| address.to_string()),
-            },
+            advertise_addr: advertised,
             local_reads: options.read_consistency == ReadConsistency::Local,
             stale_after: Duration::from_secs(options.replication_stale_after_seconds),
             wal_sync_policy: options.wal_sync.name().to_owned(),
@@ -269,24 +255,12 @@ impl Config {
             idle_timeout: options.idle_timeout_seconds.map(Duration::from_secs),
             sessions_max: options.max_connections,
             hello_timeout: Duration::from_millis(options.handshake_timeout_ms),
-            tls: self.tls.is_some(),
-            mtls: self.tls.as_ref().is_some_and(|files| files.client_ca.is_some()),
+            tls: tls::is_on(options),
+            mtls: options.tls_client_ca.is_some(),
             compression: !options.disable_compression,
             compression_threshold_bytes: COMPRESSION_THRESHOLD_BYTES,
             frame_len_max: FRAME_LEN_MAX as usize,
         }
-    }
-}
-
-/// The TLS files, if TLS is enabled. Refuses a setting for a TLS file without TLS, instead of starting unencrypted.
-fn tls_files(options: &Options) -> Result<Option<tls::Files>, ServerError> {
-    match (options.ssl.unwrap_or(false), &options.tls_cert, &options.tls_key, &options.tls_client_ca) {
-        (true, Some(cert), Some(key), client_ca) => {
-            Ok(Some(tls::Files { cert: cert.clone(), key: key.clone(), client_ca: client_ca.clone() }))
-        }
-        (true, ..) => Err(ServerError::TlsSettings("--ssl needs --tls-cert and --tls-key")),
-        (false, None, None, None) => Ok(None),
-        (false, ..) => Err(ServerError::TlsSettings("--tls-cert, --tls-key and --tls-client-ca need --ssl")),
     }
 }
 
@@ -299,13 +273,21 @@ pub(crate) enum Ended {
     BeforeReady,
 }
 
+/// Where the control plane runs.
+pub(crate) struct ControlRuntimes<'a> {
+    /// Its connections and probes.
+    pub(crate) connections: &'a Handle,
+    /// Its other requests, also those that followers forward.
+    pub(crate) handlers: &'a Handle,
+}
+
 /// Starts the node, serves until a stop signal arrives, and shuts down.
 ///
 /// # Errors
 /// The first step that fails, with its stable code. Files that earlier steps created stay.
 pub(crate) async fn serve(
     mut config: Config,
-    control: &Handle,
+    control: ControlRuntimes<'_>,
     telemetry: Option<&Telemetry>,
 ) -> Result<Ended, ServerError> {
     config.options.data_dir = std::path::absolute(&config.options.data_dir)
@@ -316,14 +298,10 @@ pub(crate) async fn serve(
     }
     open_files::raise_limit();
     let reload = Arc::new(Notify::new());
-    let mut signals =
-        Signals::register(config.tls.is_some().then(|| Arc::clone(&reload))).map_err(ServerError::Runtime)?;
+    let mut signals = Signals::register(tls::is_on(&config.options).then(|| Arc::clone(&reload)))
+        .map_err(ServerError::Runtime)?;
     let kek = KekSource::current(config.options.kek_file.as_deref()).read()?;
     let mut archive = archive::Setup::open(&config.options.archive)?;
-    let reloader = match config.tls.clone() {
-        Some(files) => Some(tls::CertReloader::open(files).await.map_err(ServerError::Tls)?),
-        None => None,
-    };
     // The port is bound before any file is created, so that an accidental second start changes nothing. Connections are
     // accepted only after recovery.
     let socket = bind(&config.options.bind, config.options.port).await?;
@@ -332,22 +310,36 @@ pub(crate) async fn serve(
     let etcd = etcd::Bound::bind(&config.options)?;
     let openfeature = openfeature::Bound::bind(&config.options.openfeature)?;
     let token_key = match &config.cluster {
-        Some(cluster) => TokenKey::shared(cluster.secret.for_tokens()),
+        Some(Cluster { secret, .. }) => TokenKey::shared(
+            secret.for_tokens(),
+            secret.accepted().skip(1).map(ClusterSecret::for_tokens).collect(),
+        ),
         None => TokenKey::random().map_err(|error| ServerError::Open(error.into()))?,
     };
     let other_connections = bound.connections_max() + etcd.connections_max() + openfeature.connections_max();
     config.options.max_connections =
         open_files::sessions_max(config.options.max_connections, other_connections);
 
-    let tls = reloader.as_ref().map(tls::CertReloader::current);
-    let (cluster_config, transport): (_, Arc<dyn PeerTransport>) = match &config.cluster {
+    let cluster_config =
+        config.cluster.as_ref().map(|cluster| cluster.config(&config.options, address, &bound));
+    let cluster_config = cluster_config.transpose()?;
+    let advertised = match &cluster_config {
+        Some(cluster) => cluster.address.clone(),
+        None => config.options.replication_advertise_addr.clone().unwrap_or_else(|| address.to_string()),
+    };
+    let tls_source = tls::source(&config.options, config.cluster.as_ref(), &advertised)?;
+    let reloader = match tls_source.clone() {
+        Some(source) => Some(CertReloader::open(source).await.map_err(ServerError::Tls)?),
+        None => None,
+    };
+    let tls = reloader.as_ref().map(CertReloader::current);
+    let transport: Arc<dyn PeerTransport> = match &config.cluster {
         Some(cluster) => {
-            let cluster_config = cluster.config(&config.options, address, &bound)?;
             let compression =
                 if config.options.disable_compression { Compression::None } else { Compression::Zstd };
-            (Some(cluster_config), Arc::new(Transport::new(cluster.secret.clone(), compression, tls.clone())))
+            Arc::new(Transport::new(cluster.secret.clone(), compression, tls.clone()))
         }
-        None => (None, Arc::new(NoPeers)),
+        None => Arc::new(NoPeers),
     };
     let mut settings = config.node(kek, cluster_config.clone());
     let progress = settings.progress.clone();
@@ -356,8 +348,10 @@ pub(crate) async fn serve(
     if let Some(adapted) = all_settings.iter_mut().find(|setting| setting.name == "max-connections") {
         adapted.value = config.options.max_connections.to_string();
     }
-    let lifecycle = Lifecycle::starting(all_settings, move || control_plane::startup_progress(&progress));
-    let mut listeners = bound.serve(control, &lifecycle, tls.as_ref(), &config.options);
+    let lifecycle = Lifecycle::starting(all_settings, control.handlers.clone(), move || {
+        control_plane::startup_progress(&progress)
+    });
+    let mut listeners = bound.serve(control.connections, &lifecycle, tls.as_ref(), &config.options);
     // A stop signal does not wait for the end of a long recovery.
     let start = async {
         let (dir, audit) = open_for_start(&config).await?;
@@ -378,8 +372,13 @@ pub(crate) async fn serve(
     }
     let backups =
         BackupDir::open_or_create(&config.backup_dir(), node.data_dir()).map_err(ServerError::Storage)?;
-    let server_info = config.server_info(address, cluster_config.as_ref(), &backups);
-    let advertised = server_info.advertise_addr.clone();
+    if let Some(Err(error)) =
+        tls_source.as_ref().map(|source| tls::publish_authority(source, &config.options.data_dir))
+    {
+        // A full disk must not keep the node from starting.
+        warn!("the CA for clients is missing or outdated: {error}");
+    }
+    let server_info = config.server_info(advertised.clone(), cluster_config.as_ref(), &backups);
     let settings = Settings {
         authentication: config.authentication(),
         lockout: config.lockout(),
@@ -413,20 +412,22 @@ pub(crate) async fn serve(
     let accepts_default_credentials =
         gateway.accepts_default_credentials().await.map_err(|e| ServerError::Open(e.into()))?;
     let certificate = tls.as_ref().map(|tls| tls.borrow().certificate().clone());
-    if let Some(tls) = &tls {
-        check_certificate_name(&tls.borrow(), &advertised);
+    if let Some((source, current)) = tls_source.as_ref().zip(tls.as_ref()) {
+        gateway.tls_started(tls::for_status(source, &current.borrow()));
     }
     // This comes before the log line that the server is ready.
     vaylix_controlplane::accept_forwarded(&lifecycle, &gateway);
     lifecycle.serve(gateway.clone());
-    etcd.serve(&mut listeners, &config.options, &gateway, (tls.clone(), token_key), &advertised);
+    let mut etcd_listener = Listeners::default();
+    etcd.serve(&mut etcd_listener, &config.options, &gateway, (tls.clone(), token_key), &advertised);
     openfeature.serve(&mut listeners, &gateway, tls.clone());
     announce(&config, address, &gateway, accepts_default_credentials, certificate.as_ref());
     // The certificate reloader also warns before the certificate expires, for the first time now.
-    let reload_task = reloader.zip(certificate).map(|(reloader, certificate)| {
-        gateway.tls_started(for_status(certificate));
+    let reload_task = reloader.zip(tls_source).map(|(reloader, source)| {
         let gateway = gateway.clone();
-        let report = move |result: Result<_, _>| gateway.tls_reloaded(result.map(for_status));
+        let report = move |result: Result<&vaylix_tls::TlsConfig, _>| {
+            gateway.tls_reloaded(result.map(|config| tls::for_status(&source, config)));
+        };
         tokio::spawn(reloader.follow(Box::new(report), reload))
     });
     let settings = ListenerSettings {
@@ -450,6 +451,8 @@ pub(crate) async fn serve(
         // First of all, so that load balancers send no more clients.
         lifecycle.stop();
         transfer_leadership(&stopping_node).await;
+        // Before the connections between the nodes end: a follower needs them to answer its calls.
+        etcd_listener.stop().await;
     };
     let drained = socket.listen(gateway.clone(), settings).beside(other_connections).serve(stop).await;
     if drained.aborted > 0 {
@@ -469,11 +472,6 @@ pub(crate) async fn serve(
     }
     info!("stopped");
     Ok(Ended::Cleanly)
-}
-
-fn for_status(certificate: tls::Certificate) -> Certificate {
-    let tls::Certificate { subject, fingerprint, not_before_ms, not_after_ms } = certificate;
-    Certificate { subject, fingerprint, not_before_ms, not_after_ms }
 }
 
 /// The log is complete even without the last snapshot; the next start only takes longer.
@@ -535,25 +533,13 @@ async fn bind(host: &str, port: u16) -> Result<Socket, ServerError> {
     Ok(Socket::bind(address).await?)
 }
 
-/// Warns when the certificate does not name the host under which clients and other nodes are told to connect.
-fn check_certificate_name(tls: &tls::TlsConfig, advertised: &str) {
-    let Ok((host, _)) = Address::parse_with_port(advertised) else { return };
-    let is_everywhere = host.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified());
-    if !is_everywhere && !tls.names(&host) {
-        warn!(
-            "the certificate does not name {host}, and clients and nodes that connect to that refuse it: issue it with that \
-             name in subjectAltName, or advertise a name that it has (--replication-advertise-addr)"
-        );
-    }
-}
-
 /// Logs the address of the server and the next steps, and warns of insecure settings.
 fn announce(
     config: &Config,
     address: SocketAddr,
     gateway: &Gateway,
     accepts_default_credentials: bool,
-    certificate: Option<&tls::Certificate>,
+    certificate: Option<&vaylix_tls::Certificate>,
 ) {
     let options = &config.options;
     let durability = match options.wal_sync {
@@ -593,8 +579,15 @@ fn announce(
              server has full access; change the password or drop the user"
         );
     }
-    if config.tls.is_none() && !address.ip().is_loopback() {
+    if certificate.is_none() && !address.ip().is_loopback() {
         warn!("listener on {address} has no TLS: passwords and values are sent in clear text");
+    }
+    if address.ip().is_loopback() && options.bind.parse::<IpAddr>().is_err() && options.bind != "localhost" {
+        warn!(
+            "--bind {} resolves to {}, which no other machine reaches: bind to 0.0.0.0",
+            options.bind,
+            address.ip()
+        );
     }
     if options.wal_sync != WalSync::Sync {
         warn!(
@@ -610,8 +603,12 @@ fn announce(
     // Clients cannot connect to an unspecified address.
     let host = if address.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { address.ip() };
     // `vaylix provision` puts the authority beside the certificate.
-    let authority =
-        options.tls_cert.as_ref().map(|file| file.with_file_name("ca.pem")).filter(|file| file.exists());
+    let authority = match options.tls_auto {
+        true => Some(options.data_dir.join(tls::AUTHORITY_FILE)),
+        false => {
+            options.tls_cert.as_ref().map(|file| file.with_file_name("ca.pem")).filter(|file| file.exists())
+        }
+    };
     let authority = authority.map(|file| format!(" --tls-ca-cert {}", file.display())).unwrap_or_default();
     let ssl = if certificate.is_some() { format!(" --ssl{authority}") } else { String::new() };
     // The client tries the default password automatically.

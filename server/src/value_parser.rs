@@ -90,3 +90,13 @@ pub(crate) fn password(text: &str) -> Result<Secret, ValueError> {
 pub(crate) fn shared_password(text: &str) -> Result<Secret, ValueError> {
     Ok(Secret::exact(text))
 }
+
+/// A host or an address that a certificate can name.
+pub(crate) fn certificate_name(text: &str) -> Result<String, &'static str> {
+    let name = clean(text).trim_matches(['[', ']']).trim_end_matches('.');
+    if vaylix_tls::is_host_name(name) {
+        Ok(name.to_owned())
+    } else {
+        Err("expected a host or an address, without a port")
+    }
+}

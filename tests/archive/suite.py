@@ -171,8 +171,11 @@ def scenario(cluster, server, store):
 
     plain = [b"telltale", large["large/0"][:16]]
     assert any(server.has_parts(base) for base in server.names(f"archive/of/tests/{new_id}/base/"))
+    # The cluster still uploads, and the store renames and removes its temporary files.
+    server.freeze()
     for file in server.files():
         assert not any(text in file.read_bytes() for text in plain), file
+    server.thaw()
 
 
 def under_load(server):

@@ -1,13 +1,14 @@
 """Checks the unit, the settings file and the manifests of deploy/, and that the compose file and the tour on processes agree.
 
-The unit by systemd itself; the settings file by the server; the manifests against the schemas of Kubernetes, also with each overlay merged
-into them, and against the server: every variable that they set is one of its own, every port and probe is there. The program beside the
+The unit by systemd itself; the settings file by the server; the manifests against the schemas of Kubernetes, also with each overlay and with
+all components, and against the server: every variable that they set is one of its own, every port and probe is there. The program beside the
 server that keeps a label is run against mocks of Kubernetes and of a node.
 
 usage: check.py VAYLIX_BINARY
 """
 
 import copy
+import functools
 import http.server
 import importlib.machinery
 import json
@@ -36,6 +37,8 @@ EXPOSURE_MAX = 15
 TIMEOUT_SECONDS = 60
 # For so many nodes the leader's label can be written.
 NODES_MAX = 9
+# The components that combine with all others, in any order.
+FEATURES = ("names", "join", "network-policy", "kek", "archive", "etcd", "flags")
 
 
 def run(*command: str | pathlib.Path, **more: Any) -> subprocess.CompletedProcess[str]:
@@ -103,53 +106,73 @@ def documents(path: pathlib.Path) -> list[Any]:
     return [document for document in yaml.safe_load_all(path.read_text(encoding="utf-8")) if document]
 
 
-def merged(base: Any, patch: Any) -> Any:
-    """A strategic merge, as far as the overlays here use it: mappings by key, lists of named things by name."""
-    if isinstance(base, dict) and isinstance(patch, dict):
-        return {key: merged(base[key], patch[key]) if key in base and key in patch else copy.deepcopy((base | patch)[key])
-                for key in [*base, *(key for key in patch if key not in base)]}
-    if isinstance(base, list) and all(isinstance(one, dict) and "name" in one for one in [*base, *patch]):
-        return [merged(one, next((other for other in patch if other["name"] == one["name"]), {})) for one in base] + [
-            other for other in patch if other["name"] not in [one["name"] for one in base]]
-    return copy.deepcopy(patch)
-
-
+@functools.cache
 def rendered(folder: pathlib.Path) -> list[Any]:
-    """What `kubectl apply -k` would send, but for generated names and the place of the image."""
-    kustomization, = documents(folder / "kustomization.yaml")
-    found = []
-    for name in kustomization["resources"]:
-        resource = (folder / name).resolve()
-        require(resource not in folder.parents, f"{folder} is inside of {resource}, which it builds on: kubectl takes that for a cycle")
-        found += rendered(resource) if resource.is_dir() else documents(resource)
-    for patch in kustomization.get("patches", []):
-        for change in documents(folder / patch["path"]):
-            target, = [one for one in found if one["kind"] == change["kind"] and one["metadata"]["name"] == change["metadata"]["name"]]
-            found[found.index(target)] = merged(target, change)
-    for generator in kustomization.get("configMapGenerator", []):
-        data = {pathlib.Path(name).name: (folder / name).read_text(encoding="utf-8") for name in generator["files"]}
-        found.append({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": generator["name"]}, "data": data})
-    return found
-
-
-def rendered_by_kubectl(folder: pathlib.Path) -> list[Any]:
+    """What `kubectl apply -k` would send."""
     done = run("kubectl", "kustomize", folder)
-    require(done.returncode == 0, f"kubectl kustomize {folder}: {done.stderr}")
+    require(done.returncode == 0 and not done.stderr, f"kubectl kustomize {folder}: {done.stderr}")
     return list(yaml.safe_load_all(done.stdout))
 
 
+@functools.cache
+def combined(*components: str) -> list[Any]:
+    """The base with these components."""
+    with tempfile.TemporaryDirectory() as name:
+        folder = pathlib.Path(name).resolve()
+        source = os.path.relpath(DEPLOY / "kubernetes", folder)
+        content = {"resources": [f"{source}/base"], "components": [f"{source}/components/{one}" for one in components]}
+        (folder / "kustomization.yaml").write_text(yaml.safe_dump(content))
+        return rendered(folder)
+
+
 def manifests() -> Iterator[tuple[str, list[Any]]]:
-    """Each of the directories that docs/deployment.md has one apply, and what is in it."""
-    for overlay in ("base", "tls", "etcd", "archive", "archive-two-keys", "leader-service"):
-        folder = DEPLOY / "kubernetes" / overlay
-        yield overlay, rendered(folder)
-        if shutil.which("kubectl"):
-            yield f"{overlay}, by kubectl", rendered_by_kubectl(folder)
+    """Each directory that can be applied, and all components together, with each kind of TLS and in both orders."""
+    for overlay in ("base", "cluster", "tls", "etcd", "archive", "archive-two-keys", "leader-service"):
+        yield overlay, rendered(DEPLOY / "kubernetes" / overlay)
+    yield "all with tls", combined("tls", *FEATURES, "archive-two-keys", "leader-service-tls")
+    yield "all with tls-auto", combined("leader-service-tls", *reversed(FEATURES), "archive-two-keys", "tls-auto")
+
+
+def server_of(found: list[Any]) -> Any:
+    containers = of_kind(found, "StatefulSet")["vaylix"]["spec"]["template"]["spec"]["containers"]
+    return next(one for one in containers if one["name"] == "vaylix")
+
+
+def settings_of(found: list[Any]) -> dict[str, str]:
+    """The variables of the pod vaylix-0 in the namespace `default`. Those from secrets are empty."""
+    annotations = of_kind(found, "StatefulSet")["vaylix"]["spec"]["template"]["metadata"]["annotations"]
+    fields = {"metadata.name": "vaylix-0", "metadata.namespace": "default"}
+    fields |= {f"metadata.annotations['{name}']": value for name, value in annotations.items()}
+    settings: dict[str, str] = {}
+    for one in server_of(found)["env"]:
+        field = one.get("valueFrom", {}).get("fieldRef")
+        value = fields[field["fieldPath"]] if field else one.get("value", "")
+        # Kubernetes expands earlier variables only.
+        settings[one["name"]] = re.sub(r"\$\((\w+)\)", lambda match: settings.get(match[1], match[0]), value)
+        require("$(" not in settings[one["name"]], f"{one['name']} names a later variable: {value}")
+    return settings
+
+
+def no_component_removes_what_another_adds(_binary: pathlib.Path) -> None:
+    listed = {*FEATURES, "tls", "tls-auto", "archive-two-keys", "leader-service", "leader-service-tls"}
+    present = {path.name for path in (DEPLOY / "kubernetes/components").iterdir()}
+    require(listed == present, f"this file does not combine {listed ^ present}")
+    for tls in ("tls", "tls-auto"):
+        together = settings_of(dict(manifests())[f"all with {tls}"])
+        for component in (tls, *FEATURES):
+            lost = settings_of(combined(component)).keys() - together.keys()
+            require(not lost, f"all with {tls}: {component} has lost {lost}")
+        require("SSL_CERT_FILE" not in together, "the archive needs the authorities of the system")
+
+
+def the_manual_applies_one_directory(_binary: pathlib.Path) -> None:
+    """Each directory has the whole StatefulSet, so a second one would remove the features of the first."""
+    text = "".join(page.read_text(encoding="utf-8") for page in (ROOT / "docs").glob("*.md"))
+    applied = set(re.findall(r"kubectl apply -k ([\w/-]+)", text))
+    require(applied == {"deploy/kubernetes/cluster"}, f"the manual applies {applied}")
 
 
 def the_manifests_match_the_schemas_of_kubernetes(_binary: pathlib.Path) -> None:
-    if not shutil.which("kubectl"):
-        print("   NO KUBECTL here: the overlays are put together by this file alone")
     for overlay, found in manifests():
         for document in found:
             for version in KUBERNETES:
@@ -158,7 +181,7 @@ def the_manifests_match_the_schemas_of_kubernetes(_binary: pathlib.Path) -> None
                 except kubernetes_validate.ValidationError as error:
                     raise SystemExit(f"{overlay}, {document['kind']}, Kubernetes {version}: {error}") from error
         print(f"   {overlay}: {len(found)} objects, Kubernetes {', '.join(KUBERNETES)}")
-    broken = of_kind(rendered(DEPLOY / "kubernetes/base"), "PodDisruptionBudget")["vaylix"]
+    broken = copy.deepcopy(of_kind(rendered(DEPLOY / "kubernetes/base"), "PodDisruptionBudget")["vaylix"])
     broken["spec"]["noSuchField"] = 1
     try:
         kubernetes_validate.validate(broken, KUBERNETES[-1], strict=True)
@@ -184,7 +207,8 @@ def the_tour_on_processes_has_the_settings_of_the_compose_file(_binary: pathlib.
             found[name] = wanted[name] if found[name].startswith("/state") else found[name]
         require(found == wanted, f"{node}: {sorted(found.items() ^ wanted.items())}")
     provision = {name: services[name]["command"] for name in ("settings", "tls")}
-    require([word for word in provision["settings"] if word != "plain"] == [word for word in provision["tls"] if word != "tls"],
+    by_default = [re.sub(r"\$\{\w+:-(\w*)\}", r"\1", word) for word in provision["settings"]]
+    require([word for word in by_default if word != "plain"] == [word for word in provision["tls"] if word != "tls"],
             "TLS differs in more than in TLS")
     require(all(node in provision["tls"] for node in stand_in.NODES), "a node has no certificate")
 
@@ -201,13 +225,12 @@ def the_manifests_match_the_server_and_each_other(binary: pathlib.Path) -> None:
         pod = stateful["spec"]["template"]
         containers = {one["name"]: one for one in pod["spec"]["containers"]}
         server = containers["vaylix"]
-        settings = {one["name"]: one.get("value") for one in server["env"]}
-        unknown = {name for name in settings if name.startswith("VAYLIX_")} - known
+        settings = settings_of(found)
+        unknown = {name for name in settings if name.startswith("VAYLIX_")} - known - {"VAYLIX_URL", "VAYLIX_TLS_CA_CERT"}
         require(not unknown, f"{overlay}: the server does not know {unknown}")
         names = [f"vaylix-{number}" for number in range(stateful["spec"]["replicas"])]
         governing = stateful["spec"]["serviceName"]
-        peers = ",".join(f"{name}@{name}.{governing}.$(POD_NAMESPACE).svc:9173" for name in names)
-        require(list(settings).index("POD_NAMESPACE") < list(settings).index("VAYLIX_CLUSTER_PEERS"), "Kubernetes expands earlier variables only")
+        peers = ",".join(f"{name}@{name}.{governing}.default.svc:9173" for name in names)
         require(settings["VAYLIX_CLUSTER_PEERS"] == peers, f"the peers are not {peers}")
         require(stateful["spec"]["podManagementPolicy"] == "Parallel", "nodes that wait for each other must start at once")
         labels = pod["metadata"]["labels"]
@@ -223,7 +246,10 @@ def the_manifests_match_the_server_and_each_other(binary: pathlib.Path) -> None:
         probes = {name: server[f"{name}Probe"]["httpGet"] for name in ("startup", "liveness", "readiness")}
         paths = {name: probe["path"] for name, probe in probes.items()}
         require(paths == {"startup": "/startupz", "liveness": "/livez", "readiness": "/readyz"}, f"probes: {paths}")
-        with_tls = settings.get("VAYLIX_SSL") == "true"
+        with_tls = "true" in (settings.get("VAYLIX_SSL"), settings.get("VAYLIX_TLS_AUTO"))
+        if labeller := containers.get("leader-label"):
+            url, = (one["value"] for one in labeller["env"] if one["name"] == "NODE_URL")
+            require(url.startswith("https:") == with_tls, f"{overlay}: the label follows {url}")
         require(all((probe.get("scheme") == "HTTPS") == with_tls for probe in probes.values()), "probes and TLS do not agree")
         volumes = {one["name"] for one in pod["spec"]["volumes"]} | {
             one["metadata"]["name"] for one in stateful["spec"]["volumeClaimTemplates"]}
@@ -240,11 +266,10 @@ def the_manifests_match_the_server_and_each_other(binary: pathlib.Path) -> None:
 
 def the_documented_certificate_is_valid_for_every_node(binary: pathlib.Path) -> None:
     """By its full name: no node takes `*.vaylix-nodes` for the name of another."""
-    text = (ROOT / "docs/deployment.md").read_text(encoding="utf-8")
+    text = (ROOT / "docs/kubernetes.md").read_text(encoding="utf-8")
     command = first(r"(?<=<!-- run by tests/deployment/check.py -->\n```sh\n)vaylix provision .*?(?=```)", text)
     found = rendered(DEPLOY / "kubernetes/leader-service")
-    settings = {one["name"]: one.get("value") for one in of_kind(found, "StatefulSet")["vaylix"]["spec"]["template"]["spec"]["containers"][0]["env"]}
-    hosts = {peer.split("@")[1].split(":")[0] for peer in settings["VAYLIX_CLUSTER_PEERS"].replace("$(POD_NAMESPACE)", "default").split(",")}
+    hosts = {peer.split("@")[1].split(":")[0] for peer in settings_of(found)["VAYLIX_CLUSTER_PEERS"].split(",")}
     hosts |= {host.removesuffix(".default.svc") for host in hosts}
     hosts |= {name for name, service in of_kind(found, "Service").items() if service["spec"].get("clusterIP") != "None"}
     with tempfile.TemporaryDirectory() as folder:
@@ -323,7 +348,7 @@ def make_credentials(folder: pathlib.Path, host: str) -> ssl.SSLContext:
 
 def start_label_program(node: MockServer, kubernetes: MockServer, folder: pathlib.Path) -> subprocess.Popen[str]:
     return subprocess.Popen(
-        [sys.executable, "-c", STRICT_PYTHON, DEPLOY / "kubernetes/leader-service/leader_label.py"],
+        [sys.executable, "-c", STRICT_PYTHON, DEPLOY / "kubernetes/components/leader-service/leader_label.py"],
         stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True, env={
             "POD_NAME": "vaylix-1", "POD_NAMESPACE": "prod", "NODE_URL": f"http://127.0.0.1:{node.server_port}",
             "API_URL": f"https://127.0.0.1:{kubernetes.server_port}", "CREDENTIALS": str(folder)})
@@ -385,10 +410,16 @@ def the_label_may_be_written_for_every_node(_binary: pathlib.Path) -> None:
 
 def main() -> None:
     binary = pathlib.Path(sys.argv[1]).resolve()
-    for check in (the_unit_is_valid_and_hardened, the_settings_file_is_valid_also_with_all_settings_uncommented,
-                  the_tour_on_processes_has_the_settings_of_the_compose_file, the_manifests_match_the_schemas_of_kubernetes,
-                  the_manifests_match_the_server_and_each_other, the_documented_certificate_is_valid_for_every_node,
-                  the_label_may_be_written_for_every_node, the_label_follows_the_leader, the_token_goes_to_the_api_of_kubernetes_alone):
+    checks = [the_unit_is_valid_and_hardened, the_settings_file_is_valid_also_with_all_settings_uncommented,
+              the_tour_on_processes_has_the_settings_of_the_compose_file, the_manual_applies_one_directory,
+              the_label_follows_the_leader, the_token_goes_to_the_api_of_kubernetes_alone]
+    if shutil.which("kubectl"):
+        checks += [the_manifests_match_the_schemas_of_kubernetes, the_manifests_match_the_server_and_each_other,
+                   no_component_removes_what_another_adds, the_documented_certificate_is_valid_for_every_node,
+                   the_label_may_be_written_for_every_node]
+    else:
+        print("SKIPPED: the manifests of Kubernetes, because kubectl is not installed (tests/etcd/setup kubernetes)")
+    for check in checks:
         check(binary)
         print(check.__name__.replace("_", " "), flush=True)
 

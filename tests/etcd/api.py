@@ -29,7 +29,8 @@ DELETE = 1
 
 
 def prefix_end(key: bytes) -> bytes:
-    return key[:-1] + bytes([key[-1] + 1])
+    start = key.rstrip(b"\xff")
+    return start[:-1] + bytes([start[-1] + 1]) if start else b"\0"
 
 
 def prefix(key: bytes) -> dict[str, bytes]:

@@ -2,6 +2,7 @@
 
 import os
 import shlex
+import shutil
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from functools import partial
@@ -11,6 +12,7 @@ import grpc
 from aetcd.rpc import rpc_pb2 as pb
 
 from api import Client
+from harness.certificates import make_certificates
 from harness.processes import to_flags, wait_for
 from harness.servers import LOOPBACK, Etcd, Group, Vaylix, free_port
 from scenario import MissingError, Options, attempt, needs, output
@@ -30,26 +32,10 @@ def start_store(options: Options, *, logins: bool = False, certificate_user: str
     """
     needs("etcdctl", "tests/etcd/setup etcd")
     if certificate_user:
-        make_certificates(certificate_user)
+        needs("openssl", "Debian's package openssl")
+        make_certificates(Path(), certificate_user)
     kind = EtcdStore if options.server == "etcd" else VaylixStore
     return kind(options, logins=logins or bool(certificate_user), tls=bool(certificate_user))
-
-
-def make_certificates(user: str) -> None:
-    """ca.pem, and node.pem and client.pem with their keys. The common name of the client is the user."""
-    make_certificate("ca", "authority")
-    for name, subject, usage in ("node", "node", "serverAuth,clientAuth"), ("client", user, "clientAuth"):
-        extensions = "basicConstraints=critical,CA:FALSE", f"extendedKeyUsage={usage}"
-        flags = [flag for extension in extensions for flag in ("-addext", extension)]
-        make_certificate(name, subject, "-CA", "ca.pem", "-CAkey", "ca.key", *flags)
-
-
-def make_certificate(name: str, subject: str, *flags: str) -> None:
-    """NAME.pem and NAME.key, for the loopback address."""
-    needs("openssl", "Debian's package openssl")
-    command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2"
-    command += f" -subj /CN={subject} -keyout {name}.key -out {name}.pem -addext subjectAltName=IP:{LOOPBACK}"
-    output(*command.split(), *flags)
 
 
 class Store(ABC):
@@ -140,6 +126,16 @@ class EtcdStore(Store):
                 node.options.update(cert_file="node.pem", key_file="node.key")
                 node.options.update(trusted_ca_file="ca.pem", client_cert_auth=True)
         return group
+
+    def restore(self, snapshot: str, *flags: str) -> None:
+        """Replaces the data of all members with a snapshot."""
+        for node in self.nodes:
+            node.end()
+            shutil.rmtree(node.data_dir)
+            names = "name", "data_dir", "initial_cluster", "initial_advertise_peer_urls"
+            member = to_flags(**{name: node.options[name] for name in names})
+            output("etcdutl", "snapshot", "restore", snapshot, *member, *flags)
+        self.start()
 
     def grant(self, user: User, prefixes: Sequence[str], *, may_write: bool) -> None:
         name, permission = user[0], "readwrite" if may_write else "read"

@@ -1,4 +1,4 @@
-"""The providers for flagd and OFREP, the control plane and `vaylixctl flag` give the same flags."""
+"""The provider for flagd with both resolvers, that for OFREP, the control plane and `vaylixctl` agree."""
 
 import contextlib
 import http.client
@@ -23,7 +23,10 @@ from harness.processes import environment, run, wait_for
 PROGRAMS = Path(sys.argv[1]).resolve()
 SAMPLES = Path("lib/flags/tests/data")
 USERS = 10_000
+PROVIDERS = ("flagd", "rpc", "ofrep")
 DEFAULTS = {"page-size": -1, "theme": {}}
+# The resolver `rpc` drops the metadata.
+METADATA = {"flagd": {"team": "shop", "scope": "shop"}, "rpc": {}, "ofrep": {"team": "shop"}}
 
 # Each rule is evaluated for each context, by the provider and by the server.
 X = {"var": "x"}
@@ -88,7 +91,7 @@ def poster(address, token):
 
 
 def await_flag(flag, properties, variant):
-    for provider in ("flagd", "ofrep"):
+    for provider in PROVIDERS:
         wait_for(
             f"{provider} has {flag}", lambda at=provider: details(at, flag, properties).variant == variant
         )
@@ -111,19 +114,18 @@ def samples(cluster):
     for case in json.loads((SAMPLES / "expected-flags.json").read_text()):
         flag, variant = case["flag"], case["variant_v3"]
         value = flags[flag]["variants"].get(variant, False)
-        for provider in ("flagd", "ofrep"):
+        for provider in PROVIDERS:
             found = details(provider, flag, case["context"])
-            assert (found.value, found.variant or None, found.reason) == (value, variant, case["reason"]), (
-                found
-            )
-            assert found.flag_metadata == {"team": "shop"}, found
+            reason = "STATIC" if found.reason == "CACHED" else found.reason
+            assert (found.value, found.variant or None, reason) == (value, variant, case["reason"]), found
+            assert found.flag_metadata == METADATA[provider], found
         properties = [
             f"{name}={json.dumps(value)}" for name, value in case["context"].items() if name != "targetingKey"
         ]
         properties += [f"--targeting-key={case['context'].get('targetingKey', '')}"]
         found = json.loads(ctl(cluster, "flag", "eval", flag, *properties, "--json"))
         assert (found.get("variant") or None, found["reason"]) == (variant, case["reason"]), (case, found)
-    for provider in ("flagd", "ofrep"):
+    for provider in PROVIDERS:
         assert details(provider, "absent", {}).error_code == "FLAG_NOT_FOUND"
 
 
@@ -137,6 +139,7 @@ def many_users(cluster, ofrep, control_plane):
     for user in users:
         expected = "on" if user["targetingKey"] in before else "off"
         assert ofrep("/ofrep/v1/evaluate/flags/new-checkout", {"context": user})["variant"] == expected, user
+        assert details("rpc", "new-checkout", user).variant == expected, user
         question = {"name": "new-checkout", "contextJson": json.dumps(user)}
         assert control_plane("/v1/flags/evaluate", question)["variant"] == expected, user
     assert abs(len(before) - 0.3 * USERS) < 0.02 * USERS, len(before)
@@ -172,25 +175,43 @@ def rules(cluster):
     for number, rule in enumerate(RULES):
         for at, value in enumerate(VALUES):
             context = {"targetingKey": f"ü{at}"} | ({} if value is None else {"x": value})
-            here, there = (details(provider, f"rules/{number}", context) for provider in ("flagd", "ofrep"))
-            if (here.value, here.reason) != (there.value, there.reason):
-                differences.append((rule, value, here.reason, there.reason))
+            found = [details(provider, f"rules/{number}", context) for provider in PROVIDERS]
+            if len({(one.value, one.reason) for one in found}) > 1:
+                differences.append((rule, value, [one.reason for one in found]))
     assert not differences, differences
+
+
+def shared_list(cluster):
+    """The set has no room for a copy of the list in each flag, so the provider resolves `$ref`."""
+    users = [f"user-{number:032}" for number in range(1000)]
+    flag = {"state": "ENABLED", "variants": {"on": True, "off": False}}
+    flags = [
+        flag | {"key": f"beta/{at}", "targeting": {"if": [{"$ref": "b (1)"}, "on"]}} for at in range(100)
+    ]
+    rules = json.loads((SAMPLES / "flags.flagd.json").read_text())["$evaluators"]
+    rules["b (1)"] = {"in": [{"var": "targetingKey"}, users]}
+    file = cluster.nodes.directory / "beta.json"
+    file.write_text(json.dumps({"flags": flags, "$evaluators": rules}))
+    ctl(cluster, "key", "apply", str(file), "--format", "flagd", "--prefix", PREFIX, "--yes")
+    await_flag("beta/99", {"targetingKey": users[-1]}, "on")
+    assert not any(details(provider, "beta/99", {"targetingKey": "other"}).variant for provider in PROVIDERS)
+    ctl(cluster, "key", "delete", "--prefix", f"{PREFIX}beta/", "--yes")
 
 
 def failover(cluster):
     leader, flag = cluster.nodes.leader(), "maintenance-banner"
     followers = cluster.nodes.followers()
-    with (
-        application(sys.executable, flag, cluster.settings([leader, *followers])) as moves,
-        application(sys.executable, flag, cluster.settings(followers[:1])) as stays,
-    ):
+    # The slow one opens its stream again after the switch, and has the old value in its cache.
+    slow = cluster.settings([leader, *followers], "rpc") | {"FLAGD_RETRY_BACKOFF_MAX_MS": "5000"}
+    all_settings = [cluster.settings([leader, *followers]), cluster.settings(followers[:1]), slow]
+    with contextlib.ExitStack() as stack:
+        applications = [stack.enter_context(application(sys.executable, flag, one)) for one in all_settings]
         for value, kills in ((False, False), (True, False), (False, True)):
             if kills:
                 leader.end()
             cluster.switch(flag, value)
-            moves.sees(value)
-            stays.sees(value)
+            for one in applications:
+                one.sees(value)
     await_flag(flag, {}, "off")
 
 
@@ -215,6 +236,8 @@ def main():
         follower, token = cluster.nodes.followers()[0], cluster.token("browser", "evaluate")
         os.environ.update(cluster.settings([follower]), FLAGD_DEADLINE_MS="60000")
         api.set_provider(FlagdProvider(), "flagd")
+        del os.environ["FLAGD_RESOLVER"]
+        api.set_provider(FlagdProvider(selector=f"flagSetId=shop,token={token}"), "rpc")
         headers = {"Authorization": f"Bearer {token}"}
         url = f"http://{flags_address(follower)}"
         api.set_provider(OFREPProvider(url, headers_factory=lambda: headers, timeout=60), "ofrep")
@@ -224,6 +247,7 @@ def main():
                 cluster, poster(flags_address(follower), token), poster(cluster.nodes.leader().http, token)
             )
             rules(cluster)
+            shared_list(cluster)
             failover(cluster)
             outage(cluster, follower)
         finally:

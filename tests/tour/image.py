@@ -193,8 +193,8 @@ def it_becomes_healthy_and_unhealthy():
         until("it is unhealthy", lambda: docker(*health, identity).stdout.strip() == "unhealthy")
         os.kill(pid, signal.SIGCONT)
         until("it is healthy again", lambda: docker(*health, identity).stdout.strip() == "healthy")
-    # Nothing listens: the same program, doing something else.
-    with container(*fast, "--health-start-period", "0s", "-e", "VAYLIX_BIND=127.0.0.2", "-e", "VAYLIX_ADMIN_BIND=127.0.0.2") as identity:
+    # Nothing listens where the check asks.
+    with container(*fast, "--health-start-period", "0s", "-e", "VAYLIX_HEALTHCHECK_PORT=1") as identity:
         until("it is unhealthy", lambda: docker(*health, identity).stdout.strip() == "unhealthy")
 
 
@@ -300,12 +300,13 @@ def check_tls(compose):
                 raise SystemExit(f"{node} answers {command_line[0]} without TLS")
 
 
-def the_profile_tls_turns_tls_on_for_all():
-    with Compose("tls") as compose:
+def one_variable_turns_tls_on_for_all():
+    with Compose(VAYLIX_TLS="auto") as compose:
         compose("up", "-d")
         check_tls(compose)
-        # TLS stays on without the profile, also after all containers were created again.
-        compose("up", "-d", "--force-recreate", profiles=[])
+        # TLS stays on without the variable, also after all containers were created again.
+        del compose.settings["VAYLIX_TLS"]
+        compose("up", "-d", "--force-recreate")
         check_tls(compose)
 
 
@@ -434,7 +435,7 @@ CONTAINER_CHECKS = [
     each_program_has_a_bill_of_materials,
 ]
 CLUSTER_CHECKS = [
-    the_profile_tls_turns_tls_on_for_all,
+    one_variable_turns_tls_on_for_all,
     tls_can_be_turned_on_later,
     the_profiles_for_balancing_and_monitoring_work,
 ]

@@ -1,8 +1,9 @@
 //! Audit details of the commands that are always audited.
 
+use vaylix_engine::key::Key;
 use vaylix_proto::{Command, Dump, Text};
 
-use super::changed_keys::ChangedKeys;
+use super::named_keys::{NamedKeys, detail_of_ranges};
 use crate::write::effects::{Effect, Effects};
 
 /// The ranges that the event of a transaction names. It counts all.
@@ -15,7 +16,7 @@ pub(crate) struct AuditDetails {
     /// Names and values. Never a password, a value or a document.
     pub(crate) details: Vec<(&'static str, Text)>,
     /// Further details, which may take several events.
-    pub(crate) named: ChangedKeys,
+    pub(crate) named: NamedKeys,
 }
 
 impl AuditDetails {
@@ -24,7 +25,8 @@ impl AuditDetails {
         use Command as C;
 
         Some(match command {
-            C::Auth { user, .. } => Self::new("auth", &[("username", user)]),
+            // The name may be a secret. Who knows the users adds it.
+            C::Auth { .. } => Self::new("auth", &[]),
             C::CreateUser { user, .. } => Self::new("rbac_create_user", &[("target_user", user)]),
             C::AlterUserPassword { user, .. } => {
                 Self::new("rbac_alter_user_password", &[("target_user", user)])
@@ -75,14 +77,15 @@ impl AuditDetails {
                 Effect::DeleteMatching(pattern) => {
                     return Some(Self::new("delete_range", &[("pattern", pattern)]));
                 }
-                Effect::DeleteSpan(span) if !span.is_one() => ranges.push(span),
+                Effect::DeleteSpan(span) => ranges.push(span),
                 _ => {}
             }
         }
-        let named: Vec<_> = ranges.iter().take(NAMED_RANGES_MAX).map(ToString::to_string).collect();
+
         let count = ranges.len();
         (count > 0).then(|| {
-            Self::new("delete_range", &[("range", &named.join(" ")), ("ranges", &count.to_string())])
+            let (name, named) = detail_of_ranges(&ranges[..count.min(NAMED_RANGES_MAX)]);
+            Self::new("delete_range", &[(name, &named), ("ranges", &count.to_string())])
         })
     }
 
@@ -91,16 +94,21 @@ impl AuditDetails {
         matches!(self.event_type, "clear" | "delete_range")
     }
 
+    /// Whether they are those of a login with a token.
+    pub(crate) fn is_of_token_login(&self) -> bool {
+        self.details.iter().any(|(name, value)| *name == "method" && value == "token")
+    }
+
     pub(crate) fn new(event_type: &'static str, details: &[(&'static str, &str)]) -> Self {
         let details = details.iter().map(|(name, value)| (*name, Text::from(*value))).collect();
-        Self { event_type, details, named: ChangedKeys::default() }
+        Self { event_type, details, named: NamedKeys::default() }
     }
 
     /// The details of an operation that has ended a lease with these keys.
-    pub(crate) fn of_lease_end(event_type: &'static str, lease: u64, keys: Vec<Text>) -> Self {
+    pub(crate) fn of_lease_end(event_type: &'static str, lease: u64, keys: Vec<Key>) -> Self {
         let mut ended = Self::new(event_type, &[]);
         ended.named.add_lease(lease);
-        ended.named.add_keys(keys);
+        ended.named.set_ended_keys(keys);
         ended
     }
 

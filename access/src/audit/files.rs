@@ -80,12 +80,27 @@ pub(super) fn read_anchor(path: &Path) -> io::Result<Option<ChainHead>> {
 /// # Errors
 /// The system's reason; the previous anchor stays.
 pub(super) fn write_anchor(path: &Path, directory: &File, head: &ChainHead) -> io::Result<()> {
-    let temporary = with_suffix(path, "anchor.tmp");
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-    file.write_all(&serde_json::to_vec(head)?)?;
-    file.sync_all()?;
-    fs::rename(&temporary, anchor_path(path))?;
+    replace(&anchor_path(path), |file| file.write_all(&serde_json::to_vec(head)?))?;
     directory.sync_all()
+}
+
+/// Replaces a file by what `write` writes, or leaves it as it is. The caller syncs the directory.
+pub(super) fn replace(path: &Path, write: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
+    let temporary = with_suffix(path, "tmp");
+    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
+    if let Err(error) = write(&mut file).and_then(|()| file.sync_all()) {
+        // The disk may be full.
+        return fs::remove_file(&temporary).and(Err(error));
+    }
+    fs::rename(&temporary, path)
+}
+
+pub(super) fn kept_path(path: &Path) -> PathBuf {
+    with_suffix(path, "kept")
+}
+
+pub(super) fn token_uses_path(path: &Path) -> PathBuf {
+    with_suffix(path, "tokens")
 }
 
 pub(super) fn anchor_path(path: &Path) -> PathBuf {

@@ -9,13 +9,14 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use vaylix_fairness::Rooms;
 
-use super::event::Event;
+use super::event::{Event, EventHeader};
 use super::rate_limit::{EventRateLimiter, SuppressionKind};
 use super::verify::{self, Chain, VerifyError};
 use super::writer::{self, Writer};
 use crate::convert::now_ms;
-use crate::limits::AUDIT_QUEUE_EVENTS;
+use crate::limits::{AUDIT_QUEUE_EVENTS, AUDIT_RESERVED_PER_USER_MAX};
 
 /// How long a reader waits for events that are being written.
 const FLUSH_TIME_MAX: Duration = Duration::from_secs(10);
@@ -92,8 +93,27 @@ pub(super) struct State {
     pub(super) rate_limiter: EventRateLimiter,
 }
 
-/// Reserved queue slots for events.
-pub(crate) type AuditReservation = OwnedSemaphorePermit;
+/// Reserved queue slots for events. Boxed, because every request has a place for it and few have one.
+#[derive(Debug)]
+pub(crate) struct AuditReservation(Box<Reserved>);
+
+#[derive(Debug)]
+struct Reserved {
+    slots: OwnedSemaphorePermit,
+    /// As many of the share of the request's user. A request may wait long for its turn, and keeps its slots.
+    share: Vec<OwnedSemaphorePermit>,
+}
+
+impl AuditReservation {
+    pub(crate) fn num_permits(&self) -> usize {
+        self.0.slots.num_permits()
+    }
+
+    pub(crate) fn merge(&mut self, more: Self) {
+        self.0.slots.merge(more.0.slots);
+        self.0.share.extend(more.0.share);
+    }
+}
 
 /// The audit log. Cloning gives another handle.
 #[derive(Clone)]
@@ -103,6 +123,7 @@ struct Shared {
     settings: Settings,
     queue: SyncSender<Message>,
     slots: Arc<Semaphore>,
+    shares: Rooms,
     state: Arc<State>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
@@ -141,6 +162,7 @@ impl Log {
             settings,
             queue,
             slots: Arc::new(Semaphore::new(AUDIT_QUEUE_EVENTS)),
+            shares: Rooms::new(AUDIT_RESERVED_PER_USER_MAX),
             state,
             thread: Mutex::new(Some(thread)),
         })))
@@ -150,14 +172,22 @@ impl Log {
         &self.0.settings
     }
 
-    /// Reserves `count` queue slots, if that many are free.
+    /// Reserves `count` queue slots, if that many are free and within the share of the current user.
     pub(crate) fn try_reserve(&self, count: u32) -> Option<AuditReservation> {
-        Arc::clone(&self.0.slots).try_acquire_many_owned(count).ok()
+        let share = self.0.shares.of(vaylix_fairness::current()).try_acquire_many_owned(count).ok()?;
+        let slots = Arc::clone(&self.0.slots).try_acquire_many_owned(count).ok()?;
+        Some(AuditReservation(Box::new(Reserved { slots, share: vec![share] })))
     }
 
-    /// Waits for `count` queue slots. Callers get them in the order of their calls.
+    /// Waits for `count` queue slots. The callers of one user get them in the order of their calls.
     pub(crate) async fn reserve(&self, count: u32) -> Option<AuditReservation> {
-        Arc::clone(&self.0.slots).acquire_many_owned(count).await.ok()
+        let share = self.0.shares.of(vaylix_fairness::current()).acquire_many_owned(count).await.ok()?;
+        let slots = Arc::clone(&self.0.slots).acquire_many_owned(count).await.ok()?;
+        Some(AuditReservation(Box::new(Reserved { slots, share: vec![share] })))
+    }
+
+    fn free_slot(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.0.slots).try_acquire_owned().ok()
     }
 
     /// Queues an event in its reserved slot, or else in a free one. If there is none, the event is only counted.
@@ -167,10 +197,10 @@ impl Log {
         reservation: Option<&mut AuditReservation>,
         kind: SuppressionKind,
     ) {
-        let slot = reservation.and_then(|slots| slots.split(1)).or_else(|| self.try_reserve(1));
+        let slot = reservation.and_then(|reserved| reserved.0.slots.split(1)).or_else(|| self.free_slot());
         match slot {
             Some(slot) => self.send(Message::Event(event, slot)),
-            None => self.suppress(kind),
+            None => self.suppress(kind, None),
         }
     }
 
@@ -182,20 +212,24 @@ impl Log {
     /// Returns when all events that were queued before are in the file, so that a reader finds them. While the disk refuses them or
     /// the queue is full, it gives up.
     pub(crate) async fn flush(&self) {
-        let Some(slot) = self.try_reserve(1) else { return };
+        let Some(slot) = self.free_slot() else { return };
         let (done, written) = oneshot::channel();
         self.send(Message::Flush(done, slot));
         drop(tokio::time::timeout(FLUSH_TIME_MAX, written).await);
     }
 
-    /// Whether the rate limit allows one more event of this kind.
-    pub(crate) fn allows_event(&self, kind: SuppressionKind) -> bool {
-        self.0.state.rate_limiter.allows(kind, Instant::now())
+    /// Whether the rate limit allows this client one more event of this kind. If not, the event is counted.
+    pub(crate) fn admit_event(&self, kind: SuppressionKind, client: &EventHeader<'_>) -> bool {
+        let is_allowed = self.0.state.rate_limiter.allows(kind, client, Instant::now());
+        if !is_allowed {
+            self.suppress(kind, client.username);
+        }
+        is_allowed
     }
 
     /// Counts an event that is not written.
-    pub(crate) fn suppress(&self, kind: SuppressionKind) {
-        self.0.state.rate_limiter.suppress(kind);
+    pub(crate) fn suppress(&self, kind: SuppressionKind, user: Option<&str>) {
+        self.0.state.rate_limiter.suppress(kind, user);
     }
 
     /// Whether the last write or sync failed and is being retried.

@@ -31,7 +31,8 @@
 //! The chain spans several files. The active file has the configured name; at its size limit it is renamed to that
 //! name, a dot, and the sequence number of its first event in 20 digits. The oldest files beyond the number to keep are
 //! deleted, and `<name>.anchor` records the last deleted event: `{"sequence":N,"hash":"…"}`. The first remaining file
-//! must continue it.
+//! must continue it. `<name>.kept` has [some of the deleted events](kept), and `<name>.tokens` the
+//! [last uses of tokens](token_uses).
 //!
 //! # Torn and tampered
 //! A crash can leave an incomplete last line in the last file: no line feed, and no valid JSON. It is truncated, and an
@@ -51,12 +52,15 @@
 
 pub(crate) mod audit_details;
 mod chain;
-pub(crate) mod changed_keys;
 mod event;
 mod files;
+mod kept;
 mod log;
+pub(crate) mod named_keys;
+pub(crate) mod prefixes;
 mod rate_limit;
 mod read;
+pub(crate) mod token_uses;
 mod verify;
 mod writer;
 

@@ -7,11 +7,17 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
-use super::files;
+use super::{files, kept};
 
-/// Most bytes of the log to read for one page: matching events may be rare.
-const READ_BYTES_MAX: u64 = 64 << 20;
+/// Most bytes of the log to read for one page: matching events may be rare, and other readers wait meanwhile.
+const READ_BYTES_MAX: usize = 4 << 20;
+/// Bytes of lines at which a page is full.
+const PAGE_BYTES_MAX: usize = 1 << 20;
+/// How often a reader looks for a file while the writer deletes old ones.
+const OPEN_ATTEMPTS_MAX: usize = 8;
 const BUFFER_BYTES: usize = 64 * 1024;
+/// A shorter part of a file is searched line by line.
+const BISECTED_BYTES_MIN: u64 = 4096;
 
 /// An event as written in the log.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -50,16 +56,10 @@ pub struct AuditCursor {
     path: PathBuf,
     /// The last event that was read.
     sequence: u64,
-    /// Its position in the files, once that is known.
-    position: Option<FilePosition>,
-}
-
-/// A position in a file.
-#[derive(Clone, Copy, Debug)]
-struct FilePosition {
-    /// The first event of the file: it identifies the file after a rename too.
-    first: u64,
-    offset: u64,
+    /// Its time, in unix milliseconds; 0 before this cursor has read an event.
+    time_ms: u64,
+    has_kept: bool,
+    complete_since_ms: u64,
 }
 
 /// A page of events.
@@ -67,15 +67,25 @@ struct FilePosition {
 pub struct AuditPage {
     /// In the order of the log.
     pub events: Vec<AuditEvent>,
+    /// The length of their lines.
+    pub bytes: usize,
     /// Whether there is more to read now.
     pub more: bool,
+    /// The length of all lines that were read for it.
+    read_bytes: usize,
 }
 
 impl AuditCursor {
     /// A position after event `sequence` of the log whose newest file is `path`; 0 is the beginning.
     #[must_use]
     pub fn after(path: &Path, sequence: u64) -> Self {
-        Self { path: path.to_owned(), sequence, position: None }
+        Self { path: path.to_owned(), sequence, time_ms: 0, has_kept: false, complete_since_ms: 0 }
+    }
+
+    /// The same position, from which the events that were kept of deleted files are read too.
+    #[must_use]
+    pub fn with_kept(self) -> Self {
+        Self { has_kept: true, ..self }
     }
 
     /// The position after another event of the same log.
@@ -90,6 +100,18 @@ impl AuditCursor {
         self.sequence
     }
 
+    /// The time of that event, in unix milliseconds; 0 before this cursor has read one.
+    #[must_use]
+    pub fn time_ms(&self) -> u64 {
+        self.time_ms
+    }
+
+    /// The time of the oldest file, in unix milliseconds, if this cursor has begun before it; else 0.
+    #[must_use]
+    pub fn complete_since_ms(&self) -> u64 {
+        self.complete_since_ms
+    }
+
     /// Reads the next events, and returns up to `count_max` of those that are `wanted`. An incomplete last line is left
     /// for a later call. Blocks.
     ///
@@ -97,52 +119,93 @@ impl AuditCursor {
     /// The system's reason, or `InvalidData` for a malformed line. The position stays before that line.
     pub fn next(&mut self, count_max: usize, wanted: impl Fn(&AuditEvent) -> bool) -> io::Result<AuditPage> {
         let mut page = AuditPage::default();
-        let mut left = READ_BYTES_MAX;
         while let Some((first, file)) = self.file()? {
-            let mut reader = BufReader::with_capacity(BUFFER_BYTES, file);
-            let mut offset = match self.position {
-                Some(position) if position.first == first => position.offset,
-                _ => 0,
-            };
-            reader.seek(SeekFrom::Start(offset))?;
-            let mut line = Vec::new();
-            loop {
-                if page.events.len() >= count_max || left == 0 {
-                    page.more = true;
-                    return Ok(page);
-                }
-                line.clear();
-                let length = reader.read_until(b'\n', &mut line)? as u64;
-                if line.last() != Some(&b'\n') {
-                    break;
-                }
-                left = left.saturating_sub(length);
-                offset += length;
-                let event: AuditEvent = serde_json::from_slice(&line)?;
-                self.position = Some(FilePosition { first, offset });
-                if event.sequence > self.sequence {
-                    self.sequence = event.sequence;
-                    if wanted(&event) {
-                        page.events.push(event);
-                    }
-                }
+            let has_gap = self.sequence.saturating_add(1) < first;
+            if has_gap {
+                self.complete_since_ms = first_event(&file)?.map_or(0, |event| event.timestamp_ms);
             }
+            if self.has_kept
+                && has_gap
+                && let Some(kept) = kept::open(&self.path)?
+            {
+                self.read(kept, first, &mut page, count_max, &wanted)?;
+            }
+            self.read(file, u64::MAX, &mut page, count_max, &wanted)?;
             // Continue with the next file if this one has been closed and was read to its end.
-            if self.file()?.is_none_or(|(next, _)| next == first) {
-                return Ok(page);
+            if page.more || self.file()?.is_none_or(|(next, _)| next == first) {
+                break;
             }
         }
         Ok(page)
     }
 
+    /// Adds the next events of a file to a page, up to the one before `end`.
+    fn read(
+        &mut self,
+        file: File,
+        end: u64,
+        page: &mut AuditPage,
+        count_max: usize,
+        wanted: &impl Fn(&AuditEvent) -> bool,
+    ) -> io::Result<()> {
+        let offset = offset_before(&file, self.sequence)?;
+        let mut reader = BufReader::with_capacity(BUFFER_BYTES, file);
+        reader.seek(SeekFrom::Start(offset))?;
+        let mut line = Vec::new();
+        loop {
+            if page.events.len() >= count_max
+                || page.bytes >= PAGE_BYTES_MAX
+                || page.read_bytes >= READ_BYTES_MAX
+            {
+                page.more = true;
+                return Ok(());
+            }
+            line.clear();
+            page.read_bytes += reader.read_until(b'\n', &mut line)?;
+            if line.last() != Some(&b'\n') {
+                return Ok(());
+            }
+            let event: AuditEvent = match serde_json::from_slice(&line) {
+                // Only the kept events have an end. No verification covers them, and they are never complete.
+                Err(error) if end < u64::MAX => {
+                    tracing::warn!(%error, after = self.sequence, "skipped a damaged line of the kept audit events");
+                    continue;
+                }
+                event => event?,
+            };
+            if event.sequence >= end {
+                return Ok(());
+            }
+            if event.sequence > self.sequence {
+                self.sequence = event.sequence;
+                self.time_ms = event.timestamp_ms;
+                if wanted(&event) {
+                    page.bytes += line.len();
+                    page.events.push(event);
+                }
+            }
+        }
+    }
+
     /// The file that contains the next event, with its first event; none if there is no later event.
     fn file(&self) -> io::Result<Option<(u64, File)>> {
+        for _ in 1..OPEN_ATTEMPTS_MAX {
+            match self.find_file() {
+                // The writer has deleted the oldest file since it was listed.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                found => return found,
+            }
+        }
+        self.find_file()
+    }
+
+    fn find_file(&self) -> io::Result<Option<(u64, File)>> {
         let next = self.sequence.saturating_add(1);
         // Closed files first: a file that is closed in between is found there next time, or is still there under its
         // old name.
         let closed = files::closed(&self.path)?;
         let active = match File::open(&self.path) {
-            Ok(file) => first_sequence(&file)?.map(|first| (first, file)),
+            Ok(file) => first_event(&file)?.map(|first| (first.sequence, file)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(error),
         };
@@ -158,15 +221,40 @@ impl AuditCursor {
 }
 
 /// The first event of a file; none while it has no complete line.
-fn first_sequence(file: &File) -> io::Result<Option<u64>> {
-    #[derive(Deserialize)]
-    struct Head {
-        sequence: u64,
-    }
+fn first_event(mut file: &File) -> io::Result<Option<Head>> {
+    file.rewind()?;
     let mut line = Vec::new();
     BufReader::new(file).read_until(b'\n', &mut line)?;
     if line.last() != Some(&b'\n') {
         return Ok(None);
     }
-    Ok(Some(serde_json::from_slice::<Head>(&line)?.sequence))
+    Ok(Some(serde_json::from_slice(&line)?))
+}
+
+/// The start of a line shortly before the first event after `sequence`, found by bisection.
+fn offset_before(file: &File, sequence: u64) -> io::Result<u64> {
+    let mut reader = BufReader::new(file);
+    let mut low = 0;
+    let mut high = file.metadata()?.len();
+    let mut line = Vec::new();
+    while high.saturating_sub(low) > BISECTED_BYTES_MIN {
+        let middle = low + (high - low) / 2;
+        reader.seek(SeekFrom::Start(middle))?;
+        let start = middle + reader.skip_until(b'\n')? as u64;
+        line.clear();
+        reader.read_until(b'\n', &mut line)?;
+        // The reader reports a malformed line when it gets there.
+        if serde_json::from_slice::<Head>(&line).is_ok_and(|head| head.sequence <= sequence) {
+            low = start;
+        } else {
+            high = middle;
+        }
+    }
+    Ok(low)
+}
+
+#[derive(Deserialize)]
+struct Head {
+    sequence: u64,
+    timestamp_ms: u64,
 }

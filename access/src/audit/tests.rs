@@ -556,9 +556,9 @@ fn suppressed_events_are_reported_by_kind_and_number() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("audit.log");
     let log = Log::open(Settings::new(path.clone())).unwrap();
-    log.suppress(SuppressionKind::Quota);
-    log.suppress(SuppressionKind::Quota);
-    log.suppress(SuppressionKind::Locked);
+    log.suppress(SuppressionKind::Quota, None);
+    log.suppress(SuppressionKind::Quota, None);
+    log.suppress(SuppressionKind::Locked, None);
     log.close();
     let text = fs::read_to_string(&path).unwrap();
     let expected = r#""opcode":"RUNTIME","status":"ok","error_code":null,"latency_ms":0,"event_type":"suppressed","details":{"locked":"1","quota":"2"}}"#;
@@ -582,4 +582,18 @@ fn the_end_of_the_log_is_written_again_before_it_is_verified() {
     assert!(is_rewritten(&|| drop(Settings::new(path.clone()).verified().unwrap())));
     assert_eq!(fs::read_to_string(&path).unwrap(), text);
     assert_eq!(verify(&path).unwrap().events, 20);
+}
+
+#[tokio::test]
+async fn waiting_requests_of_one_user_leave_slots_for_others() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = Log::open(Settings::new(dir.path().join("audit.log"))).unwrap();
+    let turns = vaylix_fairness::Turns::new(tokio::runtime::Handle::current());
+    let reserve_all = |name| {
+        let all = async { std::iter::from_fn(|| log.try_reserve(1)).collect::<Vec<_>>() };
+        turns.take(vaylix_fairness::User::named(name), all)
+    };
+    let first = reserve_all("shop").await;
+    assert_eq!([first.len(), reserve_all("pay").await.len()], [3072, 1024]);
+    log.close();
 }

@@ -15,6 +15,7 @@ use vaylix_proto::Code;
 use super::chain::ChainHead;
 use super::event::Event;
 use super::files::{self, ClosedFile};
+use super::kept;
 use super::log::{Message, Settings, State};
 use super::verify::{self, VerifyError};
 use crate::convert::now_ms;
@@ -219,9 +220,7 @@ impl Writer {
         self.report_due = None;
         let suppressed = self.state.rate_limiter.take_suppressed();
         if !suppressed.is_empty() {
-            let counts: Vec<String> = suppressed.iter().map(|(_, count)| count.to_string()).collect();
-            let details: Vec<(&str, &str)> =
-                suppressed.iter().zip(&counts).map(|((name, _), count)| (*name, count.as_str())).collect();
+            let details: Vec<(&str, &str)> = suppressed.iter().map(|(name, text)| (*name, &**text)).collect();
             tracing::warn!(target: "server.audit", ?suppressed, "audit events suppressed: counted instead of written");
             self.append(&Event::runtime(now_ms(), "suppressed", &details));
         }
@@ -351,6 +350,12 @@ impl Writer {
     fn delete_old_files(&mut self) -> io::Result<()> {
         while self.closed.len() > self.settings.closed_files_max {
             let (oldest, last) = &self.closed[0];
+            let kept_bytes_max = self.settings.file_bytes_max / kept::FILE_PART;
+            let kept = kept::add(&self.settings.path, oldest, kept_bytes_max);
+            if let Err(error) = kept.and_then(|()| self.directory.sync_all()) {
+                // The deletion goes on: a full disk needs it.
+                tracing::error!(target: "server.audit", %error, "cannot keep events of the oldest audit file");
+            }
             files::write_anchor(&self.settings.path, &self.directory, last)?;
             fs::remove_file(&oldest.path)?;
             self.closed.remove(0);

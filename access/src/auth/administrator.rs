@@ -1,22 +1,28 @@
 //! The configured administrator: created on the first start, and changed with the configuration.
+//!
+//! In a cluster, a node applies its pair of user and password only if the operator has changed it on that node. It
+//! keeps the pair that is not news to it in its data directory: the one with which it has joined, or that it has last
+//! seen in force. So neither a new node nor a forgotten one replaces the password.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use vaylix_consensus::Node;
+use vaylix_consensus::{Node, host};
+use vaylix_engine::StorageError;
 use vaylix_proto::ErrorReply;
 
 use crate::audit::{Event, SuppressionKind};
 use crate::convert::now_ms;
+use crate::errors;
 use crate::gateway::{Gateway, OpenError};
 use crate::rbac::access_commands::edit_payload;
 use crate::rbac::change;
 use crate::rbac::policy::ADMIN_ROLE;
-use crate::rbac::record::{self, USER_PREFIX, User};
+use crate::rbac::record::{self, Bootstrap, USER_PREFIX, User};
 use crate::settings::Administrator;
 use crate::write::{Attempt, Authority, WriteError};
 
-/// Pause before storing the configured administrator is tried again.
+/// How often a node looks whether its administrator is in force, or can be stored.
 const BOOTSTRAP_RETRY_EVERY: Duration = Duration::from_millis(500);
 
 /// Whether this user exists and is no administrator. Opening the gateway reports a record that cannot be read.
@@ -34,19 +40,87 @@ impl Gateway {
         self.0.auth.has_applied_administrator.load(Ordering::Relaxed)
     }
 
-    /// Applies the configured administrator as soon as this node leads its cluster, which may never happen.
-    pub(crate) async fn bootstrap_when_leader(self, administrator: Administrator) {
+    /// Whether the configured pair is news to this node of a cluster. Call it before other nodes can reach it.
+    pub(crate) async fn is_administrator_changed(
+        &self,
+        administrator: &Administrator,
+    ) -> Result<bool, OpenError> {
+        if !administrator.explicit {
+            return Ok(false);
+        }
+        if self.0.node.is_newcomer() {
+            let password_hash = self.0.auth.hasher.hash(administrator.password.clone()).await?;
+            self.remember(&Bootstrap { user: administrator.user.to_string(), password_hash }).await?;
+            return Ok(false);
+        }
+        let dir = self.0.node.data_dir().clone();
+        let stored = host::blocking(move || dir.known_administrator()).await.map_err(|_| errors::closed())?;
+        // The node of an earlier release has no record.
+        let Some(stored) = stored.map_err(storage_failure)? else { return Ok(true) };
+        let known = record::decode("administrator.bin", &stored)?;
+        Ok(!self.is_pair_of(administrator, &known).await?)
+    }
+
+    /// Waits until the configured pair is in force, or has no effect. This node applies it when it leads, which may
+    /// never happen.
+    pub(crate) async fn settle_administrator(self, administrator: Administrator, is_changed: bool) {
+        let mut differing = None;
         loop {
-            self.0.node.wait_until_leader().await;
-            match self.bootstrap(&administrator).await {
-                Ok(()) if self.0.node.is_leader() => return,
-                Ok(()) => {}
-                Err(error) => {
-                    tracing::warn!(%error, "failed to create configured administrator; retrying");
-                    tokio::time::sleep(BOOTSTRAP_RETRY_EVERY).await;
-                }
+            match self.try_to_settle(&administrator, is_changed, &mut differing).await {
+                Ok(true) => return,
+                Ok(false) => {}
+                Err(error) => tracing::warn!(%error, "failed to create configured administrator; retrying"),
+            }
+            let was_leader = self.0.node.is_leader();
+            tokio::select! {
+                () = self.0.node.wait_until_leader(), if !was_leader => {}
+                () = tokio::time::sleep(BOOTSTRAP_RETRY_EVERY) => {}
             }
         }
+    }
+
+    /// Whether nothing is left to do. `differing` is the last record of the cluster that had another pair.
+    async fn try_to_settle(
+        &self,
+        administrator: &Administrator,
+        is_changed: bool,
+        differing: &mut Option<Bootstrap>,
+    ) -> Result<bool, OpenError> {
+        let node = &self.0.node;
+        if !node.is_leader() && !node.is_caught_up() {
+            return Ok(false);
+        }
+        if is_changed || self.policy()?.bootstrap.is_none() {
+            self.bootstrap(administrator).await?;
+        }
+        let Some(applied) = self.policy()?.bootstrap.clone() else { return Ok(false) };
+        if !administrator.explicit {
+            return Ok(true);
+        }
+        if differing.as_ref() == Some(&applied) {
+            return Ok(false);
+        }
+        if self.is_administrator_created() || self.is_pair_of(administrator, &applied).await? {
+            if is_changed {
+                self.remember(&applied).await?;
+            }
+            return Ok(true);
+        }
+        if !is_changed {
+            tracing::warn!(
+                "the administrator's name or password in the settings of this node is not that of the cluster, and has \
+                 no effect: give this node the pair of the others"
+            );
+        }
+        *differing = Some(applied);
+        Ok(!is_changed)
+    }
+
+    async fn remember(&self, pair: &Bootstrap) -> Result<(), ErrorReply> {
+        let dir = self.0.node.data_dir().clone();
+        let bytes = record::encode(pair)?;
+        let written = host::blocking(move || dir.set_known_administrator(&bytes)).await;
+        written.map_err(|_| errors::closed())?.map_err(storage_failure)
     }
 
     pub(crate) async fn bootstrap(&self, administrator: &Administrator) -> Result<(), OpenError> {
@@ -80,8 +154,16 @@ impl Gateway {
         if !administrator.explicit {
             return Ok(false);
         }
-        let is_same = administrator.user == applied.user
-            && self.0.auth.hasher.verify(administrator.password.clone(), Some(applied.password_hash)).await?;
-        Ok(!is_same)
+        Ok(!self.is_pair_of(administrator, &applied).await?)
     }
+
+    async fn is_pair_of(&self, administrator: &Administrator, pair: &Bootstrap) -> Result<bool, ErrorReply> {
+        let hash = Some(pair.password_hash.clone());
+        Ok(administrator.user == pair.user
+            && self.0.auth.hasher.verify(administrator.password.clone(), hash).await?)
+    }
+}
+
+fn storage_failure(error: StorageError) -> ErrorReply {
+    ErrorReply::new(error.code(), error.to_string())
 }

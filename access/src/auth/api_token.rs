@@ -4,11 +4,14 @@
 //! so a login needs neither a password hash nor the lockout. A login ends when its node applies the
 //! revocation, or when the time of the log reaches the expiry.
 
+use std::time::Instant;
+
 use sha2::{Digest as _, Sha256};
 use tokio::time::timeout;
 use vaylix_consensus::{BoxFuture, Consistency};
-use vaylix_proto::api_token::{ID_BYTES, SECRET_BYTES, compose, id_of};
-use vaylix_proto::{ErrorReply, Reply, Text};
+use vaylix_proto::api_token::{ID_BYTES, PREFIX, SECRET_BYTES, claimed_id, compose, id_of};
+use vaylix_proto::request::RequestId;
+use vaylix_proto::{ErrorReply, Opcode, Reply, Text};
 use zeroize::Zeroizing;
 
 use crate::audit::SuppressionKind;
@@ -50,6 +53,7 @@ impl Gateway {
     pub fn client_from_bearer<'a>(
         &'a self,
         connection: Connection,
+        request: RequestId,
         token: &'a str,
     ) -> BoxFuture<'a, Result<ClientContext, ErrorReply>> {
         Box::pin(async move {
@@ -59,10 +63,51 @@ impl Gateway {
                 Some(_) if !self.0.auth.requires_login => return Ok(client),
                 Some(_) => self.confirm_api_token(token).await?.ok_or_else(errors::api_token_invalid),
             };
-            let counters = &self.0.recorder.counters;
-            client.set_identity(Some(identity.inspect_err(|_| counters.increment(Metric::LoginsFailed))?));
+            client.set_identity(Some(
+                identity.map_err(|refusal| self.refuse_token(connection, request, token, refusal))?,
+            ));
             Ok(client)
         })
+    }
+
+    /// Counts and audits that a request with this token is refused, and returns the refusal.
+    pub fn refuse_token(
+        &self,
+        connection: Connection,
+        request: RequestId,
+        token: &str,
+        refusal: ErrorReply,
+    ) -> ErrorReply {
+        self.counters().increment(Metric::LoginsFailed);
+        // The client is refused in any case, so it waits for no slot.
+        match self.new_client(connection).context(request, Some(Opcode::Auth), Instant::now()) {
+            Some(mut context) => {
+                context.set_audit_details(Some(self.refused_token_details(token, None)));
+                drop(context.answer_without_timing(Err(refusal.clone())));
+            }
+            None => self.0.recorder.audit.suppress(SuppressionKind::TokenLogin, None),
+        }
+        refusal
+    }
+
+    /// What the audit log says about a refused token: its id, never its secret. A revoked token has left no
+    /// record, so it is `unknown`.
+    pub(super) fn refused_token_details(&self, token: &str, claimed_user: Option<&str>) -> AuditDetails {
+        let id = claimed_id(token);
+        let record = id.and_then(|id| self.policy().ok()?.tokens.get(id).cloned());
+        let reason = match &record {
+            _ if id_of(token).is_none() && token.starts_with(PREFIX) => "malformed",
+            None => "unknown",
+            Some(record) if record.sha256 != digest(token) => "wrong_secret",
+            Some(record) if record.has_expired(self.0.node.local().now_ms) => "expired",
+            Some(_) => "wrong_user",
+        };
+        let claimed_user = claimed_user.map(|name| self.name_for_audit(name, token));
+        let user = claimed_user.as_deref().or(record.as_ref().map(|record| &*record.user));
+        let mut details = vec![("method", "token"), ("reason", reason)];
+        details.extend(id.map(|id| ("token", id)));
+        details.extend(user.map(|user| ("username", user)));
+        AuditDetails::new("auth", &details)
     }
 
     /// Answers a login whose password is the API token with this id. The token must be one of the named user.
@@ -73,23 +118,28 @@ impl Gateway {
         login: Login,
     ) -> AuditedResponse {
         let Login { user, password, mut context, .. } = login;
-        let details = [("method", "token"), ("token", id), ("username", &user)];
+        let name = self.name_for_audit(&user, &password);
+        let details = [("method", "token"), ("token", id), ("username", &name)];
         context.set_audit_details(Some(AuditDetails::new("auth", &details)));
-        let identity = self.confirm_api_token(&password).await.and_then(|identity| {
-            identity.filter(|identity| *identity.user() == user).ok_or_else(errors::token_login_failed)
-        });
-        // These logins cost next to nothing, and must not push other events out of the audit log.
-        let (audit, counters) = (&self.0.recorder.audit, &self.0.recorder.counters);
-        let is_written = match identity {
-            Ok(_) => self.0.auth.token_logins.take(id),
-            Err(_) => audit.allows_event(SuppressionKind::TokenLogin),
+        let refusal = match self.confirm_api_token(&password).await {
+            Ok(Some(identity)) if *identity.user() == user => {
+                // These logins cost next to nothing, and must not fill the audit log.
+                if !self.0.auth.token_logins.take(id) {
+                    self.0.recorder.audit.suppress(SuppressionKind::TokenLogin, Some(&user));
+                    context = context.without_audit_details();
+                }
+                self.counters().increment(Metric::LoginsSucceeded);
+                client.set_identity(Some(identity));
+                return context.answer(Ok(Reply::Ok));
+            }
+            Ok(_) => {
+                context.set_audit_details(Some(self.refused_token_details(&password, Some(&user))));
+                errors::token_login_failed()
+            }
+            Err(refusal) => refusal,
         };
-        if !is_written {
-            audit.suppress(SuppressionKind::TokenLogin);
-            context = context.without_audit_details();
-        }
-        counters.increment(if identity.is_ok() { Metric::LoginsSucceeded } else { Metric::LoginsFailed });
-        context.answer(identity.map(|identity| client.set_identity(Some(identity))).map(|()| Reply::Ok))
+        self.counters().increment(Metric::LoginsFailed);
+        context.refuse(refusal)
     }
 
     /// The login of an API token; none if the cluster has no such valid token.

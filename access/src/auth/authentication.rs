@@ -13,6 +13,7 @@ use crate::auth::identity::Identity;
 use crate::auth::lockout::Failures;
 use crate::auth::password::Hasher;
 use crate::auth::secret::Secret;
+use crate::auth::signed_uses::SignedUses;
 use crate::auth::token::Tokens;
 use crate::errors;
 use crate::gateway::Gateway;
@@ -36,6 +37,8 @@ pub(crate) struct Authenticator {
     pub(crate) failures: Arc<Failures>,
     /// Logins of clients without a lasting connection.
     pub(crate) tokens: Tokens,
+    /// The last uses of the tokens of etcd's API.
+    pub(crate) signed_uses: SignedUses,
     /// The audit events of logins, by API token.
     pub(crate) token_logins: Buckets,
     /// The API tokens that users create for themselves, by user.
@@ -105,7 +108,7 @@ impl Gateway {
                 }
                 Err(refusal) => {
                     self.0.recorder.counters.increment(Metric::LoginsFailed);
-                    tracing::warn!(peer = %connection.peer.ip(), "login by certificate failed");
+                    tracing::warn!(peer = %connection.peer.ip(), ?user, "login by certificate failed");
                     Ok(context.conclude(Err(refusal))?)
                 }
             }
@@ -127,13 +130,19 @@ impl Gateway {
             if let Some(id) = api_token::id_of(&login.password).filter(|_| self.0.auth.requires_login) {
                 return self.login_by_token(client, &Text::from(id), login).await;
             }
-            let Login { user, password, context, is_awaited } = login;
+            let Login { user, password, mut context, is_awaited } = login;
             match self.authenticate(&user, &password, client.connection(), is_awaited).await {
                 Ok(identity) => {
                     client.set_identity(Some(identity));
                     context.answer(Ok(Reply::Ok))
                 }
-                Err(refusal) => context.refuse(refusal),
+                Err(refusal) => {
+                    // A password may look like a token, so only now is this a token that was cut off.
+                    if api_token::claimed_id(&password).is_some() {
+                        context.set_audit_details(Some(self.refused_token_details(&password, Some(&user))));
+                    }
+                    context.refuse(refusal)
+                }
             }
         })
     }
@@ -172,8 +181,12 @@ impl Gateway {
         let is_acceptable =
             self.0.auth.accepts_default_credentials || !are_default_credentials(user, password);
         let expected = hash.clone().filter(|_| is_acceptable);
-        let is_right =
-            self.0.auth.hasher.verify_for(peer.ip(), Secret::from(password), expected, is_awaited).await?;
+        let is_right = self
+            .0
+            .auth
+            .hasher
+            .verify_for(user, peer.ip(), Secret::from(password), expected, is_awaited)
+            .await?;
         if is_right {
             attempt.release();
         }
@@ -206,7 +219,7 @@ impl Gateway {
                 // nothing.
                 let hasher = &self.0.auth.hasher;
                 let is_previous =
-                    hasher.verify_for(peer.ip(), Secret::from(password), previous_hash, is_awaited);
+                    hasher.verify_for(user, peer.ip(), Secret::from(password), previous_hash, is_awaited);
                 let is_guess = !is_default && !is_right && !attempt.excuse(is_previous).await?;
                 let has_locked = is_guess && attempt.failed(Instant::now());
                 self.0.recorder.counters.increment(Metric::LoginsFailed);

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use vaylix_engine::state::ScanCursors;
-use vaylix_proto::Text;
+use vaylix_fairness::{Claim, User};
+use vaylix_proto::{Permission, Text};
 
 use crate::limits::SCAN_CURSORS_MAX;
 use crate::rbac::grant::Rights;
@@ -75,6 +76,13 @@ impl Identity {
     #[must_use]
     pub fn user(&self) -> &Text {
         &self.0.login.user
+    }
+
+    /// What this login may claim of a listener's connections.
+    #[must_use]
+    pub fn claim(&self) -> Claim {
+        let is_administrator = self.rights().allow_everywhere(Permission::Admin.into());
+        Claim { user: User::named(self.user()), is_administrator }
     }
 
     /// Whether both are logins of one user. A user who was dropped and created again is a different one.

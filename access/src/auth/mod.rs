@@ -2,7 +2,10 @@
 
 pub(crate) mod administrator;
 pub(crate) mod api_token;
+mod argon;
 pub(crate) mod authentication;
+mod claimed_name;
+mod hash_queues;
 pub(crate) mod identity;
 pub(crate) mod lockout;
 pub(crate) mod password;
@@ -10,4 +13,5 @@ pub(crate) mod password_cache;
 pub(crate) mod secret;
 pub(crate) mod session;
 pub(crate) mod signed_token;
+pub(crate) mod signed_uses;
 pub(crate) mod token;

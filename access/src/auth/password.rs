@@ -1,9 +1,10 @@
 //! Passwords: Argon2id, on threads that serve no connections, with limited concurrency.
 //!
 //! One hash takes [`MEMORY_KIB`] of memory and some 20 ms of a core, on purpose. The number of concurrent hashes is
-//! limited (see [`Hasher::new`]), so a flood of logins cannot use more memory or more cores than that. From each
-//! address, at most as many logins are in the common queue as hashes can run; its others wait behind them. So a client
-//! that guesses passwords delays a login from another address by a hash or two.
+//! limited (see [`Hasher::new`]), so a flood of logins cannot use more memory or more cores than that. Of
+//! each address and of each name, at most as many logins are in the common queue as hashes can run; the
+//! others wait behind them. So a flood delays the login of another user by a few hashes, also one from the
+//! same address.
 //!
 //! A thread that computes for 20 ms delays others by milliseconds. So a hash is computed at the lowest priority first.
 //! If that takes longer than [`LOW_PRIORITY_TIMEOUT`], because the machine is busy, the same hash is computed again at
@@ -11,36 +12,32 @@
 //!
 //! On the data plane, a user who has logged in before needs no new hash; see [`PasswordCache`].
 
-use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use argon2::Params;
+use argon2::password_hash::Error;
 use argon2::password_hash::phc::PasswordHash;
-use argon2::password_hash::{Error, PasswordHasher, PasswordVerifier};
-use argon2::{Algorithm, Argon2, Params, Version};
-use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::timeout;
 use vaylix_consensus::throttle;
-use vaylix_proto::ErrorReply;
+use vaylix_proto::{ErrorReply, Text};
 
+use crate::auth::argon::{self, MEMORY_KIB, PASSES};
+use crate::auth::hash_queues::{HashQueues, Place, Source};
 use crate::auth::lockout;
 use crate::auth::password_cache::PasswordCache;
 use crate::auth::secret::Secret;
 use crate::errors;
 
-/// Memory of one hash.
-const MEMORY_KIB: u32 = 19 * 1024;
-/// Passes over that memory.
-const PASSES: u32 = 2;
-/// Lanes, that is threads, of one hash.
-const LANES: u32 = 1;
 /// The hash that passwords of unknown users are compared with, so that the work is the same. It is all zeros.
 const DECOY: &str =
     "$argon2id$v=19$m=19456,t=2,p=1$AAAAAAAAAAAAAAAAAAAAAA$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
 /// Most concurrent hashes, however many cores there are.
 const CONCURRENCY_MAX: usize = 4;
+/// Several concurrent hashes take at most this part of the memory limit (1/8).
+const MEMORY_PART: u64 = 8;
 
 /// Time limit of a hash at the lowest priority. Several times what it takes on an idle machine.
 const LOW_PRIORITY_TIMEOUT: Duration = Duration::from_millis(250);
@@ -73,55 +70,23 @@ pub(crate) struct Hasher {
     permits: Arc<Semaphore>,
     /// Permits for hashes at the lowest priority.
     low_priority: Arc<Semaphore>,
-    /// The number of concurrent hashes.
-    concurrency: usize,
-    /// The logins in progress, by address.
-    queues: Mutex<HashMap<IpAddr, AddressQueue>>,
+    queues: HashQueues,
     cache: PasswordCache,
 }
 
-/// The logins from one address.
-struct AddressQueue {
-    /// Permits for the common queue of all addresses.
-    slots: Arc<Semaphore>,
-    count: usize,
-}
-
-/// A login in progress: it counts for its address until this is dropped.
-struct LoginInProgress<'a> {
-    hasher: &'a Hasher,
-    address: IpAddr,
-    /// Its place in the common queue, once it has one.
-    slot: Option<OwnedSemaphorePermit>,
-}
-
-impl Drop for LoginInProgress<'_> {
-    fn drop(&mut self) {
-        // Released before the login is removed from its address.
-        self.slot = None;
-        let mut queues = self.hasher.queues.lock();
-        let Some(queue) = queues.get_mut(&self.address) else { return };
-        queue.count -= 1;
-        if queue.count == 0 {
-            queues.remove(&self.address);
-        }
-    }
-}
-
 impl Hasher {
-    /// A hasher that leaves one core to other work, if there is more than one.
+    /// A hasher that leaves one core to other work, if there is more than one, and most of the memory.
     ///
     /// # Errors
     /// `SRV-009` when the system provides no random bytes.
-    pub(crate) fn new() -> Result<Self, ErrorReply> {
+    pub(crate) fn new(memory_limit_bytes: Option<u64>) -> Result<Self, ErrorReply> {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let concurrency = cores.saturating_sub(1).clamp(1, CONCURRENCY_MAX);
+        let concurrency = concurrency(cores, memory_limit_bytes);
         let permits = || Arc::new(Semaphore::new(concurrency));
         Ok(Self {
             permits: permits(),
             low_priority: permits(),
-            concurrency,
-            queues: Mutex::default(),
+            queues: HashQueues::new(concurrency),
             cache: PasswordCache::new()?,
         })
     }
@@ -132,10 +97,8 @@ impl Hasher {
     /// `SRV-009` when the system provides no random salt.
     pub(crate) async fn hash(&self, password: Secret) -> Result<String, ErrorReply> {
         let permit = self.acquire().await?;
-        run_job(permit, Arc::clone(&self.low_priority), move || {
-            argon2().hash_password(password.expose().as_bytes()).map(|hash: PasswordHash| hash.to_string())
-        })
-        .await
+        run_job(permit, Arc::clone(&self.low_priority), move || argon::hash(password.expose().as_bytes()))
+            .await
     }
 
     /// Whether `password` matches this hash. Without a hash (the user may not log in) the result is false, after the
@@ -147,13 +110,14 @@ impl Hasher {
         self.check(self.acquire().await?, password, hash).await
     }
 
-    /// As [`Hasher::verify`], for a client at `address`. With `uses_cache`, a password that was right before is not
-    /// hashed again; see [`Login::awaited`](crate::Login::awaited).
+    /// As [`Hasher::verify`], for a login of `user` from `address`. With `uses_cache`, a password that was
+    /// right before is not hashed again; see [`Login::awaited`](crate::Login::awaited).
     ///
     /// # Errors
     /// The same.
     pub(crate) async fn verify_for(
         &self,
+        user: &str,
         address: IpAddr,
         password: Secret,
         hash: Option<String>,
@@ -163,7 +127,7 @@ impl Hasher {
         if uses_cache && self.is_cached(&password, hash.as_deref()) {
             return Ok(true);
         }
-        let (permit, _in_queue) = self.acquire_for(address).await?;
+        let (permit, _places) = self.acquire_for(user, address).await?;
         // A login with the same password may have been checked in the meantime.
         if uses_cache && self.is_cached(&password, hash.as_deref()) {
             return Ok(true);
@@ -171,25 +135,28 @@ impl Hasher {
         self.check(permit, password, hash).await
     }
 
-    /// A permit to compute a hash for a login from `address`, and its slot in the common queue, to be held until the
-    /// login has been checked.
+    /// A permit to compute a hash for a login, and its places in the queues, to be held until the login has
+    /// been checked.
     async fn acquire_for(
         &self,
+        user: &str,
         address: IpAddr,
-    ) -> Result<(OwnedSemaphorePermit, LoginInProgress<'_>), ErrorReply> {
+    ) -> Result<(OwnedSemaphorePermit, [Place<'_>; 3]), ErrorReply> {
+        let user = Text::from(user);
         let address = lockout::network(address);
-        let slots = {
-            let mut queues = self.queues.lock();
-            let queue = queues.entry(address).or_insert_with(|| AddressQueue {
-                slots: Arc::new(Semaphore::new(self.concurrency)),
-                count: 0,
-            });
-            queue.count += 1;
-            Arc::clone(&queue.slots)
-        };
-        let mut login = LoginInProgress { hasher: self, address, slot: None };
-        login.slot = Some(slots.acquire_owned().await.map_err(|_| errors::closed())?);
-        Ok((self.acquire().await?, login))
+        // The name comes last: any client can give it, and must not hold its queue up while it waits in its
+        // own.
+        let places = [
+            self.queues.pass(Source::UserAt(user.clone(), address)).await?,
+            self.queues.pass(Source::Address(address)).await?,
+            self.queues.pass(Source::User(user)).await?,
+        ];
+        Ok((self.acquire().await?, places))
+    }
+
+    /// Waits behind the other passwords that this user sets. Hold the result while hashing for the change.
+    pub(crate) async fn queue_change(&self, user: Text) -> Result<impl Send + use<'_>, ErrorReply> {
+        self.queues.pass(Source::Changes(user)).await
     }
 
     fn is_cached(&self, password: &Secret, hash: Option<&str>) -> bool {
@@ -209,11 +176,7 @@ impl Hasher {
         let proof = self.cache.proof(&hash, &password);
         let expected = hash.clone();
         let is_right = run_job(permit, Arc::clone(&self.low_priority), move || {
-            match argon2().verify_password(password.expose().as_bytes(), expected.as_str()) {
-                Ok(()) => Ok(true),
-                Err(Error::PasswordInvalid) => Ok(false),
-                Err(error) => Err(error),
-            }
+            argon::verify(password.expose().as_bytes(), &expected)
         })
         .await?;
         let is_right = is_known && is_right;
@@ -277,10 +240,11 @@ async fn run_low_priority<T: Send + 'static>(
     timeout(LOW_PRIORITY_TIMEOUT, result).await.ok()?.ok()
 }
 
-fn argon2() -> Argon2<'static> {
-    let params =
-        Params::new(MEMORY_KIB, PASSES, LANES, None).expect("the constants are within Argon2's limits");
-    Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
+/// How many hashes run at once. Each may have a second attempt, which takes as much memory.
+fn concurrency(cores: usize, memory_limit_bytes: Option<u64>) -> usize {
+    let hash_bytes = 2 * 1024 * u64::from(MEMORY_KIB);
+    let fitting = memory_limit_bytes.and_then(|limit| usize::try_from(limit / MEMORY_PART / hash_bytes).ok());
+    cores.saturating_sub(1).min(fitting.unwrap_or(usize::MAX)).clamp(1, CONCURRENCY_MAX)
 }
 
 #[cfg(test)]
@@ -295,7 +259,7 @@ mod tests {
     use tokio::task::{JoinSet, yield_now};
     use vaylix_proto::Code;
 
-    use super::{DECOY, Hasher, is_usable_hash, run_job, weakness};
+    use super::{DECOY, Hasher, Source, concurrency, is_usable_hash, run_job, weakness};
     use crate::auth::secret::Secret;
 
     const PATIENCE: Duration = Duration::from_secs(60);
@@ -304,15 +268,15 @@ mod tests {
 
     /// Takes all permits until the result is dropped.
     async fn acquire_all_permits(hasher: &Hasher) -> tokio::sync::OwnedSemaphorePermit {
-        let permits = u32::try_from(hasher.concurrency).unwrap();
+        let permits = u32::try_from(hasher.permits.available_permits()).unwrap();
         Arc::clone(&hasher.permits).acquire_many_owned(permits).await.unwrap()
     }
 
-    /// Waits until `count` logins from this address are in progress.
-    async fn wait_for_logins(hasher: &Hasher, address: IpAddr, count: usize) {
+    /// Waits until `count` logins are in progress.
+    async fn wait_for_logins(hasher: &Hasher, count: usize) {
         let begun = Instant::now();
-        while hasher.queues.lock().get(&address).map_or(0, |queue| queue.count) != count {
-            assert!(begun.elapsed() < PATIENCE, "not {count} from {address}");
+        while hasher.queues.count(|source| matches!(source, Source::UserAt(..))) != count {
+            assert!(begun.elapsed() < PATIENCE, "not {count} logins");
             yield_now().await;
         }
     }
@@ -337,7 +301,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_right_password_of_a_known_user_verifies() {
-        let hasher = Hasher::new().unwrap();
+        let hasher = Hasher::new(None).unwrap();
         let hash = hasher.hash("correct horse".into()).await.unwrap();
         assert!(hash.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"), "{hash}");
         assert_ne!(hash, hasher.hash("correct horse".into()).await.unwrap(), "salted");
@@ -350,17 +314,17 @@ mod tests {
 
     #[tokio::test]
     async fn the_decoy_costs_as_much_as_a_real_hash() {
-        let hash = Hasher::new().unwrap().hash("correct horse".into()).await.unwrap();
+        let hash = Hasher::new(None).unwrap().hash("correct horse".into()).await.unwrap();
         let parameters = |hash: &str| hash.rsplitn(3, '$').last().map(str::to_owned);
         assert_eq!((parameters(DECOY), DECOY.len()), (parameters(&hash), hash.len()));
     }
 
     #[tokio::test]
     async fn a_password_that_was_right_is_not_hashed_again() {
-        let hasher = Hasher::new().unwrap();
+        let hasher = Hasher::new(None).unwrap();
         let hash = hasher.hash("correct horse".into()).await.unwrap();
         let verify = |password: &str, uses_cache| {
-            hasher.verify_for(HERE, password.into(), Some(hash.clone()), uses_cache)
+            hasher.verify_for("ann", HERE, password.into(), Some(hash.clone()), uses_cache)
         };
         assert!(verify("correct horse", true).await.unwrap());
         // From now on a login waits for a permit only if its password is wrong, or if it must not use the cache.
@@ -375,7 +339,7 @@ mod tests {
     /// After a failover all clients of a service log in at once, with one password.
     #[tokio::test]
     async fn logins_that_wait_while_the_same_password_is_verified_need_no_hash() {
-        let hasher = Arc::new(Hasher::new().unwrap());
+        let hasher = Arc::new(Hasher::new(None).unwrap());
         let all = acquire_all_permits(&hasher).await;
         // Every comparison of a password with it fails.
         let hash = "unreadable";
@@ -383,10 +347,10 @@ mod tests {
         for _ in 0..400 {
             let hasher = Arc::clone(&hasher);
             logins.spawn(async move {
-                hasher.verify_for(HERE, "correct horse".into(), Some(hash.to_owned()), true).await
+                hasher.verify_for("ann", HERE, "correct horse".into(), Some(hash.to_owned()), true).await
             });
         }
-        wait_for_logins(&hasher, HERE, 400).await;
+        wait_for_logins(&hasher, 400).await;
         let proof = hasher.cache.proof(hash, &Secret::from("correct horse")).unwrap();
         hasher.cache.insert(hash.to_owned(), proof, Instant::now());
         drop(all);
@@ -397,48 +361,67 @@ mod tests {
 
     #[tokio::test]
     async fn an_unreadable_hash_is_an_error_and_not_a_refusal() {
-        let hasher = Hasher::new().unwrap();
+        let hasher = Hasher::new(None).unwrap();
         let refusal = hasher.verify("x".into(), Some("not a hash".into())).await.unwrap_err();
         assert_eq!(refusal.known_code(), Some(Code::AuthenticationConfigurationInvalid));
     }
 
-    #[tokio::test]
-    async fn a_flood_of_logins_delays_those_from_elsewhere_by_a_few_hashes() {
-        let hasher = Arc::new(Hasher::new().unwrap());
-        let concurrency = hasher.concurrency;
+    /// How many of a flood of logins are served before a later one of `ann` from [`HERE`], for each hash that
+    /// can run at once.
+    async fn served_before(flood: impl Fn(u8) -> (String, IpAddr)) -> usize {
+        let hasher = Arc::new(Hasher::new(None).unwrap());
         let all = acquire_all_permits(&hasher).await;
+        let concurrency = all.num_permits();
         let served = Arc::new(Mutex::new(Vec::new()));
         let mut logins = JoinSet::new();
-        let mut log_in = |address| {
-            let (hasher, served) = (Arc::clone(&hasher), Arc::clone(&served));
+        let mut log_in = |(user, address): (String, IpAddr)| {
+            let hasher = Arc::clone(&hasher);
+            let served = Arc::clone(&served);
             logins.spawn(async move {
-                let _permit = hasher.acquire_for(address).await.unwrap();
-                served.lock().push(address);
+                let _permit = hasher.acquire_for(&user, address).await.unwrap();
+                served.lock().push(user == "ann" && address == HERE);
                 yield_now().await;
             })
         };
-        for _ in 0..20 * concurrency {
-            log_in(HERE);
+        for number in 0..100 {
+            log_in(flood(number));
         }
-        wait_for_logins(&hasher, HERE, 20 * concurrency).await;
-        log_in(ELSEWHERE);
-        wait_for_logins(&hasher, ELSEWHERE, 1).await;
-        let cancelled = log_in(HERE);
-        wait_for_logins(&hasher, HERE, 20 * concurrency + 1).await;
+        wait_for_logins(&hasher, 100).await;
+        log_in(("ann".to_owned(), HERE));
+        let cancelled = log_in(flood(0));
+        wait_for_logins(&hasher, 102).await;
         cancelled.abort();
-        wait_for_logins(&hasher, HERE, 20 * concurrency).await;
+        wait_for_logins(&hasher, 101).await;
         drop(all);
         while logins.join_next().await.is_some() {}
-        let before = served.lock().iter().position(|address| *address == ELSEWHERE).unwrap();
-        assert!(before <= concurrency, "{before} guesses came first");
-        assert_eq!(served.lock().len(), 20 * concurrency + 1);
-        assert!(hasher.queues.lock().is_empty(), "ended logins are removed");
+        assert_eq!(served.lock().len(), 101);
+        assert!(hasher.queues.is_empty(), "ended logins are removed");
+        let before = served.lock().iter().position(|is_own| *is_own).unwrap();
+        before.div_ceil(concurrency)
+    }
+
+    #[tokio::test]
+    async fn a_flood_of_one_address_or_one_user_delays_other_logins_by_a_few_hashes() {
+        let many_names = served_before(|number| (format!("user{number}"), ELSEWHERE)).await;
+        let same_name = served_before(|_| ("ann".to_owned(), ELSEWHERE)).await;
+        let same_address = served_before(|_| ("bob".to_owned(), HERE)).await;
+        let many_addresses = served_before(|number| ("bob".to_owned(), [198, 51, 100, number].into())).await;
+        assert_eq!([many_names, same_name, same_address, many_addresses], [1; 4]);
+    }
+
+    #[test]
+    fn concurrent_hashes_fit_the_cores_and_the_memory_limit() {
+        let of_limit =
+            [Some(128), Some(640), Some(4096), None].map(|mib| concurrency(16, mib.map(|mib| mib << 20)));
+        assert_eq!(of_limit, [1, 2, 4, 4]);
+        assert_eq!([1, 2, 3].map(|cores| concurrency(cores, None)), [1, 1, 2]);
     }
 
     /// If a job gets no time at the lowest priority, it runs again at normal priority, and the caller gets one result.
     #[tokio::test]
     async fn a_busy_machine_hashes_at_normal_priority() {
-        let hasher = Hasher::new().unwrap();
+        let hasher = Hasher::new(None).unwrap();
+        let concurrency = hasher.permits.available_permits();
         let may_end = Arc::new(AtomicBool::new(false));
         let is_low_priority = || thread::current().name() == Some("password");
         let job = {
@@ -453,10 +436,10 @@ mod tests {
         };
         let permit = hasher.acquire().await.unwrap();
         assert!(!run_job(permit, Arc::clone(&hasher.low_priority), job).await.unwrap());
-        assert_eq!(hasher.permits.available_permits(), hasher.concurrency, "the permit is released");
+        assert_eq!(hasher.permits.available_permits(), concurrency, "the permit is released");
         assert_eq!(
             hasher.low_priority.available_permits(),
-            hasher.concurrency - 1,
+            concurrency - 1,
             "the low-priority permit is still held"
         );
         assert!(hasher.verify("x".into(), None).await.is_ok());
@@ -466,7 +449,7 @@ mod tests {
     /// On a runtime with a single thread, other tasks run while a password is hashed.
     #[tokio::test(flavor = "current_thread")]
     async fn hashing_never_occupies_a_thread_of_the_runtime() {
-        let hasher = Hasher::new().unwrap();
+        let hasher = Hasher::new(None).unwrap();
         let other_task_ran = Arc::new(AtomicBool::new(false));
         let job = {
             let other_task_ran = Arc::clone(&other_task_ran);

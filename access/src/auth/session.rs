@@ -10,7 +10,6 @@ use vaylix_consensus::BoxFuture;
 use vaylix_proto::{ErrorReply, OperationKind};
 
 use crate::auth::identity::Identity;
-use crate::auth::signed_token;
 use crate::convert::millis;
 use crate::gateway::Gateway;
 use crate::request::admin_operation::Operation;
@@ -81,10 +80,11 @@ impl Sessions {
         self.0.lock().ended_at_ms.get(user).is_some_and(|ended_at_ms| login_ms < *ended_at_ms)
     }
 
-    fn note_end(&self, user: &str, now_ms: u64) {
+    fn note_end(&self, user: &str, now_ms: u64, token_ttl: Duration) {
         let mut table = self.0.lock();
-        let oldest_login_ms = now_ms.saturating_sub(millis(signed_token::LIFETIME));
-        table.ended_at_ms.retain(|_, ended_at_ms| *ended_at_ms > oldest_login_ms);
+        // A token that is refused is not extended.
+        let oldest_use_ms = now_ms.saturating_sub(millis(token_ttl));
+        table.ended_at_ms.retain(|_, ended_at_ms| *ended_at_ms > oldest_use_ms);
         table.ended_at_ms.insert(user.to_owned(), now_ms);
     }
 
@@ -174,7 +174,7 @@ impl Gateway {
             SessionChoice::User(user) => session.user.as_ref() == Some(user),
         };
         if let SessionChoice::User(user) = choice {
-            self.0.sessions.note_end(user, self.0.node.local().now_ms);
+            self.0.sessions.note_end(user, self.0.node.local().now_ms, self.limits().etcd_token_ttl);
         }
         self.drop_ended_tokens();
         let mut ended = self.0.auth.tokens.end_matching(is_selected);

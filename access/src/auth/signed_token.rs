@@ -5,16 +5,23 @@
 //! the login, and a MAC of these and of the user's creation and password hash. So a new password ends the
 //! token. The hash has a secret salt, so a token does not help to guess the cluster secret, from which the
 //! key comes. No backup has that key.
+//!
+//! `END` is an hour after the login, and a node of release 0.12 takes the token until then. Later ones count
+//! their own TTL from the login, or from the [last use](super::signed_uses) that they have seen.
 
 use std::fmt;
 use std::time::Duration;
 
+use hmac::digest::CtOutput;
 use hmac::{Hmac, KeyInit as _, Mac as _};
+use parking_lot::Mutex;
 use sha2::Sha256;
 use vaylix_consensus::BoxFuture;
+use vaylix_proto::request::RequestId;
 use vaylix_proto::{ErrorReply, api_token};
 use zeroize::Zeroizing;
 
+use crate::auth::identity::Identity;
 use crate::convert::{hex, millis};
 use crate::errors;
 use crate::gateway::Gateway;
@@ -22,22 +29,28 @@ use crate::rbac::policy::Policy;
 use crate::request::ClientContext;
 use crate::request::caller::{CallFuture, Caller};
 use crate::request::listener::Connection;
-use crate::status::counters::Metric;
 
 const PREFIX: &str = "vxe_";
 
-/// How long a token holds.
-pub(super) const LIFETIME: Duration = Duration::from_secs(60 * 60);
+/// The time from a login to the `END` in its token.
+const LIFETIME: Duration = Duration::from_secs(60 * 60);
+
+/// How long a token holds without a use, unless the operator says otherwise.
+pub const TOKEN_TTL_DEFAULT: Duration = LIFETIME;
 
 /// The key of the tokens: the same on all nodes of a cluster. Never shown.
 #[derive(Clone)]
-pub struct TokenKey(Zeroizing<[u8; 32]>);
+pub struct TokenKey {
+    key: Zeroizing<[u8; 32]>,
+    /// Other nodes sign with these while the cluster changes its secret.
+    others: Vec<Self>,
+}
 
 impl TokenKey {
-    /// A key that all nodes derive alike.
+    /// A key that all nodes derive alike, and the others that are accepted.
     #[must_use]
-    pub fn shared(key: Zeroizing<[u8; 32]>) -> Self {
-        Self(key)
+    pub fn shared(key: Zeroizing<[u8; 32]>, others: Vec<Zeroizing<[u8; 32]>>) -> Self {
+        Self { key, others: others.into_iter().map(|key| Self::shared(key, Vec::new())).collect() }
     }
 
     /// A key for a standalone node. Its clients log in again after a restart.
@@ -47,14 +60,14 @@ impl TokenKey {
     pub fn random() -> Result<Self, ErrorReply> {
         let mut key = Zeroizing::new([0; 32]);
         getrandom::fill(key.as_mut()).map_err(|_| errors::hashing_failed())?;
-        Ok(Self(key))
+        Ok(Self::shared(key, Vec::new()))
     }
 
     /// The MAC of the claims about this user; none if it cannot log in with a password.
     fn mac(&self, policy: &Policy, user: &str, claims: &str) -> Option<Hmac<Sha256>> {
         let created_revision = policy.enabled_user(user)?.1.created_revision;
         let signed = format!("{claims} {created_revision} {}", policy.password_hash(user)?);
-        Some(Hmac::new_from_slice(&*self.0).ok()?.chain_update(signed))
+        Some(Hmac::new_from_slice(&*self.key).ok()?.chain_update(signed))
     }
 }
 
@@ -109,8 +122,10 @@ impl Gateway {
     pub fn client_from_signed<'a>(
         &'a self,
         connection: Connection,
+        request: RequestId,
         key: &'a TokenKey,
         token: &'a str,
+        last: &'a LastToken,
     ) -> BoxFuture<'a, Result<ClientContext, ErrorReply>> {
         Box::pin(async move {
             let mut client = self.new_client(connection);
@@ -118,58 +133,114 @@ impl Gateway {
                 return Ok(client);
             }
             if !token.starts_with(PREFIX) {
-                return self.client_from_bearer(connection, token).await;
+                return self.client_from_bearer(connection, request, token).await;
             }
-            let refuse = || {
-                self.counters().increment(Metric::LoginsFailed);
-                errors::token_expired()
+            let refuse = || self.refuse_token(connection, request, token, errors::token_expired());
+            let (claims, mac) = split(token).ok_or_else(refuse)?;
+            let is_current = self.0.node.has_current_access_rules();
+            let (identity, login_ms) = match last.find(claims, &mac, self.policy()?.revision()) {
+                Some(found) if is_current => found,
+                _ => {
+                    let verified = Box::pin(self.verify(key, claims, mac)).await?.ok_or_else(refuse)?;
+                    let found = (verified.identity.clone(), verified.login_ms);
+                    *last.0.lock() = Some(verified);
+                    found
+                }
             };
-            let Parts { claims, user, access_revision, end_ms, mac } = Parts::of(token).ok_or_else(refuse)?;
-            // Another node may have signed it under rules that this one does not have yet.
-            let is_behind =
-                self.policy()?.revision() < access_revision || !self.0.node.has_current_access_rules();
-            if is_behind && self.view(true).await.is_err() {
-                return Err(errors::users_unknown());
-            }
-            let policy = self.policy()?;
-            let is_signed =
-                key.mac(&policy, &user, claims).is_some_and(|expected| expected.verify_slice(&mac).is_ok());
-            let login_ms = end_ms.saturating_sub(millis(LIFETIME));
-            let has_ended =
-                self.0.node.local().now_ms >= end_ms || self.0.sessions.were_ended_after(&user, login_ms);
-            if !is_signed || has_ended {
+            let user = identity.user();
+            let (now_ms, ttl_ms) = (self.0.node.local().now_ms, millis(self.limits().etcd_token_ttl));
+            let holds = !self.0.sessions.were_ended_after(user, login_ms)
+                && self.0.auth.signed_uses.extend(user, login_ms, now_ms, ttl_ms);
+            if !holds {
                 return Err(refuse());
             }
-            client.set_identity(Some(policy.identify_by_password(&user).ok_or_else(refuse)?));
+            client.set_identity(Some(identity));
             Ok(client)
         })
     }
+
+    /// None unless a node has signed these claims for a user who still has that password.
+    async fn verify(&self, key: &TokenKey, claims: &str, mac: Mac) -> Result<Option<Verified>, ErrorReply> {
+        let Some(Claims { user, access_revision, end_ms }) = Claims::of(claims) else { return Ok(None) };
+        // Another node may have signed it under rules that this one does not have yet.
+        let is_behind =
+            self.policy()?.revision() < access_revision || !self.0.node.has_current_access_rules();
+        if is_behind && self.view(true).await.is_err() {
+            return Err(errors::users_unknown());
+        }
+        let policy = self.policy()?;
+        let has_signed =
+            |key: &TokenKey| key.mac(&policy, &user, claims).is_some_and(|own| own.finalize() == mac);
+        if !std::iter::once(key).chain(&key.others).any(has_signed) {
+            return Ok(None);
+        }
+        let login_ms = end_ms.saturating_sub(millis(LIFETIME));
+        let identity = policy.identify_by_password(&user);
+        Ok(identity.map(|identity| Verified { claims: claims.to_owned(), mac, identity, login_ms }))
+    }
+}
+
+/// It is compared in constant time.
+type Mac = CtOutput<Hmac<Sha256>>;
+
+/// The last token that was verified for a connection. A client sends the same one with each call.
+#[derive(Default)]
+pub struct LastToken(Mutex<Option<Verified>>);
+
+impl fmt::Debug for LastToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("LastToken(..)")
+    }
+}
+
+struct Verified {
+    claims: String,
+    mac: Mac,
+    identity: Identity,
+    login_ms: u64,
+}
+
+impl LastToken {
+    /// The login and its time, if this token was verified under the access rules of this revision.
+    fn find(&self, claims: &str, mac: &Mac, access_revision: u64) -> Option<(Identity, u64)> {
+        let guard = self.0.lock();
+        let last = guard.as_ref()?;
+        let is_same =
+            last.identity.revision() == access_revision && last.claims == claims && last.mac == *mac;
+        is_same.then(|| (last.identity.clone(), last.login_ms))
+    }
+}
+
+/// The claims of a token, and their MAC.
+fn split(token: &str) -> Option<(&str, Mac)> {
+    let (claims, mac) = token.rsplit_once('_')?;
+    Some((claims, CtOutput::new(unhex(mac)?.as_slice().try_into().ok()?)))
 }
 
 /// What a token claims.
-struct Parts<'t> {
-    /// All but the MAC.
-    claims: &'t str,
+struct Claims {
     user: String,
     access_revision: u64,
     end_ms: u64,
-    mac: Vec<u8>,
 }
 
-impl<'t> Parts<'t> {
-    fn of(token: &'t str) -> Option<Self> {
-        let (claims, mac) = token.rsplit_once('_')?;
-        let mut fields = claims.strip_prefix(PREFIX)?.split('_');
+impl Claims {
+    fn of(text: &str) -> Option<Self> {
+        let mut fields = text.strip_prefix(PREFIX)?.split('_');
         Some(Self {
-            claims,
             user: String::from_utf8(unhex(fields.next()?)?).ok()?,
             access_revision: fields.next()?.parse().ok()?,
             end_ms: fields.next()?.parse().ok()?,
-            mac: unhex(mac)?,
         })
     }
 }
 
 fn unhex(text: &str) -> Option<Vec<u8>> {
-    (0..text.len()).step_by(2).map(|at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok()).collect()
+    let (pairs, []) = text.as_bytes().as_chunks::<2>() else { return None };
+    let digit = |byte: u8| char::from(byte).to_digit(16);
+    let mut bytes = Vec::with_capacity(pairs.len());
+    for [high, low] in pairs {
+        bytes.push(u8::try_from(digit(*high)? * 16 + digit(*low)?).ok()?);
+    }
+    Some(bytes)
 }

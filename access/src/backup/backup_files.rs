@@ -5,6 +5,8 @@
 //! is; those of a restore are staged in the node until it has all of them.
 
 use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -14,13 +16,17 @@ use vaylix_consensus::throttle::{self, Throttle};
 use vaylix_consensus::{RestoreSession, View};
 use vaylix_engine::backups::{BackupDir, BackupError, BackupReader, ContinueCheck};
 use vaylix_engine::dump::access::has_access;
+use vaylix_engine::dump::prefixes::Quota;
 use vaylix_engine::dump::{Checked, Purpose, Summary};
 use vaylix_engine::op::RestoreEntry;
+use vaylix_engine::quotas::KEY_OVERHEAD_BYTES;
 use vaylix_proto::{Code, Command, ErrorReply, Reply, Text};
 
 use crate::backup::{Scope, document_error};
+use crate::configuration::quotas::RestoredSizes;
+use crate::errors;
 use crate::execute::proposal_error;
-use crate::gateway::Gateway;
+use crate::gateway::{Gateway, Inner};
 use crate::request::admission::AuthorizedCommand;
 use crate::request::caller::{CallError, ErrorDetail};
 use crate::write::{Authority, Draft};
@@ -98,6 +104,8 @@ impl Gateway {
         is_admin: bool,
     ) -> Result<Summary, ErrorReply> {
         let View { reader, now_ms } = self.current_view().await?;
+        // A backup has its values in base64.
+        self.check_room_for_snapshot(|state_bytes| state_bytes / 3 * 4).await?;
         let write = self.with_file(path, FileWork::Local, move |dir, path, should_continue| {
             check_replacement(dir, path, is_admin, should_continue)?;
             // Keys and settings come from one state.
@@ -112,6 +120,28 @@ impl Gateway {
         Ok(summary)
     }
 
+    /// Refuses a file on the disk of the log after which the next snapshot would not fit: without one, the log
+    /// cannot shrink. `file_bytes` estimates the file from the bytes of keys and values.
+    pub(super) async fn check_room_for_snapshot(&self, file_bytes: fn(u64) -> u64) -> Result<(), ErrorReply> {
+        let gateway = self.clone();
+        let check = move || {
+            let Inner { node, backups, reader, .. } = &*gateway.0;
+            let device = |path: &Path| std::fs::metadata(path).ok().map(|found| found.dev());
+            let data = node.data_dir();
+            // The write itself reports a disk that cannot be asked.
+            let Ok(space) = data.space() else { return Ok(()) };
+            let root = reader.root();
+            let state_bytes = root.key_bytes().saturating_sub(root.len() as u64 * KEY_OVERHEAD_BYTES);
+            let snapshot_bytes = (state_bytes + root.key_history().bytes()) / 2 * 3;
+            let is_elsewhere = device(backups.path()) != device(data.root());
+            if is_elsewhere || space.has_room_for(file_bytes(state_bytes) + snapshot_bytes) {
+                return Ok(());
+            }
+            Err(errors::no_room_for_backup(space.spared_bytes() + snapshot_bytes))
+        };
+        self.0.work.long_reads.run(check).await?
+    }
+
     /// RESTORE FROM: the document's entries replace all keys in one step. RESTORE CHECK FROM: how many they would be.
     pub(crate) async fn restore_from(
         &self,
@@ -120,10 +150,32 @@ impl Gateway {
     ) -> Result<Reply, CallError> {
         let (backup, checked) = self.open_checked(path, Purpose::Restore).await?;
         self.check_memory_for_restore(checked.summary.byte_len).await?;
+        let backup = self.check_quotas_for_restore(path, backup, &checked, &[]).await?;
         self.restore_checked(authorized, path, backup, checked).await
     }
 
-    /// The same for a backup that has been checked, and fits in memory.
+    /// Returns the backup unless its entries exceed a quota. The restore brings the quotas `restored` along.
+    pub(super) async fn check_quotas_for_restore(
+        &self,
+        path: &Text,
+        backup: BackupReader,
+        checked: &Checked,
+        restored: &[Quota],
+    ) -> Result<BackupReader, CallError> {
+        let sizes = RestoredSizes::new(&self.root().await?, restored, self.0.node.local().now_ms);
+        let Some(mut sizes) = sizes else { return Ok(backup) };
+        let checked = checked.clone();
+        let add_up = self.with_file(path, FileWork::RestoreCheck, move |_, _, should_continue| {
+            backup.entries(&checked, should_continue, |entry| {
+                sizes.add(&entry);
+                true
+            })?;
+            Ok(sizes.check().map(|()| backup))
+        });
+        Ok(add_up.await??)
+    }
+
+    /// Restores a backup that has been checked, and fits in memory and in the quotas.
     pub(super) async fn restore_checked(
         &self,
         mut authorized: AuthorizedCommand,

@@ -131,10 +131,17 @@ impl Caller {
         // Whatever refuses the users or the size does so before anything changes.
         let mut changes = access.map(|access| self.plan_users(access)).transpose()?;
         self.gateway.check_memory_for_restore(summary.byte_len).await?;
+        let quotas = match (&summary.prefixes, scope) {
+            (Some(_), Scope::Prefixes | Scope::Users) => &summary.quotas[..],
+            (None, _) | (_, Scope::Keys) => &[],
+        };
+        let backup = self.gateway.check_quotas_for_restore(path, backup, &checked, quotas).await?;
         let is_check = matches!(authorized.command, Command::RestoreCheck(_));
         // The prefixes come before the keys, so that no secret is shown in between.
         let prefixes = match (summary.prefixes.as_deref(), scope) {
-            (Some(saved), Scope::Prefixes | Scope::Users) => self.restore_prefixes(saved, is_check).await?,
+            (Some(saved), Scope::Prefixes | Scope::Users) => {
+                self.restore_prefixes(saved, quotas, is_check).await?
+            }
             (None, Scope::Prefixes) => return Err(errors::backup_without_prefixes().into()),
             (saved, Scope::Keys | Scope::Users) => {
                 plan_without_prefixes(saved, &self.gateway.managed_prefixes()?)
@@ -215,7 +222,7 @@ impl Caller {
                     }
                 }
             };
-            tokio::spawn(async move {
+            vaylix_fairness::spawn(async move {
                 if let Err(refusal) = gateway.with_file(&path, FileWork::Transfer, read).await {
                     _ = failed.send(Err(refusal)).await;
                 }
@@ -232,6 +239,10 @@ impl Caller {
         Box::pin(async move {
             let with_users = self.may_transfer_users()?;
             let context = self.authorize_operation(&upload_of(&path)).await?;
+            // The size of an upload is not known yet. It stops where the log needs the rest of the disk.
+            if let Err(refusal) = self.gateway.check_room_for_snapshot(|_| 0).await {
+                return context.conclude(Err(refusal));
+            }
             let (chunks, received) = mpsc::channel(CHUNKS_AHEAD_MAX);
             let (gateway, now_ms) = (self.gateway.clone(), self.gateway.0.node.local().now_ms);
             let mut document = ChunkReader { received, chunk: Cursor::default() };

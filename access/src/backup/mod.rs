@@ -15,6 +15,7 @@ use vaylix_engine::state::StateView;
 use vaylix_proto::{Code, ErrorReply, Reply, Text};
 
 use crate::configuration::backup::prefixes_of;
+use crate::configuration::quotas::{RestoredSizes, quotas_of};
 use crate::errors;
 use crate::execute::read_error;
 use crate::gateway::Gateway;
@@ -42,7 +43,7 @@ impl Scope {
             Self::Prefixes => None,
             Self::Users => Some(access_of(state)?),
         };
-        Ok(Some(Settings { access, prefixes: prefixes_of(state) }))
+        Ok(Some(Settings { access, prefixes: prefixes_of(state), quotas: quotas_of(state) }))
     }
 
     fn audit_detail(self) -> Option<(&'static str, &'static str)> {
@@ -105,6 +106,9 @@ impl Gateway {
     pub(crate) async fn check_restore(&self, document: &Text) -> Result<Reply, ErrorReply> {
         let live_count = self.check(document, Purpose::Restore).await?.live_count;
         self.check_memory_for_restore(document.len() as u64).await?;
+        if !self.root().await?.quotas().is_empty() {
+            self.parse_for_restore(document).await?;
+        }
         Ok(Reply::Count(live_count))
     }
 
@@ -115,11 +119,24 @@ impl Gateway {
         document: &Text,
     ) -> Result<Reply, ErrorReply> {
         self.check_memory_for_restore(document.len() as u64).await?;
-        let document = document.clone();
-        let document = self.0.work.documents.run(move || Document::parse(&document)).await?;
-        let document = document.map_err(|error| dump_error(&error, Purpose::Restore))?;
+        let document = self.parse_for_restore(document).await?;
         let payload = |_: &_| Ok(Payload::Restore(document.clone().into_entries(self.0.node.local().now_ms)));
         Ok(self.write_payload(Authority::Command(&mut authorized), None, payload).await?.reply)
+    }
+
+    /// Reads a document, and refuses it if its entries exceed a quota.
+    async fn parse_for_restore(&self, text: &Text) -> Result<Document, ErrorReply> {
+        let text = text.clone();
+        let sizes = RestoredSizes::new(&self.root().await?, &[], self.0.node.local().now_ms);
+        let parse = move || {
+            let document = Document::parse(&text).map_err(|error| dump_error(&error, Purpose::Restore))?;
+            if let Some(mut sizes) = sizes {
+                document.entries().iter().for_each(|entry| sizes.add(entry));
+                sizes.check()?;
+            }
+            Ok(document)
+        };
+        self.0.work.documents.run(parse).await?
     }
 
     async fn check(&self, document: &Text, purpose: Purpose) -> Result<Checked, ErrorReply> {

@@ -59,7 +59,7 @@ impl Caller {
             let view = if accepts_stale { gateway.stale_view()? } else { gateway.current_view().await? };
             let (sender, parts) = mpsc::channel(CHUNKS_AHEAD_MAX);
             let gateway = gateway.clone();
-            tokio::spawn(async move {
+            vaylix_fairness::spawn(async move {
                 tokio::select! {
                     sent = gateway.send_backup(view, scope, &sender) => {
                         // The client may have gone.

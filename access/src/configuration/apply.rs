@@ -27,8 +27,9 @@ impl Caller {
     pub fn plan(&mut self, request: PlanRequest) -> CallFuture<'_, Plan> {
         Box::pin(async move {
             let operation = Operation::new(OperationKind::Plan);
-            let context = self.authorize_operation(&operation).await?;
-            let planning = Planning::new(&self.gateway, Arc::new(request));
+            let request = Arc::new(request);
+            let mut context = self.authorize_read(&operation, request.keys()).await?;
+            let planning = Planning::new(&self.gateway, Arc::clone(&request));
             let (gateway, listener) = (self.gateway.clone(), self.client.listener());
             let read = move |root: &StateView, identity: &Identity, now_ms| {
                 let plan = planning.plan(root, identity, now_ms)?;
@@ -36,12 +37,14 @@ impl Caller {
                 if let Some(op) = plan.payload().op() {
                     let effects = Effects::of(&op);
                     gateway.check_sizes(&effects)?;
-                    validation::check_values(root.key_history().prefixes(), &effects)?;
+                    validation::check_values(root.key_history().prefixes(), &effects, root.feature_level())?;
                     gateway.check_sets(root, &op, listener, now_ms)?;
+                    root.check_quotas(&op, now_ms).map_err(errors::quota_exceeded)?;
                 }
                 Ok(plan)
             };
             let plan = self.read_state(&operation, true, read).await;
+            context.name_denial(plan.as_ref().err(), || Some(request.keys()));
             self.or_leader(context.conclude(plan)).await
         })
     }
@@ -62,8 +65,11 @@ impl Caller {
             let details =
                 [("prefix", &*prefix), ("source", &source), ("message", message.as_deref().unwrap_or(""))];
             let operation = Operation::new(OperationKind::Apply).event("apply", &details);
-            let mut context = self.authorize_operation(&operation).await?;
-            let applied = self.execute_plan(&operation, &mut context, Arc::new(request)).await;
+            let request = Arc::new(request);
+            let mut context = self.authorize_read(&operation, request.keys()).await?;
+            let applied = self.execute_plan(&operation, &mut context, Arc::clone(&request)).await;
+            context
+                .name_denial(applied.as_ref().err(), || Some(request.denied_keys(self.client.identity()?)));
             if let Ok(plan) = &applied {
                 let (changes, revision) = (plan.writes.len().to_string(), plan.revision.to_string());
                 let details = [

@@ -1,7 +1,8 @@
 //! The settings of prefixes on their way into a backup, and back.
 //!
-//! A restore gives the prefixes of the backup their settings. It removes no prefix and no secret pattern, so it shows
-//! no value that was masked before it, also if it fails half-way. Whatever else it loses is a warning of its plan.
+//! A restore gives the prefixes of the backup their settings and quotas. It removes no prefix, quota or
+//! secret pattern, so it shows no value that was masked before it, also if it fails half-way. Nor does it
+//! end an audit. Whatever else it loses is a warning of its plan.
 
 use vaylix_engine::dump::prefixes::{self as saved, Prefix};
 use vaylix_engine::prefixes::{
@@ -10,7 +11,8 @@ use vaylix_engine::prefixes::{
 use vaylix_engine::state::StateView;
 use vaylix_proto::{ErrorReply, OperationKind};
 
-use super::prefixes::{PREFIXES_MAX, check, check_level, new_rules, too_many_prefixes};
+use super::prefixes::{PREFIXES_MAX, check, check_level, check_rules_level, new_rules, too_many_prefixes};
+use super::quotas;
 use crate::rbac::access_commands::edit_payload;
 use crate::rbac::backup::NameChanges;
 use crate::rbac::change::Edit;
@@ -34,6 +36,8 @@ pub(crate) fn prefixes_of(state: &StateView) -> Vec<Prefix> {
         prefix: prefix.to_string(),
         history: rules.history.map(|HistoryLimits { age_ms, bytes }| saved::History { age_ms, bytes }),
         secrets: rules.secrets.clone(),
+        caseless_secrets: rules.caseless_secrets.clone(),
+        audit: rules.audit,
         flags: rules.flags.clone().map(|FlagSet { name, bucketing }| saved::FlagSet {
             name,
             bucketing: match bucketing {
@@ -60,15 +64,18 @@ impl Caller {
     pub(crate) async fn restore_prefixes(
         &mut self,
         backup: &[Prefix],
+        quotas: &[saved::Quota],
         is_dry_run: bool,
     ) -> Result<PrefixPlan, ErrorReply> {
         let gateway = &self.gateway;
         let _lock = gateway.0.rules.change_lock.lock().await;
         let draft = |attempt: Attempt| {
             let backup = backup.to_vec();
+            let quotas = quotas.to_vec();
             let planner = gateway.clone();
             gateway.read_for_write(move |root, _| {
-                let (edits, plan) = plan(root, &backup, planner.limits())?;
+                let (mut edits, mut plan) = plan(root, &backup, planner.limits())?;
+                edits.extend(plan_quotas(root, &quotas, planner.limits(), &mut plan.changes)?);
                 if is_dry_run || edits.is_empty() {
                     return Ok((plan, None));
                 }
@@ -114,6 +121,7 @@ fn plan(root: &StateView, backup: &[Prefix], limits: &Limits) -> Result<(Vec<Edi
             continue;
         }
         check_level(root)?;
+        check_rules_level(root, &rules)?;
         // By itself first: what follows computes with its limits.
         check(prefix, &rules, &ManagedPrefixes::default(), limits).map_err(of_prefix(prefix))?;
         edits.push(Edit { key: format!("{RECORD_PREFIX}{prefix}"), record: Some(rules.encode()) });
@@ -141,18 +149,39 @@ fn plan(root: &StateView, backup: &[Prefix], limits: &Limits) -> Result<(Vec<Edi
             ));
         }
     }
+    Ok((edits, PrefixPlan { changes, warnings }))
+}
+
+/// The edits of the quotas. Adds their prefixes to the changes, and sorts those.
+fn plan_quotas(
+    root: &StateView,
+    backup: &[saved::Quota],
+    limits: &Limits,
+    changes: &mut NameChanges,
+) -> Result<Vec<Edit>, ErrorReply> {
+    let wanted: Vec<_> = backup.iter().map(|quota| (&*quota.prefix, Some(quota.bytes))).collect();
+    let edits = quotas::edits(root, &wanted, limits)?;
+    for (prefix, bytes) in wanted {
+        let present = root.quotas().get(prefix);
+        let is_listed = changes.added.iter().chain(&changes.changed).any(|listed| listed == prefix);
+        if bytes != present && !is_listed {
+            let is_known = present.is_some() || root.key_history().prefixes().get(prefix).is_some();
+            let names = if is_known { &mut changes.changed } else { &mut changes.added };
+            names.push(prefix.to_owned());
+        }
+    }
     changes.added.sort_unstable();
     changes.changed.sort_unstable();
-    Ok((edits, PrefixPlan { changes, warnings }))
+    Ok(edits)
 }
 
 fn restored_rules(settings: &Prefix, present: Option<&PrefixRules>) -> Result<PrefixRules, ErrorReply> {
     let mut rules = present.cloned().map_or_else(new_rules, Ok)?;
     rules.history = settings.history.map(|saved::History { age_ms, bytes }| HistoryLimits { age_ms, bytes });
     rules.flags = flag_set_of(settings);
-    rules.secrets.extend(settings.secrets.iter().cloned());
-    rules.secrets.sort_unstable();
-    rules.secrets.dedup();
+    rules.audit |= settings.audit;
+    rules.add_secrets(&settings.secrets, false);
+    rules.add_secrets(&settings.caseless_secrets, true);
     Ok(rules)
 }
 
@@ -174,6 +203,17 @@ fn losses(backup: &[Prefix], before: &ManagedPrefixes, after: &ManagedPrefixes) 
         if !lost.is_empty() {
             warnings.push(format!("secrets are unmasked: the prefix {prefix:?} lacks the patterns {lost:?}"));
         }
+        let caseless = after.get(prefix).map(|rules| &*rules.caseless_secrets).unwrap_or_default();
+        let is_narrower = |pattern: &&String| kept.contains(pattern) && !caseless.contains(pattern);
+        let narrower: Vec<_> = settings.caseless_secrets.iter().filter(is_narrower).collect();
+        if !narrower.is_empty() {
+            warnings
+                .push(format!("secrets are unmasked: case matters in {narrower:?} of the prefix {prefix:?}"));
+        }
+        if settings.audit && !after.covering(prefix.as_bytes()).any(|managed| managed.rules.audit) {
+            warnings
+                .push(format!("reads and writes are not audited: the prefix {prefix:?} lacks that setting"));
+        }
         warnings.extend(set_loss(prefix, flag_set_of(settings).as_ref(), set_after(prefix)));
     }
     for ManagedPrefix { prefix, rules, .. } in before.iter() {
@@ -183,7 +223,7 @@ fn losses(backup: &[Prefix], before: &ManagedPrefixes, after: &ManagedPrefixes) 
     // A longer prefix takes its keys out of a flag set. That is new if one side has the set without that prefix.
     let in_backup = |prefix: &str| backup.iter().find(|settings| settings.prefix == prefix);
     for ManagedPrefix { prefix, .. } in after.iter() {
-        let Some(outer) = after.covering(prefix).nth(1) else { continue };
+        let Some(outer) = after.covering(prefix.as_bytes()).nth(1) else { continue };
         let Some(set) = &outer.rules.flags else { continue };
         let leaves_saved_set =
             in_backup(prefix).is_none() && in_backup(&outer.prefix).is_some_and(|own| own.flags.is_some());

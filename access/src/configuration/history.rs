@@ -1,15 +1,16 @@
 //! Reads the history of keys, and erases values in it.
 
-use std::ops::Bound;
 use std::sync::Arc;
 
 use vaylix_consensus::Payload;
 use vaylix_engine::glob::Pattern;
+use vaylix_engine::key::{Key, is_binary, text_start};
 use vaylix_engine::state::key_history::{At, Moment, Record};
 use vaylix_engine::state::{Entry, StateView};
 use vaylix_proto::{ErrorReply, OperationKind, Permission, Reply, Text};
 
 use super::{check_key, check_reads_prefix, name_some};
+use crate::audit::named_keys::{Keys, detail_of};
 use crate::auth::identity::Identity;
 use crate::convert::rfc3339;
 use crate::errors::{self, invalid};
@@ -27,12 +28,14 @@ const HOLDER_WARNING: &str = "some of these keys have a lease of etcd's API. Its
 /// Selects recorded changes.
 #[derive(Clone, Debug, Default)]
 pub struct HistoryChoice {
-    /// A key, or the literal prefix of keys.
-    pub keys: String,
+    /// A key, or the literal prefix of keys, which is text.
+    pub keys: Key,
     /// Whether `keys` is one key.
     pub is_one_key: bool,
+    /// Whether the keys under a prefix include those that are not UTF-8.
+    pub with_binary_keys: bool,
     /// The revision and the key at which the page begins; none for the newest change.
-    pub from: Option<(u64, String)>,
+    pub from: Option<(u64, Key)>,
     /// Only changes from this time on, in unix milliseconds.
     pub since_ms: u64,
     /// Only the changes of this user.
@@ -66,9 +69,13 @@ impl Caller {
     pub fn history(&mut self, choice: HistoryChoice) -> CallFuture<'_, HistoryPage> {
         Box::pin(async move {
             let operation = Operation::new(OperationKind::ListHistory);
-            let context = self.authorize_operation(&operation).await?;
+            let name = choice.keys.clone();
+            let keys = if choice.is_one_key { Keys::One(&name) } else { Keys::Under(text_start(&name)) };
+            let mut context = self.authorize_read(&operation, keys).await?;
             let read = move |root: &StateView, identity: &Identity, _| page(root, identity, &choice);
-            context.conclude(self.read_state(&operation, false, read).await)
+            let page = self.read_state(&operation, false, read).await;
+            context.name_denial(page.as_ref().err(), || Some(keys));
+            context.conclude(page)
         })
     }
 
@@ -77,23 +84,24 @@ impl Caller {
     pub fn deletion_warning(
         &mut self,
         pattern: Text,
+        with_binary_keys: bool,
         revision_keys_max: usize,
     ) -> CallFuture<'_, Option<String>> {
         let read = move |root: &StateView, _: &Identity, _| {
             let pattern = Pattern::new(&pattern);
             let prefix = pattern.literal_prefix();
             let matching = || {
-                let under = root
-                    .iter_from(Bound::Included(prefix))
-                    .take_while(|entry| entry.key().starts_with(prefix));
-                under.filter(|entry| pattern.matches(entry.key()))
+                let under =
+                    root.under(prefix, None).filter(|entry| with_binary_keys || !entry.has_binary_key());
+                under.filter(|entry| pattern.matches_bytes(entry.key_bytes()))
             };
             let mut warnings = Vec::new();
             let history = root.key_history();
             if history.prefixes().records_under(prefix) {
                 let recorded = || matching().filter(|entry| history.follows(entry));
-                let sizes = recorded()
-                    .map(|entry| (entry.key(), Record::bytes_of(entry.key(), [Some(entry.value()), None])));
+                let sizes = recorded().map(|entry| {
+                    (entry.key_bytes(), Record::bytes_of(entry.key_bytes(), [Some(entry.value()), None]))
+                });
                 let is_one_revision = recorded().nth(revision_keys_max).is_none();
                 warnings.extend(history.strained_by(sizes, is_one_revision).map(strain_warning));
             }
@@ -108,9 +116,10 @@ impl Caller {
     }
 
     /// Erases the earlier values of a key on all nodes.
-    pub fn forget(&mut self, key: Text, is_dry_run: bool) -> CallFuture<'_, Forgotten> {
+    pub fn forget(&mut self, key: Key, is_dry_run: bool) -> CallFuture<'_, Forgotten> {
         Box::pin(async move {
-            let operation = Operation::new(OperationKind::ForgetKey).event("key_forget", &[("key", &key)]);
+            let (detail, name) = detail_of(&key);
+            let operation = Operation::new(OperationKind::ForgetKey).event("key_forget", &[(detail, &name)]);
             let context = self.authorize_operation(&operation).await?;
             let forgotten = self.erase(&operation, key, is_dry_run).await;
             if is_dry_run && forgotten.is_ok() {
@@ -124,7 +133,7 @@ impl Caller {
     async fn erase(
         &mut self,
         operation: &Operation,
-        key: Text,
+        key: Key,
         is_dry_run: bool,
     ) -> Result<Forgotten, ErrorReply> {
         size_limits::check_entry(&key, &[], self.gateway.limits())?;
@@ -179,7 +188,7 @@ pub(super) fn strain_warning(prefix: &str) -> String {
 }
 
 /// How many records have values of a key, and warnings about what stays in the state.
-fn traces(root: &StateView, key: &str, now_ms: u64) -> (u64, Vec<String>) {
+fn traces(root: &StateView, key: &Key, now_ms: u64) -> (u64, Vec<String>) {
     let history = root.key_history();
     let records: Vec<_> = history.of_key(key).filter(|record| !record.is_erased()).collect();
     let has_moved = |record: &Record, other: &Record| {
@@ -189,7 +198,7 @@ fn traces(root: &StateView, key: &str, now_ms: u64) -> (u64, Vec<String>) {
     let copies = records.iter().flat_map(|record| {
         history.of_revision("", record.origin.at.revision).filter(|other| has_moved(record, other))
     });
-    let copies = name_some(copies.map(|other| format!("{:?}", &*other.key)));
+    let copies = name_some(copies.map(|other| format!("{:?}", other.key)));
     let is_present = root.get(key, now_ms).is_some();
     let warnings = [
         (!is_present && history.of_key(key).next().is_none())
@@ -207,7 +216,7 @@ fn page(root: &StateView, identity: &Identity, choice: &HistoryChoice) -> Result
     let (history, keys) = (root.key_history(), &*choice.keys);
     let newest = choice.revision.unwrap_or(u64::MAX);
     let from = choice.from.as_ref().map(|(revision, key)| (*revision, &**key));
-    let from = from.filter(|(revision, _)| *revision <= newest).unwrap_or((newest, ""));
+    let from = from.filter(|(revision, _)| *revision <= newest).unwrap_or((newest, &[]));
     let (records, earliest): (Box<dyn Iterator<Item = &Arc<Record>>>, _) = if choice.is_one_key {
         check_key(identity, Permission::Read, keys)?;
         let known_from =
@@ -216,8 +225,11 @@ fn page(root: &StateView, identity: &Identity, choice: &HistoryChoice) -> Result
         let records = history.of_key(keys).skip_while(|record| record.origin.at.revision > from.0);
         (Box::new(records), history.extent(keys).map(|extent| extent.floor.max(gap)))
     } else {
-        check_reads_prefix(identity, keys)?;
-        (Box::new(history.under(keys, from)), history.floor_under(keys))
+        let prefix = text_start(keys);
+        check_reads_prefix(identity, prefix)?;
+        let records =
+            history.under(prefix, from).filter(|record| choice.with_binary_keys || !is_binary(&record.key));
+        (Box::new(records), history.floor_under(prefix))
     };
     let is_in_time =
         |at: Moment| at.time_ms >= choice.since_ms && at.revision >= choice.revision.unwrap_or(0);

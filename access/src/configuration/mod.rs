@@ -1,17 +1,19 @@
-//! Managed prefixes, the history of their keys, and plans that change many keys at once.
+//! Managed prefixes, the history of their keys, quotas, and plans that change many keys at once.
 
 pub(crate) mod apply;
 pub(crate) mod backup;
 pub(crate) mod history;
 pub(crate) mod plan;
 pub(crate) mod prefixes;
+pub(crate) mod quotas;
 
 use std::fmt::Display;
 
+use vaylix_engine::key::Shown;
 use vaylix_engine::prefixes::ManagedPrefixes;
 use vaylix_engine::state::StateView;
 use vaylix_engine::state::key_history::Unavailable;
-use vaylix_proto::{Code, ErrorReply, OperationKind, Permission};
+use vaylix_proto::{Code, ErrorReply, OperationKind, Permission, api_token};
 
 use crate::auth::identity::Identity;
 use crate::convert::rfc3339;
@@ -27,7 +29,7 @@ const MESSAGE_BYTES_MAX: usize = 1024;
 const NAMED_KEYS_MAX: usize = 5;
 
 impl Caller {
-    /// Says why this caller changes keys. Their history keeps it.
+    /// Says why this caller changes keys. Their history keeps it, without the secret of a token.
     ///
     /// # Errors
     /// `SRV-013` if it is too long.
@@ -38,7 +40,7 @@ impl Caller {
                 "a message has at most {MESSAGE_BYTES_MAX} bytes, not {len}"
             )));
         }
-        self.client.message = (!message.is_empty()).then(|| message.into());
+        self.client.message = (!message.is_empty()).then(|| api_token::redact(message).into());
         Ok(())
     }
 
@@ -52,7 +54,7 @@ impl Caller {
 
     /// Reads one state, off the threads that serve connections. `read` checks the rights on keys, by the
     /// rules of that state or newer ones.
-    async fn read_state<T: Send + 'static>(
+    pub(crate) async fn read_state<T: Send + 'static>(
         &mut self,
         operation: &Operation,
         is_linearizable: bool,
@@ -86,13 +88,17 @@ impl Gateway {
     }
 }
 
-fn check_reads_prefix(identity: &Identity, prefix: &str) -> Result<(), ErrorReply> {
+pub(crate) fn check_reads_prefix(identity: &Identity, prefix: &str) -> Result<(), ErrorReply> {
     let is_allowed = identity.rights().allow_prefix(Permission::Read, prefix.as_bytes());
     if is_allowed { Ok(()) } else { Err(denied(Permission::Read, format_args!("{prefix}*"))) }
 }
 
-fn check_key(identity: &Identity, permission: Permission, key: &str) -> Result<(), ErrorReply> {
-    if identity.rights().allow_key(permission.into(), key) { Ok(()) } else { Err(denied(permission, key)) }
+pub(crate) fn check_key(identity: &Identity, permission: Permission, key: &[u8]) -> Result<(), ErrorReply> {
+    if identity.rights().allow_key(permission.into(), key) {
+        Ok(())
+    } else {
+        Err(denied(permission, Shown(key)))
+    }
 }
 
 fn denied(permission: Permission, keys: impl Display) -> ErrorReply {
@@ -115,7 +121,7 @@ pub(crate) fn unavailable(prefix: &str, why: Unavailable) -> ErrorReply {
         }
         Unavailable::Gap(key, until) => format!(
             "the values of {:?} before {} are not in the history; choose a later time, or skip such keys",
-            &*key,
+            key,
             when(until.revision, until.time_ms)
         ),
     })

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use sha2::{Digest as _, Sha256};
 use vaylix_consensus::Payload;
+use vaylix_engine::key::{Key, Shown, is_binary, text_start};
 use vaylix_engine::op::{Guard, KeyWrite};
 use vaylix_engine::prefixes::common_prefix;
 use vaylix_engine::state::key_history::{At, Record};
@@ -13,6 +14,7 @@ use vaylix_engine::state::{Entry, StateView};
 use vaylix_proto::{Code, ErrorReply, Permission};
 
 use super::{check_key, check_reads_prefix, history_unavailable, name_some, unavailable};
+use crate::audit::named_keys::Keys;
 use crate::auth::identity::Identity;
 use crate::convert::{hex, rfc3339};
 use crate::errors::{self, invalid};
@@ -50,7 +52,7 @@ pub enum PlanSource {
         /// The revision.
         revision: u64,
         /// Only this key.
-        key: Option<String>,
+        key: Option<Key>,
     },
     /// The keys with history return to this point.
     Return(At),
@@ -66,8 +68,37 @@ pub struct PlanRequest {
     /// Whether to write keys that have changed since the undone revision, and to skip those whose old values
     /// are gone or that have a lease.
     pub is_forced: bool,
+    /// Whether the client can show keys that are not UTF-8. Otherwise pruning leaves them, and any other plan
+    /// that changes one is refused.
+    pub with_binary_keys: bool,
     /// The id of the plan that the client has seen.
     pub expected: Option<String>,
+}
+
+impl PlanRequest {
+    fn planned_prefix(&self) -> &str {
+        match &self.source {
+            PlanSource::Entries { entries, prunes: false, .. } if self.prefix.is_empty() => {
+                entries.iter().map(|entry| text_start(&entry.key)).reduce(common_prefix).unwrap_or_default()
+            }
+            _ => &self.prefix,
+        }
+    }
+
+    /// The keys that its plan may read.
+    pub(super) fn keys(&self) -> Keys<'_> {
+        match &self.source {
+            PlanSource::Undo { key: Some(key), .. } => Keys::One(key),
+            _ => Keys::Under(self.planned_prefix()),
+        }
+    }
+
+    /// The keys to name when its execution is denied: an entry that the user may not write, or else all.
+    pub(super) fn denied_keys(&self, identity: &Identity) -> Keys<'_> {
+        let entries = if let PlanSource::Entries { entries, .. } = &self.source { &entries[..] } else { &[] };
+        let denied = entries.iter().find(|entry| check_key(identity, Permission::Write, &entry.key).is_err());
+        denied.map_or_else(|| self.keys(), |entry| Keys::One(&entry.key))
+    }
 }
 
 /// Changes of keys, and the state that they were planned from.
@@ -108,7 +139,7 @@ type Content<'a> = Option<(&'a [u8], Option<u64>)>;
 /// What a source says of the keys.
 #[derive(Default)]
 struct Wanted<'a> {
-    keys: Vec<(&'a str, Content<'a>)>,
+    keys: Vec<(&'a [u8], Content<'a>)>,
     /// How many keys under the prefix a [`Guard::Prefix`] counts.
     present_count: u64,
     /// The keys that stay as they are.
@@ -116,7 +147,7 @@ struct Wanted<'a> {
     /// How many more stay, whose names are not known.
     unnamed_count: u64,
     /// The keys that get a value which had a lease.
-    revived: Vec<&'a str>,
+    revived: Vec<&'a [u8]>,
 }
 
 /// One state, as one user sees it at one time.
@@ -129,16 +160,11 @@ pub(super) struct Planner<'a> {
 
 impl<'a> Planner<'a> {
     pub(super) fn plan(&self, request: &'a PlanRequest) -> Result<Plan, ErrorReply> {
-        let PlanRequest { prefix, source, is_forced, expected } = request;
-        let prefix = match source {
-            PlanSource::Entries { entries, prunes: false, .. } if prefix.is_empty() => {
-                entries.iter().map(|entry| &*entry.key).reduce(common_prefix).unwrap_or_default()
-            }
-            _ => prefix,
-        };
+        let PlanRequest { source, is_forced, expected, .. } = request;
+        let prefix = request.planned_prefix();
         let Wanted { mut keys, present_count, mut skipped_keys, unnamed_count, revived } = match source {
             PlanSource::Entries { entries, prunes, keeps_secrets } => {
-                self.entries(prefix, entries, *prunes, *keeps_secrets)?
+                self.entries(prefix, entries, *prunes, *keeps_secrets, request.with_binary_keys)?
             }
             PlanSource::Undo { revision, key } => self.undo(prefix, *revision, key.as_deref(), *is_forced)?,
             PlanSource::Return(at) => self.return_to(prefix, *at, *is_forced)?,
@@ -157,6 +183,14 @@ impl<'a> Planner<'a> {
         keys.retain(|(key, content)| self.present(key) != *content);
         keys.sort_unstable_by_key(|(key, _)| *key);
         self.check_changes(&keys, matches!(source, PlanSource::Entries { .. }))?;
+        if !request.with_binary_keys
+            && let Some((key, _)) = keys.iter().find(|(key, _)| is_binary(key))
+        {
+            return Err(invalid(format_args!(
+                "the plan changes the key {}, which is not UTF-8: use vaylixctl 0.13, or set binaryKeys",
+                Shown(key)
+            )));
+        }
         let hash = self.hash(prefix, &keys);
         if expected.is_some_and(|(_, _, expected)| expected != hash) {
             return Err(conflict(
@@ -166,8 +200,8 @@ impl<'a> Planner<'a> {
 
         let (revision, skipped_count) = (self.root.revision(), skipped_keys.len() as u64 + unnamed_count);
         skipped_keys.truncate(SKIPPED_KEYS_NAMED_MAX);
-        let write = |(key, content): &(&str, Content<'_>)| KeyWrite {
-            key: Cow::Owned((*key).to_owned()),
+        let write = |(key, content): &(&[u8], Content<'_>)| KeyWrite {
+            key: Key::from(*key),
             value: content.map(|(value, _)| Cow::Owned(value.to_vec())),
             expires_at_ms: content.and_then(|(_, deadline)| deadline),
         };
@@ -194,10 +228,11 @@ impl<'a> Planner<'a> {
 
     fn entries(
         &self,
-        prefix: &str,
+        prefix: &'a str,
         entries: &'a [KeyWrite<'_>],
         prunes: bool,
         keeps_secrets: bool,
+        with_binary_keys: bool,
     ) -> Result<Wanted<'a>, ErrorReply> {
         check_reads_prefix(self.identity, prefix)?;
         if prunes && prefix.is_empty() {
@@ -205,7 +240,7 @@ impl<'a> Planner<'a> {
         }
         let (mut named, mut keys) = (BTreeSet::new(), Vec::with_capacity(entries.len()));
         for KeyWrite { key, value, expires_at_ms } in entries {
-            if !key.starts_with(prefix) {
+            if !key.starts_with(prefix.as_bytes()) {
                 return Err(invalid(format_args!("the key {key:?} does not begin with {prefix:?}")));
             }
             if expires_at_ms.is_some_and(|at| at < DEADLINE_MS_MIN) {
@@ -223,9 +258,12 @@ impl<'a> Planner<'a> {
             keys.push((&**key, Some((value, expires_at_ms.or(kept)))));
         }
         let present = self.root.plain_keys(prefix, self.now_ms).map_err(errors::quota_exceeded)?;
-        let others = present.iter().map(|entry| entry.key()).filter(|key| prunes && !named.contains(key));
-        let is_kept = |key: &&str| keeps_secrets && self.root.key_history().prefixes().is_secret(key);
-        keys.extend(others.filter(|key| !is_kept(key)).map(|key| (key, None)));
+        let seen = present.iter().filter(|entry| with_binary_keys || !entry.has_binary_key());
+        let others = seen.filter(|entry| prunes && !named.contains(entry.key_bytes()));
+        let prefixes = self.root.key_history().prefixes();
+        let pruned =
+            others.filter(|entry| !(keeps_secrets && prefixes.masks(entry.key_bytes(), entry.value())));
+        keys.extend(pruned.map(|entry| (entry.key_bytes(), None)));
         Ok(Wanted { keys, present_count: present.len() as u64, ..Wanted::default() })
     }
 
@@ -233,7 +271,7 @@ impl<'a> Planner<'a> {
         &self,
         prefix: &'a str,
         revision: u64,
-        only: Option<&str>,
+        only: Option<&[u8]>,
         is_forced: bool,
     ) -> Result<Wanted<'a>, ErrorReply> {
         only.map_or(Ok(()), |key| check_key(self.identity, Permission::Read, key))?;
@@ -241,7 +279,7 @@ impl<'a> Planner<'a> {
             check_reads_prefix(self.identity, prefix)?;
         }
         let records = self.root.key_history().of_revision(prefix, revision);
-        let records: Vec<_> = records.filter(|record| only.is_none_or(|key| record.key == key)).collect();
+        let records: Vec<_> = records.filter(|record| only.is_none_or(|key| *record.key == *key)).collect();
         let Some(first) = records.first() else {
             return Err(history_unavailable(format_args!(
                 "no history has a change of these keys at revision {revision}: it has changed other keys, or is \
@@ -271,7 +309,7 @@ impl<'a> Planner<'a> {
         let unknown = u64::from(is_torn) * dropped + u64::from(is_whole) * first.origin.unrecorded_count;
         let (erased, known): (Vec<_>, Vec<_>) = records.into_iter().partition(|record| record.is_erased());
         if !erased.is_empty() && (!is_forced || known.is_empty()) {
-            let keys = name_some(erased.iter().map(|record| format!("{:?}", &*record.key)));
+            let keys = name_some(erased.iter().map(|record| format!("{:?}", record.key)));
             return Err(history_unavailable(format_args!("the old values of {keys} were erased")));
         }
         let has_changed = |record: &&&Arc<Record>| {
@@ -298,13 +336,13 @@ impl<'a> Planner<'a> {
         let past = self.root.key_history().past(prefix, at).map_err(|why| unavailable(prefix, why))?;
         past.check_known(|_| !is_forced).map_err(|why| unavailable(prefix, why))?;
         let mut wanted = self.take_back(past.changed.iter().map(|(key, then)| (*key, *then)));
-        wanted.skipped_keys.extend(past.gaps(|_| true).map(|(_, keys)| String::from(keys)));
+        wanted.skipped_keys.extend(past.gaps(|_| true).map(|(_, keys)| keys.to_string()));
         Ok(wanted)
     }
 
     /// Gives keys their earlier entries, without leases: a plan cannot bring a holder back. A key that has a
     /// lease now is skipped if it had one or was missing. Otherwise [`Self::check_changes`] refuses the plan.
-    fn take_back(&self, earlier: impl Iterator<Item = (&'a str, Option<&'a Entry>)>) -> Wanted<'a> {
+    fn take_back(&self, earlier: impl Iterator<Item = (&'a [u8], Option<&'a Entry>)>) -> Wanted<'a> {
         let mut wanted = Wanted::default();
         for (key, then) in earlier {
             let present = self.recorded_entry(key);
@@ -312,7 +350,7 @@ impl<'a> Planner<'a> {
             let differs = content != self.content(present);
             if present.is_some_and(has_lease) && then.is_none_or(has_lease) {
                 if differs {
-                    wanted.skipped_keys.push(key.to_owned());
+                    wanted.skipped_keys.push(Shown(key).to_string());
                 }
                 continue;
             }
@@ -325,12 +363,12 @@ impl<'a> Planner<'a> {
     }
 
     /// The present entry of a key as its history sees it.
-    fn recorded_entry(&self, key: &str) -> Option<&'a Entry> {
+    fn recorded_entry(&self, key: &[u8]) -> Option<&'a Entry> {
         self.root.get(key, self.now_ms).filter(|entry| self.root.key_history().follows(entry))
     }
 
     /// A key with a lease counts as missing, so that a plan leaves locks alone.
-    fn present(&self, key: &str) -> Content<'a> {
+    fn present(&self, key: &[u8]) -> Content<'a> {
         self.content(self.root.get(key, self.now_ms).filter(|entry| !has_lease(entry)))
     }
 
@@ -344,7 +382,7 @@ impl<'a> Planner<'a> {
         guard: &Guard<'_>,
         revision: u64,
         prefix: &str,
-        keys: &[(&str, Content<'_>)],
+        keys: &[(&[u8], Content<'_>)],
     ) -> Result<(), ErrorReply> {
         if revision > self.root.revision() {
             return Err(conflict("the plan was made on another cluster"));
@@ -354,12 +392,12 @@ impl<'a> Planner<'a> {
             return Ok(());
         }
         let recorded = self.root.key_history().after(prefix, At::Revision(revision));
-        let mut changed: BTreeSet<&str> = recorded.map(|record| &*record.key).collect();
+        let mut changed: BTreeSet<&[u8]> = recorded.map(|record| &*record.key).collect();
         match guard {
             Guard::Prefix { .. } => {
                 let present = self.root.plain_keys(prefix, self.now_ms).map_err(errors::quota_exceeded)?;
                 let is_later = |entry: &&Entry| self.root.revisions_of(entry).1 > revision;
-                changed.extend(present.into_iter().filter(is_later).map(Entry::key));
+                changed.extend(present.into_iter().filter(is_later).map(Entry::key_bytes));
             }
             Guard::Keys { .. } => changed = own().filter(|key| changed.contains(key)).collect(),
             Guard::Recorded { .. } => {}
@@ -371,11 +409,12 @@ impl<'a> Planner<'a> {
     }
 
     /// Some of these keys, each with its last change if the history has that.
-    fn describe<'k>(&self, keys: impl Iterator<Item = &'k str>) -> String {
+    fn describe<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> String {
         name_some(keys.map(|key| {
             let history = self.root.key_history();
-            let Some(last) = history.of_key(key).next() else { return format!("{key:?}") };
+            let Some(last) = history.of_key(key).next() else { return format!("{:?}", Shown(key)) };
             let floor = history.extent(key).unwrap_or_default().floor;
+            let key = Shown(key);
             if last.origin.at < floor {
                 return format!("{key:?} (the history lacks changes up to revision {})", floor.revision);
             }
@@ -389,14 +428,14 @@ impl<'a> Planner<'a> {
         }))
     }
 
-    fn check_changes(&self, keys: &[(&str, Content<'_>)], is_from_entries: bool) -> Result<(), ErrorReply> {
+    fn check_changes(&self, keys: &[(&[u8], Content<'_>)], is_from_entries: bool) -> Result<(), ErrorReply> {
         let (count_max, bytes_max) = if is_from_entries {
             (ENTRY_CHANGES_MAX, ENTRY_BYTES_MAX)
         } else {
             (PAST_CHANGES_MAX, PAST_BYTES_MAX)
         };
         let len =
-            |(key, content): &(&str, Content<'_>)| key.len() + content.map_or(0, |(value, _)| value.len());
+            |(key, content): &(&[u8], Content<'_>)| key.len() + content.map_or(0, |(value, _)| value.len());
         let (count, bytes) = (keys.len(), keys.iter().map(len).sum::<usize>());
         if count > count_max || bytes > bytes_max {
             return Err(errors::quota_exceeded(format_args!(
@@ -404,17 +443,17 @@ impl<'a> Planner<'a> {
                  prefixes, one at a time"
             )));
         }
-        let is_leased = |key: &&str| self.root.get(key, self.now_ms).is_some_and(has_lease);
+        let is_leased = |key: &&[u8]| self.root.get(key, self.now_ms).is_some_and(has_lease);
         keys.iter().map(|(key, _)| *key).find(is_leased).map_or(Ok(()), |key| Err(lease_conflict(key)))
     }
 
     /// The size of a change in the history.
-    fn record_bytes(&self, key: &str, content: Content<'_>) -> u64 {
+    fn record_bytes(&self, key: &[u8], content: Content<'_>) -> u64 {
         Record::bytes_of(key, [self.present(key), content].map(|content| content.map(|(value, _)| value)))
     }
 
     /// The changes of keys without history, and those that are too much for theirs.
-    fn count_unrecorded(&self, keys: &[(&str, Content<'_>)]) -> u64 {
+    fn count_unrecorded(&self, keys: &[(&[u8], Content<'_>)]) -> u64 {
         let mut by_prefix = BTreeMap::new();
         for (key, content) in keys {
             let managed = self.root.key_history().prefixes().deciding(key);
@@ -435,7 +474,7 @@ impl<'a> Planner<'a> {
 
     /// Ties a plan to its cluster and its changes. Ids get into logs, so the salt of the prefix keeps secret
     /// values from being guessed.
-    fn hash(&self, prefix: &str, keys: &[(&str, Content<'_>)]) -> String {
+    fn hash(&self, prefix: &str, keys: &[(&[u8], Content<'_>)]) -> String {
         let mut hash = Sha256::new_with_prefix(self.cluster_id);
         let mut add = |part: &[u8]| {
             hash.update((part.len() as u64).to_le_bytes());
@@ -443,13 +482,13 @@ impl<'a> Planner<'a> {
         };
         add(prefix.as_bytes());
         for (key, content) in keys {
-            add(key.as_bytes());
+            add(key);
             add(&[u8::from(content.is_some())]);
             if let Some((value, deadline)) = content {
                 let prefixes = self.root.key_history().prefixes();
                 let salt = prefixes
                     .deciding(key)
-                    .filter(|_| prefixes.is_secret(key))
+                    .filter(|_| prefixes.masks(key, value))
                     .map(|managed| managed.rules.salt);
                 add(salt.unwrap_or_default().map(u64::to_le_bytes).as_flattened());
                 add(value);
@@ -474,7 +513,8 @@ fn has_lease(entry: &Entry) -> bool {
     entry.lease().is_some()
 }
 
-fn lease_conflict(key: &str) -> ErrorReply {
+fn lease_conflict(key: impl AsRef<[u8]>) -> ErrorReply {
+    let key = Shown(key.as_ref());
     let message = format!(
         "the key {key:?} has a lease, and a plan does not write it; nothing was changed. Delete the key first, or end \
          its lease"
@@ -486,8 +526,8 @@ pub(super) fn conflict(problem: impl std::fmt::Display) -> ErrorReply {
     ErrorReply::new(Code::PlanConflict, format!("plan conflict, nothing was changed: {problem}"))
 }
 
-fn revival_warning(keys: &[&str]) -> String {
-    let keys = name_some(keys.iter().map(|key| format!("{key:?}")));
+fn revival_warning(keys: &[&[u8]]) -> String {
+    let keys = name_some(keys.iter().map(|key| format!("{:?}", Shown(key))));
     format!(
         "the old values of {keys} had a lease, and come back without one: they stay until they are deleted"
     )

@@ -22,12 +22,15 @@ use crate::rbac::change::Edit;
 use crate::request::admin_operation::Operation;
 use crate::request::caller::{CallFuture, Caller};
 use crate::settings::Limits;
+use crate::status::usage::{PrefixUse, sees_usage};
 use crate::write::{Attempt, Authority, Draft};
 
 pub(super) const PREFIXES_MAX: usize = 256;
 const SECRETS_MAX: usize = 32;
 /// The longest pattern of secrets, and the longest name of a flag set.
 const TEXT_BYTES_MAX: usize = 128;
+/// The bytes of keys and values that a dry run matches, for all its patterns together.
+const COUNTED_BYTES_MAX: usize = 64 << 20;
 
 const HISTORY_DEFAULT: HistoryLimits = HistoryLimits { age_ms: 365 * 24 * 60 * 60 * 1000, bytes: 16 << 20 };
 /// A change of the rules can move a whole history, on the thread that applies the log.
@@ -56,7 +59,7 @@ pub struct PrefixUpdate {
     pub history_ms: Option<u64>,
     /// See [`HistoryLimits`].
     pub history_bytes: Option<u64>,
-    /// Patterns to add.
+    /// Patterns to add. They ignore case if the feature level allows that.
     pub added_secrets: Vec<String>,
     /// Patterns to remove.
     pub removed_secrets: Vec<String>,
@@ -64,27 +67,34 @@ pub struct PrefixUpdate {
     pub flags: Option<String>,
     /// See [`FlagSet`].
     pub bucketing: Option<Bucketing>,
+    /// Whether reads and writes are audited.
+    pub audit: Option<bool>,
 }
 
 /// What a change of a prefix has done, or would do.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct PrefixChange {
     /// The prefix afterwards, or before its deletion; none if there was none to delete.
     pub view: Option<PrefixView>,
     /// The recorded changes that are lost.
     pub dropped_count: u64,
+    /// Of a dry run: how many keys each added pattern masks. Empty if the prefix has too many to count.
+    pub masked_counts: Vec<u64>,
 }
 
 impl Caller {
-    /// The managed prefixes that have keys which the user may read; with `inspect` all.
-    pub fn prefixes(&mut self) -> CallFuture<'_, Vec<PrefixView>> {
+    /// The managed prefixes that have keys which the user may read, and the prefixes with a quota whose keys
+    /// it may all read; with `inspect` all.
+    pub fn prefixes(&mut self) -> CallFuture<'_, (Vec<PrefixView>, Vec<PrefixUse>)> {
         Box::pin(async move {
             let operation = Operation::new(OperationKind::ListPrefixes);
             let context = self.authorize_operation(&operation).await?;
             let read = |root: &StateView, identity: &Identity, _| {
                 let all = root.key_history().prefixes().iter().map(|managed| &*managed.prefix);
                 let shown = all.filter(|prefix| concerns(identity, prefix));
-                Ok(shown.filter_map(|prefix| view_of(root.key_history(), prefix)).collect())
+                let managed = shown.filter_map(|prefix| view_of(root.key_history(), prefix)).collect();
+                let quotas = root.quotas().iter().filter(|quota| sees_usage(identity, &quota.prefix));
+                Ok((managed, quotas.map(|quota| PrefixUse::of(root, &quota.prefix)).collect()))
             };
             context.conclude(self.read_state(&operation, false, read).await)
         })
@@ -128,8 +138,11 @@ impl Caller {
             let prefix = name.clone();
             let update = update.clone();
             let planner = gateway.clone();
-            gateway.read_for_write(move |root, _| {
-                let (edit, change) = plan(&planner, root, &prefix, update.as_ref())?;
+            gateway.read_for_write(move |root, now_ms| {
+                let (edit, mut change) = plan(&planner, root, &prefix, update.as_ref())?;
+                if is_dry_run && let Some(update) = &update {
+                    change.masked_counts = masked_counts(root, &prefix, &update.added_secrets, now_ms);
+                }
                 let payload = edit.map(|edit| edit_payload(&attempt.policy, vec![edit]));
                 Ok((change, if is_dry_run { None } else { payload.map(Draft::Propose) }))
             })
@@ -157,12 +170,12 @@ fn plan(
     let present = before.prefixes().get(prefix);
     // A new prefix takes the history of its keys along, and so the limits under which that was kept.
     let enclosing = before.prefixes().deciding(prefix).and_then(|managed| managed.rules.history);
-    let rules =
-        update.map(|update| update.apply_to(present, enclosing.unwrap_or(HISTORY_DEFAULT))).transpose()?;
+    let rules = update.map(|update| update.apply_to(present, enclosing, root.feature_level())).transpose()?;
     if rules.as_ref() == present {
-        return Ok((None, PrefixChange { view: view_of(before, prefix), dropped_count: 0 }));
+        return Ok((None, PrefixChange { view: view_of(before, prefix), ..PrefixChange::default() }));
     }
     if let Some(rules) = &rules {
+        check_rules_level(root, rules)?;
         check(prefix, rules, before.prefixes(), gateway.limits())?;
     }
     let edit =
@@ -170,10 +183,32 @@ fn plan(
     let after = root.key_history_after(&[edit.clone().into_change()]);
     gateway.check_new_prefix(root, prefix, after.prefixes())?;
     let view = view_of(&after, prefix).or_else(|| view_of(before, prefix));
-    Ok((
-        Some(edit),
-        PrefixChange { view, dropped_count: (before.record_count() - after.record_count()) as u64 },
-    ))
+    let dropped_count = (before.record_count() - after.record_count()) as u64;
+    Ok((Some(edit), PrefixChange { view, dropped_count, masked_counts: Vec::new() }))
+}
+
+/// How many keys under the prefix each pattern would mask; nothing if that takes too long.
+fn masked_counts(root: &StateView, prefix: &str, patterns: &[String], now_ms: u64) -> Vec<u64> {
+    if patterns.is_empty() {
+        return Vec::new();
+    }
+    let Ok(entries) = root.plain_keys(prefix, now_ms) else { return Vec::new() };
+    let bytes: usize = entries.iter().map(|entry| entry.key_bytes().len() + entry.value().len()).sum();
+    if bytes.saturating_mul(patterns.len()) > COUNTED_BYTES_MAX {
+        return Vec::new();
+    }
+    let count = |pattern: &String| {
+        let mut rules = PrefixRules::default();
+        rules.add_secrets(std::slice::from_ref(pattern), ignores_case(root.feature_level()));
+        let alone = ManagedPrefixes::only(prefix, &rules);
+        entries.iter().filter(|entry| alone.masks(entry.key_bytes(), entry.value())).count() as u64
+    };
+    patterns.iter().map(count).collect()
+}
+
+/// Whether the patterns that are added at this level ignore case.
+fn ignores_case(level: FeatureLevel) -> bool {
+    level >= FeatureLevel::CASELESS_SECRETS
 }
 
 /// Earlier releases ignore the record of a prefix, and would mask no secret.
@@ -182,6 +217,21 @@ pub(super) fn check_level(root: &StateView) -> Result<(), ErrorReply> {
     let current = root.feature_level();
     if current < needed {
         return Err(proposal_error(ProposeError::FeatureNotActive { needed, current }));
+    }
+    Ok(())
+}
+
+/// Release 0.12 cannot read the record of a prefix that is audited, or whose patterns ignore case.
+pub(super) fn check_rules_level(root: &StateView, rules: &PrefixRules) -> Result<(), ErrorReply> {
+    let current = root.feature_level();
+    let features = [
+        (rules.audit, FeatureLevel::AUDITED_PREFIXES),
+        (!rules.caseless_secrets.is_empty(), FeatureLevel::CASELESS_SECRETS),
+    ];
+    for (is_used, needed) in features {
+        if is_used && current < needed {
+            return Err(proposal_error(ProposeError::FeatureNotActive { needed, current }));
+        }
     }
     Ok(())
 }
@@ -200,7 +250,8 @@ impl PrefixUpdate {
     fn apply_to(
         &self,
         present: Option<&PrefixRules>,
-        default: HistoryLimits,
+        enclosing: Option<HistoryLimits>,
+        level: FeatureLevel,
     ) -> Result<PrefixRules, ErrorReply> {
         let mut rules = present.cloned().map_or_else(new_rules, Ok)?;
         let has_limits = self.history_ms.is_some() || self.history_bytes.is_some();
@@ -208,8 +259,11 @@ impl PrefixUpdate {
             return Err(invalid("a prefix without history has no limits of it"));
         }
         let makes_flags = self.flags.as_ref().is_some_and(|name| !name.is_empty());
-        let has_history = present.is_none() || rules.history.is_some() || has_limits || makes_flags;
-        let HistoryLimits { age_ms, bytes } = rules.history.unwrap_or(default);
+        // Auditing alone leaves the keys with the history that they have, or without one.
+        let is_audit_only = self.audit.is_some() && self.added_secrets.is_empty();
+        let begins_history = present.is_none() && (!is_audit_only || enclosing.is_some());
+        let has_history = begins_history || rules.history.is_some() || has_limits || makes_flags;
+        let HistoryLimits { age_ms, bytes } = rules.history.or(enclosing).unwrap_or(HISTORY_DEFAULT);
         rules.history = self.history.unwrap_or(has_history).then_some(HistoryLimits {
             age_ms: self.history_ms.unwrap_or(age_ms),
             bytes: self.history_bytes.unwrap_or(bytes),
@@ -219,9 +273,8 @@ impl PrefixUpdate {
             return Err(invalid(format_args!("the prefix has no secret pattern {unknown:?}")));
         }
         rules.secrets.retain(|pattern| !self.removed_secrets.contains(pattern));
-        rules.secrets.extend(self.added_secrets.iter().cloned());
-        rules.secrets.sort_unstable();
-        rules.secrets.dedup();
+        rules.caseless_secrets.retain(|pattern| !self.removed_secrets.contains(pattern));
+        rules.add_secrets(&self.added_secrets, ignores_case(level));
 
         let bucketing = self.bucketing.or(rules.flags.as_ref().map(|set| set.bucketing)).unwrap_or_default();
         let name = self.flags.clone().or(rules.flags.map(|set| set.name)).filter(|name| !name.is_empty());
@@ -229,12 +282,14 @@ impl PrefixUpdate {
             return Err(invalid("only a flag set has a bucketing"));
         }
         rules.flags = name.map(|name| FlagSet { name, bucketing });
+        rules.audit = self.audit.unwrap_or(rules.audit);
         Ok(rules)
     }
 
     /// For the audit log.
     fn describe(&self) -> String {
         let parts = [
+            self.audit.map(|is_on| format!("audit={is_on}")),
             self.history.map(|is_on| format!("history={is_on}")),
             self.history_ms.map(|age_ms| format!("history_ms={age_ms}")),
             self.history_bytes.map(|bytes| format!("history_bytes={bytes}")),
@@ -317,4 +372,26 @@ fn concerns(identity: &Identity, prefix: &str) -> bool {
         || rights
             .on_some_keys()
             .any(|grant| grant.permission() == Permission::Read && overlaps(grant.pattern()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pattern_ignores_case_if_it_is_set_after_the_upgrade() {
+        let patterns = vec!["*password".to_owned()];
+        let adding = PrefixUpdate { added_secrets: patterns.clone(), ..PrefixUpdate::default() };
+        let old = adding.apply_to(None, None, FeatureLevel::HISTORY).unwrap();
+        assert_eq!((&old.secrets, old.caseless_secrets.len()), (&patterns, 0));
+        let after_upgrade = |update: &PrefixUpdate, rules| {
+            update.apply_to(Some(rules), None, FeatureLevel::CASELESS_SECRETS).unwrap()
+        };
+        assert_eq!(after_upgrade(&PrefixUpdate::default(), &old), old);
+        let new = after_upgrade(&adding, &old);
+        assert_eq!((&new.secrets, &new.caseless_secrets), (&patterns, &patterns));
+        let removed =
+            after_upgrade(&PrefixUpdate { removed_secrets: patterns, ..PrefixUpdate::default() }, &new);
+        assert!(removed.secrets.is_empty() && removed.caseless_secrets.is_empty());
+    }
 }

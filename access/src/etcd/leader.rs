@@ -3,14 +3,15 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use vaylix_consensus::Payload;
-use vaylix_engine::etcd::{Answer, Change, Refusal, Write};
+use vaylix_consensus::{Payload, host};
+use vaylix_engine::etcd::{Answer, Change, Refusal, Step, Txn, Write};
 use vaylix_engine::state::Lease;
 use vaylix_proto::{ErrorReply, OperationKind, Permission};
 
-use super::rights::check_txn;
-use super::{LeaderCall, Outcome, conclude};
+use super::rights::{check_txn, denied_keys, read_keys};
+use super::{Error, LeaderCall, Outcome, conclude};
 use crate::audit::audit_details::AuditDetails;
+use crate::audit::named_keys::Keys;
 use crate::auth::identity::Identity;
 use crate::convert::millis;
 use crate::errors;
@@ -25,19 +26,40 @@ use crate::write::{Attempt, Authority};
 /// Compaction takes the right to write this key. Kubernetes writes it before each one.
 const COMPACTION_KEY: &str = "compact_rev_key";
 
+/// The least id that the leader chooses for a lease. It is above all revisions, which are the ids of native
+/// leases.
+const LEASE_ID_MIN: u64 = 1 << 62;
+
 impl Caller {
     /// Authorizes, executes and audits a call on this node; `SRV-037` if that does not lead.
     pub(crate) async fn lead(&mut self, call: &LeaderCall) -> Outcome {
-        let operation = operation(call);
+        let mut operation = operation(call);
+        if let LeaderCall::Change(Change::Txn(txn)) = call
+            && self.gateway.policy()?.in_maintenance()
+        {
+            operation.gives_back = self.gives_back(txn).await?;
+        }
         let mut context = self.authorize_operation(&operation).await?;
         let outcome = match *call {
             LeaderCall::Change(ref change) => {
                 // The event of a refusal names the keys too.
-                context.name_changes(&Effects::of_etcd(change));
-                self.change_etcd(&operation, &mut context, change).await
+                let audited = self.gateway.audited_prefixes();
+                context.name_changes(&audited, &Effects::of_etcd(change));
+                if let Change::Txn(txn) = change
+                    && !audited.is_empty()
+                {
+                    context.name_reads(&audited, read_keys(txn));
+                }
+                let outcome = self.change_etcd(&operation, &mut context, change).await;
+                if let (Change::Txn(txn), Err(Error::Failed(refusal))) = (change, &outcome) {
+                    context.name_denial(Some(refusal), || denied_keys(self.client.identity()?, txn));
+                }
+                outcome
             }
             LeaderCall::Renew(lease) => self.renew(lease).await,
-            LeaderCall::TimeToLive { lease, with_keys } => self.time_to_live(lease, with_keys).await,
+            LeaderCall::TimeToLive { lease, with_keys } => {
+                self.time_to_live(lease, with_keys, &mut context).await
+            }
         };
         conclude(context, outcome)
     }
@@ -83,6 +105,20 @@ impl Caller {
         Ok((answer, committed.revision))
     }
 
+    /// Whether a transaction deletes single keys of the user's own leases, and writes nothing else. A revocation
+    /// of those leases would delete them too.
+    async fn gives_back(&self, txn: &Txn) -> Result<bool, ErrorReply> {
+        let (root, Some(identity)) = (self.gateway.root().await?, self.client.identity()) else {
+            return Ok(false);
+        };
+        let is_own = |id: u64| root.lease(id).is_some_and(|lease| lease.owner == *identity.user());
+        Ok(txn.steps().all(|step| match step {
+            Step::Delete { span, .. } => span.is_one() && root.lease_at(span).is_none_or(is_own),
+            Step::Put(_) => false,
+            Step::Range(_) | Step::Txn(_) => true,
+        }))
+    }
+
     fn owns_inherited(&self, id: u64) -> bool {
         let reader = &self.gateway.0.reader;
         let is_own = |lease: Lease| self.logged_in().is_ok_and(|identity| lease.owner == *identity.user());
@@ -91,11 +127,10 @@ impl Caller {
 
     async fn renew(&self, id: u64) -> Outcome {
         let (node, reader) = (&self.gateway.0.node, &self.gateway.0.reader);
-        let user = self.logged_in()?.user();
+        let identity = self.logged_in()?;
         let own = || {
-            reader
-                .lease(id)
-                .map(|lease| if lease.owner == *user { Ok(lease) } else { Err(Refusal::ForeignLease) })
+            let lease = reader.lease(id)?;
+            Some(if is_in_charge(identity, &lease) { Ok(lease) } else { Err(Refusal::ForeignLease) })
         };
         own().transpose()?;
         // Its keys stay until its TTL is over. Its holder learns that it may have lost some.
@@ -108,12 +143,14 @@ impl Caller {
         Ok((Answer::Lease { id, ttl_ms, left_ms: ttl_ms, keys: Vec::new() }, reader.revision()))
     }
 
-    async fn time_to_live(&self, id: u64, with_keys: bool) -> Outcome {
+    async fn time_to_live(&self, id: u64, with_keys: bool, context: &mut RequestContext) -> Outcome {
         let (gateway, identity) = (&self.gateway, self.logged_in()?.clone());
         drop(gateway.view(true).await?);
         let root = gateway.root().await?;
         let (revision, lease) = (root.revision(), root.lease(id).ok_or(Refusal::LeaseNotFound)?);
-        if lease.owner != *identity.user() && !identity.rights().allow_everywhere(Permission::Admin.into()) {
+        // Any other user learns of a lease through its keys, and has to be allowed to read them all.
+        let is_foreign = !is_in_charge(&identity, lease);
+        if is_foreign && root.key_count_of_lease(id) == 0 {
             return Err(Refusal::ForeignLease.into());
         }
         if root.is_inherited(id) {
@@ -123,13 +160,17 @@ impl Caller {
         // The leader begins to count with its next tick.
         let left_ms = gateway.0.node.lease_time_left(id).map_or(ttl_ms, millis);
         let list = move || {
-            let may_read = |key: &str| identity.rights().allow_key(Permission::Read.into(), key);
+            let may_read = |key: &[u8]| identity.rights().allow_key(Permission::Read.into(), key);
             let keys = root
                 .keys_of_lease(id)
-                .map(|entry| may_read(entry.key()).then(|| Bytes::copy_from_slice(entry.key_bytes())));
+                .map(|entry| may_read(entry.key_bytes()).then(|| Bytes::copy_from_slice(entry.key_bytes())));
             keys.collect::<Option<Vec<_>>>().ok_or_else(errors::denied)
         };
-        let keys = if with_keys { gateway.0.work.long_reads.run(list).await?? } else { Vec::new() };
+        let keys =
+            if with_keys || is_foreign { Some(gateway.0.work.long_reads.run(list).await??) } else { None };
+        let keys = keys.filter(|_| with_keys).unwrap_or_default();
+        context.name_reads(&gateway.audited_prefixes(), keys.iter().map(|key| Keys::One(key)));
+        context.reserve_for_reads().await?;
         Ok((Answer::Lease { id, ttl_ms, left_ms, keys }, revision))
     }
 }
@@ -150,6 +191,7 @@ impl Gateway {
         Ok(match *change {
             Change::Txn(ref txn) => {
                 check_txn(identity, txn)?;
+                self.check_contenders(txn, identity)?;
                 change.clone()
             }
             Change::Compact(_) if !identity.rights().allow_key(Permission::Write.into(), COMPACTION_KEY) => {
@@ -160,6 +202,7 @@ impl Gateway {
                 self.check_lease_count(identity)?;
                 // Clients count in whole seconds.
                 let least_ms = millis(self.0.node.lease_ttl_min()).next_multiple_of(1000);
+                let id = if id == 0 { new_lease_id()? } else { id };
                 Change::Grant { id, ttl_ms: ttl_ms.max(least_ms) }
             }
             Change::Revoke { id, .. } => Change::Revoke {
@@ -168,6 +211,17 @@ impl Gateway {
             },
         })
     }
+}
+
+/// Whether the user owns the lease, or is an administrator.
+fn is_in_charge(identity: &Identity, lease: &Lease) -> bool {
+    lease.owner == *identity.user() || identity.rights().allow_everywhere(Permission::Admin.into())
+}
+
+/// A positive id with 62 random bits. No client can take it beforehand, and no other cluster has had it.
+fn new_lease_id() -> Result<u64, ErrorReply> {
+    let random = host::random().map_err(|_| errors::hashing_failed())?;
+    Ok(LEASE_ID_MIN + random % LEASE_ID_MIN)
 }
 
 fn operation(call: &LeaderCall) -> Operation {

@@ -10,7 +10,6 @@ use vaylix_proto::{ErrorReply, OperationKind};
 use super::{Error, conclude};
 use crate::forwarding::etcd::Request;
 use crate::gateway::Gateway;
-use crate::limits::memory::resident_bytes;
 use crate::rbac::change::Edit;
 use crate::request::admin_operation::Operation;
 use crate::request::caller::Caller;
@@ -57,11 +56,13 @@ pub struct Member {
 }
 
 impl Caller {
-    /// Authorizes a question about the cluster. Returns the memory of this process in bytes.
+    /// Authorizes a question about the cluster. Returns the bytes of the keys and of their history.
     pub fn etcd_status(&mut self) -> BoxFuture<'_, Result<u64, Error>> {
         Box::pin(async move {
             let context = self.begin_etcd(&Operation::new(OperationKind::EtcdStatus)).await?;
-            conclude(context, Ok(resident_bytes().unwrap_or_default()))
+            let history_bytes = self.gateway.0.reader.history().extent().bytes as u64;
+            let size = self.gateway.root().await.map(|root| root.key_bytes() + history_bytes);
+            conclude(context, size.map_err(Error::from))
         })
     }
 

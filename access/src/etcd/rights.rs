@@ -3,42 +3,67 @@
 use vaylix_engine::etcd::{Refusal, Span, Step, Txn};
 use vaylix_proto::{ErrorReply, Permission};
 
+use crate::audit::named_keys::Keys;
 use crate::auth::identity::Identity;
 use crate::errors;
 use crate::gateway::Gateway;
 use crate::rbac::policy::Policy;
+use crate::request::RequestContext;
 use crate::request::caller::Caller;
 
 /// Whether the user has the permission on all keys of a span. For a range, one grant must cover it.
 pub(crate) fn allows(identity: &Identity, permission: Permission, span: &Span) -> bool {
-    match std::str::from_utf8(&span.key) {
-        Ok(key) if span.is_one() => identity.rights().allow_key(permission.into(), key),
-        _ => identity.rights().allow_prefix(permission, span.prefix()),
+    if span.is_one() {
+        identity.rights().allow_key(permission.into(), &span.key)
+    } else {
+        identity.rights().allow_prefix(permission, span.prefix())
     }
 }
 
 /// Checks the rights for all conditions and both branches.
 pub(super) fn check_txn(identity: &Identity, txn: &Txn) -> Result<(), ErrorReply> {
-    let may_read = |span| allows(identity, Permission::Read, span);
-    let on_key = |permission: Permission, key| identity.rights().allow_key(permission.into(), key);
-    let is_allowed = txn.all_compares().all(|compare| may_read(&compare.span))
-        && txn.steps().all(|step| match step {
-            Step::Range(range) => may_read(&range.span),
-            Step::Put(put) => {
-                on_key(Permission::Write, &put.key)
-                    && (!put.returns_previous || on_key(Permission::Read, &put.key))
-            }
-            Step::Delete { span, returns_previous } => {
-                allows(identity, Permission::Write, span) && (!returns_previous || may_read(span))
-            }
-            Step::Txn(_) => true,
-        });
-    if is_allowed { Ok(()) } else { Err(errors::denied()) }
+    denied_keys(identity, txn).map_or(Ok(()), |_keys| Err(errors::denied()))
+}
+
+/// The first keys of a transaction on which the user lacks a permission.
+pub(super) fn denied_keys<'a>(identity: &Identity, txn: &'a Txn) -> Option<Keys<'a>> {
+    let lacks = |permission: Permission, keys: Keys<'_>| match keys {
+        Keys::One(key) => !identity.rights().allow_key(permission.into(), key),
+        Keys::Span(span) => !allows(identity, permission, span),
+        Keys::Matching(pattern) => !identity.rights().allow_pattern(permission.into(), pattern),
+        Keys::Under(prefix) => !identity.rights().allow_prefix(permission, prefix.as_bytes()),
+    };
+    let mut written = txn.steps().filter_map(|step| match step {
+        Step::Put(put) => Some(Keys::One(&put.key)),
+        Step::Delete { span, .. } => Some(Keys::Span(span)),
+        Step::Range(_) | Step::Txn(_) => None,
+    });
+    let unread = read_keys(txn).find(|keys| lacks(Permission::Read, *keys));
+    unread.or_else(|| written.find(|keys| lacks(Permission::Write, *keys)))
+}
+
+/// What a transaction compares or returns, in both branches.
+pub(super) fn read_keys(txn: &Txn) -> impl Iterator<Item = Keys<'_>> {
+    let returned = txn.steps().filter_map(|step| match step {
+        Step::Range(range) => Some(Keys::Span(&range.span)),
+        Step::Put(put) => put.returns_previous.then_some(Keys::One(&put.key)),
+        Step::Delete { span, returns_previous } => returns_previous.then_some(Keys::Span(span)),
+        Step::Txn(_) => None,
+    });
+    txn.all_compares().map(|compare| Keys::Span(&compare.span)).chain(returned)
 }
 
 impl Caller {
     pub(crate) fn logged_in(&self) -> Result<&Identity, ErrorReply> {
         self.client.identity().ok_or_else(errors::login_required)
+    }
+
+    /// Checks the rights for a transaction. The audit event of a denial names the keys.
+    pub(super) fn authorize_txn(&self, txn: &Txn, context: &mut RequestContext) -> Result<(), ErrorReply> {
+        let identity = self.logged_in()?;
+        let checked = check_txn(identity, txn);
+        context.name_denial(checked.as_ref().err(), || denied_keys(identity, txn));
+        checked
     }
 
     /// Refuses reads of revisions from before the user's right to read these keys.

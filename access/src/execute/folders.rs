@@ -1,5 +1,6 @@
 //! A page of the keys and folders directly below a prefix.
 
+use vaylix_engine::key::text_len_max;
 use vaylix_engine::state::{Child, StateView};
 use vaylix_proto::Text;
 
@@ -29,7 +30,13 @@ pub(super) fn page(
 ) -> KeyPage {
     let mut page = KeyPage { revision: root.revision(), ..KeyPage::default() };
     let (mut folders, mut bytes, mut last) = (Vec::new(), 0, None);
-    let children = root.children(&choice.prefix, &grouping.delimiters, choice.after.as_deref(), now_ms);
+    let children = root.children(
+        &choice.prefix,
+        &grouping.delimiters,
+        choice.after.as_deref(),
+        choice.with_binary_keys,
+        now_ms,
+    );
     for (examined, child) in children.enumerate() {
         let (is_wanted, value_len) = match child {
             Child::Key(entry) => (grouping.has_keys, entry.value().len()),
@@ -37,13 +44,13 @@ pub(super) fn page(
         };
         let listed = page.keys.len() + folders.len();
         if is_wanted {
-            bytes += child.name().len()
+            bytes += text_len_max(child.name())
                 + if value_bytes_max.is_some_and(|max| value_len <= max) { value_len } else { 0 };
         }
         // The first one always has a place, or the pages would not go on.
         let is_full = is_wanted && listed > 0 && (listed >= count_max || bytes > PAGE_BYTES_MAX);
         if is_full || examined >= EXAMINED_MAX {
-            page.next_after = last.map(Text::from);
+            page.next_after = last.map(Into::into);
             break;
         }
         last = Some(child.name());

@@ -6,14 +6,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use vaylix_consensus::Payload;
 use vaylix_engine::glob::Pattern;
+use vaylix_engine::key::{Key, is_binary, text_len_max};
 use vaylix_engine::state::key_history::{At, Origin};
 use vaylix_engine::state::{Entry, KeyRecord, StateView};
 use vaylix_proto::permission::Permission;
 use vaylix_proto::{Command, ErrorReply, Expiration, OperationKind, Reply, SetOptions, Text};
 
+use crate::audit::named_keys::Keys;
 use crate::auth::identity::Identity;
 use crate::configuration::history::check_reached;
-use crate::configuration::unavailable;
+use crate::configuration::{check_key, unavailable};
 use crate::errors;
 use crate::execute::answer_write;
 use crate::execute::folders::{self, Grouping};
@@ -38,7 +40,9 @@ pub struct KeyChoice {
     /// The pattern they match; none for every key.
     pub glob: Option<Text>,
     /// The key after which the page starts; none for the first page.
-    pub after: Option<Text>,
+    pub after: Option<Key>,
+    /// Whether keys that are not UTF-8 count.
+    pub with_binary_keys: bool,
     /// What is returned of them.
     pub output: KeyOutput,
     /// Only the keys with history, as they were at this point; none for the present keys.
@@ -89,7 +93,7 @@ pub struct KeyPage {
     /// The prefixes of the folders in their order, each with its number of keys.
     pub folders: Vec<(Text, u64)>,
     /// The key or folder after which the next page starts; none on the last page.
-    pub next_after: Option<Text>,
+    pub next_after: Option<Key>,
     /// The number of keys, for [`KeyOutput::Count`] and beside folders.
     pub count: Option<u64>,
     /// The revision of the state that this shows; 0 at feature level 0.
@@ -109,13 +113,31 @@ impl Caller {
         })
     }
 
+    /// The same for a key that is not UTF-8, which no command can name.
+    pub fn binary_key(&mut self, key: Key) -> CallFuture<'_, Option<KeyRecord>> {
+        Box::pin(async move {
+            let operation = Operation::new(OperationKind::EtcdRead);
+            let mut context = self.authorize_read(&operation, Keys::One(&key)).await?;
+            let wanted = key.clone();
+            let read = move |root: &StateView, identity: &Identity, now_ms| {
+                check_key(identity, Permission::Read, &wanted)?;
+                Ok(root.get(&wanted, now_ms).map(|entry| root.record(entry)))
+            };
+            let found = self.read_state(&operation, false, read).await;
+            context.name_denial(found.as_ref().err(), || Some(Keys::One(&key)));
+            let reply = if matches!(found, Ok(None)) { Reply::NotFound } else { Reply::Ok };
+            context.conclude_as(reply, found.map_err(Into::into))
+        })
+    }
+
     /// A page of keys. It starts after a key, not at a cursor, so its position is found at once even if keys were added or
     /// removed since.
     pub fn keys(&mut self, choice: KeyChoice) -> CallFuture<'_, KeyPage> {
         Box::pin(async move {
             let operation =
                 Operation { pattern: choice.pattern(), ..Operation::new(OperationKind::ListKeys) };
-            let context = self.authorize_operation(&operation).await?;
+            let pattern = operation.pattern.as_deref().unwrap_or(EVERYWHERE);
+            let context = self.authorize_read(&operation, Keys::Matching(pattern)).await?;
             let found = self.gateway.list(&self.client, choice).await;
             // The state that the read waited for may have revoked its permission.
             context.conclude(self.gateway.check_operation(&mut self.client, &operation).and(found))
@@ -195,18 +217,19 @@ fn page(
     let prefix = [&*choice.prefix, glob.literal_prefix()].into_iter().max_by_key(|text| text.len());
     let prefix = prefix.unwrap_or_default();
     let from = match choice.after.as_deref() {
-        Some(after) if after >= prefix => Bound::Excluded(after),
-        _ => Bound::Included(prefix),
+        Some(after) if after >= prefix.as_bytes() => Bound::Excluded(after),
+        _ => Bound::Included(prefix.as_bytes()),
     };
     let history = root.key_history();
-    let present = root.iter_from(from).take_while(|entry| entry.key().starts_with(prefix));
+    let present = root.under(prefix, choice.after.as_deref());
+    let matches = |key: &[u8]| (choice.with_binary_keys || !is_binary(key)) && glob.matches_bytes(key);
     let (entries, now_ms): (Box<dyn Iterator<Item = &Entry>>, _) = match choice.at {
         None => (Box::new(present), root.now(now_ms)),
         Some(at) => {
             check_reached(root, at, now_ms)?;
             let past = history.past(prefix, at).map_err(|why| unavailable(prefix, why))?;
             let is_wanted =
-                |key: &str| glob.matches(key) && identity.rights().allow_key(Permission::Read.into(), key);
+                |key: &[u8]| matches(key) && identity.rights().allow_key(Permission::Read.into(), key);
             if !choice.skips_gaps {
                 past.check_known(is_wanted).map_err(|why| unavailable(prefix, why))?;
             }
@@ -216,9 +239,10 @@ fn page(
         }
     };
     let wanted = entries.filter(|entry| {
-        let key = entry.key();
-        let is_chosen = entry.is_live(now_ms) && key.starts_with(&*choice.prefix) && glob.matches(key);
-        let is_chosen = is_chosen && (choice.part.is_empty() || key.to_lowercase().contains(&choice.part));
+        let key = entry.key_bytes();
+        let is_chosen = entry.is_live(now_ms) && key.starts_with(choice.prefix.as_bytes()) && matches(key);
+        let is_chosen = is_chosen
+            && (choice.part.is_empty() || String::from_utf8_lossy(key).to_lowercase().contains(&choice.part));
         // A grant covers the pattern already, so this drops nothing unless that check were wrong.
         is_chosen && identity.rights().allow_key(Permission::Read.into(), key)
     });
@@ -233,10 +257,11 @@ fn page(
     let mut bytes: usize = 0;
     for entry in wanted {
         let len = entry.value().len();
-        bytes += entry.key().len() + if value_bytes_max.is_some_and(|max| len <= max) { len } else { 0 };
+        bytes += text_len_max(entry.key_bytes())
+            + if value_bytes_max.is_some_and(|max| len <= max) { len } else { 0 };
         // The first key always has a place, or the pages would not go on.
         if page.keys.len() >= count_max || (bytes > PAGE_BYTES_MAX && !page.keys.is_empty()) {
-            page.next_after = page.keys.last().map(|last| last.entry.key().into());
+            page.next_after = page.keys.last().map(|last| last.entry.key_bytes().into());
             break;
         }
         let origin = history.origin_of(entry);

@@ -5,9 +5,11 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use bytes::Bytes;
+use vaylix_engine::Key;
 use vaylix_engine::state::{Entry, StateView, Usage};
 use vaylix_proto::{ErrorReply, NamedValue, OperationKind, Permission, Reply, Text};
 
+use crate::audit::named_keys::Keys;
 use crate::convert::millis;
 use crate::errors;
 use crate::gateway::Gateway;
@@ -42,7 +44,7 @@ pub struct LeaseView {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockView {
     /// The key.
-    pub key: Text,
+    pub key: Key,
     /// Its value; none for a user who may not read it.
     pub value: Option<Bytes>,
     /// The revision at which it was created.
@@ -51,26 +53,40 @@ pub struct LockView {
     pub lease: LeaseView,
     /// The leases that wait for it, the next one first.
     pub waiting: Vec<u64>,
+    /// Whether the key only waits for a lock of etcd's API.
+    pub is_waiter: bool,
 }
 
 impl Caller {
     /// The first `count` keys with a lease after a key.
-    pub fn locks(&mut self, after: Option<Text>, count: usize) -> CallFuture<'_, Vec<LockView>> {
+    pub fn locks(
+        &mut self,
+        after: Option<Key>,
+        with_binary_keys: bool,
+        count: usize,
+    ) -> CallFuture<'_, Vec<LockView>> {
         Box::pin(async move {
             let read = move |gateway: &Gateway, root: &StateView| {
-                let locks = leased_keys(root, after.as_deref(), count);
+                let locks = leased_keys(root, after.as_deref(), with_binary_keys, count);
                 locks.into_iter().map(|entry| gateway.lock_view(root, entry)).collect()
             };
             let operation = Operation::new(OperationKind::ListLocks);
-            let mut locks: Vec<LockView> =
-                self.operate(operation, |gateway| gateway.read_leases(read)).await?;
-            // The state that the read waited for may have revoked a permission.
-            self.client.renew(&*self.gateway.policy()?);
-            let rights = self.client.identity().ok_or_else(errors::login_required)?.rights();
-            for lock in &mut locks {
-                lock.value.take_if(|_| !rights.allow_key(Permission::Read.into(), &lock.key));
-            }
-            Ok(locks)
+            let mut context = self.authorize_operation(&operation).await?;
+            let listed = async {
+                let mut locks: Vec<LockView> = self.gateway.read_leases(read).await?;
+                // The state that the read waited for may have revoked a permission.
+                self.client.renew(&*self.gateway.policy()?);
+                let rights = self.client.identity().ok_or_else(errors::login_required)?.rights();
+                for lock in &mut locks {
+                    lock.value.take_if(|_| !rights.allow_key(Permission::Read.into(), &lock.key));
+                }
+                let shown = locks.iter().filter(|lock| lock.value.is_some()).map(|lock| Keys::One(&lock.key));
+                context.name_reads(&self.gateway.audited_prefixes(), shown);
+                context.reserve_for_reads().await?;
+                Ok::<_, CallError>(locks)
+            };
+            let listed = listed.await;
+            self.or_leader(context.conclude(listed)).await
         })
     }
 
@@ -89,7 +105,9 @@ impl Caller {
     pub fn queue(&mut self, key: Text, after: u64, count: usize) -> CallFuture<'_, Vec<(u64, LeaseView)>> {
         self.operate(Operation::new(OperationKind::ListLeases), move |gateway| {
             gateway.read_leases(move |gateway, root| {
-                let places = root.queued_after(&key, after).take(count);
+                let entry = root.get(key.as_bytes(), 0);
+                let contenders = entry.into_iter().flat_map(|entry| root.contenders_behind(entry, after));
+                let places = root.queued_after(&key, after).chain(contenders).take(count);
                 places.map(|(since, id)| (since, gateway.lease_view(root, id))).collect()
             })
         })
@@ -104,6 +122,12 @@ impl Caller {
 }
 
 impl Gateway {
+    /// The number of keys with a lease on this node.
+    #[must_use]
+    pub fn leased_key_count(&self) -> u64 {
+        self.0.reader.root().leased_key_count() as u64
+    }
+
     /// Answers `SHOW LEASES`.
     pub(crate) async fn show_leases(&self, bytes_max: usize) -> Result<Reply, ErrorReply> {
         self.show(move |gateway, root| {
@@ -122,7 +146,7 @@ impl Gateway {
             let line = |entry| {
                 let LockView { key, token, lease, waiting, .. } = gateway.lock_view(root, entry);
                 (
-                    key,
+                    key.to_string().into(),
                     format!(
                         "token={token} lease={} {} waiting={}",
                         lease.id,
@@ -133,7 +157,7 @@ impl Gateway {
             };
             // So many lines never fit, so the list is whole or refused.
             list(
-                leased_keys(root, None, bytes_max / LOCK_LINE_BYTES_MIN + 1).into_iter().map(line),
+                leased_keys(root, None, false, bytes_max / LOCK_LINE_BYTES_MIN + 1).into_iter().map(line),
                 bytes_max,
             )
         })
@@ -149,7 +173,7 @@ impl Gateway {
     }
 
     /// A key with a lease, and the revision at which it was last modified.
-    pub(super) async fn find_lock(&self, key: Text) -> Result<Option<(LockView, u64)>, CallError> {
+    pub(super) async fn find_lock(&self, key: Key) -> Result<Option<(LockView, u64)>, CallError> {
         self.read_leases(move |gateway, root| {
             let entry =
                 root.get(&key, gateway.0.node.local().now_ms).filter(|entry| entry.lease().is_some())?;
@@ -169,12 +193,18 @@ impl Gateway {
     }
 
     fn lock_view(&self, view: &StateView, entry: &Entry) -> LockView {
+        let is_waiter = view.is_waiter(entry);
+        let mut waiting: Vec<u64> = view.waiting_for(entry.key_bytes()).collect();
+        if !is_waiter {
+            waiting.extend(view.contenders_behind(entry, 0).map(|(_, lease)| lease));
+        }
         LockView {
-            key: entry.key().into(),
+            key: entry.key_bytes().into(),
             value: Some(entry.value_shared()),
             token: view.revisions_of(entry).0,
             lease: self.lease_view(view, entry.lease().map_or(0, NonZeroU64::get)),
-            waiting: view.waiting_for(entry.key()).collect(),
+            waiting,
+            is_waiter,
         }
     }
 
@@ -199,10 +229,16 @@ impl Gateway {
 
 /// The first `count` keys with a lease after a key, in order. The state has them in the order of their
 /// leases.
-fn leased_keys<'v>(view: &'v StateView, after: Option<&str>, count: usize) -> Vec<&'v Entry> {
+fn leased_keys<'v>(
+    view: &'v StateView,
+    after: Option<&[u8]>,
+    with_binary_keys: bool,
+    count: usize,
+) -> Vec<&'v Entry> {
     let mut first = BinaryHeap::new();
     let entries = view.leases_from(0).flat_map(|(id, _)| view.keys_of_lease(id));
-    for entry in entries.filter(|entry| after < Some(entry.key())) {
+    let entries = entries.filter(|entry| with_binary_keys || !entry.has_binary_key());
+    for entry in entries.filter(|entry| after < Some(entry.key_bytes())) {
         first.push(entry);
         if first.len() > count {
             first.pop();

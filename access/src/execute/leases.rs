@@ -4,15 +4,19 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use vaylix_consensus::{Payload, ProposeError};
+use vaylix_engine::Key;
 use vaylix_engine::state::StateView;
 use vaylix_proto::{Command, ErrorReply, OperationKind, Reply, Text};
 
 use crate::audit::audit_details::AuditDetails;
+use crate::audit::named_keys::{Keys, detail_of};
+use crate::audit::prefixes::AuditedPrefixes;
 use crate::auth::identity::{ANONYMOUS, Identity};
 use crate::errors;
 use crate::execute::lease_lists::{LeaseView, LockView};
 use crate::execute::read_error;
 use crate::gateway::Gateway;
+use crate::limits::KEYS_INLINE_MAX;
 use crate::rbac::record::USER_PREFIX;
 use crate::request::RequestContext;
 use crate::request::admin_operation::Operation;
@@ -42,12 +46,13 @@ impl Caller {
     /// it must have that one.
     pub fn break_lock(
         &mut self,
-        key: Text,
+        key: Key,
         token: Option<u64>,
         is_dry_run: bool,
     ) -> CallFuture<'_, BrokenLock> {
         Box::pin(async move {
-            let operation = Operation::new(OperationKind::BreakLock).event("lock_break", &[("key", &key)]);
+            let (detail, name) = detail_of(&key);
+            let operation = Operation::new(OperationKind::BreakLock).event("lock_break", &[(detail, &name)]);
             if is_dry_run {
                 self.validate(operation).await?;
                 return Ok(match self.gateway.find_lock(key).await? {
@@ -87,7 +92,7 @@ impl Caller {
         &mut self,
         operation: &Operation,
         context: &mut RequestContext,
-        key: &Text,
+        key: &Key,
         token: Option<u64>,
     ) -> Result<BrokenLock, ErrorReply> {
         let gateway = &self.gateway;
@@ -110,9 +115,14 @@ impl Caller {
                 let end = Draft::Propose(Payload::Command(Command::DropLease { lease }));
                 return Ok(((BrokenLock::Lock(lock), Some(details)), Some(end)));
             }
+            let Some(key) = key.text() else {
+                return Err(errors::invalid(
+                    "no lease can wait for a key that is not UTF-8: delete the key instead",
+                ));
+            };
             // Only this holder's key: another one has another revision. A new value of the same holder has
             // one too.
-            let delete = Command::DelIf { key: key.clone(), revision: modified };
+            let delete = Command::DelIf { key: key.into(), revision: modified };
             Ok(((BrokenLock::Lock(lock), None), Some(Draft::Guarded(Payload::Command(delete)))))
         };
         let authority = Authority::Operation(&mut self.client, operation);
@@ -204,13 +214,18 @@ impl Gateway {
 
     /// Refuses a `LOCK` that would take a new place in a queue above the limit.
     fn check_queue(&self, key: &Text, lease: u64, identity: &Identity) -> Result<(), ErrorReply> {
-        let (reader, waiters_max) = (&self.0.reader, self.limits().waiters_per_user_max);
+        let reader = &self.0.reader;
+        let Err(refusal) = self.check_waiter_count(identity) else { return Ok(()) };
         let holder = || reader.record(key, 0)?.entry.lease();
         // The queue first: a lease that leaves it has become the holder before that.
-        let is_refused = reader.leases_of(identity.user()).waiters >= waiters_max
-            && !reader.is_waiting(lease, key)
-            && holder().is_some_and(|holder| holder.get() != lease);
-        if is_refused {
+        let waits = !reader.is_waiting(lease, key) && holder().is_some_and(|holder| holder.get() != lease);
+        if waits { Err(refusal) } else { Ok(()) }
+    }
+
+    /// Refuses a further place in a queue for a user who has as many as a user may.
+    pub(crate) fn check_waiter_count(&self, identity: &Identity) -> Result<(), ErrorReply> {
+        let waiters_max = self.limits().waiters_per_user_max;
+        if self.0.reader.leases_of(identity.user()).waiters >= waiters_max {
             return Err(errors::user_limit(
                 waiters_max,
                 "places in queues of locks",
@@ -221,11 +236,32 @@ impl Gateway {
     }
 
     /// The keys of a lease, for the audit event of its end.
-    pub(crate) async fn keys_of_lease(&self, lease: u64) -> Result<Vec<Text>, ErrorReply> {
+    pub(crate) async fn keys_of_lease(&self, lease: u64) -> Result<Vec<Key>, ErrorReply> {
         let root = self.root().await?;
         let list =
-            move || -> Vec<Text> { root.keys_of_lease(lease).map(|entry| entry.key().into()).collect() };
+            move || -> Vec<Key> { root.keys_of_lease(lease).map(|entry| entry.key_bytes().into()).collect() };
         self.0.work.long_reads.run(list).await
+    }
+
+    /// Those keys of these leases that are audited.
+    pub(crate) async fn audited_keys_of_leases(
+        &self,
+        audited: &AuditedPrefixes,
+        leases: Vec<u64>,
+    ) -> Result<Vec<Key>, ErrorReply> {
+        if leases.is_empty() {
+            return Ok(Vec::new());
+        }
+        let root = self.root().await?;
+        let has_many =
+            leases.iter().flat_map(|lease| root.keys_of_lease(*lease)).nth(KEYS_INLINE_MAX).is_some();
+        let audited = audited.clone();
+        let list = move || -> Vec<Key> {
+            let keys =
+                leases.iter().flat_map(|lease| root.keys_of_lease(*lease)).map(|entry| entry.key_bytes());
+            keys.filter(|key| audited.overlap(Keys::One(key))).map(Key::from).collect()
+        };
+        if has_many { self.0.work.long_reads.run(list).await } else { Ok(list()) }
     }
 
     /// Answers `RENEW`.

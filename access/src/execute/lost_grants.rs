@@ -12,6 +12,7 @@ use arc_swap::Guard;
 use bytes::Bytes;
 use tracing::Span;
 use vaylix_consensus::{Author, NODE_ITSELF, Payload, Proposal};
+use vaylix_engine::Key;
 use vaylix_engine::etcd::{self, Change, Compare, Operand, Put, Step, Txn, Write};
 use vaylix_engine::op::Relation;
 use vaylix_engine::state::{Entry, StateView};
@@ -30,9 +31,9 @@ struct LostLease {
     /// The revision that granted it.
     granted: u64,
     /// The keys that end with it.
-    deleted: Vec<Text>,
+    deleted: Vec<Key>,
     /// The keys that have the value of another user.
-    kept: Vec<Text>,
+    kept: Vec<Key>,
     /// Whether a history records the end of one of its keys.
     is_recorded: bool,
 }
@@ -101,10 +102,12 @@ impl Gateway {
         let count = leases.len().to_string();
         tracing::info!(%user, count, "ended leases with keys that their user may no longer write; the audit log names them");
         let mut ended = AuditDetails::new("lease_end", &[("count", &count), ("target_user", user)]);
+        let mut deleted = Vec::new();
         for lease in leases {
             ended.named.add_lease(lease.id);
-            ended.named.add_keys(lease.deleted);
+            deleted.extend(lease.deleted);
         }
+        ended.named.set_ended_keys(deleted);
         ended.for_each_event(|details| self.0.recorder.audit.record(ended.event_type, &details));
         Ok(())
     }
@@ -181,9 +184,9 @@ impl Search {
         let mut lost = LostLease { id, granted, deleted: Vec::new(), kept: Vec::new(), is_recorded: false };
         for entry in self.root.keys_of_lease(id) {
             if self.is_kept(entry, owner) {
-                lost.kept.push(entry.key().into());
+                lost.kept.push(entry.key_bytes().into());
             } else {
-                lost.deleted.push(entry.key().into());
+                lost.deleted.push(entry.key_bytes().into());
                 lost.is_recorded |= self.root.key_history().follows(entry);
             }
         }
@@ -194,17 +197,17 @@ impl Search {
     fn is_kept(&self, entry: &Entry, owner: &str) -> bool {
         let origin = self.root.key_history().origin_of(entry);
         let is_foreign = origin.is_some_and(|origin| !origin.user.is_empty() && *origin.user != *owner);
-        is_foreign && self.root.waiting_for(entry.key()).next().is_none()
+        is_foreign && self.root.waiting_for(entry.key_bytes()).next().is_none()
     }
 }
 
-fn may_write(identity: Option<&Identity>, key: &str) -> bool {
+fn may_write(identity: Option<&Identity>, key: &[u8]) -> bool {
     identity.is_some_and(|identity| identity.rights().allow_key(Permission::Write.into(), key))
 }
 
 /// Takes a key off this lease, if it still has it, and keeps its value.
-fn release(key: &Text, lease: u64) -> Payload {
-    let span = etcd::Span { key: key.as_bytes().clone(), end: Bytes::new() };
+fn release(key: &Key, lease: u64) -> Payload {
+    let span = etcd::Span { key: key.clone().into_bytes(), end: Bytes::new() };
     let has_lease = Compare { span, relation: Relation::Equal, operand: Operand::Lease(lease.cast_signed()) };
     let put = Put { key: key.clone(), value: None, lease: Some(0), returns_previous: false };
     let txn = Txn { compares: vec![has_lease], ..Txn::of(Step::Put(put)) };

@@ -1,5 +1,6 @@
 //! Executes authorized commands.
 
+mod binary_keys;
 pub mod cluster;
 pub(crate) mod folders;
 pub(crate) mod keys;
@@ -22,12 +23,14 @@ use vaylix_proto::table::{Class, Needs, Rules};
 use vaylix_proto::{Code, Command, Dump, ErrorReply, NamedValue, Reply, ScanPage, Text, WriteId};
 
 use crate::audit::audit_details::AuditDetails;
+use crate::audit::named_keys::Keys;
 use crate::auth::identity::Identity;
 use crate::backup::{Scope, verification_reply};
 use crate::errors;
 use crate::gateway::Gateway;
 use crate::limits::KEYS_INLINE_MAX;
 use crate::request::admission::{AuthorizedCommand, AuthorizedRequest, ExecutionKind, Queued};
+use crate::request::listener::Listener;
 use crate::request::{AuditedResponse, RequestContext};
 use crate::status::counters::Metric;
 use crate::write::effects::Effects;
@@ -70,6 +73,9 @@ impl Pending {
 impl Gateway {
     /// Answers a read immediately, if that needs no waiting and examines few keys; returns all other commands.
     pub fn read_now(&self, admitted: AuthorizedRequest) -> ControlFlow<AuditedResponse, AuthorizedRequest> {
+        if admitted.context.has_audited_reads() && admitted.context.lacks_audit_slot() {
+            return ControlFlow::Continue(admitted);
+        }
         match self.try_query(&admitted.authorized) {
             Some(result) => ControlFlow::Break(admitted.context.answer_without_timing(result)),
             None => ControlFlow::Continue(admitted),
@@ -152,7 +158,7 @@ impl Gateway {
     /// Does what [`submit`](Self::submit) does if that takes no waiting; returns the write otherwise.
     pub fn try_submit(&self, admitted: AuthorizedRequest) -> ControlFlow<Pending, AuthorizedRequest> {
         let AuthorizedCommand { caller, revision, ref command, write, needs, .. } = admitted.authorized;
-        if needs.flag_check || admitted.context.lacks_audit_slot() {
+        if needs.sees_earlier_writes() || admitted.context.lacks_audit_slot() {
             return ControlFlow::Continue(admitted);
         }
         let (node, span) = (&self.0.node, admitted.context.span());
@@ -227,7 +233,7 @@ impl Gateway {
             };
             if !matches!(answer, Err(ProposeError::Stale)) {
                 let commands = std::slice::from_ref(&pending.authorized);
-                return answer.map_err(|error| write_error(WriteError::Failed(error), commands));
+                return answer.map_err(|error| self.write_error(WriteError::Failed(error), commands));
             }
             let gateway = self.clone();
             let authorized = pending.authorized.clone();
@@ -244,13 +250,43 @@ impl Gateway {
         let payload = payload(&authorized);
         let written =
             self.write_payload(Authority::Command(&mut authorized), request, |_| Ok(payload.clone())).await;
-        written.map_err(|error| write_error(error, std::slice::from_ref(&authorized)))
+        written.map_err(|error| self.write_error(error, std::slice::from_ref(&authorized)))
+    }
+
+    /// The error of a write. It shows the value of a counter only to a user who may read that, and only if a
+    /// read of it is neither masked nor audited.
+    fn write_error(&self, error: WriteError, commands: &[AuthorizedCommand]) -> ErrorReply {
+        let WriteError::Failed(ProposeError::Failed(failure)) = error else { return error.into() };
+        let Ok(policy) = self.policy() else {
+            return proposal_error(ProposeError::Failed(failure.without_value()));
+        };
+        let may_read = |AuthorizedCommand { command, identity, listener, .. }: &AuthorizedCommand| {
+            let Some(rights) = identity.as_ref().map(Identity::rights) else { return false };
+            // The kept answer of a repeated write can be that of any command.
+            if matches!(failure, ApplyError::Repeated { .. }) {
+                return rights.allow_everywhere(Permission::Read.into()) && policy.audited.is_empty();
+            }
+            let is_masked = |key| *listener == Listener::ControlPlane && policy.prefixes.is_secret(key);
+            std::iter::once(command).chain(command.steps()).all(|step| match step {
+                Command::Incr { key } | Command::Decr { key } => {
+                    rights.allow_key(Permission::Read.into(), key)
+                        && !is_masked(key)
+                        && !policy.audited.overlap(Keys::One(key.as_bytes()))
+                }
+                _ => true,
+            })
+        };
+        let is_shown = commands.iter().all(may_read);
+        proposal_error(ProposeError::Failed(if is_shown { failure } else { failure.without_value() }))
     }
 
     /// Executes an authorized command and waits for its answer.
     pub fn execute(&self, admitted: AuthorizedRequest) -> BoxFuture<'_, AuditedResponse> {
         Box::pin(async move {
-            let AuthorizedRequest { authorized, context } = admitted;
+            let AuthorizedRequest { authorized, mut context } = admitted;
+            if let Err(refusal) = context.reserve_for_reads().await {
+                return context.refuse(refusal);
+            }
             match authorized.kind {
                 ExecutionKind::Read => context.answer(self.read(authorized).await),
                 ExecutionKind::Write => {
@@ -295,7 +331,10 @@ impl Gateway {
         write: Option<WriteId>,
         answer_bytes_max: usize,
     ) -> Result<Committed, ErrorReply> {
+        let audited = self.audited_prefixes();
+        context.name_reads(&audited, queue.iter().flat_map(|authorized| Keys::read_by(&authorized.command)));
         if queue.iter().all(|authorized| authorized.kind == ExecutionKind::Read) {
+            context.reserve_for_reads().await?;
             for (authorized, position) in queue.iter_mut().zip(1..) {
                 self.reauthorize(authorized).map_err(|refusal| errors::in_transaction(position, refusal))?;
             }
@@ -306,11 +345,11 @@ impl Gateway {
         let payload = Payload::Transaction { commands, answer_bytes_max };
         // The event of a refusal names the keys too.
         if let Some(op) = payload.op() {
-            context.name_changes(&Effects::of(&op));
+            context.name_changes(&audited, &Effects::of(&op));
         }
         let authority = Authority::Transaction(&mut queue, write);
         let written = self.write_payload(authority, Some(context), |_| Ok(payload.clone())).await;
-        written.map_err(|error| write_error(error, &queue))
+        written.map_err(|error| self.write_error(error, &queue))
     }
 
     async fn read(&self, mut authorized: AuthorizedCommand) -> Result<Reply, ErrorReply> {
@@ -574,24 +613,6 @@ fn answer_write(context: RequestContext, outcome: Result<Committed, ErrorReply>)
 
 fn pong(message: Option<&Text>) -> Reply {
     Reply::Value(message.map_or(Bytes::from_static(b"PONG"), |message| message.clone().into_bytes()))
-}
-
-/// The error of a write. It shows the value of a counter only to a user who may read that.
-fn write_error(error: WriteError, commands: &[AuthorizedCommand]) -> ErrorReply {
-    let WriteError::Failed(ProposeError::Failed(failure)) = error else { return error.into() };
-    let may_read = |AuthorizedCommand { command, identity, .. }: &AuthorizedCommand| {
-        let Some(rights) = identity.as_ref().map(Identity::rights) else { return false };
-        // The kept answer of a repeated write can be that of any command.
-        if matches!(failure, ApplyError::Repeated { .. }) {
-            return rights.allow_everywhere(Permission::Read.into());
-        }
-        std::iter::once(command).chain(command.steps()).all(|step| match step {
-            Command::Incr { key } | Command::Decr { key } => rights.allow_key(Permission::Read.into(), key),
-            _ => true,
-        })
-    };
-    let is_shown = commands.iter().all(may_read);
-    proposal_error(ProposeError::Failed(if is_shown { failure } else { failure.without_value() }))
 }
 
 /// The error that a client gets when a proposal was not executed.

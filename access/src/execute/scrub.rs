@@ -93,7 +93,7 @@ impl Gateway {
     fn start_scrub(&self) -> mpsc::Receiver<Result<Verification, ErrorReply>> {
         let (messages, receiver) = mpsc::channel(PROGRESS_BUFFER_MAX);
         let gateway = self.clone();
-        tokio::spawn(async move {
+        vaylix_fairness::spawn(async move {
             if gateway.0.work.scrubs.is_full() && messages.send(Ok(Verification::Waiting)).await.is_err() {
                 return;
             }

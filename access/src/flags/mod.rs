@@ -1,14 +1,20 @@
 //! Feature flags: the keys of a managed prefix that is a flag set.
 //!
 //! - [`validation`] has the leader refuse a write that would store an invalid flag, or take one away.
-//! - [`sets`] keeps each set compiled, and follows the state.
-//! - [`stream`] gives one client each version of a set.
+//! - [`compiled`] makes a set from the keys of a state, and [`sets`] follows the state with that.
+//! - [`stream`] gives one client each version of a set, and [`events`] only tells it of changes.
+//! - [`outage`] lets a node serve that has started without a leader.
 //!
-//! The permission `read` on the prefix gives the rules. The permission `evaluate` gives only an [`Evaluator`].
+//! The permission `read` on the prefix gives the rules. The permission `evaluate` gives only an [`Evaluator`] and
+//! [`FlagEvents`].
 //!
 //! Each node answers from its own state, also without a leader: applications need their flags most during an
 //! outage.
 
+mod compiled;
+mod cost;
+mod events;
+mod outage;
 pub(crate) mod sets;
 mod stream;
 pub(crate) mod validation;
@@ -21,14 +27,18 @@ use vaylix_engine::prefixes::ManagedPrefix;
 use vaylix_flags::{Context, Evaluation, Failure};
 use vaylix_proto::{Code, ErrorReply, OperationKind, Permission, Text};
 
+pub use self::events::{FlagEvent, FlagEvents};
 pub use self::sets::Snapshot;
 pub use self::stream::FlagStream;
+use crate::audit::named_keys::Keys;
 use crate::auth::identity::Identity;
 use crate::convert::now_ms;
 use crate::errors::{self, invalid};
+use crate::limits::concurrency_limit::ConcurrencyLimit;
 use crate::rbac::policy::Policy;
 use crate::request::admin_operation::Operation;
 use crate::request::caller::{CallFuture, Caller};
+use crate::request::events::StreamAudit;
 use crate::status::counters::Metric;
 use crate::status::entries::comma_list;
 
@@ -48,27 +58,51 @@ impl SetName {
 }
 
 /// Evaluates the flags of a set, and shows no rule.
-pub struct Evaluator(Arc<Snapshot>);
+pub struct Evaluator {
+    snapshot: Arc<Snapshot>,
+    long_work: ConcurrencyLimit,
+}
 
 impl Evaluator {
+    /// Runs the evaluations of one request. They run on this thread as long as those of the set have been
+    /// quick, and otherwise on a thread that serves no connections.
+    ///
+    /// # Errors
+    /// `SRV-005` when the server stops.
+    pub async fn run<T: Send + 'static>(
+        self,
+        evaluate: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> Result<T, ErrorReply> {
+        let is_costly = self.snapshot.cost.is_high();
+        let long_work = self.long_work.clone();
+        let measured = move || self.snapshot.cost.measure(|| evaluate(&self));
+        if is_costly { long_work.run(measured).await } else { Ok(measured()) }
+    }
+
     /// Evaluates one flag.
     ///
     /// # Errors
     /// Why it has no value.
     pub fn evaluate(&self, flag: &str, context: &Context) -> Result<Evaluation<'_>, Failure> {
-        self.0.flags.evaluate(flag, context, now_seconds())
+        self.snapshot.flags.evaluate(flag, context, now_seconds())
     }
 
     /// Evaluates all flags, by name.
     #[must_use]
     pub fn evaluate_all(&self, context: &Context) -> Vec<(&str, Result<Evaluation<'_>, Failure>)> {
-        self.0.flags.evaluate_all(context, now_seconds())
+        self.snapshot.flags.evaluate_all(context, now_seconds())
+    }
+
+    /// The name of the set.
+    #[must_use]
+    pub fn set(&self) -> &str {
+        &self.snapshot.set.name
     }
 
     /// The metadata of the set.
     #[must_use]
     pub fn metadata(&self) -> &Map<String, Value> {
-        self.0.flags.metadata()
+        self.snapshot.flags.metadata()
     }
 }
 
@@ -94,7 +128,7 @@ impl Caller {
     pub fn set_of_flag(&self, set: &str, flag: &str) -> Result<SetName, ErrorReply> {
         let policy = self.gateway.policy()?;
         let set = choose(&policy, self.logged_in()?, set, Permission::Read)?;
-        match policy.prefixes.deciding(&format!("{}{flag}", set.prefix)) {
+        match policy.prefixes.deciding(format!("{}{flag}", set.prefix)) {
             Some(deciding) if deciding.prefix == set.prefix => Ok(set),
             _ => Err(invalid("the key of this flag would be under another managed prefix")),
         }
@@ -102,15 +136,15 @@ impl Caller {
 
     /// A set with its rules.
     pub fn read_flags<'a>(&'a mut self, set: &'a str) -> CallFuture<'a, Arc<Snapshot>> {
-        self.flags(OperationKind::ReadFlags, set, Permission::Read)
+        Box::pin(async move { Ok(self.flags(OperationKind::ReadFlags, set, Permission::Read).await?.0) })
     }
 
     /// A set without its rules.
     pub fn evaluate_flags<'a>(&'a mut self, set: &'a str) -> CallFuture<'a, Evaluator> {
         Box::pin(async move {
-            let snapshot = self.flags(OperationKind::EvaluateFlags, set, Permission::Evaluate).await?;
+            let (snapshot, _) = self.flags(OperationKind::EvaluateFlags, set, Permission::Evaluate).await?;
             self.gateway.counters().increment(Metric::FlagEvaluations);
-            Ok(Evaluator(snapshot))
+            Ok(Evaluator { snapshot, long_work: self.gateway.0.work.long_reads.clone() })
         })
     }
 
@@ -119,18 +153,24 @@ impl Caller {
         kind: OperationKind,
         set: &'a str,
         needed: Permission,
-    ) -> CallFuture<'a, Arc<Snapshot>> {
+    ) -> CallFuture<'a, (Arc<Snapshot>, StreamAudit)> {
         Box::pin(async move {
-            let context = self.authorize_operation(&Operation::new(kind)).await?;
+            let mut context = self.authorize_operation(&Operation::new(kind)).await?;
             let found = async {
                 self.gateway.check_flags_current()?;
                 let set = choose(&*self.gateway.policy()?, self.logged_in()?, set, needed)?;
-                self.check_flags(&set, needed)?;
+                let keys = Keys::Under(&set.prefix);
+                let allowed = self.check_flags(&set, needed);
+                context.name_denial(allowed.as_ref().err(), || Some(keys));
+                allowed?;
+                context.name_reads(&self.gateway.audited_prefixes(), [keys]);
+                context.reserve_for_reads().await?;
                 let snapshot = self.gateway.flag_snapshot(&set).await?;
                 // The state that it shows may have revoked the permission.
-                self.check_flags(&set, needed).map(|()| snapshot)
+                self.check_flags(&set, needed).map(|()| (snapshot, context.stream_audit()))
             };
-            context.conclude(found.await)
+            let found = found.await;
+            context.conclude(found)
         })
     }
 

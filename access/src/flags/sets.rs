@@ -1,12 +1,8 @@
-//! Keeps each flag set compiled, and follows the state.
-//!
-//! When the revision has changed, a set compares its entries with those of the state. It reads no history, so
-//! CLEAR, RESTORE, a snapshot from the leader and a node without watches are no special cases.
+//! Keeps each flag set [compiled](super::compiled), and follows the state.
 
 use std::collections::{HashMap, HashSet};
-use std::ops::Bound;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -14,12 +10,12 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use vaylix_consensus::BoxFuture;
-use vaylix_engine::prefixes::{self, ManagedPrefixes};
-use vaylix_engine::state::{Entry, KeyRecord, StateView};
-use vaylix_flags::{Bucketing, Checker, FlagSet};
-use vaylix_proto::{Code, ErrorReply};
+use vaylix_flags::FlagSet;
+use vaylix_proto::ErrorReply;
 
 use super::SetName;
+use super::compiled::{Compiled, Source, bucketing_of};
+use super::cost::Cost;
 use crate::errors;
 use crate::gateway::Gateway;
 use crate::status::counters::Metric;
@@ -28,12 +24,8 @@ use crate::status::counters::Metric;
 const STREAMED_EVERY: Duration = Duration::from_millis(20);
 const ALL_EVERY: Duration = Duration::from_secs(1);
 
-/// After a comparison, a set is not compared again for this time for each of its keys. That bounds the cost of a
-/// large set while other keys change all the time.
-const PAUSE_PER_KEY: Duration = Duration::from_micros(1);
-
-/// The keys of a set that are read. So many of the smallest flags fill it.
-const ENTRIES_MAX: usize = 65_536;
+/// A set with too many keys is compared at most once in this time. That bounds its cost while other keys change.
+const OVERFULL_PAUSE: Duration = Duration::from_millis(250);
 
 /// A node that has learnt of no changes for this long ends its streams once, so that a balancer can move them.
 const OUTAGE_MAX: Duration = Duration::from_secs(10);
@@ -46,24 +38,23 @@ pub struct Snapshot {
     pub flags: FlagSet,
     /// Greater for a later snapshot on this node.
     pub(super) serial: u64,
-    bucketing: Bucketing,
-    /// By key.
-    records: Vec<KeyRecord>,
-    message: OnceLock<Bytes>,
+    /// All versions of a set share it.
+    pub(super) cost: Arc<Cost>,
+    /// The revision of the state that it was made from.
+    pub(super) revision: u64,
+    messages: Mutex<Vec<(&'static str, Bytes)>>,
 }
 
 impl Snapshot {
-    /// The revision at which the key of a flag was last modified.
-    #[must_use]
-    pub fn modified_revision(&self, flag: &str) -> Option<u64> {
-        let at =
-            self.records.binary_search_by_key(&flag, |record| &record.entry.key()[self.set.prefix.len()..]);
-        at.ok().map(|at| self.records[at].modified)
-    }
-
-    /// The document as `encode` makes it. All clients share the result of the first call.
-    pub fn message(&self, encode: fn(&str) -> Bytes) -> Bytes {
-        self.message.get_or_init(|| encode(self.flags.document())).clone()
+    /// What `encode` makes of it. All clients share the result of the first call with this name.
+    pub fn message(&self, name: &'static str, encode: impl FnOnce(&Self) -> Bytes) -> Bytes {
+        let mut messages = self.messages.lock();
+        if let Some((_, message)) = messages.iter().find(|(other, _)| *other == name) {
+            return message.clone();
+        }
+        let message = encode(self);
+        messages.push((name, message.clone()));
+        message
     }
 }
 
@@ -74,6 +65,8 @@ pub(crate) struct FlagSets {
     serial: AtomicU64,
     /// How often the streams were ended.
     pub(super) outages: AtomicU64,
+    /// Whether the node has started without finding a leader, and serves the flags that it has.
+    pub(super) is_alone: AtomicBool,
 }
 
 #[derive(Default)]
@@ -82,15 +75,28 @@ pub(super) struct Slot {
     known: tokio::sync::Mutex<Option<Known>>,
     /// Held by a write from its check to its commit.
     pub(super) write_lock: Arc<tokio::sync::Mutex<()>>,
-    /// For the checks of writes. Locked only on threads that may block.
-    pub(super) checker: Mutex<Checker>,
+    /// The set that was compiled last. Locked only on threads that may block.
+    latest: Mutex<Arc<Compiled>>,
+    cost: Arc<Cost>,
     /// The latest snapshot, so that thousands of streams need not take the lock in turn; none after an error. It
     /// also wakes them when they have to check whether they may go on.
     pub(super) news: watch::Sender<Option<Arc<Snapshot>>>,
 }
 
+impl Slot {
+    /// The set of an applied state. Blocks.
+    pub(super) fn compile(&self, source: Source<'_>) -> Arc<Compiled> {
+        let mut latest = self.latest.lock();
+        if !latest.is_of(source) {
+            *latest = Arc::new(latest.changed_to(source));
+        }
+        Arc::clone(&latest)
+    }
+}
+
 struct Known {
     snapshot: Arc<Snapshot>,
+    compiled: Arc<Compiled>,
     stamp: Stamp,
     paused_until: Instant,
 }
@@ -99,16 +105,6 @@ struct Known {
 type Stamp = (u64, u64, u64);
 
 impl Gateway {
-    /// Refuses while this node's flags may be much older than those that clients have seen.
-    pub(super) fn check_flags_current(&self) -> Result<(), ErrorReply> {
-        const MESSAGE: &str = "engine worker is unavailable: this node is catching up, being repaired, or removed; ask another node";
-        if self.0.node.is_caught_up() {
-            Ok(())
-        } else {
-            Err(ErrorReply::new(Code::EngineWorkerClosed, MESSAGE))
-        }
-    }
-
     pub(super) fn flag_slot(&self, set: &SetName) -> Arc<Slot> {
         let mut slots = self.0.flags.slots.lock();
         if let Some(slot) = slots.get(set) {
@@ -134,34 +130,49 @@ impl Gateway {
             return Ok(Arc::clone(&known.snapshot));
         }
         let root = self.root().await?;
-        let prefixes = root.key_history().prefixes().clone();
-        let bucketing =
-            bucketing_of(set, &prefixes).ok_or_else(|| errors::invalid("the flag set has ended"))?;
-        let records = records(&root, &set.prefix, &prefixes);
-        let unchanged = known.as_ref().map(|known| Arc::clone(&known.snapshot)).filter(|snapshot| {
-            let mut pairs = snapshot.records.iter().zip(&records);
-            (snapshot.bucketing, snapshot.records.len()) == (bucketing, records.len())
-                && pairs.all(|(old, new)| old.modified == new.modified && is_same(&old.entry, &new.entry))
-        });
-        let paused_until = Instant::now() + PAUSE_PER_KEY * records.len().try_into().unwrap_or(u32::MAX);
-        let snapshot = match unchanged {
-            Some(snapshot) => snapshot,
-            None => {
-                let (set, serial) = (set.clone(), self.0.flags.serial.fetch_add(1, Ordering::Relaxed));
-                Arc::new(self.0.work.flag_sets.run(move || compile(set, bucketing, records, serial)).await?)
+        let source = Source::new(set, &root);
+        source.bucketing().ok_or_else(|| errors::invalid("the flag set has ended"))?;
+        let revision = root.revision();
+        let compiled = match &*known {
+            Some(known) if known.compiled.is_of(source) => Arc::clone(&known.compiled),
+            _ => {
+                let set = set.clone();
+                let slot = Arc::clone(&slot);
+                self.0.work.flag_sets.run(move || slot.compile(Source::new(&set, &root))).await?
             }
         };
-        *known = Some(Known { snapshot: Arc::clone(&snapshot), stamp, paused_until });
+        let is_unchanged = |known: &Known| {
+            Arc::ptr_eq(&known.compiled, &compiled) || compiled.flags.is_like(&known.snapshot.flags)
+        };
+        let snapshot = match &*known {
+            Some(known) if is_unchanged(known) => Arc::clone(&known.snapshot),
+            _ => Arc::new(Snapshot {
+                set: set.clone(),
+                flags: compiled.flags.clone(),
+                serial: self.0.flags.serial.fetch_add(1, Ordering::Relaxed),
+                cost: Arc::clone(&slot.cost),
+                revision,
+                messages: Mutex::default(),
+            }),
+        };
+        let pause = if compiled.has_too_many_keys() { OVERFULL_PAUSE } else { Duration::ZERO };
+        *known = Some(Known {
+            snapshot: Arc::clone(&snapshot),
+            compiled,
+            stamp,
+            paused_until: Instant::now() + pause,
+        });
         slot.news.send_if_modified(|latest| {
             latest.replace(Arc::clone(&snapshot)).is_none_or(|old| old.serial != snapshot.serial)
         });
         Ok(snapshot)
     }
 
-    /// Brings changes to the streams of flags, and counts the flags that are left out. Never returns.
+    /// Brings changes to the streams of flags, counts the flags that are left out, and prepares the node for a start
+    /// without a leader. Never returns.
     pub fn follow_flags(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            tokio::join!(self.wake_flag_streams(), self.count_left_out_flags());
+            tokio::join!(self.wake_flag_streams(), self.count_left_out_flags(), self.prepare_for_outages());
         })
     }
 
@@ -207,63 +218,17 @@ impl Gateway {
             for set in prefixes.iter().filter_map(SetName::of) {
                 // A set that has ended meanwhile leaves nothing out.
                 let Ok(snapshot) = self.flag_snapshot(&set).await else { continue };
-                let key_of = |name: &String| format!("{}{name}", set.prefix);
-                let flags = snapshot.flags.left_out();
+                let key_of = |name: &str| format!("{}{name}", set.prefix);
+                let flags = Vec::from_iter(snapshot.flags.left_out());
                 if let Some((name, problem)) = flags.iter().find(|(name, _)| !known.contains(&key_of(name))) {
                     let count = flags.len();
                     tracing::warn!(key = ?key_of(name), %problem, count, "a flag is invalid, and is not served");
                 }
-                left_out.extend(flags.keys().map(key_of));
+                left_out.extend(flags.iter().map(|(name, _)| key_of(name)));
             }
             self.counters().set(Metric::FlagsLeftOut, left_out.len() as u64);
             known = left_out;
             tokio::time::sleep(ALL_EVERY).await;
         }
     }
-}
-
-/// None if the prefix is not the flag set of this name.
-pub(super) fn bucketing_of(set: &SetName, prefixes: &ManagedPrefixes) -> Option<Bucketing> {
-    let found = prefixes.get(&set.prefix)?.flags.as_ref().filter(|found| found.name == set.name)?;
-    Some(match found.bucketing {
-        prefixes::Bucketing::V2 => Bucketing::V2,
-        prefixes::Bucketing::V3 => Bucketing::V3,
-    })
-}
-
-/// The keys with this prefix, without those under longer managed prefixes. An expired key counts until the
-/// sweeper has removed it: only that changes the revision.
-pub(super) fn records(root: &StateView, prefix: &str, prefixes: &ManagedPrefixes) -> Vec<KeyRecord> {
-    let (mut records, mut from) = (Vec::new(), prefix.to_owned());
-    loop {
-        let mut longer = None;
-        let entries =
-            root.iter_from(Bound::Included(&from)).take_while(|entry| entry.key().starts_with(prefix));
-        let own = entries.take_while(|entry| {
-            longer = prefixes.deciding(entry.key()).filter(|deciding| deciding.prefix != prefix);
-            longer.is_none()
-        });
-        records.extend(own.take(ENTRIES_MAX - records.len()).map(|entry| root.record(entry)));
-        match longer.map(|longer| format!("{}{}", longer.prefix, char::MAX)).filter(|next| *next > from) {
-            Some(next) => from = next,
-            None => return records,
-        }
-    }
-}
-
-fn is_same(old: &Entry, new: &Entry) -> bool {
-    old.key() == new.key() && (std::ptr::eq(old.value(), new.value()) || old.value() == new.value())
-}
-
-/// The names and values of these keys, the oldest first. In a full set, a new flag must not take the room of one
-/// that is in use.
-pub(super) fn entries<'r>(set: &SetName, records: &'r [KeyRecord]) -> Vec<(&'r str, &'r [u8])> {
-    let mut by_age: Vec<_> = records.iter().collect();
-    by_age.sort_by_key(|record| record.created);
-    by_age.iter().map(|record| (&record.entry.key()[set.prefix.len()..], record.entry.value())).collect()
-}
-
-fn compile(set: SetName, bucketing: Bucketing, records: Vec<KeyRecord>, serial: u64) -> Snapshot {
-    let flags = FlagSet::new(&entries(&set, &records), bucketing);
-    Snapshot { set, flags, serial, bucketing, records, message: OnceLock::new() }
 }

@@ -5,42 +5,57 @@ use std::sync::atomic::Ordering;
 
 use tokio::sync::watch;
 use vaylix_consensus::BoxFuture;
-use vaylix_proto::{ErrorReply, Permission};
+use vaylix_proto::{ErrorReply, OperationKind, Permission};
 
 use super::{SetName, Snapshot};
+use crate::audit::named_keys::Keys;
 use crate::errors;
 use crate::request::caller::{CallFuture, Caller};
+use crate::request::events::StreamAudit;
 use crate::status::counters::Metric;
 
 /// The versions of a flag set. It needs [`follow_flags`](crate::Gateway::follow_flags) to run.
 pub struct FlagStream {
-    caller: Caller,
+    pub(super) caller: Caller,
     set: SetName,
+    /// What the caller needs on the prefix.
+    needed: Permission,
     news: watch::Receiver<Option<Arc<Snapshot>>>,
     /// The serial number of the last snapshot that it has returned.
     sent: Option<u64>,
     /// The outages of the node before the stream began.
     outages: u64,
+    audit: StreamAudit,
 }
 
 impl Caller {
     /// Follows a set with its rules; an empty `set` means the only one that the user may read.
     #[must_use]
-    pub fn stream_flags(mut self, set: &str) -> CallFuture<'_, FlagStream> {
+    pub fn stream_flags(self, set: &str) -> CallFuture<'_, FlagStream> {
+        self.follow(OperationKind::ReadFlags, set, Permission::Read)
+    }
+
+    pub(super) fn follow(
+        mut self,
+        kind: OperationKind,
+        set: &str,
+        needed: Permission,
+    ) -> CallFuture<'_, FlagStream> {
         Box::pin(async move {
-            let set = self.read_flags(set).await?.set.clone();
+            let (snapshot, audit) = self.flags(kind, set, needed).await?;
+            let set = snapshot.set.clone();
             self.begin_stream();
             let mut news = self.gateway.flag_slot(&set).news.subscribe();
             news.mark_changed();
             let outages = self.gateway.0.flags.outages.load(Ordering::Acquire);
             self.gateway.counters().increment(Metric::FlagStreams);
-            Ok(FlagStream { caller: self, set, news, sent: None, outages })
+            Ok(FlagStream { caller: self, set, needed, news, sent: None, outages, audit })
         })
     }
 }
 
 impl FlagStream {
-    /// The set as it is at first, and then after each change.
+    /// The set as it is at first, and then after each change. Cancel-safe.
     ///
     /// # Errors
     /// Why the stream ends: the login, the permission or the set has ended, or the node has no leader.
@@ -56,10 +71,16 @@ impl FlagStream {
                 let latest = self.news.borrow_and_update().clone();
                 let snapshot = match latest {
                     Some(snapshot) => snapshot,
-                    None => Box::pin(gateway.flag_snapshot(&self.set)).await?,
+                    None => {
+                        // If this is cancelled, the next call must not wait for a change.
+                        self.news.mark_changed();
+                        Box::pin(gateway.flag_snapshot(&self.set)).await?
+                    }
                 };
                 // After the snapshot, so that no change is sent that came after the right had ended.
-                self.caller.check_flags(&self.set, Permission::Read)?;
+                self.caller.check_flags(&self.set, self.needed)?;
+                let audited = self.caller.gateway.audited_prefixes();
+                self.audit.update(self.caller.client.info(), &audited, Keys::Under(&self.set.prefix));
                 if self.sent.replace(snapshot.serial) != Some(snapshot.serial) {
                     return Ok(snapshot);
                 }

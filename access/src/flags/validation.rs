@@ -6,20 +6,24 @@
 //! Each value is checked by itself. Then the write is tried on a copy of the state, in each [way](super::ways) that
 //! it can take, and the sets are compared. The writes of one set take turns from that check to their commit.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use tokio::sync::OwnedMutexGuard;
 use vaylix_consensus::Payload;
+use vaylix_engine::FeatureLevel;
 use vaylix_engine::glob::Pattern;
+use vaylix_engine::key::Shown;
 use vaylix_engine::op::{Guard, Op};
 use vaylix_engine::prefixes::ManagedPrefixes;
-use vaylix_engine::state::{KeyRecord, StateView};
+use vaylix_engine::state::{Entry, KeyRecord, SWITCH_BYTES_MAX, StateView};
 use vaylix_flags::EVALUATORS;
 use vaylix_proto::api_token::redact;
 use vaylix_proto::{Code, ErrorReply, WriteId};
 
-use super::{SetName, sets, ways};
+use super::compiled::Source;
+use super::{SetName, ways};
+use crate::errors;
 use crate::gateway::Gateway;
 use crate::request::listener::Listener;
 use crate::write::effects::{Effect, Effects, Reach, Value};
@@ -27,20 +31,28 @@ use crate::write::effects::{Effect, Effects, Reach, Value};
 /// Checks the values that a write puts into flag sets.
 ///
 /// # Errors
-/// `SRV-110`, with what is wrong.
-pub(crate) fn check_values(prefixes: &ManagedPrefixes, effects: &Effects<'_>) -> Result<(), ErrorReply> {
+/// `SRV-110`, with what is wrong; or that the level is too low for a flag.
+pub(crate) fn check_values(
+    prefixes: &ManagedPrefixes,
+    effects: &Effects<'_>,
+    level: FeatureLevel,
+) -> Result<(), ErrorReply> {
     for effect in effects.iter() {
         let Effect::Put(key, value) = effect else { continue };
         let Some(set) = prefixes.deciding(key).filter(|managed| managed.rules.flags.is_some()) else {
             continue;
         };
+        let Ok(key) = str::from_utf8(key) else { return Err(refusal(key, "the name of a flag is UTF-8")) };
         match value {
             Value::Given(value) => {
-                vaylix_flags::validate(&key[set.prefix.len()..], value)
-                    .map_err(|problem| refusal(key, problem))?;
+                let name = &key[set.prefix.len()..];
+                vaylix_flags::validate(name, value).map_err(|problem| refusal(key, problem))?;
+                if level < FeatureLevel::FLAGD_FILES && vaylix_flags::lacks_default_variant(name, value) {
+                    return Err(errors::without_default_variant());
+                }
             }
             Value::Counted => return Err(refusal(key, "INCR and DECR cannot write a flag: use SET")),
-            Value::Moved => return Err(refusal(key, "RENAME cannot write a flag: use SET")),
+            Value::Moved { .. } => return Err(refusal(key, "RENAME cannot write a flag: use SET")),
             Value::Kept => {}
         }
     }
@@ -61,6 +73,18 @@ pub(crate) fn changed_sets(prefixes: &ManagedPrefixes, effects: &Effects<'_>) ->
 }
 
 impl Gateway {
+    /// Whether a write only replaces one flag by one that is at most [`SWITCH_BYTES_MAX`] longer. The limits on
+    /// memory let such a write pass.
+    pub(crate) fn only_switches_flag(&self, effects: &Effects<'_>, prefixes: &ManagedPrefixes) -> bool {
+        let mut adding = effects.iter().filter(|effect| effect.adds_data());
+        let (Some(Effect::Put(key, Value::Given(value))), None) = (adding.next(), adding.next()) else {
+            return false;
+        };
+        let is_as_long = |old: KeyRecord| value.len() <= old.entry.value().len() + SWITCH_BYTES_MAX;
+        prefixes.deciding(key).is_some_and(|managed| managed.rules.flags.is_some())
+            && self.0.reader.record(key, self.0.node.local().now_ms).is_some_and(is_as_long)
+    }
+
     /// [`check_sets`](Self::check_sets) for the next write of these sets. No other write of them is checked while
     /// the caller holds the locks.
     pub(crate) async fn check_flag_sets(
@@ -123,45 +147,47 @@ impl Gateway {
         op: &Op<'_>,
         listener: Listener,
     ) -> Result<(), ErrorReply> {
-        let prefixes = root.key_history().prefixes();
-        let before = sets::records(root, &set.prefix, prefixes);
-        let mut after = sets::records(next, &set.prefix, prefixes);
+        let old = Source::new(set, root);
+        let new = Source { root: next, ..old };
+        let before = self.flag_slot(set).compile(old);
+        let after = before.changed_to(new);
         // No check precedes the end of an expiry or a lease, so the write that sets one counts as the deletion.
-        let is_rules = |record: &KeyRecord| record.entry.key()[set.prefix.len()..] == *EVALUATORS;
-        let lasts =
-            |KeyRecord { entry, .. }: &KeyRecord| entry.expires_at_ms().is_none() && entry.lease().is_none();
-        if before.iter().any(|record| is_rules(record) && lasts(record)) {
-            after.retain(|record| !is_rules(record) || lasts(record));
+        let lasts = |entry: &Entry| entry.expires_at_ms().is_none() && entry.lease().is_none();
+        let will_end = old.entry(EVALUATORS).is_some_and(lasts)
+            && new.entry(EVALUATORS).is_some_and(|rules| !lasts(rules));
+        let after = if will_end { after.without_rules(new) } else { after.flags };
+        if root.feature_level() < FeatureLevel::FLAGD_FILES
+            && after.needs_links()
+            && !before.flags.needs_links()
+        {
+            return Err(errors::without_linked_rules());
         }
-        let (before, after) = (sets::entries(set, &before), sets::entries(set, &after));
-        let old: HashMap<_, _> = before.iter().copied().collect();
-        let written = after.iter().filter(|(name, value)| old.get(name) != Some(value));
-        let written: BTreeSet<_> = written.map(|(name, _)| *name).collect();
+        let is_written = |name: &str| old.entry(name).map(Entry::value) != new.entry(name).map(Entry::value);
         let serves_new = listener == Listener::ControlPlane;
-        // A new flag gets its room last, so it harms no other.
-        let only_adds = after.len() == before.len() + written.len() && !written.contains(EVALUATORS);
-        if only_adds && (written.is_empty() || !serves_new) {
-            return Ok(());
-        }
-        let bucketing = sets::bucketing_of(set, prefixes).unwrap_or_default();
-        let slot = self.flag_slot(set);
-        let left_out = slot.checker.lock().left_out(&after, bucketing);
-        if left_out.is_empty() {
-            return Ok(());
-        }
-        let left_out_before = slot.checker.lock().left_out(&before, bucketing);
+        let effects = Effects::of(op);
+        let is_switch = self.only_switches_flag(&effects, old.prefixes);
         let returns_under = match op {
             Op::Apply { guard: Guard::Recorded { prefix, .. }, .. } => Some(prefix),
             _ => None,
         };
-        let effects = Effects::of(op);
-        for (name, problem) in left_out {
+        let returns_whole_set = returns_under.is_some_and(|prefix| set.prefix.starts_with(&**prefix));
+        // Nodes of release 0.12 have no reserve, and would leave a flag out.
+        let may_use_reserve =
+            returns_whole_set || is_switch && root.feature_level() >= FeatureLevel::FLAGD_FILES;
+        if after.used_reserve_bytes() > before.flags.used_reserve_bytes() && !may_use_reserve {
+            return Err(refusal(&*set.prefix, vaylix_flags::set_is_full()));
+        }
+        for (name, problem) in after.left_out() {
             let key = format!("{}{name}", set.prefix);
-            let was_served = old.contains_key(&*name) && !left_out_before.contains_key(&name);
+            // No limit of the set bounds the growth of a flag that is left out.
+            if is_switch && self.0.memory.is_full() && is_written(name) {
+                return Err(self.memory_full());
+            }
+            let was_served = before.flags.serves(name);
             let must_be_served = match returns_under {
-                _ if !written.contains(&*name) => was_served,
+                _ if !is_written(name) => was_served,
                 // A whole set returns as it was, also with the flags that were left out.
-                Some(prefix) => was_served && !set.prefix.starts_with(&**prefix),
+                Some(_) => was_served && !returns_whole_set,
                 None => was_served || serves_new,
             };
             // A large deletion takes several writes, and the rules sort before their flags.
@@ -195,17 +221,12 @@ impl Gateway {
         else {
             return Ok(());
         };
-        let (slot, bucketing) = (self.flag_slot(&set), sets::bucketing_of(&set, before).unwrap_or_default());
-        let [served, still_served] = [before, after].map(|prefixes| -> BTreeSet<String> {
-            let records = sets::records(root, &set.prefix, prefixes);
-            let entries = sets::entries(&set, &records);
-            let left_out = slot.checker.lock().left_out(&entries, bucketing);
-            let names = entries.iter().map(|(name, _)| *name);
-            let flags = names.filter(|name| !name.starts_with('$') && !left_out.contains_key(*name));
-            flags.map(|name| format!("{}{name}", set.prefix)).collect()
-        });
+        let source = Source::new(&set, root);
+        let served = self.flag_slot(&set).compile(source);
+        let still_served = served.changed_to(Source { prefixes: after, ..source }).flags;
+        let lost = served.flags.served_names().filter(|name| !still_served.serves(name));
         let has_moved = |key: &str| after.deciding(key).and_then(SetName::of).is_some_and(|own| own != set);
-        match served.difference(&still_served).find(|key| !has_moved(key)) {
+        match lost.map(|name| format!("{}{name}", set.prefix)).find(|key| !has_moved(key)) {
             Some(key) => Err(refusal(
                 key,
                 format_args!(
@@ -218,6 +239,7 @@ impl Gateway {
     }
 }
 
-fn refusal(key: &str, problem: impl Display) -> ErrorReply {
+fn refusal(key: impl AsRef<[u8]>, problem: impl Display) -> ErrorReply {
+    let key = Shown(key.as_ref());
     ErrorReply::new(Code::InvalidFlag, &*redact(&format!("invalid flag {key:?}: {problem}")))
 }

@@ -65,7 +65,7 @@ struct Locked<'l> {
 }
 
 impl Locked<'_> {
-    fn has(&self, key: &str) -> bool {
+    fn has(&self, key: impl AsRef<[u8]>) -> bool {
         self.prefixes.deciding(key).and_then(SetName::of).is_some_and(|set| self.sets.contains(&set))
     }
 
@@ -111,9 +111,7 @@ impl Locked<'_> {
 
     /// Whether a key outside of the sets has a say in the branch.
     fn is_open(&self, txn: &Txn) -> bool {
-        !txn.compares.iter().all(|compare| {
-            compare.span.is_one() && std::str::from_utf8(&compare.span.key).is_ok_and(|key| self.has(key))
-        })
+        !txn.compares.iter().all(|compare| compare.span.is_one() && self.has(&compare.span.key))
     }
 
     /// Replaces each open condition by the next bit of `choices`.

@@ -21,12 +21,12 @@ pub(crate) enum Request<'c> {
         login: ForwardedLogin,
         id: RequestId,
         call: Cow<'c, LeaderCall>,
+        /// Why the keys are changed. Only the control plane has one, from feature level 5 on.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        message: Option<String>,
     },
     /// Where the node of this name serves etcd's API, if it does.
-    Announce {
-        name: String,
-        url: Option<String>,
-    },
+    Announce { name: String, url: Option<String> },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -47,8 +47,9 @@ impl Caller {
     pub(crate) async fn forward_call(&mut self, call: &LeaderCall) -> Outcome {
         self.client.renew(&*self.gateway.policy()?);
         let login = self.gateway.forwarded_login(&self.client)?.ok_or_else(errors::login_required)?;
+        let message = self.client.message.as_deref().map(str::to_owned);
         self.gateway
-            .ask_leader(&Request::Call { login, id: self.request_id, call: Cow::Borrowed(call) })
+            .ask_leader(&Request::Call { login, id: self.request_id, call: Cow::Borrowed(call), message })
             .await
     }
 }
@@ -74,8 +75,10 @@ impl Gateway {
     /// Executes a request on this node; `SRV-037` if that does not lead.
     pub(crate) async fn lead_request(&self, request: Request<'_>) -> Outcome {
         match request {
-            Request::Call { login, id, call } => {
-                Caller::new(self.clone(), self.client_from_forwarded(&login)?, id).lead(&call).await
+            Request::Call { login, id, call, message } => {
+                let mut caller = Caller::new(self.clone(), self.client_from_forwarded(&login)?, id);
+                caller.set_message(message.as_deref().unwrap_or_default())?;
+                caller.lead(&call).await
             }
             Request::Announce { name, url } => {
                 self.store_url(&name, url).await?;

@@ -17,6 +17,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use vaylix_proto::{Code, ErrorReply};
 
+/// Holds a login and a small write, so that most messages are allocated once.
+const USUAL_MESSAGE_BYTES: usize = 512;
+
 /// The format of a forwarded message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
@@ -52,7 +55,8 @@ impl Format {
 
     /// The bytes of a message.
     pub fn encode(self, message: &impl Serialize) -> Bytes {
-        let mut bytes = self.marker().to_vec();
+        let mut bytes = Vec::with_capacity(USUAL_MESSAGE_BYTES);
+        bytes.extend_from_slice(self.marker());
         let written = match self {
             Self::Operation | Self::Figures | Self::Commands => {
                 rmp_serde::encode::write_named(&mut bytes, message)

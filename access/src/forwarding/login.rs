@@ -8,9 +8,10 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
+use vaylix_fairness::User;
 use vaylix_proto::ErrorReply;
 
-use crate::auth::identity::Identity;
+use crate::auth::identity::{ANONYMOUS, Identity};
 use crate::errors;
 use crate::gateway::Gateway;
 use crate::rbac::policy::Policy;
@@ -33,6 +34,12 @@ impl ForwardedLogin {
     #[must_use]
     pub fn connection(&self) -> Connection {
         Listener::of_connection(self.connection_id).connection(self.connection_id, self.peer)
+    }
+
+    /// The user in whose turns the request runs.
+    #[must_use]
+    pub fn user(&self) -> User {
+        User::named(self.user.as_ref().map_or(ANONYMOUS, |user| &user.name))
     }
 }
 
@@ -83,11 +90,12 @@ impl Gateway {
         Ok(Some(ForwardedLogin { user, peer: client.peer(), connection_id: client.connection_id() }))
     }
 
-    /// The context of a client that another node has authenticated.
+    /// The context of a client that another node has authenticated. The current task works for its user.
     ///
     /// # Errors
     /// `SRV-007` when the login does not hold on this node.
     pub fn client_from_forwarded(&self, login: &ForwardedLogin) -> Result<ClientContext, ErrorReply> {
+        vaylix_fairness::work_for(login.user());
         let mut client = self.new_client(login.connection());
         if let Some(user) = &login.user {
             let policy = self.policy()?;

@@ -18,10 +18,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::timeout;
-use vaylix_consensus::{BoxFuture, Consistency, ForwardHandler, ForwardTarget, NodeId};
+use vaylix_consensus::{BoxFuture, Consistency, ForwardHandler, ForwardTarget, NodeId, Unreachable};
 use vaylix_proto::{Code, ErrorReply};
 
 use self::format::Format;
+use crate::errors;
 use crate::gateway::Gateway;
 
 /// How long the leader may take for a client that names no time. The wait ends earlier when the leader is
@@ -30,6 +31,11 @@ const LEADER_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// How long a response waits for this node to catch up with the leader.
 const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// What one user may have on the way to the leader, in places. A request takes one, and another for each
+/// [`PLACE_BYTES`]. All users share one connection, so this bounds what a request finds ahead of it.
+pub(crate) const PLACES_PER_USER: usize = 64;
+const PLACE_BYTES: usize = 64 * 1024;
 
 /// What this node applies before it passes the leader's response on: the client reads here next.
 enum CatchUp {
@@ -68,7 +74,8 @@ impl Gateway {
     /// applied what the leader has done. `None` if the leader has certainly not executed it.
     ///
     /// # Errors
-    /// `SRV-036` without a response: the request may have been executed.
+    /// `SRV-036` without a response: the request may have been executed. `SRV-012` when earlier requests of the
+    /// user have kept it from being sent.
     pub fn forward_operation<'a>(
         &'a self,
         leader: &'a ForwardTarget,
@@ -78,14 +85,16 @@ impl Gateway {
         Box::pin(self.forward(leader, request, time_max, |response| Ok((response, CatchUp::All))))
     }
 
-    /// Has the control plane of another member answer a request that changes nothing; `None` without an
-    /// answer in time.
+    /// Has the control plane of another member answer a request that changes nothing.
+    ///
+    /// # Errors
+    /// Why there is no answer. The wait ends early if the member is silent.
     pub fn ask_member(
         &self,
         node: NodeId,
         request: Bytes,
         time_max: Duration,
-    ) -> BoxFuture<'_, Option<Bytes>> {
+    ) -> BoxFuture<'_, Result<Bytes, Unreachable>> {
         self.0.node.ask_member(node, request, time_max)
     }
 
@@ -100,7 +109,14 @@ impl Gateway {
     ) -> Result<Option<T>, ErrorReply> {
         let node = &self.0.node;
         let format = Format::of(&request);
-        let response = match node.forward(leader, request, time_max).await {
+        let room = self.0.forwarded.of(vaylix_fairness::current());
+        let places = u32::try_from((1 + request.len() / PLACE_BYTES).min(PLACES_PER_USER)).unwrap_or(1);
+        let Ok(Ok(places)) = timeout(time_max, room.acquire_many(places)).await else {
+            return Err(errors::busy("earlier requests of this user wait for the leader"));
+        };
+        let response = node.forward(leader, request, time_max).await;
+        drop(places);
+        let response = match response {
             // A leader that has gone back to release 0.11 refuses in the only format that it knows.
             Ok(response) if Format::of(&response) != format => return Ok(None),
             Ok(response) => response,

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use vaylix_consensus::host;
 use vaylix_consensus::throttle::{self, Throttle};
+use vaylix_fairness::Rooms;
 use vaylix_proto::ErrorReply;
 
 use crate::errors;
@@ -13,9 +14,12 @@ use crate::limits::{
     TRANSFERS_AT_ONCE_MAX,
 };
 
-/// Runs jobs of one kind in the order of their arrival, a limited number at a time.
+/// Runs jobs of one kind, a limited number at a time. Users take turns, and the jobs of each keep their order.
 #[derive(Clone)]
-pub(crate) struct ConcurrencyLimit(Arc<Semaphore>);
+pub(crate) struct ConcurrencyLimit {
+    shares: Arc<Rooms>,
+    all: Arc<Semaphore>,
+}
 
 /// The limits for each kind of heavy work.
 pub(crate) struct WorkLimits {
@@ -29,7 +33,7 @@ pub(crate) struct WorkLimits {
     pub(crate) audit_reads: ConcurrencyLimit,
     /// Verifications of the storage.
     pub(crate) scrubs: ConcurrencyLimit,
-    /// Reads of many keys.
+    /// Reads of many keys, and costly evaluations of flags.
     pub(crate) long_reads: ConcurrencyLimit,
     /// Metrics samples, which query the file system.
     pub(crate) samples: ConcurrencyLimit,
@@ -40,14 +44,14 @@ pub(crate) struct WorkLimits {
 impl Default for WorkLimits {
     fn default() -> Self {
         Self {
-            documents: ConcurrencyLimit::new(DOCUMENTS_AT_ONCE_MAX),
-            backup_files: ConcurrencyLimit::new(BACKUP_FILES_AT_ONCE_MAX),
-            transfers: ConcurrencyLimit::new(TRANSFERS_AT_ONCE_MAX),
-            audit_reads: ConcurrencyLimit::new(AUDIT_READS_AT_ONCE_MAX),
+            documents: ConcurrencyLimit::shared(DOCUMENTS_AT_ONCE_MAX, 1),
+            backup_files: ConcurrencyLimit::shared(BACKUP_FILES_AT_ONCE_MAX, 1),
+            transfers: ConcurrencyLimit::shared(TRANSFERS_AT_ONCE_MAX, 2),
+            audit_reads: ConcurrencyLimit::shared(AUDIT_READS_AT_ONCE_MAX, 1),
             scrubs: ConcurrencyLimit::new(1),
-            long_reads: ConcurrencyLimit::new(LONG_READS_AT_ONCE_MAX),
+            long_reads: ConcurrencyLimit::shared(LONG_READS_AT_ONCE_MAX, 2 * LONG_READS_AT_ONCE_MAX),
             samples: ConcurrencyLimit::new(1),
-            flag_sets: ConcurrencyLimit::new(2),
+            flag_sets: ConcurrencyLimit::shared(2, 2),
         }
     }
 }
@@ -55,12 +59,24 @@ impl Default for WorkLimits {
 impl ConcurrencyLimit {
     /// At most this many jobs at once.
     pub(crate) fn new(at_once_max: usize) -> Self {
-        Self(Arc::new(Semaphore::new(at_once_max)))
+        Self::shared(at_once_max, 0)
     }
 
-    /// Whether a new job would have to wait.
+    /// At most `share` jobs of one user at once, and `spare` more of all users together.
+    pub(crate) fn shared(share: usize, spare: usize) -> Self {
+        Self { shares: Arc::new(Rooms::new(share)), all: Arc::new(Semaphore::new(share + spare)) }
+    }
+
+    /// Whether a new job would have to wait, whatever its user.
     pub(crate) fn is_full(&self) -> bool {
-        self.0.available_permits() == 0
+        self.all.available_permits() == 0
+    }
+
+    /// Waits for the turn of the current task's user.
+    async fn permit(&self) -> Result<[OwnedSemaphorePermit; 2], ErrorReply> {
+        let share = self.shares.of(vaylix_fairness::current());
+        let own = share.acquire_owned().await.map_err(|_| errors::closed())?;
+        Ok([own, Arc::clone(&self.all).acquire_owned().await.map_err(|_| errors::closed())?])
     }
 
     /// Runs `job` on a thread that serves no connections, as soon as a permit is free. The permit is held until the job
@@ -72,7 +88,7 @@ impl ConcurrencyLimit {
         &self,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, ErrorReply> {
-        let permit = Arc::clone(&self.0).acquire_owned().await.map_err(|_| errors::closed())?;
+        let permit = self.permit().await?;
         let (done, result) = oneshot::channel();
         run_blocking(Box::new(move || {
             let result = job();
@@ -92,7 +108,7 @@ impl ConcurrencyLimit {
         name: &str,
         job: impl FnOnce(&Throttle) -> T + Send + 'static,
     ) -> Result<T, ErrorReply> {
-        let permit = Arc::clone(&self.0).acquire_owned().await.map_err(|_| errors::closed())?;
+        let permit = self.permit().await?;
         let done = throttle::run(name, move |throttle| {
             let result = job(throttle);
             drop(permit);
@@ -108,4 +124,33 @@ impl ConcurrencyLimit {
 /// Not generic, so that the runtime's code for a task is compiled once.
 fn run_blocking(job: Box<dyn FnOnce() + Send>) {
     drop(host::blocking(job));
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::runtime::Handle;
+    use vaylix_fairness::{Turns, User};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_job_does_not_wait_for_the_jobs_of_another_user() {
+        let limit = ConcurrencyLimit::shared(2, 1);
+        let turns = Turns::new(Handle::current());
+        let (begun, mut beginnings) = tokio::sync::mpsc::unbounded_channel();
+        let mut blockers = Vec::new();
+        for _ in 0..10 {
+            let (blocker, released) = oneshot::channel::<()>();
+            blockers.push(blocker);
+            let limit = limit.clone();
+            let begun = begun.clone();
+            let job = move || (begun.send(()), released.blocking_recv());
+            turns.spawn(User::named("shop"), async move { limit.run(job).await });
+        }
+        for _ in 0..2 {
+            beginnings.recv().await.unwrap();
+        }
+        turns.take(User::named("pay"), limit.run(|| ())).await.unwrap();
+        assert!(beginnings.is_empty(), "a user has only its share");
+    }
 }

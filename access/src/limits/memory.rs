@@ -14,31 +14,28 @@
 //! ones; then the process grows. At the *ceiling*, between the limit and what the machine has, only what is
 //! deleted from then on makes room.
 //!
+//! The beginning of the [reserve](memory_reserve) is judged in the same way.
+//!
 //! The same task reads what the machine has: an operator can resize a service or a pod while it runs.
 
-use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
-use vaylix_consensus::throttle;
-use vaylix_engine::state::{Entry, StateView};
+use vaylix_consensus::host;
 use vaylix_proto::ErrorReply;
 
+use crate::auth::identity::Identity;
 use crate::errors;
 use crate::gateway::{Gateway, Inner};
 use crate::limits::memory_available::{available_bytes, kibibytes};
-
-/// Memory of a key besides its name and value: its entry, and its share of the map and the index.
-const KEY_OVERHEAD_BYTES: u64 = 88;
+use crate::limits::memory_reserve::{self, Reserve};
+use crate::rbac::policy::Policy;
 
 /// Memory of a process without keys.
 const PROCESS_BYTES: u64 = 48 << 20;
-
-/// Keys that are counted at once. In between, writes replace parts of the map without copying them.
-const KEYS_AT_ONCE: usize = 4096;
 
 /// The longest and the shortest time between two readings.
 const INTERVAL_MAX: Duration = Duration::from_millis(250);
@@ -84,6 +81,8 @@ pub(crate) struct Memory {
     thresholds: Mutex<Option<Thresholds>>,
     is_high: AtomicBool,
     is_full: AtomicBool,
+    is_at_ceiling: AtomicBool,
+    pub(crate) reserve: Reserve,
 }
 
 /// Sizes of the process at which something changes.
@@ -97,10 +96,9 @@ struct Thresholds {
 #[derive(Clone, Copy, Debug)]
 struct Count {
     bytes: u64,
-    /// Resident memory when the count began.
+    /// Resident memory at that time.
     resident: u64,
     ended: Instant,
-    took: Duration,
 }
 
 /// Judges the size of the process, one reading after the other.
@@ -115,6 +113,30 @@ struct Judge {
     is_full: bool,
 }
 
+/// One judge for the limit, and one for which the memory is full where the reserve begins.
+#[derive(Debug)]
+struct Judges {
+    limit: Judge,
+    reserve: Judge,
+}
+
+impl Judges {
+    fn new(thresholds: Thresholds) -> Self {
+        let reserve = Thresholds { limit: memory_reserve::begin_bytes(thresholds.limit), ..thresholds };
+        Self { limit: Judge::new(thresholds), reserve: Judge::new(reserve) }
+    }
+
+    fn observe(&mut self, resident: u64, needed: Option<u64>) {
+        self.limit.observe(resident, needed);
+        self.reserve.observe(resident, needed);
+    }
+
+    fn interval(&self, resident: u64) -> Duration {
+        let of = |judge: &Judge| judge.thresholds.interval(judge.is_full, resident);
+        of(&self.limit).min(of(&self.reserve))
+    }
+}
+
 impl Thresholds {
     /// `available`: what the machine or the container has.
     fn new(limit: u64, available: Option<u64>) -> Self {
@@ -122,11 +144,9 @@ impl Thresholds {
         Self { limit, ceiling: limit.saturating_add(margin.min(limit / 2)) }
     }
 
-    /// Whether the keys should be counted. Far from the limit that takes at most a hundredth of a core.
+    /// Whether the keys should be counted.
     fn is_count_due(self, resident: u64, last: Option<&Count>, now: Instant) -> bool {
-        let factor = if resident >= self.limit - self.limit / 16 { 5 } else { 100 };
-        resident >= self.limit / 4 * 3
-            && last.is_none_or(|last| now - last.ended >= COUNT_PAUSE_MIN.max(last.took * factor))
+        resident >= self.limit / 4 * 3 && last.is_none_or(|last| now - last.ended >= COUNT_PAUSE_MIN)
     }
 
     /// How long a reading is good for: the process must not pass a threshold unnoticed.
@@ -193,6 +213,8 @@ impl Memory {
             thresholds: Mutex::default(),
             is_high: AtomicBool::new(false),
             is_full: AtomicBool::new(false),
+            is_at_ceiling: AtomicBool::new(false),
+            reserve: Reserve::default(),
         };
         if limit_bytes == Some(0) {
             return memory;
@@ -251,8 +273,10 @@ impl Memory {
     }
 
     /// Puts a judgement in force, and logs what an operator has to know.
-    fn apply(&self, judge: &Judge, resident: u64) {
+    fn apply(&self, Judges { limit: judge, reserve }: &Judges, resident: u64) {
         let limit = judge.thresholds.limit;
+        self.reserve.set_in_use(reserve.is_full, limit);
+        self.is_at_ceiling.store(resident >= judge.thresholds.ceiling, Ordering::Relaxed);
         let was_full = self.is_full.swap(judge.is_full, Ordering::Relaxed);
         let was_high = self.is_high.swap(judge.is_high, Ordering::Relaxed);
         if judge.is_full && !was_full {
@@ -284,10 +308,10 @@ impl Gateway {
     pub(crate) fn watch_memory(&self) {
         let memory = &self.0.memory;
         if let (Some(thresholds), Some(resident)) = (*memory.thresholds.lock(), resident_bytes()) {
-            let mut judge = Judge::new(thresholds);
-            judge.observe(resident, None);
-            memory.apply(&judge, resident);
-            tokio::spawn(watch(Arc::downgrade(&self.0), judge));
+            let mut judges = Judges::new(thresholds);
+            judges.observe(resident, None);
+            memory.apply(&judges, resident);
+            tokio::spawn(watch(Arc::downgrade(&self.0), judges));
         }
     }
 
@@ -313,13 +337,36 @@ impl Gateway {
             return Ok(());
         }
         // Much of that may be free.
-        let needed = count(Arc::downgrade(&self.0), 0.0).await.ok_or_else(errors::closed)?.bytes;
+        let needed = count(Arc::downgrade(&self.0)).await.ok_or_else(errors::closed)?.bytes;
         if needed.saturating_add(bytes) <= limit { Ok(()) } else { Err(errors::restore_too_large(bytes)) }
     }
 }
 
+impl Gateway {
+    /// Whether a user may add data while the memory is full. The connections and reads of one team can fill the
+    /// reserve too, so each team still gets its share of it, up to the ceiling.
+    pub(crate) fn may_use_reserve(&self, identity: &Identity, policy: &Policy) -> bool {
+        let memory = &self.0.memory;
+        memory.reserve.is_in_use()
+            && !memory.is_at_ceiling.load(Ordering::Relaxed)
+            && memory_reserve::has_share(identity, policy)
+    }
+
+    /// How many things of one kind users may have at once: `count_max`, or fewer if the memory limit has less than
+    /// `bytes_each` for each. A server without logins has one user, and no other to protect.
+    #[must_use]
+    pub fn within_memory(&self, count_max: usize, bytes_each: u64) -> usize {
+        match self.0.memory.limit_bytes() {
+            Some(limit) if self.requires_login() => {
+                usize::try_from(limit / bytes_each).unwrap_or(usize::MAX).clamp(count_max / 16, count_max)
+            }
+            _ => count_max,
+        }
+    }
+}
+
 /// Watches the memory of the process. Ends with the gateway.
-async fn watch(gateway: Weak<Inner>, mut judge: Judge) {
+async fn watch(gateway: Weak<Inner>, mut judges: Judges) {
     let mut resized = Instant::now();
     let mut last: Option<Count> = None;
     let mut counting: Option<JoinHandle<Option<Count>>> = None;
@@ -331,64 +378,38 @@ async fn watch(gateway: Weak<Inner>, mut judge: Judge) {
         if resized.elapsed() >= RESIZE_INTERVAL {
             resized = Instant::now();
             match inner.memory.resize(available_bytes()) {
-                Some(thresholds) if thresholds != judge.thresholds => judge = Judge::new(thresholds),
+                Some(thresholds) if thresholds != judges.limit.thresholds => judges = Judges::new(thresholds),
                 _ => {}
             }
         }
-        let (thresholds, resident) = (judge.thresholds, resident_bytes().unwrap_or_default());
-        judge.observe(resident, last.map(|last| last.needed(resident)));
-        inner.memory.apply(&judge, resident);
+        let resident = resident_bytes().unwrap_or_default();
+        judges.observe(resident, last.map(|last| last.needed(resident)));
+        inner.memory.apply(&judges, resident);
         drop(inner);
-        if counting.is_none() && thresholds.is_count_due(resident, last.as_ref(), Instant::now()) {
-            // While writes are refused, clients wait for the result.
-            let throttling = if judge.is_full { 0.0 } else { 1.0 };
-            counting = Some(tokio::spawn(count(Weak::clone(&gateway), throttling)));
+        if counting.is_none() && judges.limit.thresholds.is_count_due(resident, last.as_ref(), Instant::now())
+        {
+            counting = Some(tokio::spawn(count(Weak::clone(&gateway))));
         }
-        tokio::time::sleep(thresholds.interval(judge.is_full, resident)).await;
+        tokio::time::sleep(judges.interval(resident)).await;
     }
 }
 
-/// Counts what the process needs for its keys, which may change meanwhile. None when the gateway is gone.
-async fn count(gateway: Weak<Inner>, throttling: f64) -> Option<Count> {
-    let (begun, resident) = (Instant::now(), resident_bytes()?);
-    let counted = throttle::run("vaylix-memory", move |throttle| {
-        let keys = add_up(|| Some(gateway.upgrade()?.reader.root()), || throttle.pause_if_busy(throttling))?;
-        let reader = gateway.upgrade()?.reader.clone();
-        Some(keys + reader.usage().bytes as u64 + reader.root().key_history().bytes())
+/// Counts what the process needs for its keys, and settles the charges for the reserve. It waits for the
+/// batch that is being applied. None when the gateway is gone.
+async fn count(gateway: Weak<Inner>) -> Option<Count> {
+    let counted = host::blocking(move || {
+        let gateway = Gateway(gateway.upgrade()?);
+        let root = gateway.0.reader.root();
+        let resident = resident_bytes()?;
+        // Without readable access rules no write is authorized, and so none is charged.
+        if let Ok(policy) = gateway.policy() {
+            gateway.0.memory.reserve.settle(&root, &policy);
+        }
+        let held_bytes = gateway.0.reader.usage().bytes as u64;
+        let bytes = PROCESS_BYTES + root.key_bytes() + held_bytes + root.key_history().bytes();
+        Some(Count { bytes, resident, ended: Instant::now() })
     });
-    let bytes = match counted.await {
-        Ok(bytes) => bytes?,
-        Err(error) => {
-            tracing::debug!(%error, "cannot count the keys: all resident memory counts as used");
-            resident
-        }
-    };
-    let ended = Instant::now();
-    Some(Count { bytes, resident, ended, took: ended - begun })
-}
-
-/// The memory that a process with these keys needs. `view` is called for every few keys: a view that is held makes
-/// writes copy what they change.
-fn add_up(view: impl Fn() -> Option<StateView>, pause: impl Fn()) -> Option<u64> {
-    let mut bytes = PROCESS_BYTES;
-    let mut after: Option<String> = None;
-    loop {
-        let view = view()?;
-        let from = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        let mut last = None;
-        for entry in view.iter_from(from).take(KEYS_AT_ONCE) {
-            bytes += entry_bytes(entry);
-            last = Some(entry);
-        }
-        let Some(last) = last.map(|entry| entry.key().to_owned()) else { return Some(bytes) };
-        after = Some(last);
-        drop(view);
-        pause();
-    }
-}
-
-fn entry_bytes(entry: &Entry) -> u64 {
-    (entry.key_bytes().len() + entry.value().len()) as u64 + KEY_OVERHEAD_BYTES
+    counted.await.ok()?
 }
 
 /// Resident memory of the process; none where the system does not report it.
@@ -400,9 +421,6 @@ pub fn resident_bytes() -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use vaylix_consensus::{Config, Node};
-    use vaylix_engine::op::{Batch, Op, Pair};
-    use vaylix_engine::sequence::Sequence;
-    use vaylix_engine::state::State;
     use vaylix_proto::text::{Line, parse_line};
     use vaylix_proto::{Code, Command, Reply};
 
@@ -492,32 +510,30 @@ mod tests {
     }
 
     #[test]
-    fn the_keys_are_counted_near_the_limit_and_take_little_of_a_core() {
+    fn the_keys_are_counted_near_the_limit() {
         let now = Instant::now();
-        let last = Count { bytes: 5, resident: 100, ended: now, took: Duration::from_secs(1) };
+        let last = Count { bytes: 5, resident: 100, ended: now };
         assert_eq!((last.needed(90), last.needed(110)), (5, 15));
-        let is_due = |resident, seconds| {
-            thresholds().is_count_due(resident * MB, Some(&last), now + Duration::from_secs(seconds))
-        };
         assert!(
             !thresholds().is_count_due(600 * MB, None, now) && thresholds().is_count_due(700 * MB, None, now)
         );
-        assert!(!is_due(700, 99) && is_due(700, 100));
-        assert!(!is_due(900, 4) && is_due(900, 5));
+        assert!(!thresholds().is_count_due(700 * MB, Some(&last), now));
+        assert!(thresholds().is_count_due(700 * MB, Some(&last), now + COUNT_PAUSE_MIN));
     }
 
     #[test]
-    fn every_key_is_counted_once() {
-        let mut state = State::new();
-        let value = [7; 100];
-        let keys = 3 * KEYS_AT_ONCE as u64 + 1;
-        let names: Vec<String> = (0..keys).map(|number| format!("key:{number:06}")).collect();
-        let ops = vec![Op::MSet { pairs: names.iter().map(|key| Pair { key, value: &value }).collect() }];
-        state.apply(Sequence::FIRST, &Batch { time_ms: 1, access_revision: 0, ops });
-        let reader = state.reader();
-        let counted = add_up(|| Some(reader.root()), || ()).unwrap();
-        assert_eq!(counted, PROCESS_BYTES + keys * (10 + 100 + KEY_OVERHEAD_BYTES));
-        assert_eq!(add_up(|| None, || ()), None);
+    fn the_reserve_is_in_use_from_seven_eighths_on_until_deletes_make_room() {
+        let mut judges = Judges::new(thresholds());
+        for (resident, needed, is_in_use) in
+            [(780, 700, false), (790, 710, true), (820, 740, true), (820, 600, false)]
+        {
+            judges.observe(resident * MB, Some(needed * MB));
+            assert_eq!(
+                (judges.reserve.is_full, judges.limit.is_full),
+                (is_in_use, false),
+                "{resident} {needed}"
+            );
+        }
     }
 
     #[test]

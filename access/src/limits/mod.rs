@@ -3,6 +3,7 @@
 pub(crate) mod concurrency_limit;
 pub(crate) mod memory;
 pub(crate) mod memory_available;
+pub(crate) mod memory_reserve;
 pub(crate) mod rate_limit;
 pub(crate) mod size_limits;
 
@@ -29,17 +30,22 @@ pub(crate) const TOKEN_CREATIONS: Rate = Rate { per_second: 1, burst: 64 };
 /// Logins with one API token that the audit log has in full: as many as passwords could cause.
 pub(crate) const TOKEN_LOGIN_EVENTS: Rate = Rate { per_second: 50, burst: 5_000 };
 
+/// Prefixes and users in a report of usage. Each has three series in the metrics.
+pub(crate) const USAGE_PREFIXES_MAX: usize = 2048;
+pub(crate) const USAGE_USERS_MAX: usize = 2048;
+
 /// Scan cursors that are kept for one login. Each costs at most a key and a pattern.
 pub(crate) const SCAN_CURSORS_MAX: usize = 16;
 
-/// Logical backups that are written or read at once. Each takes memory in proportion to a frame.
+/// Logical backups that one user writes or reads at once. Each takes memory in proportion to a frame.
 pub(crate) const DOCUMENTS_AT_ONCE_MAX: usize = 2;
 
-/// Backup files that are written or read at once. Each takes a few megabytes, and most of a core and of the disk.
+/// Backup files that one user writes or reads at once. Each takes a few megabytes, and most of a core and
+/// of the disk.
 pub(crate) const BACKUP_FILES_AT_ONCE_MAX: usize = 2;
 
-/// Reads of many keys that are answered at once off the threads that serve connections. Each takes memory for
-/// one frame; the others wait in order.
+/// Reads of many keys that are answered for one user at once, off the threads that serve connections. Each
+/// takes memory for one frame; the others wait in order.
 pub(crate) const LONG_READS_AT_ONCE_MAX: usize = 2;
 
 /// Keys that a read may examine on a thread that serves connections: this takes about as long as a batch of point
@@ -48,6 +54,9 @@ pub(crate) const KEYS_INLINE_MAX: usize = 512;
 
 /// Audit events that wait to be written. Each is some hundred bytes, and at most a few dozen KiB.
 pub(crate) const AUDIT_QUEUE_EVENTS: usize = 4096;
+
+/// Slots that the requests of one user reserve together.
+pub(crate) const AUDIT_RESERVED_PER_USER_MAX: usize = AUDIT_QUEUE_EVENTS / 4 * 3;
 
 /// Slots that one request reserves for the keys that it changes: enough for 32 MiB of them.
 pub(crate) const AUDIT_KEY_EVENTS_MAX: u32 = 1024;
@@ -61,8 +70,13 @@ pub(crate) const AUDIT_UNSYNCED_BYTES_MAX: usize = 1024 * 1024;
 /// How long a request waits for a slot in the audit queue before it checks whether the log can be written at all.
 pub(crate) const AUDIT_WAIT_MAX: Duration = Duration::from_millis(250);
 
-/// Concurrent transfers of backups to and from clients; each occupies a thread.
+/// Concurrent transfers of backups to and from the clients of one user; each occupies a thread.
 pub(crate) const TRANSFERS_AT_ONCE_MAX: usize = 4;
 
-/// Reads of the audit log at once.
+/// Reads of the audit log of one user at once.
 pub(crate) const AUDIT_READS_AT_ONCE_MAX: usize = 2;
+
+const _: () = assert!(
+    2 * (AUDIT_KEY_EVENTS_MAX as usize) < AUDIT_RESERVED_PER_USER_MAX,
+    "a request that changes and reads the most keys must get its slots"
+);

@@ -1,6 +1,7 @@
 //! Size limits on the arguments of a command. They are checked before anything else is known about it.
 
 use vaylix_engine::glob::{GAPPED_CHARS_MAX, Pattern};
+use vaylix_engine::key::Shown;
 use vaylix_proto::{Command, Dump, ErrorReply, Operand};
 
 use crate::errors;
@@ -83,12 +84,18 @@ pub(crate) fn check(command: &Command, limits: &Limits) -> Result<(), ErrorReply
 ///
 /// # Errors
 /// `SRV-013`.
-pub(crate) fn check_entry(key: &str, value: &[u8], limits: &Limits) -> Result<(), ErrorReply> {
+pub(crate) fn check_entry(key: impl AsRef<[u8]>, value: &[u8], limits: &Limits) -> Result<(), ErrorReply> {
+    let key = key.as_ref();
     within(key.len(), limits.key_bytes_max, "bytes in a key or name", "max-key-bytes")?;
     if value.len() <= limits.value_bytes_max {
         return Ok(());
     }
-    within(value.len(), limits.value_bytes_max, &format!("bytes in the value of {key:?}"), "max-value-bytes")
+    within(
+        value.len(),
+        limits.value_bytes_max,
+        &format!("bytes in the value of {:?}", Shown(key)),
+        "max-value-bytes",
+    )
 }
 
 /// Refuses a pattern that is too long, or whose match would not take linear time.

@@ -129,6 +129,8 @@ impl Gateway {
                 identity.rights(),
             )?;
         }
+        let actor = authorized.identity.as_ref().map(|identity| identity.user().clone());
+        let _place = self.0.auth.hasher.queue_change(actor.unwrap_or_default()).await?;
         // A repeated change must not displace the previous password.
         if let Command::AlterUserPassword { user, .. } = &authorized.command {
             let present = self.policy()?.password_hash(user).map(str::to_owned);

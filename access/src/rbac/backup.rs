@@ -8,10 +8,13 @@ use vaylix_proto::{Code, ErrorReply, Permission, Text};
 
 use crate::auth::password::is_usable_hash;
 use crate::errors;
-use crate::rbac::change::PolicyUpdate;
+use crate::rbac::change::{PolicyUpdate, check_name, check_user_name};
 use crate::rbac::grant::{EVERYWHERE, Grant};
 use crate::rbac::policy::{ADMIN_ROLE, Policy, grants_of, role_record};
 use crate::rbac::record::{self, Role, Token, User};
+
+/// How much of an invalid name an error repeats.
+const SHOWN_NAME_BYTES_MAX: usize = 16;
 
 /// What a restore changes of users, roles and tokens.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -78,6 +81,26 @@ pub(crate) fn access_of(state: &StateView) -> Result<Access, ErrorReply> {
     })
 }
 
+/// Refuses names that no command would create. Those that the cluster has from an earlier release may stay.
+fn check_new_names(access: &Access, present: &Policy) -> Result<(), ErrorReply> {
+    let refuse = |what: &str, name: &str, refusal: ErrorReply| {
+        let start = &name[..name.floor_char_boundary(SHOWN_NAME_BYTES_MAX)];
+        let problem = format!("backup verification failed: the {what} {start:?}: {}", refusal.message);
+        ErrorReply::new(Code::BackupVerificationFailure, problem)
+    };
+    for user in access.users.iter().filter(|user| !present.users.contains_key(&*user.name)) {
+        check_user_name(&user.name).map_err(|refusal| refuse("user", &user.name, refusal))?;
+    }
+    for role in access.roles.iter().filter(|role| !present.roles.contains_key(&*role.name)) {
+        check_name(&role.name).map_err(|refusal| refuse("role", &role.name, refusal))?;
+    }
+    let is_new = |token: &&access::Token| !token.name.is_empty() && !present.tokens.contains_key(&*token.id);
+    for token in access.tokens.iter().filter(is_new) {
+        check_name(&token.name).map_err(|refusal| refuse("token", &token.id, refusal))?;
+    }
+    Ok(())
+}
+
 impl PolicyUpdate<'_> {
     /// Replaces all users, roles and tokens by those of a backup. The user `operator` keeps the password and
     /// gets the role `admin`: the passwords of the backup's administrators may be lost. The configured
@@ -85,6 +108,7 @@ impl PolicyUpdate<'_> {
     ///
     /// A user who exists already keeps the leases, and the sessions if the password stays the same.
     pub(crate) fn restore(&mut self, access: &Access, operator: &Text) -> Result<AccessChanges, ErrorReply> {
+        check_new_names(access, self.policy)?;
         let (before, next) = (self.policy, &mut self.next);
         next.roles.clear();
         for access::Role { name, grants } in &access.roles {

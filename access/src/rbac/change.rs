@@ -116,7 +116,7 @@ pub(crate) fn bootstrap(policy: &Policy, user: &Text, password_hash: &str) -> Re
 const NAME_BYTES_MAX: usize = 256;
 
 /// Checks the name of a new user or role: it must be readable in logs and lists. Existing names are not checked.
-fn check_name(name: &str) -> Result<(), ErrorReply> {
+pub(super) fn check_name(name: &str) -> Result<(), ErrorReply> {
     if name.is_empty()
         || name.len() > NAME_BYTES_MAX
         || name.contains(char::is_control)
@@ -130,6 +130,13 @@ fn check_name(name: &str) -> Result<(), ErrorReply> {
         return Err(errors::membership("a name must not contain an API token: lists and backups show it"));
     }
     Ok(())
+}
+
+pub(super) fn check_user_name(name: &str) -> Result<(), ErrorReply> {
+    if name == ANONYMOUS {
+        return Err(errors::membership(format_args!("{ANONYMOUS} is the name of clients without a login")));
+    }
+    check_name(name)
 }
 
 fn parse_permission(name: &Text) -> Result<Permission, ErrorReply> {
@@ -192,12 +199,7 @@ impl<'a> PolicyUpdate<'a> {
     fn apply(&mut self, command: &Command, password_hash: &str) -> Result<(), ErrorReply> {
         match command {
             Command::CreateUser { user, .. } => {
-                check_name(user)?;
-                if &**user == ANONYMOUS {
-                    return Err(errors::membership(format_args!(
-                        "{ANONYMOUS} is the name of clients without a login"
-                    )));
-                }
+                check_user_name(user)?;
                 self.create_user(user, password_hash)?;
             }
             Command::AlterUserPassword { user, .. } => {

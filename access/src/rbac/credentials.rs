@@ -30,6 +30,8 @@ pub struct TokenView {
     pub expires_at_ms: Option<u64>,
     /// Whether that time has come, by the time of the log.
     pub has_expired: bool,
+    /// In a list: its last use on this node, in unix milliseconds; none if the node knows of none.
+    pub last_used_at_ms: Option<u64>,
 }
 
 /// What a client wants of a new API token.
@@ -60,6 +62,7 @@ impl TokenView {
             created_at_ms: token.created_at_ms,
             expires_at_ms: token.expires_at_ms,
             has_expired: token.has_expired(now_ms),
+            last_used_at_ms: None,
         }
     }
 }
@@ -164,7 +167,13 @@ impl Caller {
             }
             let is_wanted = |token: &Token| user.as_ref().is_none_or(|user| *user == token.user);
             let tokens = policy.tokens.iter().filter(|(_, token)| is_wanted(token));
-            Ok(tokens.map(|(id, token)| TokenView::of(id, token, now_ms)).collect())
+            let view = |(id, token): (&Text, &Token)| {
+                let last_ms = gateway.0.recorder.token_uses.last_ms(id);
+                // An idle connection learns of the expiry only with its next request.
+                let last_used_at_ms = last_ms.map(|at_ms| at_ms.min(token.expires_at_ms.unwrap_or(u64::MAX)));
+                TokenView { last_used_at_ms, ..TokenView::of(id, token, now_ms) }
+            };
+            Ok(tokens.map(view).collect())
         })
     }
 

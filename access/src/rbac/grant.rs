@@ -110,11 +110,11 @@ impl Rights {
     }
 
     /// Whether all of `needed` hold on `key`.
-    pub(crate) fn allow_key(&self, needed: Permissions, key: &str) -> bool {
+    pub(crate) fn allow_key(&self, needed: Permissions, key: impl AsRef<[u8]>) -> bool {
         needed.without(self.everywhere).iter().all(|permission| {
-            self.scoped
-                .iter()
-                .any(|grant| grant.permission == permission && Pattern::new(&grant.pattern).matches(key))
+            self.scoped.iter().any(|grant| {
+                grant.permission == permission && Pattern::new(&grant.pattern).matches_bytes(key.as_ref())
+            })
         })
     }
 

@@ -7,6 +7,7 @@ use vaylix_engine::state::SystemRecords;
 use vaylix_proto::permission::Permission;
 use vaylix_proto::{ErrorReply, Text};
 
+use crate::audit::prefixes::AuditedPrefixes;
 use crate::auth::identity::{Identity, Proof};
 use crate::errors;
 use crate::rbac::grant::{Grant, Rights};
@@ -28,8 +29,13 @@ pub(crate) struct Policy {
     pub(crate) tokens: BTreeMap<Text, Token>,
     pub(crate) bootstrap: Option<Bootstrap>,
     in_maintenance: bool,
+    /// Two of the users without `admin` who may write a key, if there are so many. Only
+    /// [`decode`](Self::decode) sets it.
+    some_writers: Vec<Text>,
     /// Empty unless the gateway has loaded these rules from its state.
     pub(crate) prefixes: ManagedPrefixes,
+    /// Those of them that are audited.
+    pub(crate) audited: AuditedPrefixes,
 }
 
 impl Policy {
@@ -55,6 +61,9 @@ impl Policy {
                 policy.in_maintenance = record::decode::<Maintenance>(key, bytes)?.enabled;
             }
         }
+        let is_writer =
+            |name: &&Text| policy.write_patterns(name).next().is_some() && !policy.is_privileged(name);
+        policy.some_writers = policy.users.keys().filter(is_writer).take(2).cloned().collect();
         Ok(policy)
     }
 
@@ -135,6 +144,17 @@ impl Policy {
         let mut grants =
             self.grants(user).filter(|grant| [permission, Permission::Admin].contains(&grant.permission()));
         grants.any(|grant| !rights.allow_pattern(permission.into(), grant.pattern()))
+    }
+
+    /// The patterns of the `write` grants of a user who may log in.
+    pub(crate) fn write_patterns(&self, name: &str) -> impl Iterator<Item = &Text> {
+        let grants = self.enabled_user(name).into_iter().flat_map(|(_, user)| self.grants(user));
+        grants.filter(|grant| grant.permission() == Permission::Write).map(Grant::pattern)
+    }
+
+    /// Whether another user without `admin` may write a key.
+    pub(crate) fn has_writer_besides(&self, name: &str) -> bool {
+        self.some_writers.iter().any(|writer| writer != name)
     }
 
     /// Whether the role is `admin` or grants the admin permission on anything: changing it takes an

@@ -6,14 +6,17 @@
 use std::sync::atomic::Ordering;
 
 use vaylix_consensus::{BoxFuture, RotationError};
+use vaylix_proto::table::Needs;
 use vaylix_proto::{ErrorReply, OperationKind, Text};
 
 use crate::audit::audit_details::AuditDetails;
+use crate::audit::named_keys::Keys;
 use crate::audit::{self, AuditCursor, AuditEvent, AuditPage};
 use crate::auth::session::SessionChoice;
 use crate::errors;
 use crate::execute::cluster::membership_error;
 use crate::gateway::Gateway;
+use crate::rbac::grant::EVERYWHERE;
 use crate::request::caller::{CallFuture, Caller};
 
 /// What authorization and the audit log have to know of an operation.
@@ -27,11 +30,19 @@ pub(crate) struct Operation {
     pub(crate) sessions: Option<SessionChoice>,
     /// The user whose credentials it is about, and who needs no permission for it.
     pub(crate) owner: Option<Text>,
+    /// Whether it only gives locks back, which maintenance mode allows.
+    pub(crate) gives_back: bool,
 }
 
 impl Operation {
     pub(crate) fn new(kind: OperationKind) -> Self {
-        Self { kind, details: None, pattern: None, sessions: None, owner: None }
+        Self { kind, details: None, pattern: None, sessions: None, owner: None, gives_back: false }
+    }
+
+    /// The keys on which the table demands a permission for it.
+    pub(crate) fn keys(&self) -> Option<Keys<'_>> {
+        let pattern = self.pattern.as_deref().unwrap_or(EVERYWHERE);
+        matches!(self.kind.rules().needs, Needs::Pattern(_)).then_some(Keys::Matching(pattern))
     }
 
     /// Sets its [owner](Self::owner).

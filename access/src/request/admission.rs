@@ -78,10 +78,10 @@ impl AuthorizedRequest {
     }
 
     /// Whether it is a write that may be submitted while earlier ones of its session are in flight. A write of
-    /// a flag may not: its check has to see them.
+    /// a flag may not: its check has to see them. Nor may the end of a lease whose keys are looked up.
     #[must_use]
     pub fn may_follow_writes(&self) -> bool {
-        self.is_write() && !self.authorized.needs.flag_check
+        self.is_write() && !self.authorized.needs.sees_earlier_writes()
     }
 
     /// Makes this the write with that id, so that the client can repeat it, and limits its answer if it is a transaction.

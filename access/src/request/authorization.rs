@@ -9,6 +9,8 @@ use vaylix_proto::table::{Class, InTransaction, Needs};
 use vaylix_proto::{Code, Command, ErrorReply, OperationKind, Reply, Text};
 
 use crate::audit::audit_details::AuditDetails;
+use crate::audit::named_keys::Keys;
+use crate::audit::prefixes::AuditedPrefixes;
 use crate::auth::identity::Identity;
 use crate::auth::session::SessionChoice;
 use crate::errors;
@@ -66,6 +68,8 @@ impl Gateway {
         self.apply_expiry(client);
         let mut command = match command {
             Command::Auth { user, password } => {
+                let name = self.name_for_audit(&user, &password);
+                context.set_audit_details(Some(AuditDetails::new("auth", &[("username", &name)])));
                 return Admission::Login(Login { user, password, context, is_awaited: false });
             }
             other => other,
@@ -84,10 +88,18 @@ impl Gateway {
             self.0.recorder.counters.increment(Metric::LoginsFailed);
             return refuse(context, errors::login_required());
         }
-        if context.names_changes()
+        let has_audited_keys = !policy.audited.is_empty();
+        if (has_audited_keys || context.names_changes())
             && let Some(op) = op_of(&command)
         {
-            context.name_changes(&Effects::of(&op));
+            context.name_changes(&policy.audited, &Effects::of(&op));
+        }
+        if has_audited_keys {
+            context.name_reads(&policy.audited, Keys::read_by(&command));
+            // Writes in flight hold slots until they are answered, so the session must not wait for more.
+            if !context.try_reserve_audit_slots() && session.writes_in_flight {
+                return Admission::AfterWrites(DeferredCommand { command, context });
+            }
         }
         let queued = check!(self.check_transaction_time(session.transaction));
         if policy.in_maintenance() && !rules.in_maintenance {
@@ -121,14 +133,21 @@ impl Gateway {
             }
             _ => {}
         }
-        check!(
-            check_permission(rules.needs, identity, &command)
-                .map_err(|refusal| client.explain(refusal, &command))
-        );
+        check!(check_permission(rules.needs, identity, &command).map_err(|refusal| client.explain(
+            refusal,
+            &command,
+            &mut context
+        )));
         if let Some(identity) = identity {
             check!(self.check_lease(&mut command, identity));
         }
-        let needs = check!(self.check_command(&command, client.listener(), &policy.prefixes));
+        let mut needs = check!(self.check_command(&command, client.listener(), identity, &policy));
+        needs.keys_of_lease = has_audited_keys && matches!(command, Command::DropLease { .. });
+        if self.0.memory.reserve.is_in_use()
+            && let Some((identity, op)) = identity.zip(op_of(&command))
+        {
+            check!(self.charge_reserve(identity, &Effects::of(&op), &policy));
+        }
         let kind = match rules.in_transaction {
             InTransaction::Queued if rules.leader_only => ExecutionKind::Write,
             InTransaction::Refused if rules.class == Class::Write => ExecutionKind::Write,
@@ -199,6 +218,11 @@ impl Gateway {
         Ok(self.0.rules.policy.load())
     }
 
+    /// The audited prefixes. None while the access rules are unreadable: every request is refused then.
+    pub(crate) fn audited_prefixes(&self) -> AuditedPrefixes {
+        self.policy().map(|policy| policy.audited.clone()).unwrap_or_default()
+    }
+
     /// Reloads the access rules if those of the state are newer.
     pub(crate) fn reload_policy(&self) -> Result<(), ErrorReply> {
         let _lock = self.0.rules.reload_lock.lock();
@@ -210,6 +234,7 @@ impl Gateway {
             let records = records.filter(|(key, _)| self.0.auth.requires_login || *key == MAINTENANCE_KEY);
             let mut policy = Policy::decode(revision, records)?;
             policy.prefixes = root.key_history().prefixes().clone();
+            policy.audited = AuditedPrefixes::of(&policy.prefixes);
             self.0.rules.policy.store(Arc::new(policy));
         }
         Ok(())
@@ -234,7 +259,7 @@ impl Gateway {
             return Err(errors::login_required());
         };
         let rules = operation.kind.rules();
-        if policy.in_maintenance() && !rules.in_maintenance {
+        if policy.in_maintenance() && !rules.in_maintenance && !operation.gives_back {
             return Err(errors::in_maintenance());
         }
         if rules.leader_only && !self.0.node.is_leader() {

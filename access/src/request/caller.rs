@@ -11,6 +11,7 @@ use vaylix_consensus::BoxFuture;
 use vaylix_proto::request::RequestId;
 use vaylix_proto::{Code, Command, ErrorReply, OperationKind, Reply};
 
+use crate::audit::named_keys::Keys;
 use crate::auth::identity::Identity;
 use crate::errors;
 use crate::execute::payload;
@@ -289,16 +290,34 @@ impl Caller {
     ) -> Result<RequestContext, CallError> {
         let audited_as = AuditOperation::Admin(operation.kind);
         let context = self.client.reserve(self.request_id, audited_as, operation.details.clone());
-        let context = context.await?.within(self.span.clone());
-        match self.gateway.check_operation(&mut self.client, operation) {
+        let mut context = context.await?.within(self.span.clone());
+        let Err(refusal) = self.gateway.check_operation(&mut self.client, operation) else {
+            return Ok(context);
+        };
+        context.name_denial(Some(&refusal), || operation.keys());
+        self.or_leader(context.conclude(Err(refusal))).await
+    }
+
+    /// The same for an operation that reads these keys.
+    pub(crate) async fn authorize_read(
+        &mut self,
+        operation: &Operation,
+        keys: Keys<'_>,
+    ) -> Result<RequestContext, CallError> {
+        let mut context = self.authorize_operation(operation).await?;
+        context.name_reads(&self.gateway.audited_prefixes(), [keys]);
+        match context.reserve_for_reads().await {
             Ok(()) => Ok(context),
-            Err(refusal) => self.or_leader(context.conclude(Err(refusal))).await,
+            Err(refusal) => context.conclude(Err(refusal)),
         }
     }
 
     pub(crate) async fn authorize(&mut self, command: Command) -> Result<AuthorizedRequest, CallError> {
         match self.admit(command).await? {
-            Admission::Run(admitted) => Ok(admitted),
+            Admission::Run(mut admitted) => match admitted.context.reserve_for_reads().await {
+                Ok(()) => Ok(admitted),
+                Err(refusal) => admitted.context.conclude(Err(refusal)),
+            },
             other => self.or_leader(Err(refusal(other))).await,
         }
     }

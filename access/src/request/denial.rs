@@ -1,42 +1,86 @@
 //! What a refusal says about the permission that is missing. [`authorization`](super::authorization) decides.
 
+use std::fmt;
+
 use vaylix_proto::table::Needs;
 use vaylix_proto::{Code, Command, ErrorReply, Permission, Permissions, Text};
 
+use crate::audit::named_keys::Keys;
 use crate::auth::identity::Identity;
 use crate::rbac::grant::EVERYWHERE;
-use crate::request::ClientContext;
+use crate::request::{ClientContext, RequestContext};
 
 impl ClientContext {
-    /// The refusal of a command, with permission and key if this client has asked for that.
+    /// Names the denied keys of a command in its audit event. Returns the refusal, with permission and key if
+    /// this client has asked for that.
     #[cold]
-    pub(super) fn explain(&self, refusal: ErrorReply, command: &Command) -> ErrorReply {
-        let is_wanted = self.explained_denials && refusal.known_code() == Some(Code::PermissionDenied);
-        let Some(identity) = self.identity().filter(|_| is_wanted) else { return refusal };
+    pub(super) fn explain(
+        &self,
+        refusal: ErrorReply,
+        command: &Command,
+        context: &mut RequestContext,
+    ) -> ErrorReply {
+        let Some(identity) = self.identity() else { return refusal };
         let Some(missing) = missing(identity, command) else { return refusal };
+        context.name_denial(Some(&refusal), || missing.keys());
+        if !self.explained_denials || refusal.known_code() != Some(Code::PermissionDenied) {
+            return refusal;
+        }
         let message = format!("{}: the user {} lacks {missing}", refusal.message, identity.user());
         ErrorReply { message: message.into(), ..refusal }
     }
 }
 
-/// The first permission that the command needs and the user lacks, in words.
-fn missing(identity: &Identity, command: &Command) -> Option<String> {
+/// A permission that a user lacks.
+#[derive(Clone, Copy)]
+enum Missing<'a> {
+    Everywhere(Permission),
+    OnKey(Permission, &'a Text),
+    OnPattern(Permission, &'a str),
+}
+
+impl<'a> Missing<'a> {
+    fn keys(self) -> Option<Keys<'a>> {
+        match self {
+            Self::Everywhere(permission) => permission.is_about_keys().then_some(Keys::Matching(EVERYWHERE)),
+            Self::OnKey(_, key) => Some(Keys::One(key.as_bytes())),
+            Self::OnPattern(_, pattern) => Some(Keys::Matching(pattern)),
+        }
+    }
+}
+
+impl fmt::Display for Missing<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Everywhere(permission) => write!(f, "the permission {}", permission.name()),
+            Self::OnKey(permission, key) => {
+                write!(f, "the permission {} on the key {key:?}", permission.name())
+            }
+            Self::OnPattern(permission, pattern) => {
+                write!(f, "the permission {} on the keys {pattern:?}", permission.name())
+            }
+        }
+    }
+}
+
+/// The first permission that the command needs and the user lacks.
+fn missing<'a>(identity: &Identity, command: &'a Command) -> Option<Missing<'a>> {
     let rights = identity.rights();
-    let on_key = |needed: Permissions, key: &Text| {
+    let on_key = |needed: Permissions, key: &'a Text| {
         let permission = needed.iter().find(|permission| !rights.allow_key((*permission).into(), key))?;
-        Some(format!("the permission {} on the key {key:?}", permission.name()))
+        Some(Missing::OnKey(permission, key))
     };
     let own = match command.rules().needs {
         Needs::Nothing | Needs::Login => None,
-        Needs::Everywhere(permission) => (!rights.allow_everywhere(permission.into()))
-            .then(|| format!("the permission {}", permission.name())),
+        Needs::Everywhere(permission) => {
+            (!rights.allow_everywhere(permission.into())).then_some(Missing::Everywhere(permission))
+        }
         Needs::Keys(needed) => command.keys().find_map(|key| on_key(needed, key)),
         Needs::Pattern(needed) => {
             let pattern = command.pattern().map_or(EVERYWHERE, |pattern| pattern);
             let permission =
                 needed.iter().find(|permission| !rights.allow_pattern((*permission).into(), pattern));
-            permission
-                .map(|permission| format!("the permission {} on the keys {pattern:?}", permission.name()))
+            permission.map(|permission| Missing::OnPattern(permission, pattern))
         }
     };
     let read = Permission::Read.into();

@@ -10,6 +10,7 @@ pub(crate) mod admission;
 pub(crate) mod authorization;
 pub(crate) mod caller;
 mod denial;
+pub(crate) mod events;
 pub(crate) mod listener;
 pub(crate) mod recorder;
 
@@ -21,28 +22,29 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use vaylix_consensus::BoxFuture;
+use vaylix_engine::Key;
 
 use parking_lot::Mutex;
 use tracing::Span;
 use vaylix_proto::error::WireError;
 use vaylix_proto::opcode::Opcode;
 use vaylix_proto::request::RequestId;
-use vaylix_proto::table::Class;
 use vaylix_proto::{Code, ErrorReply, OperationKind, Reply, Text};
 
 use crate::audit::audit_details::AuditDetails;
-use crate::audit::changed_keys::ChangedKeys;
-use crate::audit::{AuditReservation, Event, EventHeader, SuppressionKind};
+use crate::audit::named_keys::{Keys, NamedKeys};
+use crate::audit::prefixes::AuditedPrefixes;
+use crate::audit::{AuditReservation, SuppressionKind};
 use crate::auth::identity::Identity;
 use crate::auth::session::SessionView;
 use crate::convert::now_ms;
 use crate::errors;
-use crate::limits::{AUDIT_KEY_EVENTS_MAX, AUDIT_WAIT_MAX};
+use crate::limits::AUDIT_WAIT_MAX;
 use crate::rbac::policy::Policy;
 use crate::request::caller::CallError;
+use crate::request::events::StreamAudit;
 use crate::request::listener::{Connection, Listener};
 use crate::request::recorder::Recorder;
-use crate::status::counters::Metric;
 use crate::status::latency::RequestClass;
 use crate::write::effects::Effects;
 
@@ -101,7 +103,7 @@ impl ClientInfo {
 
     /// Terminates the session: until the next login, the client acts as no user.
     pub(crate) fn terminate(&self) {
-        *self.login.lock() = None;
+        self.set_login(None);
         self.is_terminated.store(true, Ordering::Release);
         self.terminations.fetch_add(1, Ordering::Release);
     }
@@ -115,26 +117,26 @@ impl ClientInfo {
         self.watches.store(watches, Ordering::Relaxed);
     }
 
-    /// Audits the end of a watch, if commands are audited.
-    pub(crate) fn record_watch_end(&self, id: RequestId, pattern: &str, changes: u64) {
-        let audit = &self.recorder.audit;
-        if !audit.settings().commands {
-            return;
+    /// Replaces the login. An API token is in use while a client has it.
+    fn set_login(&self, login: Option<Identity>) {
+        let mut current = self.login.lock();
+        let before = current.as_ref().and_then(Identity::token_id);
+        let after = login.as_ref().and_then(Identity::token_id);
+        if before != after {
+            if let Some(id) = before {
+                self.recorder.token_uses.end(id);
+            }
+            if let Some(id) = after {
+                self.recorder.token_uses.begin(id);
+            }
         }
-        let (user, token) = self.names();
-        let header = EventHeader {
-            connection_id: self.connection.id,
-            peer: Some(self.connection.peer),
-            username: user.as_deref(),
-            token: token.as_deref(),
-            request_id: id,
-            opcode: Opcode::Watch.name(),
-            status: "ok",
-            latency: Duration::ZERO,
-        };
-        let details = [("pattern", pattern), ("changes", &*changes.to_string())];
-        let event = Event::new(now_ms(), &header, None, "watch_ended", &details);
-        audit.write(event, None, SuppressionKind::Command);
+        *current = login;
+    }
+}
+
+impl Drop for ClientInfo {
+    fn drop(&mut self) {
+        self.set_login(None);
     }
 }
 
@@ -225,7 +227,7 @@ impl ClientContext {
     }
 
     pub(crate) fn set_identity(&mut self, identity: Option<Identity>) {
-        self.info.login.lock().clone_from(&identity);
+        self.info.set_login(identity.clone());
         self.identity = identity;
     }
 
@@ -290,7 +292,8 @@ impl ClientContext {
             reservation: None,
             audit_details: None,
             is_forwarded: false,
-            changed_keys: None,
+            names: None,
+            changes_audited_keys: false,
             has_changed: None,
         }
     }
@@ -350,9 +353,34 @@ struct Entry {
     audit_details: Option<Box<AuditDetails>>,
     /// Whether the leader has executed the request, and so writes its events.
     is_forwarded: bool,
-    changed_keys: Option<Box<ChangedKeys>>,
+    names: Option<Box<Names>>,
+    /// Whether it may change a key under an audited prefix.
+    changes_audited_keys: bool,
     /// Known for an executed write whose events name its keys.
     has_changed: Option<bool>,
+}
+
+/// The keys in the events of a request. One box for both: sessions move an [`Entry`] several times.
+#[derive(Debug, Default)]
+struct Names {
+    /// For the event of the type `command`: the keys that it changes, or is denied.
+    keys: Option<NamedKeys>,
+    /// What it reads under audited prefixes.
+    audited_reads: Option<NamedKeys>,
+}
+
+impl Entry {
+    fn keys(&self) -> Option<&NamedKeys> {
+        self.names.as_ref()?.keys.as_ref()
+    }
+
+    fn keys_mut(&mut self) -> &mut Option<NamedKeys> {
+        &mut self.names.get_or_insert_default().keys
+    }
+
+    fn audited_reads(&self) -> Option<&NamedKeys> {
+        self.names.as_ref()?.audited_reads.as_ref()
+    }
 }
 
 impl RequestContext {
@@ -436,33 +464,90 @@ impl RequestContext {
         self.0.as_ref().is_some_and(Entry::has_command_event)
     }
 
-    /// Adds the keys that a write changes to its audit event, if it gets one.
-    pub(crate) fn name_changes(&mut self, effects: &Effects<'_>) {
-        if let Some(entry) = self.0.as_mut().filter(|entry| entry.has_command_event()) {
-            entry.changed_keys = ChangedKeys::of(effects).map(Box::new);
+    /// Adds the keys that a write changes to its audit event, if it gets one. It does if one of them is
+    /// `audited`.
+    pub(crate) fn name_changes(&mut self, audited: &AuditedPrefixes, effects: &Effects<'_>) {
+        let Some(entry) = &mut self.0 else { return };
+        entry.changes_audited_keys |= !audited.is_empty()
+            && effects.iter().filter_map(Keys::changed_by).any(|keys| audited.overlap(keys));
+        if entry.has_command_event() {
+            let mut keys = entry.keys_mut().take().unwrap_or_default();
+            keys.set_effects(effects);
+            *entry.keys_mut() = (!keys.is_empty()).then_some(keys);
         }
     }
 
     /// Adds the keys that have ended with a lease to the audit event of the request, if it gets one.
-    pub(crate) fn name_ended_keys(&mut self, keys: Vec<Text>) {
+    pub(crate) fn name_ended_keys(&mut self, keys: Vec<Key>) {
         if let Some(entry) = self.0.as_mut().filter(|entry| entry.has_command_event()) {
-            entry.changed_keys.get_or_insert_default().add_keys(keys);
+            entry.keys_mut().get_or_insert_default().set_ended_keys(keys);
+        }
+    }
+
+    /// Gives the request an event for these audited keys, which end with its lease.
+    pub(crate) fn name_audited_ended_keys(&mut self, keys: Vec<Key>) {
+        if let Some(entry) = &mut self.0
+            && !keys.is_empty()
+        {
+            entry.changes_audited_keys = true;
+            self.name_ended_keys(keys);
+        }
+    }
+
+    /// Gives the request an event for those of its reads that are `audited`.
+    pub(crate) fn name_reads<'k>(
+        &mut self,
+        audited: &AuditedPrefixes,
+        reads: impl IntoIterator<Item = Keys<'k>>,
+    ) {
+        if let Some(entry) = &mut self.0
+            && !audited.is_empty()
+        {
+            let named: NamedKeys = reads.into_iter().filter(|keys| audited.overlap(*keys)).collect();
+            if !named.is_empty() {
+                entry.names.get_or_insert_default().audited_reads = Some(named);
+            }
+        }
+    }
+
+    /// Whether the request gets an event for its reads.
+    pub(crate) fn has_audited_reads(&self) -> bool {
+        self.0.as_ref().is_some_and(|entry| entry.audited_reads().is_some())
+    }
+
+    /// What the stream that this request opens needs for later events.
+    pub(crate) fn stream_audit(&self) -> StreamAudit {
+        let operation = self.0.as_ref().map_or(AuditOperation::Decode, |entry| entry.operation);
+        StreamAudit { id: self.request_id(), operation, is_audited: self.has_audited_reads() }
+    }
+
+    /// If a permission is missing, names the keys for which it is, before all others.
+    pub(crate) fn name_denial<'k>(
+        &mut self,
+        refusal: Option<&ErrorReply>,
+        keys: impl FnOnce() -> Option<Keys<'k>>,
+    ) {
+        if refusal.is_some_and(|refusal| refusal.known_code() == Some(Code::PermissionDenied))
+            && let Some(entry) = &mut self.0
+            && let Some(keys) = keys()
+        {
+            entry.keys_mut().get_or_insert_default().put_first(keys);
         }
     }
 
     /// Whether an audit event of the request says what its write does.
     pub(crate) fn describes_changes(&self) -> bool {
-        self.0.as_ref().is_some_and(|entry| entry.changed_keys.is_some() || entry.audit_details.is_some())
+        self.0.as_ref().is_some_and(|entry| entry.keys().is_some() || entry.audit_details.is_some())
     }
 
     /// Replaces what the write has asked for by what it has done. If that is nothing, its events say so.
     pub(crate) fn name_executed(&mut self, executed: &Effects<'_>) {
         let Some(entry) = &mut self.0 else { return };
         entry.has_changed = Some(!executed.is_empty());
-        if let Some(named) = &mut entry.changed_keys
+        if let Some(named) = entry.names.as_mut().and_then(|names| names.keys.as_mut())
             && !executed.is_empty()
         {
-            **named = ChangedKeys::of(executed).unwrap_or_default();
+            named.set_effects(executed);
         }
         if let Some(asked) = entry.audit_details.as_mut().filter(|details| details.is_of_deletion()) {
             match AuditDetails::of_effects(executed) {
@@ -474,27 +559,61 @@ impl RequestContext {
 
     /// Ends a dry run: the audit event says that the command was authorized and not executed.
     pub(crate) fn finish_dry_run(mut self) {
-        if let Some(audit_details) = self.0.as_mut().and_then(|entry| entry.audit_details.as_mut()) {
-            audit_details.details.push(("validate_only", Text::from_static("true")));
+        if let Some(entry) = &mut self.0 {
+            if let Some(audit_details) = &mut entry.audit_details {
+                audit_details.details.push(("validate_only", Text::from_static("true")));
+            }
+            entry.names = None;
         }
-        self.name_changes(&Effects::default());
         drop(self.answer(Ok(Reply::Ok)));
     }
 
     /// Removes the audit details: another request audits the command.
     pub(crate) fn without_audit_details(mut self) -> Self {
         if let Some(entry) = &mut self.0 {
-            (entry.audit_details, entry.changed_keys) = (None, None);
+            entry.audit_details = None;
+            entry.names = None;
         }
         self
     }
 
-    /// Whether the request has more events than slots: a transaction with a step that is always audited, or a
-    /// change of more keys than one event names.
+    /// Whether the request has more events than slots: a transaction with a step that is always audited, a
+    /// change of more keys than one event names, or a request for audited keys.
     pub(crate) fn lacks_audit_slot(&self) -> bool {
         self.0.as_ref().is_some_and(|entry| {
             entry.events_max() as usize > entry.reservation.as_ref().map_or(0, AuditReservation::num_permits)
         })
+    }
+
+    /// Takes the slots that the request [lacks](Self::lacks_audit_slot), if they are free. Returns whether it
+    /// has enough now.
+    pub(crate) fn try_reserve_audit_slots(&mut self) -> bool {
+        let Some(entry) = &mut self.0 else { return true };
+        let reserved = entry.reservation.as_ref().map_or(0, AuditReservation::num_permits);
+        let lacking = entry.events_max().saturating_sub(u32::try_from(reserved).unwrap_or(u32::MAX));
+        if lacking == 0 {
+            return true;
+        }
+        let audit = &entry.client.recorder.audit;
+        // While the log fails, the slow way decides whether the request is refused.
+        if audit.is_failing() {
+            return false;
+        }
+        let Some(more) = audit.try_reserve(lacking) else { return false };
+        match &mut entry.reservation {
+            Some(reservation) => reservation.merge(more),
+            None => entry.reservation = Some(more),
+        }
+        true
+    }
+
+    /// Waits for the slots of its [audited reads](Self::name_reads).
+    ///
+    /// # Errors
+    /// As [`reserve_audit_slots`](Self::reserve_audit_slots).
+    pub(crate) async fn reserve_for_reads(&mut self) -> Result<(), ErrorReply> {
+        // Boxed: every read would have to carry this future along.
+        if self.has_audited_reads() { Box::pin(self.reserve_audit_slots()).await } else { Ok(()) }
     }
 
     /// Waits for the slots that the request [lacks](Self::lacks_audit_slot).
@@ -522,7 +641,7 @@ impl RequestContext {
                     // The event is counted when the request is answered.
                     return Ok(());
                 }
-                audit.suppress(SuppressionKind::Unwritable);
+                audit.suppress(SuppressionKind::Unwritable, None);
                 entry.audit_details = None;
                 return Err(errors::audit_unwritable());
             }
@@ -546,135 +665,6 @@ impl Drop for RequestContext {
         if let Some(entry) = self.0.take() {
             let latency = entry.begun.elapsed();
             entry.record(&Err(errors::outcome_unknown()), latency);
-        }
-    }
-}
-
-impl Entry {
-    fn is_always_audited(&self) -> bool {
-        self.audit_details.is_some() || self.operation.is_audited()
-    }
-
-    /// The number of events that need a reserved slot.
-    fn events_max(&self) -> u32 {
-        u32::from(self.is_always_audited()) + u32::from(self.has_command_event()).max(self.key_events_max())
-    }
-
-    fn key_events_max(&self) -> u32 {
-        let count = self.changed_keys.as_ref().map_or(0, |changed| changed.events_max());
-        u32::try_from(count).unwrap_or(u32::MAX).min(AUDIT_KEY_EVENTS_MAX)
-    }
-
-    /// Whether the request gets an event of the type `command`, whatever its outcome. Unlike those that are
-    /// always audited, it is executed while the log cannot be written: a delete must be possible on a full
-    /// disk.
-    fn has_command_event(&self) -> bool {
-        let names_keys = || match self.operation {
-            AuditOperation::Command(opcode) => {
-                opcode.rules().class == Class::Write && !opcode.rules().is_audited
-            }
-            operation => operation == AuditOperation::Admin(OperationKind::Apply),
-        };
-        self.client.recorder.audit.settings().commands
-            || self.client.connection.listener == Listener::ControlPlane && names_keys()
-    }
-
-    /// Writes the audit events of the request.
-    fn record(mut self, result: &Result<Reply, ErrorReply>, latency: Duration) {
-        if let Some(span) = &self.span {
-            finish(span, result);
-        }
-        if self.is_forwarded {
-            return;
-        }
-        let recorder = &*self.client.recorder;
-        recorder.latencies.count(self.operation.class(), latency, result.is_ok());
-        let audit = &recorder.audit;
-        let settings = audit.settings();
-        let slow = settings.slow_command_threshold.filter(|threshold| latency >= *threshold);
-        let code = result.as_ref().err().map(|refusal| &*refusal.code);
-        let suppression = code.and_then(|code| self.suppression_kind(code));
-        // A refusal of a change through the control plane has the rate limit of other refusals.
-        let has_command_event = settings.commands || self.changed_keys.is_some() && suppression.is_none();
-        if self.audit_details.is_none() && suppression.is_none() && slow.is_none() && !has_command_event {
-            return;
-        }
-        let (user, token) = self.client.names();
-        let header = EventHeader {
-            connection_id: self.client.connection.id,
-            peer: Some(self.client.connection.peer),
-            username: user.as_deref(),
-            token: token.as_deref(),
-            request_id: self.id,
-            opcode: self.operation.name(),
-            status: match result {
-                // A write that returns the previous value may have created its key.
-                Ok(Reply::NotFound) if self.has_changed != Some(true) => "not_found",
-                Ok(_) => "ok",
-                Err(_) => "error",
-            },
-            latency,
-        };
-        let now_ms = now_ms();
-        let event = |error_code, event_type: &str, details: &[(&str, &str)]| {
-            Event::new(now_ms, &header, error_code, event_type, details)
-        };
-        let mut reservation = self.reservation.take();
-        let is_written = suppression.is_none_or(|suppression| audit.allows_event(suppression));
-        if !is_written && let Some(suppression) = suppression {
-            audit.suppress(suppression);
-        }
-        if has_command_event || (self.audit_details.is_none() && suppression.is_some() && is_written) {
-            let mut write = |details: &[(&str, &str)]| {
-                audit.write(event(code, "command", details), reservation.as_mut(), SuppressionKind::Command);
-            };
-            match &self.changed_keys {
-                None => write(&[]),
-                // A refusal costs its client little, so it gets one event at most.
-                Some(changed) => {
-                    let count = if suppression.is_some() { 1 } else { usize::MAX };
-                    for details in changed.details(self.has_changed == Some(false)).iter().take(count) {
-                        write(&details.iter().map(|(name, value)| (&**name, *value)).collect::<Vec<_>>());
-                    }
-                }
-            }
-        }
-        if let Some(audit_details) = self.audit_details.filter(|_| is_written) {
-            audit_details.for_each_event(|mut details| {
-                details.push(("result", if result.is_ok() { "ok" } else { "error" }));
-                audit.write(
-                    event(code, audit_details.event_type, &details),
-                    reservation.as_mut(),
-                    SuppressionKind::Unwritable,
-                );
-            });
-        }
-        if let Some(threshold) = slow {
-            recorder.counters.increment(Metric::SlowCommands);
-            let latency_ms = latency.as_millis().to_string();
-            let threshold_ms = threshold.as_millis().to_string();
-            let details =
-                [("latency_ms", &*latency_ms), ("opcode", header.opcode), ("threshold_ms", &*threshold_ms)];
-            audit.write(event(None, "slow_command", &details), None, SuppressionKind::Slow);
-        }
-    }
-
-    /// The kind of events with this outcome, if clients can cause them at will: then they are rate-limited.
-    fn suppression_kind(&self, code: &str) -> Option<SuppressionKind> {
-        let is = |expected: Code| code == expected.code();
-        match self.operation {
-            AuditOperation::RateLimit => Some(SuppressionKind::RateLimit),
-            AuditOperation::Decode => Some(SuppressionKind::Decode),
-            AuditOperation::Command(Opcode::Auth) if is(Code::AuthenticationLocked) => {
-                Some(SuppressionKind::Locked)
-            }
-            AuditOperation::Command(_) if is(Code::QuotaExceeded) => Some(SuppressionKind::Quota),
-            _ if is(Code::PermissionDenied) => Some(SuppressionKind::Denied),
-            // Without audit details there is no event.
-            _ if is(Code::AuthenticationRequired) && self.audit_details.is_some() => {
-                Some(SuppressionKind::NoLogin)
-            }
-            _ => None,
         }
     }
 }

@@ -1,18 +1,25 @@
 //! The last step of a request: what is recorded of it.
 
 use crate::audit;
+use crate::audit::token_uses::TokenUses;
 use crate::status::counters::Counters;
 use crate::status::latency::Latencies;
 
 /// Takes the audit events and the metrics of requests. It needs no node.
 pub(crate) struct Recorder {
     pub(crate) audit: audit::Log,
+    pub(crate) token_uses: TokenUses,
     pub(crate) counters: Counters,
     pub(crate) latencies: Latencies,
 }
 
 impl Recorder {
     pub(crate) fn new(audit: audit::Log) -> Self {
-        Self { audit, counters: Counters::default(), latencies: Latencies::default() }
+        Self {
+            audit,
+            token_uses: TokenUses::default(),
+            counters: Counters::default(),
+            latencies: Latencies::default(),
+        }
     }
 }

@@ -97,9 +97,9 @@ metrics! {
     TlsReloadFailures, "vaylix.server.tls.reload.failure.count", counter, "reload",
         "Failed reloads of the TLS files.";
     CertificateNotAfter, "vaylix.server.tls.certificate.not.after", gauge, "second",
-        "Expiry time of the certificate, in seconds since 1970; 0 without TLS.";
+        "Expiry time of the certificate, or of an authority in use that expires earlier, in seconds since 1970; 0 without TLS.";
     CertificateRemaining, "vaylix.server.tls.certificate.remaining", gauge, "second",
-        "Remaining validity of the certificate; 0 without TLS or after expiry.";
+        "Remaining validity of the certificate, or of an authority in use that expires earlier; 0 without TLS or after expiry.";
     Watches, "vaylix.server.watch.active", gauge, "watch",
         "Open watches.";
     WatchChanges, "vaylix.server.watch.change.sent.count", counter, "change",

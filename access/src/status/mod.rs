@@ -3,11 +3,13 @@
 pub(crate) mod counters;
 pub(crate) mod entries;
 pub(crate) mod latency;
+pub(crate) mod metrics_page;
 pub(crate) mod metrics_sample;
 pub(crate) mod node_health;
 pub(crate) mod node_status;
 pub(crate) mod server_info;
 pub(crate) mod tls;
+pub(crate) mod usage;
 
 use std::fmt::Display;
 use std::time::{Duration, Instant};

@@ -65,7 +65,10 @@ impl Gateway {
     }
 
     pub(crate) fn health_of(&self, status: &Status) -> NodeHealth {
-        let health = Health::of(status);
+        let mut health = Health::of(status);
+        if health.is_ready() && self.0.tls.has_expired() {
+            health.reason = "certificate_expired";
+        }
         let cluster = status.cluster.as_ref();
         let knows_users =
             !self.0.auth.requires_login || self.policy().is_ok_and(|policy| !policy.users.is_empty());

@@ -23,6 +23,10 @@ pub struct Certificate {
     pub not_before_ms: u64,
     /// The last second in which it is valid, in milliseconds since 1970.
     pub not_after_ms: u64,
+    /// The last second in which it and all authorities in use are valid.
+    pub all_valid_until_ms: u64,
+    /// The certificate of the authority that the node derives from its secret, in DER; none with files.
+    pub automatic_authority: Option<Vec<u8>>,
 }
 
 impl Certificate {
@@ -50,12 +54,23 @@ impl Tls {
     pub(crate) fn certificate(&self) -> Option<Certificate> {
         self.0.lock().certificate.clone()
     }
+
+    /// Whether the certificate has expired, so that no client can connect.
+    pub(crate) fn has_expired(&self) -> bool {
+        self.0.lock().certificate.as_ref().is_some_and(|own| own.not_after_ms / 1000 < now_ms() / 1000)
+    }
 }
 
 impl Gateway {
     /// Reports the certificate that the listener uses from the start.
     pub fn tls_started(&self, certificate: Certificate) {
         self.0.tls.0.lock().certificate = Some(certificate);
+    }
+
+    /// The certificate of the authority of automatic TLS, in DER.
+    #[must_use]
+    pub fn automatic_authority(&self) -> Option<Vec<u8>> {
+        self.0.tls.certificate()?.automatic_authority
     }
 
     /// Reports that the certificate was replaced, or why that failed: for INFO, METRICS and the audit log.
@@ -77,13 +92,13 @@ impl Gateway {
                 }
             }
         };
-        // Rare, and caused by operators alone: it is only counted if the audit queue is full.
+        // Rare, and no client causes it: it is only counted if the audit queue is full.
         self.0.recorder.audit.record("tls_reload", details);
     }
 
     /// Updates the metrics of the certificate.
     pub(crate) fn update_certificate_metrics(&self) {
-        let not_after_ms = self.0.tls.0.lock().certificate.as_ref().map_or(0, |cert| cert.not_after_ms);
+        let not_after_ms = self.0.tls.0.lock().certificate.as_ref().map_or(0, |cert| cert.all_valid_until_ms);
         let counters = &self.0.recorder.counters;
         counters.set(Metric::CertificateNotAfter, not_after_ms / 1000);
         counters.set(Metric::CertificateRemaining, not_after_ms.saturating_sub(now_ms()) / 1000);
@@ -117,6 +132,8 @@ mod tests {
     #[test]
     fn days_are_whole_and_go_below_zero() {
         let certificate = |not_after_ms| Certificate {
+            all_valid_until_ms: not_after_ms,
+            automatic_authority: None,
             subject: String::new(),
             fingerprint: String::new(),
             not_before_ms: 0,

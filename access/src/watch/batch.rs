@@ -57,9 +57,10 @@ impl BatchReader {
                 if work >= TURN_WORK {
                     return false;
                 }
-                let key = event.key();
-                work += cost(key.len());
-                is_full = pattern.matches(key) && !self.add(event, options, bytes_max);
+                work += cost(event.key_bytes().len());
+                // The frames have no form for a binary key.
+                let matches = event.entry().key_text().is_some_and(|key| pattern.matches(key));
+                is_full = matches && !self.add(event, options, bytes_max);
                 !is_full
             })?;
             self.position = stretch.next;
@@ -123,12 +124,12 @@ fn merged(events: &[Event], resumed_revision: u64) -> Vec<Event> {
     // The places of the first and the last event of each key, and whether one of them has created it.
     let mut places = HashMap::with_capacity(events.len());
     for (at, event) in events.iter().enumerate() {
-        let (_, last, was_created) = places.entry(event.key()).or_insert((at, at, false));
+        let (_, last, was_created) = places.entry(event.key_bytes()).or_insert((at, at, false));
         *last = at;
         *was_created |= event.cause == Cause::Created;
     }
     let merge = |(at, event): (usize, &Event)| {
-        let &(first, last, was_created) = places.get(event.key())?;
+        let &(first, last, was_created) = places.get(event.key_bytes())?;
         let before = events.get(first)?.previous.clone();
         if before.is_none() && events.get(last)?.current.is_none() {
             let created = events.get(first).filter(|created| created.revision == resumed_revision)?;
@@ -151,7 +152,7 @@ fn change_len(options: WatchOptions, event: &Event) -> usize {
     let value = |entry: &Option<Entry>, is_wanted: bool| {
         entry.as_ref().filter(|_| is_wanted).map_or(0, |entry| entry.value().len())
     };
-    2 * event.key().len()
+    2 * event.key_bytes().len()
         + value(&event.current, !options.keys_only)
         + value(&event.previous, options.previous)
         + 73

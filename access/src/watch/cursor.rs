@@ -4,9 +4,10 @@
 //! missed events it says so and begins again. It holds nothing but its place: frames are made when the client has room for them.
 
 use std::num::NonZeroU64;
-use std::ops::Bound;
+
 use std::sync::{Arc, Weak};
 
+use vaylix_engine::Key;
 use vaylix_engine::glob::Pattern;
 use vaylix_engine::state::{Entry, Event, History, StateView};
 use vaylix_proto::watch::{Change, Push, PushFrame, ResyncReason, WatchOptions, WatchedKey};
@@ -36,7 +37,7 @@ pub(super) struct WatchCursor {
     /// The first part of its tokens: the cluster.
     cluster: Text,
     stage: Stage,
-    /// Whether the client has nothing yet with which it could resume.
+    /// Whether the client waits for a first token. Without the state, nothing else tells it how far the watch is.
     needs_token: bool,
     /// Whether it has sent a frame since the last sign of life was due.
     has_spoken: bool,
@@ -71,7 +72,7 @@ struct Transfer {
     /// The hub frees it when the time to read it is over.
     view: Weak<StateView>,
     /// The last key that was looked at.
-    after: Option<Text>,
+    after: Option<Key>,
     /// The number of the first event after the state.
     position: u64,
     _permit: TransferPermit,
@@ -81,7 +82,7 @@ struct Transfer {
 struct Page {
     keys: Vec<WatchedKey>,
     /// The last key that was looked at, if there are more.
-    more_after: Option<Text>,
+    more_after: Option<Key>,
 }
 
 impl Stage {
@@ -102,7 +103,6 @@ impl WatchCursor {
         history: &History,
     ) -> Self {
         let has_resumed = after.is_some();
-        let needs_token = !has_resumed && options.skip_state;
         let after = match after {
             None if options.skip_state => Some(Ok(history.end().revision)),
             after => after,
@@ -118,7 +118,7 @@ impl WatchCursor {
             slot,
             cluster,
             stage,
-            needs_token,
+            needs_token: options.skip_state,
             has_spoken: false,
             progress: 0,
         }
@@ -223,24 +223,27 @@ impl WatchCursor {
         &self,
         gateway: &Gateway,
         view: &StateView,
-        after: Option<&str>,
+        after: Option<&[u8]>,
         frame_len_max: usize,
         spent: &mut usize,
     ) -> Result<Page, ErrorReply> {
         let (pattern, origin_ms) = (Pattern::new(&self.slot.pattern), self.expiry_origin_ms(gateway));
         let (prefix, cost) = (pattern.literal_prefix(), pattern.cost());
-        let entries = view.iter_from(after.map_or(Bound::Included(prefix), Bound::Excluded));
+        let entries = view.under(prefix, after);
         let entries = entries.take(if pattern.is_literal() { 1 } else { usize::MAX });
         let (mut keys, mut bytes) = (Vec::new(), PushFrame::OVERHEAD_BYTES);
         let (mut work, mut last, mut has_more) = (0, None, false);
-        for entry in entries.take_while(|entry| entry.key().starts_with(prefix)) {
+        for entry in entries {
             has_more = work >= TURN_WORK || bytes > FRAME_BYTES;
-            if !has_more && pattern.matches(entry.key()) {
+            if !has_more
+                && let Some(name) = entry.key_text()
+                && pattern.matches(name)
+            {
                 let (created, modified) = view.revisions_of(entry);
-                let key = watched(entry, created, modified, self.options, origin_ms);
+                let key = watched(name, entry, created, modified, self.options, origin_ms);
                 let len = key.encoded_len();
                 if len + PushFrame::OVERHEAD_BYTES > frame_len_max {
-                    return Err(errors::answer_too_large(frame_len_max));
+                    return Err(errors::entry_too_large(name, frame_len_max));
                 }
                 bytes += len;
                 has_more = bytes > frame_len_max;
@@ -253,7 +256,7 @@ impl WatchCursor {
             last = Some(entry);
         }
         *spent += work;
-        Ok(Page { keys, more_after: last.filter(|_| has_more).map(|entry| Text::from(entry.key())) })
+        Ok(Page { keys, more_after: last.filter(|_| has_more).map(|entry| entry.key_bytes().into()) })
     }
 
     /// The next changes. The inner error is why they are gone.
@@ -303,10 +306,11 @@ impl WatchCursor {
         }
         let origin_ms = self.expiry_origin_ms(gateway);
         let change = |event: &Event| change(self.options, event, origin_ms);
-        let changes: Vec<Change> = batch.events.iter().map(change).collect();
+        let changes: Vec<Change> = batch.events.iter().filter_map(change).collect();
         let len = changes.iter().map(Change::encoded_len).sum::<usize>() + PushFrame::OVERHEAD_BYTES;
         if len > frame_len_max {
-            return Err(errors::answer_too_large(frame_len_max));
+            let largest = changes.iter().max_by_key(|change| change.encoded_len());
+            return Err(errors::entry_too_large(largest.map_or("", |change| &change.key), frame_len_max));
         }
         let token = self.token(batch.complete);
         Ok(Ok(Next::Send(Push::Changes { token, continued: batch.continued, changes }, batch.complete)))
@@ -341,9 +345,16 @@ fn current_state(gateway: &Gateway) -> Option<(StateView, u64)> {
     Some((view, position))
 }
 
-fn watched(entry: &Entry, created: u64, modified: u64, options: WatchOptions, origin_ms: u64) -> WatchedKey {
+fn watched(
+    key: &str,
+    entry: &Entry,
+    created: u64,
+    modified: u64,
+    options: WatchOptions,
+    origin_ms: u64,
+) -> WatchedKey {
     WatchedKey {
-        key: Text::from(entry.key()),
+        key: key.into(),
         value: (!options.keys_only).then(|| entry.value_shared()),
         version: entry.version(),
         created,
@@ -353,15 +364,16 @@ fn watched(entry: &Entry, created: u64, modified: u64, options: WatchOptions, or
     }
 }
 
-/// What the client wants to know of a change.
-fn change(options: WatchOptions, event: &Event, origin_ms: u64) -> Change {
+/// What the client wants to know of a change; none for a binary key.
+fn change(options: WatchOptions, event: &Event, origin_ms: u64) -> Option<Change> {
+    let key = event.entry().key_text()?;
     let entry = event.current.as_ref();
     let previous = event.previous.as_ref().filter(|_| options.previous);
-    Change {
+    Some(Change {
         revision: event.revision,
         cause: event.cause,
-        key: Text::from(event.key()),
-        entry: entry.map(|entry| watched(entry, event.created(), event.revision, options, origin_ms)),
+        key: key.into(),
+        entry: entry.map(|entry| watched(key, entry, event.created(), event.revision, options, origin_ms)),
         previous: previous.map(Entry::value_shared),
-    }
+    })
 }

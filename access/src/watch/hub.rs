@@ -16,10 +16,12 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use vaylix_engine::glob::Pattern;
+use vaylix_engine::key::text_start;
 use vaylix_engine::state::{Entry, History, HistoryEnd, HistoryExtent};
 use vaylix_proto::{ErrorReply, Text};
 
 use super::transfers::Transfers;
+use super::usage::{Allowance, Usage, bytes_of_watch};
 use super::{EVENTS_AT_ONCE, TURN_WORK};
 use crate::errors;
 use crate::gateway::Gateway;
@@ -56,6 +58,10 @@ const MATCH_WORK_MAX: usize = 8;
 /// Hashing this many bytes of a prefix counts as examining one key.
 const PREFIX_BYTES_PER_KEY: usize = 128;
 
+/// The hub finds a watch by so many bytes of its prefix. It hashes a key once for each length that occurs, so the
+/// work for one key grows with the square of this.
+const INDEXED_BYTES_MAX: usize = 1024;
+
 /// No event.
 const NONE: u64 = u64::MAX;
 
@@ -64,6 +70,8 @@ const NONE: u64 = u64::MAX;
 pub(super) struct Signal {
     is_set: AtomicBool,
     waker: Mutex<Option<Waker>>,
+    /// The [tags](Interest::tag) of the slots that have become due, each once until its watch looks at it.
+    marked: Mutex<Vec<i64>>,
 }
 
 impl Signal {
@@ -73,6 +81,11 @@ impl Signal {
         {
             waker.wake();
         }
+    }
+
+    /// The tags of the slots that have become due since the last call.
+    pub(super) fn take_marked(&self) -> Vec<i64> {
+        std::mem::take(&mut self.marked.lock())
     }
 
     /// Ready if the signal was set since this was ready last.
@@ -86,11 +99,25 @@ impl Signal {
     }
 }
 
+/// What a new watch tells the hub.
+pub(super) struct Interest<'a> {
+    pub(super) user: &'a Text,
+    /// It must share no larger buffer.
+    pub(super) pattern: Text,
+    /// The bytes of keys that the watch keeps besides.
+    pub(super) key_bytes: usize,
+    /// Names the watch to a client that has too many to look at all of them.
+    pub(super) tag: Option<i64>,
+}
+
 /// What the hub knows of a watch.
 pub(super) struct Slot {
     pub(super) id: u64,
     pub(super) user: Text,
     pub(super) pattern: Text,
+    tag: Option<i64>,
+    /// The memory of the watch.
+    bytes: usize,
     /// The number of the first event that may match and that the watch has not looked at.
     due: AtomicU64,
     /// Whether the watch waits for a permit to transfer the state.
@@ -109,7 +136,7 @@ impl Slot {
         let (cost, mut work) = (pattern.cost(), 0);
         let first = events.iter().find(|(_, entry)| {
             work += cost(entry.key_bytes().len());
-            work > MATCH_WORK_MAX || pattern.matches(entry.key())
+            work > MATCH_WORK_MAX || pattern.matches_bytes(entry.key_bytes())
         });
         if let Some((position, _)) = first {
             self.mark(*position);
@@ -120,6 +147,9 @@ impl Slot {
     /// Has the watch look at an event, if it need not look at an earlier one anyway.
     fn mark(&self, position: u64) {
         if self.due.fetch_min(position, Ordering::AcqRel) == NONE {
+            if let Some(tag) = self.tag {
+                self.signal.marked.lock().push(tag);
+            }
             self.signal.set();
         }
     }
@@ -161,8 +191,7 @@ struct Registry {
     /// The lengths of these prefixes, with the number of prefixes.
     prefix_lens: BTreeMap<usize, usize>,
     clients: HashMap<u64, Arc<Signal>>,
-    /// The number of watches of each user who has any.
-    by_user: HashMap<Text, usize>,
+    usage: Usage,
 }
 
 /// The watches with one prefix, and the events whose keys have it, each with its number.
@@ -181,26 +210,28 @@ impl Hub {
         self.registry.lock().clients.remove(&id);
     }
 
-    /// From now on, events that match `pattern` wake the client. None if the user has `watches_max` watches.
+    /// From now on, events that match the pattern wake the client.
+    ///
+    /// # Errors
+    /// `SRV-013` if the user has no room for the watch.
     pub(super) fn add(
         &self,
-        user: &Text,
-        pattern: &Text,
+        Interest { user, pattern, key_bytes, tag }: Interest<'_>,
         signal: &Arc<Signal>,
-        watches_max: usize,
-    ) -> Option<Arc<Slot>> {
-        let prefix = Pattern::new(pattern).literal_prefix();
+        allowance: Allowance,
+    ) -> Result<Arc<Slot>, ErrorReply> {
+        let prefix = indexed_prefix(&pattern);
+        let bytes = bytes_of_watch(key_bytes + pattern.len() + prefix.len());
         let mut registry = self.registry.lock();
-        if registry.by_user.get(user).is_some_and(|open| *open >= watches_max) {
-            return None;
-        }
-        *registry.by_user.entry(user.clone()).or_default() += 1;
+        registry.usage.add(user, bytes, allowance)?;
         registry.last_id += 1;
         let id = registry.last_id;
         let slot = Arc::new(Slot {
             id,
             user: user.clone(),
             pattern: pattern.clone(),
+            tag,
+            bytes,
             due: AtomicU64::new(NONE),
             is_queued: AtomicBool::new(false),
             signal: Arc::clone(signal),
@@ -212,21 +243,18 @@ impl Hub {
         });
         watches.insert(id, Arc::clone(&slot));
         self.open.fetch_add(1, Ordering::AcqRel);
-        Some(slot)
+        Ok(slot)
     }
 
     pub(super) fn remove(&self, slot: &Slot) {
         self.transfers.leave(slot);
-        let prefix = Pattern::new(&slot.pattern).literal_prefix();
+        let prefix = indexed_prefix(&slot.pattern);
         let mut registry = self.registry.lock();
-        let Registry { by_prefix, prefix_lens, by_user, .. } = &mut *registry;
+        let Registry { by_prefix, prefix_lens, usage, .. } = &mut *registry;
         let Some(watches) = by_prefix.get_mut(prefix) else { return };
         if watches.remove(&slot.id).is_some() {
             self.open.fetch_sub(1, Ordering::AcqRel);
-            match by_user.get_mut(&slot.user) {
-                Some(open @ 2..) => *open -= 1,
-                _ => drop(by_user.remove(&slot.user)),
-            }
+            usage.remove(&slot.user, slot.bytes);
         }
         if watches.is_empty() {
             by_prefix.remove(prefix);
@@ -242,6 +270,11 @@ impl Hub {
     /// The number of watches.
     pub(crate) fn open(&self) -> usize {
         self.open.load(Ordering::Relaxed)
+    }
+
+    /// The same for each user who has any.
+    pub(crate) fn open_by_user(&self) -> HashMap<Text, usize> {
+        self.registry.lock().usage.counts()
     }
 
     /// The number of the first event that was not looked up: every earlier one has marked the watches that it matters to.
@@ -347,7 +380,8 @@ impl Registry {
             if work >= TURN_WORK {
                 break;
             }
-            let key = entry.key();
+            // The prefixes are text.
+            let key = text_start(entry.key_bytes());
             for len in self.prefix_lens.range(..=key.len()).map(|(len, _)| *len) {
                 work += 1 + len / PREFIX_BYTES_PER_KEY;
                 if let Some((prefix, slots)) =
@@ -361,6 +395,12 @@ impl Registry {
         }
         (next, found.into_values().collect())
     }
+}
+
+/// The part of a pattern by which the hub finds its watch.
+fn indexed_prefix(pattern: &str) -> &str {
+    let prefix = Pattern::new(pattern).literal_prefix();
+    &prefix[..prefix.floor_char_boundary(INDEXED_BYTES_MAX)]
 }
 
 /// What the hub has to remember between two checks.

@@ -3,6 +3,7 @@
 //! - [`hub`] wakes the clients that an event matters to.
 //! - [`cursor`] is one watch, and decides what it sends next. [`batch`] chooses its changes, and
 //!   [`transfers`] lets it hold a large state.
+//! - [`usage`] limits the watches of each user, in number and in bytes.
 //! - [`spans`] has the watches of etcd's API, which share the hub.
 //! - [`Watches`] are those of one client. Only they make frames, and none without a check of the client's rights: a frame is made of
 //!   events first, and then the access rules are compared with those under which the watch was authorized. So no change is sent
@@ -16,6 +17,7 @@ mod cursor;
 mod hub;
 pub(crate) mod spans;
 mod transfers;
+mod usage;
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -28,18 +30,20 @@ use vaylix_proto::request::RequestId;
 use vaylix_proto::watch::{Push, PushFrame, ResyncReason};
 use vaylix_proto::{Command, ErrorReply, Permission, Reply, Text};
 
+use crate::audit::named_keys::Keys;
 use crate::auth::identity::Identity;
 use crate::convert::hex;
 use crate::errors;
 use crate::gateway::Gateway;
 use crate::rbac::policy::Policy;
 use crate::request::admission::{AuthorizedCommand, AuthorizedRequest};
+use crate::request::events::StreamAudit;
 use crate::request::{AuditedResponse, ClientContext, ClientInfo};
 use crate::status::counters::Metric;
 
 use self::cursor::{Next, WatchCursor};
 pub(crate) use self::hub::Hub;
-use self::hub::Signal;
+use self::hub::{Interest, Signal};
 
 /// Watches of one client.
 const WATCHES_MAX: usize = 1024;
@@ -79,6 +83,7 @@ struct Watch {
     /// How often the session had been terminated when the watch began.
     terminations: u64,
     changes: u64,
+    audit: StreamAudit,
 }
 
 impl Gateway {
@@ -171,9 +176,14 @@ impl Watches {
     /// Executes `WATCH` or `UNWATCH`. The frames of the new watch come after the answer.
     pub fn execute(&mut self, admitted: AuthorizedRequest) -> BoxFuture<'_, AuditedResponse> {
         Box::pin(async move {
-            let AuthorizedRequest { authorized, context } = admitted;
+            let AuthorizedRequest { authorized, mut context } = admitted;
+            if let Err(refusal) = context.reserve_for_reads().await {
+                return context.refuse(refusal);
+            }
             let result = match &authorized.command {
-                Command::Watch { .. } => self.begin(context.request_id(), authorized).await,
+                Command::Watch { .. } => {
+                    self.begin(context.request_id(), context.stream_audit(), authorized).await
+                }
                 Command::Unwatch { watch } => Ok(Reply::Bool(self.end(watch))),
                 _ => Err(errors::unavailable()),
             };
@@ -181,11 +191,18 @@ impl Watches {
         })
     }
 
-    async fn begin(&mut self, id: RequestId, mut authorized: AuthorizedCommand) -> Result<Reply, ErrorReply> {
+    async fn begin(
+        &mut self,
+        id: RequestId,
+        mut audit: StreamAudit,
+        mut authorized: AuthorizedCommand,
+    ) -> Result<Reply, ErrorReply> {
         let Command::Watch { pattern, after, options } = &authorized.command else {
             return Err(errors::unavailable());
         };
-        let (pattern, options) = (pattern.clone(), *options);
+        // The request's buffer may be much larger than the pattern in it.
+        let pattern = Text::from(&**pattern);
+        let options = *options;
         if self.each.len() >= WATCHES_MAX {
             return Err(errors::quota_exceeded(format_args!(
                 "a connection has at most {WATCHES_MAX} watches"
@@ -208,22 +225,22 @@ impl Watches {
             Some(token) => Some(self.gateway.resume_at(token).await?),
             None => None,
         };
+        authorized.command = Command::Watch { pattern: pattern.clone(), after: None, options };
         self.gateway.reauthorize(&mut authorized)?;
         let identity = authorized.identity.as_ref().ok_or_else(errors::login_required)?;
         let after = after.map(|after| {
             let is_allowed = |revision: &u64| self.gateway.could_read_since(*revision, identity, &pattern);
             after.and_then(|revision| Some(revision).filter(is_allowed).ok_or(ResyncReason::HistoryLost))
         });
-        let watches_max = self.gateway.limits().watches_per_user_max;
+        let interest = Interest { user: identity.user(), pattern: pattern.clone(), key_bytes: 0, tag: None };
         // Before it finds its place in the history, so that it misses nothing.
-        let slot = self.gateway.0.watches.add(identity.user(), &pattern, &self.signal, watches_max);
-        let slot = slot
-            .ok_or_else(|| errors::user_limit(watches_max, "watches on one node", "max-watches-per-user"))?;
+        let slot = self.gateway.0.watches.add(interest, &self.signal, self.gateway.watch_allowance())?;
         let history = self.gateway.0.reader.history();
         history.suspend(false);
         let (cluster, is_absolute) = (self.gateway.token_prefix(), self.has_absolute_expiry);
         let cursor = WatchCursor::new(options, is_absolute, slot, cluster, after, history);
-        self.each.push(Watch { id, authorized, cursor, terminations, changes: 0 });
+        audit.update(&self.info, &self.gateway.audited_prefixes(), Keys::Matching(&pattern));
+        self.each.push(Watch { id, authorized, cursor, terminations, changes: 0, audit });
         self.info.set_watches(self.each.len());
         self.signal.set();
         Ok(Reply::Ok)
@@ -320,12 +337,16 @@ impl Watches {
         let obstacle = self.gateway.0.watches.obstacle();
         let terminations = self.info.terminations();
         let gateway = &self.gateway;
+        let audited = gateway.audited_prefixes();
         let (at, reason) = self.each.iter_mut().enumerate().find_map(|(at, watch)| {
             let reason = match &obstacle {
                 Some(reason) => Some(reason.clone()),
                 None if watch.terminations != terminations => Some(errors::login_required()),
                 None => gateway.reauthorize(&mut watch.authorized).err(),
             };
+            if reason.is_none() {
+                watch.audit.update(&self.info, &audited, Keys::Matching(&watch.cursor.slot.pattern));
+            }
             Some((at, reason?))
         })?;
         Some(self.finish(at, reason))

@@ -5,27 +5,31 @@
 //! - **Progress is exact.** A request notes the revision of the history. All watches then read up to that
 //!   revision and no further, and only then the answer follows. So no event up to it comes later, and none
 //!   above it before.
+//! - **An idle watch costs nothing.** A round visits only the watches that have something to do, unless it
+//!   answers a progress request.
 //! - **Rights are checked after the events were read**, so none is sent that came after the right had ended.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::ops::Bound;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use vaylix_consensus::BoxFuture;
 use vaylix_engine::etcd::{KeyValue, Span};
+use vaylix_engine::key::text_start;
 use vaylix_engine::state::{Event, History};
 use vaylix_proto::{ErrorReply, OperationKind, Permission, Text};
 
-use super::hub::{Signal, Slot};
+use super::hub::{Interest, Signal, Slot};
 use super::{EVENTS_AT_ONCE, TURN_WORK};
+use crate::audit::named_keys::Keys;
 use crate::errors;
 use crate::etcd::rights::allows;
 use crate::etcd::{Change, Error, LeaderCall, conclude};
 use crate::gateway::Gateway;
 use crate::request::admin_operation::Operation;
 use crate::request::caller::Caller;
+use crate::request::events::StreamAudit;
 use crate::status::counters::Metric;
 
 /// Watches of one stream. Go's client puts all those of a program on one.
@@ -33,6 +37,9 @@ const WATCHES_MAX: usize = 10_000;
 
 /// A notice gets no further revision above this size.
 const NOTICE_BYTES: usize = 1024 * 1024;
+
+/// The same for a client that takes a notice in fragments, so that none of its messages gets too long.
+const FRAGMENTED_NOTICE_BYTES: usize = 16 * NOTICE_BYTES;
 
 /// The events of one revision that a watch collects while the memory is full.
 const FOUND_WITHOUT_MEMORY_MAX: usize = 4096;
@@ -55,6 +62,8 @@ pub struct Subject {
     pub skips_deletes: bool,
     /// Whether the watch tells its revision while it is quiet.
     pub notifies: bool,
+    /// Whether the client takes a notice in fragments.
+    pub takes_fragments: bool,
 }
 
 /// The change of a key.
@@ -99,8 +108,10 @@ pub struct SpanWatches {
     signal: Arc<Signal>,
     client: u64,
     each: BTreeMap<i64, Watch>,
-    /// Where this round goes on; none between two rounds.
-    turn: Option<Bound<i64>>,
+    /// The watches that this round has yet to visit, in order; none between two rounds.
+    round: Option<VecDeque<i64>>,
+    /// The watches that the next round visits, besides those that the hub has marked.
+    pending: BTreeSet<i64>,
     /// Whether a watch has had more to read in this round.
     is_unfinished: bool,
     /// Whether the hub has woken the stream since this round began.
@@ -118,6 +129,7 @@ pub struct SpanWatches {
 
 struct Watch {
     subject: Subject,
+    audit: StreamAudit,
     slot: Arc<Slot>,
     base_revision: u64,
     /// Events below this revision are left out.
@@ -157,7 +169,8 @@ impl Caller {
             caller: self,
             signal,
             each: BTreeMap::new(),
-            turn: None,
+            round: None,
+            pending: BTreeSet::new(),
             is_unfinished: false,
             is_due: true,
             requests: 0,
@@ -185,8 +198,15 @@ impl SpanWatches {
     /// Begins a watch with an id that no other has. Returns the revision of the state.
     pub fn create(&mut self, id: i64, subject: Subject) -> BoxFuture<'_, Result<u64, Error>> {
         Box::pin(async move {
-            let context = self.caller.begin_etcd(&Operation::new(OperationKind::EtcdWatch)).await?;
-            let revision = conclude(context, self.begin(id, subject).await.map_err(Error::from))?;
+            let mut context = self.caller.begin_etcd(&Operation::new(OperationKind::EtcdWatch)).await?;
+            let span = subject.span.clone();
+            context.name_reads(&self.caller.gateway.audited_prefixes(), [Keys::Span(&span)]);
+            let begun = match context.reserve_for_reads().await {
+                Ok(()) => self.begin(id, subject, context.stream_audit()).await,
+                Err(refusal) => Err(refusal),
+            };
+            context.name_denial(begun.as_ref().err(), || Some(Keys::Span(&span)));
+            let revision = conclude(context, begun.map_err(Error::from))?;
             // The events of the present revision are gone, as after `clear`. A client that reads and then
             // watches from that revision would fail again and again, until the next write.
             let is_stuck =
@@ -200,7 +220,7 @@ impl SpanWatches {
         })
     }
 
-    async fn begin(&mut self, id: i64, subject: Subject) -> Result<u64, ErrorReply> {
+    async fn begin(&mut self, id: i64, subject: Subject, audit: StreamAudit) -> Result<u64, ErrorReply> {
         let (gateway, identity) = (&self.caller.gateway, self.caller.logged_in()?);
         if !allows(identity, Permission::Read, &subject.span) {
             return Err(errors::denied());
@@ -218,18 +238,24 @@ impl SpanWatches {
         let start = if subject.start == 0 { revision + 1 } else { u64::try_from(subject.start).unwrap_or(0) };
         // The present revision is open to all: programs watch from the revision that they have just read at.
         let hidden = gateway.hidden_until(identity, &[&subject.span], start.saturating_sub(1));
-        let floor = floor(history, base_revision).max(root.compacted()).max(revision.min(hidden + 1));
+        // The base revision has no events to hide.
+        let shown_from = if hidden > base_revision { revision.min(hidden + 1) } else { 0 };
+        let floor = floor(history, base_revision).max(root.compacted()).max(shown_from);
+        let interest = Interest {
+            user: identity.user(),
+            pattern: pattern(&subject.span),
+            key_bytes: subject.span.key.len() + subject.span.end.len(),
+            tag: Some(id),
+        };
         // Before it finds its place in the history, so that it misses nothing.
-        let watches_max = limits.watches_per_user_max;
-        let slot = gateway.0.watches.add(identity.user(), &pattern(&subject.span), &self.signal, watches_max);
-        let slot = slot
-            .ok_or_else(|| errors::user_limit(watches_max, "watches on one node", "max-watches-per-user"))?;
+        let slot = gateway.0.watches.add(interest, &self.signal, gateway.watch_allowance())?;
         let after = start.saturating_sub(1).max(base_revision).min(revision);
         match history.position_after(after).ok().filter(|_| start >= floor) {
             Some(position) => {
                 let watch = Watch {
                     // The request's buffer may be much larger than the keys in it.
                     subject: Subject { span: copied(&subject.span), ..subject },
+                    audit,
                     slot,
                     base_revision,
                     start,
@@ -243,9 +269,8 @@ impl SpanWatches {
                     must_notify: false,
                 };
                 self.each.insert(id, watch);
-                // The round that is under way may have passed this id, and the rules may have changed
-                // meanwhile.
-                (self.is_unfinished, self.is_due, self.checked) = (true, true, 0);
+                self.pending.insert(id);
+                self.is_due = true;
                 // It may be below the start of this watch.
                 self.target = None;
             }
@@ -263,6 +288,7 @@ impl SpanWatches {
     /// Ends a watch. Returns whether there was one.
     pub fn cancel(&mut self, id: i64) -> bool {
         self.decided.retain(|notice| !matches!(notice, Notice::Events { id: of, .. } if *of == id));
+        self.pending.remove(&id);
         self.each.remove(&id).map(|watch| self.caller.gateway.0.watches.remove(&watch.slot)).is_some()
     }
 
@@ -281,9 +307,12 @@ impl SpanWatches {
     /// Has the watches that ask for it tell their revision: those that were quiet since the last call, or
     /// `all`.
     pub fn notify(&mut self, all: bool) {
-        for watch in self.each.values_mut().filter(|watch| watch.subject.notifies) {
+        for (id, watch) in self.each.iter_mut().filter(|(_, watch)| watch.subject.notifies) {
             watch.must_notify |= std::mem::replace(&mut watch.is_quiet, true) || all;
-            self.is_due |= watch.must_notify;
+            if watch.must_notify {
+                self.pending.insert(*id);
+                self.is_due = true;
+            }
         }
     }
 
@@ -296,7 +325,7 @@ impl SpanWatches {
     /// Whether there is more to do. Other tasks should run first if [`next`](Self::next) has had no notice.
     #[must_use]
     pub fn is_busy(&self) -> bool {
-        self.is_due || self.turn.is_some() || self.target.is_some() || !self.decided.is_empty()
+        self.is_due || self.round.is_some() || self.target.is_some() || !self.decided.is_empty()
     }
 
     /// The next notice. After `None`, wait for [`poll_ready`](Self::poll_ready).
@@ -310,18 +339,22 @@ impl SpanWatches {
         let mut work = 0;
         self.check(&gateway)?;
         while self.decided.is_empty() && work < TURN_WORK {
-            if self.turn.is_none() && !self.begin_round(gateway.0.reader.history()) {
+            if self.round.is_none() && !self.begin_round(gateway.0.reader.history()) {
                 break;
             }
-            let after = self.turn.unwrap_or(Bound::Unbounded);
-            let Some((&id, watch)) = self.each.range_mut((after, Bound::Unbounded)).next() else {
+            let Some(id) = self.round.as_mut().and_then(VecDeque::pop_front) else {
                 self.end_round();
                 continue;
             };
+            let Some(watch) = self.each.get_mut(&id) else { continue };
             let turn = watch.take_turn(&gateway, self.target, &mut work);
             // A watch reads a revision to its end, so that a stream has one large revision in memory at most.
-            let is_within = matches!(turn, Turn::Again) && !watch.found.is_empty();
-            self.turn = Some(if is_within { Bound::Included(id) } else { Bound::Excluded(id) });
+            if matches!(turn, Turn::Again) && !watch.found.is_empty() {
+                self.round.get_or_insert_default().push_front(id);
+            }
+            if watch.is_reading {
+                self.pending.insert(id);
+            }
             if watch.found.len() > FOUND_WITHOUT_MEMORY_MAX && gateway.0.memory.is_full() {
                 return Err(errors::outcome_unknown());
             }
@@ -358,13 +391,22 @@ impl SpanWatches {
             self.target =
                 Some(revision).filter(|revision| self.each.values().all(|watch| watch.start <= revision + 1));
         }
+        if !std::mem::take(&mut self.is_due) && self.target.is_none() {
+            return false;
+        }
         self.is_unfinished = false;
-        std::mem::take(&mut self.is_due) || self.target.is_some()
+        let mut due = std::mem::take(&mut self.pending);
+        due.extend(self.signal.take_marked());
+        self.round = Some(match self.target {
+            Some(_) => self.each.keys().copied().collect(),
+            None => due.into_iter().collect(),
+        });
+        true
     }
 
     fn end_round(&mut self) {
-        self.turn = None;
-        self.is_due |= self.is_unfinished;
+        self.round = None;
+        self.is_due |= !self.pending.is_empty();
         if !self.is_unfinished
             && let Some(revision) = self.target.take()
         {
@@ -388,7 +430,10 @@ impl SpanWatches {
         }
         self.caller.check_permission(OperationKind::EtcdWatch)?;
         let identity = self.caller.logged_in()?.clone();
+        // A watch that has begun since the last check was authorized under those rules or later ones.
         if std::mem::replace(&mut self.checked, identity.revision()) != identity.revision() {
+            #[cfg(test)]
+            crate::etcd::tests::count_steps(self.each.len());
             let denied = self
                 .each
                 .iter()
@@ -396,6 +441,10 @@ impl SpanWatches {
             for id in denied.map(|(id, _)| *id).collect::<Vec<_>>() {
                 self.cancel(id);
                 self.decided.push_back(Notice::Denied(id));
+            }
+            let audited = gateway.audited_prefixes();
+            for watch in self.each.values_mut() {
+                watch.audit.update(self.caller.client.info(), &audited, Keys::Span(&watch.subject.span));
             }
         }
         Ok(())
@@ -414,6 +463,8 @@ impl Watch {
     /// Reads on, up to the revision `target` if there is one.
     fn take_turn(&mut self, gateway: &Gateway, target: Option<u64>, work: &mut usize) -> Turn {
         *work += 1;
+        #[cfg(test)]
+        crate::etcd::tests::count_steps(1);
         // First: every event before this number has marked the slot if it matters. The mark is taken in each
         // turn, because the hub wakes no stream for a slot that has one.
         let (examined, due) = (gateway.0.watches.examined(), self.slot.take_due());
@@ -425,6 +476,7 @@ impl Watch {
             self.is_reading = true;
         }
         let mut is_full = false;
+        let bytes_max = if self.subject.takes_fragments { FRAGMENTED_NOTICE_BYTES } else { NOTICE_BYTES };
         let read = gateway.0.reader.history().read(self.position, EVENTS_AT_ONCE, |event| {
             *work += 1;
             if target.is_some_and(|target| event.revision > target) {
@@ -433,7 +485,7 @@ impl Watch {
             if self.matches(event) {
                 let bytes = self.bytes_of(event);
                 let is_next = self.found.last().is_some_and(|last| last.revision < event.revision);
-                is_full = is_next && self.found_bytes + bytes > NOTICE_BYTES;
+                is_full = is_next && self.found_bytes + bytes > bytes_max;
                 if is_full {
                     return false;
                 }
@@ -493,7 +545,7 @@ fn floor(history: &History, base_revision: u64) -> u64 {
 
 /// A pattern that matches at least the keys of the span.
 fn pattern(span: &Span) -> Text {
-    let prefix = span.prefix().utf8_chunks().next().map_or("", |chunk| chunk.valid());
+    let prefix = text_start(span.prefix());
     let literal = prefix.split(['*', '?']).next().unwrap_or_default();
     if span.is_one() && literal.len() == span.key.len() {
         literal.into()

@@ -4,6 +4,7 @@ use smallvec::SmallVec;
 use vaylix_consensus::Committed;
 use vaylix_engine::etcd::{Answer, Change, Span, Step, Txn};
 use vaylix_engine::glob::Pattern;
+use vaylix_engine::key::text_start;
 use vaylix_engine::op::{Op, When};
 use vaylix_proto::Reply;
 
@@ -11,10 +12,10 @@ use vaylix_proto::Reply;
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Effect<'a> {
     /// Writes a key.
-    Put(&'a str, Value<'a>),
+    Put(&'a [u8], Value<'a>),
     /// Sets or removes the deadline of a key.
-    Expire(&'a str),
-    Delete(&'a str),
+    Expire(&'a [u8]),
+    Delete(&'a [u8]),
     DeleteMatching(&'a str),
     DeleteSpan(&'a Span),
     /// Deletes all keys.
@@ -35,13 +36,15 @@ pub(crate) enum Value<'a> {
     /// A counter.
     Counted,
     /// A key that is deleted in the same step.
-    Moved,
+    Moved {
+        has_longer_name: bool,
+    },
 }
 
 /// The keys that an effect may change, besides those of a lease.
 pub(crate) enum Reach<'a> {
     Nothing,
-    Key(&'a str),
+    Key(&'a [u8]),
     Prefix(&'a str),
 }
 
@@ -50,9 +53,7 @@ impl<'a> Effect<'a> {
         match self {
             Self::Put(key, _) | Self::Expire(key) | Self::Delete(key) => Reach::Key(key),
             Self::DeleteMatching(pattern) => Reach::Prefix(Pattern::new(pattern).literal_prefix()),
-            Self::DeleteSpan(span) => {
-                Reach::Prefix(span.prefix().utf8_chunks().next().map_or("", |text| text.valid()))
-            }
+            Self::DeleteSpan(span) => Reach::Prefix(text_start(span.prefix())),
             Self::Clear | Self::Restore => Reach::Prefix(""),
             Self::GrantLease | Self::EndLease(_) => Reach::Nothing,
         }
@@ -64,7 +65,8 @@ impl<'a> Effect<'a> {
             Self::Put(_, Value::Given(_) | Value::Kept | Value::Counted)
             | Self::Restore
             | Self::GrantLease => true,
-            Self::Put(_, Value::Moved) | Self::Expire(_) | Self::Delete(_) | Self::EndLease(_) => false,
+            Self::Put(_, Value::Moved { has_longer_name }) => has_longer_name,
+            Self::Expire(_) | Self::Delete(_) | Self::EndLease(_) => false,
             Self::DeleteMatching(_) | Self::DeleteSpan(_) | Self::Clear => false,
         }
     }
@@ -101,11 +103,18 @@ impl<'a> Effects<'a> {
             },
             _ => effects.add_executed(op, &committed.reply),
         }
+        if let Some(absent) = &committed.absent_keys {
+            effects.all.retain(|effect| !matches!(effect, Effect::Delete(key) if absent.contains(key)));
+        }
         effects
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = Effect<'a>> {
         self.all.iter().copied()
+    }
+
+    pub(crate) fn ended_leases(&self) -> impl Iterator<Item = u64> {
+        self.iter().filter_map(|effect| if let Effect::EndLease(lease) = effect { Some(lease) } else { None })
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -116,25 +125,28 @@ impl<'a> Effects<'a> {
     fn add(&mut self, op: &'a Op<'_>) {
         let all = &mut self.all;
         match op {
-            Op::Set { key, value: [], ttl_ms: Some(0), .. } => all.push(Effect::Delete(key)),
+            Op::Set { key, value: [], ttl_ms: Some(0), .. } => all.push(Effect::Delete(key.as_bytes())),
             Op::Set { key, value, .. } | Op::SetLeased { key, value, .. } | Op::Lock { key, value, .. } => {
-                all.push(Effect::Put(key, Value::Given(value)));
+                all.push(Effect::Put(key.as_bytes(), Value::Given(value)));
             }
             Op::MSet { pairs } => {
-                all.extend(pairs.iter().map(|pair| Effect::Put(pair.key, Value::Given(pair.value))));
+                all.extend(
+                    pairs.iter().map(|pair| Effect::Put(pair.key.as_bytes(), Value::Given(pair.value))),
+                );
             }
-            Op::Incr { key } | Op::Decr { key } => all.push(Effect::Put(key, Value::Counted)),
+            Op::Incr { key } | Op::Decr { key } => all.push(Effect::Put(key.as_bytes(), Value::Counted)),
             Op::Rename { source, destination } | Op::RenameNx { source, destination } => {
-                all.extend([Effect::Delete(source), Effect::Put(destination, Value::Moved)]);
+                let value = Value::Moved { has_longer_name: destination.len() > source.len() };
+                all.extend([Effect::Delete(source.as_bytes()), Effect::Put(destination.as_bytes(), value)]);
             }
             Op::GetEx { ttl_ms: None, persist: false, .. } => {}
             Op::GetEx { key, .. } | Op::Expire { key, .. } | Op::Persist { key } => {
-                all.push(Effect::Expire(key))
+                all.push(Effect::Expire(key.as_bytes()))
             }
             Op::DelIf { key, .. } | Op::GetDel { key } | Op::Unlock { key, .. } => {
-                all.push(Effect::Delete(key))
+                all.push(Effect::Delete(key.as_bytes()))
             }
-            Op::Del { keys } => all.extend(keys.iter().map(|key| Effect::Delete(key))),
+            Op::Del { keys } => all.extend(keys.iter().map(|key| Effect::Delete(key.as_bytes()))),
             Op::DelRange { pattern, .. } => all.push(Effect::DeleteMatching(pattern)),
             Op::Clear => all.push(Effect::Clear),
             Op::Restore { .. } | Op::RestoreCommit { .. } => all.push(Effect::Restore),
@@ -212,10 +224,8 @@ impl<'a> Effects<'a> {
             Step::Put(put) => {
                 self.all.push(Effect::Put(&put.key, put.value.as_deref().map_or(Value::Kept, Value::Given)));
             }
-            Step::Delete { span, .. } => self.all.push(match std::str::from_utf8(&span.key) {
-                Ok(key) if span.is_one() => Effect::Delete(key),
-                _ => Effect::DeleteSpan(span),
-            }),
+            Step::Delete { span, .. } if span.is_one() => self.all.push(Effect::Delete(&span.key)),
+            Step::Delete { span, .. } => self.all.push(Effect::DeleteSpan(span)),
             Step::Txn(txn) => {
                 txn.success.iter().chain(&txn.failure).for_each(|step| self.add_etcd_step(step))
             }

@@ -54,6 +54,8 @@ pub(crate) struct Attempt {
     caller: u64,
     message: Option<Arc<str>>,
     write: Option<WriteId>,
+    /// Whether [`Gateway::admit`] has seen the write, and has charged its user for the memory reserve.
+    is_admitted: bool,
 }
 
 impl Attempt {
@@ -171,9 +173,18 @@ impl Gateway {
         };
         let op = op.ok_or(WriteError::Failed(ProposeError::Failed(ApplyError::NotAStep)))?;
         let effects = Effects::of(&op);
-        let needs = self.check_write(&effects, attempt.listener, &attempt.policy.prefixes)?;
+        let needs =
+            self.check_write(&effects, attempt.listener, attempt.identity.as_ref(), &attempt.policy)?;
+        if !attempt.is_admitted {
+            self.charge_reserve(attempt.identity()?, &effects, &attempt.policy)?;
+        }
         if let Some(request) = &mut request {
-            request.name_changes(&effects);
+            let audited = &attempt.policy.audited;
+            if !audited.is_empty() {
+                let leases = effects.ended_leases().collect();
+                request.name_audited_ended_keys(self.audited_keys_of_leases(audited, leases).await?);
+            }
+            request.name_changes(audited, &effects);
             request.reserve_audit_slots().await?;
         }
         drop(effects);
@@ -224,7 +235,12 @@ impl Authority<'_> {
             Self::Transaction(queue, write) => {
                 for (queued, position) in queue.iter_mut().zip(1..) {
                     let checked = gateway.reauthorize(queued).and_then(|()| {
-                        gateway.check_command(&queued.command, queued.listener, &policy.prefixes)
+                        gateway.check_command(
+                            &queued.command,
+                            queued.listener,
+                            queued.identity.as_ref(),
+                            &policy,
+                        )
                     });
                     checked.map_err(|refusal| errors::in_transaction(position, refusal))?;
                 }
@@ -239,6 +255,7 @@ impl Authority<'_> {
                     caller: client.connection_id(),
                     message: client.message.clone(),
                     write: None,
+                    is_admitted: false,
                 });
             }
         };
@@ -249,6 +266,7 @@ impl Authority<'_> {
             caller: client.map_or(NODE_ITSELF, |client| client.caller),
             message: client.and_then(|client| client.message.clone()),
             write,
+            is_admitted: true,
         })
     }
 }

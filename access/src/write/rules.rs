@@ -1,14 +1,15 @@
 //! The rules for every write, on every listener. Each follows from the [effects](Effects) of the write.
 
 use vaylix_engine::op::Op;
-use vaylix_engine::prefixes::ManagedPrefixes;
 use vaylix_proto::{Command, ErrorReply};
 
 use super::effects::{Effect, Effects, Reach, Value};
+use crate::auth::identity::Identity;
 use crate::errors;
 use crate::flags::validation;
 use crate::gateway::Gateway;
 use crate::limits::size_limits;
+use crate::rbac::policy::Policy;
 use crate::request::listener::Listener;
 
 /// What an allowed write needs on its way to the log.
@@ -18,6 +19,15 @@ pub(crate) struct Needs {
     pub(crate) author: bool,
     /// It can change a flag set, so it waits for other such writes, and the set is checked as a whole.
     pub(crate) flag_check: bool,
+    /// It ends a lease, whose keys may be audited.
+    pub(crate) keys_of_lease: bool,
+}
+
+impl Needs {
+    /// Whether it reads the state before it is proposed, and so has to wait for the writes of its session.
+    pub(crate) fn sees_earlier_writes(self) -> bool {
+        self.flag_check || self.keys_of_lease
+    }
 }
 
 impl Gateway {
@@ -30,38 +40,71 @@ impl Gateway {
         &self,
         effects: &Effects<'_>,
         listener: Listener,
-        prefixes: &ManagedPrefixes,
+        identity: Option<&Identity>,
+        policy: &Policy,
     ) -> Result<Needs, ErrorReply> {
+        let prefixes = &policy.prefixes;
         self.check_sizes(effects).map_err(|refusal| match listener {
-            Listener::Etcd => errors::key_or_value_too_long(),
+            Listener::Etcd => self.too_long_for_etcd(effects),
             Listener::DataPlane | Listener::ControlPlane | Listener::Flags => refusal,
         })?;
-        if self.0.memory.is_full() && effects.iter().any(Effect::adds_data) {
+        if self.0.memory.is_full()
+            && effects.iter().any(Effect::adds_data)
+            && !identity.is_some_and(|identity| self.may_use_reserve(identity, policy))
+            && !self.only_switches_flag(effects, prefixes)
+        {
             return Err(self.memory_full());
         }
         if prefixes.is_empty() {
             return Ok(Needs::default());
         }
-        validation::check_values(prefixes, effects)?;
+        validation::check_values(prefixes, effects, self.feature_level())?;
         let author = effects.iter().any(|effect| match effect.reach() {
             Reach::Nothing => matches!(effect, Effect::EndLease(_)) && prefixes.records_under(""),
             Reach::Key(key) => prefixes.records(key),
             Reach::Prefix(prefix) => prefixes.records_under(prefix),
         });
-        Ok(Needs { author, flag_check: !validation::changed_sets(prefixes, effects).is_empty() })
+        let flag_check = !validation::changed_sets(prefixes, effects).is_empty();
+        Ok(Needs { author, flag_check, keys_of_lease: false })
     }
 
-    /// The same for a command, before it has a payload.
+    /// Charges a user for what a write takes of the memory reserve.
+    ///
+    /// # Errors
+    /// `SRV-101` if the user has taken its share.
+    pub(crate) fn charge_reserve(
+        &self,
+        identity: &Identity,
+        effects: &Effects<'_>,
+        policy: &Policy,
+    ) -> Result<(), ErrorReply> {
+        match self.0.memory.reserve.charge(identity, effects, policy) {
+            Err(_) if self.only_switches_flag(effects, &policy.prefixes) => Ok(()),
+            charged => charged,
+        }
+    }
+
+    /// [`check_write`](Self::check_write) for a command, before it has a payload.
     pub(crate) fn check_command(
         &self,
         command: &Command,
         listener: Listener,
-        prefixes: &ManagedPrefixes,
+        identity: Option<&Identity>,
+        policy: &Policy,
     ) -> Result<Needs, ErrorReply> {
         match op_of(command) {
-            Some(op) => self.check_write(&Effects::of(&op), listener, prefixes),
+            Some(op) => self.check_write(&Effects::of(&op), listener, identity, policy),
             None => Ok(Needs::default()),
         }
+    }
+
+    fn too_long_for_etcd(&self, effects: &Effects<'_>) -> ErrorReply {
+        let bytes_max = self.limits().key_bytes_max;
+        let long_key = effects.iter().find_map(|effect| match effect {
+            Effect::Put(key, _) if key.len() > bytes_max => Some(errors::key_too_long(key, bytes_max)),
+            _ => None,
+        });
+        long_key.unwrap_or_else(errors::key_or_value_too_long)
     }
 
     pub(crate) fn check_sizes(&self, effects: &Effects<'_>) -> Result<(), ErrorReply> {

@@ -223,7 +223,13 @@ impl Fixture {
 
     async fn plan(&self, prefix: &str, entries: Vec<KeyWrite<'static>>) -> Result<(), ErrorReply> {
         let source = PlanSource::Entries { entries, prunes: true, keeps_secrets: false };
-        let request = PlanRequest { prefix: prefix.into(), source, is_forced: false, expected: None };
+        let request = PlanRequest {
+            prefix: prefix.into(),
+            source,
+            is_forced: false,
+            with_binary_keys: false,
+            expected: None,
+        };
         self.caller(Listener::ControlPlane).apply(request).await?;
         Ok(())
     }
@@ -232,7 +238,7 @@ impl Fixture {
         match self.caller(Listener::Etcd).etcd_call(&LeaderCall::Change(Change::Txn(Txn::of(step)))).await {
             Ok(_) => Ok(()),
             Err(Error::Failed(refusal)) => Err(refusal),
-            Err(Error::Refused(refusal)) => panic!("{refusal}"),
+            Err(Error::Refused(refusal)) => Err(ErrorReply::new(refusal.code(), refusal.to_string())),
         }
     }
 
@@ -296,13 +302,37 @@ async fn a_full_memory_refuses_exactly_the_writes_that_add_data() {
     for (does, way) in table() {
         fixture.prepare(does, "k", "1").await;
         fixture.gateway.0.memory.set_full(true);
-        let adds_data = matches!(does, Does::Replace | Does::Create | Does::Count);
+        let gets_longer_name =
+            ["rename KEY", "renamenx KEY"].iter().any(|line| format!("{way:?}").contains(line));
+        let adds_data = matches!(does, Does::Replace | Does::Create | Does::Count) || gets_longer_name;
         assert_eq!(
             fixture.write(way, "k", "2").await,
             adds_data.then_some(Code::MemoryLimitReached),
             "{way:?}"
         );
         fixture.gateway.0.memory.set_full(false);
+    }
+    fixture.close().await;
+}
+
+#[tokio::test]
+async fn a_quota_refuses_exactly_the_writes_that_make_its_prefix_grow() {
+    let fixture = Fixture::open().await;
+    let set_quota = async |bytes| {
+        fixture.caller(Listener::ControlPlane).set_quota("h/q/".into(), bytes, false).await.unwrap();
+    };
+    for (does, way) in table() {
+        // A counter gets one more character either way.
+        let is_decrement = format!("{way:?}").contains("decr");
+        fixture.prepare(does, "h/q/k", if is_decrement { "0" } else { "9" }).await;
+        fixture.run("set other 22").await;
+        set_quota(Some(1)).await;
+        let grows = matches!(does, Does::Replace | Does::Create | Does::Count | Does::Move);
+        assert_eq!(fixture.write(way, "h/q/k", "22").await, grows.then_some(Code::QuotaExceeded), "{way:?}");
+        if does == Does::Replace {
+            assert_eq!(fixture.write(way, "h/q/k", "2").await, None, "{way:?}");
+        }
+        set_quota(None).await;
     }
     fixture.close().await;
 }
@@ -415,7 +445,13 @@ async fn only_a_whole_set_returns_to_a_flag_that_is_left_out() {
     fixture.run(&format!("set f/a {:?}", FLAG.replace(r#"{"$ref":"staff"}"#, "true"))).await;
     for (prefix, expected) in [("f/a", Some(Code::InvalidFlag)), ("f/", None)] {
         let source = PlanSource::Return(At::Revision(then));
-        let request = PlanRequest { prefix: prefix.into(), source, is_forced: false, expected: None };
+        let request = PlanRequest {
+            prefix: prefix.into(),
+            source,
+            is_forced: false,
+            with_binary_keys: false,
+            expected: None,
+        };
         let refusal = fixture.caller(Listener::ControlPlane).apply(request).await.err();
         assert_eq!(refusal.and_then(|error| error.reply.known_code()), expected, "{prefix}");
     }
@@ -470,7 +506,7 @@ async fn every_write_has_its_author_in_the_history_and_its_key_in_the_audit_log(
         let root = fixture.gateway.0.reader.root();
         // A new key with a lease has no history.
         if root.get(&key, 0).is_none_or(|entry| entry.lease().is_none()) {
-            let origin = &root.key_history().of_key(&key).next().unwrap().origin;
+            let origin = &root.key_history().of_key(key.as_bytes()).next().unwrap().origin;
             assert_eq!((origin.at.revision, &*origin.user), (root.revision(), "anonymous"), "{way:?}");
         }
     }

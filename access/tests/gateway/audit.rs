@@ -186,7 +186,7 @@ DECODE error TRN-007 - command {}
 DECODE error TRN-002 - command {}
 GET error SRV-013 - command {}
 AUTH error SRV-013 - command {}
-GET error SRV-017 bob command {}
+GET error SRV-017 bob command {"key":"a"}
 DROP_USER error SRV-017 bob rbac_drop_user {"result":"error","target_user":"root"}"#;
         assert_eq!(refused, expected.trim().lines().collect::<Vec<_>>());
     });

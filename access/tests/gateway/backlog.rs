@@ -89,8 +89,9 @@ async fn follow(
 /// Checks watchers with and without `latest` that begin at `start`, when there was no key.
 async fn check(server: &Server, start: u64, written: &[Written], random: &mut Random) {
     let root = server.node.local().reader.root();
-    let watched = root.iter().filter(|entry| entry.key().starts_with('k'));
-    let state: BTreeMap<_, _> = watched.map(|entry| (entry.key().to_owned(), short(entry.value()))).collect();
+    let watched = root.iter().filter(|entry| entry.key_text().unwrap().starts_with('k'));
+    let state: BTreeMap<_, _> =
+        watched.map(|entry| (entry.key_text().unwrap().to_owned(), short(entry.value()))).collect();
     for is_latest in [false, true, true, true, true, true] {
         let (watcher, keys) = follow(server, start, is_latest, random).await;
         assert_eq!(judge(&[watcher], written), Vec::<String>::new());

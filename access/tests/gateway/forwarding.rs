@@ -69,6 +69,7 @@ async fn start_member(dir: &Path, own: usize, network: &Arc<Network>) -> (Node, 
     let config = Config {
         timing: Timing { heartbeat: Duration::from_millis(50), election_min, election_max: election_min * 2 },
         cluster: Some(ClusterConfig {
+            joins: false,
             name: format!("n{own}"),
             address: own.to_string(),
             seeds: (0..2).map(|at| Seed { name: format!("n{at}"), address: at.to_string() }).collect(),

@@ -421,8 +421,13 @@ fn every_mirror_equals_the_state_in_the_end_also_when_it_was_too_slow() {
             let matches = |key: &str| vaylix_engine::glob::Pattern::new(pattern).matches(key);
             let expected: BTreeMap<Text, (Vec<u8>, u64)> = state
                 .iter()
-                .filter(|entry| matches(entry.key()))
-                .map(|entry| (Text::from(entry.key()), (entry.value().to_vec(), state.revisions_of(entry).1)))
+                .filter(|entry| matches(entry.key_text().unwrap()))
+                .map(|entry| {
+                    (
+                        Text::from(entry.key_text().unwrap()),
+                        (entry.value().to_vec(), state.revisions_of(entry).1),
+                    )
+                })
                 .collect();
             assert_eq!(mirror.keys, expected, "{pattern}");
             assert_eq!(mirror.revision, state.revision());

@@ -12,6 +12,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytes::Bytes;
 use rustix::fs::{CWD, RenameFlags};
 use rustix::io::Errno;
+use vaylix_engine::layout::Space;
 use vaylix_settings::timestamp::millis;
 
 use super::{Listed, Store, Upload};
@@ -21,11 +22,6 @@ use crate::error::{Error, Result};
 const UNFINISHED: &str = "unfinished";
 /// An unfinished object that has not grown for this long was left by a crash.
 const UNFINISHED_AGE_MAX: Duration = Duration::from_secs(60 * 60);
-
-/// The archive leaves this part of its file system free, or these bytes if they are fewer: the data directory
-/// may be on the same disk.
-const SPARED_PART: u64 = 10;
-const SPARED_BYTES_MAX: u64 = 2 << 30;
 
 /// How file systems say that they have no hard links.
 const NO_LINKS: [Errno; 3] = [Errno::OPNOTSUPP, Errno::PERM, Errno::NOSYS];
@@ -195,12 +191,11 @@ impl Upload for Unfinished<'_> {
     fn add(&mut self, part: Bytes) -> Result<()> {
         let space =
             rustix::fs::statvfs(self.root).map_err(|errno| failed("stat", self.root)(errno.into()))?;
-        let [size, free] =
-            [space.f_blocks, space.f_bavail].map(|blocks| blocks.saturating_mul(space.f_frsize));
-        let spared = (size / SPARED_PART).min(SPARED_BYTES_MAX);
-        // Some file systems of networks report no size.
-        if size > 0 && free < spared + part.len() as u64 {
+        let space = Space::of(&space);
+        // The data directory may be on the same disk.
+        if !space.has_room_for(part.len() as u64) {
             let root = self.root.display();
+            let spared = space.spared_bytes();
             return Err(Error::Store(format!(
                 "{root} is nearly full: the archive leaves {spared} bytes free"
             )));

@@ -8,15 +8,16 @@ use prost::Message;
 use tokio_stream::StreamExt as _;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
-use tonic::transport::{Channel, Endpoint};
+use tonic::metadata::AsciiMetadataValue;
+use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
 use tonic::{Request, Streaming};
 use tonic_prost::ProstCodec;
 use vaylix_etcd_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use vaylix_etcd_proto::etcdserverpb::request_op::Request as Step;
 use vaylix_etcd_proto::etcdserverpb::watch_request::RequestUnion;
 use vaylix_etcd_proto::etcdserverpb::{
-    Compare, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest,
-    TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
+    AuthenticateRequest, AuthenticateResponse, Compare, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    RequestOp, ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 
 use crate::{Options, Workload};
@@ -25,14 +26,43 @@ const PREFIX: &str = "/registry/bench/";
 const PREFIX_END: &str = "/registry/bench0";
 /// The first keys are written this many at a time.
 const KEYS_PER_TXN: usize = 100;
+const KEYS_PER_PAGE: i64 = 500;
 
 #[derive(Clone)]
-pub(crate) struct Connection(Grpc<Channel>);
+pub(crate) struct Connection {
+    grpc: Grpc<Channel>,
+    token: Option<AsciiMetadataValue>,
+}
 
 impl Connection {
-    pub(crate) async fn open(node: SocketAddr) -> Result<Self> {
-        let channel = Endpoint::from_shared(format!("http://{node}"))?.tcp_nodelay(true).connect().await?;
-        Ok(Self(Grpc::new(channel).max_decoding_message_size(usize::MAX)))
+    /// Connects, with TLS and a login if the options have them.
+    pub(crate) async fn open(node: SocketAddr, options: &Options) -> Result<Self> {
+        let endpoint = match &options.ca_cert {
+            Some(path) => {
+                let authority = Certificate::from_pem(std::fs::read(path)?);
+                let tls = ClientTlsConfig::new().ca_certificate(authority);
+                Endpoint::from_shared(format!("https://{node}"))?.tls_config(tls)?
+            }
+            None => Endpoint::from_shared(format!("http://{node}"))?,
+        };
+        let channel = endpoint.tcp_nodelay(true).connect().await?;
+        let mut connection =
+            Self { grpc: Grpc::new(channel).max_decoding_message_size(usize::MAX), token: None };
+        if let Some((name, password)) = options.user.clone().zip(options.password.clone()) {
+            let request = AuthenticateRequest { name, password };
+            let AuthenticateResponse { token, .. } =
+                connection.call("/etcdserverpb.Auth/Authenticate", request).await?;
+            connection.token = Some(token.parse()?);
+        }
+        Ok(connection)
+    }
+
+    fn request<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        if let Some(token) = &self.token {
+            request.metadata_mut().insert("token", token.clone());
+        }
+        request
     }
 
     async fn call<A: Message + Default + 'static>(
@@ -40,9 +70,10 @@ impl Connection {
         path: &'static str,
         request: impl Message + 'static,
     ) -> Result<A> {
-        self.0.ready().await?;
+        self.grpc.ready().await?;
         let path = PathAndQuery::from_static(path);
-        Ok(self.0.unary(Request::new(request), path, ProstCodec::default()).await?.into_inner())
+        let request = self.request(request);
+        Ok(self.grpc.unary(request, path, ProstCodec::default()).await?.into_inner())
     }
 
     /// Returns the revision of a transaction that must succeed.
@@ -59,14 +90,36 @@ impl Connection {
         Ok(())
     }
 
+    /// Reads all keys in pages at one revision, as kube-apiserver does.
+    async fn read_pages(&mut self, expected: usize) -> Result<()> {
+        let mut request = RangeRequest {
+            key: PREFIX.into(),
+            range_end: PREFIX_END.into(),
+            limit: KEYS_PER_PAGE,
+            ..RangeRequest::default()
+        };
+        let mut left = expected;
+        while left > 0 {
+            let page: RangeResponse = self.call("/etcdserverpb.KV/Range", request.clone()).await?;
+            ensure!(usize::try_from(page.count) == Ok(left), "a page counts {} keys, not {left}", page.count);
+            let last = page.kvs.last().context("a page is empty")?;
+            request.key = [&last.key[..], b"\0"].concat().into();
+            if request.revision == 0 {
+                request.revision = revision(page.header)?;
+            }
+            left = left.checked_sub(page.kvs.len()).context("a page has more keys than it counts")?;
+        }
+        Ok(())
+    }
+
     async fn watch(&mut self, key: Bytes, start_revision: i64) -> Result<Streaming<WatchResponse>> {
         let create = WatchCreateRequest { key, start_revision, ..WatchCreateRequest::default() };
         let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        let requests = Request::new(tokio_stream::once(create).chain(tokio_stream::pending()));
-        self.0.ready().await?;
+        let requests = self.request(tokio_stream::once(create).chain(tokio_stream::pending()));
+        self.grpc.ready().await?;
         let path = PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
         let mut responses: Streaming<WatchResponse> =
-            self.0.streaming(requests, path, ProstCodec::default()).await?.into_inner();
+            self.grpc.streaming(requests, path, ProstCodec::default()).await?.into_inner();
         let first = responses.message().await?.context("a watch has ended")?;
         ensure!(first.created && !first.canceled, "a watch is refused: {}", first.cancel_reason);
         Ok(responses)
@@ -129,6 +182,7 @@ impl Client {
             }
             Workload::Get => connection.range(name, Bytes::new(), 1).await?,
             Workload::List => connection.range(PREFIX.into(), PREFIX_END.into(), self.options.keys).await?,
+            Workload::Pages => connection.read_pages(self.options.keys).await?,
         }
         if let Some(watch) = &mut key.watch {
             let events = watch.message().await?.context("a watch has ended")?.events;

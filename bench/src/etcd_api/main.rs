@@ -10,6 +10,7 @@ mod stats;
 
 use std::io::Write;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -26,6 +27,15 @@ struct Options {
     /// Nodes; the connections go to them in turn
     #[arg(long, default_value = "127.0.0.1:2379")]
     node: Vec<SocketAddr>,
+    /// Connect with TLS, and trust this CA
+    #[arg(long)]
+    ca_cert: Option<PathBuf>,
+    /// Log in as this user on each connection
+    #[arg(long, requires = "password")]
+    user: Option<String>,
+    /// The password of the user
+    #[arg(long, requires = "user")]
+    password: Option<String>,
     /// What the clients do
     #[arg(long, value_enum, default_value = "put")]
     workload: Workload,
@@ -65,6 +75,8 @@ enum Workload {
     Get,
     /// A linearizable Range of all keys
     List,
+    /// A call reads all keys, in pages of 500 at one revision
+    Pages,
     /// Each key has a watch on a stream of its own; a call is a Put and the wait for its event
     Watch,
 }
@@ -114,7 +126,9 @@ async fn prepare(options: &Options) -> Result<Vec<Client>> {
 async fn connect(options: &Options, count: usize) -> Result<Vec<Connection>> {
     let mut connections = Vec::new();
     for node in options.node.iter().cycle().take(count) {
-        connections.push(Connection::open(*node).await.with_context(|| format!("cannot connect to {node}"))?);
+        connections.push(
+            Connection::open(*node, options).await.with_context(|| format!("cannot connect to {node}"))?,
+        );
     }
     Ok(connections)
 }

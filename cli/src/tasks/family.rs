@@ -64,6 +64,11 @@ impl Family {
         id
     }
 
+    /// The id of the program, until it has ended.
+    pub(crate) fn program(&self) -> Option<Pid> {
+        self.program
+    }
+
     pub(crate) fn leads_group(&self) -> bool {
         self.group.is_some()
     }
@@ -186,6 +191,24 @@ impl Family {
             }
         }
     }
+}
+
+/// Kills a program that is no child of this process, its process group, and what descends from them. Returns
+/// what has failed.
+pub(crate) fn kill_tree(program: Pid) -> Vec<String> {
+    let root = program.as_raw_pid();
+    let mut problems = Vec::new();
+    let table = table().unwrap_or_else(|error| {
+        problems.push(format!("cannot list the processes of the program: {error}"));
+        Vec::new()
+    });
+    let known = table.iter().filter(|process| process.group == root).map(|process| process.id).collect();
+    let members = Family { known, ..Family::default() }.select(&table, root);
+    problems.extend(failure(program, kill_process_group(program, Signal::KILL)));
+    for id in members.iter().filter_map(|member| Pid::from_raw(member.id)).chain([program]) {
+        problems.extend(failure(id, kill_process(id, Signal::KILL)));
+    }
+    problems
 }
 
 fn failure(id: Pid, sent: Result<(), Errno>) -> Option<String> {

@@ -9,7 +9,7 @@
 
 use std::ffi::OsString;
 use std::io;
-use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 
 use crate::output::warn;
 use crate::tasks::family::Family;
-use crate::tasks::program::{end_like, has_terminal, passed_on, status_of};
+use crate::tasks::program::{end_like, has_terminal, own_process, passed_on, status_of};
 
 /// Tells the holder that the terminal has sent SIGINT or SIGQUIT to the job. Processes ignore this signal
 /// until they catch it.
@@ -65,10 +65,8 @@ pub(crate) fn run(arguments: &[OsString], grace: Duration) -> io::Result<ExitCod
     let caught = passed_on().chain([Signal::CHILD, Signal::CONT]);
     let mut signals = SignalsInfo::<WithRawSiginfo>::new(caught.map(Signal::as_raw))?;
     let mut family = Family::adopt()?;
-    // The link gives the holder another name, so that a SIGKILL by name leaves one of the two.
-    let client = if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { std::env::current_exe()? };
-    let mut command = Command::new(client);
-    command.arg0("vaylix-holder").arg(format!("{HOLDER_OPTION}{}", std::process::id()));
+    let mut command = own_process("vaylix-holder")?;
+    command.arg(format!("{HOLDER_OPTION}{}", std::process::id()));
     command.envs(argument_names().zip(arguments.iter().skip(1)));
     let holder = family.found(&command.spawn()?, false);
     let mut received = Vec::new();

@@ -8,3 +8,6 @@ pub(crate) mod locking;
 pub(crate) mod program;
 pub(crate) mod watching;
 pub(crate) mod words;
+
+pub(crate) use configuration::renderer;
+pub(crate) use configuration::run::tether;

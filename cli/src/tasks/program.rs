@@ -6,6 +6,7 @@
 use std::future::poll_fn;
 use std::io::{self, Write};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::Path;
 use std::process::{Command, ExitCode, ExitStatus, Stdio};
 use std::task::Poll;
 use std::time::Duration;
@@ -40,7 +41,17 @@ pub(crate) struct Signals(Vec<(Signal, unix::Signal)>);
 impl Signals {
     /// From now on, signals do not end the client. What it ignored before, as under `nohup`, is still ignored.
     pub(crate) fn catch() -> io::Result<Self> {
-        let caught = passed_on().map(|signal| {
+        Self::catch_also(&[])
+    }
+
+    /// The same, with further signals.
+    pub(crate) fn catch_also(further: &[Signal]) -> io::Result<Self> {
+        Self::catch_only(&[&PASSED_ON[..], further].concat())
+    }
+
+    /// Catches these signals, unless this process ignores them.
+    pub(crate) fn catch_only(signals: &[Signal]) -> io::Result<Self> {
+        let caught = heeded(signals.iter().copied()).map(|signal| {
             let received = unix::signal(SignalKind::from_raw(signal.as_raw()))?;
             Ok((signal, received))
         });
@@ -73,8 +84,22 @@ impl Signals {
 
 /// The signals to pass on, without those that this process ignores.
 pub(crate) fn passed_on() -> impl Iterator<Item = Signal> {
+    heeded(PASSED_ON)
+}
+
+/// These signals, without those that this process ignores.
+fn heeded(signals: impl IntoIterator<Item = Signal>) -> impl Iterator<Item = Signal> {
     let ignored = ignored_signals();
-    PASSED_ON.into_iter().filter(move |signal| ignored & 1 << (signal.as_raw() - 1) == 0)
+    signals.into_iter().filter(move |signal| ignored & 1 << (signal.as_raw() - 1) == 0)
+}
+
+/// A command that starts the client again under another name, so that a SIGKILL by name misses it.
+pub(crate) fn own_process(name: &str) -> io::Result<Command> {
+    // The link also works after an upgrade has replaced the program.
+    let link = Path::new("/proc/self/exe");
+    let mut command = Command::new(if link.exists() { link.into() } else { std::env::current_exe()? });
+    command.arg0(name);
+    Ok(command)
 }
 
 /// Whether this process has a controlling terminal. Job control follows that, and not the standard streams.
@@ -91,10 +116,8 @@ fn ignored_signals() -> u64 {
 
 /// Keeps the signals of job control from suspending this process. Programs that it starts are not affected.
 pub(crate) fn catch_suspensions() -> io::Result<Vec<unix::Signal>> {
-    let ignored = ignored_signals();
-    let signals = [Signal::TSTP, Signal::TTIN, Signal::TTOU].map(Signal::as_raw).into_iter();
-    let heeded = signals.filter(|signal| ignored & 1 << (signal - 1) == 0);
-    heeded.map(|signal| unix::signal(SignalKind::from_raw(signal))).collect()
+    let signals = heeded([Signal::TSTP, Signal::TTIN, Signal::TTOU]);
+    signals.map(|signal| unix::signal(SignalKind::from_raw(signal.as_raw()))).collect()
 }
 
 /// Whether a signal ends a process that does nothing about it, and is meant to.

@@ -106,7 +106,7 @@ pub(crate) enum Task {
     /// Runs a program while the client has a lock.
     Lock(Job),
     /// Starts a program with keys as its variables.
-    Run(Run),
+    Run(Box<Run>),
     /// Keeps a file current.
     Render(Box<Render>),
 }
@@ -128,7 +128,7 @@ impl Task {
             return read_watch(words).map(Some);
         }
         if command.eq_ignore_ascii_case("run") {
-            return Ok(Some(Self::Run(Run::try_parse_from(words).map_err(with_order)?)));
+            return Ok(Some(Self::Run(Box::new(Run::read(words).map_err(with_order)?))));
         }
         if command.eq_ignore_ascii_case("render") {
             return Ok(Some(Self::Render(Box::new(Render::read(words).map_err(with_order)?))));
@@ -139,6 +139,15 @@ impl Task {
             return Ok(Some(Self::Lock(Job { name, value, ttl, wait, program })));
         }
         Ok(None)
+    }
+
+    /// Whether the task may start while no server answers.
+    pub(crate) fn starts_without_server(&self) -> bool {
+        match self {
+            Self::Watch { .. } | Self::Lock(_) => false,
+            Self::Run(run) => run.starts_without_server(),
+            Self::Render(render) => render.starts_without_server(),
+        }
     }
 }
 
@@ -246,8 +255,13 @@ mod tests {
             ("run --prefix app/* -- a", ErrorKind::ValueValidation),
             ("run --prefix= -- a", ErrorKind::ValueValidation),
             ("run --prefix app/ --grace 1 -- a", ErrorKind::MissingRequiredArgument),
+            ("run --prefix app/ --lock a -- a", ErrorKind::MissingRequiredArgument),
+            ("run --prefix app/ --restart --lock app/lock -- a", ErrorKind::ArgumentConflict),
+            ("run --prefix app/ --restart --lock app -- a", ErrorKind::ArgumentConflict),
+            ("run --prefix app/ --restart --lock a* -- a", ErrorKind::ValueValidation),
+            ("run --prefix app/ --exclude *a -- a", ErrorKind::ValueValidation),
+            ("run --prefix app/ --name-prefix a= -- a", ErrorKind::ValueValidation),
             ("render t --prefix app/ --exec a", ErrorKind::MissingRequiredArgument),
-            ("render t --prefix app/ --to f --check true", ErrorKind::ValueValidation),
             ("render t --prefix app/ --to f --mode 999", ErrorKind::ValueValidation),
             ("render --help", ErrorKind::DisplayHelp),
             ("run --help", ErrorKind::DisplayHelp),

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import shutil
+import ssl
 import subprocess
 import sys
 import textwrap
@@ -295,6 +297,17 @@ def test_an_intermediate_authority_can_be_the_trusted_one(tmp_path: Path) -> Non
     with Cluster(flags=["--ssl", "--tls-cert", files["server.pem"], "--tls-key", files["server.key"]]) as cluster:
         with vaylix.connect(cluster.url(parameters=f"?ssl=true&ca_cert={tmp_path}/between.pem")) as db:
             assert db.get("k") is None
+
+
+def test_a_url_can_have_the_authority_itself(tmp_path: Path) -> None:
+    files = certificates(tmp_path)
+    der = ssl.PEM_cert_to_DER_cert(Path(files["ca.pem"]).read_text())
+    authority = base64.urlsafe_b64encode(der).decode().rstrip("=")
+    with Cluster(flags=["--ssl", "--tls-cert", files["server.pem"], "--tls-key", files["server.key"]]) as cluster:
+        with vaylix.connect(cluster.url(parameters=f"?ssl=true&ca={authority}")) as db:
+            assert db.get("k") is None
+        with pytest.raises(vaylix.InvalidError, match="cut off"):
+            vaylix.connect(cluster.url(parameters=f"?ssl=true&ca={authority[:-4]}"))
 
 
 def fail(*_: object) -> None:

@@ -41,6 +41,7 @@ impl Options {
     /// |---|---|
     /// | `ssl=true` | use TLS; `vaylixs://` means the same |
     /// | `ca_cert=FILE` | the authorities to trust instead of those of the system |
+    /// | `ca=CERTIFICATE` | the same without a file, as `vaylixctl app create` prints it |
     /// | `client_cert=FILE`, `client_key=FILE` | the certificate of this client |
     /// | `compression=none` | do not compress |
     ///

@@ -74,6 +74,10 @@ pub struct Watch {
     partial: Vec<Event>,
     /// Whether the program may have a part of the state.
     is_within_state: bool,
+    /// Whether a server has accepted the subscription.
+    is_connected: bool,
+    /// Whether subscriptions that resume ask for a token at once.
+    wants_progress: bool,
 }
 
 impl Watch {
@@ -87,6 +91,8 @@ impl Watch {
             events: VecDeque::new(),
             partial: Vec::new(),
             is_within_state: false,
+            is_connected: false,
+            wants_progress: false,
         }
     }
 
@@ -156,22 +162,58 @@ impl Watch {
         Ok(std::mem::take(&mut self.events).into())
     }
 
+    /// As [`next_together`](Self::next_together), but it also returns without events: when the
+    /// [token](Self::token) or the [connection](Self::is_connected) may have changed.
+    ///
+    /// # Errors
+    /// Those of [`next`](Self::next).
+    pub async fn next_step(&mut self) -> Result<Vec<Event>, Error> {
+        while self.events.is_empty() {
+            self.receive().await?;
+            if self.partial.is_empty() {
+                break;
+            }
+        }
+        Ok(std::mem::take(&mut self.events).into())
+    }
+
+    /// Whether a server serves the watch, as far as the program has read.
+    #[must_use]
+    pub fn is_connected(&self) -> bool {
+        self.is_connected
+    }
+
+    /// Asks the server for a newer [token](Self::token), also if no key has changed. It arrives with
+    /// [`next_step`](Self::next_step). Servers before 0.13 take up to 30 seconds for that.
+    pub fn request_progress(&mut self) {
+        // Without a token, the state brings one.
+        if self.token.is_some() {
+            self.leave();
+            self.wants_progress = true;
+        }
+    }
+
     /// Takes the next item of the subscription, of a new one if need be.
     async fn receive(&mut self) -> Result<(), Error> {
         let subscription = match &mut self.subscription {
             Some(subscription) => subscription,
             none => {
                 let (pattern, after) = (self.pattern.clone()?, self.token.clone());
-                none.insert(self.feed.subscribe(Command::Watch { pattern, after, options: self.options }))
+                let mut options = self.options;
+                // A watch without the state begins with a token.
+                options.skip_state |= self.wants_progress && after.is_some();
+                none.insert(self.feed.subscribe(Command::Watch { pattern, after, options }))
             }
         };
         match subscription.next().await {
             Item::Push(push, _) => self.take(push),
-            // The state is sent again, and keys of the first part may be gone by now.
-            Item::Begun if std::mem::take(&mut self.is_within_state) => {
-                self.events.push_back(Event::Reset(ResyncReason::HistoryLost));
+            Item::Begun => {
+                self.is_connected = true;
+                // The state is sent again, and keys of the first part may be gone by now.
+                if std::mem::take(&mut self.is_within_state) {
+                    self.events.push_back(Event::Reset(ResyncReason::HistoryLost));
+                }
             }
-            Item::Begun => {}
             Item::Interrupted => self.leave(),
             Item::Discredited => {
                 self.leave();
@@ -188,6 +230,7 @@ impl Watch {
     /// The next subscription begins after the last complete revision.
     fn leave(&mut self) {
         self.subscription = None;
+        self.is_connected = false;
         self.partial.clear();
     }
 

@@ -32,7 +32,7 @@ use crate::clock;
 use crate::fatal::no_panic;
 use crate::host;
 use crate::leadership::{LeaderId, LeadershipState};
-use crate::limits::{APPLY_INLINE_OPS_MAX, SNAPSHOT_RESUME_TIME_MAX};
+use crate::limits::{APPLY_INLINE_OPS_MAX, APPLY_INLINE_WORK_MAX, SNAPSHOT_RESUME_TIME_MAX};
 use crate::status::{KeyStatus, SnapshotCounts};
 
 /// openraft's description of a snapshot, with our types.
@@ -232,7 +232,9 @@ impl AppliedState {
         no_panic("applying a log entry", || {
             let batch = self.batch(entry)?;
             let is_long = batch.as_ref().is_some_and(|batch| {
-                batch.ops.len() > APPLY_INLINE_OPS_MAX || batch.ops.iter().any(Op::visits_many_keys)
+                batch.ops.len() > APPLY_INLINE_OPS_MAX
+                    || batch.ops.iter().any(Op::visits_many_keys)
+                    || batch.ops.iter().map(|op| op.work(&self.reader)).sum::<usize>() > APPLY_INLINE_WORK_MAX
             });
             Ok((!is_long).then(|| self.apply_next(entry, batch.as_ref())))
         })
@@ -258,9 +260,17 @@ impl AppliedState {
                 self.leadership_state.log_time.record_applied(batch.time_ms, self.has_proposed(entry));
                 self.check_digest(&core, at.get(), batch, &outcomes);
                 let after = core.state.revisions().iter().zip(core.state.has_changed());
-                let result =
-                    |(outcome, (&revision, &has_changed))| OpResult { outcome, revision, has_changed };
-                outcomes.into_iter().zip(after).map(result).collect()
+                let result = |(outcome, (&revision, &has_changed))| OpResult {
+                    outcome,
+                    revision,
+                    has_changed,
+                    absent_keys: None,
+                };
+                let mut results: Vec<_> = outcomes.into_iter().zip(after).map(result).collect();
+                for (place, absent) in core.state.take_absent_keys() {
+                    results[place].absent_keys = Some(absent);
+                }
+                results
             }
             (None, payload) => {
                 core.state.skip(at);

@@ -48,6 +48,7 @@ struct Opened {
     applied_state: Arc<AppliedState>,
     recovery: Recovery,
     newer_access: Option<u64>,
+    has_remembered_state: bool,
 }
 
 /// Recovers the directory and starts openraft on it. A node that is its cluster's only voter is elected, and
@@ -65,8 +66,17 @@ pub(crate) async fn start(
     let opened = host::blocking(move || open(settings))
         .await
         .map_err(|error| StartError::Consensus(error.to_string()))??;
-    let Opened { dir, keyring, wal, hard_state, leadership_state, applied_state, mut recovery, newer_access } =
-        opened;
+    let Opened {
+        dir,
+        keyring,
+        wal,
+        hard_state,
+        leadership_state,
+        applied_state,
+        mut recovery,
+        newer_access,
+        has_remembered_state,
+    } = opened;
     #[cfg(feature = "simulation")]
     if let Some(driver) = log_driver {
         tokio::spawn(driver.run(wal.clone()));
@@ -107,6 +117,7 @@ pub(crate) async fn start(
         log_store,
         recovery,
         newer_access,
+        has_remembered_state,
         peers,
         batches: Mutex::default(),
         sweeps: Mutex::default(),
@@ -256,7 +267,8 @@ fn open(config: Config) -> Result<Opened, StartError> {
     if may_conflict && let Some(snapshot) = applied_state.position().0 {
         conflicting_log::delete(&wal, &mut found, codec::record_id(&snapshot))?;
     }
-    replay(&wal, &applied_state, &dir, &found, &tracker)?;
+    let committed = remembered_commit(&wal, &dir, &found, snapshot_index)?;
+    replay(&wal, &applied_state, &dir, &found, committed.unwrap_or(0), &tracker)?;
     if config.cluster.is_none() {
         let last_stamp_ms = applied_state.reader().now(0);
         let now_ms = host::wall_ms();
@@ -272,7 +284,18 @@ fn open(config: Config) -> Result<Opened, StartError> {
         wal: found,
     };
     let applied_state = Arc::new(applied_state);
-    Ok(Opened { dir, keyring, wal, hard_state, leadership_state, applied_state, recovery, newer_access })
+    let has_remembered_state = committed.is_some();
+    Ok(Opened {
+        dir,
+        keyring,
+        wal,
+        hard_state,
+        leadership_state,
+        applied_state,
+        recovery,
+        newer_access,
+        has_remembered_state,
+    })
 }
 
 /// Refuses a directory that has lost its identity: under a new id this node could vote a second time.
@@ -303,14 +326,30 @@ fn require_no_gap(dir: &DataDir, found: &wal::Recovery, applied: u64) -> Result<
     }
 }
 
-/// Applies the log after the snapshot, as long as this node was the only voter: everything in the log of an only voter
-/// is committed. From the first entry on that other voters decided on, the log waits for the commit index of the
-/// leader.
+/// The index of the record that [`Node::remember_commit`](crate::Node::remember_commit) has noted, if the snapshot or
+/// the log has that record. Logs that agree in one record agree in all before it, so those are committed too.
+fn remembered_commit(
+    wal: &Wal,
+    dir: &DataDir,
+    found: &wal::Recovery,
+    snapshot_index: u64,
+) -> Result<Option<u64>, StorageError> {
+    let Some(remembered) = vaylix_engine::committed::load(dir)? else { return Ok(None) };
+    let index = remembered.index;
+    let has_it = index <= snapshot_index
+        || found.last.is_some_and(|last| index <= last.index)
+            && wal.read(index, index + 1, LOG_READ_BYTES_MAX)?.iter().any(|record| record.id == remembered);
+    Ok(has_it.then_some(index))
+}
+
+/// Applies the log after the snapshot up to the index `committed`, and as long as this node was the only voter:
+/// everything in the log of an only voter is committed. The rest waits for the commit index of the leader.
 fn replay(
     wal: &Wal,
     applied_state: &AppliedState,
     dir: &DataDir,
     found: &wal::Recovery,
+    committed: u64,
     tracker: &ProgressTracker,
 ) -> Result<(), StorageError> {
     let applied = applied_state.applied_record_index();
@@ -327,7 +366,7 @@ fn replay(
     while next <= last {
         for record in wal.read(next, last + 1, LOG_READ_BYTES_MAX)? {
             let entry = codec::to_entry(record).map_err(|error| unreadable(dir, error))?;
-            if !applied_state.is_sole_voter_for(&entry) {
+            if next > committed && !applied_state.is_sole_voter_for(&entry) {
                 return Ok(());
             }
             next = codec::sequence(entry.log_id.index).next().get();

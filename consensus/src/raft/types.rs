@@ -77,6 +77,7 @@ pub(crate) struct OpResult {
     pub(crate) revision: u64,
     /// See [`Committed::has_changed`](crate::Committed::has_changed).
     pub(crate) has_changed: bool,
+    pub(crate) absent_keys: Option<Box<vaylix_engine::state::AbsentKeys>>,
 }
 
 impl Serialize for Applied {

@@ -21,13 +21,20 @@ use crate::lifecycle::Lifecycle;
 use crate::member_figures::FiguresRequest;
 
 #[derive(Serialize, Deserialize)]
-struct ForwardedRequest {
+pub(super) struct ForwardedRequest {
     login: ForwardedLogin,
     request_id: String,
     /// The path of the gRPC method.
     method: String,
     #[serde(with = "serde_bytes")]
     message: Vec<u8>,
+}
+
+impl ForwardedRequest {
+    pub(super) fn encode(login: ForwardedLogin, request_id: Uuid, method: &str, message: Vec<u8>) -> Bytes {
+        let request = Self { login, request_id: request_id.to_string(), method: method.to_owned(), message };
+        Format::Operation.encode(&request)
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -70,15 +77,9 @@ impl Forwarding {
     pub(super) fn execute(self, message: Vec<u8>) -> BoxFuture<'static, Result<Option<Bytes>>> {
         Box::pin(async move {
             let Self { gateway, leader, login, request_id, operation } = self;
-            let (request_id, method) = (request_id.to_string(), operation.grpc_path.to_owned());
-            let request = ForwardedRequest { login, request_id, method, message };
-            let response = gateway
-                .forward_operation(
-                    &leader,
-                    Format::Operation.encode(&request),
-                    operation.forwarding_time_max(),
-                )
-                .await?;
+            let request = ForwardedRequest::encode(login, request_id, operation.grpc_path, message);
+            let response =
+                gateway.forward_operation(&leader, request, operation.forwarding_time_max()).await?;
             response.map(|response| decode_response(&response)).transpose()
         })
     }
@@ -101,18 +102,22 @@ fn answer(lifecycle: Option<Lifecycle>, request: Bytes) -> BoxFuture<'static, By
     })
 }
 
-async fn execute(lifecycle: Option<Lifecycle>, request: &[u8]) -> Result<Bytes> {
+pub(super) async fn execute(lifecycle: Option<Lifecycle>, request: &[u8]) -> Result<Bytes> {
     let lifecycle = lifecycle.ok_or_else(ApiError::stopping)?;
     if Format::of(request) == Format::Figures {
         let request: FiguresRequest = Format::Figures.decode(request)?;
         return Ok(request.answer(&lifecycle)?.encode_to_vec().into());
     }
     let ForwardedRequest { login, request_id, method, message } = Format::Operation.decode(request)?;
-    let is_wanted = |operation: &&Operation| operation.is(Mark::Leader) && operation.grpc_path == method;
+    let is_wanted = |operation: &&Operation| {
+        operation.grpc_path == method && (operation.is(Mark::Leader) || operation.is(Mark::Member))
+    };
     let operation = table().iter().find(is_wanted).ok_or_else(ApiError::no_such_path)?;
     let request_id = Uuid::parse_str(&request_id).unwrap_or_default();
-    let auth = RequestAuth::forwarded(lifecycle, login, request_id);
-    let response = (operation.run)(operation, auth, EncodedRequest::Protobuf(message.into()));
+    let user = login.user();
+    let auth = RequestAuth::forwarded(lifecycle.clone(), login, request_id);
+    let run = async move { (operation.run)(operation, auth, EncodedRequest::Protobuf(message.into())).await };
+    let response = async { lifecycle.handlers().run(user, Box::pin(run)).await? };
     timeout(operation.time_max(), response).await.map_err(|_elapsed| ApiError::deadline_exceeded(true))?
 }
 

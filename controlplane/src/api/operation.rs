@@ -17,18 +17,21 @@ use vaylix_proto::Code;
 use super::json::{self, JsonRequest};
 use super::{forwarding, large};
 use crate::auth::RequestAuth;
+use crate::binary_keys;
 use crate::error::{ApiError, Result};
 use crate::limits::{
     BODY_BYTES_MAX, LARGE_BODY_BYTES_MAX, LEADER_READ_TIME_MAX, LONG_REQUEST_TIME_MAX, REQUEST_TIME_MAX,
     VALUE_BODY_BYTES_MAX,
 };
-use crate::service::keys;
+use crate::service::{access, keys, prefixes};
 
 /// What is special about an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mark {
     /// The leader executes it; the other nodes forward it.
     Leader,
+    /// Another member may [ask](super::members) for it, for one of its clients.
+    Member,
     /// Its handler has the leader execute commands. The operation itself goes only to leaders that take none.
     Command,
     /// It may take long: a new member has to catch up, and a leader that is removed transfers leadership first.
@@ -129,9 +132,18 @@ where
         let request = decoded?;
         let forwarding =
             if operation.is(Mark::Leader) { forwarding::prepare(operation, &auth).await? } else { None };
+        if forwarding.is_some() {
+            binary_keys::check_forwarded(&request, &auth)?;
+        }
         let response = match forwarding {
             // A leader that takes no commands would drop the field, and write without the condition.
             Some(_) if keys::expects_revision(&request) => return Err(ApiError::revision_condition_too_new()),
+            Some(_) if access::omits_password_too_early(&request, &auth) => {
+                return Err(ApiError::no_password_too_new());
+            }
+            Some(_) if prefixes::sets_audit_too_early(&request, &auth) => {
+                return Err(ApiError::audit_too_new());
+            }
             Some(forwarding) => match forwarding.execute(request.encode_to_vec()).await {
                 Ok(Some(response)) if !is_json => return Ok(response),
                 Ok(Some(response)) => from_protobuf(response)?,

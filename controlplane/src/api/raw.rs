@@ -31,8 +31,9 @@ pub(super) async fn execute(
         return Err(ApiError::field(RAW, "leave it out for JSON"));
     }
     if !operation.has_body() {
+        let escaped = parameters.remove("escaped").map_or(Ok(false), |value| switch("escaped", &value))?;
         query::refuse_rest(&parameters)?;
-        let response = run(operation, auth, &GetKeyRequest { key, reveal: None }).await?;
+        let response = run(operation, auth, &GetKeyRequest { key, reveal: None, escaped }).await?;
         return Ok(value_response(response));
     }
     let mut put = PutKeyRequest { key, value: Some(body.into()), ..PutKeyRequest::default() };

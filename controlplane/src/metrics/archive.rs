@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use vaylix_access::archive::{ArchiveReport, DrillOutcome, Phase};
 
-use super::{Page, seconds};
+use super::Page;
 
 pub(super) fn write(page: &mut Page, ArchiveReport { schedule, status, .. }: &ArchiveReport) {
-    let of_ms = |ms| seconds(Duration::from_millis(ms));
+    let of_ms = |ms| Page::seconds(Duration::from_millis(ms));
     let is_conflict = status.phase == Phase::Conflict;
     page.gauge(
         "vaylix_archive_reachable",
@@ -58,7 +58,7 @@ pub(super) fn write(page: &mut Page, ArchiveReport { schedule, status, .. }: &Ar
         (
             "vaylix_archive_drill_interval_seconds",
             "Time between drills; 0 if they run only on request (leader only).",
-            seconds(schedule.drill_interval.unwrap_or_default()),
+            Page::seconds(schedule.drill_interval.unwrap_or_default()),
         ),
     ] {
         page.gauge(name, help, value);

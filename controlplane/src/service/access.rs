@@ -1,6 +1,8 @@
 //! Users, roles and permissions.
 
-use vaylix_access::{Permission, RightView, SessionChoice, Token, WhoAmI};
+use std::any::Any;
+
+use vaylix_access::{FeatureLevel, Permission, RightView, SessionChoice, Token, WhoAmI};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::{Code, Command, Text, api_token};
 
@@ -11,7 +13,7 @@ use crate::pagination::page;
 
 pub(crate) async fn login(auth: RequestAuth, request: LoginRequest) -> Result<LoginResponse> {
     // The password in the request counts, whatever other credentials it has.
-    let mut caller = auth.unauthenticated()?;
+    let mut caller = auth.for_login(&request.user)?;
     caller.log_in(&request.user, &request.password).await?;
     let Token { text, ends_at_ms } = caller.gateway().issue_token(caller.client(), request.cookie)?;
     if request.cookie {
@@ -171,6 +173,13 @@ pub(crate) async fn set_password(
         None => caller.remove_password(user).await?,
     }
     Ok(SetPasswordResponse { header: header(&caller) })
+}
+
+/// Whether the request leaves a user without a password, while the leader may be of a release that does not know that.
+pub(crate) fn omits_password_too_early(request: &dyn Any, auth: &RequestAuth) -> bool {
+    let omits_password = request.downcast_ref::<CreateUserRequest>().is_some_and(|create| create.no_password)
+        || request.downcast_ref::<SetPasswordRequest>().is_some_and(|set| set.no_password);
+    omits_password && auth.is_below(FeatureLevel::TOKENS)
 }
 
 /// The new password. An empty one does not mean none: it may come from an empty variable in a script.

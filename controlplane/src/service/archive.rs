@@ -7,6 +7,9 @@ use vaylix_settings::timestamp::millis;
 use crate::auth::{RequestAuth, header};
 use crate::error::Result;
 
+const LEADER_WITHOUT_ARCHIVE: &str =
+    "the leader runs a release without an archive: upgrade it, or run vaylixctl leader transfer";
+
 pub(crate) async fn get(auth: RequestAuth, _: GetArchiveRequest) -> Result<GetArchiveResponse> {
     let mut caller = auth.identify().await?;
     let report = caller.archive().await?;
@@ -21,12 +24,19 @@ pub(crate) async fn get(auth: RequestAuth, _: GetArchiveRequest) -> Result<GetAr
         Phase::Failing => ArchiveState::Failing,
         Phase::Conflict => ArchiveState::Conflict,
     };
+    let mut error = status.error.map(|error| error.to_string()).unwrap_or_default();
+    // Releases that take no forwarded commands have no archive either.
+    if state == ArchiveState::Standby
+        && caller.gateway().forward_target().await.is_some_and(|leader| !leader.takes_commands())
+    {
+        error = LEADER_WITHOUT_ARCHIVE.to_owned();
+    }
     let range = |range: &archive::Range| RestorableRange { from_ms: range.from_ms, to_ms: range.to_ms };
     Ok(GetArchiveResponse {
         header,
         state: state.into(),
         location,
-        error: status.error.map(|error| error.to_string()).unwrap_or_default(),
+        error,
         lag_ms: status.lag_ms,
         archived_index: status.archived_index,
         restorable: status.restorable.iter().map(range).collect(),

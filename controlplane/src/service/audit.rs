@@ -1,32 +1,57 @@
 //! The audit log of the node.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 
 use vaylix_access::Pattern;
 use vaylix_access::audit::AuditEvent as LoggedEvent;
 use vaylix_admin_proto::v1::*;
-use vaylix_proto::OperationKind;
+use vaylix_proto::{Code, OperationKind};
+use vaylix_settings::unescape;
 
 use crate::auth::{RequestAuth, header};
 use crate::error::{ApiError, Result};
-use crate::limits::{AUDIT_STRETCH_EVENTS_MAX, EVENTS_BUFFERED_MAX, PAGE_MAX};
+use crate::limits::{
+    AUDIT_READ_TURNS_MAX, AUDIT_STRETCH_EVENTS_MAX, EVENTS_BUFFERED_MAX, PAGE_BYTES_MAX, PAGE_MAX,
+};
 use crate::pagination::page_size;
 use crate::stream::{self, Messages};
 use crate::stream_limits::StreamKind;
 
 pub(crate) async fn read(auth: RequestAuth, request: ReadEventsRequest) -> Result<ReadEventsResponse> {
+    if request.newest_first && request.with_kept {
+        return Err(ApiError::field("with_kept", "kept events are listed only with the oldest first"));
+    }
     if request.newest_first {
         return read_backwards(auth, request).await;
     }
     let mut caller = auth.identify().await?;
-    let (cursor, _) = caller.open_audit(request.after_sequence).await?;
-    let wanted = wanted(request.filter);
-    let (cursor, page) = caller.gateway().read_audit(cursor, page_size(request.size), wanted).await?;
+    let (cursor, newest) = caller.open_audit(request.after_sequence).await?;
+    let mut cursor = if request.with_kept { cursor.with_kept() } else { cursor };
+    let size = page_size(request.size);
+    let mut events = Vec::new();
+    let mut bytes = 0;
+    let mut more = false;
+    for _ in 0..AUDIT_READ_TURNS_MAX {
+        let wanted = wanted(request.filter.clone());
+        let (moved, page) = caller.gateway().read_audit(cursor, size - events.len(), wanted).await?;
+        cursor = moved;
+        events.extend(page.events);
+        bytes += page.bytes;
+        more = page.more;
+        if !more || events.len() >= size || bytes >= PAGE_BYTES_MAX {
+            break;
+        }
+    }
+    let node = caller.executor().node_name;
     Ok(ReadEventsResponse {
         header: header(&caller),
-        events: page.events.into_iter().map(to_proto).collect(),
+        events: events.into_iter().map(|event| to_proto(event, &node)).collect(),
         next_sequence: cursor.sequence(),
-        more: page.more,
+        more,
+        read_until_ms: cursor.time_ms(),
+        newest_sequence: if request.with_kept { newest } else { 0 },
+        complete_since_ms: if request.with_kept { cursor.complete_since_ms() } else { 0 },
     })
 }
 
@@ -60,11 +85,13 @@ async fn read_backwards(auth: RequestAuth, request: ReadEventsRequest) -> Result
             break;
         }
     }
+    let node = caller.executor().node_name;
     Ok(ReadEventsResponse {
         header: header(&caller),
-        events: events.into_iter().map(to_proto).collect(),
+        events: events.into_iter().map(|event| to_proto(event, &node)).collect(),
         next_sequence: next.unwrap_or(1),
         more: next.is_some(),
+        ..ReadEventsResponse::default()
     })
 }
 
@@ -98,6 +125,7 @@ pub(crate) async fn tail(
     let last_existing = if request.after_sequence == 0 { sequence } else { 0 };
     let last = usize::try_from(request.last).unwrap_or(PAGE_MAX).min(PAGE_MAX);
     let mut recent = VecDeque::with_capacity(last);
+    let node = caller.executor().node_name;
     Ok(stream::spawn(EVENTS_BUFFERED_MAX, |sender| async move {
         loop {
             let wanted = wanted(request.filter.clone());
@@ -115,7 +143,8 @@ pub(crate) async fn tail(
                 continue;
             }
             for event in recent.drain(..) {
-                let response = TailEventsResponse { header: header(&caller), event: Some(to_proto(event)) };
+                let response =
+                    TailEventsResponse { header: header(&caller), event: Some(to_proto(event, &node)) };
                 if sender.send(Ok(response)).await.is_err() {
                     return Ok(());
                 }
@@ -144,19 +173,27 @@ fn matches_filter(filter: &AuditFilter, event: &LoggedEvent) -> bool {
         let names = |detail| event.details.get(detail).is_some_and(|value| value == user);
         event.username.as_deref() == Some(user) || names("username") || names("target_user")
     };
-    let key = &*filter.key;
-    let is_change = matches!(&*event.event_type, "command" | "delete_range");
-    let covers_key = |(name, value): (&String, &String)| match name.split('.').next() {
-        Some("key") => value == key,
-        Some("pattern") => is_change && Pattern::new(value).matches(key),
-        Some("range") => value
-            .split(' ')
-            .filter_map(|range| range.split_once(".."))
-            .any(|(first, end)| first <= key && (end.is_empty() || key < end)),
-        _ => false,
+    // The filter finds a key that is not UTF-8 by its escaped form.
+    let binary_key = unescape(&filter.key).ok().filter(|key| vaylix_access::is_binary(key));
+    let keys = || std::iter::once(filter.key.as_bytes()).chain(binary_key.as_deref());
+    let names_keys = matches!(&*event.event_type, "command" | "delete_range" | "key_read" | "apply");
+    let has_ranges = event.details.get("ranges").is_some_and(|count| count != "1");
+    let covers_key = |(name, value): (&String, &String)| {
+        let is_escaped = name.contains(".escaped");
+        keys().any(|key| match name.split('.').next() {
+            Some("key") => bytes_of(value, is_escaped) == key,
+            Some("pattern") => names_keys && Pattern::new(value).matches_bytes(key),
+            Some("range") if has_ranges => {
+                value.split(' ').any(|range| range_contains(range, is_escaped, key))
+            }
+            Some("range") => range_contains(value, is_escaped, key),
+            _ => false,
+        })
     };
-    let replaces_all =
-        matches!(&*event.event_type, "clear" | "restore") && !event.details.contains_key("validate_only");
+    let is_unknown = event.error_code.as_deref() == Some(Code::ReplicationAcknowledgementUnavailable.code());
+    let replaces_all = matches!(&*event.event_type, "clear" | "restore")
+        && !event.details.contains_key("validate_only")
+        && (event.status != "error" || is_unknown);
     let is_routine =
         matches!((&*event.event_type, &*event.status), ("auth" | "audit_read", "ok") | ("slow_command", _));
     (filter.user.is_empty() || is_about(&filter.user))
@@ -169,7 +206,21 @@ fn matches_filter(filter: &AuditFilter, event: &LoggedEvent) -> bool {
         && (filter.until_ms == 0 || event.timestamp_ms < filter.until_ms)
 }
 
-fn to_proto(event: LoggedEvent) -> AuditEvent {
+/// Whether `first..end` has the key. Both bounds may contain dots themselves, so each reading counts.
+fn range_contains(range: &str, is_escaped: bool, key: &[u8]) -> bool {
+    let mut readings =
+        range.match_indices('.').filter_map(|(at, _)| Some((&range[..at], range[at..].strip_prefix("..")?)));
+    readings.any(|(first, end)| {
+        *bytes_of(first, is_escaped) <= *key && (end.is_empty() || *key < *bytes_of(end, is_escaped))
+    })
+}
+
+/// The bytes that a detail stands for. One that was cut within an escape stands for its text.
+fn bytes_of(text: &str, is_escaped: bool) -> Cow<'_, [u8]> {
+    if is_escaped && let Ok(bytes) = unescape(text) { bytes.into() } else { text.as_bytes().into() }
+}
+
+fn to_proto(event: LoggedEvent, node: &str) -> AuditEvent {
     AuditEvent {
         sequence: event.sequence,
         timestamp_ms: event.timestamp_ms,
@@ -184,5 +235,6 @@ fn to_proto(event: LoggedEvent) -> AuditEvent {
         event_type: event.event_type,
         details: event.details.into_iter().collect(),
         event_hash: event.event_hash,
+        node: node.to_owned(),
     }
 }

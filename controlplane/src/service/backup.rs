@@ -35,8 +35,11 @@ pub(crate) async fn create(auth: RequestAuth, request: CreateBackupRequest) -> R
     let path = path(request.name)?;
     let mut caller = auth.identify().await?;
     let summary = caller.create_backup(path, scope(request.with_users, request.with_prefixes)).await?;
-    let live_count = summary.entry_count;
-    Ok(CreateBackupResponse { header: header(&caller), backup: Some(to_proto(&summary, live_count)) })
+    Ok(CreateBackupResponse {
+        header: header(&caller),
+        backup: Some(to_proto(&summary, summary.entry_count)),
+        leased_key_count: caller.gateway().leased_key_count(),
+    })
 }
 
 pub(crate) async fn save(
@@ -46,7 +49,8 @@ pub(crate) async fn save(
     let SaveBackupRequest { with_users, with_prefixes, stale } = request;
     let mut caller = auth.identify().await?;
     let Saving { operation, parts } = caller.save_backup(scope(with_users, with_prefixes), stale).await?;
-    let first = SaveBackupResponse { header: header(&caller), ..Default::default() };
+    let leased_key_count = caller.gateway().leased_key_count();
+    let first = SaveBackupResponse { header: header(&caller), leased_key_count, ..Default::default() };
     let parts = while_permitted(caller, operation, parts).map(|part| {
         Ok(match part? {
             SavedPart::Chunk(chunk) => SaveBackupResponse { chunk, ..Default::default() },
@@ -101,6 +105,7 @@ pub(crate) async fn restore(
         let refused = caller.dry_run(Command::Restore(Dump::File(path.clone()))).await;
         refused.map_err(|error| of_follower(error).with_leader_address(None))?;
     }
+    let leased_key_count = caller.gateway().leased_key_count();
     let restored = caller.restore_backup(path, validate_only, scope).await.map_err(of_follower)?;
     let Reply::Count(entry_count) = restored.reply else { return Err(ApiError::unexpected_reply()) };
     let AccessChanges { users, roles, tokens, configured_administrator } =
@@ -121,6 +126,7 @@ pub(crate) async fn restore(
             warning_count,
         }),
         configured_administrator: configured_administrator.unwrap_or_default(),
+        leased_key_count,
     })
 }
 

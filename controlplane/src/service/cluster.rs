@@ -283,6 +283,7 @@ pub(crate) fn status(overview: &NodeReport) -> NodeStatus {
             fingerprint: certificate.fingerprint.clone(),
             not_after_ms: certificate.not_after_ms,
             days_remaining: certificate.days_remaining(overview.now_ms),
+            authority: certificate.automatic_authority.as_deref().map(vaylix_settings::pem::to_url),
         }),
         recovery: Some(RecoveryStatus {
             duration_ms: millis(status.recovery.duration),

@@ -2,16 +2,17 @@
 
 use std::borrow::Cow;
 
-use vaylix_access::{At, HistoryChoice, KeyWrite, PlanRequest, PlanSource, Record};
+use vaylix_access::{At, HistoryChoice, Key, KeyWrite, PlanRequest, PlanSource, Record, text_len_max};
 use vaylix_admin_proto::v1::shown_value::Content;
 use vaylix_admin_proto::v1::*;
 
 use super::keys::{Invalid, value_of};
 use super::secrets::Secrets;
 use crate::auth::{RequestAuth, header};
+use crate::binary_keys::{fields_of, key_of};
 use crate::error::{ApiError, Result};
 use crate::limits::{CHANGE_BYTES, CHANGE_VALUES_BYTES_MAX, PAGE_BYTES_MAX};
-use crate::pagination::{invalid_page_token, page_size};
+use crate::pagination::{invalid_page_token, key_of_token, page_size, token_of_key};
 
 pub(crate) async fn apply(auth: RequestAuth, request: ApplyRequest) -> Result<ApplyResponse> {
     let ApplyRequest { validate_only, reveal, keys_only, .. } = request;
@@ -40,12 +41,13 @@ pub(crate) async fn apply(auth: RequestAuth, request: ApplyRequest) -> Result<Ap
             (Some(_), Some(_)) => &mut response.updated_count,
             (Some(_), None) => &mut response.deleted_count,
         } += 1;
-        key_bytes += key.len() + CHANGE_BYTES;
+        key_bytes += text_len_max(key) + CHANGE_BYTES;
         if key_bytes <= 2 * PAGE_BYTES_MAX {
             let before = before.as_ref().map(|entry| (entry.value(), entry.expires_at_ms()));
             let (secret, [before, after]) =
                 values.show(key, [before, value.as_deref().map(|value| (value, *expires_at_ms))]);
-            response.changes.push(PlannedChange { key: key.to_string(), before, after, secret });
+            let (key, escaped) = fields_of(key);
+            response.changes.push(PlannedChange { key, escaped, before, after, secret });
         }
     }
     values.secrets.audit(&mut caller).await?;
@@ -61,6 +63,7 @@ fn plan_request(request: ApplyRequest) -> Result<PlanRequest> {
     if undo_revision.is_none() && !key.is_empty() {
         return Err(ApiError::field("key", "only an undo takes one"));
     }
+    let key = key_of(key, request.escaped)?;
     let source = match (undo_revision, at) {
         (Some(_), Some(_)) => return Err(ApiError::field("undo_revision", "exclusive with a return")),
         (Some(revision), None) => PlanSource::Undo { revision, key: Some(key).filter(|key| !key.is_empty()) },
@@ -78,6 +81,7 @@ fn plan_request(request: ApplyRequest) -> Result<PlanRequest> {
         prefix,
         source,
         is_forced: force,
+        with_binary_keys: request.binary_keys || request.escaped,
         expected: Some(expected_plan).filter(|id| !id.is_empty()),
     })
 }
@@ -103,16 +107,32 @@ pub(crate) async fn list_history(
     auth: RequestAuth,
     request: ListHistoryRequest,
 ) -> Result<ListHistoryResponse> {
-    let ListHistoryRequest { key, prefix, page, since_ms, user, revision, reveal, keys_only } = request;
+    let ListHistoryRequest {
+        key,
+        prefix,
+        page,
+        since_ms,
+        user,
+        revision,
+        reveal,
+        keys_only,
+        escaped,
+        binary_keys,
+    } = request;
     let PageRequest { size, token } = page.unwrap_or_default();
     if !key.is_empty() && !prefix.is_empty() {
         return Err(ApiError::field("key", "exclusive with a prefix"));
     }
-    let read_token = || token.split_once('=').and_then(|(at, key)| Some((at.parse().ok()?, key.to_owned())));
+
     let choice = HistoryChoice {
         is_one_key: !key.is_empty(),
-        keys: key + &prefix,
-        from: if token.is_empty() { None } else { Some(read_token().ok_or_else(invalid_page_token)?) },
+        keys: if prefix.is_empty() { key_of(key, escaped)? } else { prefix.into() },
+        with_binary_keys: binary_keys,
+        from: if token.is_empty() {
+            None
+        } else {
+            Some(place_of_token(&token).ok_or_else(invalid_page_token)?)
+        },
         since_ms,
         user: Some(user).filter(|user| !user.is_empty()),
         revision: Some(revision).filter(|revision| *revision > 0),
@@ -125,11 +145,12 @@ pub(crate) async fn list_history(
     let (mut changes, mut next_token, mut bytes) = (Vec::new(), String::new(), 0);
     for record in &found.records {
         let value_bytes = record.old.iter().chain(&record.new).map(|entry| entry.value().len()).sum();
-        bytes += CHANGE_BYTES + record.key.len() + record.origin.user.len() + record.origin.message.len();
+        bytes +=
+            CHANGE_BYTES + text_len_max(&record.key) + record.origin.user.len() + record.origin.message.len();
         bytes += if keys_only { 0 } else { value_bytes };
         // The first change always has a place, or the pages would not go on.
         if changes.len() == page_size(size) || bytes > PAGE_BYTES_MAX && !changes.is_empty() {
-            next_token = format!("{}={}", record.origin.at.revision, record.key);
+            next_token = format!("{}{}", record.origin.at.revision, token_of_key(&record.key));
             break;
         }
         changes.push(change(record, &mut values));
@@ -146,12 +167,20 @@ pub(crate) async fn list_history(
     })
 }
 
+/// The revision and the key at which a page of the history begins.
+fn place_of_token(token: &str) -> Option<(u64, Key)> {
+    let (revision, key) = token.split_at(token.find(|letter: char| !letter.is_ascii_digit())?);
+    Some((revision.parse().ok()?, key_of_token(key).ok()??))
+}
+
 fn change(record: &Record, values: &mut Values) -> HistoryChange {
     let entries = [&record.old, &record.new];
     let contents = entries.map(|entry| entry.as_ref().map(|entry| (entry.value(), entry.expires_at_ms())));
     let (secret, [before, after]) = values.show(&record.key, contents);
+    let (key, escaped) = fields_of(&record.key);
     HistoryChange {
-        key: record.key.to_string(),
+        key,
+        escaped,
         revision: record.origin.at.revision,
         time_ms: record.origin.at.time_ms,
         cause: record.cause.name().to_owned(),
@@ -167,12 +196,12 @@ fn change(record: &Record, values: &mut Values) -> HistoryChange {
 }
 
 pub(crate) async fn forget(auth: RequestAuth, request: ForgetKeyRequest) -> Result<ForgetKeyResponse> {
-    let ForgetKeyRequest { key, validate_only } = request;
+    let ForgetKeyRequest { key, validate_only, escaped } = request;
     if key.is_empty() {
         return Err(ApiError::field("key", "it is missing"));
     }
     let mut caller = auth.identify().await?;
-    let forgotten = caller.forget(key.into(), validate_only).await?;
+    let forgotten = caller.forget(key_of(key, escaped)?, validate_only).await?;
     Ok(ForgetKeyResponse {
         header: header(&caller),
         done: !validate_only,
@@ -196,15 +225,21 @@ impl Values {
     /// Whether a key is a secret, and its values before and after a change: both, or neither.
     fn show(
         &mut self,
-        key: &str,
+        key: &[u8],
         contents: [Option<(&[u8], Option<u64>)>; 2],
     ) -> (bool, [Option<ShownValue>; 2]) {
-        let (is_secret, is_masked) = self.secrets.judge(key);
-        let bytes = contents.iter().flatten().map(|(value, _)| value.len()).sum();
-        let left = self.room_bytes.and_then(|room| room.checked_sub(bytes)).filter(|_| !is_masked);
-        self.room_bytes = left.or(self.room_bytes);
+        let values = contents.map(|content| content.map_or(&[][..], |(value, _)| value));
+        let bytes = values.iter().map(|value| value.len()).sum();
+        let left = self.room_bytes.and_then(|room| room.checked_sub(bytes));
+        // The room also bounds the search for secrets inside values.
+        let searched = if left.is_some() { values } else { [&[][..]; 2] };
+        let (is_secret, is_masked) = self.secrets.judge(key, &searched);
+        if !(is_masked && self.secrets.has_secret_name(key)) {
+            self.room_bytes = left.or(self.room_bytes);
+        }
+        let is_shown = left.is_some() && !is_masked;
         let show = |(value, deadline): (&[u8], Option<u64>)| ShownValue {
-            content: left.map(|_| match String::from_utf8(value.to_vec()) {
+            content: is_shown.then(|| match String::from_utf8(value.to_vec()) {
                 Ok(text) => Content::Text(text),
                 Err(error) => Content::Value(error.into_bytes()),
             }),

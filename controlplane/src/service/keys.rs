@@ -3,7 +3,8 @@
 use std::any::Any;
 
 use bytes::Bytes;
-use vaylix_access::{CallError, Caller, Execution, Grouping, KeyChoice, KeyOutput, KeyRecord};
+use vaylix_access::etcd::Operand;
+use vaylix_access::{CallError, Caller, Execution, Grouping, Key, KeyChoice, KeyOutput, KeyRecord};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::command::{Condition, Expiration, SetOptions};
 use vaylix_proto::{Code, Command, RangeOutput, Reply, Text};
@@ -11,6 +12,7 @@ use vaylix_proto::{Code, Command, RangeOutput, Reply, Text};
 use super::configuration::at_of;
 use super::secrets::Secrets;
 use crate::auth::{RequestAuth, header};
+use crate::binary_keys::{fields_of, key_of};
 use crate::error::{ApiError, Result};
 use crate::limits::{DELIMITERS_MAX, PREVIEW_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::pagination::{key_of_token, page_size, token_of_key};
@@ -24,6 +26,7 @@ pub(crate) async fn list(auth: RequestAuth, request: ListKeysRequest) -> Result<
     let at = at_of(("at_revision", request.at_revision), request.at_time_ms)?;
     let (grouping, part, has_preview) =
         (grouping_of(&request)?, request.contains.to_lowercase(), request.preview);
+    let with_binary_keys = request.binary_keys;
     let ListKeysRequest { prefix, glob, page, after, values, count, reveal, details, skip_gaps, .. } =
         request;
     let PageRequest { size, token } = page.unwrap_or_default();
@@ -35,15 +38,25 @@ pub(crate) async fn list(auth: RequestAuth, request: ListKeysRequest) -> Result<
         (true, false) => KeyOutput::Count,
         (true, true) => return Err(ApiError::field("count", "exclusive with values")),
     };
-    let choice =
-        KeyChoice { prefix: prefix.into(), glob, after, output, at, skips_gaps: skip_gaps, part, grouping };
+    let choice = KeyChoice {
+        prefix: prefix.into(),
+        glob,
+        after,
+        with_binary_keys,
+        output,
+        at,
+        skips_gaps: skip_gaps,
+        part,
+        grouping,
+    };
     let mut caller = auth.identify().await?;
     let page = caller.keys(choice).await?;
     let next_token = page.next_after.as_deref().map(token_of_key).unwrap_or_default();
     let folder = |(prefix, key_count): (Text, u64)| Folder { prefix: prefix.to_string(), key_count };
     let mut secrets = Secrets::new(&caller, reveal)?;
     let keys = page.keys.into_iter().zip(page.origins).map(|(record, origin)| {
-        let (secret, is_masked) = secrets.judge(record.entry.key());
+        let (secret, is_masked) =
+            secrets.judge(record.entry.key_bytes(), &[searched_part(record.entry.value(), values)]);
         let lease = record.entry.lease().filter(|_| details).map_or(0, u64::from);
         let changed = origin.filter(|_| details).map(|origin| (origin.user.to_string(), origin.at.time_ms));
         let (changed_by, changed_at_ms) = changed.unwrap_or_default();
@@ -91,6 +104,14 @@ fn grouping_of(request: &ListKeysRequest) -> Result<Option<Grouping>> {
     }))
 }
 
+/// The part of a value in which a list looks for secrets: as much as it can show, so that its pages bound the work.
+fn searched_part(value: &[u8], with_value: bool) -> &[u8] {
+    if with_value && value.len() <= VALUE_BYTES_MAX {
+        return value;
+    }
+    &value[..value.len().min(PREVIEW_BYTES_MAX)]
+}
+
 /// The beginning of a value, if that is UTF-8.
 fn preview_of(value: &[u8]) -> Option<String> {
     let start = &value[..value.len().min(PREVIEW_BYTES_MAX)];
@@ -110,8 +131,10 @@ fn summary(
 ) -> KeySummary {
     let value =
         Some(entry.value()).filter(|value| with_value && !is_masked && value.len() <= VALUE_BYTES_MAX);
+    let (key, escaped) = fields_of(entry.key_bytes());
     KeySummary {
-        key: entry.key().into(),
+        key,
+        escaped,
         version: entry.version(),
         expires_at_ms: entry.expires_at_ms().unwrap_or(0),
         size_bytes: if is_masked { 0 } else { entry.value().len() as u64 },
@@ -149,10 +172,16 @@ pub(super) fn value_of(value: Option<Vec<u8>>, text: Option<String>) -> Result<B
 
 pub(crate) async fn get(auth: RequestAuth, request: GetKeyRequest) -> Result<GetKeyResponse> {
     let mut caller = auth.identify().await?;
-    let found = caller.key(request.key.into()).await?.ok_or_else(no_such_key)?;
+    let found = match request.escaped {
+        true => caller.binary_key(key_of(request.key, true)?).await?,
+        false => caller.key(request.key.into()).await?,
+    };
+    let found = found.ok_or_else(no_such_key)?;
     let mut secrets = Secrets::new(&caller, request.reveal == Some(true))?;
-    let (secret, is_masked) =
-        if request.reveal.is_some() { secrets.judge(found.entry.key()) } else { (false, false) };
+    let (secret, is_masked) = match request.reveal {
+        Some(_) => secrets.judge(found.entry.key_bytes(), &[found.entry.value()]),
+        None => (false, false),
+    };
     secrets.audit(&mut caller).await?;
     let value = Some(found.entry.value()).filter(|_| !is_masked);
     if value.is_some_and(|value| value.len() > VALUE_BYTES_MAX) {
@@ -162,8 +191,10 @@ pub(crate) async fn get(auth: RequestAuth, request: GetKeyRequest) -> Result<Get
         );
         return Err(ApiError::new(Code::FrameTooLarge, message));
     }
+    let (key, escaped) = fields_of(found.entry.key_bytes());
     let entry = KeyEntry {
-        key: found.entry.key().into(),
+        key,
+        escaped,
         text: value.and_then(text_of),
         value: value.unwrap_or_default().into(),
         secret,
@@ -264,7 +295,7 @@ pub(crate) async fn put(auth: RequestAuth, request: PutKeyRequest) -> Result<Put
 }
 
 pub(crate) async fn delete(auth: RequestAuth, request: DeleteKeyRequest) -> Result<DeleteKeyResponse> {
-    let DeleteKeyRequest { key, expected_version, expected_revision, message } = request;
+    let DeleteKeyRequest { key, expected_version, expected_revision, message, escaped } = request;
     let expected = Expected::of(expected_version, expected_revision)?;
     let command = match expected {
         Expected::Version(0) | Expected::Revision(0) => {
@@ -273,6 +304,7 @@ pub(crate) async fn delete(auth: RequestAuth, request: DeleteKeyRequest) -> Resu
                 "0 means that the key does not exist; nothing to delete",
             ));
         }
+        _ if escaped => return delete_binary(auth, key_of(key, true)?, expected, &message).await,
         Expected::Revision(revision) => Command::DelIf { key: key.into(), revision },
         Expected::Anything | Expected::Version(_) => Command::Del { keys: vec![key.into()] },
     };
@@ -288,11 +320,34 @@ pub(crate) async fn delete(auth: RequestAuth, request: DeleteKeyRequest) -> Resu
     }
 }
 
+async fn delete_binary(
+    auth: RequestAuth,
+    key: Key,
+    expected: Expected,
+    message: &str,
+) -> Result<DeleteKeyResponse> {
+    let operand = match expected {
+        Expected::Anything => None,
+        Expected::Version(version) => Some(Operand::Version(version.cast_signed())),
+        Expected::Revision(revision) => Some(Operand::Modified(revision.cast_signed())),
+    };
+    let mut caller = auth.identify().await?;
+    caller.set_message(message)?;
+    match caller.delete_binary_key(key, operand).await? {
+        Some(true) => Ok(DeleteKeyResponse { header: header(&caller) }),
+        Some(false) => Err(no_such_key()),
+        None => Err(expected.conflict()),
+    }
+}
+
 pub(crate) async fn delete_matching(
     auth: RequestAuth,
     request: DeleteKeysRequest,
 ) -> Result<DeleteKeysResponse> {
-    let DeleteKeysRequest { prefix, glob, validate_only, message } = request;
+    let DeleteKeysRequest { prefix, glob, validate_only, message, binary_keys } = request;
+    if binary_keys && !glob.is_empty() {
+        return Err(ApiError::field("binary_keys", "it needs a prefix in the place of a pattern"));
+    }
     let pattern = match (prefix.as_str(), glob.as_str()) {
         ("", "") => {
             return Err(ApiError::field("prefix", "it or a pattern is required; CLEAR deletes all keys"));
@@ -310,24 +365,39 @@ pub(crate) async fn delete_matching(
     let mut caller = auth.identify_for_leader().await?;
     caller.set_message(&message)?;
     let delete = Command::DelRange { pattern: pattern.clone(), limit: DELETED_KEYS_MAX };
-    let mut warning = String::new();
-    let command = if validate_only {
+    let keys_max = DELETED_KEYS_MAX as usize;
+    let mut response = DeleteKeysResponse { done: !validate_only, ..DeleteKeysResponse::default() };
+    if validate_only {
         caller.dry_run(delete).await?;
-        warning =
-            caller.deletion_warning(pattern.clone(), DELETED_KEYS_MAX as usize).await?.unwrap_or_default();
-        Command::Range { pattern, output: RangeOutput::Count, after: None, limit: 0 }
+        response.warning =
+            caller.deletion_warning(pattern.clone(), binary_keys, keys_max).await?.unwrap_or_default();
+        response.count = if binary_keys {
+            let choice = KeyChoice {
+                prefix: prefix.into(),
+                with_binary_keys: true,
+                output: KeyOutput::Count,
+                ..KeyChoice::default()
+            };
+            caller.keys(choice).await?.count
+        } else {
+            let counting = Command::Range { pattern, output: RangeOutput::Count, after: None, limit: 0 };
+            Some(count_of(&caller.run(counting).await?)?)
+        };
+    } else if binary_keys
+        && let Some((count, more)) = caller.delete_with_binary_keys(prefix.into(), keys_max).await?
+    {
+        response.count = Some(count);
+        response.more = more;
     } else {
-        delete
-    };
-    let Reply::Count(count) = caller.run(command).await? else { return Err(ApiError::unexpected_reply()) };
-    let more = !validate_only && count == u64::from(DELETED_KEYS_MAX);
-    Ok(DeleteKeysResponse {
-        header: header(&caller),
-        done: !validate_only,
-        count: Some(count),
-        more,
-        warning,
-    })
+        let count = count_of(&caller.run(delete).await?)?;
+        response.count = Some(count);
+        response.more = count == u64::from(DELETED_KEYS_MAX);
+    }
+    Ok(DeleteKeysResponse { header: header(&caller), ..response })
+}
+
+fn count_of(reply: &Reply) -> Result<u64> {
+    if let Reply::Count(count) = reply { Ok(*count) } else { Err(ApiError::unexpected_reply()) }
 }
 
 pub(crate) async fn set_expiry(auth: RequestAuth, request: SetExpiryRequest) -> Result<SetExpiryResponse> {

@@ -7,17 +7,19 @@ use vaylix_proto::Text;
 
 use super::keys::text_of;
 use crate::auth::{RequestAuth, header};
+use crate::binary_keys::{fields_of, key_of};
 use crate::error::{ApiError, Result};
 use crate::limits::{LOCK_VALUE_BYTES_MAX, PAGE_BYTES_MAX, WAITING_LISTED_MAX};
-use crate::pagination::{invalid_page_token, key_of_token, page_size, token_of_key};
+use crate::pagination::{invalid_page_token, key_of_token, page_size, token_of_fields, token_of_key};
 
 pub(crate) async fn list_locks(auth: RequestAuth, request: ListLocksRequest) -> Result<ListLocksResponse> {
     let PageRequest { size, token } = request.page.unwrap_or_default();
     let after = key_of_token(&token)?;
     let mut caller = auth.identify().await?;
-    let rest = caller.locks(after, page_size(size) + 1).await?.into_iter();
+    let rest = caller.locks(after, request.binary_keys, page_size(size) + 1).await?;
     let prefixes = caller.gateway().managed_prefixes()?;
-    let (locks, next_token) = page(rest, size, |view| lock(view, &prefixes), |last| token_of_key(&last.key));
+    let token = |last: &Lock| token_of_fields(&last.key, last.escaped);
+    let (locks, next_token) = page(rest.into_iter(), size, |view| lock(view, &prefixes), token);
     Ok(ListLocksResponse { header: header(&caller), locks, next_token })
 }
 
@@ -47,15 +49,15 @@ pub(crate) async fn list_usage(auth: RequestAuth, request: ListUsageRequest) -> 
     let PageRequest { size, token } = request.page.unwrap_or_default();
     let after = key_of_token(&token)?;
     let mut caller = auth.identify().await?;
-    let rest = caller.usage().await?.into_iter().filter(|(user, _)| after.as_ref() < Some(user));
+    let rest = caller.usage().await?.into_iter().filter(|(user, _)| after.as_deref() < Some(user.as_bytes()));
     let (users, next_token) = page(rest, size, user_usage, |last| token_of_key(&last.user));
     Ok(ListUsageResponse { header: header(&caller), users, next_token })
 }
 
 pub(crate) async fn break_lock(auth: RequestAuth, request: BreakLockRequest) -> Result<BreakLockResponse> {
-    let BreakLockRequest { key, expected_token, validate_only } = request;
+    let BreakLockRequest { key, expected_token, validate_only, escaped } = request;
     let mut caller = auth.identify().await?;
-    match caller.break_lock(key.into(), expected_token, validate_only).await? {
+    match caller.break_lock(key_of(key, escaped)?, expected_token, validate_only).await? {
         BrokenLock::Lock(found) => {
             let lock = Some(lock(found, &caller.gateway().managed_prefixes()?));
             Ok(BreakLockResponse { header: header(&caller), done: !validate_only, lock })
@@ -76,15 +78,20 @@ pub(crate) async fn end_lease(auth: RequestAuth, request: EndLeaseRequest) -> Re
 }
 
 fn lock(view: LockView, prefixes: &ManagedPrefixes) -> Lock {
-    let (value_denied, secret) = (view.value.is_none(), prefixes.is_secret(&view.key));
-    let value = view.value.filter(|value| !secret && value.len() <= LOCK_VALUE_BYTES_MAX);
+    let value_denied = view.value.is_none();
+    let value = view.value.filter(|value| value.len() <= LOCK_VALUE_BYTES_MAX);
+    let secret = prefixes.masks(&view.key, value.as_deref().unwrap_or_default());
+    let value = if secret { None } else { value };
+    let (key, escaped) = fields_of(&view.key);
     Lock {
-        key: view.key.into(),
+        key,
+        escaped,
         text: value.as_deref().and_then(text_of),
         value: value.map(Into::into),
         value_denied,
         secret,
         token: view.token,
+        is_waiter: view.is_waiter,
         lease: Some(lease(view.lease)),
         waiting_count: view.waiting.len() as u64,
         waiting: view.waiting.into_iter().take(WAITING_LISTED_MAX).collect(),

@@ -3,6 +3,7 @@
 pub(crate) mod access;
 pub(crate) mod archive;
 pub(crate) mod audit;
+pub(crate) mod audit_merge;
 pub(crate) mod backup;
 pub(crate) mod cluster;
 pub(crate) mod configuration;
@@ -14,4 +15,5 @@ pub(crate) mod prefixes;
 mod secrets;
 pub(crate) mod tokens;
 pub(crate) mod txn;
+pub(crate) mod usage;
 pub(crate) mod watch;

@@ -1,8 +1,11 @@
 //! Managed prefixes.
 
-use vaylix_access::{Bucketing, PrefixUpdate, PrefixView};
+use std::any::Any;
+
+use vaylix_access::{Bucketing, FeatureLevel, PrefixUpdate, PrefixView};
 use vaylix_admin_proto::v1::*;
 
+use super::usage::prefix_usage;
 use crate::auth::{RequestAuth, header};
 use crate::error::{ApiError, Result};
 
@@ -10,8 +13,18 @@ const BUCKETINGS: [(&str, Bucketing); 2] = [("v2", Bucketing::V2), ("v3", Bucket
 
 pub(crate) async fn list(auth: RequestAuth, _: ListPrefixesRequest) -> Result<ListPrefixesResponse> {
     let mut caller = auth.identify().await?;
-    let prefixes = caller.prefixes().await?.into_iter().map(managed_prefix).collect();
-    Ok(ListPrefixesResponse { header: header(&caller), prefixes })
+    let (managed, quotas) = caller.prefixes().await?;
+    Ok(ListPrefixesResponse {
+        header: header(&caller),
+        prefixes: managed.into_iter().map(managed_prefix).collect(),
+        quotas: quotas.into_iter().map(prefix_usage).collect(),
+    })
+}
+
+/// Whether a request sets `audit` while the leader may be of release 0.12, which would ignore that.
+pub(crate) fn sets_audit_too_early(request: &dyn Any, auth: &RequestAuth) -> bool {
+    request.downcast_ref::<SetPrefixRequest>().is_some_and(|set| set.audit.is_some())
+        && auth.is_below(FeatureLevel::AUDITED_PREFIXES)
 }
 
 pub(crate) async fn set(auth: RequestAuth, request: SetPrefixRequest) -> Result<SetPrefixResponse> {
@@ -27,6 +40,7 @@ pub(crate) async fn set(auth: RequestAuth, request: SetPrefixRequest) -> Result<
         removed_secrets: request.remove_secrets,
         flags: request.flags,
         bucketing: bucketing.transpose()?,
+        audit: request.audit,
     };
     let mut caller = auth.identify().await?;
     let change = caller.change_prefix(request.prefix, Some(update), request.validate_only).await?;
@@ -34,6 +48,7 @@ pub(crate) async fn set(auth: RequestAuth, request: SetPrefixRequest) -> Result<
         header: header(&caller),
         done: !request.validate_only,
         prefix: change.view.map(managed_prefix),
+        masked_counts: change.masked_counts,
         dropped_count: change.dropped_count,
     })
 }
@@ -57,10 +72,12 @@ fn managed_prefix(PrefixView { prefix, rules, extent }: PrefixView) -> ManagedPr
     let bucketing = BUCKETINGS.into_iter().find(|(_, bucketing)| is_used(*bucketing));
     ManagedPrefix {
         prefix,
+        audit: Some(rules.audit),
         history: Some(rules.history.is_some()),
         history_ms: rules.history.map_or(0, |limits| limits.age_ms),
         history_bytes: rules.history.map_or(0, |limits| limits.bytes),
         secrets: rules.secrets,
+        caseless_secrets: rules.caseless_secrets,
         flags: rules.flags.map(|set| set.name).unwrap_or_default(),
         bucketing: bucketing.map_or("", |(name, _)| name).to_owned(),
         used_bytes: extent.bytes,

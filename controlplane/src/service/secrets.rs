@@ -1,6 +1,6 @@
 //! Masks the values of secrets in a response, or has it audited that the client sees them.
 
-use vaylix_access::{Caller, ManagedPrefixes};
+use vaylix_access::{Caller, ManagedPrefixes, Shown};
 
 use crate::error::Result;
 
@@ -17,13 +17,18 @@ impl Secrets {
         Ok(Self { prefixes: caller.gateway().managed_prefixes()?, revealed: reveals.then(Vec::new) })
     }
 
-    /// For a key of the response: whether it is a secret, and whether its value is masked.
-    pub(super) fn judge(&mut self, key: &str) -> (bool, bool) {
-        let is_secret = self.prefixes.is_secret(key);
+    /// For a key and its values in the response: whether it is a secret, and whether the values are masked.
+    pub(super) fn judge(&mut self, key: &[u8], values: &[&[u8]]) -> (bool, bool) {
+        let is_secret = values.iter().any(|value| self.prefixes.masks(key, value));
         if let Some(revealed) = self.revealed.as_mut().filter(|_| is_secret) {
-            revealed.push(key.to_owned());
+            revealed.push(Shown(key).to_string());
         }
         (is_secret, is_secret && self.revealed.is_none())
+    }
+
+    /// Whether a key is a secret whatever its value.
+    pub(super) fn has_secret_name(&self, key: &[u8]) -> bool {
+        self.prefixes.is_secret(key)
     }
 
     /// Audits the revealed keys, if there are any.

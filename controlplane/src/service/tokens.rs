@@ -1,23 +1,51 @@
 //! API tokens, and applications that get one.
 
-use vaylix_access::{Caller, NewToken, TokenRequest, TokenView};
+use vaylix_access::{Caller, MemberStatus, NewToken, TokenRequest, TokenView};
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::api_token;
 
 use super::access::{required, required_grant};
+use crate::api::members::{Answers, ask_all};
 use crate::auth::{RequestAuth, header};
 use crate::error::{ApiError, Result};
 use crate::pagination::page;
 
 pub(crate) async fn list(auth: RequestAuth, request: ListTokensRequest) -> Result<ListTokensResponse> {
-    let user = Some(request.user).filter(|user| !user.is_empty()).map(Into::into);
+    let user = Some(request.user.clone()).filter(|user| !user.is_empty()).map(Into::into);
     let mut caller = auth.identify().await?;
-    let (items, next_token) = page(caller.tokens(user).await?, |token| &token.id, request.page);
-    Ok(ListTokensResponse {
-        header: header(&caller),
-        tokens: items.into_iter().map(to_proto).collect(),
-        next_token,
-    })
+    let (items, next_token) = page(caller.tokens(user).await?, |token| &token.id, request.page.clone());
+    let tokens = items.into_iter().map(to_proto).collect();
+    let mut list = ListTokensResponse { header: header(&caller), tokens, next_token, ..Default::default() };
+    if request.without_last_use {
+        list.tokens.iter_mut().for_each(|token| token.last_used_at_ms = 0);
+        return Ok(list);
+    }
+    list.uses_known_since_ms = caller.gateway().token_uses_known_since_ms();
+    if !auth.is_forwarded() && !list.tokens.is_empty() {
+        let own = caller.executor().node_id;
+        let question = |member: &MemberStatus| (member.node.to_string() != own).then(|| request.clone());
+        add_uses(&mut list, ask_all(&auth, &caller, question).await?);
+    }
+    Ok(list)
+}
+
+/// Adds the uses on other members to this node's page, and says which last uses are certain.
+fn add_uses(list: &mut ListTokensResponse, Answers { given, missing }: Answers<ListTokensResponse>) {
+    list.missing = missing;
+    let known_since = given.iter().map(|(_, page)| page.uses_known_since_ms);
+    list.uses_known_since_ms = known_since.fold(list.uses_known_since_ms, u64::max);
+    for token in &mut list.tokens {
+        let mut have_all_answered = list.missing.is_empty();
+        for (_, page) in &given {
+            match page.tokens.binary_search_by(|theirs| theirs.id.cmp(&token.id)) {
+                Ok(at) => token.last_used_at_ms = token.last_used_at_ms.max(page.tokens[at].last_used_at_ms),
+                // A member that has not learnt of a token has not accepted it, but its page may end earlier.
+                Err(at) => have_all_answered &= at < page.tokens.len() || page.next_token.is_empty(),
+            }
+        }
+        token.last_use_known =
+            have_all_answered && list.uses_known_since_ms <= token.last_used_at_ms.max(token.created_at_ms);
+    }
 }
 
 pub(crate) async fn create(auth: RequestAuth, request: CreateTokenRequest) -> Result<CreateTokenResponse> {
@@ -57,16 +85,17 @@ pub(crate) async fn create_application(
 
 fn created(caller: &Caller, NewToken { view, text }: NewToken) -> CreateTokenResponse {
     let (addresses, tls) = caller.gateway().data_plane();
+    let authority = caller.gateway().automatic_authority().as_deref().map(vaylix_settings::pem::to_url);
     CreateTokenResponse {
         header: header(caller),
         token: text.expose().to_owned(),
         info: Some(to_proto(view)),
-        data_plane: Some(DataPlane { addresses, tls }),
+        data_plane: Some(DataPlane { addresses, tls, authority }),
     }
 }
 
 fn to_proto(view: TokenView) -> ApiToken {
-    let TokenView { id, user, name, created_at_ms, expires_at_ms, has_expired } = view;
+    let TokenView { id, user, name, created_at_ms, expires_at_ms, has_expired, last_used_at_ms } = view;
     ApiToken {
         id,
         user,
@@ -74,5 +103,7 @@ fn to_proto(view: TokenView) -> ApiToken {
         created_at_ms,
         expires_at_ms: expires_at_ms.unwrap_or(0),
         expired: has_expired,
+        last_used_at_ms: last_used_at_ms.unwrap_or(0),
+        last_use_known: false,
     }
 }

@@ -65,17 +65,24 @@ impl KeyWatch {
 
 fn mark_secrets(message: &mut WatchResponse, prefixes: &ManagedPrefixes, masks: bool) {
     for change in &mut message.changes {
-        change.secret = prefixes.is_secret(&change.key);
+        let values = [change.previous_value.as_deref(), change.entry.as_ref().map(|entry| &*entry.value)];
+        change.secret = values.iter().any(|value| prefixes.masks(&change.key, value.unwrap_or_default()));
         if change.secret && masks {
             (change.previous_value, change.previous_text) = (None, None);
         }
-    }
-    let changed = message.changes.iter_mut().filter_map(|change| change.entry.as_mut());
-    for entry in message.keys.iter_mut().chain(changed) {
-        entry.secret = prefixes.is_secret(&entry.key);
-        if entry.secret && masks {
-            (entry.value, entry.text) = (Vec::new(), None);
+        if let Some(entry) = &mut change.entry {
+            mark_entry(entry, change.secret, masks);
         }
+    }
+    for entry in &mut message.keys {
+        mark_entry(entry, prefixes.masks(&entry.key, &entry.value), masks);
+    }
+}
+
+fn mark_entry(entry: &mut KeyEntry, is_secret: bool, masks: bool) {
+    entry.secret = is_secret;
+    if is_secret && masks {
+        (entry.value, entry.text) = (Vec::new(), None);
     }
 }
 
@@ -144,6 +151,7 @@ fn entry(key: WatchedKey) -> KeyEntry {
         created_revision: key.created,
         modified_revision: key.modified,
         lease: key.lease.unwrap_or(0),
+        escaped: false,
         secret: false,
     }
 }

@@ -49,8 +49,12 @@ pub(super) async fn user(mut session: Session, verb: &UserVerb, caller: &str) ->
             session.change(SetPasswordRequest { name: name.to_owned(), password, no_password }, &done).await
         }
         UserVerb::Drop { name } => {
+            let leases = match unless_denied(session.earlier_release().await)?.flatten() {
+                Some(release) => format!("release {release} keeps its leases until their TTL is over"),
+                None => "its leases end with their keys and locks".to_owned(),
+            };
             let effect = format!(
-                "user {name} is deleted with its API tokens: its sessions lose all permissions, its leases end with their keys and locks"
+                "user {name} is deleted with its API tokens: its sessions lose all permissions, {leases}"
             );
             session.confirm(&effect, &format!("Drop user {name}")).await?;
             session.change(DropUserRequest { name: name.clone() }, &format!("user {name} dropped")).await

@@ -89,7 +89,8 @@ async fn drill(mut session: Session) -> Result<(), Error> {
 fn text(status: &GetArchiveResponse) -> String {
     let state = match status.state() {
         ArchiveState::Off => return "there is no archive: start the servers with --archive".to_owned(),
-        ArchiveState::Standby => "unknown: no leader answers",
+        ArchiveState::Standby if status.error.is_empty() => "unknown: no leader answers",
+        ArchiveState::Standby => "not archiving",
         ArchiveState::Starting => "starting",
         ArchiveState::Archiving => "archiving",
         ArchiveState::Failing => "failing",

@@ -1,10 +1,12 @@
-//! The audit log of a node.
+//! The audit logs of the nodes.
 
 use std::collections::VecDeque;
 
 use vaylix_admin_proto::v1::*;
+use vaylix_proto::Code;
 
 use super::Session;
+use super::missing::{add_missing, check_complete};
 use crate::connection::{Kind, PAGE_SIZE};
 use crate::error::Error;
 use crate::options::{AuditVerb, EventFilter};
@@ -13,8 +15,10 @@ use crate::render::table::{fields, line};
 use crate::render::{or_none, time};
 
 /// Headings and fixed widths: events are printed as they arrive, so the widest cell is unknown.
-const HEADS: [&str; 9] = ["TIME", "SEQUENCE", "TYPE", "USER", "STATUS", "CODE", "COMMAND", "PEER", "KEY"];
-const WIDTHS: [usize; 9] = [24, 8, 24, 10, 9, 7, 19, 21, 0];
+const HEADS: [&str; 10] =
+    ["TIME", "SEQUENCE", "TYPE", "USER", "STATUS", "CODE", "COMMAND", "PEER", "NODE", "KEY"];
+const WIDTHS: [usize; 10] = [24, 8, 24, 10, 9, 7, 19, 21, 10, 0];
+const NODE_COLUMN: usize = 8;
 
 /// How many events to search backwards at first, and the factor by which this distance grows.
 const SEARCH_STEP: u64 = 1000;
@@ -41,12 +45,14 @@ const TYPES: &[&str] = &[
     "delete_range",
     "drain",
     "key_forget",
+    "key_read",
     "leadership_transfer",
     "lease_end",
     "lock_break",
     "maintenance_mode",
     "prefix_delete",
     "prefix_set",
+    "quota_set",
     "rbac_alter_user_password",
     "rbac_create_application",
     "rbac_create_role",
@@ -77,13 +83,20 @@ const TYPES: &[&str] = &[
     "watch_ended",
 ];
 
-pub(super) async fn run(session: Session, verb: &AuditVerb) -> Result<(), Error> {
+pub(super) async fn run(mut session: Session, verb: &AuditVerb) -> Result<(), Error> {
     match verb {
         AuditVerb::Tail { lines, follow: true, filter } => follow(session, *lines, to_proto(filter)).await,
         AuditVerb::Tail { lines, follow: false, filter } => tail(session, *lines, to_proto(filter)).await,
-        AuditVerb::List { after, limit, since, until, filter } => {
+        AuditVerb::List { local, after, from, limit, since, until, filter } => {
             let (since_ms, until_ms) = (since.unwrap_or(0), until.unwrap_or(0));
-            list(session, *after, *limit, AuditFilter { since_ms, until_ms, ..to_proto(filter) }).await
+            let filter = AuditFilter { since_ms, until_ms, ..to_proto(filter) };
+            match *after {
+                None if !local => list(session, from.clone().unwrap_or_default(), *limit, filter).await,
+                after => {
+                    list_local(&mut session, after.unwrap_or(0), *limit, filter).await?;
+                    if *local { Ok(()) } else { remark_on_other_nodes(&mut session).await }
+                }
+            }
         }
         AuditVerb::Verify => verify(session).await,
     }
@@ -100,37 +113,61 @@ fn to_proto(filter: &EventFilter) -> AuditFilter {
     }
 }
 
-fn show(session: &Session, event: &AuditEvent) -> Result<(), Error> {
-    let status = match &*event.status {
-        "ok" if event.details.contains_key("validate_only") => "plan",
-        "ok" if event.details.get("changed").is_some_and(|changed| changed == "false") => "unchanged",
-        other => other,
-    };
-    let cells = [
-        time::timestamp_millis(event.timestamp_ms),
-        event.sequence.to_string(),
-        event.event_type.clone(),
-        or_none(&event.user),
-        status.to_owned(),
-        or_none(&event.error_code),
-        or_none(&event.opcode),
-        or_none(&event.peer),
-        or_none(&keys(event)),
-    ];
-    session.ui.show_next(event, &line(&WIDTHS, &cells))
+/// The columns of a table of events.
+#[derive(Clone, Copy)]
+enum Layout {
+    Node,
+    /// With the node of each event.
+    Cluster,
 }
 
-/// The first key, pattern or range that an event changes, and how many more it names.
+impl Layout {
+    fn show_heads(self, session: &Session) -> Result<(), Error> {
+        session.ui.show_heads(&self.select(WIDTHS), &self.select(HEADS))
+    }
+
+    fn show(self, session: &Session, event: &AuditEvent) -> Result<(), Error> {
+        let status = match &*event.status {
+            "ok" if event.details.contains_key("validate_only") => "plan",
+            "ok" if event.details.get("changed").is_some_and(|changed| changed == "false") => "unchanged",
+            other => other,
+        };
+        let cells = [
+            time::timestamp_millis(event.timestamp_ms),
+            event.sequence.to_string(),
+            event.event_type.clone(),
+            or_none(&event.user),
+            status.to_owned(),
+            or_none(&event.error_code),
+            or_none(&event.opcode),
+            or_none(&event.peer),
+            or_none(&event.node),
+            or_none(&keys(event)),
+        ];
+        session.ui.show_next(event, &line(&self.select(WIDTHS), &self.select(cells)))
+    }
+
+    fn select<T>(self, all: [T; HEADS.len()]) -> Vec<T> {
+        let mut cells = Vec::from(all);
+        if matches!(self, Self::Node) {
+            cells.remove(NODE_COLUMN);
+        }
+        cells
+    }
+}
+
+/// The first key, pattern or range that an event is about, and how many more it names.
 fn keys(event: &AuditEvent) -> String {
     let is_key = |name: &str| matches!(name.split('.').next(), Some("key" | "pattern" | "range"));
-    let is_change = matches!(
-        &*event.event_type,
-        "command" | "delete_range" | "lock_break" | "lease_end" | "key_forget" | "secret_reveal"
-    );
-    let keys = event.details.iter().filter(|(name, _)| is_change && is_key(name));
-    let first = keys.clone().min_by_key(|(name, _)| (name.len(), *name)).map_or("", |(_, key)| key);
-    match keys.count() {
-        0 | 1 => first.to_owned(),
+    // The pattern of a grant names no keys that the request has touched.
+    let is_about_keys = !event.event_type.starts_with("rbac_") && event.event_type != "watch_ended";
+    let keys = event.details.iter().filter(|(name, _)| is_about_keys && is_key(name));
+    let first = keys.clone().min_by_key(|(name, _)| (name.len(), *name));
+    let first =
+        first.map(|(name, key)| crate::render::key(key, name.contains(".escaped"))).unwrap_or_default();
+    let omitted = event.details.get("omitted").and_then(|count| count.parse().ok()).unwrap_or(0);
+    match keys.count().saturating_add(omitted) {
+        0 | 1 => first,
         count => format!("{first} and {} more", count - 1),
     }
 }
@@ -140,12 +177,14 @@ async fn follow(mut session: Session, last: u32, filter: AuditFilter) -> Result<
     if let Err(unknown) = check_type(&filter, true) {
         print_status(&unknown.to_string())?;
     }
+    check_key_filter(&mut session, &filter).await?;
+    remark_on_other_nodes(&mut session).await?;
     let message = TailEventsRequest { last, filter: Some(filter), after_sequence: 0 };
     let mut stream = session.client.open(message).await?;
-    session.ui.show_heads(&WIDTHS, &HEADS)?;
+    Layout::Node.show_heads(&session)?;
     while let Some(response) = stream.next().await? {
         if let Some(event) = &response.event {
-            show(&session, event)?;
+            Layout::Node.show(&session, event)?;
         }
     }
     Ok(())
@@ -158,6 +197,7 @@ async fn tail(mut session: Session, lines: u32, filter: AuditFilter) -> Result<(
     let mut stream = session.client.open(message).await?;
     let newest = stream.next().await?.and_then(|response| response.event);
     drop(stream);
+    check_key_filter(&mut session, &filter).await?;
     let newest = newest.map_or(0, |event| event.sequence);
     let count = usize::try_from(lines).unwrap_or(usize::MAX);
     let mut distance = SEARCH_STEP;
@@ -170,7 +210,7 @@ async fn tail(mut session: Session, lines: u32, filter: AuditFilter) -> Result<(
                 after_sequence: after,
                 size: PAGE_SIZE,
                 filter: Some(filter.clone()),
-                newest_first: false,
+                ..ReadEventsRequest::default()
             };
             let page = session.client.call(Kind::READ, message).await?;
             found.extend(page.events.into_iter().filter(|event| event.sequence <= newest));
@@ -186,8 +226,9 @@ async fn tail(mut session: Session, lines: u32, filter: AuditFilter) -> Result<(
         distance = distance.saturating_mul(SEARCH_GROWTH);
     };
     check_type(&filter, found.is_empty())?;
-    session.ui.show_heads(&WIDTHS, &HEADS)?;
-    found.iter().try_for_each(|event| show(&session, event))
+    Layout::Node.show_heads(&session)?;
+    found.iter().try_for_each(|event| Layout::Node.show(&session, event))?;
+    remark_on_other_nodes(&mut session).await
 }
 
 /// An unknown type without events is probably misspelt. A newer server may have more types, so events count more.
@@ -203,37 +244,157 @@ fn check_type(filter: &AuditFilter, is_empty: bool) -> Result<(), Error> {
     Err(Error::Usage(message))
 }
 
-async fn list(mut session: Session, after: u64, limit: u64, filter: AuditFilter) -> Result<(), Error> {
-    let (mut after, mut left) = (after, limit);
-    let mut has_printed_heads = false;
-    let mut is_empty = true;
-    while left > 0 {
-        let size = u32::try_from(left).unwrap_or(PAGE_SIZE).min(PAGE_SIZE);
+/// Lists the events of all nodes. A node of an earlier release has only its own.
+async fn list(mut session: Session, from: String, limit: u64, filter: AuditFilter) -> Result<(), Error> {
+    let mut token = from.clone();
+    let mut listing = Listing::new(limit);
+    let mut missing: Vec<MissingMember> = Vec::new();
+    while listing.left > 0 {
+        let page = Some(PageRequest { size: listing.page_size(), token });
+        let answer = session
+            .client
+            .call(Kind::LONG_READ, ListEventsRequest { page, filter: Some(filter.clone()) })
+            .await;
+        let page = match answer {
+            Err(error)
+                if error.is(Code::UnsupportedRemoteCommand)
+                    && from.is_empty()
+                    && listing.layout.is_none() =>
+            {
+                return list_of_earlier_release(session, limit, filter).await;
+            }
+            answer => answer?,
+        };
+        let layout = if page.nodes.len() + page.missing.len() > 1 { Layout::Cluster } else { Layout::Node };
+        listing.remark_on_deleted_files(page.complete_since_ms, &filter)?;
+        add_missing(&mut missing, page.missing);
+        token = page.next_token;
+        if token.is_empty() {
+            let is_empty = listing.last_sequence.is_none() && page.events.is_empty();
+            check_type(&filter, is_empty && missing.is_empty())?;
+        }
+        listing.show(&session, layout, &page.events)?;
+        if token.is_empty() {
+            return check_complete(&missing);
+        }
+    }
+    match listing.layout {
+        Some(Layout::Cluster) => print_more(&format!("--from {token}"))?,
+        _ => print_more(&format!("--after {}", listing.last_sequence.unwrap_or(0)))?,
+    }
+    check_complete(&missing)
+}
+
+async fn list_of_earlier_release(mut session: Session, limit: u64, filter: AuditFilter) -> Result<(), Error> {
+    list_local(&mut session, 0, limit, filter).await?;
+    let Some(node) = node_of_cluster(&mut session).await? else { return Ok(()) };
+    Err(Error::Incomplete(format!(
+        "node {node} runs an earlier release, so this is its log only; ask each node with --local --endpoint"
+    )))
+}
+
+/// Lists the events of the node that answers.
+async fn list_local(
+    session: &mut Session,
+    mut after: u64,
+    limit: u64,
+    filter: AuditFilter,
+) -> Result<(), Error> {
+    check_key_filter(session, &filter).await?;
+    let mut listing = Listing::new(limit);
+    while listing.left > 0 {
         let message = ReadEventsRequest {
             after_sequence: after,
-            size,
+            size: listing.page_size(),
             filter: Some(filter.clone()),
             newest_first: false,
+            with_kept: true,
         };
         let page = session.client.call(Kind::READ, message).await?;
-        is_empty &= page.events.is_empty();
         if !page.more {
-            check_type(&filter, is_empty)?;
+            check_type(&filter, listing.last_sequence.is_none() && page.events.is_empty())?;
         }
-        // An error response has no events, and so needs no headings.
-        if !std::mem::replace(&mut has_printed_heads, true) {
-            session.ui.show_heads(&WIDTHS, &HEADS)?;
-        }
-        for event in &page.events {
-            show(&session, event)?;
-        }
-        left = left.saturating_sub(page.events.len() as u64);
+        listing.remark_on_deleted_files(page.complete_since_ms, &filter)?;
+        listing.show(session, Layout::Node, &page.events)?;
         after = page.next_sequence;
         if !page.more {
             return Ok(());
         }
     }
-    print_status(&format!("there are more events: continue with --after {after}, or raise --limit"))?;
+    print_more(&format!("--after {after}"))
+}
+
+fn print_more(option: &str) -> Result<(), Error> {
+    Ok(print_status(&format!("there are more events: continue with {option}, or raise --limit"))?)
+}
+
+/// The pages of a list that have been printed.
+struct Listing {
+    left: u64,
+    /// None before the headings. An error response has no events, and so needs none.
+    layout: Option<Layout>,
+    last_sequence: Option<u64>,
+}
+
+impl Listing {
+    fn new(limit: u64) -> Self {
+        Self { left: limit, layout: None, last_sequence: None }
+    }
+
+    fn page_size(&self) -> u32 {
+        u32::try_from(self.left).unwrap_or(PAGE_SIZE).min(PAGE_SIZE)
+    }
+
+    /// Says before the first page that wanted events may be gone.
+    fn remark_on_deleted_files(&self, complete_since_ms: u64, filter: &AuditFilter) -> Result<(), Error> {
+        if self.layout.is_none() && filter.since_ms < complete_since_ms {
+            print_status(&format!(
+                "note: the log is complete from {} on; of the deleted files before that, only some events are kept",
+                time::timestamp_millis(complete_since_ms)
+            ))?;
+        }
+        Ok(())
+    }
+
+    /// Prints a page. The first one decides the layout.
+    fn show(&mut self, session: &Session, layout: Layout, events: &[AuditEvent]) -> Result<(), Error> {
+        if self.layout.is_none() {
+            layout.show_heads(session)?;
+        }
+        let layout = *self.layout.get_or_insert(layout);
+        for event in events {
+            layout.show(session, event)?;
+            self.last_sequence = Some(event.sequence);
+        }
+        self.left = self.left.saturating_sub(events.len() as u64);
+        Ok(())
+    }
+}
+
+/// The name of the node that answers, if the cluster has other members.
+async fn node_of_cluster(session: &mut Session) -> Result<Option<String>, Error> {
+    let answer = session.client.call(Kind::READ, ListMembersRequest::default()).await?;
+    Ok((answer.members.len() > 1).then(|| answer.header.unwrap_or_default().node_name))
+}
+
+/// Says that other nodes have events too.
+async fn remark_on_other_nodes(session: &mut Session) -> Result<(), Error> {
+    let Some(node) = node_of_cluster(session).await? else { return Ok(()) };
+    Ok(print_status(&format!(
+        "note: this is the log of node {node} only; `vaylixctl audit list` asks all nodes"
+    ))?)
+}
+
+/// Releases before 0.12 ignore the key of a filter, and would answer with all events.
+async fn check_key_filter(session: &mut Session, filter: &AuditFilter) -> Result<(), Error> {
+    if filter.key.is_empty() {
+        return Ok(());
+    }
+    if let Some(version) = session.earlier_release().await? {
+        return Err(Error::Local(format!(
+            "--key needs a node of release 0.12 or later; this one runs {version}"
+        )));
+    }
     Ok(())
 }
 

@@ -6,6 +6,7 @@ use serde::Serialize;
 use vaylix_admin_proto::health::HealthListRequest;
 use vaylix_admin_proto::health::health_check_response::ServingStatus;
 use vaylix_admin_proto::v1::*;
+use vaylix_settings::Address;
 
 use super::Session;
 use crate::connection::{Client, Kind};
@@ -14,6 +15,7 @@ use crate::options::MemberVerb;
 use crate::output::print_status;
 use crate::render::table::{fields, line, table};
 use crate::render::{bytes, or_none, time, yes_or_no};
+use crate::settings::DATA_PORT;
 
 /// The health service that reports whether clients are served.
 const DATA_SERVICE: &str = "vaylix.data";
@@ -80,7 +82,10 @@ fn details(header: &ResponseHeader, status: &NodeStatus) -> String {
     ];
     if let Some(certificate) = &status.certificate {
         let until = time::timestamp(certificate.not_after_ms);
-        let validity = format!("{} until {until} ({} days)", certificate.subject, certificate.days_remaining);
+        let validity = match certificate.authority {
+            Some(_) => "automatic, renewed daily".to_owned(),
+            None => format!("{} until {until} ({} days)", certificate.subject, certificate.days_remaining),
+        };
         rows.push(("Certificate", validity));
     }
     fields(&rows)
@@ -219,6 +224,11 @@ fn plan_text(what: &str, plan: &MembershipPlan) -> String {
 pub(super) async fn member(mut session: Session, verb: &MemberVerb) -> Result<(), Error> {
     match verb.clone() {
         MemberVerb::Add { name, address, plan: only_plan } => {
+            // The server explains what is no address.
+            let address = match Address::parse(&address) {
+                Ok(Address { host, port: None }) => Address { host, port: Some(DATA_PORT) }.to_string(),
+                _ => address,
+            };
             let mut message = AddMemberRequest {
                 name: name.clone(),
                 address,
@@ -272,7 +282,22 @@ pub(super) async fn transfer(mut session: Session, to: Option<&str>) -> Result<(
         format!("transferring leadership from {} to {target}; writes pause briefly", leader(&status));
     session.confirm(&effect, "Continue").await?;
     message.validate_only = false;
-    let answer = session.client.call(Kind::LONG_CHANGE, message).await?;
+    let answer = match session.client.call(Kind::LONG_CHANGE, message).await {
+        // A node that has forwarded the request gives the former leader up if that is slow to answer.
+        Err(unknown @ Error::OutcomeUnknown(_)) => {
+            let Ok(GetStatusResponse { header, status: Some(after) }) = get_status(&mut session.client).await
+            else {
+                return Err(unknown);
+            };
+            let Some(now) =
+                after.leader.filter(|now| now.name != leader(&status) && to.is_none_or(|to| to == now.name))
+            else {
+                return Err(unknown);
+            };
+            TransferLeadershipResponse { header, done: true, leader: now.name }
+        }
+        answer => answer?,
+    };
     // Right after the election, the former leader may not know the new one yet.
     let text = match (answer.leader.as_str(), to) {
         ("", None) => "leadership transferred".to_owned(),

@@ -5,6 +5,7 @@ use std::path::Path;
 use serde::Serialize;
 use vaylix_settings::{Context, Contexts};
 
+use super::context_transfer;
 use crate::contexts;
 use crate::error::Error;
 use crate::options::{ContextVerb, Global};
@@ -29,14 +30,24 @@ pub(super) fn run(verb: &ContextVerb, options: &Global, path: &Path, ui: Ui) -> 
             (name, format!("{name} is the current context"))
         }
         ContextVerb::Set { name } => {
-            contexts.contexts.insert(name.clone(), context_from(options)?);
-            if contexts.current.is_some() {
-                (name, format!("context {name} is set"))
-            } else {
-                contexts.current = Some(name.clone());
-                (name, format!("context {name} is set, and is the current one"))
-            }
+            // With endpoints it is a new context: the login of another cluster must not stay.
+            let base = match contexts.contexts.get(name) {
+                Some(present) if options.endpoint.is_empty() => present.clone(),
+                _ => Context::default(),
+            };
+            (name, save(&mut contexts, name, with_options(base, options)?))
         }
+        ContextVerb::Import { name } => {
+            let imported = context_transfer::import(name, path.parent().unwrap_or(Path::new(".")))?;
+            // After a change of the authority, the same cluster is imported again.
+            let shares_node =
+                |present: &&Context| present.endpoints.iter().any(|known| imported.endpoints.contains(known));
+            let present = contexts.contexts.get(name).filter(shares_node).cloned().unwrap_or_default();
+            let Context { endpoints, ssl, tls_ca_cert, .. } = imported;
+            let context = with_options(Context { endpoints, ssl, tls_ca_cert, ..present }, options)?;
+            (name, save(&mut contexts, name, context))
+        }
+        ContextVerb::Export => unreachable!("an export needs a server"),
         ContextVerb::Remove { name } => {
             contexts.named(name).map_err(Error::Usage)?;
             contexts.contexts.remove(name);
@@ -48,27 +59,42 @@ pub(super) fn run(verb: &ContextVerb, options: &Global, path: &Path, ui: Ui) -> 
     ui.show(&Done { context: name }, &message)
 }
 
-/// The context that results from the options.
-fn context_from(options: &Global) -> Result<Context, Error> {
+/// Stores a context, and returns the message about that. The first one becomes the current one.
+fn save(contexts: &mut Contexts, name: &str, context: Context) -> String {
+    contexts.contexts.insert(name.to_owned(), context);
+    if contexts.current.is_some() {
+        return format!("context {name} is set");
+    }
+    contexts.current = Some(name.to_owned());
+    format!("context {name} is set, and is the current one")
+}
+
+/// A context with the changes that the options name.
+fn with_options(mut base: Context, options: &Global) -> Result<Context, Error> {
     if options.password.is_some() {
         let message = "a context stores no password, only the path of a password file: --password-file";
         return Err(Error::usage(message));
     }
-    let endpoints: Vec<_> =
-        options.endpoint.iter().map(|endpoint| parse_endpoint(endpoint)).collect::<Result<_, _>>()?;
-    if endpoints.is_empty() {
+    if !options.endpoint.is_empty() {
+        base.endpoints =
+            options.endpoint.iter().map(|endpoint| parse_endpoint(endpoint)).collect::<Result<_, _>>()?;
+    }
+    if base.endpoints.is_empty() {
         return Err(Error::usage("a context needs --endpoint"));
+    }
+    if options.ssl == Some(false) {
+        (base.tls_ca_cert, base.tls_cert, base.tls_key) = (None, None, None);
     }
     // A context may be used in other directories than the one where it was created.
     let absolute = |path: &Option<std::path::PathBuf>| path.as_ref().map(std::path::absolute).transpose();
     Ok(Context {
-        endpoints,
-        user: options.user.clone(),
-        password_file: absolute(&options.password_file)?,
-        ssl: options.ssl.unwrap_or(false) || options.endpoint.iter().any(|endpoint| is_https(endpoint)),
-        tls_ca_cert: absolute(&options.tls_ca_cert)?,
-        tls_cert: absolute(&options.tls_cert)?,
-        tls_key: absolute(&options.tls_key)?,
+        endpoints: base.endpoints,
+        user: options.user.clone().or(base.user),
+        password_file: absolute(&options.password_file)?.or(base.password_file),
+        ssl: options.ssl.unwrap_or(base.ssl) || options.endpoint.iter().any(|endpoint| is_https(endpoint)),
+        tls_ca_cert: absolute(&options.tls_ca_cert)?.or(base.tls_ca_cert),
+        tls_cert: absolute(&options.tls_cert)?.or(base.tls_cert),
+        tls_key: absolute(&options.tls_key)?.or(base.tls_key),
         ..Context::default()
     })
 }

@@ -8,13 +8,14 @@ use vaylix_admin_proto::v1::txn_step::Action;
 use vaylix_admin_proto::v1::*;
 
 use super::configuration::{Moment, prefixes};
+use super::key_name::KeyName;
 use super::{Session, maintenance, open, txn};
 use crate::connection::{Kind, PAGE_SIZE};
 use crate::error::{Error, file_error};
 use crate::options::{KeyChange, KeyChoice, KeyVerb, NewValue};
 use crate::output::{print_status, write};
 use crate::render::table::{fields, table};
-use crate::render::{bytes, escaped, keys, quoted, time};
+use crate::render::{self, bytes, escaped, keys, quoted, time};
 
 /// The longest value that the control plane accepts in a message.
 const VALUE_BYTES_MAX: u64 = 1024 * 1024;
@@ -24,9 +25,10 @@ pub(super) const SECRET: &str = "(secret)";
 pub(super) async fn run(mut session: Session, verb: &KeyVerb) -> Result<(), Error> {
     match verb {
         KeyVerb::List(choice) => list(session, choice).await,
-        KeyVerb::Get { key, raw } => {
+        KeyVerb::Get { key, escaped, raw } => {
+            let KeyName { key, escaped } = KeyName::of(&mut session, key, *escaped).await?;
             let answer =
-                session.client.call(Kind::READ, GetKeyRequest { key: key.clone(), reveal: None }).await?;
+                session.client.call(Kind::READ, GetKeyRequest { key, escaped, reveal: None }).await?;
             let entry = answer.entry.clone().unwrap_or_default();
             if *raw { write(entry.value) } else { session.ui.show(&answer, &entry_text(&entry)) }
         }
@@ -34,29 +36,28 @@ pub(super) async fn run(mut session: Session, verb: &KeyVerb) -> Result<(), Erro
         KeyVerb::Delete { prefix: Some(prefix), plan, message, .. } => {
             delete_prefix(session, prefix, *plan, message).await
         }
-        KeyVerb::Delete { key: Some(key), expected_revision: Some(revision), message, .. } => {
-            let step = TxnStep { action: Some(Action::Delete(key.clone())), ..Default::default() };
-            let answer = at_revision(&mut session, key, *revision, step, message).await?;
-            session.ui.show(&answer, &format!("key {key} deleted"))
-        }
-        KeyVerb::Delete { key, expected_version, message, .. } => {
-            let key = key.clone().unwrap_or_default();
-            if expected_version.is_none() {
-                let effect = format!("key {key} is deleted, even if its value has changed");
-                session.confirm(&effect, &format!("Delete {key}")).await?;
+        KeyVerb::Delete { key, escaped, expected_version, expected_revision, message, .. } => {
+            let name = KeyName::of(&mut session, key.as_deref().unwrap_or_default(), *escaped).await?;
+            let done = format!("key {name} deleted");
+            if let Some(revision) = expected_revision
+                && !name.escaped
+            {
+                let step = TxnStep { action: Some(Action::Delete(name.key.clone())), ..Default::default() };
+                let answer = at_revision(&mut session, &name.key, *revision, step, message).await?;
+                return session.ui.show(&answer, &done);
             }
-            let done = format!("key {key} deleted");
-            session
-                .change(
-                    DeleteKeyRequest {
-                        key,
-                        expected_version: *expected_version,
-                        expected_revision: None,
-                        message: message.clone(),
-                    },
-                    &done,
-                )
-                .await
+            if expected_version.or(*expected_revision).is_none() {
+                let effect = format!("key {name} is deleted, even if its value has changed");
+                session.confirm(&effect, &format!("Delete {name}")).await?;
+            }
+            let request = DeleteKeyRequest {
+                key: name.key,
+                escaped: name.escaped,
+                expected_version: *expected_version,
+                expected_revision: *expected_revision,
+                message: message.clone(),
+            };
+            session.change(request, &done).await
         }
         KeyVerb::Txn { file } => txn::execute(session, file).await,
         KeyVerb::Expire { key, seconds } => {
@@ -99,6 +100,7 @@ async fn list(mut session: Session, choice: &KeyChoice) -> Result<(), Error> {
             at_revision: at.and_then(Moment::revision),
             at_time_ms: at.and_then(Moment::time_ms),
             skip_gaps: choice.skip_gaps,
+            binary_keys: true,
             ..Default::default()
         };
         let page = prefixes::list_keys(&mut session, message).await?;
@@ -156,7 +158,7 @@ fn key_table(keys: &[KeySummary], has_values: bool, reveal: bool) -> String {
             true => ("-".to_owned(), SECRET),
             false => (bytes(key.size_bytes), "(too long: use the data plane)"),
         };
-        let mut row = vec![key.key.clone(), key.version.to_string(), size, ends];
+        let mut row = vec![render::key(&key.key, key.escaped), key.version.to_string(), size, ends];
         if has_values {
             row.push(key.value.as_deref().map_or(missing.to_owned(), value_cell));
         }
@@ -179,7 +181,8 @@ fn entry_text(entry: &KeyEntry) -> String {
         Some(text) if text.contains(['\n', '\t']) => ("(below)", Some(text)),
         Some(text) => (text, None),
     };
-    let mut rows = vec![("Key", entry.key.clone()), ("Version", entry.version.to_string())];
+    let mut rows =
+        vec![("Key", render::key(&entry.key, entry.escaped)), ("Version", entry.version.to_string())];
     if entry.modified_revision > 0 {
         rows.push(("Created", format!("revision {}", entry.created_revision)));
         rows.push(("Changed", format!("revision {}", entry.modified_revision)));
@@ -295,6 +298,7 @@ async fn delete_prefix(mut session: Session, prefix: &str, only_plan: bool, why:
         prefix: prefix.to_owned(),
         validate_only: true,
         message: why.to_owned(),
+        binary_keys: true,
         ..Default::default()
     };
     let planning = session.client.call(Kind::READ, message.clone()).await?;

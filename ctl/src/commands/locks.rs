@@ -3,14 +3,18 @@
 use vaylix_admin_proto::v1::*;
 
 use super::Session;
+use super::key_name::KeyName;
 use super::keys::{SECRET, value_cell};
 use crate::connection::Kind;
 use crate::error::Error;
 use crate::render::table::{fields, table};
-use crate::render::{bytes, keys, or_none};
+use crate::render::{self, bytes, keys, or_none};
 
 pub(super) async fn list(mut session: Session) -> Result<(), Error> {
-    let all = session.client.list(|page| ListLocksRequest { page }, |all| &mut all.next_token).await?;
+    let all = session
+        .client
+        .list(|page| ListLocksRequest { page, binary_keys: true }, |all| &mut all.next_token)
+        .await?;
     let row = |lock: &Lock| {
         let lease = lock.lease.clone().unwrap_or_default();
         let missing = match (lock.value_denied, lock.secret) {
@@ -19,12 +23,12 @@ pub(super) async fn list(mut session: Session) -> Result<(), Error> {
             _ => "(too long: use key get)",
         };
         vec![
-            lock.key.clone(),
+            render::key(&lock.key, lock.escaped),
             lock.token.to_string(),
             lease.id.to_string(),
             or_none(&lease.owner),
             time_left(&lease),
-            lock.waiting_count.to_string(),
+            if lock.is_waiter { "(waits)".to_owned() } else { lock.waiting_count.to_string() },
             lock.value.as_deref().map_or_else(|| missing.to_owned(), value_cell),
         ]
     };
@@ -72,8 +76,19 @@ pub(super) async fn usage(mut session: Session) -> Result<(), Error> {
 }
 
 /// Breaks a lock, if the lease that has it is still the one that was shown.
-pub(super) async fn break_lock(mut session: Session, key: &str, only_plan: bool) -> Result<(), Error> {
-    let mut message = BreakLockRequest { key: key.to_owned(), expected_token: None, validate_only: true };
+pub(super) async fn break_lock(
+    mut session: Session,
+    key: &str,
+    has_escapes: bool,
+    only_plan: bool,
+) -> Result<(), Error> {
+    let key = KeyName::of(&mut session, key, has_escapes).await?;
+    let mut message = BreakLockRequest {
+        key: key.key.clone(),
+        escaped: key.escaped,
+        expected_token: None,
+        validate_only: true,
+    };
     let planning = session.client.call(Kind::READ, message.clone()).await?;
     let lock = planning.lock.clone().unwrap_or_default();
     let what = lock_text(&lock);
@@ -88,22 +103,29 @@ pub(super) async fn break_lock(mut session: Session, key: &str, only_plan: bool)
 
 fn lock_text(lock: &Lock) -> String {
     let lease = lock.lease.clone().unwrap_or_default();
-    let next = match lock.waiting.first() {
-        _ if lease.of_etcd => {
-            format!(
-                "the lease ends with its {}, so that its client of etcd learns of it",
-                keys(lease.key_count)
-            )
-        }
+    let mut next = match lock.waiting.first() {
+        _ if lock.is_waiter => "it waits no longer, and the holder keeps the lock".to_owned(),
         Some(next) => format!("lease {next} gets it, the first of {} that wait", lock.waiting_count),
         None => "nothing waits for it".to_owned(),
     };
+    if lease.of_etcd {
+        let keys = keys(lease.key_count);
+        next = format!("the lease ends with its {keys}, so that its client of etcd learns of it; {next}");
+    }
+    let role = if lock.is_waiter { "Waiter" } else { "Holder" };
     fields(&[
-        ("Lock", lock.key.clone()),
+        ("Lock", render::key(&lock.key, lock.escaped)),
         ("Token", lock.token.to_string()),
-        ("Holder", format!("lease {} of {}, {} left", lease.id, or_none(&lease.owner), time_left(&lease))),
+        (role, format!("lease {} of {}, {} left", lease.id, or_none(&lease.owner), time_left(&lease))),
         ("Then", next),
     ])
+}
+
+/// Reads the id of a lease. Decimal digits alone are a decimal number, and anything else is hexadecimal as in etcdctl.
+pub(crate) fn lease_id(text: &str) -> Result<u64, &'static str> {
+    text.parse()
+        .or_else(|_| u64::from_str_radix(text.strip_prefix("0x").unwrap_or(text), 16))
+        .map_err(|_| "a lease id is a decimal or hexadecimal number; write 0x before a hexadecimal one without letters")
 }
 
 /// Ends a lease with its keys.
@@ -129,6 +151,12 @@ fn seconds(ms: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_lease_id_is_decimal_unless_it_shows_that_it_is_hexadecimal() {
+        assert_eq!(["90", "0x90", "694d8f"].map(lease_id), [Ok(90), Ok(0x90), Ok(0x0069_4d8f)]);
+        assert!(["", "0x", "lease", "-5"].iter().all(|text| lease_id(text).is_err()));
+    }
 
     #[test]
     fn a_plan_names_the_holder_and_the_next_one() {

@@ -6,18 +6,22 @@ mod audit;
 mod backup;
 mod cluster;
 pub(crate) mod configuration;
+mod context_transfer;
 mod contexts;
 pub(crate) mod feature_flags;
 mod import;
+mod key_name;
 mod keys;
 mod locks;
 mod maintenance;
+mod missing;
 mod shell;
 mod storage;
 mod tokens;
 mod top;
 mod txn;
 mod upgrade;
+mod usage;
 mod watch;
 
 use std::io::Read;
@@ -25,17 +29,18 @@ use std::path::Path;
 
 use serde::Serialize;
 use vaylix_admin_proto::Unary;
-use vaylix_admin_proto::v1::GetSessionRequest;
+use vaylix_admin_proto::v1::{GetSessionRequest, GetStatusRequest};
 use vaylix_proto::{Code, api_token};
 
 pub(crate) use self::archive::ArchiveVerb;
 use self::configuration::PrefixVerb;
+pub(crate) use self::locks::lease_id;
 use crate::connection::{Client, Kind};
 use crate::error::Error;
 use crate::options::{
-    BackupVerb, Command, Global, ImportVerb, KeyVerb, LeaderVerb, LeaseVerb, LockVerb, MaintenanceAction,
-    MemberVerb, Options, Output, RoleVerb, SessionVerb, StorageVerb, Switch, TokenVerb, UpgradeVerb,
-    UserVerb,
+    BackupVerb, Command, ContextVerb, Global, ImportVerb, KeyVerb, LeaderVerb, LeaseVerb, LockVerb,
+    MaintenanceAction, MemberVerb, Options, Output, RoleVerb, SessionVerb, StorageVerb, Switch, TokenVerb,
+    UpgradeVerb, UserVerb,
 };
 use crate::output::{Ui, can_ask, print_status};
 use crate::settings::{self, Settings};
@@ -49,6 +54,8 @@ struct Session {
     ui: Ui,
     /// The name of the context that the endpoints come from.
     context: Option<String>,
+    /// Whether the server is verified against other authorities than those of the system.
+    has_private_authority: bool,
 }
 
 impl Session {
@@ -61,6 +68,14 @@ impl Session {
     /// Tells the effect of an operation, and asks for a confirmation.
     async fn confirm(&self, effect: &str, question: &str) -> Result<(), Error> {
         self.ui.confirm(&self.cluster(), effect, question).await
+    }
+
+    /// The release of the node, if that is one before 0.12.
+    async fn earlier_release(&mut self) -> Result<Option<String>, Error> {
+        let answer = self.client.call(Kind::READ, GetStatusRequest {}).await?;
+        let version = answer.status.unwrap_or_default().version;
+        let is_earlier = ["0.10.", "0.11."].iter().any(|release| version.starts_with(release));
+        Ok(is_earlier.then_some(version))
     }
 
     /// Prints what an operation would do; `text` is its form for people.
@@ -83,6 +98,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Error> {
     match &options.command {
         Command::Completions { shell } => return shell::completions(*shell),
         Command::Man { dir } => return shell::man(dir),
+        Command::Context(ContextVerb::Export) => {}
         Command::Context(verb) => {
             let path = settings::config_path(&options.global, &variable)?;
             return contexts::run(verb, &options.global, &path, ui);
@@ -94,7 +110,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Error> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let needs_login = !matches!(options.command, Command::Health);
     let (session, settings, login) = open_session(&options.global, ui, &runtime, needs_login)?;
-    runtime.block_on(dispatch(&options.command, session, settings.user(), login.as_ref()))
+    runtime.block_on(dispatch(&options.command, session, &settings, login.as_ref()))
 }
 
 /// Finds the cluster and the login that the options name. It may ask for a password.
@@ -119,7 +135,8 @@ fn open_session(
     if let Some(login) = &login {
         client.log_in(login)?;
     }
-    Ok((Session { client, ui, context: settings.context.clone() }, settings, login))
+    let has_private_authority = settings.tls.as_ref().is_some_and(|tls| tls.ca.is_some());
+    Ok((Session { client, ui, context: settings.context.clone(), has_private_authority }, settings, login))
 }
 
 /// Whether the server accepts a login.
@@ -200,7 +217,7 @@ fn open(path: &Path) -> Result<Box<dyn Read>, Error> {
 async fn dispatch(
     command: &Command,
     session: Session,
-    user: &str,
+    settings: &Settings,
     login: Option<&settings::Login>,
 ) -> Result<(), Error> {
     match command {
@@ -221,9 +238,12 @@ async fn dispatch(
         Command::Key(verb) => keys::run(session, verb).await,
         Command::Flag(verb) => feature_flags::run(session, verb).await,
         Command::Prefix(verb) => configuration::prefixes::run(session, verb).await,
+        Command::Usage { prefix } => usage::show(session, prefix.as_deref()).await,
         Command::Watch(choice) => watch::run(session, choice).await,
         Command::Lock(LockVerb::List) => locks::list(session).await,
-        Command::Lock(LockVerb::Break { key, plan }) => locks::break_lock(session, key, *plan).await,
+        Command::Lock(LockVerb::Break { key, escaped, plan }) => {
+            locks::break_lock(session, key, *escaped, *plan).await
+        }
         Command::Lock(LockVerb::Queue { key }) => locks::queue(session, key).await,
         Command::Lease(LeaseVerb::Usage) => locks::usage(session).await,
         Command::Lease(LeaseVerb::List) => locks::leases(session).await,
@@ -233,13 +253,14 @@ async fn dispatch(
         Command::Import(ImportVerb::Etcd(import)) => import::run(session, import, login).await,
         Command::App(verb) => tokens::app(session, verb).await,
         Command::Token(verb) => tokens::token(session, verb).await,
-        Command::User(verb) => access::user(session, verb, user).await,
+        Command::User(verb) => access::user(session, verb, settings.user()).await,
         Command::Role(verb) => access::role(session, verb).await,
         Command::Grant(verb) => access::grant(session, verb).await,
         Command::Whoami => access::whoami(session).await,
         Command::Session(verb) => access::session(session, verb).await,
         Command::Audit(verb) => audit::run(session, verb).await,
         Command::Top { once } => top::run(session, login, *once).await,
+        Command::Context(ContextVerb::Export) => context_transfer::export(session, settings).await,
         // Handled without a server.
         Command::Completions { .. } | Command::Man { .. } | Command::Context(_) => Ok(()),
     }

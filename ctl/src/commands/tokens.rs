@@ -2,19 +2,22 @@
 //!
 //! A new token goes to standard output alone, so that a script can take it. Standard error never has it.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use serde::Serialize;
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::api_token;
 
-use super::Session;
+use super::configuration::prefixes::warn_without_separator;
+use super::missing::{add_missing, describe_missing};
+use super::{Session, usage};
 use crate::connection::Kind;
 use crate::error::Error;
 use crate::options::{AppVerb, TokenVerb};
 use crate::output::print_status;
 use crate::render::table::table;
-use crate::render::{or_none, time};
+use crate::render::{bytes, escaped, or_none, time};
 
 /// A response with a new token, and the URL for clients.
 #[derive(Serialize)]
@@ -40,7 +43,10 @@ pub(super) async fn token(mut session: Session, verb: &TokenVerb) -> Result<(), 
                     "this takes the id of a token, as in `token list`, or a whole token",
                 ));
             }
-            let tokens = tokens(&mut session, String::new()).await?.tokens;
+            let tokens =
+                tokens(&mut session, ListTokensRequest { without_last_use: true, ..Default::default() })
+                    .await?
+                    .tokens;
             // The server refuses an unknown id, and audits the attempt.
             if let Some(token) = tokens.iter().find(|token| token.id == id) {
                 let effect =
@@ -55,7 +61,27 @@ pub(super) async fn token(mut session: Session, verb: &TokenVerb) -> Result<(), 
 }
 
 pub(super) async fn app(mut session: Session, verb: &AppVerb) -> Result<(), Error> {
-    let AppVerb::Create { name, prefixes, expires, print_token } = verb;
+    let AppVerb::Create { name, prefixes, expires, quota, print_token } = verb;
+    let named = prefixes.read.iter().chain(&prefixes.write).chain(&prefixes.evaluate);
+    for prefix in literal_prefixes(named) {
+        warn_without_separator(prefix)?;
+    }
+    // Whatever refuses a quota does so before the application exists.
+    let mut quotas = Vec::new();
+    if let Some(quota_bytes) = *quota {
+        for prefix in literal_prefixes(prefixes.write.iter()) {
+            let present = usage::plan_quota(&mut session, prefix, quota_bytes).await?.previous_quota_bytes;
+            if present != 0 && present != quota_bytes {
+                return Err(Error::Local(format!(
+                    "{} has a quota of {} already; nothing was done: leave out --quota, or change it with \
+                     `vaylixctl prefix set --quota`",
+                    escaped(prefix),
+                    bytes(present)
+                )));
+            }
+            quotas.push((prefix, quota_bytes));
+        }
+    }
     let reads = prefixes.read.iter().chain(&prefixes.write).map(|pattern| ("read", pattern));
     let writes = prefixes.write.iter().map(|pattern| ("write", pattern));
     let evaluations = prefixes.evaluate.iter().map(|pattern| ("evaluate", pattern));
@@ -71,7 +97,21 @@ pub(super) async fn app(mut session: Session, verb: &AppVerb) -> Result<(), Erro
     let CreateApplicationResponse { header, token, info, data_plane } =
         session.client.call(Kind::CHANGE, message).await?;
     print_status(&format!("user and role {name} created, with {}", listed.join(", ")))?;
+    for (prefix, quota_bytes) in quotas {
+        if let Err(error) = usage::set_quota(&mut session, prefix, quota_bytes).await {
+            // A script must not start the application without its quota.
+            print_status(
+                "its token is not shown: run `vaylixctl prefix set --quota`, and then `token create`",
+            )?;
+            return Err(error);
+        }
+    }
     show_new(&session, &CreateTokenResponse { header, token, info, data_plane }, !print_token)
+}
+
+/// The distinct prefixes of patterns that end in `*`.
+fn literal_prefixes<'a>(patterns: impl Iterator<Item = &'a String>) -> BTreeSet<&'a str> {
+    patterns.map(|pattern| pattern.trim_end_matches('*')).collect()
 }
 
 fn show_new(session: &Session, response: &CreateTokenResponse, as_url: bool) -> Result<(), Error> {
@@ -83,6 +123,9 @@ fn show_new(session: &Session, response: &CreateTokenResponse, as_url: bool) -> 
         at => time::timestamp(at),
     };
     print_status(&format!("{} is valid until {until}; it cannot be shown again", describe(&info)))?;
+    if as_url && session.has_private_authority && data_plane.authority.is_none() {
+        print_status("note: clients also need the CA of the server: add ?ca_cert=FILE to the URL")?;
+    }
     session.ui.show(&WithUrl { response, url }, if as_url { url } else { &response.token })
 }
 
@@ -99,23 +142,28 @@ fn url(user: &str, token: &str, data_plane: &DataPlane, endpoint: &str) -> Strin
         _ => address.clone(),
     };
     let servers: Vec<_> = data_plane.addresses.iter().map(reachable).collect();
-    let escaped = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._".contains(&byte) {
+    let scheme = if data_plane.tls { "vaylixs" } else { "vaylix" };
+    let query = data_plane.authority.as_ref().map(|authority| format!("?ca={authority}")).unwrap_or_default();
+    format!("{scheme}://{}:{token}@{}{query}", percent_encoded(user), servers.join(","))
+}
+
+/// A name that is safe in a URL and as the name of a file.
+pub(super) fn percent_encoded(name: &str) -> String {
+    let encoded = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._".contains(&byte) {
         true => char::from(byte).to_string(),
         false => format!("%{byte:02X}"),
     };
-    let (scheme, user) = (if data_plane.tls { "vaylixs" } else { "vaylix" }, user.bytes().map(escaped));
-    format!("{scheme}://{}:{token}@{}", user.collect::<String>(), servers.join(","))
+    name.bytes().map(encoded).collect()
 }
 
-async fn tokens(session: &mut Session, user: String) -> Result<ListTokensResponse, Error> {
-    session
-        .client
-        .list(|page| ListTokensRequest { page, user: user.clone() }, |all| &mut all.next_token)
-        .await
+async fn tokens(session: &mut Session, request: ListTokensRequest) -> Result<ListTokensResponse, Error> {
+    session.client.list(|page| ListTokensRequest { page, ..request.clone() }, |all| &mut all.next_token).await
 }
 
 async fn list(mut session: Session, user: String) -> Result<(), Error> {
-    let mut all = tokens(&mut session, user).await?;
+    let mut all = tokens(&mut session, ListTokensRequest { user, ..Default::default() }).await?;
+    let of_pages = std::mem::take(&mut all.missing);
+    add_missing(&mut all.missing, of_pages);
     all.tokens.sort_by(|a, b| (&a.user, a.created_at_ms).cmp(&(&b.user, b.created_at_ms)));
     let row = |token: &ApiToken| {
         vec![
@@ -125,10 +173,35 @@ async fn list(mut session: Session, user: String) -> Result<(), Error> {
             time::timestamp(token.created_at_ms),
             time::timestamp(token.expires_at_ms),
             if token.expired { "expired" } else { "valid" }.to_owned(),
+            last_use(token, &all),
         ]
     };
-    let heads = ["ID", "USER", "NAME", "CREATED", "EXPIRES", "STATE"];
-    session.ui.show(&all, &table(&heads, all.tokens.iter().map(row)))
+    let heads = ["ID", "USER", "NAME", "CREATED", "EXPIRES", "STATE", "LAST USED"];
+    session.ui.show(&all, &table(&heads, all.tokens.iter().map(row)))?;
+    // The list has all tokens, so the exit status stays 0.
+    if !all.missing.is_empty() {
+        print_status(&format!(
+            "warning: tokens may have been used later: {}",
+            describe_missing(&all.missing)
+        ))?;
+    } else if all.uses_known_since_ms == 0 && !all.tokens.is_empty() {
+        print_status("note: the node runs an earlier release, which does not know when tokens were used")?;
+    }
+    Ok(())
+}
+
+/// It says `never` only if every node can tell.
+fn last_use(token: &ApiToken, list: &ListTokensResponse) -> String {
+    let is_before_records = token.last_used_at_ms.max(token.created_at_ms) < list.uses_known_since_ms;
+    match (token.last_use_known, token.last_used_at_ms) {
+        (true, 0) => "never".to_owned(),
+        (true, at_ms) => time::timestamp(at_ms),
+        _ if is_before_records && list.missing.is_empty() => {
+            format!("not since {}", time::timestamp(list.uses_known_since_ms))
+        }
+        (false, 0) => "unknown".to_owned(),
+        (false, at_ms) => format!("{} or later", time::timestamp(at_ms)),
+    }
 }
 
 #[cfg(test)]
@@ -138,9 +211,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_token_is_never_used_only_if_every_node_can_tell() {
+        let shown = |last_used_at_ms, last_use_known, uses_known_since_ms, missing_count| {
+            let token =
+                ApiToken { created_at_ms: 1000, last_used_at_ms, last_use_known, ..Default::default() };
+            let missing = vec![MissingMember::default(); missing_count];
+            last_use(&token, &ListTokensResponse { uses_known_since_ms, missing, ..Default::default() })
+        };
+        assert_eq!(shown(0, true, 1000, 0), "never");
+        assert_eq!(shown(2000, true, 1000, 0), "1970-01-01T00:00:02Z");
+        assert_eq!(shown(0, false, 3000, 0), "not since 1970-01-01T00:00:03Z");
+        assert_eq!(shown(2000, false, 3000, 1), "1970-01-01T00:00:02Z or later");
+        assert_eq!([shown(0, false, 1000, 1), shown(0, false, 0, 0)], ["unknown", "unknown"]);
+    }
+
+    #[test]
     fn the_url_is_one_that_clients_read() {
         let addresses = ["0.0.0.0:9173", "[::]:9273", "db-3:9173"].map(str::to_owned).to_vec();
-        let text = url("a b@c:é", "vxt_1_2", &DataPlane { addresses, tls: true }, "[::1]:9174");
+        let text =
+            url("a b@c:é", "vxt_1_2", &DataPlane { addresses, tls: true, authority: None }, "[::1]:9174");
         assert_eq!(text, "vaylixs://a%20b%40c%3A%C3%A9:vxt_1_2@[::1]:9173,[::1]:9273,db-3:9173");
         let read = ConnectionUrl::parse(&text).unwrap();
         assert_eq!((read.user.as_deref(), read.tls, read.servers.len()), (Some("a b@c:é"), Some(true), 3));

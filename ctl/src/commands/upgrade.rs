@@ -25,10 +25,22 @@ pub(super) async fn finalize(mut session: Session, only_plan: bool) -> Result<()
         return session.show_plan(&planning, &text(&upgrade));
     }
     let question = "No node can go back to an earlier release afterwards. Finalize the upgrade";
-    session.confirm(&text(&upgrade), question).await?;
+    let (members, from, to) =
+        (member_table(&upgrade.members), upgrade.feature_level, upgrade.next_feature_level);
+    let effect = match upgrade.obstacle.is_empty() {
+        true => format!("{members}\n\nThe cluster goes from feature level {from} to {to}."),
+        false => text(&upgrade),
+    };
+    session.confirm(&effect, question).await?;
     let answer =
         session.client.call(Kind::LONG_CHANGE, FinalizeUpgradeRequest { validate_only: false }).await?;
-    session.ui.show(&answer, &text(&answer.upgrade.clone().unwrap_or_default()))
+    let finalized = answer.upgrade.clone().unwrap_or_default();
+    let done = format!(
+        "{}\n\nThe upgrade is finalized: the cluster has feature level {}.",
+        member_table(&finalized.members),
+        finalized.feature_level
+    );
+    session.ui.show(&answer, &done)
 }
 
 /// A leader of an earlier release does not know the levels of later ones, and reports that none is left.
@@ -37,13 +49,19 @@ fn is_leader_behind(upgrade: &UpgradeStatus) -> bool {
         && upgrade.members.iter().any(|member| member.supported_feature_level > upgrade.next_feature_level)
 }
 
-fn text(upgrade: &UpgradeStatus) -> String {
-    let UpgradeStatus { feature_level, next_feature_level, members, obstacle } = upgrade;
+fn member_table(members: &[MemberRelease]) -> String {
     let mut members: Vec<_> = members.iter().collect();
     members.sort_by_key(|member| &member.name);
     let rows = members.iter().map(|member| {
-        vec![or_none(&member.name), or_none(&member.version), member.supported_feature_level.to_string()]
+        let has_answered = !member.version.is_empty() || member.supported_feature_level > 0;
+        let level = if has_answered { member.supported_feature_level.to_string() } else { String::new() };
+        vec![or_none(&member.name), or_none(&member.version), or_none(&level)]
     });
+    table(&["NAME", "RELEASE", "SUPPORTS"], rows)
+}
+
+fn text(upgrade: &UpgradeStatus) -> String {
+    let UpgradeStatus { feature_level, next_feature_level, members, obstacle } = upgrade;
     let next = if is_leader_behind(upgrade) {
         format!(". It cannot get a higher one yet: {LEADER_BEHIND}")
     } else if feature_level == next_feature_level {
@@ -53,8 +71,7 @@ fn text(upgrade: &UpgradeStatus) -> String {
     } else {
         format!(". It cannot get {next_feature_level} yet: {obstacle}")
     };
-    let members = table(&["NAME", "RELEASE", "SUPPORTS"], rows);
-    format!("{members}\n\nThe cluster has feature level {feature_level}{next}.")
+    format!("{}\n\nThe cluster has feature level {feature_level}{next}.", member_table(members))
 }
 
 #[cfg(test)]
@@ -71,5 +88,17 @@ mod tests {
         };
         assert!(status([4, 4, 3]).contains(LEADER_BEHIND));
         assert!(status([3, 3, 3]).contains("nothing to finalize"));
+    }
+
+    #[test]
+    fn a_member_that_does_not_answer_has_no_level() {
+        let member = |name: &str, version: &str| MemberRelease {
+            name: name.to_owned(),
+            version: version.to_owned(),
+            supported_feature_level: 0,
+        };
+        let shown = member_table(&[member("n1", "0.10.0"), member("n2", "")]);
+        let levels: Vec<_> = shown.lines().filter_map(|line| line.split_whitespace().last()).collect();
+        assert_eq!(levels, ["SUPPORTS", "0", "-"]);
     }
 }

@@ -15,10 +15,18 @@ pub(super) fn read(root: &Path, found: &mut Found<'_>) -> Result<(), String> {
 fn walk(folders: &mut Vec<PathBuf>, path: &str, found: &mut Found<'_>) -> Result<(), String> {
     let files = fs::read_dir(&folders[folders.len() - 1]).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     let mut files = files.map_err(|error| format!("{path} cannot be read: {error}"))?;
-    files.retain(|file| !file.file_name().as_encoded_bytes().starts_with(b"."));
     files.sort_by_key(fs::DirEntry::file_name);
     for file in files {
         let name = format!("{path}{}", file.file_name().to_string_lossy());
+        match file.file_name().as_encoded_bytes() {
+            // Kubernetes keeps the files of a ConfigMap there, and links to them.
+            [b'.', b'.', ..] if file.path().is_dir() => continue,
+            [b'.', ..] => {
+                found.warn(&name, "is skipped: it is hidden");
+                continue;
+            }
+            _ => {}
+        }
         let problem = |text: &str| format!("{name}: {text}");
         let real = file.path().canonicalize().map_err(|error| problem(&error.to_string()))?;
         if file.file_name().to_str().is_none() {

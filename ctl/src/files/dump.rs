@@ -109,10 +109,19 @@ fn read_backup(mut source: impl Read + Seek, found: &mut Found<'_>) -> Result<()
     let mut outcome = Ok(());
     let measured = vaylix_backup::entries(source, summary.header.version, |entry| {
         let vaylix_backup::Entry { key, value, expires_at_ms, .. } = entry;
-        if vaylix_backup::is_live(expires_at_ms, now_ms) && found.key(&key).is_some() {
+        let Ok(key) = str::from_utf8(&key) else {
+            if key.starts_with(found.reading.strip.as_bytes()) {
+                outcome = Err(format!(
+                    "the key {} is not UTF-8: only a restore takes it",
+                    vaylix_settings::escape(&key)
+                ));
+            }
+            return outcome.is_ok();
+        };
+        if vaylix_backup::is_live(expires_at_ms, now_ms) && found.key(key).is_some() {
             // Of entries with the same key the last one counts, as in a restore.
             outcome = found.count(key.len() + value.len()).and_then(|()| {
-                found.insert(&key, 0, Entry { value: value.into_owned(), expires_at_ms }).map(drop)
+                found.insert(key, 0, Entry { value: value.into_owned(), expires_at_ms }).map(drop)
             });
         }
         outcome.is_ok()

@@ -1,5 +1,8 @@
 //! Files of `NAME=value`. The libraries for them expand variables, which would change values.
 
+use std::ops::Range;
+
+use super::statement::{Section, Statement};
 use super::tree::Lines;
 use super::{Found, check_unquoted};
 
@@ -8,14 +11,26 @@ const BLANKS: [char; 2] = [' ', '\t'];
 const ESCAPES: [(char, char); 5] = [('n', '\n'), ('r', '\r'), ('t', '\t'), ('"', '"'), ('\\', '\\')];
 
 pub(super) fn read(text: &str, found: &mut Found<'_>) -> Result<(), String> {
+    for Statement { name, value, line, value_span, .. } in parse(text)?.statements {
+        if value.contains("${") && !text[value_span].starts_with('\'') {
+            found.warn(&name, "has ${...}, which is stored as text; single quotes say that this is meant");
+        }
+        found.add(&name, line, value)?;
+    }
+    Ok(())
+}
+
+pub(super) fn parse(text: &str) -> Result<Section, String> {
     let lines = Lines::of(text);
+    let mut statements = Vec::new();
     let mut rest = text;
     loop {
         rest = rest.trim_start_matches([' ', '\t', '\n']);
-        let line = lines.at(text.len() - rest.len());
+        let start = text.len() - rest.len();
+        let line = lines.at(start);
         let (first, after) = split_line(rest);
         if first.is_empty() {
-            return Ok(());
+            return Ok(Section { line: 1, end: text.len(), statements });
         }
         if first.contains('\r') {
             return Err(format!(
@@ -30,10 +45,10 @@ pub(super) fn read(text: &str, found: &mut Found<'_>) -> Result<(), String> {
             check_unquoted(first, line)?;
             return Err(format!("line {line} has no =: expected NAME=value"));
         };
-        let name = name(left, line)?;
-        let (value, after) = value(&rest[left.len() + 1..], line)?;
-        found.add(name, line, value)?;
-        rest = after;
+        let name = name(left, line)?.to_owned();
+        let (value, value_span) = value(text, start + left.len() + 1, line)?;
+        rest = split_line(&text[value_span.end..]).1;
+        statements.push(Statement { name, value, line, start, value_span });
     }
 }
 
@@ -56,27 +71,28 @@ pub(super) fn is_name(name: &str) -> bool {
     !name.is_empty() && name.chars().all(|c| c.is_alphanumeric() || "_.-/:".contains(c))
 }
 
-/// The value at the start of `text`, and the lines behind it.
-fn value(text: &str, line: usize) -> Result<(String, &str), String> {
-    let start = text.trim_start_matches(BLANKS);
-    let quoted = match start.split_at_checked(1) {
+/// The value behind the `=` that ends at a byte, and where it stands with its quotes.
+fn value(text: &str, at: usize, line: usize) -> Result<(String, Range<usize>), String> {
+    let rest = text[at..].trim_start_matches(BLANKS);
+    let start = text.len() - rest.len();
+    let quoted = match rest.split_at_checked(1) {
         Some(("'", inner)) => inner.split_once('\'').map(|(value, rest)| (value.to_owned(), rest)),
         Some(("\"", inner)) => double_quoted(inner),
         _ => {
-            let (first, after) = split_line(text);
+            let (first, _) = split_line(&text[at..]);
             let comment = first.match_indices('#').find(|(at, _)| first[..*at].ends_with(BLANKS));
             let value = first[..comment.map_or(first.len(), |(at, _)| at)].trim_matches(BLANKS);
             check_unquoted(value, line)?;
-            return Ok((value.to_owned(), after));
+            let start = if value.is_empty() { at } else { start };
+            return Ok((value.to_owned(), start..start + value.len()));
         }
     };
     let (value, rest) = quoted.ok_or_else(|| format!("the quote in line {line} has no end"))?;
-    match split_line(rest.trim_start_matches(BLANKS)) {
-        (behind, after) if behind.is_empty() || behind.starts_with('#') && rest.starts_with(BLANKS) => {
-            Ok((value, after))
-        }
-        _ => Err(format!("the quote in line {line} has no end, or text follows its end")),
+    let (behind, _) = split_line(rest.trim_start_matches(BLANKS));
+    if behind.is_empty() || behind.starts_with('#') && rest.starts_with(BLANKS) {
+        return Ok((value, start..text.len() - rest.len()));
     }
+    Err(format!("the quote in line {line} has no end, or text follows its end"))
 }
 
 /// The text up to the closing quote, and the text behind it. An unknown escape stays as it is.
@@ -99,15 +115,40 @@ fn double_quoted(text: &str) -> Option<(String, &str)> {
 
 /// A value as it is written; none if a shell that reads the file would expand a part of it.
 pub(super) fn written(value: &str) -> Option<String> {
-    if value.chars().all(|c| c.is_ascii_alphanumeric() || "_.-/:@,+".contains(c)) {
+    if value.chars().all(is_plain) {
         return Some(value.to_owned());
     }
-    if !value.contains(['\'', '\r']) {
+    // Within single quotes, python-dotenv takes a backslash before a quote or a backslash for an escape.
+    let seems_escaped = value.ends_with('\\') || value.contains("\\\\");
+    if !value.contains(['\'', '\r']) && !seems_escaped {
         return Some(format!("'{value}'"));
     }
+    (!value.contains(['$', '`'])).then(|| in_double_quotes(value))
+}
+
+/// A value in the place of one whose references, such as `${HOST}`, the program expands. Single quotes would end that.
+/// None if the old text has no references, or if the new one would run a command in a shell.
+pub(super) fn written_with_references(value: &str, old_text: &str) -> Option<String> {
+    let has_references = |text: &str| text.contains('$') && !text.contains("$(") && !text.contains('`');
+    if old_text.starts_with('\'')
+        || !has_references(old_text)
+        || !has_references(value)
+        || value.contains('\0')
+    {
+        return None;
+    }
+    let needs_quotes = old_text.starts_with('"') || !value.chars().all(|c| is_plain(c) || "${}".contains(c));
+    Some(if needs_quotes { in_double_quotes(value) } else { value.to_owned() })
+}
+
+fn is_plain(c: char) -> bool {
+    c.is_ascii_alphanumeric() || "_.-/:@,+".contains(c)
+}
+
+fn in_double_quotes(value: &str) -> String {
     let escaped = value.chars().map(|c| match ESCAPES.iter().find(|(_, meant)| *meant == c) {
         Some((letter, _)) => format!("\\{letter}"),
         None => c.to_string(),
     });
-    (!value.contains(['$', '`'])).then(|| format!("\"{}\"", escaped.collect::<String>()))
+    format!("\"{}\"", escaped.collect::<String>())
 }

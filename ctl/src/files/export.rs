@@ -13,7 +13,10 @@ use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use super::{Format, env, flagd, is_standard_stream};
+use super::documents::Choice;
+use super::like::{Model, Unusable};
+use super::statement;
+use super::{Format, flagd, is_standard_stream};
 use crate::error::{Error, file_error};
 use crate::output;
 use crate::render::{escaped, yaml};
@@ -37,6 +40,10 @@ pub(crate) struct Target<'a> {
     format: Format,
     separator: &'a str,
     may_replace: bool,
+    /// The file whose structure and types the export has.
+    model: Option<Model>,
+    /// Why the file that is replaced is no model.
+    warning: Option<String>,
 }
 
 impl<'a> Target<'a> {
@@ -58,9 +65,10 @@ impl<'a> Target<'a> {
             _ if is_folder || path.extension().is_none() => Format::Directory,
             _ => return Err(Error::usage("the name does not tell the format: add --format")),
         };
+        let target = Self { path, format, separator, may_replace, model: None, warning: None };
         match format {
             Format::Consul | Format::Etcd | Format::Backup => {
-                Err(Error::usage("export writes json, yaml, toml, env, flagd or a directory"))
+                Err(Error::usage("export writes json, yaml, toml, env, properties, flagd or a directory"))
             }
             Format::Directory if is_standard_stream(path) => {
                 Err(Error::usage("name the directory with --to"))
@@ -73,35 +81,101 @@ impl<'a> Target<'a> {
                     "it exists, and an export deletes no files: remove it first, or name a new or empty directory",
                 ))
             }
-            Format::Directory => Ok(Self { path, format, separator, may_replace }),
-            _ if is_standard_stream(path) => Ok(Self { path, format, separator, may_replace }),
+            Format::Directory => Ok(target),
+            _ if is_standard_stream(path) => Ok(target),
             _ if is_folder => Err(Error::Usage(format!("--format {format} needs a file, not a directory"))),
             _ if path.exists() && !may_replace => Err(Error::file(path, "it exists: add --replace")),
-            _ => Ok(Self { path, format, separator, may_replace }),
+            _ => Ok(target),
         }
     }
 
-    /// Writes all values or nothing. Only the owner can read an export that `has_secrets`.
-    pub(crate) fn write(&self, values: &Values, has_secrets: bool) -> Result<(), Error> {
+    /// Takes the last file as the model of the export, and the others as its base. Without any, the model is the file
+    /// that the export replaces.
+    pub(crate) fn like(mut self, like: &[PathBuf], choice: Choice<'_>) -> Result<Self, Error> {
+        let is_possible = !matches!(self.format, Format::Directory | Format::Flagd);
+        if !like.is_empty() && !is_possible {
+            return Err(Error::usage("--like is for json, yaml, toml, env and properties"));
+        }
+        if like.iter().any(|path| Format::of_name(path).is_some_and(|format| format != self.format)) {
+            return Err(Error::Usage(format!(
+                "--like needs a file in the format of the export, {}",
+                self.format
+            )));
+        }
+        let replaced = if is_standard_stream(self.path) { None } else { self.path.canonicalize().ok() };
+        if self.format == Format::Flagd
+            && replaced.is_some()
+            && Format::of_name(self.path) == Some(Format::Yaml)
+        {
+            let path = self.path.display();
+            self.warning = Some(escaped(&format!(
+                "{path}: --format flagd writes JSON, without the comments of the old file"
+            )));
+        }
+        let mut paths: Vec<_> = like.iter().map(PathBuf::as_path).collect();
+        if paths.is_empty() && is_possible && replaced.is_some() {
+            paths.push(self.path);
+        }
+        // Release 0.12 replaced any file, and had none of these options.
+        let needs_model = !like.is_empty() || !choice.numbers.is_empty() || !choice.profiles.is_empty();
+        for path in paths {
+            let in_file = |text: &str| escaped(&format!("{}: {text}", path.display()));
+            match Model::read(path, self.format, choice, self.model.take()) {
+                Ok(model) => self.model = model,
+                Err(Unusable::Unreadable(problem)) if !needs_model => {
+                    self.warning = Some(in_file(&format!("nothing of the old file is kept: {problem}")));
+                }
+                Err(Unusable::Unreadable(problem) | Unusable::Documents(problem)) => {
+                    return Err(Error::Usage(in_file(&problem)));
+                }
+            }
+            if let Some(model) = &mut self.model {
+                model.is_replaced = replaced.is_some() && path.canonicalize().ok() == replaced;
+            }
+        }
+        Ok(self)
+    }
+
+    /// Writes all values or nothing, and returns remarks for the user. `skipped` names the secrets that are left
+    /// out. Only the owner can read an export that `has_secrets`.
+    pub(crate) fn write(
+        &self,
+        values: &Values,
+        skipped: &[String],
+        has_secrets: bool,
+    ) -> Result<Vec<String>, Error> {
         let refused = |problem: String| Error::Usage(escaped(&problem));
         let mask = if has_secrets { 0o700 } else { 0o777 };
         if self.format == Format::Directory {
             let files = files(values, self.separator).map_err(refused)?;
-            return self.write_directory(&files, mask).map_err(file_error(self.path));
+            self.write_directory(&files, mask).map_err(file_error(self.path))?;
+            return Ok(Vec::new());
         }
-        let text = document(values, self.format, self.separator).map_err(refused)?;
+        let mut warnings = Vec::from_iter(self.warning.clone());
+        let content = match &self.model {
+            Some(model) => model.with(values, skipped, self.separator, &mut warnings),
+            None => document(values, self.format, self.separator).map(String::into_bytes),
+        };
+        let content = content.map_err(refused)?;
         if !is_standard_stream(self.path) {
-            return self.write_file(&text, mask).map_err(file_error(self.path));
-        }
-        if io::stdout().is_terminal() && text.contains(|c: char| c.is_control() && c != '\n' && c != '\t') {
+            self.write_file(&content, mask).map_err(file_error(self.path))?;
+        } else if io::stdout().is_terminal() && affects_terminal(&content) {
             return Err(Error::usage(
                 "a value has characters that would affect the terminal: export as yaml, or to a file",
             ));
+        } else {
+            output::write(content)?;
         }
-        output::write(text)
+        let mut remarks: Vec<_> = warnings.iter().map(|text| format!("warning: {}", escaped(text))).collect();
+        if self.model.is_none() && matches!(self.format, Format::Json | Format::Yaml | Format::Toml) {
+            remarks.push(
+                "note: all values are written as strings; --like FILE keeps the types of a file".to_owned(),
+            );
+        }
+        Ok(remarks)
     }
 
-    fn write_file(&self, text: &str, mask: u32) -> io::Result<()> {
+    fn write_file(&self, content: &[u8], mask: u32) -> io::Result<()> {
         // The rename would replace a symbolic link.
         let path = self.path.canonicalize().or_else(|_| std::path::absolute(self.path))?;
         let folder = path.parent().unwrap_or(&path);
@@ -114,7 +188,7 @@ impl<'a> Target<'a> {
             drop(fchown(&draft, None, Some(old.gid())).and_then(|()| fchown(&draft, Some(old.uid()), None)));
             draft.as_file().set_permissions(Permissions::from_mode(old.mode() & mask))?;
         }
-        draft.write_all(text.as_bytes())?;
+        draft.write_all(content)?;
         draft.as_file().sync_all()?;
         if self.may_replace { draft.persist(path) } else { draft.persist_noclobber(path) }?;
         Ok(())
@@ -143,6 +217,11 @@ impl<'a> Target<'a> {
     }
 }
 
+fn affects_terminal(content: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(content).replace("\r\n", "\n");
+    text.contains(|c: char| c.is_control() && c != '\n' && c != '\t')
+}
+
 /// The file of each value, relative to the directory.
 fn files<'a>(values: &'a Values, separator: &str) -> Result<Vec<(PathBuf, &'a [u8])>, String> {
     let is_file_name = |part: &str| {
@@ -166,7 +245,7 @@ fn files<'a>(values: &'a Values, separator: &str) -> Result<Vec<(PathBuf, &'a [u
     values.iter().map(file).collect()
 }
 
-fn cannot_carry(format: Format, what: &str, name: &str) -> String {
+pub(super) fn cannot_carry(format: Format, what: &str, name: &str) -> String {
     format!("the format {format} cannot carry {what} \"{name}\": export as yaml")
 }
 
@@ -186,7 +265,9 @@ fn document(values: &Values, format: Format, separator: &str) -> Result<String, 
     });
     let texts = texts.collect::<Result<Vec<_>, _>>()?.into_iter();
     match format {
-        Format::Env => texts.map(env_line).collect(),
+        Format::Env | Format::Properties => {
+            texts.map(|(name, text)| statement::line(format, name, text)).collect()
+        }
         Format::Flagd => flagd_document(texts),
         Format::Toml => ::toml::to_string(&nested(texts, separator, 1)).map_err(|error| error.to_string()),
         _ => json_document(&nested(texts, separator, 1)),
@@ -195,14 +276,6 @@ fn document(values: &Values, format: Format, separator: &str) -> Result<String, 
 
 fn json_document(document: &impl Serialize) -> Result<String, String> {
     Ok(serde_json::to_string_pretty(document).map_err(|error| error.to_string())? + "\n")
-}
-
-fn env_line((name, text): (&str, &str)) -> Result<String, String> {
-    match env::written(text).filter(|_| !text.contains('\0')) {
-        _ if !env::is_name(name) => Err(cannot_carry(Format::Env, "the name", name)),
-        Some(written) => Ok(format!("{name}={written}\n")),
-        None => Err(cannot_carry(Format::Env, "the value of", name)),
-    }
 }
 
 /// Each flag keeps its text, so that the order of variants and the spelling of numbers stay.
@@ -222,13 +295,13 @@ fn flagd_document<'a>(texts: impl Iterator<Item = (&'a str, &'a str)>) -> Result
 
 #[derive(Serialize)]
 #[serde(untagged)]
-enum Nested<'a, T> {
+pub(super) enum Nested<'a, T> {
     Value(T),
     Map(BTreeMap<&'a str, Nested<'a, T>>),
 }
 
 /// Splits names at the separator. Where `db` has a value, `db/replica` stays in one piece beside it.
-fn nested<'a, T>(
+pub(super) fn nested<'a, T>(
     values: impl Iterator<Item = (&'a str, T)>,
     separator: &str,
     level: usize,
@@ -257,12 +330,7 @@ fn nested<'a, T>(
 fn write_yaml(map: &BTreeMap<&str, Nested<'_, &[u8]>>, indent: &str, text: &mut String) {
     let deeper = format!("{indent}  ");
     for (name, value) in map {
-        match yaml::quoted(name) {
-            name if name.len() > YAML_NAME_BYTES_MAX => {
-                text.push_str(&format!("{indent}? {name}\n{indent}:"))
-            }
-            name => text.push_str(&format!("{indent}{name}:")),
-        }
+        text.push_str(&yaml_name(name, indent));
         match value {
             Nested::Value(value) => text.push_str(&format!(" {}\n", yaml_scalar(value, &deeper))),
             Nested::Map(inner) => {
@@ -273,7 +341,15 @@ fn write_yaml(map: &BTreeMap<&str, Nested<'_, &[u8]>>, indent: &str, text: &mut 
     }
 }
 
-fn yaml_scalar(value: &[u8], indent: &str) -> String {
+/// The name of a member of a block, from the indentation to the colon.
+pub(super) fn yaml_name(name: &str, indent: &str) -> String {
+    match yaml::quoted(name) {
+        name if name.len() > YAML_NAME_BYTES_MAX => format!("{indent}? {name}\n{indent}:"),
+        name => format!("{indent}{name}:"),
+    }
+}
+
+pub(super) fn yaml_scalar(value: &[u8], indent: &str) -> String {
     let Ok(text) = std::str::from_utf8(value) else { return format!("!!binary {}", STANDARD.encode(value)) };
     let (header, body) = text.strip_suffix('\n').map_or(("|-", text), |body| ("|", body));
     // A block shows changes line by line in git. Editors strip blanks at the end of its lines.

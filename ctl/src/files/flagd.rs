@@ -1,10 +1,15 @@
 //! Definitions of feature flags in flagd's format: one key for each flag.
 
+use std::collections::BTreeSet;
+
 use super::Found;
-use super::tree::{Node, check_names, compact_json};
+use super::tree::{Member, Node, check_names, compact_json};
 
 /// The parts of a document beside its flags: the name in the document, and that of the key.
 pub(super) const PARTS: [(&str, &str); 2] = [("$evaluators", "$evaluators"), ("metadata", "$metadata")];
+
+/// The metadata that puts a flag, or all flags of a document, into a set.
+const SET_ID: &str = "flagSetId";
 
 pub(super) fn has_shape(root: &Node) -> bool {
     let is_flag = |flag: &Node| {
@@ -16,15 +21,80 @@ pub(super) fn has_shape(root: &Node) -> bool {
 
 pub(super) fn read(root: &Node, found: &mut Found<'_>) -> Result<(), String> {
     check_names(root.members(), "")?;
-    let Some(Node::Map(flags)) = root.get("flags") else {
-        return Err("expected definitions for flagd: a map with the map \"flags\"".to_owned());
+    let mut flags = match root.member("flags") {
+        Some(Member { value: Node::Map(flags), .. }) => flags.to_vec(),
+        Some(Member { value: Node::List(flags), line, .. }) => {
+            flags.iter().map(|flag| named(flag, *line)).collect::<Result<_, _>>()?
+        }
+        _ => return Err("expected definitions for flagd: a map with the map or list \"flags\"".to_owned()),
     };
-    let parts = PARTS.iter().filter_map(|(part, name)| Some((*name, root.member(part)?)));
-    for (name, member) in flags.iter().map(|flag| (&*flag.name, flag)).chain(parts) {
+    let own_set = set_id(root).unwrap_or_default();
+    let set_of = |flag: &Member| set_id(&flag.value).unwrap_or(own_set).to_owned();
+    let sets: BTreeSet<_> = flags.iter().map(set_of).collect();
+    let listed = Vec::from_iter(sets.iter().map(|set| format!("{set:?}"))).join(", ");
+    let mut parts =
+        Vec::from_iter(PARTS.iter().filter_map(|(part, name)| Some((*name, root.member(part)?.clone()))));
+    match found.reading.flag_set_id.as_deref() {
+        Some(chosen) if !sets.contains(chosen) => {
+            return Err(format!("no flag has the {SET_ID} {chosen:?}; they have {listed}"));
+        }
+        Some(chosen) => {
+            flags.retain(|flag| set_of(flag) == chosen);
+            if chosen != own_set {
+                // It would label each result with the wrong set.
+                parts
+                    .iter_mut()
+                    .filter(|(_, part)| &*part.name == "metadata")
+                    .for_each(|(_, part)| part.value = without(&part.value, SET_ID));
+            }
+        }
+        None if sets.iter().any(|set| set != own_set) && (sets.len() > 1 || !own_set.is_empty()) => {
+            let problem = format!(
+                "its flags have the {SET_ID} {listed}, and every client of the prefix would get all of them: choose one with --flag-set-id"
+            );
+            // Release 0.12 has read all flags of a map.
+            if matches!(root.get("flags"), Some(Node::List(_))) {
+                return Err(problem);
+            }
+            found.warnings.push(problem);
+        }
+        None => {}
+    }
+    for (name, member) in
+        flags.iter().map(|flag| (&*flag.name, flag)).chain(parts.iter().map(|(name, part)| (*name, part)))
+    {
         if !matches!(member.value, Node::Map(_)) {
             return Err(format!("line {}: {} must be a map", member.line, member.name));
         }
-        found.add(name, member.line, compact_json(member)?)?;
+        let variants = member.value.get("variants").map(Node::members).unwrap_or_default();
+        // Release 0.12 has read these as strings.
+        if let Some(Member { line, value: Node::Typed(text), .. }) =
+            variants.iter().find(|variant| matches!(variant.value, Node::Typed(_)))
+        {
+            found
+                .warnings
+                .push(format!("line {line}: {text} becomes a string: write booleans and numbers as in JSON"));
+        }
+        found.add(name, member.line, compact_json(&member.value, member.line)?)?;
     }
     Ok(())
+}
+
+/// An item of a list of flags as the member of a map. `line` is that of the list.
+fn named(flag: &Node, line: usize) -> Result<Member, String> {
+    let key = flag.member("key").and_then(|key| Some((key.value.text()?, key.line)));
+    let line = flag.members().first().map_or(line, |first| first.line);
+    let (name, line) =
+        key.ok_or_else(|| format!("line {line}: each flag of a list must be a map with a \"key\""))?;
+    Ok(Member { name: name.into(), line, value: without(flag, "key") })
+}
+
+fn set_id(definition: &Node) -> Option<&str> {
+    definition.get("metadata")?.get(SET_ID)?.text()
+}
+
+/// A map without one member. Anything else stays as it is.
+fn without(map: &Node, name: &str) -> Node {
+    let Node::Map(members) = map else { return map.clone() };
+    Node::Map(members.iter().filter(|member| &*member.name != name).cloned().collect())
 }

@@ -1,4 +1,4 @@
-//! Reads JSON. Each level is parsed as raw values, which keep the text of numbers and their place in the file.
+//! Reads JSON, with the comments and final commas that .NET allows. Each level is parsed as raw values, which keep the text of numbers and their place in the file.
 
 use std::fmt;
 
@@ -8,23 +8,73 @@ use vaylix_settings::Lookalike;
 
 use super::tree::{Lines, Member, NESTING_MAX, Node, too_deep};
 
+/// Reads a file.
 pub(super) fn parse(text: &str) -> Result<Node, String> {
+    parse_strictly(&without_extensions(text))
+}
+
+/// Reads JSON as its standard has it.
+pub(super) fn parse_strictly(text: &str) -> Result<Node, String> {
     let root = serde_json::from_str(text).map_err(|error| explain(text, &error))?;
     Document { text, lines: Lines::of(text) }.node(root, 0)
+}
+
+/// The text with spaces for its comments, and for each comma between a value and a closing bracket.
+fn without_extensions(text: &str) -> String {
+    let mut bytes = text.as_bytes().to_vec();
+    let mut previous = b'[';
+    let mut open_comma = None;
+    let mut at = 0;
+    while let Some(&byte) = bytes.get(at) {
+        if let Some(len) = comment_len(text, at) {
+            bytes[at..at + len].iter_mut().filter(|byte| **byte != b'\n').for_each(|byte| *byte = b' ');
+            at += len;
+            continue;
+        }
+        if byte == b'/' {
+            // The parser stops here. To go on would search for the end of each further comment in vain.
+            break;
+        }
+        if !byte.is_ascii_whitespace() {
+            if let (b']' | b'}', Some(comma)) = (byte, open_comma) {
+                bytes[comma] = b' ';
+            }
+            open_comma = (byte == b',' && !b"[{,:".contains(&previous)).then_some(at);
+            previous = byte;
+        }
+        at += if byte == b'"' { quoted_len(&bytes[at..]) } else { 1 };
+    }
+    String::from_utf8(bytes).expect("only whole characters are replaced")
+}
+
+/// The length of the comment that begins at a byte, if one does and has an end.
+fn comment_len(text: &str, at: usize) -> Option<usize> {
+    match text.as_bytes()[at..] {
+        [b'/', b'/', ..] => Some(text[at..].find(['\n', '\r']).unwrap_or(text.len() - at)),
+        [b'/', b'*', ..] => text[at + 2..].find("*/").map(|len| len + "/**/".len()),
+        _ => None,
+    }
+}
+
+/// The length of the text in double quotes at the start, with both quotes.
+pub(super) fn quoted_len(bytes: &[u8]) -> usize {
+    let mut len = 1;
+    while let Some(byte) = bytes.get(len) {
+        len += if *byte == b'\\' { 2 } else { 1 };
+        if *byte == b'"' {
+            break;
+        }
+    }
+    len.min(bytes.len())
 }
 
 fn explain(text: &str, error: &serde_json::Error) -> String {
     let line = text.split('\n').nth(error.line().saturating_sub(1)).unwrap_or_default();
     let rest = line.get(line.floor_char_boundary(error.column().saturating_sub(1))..).unwrap_or_default();
-    let before =
-        text.split('\n').take(error.line().saturating_sub(1)).chain([&line[..line.len() - rest.len()]]);
-    let follows_comma = before.filter_map(|line| line.trim_end().chars().next_back()).last() == Some(',');
     match rest.chars().next().and_then(Lookalike::of) {
         Some(found) => format!("line {} has {found}", error.line()),
-        None if rest.starts_with(['/', '#']) => format!("line {}: JSON has no comments", error.line()),
-        None if rest.starts_with([']', '}']) && follows_comma => {
-            format!("line {}: JSON allows no comma before a closing bracket", error.line())
-        }
+        None if rest.starts_with("/*") => format!("the comment in line {} has no end", error.line()),
+        None if rest.starts_with('#') => format!("line {}: a comment of JSON begins with //", error.line()),
         None if rest.starts_with(|c: char| c == '\'' || c.is_ascii_uppercase()) && error.is_syntax() => {
             format!("line {}: {}; text needs double quotes", error.line(), without_place(error))
         }

@@ -3,11 +3,18 @@
 //! No message quotes a value: files of configuration hold secrets, and messages end up in the logs of pipelines.
 
 mod directory;
+pub(crate) mod documents;
 mod dump;
 mod env;
 pub(crate) mod export;
 mod flagd;
 mod json;
+mod kind;
+mod like;
+mod overlay;
+pub(crate) mod passwords;
+mod properties;
+mod statement;
 #[cfg(test)]
 mod tests;
 mod toml;
@@ -23,6 +30,8 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum};
 
 pub(crate) use self::directory::trimmed;
+use self::documents::{Choice, Chosen, Document};
+use self::overlay::{Definition, Layer};
 use crate::error::Error;
 use crate::render::{bytes, escaped};
 
@@ -40,6 +49,8 @@ pub(crate) enum Format {
     Toml,
     /// Lines of NAME=value
     Env,
+    /// The .properties of Java
+    Properties,
     /// One file for each key
     #[value(alias = "dir")]
     Directory,
@@ -56,15 +67,54 @@ pub(crate) enum Format {
 impl Format {
     /// The format that the name of a file stands for.
     pub(crate) fn of_name(path: &Path) -> Option<Self> {
-        let name = path.file_name()?.to_string_lossy().to_ascii_lowercase();
-        match name.rsplit_once('.')?.1 {
+        Self::of_lowered_name(&path.file_name()?.to_string_lossy().to_ascii_lowercase())
+    }
+
+    fn of_lowered_name(name: &str) -> Option<Self> {
+        let (stem, extension) = name.rsplit_once('.')?;
+        match extension {
             "json" => Some(Self::Json),
             "yaml" | "yml" => Some(Self::Yaml),
             "toml" => Some(Self::Toml),
             "env" => Some(Self::Env),
             "vdbk" => Some(Self::Backup),
-            _ => name.starts_with(".env.").then_some(Self::Env),
+            _ if [".env.", ".env-", ".env_"].iter().any(|start| name.starts_with(start)) => Some(Self::Env),
+            "jsonc" => Some(Self::Json),
+            "properties" => Some(Self::Properties),
+            "example" | "sample" | "dist" => Self::of_lowered_name(&format!(".{stem}")),
+            _ => None,
         }
+    }
+
+    /// The text of a file in this format.
+    fn decode(self, content: &[u8]) -> Result<String, String> {
+        match self {
+            Self::Properties if properties::is_latin1(content) => {
+                text_of(content.iter().copied().map(char::from).collect::<String>().as_bytes())
+            }
+            _ => text_of(content),
+        }
+    }
+
+    /// The documents of a text in this format.
+    fn parse(self, text: &str) -> Result<Vec<Document>, String> {
+        let root = match self {
+            Self::Yaml => return yaml::parse(text),
+            Self::Properties => {
+                return Ok(properties::parse(text)?.iter().map(statement::Section::document).collect());
+            }
+            Self::Env => return Ok(vec![env::parse(text)?.document()]),
+            Self::Toml => toml::parse(text)?,
+            Self::Json | Self::Consul | Self::Etcd | Self::Flagd => json::parse(text)?,
+            Self::Directory | Self::Backup => return Err(format!("the format {self} has no documents")),
+        };
+        Ok(vec![Document { line: 1, root: Ok(root) }])
+    }
+
+    /// The documents that the options choose. They do not concern a format that has only one.
+    fn choose(self, documents: &[Document], choice: Choice<'_>) -> Result<Chosen, String> {
+        let has_several = matches!(self, Self::Yaml | Self::Properties);
+        documents::choose(documents, if has_several { choice } else { Choice::default() })
     }
 }
 
@@ -78,7 +128,7 @@ impl fmt::Display for Format {
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Reading of files")]
 pub(crate) struct Reading {
-    /// Format of the files [default: by extension, for json, yaml, toml, env and vdbk]
+    /// Format of the files [default: by extension, for json, yaml, toml, env, properties and vdbk]
     #[arg(long, value_enum)]
     pub(crate) format: Option<Format>,
     /// Joins the names of nested maps and of directories
@@ -90,9 +140,18 @@ pub(crate) struct Reading {
     /// Store each map at this depth as one key with JSON
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) depth: Option<u16>,
-    /// Which of several YAML documents to read, counted from 1
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
-    pub(crate) document: Option<u16>,
+    /// Which of several documents in a file to read, counted from 1. Of several, the later one wins
+    #[arg(long, value_name = "N", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) document: Vec<u16>,
+    /// Read the documents that Spring reads with these profiles
+    #[arg(long, value_name = "NAME", value_delimiter = ',', conflicts_with = "document")]
+    pub(crate) profile: Vec<String>,
+    /// Of a file of flagd, read only the flags with this flagSetId; an empty one means those without
+    #[arg(long, value_name = "ID")]
+    pub(crate) flag_set_id: Option<String>,
+    /// As in Helm, a later value replaces an earlier map, a later map an earlier value, and null removes a key
+    #[arg(long)]
+    pub(crate) replace_subtrees: bool,
     /// Remove one final line end from the text files of a directory
     #[arg(long)]
     pub(crate) trim: bool,
@@ -130,12 +189,15 @@ pub(crate) fn read(paths: &[PathBuf], prefix: &str, reading: &Reading) -> Result
         let mut found = Found::new(prefix, reading);
         read_one(path, &mut found).map_err(|problem| Error::Usage(in_file(problem)))?;
         input.has_empty_file |= found.size_bytes == 0;
-        if found.entries.is_empty() && paths.len() > 1 {
+        found.end_layer();
+        if found.layers.is_empty() && paths.len() > 1 {
             found.warnings.push("no keys".to_owned());
+        }
+        for layer in found.layers {
+            found.warnings.extend(overlay::lay_over(&mut input.entries, layer, prefix, reading));
         }
         input.formats.extend(reading.format.or(Format::of_name(path)));
         input.warnings.extend(found.warnings.into_iter().map(in_file));
-        input.entries.extend(found.entries.into_iter().map(|(key, (_, entry))| (key, entry)));
     }
     if input.entries.is_empty() && !reading.allow_empty {
         let which = match reading.strip.as_str() {
@@ -166,27 +228,46 @@ fn read_one(path: &Path, found: &mut Found<'_>) -> Result<(), String> {
     }
     let named = Format::of_name(path);
     let format = chosen.or(named).ok_or(
-        "the name does not tell the format: add --format with json, yaml, toml, env, consul, etcd, backup or flagd",
+        "the name does not tell the format: add --format with json, yaml, toml, env, properties, consul, etcd, backup or flagd",
     )?;
-    let text = || text_of(&read_bytes(path)?);
-    let document = found.reading.document;
-    let tree = match format {
+    let syntax = match format {
         Format::Directory => return Err("it is not a directory".to_owned()),
         Format::Backup => return dump::backup(path, found),
-        Format::Env => return env::read(&text()?, found),
-        Format::Toml => toml::parse(&text()?)?,
-        Format::Yaml => yaml::parse(&text()?, document)?,
-        Format::Flagd if named == Some(Format::Yaml) => yaml::parse(&text()?, document)?,
-        Format::Json | Format::Consul | Format::Etcd | Format::Flagd => json::parse(&text()?)?,
+        Format::Flagd if named == Some(Format::Yaml) => Format::Yaml,
+        _ => format,
     };
-    match (format, shape(&tree).filter(|_| chosen.is_none())) {
-        (Format::Consul, _) => dump::consul(&tree, found),
-        (Format::Etcd, _) => dump::etcd(&tree, found),
-        (Format::Flagd, _) => flagd::read(&tree, found),
+    let text = syntax.decode(&read_bytes(path)?)?;
+    if format == Format::Env {
+        if named == Some(Format::Properties) {
+            found
+                .warnings
+                .push("quotes, # and \\ mean something else in .properties: leave out --format".to_owned());
+        }
+        return env::read(&text, found);
+    }
+    let choice = Choice { numbers: &found.reading.document, profiles: &found.reading.profile };
+    let Chosen { parts, warnings, unknown_profiles } = syntax.choose(&syntax.parse(&text)?, choice)?;
+    found.warnings.extend(warnings);
+    found.warnings.extend(unknown_profiles);
+    for part in parts {
+        let root = if part.condition.is_some() { part.settings() } else { part.root };
+        read_document(&root, format, found)?;
+        found.end_layer();
+    }
+    Ok(())
+}
+
+fn read_document(root: &tree::Node, format: Format, found: &mut Found<'_>) -> Result<(), String> {
+    let other_format = if found.reading.format.is_none() { shape(root) } else { None };
+    match (format, other_format) {
+        (Format::Consul, _) => dump::consul(root, found),
+        (Format::Etcd, _) => dump::etcd(root, found),
+        (Format::Flagd, _) => flagd::read(root, found),
+        _ if found.reading.flag_set_id.is_some() => Err("--flag-set-id needs --format flagd".to_owned()),
         (_, Some(shape)) => {
             Err(format!("it looks like another format: add --format {shape}, or else --format {format}"))
         }
-        (_, None) => tree::flatten(&tree, found),
+        (_, None) => tree::flatten(root, found),
     }
 }
 
@@ -224,15 +305,31 @@ fn text_of(content: &[u8]) -> Result<String, String> {
 struct Found<'a> {
     prefix: &'a str,
     reading: &'a Reading,
-    /// By key, each with its line, or with 0 where the input has no lines.
-    entries: BTreeMap<String, (usize, Entry)>,
+    /// Those of the document that is being read.
+    entries: Layer,
+    /// Those of the documents before it.
+    layers: Vec<Layer>,
     warnings: Vec<String>,
     size_bytes: usize,
 }
 
 impl<'a> Found<'a> {
     fn new(prefix: &'a str, reading: &'a Reading) -> Self {
-        Self { prefix, reading, entries: BTreeMap::new(), warnings: Vec::new(), size_bytes: 0 }
+        Self {
+            prefix,
+            reading,
+            entries: Layer::new(),
+            layers: Vec::new(),
+            warnings: Vec::new(),
+            size_bytes: 0,
+        }
+    }
+
+    /// Ends a document. The next one may have the same names.
+    fn end_layer(&mut self) {
+        if !self.entries.is_empty() {
+            self.layers.push(std::mem::take(&mut self.entries));
+        }
     }
 
     /// The key of a name, unless `--strip` skips it.
@@ -251,11 +348,23 @@ impl<'a> Found<'a> {
         }
     }
 
+    /// Adds a null, which is the empty value unless it removes an earlier key.
+    fn add_null(&mut self, name: &str, line: usize) -> Result<(), String> {
+        self.add(name, line, "")?;
+        if let Some(definition) = self.key(name).and_then(|key| self.entries.get_mut(&key)) {
+            definition.is_null = true;
+        }
+        Ok(())
+    }
+
     /// Returns the line of the entry that it replaces.
     fn insert(&mut self, name: &str, line: usize, entry: Entry) -> Result<Option<usize>, String> {
         match self.key(name) {
             Some(key) if key.is_empty() => Err("a name gives the empty key: add --prefix".to_owned()),
-            Some(key) => Ok(self.entries.insert(key, (line, entry)).map(|(line, _)| line)),
+            Some(key) => {
+                let earlier = self.entries.insert(key, Definition { entry, line, is_null: false });
+                Ok(earlier.map(|earlier| earlier.line))
+            }
             None => Ok(None),
         }
     }

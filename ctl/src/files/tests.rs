@@ -9,6 +9,8 @@ use serde_json::Value;
 use super::export::{Target, Values};
 use super::*;
 
+const TWO_SETS: &str = r#"{"metadata": {"flagSetId": "shop", "team": "t"},
+    "flags": [{"key": "a", "n": 1}, {"key": "a", "n": 2, "metadata": {"flagSetId": "internal"}}]}"#;
 const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/files");
 
 #[derive(Parser)]
@@ -30,7 +32,7 @@ fn input(folder: &Path, words: &[&str]) -> Result<Input, String> {
     })
 }
 
-fn values(folder: &Path, words: &[&str]) -> Result<Values, String> {
+pub(super) fn values(folder: &Path, words: &[&str]) -> Result<Values, String> {
     Ok(input(folder, words)?.entries.into_iter().map(|(key, entry)| (key, entry.value)).collect())
 }
 
@@ -101,6 +103,23 @@ fn each_format_keeps_the_text_of_its_values() {
             "a: &a {x: 1, y: 1}\nb: &b {y: 2, z: 2}\nc: {x: 3, <<: [*a, *b]}",
             "x=3|y=1|z=2",
         ),
+        ("a.yaml --document 1,3", "a: 1\nb: 1\n---\nc: !other 1\n---\nb: 2", "a=1|b=2"),
+        (
+            "a.yaml",
+            "a: !!map {b: !!int '1', c: !!null , d: !!seq [!!float 1, !!bool yes]}\ne: !!timestamp 2026-01-31",
+            r#"a/b=1|a/c=|a/d=[1,"yes"]|e=2026-01-31"#,
+        ),
+        ("a.jsonc", "// é\n{\"a\": /* \" */ [\"//\", \"\\\"/*\",], // c\n}", r#"a=["//","\"/*"]"#),
+        (
+            "a.properties",
+            "# c\\\n! c\na = open #sesame \n  b\\ c:caf\\u00e9\\uD83D\\uDE00\nd x\\\n   #y\\\\\ne\nf[0]==\\:\\t\"q\"\\",
+            "a=open #sesame |b c=café\u{1f600}|d=x#y\\|e=|f[0]==:\t\"q\"",
+        ),
+        ("a.properties --document 2", "a=1\n#---\nb=2\n# c\n#---\nc=3", "b=2|c=3"),
+        ("a.properties", "\\\n# c\n \\\n\na=1", "a=1"),
+        ("env.example", "A=1", "A=1"),
+        (".env-test", "A=1", "A=1"),
+        ("a.yaml.dist", "a: 1", "a=1"),
         ("a.yaml", "'<<': {a: 1}", "<</a=1"),
         ("a.yaml", "a: \u{201c}Hello\u{201d}, she said", "a=\u{201c}Hello\u{201d}, she said"),
         (
@@ -124,6 +143,21 @@ fn each_format_keeps_the_text_of_its_values() {
             "a.yaml --format flagd",
             "flags:\n  a: {state: ENABLED, variants: {'on': true}}",
             r#"a={"state":"ENABLED","variants":{"on":true}}"#,
+        ),
+        (
+            "a.json --format flagd",
+            r#"{"flags": [{"key": "a", "state": "ENABLED"}]}"#,
+            r#"a={"state":"ENABLED"}"#,
+        ),
+        (
+            "a.json --format flagd --flag-set-id shop",
+            TWO_SETS,
+            r#"$metadata={"flagSetId":"shop","team":"t"}|a={"n":1}"#,
+        ),
+        (
+            "a.json --format flagd --flag-set-id internal",
+            TWO_SETS,
+            r#"$metadata={"team":"t"}|a={"n":2,"metadata":{"flagSetId":"internal"}}"#,
         ),
         (
             "a.json --format consul",
@@ -162,15 +196,25 @@ fn a_refusal_names_the_line_and_no_value() {
         ("a.yaml", "a:\n- b: 1\n  b: 2", "b is defined twice, in lines 2 and 3"),
         ("a.yaml", "a:\n  b: 1\na:\n  c: 2", "a is defined twice, in lines 1 and 3"),
         ("a.yaml", "a: [!!binary MQ==]", "cannot hold !!binary"),
-        ("a.yaml", "a: !!int 1", "the tag !!int"),
+        ("a.yaml", "a: !!int hunter2", "does not fit its tag !!int"),
+        ("a.yaml", "a: !!map [hunter2]", "does not fit its tag !!map"),
+        ("a.yaml", "a: !!hunter2", "begins with ! needs quotes"),
+        ("a.yaml", "a: 1\n---\nb: 2", "line 3: choose with --document N or --profile NAME"),
+        ("a.yaml --profile a", "spring.profiles: (a | b) & c", "cannot judge"),
+        ("a.yaml --profile a", "spring.config.activate.on-cloud-platform: kubernetes", "cannot judge"),
+        ("a.properties", "a=1\nb=C:\\users\\hunter2", "line 2: \\u needs"),
+        ("a.properties", "a=hunter2\\ud800", "line 1: \\u needs"),
+        ("a.properties", "a=1\na=hunter2", "a is defined twice, in lines 1 and 2"),
+        ("a.properties", "a\u{a0}= hunter2", "line 1 has a no-break space"),
         ("a.yaml", "- hunter2", "must be a map"),
         ("a.yaml", "\"\\e[2J\": 1\n\"\\e[2J\": 2", "\\u{1b}[2J is defined twice"),
         ("a.yaml --document 2", "a: 1", "it has only 1"),
         ("a.yaml --strip b/", "a: 1", "no keys that begin with b/"),
         ("a.yaml --strip a", "a: 1", "the empty key"),
         ("a.json", "{\n\"a\": hunter2}", "line 2: expected value"),
-        ("a.json", "{\n// hunter2\n}", "line 2: JSON has no comments"),
-        ("a.json", "{\"a\": 1,\n}", "line 2: JSON allows no comma"),
+        ("a.json", "{\n# hunter2\n}", "line 2: a comment of JSON begins with //"),
+        ("a.json", "{\n/* hunter2\n}", "the comment in line 2 has no end"),
+        ("a.json", "{/*\n*/\"a\": [,]}", "line 2: expected value"),
         ("a.json", "{\n\u{201c}a\u{201d}: 1}", "line 2 has a curly quote"),
         ("a.json", "{\n\"a\": \"hunter2\\ud800\"}", "line 2"),
         ("a.json", "{\"a\": 1, \"a\": 2}", "a is defined twice in line 1"),
@@ -186,6 +230,10 @@ fn a_refusal_names_the_line_and_no_value() {
         ("a.json --format etcd", r#"{"kvs": [{"key": "YQ=="}]}"#, "--keys-only"),
         ("a.json --format etcd", r#"{"kvs": [{"key": "/w==", "value": "MQ=="}]}"#, "\\xff is not UTF-8"),
         ("a.json --format flagd", r#"{"flags": {"a": true}}"#, "a must be a map"),
+        ("a.json --format flagd", r#"{"flags": [{"state": "ENABLED"}]}"#, "a map with a \"key\""),
+        ("a.json --format flagd", TWO_SETS, r#"flagSetId "internal", "shop", and every client"#),
+        ("a.json --format flagd --flag-set-id shopp", TWO_SETS, "no flag has the flagSetId"),
+        ("a.json --flag-set-id shop", "{}", "needs --format flagd"),
         ("a.json", r#"{"source_engine_version": 3, "entries": []}"#, "--format backup"),
     ] {
         let problem = keys_of(line, content).unwrap_err();
@@ -233,6 +281,83 @@ fn what_another_store_cannot_hand_over_gets_a_warning() {
 }
 
 #[test]
+fn what_is_skipped_or_may_be_meant_otherwise_gets_a_warning() {
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::create_dir_all(folder.path().join("site/a/.well-known")).unwrap();
+    for (name, content) in [
+        ("site/index.html", ""),
+        ("a.env", "A=${B}\nC='${B}'"),
+        ("a.properties", "a=1"),
+        ("a.yaml", "a: 1\n---\nspring.profiles: prod"),
+        ("b.yaml", "spring.profiles.group.prod: db"),
+        ("c.yaml", "a: {b: 1}\n---\na.b: 2"),
+        ("b.properties", "a[0]=1\na[1]=2\n#---\na[0]=3"),
+    ] {
+        std::fs::write(folder.path().join(name), content).unwrap();
+    }
+    for (line, expected) in [
+        ("site", "a/.well-known is skipped"),
+        ("a.env", "A has ${...}"),
+        ("a.properties --format env", "something else in .properties"),
+        ("a.yaml --profile prdo,prod", "no document names the profile prdo"),
+        ("c.yaml --document 1,2", "a.b does not replace the earlier"),
+        ("b.properties --document 1,2", "a[1]: add --replace-subtrees"),
+        ("b.yaml --profile prod", "spring.profiles.group.prod is not followed"),
+    ] {
+        let warnings = input(folder.path(), &line.split(' ').collect::<Vec<_>>()).unwrap().warnings;
+        assert!(warnings.len() == 1 && warnings[0].contains(expected), "{line}: {warnings:?}");
+    }
+}
+
+#[test]
+fn profiles_choose_the_documents_that_spring_reads() {
+    let content = "a: base\n\
+                   ---\nspring: {config: {activate: {on-profile: prod | staging}}}\na: live\n\
+                   ---\nspring.config.activate.onProfile: '!prod'\nb: mock\n\
+                   ---\nspring: {profiles: [test, prod & eu]}\nc: eu\n";
+    for (profiles, expected) in [
+        ("default", "a=base|b=mock"),
+        ("prod", "a=live"),
+        ("staging", "a=live|b=mock"),
+        ("eu,prod", "a=live|c=eu"),
+    ] {
+        assert_eq!(keys_of(&format!("a.yml --profile {profiles}"), content).as_deref(), Ok(expected));
+    }
+    let lists = "a[0].x=1\na[1].x=2\nb[0]=1\n#---\nspring.profiles=prod\na[0].y=3\n";
+    assert_eq!(keys_of("a.properties --profile prod", lists).as_deref(), Ok("a[0].y=3|b[0]=1"));
+}
+
+#[test]
+fn a_later_file_replaces_a_subtree_on_request_and_otherwise_gets_a_warning() {
+    let folder = tempfile::tempdir().unwrap();
+    for (base, later, replaced, kept, is_warned) in [
+        ("a: {b: 1}", "a: {c: 2}", "a/b a/c", "a/b a/c", false),
+        ("a: {b: 1, c: {d: 1}}\nab: 1", "a: false", "a ab", "a a/b a/c/d ab", true),
+        ("a: {b: 1}\nz: 1", "a: null", "z", "a a/b z", true),
+        ("a: 1", "a: null\nz: null", "z", "a z", false),
+        ("a: {}", "a: {b: {c: 1}, d: 1}", "a/b/c a/d", "a a/b/c a/d", true),
+        ("a: {b: 1}", "a: {}", "a/b", "a a/b", true),
+    ] {
+        std::fs::write(folder.path().join("a.yaml"), base).unwrap();
+        std::fs::write(folder.path().join("b.yaml"), later).unwrap();
+        let outcome = |options: &[&str]| {
+            let Input { entries, warnings, .. } =
+                input(folder.path(), &[&["a.yaml", "b.yaml"], options].concat()).unwrap();
+            (entries.into_keys().collect::<Vec<_>>().join(" "), warnings.len())
+        };
+        assert_eq!(outcome(&["--replace-subtrees"]), (replaced.to_owned(), 0), "{base} and {later}");
+        assert_eq!(outcome(&[]), (kept.to_owned(), usize::from(is_warned)), "{base} and {later}");
+    }
+}
+
+#[test]
+fn a_backslash_is_exported_so_that_shells_and_python_dotenv_read_it_alike() {
+    for (value, expected) in [(r"a\b", r"'a\b'"), (r"C:\a\", r#""C:\\a\\""#), (r"\\a", r#""\\\\a""#)] {
+        assert_eq!(env::written(value).as_deref(), Some(expected));
+    }
+}
+
+#[test]
 fn a_backup_keeps_deadlines_and_drops_expired_keys() {
     let entry =
         |key, ends: u64| format!(r#"{{"key":"{key}","value_base64":"","expires_at_ms":{ends},"version":9}}"#);
@@ -264,7 +389,7 @@ fn symbolic_links_are_followed_only_inside_the_directory() {
 
 fn export(path: &Path, format: Option<Format>, separator: &str, values: &Values) -> Result<(), String> {
     let target = Target::new(path, format, separator, false);
-    target.and_then(|target| target.write(values, false)).map_err(|error| error.to_string())
+    target.and_then(|target| target.write(values, &[], false)).map(drop).map_err(|error| error.to_string())
 }
 
 fn values_of(pairs: &[(&str, &[u8])]) -> Values {
@@ -317,7 +442,7 @@ fn an_export_replaces_only_on_request_and_hides_secrets_from_other_users() {
     assert!(export(&file, None, "/", &values).unwrap_err().contains("--replace"));
     assert!(export(folder.path(), None, "/", &values).unwrap_err().contains("new or empty directory"));
     for path in [&file, &folder.path().join("tree")] {
-        Target::new(path, None, "/", true).unwrap().write(&values, true).unwrap();
+        Target::new(path, None, "/", true).unwrap().write(&values, &[], true).unwrap();
         assert_eq!(path.metadata().unwrap().permissions().mode() & 0o077, 0);
     }
     assert_eq!(std::fs::read_to_string(file).unwrap(), "A=1\n");
@@ -332,7 +457,7 @@ fn an_export_keeps_the_directory_and_the_mode_that_it_finds() {
     let inode = tree.metadata().unwrap().ino();
     for (path, mode) in [(&file, 0o662), (&tree, 0o700)] {
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)).unwrap();
-        Target::new(path, None, "/", true).unwrap().write(&stored, false).unwrap();
+        Target::new(path, None, "/", true).unwrap().write(&stored, &[], false).unwrap();
         assert_eq!(path.metadata().unwrap().mode() & 0o777, mode);
     }
     assert_eq!((tree.metadata().unwrap().ino(), std::fs::read_dir(&tree).unwrap().count()), (inode, 1));
@@ -355,7 +480,7 @@ fn exported_flags_give_the_same_keys() {
 }
 
 /// Text of pieces that mean something in one of the formats.
-fn awkward_text() -> impl Strategy<Value = String> {
+pub(super) fn awkward_text() -> impl Strategy<Value = String> {
     const PIECES: &[&str] = &[
         "a",
         "db",
@@ -422,15 +547,17 @@ fn any_values() -> impl Strategy<Value = Values> {
     ]
 }
 
+/// `PROPTEST_RNG_SEED` gives another seed.
+pub(super) fn fixed_seed() -> ProptestConfig {
+    let rng_seed = match ProptestConfig::default().rng_seed {
+        prop::test_runner::RngSeed::Random => prop::test_runner::RngSeed::Fixed(1),
+        chosen => chosen,
+    };
+    ProptestConfig { rng_seed, failure_persistence: None, ..ProptestConfig::default() }
+}
+
 proptest! {
-    #![proptest_config(ProptestConfig {
-        rng_seed: match ProptestConfig::default().rng_seed {
-            prop::test_runner::RngSeed::Random => prop::test_runner::RngSeed::Fixed(1),
-            chosen => chosen,
-        },
-        failure_persistence: None,
-        ..ProptestConfig::default()
-    })]
+    #![proptest_config(fixed_seed())]
 
     /// The plan of an apply is the difference between these two sets of keys.
     #[test]
@@ -441,7 +568,7 @@ proptest! {
         let folder = tempfile::tempdir().unwrap();
         let is_text = stored.values().all(|value| std::str::from_utf8(value).is_ok());
         let expected: Values = stored.iter().map(|(name, value)| (format!("p/{name}"), value.clone())).collect();
-        for (file, must_carry) in [("a.yaml", true), ("a.json", is_text), ("a.toml", is_text), ("a.env", false), ("tree", false)] {
+        for (file, must_carry) in [("a.yaml", true), ("a.json", is_text), ("a.toml", is_text), ("a.properties", is_text), ("a.env", false), ("tree", false)] {
             match export(&folder.path().join(file), None, separator, &stored) {
                 Ok(()) => {
                     let read = values(folder.path(), &[file, "--prefix", "p/", "--separator", separator]);

@@ -43,8 +43,16 @@ impl Document<'_> {
                     .map_err(|error| format!("line {line}: {error}; put it in quotes"))?;
                 Node::Literal(number.to_string().into())
             }
-            DeValue::Float(number) => Node::unquoted(number.as_str()),
-            DeValue::Boolean(_) | DeValue::Datetime(_) => Node::unquoted(&self.text[value.span()]),
+            DeValue::Float(number) => typed(number.as_str()),
+            DeValue::Boolean(_) | DeValue::Datetime(_) => typed(&self.text[value.span()]),
         })
+    }
+}
+
+/// A scalar without quotes, which in TOML is never a string.
+fn typed(text: &str) -> Node {
+    match Node::unquoted(text) {
+        Node::Text(text) => Node::Typed(text),
+        other => other,
     }
 }

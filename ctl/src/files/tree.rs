@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use serde_json::value::RawValue;
 
+use super::kind::Kind;
 use super::{Found, twice};
 
 /// How deep lists and maps may be nested. It bounds the recursion of all that walks a tree.
@@ -18,6 +19,8 @@ pub(super) enum Node {
     Text(Rc<str>),
     /// A number, `true` or `false`, in a spelling that JSON allows.
     Literal(Rc<str>),
+    /// A number, a truth value or a time in a spelling that JSON lacks. In JSON it is a string.
+    Typed(Rc<str>),
     Bytes(Rc<[u8]>),
     List(Rc<[Node]>),
     /// In the order of the document, and with repeated names.
@@ -32,16 +35,44 @@ pub(super) struct Member {
     pub(super) value: Node,
 }
 
+/// Nodes are equal if a program reads the same. The order of members and the spelling of null do not count.
+impl PartialEq for Node {
+    fn eq(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Null(_), Self::Null(_)) => true,
+            (Self::Text(one), Self::Text(other))
+            | (Self::Literal(one), Self::Literal(other))
+            | (Self::Typed(one), Self::Typed(other)) => one == other,
+            (Self::Bytes(one), Self::Bytes(other)) => one == other,
+            (Self::List(one), Self::List(other)) => one == other,
+            (Self::Map(one), Self::Map(other)) => one.len() == other.len() && by_name(one) == by_name(other),
+            _ => false,
+        }
+    }
+}
+
+impl Member {
+    /// A member that stands in no file.
+    pub(super) fn new(name: &str, value: Node) -> Self {
+        Self { name: name.into(), line: 0, value }
+    }
+}
+
+pub(super) fn by_name(members: &[Member]) -> HashMap<&str, &Node> {
+    members.iter().map(|member| (&*member.name, &member.value)).collect()
+}
+
 impl Node {
     /// A scalar without quotes.
     pub(super) fn unquoted(text: &str) -> Self {
         let is_number = || {
             text.starts_with(|c: char| c == '-' || c.is_ascii_digit())
-                && serde_json::from_str::<&RawValue>(text).is_ok()
+                && serde_json::from_str::<&RawValue>(text).is_ok_and(|raw| raw.get() == text)
         };
         match text {
             "" | "~" | "null" | "Null" | "NULL" => Self::Null(text.into()),
             _ if text == "true" || text == "false" || is_number() => Self::Literal(text.into()),
+            _ if Kind::of(text).is_some() => Self::Typed(text.into()),
             _ => Self::Text(text.into()),
         }
     }
@@ -61,7 +92,7 @@ impl Node {
 
     /// The text of a string, a number or a truth value.
     pub(super) fn text(&self) -> Option<&str> {
-        if let Self::Text(text) | Self::Literal(text) = self { Some(text) } else { None }
+        if let Self::Text(text) | Self::Literal(text) | Self::Typed(text) = self { Some(text) } else { None }
     }
 }
 
@@ -109,10 +140,14 @@ fn add_members(
                 path.push_str(&found.reading.separator);
                 add_members(inner, path, depth + 1, found)?;
             }
-            Node::Null(_) => found.add(path, member.line, "")?,
-            Node::Text(text) | Node::Literal(text) => found.add(path, member.line, &**text)?,
+            Node::Null(_) => found.add_null(path, member.line)?,
+            Node::Text(text) | Node::Literal(text) | Node::Typed(text) => {
+                found.add(path, member.line, &**text)?
+            }
             Node::Bytes(bytes) => found.add(path, member.line, &**bytes)?,
-            Node::List(_) | Node::Map(_) => found.add(path, member.line, compact_json(member)?)?,
+            Node::List(_) | Node::Map(_) => {
+                found.add(path, member.line, compact_json(&member.value, member.line)?)?
+            }
         }
         path.truncate(start);
     }
@@ -130,10 +165,10 @@ pub(super) fn check_names(members: &[Member], path: &str) -> Result<(), String> 
     Ok(())
 }
 
-/// The value of a member as JSON without white space, with the order of members and the text of numbers.
-pub(super) fn compact_json(member: &Member) -> Result<String, String> {
+/// The value in a line as JSON without white space, with the order of members and the text of numbers.
+pub(super) fn compact_json(value: &Node, line: usize) -> Result<String, String> {
     let mut json = String::new();
-    write_json(&member.value, member.line, &mut json)?;
+    write_json(value, line, &mut json)?;
     Ok(json)
 }
 
@@ -141,7 +176,7 @@ fn write_json(node: &Node, line: usize, json: &mut String) -> Result<(), String>
     let string = |text: &str| serde_json::Value::from(text).to_string();
     match node {
         Node::Null(_) => json.push_str("null"),
-        Node::Text(text) => json.push_str(&string(text)),
+        Node::Text(text) | Node::Typed(text) => json.push_str(&string(text)),
         Node::Literal(text) => json.push_str(text),
         Node::Bytes(_) => {
             return Err(format!("line {line}: the value becomes JSON, which cannot hold !!binary"));

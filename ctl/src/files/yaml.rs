@@ -1,76 +1,50 @@
 //! Reads YAML from the events of its parser, so that no scalar is converted: `NO` and `1.10` keep their text.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::rc::Rc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, Tag};
+use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, StrInput, Tag};
 use vaylix_settings::Lookalike;
 
+use super::documents::Document;
+use super::kind::Kind;
 use super::tree::{Member, NESTING_MAX, Node, too_deep};
 use super::{check_unquoted, twice};
 use crate::render::bytes;
 
-/// How much all aliases of a document may add to it.
+/// How much all aliases of a file may add to it.
 const EXPANSION_BYTES_MAX: usize = 8 << 20;
 /// What a node counts as beside its text: the quotes and the comma that it takes in JSON.
 const NODE_BYTES: usize = 3;
 
+/// The most nodes of a file, which bounds the memory. Each takes two bytes or more of the 8 MiB of an apply.
+const NODES_MAX: usize = 4 << 20;
+
 /// An event and its line.
 type Located<'a> = (Event<'a>, usize);
 
-/// Reads the only document that is not empty, or the one with the number `chosen`, from 1.
-pub(super) fn parse(text: &str, chosen: Option<u16>) -> Result<Node, String> {
-    let mut documents = documents(text)?;
-    let count = documents.len();
-    let events = match chosen.map(usize::from) {
-        Some(number) if number > count => return Err(format!("--document {number}: it has only {count}")),
-        Some(number) => documents.swap_remove(number - 1),
-        None => {
-            documents.retain(|events| !is_empty(events));
-            if let Some((_, line)) = documents.get(1).and_then(|events| events.first()) {
-                return Err(format!(
-                    "it has {count} documents, and another one begins in line {line}: choose one with --document N"
-                ));
-            }
-            let Some(events) = documents.pop() else { return Ok(Node::unquoted("")) };
-            events
-        }
+/// Reads all documents. Only wrong syntax in one of them keeps the others from being read.
+pub(super) fn parse(text: &str) -> Result<Vec<Document>, String> {
+    let mut builder = Builder {
+        text,
+        parser: Parser::new_from_str(text),
+        failure: None,
+        node_count: 0,
+        anchors: HashMap::new(),
+        unused_empty_anchors: BTreeMap::new(),
+        expansion_bytes: 0,
     };
-    check_anchors(&events)?;
-    let mut builder = Builder { events: events.into_iter(), anchors: HashMap::new(), expansion_bytes: 0 };
-    let first = builder.next();
-    Ok(builder.node(first, 0)?.node)
-}
-
-/// The events within each document.
-fn documents(text: &str) -> Result<Vec<Vec<Located<'_>>>, String> {
-    let (mut documents, mut events) = (Vec::new(), Vec::new());
-    for event in Parser::new_from_str(text) {
-        match event.map_err(|error| explain(text, &error))? {
-            (Event::DocumentEnd, _) => documents.push(std::mem::take(&mut events)),
-            (Event::Nothing | Event::StreamStart | Event::StreamEnd | Event::DocumentStart(_), _) => {}
-            (event, span) => events.push((event, span.start.line())),
+    let mut documents = Vec::new();
+    loop {
+        match builder.next()?.0 {
+            Event::StreamEnd => return Ok(documents),
+            Event::DocumentStart(_) => documents.push(builder.document()?),
+            // The end of a document, or the rest of one that is refused.
+            _ => {}
         }
     }
-    Ok(documents)
-}
-
-/// Refuses an unused anchor without a value: `password: &Tr0ub4dor` would give the empty password.
-fn check_anchors(events: &[Located<'_>]) -> Result<(), String> {
-    let aliases = events
-        .iter()
-        .filter_map(|(event, _)| if let Event::Alias(anchor) = event { Some(anchor) } else { None });
-    let used: HashSet<_> = aliases.collect();
-    let unused = events.iter().find(|(event, _)| {
-        matches!(event, Event::Scalar(text, ScalarStyle::Plain, anchor @ 1.., _) if text.is_empty() && !used.contains(anchor))
-    });
-    unused.map_or(Ok(()), |(_, line)| Err(format!("line {line}: a value that begins with & needs quotes")))
-}
-
-fn is_empty(events: &[Located<'_>]) -> bool {
-    matches!(events, [(Event::Scalar(text, ScalarStyle::Plain, _, None), _)] if text.is_empty())
 }
 
 fn explain(text: &str, error: &ScanError) -> String {
@@ -92,31 +66,68 @@ struct Measured {
 }
 
 struct Builder<'a> {
-    events: std::vec::IntoIter<Located<'a>>,
+    text: &'a str,
+    parser: Parser<'a, StrInput<'a>>,
+    /// Why the rest of the file cannot be read.
+    failure: Option<String>,
+    node_count: usize,
     /// The complete nodes that have an anchor, by the parser's number for it.
     anchors: HashMap<usize, Measured>,
+    /// The lines of the anchors without a value to which no alias has referred yet.
+    unused_empty_anchors: BTreeMap<usize, usize>,
     expansion_bytes: usize,
 }
 
 impl<'a> Builder<'a> {
-    fn next(&mut self) -> Located<'a> {
-        self.events.next().unwrap_or((Event::Nothing, 0))
+    fn next(&mut self) -> Result<Located<'a>, String> {
+        if let Some(failure) = &self.failure {
+            return Err(failure.clone());
+        }
+        let failure = match self.parser.next() {
+            None => return Ok((Event::StreamEnd, 0)),
+            Some(Err(error)) => explain(self.text, &error),
+            Some(Ok(_)) if self.node_count > NODES_MAX => {
+                format!("it has more than {NODES_MAX} names and values")
+            }
+            Some(Ok((event, span))) => return Ok((event, span.start.line())),
+        };
+        Err(self.failure.insert(failure).clone())
+    }
+
+    fn document(&mut self) -> Result<Document, String> {
+        self.anchors.clear();
+        self.unused_empty_anchors.clear();
+        let (event, line) = self.next()?;
+        let root =
+            self.node((event, line), 0).and_then(|built| match self.unused_empty_anchors.values().next() {
+                // `password: &Tr0ub4dor` would give the empty password.
+                Some(line) => Err(format!("line {line}: a value that begins with & needs quotes")),
+                None => Ok(built.node),
+            });
+        Ok(Document { line, root })
     }
 
     /// Builds the node that begins with an event, inside `depth` lists and maps.
     fn node(&mut self, (event, line): Located<'a>, depth: usize) -> Result<Measured, String> {
+        self.node_count += 1;
         let (anchor, built) = match event {
             Event::Alias(anchor) => return self.alias(anchor, line, depth),
             Event::Scalar(text, style, anchor, tag) => {
+                if anchor != 0 && style == ScalarStyle::Plain && text.is_empty() {
+                    self.unused_empty_anchors.insert(anchor, line);
+                }
                 let node = scalar(&text, style, tag.as_deref(), line)?;
                 (anchor, Measured { node, size_bytes: text.len() + NODE_BYTES, height: 0 })
             }
-            Event::SequenceStart(_, Some(tag)) | Event::MappingStart(_, Some(tag)) => {
-                return Err(unknown_tag(&tag, line));
-            }
             _ if depth == NESTING_MAX => return Err(too_deep(line)),
-            Event::SequenceStart(anchor, None) => (anchor, self.list(depth + 1)?),
-            Event::MappingStart(anchor, None) => (anchor, self.map(depth + 1)?),
+            Event::SequenceStart(anchor, tag) => {
+                check_tag(tag.as_deref(), &["seq", "omap", "pairs"], line)?;
+                (anchor, self.list(depth + 1)?)
+            }
+            Event::MappingStart(anchor, tag) => {
+                check_tag(tag.as_deref(), &["map", "set"], line)?;
+                (anchor, self.map(depth + 1)?)
+            }
             _ => return Err(format!("line {line}: a value is missing")),
         };
         if anchor != 0 {
@@ -129,6 +140,7 @@ impl<'a> Builder<'a> {
         let Some(target) = self.anchors.get(&anchor) else {
             return Err(format!("line {line}: the alias is inside its own anchor, or in another document"));
         };
+        self.unused_empty_anchors.remove(&anchor);
         self.expansion_bytes += target.size_bytes;
         if self.expansion_bytes > EXPANSION_BYTES_MAX {
             let limit = bytes(EXPANSION_BYTES_MAX as u64);
@@ -143,7 +155,7 @@ impl<'a> Builder<'a> {
     fn list(&mut self, depth: usize) -> Result<Measured, String> {
         let (mut items, mut size_bytes, mut height) = (Vec::new(), NODE_BYTES, 1);
         loop {
-            let item = match self.next() {
+            let item = match self.next()? {
                 (Event::SequenceEnd, _) => {
                     return Ok(Measured { node: Node::List(items.into()), size_bytes, height });
                 }
@@ -157,18 +169,18 @@ impl<'a> Builder<'a> {
     fn map(&mut self, depth: usize) -> Result<Measured, String> {
         let (mut members, mut size_bytes, mut height) = (Vec::new(), NODE_BYTES, 1);
         loop {
-            let (event, line) = self.next();
+            let (event, line) = self.next()?;
             let is_merge = match &event {
                 Event::MappingEnd => return Ok(Measured { node: merged(members)?, size_bytes, height }),
                 Event::Scalar(text, ScalarStyle::Plain, _, None) => text == "<<",
                 _ => false,
             };
-            let (Node::Null(name) | Node::Text(name) | Node::Literal(name)) =
+            let (Node::Null(name) | Node::Text(name) | Node::Literal(name) | Node::Typed(name)) =
                 self.node((event, line), depth)?.node
             else {
                 return Err(format!("line {line}: a name must be text; put text with {{{{ }}}} in quotes"));
             };
-            let first = self.next();
+            let first = self.next()?;
             let value = self.node(first, depth)?;
             (size_bytes, height) = (size_bytes + name.len() + value.size_bytes, height.max(value.height + 1));
             members.push((is_merge, Member { name, line, value: value.node }));
@@ -216,13 +228,50 @@ fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>, line: usize) -> Res
             let decoded = STANDARD.decode(text.split_ascii_whitespace().collect::<String>());
             Ok(Node::Bytes(decoded.map_err(|_| format!("line {line}: !!binary needs base64"))?.into()))
         }
+        Some(tag) if tag.is_yaml_core_schema() => {
+            tagged(text, &tag.suffix).ok_or_else(|| unfit_tag(tag, line))
+        }
         // A tag without a value is more likely a password, which no message may quote.
         Some(_) if text.is_empty() => Err(format!("line {line}: a value that begins with ! needs quotes")),
-        Some(tag) => Err(unknown_tag(tag, line)),
+        Some(tag) => Err(unfit_tag(tag, line)),
     }
 }
 
-fn unknown_tag(tag: &Tag, line: usize) -> String {
-    let handle = if tag.is_yaml_core_schema() { "!!" } else { &tag.handle };
-    format!("line {line}: the tag {handle}{} is not supported, only !!str and !!binary are", tag.suffix)
+/// A scalar with one of YAML's own tags, if it has that type.
+fn tagged(text: &str, tag: &str) -> Option<Node> {
+    let node = Node::unquoted(text);
+    let fits = match Kind::of(text) {
+        Some(Kind::Boolean) => tag == "bool",
+        Some(Kind::Integer) => tag == "int" || tag == "float",
+        Some(Kind::Float) => tag == "float",
+        Some(Kind::Time) => tag == "timestamp",
+        None => tag == "null" && matches!(node, Node::Null(_)),
+    };
+    fits.then_some(node)
+}
+
+/// Refuses every tag of a list or a map but these of YAML itself.
+fn check_tag(tag: Option<&Tag>, allowed: &[&str], line: usize) -> Result<(), String> {
+    match tag {
+        Some(tag) if !tag.is_yaml_core_schema() || !allowed.contains(&&*tag.suffix) => {
+            Err(unfit_tag(tag, line))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn unfit_tag(tag: &Tag, line: usize) -> String {
+    const OWN: [&str; 12] =
+        ["str", "binary", "int", "float", "bool", "null", "timestamp", "seq", "omap", "pairs", "map", "set"];
+    let Tag { handle, suffix } = tag;
+    match tag.is_yaml_core_schema() {
+        true if OWN.contains(&suffix.as_str()) => {
+            format!("line {line}: the value does not fit its tag !!{suffix}")
+        }
+        // It may be a password that begins with !!.
+        true => format!("line {line}: YAML has no such tag; a value that begins with ! needs quotes"),
+        false => {
+            format!("line {line}: the tag {handle}{suffix} is not supported, only those of YAML itself are")
+        }
+    }
 }

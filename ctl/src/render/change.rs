@@ -8,7 +8,7 @@ use similar::{ChangeTag, TextDiff};
 use vaylix_admin_proto::v1::shown_value::Content;
 use vaylix_admin_proto::v1::{PlannedChange, ShownValue};
 
-use super::{bytes, time};
+use super::{bytes, is_unseen, time};
 
 /// The longest pair of values that stands on the line of its key.
 const INLINE_CHARS_MAX: usize = 120;
@@ -61,6 +61,8 @@ impl Style {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Change<'a> {
     pub(crate) key: &'a str,
+    /// Whether the key is not UTF-8.
+    pub(crate) escaped: bool,
     pub(crate) before: Option<&'a ShownValue>,
     pub(crate) after: Option<&'a ShownValue>,
     /// Why the values may be missing: `secret` or `erased`.
@@ -69,8 +71,14 @@ pub(crate) struct Change<'a> {
 
 impl<'a> From<&'a PlannedChange> for Change<'a> {
     fn from(change: &'a PlannedChange) -> Self {
-        let PlannedChange { key, before, after, secret } = change;
-        Self { key, before: before.as_ref(), after: after.as_ref(), hidden: secret.then_some("secret") }
+        let PlannedChange { key, before, after, secret, escaped } = change;
+        Self {
+            key,
+            escaped: *escaped,
+            before: before.as_ref(),
+            after: after.as_ref(),
+            hidden: secret.then_some("secret"),
+        }
     }
 }
 
@@ -83,7 +91,8 @@ impl Change<'_> {
         };
         let (inline, below) = if style.keys_only { (None, Vec::new()) } else { self.values() };
         let inline = inline.map(|text| format!(": {text}")).unwrap_or_default();
-        let mut lines = vec![style.signed(sign, &format!("{}{inline}{}", word(self.key), self.deadline()))];
+        let key = if self.escaped { super::key(self.key, true) } else { word(self.key) };
+        let mut lines = vec![style.signed(sign, &format!("{key}{inline}{}", self.deadline()))];
         lines.extend(
             below.iter().take(LINES_MAX).map(|(sign, text)| format!("    {}", style.signed(*sign, text))),
         );
@@ -141,6 +150,7 @@ fn short(value: &ShownValue) -> String {
     match &value.content {
         Some(Content::Text(text)) => word(&part(text, 0)),
         Some(Content::Value(content)) => format!("({}, not text)", bytes(content.len() as u64)),
+        None if value.size_bytes.is_none() => "(not shown)".to_owned(),
         None => format!("({}, not shown)", bytes(value.size_bytes())),
     }
 }
@@ -153,11 +163,6 @@ fn word(text: &str) -> String {
         && !text.contains(" -> ")
         && !text.contains(is_unseen);
     if is_plain { text.to_owned() } else { format!("{text:?}") }
-}
-
-/// Whether a character shows nothing, or affects the terminal. Marks that combine with a letter show.
-fn is_unseen(c: char) -> bool {
-    c.is_control() || !c.is_ascii() && format!("a{c}").escape_debug().count() > 2
 }
 
 /// At most a line of a text, from the character `skip` on.
@@ -205,7 +210,9 @@ mod tests {
     }
 
     fn shown(before: Option<ShownValue>, after: Option<ShownValue>, secret: bool, style: Style) -> String {
-        Change::from(&PlannedChange { key: "k".to_owned(), before, after, secret }).lines(style).join("\n")
+        Change::from(&PlannedChange { key: "k".to_owned(), before, after, secret, escaped: false })
+            .lines(style)
+            .join("\n")
     }
 
     #[test]

@@ -5,6 +5,8 @@ pub(crate) mod table;
 pub(crate) mod time;
 pub(crate) mod yaml;
 
+use vaylix_settings::ESCAPED_MARK;
+
 /// `yes` or `no`.
 pub(crate) fn yes_or_no(value: bool) -> String {
     if value { "yes" } else { "no" }.to_owned()
@@ -20,9 +22,28 @@ pub(crate) fn keys(count: u64) -> String {
     format!("{count} {}", if count == 1 { "key" } else { "keys" })
 }
 
-/// Text on one line, with control characters escaped: they would affect the terminal.
+/// Text on one line, with [unseen](is_unseen) characters escaped.
 pub(crate) fn escaped(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { c.escape_debug().to_string() } else { c.to_string() }).collect()
+    text.chars().map(|c| if is_unseen(c) { c.escape_debug().to_string() } else { c.to_string() }).collect()
+}
+
+/// The fields `key` and `escaped` of a message. A key of text that looks like an escaped one is in quotes.
+pub(crate) fn key(key: &str, is_escaped: bool) -> String {
+    if is_escaped {
+        format!("{ESCAPED_MARK}{key}")
+    } else if key.contains(char::is_control) {
+        // Programs put small integers into keys, and those happen to be UTF-8.
+        format!("{ESCAPED_MARK}{}", vaylix_settings::escape(key.as_bytes()))
+    } else if key.trim_start_matches('"').starts_with(ESCAPED_MARK) {
+        format!("{key:?}")
+    } else {
+        key.to_owned()
+    }
+}
+
+/// Whether a character shows nothing, or affects the terminal. Marks that combine with a letter show.
+fn is_unseen(c: char) -> bool {
+    c.is_control() || !c.is_ascii() && format!("a{c}").escape_debug().count() > 2
 }
 
 /// A word quoted for a shell.
@@ -49,6 +70,11 @@ mod tests {
     fn words_are_quoted_for_shells() {
         assert_eq!(quoted("=app:1"), "'=app:1'");
         assert_eq!(quoted("it's $x"), r"'it'\''s $x'");
+    }
+
+    #[test]
+    fn characters_that_reorder_a_line_are_escaped() {
+        assert_eq!(escaped("é\u{301} \u{202e}\n"), "é\u{301} \\u{202e}\\n");
     }
 
     #[test]

@@ -2,6 +2,8 @@
 
 use unicode_width::UnicodeWidthStr as _;
 
+use super::is_unseen;
+
 /// Spaces between two columns.
 const GAP: usize = 2;
 
@@ -39,9 +41,9 @@ pub(crate) fn fields(fields: &[(&str, String)]) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// The text without control characters, which could affect the terminal.
+/// The text without characters that could affect the terminal, or reorder the line.
 fn visible(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
+    text.chars().map(|c| if is_unseen(c) { '\u{fffd}' } else { c }).collect()
 }
 
 #[cfg(test)]
@@ -69,6 +71,6 @@ mod tests {
 
     #[test]
     fn control_characters_are_replaced() {
-        assert_eq!(table(&["A"], [vec!["\u{1b}[2J\n".to_owned()]]), "A\n\u{fffd}[2J\u{fffd}");
+        assert_eq!(table(&["A"], [vec!["\u{1b}[2J\n\u{202e}".to_owned()]]), "A\n\u{fffd}[2J\u{fffd}\u{fffd}");
     }
 }

@@ -6,12 +6,12 @@ use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{AbortHandle, yield_now};
-use tokio::time::timeout;
 use vaylix_access::peers::{Peer, RpcHandler, Unreachable};
 use vaylix_client::protocol::Stream;
+use vaylix_fairness::after_ready_tasks;
 use vaylix_proto::frame::{Compression, FRAME_LEN_MAX, FrameEncoder};
 use vaylix_proto::hello::{ClientHello, ServerHello};
 use vaylix_proto::opcode::Opcode;
@@ -19,7 +19,7 @@ use vaylix_proto::response::{Response, Shape, Status};
 
 use super::chunking::{self, Reassembler};
 use super::handshake::Initiator;
-use super::{CALLS_MAX, Channel, ClusterSecret, PEER_NAME, STALL_MAX};
+use super::{CALLS_MAX, Channel, ClusterSecret, GATHERED_BYTES_MAX, PEER_NAME, send_frames};
 use crate::input::Input;
 
 /// Buffer space that is reserved before each read.
@@ -83,8 +83,8 @@ impl PeerConnection {
         let (calls, receiver) = mpsc::channel(CALLS_MAX);
         let last_received = Arc::new(Mutex::new(Instant::now()));
         let encoder = chunking::encoder(agreement.compression);
-        let task =
-            tokio::spawn(run(stream, input, encoder, receiver, Arc::clone(&last_received))).abort_handle();
+        let task = tokio::spawn(run(stream, input, encoder, receiver, channel, Arc::clone(&last_received)))
+            .abort_handle();
         Ok(Self { calls, last_received, was_member, task })
     }
 
@@ -163,8 +163,9 @@ type Pending = Mutex<HashMap<[u8; 16], oneshot::Sender<Result<Bytes, Unreachable
 async fn run(
     stream: Stream,
     mut input: Input,
-    mut encoder: FrameEncoder,
-    mut receiver: mpsc::Receiver<PendingCall>,
+    encoder: FrameEncoder,
+    receiver: mpsc::Receiver<PendingCall>,
+    channel: Channel,
     last_received: Arc<Mutex<Instant>>,
 ) {
     let (mut read, mut write) = tokio::io::split(stream);
@@ -184,30 +185,7 @@ async fn run(
             }
         }
     };
-    let send = async {
-        let mut number = 2_u128;
-        let mut out = BytesMut::new();
-        while let Some(PendingCall { opcode, body, answer }) = receiver.recv().await {
-            if answer.is_closed() {
-                continue;
-            }
-            number += 1;
-            let id = number.to_be_bytes();
-            pending.lock().insert(id, answer);
-            for chunk in chunking::split(body) {
-                out.clear();
-                chunking::put_request(&mut encoder, &mut out, id, opcode, &chunk)
-                    .map_err(Unreachable::new)?;
-                let written = timeout(STALL_MAX, write.write_all(&out)).await;
-                written.map_err(Unreachable::new)?.map_err(Unreachable::new)?;
-                // A long message must not occupy this thread, even if the peer accepts it at once.
-                yield_now().await;
-            }
-            // Requests whose callers gave up must not stay for ever.
-            pending.lock().retain(|_, answer| !answer.is_closed());
-        }
-        Ok::<(), Unreachable>(())
-    };
+    let send = send_requests(&mut write, encoder, receiver, &pending, channel);
     let ended = tokio::select! {
         ended = receive => ended,
         ended = send => ended,
@@ -215,4 +193,46 @@ async fn run(
     if let Err(error) = ended {
         tracing::debug!(target: "server.peers", %error, "peer connection closed");
     }
+}
+
+/// Sends requests until no caller is left. Those that wait together go in one write.
+async fn send_requests(
+    write: &mut (impl AsyncWrite + Unpin),
+    mut encoder: FrameEncoder,
+    mut receiver: mpsc::Receiver<PendingCall>,
+    pending: &Pending,
+    channel: Channel,
+) -> Result<(), Unreachable> {
+    let mut number = 2_u128;
+    let mut out = BytesMut::new();
+    let mut calls = Vec::new();
+    while receiver.recv_many(&mut calls, CALLS_MAX).await > 0 {
+        if channel == Channel::Forward {
+            after_ready_tasks().await;
+            calls.extend(std::iter::from_fn(|| receiver.try_recv().ok()).take(CALLS_MAX));
+        }
+        for PendingCall { opcode, body, answer } in calls.drain(..) {
+            if answer.is_closed() {
+                continue;
+            }
+            number += 1;
+            let id = number.to_be_bytes();
+            pending.lock().insert(id, answer);
+            for chunk in chunking::split(body) {
+                chunking::put_request(&mut encoder, &mut out, id, opcode, &chunk)
+                    .map_err(Unreachable::new)?;
+                if out.len() >= GATHERED_BYTES_MAX {
+                    send_frames(write, &mut out).await.map_err(Unreachable::new)?;
+                    // A long message must not occupy this thread, even if the peer accepts it at once.
+                    yield_now().await;
+                }
+            }
+            // Requests whose callers gave up must not stay for ever.
+            if number.is_multiple_of(CALLS_MAX as u128) {
+                pending.lock().retain(|_, answer| !answer.is_closed());
+            }
+        }
+        send_frames(write, &mut out).await.map_err(Unreachable::new)?;
+    }
+    Ok(())
 }

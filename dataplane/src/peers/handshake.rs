@@ -12,6 +12,8 @@
 //! and the cluster that it was made for. The responder sends nothing about itself before the initiator has proved that
 //! it knows the secret. Proofs are compared in constant time. An initiator without a valid proof gets `SRV-008`; one of
 //! another cluster, or one that wants another node, `SRV-030`.
+//!
+//! A responder that accepts several secrets answers with the one that the initiator has used.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use hmac::{Hmac, KeyInit, Mac};
@@ -131,14 +133,14 @@ impl<'a> Responder<'a> {
             }
             (Some(&PROOF), Some((init, challenge))) => {
                 let proof = message.get(1..).unwrap_or_default();
-                mac(self.secret, &[INITIATOR_LABEL, &init, &challenge])
-                    .verify_slice(proof)
-                    .map_err(|_| invalid_proof())?;
+                let has_signed = |secret: &&ClusterSecret| {
+                    mac(secret, &[INITIATOR_LABEL, &init, &challenge]).verify_slice(proof).is_ok()
+                };
+                let secret = self.secret.accepted().find(has_signed).ok_or_else(invalid_proof)?;
                 let (wanted, identity) = read_init(init.clone())?;
                 handler.check_peer(&identity, wanted)?;
                 let own = handler.identity().encode();
-                let proof =
-                    mac(self.secret, &[RESPONDER_LABEL, &init, &challenge, &own]).finalize().into_bytes();
+                let proof = mac(secret, &[RESPONDER_LABEL, &init, &challenge, &own]).finalize().into_bytes();
                 Ok(([&proof[..], &own].concat().into(), Some(identity)))
             }
             _ => Err(malformed()),

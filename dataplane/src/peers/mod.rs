@@ -26,8 +26,12 @@ mod secret;
 mod serve;
 mod transport;
 
+use std::io;
 use std::time::Duration;
 
+use bytes::BytesMut;
+use tokio::io::{AsyncWrite, AsyncWriteExt as _};
+use tokio::time::timeout;
 use vaylix_access::peers::PeerCall;
 use vaylix_proto::opcode::Opcode;
 
@@ -45,6 +49,12 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = vaylix_access::peers::ENTRY_BYTES_MA
 
 /// Requests of one connection that are answered at the same time.
 const CALLS_MAX: usize = 64;
+
+/// The same for requests of clients. The follower gives each user a share, and many users can have theirs.
+const FORWARDED_CALLS_MAX: usize = 4096;
+
+/// Messages that wait together go in one write, until it has this many bytes.
+const GATHERED_BYTES_MAX: usize = 256 * 1024;
 
 /// How long a peer may accept no data.
 const STALL_MAX: Duration = Duration::from_secs(5);
@@ -91,4 +101,17 @@ fn route(call: PeerCall) -> (Opcode, Channel) {
 fn call_of(opcode: Opcode) -> Option<PeerCall> {
     use PeerCall::{Append, Ask, Forward, Heartbeat, Snapshot, Vote};
     [Ask, Vote, Heartbeat, Append, Snapshot, Forward].into_iter().find(|call| route(*call).0 == opcode)
+}
+
+/// Sends these frames, and empties the buffer.
+async fn send_frames(write: &mut (impl AsyncWrite + Unpin), frames: &mut BytesMut) -> io::Result<()> {
+    let sent = async {
+        write.write_all(frames).await?;
+        // TLS keeps the bytes for which the socket has no room.
+        write.flush().await
+    };
+    let stalled = |_elapsed| io::Error::new(io::ErrorKind::TimedOut, "peer stopped reading");
+    timeout(STALL_MAX, sent).await.map_err(stalled)??;
+    frames.clear();
+    Ok(())
 }

@@ -46,7 +46,7 @@ impl RejectionLog {
     }
 
     /// How often it has happened since the last warning, if another one is due.
-    fn warning_due(&self, from: IpAddr, reason: &str, now: Instant) -> Option<u64> {
+    pub(crate) fn warning_due(&self, from: IpAddr, reason: &str, now: Instant) -> Option<u64> {
         let mut warnings = self.0.lock();
         let key = (from, reason.into());
         if let Some(last) = warnings.get_mut(&key) {

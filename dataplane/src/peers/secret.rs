@@ -12,6 +12,7 @@ const BYTES_MIN: usize = 16;
 const KEY_LEN: usize = 32;
 const FROM_SECRET: &[u8] = b"vaylix peer key v1";
 const FOR_TOKENS: &[u8] = b"vaylix etcd token key v1";
+const FOR_TLS: &[u8] = b"vaylix tls authority v1";
 const FROM_PASSWORD: &[u8] = b"vaylix peer key from a replication password v1";
 
 /// Memory, passes and lanes of the derivation from a password. Once per start.
@@ -21,7 +22,11 @@ const ARGON2_LANES: u32 = 1;
 
 /// The key with which nodes authenticate each other. It is derived from the secret, which is not kept. Never shown.
 #[derive(Clone)]
-pub struct ClusterSecret(Zeroizing<[u8; KEY_LEN]>);
+pub struct ClusterSecret {
+    key: Zeroizing<[u8; KEY_LEN]>,
+    /// Secrets that are accepted too, while the cluster changes from one to another.
+    others: Vec<Self>,
+}
 
 /// The secret is too short to be one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -37,7 +42,7 @@ impl ClusterSecret {
         if secret.len() < BYTES_MIN {
             return Err(TooShort(secret.len()));
         }
-        Ok(Self(Self::derive(secret, FROM_SECRET)))
+        Ok(Self { key: Self::derive(secret, FROM_SECRET), others: Vec::new() })
     }
 
     /// From a user and a password, stretched, since a password is easier to guess than a secret.
@@ -54,13 +59,31 @@ impl ClusterSecret {
             &salt,
             key.as_mut(),
         )?;
-        Ok(Self(key))
+        Ok(Self { key, others: Vec::new() })
+    }
+
+    /// The same secret, with which a node proves itself. It accepts nodes with `other` too.
+    #[must_use]
+    pub fn also_accepting(mut self, other: Self) -> Self {
+        self.others.push(other);
+        self
+    }
+
+    /// This secret, and then the others that are accepted.
+    pub fn accepted(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(&self.others)
+    }
+
+    /// The key of the authority for automatic certificates, which tells nothing about this one.
+    #[must_use]
+    pub fn for_tls(&self) -> Zeroizing<[u8; KEY_LEN]> {
+        Self::derive(&*self.key, FOR_TLS)
     }
 
     /// A key for the tokens of etcd's API, which tells nothing about this one.
     #[must_use]
     pub fn for_tokens(&self) -> Zeroizing<[u8; KEY_LEN]> {
-        Self::derive(&*self.0, FOR_TOKENS)
+        Self::derive(&*self.key, FOR_TOKENS)
     }
 
     fn derive(secret: &[u8], purpose: &[u8]) -> Zeroizing<[u8; KEY_LEN]> {
@@ -72,7 +95,7 @@ impl ClusterSecret {
     }
 
     pub(super) fn key(&self) -> &[u8; KEY_LEN] {
-        &self.0
+        &self.key
     }
 }
 

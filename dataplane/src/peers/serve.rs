@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{Semaphore, mpsc};
-use tokio::time::timeout;
 use vaylix_access::peers::{AppendQueue, NodeIdentity, PeerCall, RpcHandler};
+use vaylix_fairness::{User, after_ready_tasks};
 use vaylix_proto::error::WireError;
 use vaylix_proto::frame::{Compression, FRAME_LEN_MAX, FrameEncoder};
 use vaylix_proto::opcode::Opcode;
@@ -16,7 +16,7 @@ use vaylix_proto::{Code, ErrorReply};
 
 use super::chunking::{self, ChunkError, Reassembler};
 use super::handshake::Responder;
-use super::{CALLS_MAX, ClusterSecret, STALL_MAX, call_of};
+use super::{CALLS_MAX, ClusterSecret, FORWARDED_CALLS_MAX, GATHERED_BYTES_MAX, call_of, send_frames};
 use crate::input::Input;
 
 const READ_BYTES: usize = 64 * 1024;
@@ -37,8 +37,6 @@ pub(crate) enum End {
     Chunk(#[from] ChunkError),
     #[error("unexpected frame")]
     UnexpectedFrame,
-    #[error("peer stopped reading")]
-    Stalled,
     #[error("lost: {0}")]
     Lost(#[from] io::Error),
 }
@@ -89,6 +87,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> PeerSession<'a, S> {
 
     /// Answers the requests of the authenticated node until the connection ends.
     pub(crate) async fn serve(mut self, caller: NodeIdentity) -> End {
+        vaylix_fairness::work_for(User::NODE);
         self.input.decoder.set_max_frame_len(FRAME_LEN_MAX);
         tracing::debug!(target: "server.peers", peer = %caller.name, "peer connected");
         let caller = Arc::new(caller);
@@ -114,7 +113,8 @@ async fn read_requests<R: AsyncRead + Unpin>(
     handler: &RpcHandler,
     answers: mpsc::Sender<Answer>,
 ) -> Result<(), End> {
-    let permits = Arc::new(Semaphore::new(CALLS_MAX));
+    let own_permits = Arc::new(Semaphore::new(CALLS_MAX));
+    let forwarded_permits = Arc::new(Semaphore::new(FORWARDED_CALLS_MAX));
     let mut reassembler = Reassembler::default();
     let mut appends = None;
     loop {
@@ -132,9 +132,11 @@ async fn read_requests<R: AsyncRead + Unpin>(
             queue.push(message, Box::new(move |answer| drop(slot.send((id, answer))))).await;
             continue;
         }
-        let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return Ok(()) };
+        let permits = if call == PeerCall::Forward { &forwarded_permits } else { &own_permits };
+        let Ok(permit) = Arc::clone(permits).acquire_owned().await else { return Ok(()) };
         let (handler, caller, answers) = (handler.clone(), Arc::clone(&caller), answers.clone());
-        tokio::spawn(async move {
+        // A forwarded request names its user, and takes turns from then on.
+        vaylix_fairness::spawn(async move {
             let answer = handler.answer(&caller, call, message).await;
             // The connection may be gone.
             drop(answers.send((id, answer)).await);
@@ -150,9 +152,14 @@ async fn write_replies<W: AsyncWrite + Unpin>(
 ) -> Result<(), End> {
     let mut out = BytesMut::new();
     while let Some((id, answer)) = answered.recv().await {
-        out.clear();
         chunking::put_answer(encoder, &mut out, id, answer)?;
-        timeout(STALL_MAX, write.write_all(&out)).await.map_err(|_| End::Stalled)??;
+        after_ready_tasks().await;
+        while out.len() < GATHERED_BYTES_MAX
+            && let Ok((id, answer)) = answered.try_recv()
+        {
+            chunking::put_answer(encoder, &mut out, id, answer)?;
+        }
+        send_frames(write, &mut out).await?;
     }
     Ok(())
 }

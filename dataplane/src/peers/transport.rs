@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -15,6 +15,8 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use tokio_rustls::rustls::CertificateError;
+use tokio_rustls::rustls::Error::InvalidCertificate;
 use vaylix_access::BoxFuture;
 use vaylix_access::peers::{
     Connections, Peer, PeerCall, PeerResponseFuture, PeerTransport, PreconnectFuture, RpcHandler, Unreachable,
@@ -23,7 +25,7 @@ use vaylix_proto::frame::Compression;
 
 use super::connection::PeerConnection;
 use super::{BACKOFF_MAX, BACKOFF_MIN, CONNECT_TIME_MAX, Channel, ClusterSecret, HANDSHAKE_TIME_MAX, route};
-use vaylix_client::protocol::{Stream, certificates, sockets};
+use vaylix_client::protocol::{Stream, sockets};
 use vaylix_tls::{SharedTlsConfig, TlsConfig};
 
 /// Connections to peers over TCP.
@@ -45,6 +47,9 @@ pub struct Transport {
 #[derive(Default)]
 struct PeerSlot {
     link: tokio::sync::Mutex<Link>,
+    /// The connection while `link` is open. Calls then need not queue for `link`, behind the task of a user
+    /// that waits for its turn.
+    open: Mutex<Weak<PeerConnection>>,
     backoff: Mutex<Backoff>,
     /// Whether there ever was a connection.
     was_open: AtomicBool,
@@ -104,6 +109,9 @@ impl Transport {
         channel: Channel,
     ) -> Result<Arc<PeerConnection>, Unreachable> {
         let handler = self.handler.get().ok_or_else(|| Unreachable::new("the node has not started"))?;
+        if let Some(open) = slot.open.lock().upgrade().filter(|open| open.is_usable(handler)) {
+            return Ok(open);
+        }
         let mut link = slot.link.lock().await;
         let opened = loop {
             match &mut *link {
@@ -136,6 +144,7 @@ impl Transport {
         drop(counts);
         tracing::debug!(target: "server.peers", address = %peer.address, lane = ?channel, "connected to peer");
         *link = Link::Open(Arc::clone(&opened));
+        *slot.open.lock() = Arc::downgrade(&opened);
         Ok(opened)
     }
 
@@ -200,6 +209,7 @@ impl Transport {
                 let mut link = slot.link.lock().await;
                 if matches!(&*link, Link::Open(current) if Arc::ptr_eq(current, &connection)) {
                     *link = Link::Closed;
+                    *slot.open.lock() = Weak::new();
                 }
                 if channel == Channel::Control {
                     self.count_disconnect(peer);
@@ -273,8 +283,7 @@ impl Backoff {
     }
 }
 
-/// Runs the TLS handshake as a client, with the certificate of this node. Certificates of peers are verified against
-/// the authorities for client certificates, or if there are none, against those of the system.
+/// Runs the TLS handshake as a client, with the certificate of this node.
 async fn tls_handshake(
     stream: TcpStream,
     tls_config: &TlsConfig,
@@ -283,18 +292,20 @@ async fn tls_handshake(
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
     let name = ServerName::try_from(host).map_err(Unreachable::new)?;
-    let trusted = match tls_config.authorities() {
-        Some(authorities) => Arc::clone(authorities),
-        None => Arc::new(
-            certificates::authorities(None)
-                .map_err(|_| Unreachable::new("no trusted certificates found on this system"))?,
-        ),
-    };
-    let config = tls_config.client_config(trusted).map_err(Unreachable::new)?;
-    TlsConnector::from(Arc::new(config)).connect(name, stream).await.map_err(|error| {
-        Unreachable::new(format_args!("TLS with the peer: {error} (its certificate must name the host in its address, and be \
-                             issued by an authority in --tls-client-ca or, without that option, one of the system or \
-                             in SSL_CERT_FILE)"))
+    let config = tls_config.node_authorities().and_then(|trusted| tls_config.client_config(trusted));
+    let connector = TlsConnector::from(Arc::new(config.map_err(Unreachable::new)?));
+    connector.connect(name, stream).await.map_err(|error| {
+        let advice = match vaylix_tls::library_error(&error) {
+            Some(InvalidCertificate(CertificateError::UnknownIssuer)) if tls_config.is_automatic() => {
+                "the two nodes do not have the same cluster secret, or the other one lacks --tls-auto"
+            }
+            Some(InvalidCertificate(_)) => {
+                "its certificate must name the host in its address, and be issued by an authority in --tls-ca, else in \
+                 --tls-client-ca, else one of the system or in SSL_CERT_FILE"
+            }
+            _ => "all nodes need TLS, or none",
+        };
+        Unreachable::new(format_args!("TLS with the peer: {error} ({advice})"))
     })
 }
 

@@ -10,7 +10,7 @@
 //! - A follower collects the writes that have arrived for the leader, and sends them before it does anything
 //!   else.
 //! - Memory is bounded: requests are not handled while [`Replies::is_full`], and bytes are not read while
-//!   there are requests to handle.
+//!   there are requests to handle. Large requests and answers wait for the [room](super::room) of their user.
 //! - Requests that arrived completely are answered before the connection ends, unless the client does not read the
 //!   answers or the server's grace period is over.
 
@@ -25,29 +25,30 @@ use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
-use tokio::time::Sleep;
+use tokio::time::{Sleep, timeout};
 use tracing::Span;
 use tracing::field::Empty;
 use vaylix_access::{
-    AuditedResponse, AuthorizedRequest, ForwardedRequests, Login, MemoryLevel, Metric, RequestContext,
-    Watches,
+    AuditedResponse, AuthorizedRequest, ForwardedRequests, Identity, Login, MemoryLevel, Metric,
+    RequestContext, Watches, errors,
 };
-use vaylix_proto::Command;
 use vaylix_proto::error::WireError;
 use vaylix_proto::frame::FrameDecoder;
 use vaylix_proto::hello::{Agreement, Capabilities};
 use vaylix_proto::opcode::Opcode;
 use vaylix_proto::request::{Request, RequestId, WriteId};
+use vaylix_proto::{Command, Reply};
 
 use vaylix_telemetry::Trace;
 
 use super::limits::{
-    FULL_MEMORY_STALL_MAX, HOUSEKEEPING_EVERY, READ_BYTES_MAX, READ_BYTES_MIN, REQUESTS_PER_YIELD,
-    WRITE_STALL_MAX,
+    FULL_MEMORY_STALL_MAX, HOUSEKEEPING_EVERY, LARGE_MESSAGE_BYTES, READ_BYTES_MAX, READ_BYTES_MIN,
+    REQUESTS_PER_YIELD, WRITE_STALL_MAX,
 };
-use super::registry::ConnectionSlot;
+use super::registry::{ConnectionSlot, Full};
 use super::replies::{FrameTooSmall, Outbox, Replies};
-use super::reply_len::value_body_len;
+use super::reply_len::{body_len, value_body_len};
+use super::room::Taken;
 use super::serve::Server;
 use super::session::{Action, Session, check_deadline, deadline};
 
@@ -81,6 +82,8 @@ pub(crate) enum End {
 pub(crate) struct Connection<'a, S> {
     stream: &'a mut S,
     input: BytesMut,
+    /// The room of the large request that is arriving.
+    request_room: Taken,
     decoder: FrameDecoder,
     max_frame_len: u32,
     capabilities: Capabilities,
@@ -139,14 +142,13 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         let now = Instant::now();
         let Agreement { compression, max_frame_len, capabilities } = agreement;
         let read_revision = capabilities.contains(Capabilities::REVISIONS).then(|| server.gateway.revision());
-        let mut replies = Replies::new(compression, max_frame_len, read_revision);
+        let mut replies =
+            Replies::new(compression, max_frame_len, read_revision, server.rooms.answers.clone());
         let answer_bytes_max = replies.outbox().answer_bytes_max();
-        let gateway = server.gateway.clone();
         let forwards = capabilities.contains(Capabilities::FORWARDING);
-        let mut session = Session::new(gateway, slot.id().0, peer, now, answer_bytes_max, forwards);
-        if session.is_authenticated() {
-            slot.mark_authenticated();
-        }
+        let mut session = Session::new(&server, slot.id().0, peer, now, answer_bytes_max, forwards);
+        // A server without logins has no guests, so the claim succeeds.
+        let is_refused = session.client().identity().is_some_and(|login| slot.claim(login.claim()).is_err());
         if capabilities.contains(Capabilities::LINEARIZABLE_FOLLOWER_READS) {
             session.client().set_linearizable_reads();
         }
@@ -156,6 +158,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         Self {
             stream,
             input,
+            request_room: Taken::default(),
             decoder: FrameDecoder::new(max_frame_len),
             max_frame_len,
             capabilities,
@@ -175,7 +178,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 is_armed: true,
             },
             reads_first: false,
-            ending: None,
+            ending: is_refused.then_some(End::ClosedByServer),
         }
     }
 
@@ -196,10 +199,14 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         if needs_more && self.replies.is_done() && self.ending.is_some() {
             return self.ending.take().map_or(Ok(()), Err);
         }
+        let reads = needs_more && self.ending.is_none();
+        if reads && self.input.len() > LARGE_MESSAGE_BYTES && self.request_room.is_empty() {
+            Box::pin(self.wait_for_request_room()).await?;
+        }
         if !self.replies.has_writes() {
             self.slot.mark_idle(self.clock.received_at);
         }
-        match self.wait(needs_more && self.ending.is_none()).await? {
+        match self.wait(reads).await? {
             Event::Answered(answer) => {
                 self.clock.handled_at = Instant::now();
                 self.replies.finish_write(answer)?;
@@ -233,7 +240,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 return Ok(false);
             }
             match self.decoder.decode(&mut self.input) {
-                Ok(Some(body)) => self.request(body).await?,
+                Ok(Some(body)) => {
+                    self.request(body).await?;
+                    self.request_room.release();
+                }
                 Ok(None) => return Ok(true),
                 Err(error) => {
                     self.fail_decoding(error);
@@ -245,6 +255,51 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 handled = 0;
                 tokio::task::yield_now().await;
             }
+        }
+    }
+
+    /// Waits until the user has room for the rest of the frame that is arriving.
+    async fn wait_for_request_room(&mut self) -> Result<(), End> {
+        let len = self.input.len() + self.decoder.needed();
+        if !self.server.rooms.requests.try_take(len, &mut self.request_room) {
+            self.drain_writes().await?;
+            self.request_room = self.wait_for_room(self.server.rooms.requests.take(len)).await?;
+            self.clock.received_at = Instant::now();
+        }
+        Ok(())
+    }
+
+    /// Waits until the user has room for an answer, or refuses the read that has made it.
+    async fn wait_for_answer_room(&mut self, answer: &mut AuditedResponse, len: usize) -> Result<(), End> {
+        if self.replies.outbox().try_take_room(len) {
+            return Ok(());
+        }
+        let mut place = Taken::default();
+        let shares_memory = matches!(answer.result(), Ok(Reply::Value(_) | Reply::Strings(_)));
+        // A write has happened, so its answer cannot be refused.
+        let is_write = answer.revision().is_some();
+        if shares_memory || is_write || self.server.rooms.waiting_copies.try_take(1, &mut place) {
+            let taken = self.wait_for_room(self.server.rooms.answers.take(len)).await?;
+            self.replies.outbox().keep_room(taken);
+        } else {
+            answer.replace(errors::busy("other sessions of this user have not read their answers"));
+        }
+        Ok(())
+    }
+
+    /// Sends earlier answers meanwhile, and ends a connection that does not read them: others may wait for it.
+    async fn wait_for_room(&mut self, room: impl Future<Output = Taken>) -> Result<Taken, End> {
+        let mut room = pin!(room);
+        loop {
+            let taken =
+                timeout(HOUSEKEEPING_EVERY, flush_while(self.stream, self.replies.outbox(), &mut room));
+            tokio::select! {
+                taken = taken => if let Ok(taken) = taken {
+                    return Ok(taken);
+                },
+                () = self.slot.close_requested() => return Err(End::ClosedByServer),
+            }
+            self.check_reading(Instant::now())?;
         }
     }
 
@@ -305,7 +360,12 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             // Boxed: this future is large, and every request would have to carry it along.
             ControlFlow::Continue(action) => Box::pin(self.perform(&request, action)).await?,
         };
-        answer.map_or(Ok(()), |answer| self.answer(opcode, answer))
+        let Some(mut answer) = answer else { return Ok(()) };
+        let len = body_len(answer.result());
+        if len > LARGE_MESSAGE_BYTES {
+            Box::pin(self.wait_for_answer_room(&mut answer, len)).await?;
+        }
+        self.answer(opcode, answer)
     }
 
     /// Answers the latest request. Only writes outside of transactions are answered in another way.
@@ -510,10 +570,17 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     /// A login is not cancelled by a deadline once it has begun: it must be counted, whatever its result.
     async fn login(&mut self, login: Login) -> AuditedResponse {
         let login = self.server.gateway.login(self.session.client(), login.awaited());
-        let answer = flush_while(self.stream, self.replies.outbox(), login).await;
+        let mut answer = flush_while(self.stream, self.replies.outbox(), login).await;
         self.session.on_login();
-        if self.session.is_authenticated() {
-            self.slot.mark_authenticated();
+        let claim = self.session.client().identity().map(Identity::claim);
+        if let Some(Err(Full)) = claim.map(|claim| self.slot.claim(claim)) {
+            let sessions_max = self.server.settings.sessions_max;
+            // Clients try again after this code. They give up after `SRV-013` in the answer to a login.
+            answer.replace(errors::busy(format_args!(
+                "max_connections is {sessions_max}, and this user has its share of them"
+            )));
+            self.input = BytesMut::new();
+            self.ending = Some(End::ClosedByServer);
         }
         answer
     }
@@ -625,7 +692,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         }
         let now = Instant::now();
         let is_done = self.replies.is_done();
-        let soon = (!self.clock.is_quiet || !is_done).then_some(now + HOUSEKEEPING_EVERY);
+        let soon = (!self.clock.is_quiet || !is_done || !self.request_room.is_empty())
+            .then_some(now + HOUSEKEEPING_EVERY);
         let idle = self.server.settings.idle_timeout.filter(|_| is_done && !self.is_watching());
         let idle = idle.and_then(|timeout| self.clock.handled_at.checked_add(timeout));
         if let Some(at) = soon.into_iter().chain(idle).min() {
@@ -634,16 +702,21 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         }
     }
 
+    /// Ends the connection when its client does not read.
+    fn check_reading(&mut self, now: Instant) -> Result<(), End> {
+        let outbox = self.replies.outbox();
+        let holds_scarce_memory = outbox.holds_scarce_room()
+            || outbox.has_backlog() && self.server.gateway.memory_level() == MemoryLevel::Full;
+        let stall_max = if holds_scarce_memory { FULL_MEMORY_STALL_MAX } else { WRITE_STALL_MAX };
+        if outbox.stalled_for(now) >= stall_max { Err(End::Stalled) } else { Ok(()) }
+    }
+
     /// Ends the connection when it has been idle or stuck for too long; releases memory when it is quiet.
     fn housekeeping(&mut self) -> Result<(), End> {
         let now = Instant::now();
-        let outbox = self.replies.outbox();
-        let holds_scarce_memory =
-            outbox.has_backlog() && self.server.gateway.memory_level() == MemoryLevel::Full;
-        if outbox.stalled_for(now)
-            >= if holds_scarce_memory { FULL_MEMORY_STALL_MAX } else { WRITE_STALL_MAX }
-        {
-            return Err(End::Stalled);
+        self.check_reading(now)?;
+        if !self.request_room.is_empty() && now.duration_since(self.clock.received_at) >= WRITE_STALL_MAX {
+            return Err(End::Idle);
         }
         if self.ending.is_some() || !self.replies.is_done() {
             return Ok(());

@@ -95,9 +95,10 @@ impl Hello {
         if answer.accepted_capabilities.contains(Capabilities::CLUSTER_ID) {
             answer.server_id = gateway.cluster_id();
         }
+        let stranger = gateway.requires_login().then(vaylix_fairness::current);
         if answer.agreement().is_some()
             && !self.is_peer(settings)
-            && slot.acquire_session(Instant::now()) == Err(Full)
+            && slot.acquire_session(Instant::now(), stranger) == Err(Full)
         {
             return too_many_sessions(settings.sessions_max);
         }

@@ -15,6 +15,18 @@ pub(crate) const HELLO_LEN_MAX: u32 = 2 * 65_535 + 20;
 /// may come on top, and no reply is longer than a frame.
 pub(crate) const REPLY_BYTES_HIGH: usize = 256 * 1024;
 
+/// The same for a connection whose user has no room left for answers.
+pub(crate) const REPLY_BYTES_LOW: usize = 16 * 1024;
+
+/// A request or an answer above this size waits for room among such messages of its user.
+pub(crate) const LARGE_MESSAGE_BYTES: usize = 64 * 1024;
+
+/// Lists and pages of one user that wait for such room. Each has its own copy of the keys.
+pub(crate) const COPIED_ANSWERS_WAITING_MAX: u32 = 16;
+
+/// Connections that a full server accepts to learn their users. They use file descriptors of [`PEERS_MAX`].
+pub(crate) const GUESTS_MAX: usize = 128;
+
 /// Encoded bytes that may wait for a slow reader before its watches make no more frames.
 pub(crate) const PUSHED_BYTES_HIGH: usize = 64 * 1024;
 
@@ -37,11 +49,12 @@ pub(crate) const TRANSACTION_BYTES_MAX: usize = 48 * 1024 * 1024;
 /// The interval of a connection's housekeeping: it shrinks buffers, and detects idle clients and stalled readers.
 pub(crate) const HOUSEKEEPING_EVERY: Duration = Duration::from_secs(1);
 
-/// A connection whose client accepts no data during this time is closed.
+/// A connection whose client accepts no data during this time is closed. So is one that stops within a large
+/// request.
 pub(crate) const WRITE_STALL_MAX: Duration = Duration::from_secs(60);
 
-/// How long a client may accept none of a backlog of answers while the memory is full: each can take a frame,
-/// and no delete frees it.
+/// How long a client may accept none of a backlog of answers while the memory is full, or the room of its
+/// user: each can take a frame, and no delete frees it.
 pub(crate) const FULL_MEMORY_STALL_MAX: Duration = Duration::from_secs(2);
 
 /// How long a connection that is being closed waits for its peer to close too, so that the last replies are

@@ -14,8 +14,10 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Resource, getrlimit};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::runtime::Handle;
 use tokio::task::{JoinError, JoinSet};
-use vaylix_access::{BoxFuture, Gateway};
+use vaylix_access::{BoxFuture, Gateway, network};
+use vaylix_fairness::{Turns, User};
 use vaylix_proto::Code;
 
 use crate::peers::RejectionLog;
@@ -25,6 +27,7 @@ use super::limits::{
     OTHER_CONNECTIONS_DEFAULT, PEERS_MAX,
 };
 use super::registry::Registry;
+use super::room::UserRooms;
 use super::serve::{Server, serve_connection};
 use super::settings::Settings;
 
@@ -80,18 +83,15 @@ impl Socket {
     /// Makes a listener of the address, which serves with `gateway`.
     #[must_use]
     pub fn listen(self, gateway: Gateway, settings: Settings) -> Listener {
-        Listener {
-            socket: self.0,
-            server: Arc::new(Server { gateway, settings, rejections: RejectionLog::default() }),
-            other_connections: OTHER_CONNECTIONS_DEFAULT,
-        }
+        Listener { socket: self.0, gateway, settings, other_connections: OTHER_CONNECTIONS_DEFAULT }
     }
 }
 
 /// A bound socket that has not begun to serve.
 pub struct Listener {
     socket: TcpListener,
-    server: Arc<Server>,
+    gateway: Gateway,
+    settings: Settings,
     other_connections: usize,
 }
 
@@ -136,9 +136,16 @@ impl Listener {
     /// Not generic: the code of the whole server is compiled in this crate, not in each one that calls [`serve`](Self::serve).
     fn serve_until(self, mut shutdown: BoxFuture<'_, ()>) -> BoxFuture<'_, ShutdownSummary> {
         Box::pin(async move {
-            let Self { socket, server, other_connections } = self;
+            let Self { socket, gateway, settings, other_connections } = self;
+            let server = Arc::new(Server {
+                rooms: UserRooms::new(gateway.room_bytes()),
+                rejections: RejectionLog::default(),
+                gateway,
+                settings,
+            });
             let settings = &server.settings;
             let registry = Registry::new(settings.sessions_max, settings.handshakes_max, Instant::now());
+            let turns = Turns::new(Handle::current());
             let mut tasks = JoinSet::new();
             let mut backoff = Backoff::default();
             let mut warned_at = None::<Instant>;
@@ -154,7 +161,8 @@ impl Listener {
                     Some(ended) = tasks.join_next() => report(ended),
                     accepted = backoff.accept(&socket), if tasks.len() < connections_max => match accepted {
                         Ok((stream, peer)) => {
-                            tasks.spawn(serve_connection(stream, peer, registry.register(), Arc::clone(&server)));
+                            let served = serve_connection(stream, peer, registry.register(), Arc::clone(&server));
+                            tasks.spawn(turns.take(User::at(network(peer.ip())), served));
                         }
                         Err(error) => {
                             // Perhaps out of file descriptors: closing a connection without a hello frees one.

@@ -20,6 +20,7 @@ mod listener;
 mod registry;
 mod replies;
 mod reply_len;
+mod room;
 mod serve;
 mod session;
 mod settings;

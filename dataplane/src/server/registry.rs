@@ -1,9 +1,11 @@
-//! The open connections: two bounded groups, and which connection is closed when one of them is full.
+//! The open connections: bounded groups, and which connection is closed when one of them is full.
 //!
 //! - **Handshakes** have not completed their hello. They cost little more than a socket, so many are accepted. When
 //!   that limit is reached, the oldest one is closed, so silent sockets can never keep a client out.
-//! - **Sessions** have completed it. When that limit is reached, the session that has been idle longest *without ever
-//!   having logged in* is closed; if every session has logged in or is busy, the new client is rejected.
+//! - **Sessions** have completed it. When that limit is reached, a new client becomes a *guest*: only its login
+//!   tells who it is. It then takes the place of the session that has been idle longest *without ever having logged
+//!   in*, or else of the newest session of the user who has the most. A user who has its share is refused.
+//!   A server without logins has one user, and rejects the hello.
 //!
 //! **Peers**, connections of authenticated nodes, are counted apart from both.
 //!
@@ -19,8 +21,9 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
+use vaylix_fairness::{Claim, Holders, User, oldest_of_most_frequent};
 
-use super::limits::PEERS_MAX;
+use super::limits::{GUESTS_MAX, PEERS_MAX};
 
 /// Number of a connection since the start of the server, from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -45,7 +48,24 @@ struct OpenConnections {
     is_closing: bool,
     handshakes: BTreeMap<ConnectionId, oneshot::Sender<()>>,
     sessions: HashMap<ConnectionId, SessionSlot>,
+    /// With the addresses of their clients.
+    guests: BTreeMap<ConnectionId, (User, SessionSlot)>,
+    holders: Holders,
     peers: HashMap<ConnectionId, oneshot::Sender<()>>,
+}
+
+impl OpenConnections {
+    fn remove_session(&mut self, id: ConnectionId) {
+        self.sessions.remove(&id);
+        self.guests.remove(&id);
+        self.holders.remove(id.0);
+    }
+
+    /// The session without a login that has been idle longest.
+    fn longest_idle(&self) -> Option<ConnectionId> {
+        let sessions = self.sessions.iter().map(|(id, slot)| (slot.idle.0.load(Ordering::Relaxed), *id));
+        sessions.filter(|(since, _)| *since != PROTECTED).min().map(|(_, id)| id)
+    }
 }
 
 /// The slot of a session. Dropping it closes the session.
@@ -99,6 +119,7 @@ impl Registry {
         connections.is_closing = true;
         connections.handshakes.clear();
         connections.sessions.clear();
+        connections.guests.clear();
     }
 
     /// Closes the connections of nodes.
@@ -133,31 +154,32 @@ impl ConnectionSlot {
         self.id
     }
 
-    /// Turns the connection into a session. If all slots are taken, closes an idle session without a login.
+    /// Turns the connection into a session. If all slots are taken, a `stranger` who has yet to log in becomes a
+    /// guest.
     ///
     /// # Errors
-    /// [`Full`] when no session may be closed; the connection stays without a session.
-    pub(crate) fn acquire_session(&mut self, now: Instant) -> Result<(), Full> {
+    /// [`Full`] for a client that needs no login; the connection stays without a session.
+    pub(crate) fn acquire_session(&mut self, now: Instant, stranger: Option<User>) -> Result<(), Full> {
         let mut connections = self.registry.connections.lock();
-        if connections.is_closing || !connections.handshakes.contains_key(&self.id) {
-            // The connection has to close already; `close_requested` completes.
-            return Ok(());
+        let is_full = connections.sessions.len() >= self.registry.sessions_max;
+        if is_full && stranger.is_none() {
+            return Err(Full);
         }
-        if connections.sessions.len() >= self.registry.sessions_max {
-            let evicted = connections
-                .sessions
-                .iter()
-                .map(|(id, slot)| (slot.idle.0.load(Ordering::Relaxed), *id))
-                .filter(|(since, _)| *since != PROTECTED)
-                .min();
-            let Some((_, evicted)) = evicted else { return Err(Full) };
-            connections.sessions.remove(&evicted);
-        }
+        // Without an entry the connection has to close already; `close_requested` completes.
         let Some(keep_open) = connections.handshakes.remove(&self.id) else { return Ok(()) };
         self.idle.0.store(self.registry.millis(now), Ordering::Relaxed);
-        connections
-            .sessions
-            .insert(self.id, SessionSlot { idle: Arc::clone(&self.idle), _keep_open: keep_open });
+        let slot = SessionSlot { idle: Arc::clone(&self.idle), _keep_open: keep_open };
+        match stranger {
+            Some(stranger) if is_full => {
+                if connections.guests.len() >= GUESTS_MAX {
+                    let guests = connections.guests.iter().map(|(id, (stranger, _))| (id.0, *stranger));
+                    let oldest = oldest_of_most_frequent(guests).expect("there are guests");
+                    connections.remove_session(ConnectionId(oldest));
+                }
+                connections.guests.insert(self.id, (stranger, slot));
+            }
+            _ => drop(connections.sessions.insert(self.id, slot)),
+        }
         Ok(())
     }
 
@@ -177,10 +199,35 @@ impl ConnectionSlot {
         true
     }
 
-    /// The session has logged in: it is not closed in favour of another one.
-    pub(crate) fn mark_authenticated(&mut self) {
+    /// The session has logged in: it counts for this user, and the current task works for that user.
+    ///
+    /// # Errors
+    /// [`Full`] for a guest whose user has its share of the sessions.
+    pub(crate) fn claim(&mut self, claim: Claim) -> Result<(), Full> {
+        vaylix_fairness::work_for(claim.user);
         self.is_authenticated = true;
         self.idle.0.store(PROTECTED, Ordering::Relaxed);
+        let mut connections = self.registry.connections.lock();
+        if connections.guests.contains_key(&self.id)
+            && connections.sessions.len() >= self.registry.sessions_max
+        {
+            let of_other_user = || connections.holders.to_close_for(claim).map(ConnectionId);
+            let closed = connections.longest_idle().or_else(of_other_user).ok_or(Full)?;
+            if connections.holders.user_of(closed.0).is_some() {
+                tracing::warn!(
+                    target: "server.connection", connection_id = closed.0,
+                    "--max-connections is reached: closed a session of the user with the most, for another user"
+                );
+            }
+            connections.remove_session(closed);
+        }
+        if let Some((_, slot)) = connections.guests.remove(&self.id) {
+            connections.sessions.insert(self.id, slot);
+        }
+        if connections.sessions.contains_key(&self.id) {
+            connections.holders.insert(self.id.0, claim);
+        }
+        Ok(())
     }
 
     /// The session handles requests.
@@ -223,14 +270,14 @@ impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         let mut connections = self.registry.connections.lock();
         connections.handshakes.remove(&self.id);
-        connections.sessions.remove(&self.id);
+        connections.remove_session(self.id);
         connections.peers.remove(&self.id);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{ConnectionSlot, Full, Registry};
+    use super::{Claim, ConnectionSlot, Full, GUESTS_MAX, Registry, User};
     use std::sync::Arc;
     use std::task::{Context, Waker};
     use std::time::{Duration, Instant};
@@ -241,8 +288,12 @@ mod tests {
 
     fn open_session(registry: &Arc<Registry>, at: Instant) -> ConnectionSlot {
         let mut slot = registry.register();
-        assert_eq!(slot.acquire_session(at), Ok(()));
+        assert_eq!(slot.acquire_session(at, Some(User::at([127, 0, 0, 1].into()))), Ok(()));
         slot
+    }
+
+    fn claim(name: &str) -> Claim {
+        Claim { user: User::named(name), is_administrator: false }
     }
 
     #[test]
@@ -251,30 +302,56 @@ mod tests {
         let second = Duration::from_secs(1);
         let registry = Registry::new(3, 10, start);
         let mut user = open_session(&registry, start);
-        user.mark_authenticated();
+        user.claim(claim("shop")).unwrap();
         user.mark_idle(start);
         let mut older = open_session(&registry, start + second);
         let mut newer = open_session(&registry, start + 2 * second);
         older.mark_busy();
         older.mark_idle(start + 3 * second);
         let mut fourth = open_session(&registry, start + 4 * second);
+        fourth.claim(claim("shop")).unwrap();
         assert!(must_close(&mut newer), "it had been idle longest");
         assert!(!must_close(&mut older) && !must_close(&mut user) && !must_close(&mut fourth));
     }
 
     #[test]
-    fn busy_and_authenticated_sessions_are_never_evicted() {
+    fn a_busy_session_and_the_only_one_of_a_user_are_never_evicted() {
         let start = Instant::now();
         let registry = Registry::new(2, 10, start);
         let mut user = open_session(&registry, start);
-        user.mark_authenticated();
+        user.claim(claim("shop")).unwrap();
         let busy = open_session(&registry, start);
         busy.mark_busy();
-        let mut new_client = registry.register();
-        assert_eq!(new_client.acquire_session(start), Err(Full));
+        assert_eq!(registry.register().acquire_session(start, None), Err(Full));
+        let mut new_client = open_session(&registry, start);
+        assert_eq!(new_client.claim(claim("pay")), Err(Full));
         drop(busy);
-        assert_eq!(new_client.acquire_session(start), Ok(()));
+        assert_eq!(new_client.claim(claim("pay")), Ok(()));
         assert!(!must_close(&mut user) && !must_close(&mut new_client));
+    }
+
+    #[test]
+    fn a_user_with_all_sessions_loses_its_newest_to_another_user() {
+        let start = Instant::now();
+        let registry = Registry::new(4, 10, start);
+        let log_in = |name| {
+            let mut slot = open_session(&registry, start);
+            slot.claim(claim(name)).map(|()| slot)
+        };
+        let mut all: Vec<_> = (0..4).map(|_| log_in("shop").unwrap()).collect();
+        assert!(log_in("shop").is_err());
+        all.push(log_in("pay").unwrap());
+        assert!(log_in("shop").is_err());
+        assert_eq!(all.iter_mut().map(must_close).collect::<Vec<_>>(), [false, false, false, true, false]);
+    }
+
+    #[test]
+    fn the_oldest_guest_leaves_when_there_are_too_many() {
+        let start = Instant::now();
+        let registry = Registry::new(1, 10, start);
+        let mut all: Vec<_> = (0..GUESTS_MAX + 2).map(|_| open_session(&registry, start)).collect();
+        let closed: Vec<_> = (0..all.len()).filter(|at| must_close(&mut all[*at])).collect();
+        assert_eq!(closed, [1]);
     }
 
     #[test]
@@ -284,8 +361,8 @@ mod tests {
         let mut handshakes: Vec<ConnectionSlot> = (0..3).map(|_| registry.register()).collect();
         assert!(must_close(&mut handshakes[0]) && must_close(&mut handshakes[0]), "and it stays so");
         assert!(!must_close(&mut handshakes[1]) && !must_close(&mut handshakes[2]));
-        assert_eq!(handshakes[0].acquire_session(start), Ok(()));
-        assert_eq!(handshakes[1].acquire_session(start), Ok(()), "the evicted one took no slot");
+        assert_eq!(handshakes[0].acquire_session(start, None), Ok(()));
+        assert_eq!(handshakes[1].acquire_session(start, None), Ok(()), "the evicted one took no slot");
         registry.evict_oldest_handshake();
         assert!(must_close(&mut handshakes[2]) && !must_close(&mut handshakes[1]));
         registry.evict_oldest_handshake();

@@ -20,9 +20,10 @@ use vaylix_proto::{ErrorReply, Text};
 
 use super::limits::{
     ANSWER_OVERHEAD_BYTES, IN_FLIGHT_BYTES_MAX, PUSHED_BYTES_HIGH, READ_BYTES_MAX, REPLY_BYTES_HIGH,
-    WRITES_IN_FLIGHT_MAX,
+    REPLY_BYTES_LOW, WRITES_IN_FLIGHT_MAX,
 };
 use super::reply_len::{PREFIX_LEN, body_len};
+use super::room::{Room, Taken};
 
 /// Replies ready to be sent, and those still to come.
 pub(crate) struct Replies {
@@ -47,6 +48,9 @@ pub(crate) struct Outbox {
     read_revision: Option<u64>,
     encoder: FrameEncoder,
     encoded: BytesMut,
+    room: Room,
+    /// What `encoded` has of the room of its user, until all of it has been sent.
+    taken: Taken,
     /// The socket has taken bytes that it may still hold back.
     is_unflushed: bool,
     /// Since when the socket has taken nothing although there is something to take.
@@ -61,13 +65,20 @@ pub(crate) struct FrameTooSmall;
 impl Replies {
     /// An empty queue, for the negotiated compression and frame length. The replies have revisions if `read_revision` is
     /// set.
-    pub(crate) fn new(compression: Compression, max_frame_len: u32, read_revision: Option<u64>) -> Self {
+    pub(crate) fn new(
+        compression: Compression,
+        max_frame_len: u32,
+        read_revision: Option<u64>,
+        room: Room,
+    ) -> Self {
         let outbox = Outbox {
             compression,
             max_frame_len,
             read_revision,
             encoder: FrameEncoder::new(compression, COMPRESSION_THRESHOLD_BYTES, max_frame_len),
             encoded: BytesMut::new(),
+            room,
+            taken: Taken::default(),
             is_unflushed: false,
             stalled_since: None,
         };
@@ -135,7 +146,8 @@ impl Replies {
     /// Releases memory that an idle connection does not need.
     pub(crate) fn shrink(&mut self) {
         if self.is_done() {
-            *self = Self::new(self.outbox.compression, self.outbox.max_frame_len, self.outbox.read_revision);
+            let Outbox { compression, max_frame_len, read_revision, ref room, .. } = self.outbox;
+            *self = Self::new(compression, max_frame_len, read_revision, room.clone());
         }
     }
 }
@@ -156,7 +168,31 @@ impl Outbox {
         let revision = revision.map(|revision| if answer.is_ok() { revision } else { 0 });
         self.encoder
             .encode(&mut self.encoded, |body| encode_reply_at(id, revision, &answer, body))
-            .map_err(|_| FrameTooSmall)
+            .map_err(|_| FrameTooSmall)?;
+        self.take_room_for_backlog();
+        Ok(())
+    }
+
+    /// With that room, a connection can answer a whole pipeline in one write.
+    fn take_room_for_backlog(&mut self) {
+        if self.encoded.len() >= REPLY_BYTES_LOW && self.taken.is_empty() {
+            self.room.try_take(REPLY_BYTES_HIGH.max(self.encoded.len()), &mut self.taken);
+        }
+    }
+
+    /// Takes room for an answer of `len` bytes, if its user has that now.
+    pub(crate) fn try_take_room(&mut self, len: usize) -> bool {
+        self.room.try_take(len, &mut self.taken)
+    }
+
+    /// Keeps room that the connection has waited for. Earlier answers may have been sent meanwhile.
+    pub(crate) fn keep_room(&mut self, taken: Taken) {
+        self.taken.add(taken);
+    }
+
+    /// Whether it holds unsent answers while its user has no room for more.
+    pub(crate) fn holds_scarce_room(&self) -> bool {
+        self.encoded.len() >= REPLY_BYTES_LOW && self.room.lacks(REPLY_BYTES_HIGH)
     }
 
     /// Encodes a frame that no request waits for.
@@ -164,7 +200,9 @@ impl Outbox {
     /// # Errors
     /// [`FrameTooSmall`].
     pub(crate) fn push(&mut self, frame: &PushFrame) -> Result<(), FrameTooSmall> {
-        self.encoder.encode(&mut self.encoded, |body| frame.encode(body)).map_err(|_| FrameTooSmall)
+        self.encoder.encode(&mut self.encoded, |body| frame.encode(body)).map_err(|_| FrameTooSmall)?;
+        self.take_room_for_backlog();
+        Ok(())
     }
 
     /// Whether the client has to read before it gets more such frames.
@@ -195,7 +233,7 @@ impl Outbox {
 
     /// Whether the client has to read before more requests are answered.
     pub(crate) fn has_backlog(&self) -> bool {
-        self.encoded.len() >= REPLY_BYTES_HIGH
+        self.encoded.len() >= if self.taken.is_empty() { REPLY_BYTES_LOW } else { REPLY_BYTES_HIGH }
     }
 
     /// Whether everything has been sent.
@@ -235,6 +273,7 @@ impl Outbox {
             self.encoded.advance(sent);
             self.is_unflushed = true;
         }
+        self.taken.release();
         if self.encoded.capacity() > READ_BYTES_MAX {
             self.encoded = BytesMut::new();
         }

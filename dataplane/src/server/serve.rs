@@ -22,6 +22,7 @@ use super::connection::{Connection, End};
 use super::handshake::{self, HandshakeError, Hello};
 use super::limits::{LINGER_BYTES_MAX, LINGER_MAX, READ_BYTES_MAX};
 use super::registry::ConnectionSlot;
+use super::room::UserRooms;
 use super::settings::Settings;
 use vaylix_client::protocol::sockets;
 use vaylix_tls::SharedTlsConfig;
@@ -36,6 +37,7 @@ pub(crate) struct Server {
     pub(crate) gateway: Gateway,
     pub(crate) settings: Settings,
     pub(crate) rejections: peers::RejectionLog,
+    pub(crate) rooms: UserRooms,
 }
 
 /// Serves one connection until it is closed.
@@ -133,7 +135,18 @@ impl ConnectionContext<'_> {
         };
         self.server.gateway.counters().increment(Metric::TlsHandshakeFailures);
         let code = Code::TlsHandshakeFailure;
-        tracing::warn!(target: "server.tls", parent: self.span, %code, "TLS handshake failed: {failure}");
+        // A node that is refused tries again several times a second.
+        match self.server.rejections.warning_due(self.peer.ip(), &failure, std::time::Instant::now()) {
+            Some(0) => {
+                tracing::warn!(target: "server.tls", parent: self.span, %code, "TLS handshake failed: {failure}")
+            }
+            Some(repeated) => {
+                tracing::warn!(target: "server.tls", parent: self.span, %code, repeated, "TLS handshake failed: {failure}");
+            }
+            None => {
+                tracing::debug!(target: "server.tls", parent: self.span, %code, "TLS handshake failed again: {failure}")
+            }
+        }
     }
 
     /// Tells a client that uses VTP2 without TLS, in a VTP2 rejection, that this server requires TLS. It gets no

@@ -36,6 +36,8 @@ use vaylix_proto::request::Request;
 use vaylix_proto::{Command, ErrorReply};
 
 use super::reply_len::{PREFIX_LEN, value_body_len};
+use super::room::Room;
+use super::serve::Server;
 use super::transaction::{TooLarge, Transaction};
 
 /// What to do about a request.
@@ -78,6 +80,7 @@ pub(crate) struct Session {
     gateway: Gateway,
     client: ClientContext,
     transaction: Option<Transaction>,
+    transaction_room: Room,
     stranded: Option<Stranded>,
     bucket: Bucket,
     /// Bytes that an answer may take as the payload of a response.
@@ -97,16 +100,27 @@ struct Stranded {
 impl Session {
     /// The session of a client that has just completed its hello.
     pub(crate) fn new(
-        gateway: Gateway,
+        server: &Server,
         connection_id: u64,
         peer: SocketAddr,
         now: Instant,
         answer_bytes_max: usize,
         forwards: bool,
     ) -> Self {
+        let gateway = server.gateway.clone();
+        let transaction_room = server.rooms.transactions.clone();
         let bucket = Bucket::new(gateway.limits().request_rate, now);
         let client = gateway.session(vaylix_access::Listener::DataPlane.connection(connection_id, peer));
-        Self { client, transaction: None, stranded: None, bucket, gateway, answer_bytes_max, forwards }
+        Self {
+            client,
+            transaction: None,
+            transaction_room,
+            stranded: None,
+            bucket,
+            gateway,
+            answer_bytes_max,
+            forwards,
+        }
     }
 
     /// Whether a user has logged in, or no login is needed.
@@ -299,6 +313,12 @@ impl Session {
     fn queue(&mut self, admitted: AuthorizedRequest, payload_len: usize) -> AuditedResponse {
         let transaction = self.transaction.as_mut().expect("commands are queued in open transactions only");
         match transaction.reserve(payload_len) {
+            Ok(()) if !self.transaction_room.try_take(payload_len, &mut transaction.room) => {
+                let bytes = self.transaction_room.size();
+                admitted.refuse(errors::busy(format_args!(
+                    "the open transactions of one user have at most {bytes} bytes together"
+                )))
+            }
             Ok(()) => {
                 let (queued, answer) = admitted.queue();
                 transaction.push(queued);

@@ -6,6 +6,7 @@ use vaylix_access::{self as access, Identity, Queued, errors};
 use vaylix_proto::{Code, ErrorReply};
 
 use super::limits::TRANSACTION_BYTES_MAX;
+use super::room::Taken;
 
 /// The queue would hold more request bytes than a transaction may.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,6 +25,8 @@ pub(crate) struct Transaction<C = Queued> {
     /// Commands that were accepted, whether or not they are kept.
     accepted: usize,
     bytes: usize,
+    /// Those bytes, of the room of its user.
+    pub(crate) room: Taken,
     aborted: Option<Aborted>,
 }
 
@@ -39,7 +42,15 @@ struct Aborted {
 impl<C> Transaction<C> {
     /// The empty transaction after MULTI.
     pub(crate) fn open(now: Instant, owner: Option<Identity>) -> Self {
-        Self { opened_at: now, owner, commands: Vec::new(), accepted: 0, bytes: 0, aborted: None }
+        Self {
+            opened_at: now,
+            owner,
+            commands: Vec::new(),
+            accepted: 0,
+            bytes: 0,
+            room: Taken::default(),
+            aborted: None,
+        }
     }
 
     /// The state of the transaction, for authorization.
@@ -84,6 +95,7 @@ impl<C> Transaction<C> {
                 lost_login: refusal.known_code() == Some(Code::AuthenticationRequired),
             });
             self.commands = Vec::new();
+            self.room.release();
         }
     }
 

@@ -10,8 +10,8 @@ use vaylix_proto::response::Shape;
 use vaylix_proto::{Command, Reply, SetOptions};
 
 use crate::support::{
-    Client, Options, Server, client_config, command, hello_frame, id, patient, plain_hello, request_frame,
-    soon, value,
+    Client, Options, PASSWORD, Server, client_config, command, hello_frame, id, patient, plain_hello,
+    request_frame, soon, value,
 };
 
 /// The system probes both ends of a connection, so that the connection of a machine that has failed ends.
@@ -102,16 +102,29 @@ async fn a_full_server_closes_the_longest_idle_unauthenticated_session() {
     assert_eq!(user.call_line("set a 1").await, Ok(Reply::Ok));
     assert_eq!(new_client.call_line("get a").await, Ok(value("1")));
 
+    let mut refused = server.connect().await;
+    let refusal = refused.call_line(&format!("auth root \"{PASSWORD}\"")).await.unwrap_err();
+    assert_eq!(refusal.code, "SRV-012");
+    assert!(refusal.message.contains("max_connections is 2"), "{refusal}");
+    refused.expect_close().await;
+    drop(user);
+    server.wait_for_metric(Metric::ConnectionsActive, 1).await;
+    server.assert_serves_clients().await;
+    server.close().await;
+}
+
+#[tokio::test]
+async fn a_full_server_without_logins_rejects_the_hello() {
+    let settings = Settings { sessions_max: 1, ..patient() };
+    let server = Server::start(Options { settings, login: false, ..Options::default() }).await;
+    let _first = server.connect().await;
     let (mut refused, hello) = Client::handshake(server.address, &plain_hello()).await;
     assert!(hello.agreement().is_none());
     assert_eq!(hello.rejection.code.as_deref(), Some("SRV-013"));
     assert_eq!(hello.rejection.name.as_deref(), Some("Quota Exceeded"));
     let message = hello.rejection.message.unwrap();
-    assert!(message.contains("max_connections is 2"), "{message}");
+    assert!(message.contains("max_connections is 1"), "{message}");
     refused.expect_close().await;
-    drop(user);
-    server.wait_for_metric(Metric::ConnectionsActive, 1).await;
-    server.assert_serves_clients().await;
     server.close().await;
 }
 

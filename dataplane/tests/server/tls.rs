@@ -10,7 +10,7 @@ use vaylix_access::Metric;
 use vaylix_client::protocol::{Config, Connection, Credentials, TlsOptions};
 use vaylix_dataplane::server::Settings;
 use vaylix_proto::{Command, Reply};
-use vaylix_tls::{CertReloader, Files};
+use vaylix_tls::{CertReloader, Source};
 
 use crate::support::{
     Client, Options, PASSWORD, Server, client_config, command, patient, plain_hello, soon, value,
@@ -20,8 +20,8 @@ fn data(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../clients/rust/tests/data/tls").join(name)
 }
 
-fn files() -> Files {
-    Files { cert: data("server.pem"), key: data("server.key"), client_ca: None }
+fn files() -> Source {
+    Source::of_files(data("server.pem"), data("server.key"), None)
 }
 
 /// A server that speaks TLS.
@@ -71,7 +71,7 @@ async fn sessions_over_tls() {
     let asked = Arc::new(Notify::new());
     asked.notify_one();
     let (reports, mut reported) = tokio::sync::mpsc::channel(1);
-    let report = move |result| reports.try_send(result).unwrap();
+    let report = move |result: Result<&vaylix_tls::TlsConfig, _>| reports.try_send(result.map(drop)).unwrap();
     let following = tokio::spawn(reloader.follow(Box::new(report), asked));
     soon(reported.recv()).await.unwrap().unwrap();
     let mut second = soon(Connection::connect(&client_config_with_tls)).await.unwrap();
@@ -176,7 +176,8 @@ async fn unfinished_handshakes_take_no_session_slots() {
     silent[0].expect_close().await;
     let mut user = soon(Connection::connect(&config)).await.unwrap();
     assert_eq!(soon(user.log_in(&config)).await.unwrap(), Ok(Reply::Ok));
-    let error = soon(Connection::connect(&config)).await.unwrap_err();
+    let mut guest = soon(Connection::connect(&config)).await.unwrap();
+    let error = soon(guest.log_in(&config)).await.unwrap().unwrap_err();
     assert!(error.to_string().contains("max_connections is 1"), "{error}");
     drop(user);
     server.close().await;

@@ -1,4 +1,4 @@
-# Three nodes: kubectl apply -k deploy/kubernetes/base. docs/deployment.md says what has to be there before.
+# Three nodes without TLS. ../cluster builds on it, and docs/kubernetes.md has the steps.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

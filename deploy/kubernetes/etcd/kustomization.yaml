@@ -1,9 +1,7 @@
-# etcd's API on port 2379, with TLS: kubectl apply -k deploy/kubernetes/etcd. docs/etcd.md is about its clients.
-#
-# They reach https://vaylix:2379, or each node by its name. Without TLS, name ../base here.
+# The base with TLS and etcd's API, and nothing else. To combine features, use ../cluster.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
   - ../tls
-patches:
-  - path: patch.yaml
+components:
+  - ../components/etcd

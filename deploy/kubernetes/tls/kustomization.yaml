@@ -1,11 +1,15 @@
-# TLS between clients and nodes and among the nodes: kubectl apply -k deploy/kubernetes/tls
-#
-# The secret vaylix-tls has tls.crt, tls.key and ca.crt; docs/deployment.md says how to make it. The certificate is for vaylix,
-# vaylix-leader and each node (vaylix-0.vaylix-nodes.NAMESPACE.svc and so on), both as a server's and as a client's.
-# When it is renewed, the nodes read it again.
+# The base with TLS, and nothing else. To combine features, use ../cluster.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
   - ../base
+components:
+  - ../components/tls
+# Images before release 0.13 do not know VAYLIX_TLS_CA. SSL_CERT_FILE replaces the authorities of the system, also for S3.
 patches:
-  - path: patch.yaml
+  - target: { kind: StatefulSet, name: vaylix }
+    patch: |
+      - { op: test, path: /spec/template/spec/containers/0/env/3/name, value: VAYLIX_TLS_CA }
+      - { op: replace, path: /spec/template/spec/containers/0/env/3/name, value: SSL_CERT_FILE }
+      - { op: test, path: /spec/template/spec/containers/0/env/4/name, value: VAYLIX_TLS_CA_CERT }
+      - { op: remove, path: /spec/template/spec/containers/0/env/4 }

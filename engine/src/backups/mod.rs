@@ -28,6 +28,7 @@ mod last;
 mod listing;
 mod path;
 mod reader;
+mod room;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -50,6 +51,7 @@ use crate::error::{Result, StorageError, failed_to};
 use crate::layout::DataDir;
 use crate::state::StateView;
 use path::{BackupPath, Directory};
+use room::LogDisk;
 use writer::BackupWriter;
 
 /// The directory of backup files. Clones share it.
@@ -67,6 +69,7 @@ struct Inner {
     /// The data directory, for the time of the [last] backup. It stays open, because its path may come to lead
     /// elsewhere: below a disk that is unmounted, nothing must be written.
     data: Mutex<Directory>,
+    log_disk: LogDisk,
 }
 
 impl BackupDir {
@@ -105,8 +108,11 @@ impl BackupDir {
         let failed = failed_to("use the backup directory", path);
         let real_path = fs::canonicalize(path).map_err(failed)?;
         let path = std::path::absolute(path).map_err(failed)?;
-        let data = Mutex::new(Directory::open(data).map_err(failed_to("open the data directory", data))?);
-        let dir = Self(Arc::new(Inner { path, real_path, probe, lock: Mutex::default(), data }));
+        let data_failed = failed_to("open the data directory", data);
+        let data = Directory::open(data).map_err(data_failed)?;
+        let log_disk = LogDisk::of(data.file()).map_err(data_failed)?;
+        let data = Mutex::new(data);
+        let dir = Self(Arc::new(Inner { path, real_path, probe, lock: Mutex::default(), data, log_disk }));
         dir.0.root().and_then(|root| dir.0.lock_and_clean_up(&root)).map_err(failed)?;
         Ok(dir)
     }
@@ -226,6 +232,7 @@ impl Inner {
         writer::check_name(name)?;
         let mut directory = self.root()?;
         for parent in parents {
+            self.log_disk.check_room(directory.file(), 0)?;
             directory = directory.enter_or_create(parent, &self.probe)?.ok_or_else(rejected)?;
         }
         let location = BackupPath { directory, name: (*name).to_owned() };
@@ -257,7 +264,7 @@ impl Inner {
 
     fn begin<'a>(&'a self, location: &'a BackupPath) -> io::Result<BackupWriter<'a>> {
         let _guard = self.lock_and_clean_up(&location.directory)?;
-        BackupWriter::begin(location, &self.probe)
+        BackupWriter::begin(location, &self.probe, self.log_disk)
     }
 }
 

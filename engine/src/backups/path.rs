@@ -87,6 +87,10 @@ impl Directory {
         Ok(Self { file: file.into(), path: path.to_owned() })
     }
 
+    pub(super) fn file(&self) -> &File {
+        &self.file
+    }
+
     /// The path of a file in it, for messages and probes only.
     pub(super) fn display_path(&self, name: &str) -> PathBuf {
         self.path.join(name)

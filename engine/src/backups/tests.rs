@@ -49,7 +49,7 @@ fn read(dir: &BackupDir, path: &str) -> Result<String, BackupError> {
     let checked = pair.check(NOW_MS, CONTINUE)?;
     let mut keys = Vec::new();
     assert!(pair.entries(&checked, CONTINUE, |entry| {
-        keys.push(entry.key.into_owned());
+        keys.push(entry.key.to_string());
         true
     })?);
     assert_eq!(keys.len(), 1);
@@ -281,7 +281,7 @@ fn a_directory_that_is_swapped_for_a_link_leads_nowhere() {
             if let Ok(pair) = dir.open("sub/x.json") {
                 let checked = pair.check(NOW_MS, CONTINUE).unwrap();
                 let is_complete = pair.entries(&checked, CONTINUE, |entry| {
-                    assert_eq!(entry.key, "inside");
+                    assert_eq!(entry.key, "inside".into());
                     true
                 });
                 assert!(is_complete.unwrap());
@@ -323,7 +323,7 @@ fn a_document_that_changes_after_its_check_is_detected() {
     let checked = pair.check(NOW_MS, CONTINUE).unwrap();
     // Replaced by name: the one that was opened is still the one that was checked.
     write(&dir, "x.json", "two").unwrap();
-    assert!(pair.entries(&checked, CONTINUE, |entry| entry.key == "one").unwrap());
+    assert!(pair.entries(&checked, CONTINUE, |entry| entry.key == "one".into()).unwrap());
 
     let pair = dir.open("x.json").unwrap();
     let checked = pair.check(NOW_MS, CONTINUE).unwrap();

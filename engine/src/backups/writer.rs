@@ -9,6 +9,7 @@ use rustix::io::Errno;
 use super::cleanup::Prepared;
 use super::path::BackupPath;
 use super::reader::BackupReader;
+use super::room::{LogDisk, WRITE_BYTES_MAX};
 use super::{BackupError, ContinueCheck, OptionalProbe, check_cancelled};
 use crate::disk::Operation;
 use crate::dump::{Manifest, Summary};
@@ -25,6 +26,7 @@ const NAME_BYTES_MAX: usize = 255;
 pub(super) struct BackupWriter<'a> {
     location: &'a BackupPath,
     probe: &'a OptionalProbe,
+    log_disk: LogDisk,
     prepared: Prepared,
     document: File,
     /// Whether the document has its final name. The prepared manifest then stays until it has its own.
@@ -39,10 +41,14 @@ pub(super) fn check_name(name: &str) -> io::Result<()> {
 
 impl<'a> BackupWriter<'a> {
     /// Creates the file of the document. The caller holds the lock of the directory.
-    pub(super) fn begin(location: &'a BackupPath, probe: &'a OptionalProbe) -> io::Result<Self> {
+    pub(super) fn begin(
+        location: &'a BackupPath,
+        probe: &'a OptionalProbe,
+        log_disk: LogDisk,
+    ) -> io::Result<Self> {
         let prepared = Prepared::new(&location.name, u64::from_le_bytes(random()?));
         let document = location.directory.create(&prepared.document(), probe)?;
-        let writer = Self { location, probe, prepared, document, is_published: false };
+        let writer = Self { location, probe, log_disk, prepared, document, is_published: false };
         if let Err(error) = writer.document.try_lock() {
             tracing::debug!(%error, "cannot lock the backup file against other processes");
         }
@@ -56,8 +62,14 @@ impl<'a> BackupWriter<'a> {
         write: impl FnOnce(&mut Sink<'_>) -> io::Result<T>,
     ) -> Result<T, BackupError> {
         let path = self.location.directory.display_path(&self.prepared.document());
-        let mut sink =
-            Sink { file: &self.document, path, probe: self.probe, since_sync_bytes: 0, should_continue };
+        let mut sink = Sink {
+            file: &self.document,
+            path,
+            probe: self.probe,
+            log_disk: self.log_disk,
+            since_sync_bytes: 0,
+            should_continue,
+        };
         let written = write(&mut sink).and_then(|result| sink.sync().map(|()| result));
         written.map_err(|error| if should_continue() { error.into() } else { BackupError::Stopped })
     }
@@ -104,11 +116,13 @@ impl Drop for BackupWriter<'_> {
     }
 }
 
-/// Writes to the file of the document. Syncs it at intervals, and fails once the backup is cancelled.
+/// Writes to the file of the document. Syncs it at intervals, and fails once the backup is cancelled or
+/// has no room.
 pub(super) struct Sink<'a> {
     file: &'a File,
     path: PathBuf,
     probe: &'a OptionalProbe,
+    log_disk: LogDisk,
     since_sync_bytes: usize,
     should_continue: ContinueCheck<'a>,
 }
@@ -123,6 +137,8 @@ impl Sink<'_> {
 impl Write for Sink<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         check_cancelled(self.should_continue)?;
+        let bytes = &bytes[..bytes.len().min(WRITE_BYTES_MAX)];
+        self.log_disk.check_room(self.file, bytes.len())?;
         self.probe.run(Operation::Write, &self.path, || self.file.write_all(bytes))?;
         self.since_sync_bytes += bytes.len();
         if self.since_sync_bytes >= SYNC_EVERY_BYTES {

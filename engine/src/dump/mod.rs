@@ -4,13 +4,12 @@
 mod tests;
 
 use std::io::{self, Read, Write};
-use std::ops::Bound;
 
+use vaylix_backup::Entry;
 pub use vaylix_backup::{
     Access, Checked, DumpError, ENTRY_BYTES_MAX, Header, Manifest, ManifestError, Purpose, Settings, Summary,
-    access, check, prefixes,
+    access, check, is_live, prefixes,
 };
-use vaylix_backup::{Entry, is_live};
 
 use crate::op::RestoreEntry;
 use crate::sequence::Sequence;
@@ -42,9 +41,9 @@ pub fn write_prefix(
     sink: &mut impl Write,
 ) -> io::Result<Summary> {
     let now_ms = view.now(created_at_ms);
-    let below = view.iter_from(Bound::Included(prefix)).take_while(|entry| entry.key().starts_with(prefix));
+    let below = view.under(prefix, None);
     let entries = below.filter(|entry| entry.is_live(now_ms) && entry.lease().is_none()).map(|entry| Entry {
-        key: entry.key().into(),
+        key: entry.key_bytes().into(),
         value: entry.value().into(),
         expires_at_ms: entry.expires_at_ms(),
         version: entry.version(),
@@ -62,7 +61,7 @@ pub fn entries(
     mut each: impl FnMut(RestoreEntry<'static>) -> bool,
 ) -> Result<Option<(u64, String)>, DumpError> {
     vaylix_backup::entries(source, version, |Entry { key, value, expires_at_ms, version }| {
-        each(RestoreEntry { key, value, expires_at_ms, version })
+        each(RestoreEntry { key: key.into_owned().into(), value, expires_at_ms, version })
     })
 }
 
@@ -98,6 +97,12 @@ impl Document {
     #[must_use]
     pub fn live_count(&self, now_ms: u64) -> u64 {
         self.entries.iter().filter(|entry| is_live(entry.expires_at_ms, now_ms)).count() as u64
+    }
+
+    /// All entries, in the order of the document.
+    #[must_use]
+    pub fn entries(&self) -> &[RestoreEntry<'static>] {
+        &self.entries
     }
 
     /// The entries that have not expired at `now_ms`, in the order of the document.

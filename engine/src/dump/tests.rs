@@ -58,7 +58,7 @@ fn content(view: &StateView) -> Value {
     view.iter()
         .map(|entry| {
             serde_json::json!({
-                "key": entry.key(),
+                "key": entry.key_text().unwrap(),
                 "value_hex": hex(entry.value()),
                 "version": entry.version(),
                 "expires_at_ms": entry.expires_at_ms(),
@@ -292,7 +292,7 @@ proptest! {
     #[test]
     fn what_is_backed_up_is_restored(keys in keyspaces()) {
         let entries = keys.iter().map(|(key, (value, expires_at_ms, version))| RestoreEntry {
-            key: key.into(),
+            key: key.as_str().into(),
             value: value.into(),
             expires_at_ms: *expires_at_ms,
             version: *version,

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use serde::{Deserialize, Serialize};
 
 use super::OVERHEAD_BYTES;
+use crate::key::Key;
 
 /// What must not have changed after the revision from which a plan was made.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,8 +51,7 @@ impl Guard<'_> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyWrite<'a> {
     /// The key.
-    #[serde(borrow)]
-    pub key: Cow<'a, str>,
+    pub key: Key,
     /// Its new value; none deletes it.
     #[serde(borrow, with = "serde_bytes")]
     pub value: Option<Cow<'a, [u8]>>,
@@ -65,7 +65,7 @@ impl KeyWrite<'_> {
     pub fn borrowed(&self) -> KeyWrite<'_> {
         let Self { key, value, expires_at_ms } = self;
         KeyWrite {
-            key: Cow::Borrowed(key),
+            key: key.clone(),
             value: value.as_deref().map(Cow::Borrowed),
             expires_at_ms: *expires_at_ms,
         }

@@ -214,11 +214,10 @@ fn keys_and_values_are_borrowed() {
         match op {
             Op::Set { key, value, .. } => assert!(inside(key.as_bytes()) && inside(value)),
             Op::Restore { entries } => {
-                let RestoreEntry { key: Cow::Borrowed(key), value: Cow::Borrowed(value), .. } = entries[0]
-                else {
+                let RestoreEntry { value: Cow::Borrowed(value), .. } = entries[0] else {
                     panic!("copied");
                 };
-                assert!(inside(key.as_bytes()) && inside(value));
+                assert!(inside(value));
             }
             Op::System { changes, .. } => {
                 let SystemChange::Put { value: Cow::Borrowed(value), .. } = changes[0] else {

@@ -75,7 +75,8 @@ fn step() -> impl Strategy<Value = Step> {
 type Model = (BTreeMap<String, Vec<u8>>, Option<Vec<u8>>);
 
 fn model_of(view: &StateView) -> Model {
-    let keys = view.iter().map(|entry| (entry.key().to_owned(), entry.value().to_vec())).collect();
+    let keys =
+        view.iter().map(|entry| (entry.key_text().unwrap().to_owned(), entry.value().to_vec())).collect();
     (keys, view.system_get("user").map(|content| content.to_vec()))
 }
 

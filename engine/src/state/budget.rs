@@ -7,8 +7,15 @@
 //! Every node must refuse the same operations, so these numbers belong to the feature level.
 
 /// Keys that patterns and reads may examine. A key counts several times where the pattern is
-/// [costly](crate::glob::Pattern::cost).
+/// [costly](crate::glob::Pattern::cost), and from feature level 5 on for its bytes and for sorting.
 pub const KEYS_EXAMINED_MAX: usize = 500_000;
+
+/// Comparing so many bytes of a key or a value counts as examining one key.
+pub const COMPARED_BYTES_PER_KEY: usize = 256;
+
+/// From feature level 5 on, a longer value is no number for `INCR` and `DECR`. Only leading zeros make a
+/// number that long, and each attempt would read all of them.
+pub const NUMBER_BYTES_MAX: usize = 1024;
 
 /// Keys that a transaction may write or delete.
 pub const KEYS_CHANGED_MAX: usize = 100_000;

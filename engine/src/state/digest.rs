@@ -123,6 +123,10 @@ impl Sum {
         self
     }
 
+    pub(super) fn to_le_bytes(self) -> [u8; 16] {
+        self.0.to_le_bytes()
+    }
+
     fn hash_into(self, hash: &mut Sha256) {
         hash.update(self.0.to_le_bytes());
     }

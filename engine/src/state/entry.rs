@@ -103,10 +103,16 @@ impl Entry {
         }
     }
 
-    /// The key.
+    /// The key as text; none if it is [binary](crate::key).
     #[must_use]
-    pub fn key(&self) -> &str {
-        std::str::from_utf8(self.key_bytes()).expect("keys enter the state as text")
+    pub fn key_text(&self) -> Option<&str> {
+        str::from_utf8(self.key_bytes()).ok()
+    }
+
+    /// Whether the key is not UTF-8.
+    #[must_use]
+    pub fn has_binary_key(&self) -> bool {
+        crate::key::is_binary(self.key_bytes())
     }
 
     /// The bytes of the key, which are what orders entries.
@@ -275,7 +281,7 @@ mod tests {
                         let attributes = Attributes { version, deadline, lease, created, modified };
                         let entry = Entry::new(key.as_bytes(), b"value", attributes);
                         assert_eq!(
-                            (entry.key(), entry.value(), entry.attributes()),
+                            (entry.key_text().unwrap(), entry.value(), entry.attributes()),
                             (&*key, &b"value"[..], attributes)
                         );
                     }

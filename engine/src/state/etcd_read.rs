@@ -5,21 +5,66 @@ use std::num::NonZeroU64;
 
 use bytes::Bytes;
 
+use super::budget::COMPARED_BYTES_PER_KEY;
 use super::entry::Entry;
 use super::history::History;
 use super::keyspace::Keyspace;
+use super::past::Undone;
 use super::read_budget::{Exceeded, ReadBudget};
 use super::view::StateView;
-use crate::etcd::{Answer, Compare, Content, KeyValue, Operand, Range, Refusal, Sort, Step, Txn};
+use crate::etcd::{Answer, Compare, Content, KeyValue, Operand, Range, Refusal, Sort, Span, Step, Txn};
 
 /// The system record with the compacted revision, as 8 bytes in little-endian order.
 pub(super) const COMPACTED_RECORD: &str = "kv/compacted";
 
 /// What a key takes in an answer besides its name and value, about.
-const KEY_OVERHEAD_BYTES: usize = 128;
+pub(super) const KEY_OVERHEAD_BYTES: usize = 128;
 
-/// Sorting so many bytes of a value counts as examining one key.
-const SORTED_BYTES_PER_KEY: usize = 256;
+/// What a key takes on the wire besides its name and value, at most.
+const WIRE_OVERHEAD_BYTES: usize = 64;
+
+/// The answer to one range. It shares its keys and values with the state, so it may be as large as that.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Listing {
+    entries: Vec<Entry>,
+    base_revision: u64,
+    content: Content,
+    /// Whether the range has more keys than these.
+    pub has_more: bool,
+    /// The number of keys in its span.
+    pub count: u64,
+    /// What the keys take on the wire, at most.
+    pub bytes: usize,
+}
+
+impl Listing {
+    /// The keys from this position on.
+    pub fn keys_from(&self, first: usize) -> impl ExactSizeIterator<Item = KeyValue> {
+        let entries = self.entries.get(first..).unwrap_or_default();
+        entries.iter().map(|entry| with_content(entry, self.base_revision, self.content))
+    }
+}
+
+/// The entries of a span, in the order of their keys.
+pub(super) struct Spanned<I> {
+    entries: I,
+    /// Their number. Without it, a range goes through all entries to count them.
+    count: Option<u64>,
+}
+
+impl<I> Spanned<I> {
+    /// For one key, and for a range in a write: feature level 4 fixes that its budget counts each key.
+    pub(super) fn uncounted(entries: I) -> Self {
+        Self { entries, count: None }
+    }
+}
+
+/// The entries that a range returns.
+struct Selection<'e> {
+    entries: Vec<&'e Entry>,
+    has_more: bool,
+    count: u64,
+}
 
 /// Why a call has no answer.
 #[derive(Debug, PartialEq, Eq)]
@@ -103,7 +148,11 @@ fn holds(
     };
     let mut has_any = false;
     for entry in keys.span(span) {
-        budget.take_keys(1)?;
+        let value_bytes = match operand {
+            Operand::Value(value) => value.len().min(entry.value().len()),
+            _ => 0,
+        };
+        budget.take_keys(budget.weight(bound_bytes(span, entry) + value_bytes))?;
         if !holds_for(Some(entry)) {
             return Ok(false);
         }
@@ -112,13 +161,52 @@ fn holds(
     Ok(has_any || holds_for(None))
 }
 
-/// The answer to a range whose span has these entries, in the order of their keys.
+/// The bytes of a key that are compared with the end of its span, at most.
+fn bound_bytes(span: &Span, entry: &Entry) -> usize {
+    span.end.len().min(entry.key_bytes().len())
+}
+
+/// The answer to a range whose span has these entries.
 pub(super) fn range<'e>(
     request: &Range,
-    entries: impl Iterator<Item = &'e Entry>,
+    entries: Spanned<impl Iterator<Item = &'e Entry>>,
     base_revision: u64,
     budget: &mut ReadBudget,
 ) -> Result<Answer, Exceeded> {
+    let Selection { entries, has_more, count } = select(request, entries, base_revision, budget)?;
+    let keys = entries.into_iter().map(|entry| shown(entry, base_revision, request.content, budget));
+    Ok(Answer::Range { keys: keys.collect::<Result<_, _>>()?, has_more, count })
+}
+
+/// The same as a listing. A range with a limit ends early where the bytes of the budget do.
+fn list<'e>(
+    request: &Range,
+    entries: Spanned<impl Iterator<Item = &'e Entry>>,
+    base_revision: u64,
+    budget: &mut ReadBudget,
+) -> Result<Listing, Exceeded> {
+    let Selection { entries: selected, has_more, count } = select(request, entries, base_revision, budget)?;
+    let (content, entries) = (request.content, Vec::with_capacity(selected.len()));
+    let mut listing = Listing { entries, base_revision, content, has_more, count, bytes: 0 };
+    for entry in selected {
+        let value_bytes = if content == Content::All { entry.value().len() } else { 0 };
+        let bytes = WIRE_OVERHEAD_BYTES + entry.key_bytes().len() + value_bytes;
+        if let Err(exceeded) = budget.take_bytes(bytes) {
+            let may_end = request.limit > 0 && !listing.entries.is_empty();
+            return if may_end { Ok(Listing { has_more: true, ..listing }) } else { Err(exceeded) };
+        }
+        listing.bytes += bytes;
+        listing.entries.push(entry.clone());
+    }
+    Ok(listing)
+}
+
+fn select<'e>(
+    request: &Range,
+    Spanned { entries, count: known_count }: Spanned<impl Iterator<Item = &'e Entry>>,
+    base_revision: u64,
+    budget: &mut ReadBudget,
+) -> Result<Selection<'e>, Exceeded> {
     let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
     let is_in_order = request.sort == Sort::Key && !request.is_descending;
     let is_within = |revision: u64, (least, most): (i64, i64)| {
@@ -126,11 +214,15 @@ pub(super) fn range<'e>(
     };
     let (mut found, mut count) = (Vec::new(), 0);
     for entry in entries {
-        budget.take_keys(
-            1 + if request.sort == Sort::Value { entry.value().len() / SORTED_BYTES_PER_KEY } else { 0 },
-        )?;
+        let has_enough = request.content == Content::Count || is_in_order && found.len() > limit;
+        if has_enough && known_count.is_some() {
+            break;
+        }
+        let sorted_bytes = if request.sort == Sort::Value { entry.value().len() } else { 0 };
+        let weight = budget.weight(bound_bytes(&request.span, entry));
+        budget.take_keys(weight + sorted_bytes / COMPARED_BYTES_PER_KEY)?;
         count += 1;
-        if request.content == Content::Count || is_in_order && found.len() > limit {
+        if has_enough {
             continue;
         }
         let (created, modified) = entry.revisions(base_revision);
@@ -138,23 +230,46 @@ pub(super) fn range<'e>(
             found.push(entry);
         }
     }
-    if !is_in_order {
-        found.sort_by(|one, other| {
-            let revisions = || (one.revisions(base_revision), other.revisions(base_revision));
-            let order: Ordering = match request.sort {
-                Sort::Key => one.key_bytes().cmp(other.key_bytes()),
-                Sort::Version => one.version().cmp(&other.version()),
-                Sort::Created => revisions().0.0.cmp(&revisions().1.0),
-                Sort::Modified => revisions().0.1.cmp(&revisions().1.1),
-                Sort::Value => one.value().cmp(other.value()),
-            };
-            if request.is_descending { order.reverse() } else { order }
-        });
-    }
     let has_more = found.len() > limit;
-    let keys =
-        found.into_iter().take(limit).map(|entry| shown(entry, base_revision, request.content, budget));
-    Ok(Answer::Range { keys: keys.collect::<Result<_, _>>()?, has_more, count })
+    let is_descending = request.is_descending;
+    match request.sort {
+        Sort::Key if is_descending => found.reverse(),
+        Sort::Key => {}
+        Sort::Version => keep_first(&mut found, limit, is_descending, Entry::version),
+        Sort::Created => {
+            keep_first(&mut found, limit, is_descending, |entry| entry.revisions(base_revision).0)
+        }
+        Sort::Modified => {
+            keep_first(&mut found, limit, is_descending, |entry| entry.revisions(base_revision).1)
+        }
+        Sort::Value => {
+            budget.take_sort(found.iter().map(|entry| entry.value().len()))?;
+            keep_first(&mut found, limit, is_descending, Entry::value);
+        }
+    }
+    found.truncate(limit);
+    Ok(Selection { entries: found, has_more, count: known_count.unwrap_or(count) })
+}
+
+/// Leaves the first `limit` entries by a field, sorted. Equal ones keep their order.
+fn keep_first<'e, T: Ord>(
+    entries: &mut Vec<&'e Entry>,
+    limit: usize,
+    is_descending: bool,
+    field: impl Fn(&'e Entry) -> T,
+) {
+    // Reading an entry misses the cache, so each is read once and not in each comparison.
+    let mut fields: Vec<_> = entries.iter().enumerate().map(|(at, entry)| (field(entry), at)).collect();
+    let order = |one: &(T, usize), other: &(T, usize)| -> Ordering {
+        let order = one.0.cmp(&other.0);
+        if is_descending { order.reverse() } else { order }.then(one.1.cmp(&other.1))
+    };
+    if limit < fields.len() {
+        fields.select_nth_unstable_by(limit, order);
+        fields.truncate(limit);
+    }
+    fields.sort_unstable_by(order);
+    *entries = fields.into_iter().map(|(_, at)| entries[at]).collect();
 }
 
 /// An entry for an answer, whose bytes are taken from the budget.
@@ -164,12 +279,14 @@ pub(super) fn shown(
     content: Content,
     budget: &mut ReadBudget,
 ) -> Result<KeyValue, Exceeded> {
-    let mut key = KeyValue::of(entry, base_revision);
-    if content != Content::All {
-        key.value = Bytes::new();
-    }
+    let key = with_content(entry, base_revision, content);
     budget.take_bytes(KEY_OVERHEAD_BYTES + key.key.len() + key.value.len())?;
     Ok(key)
+}
+
+pub(super) fn with_content(entry: &Entry, base_revision: u64, content: Content) -> KeyValue {
+    let key = KeyValue::of(entry, base_revision);
+    if content == Content::All { key } else { KeyValue { value: Bytes::new(), ..key } }
 }
 
 pub(super) fn lease_of(entry: &Entry) -> u64 {
@@ -201,6 +318,12 @@ impl StateView {
         bytes.map_or(0, u64::from_le_bytes)
     }
 
+    /// The lease of the first key of a span, or 0 if that has none; none if the span has no key.
+    #[must_use]
+    pub fn lease_at(&self, span: &Span) -> Option<u64> {
+        self.keys.span(span).next().map(lease_of)
+    }
+
     /// The answer to a transaction that does not write. `history` has what happened before this view.
     ///
     /// # Errors
@@ -214,18 +337,53 @@ impl StateView {
         let base = self.base_revision();
         Path::choose(txn, &self.keys, budget)?.follow(&mut |step| {
             let Step::Range(request) = step else { return Ok(Answer::Done) };
-            let present = self.keys.span(&request.span);
-            match request.revision {
-                revision if revision == 0 || revision == self.revision => {
-                    Ok(range(request, present, base, budget)?)
-                }
-                revision if revision > self.revision => Err(Refusal::FutureRevision.into()),
-                revision if revision < self.compacted().max(base) => Err(Refusal::Compacted.into()),
-                revision => {
-                    let undone = history.undo(&request.span, revision..self.revision, budget)?;
-                    Ok(range(request, undone.apply_to(present), base, budget)?)
-                }
-            }
+            let undone = self.changes_since(request, history, budget)?;
+            Ok(range(request, self.spanned(&request.span, &undone), base, budget)?)
         })
+    }
+
+    /// The same for one range.
+    ///
+    /// # Errors
+    /// [`EtcdError`].
+    pub fn list_etcd(
+        &self,
+        request: &Range,
+        history: &History,
+        budget: &mut ReadBudget,
+    ) -> Result<Listing, EtcdError> {
+        let undone = self.changes_since(request, history, budget)?;
+        Ok(list(request, self.spanned(&request.span, &undone), self.base_revision(), budget)?)
+    }
+
+    /// The entries that a span had before these changes. Their number follows from the sums in the tree.
+    fn spanned<'e>(&'e self, span: &'e Span, undone: &'e Undone) -> Spanned<impl Iterator<Item = &'e Entry>> {
+        let entries = undone.apply_to(self.keys.span(span));
+        if span.is_one() {
+            return Spanned::uncounted(entries);
+        }
+        let mut count = self.keys.tree().count_from(&span.key, span.bound());
+        for (key, then) in undone.iter() {
+            count += usize::from(then.is_some());
+            count -= usize::from(self.keys.get(key).is_some());
+        }
+        Spanned { entries, count: Some(count as u64) }
+    }
+
+    /// What has changed in a range since its revision.
+    pub(super) fn changes_since(
+        &self,
+        request: &Range,
+        history: &History,
+        budget: &mut ReadBudget,
+    ) -> Result<Undone, EtcdError> {
+        match request.revision {
+            revision if revision == 0 || revision == self.revision => Ok(Undone::default()),
+            revision if revision > self.revision => Err(Refusal::FutureRevision.into()),
+            revision if revision < self.compacted().max(self.base_revision()) => {
+                Err(Refusal::Compacted.into())
+            }
+            revision => history.undo(&request.span, revision..self.revision, budget),
+        }
     }
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::OpContext;
 use super::budget::{KEYS_CHANGED_MAX, KEYS_EXAMINED_MAX, OverBudget, Written};
 use super::entry::{Attributes, Entry};
-use super::etcd_read::{COMPACTED_RECORD, EtcdError, Path, lease_of, range, shown};
+use super::etcd_read::{COMPACTED_RECORD, EtcdError, Path, Spanned, lease_of, range, shown};
 use super::execute::FIRST_VERSION;
 use super::read_budget::{Exceeded, ReadBudget};
 use crate::etcd::{Answer, Change, Content, Put, Refusal, Span, Step, Txn, Write};
@@ -22,7 +22,9 @@ const ANSWER_BYTES_MAX: usize = 64 << 20;
 /// A lease gets no more keys once it has so many: they all go with one log entry. Feature level 4 fixes it.
 const KEYS_PER_LEASE_MAX: usize = KEYS_CHANGED_MAX;
 
-/// The ids that the state chooses for leases count from here. Feature level 4 fixes it.
+/// The ids that the state chooses for leases count from here. Feature level 4 fixes it. Only leaders of
+/// release 0.12 leave the choice to the state: a client can take these ids beforehand, and each grant then
+/// searches.
 const LEASE_ID_BASE: u64 = 1 << 62;
 
 impl OpContext<'_> {
@@ -31,7 +33,8 @@ impl OpContext<'_> {
             Change::Txn(ref txn) => self.transact(txn, user).map_err(|error| match error {
                 EtcdError::Refused(refusal) => refusal,
                 EtcdError::Exceeded(Exceeded::KeysExamined) => Refusal::OverBudget(format!(
-                    "a transaction that writes examines at most {KEYS_EXAMINED_MAX} keys"
+                    "a transaction that writes examines at most {KEYS_EXAMINED_MAX} keys; long keys, compared \
+                     values and sorting count more"
                 )),
                 EtcdError::Exceeded(Exceeded::Bytes) => Refusal::OverBudget(format!(
                     "a transaction that writes returns at most {ANSWER_BYTES_MAX} bytes"
@@ -81,7 +84,7 @@ impl OpContext<'_> {
     }
 
     fn transact(&mut self, txn: &Txn, user: &str) -> Result<Answer, EtcdError> {
-        let mut budget = ReadBudget::bytes(ANSWER_BYTES_MAX).with_keys_examined(KEYS_EXAMINED_MAX);
+        let mut budget = ReadBudget::of_write(self.view.level, ANSWER_BYTES_MAX);
         let path = Path::choose(txn, &self.view.keys, &mut budget)?;
         let mut may_fail = false;
         path.follow(&mut |step| {
@@ -100,7 +103,12 @@ impl OpContext<'_> {
             let answer = match step {
                 Step::Range(request) => {
                     let keys = &self.view.keys;
-                    range(request, keys.span(&request.span), keys.base_revision(), &mut budget)?
+                    range(
+                        request,
+                        Spanned::uncounted(keys.span(&request.span)),
+                        keys.base_revision(),
+                        &mut budget,
+                    )?
                 }
                 Step::Put(put) => self.put(put, &mut written, &mut budget)?,
                 Step::Delete { span, returns_previous } => {
@@ -122,7 +130,7 @@ impl OpContext<'_> {
 
     fn check_put(&self, put: &Put, user: &str) -> Result<(), Refusal> {
         let keys = &self.view.keys;
-        let has_waiters = || keys.leases.waiting(&put.key).next().is_some();
+        let has_waiters = || keys.leases.waiting_for(&put.key).next().is_some();
         if (put.value.is_none() || put.lease.is_none()) && keys.get(&put.key).is_none() {
             return Err(Refusal::KeyNotFound);
         }
@@ -160,7 +168,7 @@ impl OpContext<'_> {
             written.count_copy(kept.len());
             kept
         });
-        let entry = Entry::new(put.key.as_bytes(), value, attributes);
+        let entry = Entry::new(&put.key, value, attributes);
         written.keys += 1;
         let replaced = self.view.keys.put(entry.clone());
         self.changes.put(entry, replaced);
@@ -183,7 +191,7 @@ impl OpContext<'_> {
         let answer =
             Answer::Delete { count: found.len() as u64, previous: previous.collect::<Result<_, _>>()? };
         for entry in found {
-            keys.remove(entry.key());
+            keys.remove(entry.key_bytes());
             self.changes.removed(entry);
         }
         Ok(answer)

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use bytestring::ByteString;
 use vaylix_proto::{NamedValue, Reply};
 
-use super::budget::{KEYS_CHANGED_MAX, KEYS_EXAMINED_MAX, OverBudget, Written};
+use super::budget::{KEYS_CHANGED_MAX, KEYS_EXAMINED_MAX, NUMBER_BYTES_MAX, OverBudget, Written};
 use super::entry::{Attributes, Entry};
 use super::index::{Changes, Index};
 use super::keyspace::Keyspace;
@@ -57,9 +57,10 @@ pub(super) fn read(
         Op::List => {
             budget.take_keys(keys.len())?;
             budget.take_bytes(4)?;
-            let named = keys.iter().filter(|entry| entry.is_live(now_ms)).map(|entry| {
+            let live = keys.iter().filter(|entry| entry.is_live(now_ms));
+            let named = live.filter_map(|entry| Some((entry.key_text()?, entry))).map(|(key, entry)| {
                 budget.take_bytes(6 + entry.key_and_value().len())?;
-                Ok(NamedValue { name: entry.key().into(), value: entry.value_shared() })
+                Ok(NamedValue { name: key.into(), value: entry.value_shared() })
             });
             Reply::Entries(named.collect::<Result<_, _>>()?)
         }
@@ -69,7 +70,7 @@ pub(super) fn read(
         }
         Op::Count => {
             budget.take_keys(keys.deadlines_len())?;
-            budget.take_reply(Reply::Count(keys.live_len(now_ms) as u64))?
+            budget.take_reply(Reply::Count(keys.live_text_len(now_ms) as u64))?
         }
         _ => {
             let Some((key, answer)) = point_read(op) else { return Ok(None) };
@@ -131,12 +132,7 @@ impl<'a> WriteSet<'a> {
 
     /// The budget of an operation whose answer may take this many bytes.
     pub(super) fn budget(&self, answer_bytes_max: usize) -> ReadBudget {
-        let budget = ReadBudget::bytes(answer_bytes_max);
-        if self.level >= FeatureLevel::BUDGETS {
-            budget.with_keys_examined(KEYS_EXAMINED_MAX)
-        } else {
-            budget
-        }
+        ReadBudget::of_write(self.level, answer_bytes_max)
     }
 
     /// Whether the steps so far have written no more than a transaction may.
@@ -176,7 +172,7 @@ impl<'a> WriteSet<'a> {
                         Ok(found) => found,
                         Err(exceeded) => return Ok(Err(exceeded)),
                     };
-                Reply::Count(found.iter().map(|entry| u64::from(self.remove(entry.key()))).sum())
+                Reply::Count(found.iter().map(|entry| u64::from(self.remove(entry.key_bytes()))).sum())
             }
             Op::GetDel { key } => {
                 let reply = value_or_not_found(self.live(key));
@@ -221,7 +217,7 @@ impl<'a> WriteSet<'a> {
                 Reply::Ok
             }
             // At the time of the keyspace, counting examines no deadline.
-            Op::Count => Reply::Count(self.keys.live_len(self.now_ms) as u64),
+            Op::Count => Reply::Count(self.keys.live_text_len(self.now_ms) as u64),
             Op::Ping { message } => {
                 Reply::Value(Bytes::copy_from_slice(message.unwrap_or("PONG").as_bytes()))
             }
@@ -289,7 +285,7 @@ impl<'a> WriteSet<'a> {
     pub(super) fn end_leases(&mut self, leases: &[u64]) -> u64 {
         let mut ended = 0;
         for lease in leases {
-            let keys: Vec<ByteString> = self.keys.leases.keys_of(*lease).cloned().collect();
+            let keys: Vec<_> = self.keys.leases.keys_of(*lease).cloned().collect();
             // First, so that no lease that ends gets a key of another one.
             ended += u64::from(self.keys.leases.remove(*lease));
             for key in keys {
@@ -307,11 +303,9 @@ impl<'a> WriteSet<'a> {
 
     /// Gives a key without a lease a value and a deadline. Without a value, or after the deadline, the key is
     /// removed.
-    pub(super) fn write(&mut self, key: &str, value: Option<&[u8]>, deadline: Option<NonZeroU64>) {
+    pub(super) fn write(&mut self, key: &[u8], value: Option<&[u8]>, deadline: Option<NonZeroU64>) {
         match value.filter(|_| deadline.is_none_or(|at| at.get() > self.now_ms)) {
-            Some(value) => {
-                self.put(Entry::new(key.as_bytes(), value, self.next_value(self.live(key), deadline)))
-            }
+            Some(value) => self.put(Entry::new(key, value, self.next_value(self.live(key), deadline))),
             None => _ = self.remove(key),
         }
     }
@@ -378,6 +372,11 @@ impl<'a> WriteSet<'a> {
         let held = held.as_ref();
         let number = match held {
             None => 0,
+            Some(entry)
+                if entry.value().len() > NUMBER_BYTES_MAX && self.level >= FeatureLevel::WEIGHED_BUDGETS =>
+            {
+                return Err(ApplyError::not_an_integer(key, entry.value()));
+            }
             Some(entry) => std::str::from_utf8(entry.value())
                 .ok()
                 .and_then(|text| text.parse::<i64>().ok())
@@ -447,7 +446,7 @@ impl<'a> WriteSet<'a> {
     }
 
     /// Removes a key. Returns whether it existed, as opposed to expired or missing.
-    fn remove(&mut self, key: &str) -> bool {
+    fn remove(&mut self, key: impl AsRef<[u8]>) -> bool {
         let Some(entry) = self.keys.remove(key) else { return false };
         let was_live = entry.is_live(self.now_ms);
         self.written.keys += 1;
@@ -455,7 +454,7 @@ impl<'a> WriteSet<'a> {
         was_live
     }
 
-    fn live(&self, key: &str) -> Option<&Entry> {
+    fn live(&self, key: impl AsRef<[u8]>) -> Option<&Entry> {
         self.keys.live(key, self.now_ms)
     }
 

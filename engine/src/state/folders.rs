@@ -1,12 +1,15 @@
 //! The keys below a prefix, as a folder shows them.
 //!
 //! A key with a delimiter behind the prefix belongs to the *folder* that ends at the first such delimiter.
-//! A listing visits one key of each folder, and counts the others by the leaves of the tree.
+//! Folders are text: a delimiter behind a byte that is not UTF-8 does not count.
+//! A listing visits one key of each folder, and counts the others by the sums in the tree.
 
 use std::ops::Bound;
 
 use super::entry::Entry;
+
 use super::view::StateView;
+use crate::key::{end_of, text_start};
 
 /// What lies directly below a prefix.
 #[derive(Clone, Copy)]
@@ -20,10 +23,10 @@ pub enum Child<'v> {
 impl<'v> Child<'v> {
     /// The key, or the prefix of the folder.
     #[must_use]
-    pub fn name(self) -> &'v str {
+    pub fn name(self) -> &'v [u8] {
         match self {
-            Self::Key(entry) => entry.key(),
-            Self::Folder(prefix) => prefix,
+            Self::Key(entry) => entry.key_bytes(),
+            Self::Folder(prefix) => prefix.as_bytes(),
         }
     }
 }
@@ -35,42 +38,41 @@ impl StateView {
         &'v self,
         prefix: &'v str,
         delimiters: &'v str,
-        after: Option<&str>,
+        after: Option<&[u8]>,
+        with_binary_keys: bool,
         now_ms: u64,
     ) -> impl Iterator<Item = Child<'v>> + use<'v> {
         let now_ms = self.now(now_ms);
-        let folder_len = move |key: &str| {
-            let rest = key.strip_prefix(prefix)?;
-            Some(
-                prefix.len()
-                    + rest.find(|letter: char| letter.is_ascii() && delimiters.contains(letter))?
-                    + 1,
-            )
-        };
         let from = move |bound: Bound<&[u8]>| self.keys.tree().iter_from(bound);
-        let mut entries = match after.filter(|after| *after >= prefix).map(|after| (after, folder_len(after)))
-        {
-            Some((after, Some(len))) => from(Bound::Included(&end_of(&after[..len]))),
-            Some((after, None)) => from(Bound::Excluded(after.as_bytes())),
+        let behind =
+            move |folder: &str| from(Bound::Included(&end_of(folder).expect("a folder has its delimiter")));
+        let mut entries = match after.filter(|after| *after >= prefix.as_bytes()) {
+            Some(after) => {
+                folder_of(after, prefix, delimiters).map_or_else(|| from(Bound::Excluded(after)), behind)
+            }
             None => from(Bound::Included(prefix.as_bytes())),
         };
         std::iter::from_fn(move || {
-            let mut below = entries.by_ref().take_while(|entry| entry.key().starts_with(prefix));
-            let entry = below.find(|entry| entry.is_live(now_ms))?;
-            let Some(len) = folder_len(entry.key()) else { return Some(Child::Key(entry)) };
-            let folder = &entry.key()[..len];
-            entries = from(Bound::Included(&end_of(folder)));
+            let mut below =
+                entries.by_ref().take_while(|entry| entry.key_bytes().starts_with(prefix.as_bytes()));
+            let entry =
+                below.find(|entry| entry.is_live(now_ms) && (with_binary_keys || !entry.has_binary_key()))?;
+            let Some(folder) = folder_of(entry.key_bytes(), prefix, delimiters) else {
+                return Some(Child::Key(entry));
+            };
+            entries = behind(folder);
             Some(Child::Folder(folder))
         })
     }
 
     /// The number of keys that begin with each of these prefixes, which ascend and do not begin with one
-    /// another. It reads one leaf for 16 to 64 keys, and the keys that have expired and are not removed yet.
+    /// another. It reads two paths of the tree for each, and the keys that have expired and are not removed
+    /// yet.
     #[must_use]
     pub fn count_below(&self, prefixes: &[&str], now_ms: u64) -> Vec<usize> {
-        let count = |prefix: &&str| self.keys.tree().count_between(prefix.as_bytes(), &end_of(prefix));
+        let count = |prefix: &&str| self.keys.tree().size_under(prefix).keys;
         let mut counts: Vec<usize> = prefixes.iter().map(count).collect();
-        for key in self.keys.expired(self.now(now_ms)).map(Entry::key) {
+        for key in self.keys.expired(self.now(now_ms)).map(|entry| text_start(entry.key_bytes())) {
             let candidate = prefixes.partition_point(|prefix| *prefix <= key).checked_sub(1);
             if let Some(at) = candidate.filter(|at| key.starts_with(prefixes[*at])) {
                 counts[at] -= 1;
@@ -80,7 +82,10 @@ impl StateView {
     }
 }
 
-/// A bound after all keys with this prefix, and before all later ones: UTF-8 never has the byte 0xFF.
-fn end_of(prefix: &str) -> Vec<u8> {
-    [prefix.as_bytes(), &[0xFF]].concat()
+/// The folder directly below `prefix` in which a key lies.
+fn folder_of<'k>(key: &'k [u8], prefix: &str, delimiters: &str) -> Option<&'k str> {
+    let text = text_start(key);
+    let name_len =
+        text.strip_prefix(prefix)?.find(|letter: char| letter.is_ascii() && delimiters.contains(letter))?;
+    Some(&text[..=prefix.len() + name_len])
 }

@@ -47,8 +47,8 @@ pub struct Event {
 impl Event {
     /// The key.
     #[must_use]
-    pub fn key(&self) -> &str {
-        self.entry().key()
+    pub fn key_bytes(&self) -> &[u8] {
+        self.entry().key_bytes()
     }
 
     /// The revision at which the key was created; 0 if it is gone.
@@ -97,7 +97,7 @@ pub(super) struct Recorder {
     /// All keys were replaced before these events, at this revision.
     gap: Option<(ResyncReason, u64)>,
     /// Keys whose earlier values must go.
-    forgotten: Vec<Box<str>>,
+    forgotten: Vec<Box<[u8]>>,
     /// Events that made room, to be freed when no reader waits for the history.
     discarded: Vec<Event>,
 }
@@ -142,7 +142,7 @@ impl Recorder {
     }
 
     /// The earlier values of a key must go, with the end of this log entry.
-    pub(super) fn forget(&mut self, key: &str) {
+    pub(super) fn forget(&mut self, key: &[u8]) {
         self.forgotten.push(key.into());
     }
 
@@ -235,8 +235,8 @@ impl Events {
     }
 
     /// Forgets all events up to the last one that has an earlier value of a key.
-    fn forget(&mut self, key: &str, discarded: &mut Vec<Event>) {
-        let is_of_key = |entry: &Entry| entry.key_bytes() == key.as_bytes();
+    fn forget(&mut self, key: &[u8], discarded: &mut Vec<Event>) {
+        let is_of_key = |entry: &Entry| entry.key_bytes() == key;
         let Some(last) = self.kept.iter().rposition(|event| event.previous.iter().any(is_of_key)) else {
             return;
         };

@@ -22,8 +22,8 @@
 //! history    floor u64, floor of the records u64, event count u64, events
 //! event      revision u64, cause u8, flag u8: 1 and the previous entry as a key, or 0, key length u32, key
 //! ```
-//! Numbers are little-endian, lengths are in bytes, names and keys are UTF-8 and strictly ascending, and a version is
-//! at least 1. The format follows from the [feature level](crate::feature_level). Equal states have equal
+//! Numbers are little-endian, lengths are in bytes, names and keys are strictly ascending, and a version is
+//! at least 1. Names are UTF-8, and below feature level 5 so are keys. The format follows from the [feature level](crate::feature_level). Equal states have equal
 //! bytes, but for the [history](super::past), which the digest leaves out. The [digest](super::digest) is the
 //! one that was updated with every change: writing and reading compare it with the content. Two more formats
 //! can be read: format 1 has neither checkpoint nor digest, and format 2 has digests of 32 bytes by another
@@ -50,6 +50,7 @@ use super::restore::StagedRestore;
 use super::view::StateView;
 use super::writers::{KeptAnswer, Writer, Writers};
 use crate::feature_level::FeatureLevel;
+use crate::key::is_binary;
 use crate::sequence::Sequence;
 
 const MAGIC: &[u8; 7] = b"VXSTATE";
@@ -65,6 +66,7 @@ const FORMAT_2: u8 = 2;
 /// Without checkpoint and digest.
 const FORMAT_1: u8 = 1;
 const END: &[u8; 4] = b"END.";
+const NO_TEXT: &str = "a key is not UTF-8";
 
 /// Why bytes are not an image.
 #[derive(Debug, thiserror::Error)]
@@ -180,6 +182,7 @@ impl StateView {
                 return Err(DecodeError::Level(level));
             }
             view.level = FeatureLevel::new(level);
+            image.level = view.level;
             view.revision = image.u64()?;
             base_revision = image.u64()?;
             image.writers(&mut view.writers)?;
@@ -190,6 +193,7 @@ impl StateView {
         let (keys, counted) = image.keys(view.keys.time_ms(), key_mode, leases)?;
         view.keys = keys;
         view.keys.set_base_revision(base_revision);
+        view.quotas = view.stored_quotas();
         view.key_history = image.key_history(&view, key_mode)?;
         let has_staged = image.flag("invalid flag of the prepared restore")?;
         let (staged, staged_counted) = has_staged.then(|| image.staged(key_mode)).transpose()?.unzip();
@@ -233,11 +237,12 @@ struct Image<R> {
     source: R,
     scratch: Vec<u8>,
     format: u8,
+    level: FeatureLevel,
 }
 
 impl<R: Read> Image<R> {
     fn new(source: R) -> Self {
-        Self { source, scratch: Vec::new(), format: FORMAT }
+        Self { source, scratch: Vec::new(), format: FORMAT, level: FeatureLevel::BASE }
     }
 
     /// The beginning: the format, the last log entry, and the time.
@@ -306,9 +311,10 @@ impl<R: Read> Image<R> {
         reject_if(lease.is_some() && expires_at_ms > 0, "a key has a deadline and a lease")?;
         reject_if(key_len > KEY_BYTES_MAX, "a key is too long")?;
         reject_if(created > modified, "a key was modified before it was created")?;
+        let must_be_text = self.level < FeatureLevel::BINARY_KEYS;
         let bytes = self.bytes(u64::from(key_len) + u64::from(value_len))?;
         let (key, value) = bytes.split_at(key_len as usize);
-        reject_if(std::str::from_utf8(key).is_err(), "a key is not UTF-8")?;
+        reject_if(must_be_text && is_binary(key), NO_TEXT)?;
         reject_if(version == 0, "a version is 0")?;
         let deadline = NonZeroU64::new(expires_at_ms);
         Ok(Entry::new(key, value, Attributes { version, deadline, lease, created, modified }))
@@ -374,10 +380,10 @@ impl<R: Read> Image<R> {
                 .ok_or(DecodeError::Malformed("unknown cause of an event"))?;
             let previous = self.flag("invalid flag of an event")?.then(|| self.entry()).transpose()?;
             let key = match &previous {
-                Some(entry) => entry.key().into(),
+                Some(entry) => entry.key_bytes().into(),
                 None => {
                     let len = self.u32()?;
-                    (*self.text(len, "a key is not UTF-8")?).into()
+                    self.key(len)?.into()
                 }
             };
             stored.extend((key_mode == KeyMode::Keep).then_some(StoredEvent {
@@ -398,6 +404,12 @@ impl<R: Read> Image<R> {
 
     fn text(&mut self, len: u32, problem: &'static str) -> Result<ByteString, DecodeError> {
         ByteString::try_from(self.bytes(len.into())?).map_err(|_| DecodeError::Malformed(problem))
+    }
+
+    fn key(&mut self, len: u32) -> Result<&[u8], DecodeError> {
+        let must_be_text = self.level < FeatureLevel::BINARY_KEYS;
+        let key = self.bytes(len.into())?;
+        reject_if(must_be_text && is_binary(key), NO_TEXT).map(|()| key)
     }
 
     /// One byte, 0 or 1.
@@ -500,7 +512,7 @@ fn write_past(sink: &mut impl Write, past: &Past) -> io::Result<()> {
         sink.write_all(&[event.cause as u8, u8::from(event.previous.is_some())])?;
         match &event.previous {
             Some(entry) => write_entry(sink, entry, FORMAT)?,
-            None => write_parts(sink, [event.key().as_bytes()])?,
+            None => write_parts(sink, [event.key_bytes()])?,
         }
     }
     Ok(())

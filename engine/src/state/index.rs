@@ -73,7 +73,9 @@ impl Changes {
         for change in self.each.drain(..).rev() {
             match change {
                 Change { previous: Some(previous), .. } => _ = replaced.put(previous),
-                Change { current, .. } => _ = current.and_then(|created| replaced.remove(created.key())),
+                Change { current, .. } => {
+                    _ = current.and_then(|created| replaced.remove(created.key_bytes()))
+                }
             }
         }
         self.replaced.get_or_insert(replaced);
@@ -140,10 +142,15 @@ impl Index {
     }
 
     /// What `select` returns for the entry of a key, if it exists at `now_ms`, and the base revision of the keyspace.
-    pub(super) fn find<R>(&self, key: &str, now_ms: u64, select: impl FnOnce(Option<&Entry>, u64) -> R) -> R {
-        let hash = self.hash(key.as_bytes());
+    pub(super) fn find<R>(
+        &self,
+        key: impl AsRef<[u8]>,
+        now_ms: u64,
+        select: impl FnOnce(Option<&Entry>, u64) -> R,
+    ) -> R {
+        let hash = self.hash(key.as_ref());
         let table = self.shards[shard_of(hash)].0.read();
-        let entry = table.entries.find(hash, |entry| entry.key_bytes() == key.as_bytes());
+        let entry = table.entries.find(hash, |entry| entry.key_bytes() == key.as_ref());
         select(entry.filter(|entry| entry.is_live(now_ms)), table.base_revision)
     }
 

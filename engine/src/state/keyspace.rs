@@ -20,6 +20,7 @@ const HASHED_AT_ONCE_BYTES_MAX: usize = 1024;
 /// Invariants:
 /// - `deadlines` holds exactly the entries of `entries` that have a deadline.
 /// - `overdue` is the number of entries whose deadline is at or before `time_ms`.
+/// - `binary_len` is the number of entries whose keys are not UTF-8.
 /// - `sum` is that over `entries` and `unsettled`.
 #[derive(Clone, Default)]
 pub(super) struct Keyspace {
@@ -27,6 +28,7 @@ pub(super) struct Keyspace {
     deadlines: OrdSet<Deadline>,
     time_ms: u64,
     overdue: usize,
+    binary_len: usize,
     sum: Sum,
     /// Large entries that the present operation has removed. A transaction that fails never hashes them, so
     /// it cannot be repeated at that cost.
@@ -49,7 +51,10 @@ impl Keyspace {
             let entry = entry?;
             keys.sum.add(hash_of_entry(&entry));
             keys.note_deadline(&entry);
+            keys.binary_len += usize::from(entry.has_binary_key());
             keys.leases.on_put(&entry);
+            // The entries do not tell which of them were contenders once.
+            keys.leases.note_demotion(entry.modified());
             tree.push(entry);
         }
         Ok(Self { entries: tree.finish(), ..keys })
@@ -83,12 +88,12 @@ impl Keyspace {
     }
 
     /// The entry of a key, whether or not it has expired.
-    pub(super) fn get(&self, key: &str) -> Option<&Entry> {
-        self.entries.get(key.as_bytes())
+    pub(super) fn get(&self, key: impl AsRef<[u8]>) -> Option<&Entry> {
+        self.entries.get(key.as_ref())
     }
 
     /// The entry of a key that has not expired at `now_ms`.
-    pub(super) fn live(&self, key: &str, now_ms: u64) -> Option<&Entry> {
+    pub(super) fn live(&self, key: impl AsRef<[u8]>, now_ms: u64) -> Option<&Entry> {
         self.get(key).filter(|entry| entry.is_live(now_ms))
     }
 
@@ -96,7 +101,11 @@ impl Keyspace {
     pub(super) fn put(&mut self, entry: Entry) -> Option<Entry> {
         let noted = (entry.deadline().is_some() || entry.lease().is_some()).then(|| entry.clone());
         self.sum.add(hash_of_entry(&entry));
+        let modified = entry.modified();
+        let contenders = self.leases.contenders().len();
+        let is_binary = entry.has_binary_key();
         let replaced = self.entries.insert(entry);
+        self.binary_len += usize::from(is_binary && replaced.is_none());
         if let Some(replaced) = &replaced {
             self.subtract(replaced);
             self.forget_deadline(replaced);
@@ -106,13 +115,17 @@ impl Keyspace {
             self.note_deadline(&entry);
             self.leases.on_put(&entry);
         }
+        if self.leases.contenders().len() < contenders {
+            self.leases.note_demotion(modified);
+        }
         replaced
     }
 
     /// Removes a key, whether or not it has expired.
-    pub(super) fn remove(&mut self, key: &str) -> Option<Entry> {
-        let removed = self.entries.remove(key.as_bytes())?;
+    pub(super) fn remove(&mut self, key: impl AsRef<[u8]>) -> Option<Entry> {
+        let removed = self.entries.remove(key.as_ref())?;
         self.subtract(&removed);
+        self.binary_len -= usize::from(removed.has_binary_key());
         self.forget_deadline(&removed);
         self.leases.on_removed(&removed);
         Some(removed)
@@ -122,7 +135,7 @@ impl Keyspace {
     pub(super) fn remove_overdue(&mut self) -> Option<Entry> {
         let Deadline(entry) =
             self.deadlines.get_min().filter(|first| !first.0.is_live(self.time_ms))?.clone();
-        self.remove(entry.key())
+        self.remove(entry.key_bytes())
     }
 
     /// Removes every key and returns the previous map. The leases remain.
@@ -164,6 +177,11 @@ impl Keyspace {
         self.entries.len()
     }
 
+    /// The number of keys that are not UTF-8.
+    pub(super) fn binary_len(&self) -> usize {
+        self.binary_len
+    }
+
     /// The number of entries that have a deadline, expired ones included.
     pub(super) fn deadlines_len(&self) -> usize {
         self.deadlines.len()
@@ -173,6 +191,11 @@ impl Keyspace {
     /// proportional to the number of keys that expired since then.
     pub(super) fn live_len(&self, now_ms: u64) -> usize {
         self.entries.len() - self.overdue - self.expiring(self.time_ms, now_ms)
+    }
+
+    /// The same without binary keys, which never expire.
+    pub(super) fn live_text_len(&self, now_ms: u64) -> usize {
+        self.live_len(now_ms).saturating_sub(self.binary_len)
     }
 
     /// The earliest deadline of all.
@@ -193,6 +216,17 @@ impl Keyspace {
     /// The same from bytes on that need not be text.
     pub(super) fn iter_from_bytes<'s>(&'s self, from: &[u8]) -> impl Iterator<Item = &'s Entry> + use<'s> {
         self.entries.iter_from(Bound::Included(from))
+    }
+
+    /// The entries whose keys begin with a text, in order, after a key; expired ones included.
+    pub(super) fn under<'s>(
+        &'s self,
+        prefix: &'s str,
+        after: Option<&[u8]>,
+    ) -> impl Iterator<Item = &'s Entry> + use<'s> {
+        let prefix = prefix.as_bytes();
+        let from = after.filter(|after| *after >= prefix).map_or(Bound::Included(prefix), Bound::Excluded);
+        self.entries.iter_from(from).take_while(move |entry| entry.key_bytes().starts_with(prefix))
     }
 
     /// The entries of a span, in order, expired ones included.

@@ -11,17 +11,21 @@ use bytes::Bytes;
 use bytestring::ByteString;
 use imbl::{OrdMap, OrdSet};
 
+use super::contenders::Contenders;
 use super::digest::{Sum, hash_of_lease, hash_of_waiting};
-use super::entry::Entry;
+use super::entry::{Attributes, Entry};
 use super::outcome::ApplyError;
+use super::tree::Tree;
 use super::usage::Usage;
+use crate::key::Key;
 
 /// The maximum number of keys that native commands give a lease or have it wait for: they all go with one log
 /// entry.
 pub(crate) const KEYS_PER_LEASE_MAX: usize = 1024;
 
 /// Memory of a lease, with the leader's count of its time; of a place in a queue, besides its key and value;
-/// and of a key's entry in the list of its lease, besides its name.
+/// and of a key's entry in the list of its lease, besides its name. Quotas count the second, so feature level
+/// 5 fixes it.
 const LEASE_BYTES: usize = 384;
 const WAITER_BYTES: usize = 384;
 const LEASED_KEY_BYTES: usize = 96;
@@ -30,7 +34,7 @@ const LEASED_KEY_BYTES: usize = 96;
 ///
 /// Invariants:
 /// - `keys` has exactly the keys of the keyspace whose entries name a lease, and all these leases exist.
-/// - `places` has exactly the places in `queue`, by lease.
+/// - `places` has exactly the places in `queue`, by lease, and `queued_values` by [name](place_name).
 /// - `key_counts` has the number of keys of each lease that has any.
 /// - `chosen` has exactly the leases whose id is not the revision of their grant, by that revision.
 /// - `owners` has exactly the owners of the leases in `each`.
@@ -40,16 +44,20 @@ const LEASED_KEY_BYTES: usize = 96;
 pub(super) struct Leases {
     each: OrdMap<u64, Lease>,
     /// The keys of each lease.
-    keys: OrdSet<(u64, ByteString)>,
+    keys: OrdSet<(u64, Key)>,
     key_counts: OrdMap<u64, usize>,
     chosen: OrdMap<u64, u64>,
     /// By key and the revision at which the lease was queued.
     queue: OrdMap<(ByteString, u64), Waiting>,
     /// By lease and key, the revision at which the lease was queued.
     places: OrdMap<(u64, ByteString), u64>,
+    /// The values of the places, in a map that sums their bytes by prefix.
+    queued_values: Tree,
     /// Keys that went during the operation, and that a lease waits for.
     vacant: Vec<ByteString>,
     owners: OrdMap<ByteString, Owned>,
+    /// Those of `keys` that contend for a lock of etcd's API.
+    contenders: Contenders,
     /// The memory of `keys`, `queue` and `places`.
     bytes: usize,
     lease_sum: Sum,
@@ -65,23 +73,37 @@ struct Owned {
 }
 
 impl Owned {
-    fn usage(&self) -> Usage {
-        let (leases, waiters) = (self.leases.len(), self.waiters);
+    fn usage(&self, owner: &str, contenders: &Contenders) -> Usage {
+        let leases = self.leases.len();
+        let waiters = self.waiters + contenders.waiters_of(owner);
         Usage { leases, waiters, writers: 0, bytes: leases * LEASE_BYTES + self.waiter_bytes }
     }
 }
 
-/// What the limits for each user are checked against, as it was between two log entries.
+/// What the limits for each user and the work of a batch are checked against, as it was between two log
+/// entries.
 #[derive(Default)]
 pub(super) struct Holdings {
     owners: OrdMap<ByteString, Owned>,
     places: OrdMap<(u64, ByteString), u64>,
+    key_counts: OrdMap<u64, usize>,
+    chosen: OrdMap<u64, u64>,
+    pub(super) contenders: Contenders,
 }
 
 impl Holdings {
+    pub(super) fn key_count(&self, lease: u64) -> usize {
+        self.key_counts.get(&lease).copied().unwrap_or_default()
+    }
+
+    /// The same for the lease that this revision has granted.
+    pub(super) fn key_count_of_grant(&self, revision: u64) -> usize {
+        self.key_count(self.chosen.get(&revision).copied().unwrap_or(revision))
+    }
+
     /// The leases and waiters of a user.
     pub(super) fn of(&self, owner: &str) -> Usage {
-        self.owners.get(owner).map(Owned::usage).unwrap_or_default()
+        self.owners.get(owner).map(|owned| owned.usage(owner, &self.contenders)).unwrap_or_default()
     }
 
     pub(super) fn is_waiting(&self, lease: u64, key: &ByteString) -> bool {
@@ -125,6 +147,15 @@ impl Waiting {
     fn bytes(&self, key: &str) -> usize {
         WAITER_BYTES + key.len() + self.value.len()
     }
+}
+
+/// What [`place_name`] adds to a key.
+const PLACE_SUFFIX_BYTES: usize = 1 + size_of::<u64>();
+
+/// A name that only this place has, and that has the same prefixes of text as its key.
+fn place_name(key: &ByteString, since: u64) -> Vec<u8> {
+    // No text has 0xFE, and leases wait only for keys of text.
+    [key.as_bytes().as_ref(), &[0xFE], &since.to_be_bytes()].concat()
 }
 
 impl Leases {
@@ -180,6 +211,11 @@ impl Leases {
         self.queued_from(key, 0).map(|(_, waiting)| waiting)
     }
 
+    /// The same for any bytes. No lease waits for a binary key.
+    pub(super) fn waiting_for<'l>(&'l self, key: &[u8]) -> impl Iterator<Item = &'l Waiting> + use<'l> {
+        str::from_utf8(key).ok().map(|key| self.waiting(&key.into())).into_iter().flatten()
+    }
+
     /// The places in the queue for a key from a revision on, each with its revision.
     pub(super) fn queued_from<'l>(
         &'l self,
@@ -191,11 +227,8 @@ impl Leases {
     }
 
     /// The keys of a lease.
-    pub(super) fn keys_of(&self, id: u64) -> impl Iterator<Item = &ByteString> {
-        self.keys
-            .range((id, ByteString::new())..)
-            .take_while(move |(lease, _)| *lease == id)
-            .map(|(_, key)| key)
+    pub(super) fn keys_of(&self, id: u64) -> impl Iterator<Item = &Key> {
+        self.keys.range((id, Key::default())..).take_while(move |(lease, _)| *lease == id).map(|(_, key)| key)
     }
 
     /// The keys that a lease waits for.
@@ -210,17 +243,44 @@ impl Leases {
     }
 
     pub(super) fn usage(&self) -> Usage {
-        let (leases, waiters) = (self.each.len(), self.queue.len());
-        Usage { leases, waiters, writers: 0, bytes: leases * LEASE_BYTES + self.bytes }
+        let leases = self.each.len();
+        let waiters = self.queue.len() + self.contenders.waiter_count();
+        let bytes = leases * LEASE_BYTES + self.bytes + self.contenders.bytes();
+        Usage { leases, waiters, writers: 0, bytes }
+    }
+
+    /// See [`StateView::last_demotion`](super::StateView::last_demotion).
+    pub(super) fn note_demotion(&mut self, revision: u64) {
+        self.contenders.last_demotion = self.contenders.last_demotion.max(revision);
+    }
+
+    pub(super) fn total_key_count(&self) -> usize {
+        self.keys.len()
+    }
+
+    pub(super) fn contenders(&self) -> &Contenders {
+        &self.contenders
     }
 
     pub(super) fn usage_by_owner(&self) -> impl Iterator<Item = (&ByteString, Usage)> {
-        self.owners.iter().map(|(owner, owned)| (owner, owned.usage()))
+        self.owners.iter().map(|(owner, owned)| (owner, owned.usage(owner, &self.contenders)))
+    }
+
+    /// The memory of the places in the queues for the keys with a prefix.
+    pub(super) fn queued_bytes_under(&self, prefix: &str) -> usize {
+        let size = self.queued_values.size_under(prefix);
+        size.bytes + size.keys * (WAITER_BYTES - PLACE_SUFFIX_BYTES)
     }
 
     /// O(1).
     pub(super) fn holdings(&self) -> Holdings {
-        Holdings { owners: self.owners.clone(), places: self.places.clone() }
+        Holdings {
+            owners: self.owners.clone(),
+            places: self.places.clone(),
+            key_counts: self.key_counts.clone(),
+            chosen: self.chosen.clone(),
+            contenders: self.contenders.clone(),
+        }
     }
 
     pub(super) fn sum(&self) -> Sum {
@@ -286,13 +346,16 @@ impl Leases {
             owned.waiter_bytes += bytes;
         }
         self.places.insert((waiting.lease, key.clone()), since);
-        self.queue.insert((key, since), waiting);
+        let stored = Entry::new(&place_name(&key, since), &waiting.value, Attributes::default());
+        self.queue.insert((key, since), Waiting { value: stored.value_shared(), ..waiting });
+        self.queued_values.insert(stored);
     }
 
     /// Takes a lease out of the queue for a key. Returns whether it was there.
     pub(super) fn leave(&mut self, id: u64, key: &ByteString) -> bool {
         let Some(since) = self.places.remove(&(id, key.clone())) else { return false };
         if let Some(waiting) = self.queue.remove(&(key.clone(), since)) {
+            self.queued_values.remove(&place_name(key, since));
             self.queue_sum.subtract(hash_of_waiting(key, since, &waiting));
             let bytes = waiting.bytes(key);
             self.bytes -= bytes;
@@ -307,32 +370,36 @@ impl Leases {
     /// An entry was written.
     pub(super) fn on_put(&mut self, entry: &Entry) {
         if let Some(lease) = entry.lease() {
-            self.keys.insert((lease.get(), entry.key().into()));
+            self.keys.insert((lease.get(), entry.key_bytes().into()));
             *self.key_counts.entry(lease.get()).or_default() += 1;
             self.bytes += LEASED_KEY_BYTES + entry.key_bytes().len();
+            if let Some(found) = self.each.get(&lease.get()).filter(|found| found.is_of_etcd(lease.get())) {
+                self.contenders.insert(entry, &found.owner);
+            }
         }
     }
 
     /// An entry was replaced by one of the same key.
     pub(super) fn on_replaced(&mut self, entry: &Entry) {
         if let Some(lease) = entry.lease() {
-            self.keys.remove(&(lease.get(), entry.key().into()));
+            self.keys.remove(&(lease.get(), entry.key_bytes().into()));
             match self.key_counts.get_mut(&lease.get()) {
                 Some(count @ 2..) => *count -= 1,
                 _ => drop(self.key_counts.remove(&lease.get())),
             }
             self.bytes -= LEASED_KEY_BYTES + entry.key_bytes().len();
+            self.contenders.remove(entry);
         }
     }
 
     /// A key was removed.
     pub(super) fn on_removed(&mut self, entry: &Entry) {
         self.on_replaced(entry);
-        if !self.queue.is_empty() {
-            let key = ByteString::from(entry.key());
-            if self.waiting(&key).next().is_some() {
-                self.vacant.push(key);
-            }
+        if !self.queue.is_empty()
+            && let Some(key) = entry.key_text().map(ByteString::from)
+            && self.waiting(&key).next().is_some()
+        {
+            self.vacant.push(key);
         }
     }
 

@@ -50,13 +50,18 @@ use crate::etcd::Change;
 use crate::feature_level::FeatureLevel;
 use crate::op::{Batch, Op, SystemChange};
 use crate::prefixes::RECORD_PREFIX;
+use crate::quotas::Quotas;
 use crate::sequence::Sequence;
 
+mod absent;
 pub mod budget;
+mod contenders;
 mod digest;
 mod entry;
 mod etcd_read;
+mod etcd_scan;
 mod etcd_write;
+mod excerpt;
 mod execute;
 mod folders;
 mod history;
@@ -68,11 +73,13 @@ mod leases;
 mod outcome;
 mod past;
 mod plan;
+mod quotas;
 mod range;
 mod read_budget;
 mod reader;
 mod restore;
 mod scan;
+mod size;
 mod stamps;
 #[cfg(test)]
 mod tests;
@@ -81,15 +88,19 @@ mod usage;
 mod view;
 mod writers;
 
+pub use absent::AbsentKeys;
+pub use contenders::{Strangers, lock_of};
 pub use digest::{Mark, StateDigest};
 pub use entry::Entry;
-pub use etcd_read::EtcdError;
+pub use etcd_read::{EtcdError, Listing};
+pub use excerpt::Excerpt;
 pub use folders::Child;
 pub use history::{Event, History, HistoryEnd, HistoryExtent, Stretch};
 pub use image::DecodeError;
 pub(crate) use leases::KEYS_PER_LEASE_MAX;
 pub use leases::Lease;
 pub use outcome::{ApplyError, Outcome};
+pub use quotas::{PrefixUsage, SWITCH_BYTES_MAX};
 pub use read_budget::{Exceeded, ReadBudget};
 pub use reader::{KeyRecord, Reader};
 pub use scan::ScanCursors;
@@ -118,6 +129,7 @@ pub struct State {
     recorder: Recorder,
     revisions: Vec<u64>,
     has_changed: Vec<bool>,
+    absent_keys: Vec<(usize, Box<AbsentKeys>)>,
 }
 
 impl Default for State {
@@ -142,6 +154,7 @@ impl State {
             recorder: Recorder::default(),
             revisions: Vec::new(),
             has_changed: Vec::new(),
+            absent_keys: Vec::new(),
         }
     }
 
@@ -159,6 +172,7 @@ impl State {
         let mut outcomes = Vec::with_capacity(batch.ops.len());
         self.revisions.clear();
         self.has_changed.clear();
+        self.absent_keys.clear();
         self.recorder.begin(&self.shared.history);
         for op in &batch.ops {
             let (shared, changes, recorder) = (&*self.shared, &mut self.changes, &mut self.recorder);
@@ -166,10 +180,20 @@ impl State {
                 Op::Attributed { user, token, message, op } => ([*user, *token, *message], &**op),
                 op => (NO_AUTHOR, op),
             };
-            let mut context =
-                OpContext { view: &mut view, changes, recorder, shared, author, has_changed: false };
+            let mut context = OpContext {
+                view: &mut view,
+                changes,
+                recorder,
+                shared,
+                author,
+                has_changed: false,
+                absent_keys: None,
+            };
             let (outcome, revision) = context.apply(op, batch.access_revision);
             self.has_changed.push(context.has_changed);
+            if let Some(absent) = context.absent_keys {
+                self.absent_keys.push((outcomes.len(), absent));
+            }
             view.keys.settle();
             outcomes.push(outcome);
             self.revisions.push(revision);
@@ -194,6 +218,11 @@ impl State {
     #[must_use]
     pub fn has_changed(&self) -> &[bool] {
         &self.has_changed
+    }
+
+    /// Takes the keys that operations of the last batch have not found, each with the place of its operation.
+    pub fn take_absent_keys(&mut self) -> Vec<(usize, Box<AbsentKeys>)> {
+        std::mem::take(&mut self.absent_keys)
     }
 
     /// Skips a log entry without operations.
@@ -269,6 +298,7 @@ struct OpContext<'a> {
     author: [&'a str; 3],
     /// See [`State::has_changed`].
     has_changed: bool,
+    absent_keys: Option<Box<AbsentKeys>>,
 }
 
 const NO_AUTHOR: [&str; 3] = [""; 3];
@@ -308,15 +338,14 @@ impl OpContext<'_> {
     fn execute(&mut self, op: &Op<'_>) -> (Outcome, u64) {
         self.remove_expired(op);
         let before = self.view.revision;
-        let outcome = match op {
-            Op::Etcd(write) => Outcome::Etcd(Box::new(self.write_etcd(write))),
-            _ => self.run(op).map_or_else(Outcome::Failed, Outcome::Reply),
-        };
+        let outcome =
+            if self.view.quotas.is_empty() { self.outcome_of(op) } else { self.run_within_quotas(op) };
         if self.changes.replaced().is_some() && self.view.level >= FeatureLevel::ENDED_LEASES {
             // Clients of etcd learn only from the end of their lease that they have lost a lock.
             self.end_leases(&self.view.keys.leases.of_etcd().collect::<Vec<_>>());
         }
         self.has_changed = self.view.revision != before || !self.changes.is_empty();
+        self.absent_keys = AbsentKeys::of(op, self.changes);
         if self.view.revision == before && !self.changes.is_empty() {
             self.view.revision = self.next_revision();
         }
@@ -324,6 +353,13 @@ impl OpContext<'_> {
         let revision = self.view.revision;
         self.pass_locks_on(op);
         (outcome, revision)
+    }
+
+    fn outcome_of(&mut self, op: &Op<'_>) -> Outcome {
+        match op {
+            Op::Etcd(write) => Outcome::Etcd(Box::new(self.write_etcd(write))),
+            _ => self.run(op).map_or_else(Outcome::Failed, Outcome::Reply),
+        }
     }
 
     /// Gives the keys that went in the operation to the leases that wait for them, each at a revision of its own.
@@ -497,6 +533,7 @@ impl OpContext<'_> {
         let had_revisions = self.view.level >= FeatureLevel::REVISIONS;
         let had_stamps = self.view.level >= FeatureLevel::STAMPS;
         self.view.level = level;
+        self.view.quotas = self.view.stored_quotas();
         if had_revisions {
             if !had_stamps && level >= FeatureLevel::STAMPS {
                 self.view.stamp(STAMP_PREFIX);
@@ -590,9 +627,11 @@ impl OpContext<'_> {
 
 fn change_system(view: &mut StateView, changes: &[SystemChange<'_>]) -> Reply {
     let mut changes_prefixes = false;
+    let mut changes_quotas = false;
     for change in changes {
         let (SystemChange::Put { key, .. } | SystemChange::Delete { key }) = change;
         changes_prefixes |= key.starts_with(RECORD_PREFIX);
+        changes_quotas |= key.starts_with(crate::quotas::RECORD_PREFIX);
         match change {
             SystemChange::Put { .. }
                 if key.starts_with(STAMP_PREFIX) && view.level >= FeatureLevel::STAMPS =>
@@ -608,16 +647,20 @@ fn change_system(view: &mut StateView, changes: &[SystemChange<'_>]) -> Reply {
     if changes_prefixes {
         view.key_history.configure(view.stored_prefixes(), view.moment());
     }
+    if changes_quotas {
+        view.quotas = view.stored_quotas();
+    }
     view.access_revision = view.access_revision.saturating_add(1);
     Reply::Ok
 }
 
 impl StateView {
     /// The state as it would be if this operation were the next one, at `now_ms`. The time is that of the
-    /// operation, whatever the number of keys.
+    /// operation, whatever the number of keys. It has no quotas: one that refuses the operation now may have
+    /// room when the log applies it.
     #[must_use]
     pub fn after(&self, op: &Op<'_>, now_ms: u64) -> Self {
-        let mut view = self.clone();
+        let mut view = Self { quotas: Quotas::default(), ..self.clone() };
         view.keys.advance(now_ms);
         // An operation asks the index only for keys that it writes.
         let mut scratch = State::new();
@@ -628,8 +671,16 @@ impl StateView {
         });
         let State { shared, changes, recorder, .. } = &mut scratch;
         shared.index.publish(changes, &view.keys);
-        OpContext { view: &mut view, changes, recorder, shared, author: NO_AUTHOR, has_changed: false }
-            .execute(op);
+        OpContext {
+            view: &mut view,
+            changes,
+            recorder,
+            shared,
+            author: NO_AUTHOR,
+            has_changed: false,
+            absent_keys: None,
+        }
+        .execute(op);
         view
     }
 

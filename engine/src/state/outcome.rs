@@ -4,6 +4,7 @@ use vaylix_proto::{Code, Reply};
 
 use super::budget::OverBudget;
 use crate::etcd::{Answer, Refusal};
+use crate::quotas::OverQuota;
 
 /// The maximum length of a value that is repeated in the message that it is not a number.
 const SHOWN_CHARS_MAX: usize = 256;
@@ -104,6 +105,9 @@ pub enum ApplyError {
     /// The operation would cost more than one may.
     #[error(transparent)]
     OverBudget(#[from] OverBudget),
+    /// The operation would take a prefix beyond its quota.
+    #[error(transparent)]
+    OverQuota(OverQuota),
     /// A step of a transaction failed, and so did the transaction.
     #[error("{error} (command {position} of the transaction)")]
     Step {
@@ -125,7 +129,9 @@ impl ApplyError {
             Self::NotAStep => Code::EngineUnsupportedCommand,
             Self::AnswerTooLarge { .. } => Code::FrameTooLarge,
             Self::UnknownWriter => Code::WriterUnknown,
-            Self::TooManyOpenWrites | Self::LeaseFull { .. } | Self::OverBudget(_) => Code::QuotaExceeded,
+            Self::TooManyOpenWrites | Self::LeaseFull { .. } | Self::OverBudget(_) | Self::OverQuota(_) => {
+                Code::QuotaExceeded
+            }
             Self::UnknownLease { .. } => Code::LeaseNotFound,
             Self::Leased { .. } | Self::NotALock { .. } | Self::Awaited { .. } => Code::LeaseConflict,
             Self::AnswerNotKept { .. } => Code::AnswerNotKept,

@@ -34,7 +34,7 @@ pub(super) struct Past {
 pub(super) struct StoredEvent {
     pub(super) revision: u64,
     pub(super) cause: Cause,
-    pub(super) key: Box<str>,
+    pub(super) key: Box<[u8]>,
     pub(super) previous: Option<Entry>,
 }
 
@@ -55,9 +55,14 @@ impl Past {
 }
 
 /// The keys of a span that have changed since a revision, each with its entry at that revision.
+#[derive(Default)]
 pub(super) struct Undone(BTreeMap<Entry, Option<Entry>>);
 
 impl Undone {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&[u8], Option<&Entry>)> {
+        self.0.iter().map(|(key, then)| (key.key_bytes(), then.as_ref()))
+    }
+
     /// The entries of the span at that revision, in order, from those that it has now.
     pub(super) fn apply_to<'e>(
         &'e self,
@@ -79,7 +84,7 @@ impl Undone {
 impl History {
     /// Calls `visit` for the events after the first revision up to the second. Returns their number; none if
     /// some of them are gone.
-    fn visit(&self, revisions: Range<u64>, mut visit: impl FnMut(&Event)) -> Option<u64> {
+    pub(super) fn visit(&self, revisions: Range<u64>, mut visit: impl FnMut(&Event)) -> Option<u64> {
         let first = self.position_after(revisions.start).ok()?;
         let mut position = first;
         loop {
@@ -105,7 +110,8 @@ impl History {
                 undone.entry(event.entry().clone()).or_insert_with(|| event.previous.clone());
             }
         });
-        budget.take_keys(usize::try_from(count.ok_or(Refusal::Compacted)?).unwrap_or(usize::MAX))?;
+        let count = usize::try_from(count.ok_or(Refusal::Compacted)?).unwrap_or(usize::MAX);
+        budget.take_keys(count.saturating_mul(budget.weight(span.key.len().max(span.end.len()))))?;
         Ok(Undone(undone))
     }
 }

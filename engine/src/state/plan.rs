@@ -9,6 +9,7 @@ use super::budget::{KEYS_EXAMINED_MAX, OverBudget};
 use super::entry::Entry;
 use super::key_history::{At, ChangeCause};
 use super::outcome::ApplyError;
+use super::read_budget::ReadBudget;
 use super::view::StateView;
 use crate::op::{Guard, KeyWrite};
 
@@ -17,11 +18,11 @@ impl StateView {
     ///
     /// # Errors
     /// If there are more than one operation may examine.
-    pub fn plain_keys<'a>(&'a self, prefix: &str, now_ms: u64) -> Result<Vec<&'a Entry>, OverBudget> {
-        let under = self.keys.iter_from_bytes(prefix.as_bytes());
-        let under = under.take_while(|entry| entry.key_bytes().starts_with(prefix.as_bytes()));
-        let mut entries: Vec<_> = under.take(KEYS_EXAMINED_MAX + 1).collect();
-        if entries.len() > KEYS_EXAMINED_MAX {
+    pub fn plain_keys<'a>(&'a self, prefix: &'a str, now_ms: u64) -> Result<Vec<&'a Entry>, OverBudget> {
+        let under = self.keys.under(prefix, None);
+        let keys_max = KEYS_EXAMINED_MAX / ReadBudget::of_write(self.level, 0).weight(prefix.len());
+        let mut entries: Vec<_> = under.take(keys_max + 1).collect();
+        if entries.len() > keys_max {
             return Err(OverBudget::KeysExamined);
         }
         entries.retain(|entry| entry.is_live(now_ms) && entry.lease().is_none());
@@ -35,7 +36,7 @@ impl StateView {
     pub fn holds<'k>(
         &self,
         guard: &Guard<'_>,
-        mut keys: impl Iterator<Item = &'k str>,
+        mut keys: impl Iterator<Item = &'k [u8]>,
         now_ms: u64,
     ) -> Result<bool, OverBudget> {
         let history = &self.key_history;
@@ -69,7 +70,7 @@ impl OpContext<'_> {
         writes: &[KeyWrite<'_>],
     ) -> Result<Reply, ApplyError> {
         let (view, keys) = (&*self.view, || writes.iter().map(|write| &*write.key));
-        let is_leased = |key: &str| view.keys.get(key).is_some_and(|entry| entry.lease().is_some());
+        let is_leased = |key: &[u8]| view.keys.get(key).is_some_and(|entry| entry.lease().is_some());
         if !view.holds(guard, keys(), view.time_ms())? || keys().any(is_leased) {
             return Ok(Reply::Bool(false));
         }

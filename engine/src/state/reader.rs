@@ -184,6 +184,20 @@ impl Reader {
         self.0.usage.lock().1.is_waiting(lease, key)
     }
 
+    /// Whether a lock of etcd's API has a contender. `lock` ends with its slash.
+    #[must_use]
+    pub fn is_contended(&self, lock: &[u8]) -> bool {
+        self.0.usage.lock().1.contenders.is_held(lock)
+    }
+
+    pub(crate) fn key_count_of_lease(&self, lease: u64) -> usize {
+        self.0.usage.lock().1.key_count(lease)
+    }
+
+    pub(crate) fn key_count_of_grant(&self, revision: u64) -> usize {
+        self.0.usage.lock().1.key_count_of_grant(revision)
+    }
+
     /// The latest changes.
     #[must_use]
     pub fn history(&self) -> &History {
@@ -204,7 +218,7 @@ impl Reader {
 
     /// A key that exists at `now_ms`, with its revisions.
     #[must_use]
-    pub fn record(&self, key: &str, now_ms: u64) -> Option<KeyRecord> {
+    pub fn record(&self, key: impl AsRef<[u8]>, now_ms: u64) -> Option<KeyRecord> {
         self.0.index.find(key, self.now(now_ms), |entry, base| Some(KeyRecord::new(entry?, base)))
     }
 

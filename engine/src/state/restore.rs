@@ -45,7 +45,7 @@ impl StagedRestore {
             let version = entry.version.max(FIRST_VERSION);
             // Without revisions: that of the restore is not known yet.
             let attributes = Attributes { version, deadline, ..Attributes::default() };
-            self.keys.put(Entry::new(entry.key.as_bytes(), &entry.value, attributes));
+            self.keys.put(Entry::new(&entry.key, &entry.value, attributes));
             self.counted = self.counted.saturating_add(1);
         }
         self.parts = self.parts.saturating_add(1);

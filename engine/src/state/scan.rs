@@ -36,6 +36,11 @@ fn candidates<'k>(
         .take_while(move |entry| entry.key_bytes().starts_with(prefix.as_bytes()))
 }
 
+/// The commands of the native protocol see no binary key.
+fn matches(pattern: Pattern<'_>, entry: &Entry) -> bool {
+    entry.key_text().is_some_and(|key| pattern.matches(key))
+}
+
 /// The live entries whose keys match, in order, after a key.
 pub(super) fn matching<'k>(
     keys: &'k Keyspace,
@@ -43,8 +48,7 @@ pub(super) fn matching<'k>(
     after: Option<&'k str>,
     now_ms: u64,
 ) -> impl Iterator<Item = &'k Entry> {
-    candidates(keys, pattern, after)
-        .filter(move |entry| entry.is_live(now_ms) && pattern.matches(entry.key()))
+    candidates(keys, pattern, after).filter(move |entry| entry.is_live(now_ms) && matches(pattern, entry))
 }
 
 /// The first `limit` live entries whose keys match. Each key that is examined counts towards the budget.
@@ -60,8 +64,9 @@ pub(super) fn first_matching(
         if found.len() == limit {
             break;
         }
-        budget.take_keys(cost(entry.key_bytes().len()))?;
-        if entry.is_live(now_ms) && pattern.matches(entry.key()) {
+        let len = entry.key_bytes().len();
+        budget.take_keys(cost(len).max(budget.weight(len)))?;
+        if entry.is_live(now_ms) && matches(pattern, entry) {
             found.push(entry.clone());
         }
     }
@@ -87,11 +92,12 @@ pub(super) fn page(
     let (is_literal, cost) = (pattern.is_literal(), pattern.cost());
     budget.take_bytes(12)?;
     for entry in keys.iter_from(start(prefix, after)) {
-        let key = entry.key();
-        budget.take_keys(cost(key.len()))?;
-        if !(if is_literal { key == prefix } else { key.starts_with(prefix) }) {
+        let key = entry.key_bytes();
+        budget.take_keys(cost(key.len()).max(budget.weight(key.len())))?;
+        if !(if is_literal { key == prefix.as_bytes() } else { key.starts_with(prefix.as_bytes()) }) {
             break;
         }
+        let Some(key) = entry.key_text() else { continue };
         if !entry.is_live(now_ms) || !pattern.matches(key) {
             continue;
         }

@@ -5,7 +5,8 @@
 //! all keys of the leaf share. Nearly always the hints alone lead to the entry, and no other entry is read. A hint is
 //! never trusted: the entry it leads to is compared in full, and entries with equal hints are compared by their keys.
 //!
-//! Branches store the bounds between their children by value, each as short as possible.
+//! Branches store the bounds between their children by value, each as short as possible. They also store the
+//! size of each child, so the size of any range of keys takes logarithmic time.
 
 use std::cmp::Ordering;
 use std::ops::Bound;
@@ -16,6 +17,8 @@ use smallvec::SmallVec;
 use triomphe::Arc;
 
 use super::entry::Entry;
+use super::size::Size;
+use crate::key::end_of;
 
 /// The maximum number of entries of a leaf, and of children of a branch.
 const NODE_MAX: usize = 64;
@@ -32,8 +35,14 @@ type Fence = SmallVec<[u8; 16]>;
 /// Entries in the order of their keys. A clone is cheap and never changes.
 #[derive(Clone, Default)]
 pub(super) struct Tree {
-    root: Option<Node>,
-    len: usize,
+    root: Option<Child>,
+}
+
+/// A node with the size of all entries below it. A write finds both in one cache line.
+#[derive(Clone)]
+struct Child {
+    size: Size,
+    node: Node,
 }
 
 #[derive(Clone)]
@@ -60,7 +69,21 @@ struct Leaf {
 #[derive(Clone)]
 struct Branch {
     fences: ArrayVec<Fence, NODE_MAX>,
-    children: ArrayVec<Node, NODE_MAX>,
+    children: ArrayVec<Child, NODE_MAX>,
+}
+
+/// A leaf that is held outside of its tree. The tree copies it before a change, so it never changes.
+pub(super) struct SharedLeaf(Arc<Leaf>);
+
+impl SharedLeaf {
+    /// Ascending, and not empty.
+    pub(super) fn entries(&self) -> &[Entry] {
+        &self.0.entries
+    }
+
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
 }
 
 /// The result of writing an entry.
@@ -68,21 +91,26 @@ enum Put {
     Added,
     Replaced(Entry),
     /// It was added, and the node was split: the fence, and the new node after it.
-    Split(Fence, Node),
+    Split(Fence, Child),
 }
 
 impl Tree {
     /// The number of entries.
     pub(super) fn len(&self) -> usize {
-        self.len
+        self.size().keys
+    }
+
+    /// The size of all entries.
+    pub(super) fn size(&self) -> Size {
+        self.root.as_ref().map_or_else(Size::default, |root| root.size)
     }
 
     /// The entry of a key.
     pub(super) fn get(&self, key: &[u8]) -> Option<&Entry> {
-        let mut node = self.root.as_ref()?;
+        let mut node = &self.root.as_ref()?.node;
         loop {
             match node {
-                Node::Branch(branch) => node = &branch.children[branch.child_of(key)],
+                Node::Branch(branch) => node = &branch.children[branch.child_of(key)].node,
                 Node::Leaf(leaf) => return leaf.find(key).ok().map(|at| &leaf.entries[at]),
             }
         }
@@ -91,22 +119,20 @@ impl Tree {
     /// Inserts an entry, and returns the previous one of its key.
     pub(super) fn insert(&mut self, entry: Entry) -> Option<Entry> {
         let Some(root) = &mut self.root else {
-            self.root = Some(Node::Leaf(Arc::new(Leaf::of([entry].into_iter().collect()))));
-            self.len = 1;
+            self.root = Some(Child::leaf([entry].into_iter().collect()));
             return None;
         };
-        match root.put(entry) {
+        match root.put(Size::of(&entry), entry) {
             Put::Replaced(replaced) => return Some(replaced),
             Put::Added => {}
             Put::Split(fence, right) => {
                 let left = root.clone();
-                *root = Node::Branch(Arc::new(Branch {
+                *root = Child::branch(Branch {
                     fences: [fence].into_iter().collect(),
                     children: [left, right].into_iter().collect(),
-                }));
+                });
             }
         }
-        self.len += 1;
         None
     }
 
@@ -116,22 +142,41 @@ impl Tree {
         self.get(key)?;
         let root = self.root.as_mut()?;
         let removed = root.remove(key)?;
-        self.len -= 1;
         // Without its root's last entry the tree is empty, and a root with one child is one level too many.
-        while let Some(Node::Branch(branch)) = &self.root
+        while let Some(Child { node: Node::Branch(branch), .. }) = &self.root
             && let [only] = branch.children.as_slice()
         {
             self.root = Some(only.clone());
         }
-        if self.len == 0 {
+        if self.len() == 0 {
             self.root = None;
         }
         Some(removed)
     }
 
-    /// The number of entries from one key on and before another, which is not less.
-    pub(super) fn count_between(&self, from: &[u8], end: &[u8]) -> usize {
-        self.root.as_ref().map_or(0, |root| root.count(Some(from), Some(end)))
+    /// The size of the entries from one key on and before another, which is not less.
+    pub(super) fn size_between(&self, from: &[u8], end: &[u8]) -> Size {
+        self.root.as_ref().map_or_else(Size::default, |root| root.size_between(Some(from), Some(end)))
+    }
+
+    /// The number of entries from one key on, and before another if there is one.
+    pub(super) fn count_from(&self, from: &[u8], end: Option<&[u8]>) -> usize {
+        match &self.root {
+            Some(root) if end.is_none_or(|end| from < end) => root.size_between(Some(from), end).keys,
+            _ => 0,
+        }
+    }
+
+    /// The size of the entries whose keys begin with a text.
+    pub(super) fn size_under(&self, prefix: &str) -> Size {
+        end_of(prefix).map_or_else(|| self.size(), |end| self.size_between(prefix.as_bytes(), &end))
+    }
+
+    /// Appends the leaves that may have keys from one key on, and before another if there is one.
+    pub(super) fn leaves_from(&self, from: &[u8], end: Option<&[u8]>, leaves: &mut Vec<SharedLeaf>) {
+        if let Some(root) = &self.root {
+            root.leaves_between(Some(from), end, leaves);
+        }
     }
 
     /// All entries, ascending.
@@ -142,14 +187,14 @@ impl Tree {
     /// The entries from a key on, ascending.
     pub(super) fn iter_from(&self, from: Bound<&[u8]>) -> Iter<'_> {
         let mut iter = Iter { branches: Vec::new(), leaf: [].iter() };
-        let mut node = self.root.as_ref();
+        let mut node = self.root.as_ref().map(|root| &root.node);
         while let Some(Node::Branch(branch)) = node {
             let child = match from {
                 Bound::Included(key) | Bound::Excluded(key) => branch.child_of(key),
                 Bound::Unbounded => 0,
             };
             iter.branches.push(branch.children[child + 1..].iter());
-            node = branch.children.get(child);
+            node = Some(&branch.children[child].node);
         }
         if let Some(Node::Leaf(leaf)) = node {
             let first = match from {
@@ -166,11 +211,10 @@ impl Tree {
 /// Builds a tree with full nodes from entries in ascending order.
 #[derive(Default)]
 pub(super) struct Builder {
-    leaves: Vec<(Fence, Node)>,
+    leaves: Vec<(Fence, Child)>,
     /// The fence before the leaf that is being filled, and its entries.
     fence: Fence,
     entries: ArrayVec<Entry, NODE_MAX>,
-    len: usize,
 }
 
 impl Builder {
@@ -181,7 +225,6 @@ impl Builder {
             self.close_leaf(next);
         }
         self.entries.push(entry);
-        self.len += 1;
     }
 
     pub(super) fn finish(mut self) -> Tree {
@@ -198,23 +241,23 @@ impl Builder {
                     branch.fences.push(fence);
                     branch.children.push(node);
                 }
-                level.push((before, Node::Branch(Arc::new(branch))));
+                level.push((before, Child::branch(branch)));
             }
         }
-        Tree { root: level.pop().map(|(_, root)| root), len: self.len }
+        Tree { root: level.pop().map(|(_, root)| root) }
     }
 
     /// Finishes the current leaf; `next` is the fence before the next one.
     fn close_leaf(&mut self, next: Fence) {
-        let leaf = Leaf::of(std::mem::take(&mut self.entries));
-        self.leaves.push((std::mem::replace(&mut self.fence, next), Node::Leaf(Arc::new(leaf))));
+        let leaf = Child::leaf(std::mem::take(&mut self.entries));
+        self.leaves.push((std::mem::replace(&mut self.fence, next), leaf));
     }
 }
 
 /// Entries in ascending order.
 pub(super) struct Iter<'t> {
     /// What is left of each branch on the path, the root's first.
-    branches: Vec<slice::Iter<'t, Node>>,
+    branches: Vec<slice::Iter<'t, Child>>,
     leaf: slice::Iter<'t, Entry>,
 }
 
@@ -226,7 +269,7 @@ impl<'t> Iterator for Iter<'t> {
             if let Some(entry) = self.leaf.next() {
                 return Some(entry);
             }
-            match self.branches.last_mut()?.next() {
+            match self.branches.last_mut()?.next().map(|child| &child.node) {
                 None => _ = self.branches.pop(),
                 Some(Node::Branch(branch)) => self.branches.push(branch.children.iter()),
                 Some(Node::Leaf(leaf)) => self.leaf = leaf.entries.iter(),
@@ -235,52 +278,94 @@ impl<'t> Iterator for Iter<'t> {
     }
 }
 
-impl Node {
-    fn put(&mut self, entry: Entry) -> Put {
-        match self {
-            Self::Leaf(leaf) => Arc::make_mut(leaf).put(entry),
-            Self::Branch(branch) => Arc::make_mut(branch).put(entry),
-        }
+impl Child {
+    fn leaf(entries: ArrayVec<Entry, NODE_MAX>) -> Self {
+        Self { size: entries.iter().map(Size::of).sum(), node: Node::Leaf(Arc::new(Leaf::of(entries))) }
+    }
+
+    fn branch(branch: Branch) -> Self {
+        let size = branch.children.iter().map(|child| child.size).sum();
+        Self { size, node: Node::Branch(Arc::new(branch)) }
+    }
+
+    /// `size` is that of the entry.
+    fn put(&mut self, size: Size, entry: Entry) -> Put {
+        let put = match &mut self.node {
+            Node::Leaf(leaf) => Arc::make_mut(leaf).put(entry),
+            Node::Branch(branch) => Arc::make_mut(branch).put(size, entry),
+        };
+        let gone = match &put {
+            Put::Added => Size::default(),
+            Put::Replaced(replaced) => Size::of(replaced),
+            Put::Split(_, right) => right.size,
+        };
+        self.size = self.size + size - gone;
+        put
     }
 
     fn remove(&mut self, key: &[u8]) -> Option<Entry> {
-        match self {
-            Self::Leaf(leaf) => Arc::make_mut(leaf).remove(key),
-            Self::Branch(branch) => Arc::make_mut(branch).remove(key),
+        let removed = match &mut self.node {
+            Node::Leaf(leaf) => Arc::make_mut(leaf).remove(key),
+            Node::Branch(branch) => Arc::make_mut(branch).remove(key),
+        }?;
+        self.size = self.size - Size::of(&removed);
+        Some(removed)
+    }
+
+    /// Visits only the nodes on the paths to the two bounds.
+    fn size_between(&self, from: Option<&[u8]>, end: Option<&[u8]>) -> Size {
+        if from.is_none() && end.is_none() {
+            return self.size;
+        }
+        match &self.node {
+            Node::Leaf(leaf) => {
+                let position = |key| leaf.find(key).unwrap_or_else(|at| at);
+                let between = from.map_or(0, position)..end.map_or(leaf.entries.len(), position);
+                leaf.entries[between].iter().map(Size::of).sum()
+            }
+            Node::Branch(branch) => {
+                let first = from.map_or(0, |key| branch.child_of(key));
+                let last = end.map_or(branch.fences.len(), |key| branch.child_of(key));
+                if first == last {
+                    return branch.children[first].size_between(from, end);
+                }
+                let inner: Size = branch.children[first + 1..last].iter().map(|child| child.size).sum();
+                branch.children[first].size_between(from, None)
+                    + inner
+                    + branch.children[last].size_between(None, end)
+            }
         }
     }
 
-    /// Compares keys only on the paths to the two bounds.
-    fn count(&self, from: Option<&[u8]>, end: Option<&[u8]>) -> usize {
-        match self {
-            Self::Leaf(leaf) => {
-                let position = |key| leaf.find(key).unwrap_or_else(|at| at);
-                end.map_or(leaf.entries.len(), position) - from.map_or(0, position)
-            }
-            Self::Branch(branch) => {
+    fn leaves_between(&self, from: Option<&[u8]>, end: Option<&[u8]>, leaves: &mut Vec<SharedLeaf>) {
+        match &self.node {
+            Node::Leaf(leaf) => leaves.push(SharedLeaf(Arc::clone(leaf))),
+            Node::Branch(branch) => {
                 let first = from.map_or(0, |key| branch.child_of(key));
                 let last = end.map_or(branch.fences.len(), |key| branch.child_of(key));
-                let count = |at: usize| {
-                    branch.children[at].count(from.filter(|_| at == first), end.filter(|_| at == last))
-                };
-                (first..=last).map(count).sum()
+                for at in first..=last {
+                    let from = if at == first { from } else { None };
+                    let end = if at == last { end } else { None };
+                    branch.children[at].leaves_between(from, end, leaves);
+                }
             }
         }
     }
 
     /// The number of entries of a leaf or children of a branch.
     fn fill(&self) -> usize {
-        match self {
-            Self::Leaf(leaf) => leaf.entries.len(),
-            Self::Branch(branch) => branch.children.len(),
+        match &self.node {
+            Node::Leaf(leaf) => leaf.entries.len(),
+            Node::Branch(branch) => branch.children.len(),
         }
     }
 
     /// Adds everything of the right neighbour, which begins at the fence.
     fn join(&mut self, fence: Fence, right: &Self) {
-        match (self, right) {
-            (Self::Leaf(left), Self::Leaf(right)) => Arc::make_mut(left).join(right),
-            (Self::Branch(left), Self::Branch(right)) => Arc::make_mut(left).join(fence, right),
+        self.size = self.size + right.size;
+        match (&mut self.node, &right.node) {
+            (Node::Leaf(left), Node::Leaf(right)) => Arc::make_mut(left).join(right),
+            (Node::Branch(left), Node::Branch(right)) => Arc::make_mut(left).join(fence, right),
             _ => unreachable!("all leaves are equally deep"),
         }
     }
@@ -327,7 +412,7 @@ impl Leaf {
         }
         self.rebuild_hints();
         let fence = fence(&self.entries[self.entries.len() - 1], &right[0]);
-        Put::Split(fence, Node::Leaf(Arc::new(Self::of(right))))
+        Put::Split(fence, Child::leaf(right))
     }
 
     /// Adds an entry to a leaf that is not full.
@@ -372,9 +457,9 @@ impl Branch {
         self.fences.partition_point(|fence| fence.as_slice() <= key)
     }
 
-    fn put(&mut self, entry: Entry) -> Put {
+    fn put(&mut self, size: Size, entry: Entry) -> Put {
         let at = self.child_of(entry.key_bytes());
-        let (fence, right) = match self.children[at].put(entry) {
+        let (fence, right) = match self.children[at].put(size, entry) {
             Put::Split(fence, right) => (fence, right),
             done => return done,
         };
@@ -395,7 +480,7 @@ impl Branch {
         };
         half.fences.insert(at, fence);
         half.children.insert(at + 1, right);
-        Put::Split(between, Node::Branch(Arc::new(upper)))
+        Put::Split(between, Child::branch(upper))
     }
 
     fn remove(&mut self, key: &[u8]) -> Option<Entry> {
@@ -465,9 +550,9 @@ mod tests {
     use super::*;
     use crate::state::entry::Attributes;
 
-    /// Checks every invariant and returns the depth of the leaves and the number of entries below.
-    fn check(node: &Node, from: Option<&[u8]>, to: Option<&[u8]>) -> (usize, usize) {
-        match node {
+    /// Checks every invariant and returns the depth of the leaves below.
+    fn check(child: &Child, from: Option<&[u8]>, to: Option<&[u8]>) -> usize {
+        match &child.node {
             Node::Leaf(leaf) => {
                 let keys: Vec<&[u8]> = leaf.entries.iter().map(Entry::key_bytes).collect();
                 assert!(!keys.is_empty(), "no leaf is empty");
@@ -481,7 +566,8 @@ mod tests {
                 assert!(keys.iter().all(|key| key.starts_with(shared)), "keys share their start");
                 let hints: Vec<u32> = keys.iter().map(|key| hint(&key[leaf.shared..])).collect();
                 assert_eq!(leaf.hints.as_slice(), hints, "hints belong to the keys");
-                (0, keys.len())
+                assert_eq!(child.size, leaf.entries.iter().map(Size::of).sum());
+                0
             }
             Node::Branch(branch) => {
                 assert_eq!(
@@ -490,25 +576,28 @@ mod tests {
                     "a fence between any two children"
                 );
                 let fences: Vec<&[u8]> = branch.fences.iter().map(SmallVec::as_slice).collect();
-                let below: Vec<(usize, usize)> = (0..branch.children.len())
+                let below: Vec<usize> = (0..branch.children.len())
                     .map(|at| {
                         let before = at.checked_sub(1).map(|before| fences[before]).or(from);
                         check(&branch.children[at], before, fences.get(at).copied().or(to))
                     })
                     .collect();
-                assert!(below.iter().all(|(depth, _)| *depth == below[0].0), "all leaves are equally deep");
-                (below[0].0 + 1, below.iter().map(|(_, len)| len).sum())
+                assert!(below.iter().all(|depth| *depth == below[0]), "all leaves are equally deep");
+                assert_eq!(child.size, branch.children.iter().map(|child| child.size).sum());
+                below[0] + 1
             }
         }
     }
 
     fn check_tree(tree: &Tree) {
-        let len = tree.root.as_ref().map_or(0, |root| check(root, None, None).1);
-        assert_eq!(len, tree.len(), "the length is the number of entries");
+        if let Some(root) = &tree.root {
+            check(root, None, None);
+        }
     }
 
     fn entry(key: &[u8], version: u64) -> Entry {
-        Entry::new(key, b"value", Attributes { version, ..Attributes::default() })
+        let value = &b"value"[..usize::try_from(version % 6).unwrap()];
+        Entry::new(key, value, Attributes { version, ..Attributes::default() })
     }
 
     fn content<'t>(entries: impl Iterator<Item = &'t Entry>) -> Vec<(Vec<u8>, u64)> {
@@ -590,6 +679,14 @@ mod tests {
                 prop_assert_eq!(content(tree.iter()), all);
                 for probe in &probes {
                     prop_assert_eq!(tree.get(probe).map(Entry::version), model.get(probe).copied());
+                    for end in probes.iter().filter(|end| *end >= probe) {
+                        let between = tree.iter().filter(|entry| (&probe[..]..&end[..]).contains(&entry.key_bytes()));
+                        prop_assert_eq!(tree.size_between(probe, end), between.map(Size::of).sum::<Size>());
+                    }
+                    for end in probes.iter().map(|end| Some(&end[..])).chain([None]) {
+                        let is_within = |key: &&Vec<u8>| *key >= probe && end.is_none_or(|end| &key[..] < end);
+                        prop_assert_eq!(tree.count_from(probe, end), model.keys().filter(is_within).count());
+                    }
                     for from in [Bound::Included(&probe[..]), Bound::Excluded(&probe[..])] {
                         let rest = model.range::<[u8], _>((from, Bound::Unbounded));
                         let rest: Vec<(Vec<u8>, u64)> =
@@ -609,9 +706,9 @@ mod tests {
         }
         check_tree(&tree);
         let mut leaves = 0;
-        let mut nodes: Vec<&Node> = tree.root.iter().collect();
-        while let Some(node) = nodes.pop() {
-            match node {
+        let mut nodes: Vec<&Child> = tree.root.iter().collect();
+        while let Some(child) = nodes.pop() {
+            match &child.node {
                 Node::Leaf(_) => leaves += 1,
                 Node::Branch(branch) => nodes.extend(&branch.children),
             }

@@ -25,10 +25,17 @@ use crate::feature_level::FeatureLevel;
 use crate::glob::Pattern;
 use crate::op::Op;
 use crate::prefixes::ManagedPrefixes;
+use crate::quotas::Quotas;
 use crate::sequence::Sequence;
 
-/// See [`StateView::skip_revisions`].
+/// See [`StateView::skip_revisions`]. Feature level 1 fixes it.
 const REVISIONS_PER_MILLI: u64 = 1024;
+
+/// Feature level 5 counts from the year 2020, and more slowly. So revisions stay below the maximum until 2051:
+/// Lua's JSON writes 14 digits of a number.
+const SHORT_REVISIONS_PER_MILLI: u64 = 100;
+const SHORT_REVISIONS_EPOCH_MS: u64 = 1_577_836_800_000;
+const SHORT_REVISION_MAX: u64 = 10_u64.pow(14);
 
 /// An immutable view of the whole replicated state, as it was between two log entries. Cloning is O(1). A view does not
 /// block writers and never changes.
@@ -50,6 +57,8 @@ pub struct StateView {
     pub(super) revision: u64,
     pub(super) writers: Writers,
     pub(super) key_history: KeyHistory,
+    /// Those of `system`, decoded.
+    pub(super) quotas: Quotas,
     /// Only in a view for a snapshot, or from one.
     pub(super) past: Option<Arc<Past>>,
 }
@@ -95,11 +104,20 @@ impl StateView {
     }
 
     /// Continues the revisions above all that a cluster with an older copy of this data can have reached by `now_ms`, at any
-    /// rate below a million changes a second: so no revision has two meanings. Does nothing at feature level 0.
+    /// average rate below 100,000 changes a second since its last jump: so no revision has two meanings. Does nothing at feature
+    /// level 0.
     pub fn skip_revisions(&mut self, now_ms: u64) {
-        if self.level >= FeatureLevel::REVISIONS {
-            self.revision = (self.revision + 1).max(now_ms.saturating_mul(REVISIONS_PER_MILLI));
+        if self.level < FeatureLevel::REVISIONS {
+            return;
         }
+        // A cluster that has made a long jump goes on with them. Short ones would not pass its revisions.
+        let target = if self.level >= FeatureLevel::SHORT_REVISIONS && self.revision < SHORT_REVISION_MAX {
+            let since_epoch_ms = now_ms.saturating_sub(SHORT_REVISIONS_EPOCH_MS);
+            since_epoch_ms.saturating_mul(SHORT_REVISIONS_PER_MILLI).max(now_ms)
+        } else {
+            now_ms.saturating_mul(REVISIONS_PER_MILLI)
+        };
+        self.revision = (self.revision + 1).max(target);
     }
 
     /// The revision with the time of the last batch.
@@ -169,6 +187,12 @@ impl StateView {
         self.keys.len() == 0
     }
 
+    /// The number of keys with a lease.
+    #[must_use]
+    pub fn leased_key_count(&self) -> usize {
+        self.keys.leases.total_key_count()
+    }
+
     /// The number of keys that exist at `now_ms`. The cost is proportional to the number of keys that expired since the
     /// last batch.
     #[must_use]
@@ -190,7 +214,7 @@ impl StateView {
 
     /// The entry of a key that exists at `now_ms`.
     #[must_use]
-    pub fn get(&self, key: &str, now_ms: u64) -> Option<&Entry> {
+    pub fn get(&self, key: impl AsRef<[u8]>, now_ms: u64) -> Option<&Entry> {
         self.keys.live(key, self.now(now_ms))
     }
 
@@ -229,9 +253,10 @@ impl StateView {
     }
 
     /// The keys that a lease has or waits for.
-    pub fn claims_of_lease(&self, lease: u64) -> impl Iterator<Item = &str> {
+    pub fn claims_of_lease(&self, lease: u64) -> impl Iterator<Item = &[u8]> {
         let leases = &self.keys.leases;
-        leases.keys_of(lease).chain(leases.awaited_by(lease)).map(|key| &**key)
+        let awaited = leases.awaited_by(lease).map(|key| &key.as_bytes()[..]);
+        leases.keys_of(lease).map(|key| &**key).chain(awaited)
     }
 
     /// The leases of a user, in order.
@@ -269,8 +294,8 @@ impl StateView {
     }
 
     /// The leases that wait for a key, the next one first.
-    pub fn waiting_for(&self, key: &str) -> impl Iterator<Item = u64> {
-        self.keys.leases.waiting(&key.into()).map(|waiting| waiting.lease)
+    pub fn waiting_for(&self, key: &[u8]) -> impl Iterator<Item = u64> {
+        self.keys.leases.waiting_for(key).map(|waiting| waiting.lease)
     }
 
     /// Every entry in order, expired ones included.
@@ -279,8 +304,23 @@ impl StateView {
     }
 
     /// The entries from a key on, in order, expired ones included.
-    pub fn iter_from<'r>(&'r self, from: Bound<&'r str>) -> impl Iterator<Item = &'r Entry> {
-        self.keys.iter_from(from)
+    pub fn iter_from<'r>(&'r self, from: Bound<&[u8]>) -> impl Iterator<Item = &'r Entry> + use<'r> {
+        self.keys.tree().iter_from(from)
+    }
+
+    /// The entries whose keys begin with a text, in order, after a key; expired ones included.
+    pub fn under<'r>(
+        &'r self,
+        prefix: &'r str,
+        after: Option<&[u8]>,
+    ) -> impl Iterator<Item = &'r Entry> + use<'r> {
+        self.keys.under(prefix, after)
+    }
+
+    /// Whether any key is not UTF-8. O(1).
+    #[must_use]
+    pub fn has_binary_keys(&self) -> bool {
+        self.keys.binary_len() > 0
     }
 
     /// A page of keys. Begins after the last key that `cursors` has for the cursor, or else at the cursor's offset.

@@ -274,8 +274,12 @@ pub(super) fn examine(
         }
     }
     let mut total = 0;
-    for found in segments.iter().filter(|found| !found.is_covered(covered)) {
-        total += file_len(&found.path)?;
+    for (position, found) in segments.iter().enumerate() {
+        // A covered segment is read too, unless the next one confirms its end.
+        let is_confirmed = segments.get(position + 1).is_some_and(|next| next.header.previous.is_some());
+        if !found.is_covered(covered) || !is_confirmed {
+            total += file_len(&found.path)?;
+        }
     }
     let mut callbacks = ScanCallbacks { progress: Progress::bytes("reading the log", total), visit };
     let mut classified = classify(segments, purged, keyring, covered, mode, &mut callbacks)?;

@@ -29,7 +29,7 @@ pub enum DumpError {
         /// What is wrong with it; lines and columns are those of the entry.
         error: serde_json::Error,
     },
-    /// The value of an entry is not base64.
+    /// The value or the key of an entry is not base64.
     #[error("entry {position}: {error}")]
     Base64 {
         /// Which entry, counted from 1.

@@ -5,17 +5,20 @@
 //! ```text
 //! access                 only in a backup with users: an object of users, roles and tokens, see `access`
 //! prefixes               only in a backup with prefixes or users: an array, see `prefixes`
+//! quotas                 only beside `prefixes`, if there are any: an array, see `prefixes`
 //! version                2
 //! created_at_ms          unix milliseconds
 //! source_engine_version  3
 //! source_sequence        the last log entry contained, 0 when there is none
 //! entries                array, ascending by the bytes of the key, of objects:
 //!   key                  string
+//!   key_base64           in the place of `key`, only for a key that is not UTF-8; it has no deadline
 //!   value_base64         standard alphabet, padded
 //!   expires_at_ms        unix milliseconds or null
 //!   version              at least 1
 //! ```
-//! Entries that have expired when the backup is made are left out.
+//! Entries that have expired when the backup is made are left out. Releases up to 0.12 refuse a document
+//! with `key_base64`.
 //!
 //! # Reading
 //! Version 1 is read too: its entries have `value`, a string, in the place of `value_base64`, and no
@@ -45,7 +48,7 @@ use serde::{Deserialize, Serialize};
 pub use access::Access;
 pub use error::{DumpError, Purpose};
 pub use manifest::{Manifest, ManifestError};
-pub use prefixes::Prefix;
+pub use prefixes::{Prefix, Quota};
 pub use read::{Checked, check, entries};
 pub use write::write;
 
@@ -79,13 +82,15 @@ pub struct Settings {
     pub access: Option<Access>,
     /// All managed prefixes, in order.
     pub prefixes: Vec<Prefix>,
+    /// All quotas, in order.
+    pub quotas: Vec<Quota>,
 }
 
 /// A key in a document.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry<'a> {
     /// The key.
-    pub key: Cow<'a, str>,
+    pub key: Cow<'a, [u8]>,
     /// Its value.
     pub value: Cow<'a, [u8]>,
     /// Deadline in unix milliseconds.
@@ -103,8 +108,10 @@ pub fn is_live(expires_at_ms: Option<u64>, now_ms: u64) -> bool {
 /// An entry in a document of version 2. The order of the fields is the order of the members.
 #[derive(Serialize, Deserialize)]
 struct EntryV2<'a> {
-    #[serde(borrow)]
-    key: Cow<'a, str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<Cow<'a, str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_base64: Option<String>,
     #[serde(borrow)]
     value_base64: Cow<'a, str>,
     expires_at_ms: Option<u64>,
@@ -126,6 +133,8 @@ pub struct Summary {
     pub access: Option<Access>,
     /// The same for the settings of prefixes.
     pub prefixes: Option<Vec<Prefix>>,
+    /// The same for quotas.
+    pub quotas: Vec<Quota>,
 }
 
 /// Bytes in lower-case hexadecimal.

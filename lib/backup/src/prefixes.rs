@@ -12,8 +12,14 @@ pub struct Prefix {
     pub history: Option<History>,
     /// Patterns of the keys whose values are masked.
     pub secrets: Vec<String>,
+    /// Those of the patterns that ignore case. Left out if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub caseless_secrets: Vec<String>,
     /// None if the keys are no feature flags.
     pub flags: Option<FlagSet>,
+    /// Whether reads and writes are audited. Left out if not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub audit: bool,
 }
 
 /// What the history of a prefix may keep.
@@ -46,7 +52,22 @@ pub enum Bucketing {
     V3,
 }
 
+/// An element of the member `quotas`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Quota {
+    /// Literal text.
+    pub prefix: String,
+    /// What its keys may take.
+    pub bytes: u64,
+}
+
 /// Checks that no prefix is there twice. A restore checks the limits, which are those of its server.
 pub(super) fn check(prefixes: &[Prefix]) -> Result<(), String> {
     super::access::unique("prefix", prefixes.iter().map(|settings| &*settings.prefix)).map(drop)
+}
+
+/// The same for quotas.
+pub(super) fn check_quotas(quotas: &[Quota]) -> Result<(), String> {
+    super::access::unique("quota", quotas.iter().map(|quota| &*quota.prefix)).map(drop)
 }

@@ -16,7 +16,9 @@ use serde::de::{DeserializeSeed, Deserializer as _, Error as _, IgnoredAny, MapA
 use serde_json::value::RawValue;
 
 use super::source::{Budget, Source};
-use super::{Access, DumpError, ENTRY_BYTES_MAX, Entry, EntryV2, Header, Prefix, Summary, is_live, prefixes};
+use super::{
+    Access, DumpError, ENTRY_BYTES_MAX, Entry, EntryV2, Header, Prefix, Quota, Summary, is_live, prefixes,
+};
 
 /// Deadlines that are dates of our time in seconds, and of the year 1970 in milliseconds.
 const SECONDS: Range<u64> = 1_000_000_000..100_000_000_000;
@@ -74,8 +76,15 @@ pub fn check(source: impl Read, now_ms: u64) -> Result<Checked, DumpError> {
     {
         return Err(DumpError::DeadlineInSeconds { position, expires_at_ms });
     }
-    let summary =
-        Summary { header, entry_count, byte_len, sha256, access: members.access, prefixes: members.prefixes };
+    let summary = Summary {
+        header,
+        entry_count,
+        byte_len,
+        sha256,
+        access: members.access,
+        prefixes: members.prefixes,
+        quotas: members.quotas.unwrap_or_default(),
+    };
     Ok(Checked { summary, live_count: count.live })
 }
 
@@ -133,6 +142,7 @@ struct DocumentHeader {
     has_entries: bool,
     access: Option<Access>,
     prefixes: Option<Vec<Prefix>>,
+    quotas: Option<Vec<Quota>>,
 }
 
 #[derive(Clone, Copy, Deserialize)]
@@ -140,6 +150,7 @@ struct DocumentHeader {
 enum Member {
     Access,
     Prefixes,
+    Quotas,
     Version,
     CreatedAtMs,
     SourceEngineVersion,
@@ -176,6 +187,11 @@ impl<'de> Visitor<'de> for &mut DocumentVisitor<'_> {
                 Member::Prefixes => {
                     once(&mut members.prefixes, "prefixes", &mut map)?;
                     prefixes::check(members.prefixes.as_deref().unwrap_or_default())
+                        .map_err(A::Error::custom)?;
+                }
+                Member::Quotas => {
+                    once(&mut members.quotas, "quotas", &mut map)?;
+                    prefixes::check_quotas(members.quotas.as_deref().unwrap_or_default())
                         .map_err(A::Error::custom)?;
                 }
                 Member::Version => once(&mut members.version, "version", &mut map)?,
@@ -280,18 +296,33 @@ fn entry(json: &str, document_version: u64, position: u64) -> Result<Entry<'_>, 
     let malformed = |error| DumpError::Entry { position, error };
     let entry = if document_version == 1 {
         let EntryV1 { key, value, expires_at_ms } = serde_json::from_str(json).map_err(malformed)?;
-        let value = match value {
-            Cow::Borrowed(text) => Cow::Borrowed(text.as_bytes()),
-            Cow::Owned(text) => Cow::Owned(text.into_bytes()),
-        };
-        Entry { key, value, expires_at_ms, version: 1 }
+        Entry { key: bytes_of(key), value: bytes_of(value), expires_at_ms, version: 1 }
     } else {
-        let EntryV2 { key, value_base64, expires_at_ms, version } =
+        let EntryV2 { key, key_base64, value_base64, expires_at_ms, version } =
             serde_json::from_str(json).map_err(malformed)?;
+        let invalid = |problem| malformed(serde_json::Error::custom(problem));
+        let key = match (key, key_base64) {
+            (Some(text), None) => bytes_of(text),
+            (None, Some(encoded)) => {
+                STANDARD.decode(encoded).map_err(|error| DumpError::Base64 { position, error })?.into()
+            }
+            (None, None) => return Err(malformed(serde_json::Error::missing_field("key"))),
+            (Some(_), Some(_)) => return Err(invalid("it has both key and key_base64")),
+        };
+        if expires_at_ms.is_some() && str::from_utf8(&key).is_err() {
+            return Err(invalid("a key that is not UTF-8 cannot expire"));
+        }
         let value = STANDARD.decode(&*value_base64).map_err(|error| DumpError::Base64 { position, error })?;
         Entry { key, value: value.into(), expires_at_ms, version: version.max(1) }
     };
     check_size(entry, position)
+}
+
+fn bytes_of(text: Cow<'_, str>) -> Cow<'_, [u8]> {
+    match text {
+        Cow::Borrowed(text) => Cow::Borrowed(text.as_bytes()),
+        Cow::Owned(text) => Cow::Owned(text.into_bytes()),
+    }
 }
 
 fn check_size(entry: Entry<'_>, position: u64) -> Result<Entry<'_>, DumpError> {
@@ -309,10 +340,27 @@ mod tests {
     use super::*;
 
     #[test]
+    fn an_entry_has_one_key_and_a_binary_one_has_no_deadline() {
+        let key_of = |members: &str| {
+            let json = format!(r#"{{{members}"value_base64":"","version":1}}"#);
+            entry(&json, 2, 1).map(|entry| entry.key.into_owned()).map_err(|error| error.to_string())
+        };
+        assert_eq!(key_of(r#""key_base64":"Yf8=","#).unwrap(), b"a\xff");
+        for (members, problem) in [
+            ("", "missing field `key`"),
+            (r#""key":"a","key_base64":"Yf8=","#, "both"),
+            (r#""key_base64":"Yf8","#, "padding"),
+            (r#""key_base64":"Yf8=","expires_at_ms":1,"#, "cannot expire"),
+        ] {
+            assert!(key_of(members).unwrap_err().contains(problem), "{members}");
+        }
+    }
+
+    #[test]
     fn key_and_value_count_for_the_size_of_an_entry() {
         let value = vec![0; ENTRY_BYTES_MAX];
         let entry = |key: &'static str| Entry {
-            key: key.into(),
+            key: key.as_bytes().into(),
             value: (&value).into(),
             expires_at_ms: None,
             version: 1,

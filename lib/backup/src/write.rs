@@ -31,9 +31,9 @@ pub fn write<'a>(
     };
     let sink = HashingWriter { sink, hash: Sha256::new(), byte_len: 0 };
     let mut sink = BufWriter::with_capacity(BUFFER_BYTES, sink);
-    let (access, prefixes) = match settings {
-        Some(Settings { access, prefixes }) => (access, Some(prefixes)),
-        None => (None, None),
+    let (access, prefixes, quotas) = match settings {
+        Some(Settings { access, prefixes, quotas }) => (access, Some(prefixes), quotas),
+        None => (None, None, Vec::new()),
     };
     sink.write_all(b"{")?;
     if let Some(access) = &access {
@@ -44,6 +44,11 @@ pub fn write<'a>(
     if let Some(prefixes) = &prefixes {
         sink.write_all(b"\"prefixes\":")?;
         serde_json::to_writer(&mut sink, prefixes)?;
+        sink.write_all(b",")?;
+    }
+    if !quotas.is_empty() {
+        sink.write_all(b"\"quotas\":")?;
+        serde_json::to_writer(&mut sink, &quotas)?;
         sink.write_all(b",")?;
     }
     // The members of the header, without its braces.
@@ -58,14 +63,22 @@ pub fn write<'a>(
         }
         value_base64.clear();
         STANDARD.encode_string(value, &mut value_base64);
-        let entry = EntryV2 { key, value_base64: value_base64.as_str().into(), expires_at_ms, version };
+        let text = str::from_utf8(&key).ok();
+        let key_base64 = text.is_none().then(|| STANDARD.encode(&key));
+        let entry = EntryV2 {
+            key: text.map(Into::into),
+            key_base64,
+            value_base64: value_base64.as_str().into(),
+            expires_at_ms,
+            version,
+        };
         serde_json::to_writer(&mut sink, &entry)?;
         entry_count += 1;
     }
     sink.write_all(b"]}")?;
     let sink = sink.into_inner().map_err(io::IntoInnerError::into_error)?;
     let sha256 = hex(&sink.hash.finalize());
-    Ok(Summary { header, entry_count, byte_len: sink.byte_len, sha256, access, prefixes })
+    Ok(Summary { header, entry_count, byte_len: sink.byte_len, sha256, access, prefixes, quotas })
 }
 
 /// A sink that counts and hashes the bytes written to it.

@@ -45,6 +45,11 @@ impl Flag {
         Ok(())
     }
 
+    /// Sets the description. An empty text removes it.
+    pub fn describe(&mut self, text: &str) {
+        self.definition.description = (!text.is_empty()).then(|| text.to_owned());
+    }
+
     /// Gives a variant to a percentage of the users that no other rule decides. The variants keep their order, so
     /// a rising percentage drops no user.
     ///
@@ -55,9 +60,7 @@ impl Flag {
     /// When the flag is disabled, has no such variant, or has a rule of which the meant part is not evident.
     pub fn roll_out(&mut self, variant: &str, percent: f64) -> Result<(), Invalid> {
         let (variant, (weight, rest)) = (self.variant_for(variant)?, weights(percent)?);
-        if !self.is_enabled() {
-            refuse!("the flag is disabled: first set its state to ENABLED, or switch it off");
-        }
+        self.check_enabled()?;
         let mut targeting = self.definition.targeting.clone().unwrap_or_default();
         let has_split = has_split(&targeting);
         let place = last_branch(&mut targeting);
@@ -121,8 +124,16 @@ impl Flag {
         self.definition.targeting.as_ref().is_some_and(|targeting| !is_split(targeting))
     }
 
+    /// Refuses an edit that would have no effect.
+    pub(crate) fn check_enabled(&self) -> Result<(), Invalid> {
+        if !self.is_enabled() {
+            refuse!("the flag is disabled: first set its state to ENABLED, or switch it off");
+        }
+        Ok(())
+    }
+
     /// The variant of this name. Without one, `on` and `off` mean the only variant that is `true` or `false`.
-    fn variant_for(&self, wanted: &str) -> Result<String, Invalid> {
+    pub(crate) fn variant_for(&self, wanted: &str) -> Result<String, Invalid> {
         if self.variants.contains_key(wanted) {
             return Ok(wanted.to_owned());
         }
@@ -149,7 +160,7 @@ fn weights(percent: f64) -> Result<(u32, u32), Invalid> {
     Ok((steps / unit, (100 * STEPS_PER_PERCENT - steps) / unit))
 }
 
-fn variant_name(literal: &Value) -> Option<String> {
+pub(crate) fn variant_name(literal: &Value) -> Option<String> {
     match literal {
         Value::String(name) => Some(name.clone()),
         Value::Bool(_) | Value::Number(_) => Some(literal.to_string()),

@@ -32,6 +32,15 @@ pub fn validate(name: &str, value: &[u8]) -> Result<(), Invalid> {
     }
 }
 
+/// Whether a valid entry is a flag whose field `defaultVariant` is missing or empty. Release 0.12 does not
+/// serve such a flag.
+#[must_use]
+pub fn lacks_default_variant(name: &str, value: &[u8]) -> bool {
+    !name.starts_with('$')
+        && object::<Map<String, Value>>(value)
+            .is_ok_and(|fields| fields.get("defaultVariant").is_none_or(|name| name == ""))
+}
+
 pub(crate) fn evaluators(value: &[u8]) -> Result<Map<String, Value>, Invalid> {
     let rules: Map<String, Value> = object(value)?;
     for (name, shared) in &rules {
@@ -85,8 +94,7 @@ pub(crate) struct Definition {
     pub(crate) state: State,
     /// As written, so that an edit keeps their order and the text of numbers.
     pub(crate) variants: Box<RawValue>,
-    /// Required. Null leaves the choice to the application.
-    #[serde(deserialize_with = "Option::deserialize")]
+    /// Without one, the application's default applies.
     pub(crate) default_variant: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) targeting: Option<Value>,
@@ -114,6 +122,7 @@ impl Flag {
             refuse!("the name of a flag must not be empty, begin with $ or have control characters");
         }
         let mut definition: Definition = object(value)?;
+        definition.default_variant.take_if(|name| name.is_empty());
         let variants = variants(&definition.variants)?;
         let flag_has = |variant: &str| variants.contains_key(variant);
         let names = || variants.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
@@ -151,16 +160,16 @@ impl Flag {
         self.definition.default_variant.as_deref()
     }
 
+    /// What it is for. Providers do not get that.
+    #[must_use]
+    pub fn description(&self) -> &str {
+        self.definition.description.as_deref().unwrap_or_default()
+    }
+
     /// The flag as compact JSON.
     #[must_use]
     pub fn to_json(&self) -> String {
-        self.definition.to_json()
-    }
-}
-
-impl Definition {
-    pub(crate) fn to_json(&self) -> String {
-        serde_json::to_string(self).expect("all keys are strings")
+        serde_json::to_string(&self.definition).expect("all keys are strings")
     }
 }
 

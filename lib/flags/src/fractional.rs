@@ -3,13 +3,27 @@
 //! The hash is MurmurHash3 (x86, 32 bits, seed 0). The bucket is `hash × sum of weights >> 32`, and the variants
 //! take their buckets in order. So a user keeps a variant whose share grows at the cost of its neighbour.
 
+use std::cell::Cell;
+
 use datalogic_rs::bumpalo::Bump;
 use datalogic_rs::operator::EvalContext;
 use datalogic_rs::{ArenaExt as _, CustomOperator, DataValue};
 
-use crate::context::{OWN_PROPERTY, TARGETING_KEY};
+use crate::budget;
+use crate::context::{OWN_PROPERTY, TARGETING_KEY, member};
+use crate::limits::HASHED_BYTES_PER_COST;
 
 pub(crate) const WEIGHT_SUM_MAX: i64 = i32::MAX as i64;
+
+thread_local! {
+    /// See [`Bucketing::hash_of_user`].
+    static USER_HASH: Cell<Option<u32>> = const { Cell::new(None) };
+}
+
+/// Begins an evaluation on this thread.
+pub(crate) fn forget_user() {
+    USER_HASH.set(None);
+}
 
 /// Which bytes `fractional` hashes. Providers differ in this, by their age.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,23 +44,32 @@ impl Bucketing {
         }
     }
 
-    fn choose<'a>(self, arguments: &[&'a DataValue<'a>], data: &DataValue<'a>) -> Option<&'a DataValue<'a>> {
-        let (first, rest) = arguments.split_first()?;
-        let (bytes, fractions) = if first.is_array() {
-            let user = data.get(TARGETING_KEY)?.as_str().filter(|user| !user.is_empty())?;
-            let flag = data.get(OWN_PROPERTY)?.get("flagKey")?.as_str()?;
-            let bytes = match self {
-                Self::V2 => [flag, user].concat().into_bytes(),
-                Self::V3 => cbor(&DataValue::Array(&[DataValue::String(flag), DataValue::String(user)])),
-            };
-            (bytes, arguments)
-        } else {
-            match self {
-                Self::V2 => (first.as_str().filter(|text| !text.is_empty())?.into(), rest),
-                Self::V3 if first.is_null() => return None,
-                Self::V3 => (cbor(first), rest),
-            }
-        };
+    /// The hash of the flag's key and the targeting key. An evaluation computes it once, and pays for it
+    /// then.
+    fn hash_of_user(self, data: &DataValue<'_>) -> datalogic_rs::Result<Option<u32>> {
+        if let Some(hash) = USER_HASH.get() {
+            return Ok(Some(hash));
+        }
+        let user = member(data, TARGETING_KEY).and_then(DataValue::as_str).filter(|user| !user.is_empty());
+        let flag = member(data, OWN_PROPERTY).and_then(|own| member(own, "flagKey")?.as_str());
+        let (Some(flag), Some(user)) = (flag, user) else { return Ok(None) };
+        budget::take(Some((flag.len() + user.len()) / HASHED_BYTES_PER_COST))?;
+        USER_HASH.set(Some(hash(&match self {
+            Self::V2 => [flag, user].concat().into_bytes(),
+            Self::V3 => cbor(&DataValue::Array(&[DataValue::String(flag), DataValue::String(user)])),
+        })));
+        Ok(USER_HASH.get())
+    }
+
+    fn hash_of_argument(self, value: &DataValue<'_>) -> Option<u32> {
+        match self {
+            Self::V2 => value.as_str().filter(|text| !text.is_empty()).map(|text| hash(text.as_bytes())),
+            Self::V3 if value.is_null() => None,
+            Self::V3 => Some(hash(&cbor(value))),
+        }
+    }
+
+    fn choose<'a>(hash: u32, fractions: &[&'a DataValue<'a>]) -> Option<&'a DataValue<'a>> {
         let fractions = fractions.iter().map(|fraction| match fraction.as_array()? {
             [variant] => Some((variant, 1)),
             // A computed weight may be negative.
@@ -56,7 +79,7 @@ impl Bucketing {
         let fractions = fractions.collect::<Option<Vec<_>>>()?;
         let sum = fractions.iter().try_fold(0_i64, |sum, (_, weight)| sum.checked_add(*weight));
         let sum = sum.filter(|sum| *sum <= WEIGHT_SUM_MAX)?;
-        let mut bucket = (i64::from(mur3::murmurhash3_x86_32(&bytes, 0)) * sum) >> 32;
+        let mut bucket = (i64::from(hash) * sum) >> 32;
         fractions.into_iter().find_map(|(variant, weight)| {
             bucket -= weight;
             (bucket < 0).then_some(variant)
@@ -71,29 +94,52 @@ impl CustomOperator for Bucketing {
         context: &mut EvalContext<'_, 'a>,
         arena: &'a Bump,
     ) -> datalogic_rs::Result<&'a DataValue<'a>> {
-        Ok(self.choose(arguments, context.root_input()).unwrap_or(arena.null()))
+        let (hash, fractions) = match arguments {
+            [first, rest @ ..] if !first.is_array() => (self.hash_of_argument(first), rest),
+            _ => (self.hash_of_user(context.root_input())?, arguments),
+        };
+        Ok(hash.and_then(|hash| Self::choose(hash, fractions)).unwrap_or(arena.null()))
     }
+}
+
+fn hash(bytes: &[u8]) -> u32 {
+    mur3::murmurhash3_x86_32(bytes, 0)
 }
 
 /// Canonical CBOR (RFC 8949, section 4.2), with whole floats as integers.
 fn cbor(value: &DataValue<'_>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    append_cbor(value, &mut bytes);
+    bytes
+}
+
+/// Each byte is written once, however deep the value is.
+fn append_cbor(value: &DataValue<'_>, out: &mut Vec<u8>) {
     match value {
-        DataValue::Null => vec![0xf6],
-        DataValue::Bool(is_true) => vec![0xf4 + u8::from(*is_true)],
-        DataValue::Number(number) => match number.as_i64() {
+        DataValue::Null => out.push(0xf6),
+        DataValue::Bool(is_true) => out.push(0xf4 + u8::from(*is_true)),
+        DataValue::Number(number) => out.extend(match number.as_i64() {
             Some(whole @ 0..) => head(0, whole.cast_unsigned()),
             Some(negative) => head(1, !negative.cast_unsigned()),
             None => float(number.as_f64()),
-        },
-        DataValue::String(text) => [&head(3, text.len() as u64), text.as_bytes()].concat(),
+        }),
+        DataValue::String(text) => {
+            out.extend(head(3, text.len() as u64));
+            out.extend_from_slice(text.as_bytes());
+        }
         DataValue::Array(items) => {
-            head(4, items.len() as u64).into_iter().chain(items.iter().flat_map(cbor)).collect()
+            out.extend(head(4, items.len() as u64));
+            items.iter().for_each(|item| append_cbor(item, out));
         }
         DataValue::Object(members) => {
-            let member = |(name, value): &(&str, _)| [cbor(&DataValue::String(name)), cbor(value)].concat();
-            let mut encoded: Vec<_> = members.iter().map(member).collect();
-            encoded.sort();
-            [head(5, members.len() as u64), encoded.concat()].concat()
+            out.extend(head(5, members.len() as u64));
+            // The order of the encoded names, which begin with their length.
+            let mut sorted = Vec::from_iter(*members);
+            sorted.sort_by_key(|(name, _)| (name.len(), *name));
+            for (name, value) in sorted {
+                append_cbor(&DataValue::String(name), out);
+                append_cbor(value, out);
+            }
         }
     }
 }

@@ -7,14 +7,17 @@
 //! |---|---|
 //! | `flag` | one flag as it is stored, and what makes it valid |
 //! | `rule` | the syntax of targeting rules, and their `$ref` |
-//! | `logic` | executes a rule within a budget |
+//! | `logic`, `budget` | execute a rule within a budget |
 //! | `operators`, `fractional` | the operators that the library for JsonLogic lacks, or defines otherwise |
 //! | `context` | what a client says about its user |
-//! | `set` | all flags of a set: their evaluation, and their document for providers |
+//! | `shared_rules` | the rules that flags refer to; the large ones are compiled once |
+//! | `served` | one flag, compiled: its evaluation, and its text for providers |
+//! | `set` | all flags of a set, and which of them it has room for |
 //! | `edit` | creates and switches a flag, and rolls it out |
+//! | `targeting` | pauses a flag, and lists, adds and removes its rules |
 //! | `limits` | every limit |
 
-mod checker;
+mod budget;
 mod context;
 pub mod edit;
 mod flag;
@@ -23,14 +26,17 @@ mod limits;
 mod logic;
 mod operators;
 mod rule;
+mod served;
 mod set;
+mod shared_rules;
+pub mod targeting;
 
-pub use checker::Checker;
 pub use context::Context;
-pub use flag::{EVALUATORS, Flag, METADATA, validate};
+pub use flag::{EVALUATORS, Flag, METADATA, lacks_default_variant, validate};
 pub use fractional::Bucketing;
 pub use limits::CONTEXT_BYTES_MAX;
-pub use set::{Evaluation, Failure, FlagSet, Reason};
+pub use served::{Evaluation, Failure, Reason};
+pub use set::{Change, FlagSet, Stored, set_is_full};
 
 /// What is wrong with a flag, a context or an edit, for the person who wrote it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -4,33 +4,33 @@
 //! The library counts no work, so each operation and each body of a loop is compiled as the argument of an
 //! operator that charges the size of its result and of its literals. An operation takes time and memory in
 //! proportion to its arguments, and those are paid for before it begins.
+//!
+//! Two operations also read the context. `var` finds a property by bisection, but searches all of them for
+//! one that is missing, and pays for that. `fractional` pays for the targeting key.
 
-use std::cell::Cell;
 use std::sync::LazyLock;
 
 use datalogic_rs::bumpalo::Bump;
 use datalogic_rs::operator::EvalContext;
-use datalogic_rs::{CustomOperator, DataValue, Engine, Error, Logic};
+use datalogic_rs::{CustomOperator, DataValue, Engine, Logic};
 use serde_json::{Value, json};
 
-use crate::Invalid;
-use crate::fractional::Bucketing;
+use crate::fractional::{self, Bucketing};
 use crate::limits::{DEPTH_MAX, STRING_BYTES_PER_COST};
 use crate::operators::OPERATORS;
-use crate::rule::operation;
+use crate::rule::{LOOPS, REFERENCE, operation};
+use crate::shared_rules::{Link, SharedRules};
+use crate::{Invalid, budget};
 
 const CHARGE: &str = "$charge";
-
-/// The operators whose second argument is executed for each item of the first.
-const LOOPS: [&str; 6] = ["map", "filter", "reduce", "all", "none", "some"];
-
-thread_local! {
-    /// The budget of the evaluation on this thread. The library gives operators no state of their own.
-    static BUDGET: Cell<usize> = const { Cell::new(0) };
-}
+const SEARCHED: &str = "$searched";
+const LINK: &str = "$link";
 
 static ENGINE: LazyLock<Engine> = LazyLock::new(|| {
-    let mut builder = Engine::builder().add_operator(CHARGE, Charge);
+    let mut builder = Engine::builder()
+        .add_operator(CHARGE, Charge)
+        .add_operator(SEARCHED, Searched)
+        .add_operator(LINK, Link);
     for (name, operator) in OPERATORS {
         builder = builder.add_operator(format!("${name}"), *operator);
     }
@@ -44,7 +44,7 @@ static ENGINE: LazyLock<Engine> = LazyLock::new(|| {
 pub(crate) struct Rule(Logic);
 
 impl Rule {
-    /// Compiles a valid rule without `$ref`.
+    /// Compiles a valid rule. Its only `$ref`s are links.
     pub(crate) fn compile(rule: &Value, bucketing: Bucketing) -> Result<Self, Invalid> {
         ENGINE.compile(&charged(rule, bucketing).to_string()).map(Self).map_err(Invalid::new)
     }
@@ -54,12 +54,23 @@ impl Rule {
         &'a self,
         data: DataValue<'a>,
         arena: &'a Bump,
+        search_cost: usize,
         budget: &mut usize,
     ) -> Option<&'a DataValue<'a>> {
-        BUDGET.set(*budget);
-        let result = ENGINE.evaluate(&self.0, data, arena);
-        *budget = BUDGET.get();
+        budget::begin(*budget, search_cost);
+        fractional::forget_user();
+        let result = self.execute_within(data, arena);
+        *budget = budget::left();
         result.ok()
+    }
+
+    /// The same within the budget of the evaluation that runs on this thread.
+    pub(crate) fn execute_within<'a>(
+        &'a self,
+        data: DataValue<'a>,
+        arena: &'a Bump,
+    ) -> datalogic_rs::Result<&'a DataValue<'a>> {
+        ENGINE.evaluate(&self.0, data, arena)
     }
 }
 
@@ -68,6 +79,7 @@ fn charged(rule: &Value, bucketing: Bucketing) -> Value {
     let mut literals = 0;
     let inner = match operation(rule) {
         None => argument(rule, bucketing, &mut literals),
+        Some((REFERENCE, [name])) => json!({ LINK: [name.as_str().and_then(SharedRules::number_of)] }),
         Some((operator, arguments)) => {
             let each = arguments.iter().enumerate().map(|(at, part)| match at {
                 1 if LOOPS.contains(&operator) => charged(part, bucketing),
@@ -78,10 +90,26 @@ fn charged(rule: &Value, bucketing: Bucketing) -> Value {
                 _ if OPERATORS.iter().any(|(own, _)| *own == operator) => format!("${operator}"),
                 _ => operator.to_owned(),
             };
-            Value::Object([(name, each.collect())].into_iter().collect())
+            match operator {
+                "var" => variable(each.collect()),
+                _ => Value::Object([(name, each.collect())].into_iter().collect()),
+            }
         }
     };
     json!({ CHARGE: [inner, literals] })
+}
+
+/// `var` with these arguments, which pays for a search in vain.
+fn variable(arguments: Vec<Value>) -> Value {
+    match &*arguments {
+        // The library executes the default only if the property is missing.
+        [path @ (Value::String(_) | Value::Number(_)), default @ ..] => {
+            json!({ "var": [path, { SEARCHED: [default.first()] }] })
+        }
+        [] => json!({ "var": [] }),
+        // A computed path has no default, so nothing tells whether the property was there.
+        _ => json!({ SEARCHED: [{ "var": arguments }] }),
+    }
 }
 
 /// An argument, whose operations charge for themselves. Adds the cost of its literals.
@@ -103,14 +131,31 @@ impl CustomOperator for Charge {
         _: &mut EvalContext<'_, 'a>,
         _: &'a Bump,
     ) -> datalogic_rs::Result<&'a DataValue<'a>> {
-        let paid = || {
-            let [result, literals] = *arguments else { return None };
-            let budget = BUDGET.take().checked_sub(literals.as_i64()?.try_into().ok()?)?;
-            BUDGET.set(pay(result, 0, budget)?);
-            Some(result)
-        };
-        paid().ok_or_else(|| Error::invalid_arguments("the budget has ended"))
+        let [result, literals] = *arguments else { return Err(wrong_arguments()) };
+        let literals = literals.as_i64().and_then(|literals| usize::try_from(literals).ok());
+        let left = budget::left();
+        let after = literals.and_then(|literals| pay(result, 0, left.checked_sub(literals)?));
+        budget::take(after.map(|after| left - after)).map(|()| result)
     }
+}
+
+/// Pays for a search, and gives its argument.
+struct Searched;
+
+impl CustomOperator for Searched {
+    fn evaluate<'a>(
+        &self,
+        arguments: &[&'a DataValue<'a>],
+        _: &mut EvalContext<'_, 'a>,
+        _: &'a Bump,
+    ) -> datalogic_rs::Result<&'a DataValue<'a>> {
+        let [result] = *arguments else { return Err(wrong_arguments()) };
+        budget::take(Some(budget::search_cost())).map(|()| result)
+    }
+}
+
+pub(crate) fn wrong_arguments() -> datalogic_rs::Error {
+    datalogic_rs::Error::invalid_arguments("the rule was compiled with other arguments")
 }
 
 /// What is left of the budget after a value; none if the value is too large or too deep.

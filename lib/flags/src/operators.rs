@@ -11,6 +11,8 @@ use datalogic_rs::operator::EvalContext;
 use datalogic_rs::{CustomOperator, DataValue};
 use semver::Version;
 
+use crate::context::member;
+
 /// An operator. None stands for null, the result of wrong arguments.
 #[derive(Clone, Copy)]
 pub(crate) enum Operator {
@@ -82,7 +84,7 @@ fn is_missing(data: &DataValue<'_>, path: &DataValue<'_>) -> bool {
     let found = path.as_str().and_then(|path| {
         path.split('.').try_fold(data, |outer, name| match outer {
             DataValue::Array(items) => items.get(name.parse::<usize>().ok()?),
-            _ => outer.get(name),
+            _ => member(outer, name),
         })
     });
     matches!(found, None | Some(DataValue::Null | DataValue::String("")))

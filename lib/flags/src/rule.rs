@@ -1,14 +1,20 @@
 //! The syntax of targeting rules: JsonLogic with flagd's operators and `$ref`.
 
-use serde_json::{Map, Value};
+use std::ops::Range;
+
+use serde_json::Value;
 
 use crate::context::extent;
 use crate::fractional::WEIGHT_SUM_MAX;
 use crate::limits::{DEPTH_MAX, FLAG_BYTES_MAX};
 use crate::operators::{VERSION_COMPARISONS, version};
+use crate::shared_rules::SharedRules;
 use crate::{Invalid, refuse};
 
-const REFERENCE: &str = "$ref";
+pub(crate) const REFERENCE: &str = "$ref";
+
+/// The operators whose second argument is executed for each item of the first.
+pub(crate) const LOOPS: [&str; 6] = ["map", "filter", "reduce", "all", "none", "some"];
 
 /// The operators that give a boolean.
 const PREDICATES: [&str; 17] = [
@@ -155,56 +161,116 @@ pub(crate) fn named_variants(rule: &Value) -> Vec<String> {
     }
 }
 
-/// A rule as JSON, with each `$ref` replaced by its evaluator.
+/// A rule as JSON. Each `$ref` is replaced by its evaluator, or by a link to it.
 #[derive(Default)]
 pub(crate) struct Expansion {
     pub(crate) json: String,
+    /// Where the links are in `json`, and the number of the rule of each.
+    pub(crate) links: Vec<(Range<usize>, usize)>,
+    /// The levels that it has with its linked rules.
+    pub(crate) depth: usize,
+    /// Whether it has met a `$ref`, also one without a rule.
+    pub(crate) has_references: bool,
     /// The bytes of the `$ref`s that were followed. A `$ref` to a `$ref` is work without output.
-    references: usize,
+    reference_bytes: usize,
+    /// What the linked rules have read and written, less the links.
+    linked_work: usize,
+}
+
+/// Where a part of a rule is.
+#[derive(Clone, Copy)]
+struct Place {
+    depth: usize,
+    /// False in the body of a loop: `var` reads the item there, and a linked rule reads the context.
+    may_link: bool,
 }
 
 impl Expansion {
     /// The bytes that it has read and written.
     pub(crate) fn work(&self) -> usize {
-        self.json.len() + self.references
+        self.json.len() + self.reference_bytes
     }
-}
 
-/// Appends a valid rule.
-pub(crate) fn expand(
-    rule: &Value,
-    evaluators: &Map<String, Value>,
-    depth: usize,
-    out: &mut Expansion,
-) -> Result<(), Invalid> {
-    if depth > DEPTH_MAX {
-        refuse!("with its evaluators, the rule has more than {DEPTH_MAX} levels or refers to itself");
+    /// Expands a valid rule.
+    pub(crate) fn expand(&mut self, rule: &Value, shared: &SharedRules) -> Result<(), Invalid> {
+        self.append(rule, shared, Place { depth: 0, may_link: true }, false)
     }
-    match (rule, rule.as_object().and_then(|members| members.iter().next())) {
-        (_, Some((operator, Value::String(name)))) if operator == REFERENCE => match evaluators.get(name) {
-            Some(shared) => {
-                out.references += REFERENCE.len() + name.len();
-                expand(shared, evaluators, depth + 1, out)?;
+
+    /// `is_loop` says that `rule` is the list of the arguments of a loop.
+    fn append(
+        &mut self,
+        rule: &Value,
+        shared: &SharedRules,
+        place: Place,
+        is_loop: bool,
+    ) -> Result<(), Invalid> {
+        self.reach(place.depth)?;
+        let inner = Place { depth: place.depth + 1, ..place };
+        match (rule, rule.as_object().and_then(|members| members.iter().next())) {
+            (_, Some((operator, Value::String(name)))) if operator == REFERENCE => {
+                self.append_reference(name, shared, inner, is_loop)?;
             }
-            None => refuse!("{REFERENCE} {name:?} is not in {}", crate::EVALUATORS),
-        },
-        (_, Some((operator, arguments))) => {
-            out.json.extend(["{\"", operator, "\":"]);
-            expand(arguments, evaluators, depth + 1, out)?;
-            out.json.push('}');
-        }
-        (Value::Array(items), _) => {
-            out.json.push('[');
-            for (at, item) in items.iter().enumerate() {
-                out.json.push_str(if at == 0 { "" } else { "," });
-                expand(item, evaluators, depth + 1, out)?;
+            (_, Some((operator, arguments))) => {
+                self.json.extend(["{\"", operator, "\":"]);
+                self.append(arguments, shared, inner, LOOPS.contains(&&**operator))?;
+                self.json.push('}');
             }
-            out.json.push(']');
+            (Value::Array(items), _) => {
+                self.json.push('[');
+                for (at, item) in items.iter().enumerate() {
+                    self.json.push_str(if at == 0 { "" } else { "," });
+                    let may_link = inner.may_link && !(is_loop && at == 1);
+                    self.append(item, shared, Place { may_link, ..inner }, false)?;
+                }
+                self.json.push(']');
+            }
+            _ => self.json.push_str(&rule.to_string()),
         }
-        _ => out.json.push_str(&rule.to_string()),
+        if self.work() + self.linked_work > FLAG_BYTES_MAX {
+            refuse!("with its evaluators, the rule has more than {FLAG_BYTES_MAX} bytes");
+        }
+        Ok(())
     }
-    if out.work() > FLAG_BYTES_MAX {
-        refuse!("with its evaluators, the rule has more than {FLAG_BYTES_MAX} bytes");
+
+    fn append_reference(
+        &mut self,
+        name: &str,
+        shared: &SharedRules,
+        place: Place,
+        is_loop: bool,
+    ) -> Result<(), Invalid> {
+        self.has_references = true;
+        let Some(rule) = shared.get(name) else {
+            refuse!("{REFERENCE} {name:?} is not in {}", crate::EVALUATORS)
+        };
+        self.reference_bytes += REFERENCE.len() + name.len();
+        match shared.linked(name) {
+            Some((number, linked)) if place.may_link => {
+                self.reach(place.depth + linked.depth)?;
+                let start = self.json.len();
+                self.json.push_str(&SharedRules::link(number));
+                self.linked_work += linked.work - (self.json.len() - start);
+                self.links.push((start..self.json.len(), number));
+                Ok(())
+            }
+            _ => self.append(rule, shared, place, is_loop),
+        }
     }
-    Ok(())
+
+    fn reach(&mut self, depth: usize) -> Result<(), Invalid> {
+        if depth > DEPTH_MAX {
+            refuse!("with its evaluators, the rule has more than {DEPTH_MAX} levels or refers to itself");
+        }
+        self.depth = self.depth.max(depth);
+        Ok(())
+    }
+
+    /// The rule that it has become.
+    pub(crate) fn to_rule(&self) -> Result<Value, Invalid> {
+        let rule: Value = serde_json::from_str(&self.json).map_err(Invalid::new)?;
+        if !rule.is_object() {
+            refuse!("targeting must be a JSON object with one operator");
+        }
+        check(&rule).map(|()| rule)
+    }
 }

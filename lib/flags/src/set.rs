@@ -1,125 +1,250 @@
-//! All flags of a set: their evaluation, and their document for providers.
+//! All flags of a set, and which of them it has room for.
+//!
+//! A set never changes. The next version shares all flags with it that are unchanged, so a change compiles one flag.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use datalogic_rs::DataValue;
 use datalogic_rs::bumpalo::Bump;
-use serde_json::value::RawValue;
+use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
 use serde_json::{Map, Value};
 
-use crate::context::{Context, OWN_PROPERTY};
-use crate::flag::{self, Definition, EVALUATORS, Flag, METADATA};
+use crate::Invalid;
+use crate::context::Context;
+use crate::flag::{self, EVALUATORS, Flag, METADATA};
 use crate::fractional::Bucketing;
-use crate::limits::{FLAG_BYTES_MAX, FLAG_COST_MAX, SET_BYTES_MAX, SET_COST_MAX, SET_WORK_MAX};
-use crate::logic::Rule;
-use crate::{Invalid, refuse, rule};
+use crate::limits::{
+    FLAG_BYTES_MAX, FLAG_COST_MAX, SET_BYTES_MAX, SET_COST_MAX, SET_RESERVE_BYTES, SET_WORK_MAX,
+};
+use crate::rule::Expansion;
+use crate::served::{Data, Evaluation, Failure, Served};
+use crate::shared_rules::SharedRules;
+
+#[cfg(test)]
+mod tests;
 
 /// Reads an entry that is no flag.
 type Reader = fn(&[u8]) -> Result<Map<String, Value>, Invalid>;
 
-/// The flags of a set at one moment.
-#[derive(Default)]
-pub struct FlagSet {
-    flags: BTreeMap<String, Served>,
-    left_out: BTreeMap<String, Invalid>,
-    metadata: Map<String, Value>,
-    document: String,
+/// An entry of a set as the store has it.
+#[derive(Clone, Copy, Debug)]
+pub struct Stored<'a> {
+    /// The name of a flag, [`EVALUATORS`] or [`METADATA`].
+    pub name: &'a str,
+    /// Its JSON.
+    pub value: &'a [u8],
+    /// The revision of its last change.
+    pub revision: u64,
 }
 
-pub(crate) struct Served {
-    flag: Flag,
-    rule: Option<Rule>,
-}
-
-/// What a user gets of a flag.
-#[derive(Debug)]
-pub struct Evaluation<'a> {
-    /// The name and the value of the variant; none where the application's default applies.
-    pub variant: Option<(&'a str, &'a RawValue)>,
-    /// Why.
-    pub reason: Reason,
-    /// The metadata of the flag, without that of the set.
-    pub metadata: &'a Map<String, Value>,
-}
-
-/// Why a user gets a variant.
+/// How a flag differs from an earlier version of its set, for applications.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reason {
-    /// The flag has no rule.
-    Static,
-    /// The rule has not decided.
-    Default,
-    /// The rule has decided.
-    TargetingMatch,
-    /// The flag is disabled.
-    Disabled,
+pub enum Change {
+    /// It was not served.
+    Added,
+    /// It may give other results.
+    Updated,
+    /// It is no longer served.
+    Removed,
 }
 
-impl Reason {
-    /// Its name in OpenFeature.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Static => "STATIC",
-            Self::Default => "DEFAULT",
-            Self::TargetingMatch => "TARGETING_MATCH",
-            Self::Disabled => "DISABLED",
-        }
+/// The flags of a set at one moment. A clone is cheap.
+#[derive(Clone, Default)]
+pub struct FlagSet {
+    shared: Arc<SharedRules>,
+    metadata: Arc<Map<String, Value>>,
+    /// The flags, and the shared entries that are invalid.
+    entries: OrdMap<Arc<str>, Entry>,
+    /// The names of the entries that are not served.
+    left_out: OrdMap<Arc<str>, Invalid>,
+    /// What all flags need together.
+    needs: Needs,
+    /// What those that are served take of the document.
+    served_bytes: usize,
+}
+
+#[derive(Clone)]
+struct Entry {
+    revision: u64,
+    /// None if the set had no room to read it.
+    compiled: Option<Arc<Compiled>>,
+    is_served: bool,
+}
+
+impl PartialEq for Entry {
+    fn eq(&self, other: &Self) -> bool {
+        self.revision == other.revision && self.is_served_like(other)
     }
 }
 
-/// Why a flag has no value. The texts tell nothing about the rule: the client may have no right to it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Failure {
-    /// The set has no such flag.
-    #[error("there is no such flag")]
-    NotFound,
-    /// The flag is [left out](FlagSet::left_out).
-    #[error("the flag is invalid; vaylixctl flag list says why")]
-    LeftOut,
-    /// The rule gives something else than the name of a variant.
-    #[error("the rule of the flag gives none of its variants for this context")]
-    NoVariant,
-    /// An operation has failed, as arithmetic on a string does.
-    #[error("an operator in the rule of the flag cannot use the values of this context")]
-    Operation,
-    /// The budget has ended.
-    #[error("the rule of the flag takes too much work for this context")]
-    TooCostly,
+impl Entry {
+    fn served(&self) -> Option<&Served> {
+        if self.is_served { self.compiled.as_ref()?.served.as_ref().ok() } else { None }
+    }
+
+    fn is_served_like(&self, other: &Self) -> bool {
+        self.is_served == other.is_served
+            && self.compiled.as_ref().map(Arc::as_ptr) == other.compiled.as_ref().map(Arc::as_ptr)
+    }
+}
+
+/// What follows from the value of a flag and the shared rules.
+struct Compiled {
+    /// Empty if it is too long for a flag.
+    value: Box<[u8]>,
+    has_references: bool,
+    needs: Needs,
+    served: Result<Served, Invalid>,
+}
+
+/// A part of the limits of a set.
+#[derive(Clone, Copy, Default)]
+struct Needs {
+    /// The bytes in the document, and those if it has no links.
+    bytes: usize,
+    unlinked_bytes: usize,
+    /// The bytes that compiling reads and writes, also if it fails.
+    work: usize,
+}
+
+impl Needs {
+    fn combine(self, other: Self, combine: fn(usize, usize) -> usize) -> Self {
+        Self {
+            bytes: combine(self.bytes, other.bytes),
+            unlinked_bytes: combine(self.unlinked_bytes, other.unlinked_bytes),
+            work: combine(self.work, other.work),
+        }
+    }
+
+    fn fit(self) -> bool {
+        self.bytes <= SET_BYTES_MAX + SET_RESERVE_BYTES && self.work <= SET_WORK_MAX
+    }
 }
 
 impl FlagSet {
-    /// The set with these names and values. Where the set is too large, the first entries have its room.
+    /// The set with these entries. Where it is too large, the first entries have its room.
     #[must_use]
-    pub fn new(entries: &[(&str, &[u8])], bucketing: Bucketing) -> Self {
-        let mut set = Self::default();
-        let evaluators = shared(entries, EVALUATORS, flag::evaluators, &mut set.left_out);
-        set.metadata = shared(entries, METADATA, flag::metadata, &mut set.left_out);
-        let mut members = Vec::new();
-        let mut room = Room::WHOLE;
-        for (name, value) in flags_of(entries) {
-            let served = room.read(value).and_then(|()| {
-                let (needs, prepared) = prepare(name, value, &evaluators, bucketing);
-                room.take(needs).and(prepared)
-            });
-            match served {
-                Ok((served, member)) => {
-                    members.push(member);
-                    set.flags.insert(name.to_owned(), served);
-                }
-                Err(problem) => _ = set.left_out.insert(name.to_owned(), problem),
+    pub fn with_all(&self, entries: &[Stored<'_>], bucketing: Bucketing) -> Self {
+        let mut next = Self::default();
+        let rules = next.read_shared(entries, EVALUATORS, flag::evaluators);
+        let has_same_rules = self.shared.is_made_of(&rules, bucketing);
+        next.shared = if has_same_rules {
+            Arc::clone(&self.shared)
+        } else {
+            Arc::new(SharedRules::new(rules, bucketing))
+        };
+        next.metadata = Arc::new(next.read_shared(entries, METADATA, flag::metadata));
+        let is_still_right = |compiled: &Compiled| {
+            has_same_rules || self.shared.bucketing() == bucketing && !compiled.has_references
+        };
+        let mut taken = Needs::default();
+        for stored in entries.iter().filter(|stored| !is_shared(stored.name)) {
+            let reading = stored.value.len().min(FLAG_BYTES_MAX);
+            if taken.work + reading > SET_WORK_MAX {
+                next.needs.work += reading;
+                next.insert(stored, None, Some(set_is_full()));
+                continue;
             }
+            let compiled = match self.compiled(stored) {
+                Some(known) if is_still_right(&known) => known,
+                _ => Arc::new(Compiled::new(stored, &next.shared)),
+            };
+            next.needs = next.needs.combine(compiled.needs, usize::saturating_add);
+            taken.work += compiled.needs.work;
+            let problem = if taken.bytes + compiled.needs.bytes > SET_BYTES_MAX + SET_RESERVE_BYTES {
+                Some(set_is_full())
+            } else {
+                taken.bytes += compiled.needs.bytes;
+                compiled.served.as_ref().err().cloned()
+            };
+            next.insert(stored, Some(compiled), problem);
         }
-        members.sort();
-        let metadata = Value::Object(set.metadata.clone());
-        set.document = format!(r#"{{"flags":{{{}}},"metadata":{metadata}}}"#, members.join(","));
-        set
+        Self { served_bytes: taken.bytes, ..next }
     }
 
-    /// The set in flagd's format. Its rules have no `$ref`, because providers resolve those differently.
+    /// The set with these entries written, and without those of the `deleted` names. The time does not grow with
+    /// the set. None if that takes [all entries](Self::with_all): a shared entry has changed, or the set is full.
     #[must_use]
-    pub fn document(&self) -> &str {
-        &self.document
+    pub fn with_changes(&self, written: &[Stored<'_>], deleted: &[&str]) -> Option<Self> {
+        let names = || written.iter().map(|stored| stored.name).chain(deleted.iter().copied());
+        if !self.needs.fit() || names().any(is_shared) {
+            return None;
+        }
+        let mut next = self.clone();
+        for name in names() {
+            next.left_out.remove(name);
+            if let Some(compiled) = next.entries.remove(name).and_then(|entry| entry.compiled) {
+                next.needs = next.needs.combine(compiled.needs, usize::saturating_sub);
+            }
+        }
+        for stored in written {
+            let compiled =
+                self.compiled(stored).unwrap_or_else(|| Arc::new(Compiled::new(stored, &self.shared)));
+            next.needs = next.needs.combine(compiled.needs, usize::saturating_add);
+            if !next.needs.fit() {
+                return None;
+            }
+            let problem = compiled.served.as_ref().err().cloned();
+            next.insert(stored, Some(compiled), problem);
+        }
+        Some(Self { served_bytes: next.needs.bytes, ..next })
+    }
+
+    /// The flag of this name, if it has this value.
+    fn compiled(&self, stored: &Stored<'_>) -> Option<Arc<Compiled>> {
+        let compiled = self.entries.get(stored.name)?.compiled.as_ref()?;
+        (*compiled.value == *stored.value && !stored.value.is_empty()).then(|| Arc::clone(compiled))
+    }
+
+    fn insert(&mut self, stored: &Stored<'_>, compiled: Option<Arc<Compiled>>, problem: Option<Invalid>) {
+        let name = Arc::<str>::from(stored.name);
+        let entry = Entry { revision: stored.revision, compiled, is_served: problem.is_none() };
+        self.left_out.extend(problem.map(|problem| (Arc::clone(&name), problem)));
+        self.entries.insert(name, entry);
+    }
+
+    /// The entry that all flags share under this name; empty if it is missing or invalid.
+    fn read_shared(&mut self, entries: &[Stored<'_>], name: &str, read: Reader) -> Map<String, Value> {
+        let Some(stored) = entries.iter().find(|stored| stored.name == name) else { return Map::new() };
+        read(stored.value).map_err(|problem| self.insert(stored, None, Some(problem))).unwrap_or_default()
+    }
+
+    /// The set in flagd's format. `scope` becomes the metadata `scope`, unless the set has one.
+    ///
+    /// Providers resolve `$ref` in different ways, so the document has none if it fits without.
+    #[must_use]
+    pub fn document(&self, scope: Option<&str>) -> String {
+        let keeps_links = self.needs_links();
+        let mut document = String::from(r#"{"flags":{"#);
+        for (at, (_, served)) in self.served().enumerate() {
+            document.push_str(if at == 0 { "" } else { "," });
+            document.extend(served.member(&self.shared, keeps_links));
+        }
+        if keeps_links {
+            let linked = self.shared.all_linked().iter().enumerate().filter(|(_, linked)| linked.is_portable);
+            let members = linked
+                .map(|(number, linked)| format!(r#""{}":{}"#, SharedRules::name_of(number), linked.json));
+            document.extend([r#"},"$evaluators":{"#, &members.collect::<Vec<_>>().join(",")]);
+        }
+        let mut metadata = Map::clone(&self.metadata);
+        if let Some(scope) = scope {
+            metadata.entry("scope").or_insert(scope.into());
+        }
+        document.push_str(&format!(r#"}},"metadata":{}}}"#, Value::Object(metadata)));
+        document
+    }
+
+    /// Whether the set fits only because its flags share rules. Release 0.12 does not serve all of such a set.
+    #[must_use]
+    pub fn needs_links(&self) -> bool {
+        self.needs.unlinked_bytes > SET_BYTES_MAX && self.needs.bytes < self.needs.unlinked_bytes
+    }
+
+    /// By how much the flags that are served exceed the size of a set. Only switches should make it rise.
+    #[must_use]
+    pub fn used_reserve_bytes(&self) -> usize {
+        self.served_bytes.saturating_sub(SET_BYTES_MAX)
     }
 
     /// The metadata of the set.
@@ -128,15 +253,72 @@ impl FlagSet {
         &self.metadata
     }
 
-    /// The flags that are served, by name.
-    pub fn flags(&self) -> impl ExactSizeIterator<Item = (&str, &Flag)> {
-        self.flags.iter().map(|(name, served)| (&**name, &served.flag))
+    /// The names of the flags, and of the shared entries that are invalid, in order; each with its revision.
+    pub fn names(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.entries.iter().map(|(name, entry)| (&**name, entry.revision))
     }
 
-    /// The entries that are not served, and why.
+    /// The names of the flags that are served, in order.
+    pub fn served_names(&self) -> impl Iterator<Item = &str> {
+        self.served().map(|(name, _)| name)
+    }
+
+    fn served(&self) -> impl Iterator<Item = (&str, &Served)> {
+        self.entries.iter().filter_map(|(name, entry)| Some((&**name, entry.served()?)))
+    }
+
+    /// Whether it serves a flag of this name.
     #[must_use]
-    pub fn left_out(&self) -> &BTreeMap<String, Invalid> {
-        &self.left_out
+    pub fn serves(&self, name: &str) -> bool {
+        self.entries.get(name).is_some_and(|entry| entry.is_served)
+    }
+
+    /// The entries that are not served, and why, in order.
+    pub fn left_out(&self) -> impl Iterator<Item = (&str, &Invalid)> {
+        self.left_out.iter().map(|(name, problem)| (&**name, problem))
+    }
+
+    /// The flag with one of the [names](Self::names), or why it is not served.
+    #[must_use]
+    pub fn flag(&self, name: &str) -> Option<Result<Flag, Invalid>> {
+        if let Some(problem) = self.left_out.get(name) {
+            return Some(Err(problem.clone()));
+        }
+        Some(Flag::parse(name, &self.entries.get(name)?.compiled.as_ref()?.value))
+    }
+
+    /// Whether it is the same as a version that it was made from, revisions included.
+    #[must_use]
+    pub fn is_like(&self, earlier: &Self) -> bool {
+        self.metadata == earlier.metadata && earlier.entries.diff(&self.entries).next().is_none()
+    }
+
+    /// The flags that applications may see differently than in an earlier version.
+    #[must_use]
+    pub fn changes_since<'s>(&'s self, earlier: &'s Self) -> BTreeMap<&'s str, Change> {
+        let mut changes = BTreeMap::new();
+        // Each result has the metadata of the set.
+        if self.metadata != earlier.metadata {
+            changes.extend(self.served_names().map(|name| (name, Change::Updated)));
+        }
+        for difference in earlier.entries.diff(&self.entries) {
+            let (name, served) = match difference {
+                DiffItem::Add(name, new) => (name, [false, new.is_served]),
+                DiffItem::Remove(name, old) => (name, [old.is_served, false]),
+                DiffItem::Update { old: (_, old), new: (_, new) } if new.is_served_like(old) => continue,
+                DiffItem::Update { old: (_, old), new: (name, new) } => {
+                    (name, [old.is_served, new.is_served])
+                }
+            };
+            let change = match served {
+                [false, false] => continue,
+                [false, true] => Change::Added,
+                [true, true] => Change::Updated,
+                [true, false] => Change::Removed,
+            };
+            changes.insert(&**name, change);
+        }
+        changes
     }
 
     /// Evaluates one flag. `now` is in seconds since 1970.
@@ -144,137 +326,58 @@ impl FlagSet {
     /// # Errors
     /// Why it has no value.
     pub fn evaluate(&self, name: &str, context: &Context, now: i64) -> Result<Evaluation<'_>, Failure> {
-        let Some(served) = self.flags.get(name) else {
-            let is_left_out = !name.starts_with('$') && self.left_out.contains_key(name);
-            return Err(if is_left_out { Failure::LeftOut } else { Failure::NotFound });
+        let entry = self.entries.get(name).ok_or(Failure::NotFound)?;
+        let Some(served) = entry.served() else {
+            return Err(if name.starts_with('$') { Failure::NotFound } else { Failure::LeftOut });
         };
-        let (arena, mut budget) = (Bump::new(), FLAG_COST_MAX);
-        served.evaluate(name, &context.0.to_arena(&arena), now, &mut budget)
+        let arena = Bump::new();
+        let mut budget = FLAG_COST_MAX;
+        served.evaluate(name, &mut Data::new(context, now, &self.shared, &arena), &mut budget)
     }
 
-    /// Evaluates all flags, by name.
+    /// Evaluates all flags, by name. They share one budget.
     #[must_use]
     pub fn evaluate_all(&self, context: &Context, now: i64) -> Vec<(&str, Result<Evaluation<'_>, Failure>)> {
-        let (arena, mut budget) = (Bump::new(), SET_COST_MAX);
-        let context = context.0.to_arena(&arena);
-        let each = self.flags.iter().map(|(name, served)| {
+        let arena = Bump::new();
+        let mut budget = SET_COST_MAX;
+        let mut data = Data::new(context, now, &self.shared, &arena);
+        let each = self.served().map(|(name, served)| {
             let mut share = budget.min(FLAG_COST_MAX);
             budget -= share;
-            let evaluation = served.evaluate(name, &context, now, &mut share);
+            let evaluation = served.evaluate(name, &mut data, &mut share);
             budget += share;
-            (&**name, evaluation)
+            (name, evaluation)
         });
         each.collect()
     }
 }
 
-/// The flags among the entries of a set.
-pub(crate) fn flags_of<'e>(entries: &[(&'e str, &'e [u8])]) -> impl Iterator<Item = (&'e str, &'e [u8])> {
-    entries.iter().copied().filter(|(name, _)| ![EVALUATORS, METADATA].contains(name))
-}
-
-/// The entry that all flags share under this name; empty if it is missing or left out.
-pub(crate) fn shared(
-    entries: &[(&str, &[u8])],
-    name: &str,
-    read: Reader,
-    left_out: &mut BTreeMap<String, Invalid>,
-) -> Map<String, Value> {
-    let Some((_, value)) = entries.iter().find(|(other, _)| *other == name) else { return Map::new() };
-    read(value).map_err(|problem| left_out.insert(name.to_owned(), problem)).unwrap_or_default()
-}
-
-/// A part of the limits of a set: what is left of them, or what a flag needs.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Room {
-    bytes: usize,
-    work: usize,
-}
-
-impl Room {
-    pub(crate) const WHOLE: Self = Self { bytes: SET_BYTES_MAX, work: SET_WORK_MAX };
-
-    /// Takes the work of reading a value.
-    pub(crate) fn read(&mut self, value: &[u8]) -> Result<(), Invalid> {
-        self.work = self.work.checked_sub(value.len().min(FLAG_BYTES_MAX)).ok_or_else(full)?;
-        Ok(())
-    }
-
-    /// Takes what a flag needs after it has been read. An invalid flag needs some room too.
-    pub(crate) fn take(&mut self, needs: Self) -> Result<(), Invalid> {
-        self.work = self.work.saturating_sub(needs.work);
-        self.bytes = self.bytes.checked_sub(needs.bytes).ok_or_else(full)?;
-        Ok(())
-    }
-}
-
-fn full() -> Invalid {
-    Invalid::new(format_args!("the set is full: its flags have at most {SET_BYTES_MAX} bytes"))
-}
-
-/// The room that a flag needs; and the flag, ready for evaluation, with its member of the document.
-pub(crate) fn prepare(
-    name: &str,
-    value: &[u8],
-    evaluators: &Map<String, Value>,
-    bucketing: Bucketing,
-) -> (Room, Result<(Served, String), Invalid>) {
-    let mut needs = Room::default();
-    let prepared = Flag::parse(name, value).and_then(|flag| {
-        let mut expanded = rule::Expansion::default();
-        let targeting = flag.definition.targeting.as_ref().map(|targeting| {
-            rule::expand(targeting, evaluators, 0, &mut expanded)?;
-            let targeting: Value = serde_json::from_str(&expanded.json).map_err(Invalid::new)?;
-            if !targeting.is_object() {
-                refuse!("targeting must be a JSON object with one operator");
-            }
-            rule::check(&targeting).map(|()| targeting)
+impl Compiled {
+    fn new(&Stored { name, value, .. }: &Stored<'_>, shared: &SharedRules) -> Self {
+        let mut expansion = Expansion::default();
+        let served =
+            Flag::parse(name, value).and_then(|flag| Served::new(name, flag, shared, &mut expansion));
+        // A comma follows each member.
+        let [bytes, unlinked_bytes] = [true, false].map(|keeps_links| {
+            served
+                .as_ref()
+                .map_or(0, |served| served.member(shared, keeps_links).map(str::len).sum::<usize>() + 1)
         });
-        needs.work = expanded.work();
-        let targeting = targeting.transpose()?;
-        // Of two variants with one name, only the last was checked.
-        let variants = serde_json::value::to_raw_value(&flag.variants).map_err(Invalid::new)?;
-        let definition = Definition { variants, targeting, description: None, ..flag.definition.clone() };
-        let member = format!("{}:{}", Value::from(name), definition.to_json());
-        needs.bytes = member.len() + 1;
-        let rule = definition.targeting.map(|targeting| Rule::compile(&targeting, bucketing)).transpose()?;
-        Ok((Served { flag, rule }, member))
-    });
-    (needs, prepared)
-}
-
-impl Served {
-    fn evaluate(
-        &self,
-        name: &str,
-        context: &DataValue<'_>,
-        now: i64,
-        budget: &mut usize,
-    ) -> Result<Evaluation<'_>, Failure> {
-        let Flag { definition, variants } = &self.flag;
-        let give = |variant: Option<&str>, reason| {
-            let found = variant.map(|name| variants.get_key_value(name).ok_or(Failure::NoVariant));
-            let variant = found.transpose()?.map(|(name, value)| (&**name, &**value));
-            Ok(Evaluation { variant, reason, metadata: &definition.metadata })
-        };
-        let default = self.flag.default_variant();
-        let rule = match &self.rule {
-            _ if !self.flag.is_enabled() => return give(None, Reason::Disabled),
-            None => return give(default, if default.is_some() { Reason::Static } else { Reason::Default }),
-            Some(rule) => rule,
-        };
-        // Each flag gets its own copy of the top level.
-        *budget = budget.checked_sub(context.len().unwrap_or_default()).ok_or(Failure::TooCostly)?;
-        let own = [("flagKey", DataValue::String(name)), ("timestamp", DataValue::from_i64(now))];
-        let properties =
-            [&[(OWN_PROPERTY, DataValue::Object(&own))], context.as_object().unwrap_or_default()];
-        let (properties, arena) = (properties.concat(), Bump::new());
-        match rule.execute(DataValue::Object(&properties), &arena, budget) {
-            None if *budget == 0 => Err(Failure::TooCostly),
-            None => Err(Failure::Operation),
-            Some(DataValue::Null) => give(default, Reason::Default),
-            Some(DataValue::String(variant)) => give(Some(variant), Reason::TargetingMatch),
-            Some(other) => give(Some(&other.to_json_string()), Reason::TargetingMatch),
+        Self {
+            value: if value.len() <= FLAG_BYTES_MAX { value.into() } else { Box::default() },
+            has_references: expansion.has_references,
+            needs: Needs { bytes, unlinked_bytes, work: value.len().min(FLAG_BYTES_MAX) + expansion.work() },
+            served,
         }
     }
+}
+
+fn is_shared(name: &str) -> bool {
+    [EVALUATORS, METADATA].contains(&name)
+}
+
+/// The problem of a flag for which its set has no room.
+#[must_use]
+pub fn set_is_full() -> Invalid {
+    Invalid::new(format_args!("the set is full: its flags have at most {SET_BYTES_MAX} bytes"))
 }

@@ -5,11 +5,16 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use vaylix_flags::{Bucketing, Context, Failure, Flag, FlagSet, edit, validate};
+use vaylix_flags::targeting::{Condition, Test};
+use vaylix_flags::{Bucketing, Context, Failure, Flag, FlagSet, Stored, edit, validate};
 
 fn set_of(entries: &[(String, String)], bucketing: Bucketing) -> FlagSet {
-    let entries: Vec<_> = entries.iter().map(|(name, value)| (&**name, value.as_bytes())).collect();
-    FlagSet::new(&entries, bucketing)
+    let entries = entries.iter().map(|(name, value)| Stored { name, value: value.as_bytes(), revision: 1 });
+    FlagSet::default().with_all(&Vec::from_iter(entries), bucketing)
+}
+
+fn left_out(set: &FlagSet) -> Vec<&str> {
+    set.left_out().map(|(name, _)| name).collect()
 }
 
 fn with_rule(targeting: &Value) -> String {
@@ -25,7 +30,7 @@ fn variant(set: &FlagSet, name: &str, context: &Value) -> Result<String, Failure
 
 fn result(targeting: &Value, context: &Value) -> Result<String, Failure> {
     let set = set_of(&[("f".into(), with_rule(targeting))], Bucketing::V3);
-    assert!(set.left_out().is_empty(), "{:?}", set.left_out());
+    assert_eq!(set.left_out().next(), None);
     variant(&set, "f", context)
 }
 
@@ -38,7 +43,7 @@ fn the_samples_evaluate_as_in_the_providers() {
     let entries: Vec<_> = flags.chain([("$evaluators".into(), file["$evaluators"].to_string())]).collect();
     for (bucketing, column) in [(Bucketing::V2, "variant_v2"), (Bucketing::V3, "variant_v3")] {
         let set = set_of(&entries, bucketing);
-        assert!(!set.document().contains("$ref"));
+        assert!(!set.document(None).contains("$ref"));
         for case in &cases {
             let context = Context::parse(&case["context"].to_string()).unwrap();
             let found = set.evaluate(case["flag"].as_str().unwrap(), &context, 0).unwrap();
@@ -58,7 +63,6 @@ fn an_invalid_entry_is_refused_with_what_is_wrong() {
         ("f", "true".into(), "must be a JSON object"),
         ("f", r#"["ENABLED",{"on":true},"on"]"#.into(), "must be a JSON object"),
         ("f", "{".into(), "line 1"),
-        ("f", flag(""), "missing field `defaultVariant`"),
         ("f", flag(r#","defaultVariant":"of""#), r#""of" is none of the variants: off, on"#),
         ("f", flag(r#","defaultVariant":"on","descr":1"#), "unknown field `descr`"),
         ("f", flag(r#","defaultVariant":"on","metadata":{"a":[]}"#), r#"metadata "a""#),
@@ -90,6 +94,7 @@ fn an_invalid_entry_is_refused_with_what_is_wrong() {
         assert!(found.contains(problem), "{problem}: {found}");
     }
     assert_eq!(validate("a/b c", flag(r#","defaultVariant":null,"targeting":{}"#).as_bytes()), Ok(()));
+    assert_eq!(validate("f", flag("").as_bytes()), Ok(()));
 }
 
 #[test]
@@ -156,7 +161,7 @@ fn costly_rules_end_and_large_contexts_are_refused() {
     assert!(Context::parse(r#"{"a":{"\u0024serde_json::private::RawValue":"1"}}"#).is_err());
     let deep = (0..20).fold(json!(1), |inner, _| json!({ "a": inner }));
     let wide = json!({ "a": Vec::from_iter(0..2000) });
-    for context in [deep, wide, json!({ "a": "x".repeat(20_000) }), json!([]), json!({ "targetingKey": 1 })] {
+    for context in [deep, wide, json!({ "a": "x".repeat(20_000) }), json!([])] {
         assert!(Context::parse(&context.to_string()).is_err());
     }
 }
@@ -172,7 +177,7 @@ fn a_set_leaves_out_what_it_cannot_serve_and_serves_the_rest() {
     let mut entries = vec![("$evaluators".into(), shared.to_string()), ("restored".into(), "1".into())];
     entries.extend(["e2", "e19", "loop", "absent"].map(refers));
     let set = set_of(&entries, Bucketing::V3);
-    assert_eq!(Vec::from_iter(set.left_out().keys()), ["absent", "e19", "loop", "restored"]);
+    assert_eq!(left_out(&set), ["absent", "e19", "loop", "restored"]);
     assert_eq!(variant(&set, "e2", &json!({ "x": "on" })).as_deref(), Ok("on"));
     assert_eq!(variant(&set, "loop", &json!({})), Err(Failure::LeftOut));
 
@@ -183,14 +188,14 @@ fn a_set_leaves_out_what_it_cannot_serve_and_serves_the_rest() {
     }
     let flag = ("f".into(), with_rule(&json!({ "in": [1, { "$ref": "many" }] })));
     let set = set_of(&[("$evaluators".into(), shared.to_string()), flag], Bucketing::V3);
-    assert!(set.left_out()["f"].to_string().contains("more than 262144 bytes"));
+    assert!(set.flag("f").unwrap().unwrap_err().to_string().contains("more than 262144 bytes"));
 
     let large = with_rule(&json!({ "==": [{ "var": "a" }, "x".repeat(200_000)] }));
     let entries = (0..20).rev().map(|at| (format!("f{at:02}"), large.clone()));
     let set =
         set_of(&Vec::from_iter(entries.chain([("small".into(), with_rule(&json!({})))])), Bucketing::V3);
-    assert!(set.document().len() < 4 << 20);
-    assert_eq!(Vec::from_iter(set.left_out().keys()), ["f00", "f01"]);
+    assert!(set.document(None).len() < 4 << 20);
+    assert_eq!(left_out(&set), ["f00", "f01"]);
 }
 
 #[test]
@@ -262,6 +267,122 @@ fn edits_choose_the_evident_variant_or_refuse() {
 fn providers_get_no_description_and_floats_as_floats() {
     let flag = r#"{"state":"ENABLED","variants":{"a":1,"b":2.50},"defaultVariant":"a","description":"why"}"#;
     let served = r#"{"flags":{"f":{"state":"ENABLED","variants":{"a":1.0,"b":2.50},"defaultVariant":"a"}},"metadata":{}}"#;
-    assert_eq!(set_of(&[("f".into(), flag.into())], Bucketing::V3).document(), served);
+    assert_eq!(set_of(&[("f".into(), flag.into())], Bucketing::V3).document(None), served);
     assert_eq!(Flag::parse("f", flag.as_bytes()).unwrap().to_json(), flag);
+}
+
+#[test]
+fn numbers_are_exact_and_a_targeting_key_that_is_no_string_decides_nothing() {
+    for text in ["0.1234567890123456789", "123456789.12345679", "1.7976931348623157e308", "9007199254740991"]
+    {
+        let flag = with_rule(&json!({ "===": [{ "var": "x" }, "NUMBER"] })).replace("\"NUMBER\"", text);
+        let set = set_of(&[("f".into(), flag)], Bucketing::V3);
+        let document = set.document(None);
+        let served = document.split_once(r#""x"},"#).unwrap().1.split_once(']').unwrap().0;
+        assert_eq!(served.parse::<f64>(), text.parse::<f64>());
+        assert_eq!(variant(&set, "f", &json!({ "x": text.parse::<f64>().unwrap() })).as_deref(), Ok("true"));
+    }
+    assert_eq!(
+        result(&json!({ "fractional": [["on", 1]] }), &json!({ "targetingKey": 7 })).as_deref(),
+        Ok("off")
+    );
+}
+
+/// The variant of each of 200 users. The first has all properties that the rules below ask for.
+fn variants_of_users(flag: &Flag) -> Vec<String> {
+    let set = set_of(&[("f".into(), flag.to_json())], Bucketing::V3);
+    let first = json!({ "targetingKey": "first", "email": "al@example.com", "id": "7", "app": { "version": "2.10.0" } });
+    let others = (1..200).map(|user| json!({ "targetingKey": format!("user-{user}") }));
+    [first].into_iter().chain(others).map(|user| variant(&set, "f", &user).unwrap()).collect()
+}
+
+#[test]
+fn a_pause_gives_all_users_one_variant_and_a_resume_gives_each_its_own_again() {
+    let staff = json!({ "ends_with": [{ "var": "email" }, "@example.com"] });
+    let split = json!({ "fractional": [["on", 5], ["off", 95]] });
+    let plain = with_rule(&json!({})).replace(r#""defaultVariant":"off""#, r#""defaultVariant":"on""#);
+    for text in
+        [plain, with_rule(&split), with_rule(&staff), with_rule(&json!({ "if": [staff, "on", split] }))]
+    {
+        let original = Flag::parse("f", text.as_bytes()).unwrap();
+        let mut flag = original.clone();
+        for variant in ["on", "off", "off"] {
+            flag.pause(variant).unwrap();
+            assert_eq!(
+                (flag.paused_variant(), variants_of_users(&flag)),
+                (Some(variant), vec![variant.to_owned(); 200])
+            );
+            assert_eq!((flag.rules(), flag.rollout()), (original.rules(), original.rollout()));
+        }
+        for _ in 0..2 {
+            flag.resume();
+            assert_eq!(flag.to_json(), original.to_json());
+        }
+    }
+}
+
+#[test]
+fn edits_during_a_pause_take_effect_after_it() {
+    let rule = Condition { property: "email".into(), test: Test::EndsWith("@example.com".into()) };
+    let edit = |flag: &mut Flag| {
+        flag.roll_out("on", 30.0).unwrap();
+        flag.add_rule(&rule, "on", None).unwrap();
+    };
+    let mut running = edit::create("f", &[], None).unwrap();
+    let mut paused = running.clone();
+    edit(&mut running);
+    paused.pause("off").unwrap();
+    edit(&mut paused);
+    assert_eq!(variants_of_users(&paused), ["off"; 200]);
+    paused.resume();
+    assert_eq!(paused.to_json(), running.to_json());
+}
+
+#[test]
+fn a_rule_changes_only_the_users_that_meet_it_and_reads_back_as_it_was_given() {
+    let version = |comparison: &str, version: &str| Test::Version {
+        comparison: comparison.into(),
+        version: version.into(),
+    };
+    let condition = |property: &str, test| Condition { property: property.into(), test };
+    let mut original = edit::create("f", &[("on", "1"), ("off", "0"), ("new", "2")], Some("off")).unwrap();
+    original.roll_out("on", 30.0).unwrap();
+    let mut expected = variants_of_users(&original);
+    expected[0] = "new".into();
+    for rule in [
+        condition("id", Test::Equals(json!(7))),
+        condition("targetingKey", Test::OneOf(vec![json!("first"), json!("absent")])),
+        condition("email", Test::StartsWith("al@".into())),
+        condition("email", Test::EndsWith("@example.com".into())),
+        condition("app.version", version(">=", "2.9")),
+    ] {
+        let mut flag = original.clone();
+        for _ in 0..2 {
+            flag.add_rule(&rule, "new", None).unwrap();
+        }
+        assert_eq!(variants_of_users(&flag), expected, "{rule:?}");
+        assert_eq!(Vec::from_iter(flag.rules().iter().map(|rule| rule.comparison())), [Some(rule.clone())]);
+        assert!(flag.add_rule(&rule, "off", None).is_err(), "it would never decide");
+        flag.add_rule(&rule, "off", Some(1)).unwrap();
+        assert_eq!(variants_of_users(&flag)[0], "off");
+        assert!(flag.remove_rule(3).is_err() && flag.remove_rule(0).is_err());
+        flag.remove_rule(2).unwrap();
+        flag.remove_rule(1).unwrap();
+        assert_eq!(flag.to_json(), original.to_json());
+    }
+    for wrong in [
+        condition("", Test::Equals(json!(1))),
+        condition("a", Test::Equals(json!({ "var": "b" }))),
+        condition("a", Test::OneOf(Vec::new())),
+        condition("a", Test::EndsWith(String::new())),
+        condition("a", version("=>", "1")),
+        condition("a", version(">", "one")),
+    ] {
+        assert!(original.add_rule(&wrong, "on", None).is_err(), "{wrong:?}");
+    }
+
+    let mut flag =
+        Flag::parse("f", with_rule(&json!({ "if": [{ "var": "id" }, "off", "on"] })).as_bytes()).unwrap();
+    flag.remove_rule(1).unwrap();
+    assert_eq!((flag.default_variant(), flag.has_rules()), (Some("on"), false));
 }

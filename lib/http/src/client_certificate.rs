@@ -1,14 +1,22 @@
 //! The certificate by which the client of a connection logs in.
+//!
+//! A connection ends with its certificate. Clients read their files when they connect, so only then do they
+//! use a renewed one.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::Mutex;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use vaylix_proto::{Code, ErrorReply};
 use vaylix_tls::{SharedTlsConfig, UserRule};
 
+use crate::limits::{EXPIRY_CHECK_INTERVAL, EXPIRY_MARGIN};
+use crate::places::Place;
 use crate::service::Client;
+
+const LAPSED: &str = "client authentication is required: the client certificate has expired, or no authority in force \
+                      vouches for it";
 
 /// A client's certificate, which was verified in the handshake.
 #[derive(Debug)]
@@ -26,6 +34,8 @@ pub struct ClientCertificate {
     /// When the chain was last found valid, and how long that is taken for granted.
     verified_at: Mutex<Instant>,
     age_max: Duration,
+    /// Its connection.
+    place: Place,
 }
 
 impl ClientCertificate {
@@ -39,14 +49,17 @@ impl ClientCertificate {
         age_max: Duration,
     ) -> Option<Self> {
         let leaf = client.certificates.first()?;
+        let user = rule?.user_of(leaf);
+        let may_name_user = tls?.borrow().may_name_user(client.certificates);
         Some(Self {
-            user: rule?.user_of(leaf),
+            user: if may_name_user { user } else { None },
             fingerprint: vaylix_tls::fingerprint(leaf),
             chain: client.certificates.iter().map(|certificate| certificate.clone().into_owned()).collect(),
             current: tls?.clone(),
             is_login_audited: AtomicBool::new(false),
             verified_at: Mutex::new(Instant::now()),
             age_max,
+            place: client.place.clone(),
         })
     }
 
@@ -68,7 +81,7 @@ impl ClientCertificate {
     }
 
     /// Checks that it would still be accepted: since the handshake it may have expired, or its authority may
-    /// have been removed.
+    /// have been removed. If not, the connection is closed.
     ///
     /// # Errors
     /// `SRV-007` when it would not.
@@ -81,9 +94,27 @@ impl ClientCertificate {
             *verified_at = Instant::now();
             return Ok(());
         }
-        Err(ErrorReply::new(
-            Code::AuthenticationRequired,
-            "client authentication is required: the client certificate has expired, or no authority in force vouches for it",
-        ))
+        self.place.activity().lapse();
+        Err(ErrorReply::new(Code::AuthenticationRequired, LAPSED))
+    }
+
+    /// Whether this is the refusal of [`check`](Self::check). A new connection may succeed.
+    #[must_use]
+    pub fn is_lapse(refusal: &ErrorReply) -> bool {
+        refusal.message == LAPSED
+    }
+}
+
+/// Returns when a new connection has to close whose certificate is valid until this time; never without one.
+pub(crate) async fn expiry(not_after_ms: Option<u64>) {
+    let Some(not_after) = not_after_ms.map(Duration::from_millis) else {
+        return std::future::pending().await;
+    };
+    let now = || SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    let early = not_after.saturating_sub(EXPIRY_MARGIN);
+    // A client that comes back with the same certificate may use it to the end of its last second.
+    let end = if now() < early { early } else { not_after + Duration::from_secs(1) };
+    while let Some(left) = end.checked_sub(now()) {
+        tokio::time::sleep(left.min(EXPIRY_CHECK_INTERVAL)).await;
     }
 }

@@ -113,8 +113,12 @@ mod tests {
     async fn connections_that_wait_count_against_the_limit() {
         let (address, _is_open) = listen(1);
         let first = connect_grpc(address).await;
-        let _second = connect_grpc(address).await;
-        expect_end(first).await;
+        let first_guest = connect_grpc(address).await;
+        let mut others = vec![first];
+        for _ in 0..Limits::guests_max(1) {
+            others.push(connect_grpc(address).await);
+        }
+        expect_end(first_guest).await;
     }
 
     #[tokio::test]

@@ -1,20 +1,26 @@
 //! A listener for HTTP/1.1 and HTTP/2 with TLS, limits and timeouts. It knows no API: a [`Service`] answers
 //! the requests, and [`Limits`] bound the connections.
 //!
-//! The listener limits connections. Which requests count against which limit depends on the API, so a service
-//! applies [`ShareLimit`] and [`PendingBodies`] itself.
+//! The listener limits connections, and a service tells it their users: see [`Place`]. Which requests count
+//! against which limit depends on the API, so a service applies [`ShareLimit`] and [`PendingBodies`] itself.
 
+mod activity;
 mod authority;
 mod bearer;
 mod client_certificate;
 mod connection;
+mod gathered;
 pub mod grpc;
 mod grpc_gate;
 mod limits;
 mod listener;
 mod pending_bodies;
+mod places;
+pub mod query;
+mod request_body;
 mod service;
 mod share_limit;
+mod streams;
 mod write_timeout;
 
 pub use bearer::bearer_token;
@@ -22,5 +28,6 @@ pub use client_certificate::ClientCertificate;
 pub use limits::Limits;
 pub use listener::{BindError, Settings, Socket};
 pub use pending_bodies::PendingBodies;
+pub use places::{NoPlace, Place};
 pub use service::{Client, Failure, Service};
 pub use share_limit::{Exhausted, Permit, ShareLimit};

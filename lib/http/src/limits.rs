@@ -5,8 +5,7 @@ use std::time::Duration;
 /// The limits that differ between APIs.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Concurrent connections. A further one replaces the connection that has been idle for longest; if none
-    /// is idle, it is closed.
+    /// Concurrent connections, without the [guests](Self::guests_max).
     pub connections_max: usize,
     /// Requests in progress at once on one HTTP/2 connection.
     pub streams_per_connection_max: u32,
@@ -23,8 +22,13 @@ pub struct Limits {
     pub idle_time_max: Duration,
     /// Timeout of a write that makes no progress.
     pub write_stall_max: Duration,
+    /// Timeout of a response of HTTP/2 of which the client takes nothing. It is longer than that of a ping:
+    /// a frozen client loses its connection and repeats its calls, but Go's client gives up after a reset.
+    pub unread_time_max: Duration,
     /// How long requests in progress may take to finish when their connection is to be closed.
     pub shutdown_grace: Duration,
+    /// The same when the listener stops, if that is longer.
+    pub stop_grace: Duration,
 }
 
 impl Limits {
@@ -38,12 +42,23 @@ impl Limits {
         head_time_max: Duration::from_secs(60),
         idle_time_max: Duration::from_secs(300),
         write_stall_max: Duration::from_secs(30),
+        unread_time_max: Duration::from_secs(45),
         shutdown_grace: Duration::from_secs(2),
+        stop_grace: Duration::ZERO,
     };
+
+    /// The connections that a full listener accepts to learn their users. Each takes an open file.
+    #[must_use]
+    pub fn guests_max(connections_max: usize) -> usize {
+        (connections_max / 16).clamp(16, 256)
+    }
 }
 
 /// Pause after a failed accept; the usual cause is a lack of file descriptors.
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// For so long an idle connection is not closed for a user who has more connections than its own.
+pub(crate) const IDLE_PROTECTION: Duration = Duration::from_secs(60);
 
 /// Interval of HTTP/2 pings, and how long the response may take.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(20);
@@ -55,12 +70,38 @@ pub(crate) const HEAD_FIELDS_MAX: usize = 64;
 /// Smallest buffer for the head of an HTTP/1.1 request that hyper accepts.
 pub(crate) const HEAD_BUFFER_BYTES_MIN: usize = 8 * 1024;
 
-/// HTTP/2 streams that a client may reset before they are handled: more indicate an attack.
-pub(crate) const PENDING_RESETS_MAX: usize = 20;
+/// HTTP/2 streams that the server resets for errors of one client: more indicate an attack.
 pub(crate) const LOCAL_RESETS_MAX: usize = 64;
+
+/// What is read of a request after its service has dropped it, and for how long; and such requests at once.
+/// Beyond these limits its stream is reset.
+pub(crate) const REST_BYTES_MAX: usize = 4 << 20;
+pub(crate) const REST_TIME_MAX: Duration = Duration::from_secs(5);
+pub(crate) const RESTS_MAX: usize = 16_384;
+
+/// A connection is closed so long before the certificate of its client expires. Its requests then finish in
+/// time, and none is refused.
+pub(crate) const EXPIRY_MARGIN: Duration = Duration::from_secs(3);
+
+/// How often the wall clock is read for that. It can jump.
+pub(crate) const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Flow control window of a stream: what a client may send before the service reads it.
 pub(crate) const STREAM_WINDOW_BYTES: u32 = 64 * 1024;
 
 /// Bytes of responses that are buffered for a stream.
 pub(crate) const SEND_BUFFER_BYTES: usize = 64 * 1024;
+
+/// The bytes of responses that a connection gathers for one write. A buffer that has held more than the second
+/// number is freed after it, so that idle connections stay small.
+pub(crate) const GATHERED_BYTES_MAX: usize = 60 * 1024;
+pub(crate) const GATHERED_BYTES_KEPT: usize = 2 * 1024;
+
+/// A larger message goes to HTTP/2 in pieces, so that its stream can end when it is not read.
+pub(crate) const WHOLE_BYTES_MAX: usize = 4 * 1024;
+pub(crate) const PIECE_BYTES: usize = 64 * 1024;
+
+const _: () = assert!(
+    PING_INTERVAL.as_secs() + PING_TIME_MAX.as_secs() < Limits::DEFAULT.unread_time_max.as_secs(),
+    "a frozen client must lose its connection, not single streams"
+);

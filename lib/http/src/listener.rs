@@ -3,23 +3,25 @@
 //! Nothing blocks the accept loop: each connection has its own task, with timeouts for handshake and request
 //! heads.
 
-use std::collections::HashMap;
 use std::future::Future;
 use std::io;
 use std::net::{SocketAddr, TcpListener as StdListener, ToSocketAddrs};
 use std::pin::pin;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use tokio::net::TcpListener;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use vaylix_fairness::Turns;
 use vaylix_proto::Code;
 use vaylix_tls::SharedTlsConfig;
 
-use crate::connection::{Activity, Shared, serve_connection};
+use crate::connection::{Shared, serve_connection};
 use crate::grpc_gate;
 use crate::limits::{ACCEPT_PAUSE, Limits};
+use crate::places::Places;
+use crate::request_body::Rests;
 use crate::service::{Failure, Service};
 
 /// An address cannot be listened on (`SRV-001`).
@@ -83,8 +85,11 @@ impl Socket {
     ) -> io::Result<()> {
         let socket = TcpListener::from_std(self.listener)?;
         let Settings { tls, limits, connection_id_base: mut last_id } = settings;
-        let shared = Arc::new(Shared { service, tls, limits, closing: watch::Sender::new(false) });
-        let connections = ConnectionTable::default();
+        let closing = watch::Sender::new(false);
+        let rests = Rests::new(closing.subscribe());
+        let shared = Arc::new(Shared { service, tls, limits, closing, rests });
+        let places = Places::new(limits.connections_max);
+        let turns = Turns::new(Handle::current());
         let mut tasks = JoinSet::new();
         let mut shutdown = pin!(shutdown);
         let mut gate_closed = pin!(grpc_gate::closed(&shared.service));
@@ -93,7 +98,7 @@ impl Socket {
                 biased;
                 () = &mut shutdown => break,
                 () = &mut gate_closed => {
-                    connections.evict_all();
+                    places.close_all();
                     gate_closed.set(grpc_gate::closed(&shared.service));
                 }
                 Some(ended) = tasks.join_next() => {
@@ -104,15 +109,18 @@ impl Socket {
                 accepted = socket.accept() => match accepted {
                     Ok((stream, peer)) => {
                         last_id += 1;
-                        let Some(permit) = connections.acquire(last_id, limits.connections_max) else {
-                            shared.service.report(Failure::Full(peer));
-                            continue;
-                        };
+                        let place = places.enter(last_id, peer.ip());
                         let shared = Arc::clone(&shared);
-                        tasks.spawn(async move {
-                            serve_connection(stream, (last_id, peer), &permit.activity, &shared).await;
-                            drop(permit);
-                        });
+                        tasks.spawn(turns.take(place.user(), async move {
+                            serve_connection(stream, peer, &place, &shared).await;
+                            if place.was_refused() {
+                                shared.service.report(Failure::Full(peer));
+                            }
+                            if place.activity().has_lapsed() {
+                                shared.service.report(Failure::Lapsed(peer));
+                            }
+                            place.leave();
+                        }));
                     }
                     Err(error) => {
                         shared.service.report(Failure::Accept(&error));
@@ -124,7 +132,7 @@ impl Socket {
         drop(socket);
         shared.closing.send_replace(true);
         let drain = async { while tasks.join_next().await.is_some() {} };
-        if tokio::time::timeout(limits.shutdown_grace, drain).await.is_err() {
+        if tokio::time::timeout(limits.shutdown_grace.max(limits.stop_grace), drain).await.is_err() {
             tasks.shutdown().await;
         }
         Ok(())
@@ -142,64 +150,9 @@ pub struct Settings {
     pub connection_id_base: u64,
 }
 
-/// The open connections.
-#[derive(Clone, Default)]
-struct ConnectionTable(Arc<Mutex<HashMap<u64, Arc<Activity>>>>);
-
-impl ConnectionTable {
-    /// A permit for one more connection. When all are taken, the connection that has been idle for longest is
-    /// evicted for it; none if all are busy.
-    fn acquire(&self, id: u64, connections_max: usize) -> Option<ConnectionPermit> {
-        let mut all = self.0.lock();
-        if all.len() >= connections_max {
-            let idle = all.iter().filter_map(|(id, activity)| Some((activity.idle_since()?, *id)));
-            let (_, longest) = idle.min()?;
-            if let Some(activity) = all.remove(&longest) {
-                activity.evict();
-            }
-        }
-        let activity = Arc::new(Activity::default());
-        all.insert(id, Arc::clone(&activity));
-        Some(ConnectionPermit { connections: self.clone(), id, activity })
-    }
-
-    fn evict_all(&self) {
-        self.0.lock().values().for_each(|activity| activity.evict());
-    }
-}
-
-/// A permit for a connection. Released when dropped.
-struct ConnectionPermit {
-    connections: ConnectionTable,
-    id: u64,
-    activity: Arc<Activity>,
-}
-
-impl Drop for ConnectionPermit {
-    fn drop(&mut self) {
-        self.connections.0.lock().remove(&self.id);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_longest_idle_connection_is_evicted_and_a_busy_one_never() {
-        let connections = ConnectionTable::default();
-        let permits: Vec<_> = (0..4).map(|id| connections.acquire(id, 4).unwrap()).collect();
-        let busy: Vec<_> = permits.iter().map(|permit| permit.activity.begin()).collect();
-        assert!(connections.acquire(1_000, 4).is_none(), "all are busy");
-        drop(busy);
-        let first = permits[0].activity.begin();
-        assert!(connections.acquire(1_001, 4).is_some());
-        assert!(!permits[0].activity.is_evicted(), "it is busy");
-        assert_eq!(permits.iter().filter(|permit| permit.activity.is_evicted()).count(), 1);
-        drop(first);
-        drop(permits);
-        assert!(connections.0.lock().is_empty(), "every permit was released");
-    }
 
     #[test]
     fn a_port_in_use_is_reported_with_code_and_advice() {

@@ -1,13 +1,13 @@
-//! Requests whose bodies have not arrived yet. Their number is limited, but a new one always gets a slot: it evicts the
-//! oldest one of the address that has the most. Bodies are sent right after their heads, so a client that sends none
-//! cannot keep out others.
+//! Requests whose bodies have not arrived yet. Their number is limited, but a new one always gets a slot: it
+//! evicts the oldest one of the user or address that has the most. Bodies are sent right after their heads, so
+//! a client that sends none cannot keep out others.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::future::Future;
-use std::net::IpAddr;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
+use vaylix_fairness::{User, oldest_of_most_frequent};
 
 /// Slots for requests that wait for their bodies.
 pub struct PendingBodies {
@@ -23,7 +23,7 @@ struct Waiting {
 }
 
 struct Waiter {
-    address: IpAddr,
+    sender: User,
     /// Dropping it evicts the request.
     _hold: oneshot::Sender<()>,
 }
@@ -35,9 +35,9 @@ impl PendingBodies {
         Self { waiting: Mutex::default(), slots_max }
     }
 
-    /// Waits for the body of a request from `address`. None if the request was evicted.
-    pub async fn wait<T>(&self, address: IpAddr, body: impl Future<Output = T>) -> Option<T> {
-        let (slot, evicted) = self.acquire(address);
+    /// Waits for the body of a request from `sender`. None if the request was evicted.
+    pub async fn wait<T>(&self, sender: User, body: impl Future<Output = T>) -> Option<T> {
+        let (slot, evicted) = self.acquire(sender);
         let arrived = tokio::select! {
             biased;
             arrived = body => Some(arrived),
@@ -48,7 +48,7 @@ impl PendingBodies {
     }
 
     /// A slot for a new request, and a receiver that is notified when it is evicted.
-    fn acquire(&self, address: IpAddr) -> (Slot<'_>, oneshot::Receiver<()>) {
+    fn acquire(&self, sender: User) -> (Slot<'_>, oneshot::Receiver<()>) {
         let (hold, evicted) = oneshot::channel();
         let mut waiting = self.waiting.lock();
         if waiting.slots.len() >= self.slots_max {
@@ -56,22 +56,16 @@ impl PendingBodies {
         }
         let number = waiting.next;
         waiting.next += 1;
-        waiting.slots.insert(number, Waiter { address, _hold: hold });
+        waiting.slots.insert(number, Waiter { sender, _hold: hold });
         drop(waiting);
         (Slot { bodies: self, number }, evicted)
     }
 }
 
 impl Waiting {
-    /// Evicts the oldest request of the address that has the most.
     fn evict_one(&mut self) {
-        let mut shares = HashMap::new();
-        for waiter in self.slots.values() {
-            *shares.entry(waiter.address).or_insert(0) += 1;
-        }
-        let most = shares.values().max().copied();
-        let oldest = self.slots.iter().find(|(_, waiter)| shares.get(&waiter.address).copied() == most);
-        if let Some(oldest) = oldest.map(|(number, _)| *number) {
+        let waiters = self.slots.iter().map(|(number, waiter)| (*number, waiter.sender));
+        if let Some(oldest) = oldest_of_most_frequent(waiters) {
             self.slots.remove(&oldest);
         }
     }
@@ -99,7 +93,7 @@ mod tests {
     #[test]
     fn a_new_request_evicts_one_of_the_address_that_has_the_most() {
         let bodies = PendingBodies::new(3);
-        let acquire = |peer: &str| bodies.acquire(peer.parse().unwrap());
+        let acquire = |peer: &str| bodies.acquire(User::at(peer.parse().unwrap()));
         let mut connections: Vec<_> =
             ["192.0.2.1", "192.0.2.2", "192.0.2.2"].into_iter().map(acquire).collect();
         let mut evicted = |newest| {
@@ -120,7 +114,7 @@ mod tests {
     #[tokio::test]
     async fn a_body_that_arrives_is_returned_and_a_missing_one_evicted() {
         let bodies = PendingBodies::new(1);
-        let peer = "192.0.2.1".parse().unwrap();
+        let peer = User::named("shop");
         let (missing, sent) =
             tokio::join!(bodies.wait(peer, pending::<()>()), bodies.wait(peer, ready("body")));
         assert_eq!((missing, sent), (None, Some("body")));

@@ -7,6 +7,7 @@ use axum::body::Body;
 use http::{Request, Response};
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
+use crate::places::Place;
 use crate::share_limit::Permit;
 
 /// Answers the requests of a listener.
@@ -44,6 +45,10 @@ pub struct Client<'a> {
     pub id: u64,
     /// The address of the client.
     pub peer: SocketAddr,
+    /// The address at which it has reached this machine.
+    pub local: SocketAddr,
+    /// The service claims it for the user of each request.
+    pub place: Place,
     /// The verified certificate chain, the client's own certificate first; empty if it has sent none.
     pub certificates: &'a [CertificateDer<'a>],
 }
@@ -53,10 +58,12 @@ pub struct Client<'a> {
 pub enum Failure<'a> {
     /// The listener could not accept a connection.
     Accept(&'a dyn Display),
-    /// The listener closed a new connection of this client, because all others are busy.
+    /// The listener closed a new connection of this client, because it had no place for it.
     Full(SocketAddr),
     /// A TLS handshake failed or timed out.
     Handshake(SocketAddr, &'a dyn Display),
+    /// The listener closed a connection, because the certificate of its client expires or is no longer accepted.
+    Lapsed(SocketAddr),
     /// A connection broke, or its client violated the protocol.
     Connection(SocketAddr, &'a dyn Display),
     /// The task of a connection panicked.
@@ -80,6 +87,13 @@ macro_rules! log_failure {
                 let code = vaylix_proto::Code::TlsHandshakeFailure;
                 const TARGET: &str = concat!($area, ".tls");
                 tracing::warn!(target: TARGET, %peer, %code, "TLS handshake failed: {reason}");
+            }
+            $crate::Failure::Lapsed(peer) => {
+                const TARGET: &str = concat!($area, ".tls");
+                tracing::warn!(
+                    target: TARGET, %peer,
+                    "closed a connection: its client certificate expires, or no authority in force vouches for it"
+                );
             }
             $crate::Failure::Connection(peer, error) => {
                 tracing::debug!(target: concat!($area, ".connection"), %peer, %error, "connection failed");

@@ -1,4 +1,6 @@
 //! Limits concurrent requests, in total and for each owner: one address or user cannot keep out others.
+//!
+//! A share is a part of what the other owners leave. So two or three owners cannot take all permits either.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -29,7 +31,7 @@ pub enum Exhausted {
 }
 
 impl<K: Clone + Eq + Hash + Send + Sync + 'static> ShareLimit<K> {
-    /// `permits_max` permits, of which one owner may hold `share_max`.
+    /// `permits_max` permits, of which an owner that is alone may hold `share_max`.
     #[must_use]
     pub fn new(permits_max: usize, share_max: usize) -> Self {
         let counts = Arc::new(Mutex::new(Counts { total: 0, by_owner: HashMap::new() }));
@@ -46,8 +48,10 @@ impl<K: Clone + Eq + Hash + Send + Sync + 'static> ShareLimit<K> {
         if counts.total >= self.permits_max {
             return Err(Exhausted::Total(self.permits_max));
         }
-        if held >= self.share_max {
-            return Err(Exhausted::Share(self.share_max));
+        let left_by_others = self.permits_max - (counts.total - held);
+        let share = left_by_others.saturating_mul(self.share_max).div_ceil(self.permits_max);
+        if held >= share {
+            return Err(Exhausted::Share(share));
         }
         counts.total += 1;
         counts.by_owner.insert(owner.clone(), held + 1);
@@ -82,6 +86,15 @@ impl<K: Eq + Hash> Drop for Held<K> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn several_owners_that_take_what_they_can_leave_permits() {
+        let limit = ShareLimit::new(64, 48);
+        let take_all = |owner| std::iter::from_fn(|| limit.acquire(owner).ok()).collect::<Vec<_>>();
+        let held = ["a", "b", "c"].map(take_all);
+        assert_eq!(held.each_ref().map(Vec::len), [48, 12, 3]);
+        assert!(limit.acquire("d").is_ok());
+    }
 
     #[test]
     fn permits_are_limited_in_total_and_for_each_owner() {

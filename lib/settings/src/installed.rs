@@ -6,6 +6,9 @@ use crate::address::Address;
 use crate::secret::Secret;
 use crate::text::FileError;
 
+/// Its settings, and those with which the tools reach it if their user has none.
+pub const INSTALLED_DIR: &str = "/etc/vaylix";
+
 /// The password of its administrator. The package generates it, for root and the server to read.
 const PASSWORD_FILE: &str = "/etc/vaylix/password";
 

@@ -24,9 +24,11 @@
 mod address;
 #[cfg(feature = "files")]
 mod contexts;
+mod escape;
 #[cfg(feature = "files")]
 mod installed;
 mod json;
+mod json_names;
 mod lookalike;
 mod number;
 pub mod pem;
@@ -43,15 +45,17 @@ mod value;
 pub use address::{Address, AddressError, with_host};
 #[cfg(feature = "files")]
 pub use contexts::{Context, Contexts};
+pub use escape::{ESCAPED_MARK, EscapeError, escape, unescape};
 #[cfg(feature = "files")]
-pub use installed::{DEFAULT_PASSWORD, installed_password, may_have_default_password};
+pub use installed::{DEFAULT_PASSWORD, INSTALLED_DIR, installed_password, may_have_default_password};
 pub use json::check_json_names;
+pub use json_names::names_in_json;
 pub use lookalike::Lookalike;
 pub use number::{NumberError, Unit, number};
 pub use piped::has_piped_input;
 pub use secret::Secret;
 pub use text::{FileError, TextError, decode, line_of, may_be_secret, read_text};
 #[cfg(feature = "files")]
-pub use toml_file::{parse_toml, read_toml, user_file};
+pub use toml_file::{file_in_force, parse_toml, read_toml, user_file};
 pub use utf8::{Utf8Reader, utf8};
 pub use value::{Remark, ValueError, boolean, clean, is_set, list, name, path, remark, shown};

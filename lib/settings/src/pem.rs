@@ -20,6 +20,32 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
+/// How certificates stand in a URL.
+const BASE64_URL: GeneralPurpose = GeneralPurpose::new(
+    &alphabet::URL_SAFE,
+    GeneralPurposeConfig::new()
+        .with_encode_padding(false)
+        .with_decode_padding_mode(DecodePaddingMode::Indifferent),
+);
+
+/// What the name of a file with authorities begins with if it holds a certificate itself: the parameter `ca` of a URL
+/// follows. So the settings of released clients, which have a path, need no further field.
+pub const INLINE_PREFIX: &str = "data:application/pkix-cert;base64url,";
+
+/// A certificate as the parameter `ca` of a URL.
+#[must_use]
+pub fn to_url(der: &[u8]) -> String {
+    BASE64_URL.encode(der)
+}
+
+/// The certificate in the parameter `ca` of a URL; none if that is damaged or cut off.
+#[must_use]
+pub fn from_url(text: &str) -> Option<Certificate> {
+    let der = BASE64_URL.decode(text).ok()?;
+    let is_whole = element(&der)?.1.is_empty();
+    is_whole.then_some(Certificate { line: 1, der })
+}
+
 /// A certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {

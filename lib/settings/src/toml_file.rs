@@ -15,6 +15,14 @@ pub fn user_file(variable: impl Fn(&str) -> Option<String>, name: &str) -> Optio
     Some(folder.join("vaylix").join(name))
 }
 
+/// The settings file of this name that a tool reads: that of the user, or else the one that `vaylix init` has written
+/// for this machine. Both may be missing.
+pub fn file_in_force(variable: impl Fn(&str) -> Option<String>, name: &str) -> Option<PathBuf> {
+    let own = user_file(variable, name);
+    let installed = Path::new(crate::INSTALLED_DIR).join(name);
+    if own.as_ref().is_some_and(|own| own.exists()) || !installed.exists() { own } else { Some(installed) }
+}
+
 /// Reads a settings file.
 ///
 /// # Errors

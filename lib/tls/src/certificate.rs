@@ -158,6 +158,30 @@ impl CertInfo {
     }
 }
 
+/// The last second in which a certificate is valid, in unix milliseconds; none if it cannot be read.
+#[must_use]
+pub fn not_after_ms(der: &[u8]) -> Option<u64> {
+    let certificate = x509_cert::Certificate::from_der(der).ok()?;
+    Some(millis(certificate.tbs_certificate().validity().not_after.to_unix_duration()))
+}
+
+/// The hosts and addresses that a certificate names; none if it cannot be read.
+#[must_use]
+pub fn host_names(der: &[u8]) -> Option<Vec<String>> {
+    let certificate = x509_cert::Certificate::from_der(der).ok()?;
+    let (_, SubjectAltName(names)) = certificate.tbs_certificate().get_extension().ok()??;
+    let text = |name: &GeneralName| match name {
+        GeneralName::DnsName(name) => Some(name.as_str().to_owned()),
+        GeneralName::IpAddress(bytes) => {
+            let v4 = <[u8; 4]>::try_from(bytes.as_bytes()).map(IpAddr::from);
+            let address = v4.or_else(|_| <[u8; 16]>::try_from(bytes.as_bytes()).map(IpAddr::from));
+            address.ok().map(|address| address.to_string())
+        }
+        _ => None,
+    };
+    Some(names.iter().filter_map(text).collect())
+}
+
 /// SHA-256 of a certificate, in hexadecimal digits, as tools show it.
 #[must_use]
 pub fn fingerprint(der: &[u8]) -> String {

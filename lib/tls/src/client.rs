@@ -1,11 +1,12 @@
 //! The trusted authorities and the certificate of a client that runs for a short time: files that are read once.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::ClientConfig;
 use rustls::sign::SingleCertAndKey;
 use vaylix_client::protocol::certificates;
+use vaylix_settings::pem;
 
 use crate::config::trusting;
 use crate::error::Error;
@@ -37,4 +38,16 @@ impl ClientFiles {
         leaf.check_time(now_ms, cert)?;
         Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(pair))))
     }
+}
+
+/// The certificates in a file, as clean PEM without anything else that it has. Blocks.
+///
+/// # Errors
+/// Why the file has none.
+pub fn certificates_in(file: &Path) -> Result<String, Error> {
+    let found = certificates::parse(file, &certificates::read(file)?)?;
+    Ok(found
+        .iter()
+        .map(|found| pem::Certificate { line: found.line, der: found.der.to_vec() }.to_pem())
+        .collect())
 }

@@ -16,8 +16,9 @@ use vaylix_client::protocol::certificates::{self, FileError};
 
 use crate::certificate::{CertInfo, Certificate};
 use crate::error::Error;
-use crate::files::{Digest, FileContents, Files};
+use crate::peers_view;
 use crate::pem_files::Pair;
+use crate::source::{Contents, Digest, Identity, Source};
 
 /// The ALPN names of HTTP/2 and HTTP/1.1, the preferred one first.
 const HTTP_PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
@@ -29,46 +30,86 @@ const HTTP_PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
 pub struct TlsConfig {
     server: Arc<ServerConfig>,
     http: Arc<ServerConfig>,
-    pair: Arc<CertifiedKey>,
+    pub(crate) pair: Arc<CertifiedKey>,
+    /// Those of nodes, or else those of clients.
     authorities: Option<Arc<RootCertStore>>,
-    /// Verifies the certificates of clients, when they must have one.
-    verifier: Option<Arc<dyn ClientCertVerifier>>,
+    /// Verifies the certificates of clients and nodes, when they must have one.
+    pub(crate) verifier: Option<Arc<dyn ClientCertVerifier>>,
+    /// Verifies those of clients alone, where nodes have authorities of their own.
+    user_verifier: Option<Arc<dyn ClientCertVerifier>>,
     certificate: Certificate,
+    first_to_expire: Option<Certificate>,
+    is_automatic: bool,
     /// Problems that the operator should know of, but that do not prevent the use of the files.
     pub(crate) warnings: Vec<String>,
+    doubts: Vec<String>,
     pub(crate) digest: Digest,
 }
 
 impl TlsConfig {
-    /// Checks the contents of `files`, as of `now_ms`.
+    /// Checks the contents of `source`, as of `now_ms`.
     ///
     /// # Errors
     /// The first reason why they cannot be used.
-    pub(crate) fn check(files: &Files, contents: FileContents, now_ms: u64) -> Result<Self, Error> {
-        let digest = contents.digest();
+    pub(crate) fn check(source: &Source, contents: Contents, now_ms: u64) -> Result<Self, Error> {
+        let [cert_path, key_path, node_ca_path] = source.paths();
         let Pair { key: pair, leaf, others } =
-            Pair::read(&files.cert, &contents.cert, &files.key, &contents.key)?;
+            Pair::read(cert_path, &contents.cert, key_path, &contents.key)?;
         if !leaf.is_for_servers {
-            return Err(Error::WrongPurpose { path: files.cert.clone() });
+            return Err(Error::WrongPurpose { path: cert_path.to_owned() });
         }
         // After the key: that it does not match says more about what went wrong.
-        leaf.check_time(now_ms, &files.cert)?;
-        let mut warnings = leaf.doubts_of_clients(&files.cert);
+        leaf.check_time(now_ms, cert_path)?;
+        let mut found = Findings { warnings: leaf.doubts_of_clients(cert_path), authorities: Vec::new() };
         for info in &others {
-            if let Err(error) = info.check_time(now_ms, &files.cert) {
-                warnings.push(format!("{error} (intermediate certificate of {})", info.certificate.subject));
+            match info.check_time(now_ms, cert_path) {
+                Ok(()) => found.authorities.push(info.certificate.clone()),
+                Err(error) => {
+                    found
+                        .warnings
+                        .push(format!("{error} (intermediate certificate of {})", info.certificate.subject));
+                }
             }
         }
-        let authorities = match (&files.client_ca, &contents.client_ca) {
-            (Some(path), Some(bytes)) => Some(Arc::new(authorities(path, bytes, now_ms, &mut warnings)?)),
+        if source.trusts_system() {
+            let issuers: Vec<_> = others.iter().chain([&leaf]).map(|info| info.issuer.as_str()).collect();
+            found.authorities.extend(peers_view::system_authorities(&issuers));
+        }
+        let of_nodes = match &contents.node_ca {
+            Some(bytes) => Some(Arc::new(authorities(node_ca_path, bytes, now_ms, &mut found)?)),
+            None => None,
+        };
+        let of_clients = match (&source.client_ca, &contents.client_ca) {
+            (Some(path), Some(bytes)) => Some(Arc::new(authorities(path, bytes, now_ms, &mut found)?)),
             _ => None,
         };
-        let verifier = authorities.as_ref().map(verifier).transpose()?;
+        let (verifier, user_verifier) = match (&of_clients, &of_nodes) {
+            (Some(of_clients), Some(of_nodes)) => {
+                let both = RootCertStore { roots: [&of_clients.roots[..], &of_nodes.roots[..]].concat() };
+                (Some(verifier(&Arc::new(both))?), Some(verifier(of_clients)?))
+            }
+            (Some(of_clients), None) => (Some(verifier(of_clients)?), None),
+            (None, _) => (None, None),
+        };
         let server = Arc::new(server_config(&pair, verifier.as_ref())?);
         let mut http = server_config(&pair, verifier.as_ref())?;
         http.alpn_protocols = HTTP_PROTOCOLS.iter().map(|name| name.to_vec()).collect();
-        let (http, certificate) = (Arc::new(http), leaf.certificate);
-        Ok(Self { server, http, pair, authorities, verifier, certificate, warnings, digest })
+        let mut config = Self {
+            server,
+            http: Arc::new(http),
+            pair,
+            authorities: of_nodes.or(of_clients),
+            verifier,
+            user_verifier,
+            certificate: leaf.certificate,
+            first_to_expire: peers_view::first_to_expire(&found.authorities),
+            is_automatic: matches!(source.identity, Identity::Automatic(_)),
+            warnings: found.warnings,
+            doubts: Vec::new(),
+            digest: contents.digest(),
+        };
+        config.doubts = config.find_doubts(source, now_ms);
+        Ok(config)
     }
 
     /// For accepting connections.
@@ -94,18 +135,57 @@ impl TlsConfig {
             .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&self.pair)))))
     }
 
-    /// Whether a client with this certificate chain, its own certificate first, would be accepted now: an authority in
-    /// force has issued it, and none of the certificates has expired. Always false without client authorities.
+    /// Whether a client with this certificate chain, its own certificate first, would be accepted now: a client
+    /// authority in force has issued it, and none of the certificates has expired.
     #[must_use]
     pub fn verifies(&self, chain: &[CertificateDer<'_>]) -> bool {
-        let (Some(verifier), [own, others @ ..]) = (&self.verifier, chain) else { return false };
+        let verifier = self.user_verifier.as_ref().or(self.verifier.as_ref());
+        let (Some(verifier), [own, others @ ..]) = (verifier, chain) else { return false };
         verifier.verify_client_cert(own, others, UnixTime::now()).is_ok()
     }
 
-    /// The authorities that client certificates are verified against, when clients must have one.
+    /// Whether a chain that has passed the handshake may stand for a user. One of the nodes' own authorities may not.
     #[must_use]
-    pub fn authorities(&self) -> Option<&Arc<RootCertStore>> {
+    pub fn may_name_user(&self, chain: &[CertificateDer<'_>]) -> bool {
+        self.user_verifier.is_none() || self.verifies(chain)
+    }
+
+    /// The configured authorities that peers are verified against.
+    pub(crate) fn authorities(&self) -> Option<&Arc<RootCertStore>> {
         self.authorities.as_ref()
+    }
+
+    /// The authorities that peers are verified against: those of nodes, else those of clients, else those of the
+    /// system, which are read now.
+    ///
+    /// # Errors
+    /// When the system has none.
+    pub fn node_authorities(&self) -> Result<Arc<RootCertStore>, Error> {
+        if let Some(authorities) = self.authorities() {
+            return Ok(Arc::clone(authorities));
+        }
+        certificates::authorities(None).map(Arc::new).map_err(|error| match error {
+            FileError::NoSystemAuthority { detail } => Error::NoNodeAuthority(detail),
+            error => error.into(),
+        })
+    }
+
+    /// Of all authorities in use, the one that expires first.
+    #[must_use]
+    pub fn first_authority_to_expire(&self) -> Option<&Certificate> {
+        self.first_to_expire.as_ref()
+    }
+
+    /// Whether the node has issued the certificate itself.
+    #[must_use]
+    pub fn is_automatic(&self) -> bool {
+        self.is_automatic
+    }
+
+    /// Why clients or peers will refuse the certificate, in sentences.
+    #[must_use]
+    pub fn doubts(&self) -> &[String] {
+        &self.doubts
     }
 
     /// Whether the certificate names `host`, so that clients who connect to that accept it.
@@ -163,13 +243,15 @@ fn server_config(
     Ok(config)
 }
 
+/// What the check of the files notes on its way.
+struct Findings {
+    warnings: Vec<String>,
+    /// Those that are in use.
+    authorities: Vec<Certificate>,
+}
+
 /// The authorities of a bundle that are valid now. The TLS library does not check their dates.
-fn authorities(
-    path: &Path,
-    bytes: &[u8],
-    now_ms: u64,
-    warnings: &mut Vec<String>,
-) -> Result<RootCertStore, Error> {
+fn authorities(path: &Path, bytes: &[u8], now_ms: u64, found: &mut Findings) -> Result<RootCertStore, Error> {
     let mut store = RootCertStore::empty();
     for certificate in certificates::parse(path, bytes)? {
         let info = CertInfo::read(&certificate, path)?;
@@ -178,7 +260,7 @@ fn authorities(
             return Err(Error::NoAuthority { path: path.to_owned(), subject: info.certificate.subject });
         }
         if let Err(error) = info.check_time(now_ms, path) {
-            warnings.push(format!("{error} (authority {}, not trusted)", info.certificate.subject));
+            found.warnings.push(format!("{error} (authority {}, not trusted)", info.certificate.subject));
             continue;
         }
         store.add(certificate.der).map_err(|error| FileError::BadCertificate {
@@ -186,6 +268,7 @@ fn authorities(
             line: certificate.line,
             detail: error.to_string(),
         })?;
+        found.authorities.push(info.certificate);
     }
     if store.is_empty() {
         return Err(Error::NoValidAuthority { path: path.to_owned() });

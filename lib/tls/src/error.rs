@@ -112,6 +112,15 @@ pub enum Error {
         /// The file.
         path: PathBuf,
     },
+    /// Peers are verified against the authorities of the system, and there are none.
+    #[error(
+        "no authority to verify other nodes with ({0}): name a file with --tls-ca or SSL_CERT_FILE, which the server's \
+         user may read"
+    )]
+    NoNodeAuthority(String),
+    /// Other nodes accept the certificate in force, and would refuse the new one.
+    #[error("{0}")]
+    RefusedByPeers(String),
     /// The TLS library rejects the settings for another reason.
     #[error("TLS error: {0}")]
     Refused(String),

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::files::Digest;
+use crate::source::Digest;
 
 /// Files that could not be used are tried again after this time although they have not changed: the certificate may
 /// have become valid, or a file readable again.

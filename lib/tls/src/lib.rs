@@ -2,10 +2,12 @@
 //!
 //! | Module | Is |
 //! |---|---|
-//! | `files` | the files an operator named, read together |
+//! | `source` | the files an operator named, read together |
+//! | `automatic` | certificates that a node issues for itself |
 //! | `pem_files` | the certificates and the key in them, and their order |
 //! | `certificate` | subject, validity and purposes of a certificate |
 //! | `config` | the checked files, for accepting and opening connections |
+//! | `peers_view` | whether clients and peers will accept the certificate |
 //! | `file_watch` | when changed files are worth an attempt |
 //! | `expiry` | warnings that a certificate expires |
 //! | `reloader` | reloads the files |
@@ -19,8 +21,7 @@
 //!
 //! The same configuration serves both directions. [`TlsConfig::server_config`] accepts connections;
 //! [`TlsConfig::client_config`] opens connections on which this node presents its certificate, which must be valid for
-//! client authentication. In a cluster whose certificates come from one authority, [`TlsConfig::authorities`] is what
-//! both sides trust.
+//! client authentication. It trusts [`TlsConfig::node_authorities`].
 //!
 //! The files of a client that runs for a short time are checked by the same rules ([`ClientFiles`]), once.
 //!
@@ -30,23 +31,26 @@
 //! a symbolic link two directories up, and network file systems report nothing. Changed contents are tried when they
 //! have been the same twice, so that files which are replaced one after another are read when all of them are there.
 
+mod automatic;
 mod certificate;
 mod client;
 mod config;
 mod error;
 mod expiry;
 mod file_watch;
-mod files;
+mod peers_view;
 mod pem_files;
 mod reloader;
+mod source;
 mod user;
 
-pub use certificate::{Certificate, fingerprint};
-pub use client::ClientFiles;
+pub use automatic::{Automatic, is_host_name};
+pub use certificate::{Certificate, fingerprint, host_names, not_after_ms};
+pub use client::{ClientFiles, certificates_in};
 pub use config::TlsConfig;
 pub use error::Error;
-pub use files::Files;
 pub use reloader::{CertReloader, SharedTlsConfig};
+pub use source::{Identity, Source};
 pub use user::UserRule;
 pub use vaylix_client::protocol::{handshake_error, is_about_client_certificate, library_error};
 

@@ -10,27 +10,26 @@ use tokio::time::MissedTickBehavior;
 use vaylix_proto::Code;
 use vaylix_settings::timestamp::now_ms;
 
-use crate::certificate::Certificate;
 use crate::config::TlsConfig;
 use crate::error::Error;
 use crate::expiry::{Expiry, ExpiryWarning};
 use crate::file_watch::{Action, ChangeDetector, CheckResult};
-use crate::files::Files;
+use crate::source::Source;
 
 /// How often the files are checked for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// Receives the certificate that came into force, or the reason why the files were refused.
-type Report = dyn Fn(Result<Certificate, Code>) + Send + Sync;
+/// Receives the configuration that came into force, or the reason why the files were refused.
+type Report = dyn Fn(Result<&TlsConfig, Code>) + Send + Sync;
 
 /// The TLS configuration in force: each new connection takes the current one.
 pub type SharedTlsConfig = watch::Receiver<Arc<TlsConfig>>;
 
 /// Keeps the TLS configuration of a node up to date.
 pub struct CertReloader {
-    files: Files,
+    source: Source,
     current: watch::Sender<Arc<TlsConfig>>,
 }
 
@@ -45,12 +44,12 @@ impl CertReloader {
     ///
     /// # Errors
     /// Why they cannot be used.
-    pub fn open(files: Files) -> BoxFuture<Result<Self, Error>> {
+    pub fn open(source: Source) -> BoxFuture<Result<Self, Error>> {
         Box::pin(async move {
-            let config = attempt(files.clone()).await.result?;
+            let config = attempt(source.clone()).await.result?;
             log_warnings(&config);
             let (current, _) = watch::channel(Arc::new(config));
-            Ok(Self { files, current })
+            Ok(Self { source, current })
         })
     }
 
@@ -65,38 +64,43 @@ impl CertReloader {
     pub fn follow(self, report: Box<Report>, reload: Arc<Notify>) -> BoxFuture<()> {
         Box::pin(async move {
             let mut detector = ChangeDetector::new(self.current.borrow().digest);
-            let mut expiry = Expiry::default();
+            let mut expiries = Expiries::default();
             let mut clock = tokio::time::interval(CHECK_INTERVAL);
             clock.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
                 let action = tokio::select! {
                     () = reload.notified() => Action::Load,
-                    _ = clock.tick() => detector.record(digest_files(self.files.clone()).await, Instant::now()),
+                    _ = clock.tick() => detector.record(digest_files(self.source.clone()).await, Instant::now()),
                 };
                 if action != Action::Wait {
-                    let attempt = attempt(self.files.clone()).await;
+                    let attempt = attempt(self.source.clone()).await;
                     self.apply(attempt, action, &mut detector, &report);
                 }
-                log_expiry_warning(&mut expiry, &self.current.borrow());
+                expiries.log_warnings(&self.current.borrow());
             }
         })
     }
 
     fn apply(&self, attempt: Attempt, action: Action, detector: &mut ChangeDetector, report: &Report) {
         let Attempt { found, result } = attempt;
-        match result {
+        match result.and_then(|config| self.check_against_current(config)) {
             Ok(config) => {
                 detector.succeeded(config.digest);
                 log_warnings(&config);
-                let certificate = config.certificate().clone();
+                let certificate = config.certificate();
+                let event = match config.is_automatic() {
+                    true => "certificate renewed: new connections use it",
+                    false => "TLS files reloaded: new connections use them",
+                };
                 tracing::info!(
                     target: "server.tls",
                     subject = certificate.subject,
                     fingerprint = certificate.fingerprint,
-                    "TLS files reloaded: new connections use them"
+                    "{event}"
                 );
-                self.current.send_replace(Arc::new(config));
-                report(Ok(certificate));
+                let config = Arc::new(config);
+                self.current.send_replace(Arc::clone(&config));
+                report(Ok(&config));
             }
             Err(error) => {
                 detector.failed(found, Instant::now());
@@ -114,37 +118,83 @@ impl CertReloader {
             }
         }
     }
+
+    /// Refuses a configuration that would cut the node off from its peers, as long as the one in force does not.
+    fn check_against_current(&self, new: TlsConfig) -> Result<TlsConfig, Error> {
+        let current = Arc::clone(&self.current.borrow());
+        match new.doubts().first() {
+            Some(doubt)
+                if self.source.has_peers && current.find_doubts(&self.source, now_ms()).is_empty() =>
+            {
+                Err(Error::RefusedByPeers(doubt.clone()))
+            }
+            _ => {
+                let is_unknown = |trusted: &Arc<_>| new.verify_as_server(trusted, now_ms()).is_err();
+                if self.source.has_peers && current.authorities().is_some_and(is_unknown) {
+                    tracing::warn!(
+                        target: "server.tls",
+                        "the certificate has an authority that this node did not trust before: other nodes refuse it \
+                         unless they have that authority too"
+                    );
+                }
+                Ok(new)
+            }
+        }
+    }
 }
 
 fn log_warnings(config: &TlsConfig) {
-    for warning in &config.warnings {
+    for warning in config.warnings.iter().chain(config.doubts()) {
         tracing::warn!(target: "server.tls", "{warning}");
     }
 }
 
-fn log_expiry_warning(expiry: &mut Expiry, config: &TlsConfig) {
-    match expiry.next_warning(config.certificate().over_from_ms(), now_ms()) {
-        None => {}
-        Some(ExpiryWarning::Soon { days }) => {
-            tracing::warn!(target: "server.tls", days, "the certificate expires soon: renew it");
+/// The warnings that were logged for the node's certificate, and for the authority that expires first.
+#[derive(Default)]
+struct Expiries {
+    own: Expiry,
+    authority: Expiry,
+}
+
+impl Expiries {
+    fn log_warnings(&mut self, config: &TlsConfig) {
+        let code = Code::TlsConfigurationInvalid;
+        match self.own.next_warning(config.certificate().over_from_ms(), now_ms()) {
+            None => {}
+            // The clock has jumped, and the renewal follows at once.
+            Some(_) if config.is_automatic() => {}
+            Some(ExpiryWarning::Soon { days }) => {
+                tracing::warn!(target: "server.tls", days, "the certificate expires soon: renew it");
+            }
+            Some(ExpiryWarning::Expired) => {
+                tracing::error!(target: "server.tls", %code, "the certificate has expired: clients reject it");
+            }
         }
-        Some(ExpiryWarning::Expired) => {
-            let code = Code::TlsConfigurationInvalid;
-            tracing::error!(target: "server.tls", %code, "the certificate has expired: clients reject it");
+        let Some(authority) = config.first_authority_to_expire() else { return };
+        let subject = &authority.subject;
+        match self.authority.next_warning(authority.over_from_ms(), now_ms()) {
+            None => {}
+            Some(ExpiryWarning::Soon { days }) => {
+                tracing::warn!(target: "server.tls", days, subject, "a certificate authority expires soon: replace it");
+            }
+            Some(ExpiryWarning::Expired) => {
+                tracing::error!(target: "server.tls", %code, subject, "a certificate authority has expired: replace it");
+            }
         }
     }
 }
 
 /// The digest of the files, for comparison.
-async fn digest_files(files: Files) -> CheckResult {
-    let work = move || files.read().map(|contents| contents.digest()).map_err(|error| error.to_string());
+async fn digest_files(source: Source) -> CheckResult {
+    let work =
+        move || source.read(now_ms()).map(|contents| contents.digest()).map_err(|error| error.to_string());
     spawn_blocking(work).await.map_err(|error| error.to_string())?
 }
 
-async fn attempt(files: Files) -> Attempt {
+async fn attempt(source: Source) -> Attempt {
     let work = move || {
-        let contents = files.read_stable()?;
-        Ok(Attempt { found: Ok(contents.digest()), result: TlsConfig::check(&files, contents, now_ms()) })
+        let contents = source.read_stable(now_ms())?;
+        Ok(Attempt { found: Ok(contents.digest()), result: TlsConfig::check(&source, contents, now_ms()) })
     };
     let attempt = spawn_blocking(work).await.unwrap_or_else(|error| Err(Error::refused(error)));
     attempt.unwrap_or_else(|error| Attempt { found: Err(error.to_string()), result: Err(error) })

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use crate::client::ClientFiles;
 use crate::config::TlsConfig;
 use crate::error::Error;
-use crate::files::Files;
+use crate::source::{Identity, Source};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 const NOW_MS: u64 = 1_800_000_000_000;
@@ -68,9 +68,9 @@ impl Fixture {
         fs::read_to_string(self.dir.path().join(name)).unwrap()
     }
 
-    fn files(&self, client_ca: Option<&str>) -> Files {
+    fn files(&self, client_ca: Option<&str>) -> Source {
         let path = |name: &str| self.dir.path().join(name);
-        Files { cert: path("server.pem"), key: path("server.key"), client_ca: client_ca.map(path) }
+        Source::of_files(path("server.pem"), path("server.key"), client_ca.map(path))
     }
 
     /// Checks the same files as a client does.
@@ -87,9 +87,7 @@ impl Fixture {
     }
 
     fn check(&self, client_ca: Option<&str>) -> Result<TlsConfig, Error> {
-        let files = self.files(client_ca);
-        let contents = files.read()?;
-        TlsConfig::check(&files, contents, NOW_MS)
+        self.files(client_ca).load(NOW_MS)
     }
 
     fn refusal(&self, client_ca: Option<&str>) -> String {
@@ -310,7 +308,7 @@ fn keys_that_cannot_be_used_are_named_and_not_shown() {
     ] {
         fixture.put("server.key", &broken);
         let files = fixture.files(None);
-        let error = TlsConfig::check(&files, files.read().unwrap(), NOW_MS).unwrap_err();
+        let error = files.load(NOW_MS).unwrap_err();
         for shown in [format!("{error}"), format!("{error:?}")] {
             // As text, and as the numbers of its bytes.
             let numbers = format!("{:?}", &marked.as_bytes()[..4]);
@@ -374,7 +372,7 @@ fn an_expired_authority_is_not_trusted_and_causes_a_warning() {
 #[test]
 fn the_digest_changes_when_bytes_move_between_files() {
     let fixture = Fixture::new();
-    let digest = || fixture.files(None).read().unwrap().digest();
+    let digest = || fixture.files(None).read(NOW_MS).unwrap().digest();
     fixture.put("server.pem", "ab");
     fixture.put("server.key", "c");
     let first = digest();
@@ -460,4 +458,60 @@ fn shake_hands(
         }
     }
     (client, server)
+}
+
+/// The files of a cluster node called `host`, with the authority of nodes in `node_ca`.
+fn of_member(fixture: &Fixture, host: &str, node_ca: &str, client_ca: Option<&str>) -> TlsConfig {
+    let path = |name: &str| fixture.dir.path().join(name);
+    let identity =
+        Identity::Files { cert: path("server.pem"), key: path("server.key"), node_ca: Some(path(node_ca)) };
+    let source =
+        Source { identity, client_ca: client_ca.map(path), host: Some(host.to_owned()), has_peers: true };
+    source.load(NOW_MS).unwrap()
+}
+
+#[test]
+fn a_certificate_is_checked_as_peers_check_it() {
+    let fixture = Fixture::new();
+    fixture.put("other.pem", &authority(now() - DAY, now() + DAY).pem());
+    let doubts = |host, node_ca, client_ca| of_member(&fixture, host, node_ca, client_ca).doubts().join("\n");
+    assert_eq!(doubts("node.example", "ca.pem", Some("other.pem")), "");
+    assert!(doubts("other.example", "ca.pem", None).contains("does not name other.example"));
+    assert!(doubts("node.example", "other.pem", None).contains("its authority must be in --tls-ca"));
+
+    let mut for_servers = params("node", now() - DAY, now() + DAY);
+    for_servers.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];
+    let key = KeyPair::generate().unwrap();
+    fixture.put("server.pem", &for_servers.signed_by(&key, &fixture.authority).unwrap().pem());
+    fixture.put("server.key", &key.serialize_pem());
+    assert_eq!(doubts("node.example", "ca.pem", None), "", "peers ask for no certificate");
+    assert!(doubts("node.example", "ca.pem", Some("ca.pem")).contains("clientAuth"));
+}
+
+#[test]
+fn a_certificate_of_the_authority_of_nodes_stands_for_no_user() {
+    let fixture = Fixture::new();
+    let from = SystemTime::UNIX_EPOCH;
+    let to = now() + 36_500 * DAY;
+    let of_users = authority(from, to);
+    fixture.put("users.pem", &of_users.pem());
+    let config = of_member(&fixture, "node.example", "ca.pem", Some("users.pem"));
+    let names_user = |issuer: &Authority| {
+        let issued = params("ann", from, to).signed_by(&KeyPair::generate().unwrap(), issuer).unwrap();
+        config.may_name_user(std::slice::from_ref(issued.der()))
+    };
+    assert!(names_user(&of_users) && !names_user(&fixture.authority));
+}
+
+#[test]
+fn the_authority_that_expires_first_is_found_unless_it_was_renewed() {
+    let fixture = Fixture::new();
+    let end_ms = |bundle: &str| {
+        fixture.put("bundle.pem", bundle);
+        fixture.check(Some("bundle.pem")).unwrap().first_authority_to_expire().unwrap().not_after_ms - NOW_MS
+    };
+    let short = authority(now() - DAY, now() + 3 * DAY).pem();
+    assert_eq!(end_ms(&short), 3 * 86_400_000);
+    assert_eq!(end_ms(&(short + &fixture.authority.pem())), 365 * 86_400_000);
+    assert_eq!(fixture.check(None).unwrap().first_authority_to_expire(), None);
 }

@@ -19,3 +19,8 @@ package!(mvccpb);
 package!(etcdserverpb);
 package!(v3lockpb);
 package!(v3electionpb);
+
+pub mod health {
+    include!(concat!(env!("OUT_DIR"), "/grpc.health.v1.rs"));
+    include!(concat!(env!("OUT_DIR"), "/grpc.health.v1.serde.rs"));
+}

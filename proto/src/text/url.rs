@@ -15,6 +15,8 @@
 use std::fmt;
 use std::net::Ipv6Addr;
 
+use vaylix_settings::pem::INLINE_PREFIX;
+
 /// How many servers a URL may name.
 const SERVERS_MAX: usize = 64;
 
@@ -31,7 +33,7 @@ pub struct ConnectionUrl {
     pub servers: Vec<(Option<String>, Option<u16>)>,
     /// Whether to use TLS.
     pub tls: Option<bool>,
-    /// The file with the authorities to trust.
+    /// The file with the authorities to trust; or [`INLINE_PREFIX`] and the parameter `ca`, which is a certificate.
     pub ca_cert: Option<String>,
     /// The file with the client's certificate.
     pub client_cert: Option<String>,
@@ -160,6 +162,11 @@ impl ConnectionUrl {
         }
         let plain: String = name.chars().filter(|c| !matches!(c, '-' | '_')).collect();
         let file = match plain.to_ascii_lowercase().as_str() {
+            // Every certificate begins like this. Earlier releases have ignored other values with a warning.
+            "ca" if self.ca_cert.is_none() && value.as_ref().is_some_and(|value| value.starts_with("MI")) => {
+                self.ca_cert = value.map(|value| format!("{INLINE_PREFIX}{value}"));
+                return Ok(());
+            }
             "cacert" | "tlscacert" | "sslrootcert" | "sslca" | "tlsca" => &mut self.ca_cert,
             "clientcert" | "tlsclientcert" | "tlscert" | "sslcert" => &mut self.client_cert,
             "clientkey" | "tlsclientkey" | "tlskey" | "sslkey" => &mut self.client_key,

@@ -3,6 +3,7 @@
 //! Liveness is a `PING`, which needs no login. Readiness is the result of `HEALTH`, which needs one unless
 //! authentication is disabled.
 
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use vaylix_client::protocol::{ClientIdentity, Config, Connection, Credentials, Error, TlsOptions};
@@ -32,11 +33,18 @@ fn config(arguments: &Healthcheck, parsed: &ParsedSettings) -> Result<Config, Se
         Some(password) => Some(password.clone()),
         None => parsed.password()?,
     };
-    let host = control_plane::host("--host", "--port", &arguments.host)?;
+    let host = match &arguments.host {
+        Some(host) => control_plane::host("--host", "--port", host)?,
+        None => own_host(&options.bind)?,
+    };
     let credentials = match (arguments.kind, user, password) {
         (HealthcheckKind::Liveness, ..) | (_, None, None) => None,
         (HealthcheckKind::Readiness, Some(user), Some(password)) => {
             Some(Credentials::new(user, password.expose()))
+        }
+        // The server gives its own password to the default user.
+        (HealthcheckKind::Readiness, None, Some(password)) if arguments.password.is_none() => {
+            Some(Credentials::new(options.user.clone(), password.expose()))
         }
         (HealthcheckKind::Readiness, ..) => {
             return refuse("healthcheck authentication requires both username and password");
@@ -55,21 +63,29 @@ fn config(arguments: &Healthcheck, parsed: &ParsedSettings) -> Result<Config, Se
     })
 }
 
+/// Where a server with this `--bind` is reached from its own machine.
+fn own_host(bind: &str) -> Result<String, ServerError> {
+    let host = control_plane::host("--bind", "--port", bind)?;
+    let is_every_address = host.parse().is_ok_and(|address: IpAddr| address.is_unspecified());
+    Ok(if is_every_address { Ipv4Addr::LOCALHOST.to_string() } else { host })
+}
+
 /// The TLS settings, by default those of the server. A server on the same machine is not verified: its certificate may
 /// name only other addresses, and the files may be about to be replaced. A local process that can impersonate the
 /// server could do so without TLS too.
 fn tls(arguments: &Healthcheck, options: &Options, host: &str) -> Option<TlsOptions> {
-    if !arguments.ssl.or(options.ssl).unwrap_or(false) {
+    if !arguments.ssl.unwrap_or_else(|| crate::tls::is_on(options)) {
         return None;
     }
     let server_identity =
         options.tls_client_ca.as_ref().and_then(|_| options.tls_cert.as_ref().zip(options.tls_key.as_ref()));
     let identity =
         arguments.tls_client_cert.as_ref().zip(arguments.tls_client_key.as_ref()).or(server_identity);
+    let is_same_machine = arguments.host.is_none() || control_plane::is_loopback(host);
     Some(TlsOptions {
         ca_cert: arguments.tls_ca_cert.clone(),
         identity: identity.map(|(cert, key)| ClientIdentity { cert: cert.clone(), key: key.clone() }),
-        trusts_anybody: control_plane::is_loopback(host) && arguments.tls_ca_cert.is_none(),
+        trusts_anybody: is_same_machine && arguments.tls_ca_cert.is_none(),
     })
 }
 

@@ -1,14 +1,17 @@
 //! The subcommands.
 //!
-//! Results go to standard output as `key=value` lines; progress, warnings and errors go to standard error.
+//! Results go to standard output as `key=value` lines, and those of [`setup`] as text;
+//! progress, warnings and errors go to standard error.
 
 mod archive;
 mod audit;
+mod certificates;
 mod healthcheck;
 mod pitr;
 mod provision;
 mod rewrap;
 mod rotate;
+pub(crate) mod setup;
 mod storage;
 
 use std::fmt::Display;
@@ -32,6 +35,9 @@ pub(crate) fn run(command: Command, parsed: &ParsedSettings) -> Result<(), Serve
     }
     let kek = |arguments: &Directory| KekSource::current(arguments.kek_file.as_deref()).read();
     match command {
+        Command::Init(arguments) => print(&setup::init(&arguments)?),
+        Command::Invite(arguments) => print(&setup::invite(&arguments)?),
+        Command::Join(arguments) => print(&setup::join(&arguments)?),
         Command::Storage(StorageCommand::Verify(arguments)) => {
             print(&storage::verification_report(&offline::verify(&arguments.data_dir, kek(&arguments)?)?))
         }

@@ -1,26 +1,23 @@
 //! `vaylix provision`: generates the files that the nodes of a cluster share, for test clusters and for operators
 //! without a certificate authority.
 //!
-//! These are the secret of the cluster, and on request an authority, of which only the certificate is kept, with a
-//! certificate for each node, and settings that refer to these files. Existing files are kept, so the command can run
-//! before each start, also concurrently.
+//! These are the secret of the cluster, and on request [certificates](super::certificates) and settings that refer to
+//! them. Existing files are kept, so the command can run before each start, also concurrently.
 
-use std::fs::{DirBuilder, File, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
 
-use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
-    KeyUsagePurpose,
-};
 use vaylix_archive::Location;
 use vaylix_settings::FileError;
 
+use super::certificates::{self, authority_file, authority_key_file, pair};
 use super::line;
 use crate::error::{ServerError, refuse};
 use crate::options::{Provision, ProvisionSettings};
+use crate::own_files::{self, Readers, exists, failed, new_secret};
+use crate::{cluster, tls};
 
 /// The lock file of the directory.
 const LOCK: &str = ".lock";
@@ -38,33 +35,33 @@ const WITH_TLS: &str = "ssl = true";
 /// those settings.
 const ARCHIVE_SETTINGS: &str = "archive-settings";
 
-/// Random bytes in a secret.
-const SECRET_BYTES: usize = 32;
+/// The file with the cluster secret.
+const SECRET: &str = "cluster-secret";
 
-/// Validity of the certificates.
-const VALIDITY: Duration = Duration::from_secs(365 * 24 * 60 * 60);
-
-/// How far the clocks of nodes may be behind that of this machine.
-const CLOCK_SKEW_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+/// The file with the authority of `--tls-auto`.
+const AUTOMATIC_AUTHORITY: &str = "auto-ca.pem";
 
 pub(super) fn run(arguments: &Provision) -> Result<String, ServerError> {
     let dir = &arguments.dir;
     create(dir)?;
     let _lock = lock_directory(&dir.join(LOCK))?;
     let mut out = String::new();
-    let secret = dir.join("cluster-secret");
+    let secret = dir.join(SECRET);
     if !exists(&secret)? {
         write(&secret, &new_secret()?)?;
     }
     line(&mut out, "cluster_secret", secret.display());
     if !arguments.tls_hosts.is_empty() {
-        let authority = dir.join("ca.pem");
-        if exists(&authority)? {
-            check_complete(dir, &arguments.tls_hosts)?;
-        } else {
-            issue(dir, &authority, &arguments.tls_hosts, &arguments.tls_names)?;
+        match (certificates::provide(arguments)?, arguments.settings) {
+            (None, _) | (_, Some(ProvisionSettings::Auto)) => {}
+            // The nodes may not use the certificates at all.
+            (Some(problem), Some(ProvisionSettings::Plain)) => tracing::warn!("{problem}"),
+            (Some(problem), _) => return refuse(problem),
         }
-        line(&mut out, "certificate_authority", authority.display());
+        line(&mut out, "certificate_authority", authority_file(dir).display());
+        if exists(&authority_key_file(dir))? {
+            line(&mut out, "certificate_authority_key", authority_key_file(dir).display());
+        }
         for host in &arguments.tls_hosts {
             let (certificate, key) = pair(dir, host);
             line(&mut out, &format!("certificate.{host}"), certificate.display());
@@ -75,7 +72,7 @@ pub(super) fn run(arguments: &Provision) -> Result<String, ServerError> {
         line(&mut out, "archive_key", prepare_archive(dir, location)?.display());
     }
     if let Some(wanted) = arguments.settings {
-        let with_tls = write_settings(dir, &arguments.tls_hosts, wanted)?;
+        let with_tls = write_settings(arguments, wanted)?;
         add_archive(dir, &arguments.tls_hosts)?;
         for host in &arguments.tls_hosts {
             line(&mut out, &format!("settings.{host}"), settings_of(dir, host).display());
@@ -92,71 +89,7 @@ fn lock_directory(path: &Path) -> Result<File, ServerError> {
 }
 
 fn create(dir: &Path) -> Result<(), ServerError> {
-    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed(dir))
-}
-
-/// The files of a host: its certificate and its key.
-fn pair(dir: &Path, host: &str) -> (PathBuf, PathBuf) {
-    (dir.join(format!("{host}.pem")), dir.join(format!("{host}.key")))
-}
-
-/// Writes a certificate for each host, and last that of the authority, which marks the set as complete. The authority's
-/// key is discarded.
-fn issue(
-    dir: &Path,
-    authority: &Path,
-    hosts: &[String],
-    additional_names: &[String],
-) -> Result<(), ServerError> {
-    let certificate_error =
-        |error: rcgen::Error| ServerError::Arguments(format!("cannot create a certificate: {error}"));
-    let mut params = certificate("Vaylix cluster authority", Vec::new()).map_err(certificate_error)?;
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().map_err(certificate_error)?)
-        .map_err(certificate_error)?;
-    for host in hosts {
-        let mut names = vec![host.clone(), "localhost".to_owned(), "127.0.0.1".to_owned()];
-        names.extend_from_slice(additional_names);
-        let mut params = certificate(host, names).map_err(certificate_error)?;
-        // In connections between nodes, both sides present it.
-        params.extended_key_usages =
-            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        params.use_authority_key_identifier_extension = true;
-        let key = KeyPair::generate().map_err(certificate_error)?;
-        let issued = params.signed_by(&key, &issuer).map_err(certificate_error)?;
-        let (certificate_file, key_file) = pair(dir, host);
-        write(&key_file, &key.serialize_pem())?;
-        write(&certificate_file, &issued.pem())?;
-    }
-    write(authority, &issuer.pem())
-}
-
-fn certificate(name: &str, names: Vec<String>) -> Result<CertificateParams, rcgen::Error> {
-    let now = SystemTime::now();
-    let mut params = CertificateParams::new(names)?;
-    params.distinguished_name.push(DnType::CommonName, name);
-    params.not_before = (now - CLOCK_SKEW_MAX).into();
-    params.not_after = (now + VALIDITY).into();
-    Ok(params)
-}
-
-/// Checks that all certificates exist: an existing authority has no key to issue more.
-fn check_complete(dir: &Path, hosts: &[String]) -> Result<(), ServerError> {
-    for host in hosts {
-        let (certificate, key) = pair(dir, host);
-        for file in [certificate, key] {
-            if !exists(&file)? {
-                return refuse(format!(
-                    "{} is missing, and the key of its authority was not kept: to create all certificates again, for \
-                     all hosts at once, delete {}",
-                    file.display(),
-                    dir.join("ca.pem").display()
-                ));
-            }
-        }
-    }
-    Ok(())
+    own_files::create_directory(dir, 0o700)
 }
 
 /// The path of a host's server settings.
@@ -165,32 +98,56 @@ fn settings_of(dir: &Path, host: &str) -> PathBuf {
 }
 
 /// Writes settings for each host and for the clients, either all with TLS or all without; returns which. TLS in
-/// existing settings is kept: running the command again without `tls` must not disable it.
-fn write_settings(dir: &Path, hosts: &[String], wanted: ProvisionSettings) -> Result<bool, ServerError> {
-    let dir = std::path::absolute(dir).map_err(failed(dir))?;
-    let value = |path: &Path| toml::Value::from(path.display().to_string());
-    let authority = value(&dir.join("ca.pem"));
+/// existing settings is kept: running the command again with `plain` must not disable it.
+fn write_settings(arguments: &Provision, wanted: ProvisionSettings) -> Result<bool, ServerError> {
+    let dir = std::path::absolute(&arguments.dir).map_err(failed(&arguments.dir))?;
     let clients = dir.join(CLIENT_SETTINGS_DIR);
     create(&clients)?;
+    let mut paths = vec![clients.join("client.toml"), clients.join("ctl.toml")];
+    paths.extend(arguments.tls_hosts.iter().map(|host| settings_of(&dir, host)));
+    let found = paths.iter().map(|path| kind_of(path)).collect::<Result<Vec<_>, _>>()?;
+    let kind = match wanted {
+        ProvisionSettings::Plain => {
+            found.iter().flatten().copied().find(|found| *found != wanted).unwrap_or(wanted)
+        }
+        ProvisionSettings::Tls | ProvisionSettings::Auto => wanted,
+    };
+    let is_automatic = kind == ProvisionSettings::Auto;
+    let authority = if is_automatic { write_automatic_authority(&dir)? } else { authority_file(&dir) };
+    let value = |path: &Path| toml::Value::from(path.display().to_string());
+    let authority = value(&authority);
     let context = "current = \"cluster\"\n\n[contexts.cluster]\n";
-    // Each file, what it always has, and what it has with TLS.
-    let mut files = vec![
-        (clients.join("client.toml"), "", format!("{WITH_TLS}\ntls-ca-cert = {authority}\n")),
-        (clients.join("ctl.toml"), context, format!("{WITH_TLS}\ntls_ca_cert = {authority}\n")),
-    ];
-    for host in hosts {
+    // For each file, what it always has, and what it has with TLS.
+    let mut texts =
+        vec![("", format!("tls-ca-cert = {authority}\n")), (context, format!("tls_ca_cert = {authority}\n"))];
+    for host in &arguments.tls_hosts {
         let (certificate, key) = pair(&dir, host);
-        let lines = format!("{WITH_TLS}\ntls-cert = {}\ntls-key = {}\n", value(&certificate), value(&key));
-        files.push((settings_of(&dir, host), "", lines));
+        texts.push(match is_automatic {
+            true => (
+                "",
+                format!("tls-auto = true\ntls-name = {}\n", toml::Value::from(arguments.tls_names.clone())),
+            ),
+            false => ("", format!("tls-cert = {}\ntls-key = {}\n", value(&certificate), value(&key))),
+        });
     }
-    let found = files.iter().map(|(path, ..)| has_tls(path)).collect::<Result<Vec<_>, _>>()?;
-    let with_tls = wanted == ProvisionSettings::Tls || found.contains(&Some(true));
-    for ((path, always, lines), found) in files.iter().zip(found) {
-        if found != Some(with_tls) {
-            write(path, &format!("{HEADER}{always}{}", if with_tls { lines } else { "" }))?;
+    let with_tls = kind != ProvisionSettings::Plain;
+    for ((path, (always, lines)), found) in paths.iter().zip(texts).zip(found) {
+        if found != Some(kind) {
+            let lines = if with_tls { format!("{WITH_TLS}\n{lines}") } else { String::new() };
+            write(path, &format!("{HEADER}{always}{lines}"))?;
         }
     }
     Ok(with_tls)
+}
+
+/// Writes the authority that the nodes derive from the secret, and returns its path.
+fn write_automatic_authority(dir: &Path) -> Result<PathBuf, ServerError> {
+    let file = dir.join(SECRET);
+    let bytes = std::fs::read(&file).map_err(failed(&file))?;
+    let secret = cluster::secret_from(&file.display().to_string(), &bytes, true)?;
+    let path = dir.join(AUTOMATIC_AUTHORITY);
+    own_files::write(&path, tls::automatic(&secret, Vec::new())?.authority_pem().as_bytes(), Readers::All)?;
+    Ok(path)
 }
 
 /// Writes the key and the settings of an archive, and returns the path of the key.
@@ -232,37 +189,27 @@ fn read(path: &Path) -> Result<String, ServerError> {
     vaylix_settings::read_text(path).or_else(|error| refuse(error.to_string()))
 }
 
-/// Whether settings enable TLS; none if they do not exist.
-fn has_tls(path: &Path) -> Result<Option<bool>, ServerError> {
+/// Which TLS settings have; none if they do not exist.
+fn kind_of(path: &Path) -> Result<Option<ProvisionSettings>, ServerError> {
+    let text = match vaylix_settings::read_text(path) {
+        Ok(text) => text,
+        Err(FileError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(FileError::Io { source, .. }) => return Err(failed(path)(source)),
+        Err(error) => return refuse(error.to_string()),
+    };
     // A person may have edited them: blanks and comments make no difference.
     let plain = |line: &str| line.split('#').next().unwrap_or_default().replace([' ', '\t'], "");
-    match vaylix_settings::read_text(path) {
-        Ok(text) => Ok(Some(text.lines().any(|line| plain(line) == plain(WITH_TLS)))),
-        Err(FileError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(FileError::Io { source, .. }) => Err(failed(path)(source)),
-        Err(error) => refuse(error.to_string()),
-    }
+    let lines: Vec<_> = text.lines().map(plain).collect();
+    Ok(Some(if lines.iter().any(|line| line == "tls-auto=true" || line.contains(AUTOMATIC_AUTHORITY)) {
+        ProvisionSettings::Auto
+    } else if lines.contains(&plain(WITH_TLS)) {
+        ProvisionSettings::Tls
+    } else {
+        ProvisionSettings::Plain
+    }))
 }
 
-fn new_secret() -> Result<String, ServerError> {
-    let mut random = [0; SECRET_BYTES];
-    getrandom::fill(&mut random).map_err(ServerError::Randomness)?;
-    Ok(random.iter().map(|byte| format!("{byte:02x}")).chain(["\n".to_owned()]).collect())
-}
-
-fn exists(path: &Path) -> Result<bool, ServerError> {
-    path.try_exists().map_err(failed(path))
-}
-
-/// Writes a file that only its owner can read, atomically.
+/// Writes a file that only its owner can read.
 fn write(path: &Path, text: &str) -> Result<(), ServerError> {
-    let next = path.with_added_extension("tmp");
-    let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&next);
-    let mut file = file.map_err(failed(&next))?;
-    file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(failed(&next))?;
-    std::fs::rename(&next, path).map_err(failed(path))
-}
-
-fn failed(path: &Path) -> impl FnOnce(io::Error) -> ServerError {
-    move |source| ServerError::Provision { path: path.to_owned(), source }
+    own_files::write(path, text.as_bytes(), Readers::Owner)
 }

@@ -65,6 +65,7 @@ const REQUIRED_PERMISSIONS: &[(&str, Option<&str>)] = &[
     ("DownloadBackup", Some("backup")),
     ("UploadBackup", Some("restore")),
     ("RestoreBackup", Some("restore")),
+    ("ListEvents", Some("inspect")),
     ("ReadEvents", Some("inspect")),
     ("TailEvents", Some("inspect")),
     ("VerifyAudit", Some("inspect")),
@@ -81,6 +82,8 @@ const REQUIRED_PERMISSIONS: &[(&str, Option<&str>)] = &[
     ("ListPrefixes", None),
     ("SetPrefix", Some("admin")),
     ("DeletePrefix", Some("admin")),
+    ("SetQuota", Some("admin")),
+    ("GetTeamUsage", None),
     ("GetKey", Some("read")),
     ("PutKey", Some("write")),
     ("DeleteKey", Some("write")),
@@ -94,6 +97,13 @@ const REQUIRED_PERMISSIONS: &[(&str, Option<&str>)] = &[
     // Without such a flag, they write nothing.
     ("SwitchFlag", Some("read")),
     ("RollOutFlag", Some("read")),
+    ("PauseFlag", Some("read")),
+    ("ResumeFlag", Some("read")),
+    ("AddFlagRule", Some("read")),
+    ("RemoveFlagRule", Some("read")),
+    ("DescribeFlag", Some("read")),
+    ("DeleteFlag", Some("read")),
+    ("GetFlag", Some("read")),
     ("EvaluateFlag", Some("read")),
     ("ListLocks", Some("inspect")),
     ("BreakLock", Some("admin")),
@@ -214,6 +224,7 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
                 ..Default::default()
             }))
         }
+        "ListEvents" => call!(audit.list_events(ListEventsRequest::default())),
         "ReadEvents" => call!(audit.read_events(ReadEventsRequest::default())),
         "TailEvents" => {
             let request = as_bearer(token, TailEventsRequest { last: 1, filter: None, after_sequence: 0 });
@@ -235,7 +246,11 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
         "Apply" => call!(configuration.apply(ApplyRequest { prefix: name(), ..Default::default() })),
         "ListHistory" => call!(configuration.list_history(ListHistoryRequest::default())),
         "ForgetKey" => {
-            call!(configuration.forget_key(ForgetKeyRequest { key: name(), validate_only: false }))
+            call!(configuration.forget_key(ForgetKeyRequest {
+                escaped: false,
+                key: name(),
+                validate_only: false
+            }))
         }
         "ListPrefixes" => call!(configuration.list_prefixes(ListPrefixesRequest {})),
         "SetPrefix" => {
@@ -244,7 +259,12 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
         "DeletePrefix" => {
             call!(configuration.delete_prefix(DeletePrefixRequest { prefix: name(), validate_only: false }))
         }
-        "GetKey" => call!(keys.get_key(GetKeyRequest { key: name(), reveal: None })),
+        "SetQuota" => {
+            let request = SetQuotaRequest { prefix: name(), quota_bytes: Some(1), validate_only: true };
+            call!(configuration.set_quota(request))
+        }
+        "GetTeamUsage" => call!(configuration.get_team_usage(GetTeamUsageRequest::default())),
+        "GetKey" => call!(keys.get_key(GetKeyRequest { escaped: false, key: name(), reveal: None })),
         // On condition that the key is there, which it is not.
         "PutKey" => {
             let put = PutKeyRequest {
@@ -281,6 +301,20 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
             percent: Some(1.0),
             ..Default::default()
         })),
+        "PauseFlag" => call!(flags.pause_flag(PauseFlagRequest { name: name(), ..Default::default() })),
+        "ResumeFlag" => call!(flags.resume_flag(ResumeFlagRequest { name: name(), ..Default::default() })),
+        "RemoveFlagRule" => {
+            call!(flags.remove_flag_rule(RemoveFlagRuleRequest { name: name(), ..Default::default() }))
+        }
+        "DescribeFlag" => {
+            call!(flags.describe_flag(DescribeFlagRequest { name: name(), ..Default::default() }))
+        }
+        "DeleteFlag" => call!(flags.delete_flag(DeleteFlagRequest { name: name(), ..Default::default() })),
+        "GetFlag" => call!(flags.get_flag(GetFlagRequest { name: name(), ..Default::default() })),
+        "AddFlagRule" => {
+            let condition = Some(FlagCondition { operator: "one_of".into(), ..Default::default() });
+            call!(flags.add_flag_rule(AddFlagRuleRequest { name: name(), condition, ..Default::default() }))
+        }
         "EvaluateFlag" => call!(flags.evaluate_flag(EvaluateFlagRequest::default())),
         "ListLocks" => call!(locks.list_locks(ListLocksRequest::default())),
         "BreakLock" => call!(locks.break_lock(BreakLockRequest { key: name(), ..Default::default() })),
@@ -314,7 +348,7 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
                 ..Default::default()
             }))
         }
-        "ListTokens" => call!(access.list_tokens(ListTokensRequest { user: name(), page: None })),
+        "ListTokens" => call!(access.list_tokens(ListTokensRequest { user: name(), ..Default::default() })),
         "ListOwnTokens" => call!(access.list_tokens(ListTokensRequest::default())),
         "CreateToken" => {
             call!(access.create_token(CreateTokenRequest { user: name(), ..Default::default() }))

@@ -1,11 +1,19 @@
 //! The audit log through the control plane.
 
+use serde_json::{Value, json};
 use tonic::Code;
 use vaylix_admin_proto::v1::audit_service_client::AuditServiceClient;
 use vaylix_admin_proto::v1::*;
-use vaylix_testkit::Server;
+use vaylix_proto::Command;
+use vaylix_testkit::cluster::node_name;
+use vaylix_testkit::wire::Connection;
+use vaylix_testkit::{Server, binary, wait};
 
-use crate::support::{admin_address, by_admin, call, channel, run, with_authorization};
+use crate::support::{
+    admin_address, by_admin, call, call_as, caught_up_leader, channel, run, stable_cluster,
+    with_authorization,
+};
+use crate::tokens::{by_token, change, create_application};
 
 fn create_role(server: &Server, name: &str) {
     assert_eq!(call(server, "POST", "/v1/roles", &format!(r#"{{"name":"{name}"}}"#)).0, 200);
@@ -104,4 +112,162 @@ fn the_newest_events_come_first_on_request() {
         after = page["nextSequence"].as_str().unwrap().to_owned();
     }
     assert_eq!(pages, ["r4 r3", "r2 r1", "r0"]);
+}
+
+/// The exit status, the output and the messages of `vaylixctl`.
+fn ctl(server: &Server, words: &str) -> (i32, String, String) {
+    let mut command = binary::CTL.command().unwrap();
+    command.env("VAYLIX_PASSWORD", "vaylix").args(["--endpoint", &admin_address(server).to_string()]);
+    let output = command.args(words.split(' ')).output().unwrap();
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
+}
+
+#[test]
+fn a_list_in_pages_of_one_event_ends_and_a_token_of_another_cluster_is_refused() {
+    let server = Server::start(&[]).unwrap();
+    create_role(&server, "wanted");
+    let list = |token: &str| {
+        call(&server, "POST", "/v1/audit/list", &json!({"page": {"size": 1, "token": token}}).to_string())
+    };
+    let mut token = String::new();
+    let mut types = Vec::new();
+    loop {
+        let (_, page) = list(&token);
+        types.push(page["events"][0]["eventType"].clone());
+        let Some(next) = page["nextToken"].as_str().filter(|next| !next.is_empty()) else { break };
+        token = next.to_owned();
+        assert!(types.len() < 50, "{types:?}");
+    }
+    assert!(types.contains(&json!("rbac_create_role")), "{types:?}");
+    assert_eq!(list("7:0:9").0, 400);
+}
+
+#[test]
+fn a_list_says_from_when_the_log_is_complete() {
+    let server = Server::start(&["--audit-max-bytes", "4096", "--audit-retain-files", "1"]).unwrap();
+    assert_eq!(ctl(&server, "audit list").2, "");
+    for number in 0..40 {
+        create_role(&server, &format!("r{number}"));
+    }
+    let (status, _, message) = ctl(&server, "audit list --limit 1000");
+    assert!(status == 0 && message.contains("the log is complete from 20"), "{message}");
+}
+
+#[test]
+fn a_secret_in_the_place_of_a_name_stays_out_of_the_log() {
+    let server = Server::start(&[]).unwrap();
+    let (_, api_token) = create_application(&server, "app", &[("read", "own/*")]);
+    let log_in = |user: &str, password: &str| {
+        call_as(&server, None, "POST", "/v1/login", &json!({"user": user, "password": password}).to_string())
+    };
+    let session_token = log_in("vaylix", "vaylix").1["token"].as_str().unwrap().to_owned();
+    for (user, password) in
+        [(&*session_token, "x"), (&api_token[1..], &*api_token), ("correct horse", "app"), ("nobody", "x")]
+    {
+        assert_eq!(log_in(user, password).0, 401);
+    }
+    let (_, failed, _) = ctl(&server, "audit list --type auth --status error --json");
+    let name = |line| serde_json::from_str::<Value>(line).unwrap()["details"]["username"].clone();
+    let names: Vec<_> = failed.lines().map(name).collect();
+    assert_eq!(names, ["…", &format!("{}…", &api_token[1..21]), "…", "nobody"]);
+}
+
+#[test]
+fn refusals_are_limited_also_when_all_commands_are_audited() {
+    const REFUSALS: usize = 2000;
+    let server = Server::start(&["--audit-commands"]).unwrap();
+    let (_, token) = create_application(&server, "app", &[("read", "own/*")]);
+    let mut session = Connection::open(server.address()).unwrap();
+    session.call(&Command::Auth { user: "app".into(), password: token.into() }).unwrap().unwrap();
+    let denied = Command::Get { key: "other".into() };
+    wait::until("refusals are counted", || {
+        for _ in 0..REFUSALS {
+            session.call(&denied).unwrap().unwrap_err();
+        }
+        ctl(&server, "audit list --type suppressed --json").1.contains("denied").then_some(())
+    });
+}
+
+#[test]
+fn any_node_lists_the_events_and_token_uses_of_all_and_names_one_that_is_missing() {
+    let mut cluster = stable_cluster();
+    let leader = caught_up_leader(&cluster);
+    let asked = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
+    let (id, token) = create_application(cluster.server(leader).unwrap(), "app", &[("read", "own/*")]);
+    let (_, only_there) = create_application(cluster.server(leader).unwrap(), "rare", &[("read", "own/*")]);
+    by_token(cluster.server(other).unwrap(), &only_there, "GET", "/v1/keys/own/a", "");
+    let mut denied = Vec::new();
+    for number in 0..7 {
+        let key = format!("k{number}");
+        let node = number % 3;
+        assert_eq!(
+            by_token(cluster.server(node).unwrap(), &token, "GET", &format!("/v1/keys/{key}"), "").0,
+            403
+        );
+        denied.push((key, node_name(node)));
+    }
+    let keys_of = |output: &str| {
+        let events: Vec<Value> = output.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        let times = events.iter().map(|event| event["timestampMs"].as_str().unwrap().parse::<u64>().unwrap());
+        assert!(times.is_sorted(), "{output}");
+        let text = |value: &Value| value.as_str().unwrap().to_owned();
+        let mut keys: Vec<_> =
+            events.iter().map(|event| (text(&event["details"]["key"]), text(&event["node"]))).collect();
+        // Events of one millisecond have no order.
+        keys.sort();
+        keys
+    };
+    let list = "audit list --of-user app --type command";
+
+    // Each page comes from another node, as behind a load balancer.
+    let mut output = String::new();
+    let mut from = String::new();
+    for node in (0..3).cycle() {
+        let (status, page, message) =
+            ctl(cluster.server(node).unwrap(), &format!("{list} --json --limit 2{from}"));
+        assert_eq!(status, 0, "{message}");
+        output += &page;
+        let Some((_, rest)) = message.split_once("continue with") else { break };
+        from = rest.split_once(", or").unwrap().0.to_owned();
+    }
+    assert_eq!(keys_of(&output), denied);
+    let last_use_of_rare = |server| {
+        let (status, table, message) = ctl(server, "token list rare");
+        assert_eq!(status, 0, "{message}");
+        (table.rsplit("  ").next().unwrap().trim().to_owned(), message)
+    };
+    let (last_use, message) = last_use_of_rare(cluster.server(asked).unwrap());
+    assert!(
+        last_use.starts_with("20") && last_use.ends_with('Z') && message.is_empty(),
+        "{last_use} {message}"
+    );
+    let (_, table, message) = ctl(cluster.server(asked).unwrap(), &format!("{list} --after 0"));
+    assert!(
+        !table.contains("NODE") && message.contains(&format!("node {} only", node_name(asked))),
+        "{message}"
+    );
+
+    denied.retain(|(_, node)| *node != node_name(other));
+    let missing = format!("node {} is missing", node_name(other));
+    cluster.freeze(other).unwrap();
+    let (status, output, message) = ctl(cluster.server(asked).unwrap(), &format!("{list} --json"));
+    assert!(status == 3 && message.contains(&missing), "{status} {message}");
+    assert_eq!(keys_of(&output), denied);
+
+    cluster.kill(other).unwrap();
+    let server = cluster.server(asked).unwrap();
+    let (status, table, message) = ctl(server, list);
+    assert!(status == 3 && message.contains(&missing) && table.contains("NODE"), "{status} {message}");
+    let tokens = change(server, "GET", "/v1/tokens?user=app", Value::Null);
+    assert_eq!(
+        (&tokens["tokens"][0]["id"], &tokens["tokens"][0]["lastUseKnown"]),
+        (&json!(id), &Value::Null)
+    );
+    let (status, table, message) = ctl(server, "token list rare");
+    assert!(
+        status == 0 && table.trim().ends_with("unknown") && message.contains(&missing),
+        "{table} {message}"
+    );
 }

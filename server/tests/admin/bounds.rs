@@ -312,7 +312,8 @@ fn password_guessing_does_not_block_other_clients() {
     if !skip::can_run(skip::CURL) {
         return;
     }
-    const GUESSERS: usize = 60;
+    // More than the permits for first logins and the share of one address together.
+    const GUESSERS: usize = 130;
     let server = Server::start(&[]).unwrap();
     let address = admin_address(&server);
     let (user, password) = ADMIN;

@@ -144,7 +144,8 @@ fn removing_an_authority_invalidates_its_certificates_on_open_connections() {
             }
         };
         expect_refusal(Err::<(), _>(status), Code::Unauthenticated, "SRV-007");
-        expect_refusal(current_user(&admin).await, Code::Unauthenticated, "SRV-007");
+        fixture.server.wait_for_log("closed a connection: its client certificate").unwrap();
+        assert_eq!(reason(&current_user(&admin).await.unwrap_err()), "", "no new connection is accepted");
     });
 }
 

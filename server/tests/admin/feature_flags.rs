@@ -15,13 +15,13 @@ use vaylix_testkit::{Server, http, wait};
 use crate::support::{call, channel, run};
 use crate::tokens::{by_token, change, create_application, create_token};
 
-const FLAG: &str = r#"{"state":"ENABLED","variants":{"on":true,"off":false},"defaultVariant":"off",
+pub(crate) const FLAG: &str = r#"{"state":"ENABLED","variants":{"on":true,"off":false},"defaultVariant":"off",
     "targeting":{"if":[{"ends_with":[{"var":"email"},"@staff.example.com"]},"on"]}}"#;
-const ALL: &str = "/ofrep/v1/evaluate/flags";
+pub(crate) const ALL: &str = "/ofrep/v1/evaluate/flags";
 const PAGE: &str = "https://shop.example.com";
 
 /// A server with the set `shop`, which has the flag `new/checkout`; and the address of its listener.
-fn shop() -> (Server, SocketAddr) {
+pub(crate) fn shop() -> (Server, SocketAddr) {
     let server = Server::start(&["--flags-port", "0", "--etcd-port", "0", "--flags-origins", PAGE]).unwrap();
     change(&server, "POST", "/v1/prefixes", json!({ "prefix": "f/", "flags": "shop" }));
     change(&server, "PUT", "/v1/keys/f/new/checkout", json!({ "text": FLAG }));
@@ -29,7 +29,7 @@ fn shop() -> (Server, SocketAddr) {
     (server, address)
 }
 
-fn ofrep(
+pub(crate) fn ofrep(
     address: SocketAddr,
     path: &str,
     headers: &[(&str, &str)],
@@ -127,7 +127,7 @@ fn a_token_for_evaluation_gets_results_and_nothing_else() {
     let on = json!({ "key": "new/checkout", "value": true, "variant": "on", "reason": "TARGETING_MATCH", "metadata": {} });
     assert_eq!(one, on);
     let (response, all) = ofrep(address, ALL, &[login, ("origin", PAGE)], &staff);
-    assert_eq!(all, json!({ "flags": [on], "metadata": {} }));
+    assert_eq!((&all["flags"], &all["metadata"]), (&json!([on]), &json!({})));
     assert_eq!(response.header("access-control-allow-origin"), PAGE);
     let known = [login, ("if-none-match", response.header("etag"))];
     assert_eq!([&staff, &json!({})].map(|context| ofrep(address, ALL, &known, context).0.status), [304, 200]);
@@ -139,9 +139,16 @@ fn a_token_for_evaluation_gets_results_and_nothing_else() {
         (&[login, ("flagd-selector", "flagSetId=other")], 403),
         (&[login, ("flagd-selector", &mistyped)], 400),
         (&[login, ("origin", "https://example.org")], 403),
+        (&[login, ("origin", "https://example.org"), ("sec-fetch-site", "same-origin")], 200),
+        (&[login, ("origin", &format!("http://{address}"))], 200),
+        (&[login, ("flagd-selector", "shop")], 200),
+        (&[login, ("flagd-selector", "source=shop")], 200),
+        (&[login, ("authorization", "Bearer of.a.gateway")], 200),
     ] {
         let (response, _) = ofrep(address, ALL, headers, &staff);
-        assert!(response.status == status && !response.text().contains(&token[4..20]), "{}", response.text());
+        // A result has the id of the token, in its ticket.
+        let hidden = if status == 200 { &token[24..40] } else { &token[4..20] };
+        assert!(response.status == status && !response.text().contains(hidden), "{}", response.text());
     }
     assert_eq!(ofrep(address, &format!("{ALL}/$evaluators"), &[login], &staff).0.status, 404);
     let unwrapped = http::request(address, "POST", ALL, &[login], staff.to_string().as_bytes()).unwrap();
@@ -178,9 +185,12 @@ fn a_stream_has_each_change_and_ends_with_its_token_or_its_set() {
     let (selector, admin) =
         (format!("token={token}"), format!("token={}", create_token(&server, "vaylix", 0).1));
     run(async {
-        assert_eq!(sync(address, "GetMetadata", "").await.unwrap_err().code(), Code::Unimplemented);
+        assert!(sync(address, "GetMetadata", "").await.unwrap().message().await.unwrap().is_some());
         assert_eq!(sync(address, "SyncFlags", "").await.unwrap_err().code(), Code::Unauthenticated);
         assert!(server.wait_for_log("refused a provider").unwrap().contains("SRV-007"));
+        let with_token =
+            sync(address, "FetchAllFlags", &selector).await.unwrap().message().await.unwrap().unwrap();
+        assert!(with_token.document.ends_with(r#""metadata":{"scope":"shop"}}"#), "{}", with_token.document);
         let mut fetched = sync(address, "FetchAllFlags", &selector).await.unwrap();
         let mut stream = sync(address, "SyncFlags", &selector).await.unwrap();
         let first = json!({ "new/checkout": serde_json::from_str::<Value>(FLAG).unwrap() });
@@ -215,6 +225,9 @@ fn edits_say_what_they_changed_and_the_list_says_what_is_left_out() {
     let (_, rolled) = edit("/v1/flags/rollout", json!({ "name": name, "percent": 25, "message": "why" }));
     let shares = json!([{ "variant": "on", "percent": 25.0 }, { "variant": "off", "percent": 75.0 }]);
     assert_eq!((&rolled["flag"]["rollout"], &rolled["flag"]["hasRules"]), (&shares, &json!(true)));
+    let (status, found) = call(&server, "GET", "/v1/flag?set=shop&name=new/checkout", "");
+    assert_eq!((status, &found["flag"]), (200, &rolled["flag"]), "{found}");
+    assert_eq!(found["rules"][0]["condition"]["operator"], "ends_with");
     let revision = &rolled["flag"]["modifiedRevision"];
     let last = &call(&server, "GET", "/v1/history?prefix=f/", "").1["changes"][0];
     assert_eq!((&last["revision"], &last["message"]), (revision, &json!("why")));
@@ -291,4 +304,60 @@ fn json_that_nests_through_serde_jsons_raw_values_is_refused_on_every_port() {
             response.text()
         );
     }
+}
+
+#[test]
+fn a_flag_is_paused_and_switched_at_the_memory_limit() {
+    let server = Server::start(&["--memory-limit-bytes", "128MiB"]).unwrap();
+    change(&server, "POST", "/v1/prefixes", json!({ "prefix": "f/", "flags": "shop" }));
+    change(&server, "PUT", "/v1/keys/f/a", json!({ "text": FLAG }));
+    let mut connection = Connection::login(server.address()).unwrap();
+    let value = "x".repeat(250_000);
+    let mut keys = 0..2000;
+    let mut fill = || {
+        let mut set = |number| connection.call(&set_command(&format!("k{number}"), value.clone())).unwrap();
+        assert_eq!(keys.find_map(|number| set(number).err()).expect("the memory gets full").code, "SRV-101");
+    };
+    for edit in ["pause", "resume", "switch"] {
+        fill();
+        let mut body = json!({ "name": "a" });
+        if edit != "resume" {
+            body["variant"] = "off".into();
+        }
+        let (status, answer) = call(&server, "POST", &format!("/v1/flags/{edit}"), &body.to_string());
+        assert_eq!((status, &answer["changed"]), (200, &json!(true)), "{edit}: {answer}");
+    }
+}
+
+#[test]
+fn a_flag_is_paused_in_a_full_set_and_at_a_full_quota() {
+    let (server, _) = shop();
+    let put = |name: &str, len: usize| {
+        let flag = json!({ "state": "ENABLED", "variants": { "a": "x".repeat(len) } });
+        call(&server, "PUT", &format!("/v1/keys/f/{name}"), &json!({ "text": flag.to_string() }).to_string())
+    };
+    let count = (0..).take_while(|number| put(&number.to_string(), 200_000).0 == 200).count();
+    // The last flag takes the rest, byte for byte. It is new each time, so that it is no switch.
+    let fits = |len| {
+        let fits = put("rest", len).0 == 200;
+        call(&server, "DELETE", "/v1/keys/f/rest", "");
+        fits
+    };
+    let rest = (0..17).rev().fold(0, |len, bit| if fits(len | 1 << bit) { len | 1 << bit } else { len });
+    assert_eq!(put("rest", rest).0, 200);
+    assert!(count == 18 && put("rest", rest + 300).1["detail"].as_str().unwrap().contains("the set is full"));
+    let flag = json!({ "name": "new/checkout" });
+    let paused = change(&server, "POST", "/v1/flags/pause", flag.clone());
+    assert_eq!(put("new", 0).1["code"], "SRV-110");
+    change(&server, "POST", "/v1/flags/resume", flag.clone());
+    let rollback = json!({ "prefix": "f/", "toRevision": paused["flag"]["modifiedRevision"] });
+    change(&server, "POST", "/v1/apply", rollback);
+    assert_eq!(call(&server, "GET", "/v1/flag?name=new/checkout", "").1["flag"]["pausedVariant"], "off");
+
+    change(&server, "DELETE", "/v1/keys/f/0", Value::Null);
+    change(&server, "POST", "/v1/flags/resume", flag.clone());
+    change(&server, "POST", "/v1/quotas", json!({ "prefix": "f/new/", "quotaBytes": 1 }));
+    change(&server, "POST", "/v1/flags/pause", flag);
+    assert_eq!(put("new/checkout", 1000).1["code"], "SRV-013");
+    assert_eq!(put("new/other", 0).1["code"], "SRV-013");
 }

@@ -13,6 +13,7 @@ mod configuration;
 mod console;
 mod deploy;
 mod feature_flags;
+mod flag_providers;
 mod folders;
 mod grpc;
 mod json;
@@ -24,6 +25,7 @@ mod promises;
 mod storage;
 mod support;
 mod tokens;
+mod traces;
 mod txn;
 mod watch;
 

@@ -32,6 +32,7 @@ fn the_probes_of_a_single_server_report_a_leader() {
     for (path, expected) in [
         ("/livez", 200),
         ("/startupz", 200),
+        ("/health", 200),
         ("/readyz", 200),
         ("/leader", 200),
         ("/follower", 503),

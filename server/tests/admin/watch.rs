@@ -229,7 +229,8 @@ fn watches_leave_room_for_other_users_for_requests_and_for_the_console() {
     };
     // More than the 64 requests that may be in progress.
     let mut open = open_all(&authorization, 75);
-    open.extend(open_all(&other, 25));
+    // Three quarters of the other 25.
+    open.extend(open_all(&other, 19));
     put(&server, "k", "new");
     for stream in &mut open {
         assert_eq!(stream.head.header("x-accel-buffering"), "no", "nginx passes events on at once");

@@ -51,7 +51,7 @@ fn corrupt_snapshot(dir: &Path, value: &[u8]) {
         changes: root.system_iter("").map(record).collect(),
     }));
     let pairs: Vec<(&str, Vec<u8>)> =
-        root.iter().map(|entry| (entry.key(), entry.value().to_vec())).collect();
+        root.iter().map(|entry| (entry.key_text().unwrap(), entry.value().to_vec())).collect();
     let pairs: Vec<_> = pairs
         .into_iter()
         .map(|(key, mut found)| {

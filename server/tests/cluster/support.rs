@@ -23,10 +23,10 @@ static RUNNING: Mutex<usize> = Mutex::new(0);
 static ENDED: Condvar = Condvar::new();
 
 /// A permit to run a cluster; at most [`CLUSTERS_MAX`] exist.
-struct ClusterPermit;
+pub(crate) struct ClusterPermit;
 
 impl ClusterPermit {
-    fn acquire() -> Self {
+    pub(crate) fn acquire() -> Self {
         let running = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
         let is_full = |running: &mut usize| *running >= CLUSTERS_MAX;
         *ENDED.wait_while(running, is_full).unwrap_or_else(PoisonError::into_inner) += 1;

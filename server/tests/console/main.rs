@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod binary_keys;
 mod browser;
 mod cost;
 mod encrypted;

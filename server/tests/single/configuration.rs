@@ -14,39 +14,43 @@ use crate::ctl::{Outcome, admin_address, outcome, program};
 use crate::support::at_terminal;
 
 /// A server, and a directory in which `vaylixctl` runs.
-struct Desk {
+pub(crate) struct Desk {
     server: Server,
     folder: TempDir,
 }
 
 impl Desk {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { server: Server::start(&[]).unwrap(), folder: TempDir::new().unwrap() }
     }
 
     /// The same with history for `shop/`, where passwords are secrets.
-    fn managed() -> Self {
+    pub(crate) fn managed() -> Self {
         let desk = Self::new();
         desk.run("prefix set shop/ --secret *password").ok();
         desk
     }
 
-    fn command(&self, line: &str) -> Command {
+    pub(crate) fn command(&self, line: &str) -> Command {
         let mut command = program(&admin_address(&self.server), &line.split(' ').collect::<Vec<_>>());
         command.current_dir(self.folder.path());
         command
     }
 
-    fn run(&self, line: &str) -> Outcome {
+    pub(crate) fn run(&self, line: &str) -> Outcome {
         outcome(self.command(line))
     }
 
-    fn write(&self, name: &str, text: &str) {
+    pub(crate) fn write(&self, name: &str, text: &str) {
         std::fs::write(self.folder.path().join(name), text).unwrap();
     }
 
+    pub(crate) fn read(&self, name: &str) -> String {
+        std::fs::read_to_string(self.folder.path().join(name)).unwrap()
+    }
+
     /// Makes `shop/` equal to a YAML document, and returns the revision.
-    fn apply(&self, yaml: &str) -> String {
+    pub(crate) fn apply(&self, yaml: &str) -> String {
         self.write("shop.yaml", yaml);
         let answer = self.run("key apply shop.yaml --prefix shop/ --prune --yes --json").json();
         answer["revision"].as_str().unwrap().to_owned()

@@ -12,10 +12,10 @@ use vaylix_proto::table::{Needs, Rules};
 use vaylix_proto::text::{Line, parse_line};
 use vaylix_proto::watch::{Push, WatchOptions};
 use vaylix_proto::{Command, Compare, Opcode, Operand, Permission, RangeOutput, Relation, Reply, Text};
-use vaylix_testkit::Server;
 use vaylix_testkit::measurement::print_measurement;
 use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::wire::{Connection, set_command};
+use vaylix_testkit::{Mount, Server, http};
 
 const MEMORY_LIMIT: u64 = 512 << 20;
 const KEYS: usize = 1_000_000;
@@ -373,4 +373,81 @@ fn queues_count_towards_the_memory_limit_and_their_end_makes_room() {
         assert_eq!(client.call(&Command::DropLease { lease }).unwrap(), Ok(Reply::Count(1)));
     }
     vaylix_testkit::wait::until("writes go on", || client.call(&set_command("a", "1")).unwrap().ok());
+}
+
+#[test]
+fn logins_leave_no_memory_behind() {
+    /// Half of what one hash takes.
+    const GROWTH_MAX: u64 = 10 << 20;
+    let control = Server::start(&["--disable-auth"]).unwrap();
+    let server = Server::start(&[]).unwrap();
+    // The control plane hashes the password of each request.
+    let login = [("authorization", &*http::basic("vaylix", "vaylix"))];
+    for _ in 0..8 {
+        let answer =
+            http::request(server.admin_address().unwrap(), "GET", "/v1/whoami", &login, b"").unwrap();
+        assert_eq!(answer.status, 200);
+    }
+    // On a busy machine an attempt at the lowest priority outlasts its login.
+    vaylix_testkit::wait::until("the memory of the hashes is returned", || {
+        (server.resident_bytes().unwrap() < control.resident_bytes().unwrap() + GROWTH_MAX).then_some(())
+    });
+}
+
+#[test]
+fn backups_leave_room_on_the_disk_of_the_log_and_fill_any_other() {
+    const DISK_BYTES: u64 = 32 << 20;
+    /// Makes a backup of this name, or says why not.
+    type Way<'a> = &'a (dyn Fn(&str) -> Option<String> + Sync);
+    let (Some(mount), Some(other)) = (Mount::new(32), Mount::new(2)) else { return };
+    let start = |flags: &[&str]| {
+        Server::start_in(
+            &mount.data_dir(),
+            &[&["--disable-auth", "--wal-segment-size-bytes", "1MiB"], flags].concat(),
+        )
+        .unwrap()
+    };
+    let free_bytes = |mount: &Mount| {
+        let found = rustix::fs::statvfs(mount.data_dir()).unwrap();
+        found.f_bavail * found.f_frsize
+    };
+    let back_up = |server: &Server, name: &str| {
+        Connection::login(server.address()).unwrap().call(&Command::BackupTo { path: name.into() }).unwrap()
+    };
+    let mut server = start(&[]);
+    let admin = server.admin_address().unwrap();
+    let mut client = Connection::login(server.address()).unwrap();
+    client.call(&set_command("large", vec![b'v'; 100_000])).unwrap().unwrap();
+    back_up(&server, "first").unwrap();
+    let document = std::fs::read(mount.data_dir().join("backups/first")).unwrap();
+    let ballast = free_bytes(&mount) - DISK_BYTES / 10 - (1 << 20);
+    std::fs::write(mount.ballast(), vec![0; usize::try_from(ballast).unwrap()]).unwrap();
+
+    let command = |name: &str| back_up(&server, name).err().map(|refusal| refusal.message.to_string());
+    let request = |method: &str, path: &str, kind: &str, body: &[u8]| {
+        let answer = http::request(admin, method, path, &[("content-type", kind)], body).unwrap();
+        (answer.status != 200).then(|| answer.text())
+    };
+    let create = |name: &str| {
+        request("POST", "/v1/backups", "application/json", format!(r#"{{"name":"{name}"}}"#).as_bytes())
+    };
+    let upload = |name: &str| {
+        request("PUT", &format!("/v1/backups/{name}/content"), "application/octet-stream", &document)
+    };
+    let ways: [Way<'_>; 3] = [&command, &create, &upload];
+    std::thread::scope(|scope| {
+        for (way, kind) in ways.into_iter().zip(["command", "create", "upload"]) {
+            scope.spawn(move || {
+                let refusal = (0..100).find_map(|number| way(&format!("{kind}-{number}"))).unwrap();
+                assert!(refusal.contains("free for the log"), "{kind}: {refusal}");
+            });
+        }
+    });
+    assert!(free_bytes(&mount) > DISK_BYTES / 10 - 3 * document.len() as u64, "{}", free_bytes(&mount));
+    client.call(&set_command("small", "1")).unwrap().unwrap();
+
+    server.stop("TERM").unwrap();
+    let server = start(&["--backup-dir", other.data_dir().to_str().unwrap()]);
+    let refusal = (0..100).find_map(|number| back_up(&server, &number.to_string()).err()).unwrap();
+    assert!(refusal.message.contains("No space left"), "{refusal:?}");
 }

@@ -578,7 +578,7 @@ fn backups_are_created_transferred_restored_and_deleted() {
 }
 
 /// Runs the program at a terminal and types `keys` when it asks for a confirmation. Returns its exit status and output.
-fn ctl_at_terminal(endpoints: &str, arguments: &[&str], keys: &[u8]) -> (i32, String) {
+pub(crate) fn ctl_at_terminal(endpoints: &str, arguments: &[&str], keys: &[u8]) -> (i32, String) {
     let mut terminal = at_terminal(&program(endpoints, arguments));
     let mut terminal = terminal.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let (mut input, mut output) = (terminal.stdin.take().unwrap(), terminal.stdout.take().unwrap());

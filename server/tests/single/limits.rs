@@ -191,8 +191,8 @@ fn connections_are_limited_and_released() {
     let mut users: Vec<_> = (0..3)
         .map(|_| wait::until("a free connection", || Connection::login(server.address()).ok()))
         .collect();
-    let refused = Connection::open(server.address()).expect_err("the limit is reached");
-    assert!(refused.to_string().contains("SRV-013"), "{refused:?}");
+    let refused = Connection::login(server.address()).expect_err("the limit is reached");
+    assert!(format!("{refused:#}").contains("SRV-012"), "{refused:?}");
     for user in &mut users {
         assert_eq!(user.call(&ping()).unwrap(), pong());
     }

@@ -6,6 +6,7 @@
 
 mod audit;
 mod backup;
+mod binary_keys;
 mod commands;
 mod configuration;
 mod coordination;
@@ -17,6 +18,11 @@ mod crowd;
 mod ctl;
 mod disk;
 mod etcd_answers;
+mod etcd_clients;
+mod etcd_limits;
+mod etcd_operators;
+mod feature_flags;
+mod files;
 mod first_steps;
 mod keys;
 mod library;
@@ -26,6 +32,7 @@ mod manual;
 mod offline;
 mod piped;
 mod prompt;
+mod quotas;
 mod readme;
 mod recovery;
 mod secrets;

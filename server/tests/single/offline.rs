@@ -170,7 +170,9 @@ fn provisioned_files_are_created_once_and_kept() {
     assert_eq!(before.len(), 7, "{:?}", before.keys());
     for path in before.keys() {
         use std::os::unix::fs::MetadataExt as _;
-        assert_eq!(std::fs::metadata(path).unwrap().mode() & 0o777, 0o600, "{}", path.display());
+        // A copy of a certificate must be readable for the service.
+        let mode = if path.extension().is_some_and(|extension| extension == "pem") { 0o644 } else { 0o600 };
+        assert_eq!(std::fs::metadata(path).unwrap().mode() & 0o777, mode, "{}", path.display());
     }
     assert_eq!(vaylix(&arguments).pairs(), made.pairs());
     assert_eq!(contents(), before, "kept");
@@ -182,13 +184,50 @@ fn provisioned_files_are_created_once_and_kept() {
 
     // Another host later would need the key of the authority.
     let more = ["provision", "--dir", named, "--tls-host", "n3"];
-    vaylix(&more).refused("[SRV-030]", "n3.pem is missing, and the key of its authority was not kept");
+    vaylix(&more).refused("[SRV-030]", "n3.pem is missing, and the key of the authority was not kept");
+    vaylix(&[&arguments[..], &["--tls-name", "lb"]].concat()).refused("[SRV-030]", "n1.pem does not name lb");
+    vaylix(&[&arguments[..], &["--renew"]].concat()).refused("[SRV-030]", "was not kept");
     assert_eq!(contents(), before);
     for bad in ["../n3", "ca", "", ".n3"] {
         assert_eq!(vaylix(&["provision", "--dir", named, "--tls-host", bad]).status, Some(2), "{bad}");
     }
     let file = dir.join("ca.pem");
     vaylix(&["provision", "--dir", file.to_str().unwrap()]).refused("[SRV-004]", "ca.pem");
+}
+
+#[test]
+fn a_kept_authority_adds_hosts_and_names_and_renews() {
+    let folder = TempDir::new().unwrap();
+    let named = folder.path().to_str().unwrap();
+    let provision = |options: &str| {
+        let arguments: Vec<_> = ["provision", "--dir", named].into_iter().chain(options.split(' ')).collect();
+        let outcome = vaylix(&arguments);
+        assert_eq!(outcome.status, Some(0), "{}", outcome.stderr);
+        ["ca.pem", "n1.pem"].map(|name| std::fs::read(folder.path().join(name)).unwrap())
+    };
+    let first = provision("--keep-ca-key --tls-host n1");
+    assert_eq!(provision("--tls-host n1 --tls-host n2"), first);
+    verify_certificate(named, "n2", "n2");
+    let with_name = provision("--tls-host n1 --tls-name lb");
+    let renewed = provision("--tls-host n1 --renew");
+    assert!(renewed[0] == first[0] && renewed[1] != with_name[1]);
+    verify_certificate(named, "n1", "lb");
+
+    vaylix(&["provision", "--dir", named, "--tls-host", "n9", "--renew"])
+        .refused("[SRV-030]", "nothing was renewed");
+    std::fs::copy(folder.path().join("n2.key"), folder.path().join("ca.key")).unwrap();
+    vaylix(&["provision", "--dir", named, "--tls-host", "n1", "--renew"])
+        .refused("[SRV-030]", "is not the key of");
+    verify_certificate(named, "n1", "n1");
+}
+
+#[test]
+fn readiness_takes_the_default_user_with_the_password_of_the_server() {
+    let server = Server::start(&["--password", "a-password-1"]).unwrap();
+    let port = server.address().port().to_string();
+    let arguments = ["healthcheck", "--kind", "readiness", "--port", &port, "--timeout-ms", "60000"];
+    let outcome = vaylix_with(&arguments, &[("VAYLIX_PASSWORD", "a-password-1")]);
+    assert_eq!(outcome.status, Some(0), "{}", outcome.stderr);
 }
 
 /// The files that `provision --settings` writes, and their texts.
@@ -304,6 +343,8 @@ fn modified(server: &Server, key: &str) -> u64 {
 
 #[test]
 fn any_point_in_time_is_restored_and_served() {
+    // A restore lifts the revision to 100 for each millisecond since this time.
+    const YEAR_2020_MS: u64 = 1_577_836_800_000;
     let begun_ms = now_ms();
     let (parent, data_dir, phases) = data_with_history();
     let before = files(&data_dir);
@@ -321,8 +362,8 @@ fn any_point_in_time_is_restored_and_served() {
     let verified = vaylix(&["storage", "verify", "--data-dir", text(&data_dir)]);
     let keys: Vec<_> = verified.pairs().into_iter().map(|(key, _)| key).collect();
     assert_eq!(keys[..12], INSPECTION);
-    // The lock holds nothing, and the audit log has a command of its own.
-    let others = ["LOCK", "audit.log"].map(|name| data_dir.join(name));
+    // The lock holds nothing, and the audit log has a command of its own. A start checks the uses of tokens.
+    let others = ["LOCK", "audit.log", "audit.log.tokens"].map(|name| data_dir.join(name));
     let bytes: usize =
         before.iter().filter(|(path, _)| !others.contains(path)).map(|(_, content)| content.len()).sum();
     assert_eq!(verified.get("verified_bytes"), bytes.to_string());
@@ -356,7 +397,7 @@ fn any_point_in_time_is_restored_and_served() {
             // It is a server like any other: its writes survive a crash.
             set(server.address(), "after", b"kept").unwrap();
             assert!(
-                modified(&server, "after") > begun_ms * 1024,
+                modified(&server, "after") > (begun_ms - YEAR_2020_MS) * 100,
                 "no revision of the other timeline comes again"
             );
             server.kill().unwrap();
@@ -613,8 +654,8 @@ fn invalid_operations_are_refused_with_a_code_and_change_nothing() {
 fn verify_names_the_damaged_file_and_does_not_change_it() {
     let (_parent, data_dir, _) = data_with_history();
     for (path, good) in files(&data_dir) {
-        // The lock, and the mark of the newest segment, which is a name.
-        if path.ends_with("LOCK") || good.is_empty() {
+        // The lock, and the mark of the newest segment, which is a name. No data depends on the uses of tokens.
+        if path.ends_with("LOCK") || path.ends_with("audit.log.tokens") || good.is_empty() {
             continue;
         }
         let mut bad = good.clone();
@@ -638,6 +679,18 @@ fn verify_names_the_damaged_file_and_does_not_change_it() {
 fn healthcheck(address: SocketAddr, arguments: &[&str], environment: &[(&str, &str)]) -> Outcome {
     let port = address.port().to_string();
     vaylix_with(&[&["healthcheck", "--port", &port], arguments].concat(), environment)
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_health_check_asks_the_address_on_which_the_server_listens() {
+    let server = Server::start(&["--bind", "127.0.0.2"]).unwrap();
+    let bind = [("VAYLIX_BIND", "127.0.0.2")];
+    assert_eq!(healthcheck(server.address(), &[], &bind).pairs(), []);
+    let absent = refusing_address();
+    let failed = "[SRV-039] Healthcheck Failed: ";
+    healthcheck(absent, &["--host", "127.0.0.1"], &bind).refused(failed, "connect to 127.0.0.1:");
+    healthcheck(absent, &[], &[("VAYLIX_BIND", "0.0.0.0")]).refused(failed, "connect to 127.0.0.1:");
 }
 
 #[test]

@@ -143,7 +143,7 @@ fn client_certificates_are_verified_where_required() {
         }
         let (output, _) = openssl(&server, &["-CAfile", &ca, version]);
         assert!(!hears || output.contains("SSL alert number"), "{output}");
-        server.wait_for_log("SRV-011").unwrap();
+        // The same reason from the same address is logged once a minute, and counted each time.
         refused += 1;
     }
 
@@ -152,7 +152,10 @@ fn client_certificates_are_verified_where_required() {
     let mut client = Client::connect(&server, &site, Some(identity.clone()));
     assert_eq!(client.call(&Request::DbSize).unwrap_err().code, "SRV-007");
     let mut user = Client::login(&server, &site, Some(identity));
-    assert_eq!(user.metric("vaylix.server.tls.handshake.failure.count"), refused);
+    let failures = vaylix_testkit::wait::until("the last refusal is counted", || {
+        Some(user.metric("vaylix.server.tls.handshake.failure.count")).filter(|count| *count >= refused)
+    });
+    assert_eq!(failures, refused);
     assert_eq!(user.info("security.mtls_enabled"), "true");
 }
 

@@ -321,7 +321,16 @@ fn save_shop(file: &str, option: &str) -> Vec<Value> {
 fn settings(at: &str) -> Vec<Value> {
     let listed = run(at, "prefix list --json").json();
     let all = listed["prefixes"].as_array().cloned().unwrap_or_default();
-    let names = ["prefix", "history", "historyMs", "historyBytes", "secrets", "flags", "bucketing"];
+    let names = [
+        "prefix",
+        "history",
+        "historyMs",
+        "historyBytes",
+        "secrets",
+        "caselessSecrets",
+        "flags",
+        "bucketing",
+    ];
     all.iter().map(|prefix| names.iter().map(|name| prefix[name].clone()).collect()).collect()
 }
 
@@ -533,4 +542,29 @@ fn a_plan_says_that_the_backup_keeps_a_shorter_history() {
     run_all(&at, &["prefix set shop/ --history 1d", &save, "prefix set shop/ --history 365d"]);
     let plan = run(&at, &format!("backup restore --file {file} --with-prefixes --plan")).ok();
     assert!(plan.contains("older changes are dropped"), "{plan}");
+}
+
+#[test]
+fn a_restore_brings_the_audit_of_a_prefix_back_and_refuses_names_that_no_command_creates() {
+    let server = Server::start(&[]).unwrap();
+    let at = admin_address(&server);
+    let dir = TempDir::new().unwrap();
+    let file = file_in(&dir, "nightly.json");
+    let save = format!("backup save {file} --with-users");
+    run_all(
+        &at,
+        &["prefix set pay/ --audit", "user create ann --no-password", &save, "prefix set pay/ --no-audit"],
+    );
+    assert!(!run(&at, "prefix list").ok().contains("AUDIT"));
+    let restore = |file: &str| run(&at, &format!("backup restore --file {file} --with-users --yes"));
+    restore(&file).ok();
+    let prefix = run(&at, "prefix list --json").json()["prefixes"][0].take();
+    assert_eq!((&prefix["audit"], &prefix["history"]), (&json!(true), &json!(false)));
+
+    let edited = file_in(&dir, "edited.json");
+    for name in ["anonymous", " vaylix", "", "a\n", &"n".repeat(5000)] {
+        let document = fs::read_to_string(&file).unwrap().replace(r#""ann""#, &json!(name).to_string());
+        fs::write(&edited, document).unwrap();
+        restore(&edited).failed(1, "backup verification failed: the user");
+    }
 }

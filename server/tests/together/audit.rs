@@ -13,6 +13,7 @@ use vaylix_testkit::wait;
 
 use crate::checks::{Findings, Transition};
 use crate::rows::{Effect, Form};
+use crate::views::key_of;
 
 /// A node writes its events in order. So those of a step are before that of this command, which follows it.
 pub(crate) const MARK: Command = Command::MaintenanceStatus;
@@ -100,10 +101,15 @@ impl Report {
         self.named("pattern").chain(self.named("range")).next().is_some()
     }
 
+    fn names_key(&self, key: &str) -> bool {
+        let mut keys = self.details.iter().filter(|(name, _)| name.split('.').next() == Some("key"));
+        keys.any(|(name, named)| key_of(named, name.contains(".escaped")) == key)
+    }
+
     fn may_cover(&self, key: &str) -> bool {
         let is_about_more =
             !NAMING_TYPES.contains(&self.event_type.as_str()) || self.named("lease").next().is_some();
-        is_about_more || self.has_range() || self.named("key").any(|named| named == key)
+        is_about_more || self.has_range() || self.names_key(key)
     }
 }
 

@@ -5,7 +5,7 @@ use std::fmt::Debug;
 
 use crate::clients::{Answer, Outcome};
 use crate::rows::Effect;
-use crate::steps::{RULES_KEY, Step};
+use crate::steps::{NO_TEXT, RULES_KEY, Step};
 use crate::views::{Entry, Keys, State};
 
 /// The most characters of a finding, which may quote large values.
@@ -197,7 +197,7 @@ impl<'a> Transition<'a> {
     /// All protocols serve the stored flags, and no flag loses its rule.
     pub(crate) fn check_flags(&self, findings: &mut Findings) {
         let Some(flags) = &self.after.flags else { return };
-        let stored = self.after.keys.iter().filter(|(key, _)| *key != RULES_KEY);
+        let stored = self.after.keys.iter().filter(|(key, _)| *key != RULES_KEY && !key.contains(NO_TEXT));
         let stored: BTreeMap<_, _> =
             stored.filter_map(|(key, entry)| Some((key.strip_prefix("flags/")?, entry))).collect();
         for (name, entry) in &stored {
@@ -246,7 +246,9 @@ impl<'a> Transition<'a> {
         let was_served = self.before.flags.as_ref().is_some_and(|flags| flags.synced.contains_key(name));
         let (old, new) = self.entries(&format!("flags/{name}"));
         let is_same = old.map(|old| &old.value) == new.map(|new| &new.value);
-        if was_served && is_same && !self.effect().replaces_all_keys() {
+        // A deletion of the whole set in pages takes the rules first, because they sort before their flags.
+        let is_next_to_go = self.step.text.starts_with("delrange flags/* limit ");
+        if was_served && is_same && !is_next_to_go && !self.effect().replaces_all_keys() {
             findings.add("flags/flag-vanishes", format!("{name} is no longer served: {problem:?}"));
         }
     }

@@ -22,7 +22,7 @@ use vaylix_testkit::wire::{Connection, DEFAULT_LOGIN};
 use vaylix_testkit::{http, wait};
 
 use crate::nodes::{Addresses, Nodes};
-use crate::steps::ADMIN;
+use crate::steps::{ADMIN, NO_TEXT};
 use crate::support::{channel, with_authorization};
 
 /// Its thread keeps the connections of gRPC alive while a test waits for something that blocks.
@@ -197,8 +197,11 @@ impl Client {
         let path = format!("/v3/{path}");
         let (status, content) =
             exchange_json(self.addresses.etcd, "POST", &path, &token, &with_base64(body))?;
-        // Maintenance mode answers that there is no leader. Other calls that are unavailable may take effect.
-        ensure!(status != 503 || content["message"] == "etcdserver: no leader", "no outcome: {content}");
+        // Other calls that are unavailable may take effect.
+        let message = content["message"].as_str().unwrap_or_default();
+        let is_refused =
+            message == "etcdserver: no leader" || message.ends_with("maintenance mode is enabled");
+        ensure!(status != 503 || is_refused, "no outcome: {content}");
         Ok(match status {
             200 => Answer::accepted(content),
             401 => Answer::no_login(&content["message"]),
@@ -305,7 +308,7 @@ pub(crate) fn parse_commands(text: &str) -> Result<Vec<Command>> {
 }
 
 /// Sends one command, or those from `multi` to `exec`. Returns the reply that tells the outcome.
-fn exchange(session: &mut Connection, commands: &[Command]) -> Result<Result<Reply, ErrorReply>> {
+pub(crate) fn exchange(session: &mut Connection, commands: &[Command]) -> Result<Result<Reply, ErrorReply>> {
     let [first, queued @ .., last] = commands else { return session.call(&commands[0]) };
     if let Err(refusal) = session.call(first)? {
         return Ok(Err(refusal));
@@ -339,9 +342,13 @@ fn as_json(reply: &Reply) -> Value {
 }
 
 /// Replaces each `<text>` by the form that bytes have in JSON.
-fn with_base64(body: &str) -> String {
+pub(crate) fn with_base64(body: &str) -> String {
     let encode = |(at, part): (usize, &str)| {
-        if at % 2 == 0 { part.to_owned() } else { format!("\"{}\"", BASE64_STANDARD.encode(part)) }
+        if at % 2 == 0 {
+            return part.to_owned();
+        }
+        let bytes = Vec::from_iter(part.split(NO_TEXT).map(str::as_bytes)).join(&0xff);
+        format!("\"{}\"", BASE64_STANDARD.encode(bytes))
     };
     body.split(['<', '>']).enumerate().map(encode).collect()
 }

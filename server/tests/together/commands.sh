@@ -24,10 +24,10 @@ vtp() { printf '%s\n' "${@:3}" | client "$1" "$2" | sed '/^\[INFO\]/d; /^Exiting
 # api NODE LOGIN VERB PATH [BODY]
 api() { curl -sN -u "$2" -X "$3" "127.0.0.1:${1}9174$4" ${5:+-d "$5"}; }
 
-# etcd NODE LOGIN PATH BODY: <text> in the body stands for that text in base64.
+# etcd NODE LOGIN PATH BODY: <text> in the body stands for that text in base64, and U+FFFD for the byte 0xFF.
 etcd() {
     curl -sN -H "authorization: $(etcd_token "$1" "$2")" "127.0.0.1:${1}9175/v3/$3" \
-        -d "$(perl -MMIME::Base64 -pe 's/<(.*?)>/"\"" . encode_base64($1, "") . "\""/ge' <<<"$4")"
+        -d "$(perl -MMIME::Base64 -pe 's/\xef\xbf\xbd/\xff/g; s/<(.*?)>/"\"" . encode_base64($1, "") . "\""/ge' <<<"$4")"
 }
 
 etcd_token() {

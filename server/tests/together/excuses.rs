@@ -79,6 +79,7 @@ const METHODS: &[Excuse] = &[
             "list_backups",
             "verify_backup",
             "get_archive",
+            "list_events",
             "read_events",
             "verify_audit",
             "list_flag_sets",
@@ -86,6 +87,7 @@ const METHODS: &[Excuse] = &[
             "list_locks",
             "list_waiters",
             "list_usage",
+            "get_team_usage",
             "who_am_i",
             "get_session",
             "get_rights",
@@ -111,6 +113,11 @@ const CALLS: &[Excuse] = &[
         &["lease/leases", "cluster/member/list", "maintenance/status", "maintenance/alarm", "auth/status"],
     ),
     ("it has nothing to do", &["maintenance/defragment"]),
+    (
+        "it only reads keys: the test `single` compares it with Range",
+        &["kv/rangestream", "maintenance/hash", "maintenance/hashkv", "maintenance/snapshot"],
+    ),
+    ("steps move the leader by the control plane", &["maintenance/transfer-leadership"]),
 ];
 
 /// Fails for a name that is both drawn and excused or neither, and for one that the product does not have.
@@ -157,16 +164,30 @@ fn every_command_is_drawn_or_excused() {
     assert_covered(&offered, &names, COMMANDS);
 }
 
-#[test]
-fn every_method_is_drawn_or_excused() {
+/// The verb, the path without its first `/`, and the name of each method of the control plane.
+pub(crate) fn methods() -> Vec<(&'static str, &'static str, &'static str)> {
     // A row is `VERB "PATH" … => name(…) = …;`.
     let rows = table(CONTROL_PLANE_TABLE, "operations").split(';').filter_map(|row| {
         let (before, after) = row.split_once("=>")?;
         let (verb, rest) = before.split_once(" \"/").expect("a row has a path");
-        let path = rest.split_once('"').unwrap().0;
-        Some((verb.split_whitespace().last().unwrap(), path, after.split_once('(').unwrap().0.trim()))
+        let path = rest.split_once('"')?.0;
+        Some((verb.split_whitespace().last()?, path, after.split_once('(')?.0.trim()))
     });
-    let rows: Vec<_> = rows.collect();
+    rows.collect()
+}
+
+/// The path in JSON of each call of etcd's API.
+pub(crate) fn calls() -> impl Iterator<Item = &'static str> {
+    // A row is `"PATH" ["NAME", …] …;`.
+    let rows = table(ETCD_TABLE, "methods").split_terminator(';');
+    // gRPC's service of health has no form in JSON.
+    let rows = rows.filter(|row| !row.contains("/grpc.health."));
+    rows.map(|row| row.split('"').nth(3).expect("a row has a path in JSON"))
+}
+
+#[test]
+fn every_method_is_drawn_or_excused() {
+    let rows = methods();
     // The operations outside the table are constants with a path.
     let others = CONTROL_PLANE_TABLE
         .lines()
@@ -195,9 +216,7 @@ fn every_method_is_drawn_or_excused() {
 
 #[test]
 fn every_call_is_drawn_or_excused() {
-    // A row is `"PATH" ["NAME", …] …;`.
-    let rows = table(ETCD_TABLE, "methods").split_terminator(';');
-    let offered = rows.map(|row| row.split('"').nth(3).expect("a row has a path in JSON")).collect();
+    let offered = calls().collect();
     let mut names = opened(&[
         (Kind::EtcdWatch, "watch"),
         (Kind::Renewals, "lease/keepalive"),

@@ -31,6 +31,7 @@ mod clients;
 mod excuses;
 mod history;
 mod nodes;
+mod rivals;
 mod rows;
 mod run;
 mod shell;

@@ -8,9 +8,10 @@ use anyhow::{Context, Result, anyhow};
 use tempfile::TempDir;
 use vaylix_testkit::cluster::node_name;
 use vaylix_testkit::port::Port;
+use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::server::address_after;
 use vaylix_testkit::timeouts::{ELECTIONS_UNDER_LOAD, LONG_ACK_TIMEOUT};
-use vaylix_testkit::{Server, scratch};
+use vaylix_testkit::{Server, http, scratch, wait};
 
 /// How many lines of each log explain a run that cannot go on.
 const LOG_LINES_SHOWN: usize = 10;
@@ -29,21 +30,43 @@ pub(crate) struct Nodes {
     servers: Vec<Server>,
     ports: Vec<Port>,
     directory: TempDir,
+    /// Whether the nodes also archive, and audit every command.
+    records_all: bool,
 }
 
 impl Nodes {
     pub(crate) fn start(count: usize) -> Result<Self> {
+        Self::start_with(count, true, &[])
+    }
+
+    /// Nodes without an archive, and with the default audit log.
+    pub(crate) fn start_plain(count: usize, options: &[&str]) -> Result<Self> {
+        Self::start_with(count, false, options)
+    }
+
+    fn start_with(count: usize, records_all: bool, options: &[&str]) -> Result<Self> {
         let directory = scratch::directory()?;
         fs::create_dir(directory.path().join("archive"))?;
         fs::write(directory.path().join("key"), "0123456789abcdef".repeat(4))?;
         let ports = (0..count).map(|_| Port::reserve()).collect();
-        let mut nodes = Self { servers: Vec::new(), ports, directory };
-        nodes.start_all(&[])?;
+        let mut nodes = Self { servers: Vec::new(), ports, directory, records_all };
+        nodes.start_all(options)?;
         Ok(nodes)
     }
 
     pub(crate) fn count(&self) -> usize {
         self.ports.len()
+    }
+
+    pub(crate) fn servers(&self) -> &[Server] {
+        &self.servers
+    }
+
+    pub(crate) fn leader(&self) -> Result<usize> {
+        let status = |server: &Server| Some(http::get(server.admin_address()?, "/leader").ok()?.status);
+        wait::within("a leader", TIMEOUT, || {
+            self.servers.iter().position(|server| status(server) == Some(200))
+        })
     }
 
     pub(crate) fn addresses(&self, node: usize) -> Result<Addresses> {
@@ -109,10 +132,12 @@ impl Nodes {
         let peers = self.ports.iter().enumerate().map(peer).collect::<Vec<_>>().join(",");
 
         let mut flags = vec!["--port", &port, "--etcd-port", "0", "--flags-port", "0", "--node-id", &name];
-        flags.extend(["--archive", &archive, "--archive-key-file", &key, "--archive-drill-hours", "0"]);
+        if self.records_all {
+            flags.extend(["--archive", &archive, "--archive-key-file", &key, "--archive-drill-hours", "0"]);
+            flags.extend(["--audit-commands", "--slow-command-threshold-ms", "0"]);
+        }
         // One directory for all nodes, so that the leader finds a backup that another node has made.
         flags.extend(["--backup-dir", &backups]);
-        flags.extend(["--audit-commands", "--slow-command-threshold-ms", "0"]);
         // Steps log in as users that have been dropped.
         flags.extend(["--auth-failure-limit", "100000"]);
         if self.count() > 1 {

@@ -28,6 +28,15 @@ const KEYS: [&str; 12] = [
     "flags/beta",
     RULES_KEY,
 ];
+/// Stands for the byte 0xFF, in steps and in views.
+pub(crate) const NO_TEXT: char = char::REPLACEMENT_CHARACTER;
+const BINARY_KEYS: [&str; 5] = [
+    "plain/\u{fffd}",
+    "shop/a\u{fffd}",
+    "shop/\u{fffd}password",
+    "shop/db/\u{fffd}\u{fffd}",
+    "flags/\u{fffd}",
+];
 pub(crate) const PREFIXES: [&str; 4] = ["plain/", "shop/", "shop/db/", "flags/"];
 const GRANTS: [&str; 3] = ["plain/*", "shop/*", "flags/*"];
 
@@ -177,6 +186,8 @@ impl Dealer {
         let user = subject.user;
         match word {
             "KEY" => self.choose_key(&KEYS),
+            "BINARY" => self.choose_key(&BINARY_KEYS),
+            "ESCAPED" => self.choose_key(&BINARY_KEYS).replace(NO_TEXT, "%5Cxff"),
             "SAME" => self.key.clone(),
             "BELOW" => {
                 let below: Vec<_> = KEYS.into_iter().filter(|key| key.starts_with(self.prefix)).collect();

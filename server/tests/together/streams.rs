@@ -28,7 +28,7 @@ use vaylix_testkit::wire::Connection;
 
 use crate::checks::Findings;
 use crate::clients::{Answer, Client, Credential, LoggedIn, RUNTIME, finish, unary};
-use crate::steps::prefix_end;
+use crate::steps::{NO_TEXT, prefix_end};
 use crate::support::{channel, with_authorization};
 use crate::views::{CONTENDERS, State, Synced, entry_of, read_range, text_of};
 
@@ -183,7 +183,8 @@ impl Stream {
     }
 
     fn agrees_with(&self, state: &State) -> bool {
-        let mut keys = state.keys.iter().filter(|(key, _)| key.starts_with(&self.subject));
+        let is_shown = |key: &str| self.kind == Kind::EtcdWatch || !key.contains(NO_TEXT);
+        let mut keys = state.keys.iter().filter(|(key, _)| key.starts_with(&self.subject) && is_shown(key));
         match self.kind {
             Kind::Flags => self.flags.as_ref() == state.flags.as_ref().map(|flags| &flags.synced),
             // Of keys that a restore has created together, any may lead.

@@ -14,7 +14,7 @@ use vaylix_etcd_proto::mvccpb::KeyValue;
 use vaylix_proto::Command;
 
 use crate::clients::{Client, exchange_json, finish, unary};
-use crate::steps::ADMIN;
+use crate::steps::{ADMIN, NO_TEXT};
 
 pub(crate) const FLAG_SELECTOR: &str = "flagSetId=shop";
 const FLAG_SET: &str = "shop";
@@ -101,8 +101,15 @@ impl State {
         let mut token = String::new();
         loop {
             let page = Some(PageRequest { size: PAGE_SIZE, token });
-            let listed = client.ask(ListHistoryRequest { page, reveal: true, ..Default::default() })?;
-            self.history.extend(listed.changes);
+            let listed = client.ask(ListHistoryRequest {
+                page,
+                reveal: true,
+                binary_keys: true,
+                ..Default::default()
+            })?;
+            let unescaped =
+                |change: HistoryChange| HistoryChange { key: key_of(&change.key, change.escaped), ..change };
+            self.history.extend(listed.changes.into_iter().map(unescaped));
             self.history_floor = listed.earliest_revision;
             token = listed.next_token;
             if token.is_empty() {
@@ -174,7 +181,8 @@ impl State {
             "oldest" => Some(self.oldest(argument)?.0.clone()),
             // One of the keys with a lease, by its number.
             "leased" => {
-                let leased = self.keys.iter().filter(|(_, entry)| entry.lease != 0);
+                let leased =
+                    self.keys.iter().filter(|(key, entry)| entry.lease != 0 && !key.contains(NO_TEXT));
                 Some(leased.cycle().nth(argument.parse().ok()?)?.0.clone())
             }
             // So many revisions ago.
@@ -223,6 +231,15 @@ pub(crate) fn text_of(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
+/// The key of the control plane or of the audit log, as the views have it.
+pub(crate) fn key_of(key: &str, is_escaped: bool) -> String {
+    if is_escaped {
+        text_of(&vaylix_settings::unescape(key).expect("the server escapes keys"))
+    } else {
+        key.to_owned()
+    }
+}
+
 /// All values on the data plane.
 pub(crate) fn read_data_plane(client: &mut Client) -> Result<BTreeMap<String, String>> {
     Ok(serde_json::from_value(client.command(Command::List)?)?)
@@ -230,7 +247,14 @@ pub(crate) fn read_data_plane(client: &mut Client) -> Result<BTreeMap<String, St
 
 /// All keys on the control plane. Without `reveal`, a secret has an empty value.
 pub(crate) fn read_control_plane(client: &Client, reveal: bool) -> Result<Keys> {
-    let request = ListKeysRequest { page: PAGE, values: true, details: true, reveal, ..Default::default() };
+    let request = ListKeysRequest {
+        page: PAGE,
+        values: true,
+        details: true,
+        reveal,
+        binary_keys: true,
+        ..Default::default()
+    };
     let listed = client.ask(request)?.keys.into_iter().map(|key| {
         let entry = Entry {
             value: text_of(&key.value.unwrap_or_default()),
@@ -238,7 +262,7 @@ pub(crate) fn read_control_plane(client: &Client, reveal: bool) -> Result<Keys> 
             modified: key.modified_revision,
             lease: key.lease,
         };
-        (key.key, entry)
+        (key_of(&key.key, key.escaped), entry)
     });
     Ok(listed.collect())
 }

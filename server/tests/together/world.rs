@@ -336,7 +336,8 @@ impl World {
             return Ok(state);
         }
         let client = &mut self.clients[reader];
-        let values = state.keys.iter().map(|(key, entry)| (key.clone(), entry.value.clone())).collect();
+        let of_text = state.keys.iter().filter(|(key, _)| !key.contains(steps::NO_TEXT));
+        let values = of_text.map(|(key, entry)| (key.clone(), entry.value.clone())).collect();
         self.findings.compare("listeners/data-plane-differs", &values, &views::read_data_plane(client)?);
         self.findings.compare(
             "listeners/control-plane-differs",

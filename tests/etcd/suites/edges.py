@@ -49,7 +49,8 @@ def contenders_that_go(store: VaylixStore) -> None:
     post(address, "lock/lock", {"name": encoded("job"), "lease": holder}).read()
 
     def versions() -> list[int]:
-        return [key.version for key in client.range(**prefix(b"job/")).kvs]
+        queue = sorted(client.range(**prefix(b"job/")).kvs, key=lambda key: key.create_revision)
+        return [key.version for key in queue]
 
     connections = [http.client.HTTPConnection(address) for _ in range(2)]
     for count, connection in enumerate(connections, 1):

@@ -126,6 +126,28 @@ def cluster(app: Etcdctl, root: Etcdctl) -> None:
     check(root("alarm list") == "" and "Finished" in root("defrag"), "alarm list, defrag")
 
 
+def maintenance(app: Etcdctl, root: Etcdctl) -> None:
+    revision = app.json("put app/hashed 1")["header"]["revision"]
+    for node in range(len(root.store.nodes)):
+        app("get app/hashed", node=node)
+    app("put app/hashed 2")
+    hashes = [entry["HashKV"]["hash"] for entry in root.json(f"endpoint hashkv --rev={revision}")]
+    check(len(hashes) == len(root.store.nodes) and len(set(hashes)) == 1, "endpoint hashkv agrees", hashes)
+    said = app.refusal("snapshot save copy.db", node=0)
+    check("permission denied" in said and not Path("copy.db").exists(), "a snapshot needs the rights", said)
+    root("snapshot save copy.db", node=0)
+    states = [entry["Status"] for entry in root.json("endpoint status")]
+    for state in states:
+        if (member := state["header"]["member_id"]) != state["leader"]:
+            root(f"move-leader {member:x}")
+            becomes(
+                lambda: {entry["Status"].get("leader") for entry in root.json("endpoint status")},
+                {member},
+                "move-leader",
+            )
+            break
+
+
 def rights(app: Etcdctl) -> None:
     store = app.store
     reader = Etcdctl(store, store.add_user("reader", "app/", "literal/a", may_write=False))
@@ -168,7 +190,7 @@ def tokens(store: Store, user: User) -> None:
     check(said == "UNAUTHENTICATED: etcdserver: invalid auth token", "a wrong token is refused", said)
 
 
-def beside_native_clients(store: VaylixStore, app: Etcdctl, root: Etcdctl) -> None:
+def beside_native_clients(store: VaylixStore, app: Etcdctl) -> None:
     revision = app.json("put app/shared from-etcdctl")["header"]["revision"]
     check("from-etcdctl" in store.native("get", "app/shared"), "vaylix-client reads what etcdctl wrote")
     watch = app.start("native", f"watch app/native --rev={revision + 1}")
@@ -176,8 +198,6 @@ def beside_native_clients(store: VaylixStore, app: Etcdctl, root: Etcdctl) -> No
     sees(
         watch, "PUT app/native from-vaylix DELETE app/native", "etcdctl watches a native key until it expires"
     )
-    said = root.refusal("snapshot save copy.db", node=0)
-    check("vaylixctl" in said and not Path("copy.db").exists(), "snapshot save refers to vaylixctl", said)
 
 
 def scenario(options: Options) -> None:
@@ -188,10 +208,11 @@ def scenario(options: Options) -> None:
     leases(app, root)
     lock_and_elect(app)
     cluster(app, root)
+    maintenance(app, root)
     rights(app)
     tokens(store, user)
     if isinstance(store, VaylixStore):
-        beside_native_clients(store, app, root)
+        beside_native_clients(store, app)
 
 
 main(scenario, parser(__doc__, nodes=3))

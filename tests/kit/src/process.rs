@@ -24,7 +24,9 @@ const NO_HOME: &str = "/proc/no-home";
 /// certificate whose key was not kept, so it vouches for no server.
 const SYSTEM_AUTHORITIES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/system-authorities.pem");
 
-const SIGNALS: [(&str, Signal); 11] = [
+const SIGNALS: [(&str, Signal); 13] = [
+    ("ALRM", Signal::ALARM),
+    ("WINCH", Signal::WINCH),
     ("CONT", Signal::CONT),
     ("HUP", Signal::HUP),
     ("INT", Signal::INT),

@@ -113,6 +113,14 @@ impl Server {
         self.status_bytes("VmRSS:")
     }
 
+    /// The same without the pages of its program, of which the system maps more or fewer from run to run.
+    ///
+    /// # Errors
+    /// When the system does not say, because it has ended.
+    pub fn allocated_bytes(&self) -> Result<u64> {
+        self.status_bytes("RssAnon:")
+    }
+
     /// The most memory that it ever had resident, in bytes.
     ///
     /// # Errors
@@ -133,12 +141,25 @@ impl Server {
     /// # Errors
     /// When the system does not say, because it has ended.
     pub fn processor_time(&self) -> Result<Duration> {
-        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.id()))?;
-        let (_, rest) = stat.rsplit_once(')').context("no name in stat")?;
-        let times = rest.split_whitespace().skip(11).take(2);
-        let ticks = times.map(str::parse::<u64>).sum::<Result<u64, _>>()?;
-        // A hundred in a second, on every Linux that there is.
-        Ok(Duration::from_millis(ticks * 10))
+        Ok(name_and_processor_time(&std::fs::read_to_string(format!("/proc/{}/stat", self.id()))?)?.1)
+    }
+
+    /// The same for its threads of this name.
+    ///
+    /// # Errors
+    /// When it has no such thread.
+    pub fn processor_time_of(&self, thread_name: &str) -> Result<Duration> {
+        let mut times = Vec::new();
+        for thread in std::fs::read_dir(format!("/proc/{}/task", self.id()))? {
+            // Other threads come and go.
+            let Ok(stat) = std::fs::read_to_string(thread?.path().join("stat")) else { continue };
+            let (name, time) = name_and_processor_time(&stat)?;
+            if name == thread_name {
+                times.push(time);
+            }
+        }
+        anyhow::ensure!(!times.is_empty(), "no thread is called {thread_name}");
+        Ok(times.into_iter().sum())
     }
 
     /// The part of a core that it uses, measured for `window`.
@@ -300,4 +321,13 @@ fn launch(
     }
     let status = process.wait()?;
     bail!("the server ended before it was ready ({status}):\n{}", log.join("\n"))
+}
+
+/// Reads the file `stat` of a process or a thread.
+fn name_and_processor_time(stat: &str) -> Result<(&str, Duration)> {
+    let (name, rest) =
+        stat.split_once('(').and_then(|(_, rest)| rest.rsplit_once(')')).context("no name in stat")?;
+    let ticks = rest.split_whitespace().skip(11).take(2).map(str::parse::<u64>).sum::<Result<u64, _>>()?;
+    // A hundred in a second, on every Linux that there is.
+    Ok((name, Duration::from_millis(ticks * 10)))
 }

@@ -55,15 +55,15 @@ class FlagCluster:
 
         wait_for(f"{flag} is switched", attempt)
 
-    def settings(self, nodes: Sequence[Server]) -> dict[str, str]:
+    def settings(self, nodes: Sequence[Server], resolver: str = "in-process") -> dict[str, str]:
         """The documented settings of flagd's provider. gRPC tries the nodes in order, as a balancer would."""
         host, _, port = ("ipv4:" + ",".join(map(flags_address, nodes))).rpartition(":")
         return {
-            "FLAGD_RESOLVER": "in-process",
+            "FLAGD_RESOLVER": resolver,
             "FLAGD_HOST": host,
             # A list of addresses is no valid authority.
             "FLAGD_DEFAULT_AUTHORITY": "localhost",
-            "FLAGD_SYNC_PORT": port,
+            "FLAGD_PORT": port,
             "FLAGD_SOURCE_SELECTOR": f"flagSetId={SET},token={self.reader}",
             "FLAGD_RETRY_BACKOFF_MAX_MS": "500",
         }

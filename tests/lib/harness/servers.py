@@ -6,6 +6,7 @@ import atexit
 import contextlib
 import http.client
 import json
+import os
 import re
 import secrets
 import signal
@@ -110,6 +111,11 @@ class Server:
 
     def resident_bytes(self) -> int:
         return int(Path(f"/proc/{self.process.pid}/status").read_text().split("VmRSS:")[1].split()[0]) * 1024
+
+    def processor_seconds(self) -> float:
+        """The time of all threads, in the program and in the kernel."""
+        fields = Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()
+        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
     def end(self, number: int = signal.SIGKILL) -> None:
         """Ends the server with this signal, and waits until it has ended."""

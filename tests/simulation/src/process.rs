@@ -95,6 +95,7 @@ impl Process {
             },
             snapshot_log_bytes: Some(shape.snapshot_log_bytes),
             cluster: Some(ClusterConfig {
+                joins: false,
                 name: name_of(self.node),
                 address: self.node.to_string(),
                 admin_address: None,

@@ -1,8 +1,10 @@
 //! `run` and `render`: configuration for programs that know only variables or files.
 
+mod access_rules;
 mod hook;
 mod keys;
 pub(crate) mod render;
+pub(crate) mod renderer;
 pub(crate) mod run;
 mod target;
 mod template;

@@ -1,5 +1,6 @@
 //! `render TEMPLATE --prefix P --to FILE`: keeps a file current, and reloads its reader.
 
+use std::fs::{File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
@@ -7,12 +8,14 @@ use std::time::Duration;
 
 use clap::Parser;
 use clap::error::ErrorKind;
-use tokio::time::sleep;
+use rustix::process::Signal;
+use tokio::signal::unix::{self, SignalKind};
+use tokio::time::{sleep, timeout};
 use vaylix_client::Options;
 
-use super::keys::{Keys, Selection};
-use super::target::Target;
-use super::template::Template;
+use super::keys::{Keys, Selection, Snapshot, Voice};
+use super::renderer::{self, Renderer};
+use super::target::{Method, Target};
 use super::{PAUSE_MAX, PAUSE_MIN, hook, tell, tell_problem};
 use crate::error::TaskError;
 use crate::output::print_document;
@@ -22,23 +25,32 @@ use crate::tasks::words::duration;
 
 pub(super) const LOG: &str = "client.render";
 
+/// How often the client looks whether its file was deleted.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// How often the client asks for its turn in a folder.
+const TURN_POLL: Duration = Duration::from_millis(20);
+
 /// Keep a file current from a template and the keys of a prefix
 #[derive(Debug, Parser)]
 #[command(
     name = "vaylix-client render",
     bin_name = "vaylix-client render",
     override_usage = "vaylix-client [OPTIONS] render TEMPLATE --prefix PREFIX... [--to FILE [--check COMMAND] [--exec COMMAND] [--once]]",
-    after_help = "The template is in the language of Jinja, and is read once, with LF for CRLF. With --prefix shop/ it has:\n  \
+    after_help = "The template is in the language of Jinja, with LF for CRLF. SIGHUP reads it again. With --prefix shop/ it has:\n  \
                   {{ keys[\"db/host\"] }}                 the text of shop/db/host, unescaped; the key must exist\n  \
                   {{ keys.port | default(80) }}         the same with a default\n  \
                   {% for name, value in under(\"hosts/\") | items %}\n                                        \
                   the keys below shop/hosts/, by name; one must exist\n  \
                   under(\"hosts/\", allow_empty=true)     the same, also without keys\n  \
-                  | int, | bool, | fromjson, | tojson   conversions\n  \
-                  {% if keys.debug | bool %}            without bool, the text false is true\n\n\
+                  | int, | float, | bool, | fromjson    a text as a number, a condition, a list or a map\n  \
+                  | tojson, | toyaml, | b64encode       a value as a text\n  \
+                  {{ env.HOME }}                        a variable of the client, except those of its login\n  \
+                  {{ fail(\"no host\") }}                 an error with this message\n\n\
                   At the start and after each change of keys, the client compares the result with the file. If they differ, the client writes a temporary file, runs --check, renames it, and runs --exec. \
+                  A --check without {} runs after the rename, and the old file comes back if it fails. The client writes a deleted file again. \
                   The file stays as it is while no server can be reached, and when a right is missing or the template or the check fails. At the start such a \
-                  failure ends the client with status 1; later the client reports it and goes on.\n\n\
+                  failure ends the client with status 1, unless --cache has good keys; later the client reports it and goes on.\n\n\
                   The client repeats a failed --check or --exec after a pause. Until --exec has succeeded, the file .NAME.reload lies \
                   beside the file, and the next start repeats the command too. The commands do not inherit the variables with the \
                   client's login. A second client for the same file is refused."
@@ -51,7 +63,7 @@ struct Words {
     /// The file to keep current [default: print the result once]
     #[arg(long, value_name = "FILE")]
     to: Option<PathBuf>,
-    /// Command of the shell that must accept the new file first, which {} stands for: 'haproxy -c -f {}'
+    /// Command of the shell that must accept the new file, as {} or else in its place: 'haproxy -c -f {}', 'nginx -t'
     #[arg(long, value_name = "COMMAND", requires = "to", value_parser = check)]
     check: Option<String>,
     /// Command of the shell to run after each change of the file: 'systemctl reload haproxy'
@@ -63,14 +75,20 @@ struct Words {
     /// The permissions of the file, such as 644 [default: those that it has, or 600]
     #[arg(long, value_name = "OCTAL", requires = "to", value_parser = mode)]
     mode: Option<u32>,
+    /// Write into the file, as a mount point needs. A reader may find a part of the text
+    #[arg(long, requires = "to")]
+    no_rename: bool,
     /// End when the file is current
     #[arg(long)]
     once: bool,
 }
 
 fn check(command: &str) -> Result<String, &'static str> {
-    let checks_new_file = command.contains(hook::FILE);
-    checks_new_file.then(|| command.to_owned()).ok_or("it would not see the new file: write {} for its path")
+    // An unset variable of the shell would accept every file.
+    if command.trim().is_empty() {
+        return Err("an empty command checks nothing");
+    }
+    Ok(command.to_owned())
 }
 
 fn mode(text: &str) -> Result<u32, &'static str> {
@@ -78,17 +96,26 @@ fn mode(text: &str) -> Result<u32, &'static str> {
     mode.ok_or("expected an octal number from 400 to 777, such as 644")
 }
 
+impl Words {
+    /// The file as it is now.
+    fn target(&self, path: &Path) -> io::Result<Target> {
+        Target::find(path, self.mode, if self.no_rename { Method::Overwrite } else { Method::Rename })
+    }
+}
+
 /// A template, and what to do with its result.
 pub(crate) struct Render {
     words: Words,
-    template: Template,
+    template: Renderer,
+    /// The last good file, for the case that it is deleted.
+    written: Option<(Target, String)>,
 }
 
 /// Why the file stays as it is.
 enum Failure {
     /// The keys give no text. Only other keys mend that.
     Text(String),
-    /// The check or the disk has refused the text, and may accept it later.
+    /// The check, the disk or the process that renders has failed, and may succeed later.
     File(String),
 }
 
@@ -102,9 +129,10 @@ impl Render {
         let refused = |message: String| {
             clap::Error::raw(ErrorKind::InvalidValue, format!("{}\n", Escape::All.apply(&message)))
         };
-        let template = Template::read(&words.template).map_err(refused)?;
+        let template = Renderer::read(&words.template).map_err(refused)?;
         if let Some(path) = &words.to {
-            let target = Target::find(path, words.mode)
+            let target = words
+                .target(path)
                 .map_err(|error| refused(format!("{} cannot be written: {error}", path.display())))?;
             if path == Path::new("-") || target.is_output() {
                 return Err(refused(format!(
@@ -115,31 +143,63 @@ impl Render {
             if target.is(&words.template) {
                 return Err(refused(format!("--to {} would overwrite the template", path.display())));
             }
+            if words.selection.cache.as_ref().is_some_and(|cache| cache == path) {
+                return Err(refused(format!("--cache would overwrite {}", path.display())));
+            }
         }
-        Ok(Self { words, template })
+        Ok(Self { words, template, written: None })
+    }
+
+    pub(crate) fn starts_without_server(&self) -> bool {
+        self.words.selection.starts_without_server()
     }
 
     /// Returns the exit status, when the work is done or a signal has ended it.
-    pub(crate) async fn run(self, options: Options) -> Result<ExitStatus, TaskError> {
-        let Some(path) = &self.words.to else {
-            let keys = Keys::open(options, &self.words.selection).await?;
-            print_document(&self.text(&keys).map_err(TaskError::Configuration)?)?;
+    pub(crate) async fn run(mut self, options: Options) -> Result<ExitStatus, TaskError> {
+        let Some(path) = self.words.to.clone() else {
+            let snapshot = self.open(options, "nothing is printed yet".to_owned()).await?.latest();
+            let refused = |(Failure::Text(reason) | Failure::File(reason))| TaskError::Configuration(reason);
+            print_document(&self.text(&snapshot).map_err(refused)?)?;
+            self.save(&snapshot);
             return Ok(exited(0));
         };
         let mut signals = Signals::catch()?;
+        let rereads = !self.words.once;
+        let ending = async {
+            loop {
+                let signal = signals.next_ending().await;
+                if !(rereads && signal == Signal::HUP) {
+                    return signal;
+                }
+            }
+        };
         tokio::select! {
-            end = self.keep_current(options, path) => end.map(|()| exited(0)),
-            signal = signals.next_ending() => Ok(status_after(signal)),
+            end = Box::pin(self.keep_current(options, &path)) => end.map(|()| exited(0)),
+            signal = ending => Ok(status_after(signal)),
         }
     }
 
-    async fn keep_current(&self, options: Options, path: &Path) -> Result<(), TaskError> {
-        let _claim = Target::find(path, None)
+    async fn open(&self, options: Options, consequence: String) -> Result<Keys, TaskError> {
+        Keys::open(options, &self.words.selection, Voice { log: LOG, consequence }).await
+    }
+
+    async fn keep_current(&mut self, options: Options, path: &Path) -> Result<(), TaskError> {
+        // Also under `nohup`, where `Signals` leaves it out.
+        let mut hangups = unix::signal(SignalKind::hangup())?;
+        let _claim = self
+            .words
+            .target(path)
             .and_then(|target| target.claim())
             .map_err(|error| TaskError::Configuration(Failure::from(error).message(path)))?;
-        let mut keys = Keys::open(options, &self.words.selection).await?;
-        let mut written = self.write(&keys, path).await;
-        written.as_ref().map_err(|failure| TaskError::Configuration(failure.message(path)))?;
+        let mut keys = self.open(options, format!("{} is unchanged", path.display())).await?;
+        let mut written = self.write(&keys.latest(), path).await;
+        if let Err(failure) = &written {
+            let refusal = || TaskError::Configuration(failure.message(path));
+            // With --once, the caller has to learn that the file is not current.
+            let copy = if self.words.once { None } else { keys.take_copy() };
+            self.write(&*copy.ok_or_else(refusal)?, path).await.map_err(|_same_kind| refusal())?;
+            tell_problem(LOG, "starting from the local copy of the keys");
+        }
         if self.words.once {
             return self.reload(path).await.map_err(TaskError::Configuration);
         }
@@ -151,47 +211,126 @@ impl Render {
             // Also after a failure: the reader may still lack an earlier file.
             let reloaded = self.reload(path).await.inspect_err(|problem| tell_problem(LOG, problem));
             let is_repeated = reloaded.is_err() || matches!(written, Err(Failure::File(_)));
-            let changed = tokio::select! {
+            // A file that could not be written again waits for the pause.
+            let awaits_deletion = !(is_repeated && self.is_deleted());
+            pause = tokio::select! {
                 biased;
-                news = keys.await_news() => async { news?; keys.changed().await }.await.map(|()| PAUSE_MIN),
-                () = sleep(pause), if is_repeated => Ok(PAUSE_MAX.min(2 * pause)),
-            };
-            (written, pause) = match changed {
-                Ok(pause) => (self.write(&keys, path).await, pause),
-                // An administrator may give the right back.
-                Err(error) => {
-                    tell_problem(LOG, &Failure::Text(error.to_string()).message(path));
-                    sleep(pause).await;
-                    (Ok(()), PAUSE_MAX.min(2 * pause))
+                _ = hangups.recv() => {
+                    self.read_template_again();
+                    PAUSE_MIN
                 }
+                () = keys.changed() => PAUSE_MIN,
+                () = self.await_deletion(), if awaits_deletion => PAUSE_MIN,
+                () = sleep(pause), if is_repeated => PAUSE_MAX.min(2 * pause),
             };
+            written = self.write(&keys.latest(), path).await;
         }
     }
 
-    fn text(&self, keys: &Keys) -> Result<String, String> {
-        let text = self.template.render(&keys.layers()?)?;
+    fn read_template_again(&mut self) {
+        let path = &self.words.template;
+        // A pipe would be empty now, or block.
+        let read = match path.metadata() {
+            Ok(found) if !found.is_file() => Err(format!("{} is no regular file", path.display())),
+            _ => Renderer::read(path),
+        };
+        match read {
+            Ok(template) => {
+                self.template = template;
+                tell(LOG, &format!("read {} again", path.display()));
+            }
+            Err(reason) => tell_problem(LOG, &format!("the client keeps the old template: {reason}")),
+        }
+    }
+
+    fn is_deleted(&self) -> bool {
+        self.written.as_ref().is_some_and(|(target, _)| target.is_gone())
+    }
+
+    async fn await_deletion(&self) {
+        loop {
+            sleep(LOOK_EVERY).await;
+            if self.is_deleted() {
+                return;
+            }
+        }
+    }
+
+    fn save(&self, snapshot: &Snapshot) {
+        if let Some(cache) = self.words.selection.cache(LOG) {
+            cache.save(snapshot);
+        }
+    }
+
+    fn text(&self, snapshot: &Snapshot) -> Result<String, Failure> {
+        let layers = snapshot.layers(&self.words.selection).map_err(Failure::Text)?;
+        let text = self.template.render(&layers).map_err(|error| match error {
+            renderer::Error::Template(reason) => Failure::Text(reason),
+            renderer::Error::Process(reason) => Failure::File(reason),
+        })?;
         if text.trim().is_empty() && !self.words.selection.allow_empty {
-            return Err("the result of the template is empty; --allow-empty accepts that".to_owned());
+            return Err(Failure::Text(
+                "the result of the template is empty; --allow-empty accepts that".to_owned(),
+            ));
         }
         Ok(text)
     }
 
     /// Replaces the file if the keys give another text.
-    async fn write(&self, keys: &Keys, path: &Path) -> Result<(), Failure> {
-        let Words { check, exec, timeout, mode, .. } = &self.words;
-        let text = self.text(keys).map_err(Failure::Text)?;
-        let target = Target::find(path, *mode)?;
-        if target.has(&text)? {
-            return Ok(());
+    async fn write(&mut self, snapshot: &Snapshot, path: &Path) -> Result<(), Failure> {
+        // First, because the present keys may give no good file.
+        if let Some((target, text)) = self.written.as_ref().filter(|(target, _)| target.is_gone()) {
+            target.replace(target.draft(text)?, self.words.exec.is_some())?;
+            tell_problem(LOG, &format!("{} was deleted: wrote it again", path.display()));
         }
-        let draft = target.draft(&text)?;
-        if let Some(check) = check {
-            let checked = hook::run(&hook::with_file(check, draft.path()), *timeout).await;
-            checked.map_err(|reason| Failure::File(format!("the command of --check {reason}")))?;
+        let text = self.text(snapshot)?;
+        let target = self.words.target(path)?;
+        if !target.has(&text)? {
+            self.replace(&target, &text).await?;
+            tell(LOG, &format!("wrote {}", path.display()));
         }
-        target.replace(draft, exec.is_some())?;
-        tell(LOG, &format!("wrote {}", path.display()));
+        self.written = Some((self.words.target(path)?, text));
+        self.save(snapshot);
         Ok(())
+    }
+
+    async fn replace(&self, target: &Target, text: &str) -> Result<(), Failure> {
+        let needs_reload = self.words.exec.is_some();
+        match &self.words.check {
+            None => target.replace(target.draft(text)?, needs_reload)?,
+            Some(check) if check.contains(hook::FILE) => {
+                let draft = target.draft(text)?;
+                self.check(&hook::with_file(check, draft.path())).await?;
+                target.replace(draft, needs_reload)?;
+            }
+            Some(check) => {
+                let _turn = self.take_turn(target).await;
+                let trial = target.try_out(text)?;
+                self.check(check).await?;
+                trial.accept(needs_reload)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until no other client checks a file of this folder in its place: the reader would refuse that file
+    /// together with this one. The wait is bounded, because every user who can read the folder can lock it.
+    async fn take_turn(&self, target: &Target) -> Option<File> {
+        let locked = async {
+            loop {
+                match target.lock_folder() {
+                    Err(TryLockError::WouldBlock) => sleep(TURN_POLL).await,
+                    // Some file systems have no locks for folders.
+                    locked => return locked.ok(),
+                }
+            }
+        };
+        timeout(self.words.timeout, locked).await.ok().flatten()
+    }
+
+    async fn check(&self, command: &str) -> Result<(), Failure> {
+        let checked = hook::run(command, self.words.timeout).await;
+        checked.map_err(|reason| Failure::File(format!("the command of --check {reason}")))
     }
 
     /// Runs the command of `--exec`, unless it has succeeded since the last change of the file.
@@ -199,8 +338,10 @@ impl Render {
         let Some(exec) = &self.words.exec else { return Ok(()) };
         let failed =
             |error: io::Error| format!("the reload of {} cannot be recorded: {error}", path.display());
-        let target = Target::find(path, None).map_err(failed)?;
+        let target = self.words.target(path).map_err(failed)?;
         if target.is_reload_due().map_err(failed)? {
+            let checks_in_place = self.words.check.as_ref().is_some_and(|check| !check.contains(hook::FILE));
+            let _turn = if checks_in_place { self.take_turn(&target).await } else { None };
             let executed = hook::run(exec, self.words.timeout).await;
             executed.map_err(|reason| {
                 format!("{} is written, but the command of --exec {reason}", path.display())

@@ -1,4 +1,12 @@
 //! The file that `render` keeps current. A reader finds the old file or the new one, also after a crash.
+//!
+//! | Beside the file | Exists |
+//! |---|---|
+//! | `.NAME.lock` | while a client keeps the file current |
+//! | `.NAME.tmp` | while the next text is written and checked |
+//! | `.NAME.before-check` | while a new file is checked in its place: the old file |
+//! | `.NAME.none-before-check` | the same, if there was no file |
+//! | `.NAME.reload` | until the reader has been reloaded |
 
 use std::ffi::OsString;
 use std::fs::{self, File, Metadata, Permissions, TryLockError};
@@ -10,11 +18,17 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{Mode, OFlags};
 use tempfile::{NamedTempFile, TempPath};
 
+use super::access_rules::AccessRules;
+
 /// The mode of a file that did not exist: values may be secrets.
 const NEW_MODE: u32 = 0o600;
 
 /// The bits of a mode that are permissions.
 const PERMISSION_BITS: u32 = 0o777;
+
+/// The ends of the names that a [`Trial`] uses. They must not be those of a backup that an operator has made.
+const KEPT: &str = "before-check";
+const NONE_KEPT: &str = "none-before-check";
 
 /// The right to write a file. An older client that overtook a newer one would leave outdated text.
 pub(super) struct Claim {
@@ -28,12 +42,26 @@ pub(super) struct Target {
     folder: PathBuf,
     name: OsString,
     old: Option<Metadata>,
+    /// Those of the old file.
+    rules: AccessRules,
     mode: u32,
+    method: Method,
 }
+
+/// How the file gets another text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Method {
+    Rename,
+    /// The only way for a mount point. A reader may find a part of the text.
+    Overwrite,
+}
+
+/// A new file in the place of the old one, for a check. Dropping it brings the old one back.
+pub(super) struct Trial<'a>(&'a Target);
 
 impl Target {
     /// Follows symbolic links, so that they stay links. Without `mode`, the file keeps its own.
-    pub(super) fn find(path: &Path, mode: Option<u32>) -> io::Result<Self> {
+    pub(super) fn find(path: &Path, mode: Option<u32>, method: Method) -> io::Result<Self> {
         let (path, old) = match present(fs::metadata(path))? {
             Some(old) if old.is_file() => (fs::canonicalize(path)?, Some(old)),
             Some(_) => return Err(io::Error::other("it is no regular file")),
@@ -45,7 +73,8 @@ impl Target {
             return Err(io::Error::other("its directory does not exist"));
         };
         let mode = mode.or(old.as_ref().map(|old| old.mode() & PERMISSION_BITS)).unwrap_or(NEW_MODE);
-        Ok(Self { folder: folder.to_owned(), name: name.to_owned(), old, mode })
+        let rules = if old.is_some() { AccessRules::of(&path)? } else { AccessRules::default() };
+        Ok(Self { folder: folder.to_owned(), name: name.to_owned(), old, rules, mode, method })
     }
 
     /// Whether `other` leads to this file.
@@ -61,7 +90,7 @@ impl Target {
         files.any(|file| self.old.as_ref().is_some_and(|old| is_same_file(old, &file)))
     }
 
-    /// Keeps other clients from the file, and removes the draft of one that was killed.
+    /// Keeps other clients from the file, and clears up after one that was killed.
     pub(super) fn claim(&self) -> io::Result<Claim> {
         let path = self.folder.join(self.hidden("lock"));
         let options = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -77,7 +106,19 @@ impl Target {
         }
         let claim = Claim { _name: TempPath::try_from_path(path)?, _locked: file };
         present(fs::remove_file(self.folder.join(self.hidden("tmp"))))?;
+        self.take_back()?;
         Ok(claim)
+    }
+
+    /// Locks the folder of the file against other clients, until the result is dropped.
+    pub(super) fn lock_folder(&self) -> Result<File, TryLockError> {
+        let folder = File::open(&self.folder).map_err(TryLockError::Error)?;
+        folder.try_lock().map(|()| folder)
+    }
+
+    /// Whether the file was deleted since it was found.
+    pub(super) fn is_gone(&self) -> bool {
+        self.path().try_exists().is_ok_and(|exists| !exists)
     }
 
     /// Whether the file has this text and its mode already.
@@ -89,6 +130,10 @@ impl Target {
 
     /// Writes a temporary file beside the file, with its owner, group and ACL. Dropping it removes it.
     pub(super) fn draft(&self, text: &str) -> io::Result<NamedTempFile> {
+        self.temporary(text.as_bytes(), self.mode)
+    }
+
+    fn temporary(&self, bytes: &[u8], mode: u32) -> io::Result<NamedTempFile> {
         // Patterns such as `conf.d/*` and `*.conf` do not match this name.
         let mut draft =
             tempfile::Builder::new().prefix(&self.hidden("tmp")).rand_bytes(0).tempfile_in(&self.folder)?;
@@ -98,12 +143,9 @@ impl Target {
                 io::Error::other(format!("the client cannot keep its owner and group: {error}"))
             })?;
         }
-        #[cfg(target_os = "linux")]
-        if self.old.is_some() {
-            copy_access_rules(&self.path(), draft.path())?;
-        }
-        draft.write_all(text.as_bytes())?;
-        draft.as_file().set_permissions(Permissions::from_mode(self.mode))?;
+        self.rules.give_to(draft.path())?;
+        draft.write_all(bytes)?;
+        draft.as_file().set_permissions(Permissions::from_mode(mode))?;
         draft.as_file().sync_all()?;
         Ok(draft)
     }
@@ -112,15 +154,79 @@ impl Target {
     pub(super) fn replace(&self, draft: NamedTempFile, needs_reload: bool) -> io::Result<()> {
         let was_due = self.is_reload_due()?;
         self.set_reload_due(was_due || needs_reload)?;
-        if let Err(failure) = draft.persist(self.path()) {
+        let installed = self.install(draft.path());
+        if installed.is_err() {
             self.set_reload_due(was_due)?;
-            return Err(match failure.error.kind() {
-                io::ErrorKind::ResourceBusy => {
-                    io::Error::other("it is a mount point: mount its directory instead")
-                }
-                _ => failure.error,
-            });
         }
+        installed
+    }
+
+    /// Puts a text in the place of the file, and keeps the old one until the trial is [accepted](Trial::accept).
+    pub(super) fn try_out(&self, text: &str) -> io::Result<Trial<'_>> {
+        // An earlier trial that could not be taken back still has the good file.
+        self.take_back()?;
+        let (bytes, mode, end) = match &self.old {
+            Some(old) => (fs::read(self.path())?, old.mode() & PERMISSION_BITS, KEPT),
+            None => (Vec::new(), NEW_MODE, NONE_KEPT),
+        };
+        self.temporary(&bytes, mode)?.persist(self.folder.join(self.hidden(end)))?;
+        let trial = Trial(self);
+        self.sync_folder()?;
+        self.install(self.draft(text)?.path())?;
+        Ok(trial)
+    }
+
+    /// Brings the old file back, if a trial is open.
+    fn take_back(&self) -> io::Result<()> {
+        let old = self.folder.join(self.hidden(KEPT));
+        if let Some(kept) = present(fs::read(&old))? {
+            // A mount point refuses the old file as it has refused the new one.
+            if present(fs::read(self.path()))? != Some(kept) || self.has_other_mode_than(&old)? {
+                self.install(&old)?;
+            }
+        } else if self.folder.join(self.hidden(NONE_KEPT)).try_exists()? {
+            present(fs::remove_file(self.path()))?;
+        } else {
+            return Ok(());
+        }
+        self.close_trial()
+    }
+
+    fn has_other_mode_than(&self, other: &Path) -> io::Result<bool> {
+        Ok(fs::metadata(self.path())?.mode() != fs::metadata(other)?.mode())
+    }
+
+    fn close_trial(&self) -> io::Result<()> {
+        for end in [KEPT, NONE_KEPT] {
+            present(fs::remove_file(self.folder.join(self.hidden(end))))?;
+        }
+        self.sync_folder()
+    }
+
+    /// Gives the file the text and the mode of `source`, which may be gone afterwards.
+    fn install(&self, source: &Path) -> io::Result<()> {
+        if self.method == Method::Overwrite
+            && let Some(mut file) = present(File::options().write(true).open(self.path()))?
+        {
+            let bytes = fs::read(source)?;
+            // Cut afterwards, so that no reader finds an empty file.
+            file.write_all(&bytes)?;
+            file.set_len(bytes.len() as u64)?;
+            if self.has_other_mode_than(source)? {
+                file.set_permissions(fs::metadata(source)?.permissions())?;
+            }
+            return file.sync_all();
+        }
+        fs::rename(source, self.path()).map_err(|error| match error.kind() {
+            io::ErrorKind::ResourceBusy => {
+                io::Error::other("it is a mount point: mount its directory instead, or use --no-rename")
+            }
+            _ => error,
+        })?;
+        self.sync_folder()
+    }
+
+    fn sync_folder(&self) -> io::Result<()> {
         File::open(&self.folder)?.sync_all()
     }
 
@@ -152,30 +258,23 @@ impl Target {
     }
 }
 
-/// Copies the ACL and the label of SELinux. Without its ACL, a mode would open the file to its group.
-#[cfg(target_os = "linux")]
-fn copy_access_rules(from: &Path, to: &Path) -> io::Result<()> {
-    use rustix::fs::{XattrFlags, getxattr, removexattr, setxattr};
-    use rustix::io::Errno;
+impl Trial<'_> {
+    /// Keeps the new file. With `needs_reload`, a reload is due afterwards.
+    pub(super) fn accept(self, needs_reload: bool) -> io::Result<()> {
+        if needs_reload {
+            self.0.set_reload_due(true)?;
+        }
+        self.0.close_trial()
+    }
+}
 
-    /// What Linux accepts for one attribute.
-    const ATTRIBUTE_BYTES_MAX: usize = 64 * 1024;
-    for name in ["system.posix_acl_access", "security.selinux"] {
-        let read = |path: &Path| {
-            let mut value = vec![0; ATTRIBUTE_BYTES_MAX];
-            match getxattr(path, name, &mut value[..]) {
-                Ok(len) => Ok(Some(value[..len].to_vec())),
-                Err(Errno::NODATA | Errno::NOTSUP) => Ok(None),
-                Err(error) => Err(error),
-            }
-        };
-        match (read(from)?, read(to)?) {
-            (old, new) if old == new => {}
-            (Some(old), _) => setxattr(to, name, &old, XattrFlags::empty())?,
-            (None, _) => removexattr(to, name)?,
+impl Drop for Trial<'_> {
+    fn drop(&mut self) {
+        if let Err(error) = self.0.take_back() {
+            let message = format!("the refused {} cannot be taken back: {error}", self.0.path().display());
+            super::tell_problem(super::render::LOG, &message);
         }
     }
-    Ok(())
 }
 
 fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
@@ -197,7 +296,7 @@ mod tests {
     fn a_failed_replacement_makes_no_reload_due() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("out");
-        let target = Target::find(&path, None).unwrap();
+        let target = Target::find(&path, None, Method::Rename).unwrap();
         fs::create_dir(&path).unwrap();
         for was_due in [false, true] {
             target.set_reload_due(was_due).unwrap();
@@ -222,7 +321,7 @@ mod tests {
         if let Err(error) = setxattr(&path, NAME, &acl, XattrFlags::empty()) {
             return vaylix_testkit::skip::report(format!("the temporary directory has no ACLs: {error}"));
         }
-        let target = Target::find(&path, None).unwrap();
+        let target = Target::find(&path, None, Method::Rename).unwrap();
         target.replace(target.draft("new").unwrap(), false).unwrap();
         let mut kept = [0; 100];
         let len = getxattr(&path, NAME, &mut kept[..]).unwrap();

@@ -5,6 +5,8 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 use std::process::Command;
 
+use clap::Args;
+
 use super::keys::Values;
 
 /// What Linux accepts for one variable, with its name, `=` and the final NUL.
@@ -24,8 +26,54 @@ const CREDENTIALS: [&str; 7] = [
     "VAYLIX_CONTEXT",
 ];
 
+/// The options that turn the names of keys into those of variables.
+#[derive(Debug, Default, Args)]
+pub(super) struct Naming {
+    /// Keep small letters in the names of variables, as http_proxy needs
+    #[arg(long)]
+    keep_case: bool,
+    /// Put this before the name of each variable: SHOP_
+    #[arg(long, value_name = "TEXT", value_parser = name_prefix)]
+    name_prefix: Option<String>,
+    /// Leave out the key with this name behind its prefix; a final * stands for any text: 'tls/*'
+    #[arg(long = "exclude", value_name = "NAME", value_parser = exclusion)]
+    exclusions: Vec<String>,
+}
+
+fn name_prefix(text: &str) -> Result<String, &'static str> {
+    if !text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
+        return Err("the name of a variable has only letters, digits and _");
+    }
+    Ok(text.to_owned())
+}
+
+fn exclusion(text: &str) -> Result<String, &'static str> {
+    if text.strip_suffix('*').unwrap_or(text).contains(['*', '?']) {
+        return Err("the only pattern is a * at the end");
+    }
+    Ok(text.to_owned())
+}
+
+impl Naming {
+    fn excludes(&self, key_name: &str) -> bool {
+        self.exclusions.iter().any(|exclusion| match exclusion.strip_suffix('*') {
+            Some(start) => key_name.starts_with(start),
+            None => key_name == exclusion,
+        })
+    }
+
+    /// `DB_HOST` for `db/host`.
+    fn variable(&self, key_name: &str) -> String {
+        let mut name = key_name.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
+        if !self.keep_case {
+            name.make_ascii_uppercase();
+        }
+        format!("{}{name}", self.name_prefix.as_deref().unwrap_or_default())
+    }
+}
+
 /// What a program gets in addition to the environment of the client.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Variables(BTreeMap<String, OsString>);
 
 impl Variables {
@@ -33,15 +81,19 @@ impl Variables {
     ///
     /// # Errors
     /// Names a key that cannot be a variable, and never its value.
-    pub(super) fn new(layers: &[(&str, &Values)], is_kept: impl Fn(&str) -> bool) -> Result<Self, String> {
+    pub(super) fn new(
+        layers: &[(&str, &Values)],
+        naming: &Naming,
+        is_kept: impl Fn(&str) -> bool,
+    ) -> Result<Self, String> {
         let mut variables = BTreeMap::new();
         for (prefix, values) in layers {
             let mut keys = BTreeMap::new();
-            for (name, value) in *values {
+            for (name, value) in values.iter().filter(|(name, _)| !naming.excludes(name)) {
                 let key = format!("{prefix}{name}");
                 let value = value.clone().into_bytes();
-                let name =
-                    checked_name(name, &value).map_err(|reason| format!("the key {key:?} {reason}"))?;
+                let name = checked_name(name, &value, naming)
+                    .map_err(|reason| format!("the key {key:?} {reason}"))?;
                 if let Some(other) = keys.insert(name.clone(), key.clone()) {
                     return Err(format!("the keys {other:?} and {key:?} would both be the variable {name}"));
                 }
@@ -85,7 +137,7 @@ pub(super) fn is_inherited(name: &str) -> bool {
     std::env::var_os(name).is_some_and(|value| !is_credential(name.as_ref(), &value))
 }
 
-fn is_credential(name: &OsStr, value: &OsStr) -> bool {
+pub(super) fn is_credential(name: &OsStr, value: &OsStr) -> bool {
     // The host can be a URL with a login.
     CREDENTIALS.iter().any(|known| name == *known)
         || name == "VAYLIX_HOST" && value.as_bytes().contains(&b'@')
@@ -95,19 +147,21 @@ fn size(name: &str, value_len: usize) -> usize {
     name.len() + value_len + "=\0".len()
 }
 
-/// `DB_HOST` for `db/host`. The error completes "the key …".
-fn checked_name(key_name: &str, value: &[u8]) -> Result<String, String> {
+/// The name of the variable for a key. The error completes "the key …".
+fn checked_name(key_name: &str, value: &[u8], naming: &Naming) -> Result<String, String> {
     if key_name.is_empty() {
         return Err("has no name behind the prefix".to_owned());
     }
     if !key_name.chars().all(|c| c == ' ' || c.is_ascii_graphic()) {
         return Err("has a character that the name of a variable cannot have".to_owned());
     }
-    let name = key_name.to_ascii_uppercase().replace(|c: char| !c.is_ascii_alphanumeric(), "_");
+    let name = naming.variable(key_name);
     let loads_code = ["PATH", "BASH_ENV", "GCONV_PATH"].contains(&&*name)
         || ["LD_", "DYLD_"].iter().any(|start| name.starts_with(start));
     if loads_code {
-        Err(format!("would be the variable {name}, which decides what code a program runs"))
+        Err(format!(
+            "would be the variable {name}, which decides what code a program runs; --exclude leaves a key out"
+        ))
     } else if value.contains(&0) {
         Err("has a NUL byte in its value, which a variable cannot have".to_owned())
     } else if size(&name, value.len()) > VARIABLE_BYTES_MAX {
@@ -122,11 +176,15 @@ mod tests {
     use super::*;
 
     fn variables(layers: &[&[(&str, &str)]]) -> Result<Vec<String>, String> {
+        named(layers, &Naming::default())
+    }
+
+    fn named(layers: &[&[(&str, &str)]], naming: &Naming) -> Result<Vec<String>, String> {
         let values =
             |keys: &&[(&str, &str)]| keys.iter().map(|&(name, value)| (name.into(), value.into())).collect();
         let layers: Vec<Values> = layers.iter().map(values).collect();
         let layers: Vec<_> = layers.iter().map(|values| ("app/", values)).collect();
-        let Variables(variables) = Variables::new(&layers, |name| name == "KEPT")?;
+        let Variables(variables) = Variables::new(&layers, naming, |name| name == "KEPT")?;
         Ok(variables.iter().map(|(name, value)| format!("{name}={}", value.display())).collect())
     }
 
@@ -138,6 +196,19 @@ mod tests {
             variables(&[&first, &[("DB_HOST", "b")]]).unwrap(),
             ["A_B=", "DB_HOST=b", "LDAP=l", "LOG_LEVEL_APP= $x\n"]
         );
+    }
+
+    #[test]
+    fn names_can_keep_their_case_get_a_prefix_or_be_left_out() {
+        let keys = [("no_proxy", "a"), ("NO_PROXY", "b"), ("path", "c"), ("tls/Key", "d")];
+        let keep_case = Naming { keep_case: true, ..Naming::default() };
+        assert_eq!(named(&[&keys], &keep_case).unwrap(), ["NO_PROXY=b", "no_proxy=a", "path=c", "tls_Key=d"]);
+        assert!(named(&[&[("PATH", "x")]], &keep_case).unwrap_err().contains("the variable PATH"));
+        let exclusions = ["no_proxy", "tls/*", "pat"].map(str::to_owned).into();
+        let prefixed = Naming { keep_case: false, name_prefix: Some("A_".to_owned()), exclusions };
+        assert_eq!(named(&[&keys], &prefixed).unwrap(), ["A_NO_PROXY=b", "A_PATH=c"]);
+        let loader = Naming { name_prefix: Some("LD_".to_owned()), ..Naming::default() };
+        assert!(named(&[&[("preload", "x")]], &loader).unwrap_err().contains("LD_PRELOAD"));
     }
 
     #[test]

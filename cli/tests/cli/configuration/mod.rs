@@ -1,6 +1,8 @@
 //! `run` and `render` against real servers.
 
 mod haproxy;
+mod nginx;
+mod production;
 mod render;
 mod run;
 

@@ -169,3 +169,40 @@ fn the_file_of_the_output_is_not_replaced() {
     let output = folder.client(&[server.address()], &words).stdout(log).output().unwrap();
     assert_eq!((output.status.code(), folder.read("log").unwrap()), (Some(2), "old".to_owned()));
 }
+
+#[test]
+fn a_template_that_exhausts_the_stack_or_the_memory_gets_an_error() {
+    let (server, _) = server_with(&[("app/a", "1")]);
+    let folder = Folder::new();
+    let chain = |link: &str| format!("{{{{ keys{} }}}}", link.repeat(100_000));
+    let branches = format!("{{% if false %}}{}{{% endif %}}", "{% elif false %}".repeat(40_000));
+    let nested = "{% set n = namespace(list=[]) %}{% for _ in range(99999) %}{% set n.list = [[[n.list]]] %}\
+                  {% endfor %}x";
+    let wide = "{{ ('a\n' * 2000000) | indent(1000) }}";
+    for (template, reason, expected) in [
+        (&*chain(" ~ keys"), "template: the template is too deep", 2),
+        (&chain(" | first"), "template: the template is too deep", 2),
+        (&chain(".a"), "template: the template is too deep", 2),
+        (&branches, "template: the template is too deep", 2),
+        (nested, "template: the template is too deep", 1),
+        (wide, "the template needs too much", 1),
+    ] {
+        folder.write("template", template);
+        let (output, status) = folder.finish(&server, &render(&[]));
+        assert!(output.contains(reason) && status == Some(expected), "{template:.40}: {status:?}: {output}");
+        assert_eq!(folder.names(), ["template"]);
+    }
+}
+
+#[test]
+fn a_client_whose_parent_ignores_sigchld_renders() {
+    let (server, _) = server_with(&[("app/a", "1")]);
+    let folder = Folder::new();
+    folder.write("template", "a={{ keys.a }}");
+    let client = folder.client(&[server.address()], &render(&[])[..4]);
+    let mut shell = std::process::Command::new("bash");
+    shell.args(["-c", "trap '' CHLD; exec \"$0\" \"$@\""]).arg(client.get_program()).args(client.get_args());
+    shell.envs(client.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    let output = shell.current_dir(folder.0.path()).output().unwrap();
+    assert_eq!((String::from_utf8_lossy(&output.stdout).trim(), output.status.code()), ("a=1", Some(0)));
+}

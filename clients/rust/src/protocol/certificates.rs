@@ -65,11 +65,19 @@ pub struct PemCertificate {
     pub der: CertificateDer<'static>,
 }
 
-/// The content of a file, which may be a pipe: a shell uses one to pass data that is in no file. Blocks.
+/// The content of a file, which may be a pipe: a shell uses one to pass data that is in no file. For the parameter
+/// `ca` of a URL, it is that certificate in PEM. Blocks.
 ///
 /// # Errors
 /// [`FileError::Unreadable`] and [`FileError::TooLarge`].
 pub fn read(path: &Path) -> Result<Vec<u8>, FileError> {
+    if let Some(text) = path.to_str().and_then(|name| name.strip_prefix(pem::INLINE_PREFIX)) {
+        let damaged = || FileError::Unreadable {
+            path: "the parameter ca of the URL".into(),
+            source: io::Error::other("it is damaged or cut off: copy the whole URL again"),
+        };
+        return Ok(pem::from_url(text).ok_or_else(damaged)?.to_pem().into_bytes());
+    }
     let mut bytes = Vec::new();
     File::open(path)
         .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
@@ -129,14 +137,26 @@ pub fn authorities(file: Option<&Path>) -> Result<RootCertStore, FileError> {
     Ok(roots)
 }
 
-fn authorities_of_system() -> Result<RootCertStore, FileError> {
+/// The certificates of the system's authorities, or of those in the file that `SSL_CERT_FILE` names. Blocks.
+///
+/// # Errors
+/// [`FileError::NoSystemAuthority`].
+pub fn of_system() -> Result<Vec<CertificateDer<'static>>, FileError> {
     let found = rustls_native_certs::load_native_certs();
+    match found.errors.first() {
+        Some(error) if found.certs.is_empty() => {
+            Err(FileError::NoSystemAuthority { detail: error.to_string() })
+        }
+        _ => Ok(found.certs),
+    }
+}
+
+fn authorities_of_system() -> Result<RootCertStore, FileError> {
     let mut roots = RootCertStore::empty();
     // A system may have a few that cannot be used; what counts is that some can.
-    roots.add_parsable_certificates(found.certs);
+    roots.add_parsable_certificates(of_system()?);
     if roots.is_empty() {
-        let detail = found.errors.first().map_or_else(|| "none found".to_owned(), ToString::to_string);
-        return Err(FileError::NoSystemAuthority { detail });
+        return Err(FileError::NoSystemAuthority { detail: "none found".to_owned() });
     }
     Ok(roots)
 }

@@ -12,6 +12,14 @@ pub fn handshake_error(error: &io::Error) -> String {
     };
     let problem = match problem {
         CertificateError::UnknownIssuer => "was not issued by an authority that is trusted here",
+        CertificateError::ExpiredContext { time, not_after } => {
+            let hours = time.as_secs().saturating_sub(not_after.as_secs()) / 3600;
+            return format!(
+                "the certificate of the server has expired: {} days and {} hours ago",
+                hours / 24,
+                hours % 24
+            );
+        }
         CertificateError::Revoked => "is revoked",
         CertificateError::BadEncoding => "is damaged",
         CertificateError::BadSignature => "was not issued by the authority that it names",

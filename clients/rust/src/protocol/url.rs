@@ -7,6 +7,7 @@
 //! | `ssl`, `tls`, `sslmode`, … | [`ConnectionUrl`] says which; `vaylixs://` asks for TLS too |
 //! | `output` | `plain`, `table`, `json` |
 //! | `ca_cert`, `client_cert`, `client_key` | file paths |
+//! | `ca` | the certificate of an authority, in base64url, instead of `ca_cert` |
 //! | `auth` | `true`, `false` (any case) |
 //! | `compression` | `zstd`, `none` (any case) |
 //!
@@ -37,7 +38,7 @@ pub struct Url {
     pub ssl: Option<bool>,
     /// `output`, one of `plain`, `table`, `json`.
     pub output: Option<String>,
-    /// `ca_cert`.
+    /// `ca_cert`; or `ca`, in a form that [`TlsOptions`](super::TlsOptions) takes in the place of a file.
     pub ca_cert: Option<PathBuf>,
     /// `client_cert`.
     pub client_cert: Option<PathBuf>,

@@ -4,8 +4,8 @@
 //! - All seeds respond, none has a log, all have the same list, and this node's name sorts first: it initializes the
 //!   cluster with all of them as voters. The others learn of it when this node calls them.
 //! - A seed has a log, so a cluster exists. If that has a member with this node's name but another id, this node was
-//!   that member and has lost its disk: it asks the leader to add it under its new id. Otherwise it waits until an
-//!   operator adds it with `CLUSTER JOIN`.
+//!   that member and has lost its disk: it asks the leader to add it under its new id. Otherwise it asks to be added if
+//!   it [joins](crate::ClusterConfig::joins), or waits until an operator adds it with `CLUSTER JOIN`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::super::{Member, origin};
-use super::rpc::{ClusterRequest, NodeInfo};
+use super::rpc::{ClusterRequest, MemberEntry, NodeInfo};
 use super::{Cluster, ClusterError, RpcError};
 use crate::config::Seed;
 use crate::error::StartError;
@@ -174,6 +174,10 @@ async fn reconcile_membership(cluster: &Cluster) -> Result<(), ClusterError> {
     let is_replacing = members
         .iter()
         .any(|listed| listed.node != own && listed.voter && listed.member.name == cluster.0.config.name);
+    if cluster.0.config.joins && !is_voter && !is_replacing && cluster.member(own).is_some() {
+        // The leader that has added this node may have failed before giving it a vote.
+        return ask_to_join(cluster, &cluster.listed_leader()?).await;
+    }
     // Without members, it has got a heartbeat of that leader and no entry.
     if is_voter || !(is_replacing || members.is_empty()) {
         return Ok(());
@@ -287,9 +291,19 @@ async fn rejoin(cluster: &Cluster, present: &[(Seed, NodeInfo)]) -> Result<(), C
         if info.members.iter().any(|listed| listed.node == own) {
             return Err(ClusterError::WaitingForLog);
         }
-        is_listed |= info.members.iter().any(|listed| listed.member.name == *name);
+        let namesake = info.members.iter().find(|listed| listed.member.name == *name);
+        is_listed |= namesake.is_some();
+        // A node that was meant as a further one must not take the vote of a member that is down.
+        if let Some(other) = namesake.filter(|other| other.member.addr != cluster.0.config.address)
+            && cluster.0.config.joins
+        {
+            return Err(ClusterError::NameTaken { name: name.clone(), address: other.member.addr.clone() });
+        }
         let Some(leader) = info.leader else { continue };
         let Some(leader) = info.members.iter().find(|listed| listed.node == leader) else { continue };
+        if !is_listed && cluster.0.config.joins {
+            return ask_to_join(cluster, leader).await;
+        }
         if !is_listed {
             continue;
         }
@@ -303,8 +317,23 @@ async fn rejoin(cluster: &Cluster, present: &[(Seed, NodeInfo)]) -> Result<(), C
     let Member { name, addr: address, .. } = cluster.as_member();
     Err(if is_listed {
         ClusterError::KnownUnderOtherId(name)
+    } else if cluster.0.config.joins {
+        ClusterError::NoLeader
     } else {
         ClusterError::NotAdded { name, address }
+    })
+}
+
+async fn ask_to_join(cluster: &Cluster, leader: &MemberEntry) -> Result<(), ClusterError> {
+    let request = ClusterRequest::Join { node: cluster.id(), member: cluster.as_member() };
+    cluster.delegate(leader, &request).await.map_err(|reason| {
+        let Member { name, addr: address, .. } = cluster.as_member();
+        ClusterError::NotJoined {
+            leader: leader.member.name.clone(),
+            reason: Box::new(reason),
+            name,
+            address,
+        }
     })
 }
 

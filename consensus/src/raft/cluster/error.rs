@@ -112,6 +112,17 @@ pub(crate) enum ClusterError {
     KnownUnderOtherId(String),
     #[error("there is a cluster already: add this node with CLUSTER JOIN {name} {address}")]
     NotAdded { name: String, address: String },
+    #[error(
+        "the member {name} is at {address}: give this node another --node-id, or replace that member by starting \
+         without --cluster-join"
+    )]
+    NameTaken { name: String, address: String },
+    #[error("{0} has data and is no member")]
+    NotEmpty(String),
+    #[error(
+        "{leader} has not added this node yet: {reason}; if that lasts, run `vaylixctl member add {name} {address}`"
+    )]
+    NotJoined { leader: String, reason: Box<Self>, name: String, address: String },
 
     // Upgrades.
     #[error("member {0} does not answer: the upgrade can be finalized when all members run the new release")]

@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,7 +14,7 @@ use super::Cluster;
 use super::rpc::NodeInfo;
 use crate::identity::NodeId;
 use crate::status::LeaderReport;
-use crate::transport::{ForwardHandler, ForwardTarget, PeerCall, Unreachable};
+use crate::transport::{ForwardHandler, ForwardTarget, Peer, PeerCall, Unreachable};
 
 /// A leader is silent after so many intervals without a message.
 const HEARTBEATS_MISSED_MAX: u32 = 2;
@@ -28,6 +29,8 @@ pub(super) struct Forwarding {
     /// The leader of a term, once it has said that it executes forwarded requests. A refusal is not kept: a
     /// leader that is starting will execute them soon.
     target: Mutex<Option<(u64, ForwardTarget)>>,
+    /// The last commit index that this node has announced.
+    announced_index: AtomicU64,
 }
 
 impl Cluster {
@@ -117,7 +120,7 @@ impl Cluster {
         let response = tokio::select! {
             biased;
             response = self.0.peers.transport.call(&leader.peer, PeerCall::Forward, request, timeout) => response,
-            never = self.probe(leader) => match never {},
+            never = self.probe(&leader.peer) => match never {},
             () = self.wait_until_gone(leader) => Err(Unreachable::new("another node has replaced it")),
         };
         if let (Err(_), Some(node)) = (&response, leader.peer.node) {
@@ -127,9 +130,18 @@ impl Cluster {
     }
 
     /// Has the handler of forwarded requests on any member answer a request that changes nothing.
-    pub(crate) async fn ask_member(&self, node: NodeId, request: Bytes, timeout: Duration) -> Option<Bytes> {
-        let peer = self.member(node.get())?.peer();
-        self.0.peers.transport.call(&peer, PeerCall::Forward, request, timeout).await.ok()
+    pub(crate) async fn ask_member(
+        &self,
+        node: NodeId,
+        request: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, Unreachable> {
+        let peer = self.member(node.get()).ok_or_else(|| Unreachable::new("it is no member"))?.peer();
+        tokio::select! {
+            biased;
+            response = self.0.peers.transport.call(&peer, PeerCall::Forward, request, timeout) => response,
+            never = self.probe(&peer) => match never {},
+        }
     }
 
     /// Returns when the leader has been replaced and is silent. One that has handed its leadership over still
@@ -146,23 +158,27 @@ impl Cluster {
 
     /// The transport ends all calls to a peer when a query gets no answer, and a follower sends no other
     /// query.
-    async fn probe(&self, leader: &ForwardTarget) -> Infallible {
+    async fn probe(&self, peer: &Peer) -> Infallible {
         loop {
             sleep(self.0.timing.election_min).await;
-            if let Err(error) = self.query(&leader.peer, self.quorum_timeout()).await {
-                tracing::debug!(%error, "the leader does not answer during a forwarded request");
+            if let Err(error) = self.query(peer, self.quorum_timeout()).await {
+                tracing::debug!(%error, "the peer does not answer during a forwarded request");
             }
         }
     }
 
     /// Sends the commit index to the followers now, and not with the next entry: one of them waits for it.
     pub(crate) fn announce_commit(&self) {
+        let index = self.0.applied_state.applied_record_index();
+        // An entry has the writes of many callers.
+        if self.0.forwarding.announced_index.fetch_max(index, Ordering::Relaxed) >= index {
+            return;
+        }
         let cluster = self.clone();
         tokio::spawn(async move {
             // Heartbeats take the commit index from openraft's metrics, which follow the state with a delay.
-            let index = cluster.0.applied_state.applied_record_index();
             if cluster.wait_until_applied(index).await.is_ok()
-                && let Err(error) = cluster.confirm_leadership().await
+                && let Err(error) = cluster.confirm_by_heartbeats().await
             {
                 tracing::debug!(%error, "commit index was not announced");
             }

@@ -1,7 +1,7 @@
 //! Heartbeats and linearizable reads (ReadIndex, Raft thesis §6.4).
 //!
 //! One task per peer sends a heartbeat at every interval, and at once when a read waits for confirmation. Reads send
-//! nothing themselves: each takes a new read id, and a heartbeat stands for the newest read id at the time it was sent.
+//! nothing themselves: each [group](super::read_round) takes a new read id, and a heartbeat stands for the newest read id at the time it was sent.
 //! When a majority has acknowledged heartbeats with a read id or later ones, all reads up to it are confirmed. One
 //! round serves any number of reads.
 //!
@@ -197,6 +197,15 @@ impl Cluster {
     /// Returns when a majority has confirmed, after the call, that this node leads, and everything committed before the
     /// call is applied here.
     pub(crate) async fn confirm_leadership(&self) -> Result<(), ReadError> {
+        let round = || {
+            let cluster = self.clone();
+            async move { cluster.confirm_by_heartbeats().await }
+        };
+        self.0.confirmations.join(round).await
+    }
+
+    /// The same, with a read id of its own.
+    pub(super) async fn confirm_by_heartbeats(&self) -> Result<(), ReadError> {
         let inner = &*self.0;
         let Some(leadership) = self.wait_for_leadership().await else { return Err(self.not_leader()) };
         if inner.leadership_state.are_reads_open() {
@@ -254,6 +263,11 @@ impl Cluster {
             _ => (node == own).then_some(Duration::ZERO),
         };
         state.quorum_of(|node| round_trip(node).map(Reverse)).map(|Reverse(time)| time)
+    }
+
+    /// Whether a majority has answered one of the last two heartbeats.
+    pub(crate) fn has_recent_quorum(&self) -> bool {
+        self.0.heartbeats.has_quorum(2 * self.0.timing.heartbeat)
     }
 
     /// How long a leader may go without responses of a majority.

@@ -215,16 +215,25 @@ async fn wait_until_nearly_caught_up(cluster: &Cluster, target: u64) {
     }
 }
 
-/// Returns when the transfer target has the whole log, and all of it is applied here.
+/// Returns when the transfer target has the whole log, and all of it is applied here. Never returns
+/// on a node that stops.
 async fn wait_until_caught_up(cluster: &Cluster, target: u64) {
-    loop {
-        // Sleep first: writes that were on their way into the log get there.
-        sleep(POLL_INTERVAL).await;
-        let LogPositions { last, applied, matched } = log_positions(cluster, target);
-        if matched.is_some() && matched >= last && applied >= last {
-            return;
+    cluster.0.leadership_state.wait_for_allowed_entries().await;
+    // openraft works in order, so the metrics that it reports after this call include those entries.
+    let mut metrics = cluster.0.raft.metrics();
+    let marked = cluster.0.raft.with_raft_state(move |_| {
+        metrics.mark_unchanged();
+        metrics
+    });
+    if let Ok(mut metrics) = marked.await {
+        while metrics.changed().await.is_ok() {
+            let LogPositions { last, applied, matched } = log_positions(cluster, target);
+            if matched.is_some() && matched >= last && applied >= last {
+                return;
+            }
         }
     }
+    std::future::pending().await
 }
 
 /// Judges whether a member has nearly caught up. A distant one always lacks the entries of a round trip, so it

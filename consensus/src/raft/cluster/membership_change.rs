@@ -261,6 +261,23 @@ pub(super) async fn remove_node(cluster: &Cluster, node: u64) -> Result<(), Clus
     cluster.commit_membership(change, false).await
 }
 
+/// Adds a node that asks for it. One with a log must be a member already, so a removed node stays out.
+pub(super) async fn admit(cluster: &Cluster, node: u64, member: Member) -> Result<(), ClusterError> {
+    cluster.leadership()?;
+    let _guard = cluster.lock_membership().await?;
+    let found = bootstrap::query_node_info(cluster, &member.addr).await?;
+    cluster.check_identity(&member.name, &member.addr, &found)?;
+    cluster.check_release(&member.addr, &found)?;
+    if found.node != node || cluster.member_named(&member.name).is_ok_and(|listed| listed.node != node) {
+        return Err(ClusterError::OtherId { address: member.addr, name: found.name });
+    }
+    if found.initialized && cluster.member(node).is_none() {
+        return Err(ClusterError::NotEmpty(member.name));
+    }
+    tracing::info!(name = %member.name, address = %member.addr, "adding a node that asks to join");
+    cluster.promote_to_voter(node, member, None).await
+}
+
 /// Replaces the member of the same name, whose disk is lost, with `node`.
 pub(super) async fn replace(cluster: &Cluster, node: u64, member: Member) -> Result<(), ClusterError> {
     cluster.leadership()?;
@@ -283,7 +300,9 @@ pub(super) async fn replace(cluster: &Cluster, node: u64, member: Member) -> Res
     if found.node != node || found.name != member.name {
         return Err(ClusterError::OtherId { address: member.addr, name: found.name });
     }
-    cluster.check_release(&member.addr, &found)?;
+    cluster
+        .check_release(&member.addr, &found)
+        .inspect_err(|reason| tracing::warn!(name = %member.name, %reason, "a member cannot rejoin"))?;
     tracing::info!(
         name = %member.name, former = former.node, new = node,
         "member rejoins without data: adding it under a new id"

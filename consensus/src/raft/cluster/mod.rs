@@ -5,6 +5,7 @@
 //! | `rpc_handler` | answers RPCs of other nodes |
 //! | `append_queue` | a follower syncs the appends that wait together |
 //! | `heartbeat` | heartbeats, linearizable reads (ReadIndex), and stepping down without a quorum |
+//! | `read_round` | reads that arrive together share their messages |
 //! | `commit_notifier` | notifies followers of the commit index |
 //! | `election` | election timeout and pre-vote |
 //! | `bootstrap` | bootstrap and discovery of the cluster |
@@ -74,6 +75,7 @@ mod leadership_transfer;
 mod log_space;
 mod membership_change;
 mod preconnect;
+mod read_round;
 mod rpc;
 mod rpc_handler;
 mod snapshot_transfer;
@@ -104,6 +106,7 @@ pub(crate) use vote_round::VoteResponses;
 
 use self::disk_speed::DiskSpeed;
 use self::heartbeat::Heartbeats;
+use self::read_round::ReadRounds;
 use self::rpc::{MemberEntry, NodeInfo};
 use self::voter_contact::VoterContacts;
 use super::applied_state::AppliedState;
@@ -149,6 +152,9 @@ pub(crate) struct Inner {
     /// Allows one election at a time.
     election_lock: tokio::sync::Mutex<()>,
     pub(crate) heartbeats: Heartbeats,
+    /// Of this node as leader, and as follower.
+    confirmations: ReadRounds,
+    catch_ups: ReadRounds,
     snapshot_receiver: snapshot_transfer::SnapshotReceiver,
     /// Held while this leader sends its state to a diverged member.
     repair_lock: Arc<tokio::sync::Mutex<()>>,
@@ -207,6 +213,8 @@ impl Cluster {
             voter_contacts: VoterContacts::default(),
             election_lock: tokio::sync::Mutex::default(),
             heartbeats: Heartbeats::default(),
+            confirmations: ReadRounds::default(),
+            catch_ups: ReadRounds::default(),
             snapshot_receiver: snapshot_transfer::SnapshotReceiver::default(),
             repair_lock: Arc::default(),
             commit_index: AtomicU64::new(0),
@@ -314,7 +322,11 @@ impl Cluster {
 
     /// Returns when everything acknowledged before the call, by any node, is applied here.
     pub(crate) async fn catch_up_with_leader(&self) -> Result<(), ReadError> {
-        self.wait_until_applied(self.read_index().await?).await
+        let round = || {
+            let cluster = self.clone();
+            async move { cluster.wait_until_applied(cluster.read_index().await?).await }
+        };
+        self.0.catch_ups.join(round).await
     }
 
     /// Returns when the entry with this index is applied here.
@@ -529,6 +541,10 @@ impl Cluster {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow();
         metrics.last_log_index.is_some() || metrics.vote != openraft::Vote::default()
+    }
+
+    pub(crate) fn is_newcomer(&self) -> bool {
+        !self.is_initialized() && !self.restores()
     }
 
     fn restores(&self) -> bool {

@@ -25,6 +25,8 @@ pub(super) enum ClusterRequest {
     ReadIndex,
     /// The sender was a member and has lost its disk: asks the leader to add it under its new id.
     Rejoin { node: u64, member: Member },
+    /// The sender is new: asks the leader to add it, or to finish adding it. Releases up to 0.12 refuse this.
+    Join { node: u64, member: Member },
     /// Asks the leader to remove this member.
     Remove { node: u64 },
     /// Asks the leader to transfer its leadership to this node.

@@ -134,6 +134,9 @@ impl RpcHandler {
             ClusterRequest::Rejoin { node, member } => {
                 to_response(membership_change::replace(cluster, node, member).await)
             }
+            ClusterRequest::Join { node, member } => {
+                to_response(membership_change::admit(cluster, node, member).await)
+            }
             ClusterRequest::Remove { node } => {
                 to_response(membership_change::remove_node(cluster, node).await)
             }

@@ -12,7 +12,8 @@ use super::Cluster;
 use crate::host;
 
 /// A follower compares its time with the leader's at most this often. A distant one has a reason with every entry.
-const COMPARISON_INTERVAL: Duration = Duration::from_secs(1);
+/// While the log slows down, a follower gains a tenth of this time. As the next leader, it ends keys that much early.
+const COMPARISON_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A larger difference between the time and the last stamp is logged.
 const LOGGED_JUMP_MS: u64 = 60 * 60 * 1000;

@@ -22,7 +22,7 @@ use crate::error::{Effect, Error, file_error};
 use crate::options::{BackupContent, BackupVerb};
 use crate::output::{Progress, Ui, can_ask, print_status, write};
 use crate::render::table::{fields, table};
-use crate::render::{bytes, time, yes_or_no};
+use crate::render::{bytes, keys, time, yes_or_no};
 
 /// Bytes of one message of an upload, and how many messages are buffered.
 const CHUNK_BYTES: usize = 64 * 1024;
@@ -55,6 +55,7 @@ pub(super) async fn run(mut session: Session, verb: &BackupVerb) -> Result<(), E
                 }
                 print_status(&format!("warning: {lack}"))?;
             }
+            remark_on_leased_keys(answer.leased_key_count)?;
             session.ui.show(&answer, &summary(&on_node(name, answer.header.as_ref()), answer.backup.as_ref()))
         }
         BackupVerb::Verify { name, .. } => {
@@ -116,6 +117,13 @@ async fn confirm_replacement(session: &mut Session, name: &str) -> Result<(), Er
     };
     let effect = format!("backup {name} of {} is replaced", time::timestamp(old.modified_at_ms));
     session.confirm(&effect, &format!("Replace {name}")).await
+}
+
+fn remark_on_leased_keys(count: u64) -> Result<(), Error> {
+    if count > 0 {
+        print_status(&format!("note: the backup leaves out {} with a lease", keys(count)))?;
+    }
+    Ok(())
 }
 
 fn on_node(name: &str, header: Option<&ResponseHeader>) -> String {
@@ -288,8 +296,14 @@ async fn restore(session: &mut Session, label: &str, message: RestoreBackupReque
 }
 
 fn plan_text(plan: &RestoreBackupResponse, label: &str, with_users: bool) -> String {
-    let keys =
-        format!("all keys of the cluster are replaced by the {} of {label}", entries(plan.entry_count));
+    let leased = match plan.leased_key_count {
+        0 => String::new(),
+        count => format!("\nthat deletes {} with a lease, such as locks", keys(count)),
+    };
+    let keys = format!(
+        "all keys of the cluster are replaced by the {} of {label}{leased}",
+        entries(plan.entry_count)
+    );
     let Some(access) = plan.access.map(access_text) else {
         return format!("{keys}\nusers, roles and tokens stay as they are");
     };

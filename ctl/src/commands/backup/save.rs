@@ -55,6 +55,7 @@ pub(super) async fn run(session: Session, options: &SaveBackup) -> Result<(), Er
             ))?;
         }
     }
+    super::remark_on_leased_keys(answer.leased_key_count)?;
     let name = format!("{} from the node {}", file.display(), node(answer.header.as_ref()));
     let text = summary(&name, answer.backup.as_ref());
     if is_output { Ok(print_status(&text)?) } else { session.ui.show(&answer, &text) }
@@ -135,10 +136,11 @@ async fn fetch_from(
     loop {
         let next = tokio::time::timeout(silence_max, stream.next()).await;
         let next = next.map_err(|_elapsed| failed("the backup has stopped arriving"))?;
-        let Some(SaveBackupResponse { header, chunk, backup }) = next? else { break };
+        let Some(SaveBackupResponse { header, chunk, backup, leased_key_count }) = next? else { break };
         file.write_all(&chunk).map_err(file_error(path))?;
         answer.header = answer.header.or(header);
         answer.backup = backup;
+        answer.leased_key_count = answer.leased_key_count.max(leased_key_count);
     }
     let sent = answer.backup.as_ref().ok_or_else(|| failed("the backup was cut off"))?;
 

@@ -7,9 +7,9 @@ use vaylix_admin_proto::v1::shown_value::Content;
 use vaylix_admin_proto::v1::*;
 
 use super::options::{Diff, Shown};
-use super::plan;
 use super::snapshot::Snapshot;
 use super::source::Source;
+use super::{passwords, plan};
 use crate::commands::Session;
 use crate::connection::Kind;
 use crate::error::Error;
@@ -24,11 +24,13 @@ pub(super) async fn with_files(mut session: Session, source: Source, shown: Show
     let (prefix, prune) = (request.prefix.clone(), request.prune);
     let request = ApplyRequest { validate_only: true, reveal, keys_only, ..request };
     // A comparison changes nothing, so it has nothing to undo.
-    let plan = ApplyResponse { unrecorded_count: 0, ..session.client.call_large(Kind::READ, request).await? };
+    let mut plan =
+        ApplyResponse { unrecorded_count: 0, ..session.client.call_large(Kind::READ, request).await? };
+    passwords::hide_and_warn(&mut plan, shown)?;
     print_status(&format!("at {}:", session.cluster()))?;
     show(&session, &plan, &plan::text(&plan, Style::of(&io::stdout(), keys_only)))?;
     if !prune && !prefix.is_empty() {
-        let request = ListKeysRequest { prefix, count: true, ..Default::default() };
+        let request = ListKeysRequest { prefix, count: true, binary_keys: true, ..Default::default() };
         let count = session.client.call(Kind::READ, request).await?.count();
         let other_count = count.saturating_sub(plan.updated_count + plan.unchanged_count);
         if other_count > 0 {
@@ -68,7 +70,8 @@ pub(super) async fn with_prefix(
         // Only their values tell whether secrets differ. The output masks them all the same.
         (first, second) = read(true).await?;
     }
-    let answer = differences(&first, &second, diff.shown);
+    let mut answer = differences(&first, &second, diff.shown);
+    passwords::hide_and_warn(&mut answer, diff.shown)?;
     let side = |sign, prefix: &str, session: &Session, snapshot: &Snapshot| {
         let count = keys(snapshot.entries.len() as u64);
         format!(
@@ -125,7 +128,7 @@ fn differences(first: &Snapshot, second: &Snapshot, shown: Shown) -> ApplyRespon
             },
         };
         let (before, after) = (before.map(value), after.map(value));
-        answer.changes.push(PlannedChange { key: name.clone(), before, after, secret });
+        answer.changes.push(PlannedChange { key: name.clone(), escaped: false, before, after, secret });
     }
     answer
 }

@@ -1,14 +1,26 @@
 //! `key export`.
 
+use vaylix_admin_proto::v1::KeyEntry;
+
 use super::options::{Export, Moment};
 use super::prefixes::lacks_separator;
 use super::snapshot::Snapshot;
 use super::source::APPLY_BYTES_MAX;
 use crate::commands::Session;
 use crate::error::Error;
+use crate::files::Format;
+use crate::files::documents::Choice;
 use crate::files::export::Target;
+use crate::files::passwords::looks_like_password;
 use crate::output::print_status;
 use crate::render::{bytes, escaped, keys};
+
+/// Checks where the export goes, and reads its model.
+pub(super) fn target(choice: &Export) -> Result<Target<'_>, Error> {
+    let implied = choice.like.last().and_then(|like| Format::of_name(&choice.to).or(Format::of_name(like)));
+    let target = Target::new(&choice.to, choice.format.or(implied), &choice.separator, choice.replace)?;
+    target.like(&choice.like, Choice { numbers: &choice.document, profiles: &choice.profile })
+}
 
 pub(super) async fn run(mut session: Session, choice: &Export, target: &Target<'_>) -> Result<(), Error> {
     let Snapshot { revision, mut entries, leased_count } = match choice.at {
@@ -19,6 +31,7 @@ pub(super) async fn run(mut session: Session, choice: &Export, target: &Target<'
         print_status("warning: the prefix lacks a separator, so it also matches longer words")?;
     }
     let secret_count = entries.values().filter(|entry| entry.secret).count() as u64;
+    let mut skipped = Vec::new();
     if let Some(secret) = entries.values().find(|entry| entry.secret && !choice.reveal) {
         if !choice.skip_secrets {
             return Err(Error::Usage(format!(
@@ -26,11 +39,22 @@ pub(super) async fn run(mut session: Session, choice: &Export, target: &Target<'
                 escaped(&secret.key)
             )));
         }
-        entries.retain(|_, entry| !entry.secret);
+        skipped.extend(entries.extract_if(.., |_, entry| entry.secret).map(|(name, _)| name));
         print_status(&format!(
             "warning: secrets are left out ({}); an apply with --prune needs --skip-secrets to keep them",
             keys(secret_count)
         ))?;
+    }
+    if !choice.reveal {
+        let is_password = |entry: &&KeyEntry| {
+            str::from_utf8(&entry.value).is_ok_and(|text| looks_like_password(&entry.key, text))
+        };
+        for entry in entries.values().filter(is_password) {
+            print_status(&format!(
+                "warning: {} seems to hold a password, and is exported: no pattern makes it a secret",
+                escaped(&entry.key)
+            ))?;
+        }
     }
     if leased_count > 0 {
         print_status(&format!("warning: keys with a lease are left out ({})", keys(leased_count)))?;
@@ -54,7 +78,9 @@ pub(super) async fn run(mut session: Session, choice: &Export, target: &Target<'
     }
     let count = keys(entries.len() as u64);
     let values = entries.into_iter().map(|(name, entry)| (name, entry.value)).collect();
-    target.write(&values, choice.reveal && secret_count > 0)?;
+    for remark in target.write(&values, &skipped, choice.reveal && secret_count > 0)? {
+        print_status(&remark)?;
+    }
     let moment = choice.at.unwrap_or(Moment::Revision(revision));
     Ok(print_status(&format!("{count} exported from {} at {moment}", session.cluster()))?)
 }

@@ -7,6 +7,7 @@ use vaylix_admin_proto::v1::*;
 use super::options::{History, Moment};
 use super::prefixes;
 use crate::commands::Session;
+use crate::commands::key_name::KeyName;
 use crate::connection::{Kind, PAGE_SIZE};
 use crate::error::Error;
 use crate::output::print_status;
@@ -14,8 +15,12 @@ use crate::render::change::{Change, Style};
 use crate::render::{escaped, time};
 
 pub(super) async fn list(mut session: Session, choice: &History) -> Result<(), Error> {
+    let KeyName { key, escaped } =
+        KeyName::of(&mut session, choice.key.as_deref().unwrap_or_default(), choice.escaped).await?;
     let mut request = ListHistoryRequest {
-        key: choice.key.clone().unwrap_or_default(),
+        key,
+        escaped,
+        binary_keys: true,
         prefix: choice.prefix.clone().unwrap_or_default(),
         page: None,
         since_ms: choice.since.and_then(Moment::time_ms).unwrap_or_default(),
@@ -75,7 +80,7 @@ fn text(history: &ListHistoryResponse, is_one_key: bool, style: Style) -> String
             let after = after
                 .as_ref()
                 .or((*erased && !matches!(cause, "deleted" | "expired" | "cleared")).then_some(&blank));
-            let shown = Change { key, before, after, hidden };
+            let shown = Change { key, escaped: change.escaped, before, after, hidden };
             lines.extend(shown.lines(style).iter().map(|line| format!("  {line}")));
             if change.follows_gap {
                 lines.push("    (earlier changes of this key are gone)".to_owned());
@@ -120,13 +125,19 @@ fn heading(change: &HistoryChange) -> String {
     escaped(&parts.join("  "))
 }
 
-pub(super) async fn forget(mut session: Session, key: &str, only_plan: bool) -> Result<(), Error> {
-    let request = ForgetKeyRequest { key: key.to_owned(), validate_only: true };
+pub(super) async fn forget(
+    mut session: Session,
+    key: &str,
+    has_escapes: bool,
+    only_plan: bool,
+) -> Result<(), Error> {
+    let name = KeyName::of(&mut session, key, has_escapes).await?;
+    let request = ForgetKeyRequest { key: name.key.clone(), escaped: name.escaped, validate_only: true };
     let plan = session.client.call(Kind::READ, request.clone()).await?;
     // A key without history is erased all the same: watches may still have its values.
-    let is_unknown = plan.erased_count() == 0 && !is_known(&mut session, key).await?;
-    let (key, count) = (escaped(key), prefixes::changes(plan.erased_count()));
-    let effect = format!("the earlier values of {key} are erased for good ({count} in its history)");
+    let is_unknown = plan.erased_count() == 0 && !is_known(&mut session, name.clone()).await?;
+    let (key, count) = (escaped(&name.to_string()), prefixes::changes(plan.erased_count()));
+    let effect = format!("this will erase the earlier values of {key} for good ({count} in its history)");
     let with_warnings = |first: String, answer: &ForgetKeyResponse| {
         answer.warnings.iter().fold(first, |text, warning| format!("{text}\nwarning: {}", escaped(warning)))
     };
@@ -147,12 +158,24 @@ pub(super) async fn forget(mut session: Session, key: &str, only_plan: bool) -> 
 }
 
 /// Whether a key exists, or has history.
-async fn is_known(session: &mut Session, key: &str) -> Result<bool, Error> {
+async fn is_known(session: &mut Session, KeyName { key, escaped }: KeyName) -> Result<bool, Error> {
     let page = Some(PageRequest { size: 1, token: String::new() });
-    let request = ListKeysRequest { prefix: key.to_owned(), page: page.clone(), ..Default::default() };
-    if session.client.call(Kind::READ, request).await?.keys.iter().any(|first| first.key == key) {
+    let exists = if escaped {
+        match session
+            .client
+            .call(Kind::READ, GetKeyRequest { key: key.clone(), reveal: Some(false), escaped })
+            .await
+        {
+            Err(error) if error.is_missing() => false,
+            found => found.map(|_| true)?,
+        }
+    } else {
+        let request = ListKeysRequest { prefix: key.clone(), page: page.clone(), ..Default::default() };
+        session.client.call(Kind::READ, request).await?.keys.iter().any(|first| first.key == key)
+    };
+    if exists {
         return Ok(true);
     }
-    let request = ListHistoryRequest { key: key.to_owned(), page, keys_only: true, ..Default::default() };
+    let request = ListHistoryRequest { key, escaped, page, keys_only: true, ..Default::default() };
     Ok(!session.client.call(Kind::READ, request).await?.changes.is_empty())
 }

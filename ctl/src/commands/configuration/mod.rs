@@ -4,6 +4,7 @@ mod compare;
 mod export;
 mod history;
 mod options;
+mod passwords;
 mod plan;
 pub(super) mod prefixes;
 mod snapshot;
@@ -11,12 +12,12 @@ mod source;
 
 use vaylix_admin_proto::v1::ApplyRequest;
 
-pub(crate) use self::options::{ConfigurationVerb, Moment, PrefixVerb, message};
+pub(crate) use self::options::{ConfigurationVerb, Moment, PrefixVerb, literal_prefix, message};
 use self::options::{Diff, Execution};
 use self::source::Source;
+use super::key_name::KeyName;
 use super::{Session, open_session};
 use crate::error::Error;
-use crate::files::export::Target;
 use crate::options::Global;
 use crate::output::{Ui, can_ask};
 
@@ -42,15 +43,20 @@ pub(super) fn run(verb: &ConfigurationVerb, global: &Global, ui: Ui) -> Result<(
             runtime.block_on(plan::run(&mut session, request, &apply.execution))
         }
         ConfigurationVerb::Undo(undo) => {
+            let mut session = open_for(&undo.execution)?;
+            let named = KeyName::of(&mut session, undo.key.as_deref().unwrap_or_default(), undo.escaped);
+            let KeyName { key, escaped } = runtime.block_on(named)?;
             let request = ApplyRequest {
                 undo_revision: Some(undo.revision),
-                key: undo.key.clone().unwrap_or_default(),
+                key,
+                escaped,
+                binary_keys: true,
                 prefix: undo.prefix.clone().unwrap_or_default(),
                 force: undo.force,
                 message: format!("undo of revision {}", undo.revision),
                 ..Default::default()
             };
-            runtime.block_on(plan::take_back(open_for(&undo.execution)?, request, &undo.execution))
+            runtime.block_on(plan::take_back(session, request, &undo.execution))
         }
         ConfigurationVerb::Rollback(rollback) => {
             let request = ApplyRequest {
@@ -58,6 +64,7 @@ pub(super) fn run(verb: &ConfigurationVerb, global: &Global, ui: Ui) -> Result<(
                 to_revision: rollback.to.revision(),
                 to_time_ms: rollback.to.time_ms(),
                 force: rollback.force,
+                binary_keys: true,
                 message: format!("rollback to {}", rollback.to),
                 ..Default::default()
             };
@@ -74,15 +81,15 @@ pub(super) fn run(verb: &ConfigurationVerb, global: &Global, ui: Ui) -> Result<(
             if !ui.is_table() {
                 return Err(Error::usage("--output does not apply to an export: use --format"));
             }
-            let target = Target::new(&choice.to, choice.format, &choice.separator, choice.replace)?;
+            let target = export::target(choice)?;
             runtime.block_on(export::run(open(global)?, choice, &target))
         }
         ConfigurationVerb::History(choice) => runtime.block_on(history::list(open(global)?, choice)),
-        ConfigurationVerb::Forget { key, plan } => {
+        ConfigurationVerb::Forget { key, escaped, plan } => {
             if !plan {
                 ui.check_can_confirm("key forget")?;
             }
-            runtime.block_on(history::forget(open(global)?, key, *plan))
+            runtime.block_on(history::forget(open(global)?, key, *escaped, *plan))
         }
     }
 }

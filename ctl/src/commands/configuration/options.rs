@@ -34,6 +34,9 @@ pub(crate) enum ConfigurationVerb {
     Forget {
         /// Key
         key: String,
+        /// The key has escapes, as lists show a key that is not UTF-8: \xNN is a byte
+        #[arg(long)]
+        escaped: bool,
         /// Dry run
         #[arg(long)]
         plan: bool,
@@ -86,6 +89,7 @@ pub(crate) struct Diff {
 }
 
 #[derive(Debug, Args)]
+#[command(group(ArgGroup::new("model").multiple(true).args(["like", "replace"])))]
 pub(crate) struct Export {
     /// The keys to export; their names in the file lack it
     #[arg(long, value_name = "TEXT")]
@@ -93,7 +97,7 @@ pub(crate) struct Export {
     /// File, or new directory; - is standard output
     #[arg(long, value_name = "FILE|DIR", default_value = "-")]
     pub(super) to: PathBuf,
-    /// json, yaml, toml, env, directory or flagd [default: by extension; yaml for standard output]
+    /// json, yaml, toml, env, properties, directory or flagd [default: by extension; yaml for standard output]
     #[arg(long, value_enum, hide_possible_values = true)]
     pub(super) format: Option<Format>,
     /// Splits names into nested maps or directories
@@ -111,6 +115,16 @@ pub(crate) struct Export {
     /// Leave secrets out
     #[arg(long)]
     pub(super) skip_secrets: bool,
+    /// Keep the structure, order, types and comments of this file [default: the file that is replaced]. Given several
+    /// times, the export is like the last file, and leaves out what the earlier ones say
+    #[arg(long, value_name = "FILE")]
+    pub(super) like: Vec<PathBuf>,
+    /// Which of several documents in that file have the keys, as for `key apply`
+    #[arg(long, value_name = "N", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..), requires = "model")]
+    pub(super) document: Vec<u16>,
+    /// The same by the profiles of Spring
+    #[arg(long, value_name = "NAME", value_delimiter = ',', conflicts_with = "document", requires = "model")]
+    pub(super) profile: Vec<String>,
     /// Replace the file if it exists
     #[arg(long)]
     pub(super) replace: bool,
@@ -121,6 +135,9 @@ pub(crate) struct History {
     /// Key [default: all keys with history]
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     pub(super) key: Option<String>,
+    /// The key has escapes, as lists show a key that is not UTF-8: \xNN is a byte
+    #[arg(long, requires = "key", conflicts_with = "prefix")]
+    pub(super) escaped: bool,
     /// All keys with this prefix
     #[arg(long, value_name = "TEXT", conflicts_with = "key")]
     pub(super) prefix: Option<String>,
@@ -148,6 +165,9 @@ pub(crate) struct Undo {
     /// Only the change of this key
     #[arg(long, value_name = "KEY", value_parser = NonEmptyStringValueParser::new())]
     pub(super) key: Option<String>,
+    /// The key has escapes, as lists show a key that is not UTF-8: \xNN is a byte
+    #[arg(long, requires = "key", conflicts_with = "prefix")]
+    pub(super) escaped: bool,
     /// Only the changes under this prefix
     #[arg(long, value_name = "TEXT", conflicts_with = "key", value_parser = NonEmptyStringValueParser::new())]
     pub(super) prefix: Option<String>,
@@ -261,14 +281,15 @@ impl fmt::Display for Moment {
 /// The commands for managed prefixes.
 #[derive(Debug, Subcommand)]
 pub(crate) enum PrefixVerb {
-    /// List managed prefixes
+    /// List managed prefixes and quotas
     List,
     /// Turn history on for a prefix, or change its settings; needs admin
     #[command(
-        after_help = "Settings that are not named stay. The longest managed prefix of a key decides, but the secrets of all apply."
+        after_help = "Settings that are not named stay. The longest managed prefix of a key decides, but the secrets and \
+                      quotas of all apply. --quota alone turns no history on."
     )]
     Set(PrefixSettings),
-    /// End the history and the masking of a prefix; its keys stay
+    /// End the history and the masking of a prefix; its keys and its quota stay
     Delete {
         /// Prefix
         prefix: String,
@@ -289,9 +310,12 @@ pub(crate) struct PrefixSettings {
     /// How large the history may become [default: 16MiB]
     #[arg(long, value_name = "SIZE", value_parser = |text: &str| vaylix_settings::number(text, Unit::Bytes))]
     pub(super) history_bytes: Option<u64>,
-    /// Mask the values of the keys that match, as a whole or behind the prefix; case matters. Can be repeated
+    /// Mask the values of the keys that match, as a whole or behind the prefix, and lists with such a name inside; case is ignored. Can be repeated
     #[arg(long, value_name = "PATTERN", value_parser = NonEmptyStringValueParser::new())]
     pub(super) secret: Vec<String>,
+    /// Add patterns for the usual names of secrets: those that end with password, secret, token, api_key and the like
+    #[arg(long)]
+    pub(super) usual_secrets: bool,
     /// Remove such a pattern. Can be repeated
     #[arg(long, value_name = "PATTERN")]
     pub(super) remove_secret: Vec<String>,
@@ -304,13 +328,27 @@ pub(crate) struct PrefixSettings {
     /// The hash by which the flag set distributes users [default: v3]
     #[arg(long, value_name = "VERSION", value_parser = ["v2", "v3"])]
     pub(super) bucketing: Option<String>,
+    /// Audit each read and change of the keys, on every listener. Alone, it turns no history on
+    #[arg(long)]
+    pub(super) audit: bool,
+    /// Audit them no longer
+    #[arg(long, conflicts_with = "audit")]
+    pub(super) no_audit: bool,
+    /// How many bytes the keys may take, such as 100MiB; each key counts its name, its value and 88 bytes
+    #[arg(long, value_name = "SIZE|off", value_parser = quota_or_off)]
+    pub(super) quota: Option<u64>,
     /// Dry run
     #[arg(long)]
     pub(super) plan: bool,
 }
 
+/// `off` is 0, as in the request.
+fn quota_or_off(text: &str) -> Result<u64, String> {
+    if text == "off" { Ok(0) } else { crate::options::quota_bytes(text) }
+}
+
 /// `shop/*` would manage no key that the user means, and mask no secret.
-fn literal_prefix(text: &str) -> Result<String, &'static str> {
+pub(crate) fn literal_prefix(text: &str) -> Result<String, &'static str> {
     match text {
         "" => Err("it is empty"),
         _ if text.ends_with('*') => Err("a prefix is literal text: leave out the *"),

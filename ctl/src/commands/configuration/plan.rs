@@ -6,7 +6,7 @@ use vaylix_admin_proto::v1::*;
 use vaylix_proto::Code;
 
 use super::options::Execution;
-use super::prefixes;
+use super::{passwords, prefixes};
 use crate::commands::Session;
 use crate::connection::Kind;
 use crate::error::Error;
@@ -51,10 +51,11 @@ pub(super) async fn run(
     };
     let asks = execution.expect.is_none() && session.ui.asks();
     if execution.plan || asks {
-        let plan = session
+        let mut plan = session
             .client
             .call_large(Kind::READ, ApplyRequest { validate_only: true, ..request.clone() })
             .await?;
+        passwords::hide_and_warn(&mut plan, execution.shown)?;
         if execution.plan {
             let text =
                 format!("{}\nplan id: {}", text(&plan, Style::of(&io::stdout(), keys_only)), plan.plan_id);
@@ -78,10 +79,12 @@ pub(super) async fn run(
         }
         // The user has seen the values, and a second reveal would be audited again.
         request = ApplyRequest { expected_plan: plan.plan_id, reveal: false, ..request };
-        let answer = session.client.call_large(Kind::CHANGE, request).await?;
+        let mut answer = session.client.call_large(Kind::CHANGE, request).await?;
+        passwords::hide(&mut answer, execution.shown);
         return session.ui.show(&answer, &summary(&answer));
     }
-    let answer = session.client.call_large(Kind::CHANGE, request.clone()).await?;
+    let mut answer = session.client.call_large(Kind::CHANGE, request.clone()).await?;
+    passwords::hide_and_warn(&mut answer, execution.shown)?;
     print_status(&format!("at {}:", session.cluster()))?;
     session.ui.show(&answer, &text(&answer, Style::of(&io::stdout(), keys_only)))?;
     // The changes are made: a failure of the advice must not say otherwise.

@@ -1,28 +1,64 @@
 //! Managed prefixes, and the advice to turn their history on.
 
+use serde::Serialize;
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::Code;
 
 use super::options::{PrefixSettings, PrefixVerb, Retention};
-use crate::commands::Session;
+use crate::commands::{Session, usage};
 use crate::connection::Kind;
 use crate::error::Error;
+use crate::files::passwords::usual_patterns;
 use crate::output::print_status;
 use crate::render::table::table;
-use crate::render::{bytes, escaped, keys, or_none, quoted, time};
+use crate::render::{bytes, escaped, keys, or_none, quoted, time, yes_or_no};
+
+/// The response for the settings of a prefix, with that for its quota if the command sets one.
+#[derive(Serialize)]
+struct WithQuota<'a> {
+    #[serde(flatten)]
+    response: &'a SetPrefixResponse,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    usage: Option<PrefixUsage>,
+}
 
 pub(in crate::commands) async fn run(mut session: Session, verb: &PrefixVerb) -> Result<(), Error> {
     match verb {
         PrefixVerb::List => {
             let answer = session.client.call(Kind::READ, ListPrefixesRequest {}).await?;
-            session.ui.show(&answer, &prefix_table(&answer.prefixes))
+            answer.prefixes.iter().try_for_each(note_exact_patterns)?;
+            session.ui.show(&answer, &tables(&answer.prefixes, &answer.quotas))
+        }
+        PrefixVerb::Set(settings @ PrefixSettings { quota: Some(quota_bytes), history: None, .. })
+            if is_bare(settings) =>
+        {
+            set_only_quota(session, settings, *quota_bytes).await
         }
         PrefixVerb::Set(settings) => set(session, settings).await,
         PrefixVerb::Delete { prefix, plan } => delete(session, prefix, *plan).await,
     }
 }
 
+/// Leaves the prefix managed or not, as it is.
+async fn set_only_quota(
+    mut session: Session,
+    settings: &PrefixSettings,
+    quota_bytes: u64,
+) -> Result<(), Error> {
+    let plan = usage::plan_quota(&mut session, &settings.prefix, quota_bytes).await?;
+    remark(&mut session, settings).await?;
+    if settings.plan {
+        return session.show_plan(&plan, &usage::prefix_table(plan.usage.as_slice()));
+    }
+    let answer = usage::set_quota(&mut session, &settings.prefix, quota_bytes).await?;
+    session.ui.show(&answer, &usage::prefix_table(answer.usage.as_slice()))
+}
+
 async fn set(mut session: Session, settings: &PrefixSettings) -> Result<(), Error> {
+    let mut add_secrets = settings.secret.clone();
+    if settings.usual_secrets {
+        add_secrets.extend(usual_patterns());
+    }
     let request = SetPrefixRequest {
         prefix: settings.prefix.clone(),
         // The bare command is what all advice names to turn history on.
@@ -32,61 +68,129 @@ async fn set(mut session: Session, settings: &PrefixSettings) -> Result<(), Erro
         },
         history_ms: if let Some(Retention::Milliseconds(ms)) = settings.history { Some(ms) } else { None },
         history_bytes: settings.history_bytes,
-        add_secrets: settings.secret.clone(),
+        add_secrets,
         remove_secrets: settings.remove_secret.clone(),
         flags: settings.flags.clone().or(settings.no_flags.then(String::new)),
         bucketing: settings.bucketing.clone(),
+        audit: (settings.audit || settings.no_audit).then_some(settings.audit),
         validate_only: true,
     };
     let plan = session.client.call(Kind::READ, request.clone()).await?;
+    // A node of release 0.12 drops the field, also on the way to a later leader.
+    if request.audit.is_some() && plan.prefix.as_ref().is_none_or(|planned| planned.audit != request.audit) {
+        let problem = "the node runs an earlier release, which cannot audit a prefix; nothing was changed";
+        return Err(Error::Local(problem.to_owned()));
+    }
+    let mut usage = None;
+    if let Some(quota_bytes) = settings.quota {
+        usage = usage::plan_quota(&mut session, &settings.prefix, quota_bytes).await?.usage;
+    }
     remark(&mut session, settings).await?;
+    remark_on_secrets(settings, &request.add_secrets, &plan)?;
+    remark_on_hash(settings, &plan)?;
     let loss = format!("the history loses {} for good", changes(plan.dropped_count));
     if settings.plan {
         let loss = if plan.dropped_count > 0 { format!("\n{loss}") } else { String::new() };
-        return session.show_plan(&plan, &(prefix_table(plan.prefix.as_slice()) + &loss));
+        let text = tables(plan.prefix.as_slice(), usage.as_slice()) + &loss;
+        return session.show_plan(&WithQuota { response: &plan, usage }, &text);
     }
     if plan.dropped_count > 0 {
         session.confirm(&loss, &format!("Change {}", escaped(&settings.prefix))).await?;
     }
     let answer =
         session.client.call(Kind::CHANGE, SetPrefixRequest { validate_only: false, ..request }).await?;
-    session.ui.show(&answer, &prefix_table(answer.prefix.as_slice()))
+    if let Some(quota_bytes) = settings.quota {
+        usage = usage::set_quota(&mut session, &settings.prefix, quota_bytes).await?.usage;
+    }
+    let text = tables(answer.prefix.as_slice(), usage.as_slice());
+    session.ui.show(&WithQuota { response: &answer, usage }, &text)
 }
 
-/// Tells what the settings mean for the present keys: a pattern that matches nothing looks like a good one.
+/// Tells what the settings mean for the present keys.
 async fn remark(session: &mut Session, settings: &PrefixSettings) -> Result<(), Error> {
-    let prefix = &settings.prefix;
-    if lacks_separator(prefix) {
-        print_status(&escaped(&format!(
-            "warning: {prefix} lacks a separator, so it also matches {prefix}2/"
-        )))?;
+    warn_without_separator(&settings.prefix)?;
+    if settings.flags.is_none() {
+        return Ok(());
     }
-    let mut count = async |glob: String| {
-        let request = ListKeysRequest { prefix: prefix.clone(), glob, count: true, ..Default::default() };
-        // A prefix with too many keys to count can be managed all the same.
-        session.client.call(Kind::READ, request).await.ok().map(|answer| answer.count())
-    };
-    for pattern in &settings.secret {
-        let counts = count(pattern.clone()).await.zip(count(format!("{prefix}{pattern}")).await);
-        if let Some((whole, behind)) = counts {
-            print_status(&format!("{} matches {} now", escaped(pattern), keys(whole.max(behind))))?;
-        }
-    }
-    if settings.flags.is_some() && count(String::new()).await.is_some_and(|count| count > 0) {
+    let request = ListKeysRequest { prefix: settings.prefix.clone(), count: true, ..Default::default() };
+    // A prefix with too many keys to count can be managed all the same.
+    if session.client.call(Kind::READ, request).await.is_ok_and(|answer| answer.count() > 0) {
         print_status("note: the prefix has keys already; `vaylixctl flag list` shows which are valid flags")?;
     }
     Ok(())
 }
 
-/// Whether the command names no setting.
+/// Names the hash of a flag set. A provider with another one gives the same percentage to other users.
+fn remark_on_hash(settings: &PrefixSettings, plan: &SetPrefixResponse) -> Result<(), Error> {
+    let is_chosen = settings.flags.is_some() || settings.bucketing.is_some();
+    if let Some(managed) = plan.prefix.as_ref().filter(|managed| is_chosen && !managed.bucketing.is_empty()) {
+        print_status(&format!(
+            "note: the set hashes users as {}. In-process providers must agree: v3 is that of the present ones for \
+             Python and Rust; those for Go, Java and JavaScript needed --bucketing v2 in August 2026",
+            escaped(&managed.bucketing)
+        ))?;
+    }
+    Ok(())
+}
+
+/// Tells what the added patterns mask: one that matches nothing looks like a good one.
+fn remark_on_secrets(
+    settings: &PrefixSettings,
+    added: &[String],
+    plan: &SetPrefixResponse,
+) -> Result<(), Error> {
+    for (pattern, count) in added.iter().zip(&plan.masked_counts) {
+        if *count > 0 || settings.secret.contains(pattern) {
+            print_status(&format!("{} matches {} now", escaped(pattern), keys(*count)))?;
+        }
+    }
+    let Some(managed) = &plan.prefix else { return Ok(()) };
+    if managed.secrets.is_empty() && managed.flags.is_empty() && managed.history() && is_bare(settings) {
+        print_status(
+            "note: the prefix has no secret patterns; --usual-secrets masks passwords, tokens and the like",
+        )?;
+    }
+    note_exact_patterns(managed)
+}
+
+/// Names the patterns that were set before feature level 5.
+fn note_exact_patterns(managed: &ManagedPrefix) -> Result<(), Error> {
+    let exact = managed.secrets.iter().filter(|pattern| !managed.caseless_secrets.contains(pattern));
+    let exact: Vec<_> = exact.map(String::as_str).collect();
+    if exact.is_empty() {
+        return Ok(());
+    }
+    Ok(print_status(&escaped(&format!(
+        "note: case matters in {} of {}, and lists are not searched; to change that, set the patterns again after \
+         `vaylixctl upgrade finalize`",
+        exact.join(" "),
+        managed.prefix
+    )))?)
+}
+
+pub(in crate::commands) fn warn_without_separator(prefix: &str) -> Result<(), Error> {
+    if lacks_separator(prefix) {
+        print_status(&escaped(&format!(
+            "warning: {prefix} lacks a separator, so it also matches {prefix}2/"
+        )))?;
+    }
+    Ok(())
+}
+
+/// Whether the command names no setting besides the history and the quota.
 fn is_bare(settings: &PrefixSettings) -> bool {
     let PrefixSettings { history_bytes, secret, remove_secret, flags, no_flags, bucketing, .. } = settings;
-    let has_secrets = !secret.is_empty() || !remove_secret.is_empty();
-    !(history_bytes.is_some() || has_secrets || flags.is_some() || *no_flags || bucketing.is_some())
+    let has_secrets = settings.usual_secrets || !secret.is_empty() || !remove_secret.is_empty();
+    let has_flags = flags.is_some() || *no_flags || bucketing.is_some();
+    !(history_bytes.is_some() || has_secrets || has_flags || settings.audit || settings.no_audit)
 }
 
 async fn delete(mut session: Session, prefix: &str, only_plan: bool) -> Result<(), Error> {
     let request = DeletePrefixRequest { prefix: prefix.to_owned(), validate_only: true };
+    let quotas = session.client.call(Kind::READ, ListPrefixesRequest {}).await?.quotas;
+    if quotas.iter().any(|quota| quota.prefix == prefix) {
+        print_status(&format!("note: the quota stays; `{} --quota off` removes it", command(prefix)))?;
+    }
     let plan = session.client.call(Kind::READ, request.clone()).await?;
     let (prefix, managed) = (escaped(prefix), plan.prefix.clone().unwrap_or_default());
     let mut effect =
@@ -97,6 +201,9 @@ async fn delete(mut session: Session, prefix: &str, only_plan: bool) -> Result<(
     if !managed.flags.is_empty() {
         effect.push_str(&format!("; the flag set {} ends", escaped(&managed.flags)));
     }
+    if managed.audit() {
+        effect.push_str("; its audit ends");
+    }
     if only_plan {
         return session.show_plan(&plan, &effect);
     }
@@ -105,7 +212,16 @@ async fn delete(mut session: Session, prefix: &str, only_plan: bool) -> Result<(
     session.change(DeletePrefixRequest { validate_only: false, ..request }, &done).await
 }
 
+/// The managed prefixes, and below them the quotas if there are any.
+fn tables(prefixes: &[ManagedPrefix], quotas: &[PrefixUsage]) -> String {
+    match quotas {
+        [] => prefix_table(prefixes),
+        _ => format!("{}\n\n{}", prefix_table(prefixes).trim_end(), usage::prefix_table(quotas)),
+    }
+}
+
 fn prefix_table(prefixes: &[ManagedPrefix]) -> String {
+    let has_audit = prefixes.iter().any(ManagedPrefix::audit);
     let row = |managed: &ManagedPrefix| {
         let history = match managed.history() {
             true => [
@@ -120,9 +236,19 @@ fn prefix_table(prefixes: &[ManagedPrefix]) -> String {
             "" => "-".to_owned(),
             name => format!("{name} ({})", managed.bucketing),
         };
-        [&[managed.prefix.clone()][..], &history, &[flags, or_none(&managed.secrets.join(" "))]].concat()
+        let mut cells =
+            [&[managed.prefix.clone()][..], &history, &[flags, or_none(&managed.secrets.join(" "))]].concat();
+        let encloses = |other: &&ManagedPrefix| other.audit() && managed.prefix.starts_with(&other.prefix);
+        let audit = match prefixes.iter().find(encloses) {
+            Some(enclosing) if !managed.audit() => format!("by {}", enclosing.prefix),
+            _ => yes_or_no(managed.audit()),
+        };
+        cells.extend(has_audit.then_some(audit));
+        cells
     };
-    table(&["PREFIX", "HISTORY", "SIZE", "CHANGES", "SINCE", "FLAGS", "SECRETS"], prefixes.iter().map(row))
+    let mut heads = vec!["PREFIX", "HISTORY", "SIZE", "CHANGES", "SINCE", "FLAGS", "SECRETS"];
+    heads.extend(has_audit.then_some("AUDIT"));
+    table(&heads, prefixes.iter().map(row))
 }
 
 /// A duration in the largest unit that divides it.

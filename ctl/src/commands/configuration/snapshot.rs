@@ -7,7 +7,7 @@ use vaylix_admin_proto::v1::*;
 
 use super::{Moment, prefixes};
 use crate::commands::Session;
-use crate::connection::PAGE_SIZE;
+use crate::connection::{Kind, PAGE_SIZE};
 use crate::error::Error;
 use crate::render::escaped;
 
@@ -27,6 +27,7 @@ pub(super) struct Snapshot {
 impl Snapshot {
     /// The present keys, which are the first messages of a watch.
     pub(super) async fn now(session: &mut Session, prefix: &str, reveal: bool) -> Result<Self, Error> {
+        check_text(session, prefix).await?;
         let request = WatchRequest { pattern: format!("{prefix}*"), reveal, ..Default::default() };
         let mut stream = session.client.open(request).await?;
         let mut snapshot = Self::default();
@@ -67,9 +68,11 @@ impl Snapshot {
                 at_revision: at.revision(),
                 at_time_ms: at.time_ms(),
                 skip_gaps,
+                binary_keys: true,
                 ..Default::default()
             };
             let page = prefixes::list_keys(session, request).await?;
+            page.keys.iter().try_for_each(refuse_binary)?;
             for KeySummary { key, value, secret, expires_at_ms, .. } in page.keys {
                 let Some(value) = value.or((secret && !reveal).then(Vec::new)) else {
                     return Err(Error::Local(format!("{} is too long for the control plane", escaped(&key))));
@@ -91,4 +94,36 @@ impl Snapshot {
             None => {}
         }
     }
+}
+
+/// Refuses a prefix with a key that is not UTF-8. A watch would leave it out without a word.
+async fn check_text(session: &mut Session, prefix: &str) -> Result<(), Error> {
+    let mut token = String::new();
+    loop {
+        let page = Some(PageRequest { size: PAGE_SIZE, token });
+        let request = ListKeysRequest {
+            prefix: prefix.to_owned(),
+            page,
+            details: true,
+            binary_keys: true,
+            ..Default::default()
+        };
+        let page = session.client.call(Kind::READ, request).await?;
+        page.keys.iter().filter(|key| key.lease == 0).try_for_each(refuse_binary)?;
+        if page.next_token.is_empty() {
+            return Ok(());
+        }
+        token = page.next_token;
+    }
+}
+
+fn refuse_binary(key: &KeySummary) -> Result<(), Error> {
+    if !key.escaped {
+        return Ok(());
+    }
+    Err(Error::Local(format!(
+        "the key {} is not UTF-8, and exports and comparisons have only names of text: take a longer prefix, or use \
+         `vaylixctl backup`",
+        crate::render::key(&key.key, true)
+    )))
 }

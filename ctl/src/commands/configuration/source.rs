@@ -91,6 +91,7 @@ impl Source {
             expires_at_ms: entry.expires_at_ms.unwrap_or_default(),
         });
         let request = ApplyRequest {
+            binary_keys: true,
             prefix: prefix.to_owned(),
             entries: entries.collect(),
             prune: pruning.prune,

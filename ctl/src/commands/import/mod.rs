@@ -1,4 +1,4 @@
-//! `import etcd`: copies the keys and leases of a running etcd into an empty cluster.
+//! `import etcd`: copies the keys and leases of a running etcd, or of a [snapshot], into an empty cluster.
 //!
 //! Keys without a lease come by a restore. That keeps their versions, and lifts the revision far above
 //! etcd's: a client with a revision of etcd gets "compacted", never wrong data. [Leases](leases) and their
@@ -6,6 +6,7 @@
 
 mod etcd;
 mod leases;
+mod snapshot;
 mod source;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,6 +38,12 @@ const LEFT_OUT_SHOWN_MAX: usize = 20;
 /// How long the token of the leases' owner is valid if it cannot be revoked: a day.
 const TOKEN_TTL_MS: u64 = 24 * 3600 * 1000;
 
+/// An import may not fit in a memory limit below this many times its bytes.
+const MEMORY_PER_BYTE: u64 = 2;
+
+/// The feature level from which a cluster serves etcd's API.
+const ETCD_FEATURE_LEVEL: u32 = 4;
+
 const SOURCE_ADVICE: &str =
     "check the URL with its http:// or https://, and --from-ca-cert, --from-cert and --from-key";
 const TARGET_ADVICE: &str = "leases need the cluster's listener: start its nodes with --etcd-port and --etcd-bind, or name it with --to";
@@ -54,9 +61,13 @@ pub(super) async fn run(
     import: &EtcdImport,
     login: Option<&Login>,
 ) -> Result<(), Error> {
-    let mut etcd = connect_source(import).await?;
+    let etcd = match &import.url {
+        Some(url) => Some(connect_source(url, import).await?),
+        None => None,
+    };
     session.client.switch_to_leader().await?;
     check_empty(&mut session).await?;
+    check_finalized(&mut session).await?;
     let settings = session.client.call(Kind::READ, ListSettingsRequest {}).await?;
     let limit = |name| {
         let unknown = |_| Error::Local(format!("the cluster does not tell its {name}"));
@@ -65,12 +76,25 @@ pub(super) async fn run(
     let limits = Limits { key: limit("--max-key-bytes")?, value: limit("--max-value-bytes")? };
     // It has no name, so no secret of etcd stays on the disk, however this program ends.
     let mut backup = tempfile::tempfile().map_err(file_error(&std::env::temp_dir()))?;
-    let (mut report, leased, extent) = source::read(&mut etcd, &import.prefix, limits, &mut backup).await?;
-    report.source_changed = extent.has_changed(&mut etcd).await?;
+    let (mut report, leased, running) = match (etcd, &import.snapshot) {
+        (Some(mut etcd), _) => {
+            let (mut report, leased, extent) =
+                source::read(&mut etcd, &import.prefix, limits, &mut backup).await?;
+            report.source_changed = extent.has_changed(&mut etcd).await?;
+            (report, leased, Some((etcd, extent)))
+        }
+        (None, Some(file)) => {
+            let (report, leased) =
+                snapshot::read(file, import.skip_hash_check, &import.prefix, limits, &mut backup)?;
+            (report, leased, None)
+        }
+        (None, None) => return Err(Error::usage("name a member of etcd, or --snapshot FILE")),
+    };
 
     let owners = leases::owners(&leased, &import.lease_owner);
     let users: BTreeSet<_> = owners.values().copied().collect();
     check_users(&mut session, &users).await?;
+    check_room(&report, &owners, &settings)?;
     let mut connections = BTreeMap::new();
     for owner in &users {
         connections.insert(*owner, connect_target(&session, import, &settings).await?);
@@ -90,14 +114,19 @@ pub(super) async fn run(
         _ = tokio::signal::ctrl_c() => Err(Error::Local("interrupted".to_owned())),
     };
     if written.is_err() && traces.may_have_keys {
-        print_status("the import is incomplete: run `vaylix-client clear`, and import again")?;
+        print_status(
+            "the import is incomplete: run `vaylix-client clear`, and import again. If space was short, first raise --memory-limit-bytes, or the quota that `vaylixctl usage` shows as full",
+        )?;
     }
     clean_up(&mut session, traces).await?;
     written?;
     report.done = true;
-    match extent.has_changed(&mut etcd).await {
-        Ok(has_changed) => report.source_changed |= has_changed,
-        Err(error) => print_status(&format!("cannot tell whether etcd has changed meanwhile: {error}"))?,
+    warn_of_earlier_revision(&mut session, &report).await?;
+    if let Some((mut etcd, extent)) = running {
+        match extent.has_changed(&mut etcd).await {
+            Ok(has_changed) => report.source_changed |= has_changed,
+            Err(error) => print_status(&format!("cannot tell whether etcd has changed meanwhile: {error}"))?,
+        }
     }
     session.ui.show(&report, &format!("imported {}", contents(&report)))?;
     if report.source_changed { Err(Error::Local(changed(&report))) } else { Ok(()) }
@@ -160,6 +189,50 @@ fn setting<'a>(all: &'a ListSettingsResponse, name: &str) -> &'a str {
     all.settings.iter().find(|setting| setting.name == name).map_or("", |found| &found.value)
 }
 
+/// Names the limits of the leader that would stop the import half way.
+fn check_room(
+    report: &Report,
+    owners: &BTreeMap<i64, Owner<'_>>,
+    settings: &ListSettingsResponse,
+) -> Result<(), Error> {
+    let mut leases = BTreeMap::<_, u64>::new();
+    owners.values().for_each(|owner| *leases.entry(owner).or_default() += 1);
+    // A limit that is off, or that the node has computed, has no number here.
+    let limit = |option, unit| {
+        vaylix_settings::number(setting(settings, option), unit).ok().filter(|limit| *limit > 0)
+    };
+    let needed = leases.into_values().max().unwrap_or(0);
+    if let Some(limit) = limit("--max-leases-per-user", Unit::Count).filter(|limit| needed > *limit) {
+        return Err(Error::Local(format!(
+            "one user would get {needed} leases, and --max-leases-per-user is {limit}: raise it"
+        )));
+    }
+    let size_bytes = report.size_bytes;
+    if let Some(limit) =
+        limit("--memory-limit-bytes", Unit::Bytes).filter(|limit| MEMORY_PER_BYTE * size_bytes > *limit)
+    {
+        print_status(&format!(
+            "warning: {} may not fit: --memory-limit-bytes is {}",
+            bytes(size_bytes),
+            bytes(limit)
+        ))?;
+    }
+    Ok(())
+}
+
+/// A restore lifts the revision by the clock. An etcd that came from a snapshot of Vaylix can be beyond that.
+async fn warn_of_earlier_revision(session: &mut Session, report: &Report) -> Result<(), Error> {
+    let counting = ListKeysRequest { count: true, binary_keys: true, ..ListKeysRequest::default() };
+    let revision = session.client.call(Kind::READ, counting).await?.revision;
+    if i128::from(revision) <= i128::from(report.revision) {
+        print_status(&format!(
+            "warning: the revision of the cluster, {revision}, is not above that of etcd. Restart every client of etcd, \
+             also those that only watch: with a revision of etcd they would miss changes"
+        ))?;
+    }
+    Ok(())
+}
+
 async fn check_users(session: &mut Session, owners: &BTreeSet<Owner<'_>>) -> Result<(), Error> {
     if owners.iter().all(Option::is_none) {
         return Ok(());
@@ -198,17 +271,17 @@ async fn connect_target(
     Ok(listener)
 }
 
-async fn connect_source(import: &EtcdImport) -> Result<Etcd, Error> {
+async fn connect_source(url: &str, import: &EtcdImport) -> Result<Etcd, Error> {
     let files = ClientFiles {
         ca: import.from_ca_cert.clone(),
         identity: import.from_cert.clone().zip(import.from_key.clone()),
     };
-    let (is_encrypted, address) = match import.url.split_once("://") {
+    let (is_encrypted, address) = match url.split_once("://") {
         Some(("https", address)) => (true, address),
         Some(("http", address)) if files == ClientFiles::default() => (false, address),
         Some(("http", _)) => return Err(Error::usage("certificates need a URL with https://")),
         Some(_) => return Err(Error::usage("the URL of etcd begins with http:// or https://")),
-        None => (files != ClientFiles::default(), &*import.url),
+        None => (files != ClientFiles::default(), url),
     };
     let address = address.trim_end_matches('/');
     if address.contains(['@', ',', '/']) {
@@ -239,9 +312,20 @@ async fn connect_source(import: &EtcdImport) -> Result<Etcd, Error> {
     Ok(etcd)
 }
 
+async fn check_finalized(session: &mut Session) -> Result<(), Error> {
+    let upgrade = session.client.call(Kind::READ, GetUpgradeRequest {}).await?.upgrade.unwrap_or_default();
+    if upgrade.feature_level >= ETCD_FEATURE_LEVEL {
+        return Ok(());
+    }
+    Err(Error::Local(format!(
+        "the cluster at {} cannot serve etcd's API yet: run `vaylixctl upgrade finalize` first",
+        session.cluster()
+    )))
+}
+
 /// A restore replaces all keys.
 async fn check_empty(session: &mut Session) -> Result<(), Error> {
-    let counting = ListKeysRequest { count: true, ..ListKeysRequest::default() };
+    let counting = ListKeysRequest { count: true, binary_keys: true, ..ListKeysRequest::default() };
     match session.client.call(Kind::READ, counting).await?.count {
         Some(0) => Ok(()),
         Some(count) => Err(Error::Local(format!(

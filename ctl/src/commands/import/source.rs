@@ -70,11 +70,20 @@ pub(super) struct Extent {
     keys_by_lease: BTreeMap<i64, u64>,
 }
 
-/// The ranges of the keys with these prefixes, in order and without overlaps.
-fn ranges(prefixes: &[String]) -> Vec<RangeRequest> {
+/// The prefixes in order, without those under another one. Without any, the empty one.
+pub(super) fn distinct(prefixes: &[String]) -> Vec<&[u8]> {
     let mut prefixes: Vec<_> = prefixes.iter().map(String::as_bytes).collect();
     prefixes.sort_unstable();
     prefixes.dedup_by(|later, earlier| later.starts_with(earlier));
+    if prefixes.is_empty() { vec![&[]] } else { prefixes }
+}
+
+pub(super) fn no_such_prefix(prefix: &[u8]) -> Error {
+    Error::Local(format!("no key of etcd begins with {}", prefix.escape_ascii()))
+}
+
+/// The ranges of the keys with these prefixes, in order and without overlaps.
+fn ranges(prefixes: &[String]) -> Vec<RangeRequest> {
     let range = |prefix: &[u8]| {
         // No text has the byte 255, and to etcd the byte 0 means "no bound".
         let (key, range_end) = match prefix.split_last() {
@@ -83,7 +92,7 @@ fn ranges(prefixes: &[String]) -> Vec<RangeRequest> {
         };
         RangeRequest { key: key.into(), range_end: range_end.into(), ..RangeRequest::default() }
     };
-    if prefixes.is_empty() { vec![range(&[])] } else { prefixes.into_iter().map(range).collect() }
+    distinct(prefixes).into_iter().map(range).collect()
 }
 
 /// Writes the keys without a lease to `backup`, and returns the others.
@@ -93,23 +102,24 @@ pub(super) async fn read(
     limits: Limits,
     backup: impl Write,
 ) -> Result<(Report, Leased, Extent), Error> {
-    let (ranges, mut keys_by_lease) = (ranges(prefixes), BTreeMap::new());
-    let (mut report, mut leased, mut total) = (Report::default(), Leased::default(), 0);
+    let ranges = ranges(prefixes);
+    let mut revision = 0;
+    let mut total = 0;
     for range in &ranges {
-        let counted =
-            etcd.call(RangeRequest { count_only: true, revision: report.revision, ..range.clone() }).await?;
-        if report.revision == 0 {
-            report.revision = counted.header.unwrap_or_default().revision;
+        let counted = etcd.call(RangeRequest { count_only: true, revision, ..range.clone() }).await?;
+        if revision == 0 {
+            revision = counted.header.unwrap_or_default().revision;
         }
         if counted.count == 0 && !prefixes.is_empty() {
-            return Err(Error::Local(format!("no key of etcd begins with {}", range.key.escape_ascii())));
+            return Err(no_such_prefix(&range.key));
         }
         total += counted.count.unsigned_abs();
     }
-    let (mut progress, mut backup) =
-        (Progress::new("reading etcd".to_owned(), total), Backup::begin(backup)?);
+    let mut progress = Progress::new("reading etcd".to_owned(), total);
+    let mut sorter = Sorter::begin(limits, backup)?;
+    let mut keys_by_lease = BTreeMap::new();
     for range in &ranges {
-        let mut request = RangeRequest { revision: report.revision, limit: PAGE_KEYS, ..range.clone() };
+        let mut request = RangeRequest { revision, limit: PAGE_KEYS, ..range.clone() };
         loop {
             let page = etcd.call(request.clone()).await?;
             let next =
@@ -119,43 +129,76 @@ pub(super) async fn read(
                 if entry.lease != 0 {
                     *keys_by_lease.entry(entry.lease).or_default() += 1;
                 }
-                match check(&entry, limits) {
-                    Err(reason) => {
-                        report.left_out.push(LeftOut { key: entry.key.escape_ascii().to_string(), reason })
-                    }
-                    Ok(key) if entry.lease == 0 => {
-                        backup.add(key, &entry)?;
-                        report.key_count += 1;
-                        report.size_bytes += size(&entry);
-                    }
-                    // A slice would keep the whole page in memory.
-                    Ok(_) => leased.keys.push(KeyValue {
-                        key: entry.key.to_vec().into(),
-                        value: entry.value.to_vec().into(),
-                        ..entry
-                    }),
-                }
+                sorter.add(entry)?;
             }
             let Some(next) = next else { break };
             request.key = next;
         }
     }
-    backup.end()?;
-    let mut ids: BTreeSet<_> = leased.keys.iter().map(|entry| entry.lease).collect();
+    let mut ids = sorter.leases();
     if prefixes.is_empty() {
         ids.extend(etcd.call(LeaseLeasesRequest {}).await?.leases.iter().map(|lease| lease.id));
     }
+    let mut ttls = BTreeMap::new();
     for id in ids {
         let lease = etcd.call(LeaseTimeToLiveRequest { id, keys: false }).await?;
-        leased.ttls.extend((lease.ttl >= 0).then_some((id, lease.granted_ttl)));
+        ttls.extend((lease.ttl >= 0).then_some((id, lease.granted_ttl)));
     }
-    report.expired_key_count =
-        leased.keys.extract_if(.., |entry| !leased.ttls.contains_key(&entry.lease)).count() as u64;
-    leased.keys.sort_by_key(|entry| entry.create_revision);
-    (report.lease_count, report.leased_key_count) = (leased.ttls.len() as u64, leased.keys.len() as u64);
-    report.size_bytes += leased.keys.iter().map(size).sum::<u64>();
-    let extent = Extent { ranges, revision: report.revision, count: total, keys_by_lease };
-    Ok((report, leased, extent))
+    let (report, leased) = sorter.end(revision, ttls)?;
+    Ok((report, leased, Extent { ranges, revision, count: total, keys_by_lease }))
+}
+
+/// Divides keys into those of the backup, those with a lease, and those that cannot come along.
+pub(super) struct Sorter<W: Write> {
+    limits: Limits,
+    backup: Backup<W>,
+    leased: Vec<KeyValue>,
+    report: Report,
+}
+
+impl<W: Write> Sorter<W> {
+    pub(super) fn begin(limits: Limits, backup: W) -> io::Result<Self> {
+        Ok(Self { limits, backup: Backup::begin(backup)?, leased: Vec::new(), report: Report::default() })
+    }
+
+    pub(super) fn add(&mut self, entry: KeyValue) -> io::Result<()> {
+        match check(&entry, self.limits) {
+            Err(reason) => {
+                self.report.left_out.push(LeftOut { key: entry.key.escape_ascii().to_string(), reason })
+            }
+            Ok(()) if entry.lease == 0 => {
+                self.backup.add(&entry)?;
+                self.report.key_count += 1;
+                self.report.size_bytes += size(&entry);
+            }
+            // A slice would keep the whole page in memory.
+            Ok(()) => self.leased.push(KeyValue {
+                key: entry.key.to_vec().into(),
+                value: entry.value.to_vec().into(),
+                ..entry
+            }),
+        }
+        Ok(())
+    }
+
+    /// The leases of the keys that come along.
+    pub(super) fn leases(&self) -> BTreeSet<i64> {
+        self.leased.iter().map(|entry| entry.lease).collect()
+    }
+
+    /// Ends the backup. `ttls` has the leases that come along: the others have ended.
+    pub(super) fn end(self, revision: i64, ttls: BTreeMap<i64, i64>) -> Result<(Report, Leased), Error> {
+        let Self { backup, leased: mut keys, mut report, .. } = self;
+        backup.end()?;
+        report.revision = revision;
+        report.expired_key_count =
+            keys.extract_if(.., |entry| !ttls.contains_key(&entry.lease)).count() as u64;
+        keys.sort_by_key(|entry| entry.create_revision);
+        report.lease_count = ttls.len() as u64;
+        report.leased_key_count = keys.len() as u64;
+        report.size_bytes += keys.iter().map(size).sum::<u64>();
+        Ok((report, Leased { ttls, keys }))
+    }
 }
 
 impl Extent {
@@ -191,9 +234,9 @@ fn size(entry: &KeyValue) -> u64 {
     (entry.key.len() + entry.value.len()) as u64
 }
 
-/// The key as text, or why the cluster cannot take the entry.
-fn check(entry: &KeyValue, limits: Limits) -> Result<&str, String> {
-    let key = std::str::from_utf8(&entry.key).map_err(|_| "the key is not UTF-8")?;
+/// Why the cluster cannot take the entry.
+fn check(entry: &KeyValue, limits: Limits) -> Result<(), String> {
+    let key = &entry.key;
     if key.len() as u64 > limits.key {
         return Err(format!("the key has {} bytes, and --max-key-bytes is {}", key.len(), limits.key));
     }
@@ -204,7 +247,7 @@ fn check(entry: &KeyValue, limits: Limits) -> Result<&str, String> {
             limits.value
         ));
     }
-    Ok(key)
+    Ok(())
 }
 
 /// A backup of version 2 that is being written.
@@ -223,9 +266,13 @@ impl<W: Write> Backup<W> {
         Ok(Self { sink, separator: "" })
     }
 
-    fn add(&mut self, key: &str, entry: &KeyValue) -> io::Result<()> {
+    fn add(&mut self, entry: &KeyValue) -> io::Result<()> {
+        let (member, key) = match str::from_utf8(&entry.key) {
+            Ok(text) => ("key", text.to_owned()),
+            Err(_) => ("key_base64", STANDARD.encode(&entry.key)),
+        };
         let entry =
-            json!({ "key": key, "value_base64": STANDARD.encode(&entry.value), "version": entry.version });
+            json!({ member: key, "value_base64": STANDARD.encode(&entry.value), "version": entry.version });
         write!(self.sink, "{}{entry}", std::mem::replace(&mut self.separator, ","))
     }
 

@@ -16,6 +16,7 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 use super::{DecodeError, FORMAT, Image, KeyMode, reject_if, write_entry, write_numbers, write_parts};
+use crate::key::Key;
 use crate::state::entry::Entry;
 use crate::state::key_history::{ChangeCause, KeyHistory, Log, Moment, Origin, Record};
 use crate::state::view::StateView;
@@ -25,7 +26,7 @@ const HAS_OLD: u8 = 2;
 const HAS_NEW: u8 = 4;
 const HAS_GAP: u8 = 8;
 
-const NO_TEXT: &str = "a key or an author in the history is not UTF-8";
+const NO_TEXT: &str = "a prefix or an author in the history is not UTF-8";
 
 pub(super) fn write(sink: &mut impl Write, history: &KeyHistory) -> io::Result<()> {
     for log in history.logs() {
@@ -44,7 +45,7 @@ pub(super) fn write(sink: &mut impl Write, history: &KeyHistory) -> io::Result<(
                 + u8::from(record.new.is_some()) * HAS_NEW
                 + u8::from(record.gap_until.is_some()) * HAS_GAP;
             sink.write_all(&[flags, record.cause as u8])?;
-            write_parts(sink, [record.key.as_bytes()])?;
+            write_parts(sink, [&record.key])?;
             if has_origin {
                 write_numbers(sink, [at.revision, at.time_ms, *recorded_count, *unrecorded_count])?;
                 write_parts(sink, [user, token, message].map(|text| text.as_bytes()))?;
@@ -95,7 +96,7 @@ impl<R: Read> Image<R> {
         reject_if(flags >= 2 * HAS_GAP, "invalid flags in the history")?;
         let cause = ChangeCause::ALL.get(usize::from(cause));
         let cause = *cause.ok_or(DecodeError::Malformed("unknown cause in the history"))?;
-        let key = self.text(key_len, NO_TEXT)?;
+        let key = Key::from(self.key(key_len)?);
         let origin = if flags & HAS_ORIGIN == 0 {
             Arc::clone(last.ok_or(DecodeError::Malformed("a change without an origin"))?)
         } else {
@@ -106,7 +107,7 @@ impl<R: Read> Image<R> {
         };
         let mut entry = |flag: u8| (flags & flag != 0).then(|| self.entry()).transpose();
         let (old, new): (Option<Entry>, Option<Entry>) = (entry(HAS_OLD)?, entry(HAS_NEW)?);
-        reject_if(old.iter().chain(&new).any(|entry| key != entry.key()), "a change of two keys")?;
+        reject_if(old.iter().chain(&new).any(|entry| *key != *entry.key_bytes()), "a change of two keys")?;
         let mut record = Record::new(key, &origin, cause, old.as_ref(), new.as_ref());
         record.gap_until = (flags & HAS_GAP != 0).then(|| self.moment()).transpose()?;
         Ok(record)

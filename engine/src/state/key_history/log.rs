@@ -10,6 +10,7 @@ use imbl::{OrdMap, OrdSet};
 use twox_hash::XxHash3_128;
 
 use super::record::{Moment, Record};
+use crate::key::{Key, text_start};
 use crate::prefixes::{HistoryLimits, common_prefix};
 use crate::state::digest::Sum;
 
@@ -25,12 +26,13 @@ const ERASED_SHARES: u64 = 8;
 const PART_FLOORS_MAX: usize = 64;
 
 /// The newest revision first, and its keys in order.
-type Place = (Reverse<u64>, ByteString);
+type Place = (Reverse<u64>, Key);
 
 /// Invariants:
 /// - both maps have the same records;
 /// - every change of a key after [its floor](Self::floor_of) has a record, or lies in the gap before one;
-/// - `bytes` counts each record, and the origin of each revision once; `sizes` and `by_size` have its parts.
+/// - `bytes` counts each record, and the origin of each revision once; `sizes`, `by_size` and `by_author`
+///   have its parts.
 #[derive(Clone)]
 pub(in crate::state) struct Log {
     limits: HistoryLimits,
@@ -40,12 +42,21 @@ pub(in crate::state) struct Log {
     part_floors: OrdMap<ByteString, Moment>,
     by_revision: OrdMap<Place, Arc<Record>>,
     /// The oldest first, and never empty.
-    by_key: OrdMap<ByteString, Arc<VecDeque<Arc<Record>>>>,
+    by_key: OrdMap<Key, Arc<VecDeque<Arc<Record>>>>,
     bytes: u64,
     /// The bytes of each revision, and the same pairs the other way round.
     sizes: OrdMap<u64, u64>,
     by_size: OrdSet<(u64, u64)>,
+    /// The users that have a revision.
+    by_author: OrdMap<Box<str>, Authored>,
     sum: Sum,
+}
+
+/// The revisions of one user, and their bytes.
+#[derive(Clone, Default)]
+struct Authored {
+    revisions: OrdSet<u64>,
+    bytes: u64,
 }
 
 impl Log {
@@ -59,6 +70,7 @@ impl Log {
             bytes: 0,
             sizes: OrdMap::new(),
             by_size: OrdSet::new(),
+            by_author: OrdMap::new(),
             sum: Sum::default(),
         }
     }
@@ -91,8 +103,9 @@ impl Log {
     }
 
     /// The moment from which on the changes of a key are recorded.
-    pub(super) fn floor_of(&self, key: &str) -> Moment {
-        let parts = self.part_floors.iter().filter(|(part, _)| key.starts_with(&***part));
+    pub(super) fn floor_of(&self, key: impl AsRef<[u8]>) -> Moment {
+        let key = key.as_ref();
+        let parts = self.part_floors.iter().filter(|(part, _)| key.starts_with(part.as_bytes()));
         parts.map(|(_, floor)| *floor).fold(self.floor, Moment::max)
     }
 
@@ -137,12 +150,16 @@ impl Log {
     }
 
     /// The same from a key of a revision on.
-    pub(super) fn iter_from(&self, revision: u64, key: &str) -> impl Iterator<Item = &Arc<Record>> + use<'_> {
-        self.by_revision.range((Reverse(revision), ByteString::from(key))..).map(|(_, record)| record)
+    pub(super) fn iter_from(
+        &self,
+        revision: u64,
+        key: &[u8],
+    ) -> impl Iterator<Item = &Arc<Record>> + use<'_> {
+        self.by_revision.range((Reverse(revision), Key::from(key))..).map(|(_, record)| record)
     }
 
     /// The oldest first.
-    pub(super) fn of_key(&self, key: &str) -> impl DoubleEndedIterator<Item = &Arc<Record>> + use<'_> {
+    pub(super) fn of_key(&self, key: &[u8]) -> impl DoubleEndedIterator<Item = &Arc<Record>> + use<'_> {
         self.by_key.get(key).into_iter().flat_map(|records| records.iter())
     }
 
@@ -164,7 +181,7 @@ impl Log {
         self.fit_key(&key);
     }
 
-    fn fit_key(&mut self, key: &str) {
+    fn fit_key(&mut self, key: &[u8]) {
         let Some(records) = self.by_key.get(key) else { return };
         let mut bytes = 0;
         let fitting = records.iter().rev().take(KEY_RECORDS_MAX).take_while(|record| {
@@ -181,6 +198,56 @@ impl Log {
         while self.overflows_with(0) {
             self.drop_oldest_revision();
         }
+    }
+
+    /// The same, but an author with more than half of the limit loses its own oldest revisions. So one user
+    /// cannot push out the changes of all others. `newest` is the last revision, and `prefix` that of this
+    /// log.
+    pub(super) fn fit_by_author(&mut self, newest: u64, prefix: &str) {
+        while self.overflows_with(0) {
+            let Some(revision) = self.excess_revision(newest) else {
+                self.drop_oldest_revision();
+                continue;
+            };
+            if let Some((part, at)) = self.remove_revision(revision) {
+                self.raise_floor_around(&part, at, prefix);
+            }
+        }
+    }
+
+    /// The revision that such an author loses next; none if the oldest revision of all has to go.
+    fn excess_revision(&self, newest: u64) -> Option<u64> {
+        let &(largest_bytes, largest) = self.by_size.get_max()?;
+        let counted_bytes = |authored: &Authored| match authored.revisions.contains(&largest) {
+            true => authored.bytes - largest_bytes.min(self.limits.exempt_bytes()),
+            false => authored.bytes,
+        };
+        let half = self.limits.bytes / 2;
+        let candidates = self.by_author.values().filter(|authored| authored.bytes > half);
+        let heaviest = candidates.max_by_key(|authored| counted_bytes(authored))?;
+        let has_oldest = heaviest.revisions.get_min() == self.sizes.get_min().map(|(oldest, _)| oldest);
+        if has_oldest || counted_bytes(heaviest) <= half {
+            return None;
+        }
+        heaviest.revisions.iter().copied().find(|revision| ![largest, newest].contains(revision))
+    }
+
+    /// Raises the floor of the keys with a prefix. Without room for another part, it widens the nearest part
+    /// instead of raising the floor of all keys: the keys of one author stay within the folder that it may
+    /// write.
+    fn raise_floor_around(&mut self, mut part: &str, mut floor: Moment, prefix: &str) {
+        if floor <= self.floor_of(part) {
+            return;
+        }
+        if self.part_floors.len() >= PART_FLOORS_MAX && !self.part_floors.contains_key(part) {
+            let shared_len = self.part_floors.keys().map(|other| common_prefix(part, other).len()).max();
+            part = &part[..shared_len.unwrap_or(0)];
+            let covered: Vec<_> =
+                self.part_floors.keys().filter(|other| other.starts_with(part)).cloned().collect();
+            floor =
+                covered.iter().filter_map(|other| self.part_floors.remove(other)).fold(floor, Moment::max);
+        }
+        self.raise_floor_under(part, floor, prefix);
     }
 
     /// Whether it would exceed its limit with another revision of this size.
@@ -222,11 +289,11 @@ impl Log {
     }
 
     fn of_revision(&self, revision: u64) -> impl Iterator<Item = &Arc<Record>> {
-        self.iter_from(revision, "").take_while(move |record| record.origin.at.revision == revision)
+        self.iter_from(revision, &[]).take_while(move |record| record.origin.at.revision == revision)
     }
 
     /// The keys of a revision in order, each with the place of that record among its own.
-    fn places_of(&self, revision: u64) -> Vec<(ByteString, usize)> {
+    fn places_of(&self, revision: u64) -> Vec<(Key, usize)> {
         let with_place = |record: &Arc<Record>| {
             let place = self.of_key(&record.key).position(|own| own.origin.at.revision == revision);
             (record.key.clone(), place.expect("both maps have the same records"))
@@ -236,12 +303,24 @@ impl Log {
 
     /// Drops a revision and keeps older ones. Only the common prefix of its keys gets it as its floor.
     fn drop_revision(&mut self, revision: u64, prefix: &str) {
-        let Some(at) = self.of_revision(revision).next().map(|record| record.origin.at) else { return };
+        if let Some((part, at)) = self.remove_revision(revision) {
+            self.raise_floor_under(&part, at, prefix);
+        }
+    }
+
+    /// Removes the records of a revision. Returns the common prefix of their keys, and their moment.
+    fn remove_revision(&mut self, revision: u64) -> Option<(String, Moment)> {
+        let at = self.of_revision(revision).next()?.origin.at;
         let places = self.places_of(revision);
         for (key, place) in &places {
             self.remove(key, *place);
         }
-        let part = places.iter().map(|(key, _)| &**key).reduce(common_prefix).unwrap_or_default();
+        let part = places.iter().map(|(key, _)| text_start(key)).reduce(common_prefix)?;
+        Some((part.to_owned(), at))
+    }
+
+    /// Raises the floor of the keys that begin with `part`. `prefix` is that of this log.
+    fn raise_floor_under(&mut self, part: &str, at: Moment, prefix: &str) {
         if part.len() > prefix.len() {
             self.raise_floor_of(&part.into(), at);
         } else {
@@ -258,14 +337,14 @@ impl Log {
     /// Returns the number of its records.
     pub(super) fn drop_oldest_revision(&mut self) -> usize {
         let Some(at) = self.by_revision.get_max().map(|(_, oldest)| oldest.origin.at) else { return 0 };
-        let keys: Vec<_> = self.iter_from(at.revision, "").map(|record| record.key.clone()).collect();
+        let keys: Vec<_> = self.iter_from(at.revision, &[]).map(|record| record.key.clone()).collect();
         keys.iter().for_each(|key| _ = self.remove_oldest_of(key));
         self.raise_floor(at);
         keys.len()
     }
 
     /// Takes the records of the wanted keys with a prefix from another log. This log has none of these keys.
-    pub(super) fn adopt(&mut self, source: &Self, prefix: &str, is_wanted: impl Fn(&str) -> bool) {
+    pub(super) fn adopt(&mut self, source: &Self, prefix: &str, is_wanted: impl Fn(&[u8]) -> bool) {
         for (part, floor) in source.part_floors().filter(|(part, _)| part.starts_with(prefix)) {
             self.raise_floor_of(part, *floor);
         }
@@ -283,20 +362,21 @@ impl Log {
     }
 
     /// Erases the values in the records of a key. Returns how many records had some.
-    pub(super) fn erase(&mut self, key: &str) -> u64 {
+    pub(super) fn erase(&mut self, key: &[u8]) -> u64 {
         let places = self.of_key(key).enumerate().filter(|(_, record)| !record.is_erased());
         let places: Vec<usize> = places.map(|(place, _)| place).collect();
         places.iter().for_each(|place| self.replace(key, *place, Record::erased));
         places.len() as u64
     }
 
-    fn keys_under(&self, prefix: &str) -> impl Iterator<Item = &ByteString> {
-        let from = self.by_key.range::<_, str>((Bound::Included(prefix), Bound::Unbounded));
+    fn keys_under(&self, prefix: &str) -> impl Iterator<Item = &Key> {
+        let prefix = prefix.as_bytes();
+        let from = self.by_key.range::<_, [u8]>((Bound::Included(prefix), Bound::Unbounded));
         from.map(|(key, _)| key).take_while(move |key| key.starts_with(prefix))
     }
 
     /// Replaces a record of a key; the oldest has the place 0.
-    fn replace(&mut self, key: &str, place: usize, change: impl FnOnce(&Record) -> Record) {
+    fn replace(&mut self, key: &[u8], place: usize, change: impl FnOnce(&Record) -> Record) {
         let records = Arc::make_mut(self.by_key.get_mut(key).expect("the key has a record"));
         let changed = Arc::new(change(&records[place]));
         let before = std::mem::replace(&mut records[place], Arc::clone(&changed));
@@ -305,12 +385,12 @@ impl Log {
     }
 
     /// Returns when the removed change was made.
-    fn remove_oldest_of(&mut self, key: &str) -> Option<Moment> {
+    fn remove_oldest_of(&mut self, key: &[u8]) -> Option<Moment> {
         self.remove(key, 0)
     }
 
     /// The same for any record of a key; the oldest has the place 0.
-    fn remove(&mut self, key: &str, place: usize) -> Option<Moment> {
+    fn remove(&mut self, key: &[u8], place: usize) -> Option<Moment> {
         let records = Arc::make_mut(self.by_key.get_mut(key)?);
         let removed = records.remove(place)?;
         if records.is_empty() {
@@ -345,6 +425,21 @@ impl Log {
             self.by_size.insert((after, revision));
         }
         self.bytes = self.bytes - before + after;
+
+        let user = &record.origin.user;
+        let authored = match self.by_author.get_mut(user) {
+            Some(authored) => authored,
+            None => self.by_author.entry(user.clone()).or_default(),
+        };
+        authored.bytes = authored.bytes - before + after;
+        if before == 0 {
+            authored.revisions.insert(revision);
+        } else if after == 0 {
+            authored.revisions.remove(&revision);
+        }
+        if authored.revisions.is_empty() {
+            self.by_author.remove(user);
+        }
     }
 }
 

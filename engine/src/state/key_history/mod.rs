@@ -14,6 +14,8 @@
 //!   values to it, and then their records, which raises the floor of their keys. One that is too large is recorded
 //!   without values; if that does not fit either, it only raises the floor. So records can be older than a floor,
 //!   and changes between them are missing.
+//! - **An author** with more than half of a full history loses its own oldest revisions, from feature level 5
+//!   on. That raises the floor of their keys only.
 //! - **A key** drops its own oldest records when it has too many, so that it cannot evict other keys. Its
 //!   oldest record then follows a *gap*.
 
@@ -35,6 +37,7 @@ use super::entry::Entry;
 use super::index::{Changes, discard};
 use super::keyspace::Keyspace;
 use crate::feature_level::FeatureLevel;
+use crate::key::end_of;
 use crate::prefixes::{HistoryLimits, ManagedPrefixes};
 
 /// The managed prefixes, and the recorded changes of their keys. Cloning is O(1).
@@ -58,7 +61,7 @@ pub(super) struct Source<'a> {
 
 /// The entries of a key before and after a revision, as its history sees them.
 struct Difference<'a> {
-    key: &'a str,
+    key: &'a [u8],
     old: Option<&'a Entry>,
     new: Option<&'a Entry>,
 }
@@ -140,7 +143,7 @@ impl KeyHistory {
         for managed in prefixes.iter() {
             let Some(limits) = managed.rules.history else { continue };
             let prefix = &managed.prefix;
-            let decides = |key: &str| prefixes.deciding(key).is_some_and(|found| found.prefix == *prefix);
+            let decides = |key: &[u8]| prefixes.deciding(key).is_some_and(|found| found.prefix == *prefix);
             let mut log = self.logs.get(prefix).cloned().unwrap_or_else(|| {
                 // Its keys come from the prefix that has decided about them so far.
                 let source = self.log_of(prefix);
@@ -150,7 +153,7 @@ impl KeyHistory {
             });
             log.set_limits(limits);
             let before = self.prefixes.iter().map(|before| &before.prefix);
-            for gone in before.filter(|before| *before != prefix && decides(before)) {
+            for gone in before.filter(|before| *before != prefix && decides(before.as_bytes())) {
                 let source = self.logs.get(gone);
                 log.raise_floor_of(gone, source.map_or(now, Log::floor));
                 source.into_iter().for_each(|source| log.adopt(source, gone, decides));
@@ -174,8 +177,8 @@ impl KeyHistory {
         if let Some(replaced) = changes.replaced() {
             return self.record_replacement(replaced, keys, source);
         }
-        let is_recorded = |key: &[u8]| str::from_utf8(key).is_ok_and(|key| self.prefixes.records(key));
-        if !changes.each().iter().any(|change| is_recorded(change.key())) {
+
+        if !changes.each().iter().any(|change| self.prefixes.records(change.key())) {
             return;
         }
         let net = changes.net().into_iter().filter_map(|(old, new)| self.difference(old, new, source.level));
@@ -192,16 +195,17 @@ impl KeyHistory {
 
     /// Compares the keys with history before and after all were replaced.
     fn record_replacement(&mut self, before: &Keyspace, after: &Keyspace, source: Source<'_>) {
-        let live = |key| after.live(key, source.at.time_ms);
+        let live = |key: &[u8]| after.live(key, source.at.time_ms);
         let prefixes = self.prefixes.clone();
         let mut by_prefix = BTreeMap::new();
         let mut compared_count = 0;
         for managed in prefixes.iter() {
             let Some(limits) = managed.rules.history else { continue };
             let own = |keys| decided_by(&prefixes, &managed.prefix, keys);
-            let kept = own(before).inspect(|_| compared_count += 1).map(|old| (Some(old), live(old.key())));
-            let added = own(after).filter(|new| before.get(new.key()).is_none());
-            let all = kept.chain(added.map(|new| (None, live(new.key()))));
+            let kept =
+                own(before).inspect(|_| compared_count += 1).map(|old| (Some(old), live(old.key_bytes())));
+            let added = own(after).filter(|new| before.get(new.key_bytes()).is_none());
+            let all = kept.chain(added.map(|new| (None, live(new.key_bytes()))));
             let all = all.filter_map(|(old, new)| self.difference(old, new, source.level));
             // A revision that does not fit leaves no record, so the rest of it need not be known.
             let mut bytes = 0;
@@ -224,7 +228,7 @@ impl KeyHistory {
         new: Option<&'a Entry>,
         level: FeatureLevel,
     ) -> Option<Difference<'a>> {
-        let key = old.or(new)?.key();
+        let key = old.or(new)?.key_bytes();
         if level >= FeatureLevel::WHOLE_HISTORY && (unleased(old).is_some() || self.is_setting(key)) {
             return Some(Difference { key, old, new });
         }
@@ -233,7 +237,7 @@ impl KeyHistory {
     }
 
     /// Whether the changes of a key are recorded also while it has a lease.
-    fn is_setting(&self, key: &str) -> bool {
+    fn is_setting(&self, key: &[u8]) -> bool {
         let is_flag = self.prefixes.deciding(key).is_some_and(|managed| managed.rules.flags.is_some());
         is_flag || self.of_key(key).next().is_some()
     }
@@ -266,12 +270,15 @@ impl KeyHistory {
             if spares_older {
                 log.make_room_for(source.at.revision, &prefix);
             }
+            if source.level >= FeatureLevel::HISTORY_SHARES {
+                log.fit_by_author(source.at.revision, &prefix);
+            }
             log.fit();
         }
     }
 
     /// Erases the values in the records of a key. Returns how many records had some.
-    pub(super) fn forget(&mut self, key: &str) -> u64 {
+    pub(super) fn forget(&mut self, key: &[u8]) -> u64 {
         let log = self.prefixes.deciding(key).and_then(|managed| self.logs.get_mut(&managed.prefix));
         log.map_or(0, |log| log.erase(key))
     }
@@ -313,13 +320,12 @@ fn decided_by<'a>(
     let mut entries = keys.iter_from_bytes(prefix.as_bytes());
     std::iter::from_fn(move || {
         loop {
-            let entry = entries.next().filter(|entry| entry.key().starts_with(prefix))?;
-            let deciding = &prefixes.deciding(entry.key())?.prefix;
+            let entry = entries.next().filter(|entry| entry.key_bytes().starts_with(prefix.as_bytes()))?;
+            let deciding = &prefixes.deciding(entry.key_bytes())?.prefix;
             if deciding == prefix {
                 return Some(entry);
             }
-            // No text has this byte, so it sorts after every key with that prefix.
-            entries = keys.iter_from_bytes(&[deciding.as_bytes().as_ref(), &[0xFF]].concat());
+            entries = keys.iter_from_bytes(&end_of(deciding)?);
         }
     })
 }

@@ -5,11 +5,10 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use bytestring::ByteString;
-
 use super::KeyHistory;
 use super::log::Log;
 use super::record::{Moment, Origin, Record};
+use crate::key::Key;
 use crate::state::entry::Entry;
 
 /// A point in the past.
@@ -38,7 +37,7 @@ pub enum Unavailable {
     /// It begins only then.
     Before(Moment),
     /// It knows this key, or the keys of this pattern, only from then on.
-    Gap(ByteString, Moment),
+    Gap(Key, Moment),
 }
 
 /// How much history some keys have.
@@ -55,9 +54,9 @@ pub struct Extent {
 /// The keys with history under a prefix that have changed since a point in the past.
 pub struct Past<'a> {
     /// Their entries at that point; none if they were missing.
-    pub changed: BTreeMap<&'a str, Option<&'a Entry>>,
+    pub changed: BTreeMap<&'a [u8], Option<&'a Entry>>,
     /// Those whose entries are not known, each with the moment from which on they are.
-    pub unknown: BTreeMap<&'a str, Moment>,
+    pub unknown: BTreeMap<&'a [u8], Moment>,
     /// The same for longer prefixes whose history begins later.
     late_prefixes: Vec<(&'a str, Moment)>,
     history: &'a KeyHistory,
@@ -69,20 +68,20 @@ impl<'a> Past<'a> {
     ///
     /// # Errors
     /// The gap that ends last.
-    pub fn check_known(&self, is_wanted: impl Fn(&str) -> bool) -> Result<(), Unavailable> {
+    pub fn check_known(&self, is_wanted: impl Fn(&[u8]) -> bool) -> Result<(), Unavailable> {
         self.gaps(is_wanted).max().map_or(Ok(()), |(until, keys)| Err(Unavailable::Gap(keys, until)))
     }
 
     /// The wanted keys that are not known, and the patterns of late prefixes, each after the end of its gap.
-    pub fn gaps(&self, is_wanted: impl Fn(&str) -> bool) -> impl Iterator<Item = (Moment, ByteString)> {
+    pub fn gaps(&self, is_wanted: impl Fn(&[u8]) -> bool) -> impl Iterator<Item = (Moment, Key)> {
         let gaps = self.unknown.iter().filter(move |(key, _)| is_wanted(key));
         let late = self.late_prefixes.iter().map(|(prefix, floor)| (*floor, format!("{prefix}*").into()));
-        gaps.map(|(key, until)| (*until, ByteString::from(*key))).chain(late)
+        gaps.map(|(key, until)| (*until, Key::from(*key))).chain(late)
     }
 
     /// Whether the entry of a key with history is known.
     #[must_use]
-    pub fn knows(&self, key: &str) -> bool {
+    pub fn knows(&self, key: &[u8]) -> bool {
         let is_late = || self.history.log_of(key).is_some_and(|log| self.at.is_before(log.floor_of(key)));
         !self.unknown.contains_key(key) && (self.late_prefixes.is_empty() || !is_late())
     }
@@ -90,13 +89,13 @@ impl<'a> Past<'a> {
     /// The known entries at that point from a key on, in order. `present` are those from the same key on now.
     pub fn entries(
         self,
-        from: Bound<&'a str>,
+        from: Bound<&'a [u8]>,
         present: impl Iterator<Item = &'a Entry>,
     ) -> impl Iterator<Item = &'a Entry> {
         let earlier: Vec<_> =
-            self.changed.range::<&str, _>((from, Bound::Unbounded)).filter_map(|(_, then)| *then).collect();
-        let is_same = move |key: &str| !self.changed.contains_key(key) && self.knows(key);
-        let mut same = present.filter(move |entry| is_same(entry.key())).peekable();
+            self.changed.range::<&[u8], _>((from, Bound::Unbounded)).filter_map(|(_, then)| *then).collect();
+        let is_same = move |key: &[u8]| !self.changed.contains_key(key) && self.knows(key);
+        let mut same = present.filter(move |entry| is_same(entry.key_bytes())).peekable();
         let mut earlier = earlier.into_iter().peekable();
         std::iter::from_fn(move || {
             earlier.next_if(|then| same.peek().is_none_or(|next| then < next)).or_else(|| same.next())
@@ -105,7 +104,7 @@ impl<'a> Past<'a> {
 }
 
 impl KeyHistory {
-    pub(super) fn log_of(&self, key: &str) -> Option<&Log> {
+    pub(super) fn log_of(&self, key: impl AsRef<[u8]>) -> Option<&Log> {
         self.logs.get(&self.prefixes.deciding(key)?.prefix)
     }
 
@@ -115,7 +114,8 @@ impl KeyHistory {
 
     /// That of the prefix that decides about a key; none if it has no history.
     #[must_use]
-    pub fn extent(&self, key: &str) -> Option<Extent> {
+    pub fn extent(&self, key: impl AsRef<[u8]>) -> Option<Extent> {
+        let key = key.as_ref();
         self.log_of(key).map(|log| Extent {
             floor: log.floor_of(key),
             bytes: log.bytes(),
@@ -146,7 +146,7 @@ impl KeyHistory {
     /// and [sizes](Record::bytes_of). Changes that are small for their history do not count.
     pub fn strained_by<'k>(
         &self,
-        records: impl Iterator<Item = (&'k str, u64)>,
+        records: impl Iterator<Item = (&'k [u8], u64)>,
         is_one_revision: bool,
     ) -> Option<&str> {
         let mut by_prefix = BTreeMap::new();
@@ -172,13 +172,13 @@ impl KeyHistory {
     #[must_use]
     pub fn follows(&self, entry: &Entry) -> bool {
         match entry.lease() {
-            None => self.prefixes.records(entry.key()),
-            Some(_) => self.of_key(entry.key()).next().is_some_and(|last| last.new.is_some()),
+            None => self.prefixes.records(entry.key_bytes()),
+            Some(_) => self.of_key(entry.key_bytes()).next().is_some_and(|last| last.new.is_some()),
         }
     }
 
     /// The records of a key, the newest first.
-    pub fn of_key(&self, key: &str) -> impl Iterator<Item = &Arc<Record>> + use<'_> {
+    pub fn of_key(&self, key: &[u8]) -> impl Iterator<Item = &Arc<Record>> + use<'_> {
         self.log_of(key).map(|log| log.of_key(key).rev()).into_iter().flatten()
     }
 
@@ -192,7 +192,7 @@ impl KeyHistory {
             }
             None => record.origin.at.revision == entry.modified(),
         };
-        self.of_key(entry.key()).find(has_written).map(|record| &record.origin)
+        self.of_key(entry.key_bytes()).find(has_written).map(|record| &record.origin)
     }
 
     /// The records under a prefix from a key of a revision on: the newest revision first, and its keys in
@@ -200,7 +200,7 @@ impl KeyHistory {
     pub fn under<'a>(
         &'a self,
         prefix: &'a str,
-        (revision, key): (u64, &str),
+        (revision, key): (u64, &[u8]),
     ) -> impl Iterator<Item = &'a Arc<Record>> + use<'a> {
         let mut logs: Vec<_> = self.logs_under(prefix).map(|log| log.iter_from(revision, key)).collect();
         let head = |index: usize, record: &'a Arc<Record>| {
@@ -213,7 +213,7 @@ impl KeyHistory {
             heads.extend(logs[index].next().map(|next| head(index, next)));
             Some(record)
         });
-        merged.filter(move |record| record.key.starts_with(prefix))
+        merged.filter(move |record| record.key.starts_with(prefix.as_bytes()))
     }
 
     /// The records of a revision under a prefix.
@@ -223,15 +223,18 @@ impl KeyHistory {
         revision: u64,
     ) -> impl Iterator<Item = &'a Arc<Record>> {
         let is_wanted = move |record: &&Arc<Record>| {
-            record.origin.at.revision == revision && record.key.starts_with(prefix)
+            record.origin.at.revision == revision && record.key.starts_with(prefix.as_bytes())
         };
-        self.logs_under(prefix).flat_map(move |log| log.iter_from(revision, prefix).take_while(is_wanted))
+        self.logs_under(prefix)
+            .flat_map(move |log| log.iter_from(revision, prefix.as_bytes()).take_while(is_wanted))
     }
 
     /// The records under a prefix after a point, each log's newest first. The work ends with that point.
     pub fn after<'a>(&'a self, prefix: &'a str, at: At) -> impl Iterator<Item = &'a Arc<Record>> {
         let later = move |log: &'a Log| log.iter().take_while(move |record| at.is_before(record.origin.at));
-        self.logs_under(prefix).flat_map(later).filter(move |record| record.key.starts_with(prefix))
+        self.logs_under(prefix)
+            .flat_map(later)
+            .filter(move |record| record.key.starts_with(prefix.as_bytes()))
     }
 
     /// What has changed under a prefix since a point in the past.

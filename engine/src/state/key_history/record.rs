@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use bytestring::ByteString;
 use twox_hash::XxHash3_128;
 
+use crate::key::Key;
 use crate::state::digest::hash_of_entry;
 use crate::state::entry::Entry;
 
@@ -106,7 +106,7 @@ impl ChangeCause {
 #[derive(Clone, Debug)]
 pub struct Record {
     /// The key.
-    pub key: ByteString,
+    pub key: Key,
     /// Who, when and why.
     pub origin: Arc<Origin>,
     /// What has happened.
@@ -123,14 +123,14 @@ pub struct Record {
 
 impl Record {
     pub(in crate::state) fn new(
-        key: ByteString,
+        key: Key,
         origin: &Arc<Origin>,
         cause: ChangeCause,
         old: Option<&Entry>,
         new: Option<&Entry>,
     ) -> Self {
         let hashes = [old, new].map(|entry| entry.map_or(0, hash_of_entry).to_le_bytes());
-        let entries_hash = XxHash3_128::oneshot(&[hashes.as_flattened(), key.as_bytes()].concat());
+        let entries_hash = XxHash3_128::oneshot(&[hashes.as_flattened(), &key].concat());
         let (origin, old, new) = (Arc::clone(origin), old.cloned(), new.cloned());
         Self { key, origin, cause, old, new, gap_until: None, entries_hash }
     }
@@ -157,7 +157,7 @@ impl Record {
 
     /// The same for a change of a key between these values.
     #[must_use]
-    pub fn bytes_of(key: &str, values: [Option<&[u8]>; 2]) -> u64 {
+    pub fn bytes_of(key: &[u8], values: [Option<&[u8]>; 2]) -> u64 {
         let entries = values.into_iter().flatten().map(|value| key.len() + value.len());
         (RECORD_BYTES + key.len() + entries.sum::<usize>()) as u64
     }

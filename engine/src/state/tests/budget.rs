@@ -3,7 +3,10 @@
 
 use super::*;
 use crate::op::Pair;
-use crate::state::budget::{BYTES_COPIED_MAX, KEYS_CHANGED_MAX, KEYS_EXAMINED_MAX, OverBudget};
+use crate::state::budget::{
+    BYTES_COPIED_MAX, COMPARED_BYTES_PER_KEY, KEYS_CHANGED_MAX, KEYS_EXAMINED_MAX, NUMBER_BYTES_MAX,
+    OverBudget,
+};
 
 fn filled(level: FeatureLevel, keys: usize, key_len: usize) -> Fixture {
     let mut fixture = Fixture::activated(level);
@@ -26,7 +29,13 @@ impl Fixture {
         assert_eq!(self.exec(steps), Outcome::Failed(ApplyError::Step { position: steps.len(), error }));
         let after = self.state.root();
         assert_eq!((after.keys.sum(), after.revision()), (before.keys.sum(), before.revision()));
-        assert!(before.iter().step_by(1000).all(|entry| self.state.reader().get(entry.key(), 0).is_some()));
+        assert!(
+            before.iter().step_by(1000).all(|entry| self
+                .state
+                .reader()
+                .get(entry.key_text().unwrap(), 0)
+                .is_some())
+        );
     }
 
     #[track_caller]
@@ -103,4 +112,41 @@ fn a_batch_keeps_no_more_changes_than_the_history_takes() {
     assert_eq!((kept, floor, reader.history().end().position), (4, revision + 96, position + 100));
     assert_eq!(reader.history().read(position, 1, |_| true), Err(ResyncReason::HistoryLost));
     assert_eq!(reader.history().position_after(floor), Ok(position + 96));
+}
+
+#[test]
+fn from_level_5_on_long_keys_count_several_times_also_for_a_prefix() {
+    let steps = |count| vec![scan(u64::MAX, Some("k/*"), None); count];
+    let within = KEYS_EXAMINED_MAX / 1000 / (1 + 1000 / COMPARED_BYTES_PER_KEY);
+    let mut fixture = filled(FeatureLevel::WEIGHED_BUDGETS, 1000, 1000);
+    fixture.admits(&steps(within));
+    fixture.refuses(&steps(within + 1), OverBudget::KeysExamined);
+    filled(FeatureLevel::BUDGETS, 1000, 1000).admits(&steps(within + 1));
+}
+
+#[test]
+fn from_level_5_on_a_long_value_is_no_number() {
+    for (level, len, is_number) in [
+        (FeatureLevel::BUDGETS, NUMBER_BYTES_MAX + 1, true),
+        (FeatureLevel::WEIGHED_BUDGETS, NUMBER_BYTES_MAX, true),
+        (FeatureLevel::WEIGHED_BUDGETS, NUMBER_BYTES_MAX + 1, false),
+    ] {
+        let mut fixture = Fixture::activated(level);
+        fixture.run(&set("n", &"0".repeat(len)));
+        let outcome = fixture.outcome(&Command::Incr { key: text("n") });
+        assert_eq!(outcome == Outcome::Reply(Reply::Integer(1)), is_number, "{outcome:?}");
+    }
+}
+
+#[test]
+fn the_work_of_a_copy_follows_from_the_stored_value() {
+    let mut fixture = Fixture::latest();
+    fixture.run(&set("large", &"v".repeat(640_000)));
+    let reader = fixture.state.reader();
+    let expire = |key| Op::Expire { key, ttl_ms: 1 };
+    assert_eq!([expire("large").work(&reader), expire("none").work(&reader)], [1000, 400]);
+    let get = Op::GetDel { key: "large" };
+    let numbered = get.clone().numbered(WriteId { writer: 1, number: 1, confirmed_below: 0 });
+    assert_eq!([get.work(&reader), numbered.work(&reader)], [0, 1000], "the state keeps that answer");
+    assert_eq!([get.has_work(), numbered.has_work()], [false, true]);
 }

@@ -6,7 +6,12 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
-use crate::etcd::{Answer, Change, KeyValue, Put, Range, Refusal, Span, Step, Txn, Write};
+use crate::etcd::{
+    Answer, Change, Compare, Content, KeyValue, Operand, Put, Range, Refusal, Sort, Span, Step, Txn, Write,
+};
+use crate::key::Key;
+use crate::op::Relation;
+use crate::state::budget::{COMPARED_BYTES_PER_KEY, KEYS_EXAMINED_MAX};
 
 fn span(key: &str, end: &str) -> Span {
     Span { key: key.to_owned().into(), end: end.to_owned().into() }
@@ -48,6 +53,19 @@ fn keys_at(state: &State, revision: u64) -> Result<Vec<KeyValue>, EtcdError> {
             other => panic!("{other:?}"),
         },
         other => panic!("{other:?}"),
+    }
+}
+
+/// The same, read in parts of one or two keys.
+fn keys_in_parts(state: &State, revision: u64) -> Vec<KeyValue> {
+    let mut rest = Range { span: Span::all(), revision, ..Range::default() };
+    let mut keys = Vec::new();
+    loop {
+        let part = state.root().first_of_range(&rest, state.reader().history(), 300).unwrap();
+        let Some(last) = part.last() else { return keys };
+        assert!(part.len() <= 2, "{part:?}");
+        rest.span.key = [&last.key[..], &[0]].concat().into();
+        keys.extend(part);
     }
 }
 
@@ -131,6 +149,25 @@ fn a_put_does_not_bring_an_expired_value_back() {
 }
 
 #[test]
+fn a_snapshot_gets_each_key_once_in_the_order_of_revisions_and_the_last_deletions() {
+    let mut fixture = recording();
+    for round in 0..20 {
+        let puts = (0..3).map(|step| put(&format!("k{}", (round * 7 + step * 11) % 37), "v", 0));
+        steps(&mut fixture, puts.collect()).unwrap();
+    }
+    assert!(fixture.state.root().last_deleted(fixture.state.reader().history()).is_empty());
+    steps(&mut fixture, vec![erase("k7", "k8"), put("a", "v", 0), erase("k0", "")]).unwrap();
+    let root = fixture.state.root();
+    let deleted = root.last_deleted(fixture.state.reader().history());
+    assert_eq!(deleted.iter().map(Entry::key_bytes).collect::<Vec<_>>(), [b"k0", b"k7"]);
+    let mut expected: Vec<_> = root.iter().collect();
+    expected.sort_by_key(|entry| root.revisions_of(entry).1);
+    for at_once in [1, 2, 5, root.len(), 100] {
+        assert_eq!(root.iter_sorted(at_once).collect::<Vec<_>>(), expected, "{at_once}");
+    }
+}
+
+#[test]
 fn a_compaction_travels_with_a_snapshot() {
     let mut fixture = recording();
     let mut revisions = Vec::new();
@@ -155,6 +192,7 @@ proptest! {
             fixture.state.reader().history().set_bytes_max(2000);
         }
         let mut seen = Vec::new();
+        let mut hashes = std::collections::BTreeMap::new();
         for (kind, key, value) in &changes {
             let outcome = match kind {
                 0 => steps(&mut fixture, vec![put(key, value, 0), put("e", value, 0)]),
@@ -168,14 +206,30 @@ proptest! {
                 }
             };
             prop_assert!(matches!(outcome, Ok(_) | Err(Refusal::LeaseNotFound | Refusal::LeaseExists)));
-            seen.push((fixture.state.root().revision(), keys_at(&fixture.state, 0).unwrap()));
+            let root = fixture.state.root();
+            seen.push((root.revision(), keys_at(&fixture.state, 0).unwrap()));
+            hashes.insert(root.revision(), root.hash_of_keys(root.revision(), fixture.state.reader().history()).unwrap());
+        }
+        for pair in seen.windows(2) {
+            prop_assert_eq!(hashes[&pair[0].0] == hashes[&pair[1].0], pair[0].1 == pair[1].1);
         }
         let other = installed(&fixture.state);
         for (revision, keys) in seen {
             for state in [&fixture.state, &other] {
                 match keys_at(state, revision) {
                     Err(error) if is_small => prop_assert_eq!(error, Refusal::Compacted.into()),
-                    read => prop_assert_eq!(read.as_ref(), Ok(&keys), "at {}", revision),
+                    read => {
+                        prop_assert_eq!(read.as_ref(), Ok(&keys), "at {}", revision);
+                        prop_assert_eq!(&keys_in_parts(state, revision), &keys);
+                        for span in [span("b", "d"), span("c", "\0"), span("d", "b"), span("b", "")] {
+                            let count = keys.iter().filter(|key| span.contains(&key.key)).count() as u64;
+                            let page = Range { span, revision, limit: 1, ..Range::default() };
+                            let page = state.root().list_etcd(&page, state.reader().history(), &mut ample());
+                            prop_assert_eq!(page.map(|page| (page.count, page.has_more)), Ok((count, count > 1)));
+                        }
+                        let hash = state.root().hash_of_keys(revision, state.reader().history());
+                        prop_assert_eq!(hash, Ok(hashes[&revision]));
+                    }
                 }
             }
         }
@@ -214,4 +268,161 @@ fn a_rebuilt_cluster_knows_the_leases_that_it_has_taken_over() {
     for reader in [rebuilt.state.reader(), fixture.state.reader()] {
         assert_eq!([77, 78].map(|id| reader.is_inherited(id)), [true, false]);
     }
+}
+
+/// A state with so many keys of this prefix and value.
+fn filled(level: FeatureLevel, count: usize, prefix: &str, value: &str) -> Fixture {
+    let mut fixture = Fixture::activated(level);
+    steps(&mut fixture, (0..count).map(|number| put(&format!("{prefix}{number}"), value, 0)).collect())
+        .unwrap();
+    fixture
+}
+
+/// Checks that level 5 takes a transaction with `within` repetitions and no more, and that level 4 takes
+/// more.
+#[track_caller]
+fn check_budget(fill: impl Fn(FeatureLevel) -> Fixture, within: usize, txn: impl Fn(usize) -> Txn) {
+    let write = |fixture: &mut Fixture, count| change(fixture, "ann", Change::Txn(txn(count)));
+    let mut fixture = fill(FeatureLevel::WEIGHED_BUDGETS);
+    assert!(matches!(write(&mut fixture, within), Ok(Answer::Txn { succeeded: true, .. })));
+    assert!(matches!(write(&mut fixture, within + 1), Err(Refusal::OverBudget(_))));
+    assert!(write(&mut fill(FeatureLevel::ETCD), within + 1).is_ok());
+}
+
+#[test]
+fn from_level_5_on_the_compared_bytes_of_values_count() {
+    let value = "v".repeat(49 * COMPARED_BYTES_PER_KEY);
+    let operand = Operand::Value(value.clone().into());
+    let compare = Compare { span: span("k", "l"), relation: Relation::Equal, operand };
+    let txn = |count| Txn { compares: vec![compare.clone(); count], ..Txn::of(put("a", "", 0)) };
+    check_budget(|level| filled(level, 100, "k", &value), KEYS_EXAMINED_MAX / (100 * 50), txn);
+
+    let state = filled(FeatureLevel::ETCD, 100, "k", &value).state;
+    let read = Txn { compares: vec![compare], ..Txn::default() };
+    let is_read = |keys_max| {
+        state
+            .root()
+            .read_etcd(&read, state.reader().history(), &mut ample().with_keys_examined(keys_max))
+            .is_ok()
+    };
+    assert_eq!([is_read(100 * 50), is_read(100 * 50 - 1)], [true, false], "a read counts them at each level");
+}
+
+#[test]
+fn from_level_5_on_long_bounds_and_the_passes_of_a_sort_count() {
+    let repeated = |range: Range| {
+        move |count| Txn { success: vec![Step::Range(range.clone()); count], ..Txn::default() }
+    };
+    let prefix = "k".repeat(3 * COMPARED_BYTES_PER_KEY);
+    let long = Range { span: span("k", &format!("{prefix}z")), content: Content::Count, ..Range::default() };
+    check_budget(|level| filled(level, 1000, &prefix, ""), KEYS_EXAMINED_MAX / (1000 * 4), repeated(long));
+    let sorted = Range { span: span("k", "l"), sort: Sort::Value, limit: 1, ..Range::default() };
+    check_budget(|level| filled(level, 1024, "k", ""), KEYS_EXAMINED_MAX / (1024 * 11), repeated(sorted));
+}
+
+#[test]
+fn the_work_of_the_end_of_a_lease_is_that_of_its_keys() {
+    let mut fixture = Fixture::latest();
+    change(&mut fixture, "ann", Change::Grant { id: 77, ttl_ms: 1000 }).unwrap();
+    let granted = fixture.state.root().revision();
+    steps(&mut fixture, (0..3000).map(|number| put(&number.to_string(), "", 77)).collect()).unwrap();
+    let revoke = Write { user: "ann".into(), change: Change::Revoke { id: 77, of_any_user: false } };
+    let ends = [
+        Op::Etcd(Cow::Owned(revoke)),
+        Op::EndLeases { leases: vec![77] },
+        Op::EndGrants { grants: vec![granted] },
+    ];
+    assert_eq!(ends.map(|op| op.work(&fixture.state.reader())), [3000; 3]);
+}
+
+#[test]
+fn only_the_key_that_etcd_gives_a_lease_is_a_contender() {
+    assert_eq!(lock_of(b"a/\xff/1f", 31), Some(&b"a/\xff/"[..]));
+    assert_eq!(lock_of(b"a/-1f", (-31_i64).cast_unsigned()), Some(&b"a/"[..]));
+    assert_eq!(
+        ["1f", "a/1F", "a/01f", "a/+1f", "a/-1f", "a/31", "a/"].map(|key| lock_of(key.as_bytes(), 31)),
+        [None; 7]
+    );
+}
+
+proptest! {
+    #[test]
+    fn the_index_of_contenders_follows_from_the_keys(
+        changes in vec((0..6_u8, "[ab]/", 101..106_u64), 1..60),
+    ) {
+        let mut fixture = recording();
+        let owner = |lease: u64| if lease.is_multiple_of(2) { "ann" } else { "bob" };
+        for (kind, lock, lease) in changes {
+            let key = format!("{lock}{lease:x}");
+            let write = match kind {
+                0 => Change::Revoke { id: lease, of_any_user: true },
+                1 => Change::Txn(Txn::of(erase(&key, ""))),
+                2 => Change::Txn(Txn::of(put(&key, "", 0))),
+                _ => Change::Txn(Txn::of(put(&key, "", lease))),
+            };
+            let granted = change(&mut fixture, owner(lease), Change::Grant { id: lease, ttl_ms: 1000 });
+            prop_assert!(matches!(granted, Ok(_) | Err(Refusal::LeaseExists)));
+            change(&mut fixture, owner(lease), write).unwrap();
+        }
+        let mut keys = keys_at(&fixture.state, 0).unwrap();
+        keys.retain(|key| key.lease != 0);
+        keys.sort_by_key(|key| key.created);
+        for state in [&fixture.state, &installed(&fixture.state)] {
+            let mut waiters = Vec::new();
+            for (at, key) in keys.iter().enumerate() {
+                let lock = std::str::from_utf8(&key.key[..2]).unwrap();
+                let before = keys[..at].iter().rfind(|other| other.key.starts_with(lock.as_bytes()));
+                let found = state.root().contender_before(&lock.into(), key.created).cloned();
+                prop_assert_eq!(found.map(Key::into_bytes), before.map(|before| before.key.clone()));
+                waiters.extend(before.map(|_| owner(key.lease)));
+            }
+            for user in ["ann", "bob"] {
+                let count = waiters.iter().filter(|waiter| **waiter == user).count();
+                prop_assert_eq!(state.reader().leases_of(user).waiters, count);
+            }
+            prop_assert_eq!(state.reader().usage().waiters, waiters.len());
+        }
+    }
+}
+
+#[test]
+fn a_page_examines_only_its_keys_and_the_changes_since_its_revision() {
+    let mut fixture = recording();
+    steps(&mut fixture, (0..5000).map(|number| put(&format!("k{number}"), "", 0)).collect()).unwrap();
+    let before = fixture.state.root().revision();
+    steps(&mut fixture, vec![erase("k7", ""), erase("k8", ""), put("knew", "", 0)]).unwrap();
+    for (revision, count) in [(0, 4999), (before, 5000)] {
+        for (content, limit) in [(Content::All, 10), (Content::Count, 0)] {
+            let range = Range { span: span("k", "l"), revision, content, limit, ..Range::default() };
+            let budget = &mut ample().with_keys_examined(15);
+            let page =
+                fixture.state.root().list_etcd(&range, fixture.state.reader().history(), budget).unwrap();
+            assert_eq!((page.keys_from(0).len() as u64, page.count), (limit, count));
+        }
+    }
+}
+
+#[test]
+fn a_listing_beyond_its_bytes_ends_early_only_if_it_has_a_limit() {
+    let mut fixture = recording();
+    let value = "v".repeat(1000);
+    steps(&mut fixture, ["a", "b", "c"].map(|key| put(key, &value, 0)).into()).unwrap();
+    let list = |limit, bytes_max| {
+        let range = Range { span: span("a", "z"), limit, ..Range::default() };
+        let (state, budget) = (&fixture.state, &mut ReadBudget::bytes(bytes_max));
+        let listing = state.root().list_etcd(&range, state.reader().history(), budget).ok()?;
+        Some((listing.keys_from(0).len(), listing.has_more, listing.count))
+    };
+    assert_eq!(list(0, 4000), Some((3, false, 3)));
+    assert_eq!(list(10, 2500), Some((2, true, 3)));
+    assert_eq!([list(0, 2500), list(10, 500)], [None, None]);
+}
+
+#[test]
+fn a_transaction_that_nodes_of_level_4_cannot_decode_needs_level_5() {
+    let level = |levels| {
+        let txn = (1..levels).fold(Txn::of(put("a", "", 0)), |inner, _| Txn::of(Step::Txn(inner)));
+        Change::Txn(txn).feature_level().get()
+    };
+    assert_eq!([level(8), level(9)], [4, 5]);
 }

@@ -25,18 +25,22 @@ fn folders_have_the_live_keys_below_them_and_pages_continue_behind_them() {
                 None => drop(wanted.insert(key, None)),
             }
         }
-        let children: Vec<_> = view.children(prefix, "/:", None, now_ms).collect();
+        let children: Vec<_> = view.children(prefix, "/:", None, true, now_ms).collect();
         let is_folder = |child: &&Child<'_>| matches!(child, Child::Folder(_));
-        let folders: Vec<_> = children.iter().filter(is_folder).map(|child| child.name()).collect();
-        let names: Vec<_> = children.iter().map(|child| child.name()).collect();
+        let folders: Vec<_> = children.iter().filter(is_folder).copied().map(name_of).collect();
+        let names: Vec<_> = children.iter().copied().map(name_of).collect();
         assert_eq!(names, wanted.keys().copied().collect::<Vec<_>>(), "{prefix}");
         let counts: Vec<_> = wanted.values().flatten().copied().collect();
         assert_eq!(view.count_below(&folders, now_ms), counts, "{prefix}");
         let total = wanted.values().map(|count| count.unwrap_or(1)).sum::<usize>();
         assert_eq!(view.count_below(&[prefix], now_ms), [total], "{prefix}");
         for (at, name) in names.iter().enumerate() {
-            let next = view.children(prefix, "/:", Some(name), now_ms).next().map(Child::name);
+            let next = view.children(prefix, "/:", Some(name.as_bytes()), true, now_ms).next().map(name_of);
             assert_eq!(next, names.get(at + 1).copied(), "after {name}");
         }
     }
+}
+
+fn name_of(child: Child<'_>) -> &str {
+    str::from_utf8(child.name()).unwrap()
 }

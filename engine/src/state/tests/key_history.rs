@@ -47,7 +47,7 @@ impl Fixture {
     /// The causes, users and old values of a key, the newest first.
     fn changes_of(&self, key: &str) -> Vec<(ChangeCause, String, Option<Vec<u8>>)> {
         let root = self.state.root();
-        let records = root.key_history().of_key(key);
+        let records = root.key_history().of_key(key.as_bytes());
         let old = |entry: &Option<Entry>| entry.as_ref().map(|entry| entry.value().to_vec());
         records.map(|record| (record.cause, record.origin.user.to_string(), old(&record.old))).collect()
     }
@@ -57,7 +57,9 @@ type Keys = BTreeMap<String, (Vec<u8>, Option<u64>)>;
 
 fn keys_of<'a>(entries: impl Iterator<Item = &'a Entry>) -> Keys {
     let plain = entries.filter(|entry| entry.lease().is_none());
-    plain.map(|entry| (entry.key().to_owned(), (entry.value().to_vec(), entry.expires_at_ms()))).collect()
+    plain
+        .map(|entry| (entry.key_text().unwrap().to_owned(), (entry.value().to_vec(), entry.expires_at_ms())))
+        .collect()
 }
 
 fn image(view: &StateView) -> Vec<u8> {
@@ -122,7 +124,7 @@ fn take(fixture: &mut Fixture, step: &Step) {
             };
             fixture.by("bob", Op::Restore { entries: pairs.iter().map(entry).collect() });
         }
-        Step::Forget(key) => _ = fixture.apply(vec![Op::Forget { key }]),
+        Step::Forget(key) => _ = fixture.apply(vec![Op::Forget { key: key.as_str().into() }]),
         Step::Lease(key) => {
             fixture.apply(vec![Op::GrantLease { ttl_ms: 1000, owner: "ann" }]);
             let (lease, options) = (fixture.revision(), SetOptions::default());
@@ -162,8 +164,8 @@ proptest! {
                 let Ok(past) = history.past(prefix, At::Revision(*revision)) else { continue };
                 let is_told = |key: &str| key.starts_with(prefix) && history.prefixes().records(key);
                 let mut expected = then.clone();
-                expected.retain(|key, _| is_told(key) && past.knows(key));
-                let present = root.iter().filter(|entry| is_told(entry.key()));
+                expected.retain(|key, _| is_told(key) && past.knows(key.as_bytes()));
+                let present = root.iter().filter(|entry| is_told(entry.key_text().unwrap()));
                 prop_assert_eq!(keys_of(past.entries(Bound::Unbounded, present)), expected, "at {}", revision);
             }
         }
@@ -204,8 +206,10 @@ fn a_busy_key_drops_its_own_records_whether_they_are_many_or_large() {
         assert!((2..=100).contains(&fixture.changes_of("a/busy").len()));
         let root = fixture.state.root();
         let past = root.key_history().past("a/", At::Revision(before)).unwrap();
-        assert_eq!(past.changed["a/calm"].unwrap().value(), b"1");
-        assert!(matches!(past.check_known(|_| true), Err(Unavailable::Gap(key, _)) if key == "a/busy"));
+        assert_eq!(past.changed["a/calm".as_bytes()].unwrap().value(), b"1");
+        assert!(
+            matches!(past.check_known(|_| true), Err(Unavailable::Gap(key, _)) if key == "a/busy".into())
+        );
     }
 }
 
@@ -242,7 +246,7 @@ fn a_forgotten_value_is_in_no_image_and_no_watch() {
         let replaced = fixture.revision();
         fixture.run(&set("other", "v"));
         assert!(has_leak(&fixture.state));
-        fixture.apply(vec![Op::Forget { key }]);
+        fixture.apply(vec![Op::Forget { key: key.into() }]);
         assert!(!has_leak(&fixture.state));
         assert!(reader.history().position_after(replaced - 1).is_err());
         assert!(reader.history().position_after(replaced).is_ok(), "a watch that is up to date goes on");
@@ -316,8 +320,10 @@ fn a_part_without_history_leaves_a_gap_for_its_own_keys_only() {
         let past = |prefix| root.key_history().past(prefix, At::Revision(first));
         assert!(past("a/k").unwrap().check_known(|_| true).is_ok());
         let whole = past("a/").unwrap();
-        assert!(matches!(whole.check_known(|_| true), Err(Unavailable::Gap(keys, _)) if keys == "a/n/*"));
-        assert!(whole.knows("a/k") && !whole.knows("a/n/k"));
+        assert!(
+            matches!(whole.check_known(|_| true), Err(Unavailable::Gap(keys, _)) if keys == "a/n/*".into())
+        );
+        assert!(whole.knows(b"a/k") && !whole.knows(b"a/n/k"));
         assert!(matches!(past("a/n/"), Err(Unavailable::Before(_))));
     }
 }
@@ -404,7 +410,7 @@ fn a_second_large_revision_takes_only_the_values_of_the_first() {
     write_pages(&mut fixture, 40, 2001);
     assert_eq!(fixture.changes_of("a/pool").len(), 1);
     let root = fixture.state.root();
-    let erased: Vec<_> = root.key_history().of_key("a/pages/0").map(|record| record.is_erased()).collect();
+    let erased: Vec<_> = root.key_history().of_key(b"a/pages/0").map(|record| record.is_erased()).collect();
     assert_eq!(erased, [false, true]);
 }
 
@@ -423,10 +429,10 @@ fn large_revisions_of_small_keys_take_only_the_room_of_each_other() {
         assert_eq!(fixture.changes_of("a/pool").len(), 2);
         let root = fixture.state.root();
         let history = root.key_history();
-        assert!(!history.of_key("a/pages/0").next().unwrap().is_erased(), "the last one can be undone");
+        assert!(!history.of_key(b"a/pages/0").next().unwrap().is_erased(), "the last one can be undone");
         let past = history.past("a/", At::Revision(before)).unwrap();
-        assert_eq!(past.changed["a/pool"].unwrap().value(), b"10");
-        assert!(past.gaps(|_| true).any(|(_, keys)| keys == "a/pages/*"));
+        assert_eq!(past.changed["a/pool".as_bytes()].unwrap().value(), b"10");
+        assert!(past.gaps(|_| true).any(|(_, keys)| keys == "a/pages/*".into()));
         assert!(history.past("a/pool", At::Revision(before)).unwrap().check_known(|_| true).is_ok());
         assert_eq!(StateView::decode(&*image(&root)).unwrap().digest(), root.digest());
     }
@@ -439,4 +445,41 @@ fn a_lease_that_the_leader_ends_with_a_message_has_not_expired() {
     let lease = set_leased(&mut fixture, "eve", "a/k", "leased");
     fixture.by("", Op::EndLeases { leases: vec![lease] });
     assert_eq!(fixture.changes_of("a/k")[0].0, ChangeCause::Deleted);
+}
+
+#[test]
+fn one_author_pushes_out_only_its_own_changes() {
+    for (level, value_len) in [(4, 5000), (5, 5000), (5, 1)] {
+        let mut fixture = Fixture::activated(FeatureLevel::new(level));
+        fixture.manage("a/", Some(64 << 10));
+        let write = |fixture: &mut Fixture, user, key: &str, value: &str| {
+            fixture.by(user, Op::from_command(&set(key, value)).unwrap());
+        };
+        write(&mut fixture, "ann", "a/db/host", "old");
+        let then = At::Revision(fixture.revision());
+        write(&mut fixture, "ann", "a/db/host", "new");
+        for number in 0..400 {
+            write(&mut fixture, "eve", &format!("a/cart/{}", number * 7919 % 1000), &"v".repeat(value_len));
+            if number % 100 == 99 {
+                write(&mut fixture, "bob", "a/db/pool", "1");
+                let before = fixture.state.root().digest();
+                fixture =
+                    Fixture::from_view(StateView::decode(&mut &image(&fixture.state.root())[..]).unwrap());
+                assert_eq!(fixture.state.root().digest(), before);
+            }
+        }
+        let root = fixture.state.root();
+        let history = root.key_history();
+        assert!(history.bytes() < 72 << 10);
+        if level == 4 {
+            assert_eq!(fixture.changes_of("a/db/host"), []);
+            continue;
+        }
+        assert_eq!((fixture.changes_of("a/db/host").len(), fixture.changes_of("a/db/pool").len()), (2, 4));
+        let past = history.past("a/db/", then).unwrap();
+        assert_eq!(past.check_known(|_| true), Ok(()));
+        assert_eq!(past.changed["a/db/host".as_bytes()].map(Entry::value), Some(&b"old"[..]));
+        let is_known = history.past("a/cart/", then).is_ok_and(|past| past.check_known(|_| true).is_ok());
+        assert!(!is_known, "the history admits what it has lost");
+    }
 }

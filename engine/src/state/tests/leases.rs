@@ -10,7 +10,7 @@ use super::model::{key, stored};
 use super::*;
 
 impl Fixture {
-    fn grant(&mut self, owner: &str) -> u64 {
+    pub(super) fn grant(&mut self, owner: &str) -> u64 {
         match self.apply(vec![Op::GrantLease { ttl_ms: 5000, owner }]).remove(0) {
             Outcome::Reply(Reply::Count(id)) => id,
             other => panic!("{other:?}"),
@@ -25,11 +25,11 @@ impl Fixture {
     }
 }
 
-fn lock(key: &str, lease: u64) -> Command {
+pub(super) fn lock(key: &str, lease: u64) -> Command {
     Command::Lock { key: text(key), lease, value: Bytes::from(format!("of {lease}")) }
 }
 
-fn unlock(key: &str, lease: u64) -> Command {
+pub(super) fn unlock(key: &str, lease: u64) -> Command {
     Command::Unlock { key: text(key), lease }
 }
 
@@ -37,7 +37,7 @@ fn answer(name: &str, number: u64) -> Reply {
     Reply::Entries(vec![NamedValue { name: name.into(), value: number.to_string().into() }])
 }
 
-fn set_leased(key: &str, value: &str, lease: u64) -> Command {
+pub(super) fn set_leased(key: &str, value: &str, lease: u64) -> Command {
     let value = Bytes::copy_from_slice(value.as_bytes());
     Command::SetLease { key: text(key), lease, value, options: SetOptions::default() }
 }
@@ -238,16 +238,16 @@ proptest! {
                 let Some(lease) = entry.lease() else { continue };
                 leased += 1;
                 prop_assert!(living.contains(&lease.get()) && entry.expires_at_ms().is_none());
-                prop_assert!(view.keys_of_lease(lease.get()).any(|held| held.key() == entry.key()));
+                prop_assert!(view.keys_of_lease(lease.get()).any(|held| held.key_text().unwrap() == entry.key_text().unwrap()));
                 let (token, _) = view.revisions_of(entry);
-                let last = tokens.insert(entry.key().to_owned(), token).unwrap_or(0);
-                prop_assert!(token >= last, "tokens of {} never go back", entry.key());
+                let last = tokens.insert(entry.key_text().unwrap().to_owned(), token).unwrap_or(0);
+                prop_assert!(token >= last, "tokens of {} never go back", entry.key_text().unwrap());
             }
             prop_assert_eq!(living.iter().map(|lease| view.keys_of_lease(*lease).count()).sum::<usize>(), leased);
             for name in ["", "a", "ab", "b", "key:1", "key:2", "é"] {
-                let waiting: Vec<u64> = view.waiting_for(name).collect();
+                let waiting: Vec<u64> = view.waiting_for(name.as_bytes()).collect();
                 prop_assert!(waiting.iter().all(|lease| living.contains(lease)));
-                prop_assert!(waiting.is_empty() || view.iter().any(|entry| entry.key() == name));
+                prop_assert!(waiting.is_empty() || view.iter().any(|entry| entry.key_text().unwrap() == name));
             }
             // The image has everything, and the digest that was kept is the digest of the content.
             let mut bytes = Vec::new();

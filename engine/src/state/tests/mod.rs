@@ -1,5 +1,6 @@
 //! The rules by example, against a model, and under concurrency.
 
+mod binary_keys;
 mod budget;
 mod digest;
 mod etcd;
@@ -8,6 +9,7 @@ mod image;
 mod key_history;
 mod leases;
 mod model;
+mod quotas;
 mod read_budget;
 mod readers;
 mod restoring;

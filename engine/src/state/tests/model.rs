@@ -1,11 +1,12 @@
 //! The state against a model that is as plain as the rules, over random histories with time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::collection::vec;
 use proptest::prelude::*;
 use vaylix_proto::{NamedValue, ScanPage};
 
+use super::binary_keys;
 use super::*;
 use crate::glob::Pattern;
 
@@ -21,6 +22,8 @@ struct Held {
 struct Model {
     now: u64,
     keys: BTreeMap<String, Held>,
+    /// The keys that are not UTF-8. No command but `CLEAR` may notice them.
+    binary: BTreeSet<&'static [u8]>,
 }
 
 impl Model {
@@ -139,6 +142,7 @@ impl Model {
             }
             Command::Clear => {
                 self.keys.clear();
+                self.binary.clear();
                 Reply::Ok
             }
             Command::MGet { keys } => Reply::Strings(
@@ -283,6 +287,16 @@ pub(super) fn op(event: &Event) -> Op<'_> {
     }
 }
 
+/// For each batch of a history, a key that is not UTF-8, and whether it is put or deleted before that batch.
+fn binary_changes() -> impl Strategy<Value = Vec<(&'static [u8], bool)>> {
+    let keys = vec![&b"\x80"[..], b"a\xff", b"ab\xc3", b"key:\xfe1", b"\xc3", b"\xff\xff"];
+    vec((prop::sample::select(keys), prop::bool::weighted(0.7)), 25)
+}
+
+fn change_binary_key(fixture: &mut Fixture, (key, is_put): (&[u8], bool)) {
+    binary_keys::write(fixture, if is_put { binary_keys::put(key, 0) } else { binary_keys::delete(key) });
+}
+
 fn encoded(view: &StateView) -> Vec<u8> {
     let mut bytes = Vec::new();
     view.encode(&mut bytes).unwrap();
@@ -293,10 +307,14 @@ proptest! {
     #![proptest_config(crate::random::cases(200))]
 
     #[test]
-    fn the_state_agrees_with_the_model(history in history(), level in 0..2_u8) {
+    fn the_state_agrees_with_the_model(history in history(), binary in binary_changes(), level in 0..2_u8) {
         let mut fixture = Fixture::at_level(level);
         let mut model = Model { now: fixture.state.time_ms(), ..Model::default() };
-        for (passed, events) in &history {
+        for ((passed, events), (key, is_put)) in history.iter().zip(binary) {
+            if level > 0 {
+                change_binary_key(&mut fixture, (key, is_put));
+                _ = if is_put { model.binary.insert(key) } else { model.binary.remove(key) };
+            }
             fixture.now_ms = fixture.now_ms.saturating_add_signed(*passed);
             let outcomes = fixture.apply(events.iter().map(op).collect());
             model.move_to(fixture.now_ms);
@@ -319,12 +337,14 @@ proptest! {
             }
             // The same for readers, now and a little later.
             let (reader, view) = (fixture.state.reader(), fixture.state.root());
+            let stored = view.iter().filter(|entry| entry.has_binary_key()).map(Entry::key_bytes);
+            prop_assert!(stored.eq(model.binary.iter().copied()));
             for later in [0, 7] {
                 let now = model.now + later;
                 let mut model = model.clone();
                 model.move_to(now);
-                prop_assert_eq!(view.live_count(now), model.keys.len());
-                prop_assert_eq!(view.len() - view.expired_count(now), model.keys.len());
+                prop_assert_eq!(view.live_count(now), model.keys.len() + model.binary.len());
+                prop_assert_eq!(view.len() - view.expired_count(now), model.keys.len() + model.binary.len());
                 for key in ["", "a", "ab", "b", "key:1", "key:2", "é"] {
                     let held = view.get(key, now).map(|entry| (entry.version(), entry.expires_at_ms()));
                     prop_assert_eq!(held, model.keys.get(key).map(|held| (held.version, held.until)));
@@ -341,7 +361,12 @@ proptest! {
     }
 
     #[test]
-    fn the_same_log_gives_the_same_bytes(history in history(), stop in 0..25_usize, level in 0..2_u8) {
+    fn the_same_log_gives_the_same_bytes(
+        history in history(),
+        binary in binary_changes(),
+        stop in 0..25_usize,
+        level in 0..2_u8,
+    ) {
         let mut straight = Fixture::at_level(level);
         let mut again = Fixture::at_level(level);
         let mut interrupted = Fixture::at_level(level);
@@ -354,6 +379,9 @@ proptest! {
             }
             let mut outcomes = Vec::new();
             for fixture in [&mut straight, &mut again, &mut interrupted] {
+                if level > 0 {
+                    change_binary_key(fixture, binary[at]);
+                }
                 fixture.now_ms = fixture.now_ms.saturating_add_signed(*passed);
                 outcomes.push(fixture.apply(events.iter().map(op).collect()));
             }

@@ -114,7 +114,7 @@ fn a_restore_gives_all_keys_a_revision_beyond_the_abandoned_ones() {
     let mut fixture = Fixture::latest();
     fixture.run(&set("old", "1"));
     fixture.apply(vec![Op::Restore { entries: entries("a") }]);
-    let restored = fixture.now_ms * 1024;
+    let restored = fixture.now_ms;
     assert_eq!((fixture.state.root().revision(), fixture.revisions("a")), (restored, (restored, restored)));
     fixture.run(&incr("n"));
     fixture.run(&Command::Expire { key: text("a"), seconds: 9 });
@@ -125,6 +125,28 @@ fn a_restore_gives_all_keys_a_revision_beyond_the_abandoned_ones() {
         Op::RestoreCommit { restore: 1, parts: 1 },
     ]);
     assert_eq!(fixture.revisions("b"), (restored + 3, restored + 3));
+}
+
+#[test]
+fn a_jump_has_fourteen_digits_from_level_five_on_unless_an_earlier_one_had_more() {
+    const YEAR_2027_MS: u64 = 1_798_761_600_000;
+    const YEAR_2050_MS: u64 = 2_524_608_000_000;
+    let jump = |fixture: &mut Fixture, now_ms| {
+        fixture.now_ms = now_ms;
+        fixture.apply(vec![Op::Restore { entries: Vec::new() }]);
+        fixture.state.root().revision()
+    };
+    let mut fixture = Fixture::latest();
+    let first = jump(&mut fixture, YEAR_2027_MS);
+    assert_eq!(first, 22_092_480_000_000);
+    assert_eq!(jump(&mut fixture, YEAR_2027_MS + 1000), first + 100_000);
+    assert!(jump(&mut fixture, YEAR_2050_MS) < 10_u64.pow(14));
+
+    let mut upgraded = Fixture::new();
+    upgraded.apply(vec![Op::Activate { level: 4 }]);
+    assert_eq!(jump(&mut upgraded, YEAR_2027_MS), YEAR_2027_MS * 1024);
+    upgraded.apply(vec![Op::Activate { level: 5 }]);
+    assert_eq!(jump(&mut upgraded, YEAR_2050_MS), YEAR_2050_MS * 1024);
 }
 
 #[test]
@@ -175,12 +197,12 @@ proptest! {
                 }
                 last = after.revision();
                 for entry in after.iter() {
-                    let record = fixture.state.reader().record(entry.key(), 0);
+                    let record = fixture.state.reader().record(entry.key_text().unwrap(), 0);
                     let Some(record) = record else { continue };
                     prop_assert!(record.created <= record.modified && record.modified <= last);
-                    let is_new = before.get(entry.key(), 0).is_none_or(|held| !same(held, entry));
+                    let is_new = before.get(entry.key_text().unwrap(), 0).is_none_or(|held| !same(held, entry));
                     if is_new && after.feature_level() > FeatureLevel::BASE {
-                        prop_assert_eq!(record.modified, last, "{:?} modified {}", op, entry.key());
+                        prop_assert_eq!(record.modified, last, "{:?} modified {}", op, entry.key_text().unwrap());
                     }
                 }
             }

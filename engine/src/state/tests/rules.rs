@@ -330,7 +330,11 @@ fn a_transaction_is_all_or_nothing() {
         "value for key 's' is not a valid integer: abc (command 3 of the transaction)"
     );
     let (held, kept) = (fixture.state.root(), fixture.state.reader());
-    assert!(held.iter().map(Entry::key).eq(before.iter().map(Entry::key)));
+    assert!(
+        held.iter()
+            .map(|entry| entry.key_text().unwrap())
+            .eq(before.iter().map(|entry| entry.key_text().unwrap()))
+    );
     assert_eq!((kept.get("keep", fixture.now_ms), kept.get("s", fixture.now_ms)), (Some("1".into()), None));
 
     let outcome = fixture.exec(&[Command::Clear, incr("n"), set("bad", "x"), incr("bad")]);
@@ -404,7 +408,10 @@ fn sweeping_removes_only_expired_keys_and_the_earliest_deadlines_first() {
     assert_eq!(fixture.state.root().expired_count(fixture.now_ms), 3);
     assert_eq!(fixture.state.root().live_count(fixture.now_ms), 2);
     assert_eq!(fixture.apply(vec![Op::Sweep { limit: 2 }]), [Outcome::Reply(Reply::Count(2))]);
-    assert_eq!(fixture.state.root().iter().map(Entry::key).collect::<Vec<_>>(), ["c", "later", "stays"]);
+    assert_eq!(
+        fixture.state.root().iter().map(|entry| entry.key_text().unwrap()).collect::<Vec<_>>(),
+        ["c", "later", "stays"]
+    );
     assert_eq!(fixture.apply(vec![Op::Sweep { limit: 2 }]), [Outcome::Reply(Reply::Count(1))]);
     assert_eq!(fixture.state.root().expired_count(fixture.now_ms), 0);
     assert_eq!(fixture.run(&Command::Count), Reply::Count(2));

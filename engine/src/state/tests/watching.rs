@@ -24,7 +24,7 @@ fn events(fixture: &Fixture, revision: u64) -> Result<Vec<String>, ResyncReason>
         events.push(format!(
             "{revision} {} {} {} {}",
             cause.name(),
-            event.key(),
+            event.entry().key_text().unwrap(),
             value(previous),
             value(current)
         ));
@@ -131,7 +131,7 @@ impl Copy {
     fn of(state: &State) -> Self {
         let root = state.root();
         let position = state.reader().history().position_after(root.revision()).expect("the view is new");
-        let keys = root.iter().map(|entry| (entry.key().to_owned(), held(entry))).collect();
+        let keys = root.iter().map(|entry| (entry.key_text().unwrap().to_owned(), held(entry))).collect();
         Self { position, complete: root.revision(), keys }
     }
 
@@ -145,14 +145,17 @@ impl Copy {
                 seen.clear();
             }
             last = event.revision;
-            assert!(!seen.contains(&event.key().to_owned()), "one event for each key and revision");
-            seen.push(event.key().to_owned());
-            let before = keys.remove(event.key());
+            assert!(
+                !seen.contains(&event.entry().key_text().unwrap().to_owned()),
+                "one event for each key and revision"
+            );
+            seen.push(event.entry().key_text().unwrap().to_owned());
+            let before = keys.remove(event.entry().key_text().unwrap());
             assert_eq!(before, event.previous.as_ref().map(held), "the previous entry");
             let is_new = event.current.is_some() && before.is_none();
             assert!(!is_new || event.cause == Cause::Created);
             if let Some(current) = &event.current {
-                keys.insert(event.key().to_owned(), held(current));
+                keys.insert(event.entry().key_text().unwrap().to_owned(), held(current));
             }
             true
         })?;
@@ -189,7 +192,7 @@ proptest! {
                 Err(_) => copy = Copy::of(&fixture.state),
             }
             let root = fixture.state.root();
-            let keys: BTreeMap<_, _> = root.iter().map(|entry| (entry.key().to_owned(), held(entry))).collect();
+            let keys: BTreeMap<_, _> = root.iter().map(|entry| (entry.key_text().unwrap().to_owned(), held(entry))).collect();
             prop_assert_eq!(&copy.keys, &keys);
             prop_assert_eq!(copy.complete, root.revision());
         }

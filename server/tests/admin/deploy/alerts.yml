@@ -419,6 +419,38 @@ tests:
             exp_annotations:
               summary: "a takes more than 80 % of its memory limit"
               description: "At the limit, writes that add data are refused. After deletes much of it may be free: then HEALTH shows no memory=high. See docs/operations.md, Full memory."
+  # A scrape with a login: shop/ is nearly full, bank/ is not, and logs/ has no quota.
+  - interval: 15s
+    input_series:
+      - { series: 'vaylix_prefix_used_bytes{job="vaylix",instance="a",prefix="shop/"}', values: "900x20" }
+      - { series: 'vaylix_prefix_quota_bytes{job="vaylix",instance="a",prefix="shop/"}', values: "1000x20" }
+      - { series: 'vaylix_prefix_used_bytes{job="vaylix",instance="a",prefix="bank/"}', values: "800x20" }
+      - { series: 'vaylix_prefix_quota_bytes{job="vaylix",instance="a",prefix="bank/"}', values: "1000x20" }
+      - { series: 'vaylix_prefix_used_bytes{job="vaylix",instance="a",prefix="logs/"}', values: "5000x20" }
+      - { series: 'vaylix_quota_fullest_ratio{job="vaylix",instance="a"}', values: "0.9x20" }
+    alert_rule_test:
+      - { eval_time: 1m, alertname: VaylixQuotaFillsUp, exp_alerts: [] }
+      - eval_time: 3m
+        alertname: VaylixQuotaFillsUp
+        exp_alerts:
+          - exp_labels: { job: vaylix, prefix: shop/, severity: ticket }
+            exp_annotations:
+              summary: "shop/ takes 90% of its quota"
+              description: "At the quota, writes that add data are refused. vaylixctl usage lists the prefixes. See docs/limits.md, Quotas."
+  # A scrape without a login, of two nodes. The fullest quota is half full for five minutes.
+  - interval: 15s
+    input_series:
+      - { series: 'vaylix_quota_fullest_ratio{job="vaylix",instance="a"}', values: "0.5x20 0.85x20" }
+      - { series: 'vaylix_quota_fullest_ratio{job="vaylix",instance="b"}', values: "0.5x20 0.85x20" }
+    alert_rule_test:
+      - { eval_time: 4m, alertname: VaylixQuotaFillsUp, exp_alerts: [] }
+      - eval_time: 9m
+        alertname: VaylixQuotaFillsUp
+        exp_alerts:
+          - exp_labels: { job: vaylix, severity: ticket }
+            exp_annotations:
+              summary: "a prefix takes 85% of its quota"
+              description: "At the quota, writes that add data are refused. vaylixctl usage lists the prefixes. See docs/limits.md, Quotas."
   # Every tenth sync of a takes half a second; b is fast, and c writes nothing.
   - interval: 15s
     input_series:
@@ -454,10 +486,10 @@ tests:
         exp_alerts:
           - exp_labels: { job: vaylix, instance: a, severity: ticket }
             exp_annotations:
-              summary: "the certificate of a ends in less than two weeks"
+              summary: "the certificate of a, or one of its authorities, ends in less than two weeks"
           - exp_labels: { job: vaylix, instance: b, severity: ticket }
             exp_annotations:
-              summary: "the certificate of b ends in less than two weeks"
+              summary: "the certificate of b, or one of its authorities, ends in less than two weeks"
   # A quiet day.
   - interval: 15s
     input_series:

@@ -16,8 +16,8 @@ impl World {
             .filter(|(_, entry)| !entry.value.is_empty())
             .map(|(key, _)| ("list", key))
             .collect();
-        for change in client.ask(ListHistoryRequest { page: PAGE, ..ListHistoryRequest::default() })?.changes
-        {
+        let history = ListHistoryRequest { page: PAGE, binary_keys: true, ..ListHistoryRequest::default() };
+        for change in client.ask(history)?.changes {
             if text_in(change.before.as_ref()).or(text_in(change.after.as_ref())).is_some() {
                 shown.push(("history", change.key));
             }
@@ -26,6 +26,7 @@ impl World {
             prefix: "shop/".to_owned(),
             prune: true,
             validate_only: true,
+            binary_keys: true,
             ..Default::default()
         };
         for change in client.ask(plan)?.changes {

@@ -1,7 +1,7 @@
 """Random sequences of calls. A seed gives the same sequence whatever ran before it.
 
-The sequences leave out what Vaylix refuses: keys that are not UTF-8, and old revisions in a transaction that
-writes. They also leave out five oddities of etcd, each named where it is avoided.
+The sequences leave out what Vaylix refuses: old revisions in a transaction that writes. They also leave out
+five oddities of etcd, each named where it is avoided.
 """
 
 import itertools
@@ -18,7 +18,8 @@ from .pair import EVERYTHING, REVISION_FILTERS, Pair, Refusal
 from .watches import Watches
 
 ASCII_KEYS = b"a|a/|a/b|a/b/c|a/c|a0|ab|a*|a*b|a?|a\0|a\0b|b|b/a|b/b|b b|c|c\n|/|/r/a|/r/b|\x7f".split(b"|")
-KEYS = [*ASCII_KEYS, "é".encode(), "éb".encode(), "\U0010ffff".encode(), b"k" * 700]
+BINARY_KEYS = [b"a\xff", b"a/\xff\xff", b"a/\x80/b", b"b\xfe\0", b"\xc3", b"\xfd\x01"]
+KEYS = [*ASCII_KEYS, *BINARY_KEYS, "é".encode(), "éb".encode(), "\U0010ffff".encode(), b"k" * 700]
 BOUNDS = [b"\0", b"a\xff", b"\xc3", b"\xc3\xaa", b"\xf5", b"b0", b"z"]
 VALUES = [b"", b"0", b"1", b"10", b"x", b"\0\xff\xfe", "ü".encode(), b"v" * 3000]
 CHOSEN_IDS = [3, 40, 1 << 32, (1 << 63) - 1, -5]

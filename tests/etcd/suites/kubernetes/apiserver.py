@@ -9,9 +9,10 @@ import threading
 from pathlib import Path
 from typing import Any
 
+from harness.certificates import make_certificate
 from harness.servers import LOOPBACK
 from scenario import FaultError, Program, check, expect, needs, output, until
-from store import Store, make_certificate
+from store import Store
 
 TOKEN, PORT = "test-token", 6443
 COMPACTION_SECONDS, EVENT_SECONDS = 15, 8
@@ -42,7 +43,7 @@ def config_map(name: str, value: str) -> Object:
 def prepare() -> None:
     """Writes the files with which kube-apiserver and its clients know each other."""
     needs("kube-apiserver", "tests/etcd/setup kubernetes")
-    make_certificate("api", "api")
+    make_certificate(Path(), "api", "api")
     Path("tokens").write_text(f"{TOKEN},admin,1,system:masters\n")
     cluster = {"server": f"https://{LOOPBACK}:{PORT}", "certificate-authority": "api.pem"}
     config = {
@@ -105,30 +106,30 @@ class ApiServer:
         if not until(
             lambda: self.program.has_ended() or self.status("GET", "/readyz") == 200, START_SECONDS, 0.5
         ):
-            raise FaultError(f"kube-apiserver is not ready: {self._attempt('GET', '/readyz')}")
+            raise FaultError(f"kube-apiserver is not ready: {self.attempt('GET', '/readyz')}")
         expect(not self.program.has_ended(), "kube-apiserver runs")
 
-    def _request(self, method: str, path: str, body: Object | None = None) -> http.client.HTTPResponse:
+    def open(self, method: str, path: str, body: Object | None = None) -> http.client.HTTPResponse:
         connection = http.client.HTTPSConnection(LOOPBACK, PORT, context=self._context, timeout=START_SECONDS)
         kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
         headers = {"authorization": f"Bearer {TOKEN}", "content-type": kind}
         connection.request(method, path, body and json.dumps(body), headers)
         return connection.getresponse()
 
-    def _attempt(self, method: str, path: str, body: Object | None = None) -> tuple[int, str]:
+    def attempt(self, method: str, path: str, body: Object | None = None) -> tuple[int, str]:
         try:
-            response = self._request(method, path, body)
+            response = self.open(method, path, body)
             return response.status, response.read().decode()
         except (OSError, http.client.HTTPException) as error:
             return 0, str(error)
 
     def status(self, method: str, path: str, body: Object | None = None) -> int:
         """The status of the answer, or 0 without one."""
-        return self._attempt(method, path, body)[0]
+        return self.attempt(method, path, body)[0]
 
     def call(self, method: str, path: str, body: Object | None = None) -> Any:
         """The answer to a request that must succeed."""
-        status, text = self._attempt(method, path, body)
+        status, text = self.attempt(method, path, body)
         expect(200 <= status < 300, f"{method} {path[:100]} succeeds", f"{status} {text[:300]}")
         return json.loads(text) if text.startswith("{") else text
 
@@ -141,7 +142,7 @@ class ApiServer:
     def watch(self, path: str, since: Object | None = None) -> Watch:
         """Watches from the version of an object or a list, or from now."""
         version = (since or self.get(path))["metadata"]["resourceVersion"]
-        return Watch(self._request("GET", f"{path}?watch=1&resourceVersion={version}"))
+        return Watch(self.open("GET", f"{path}?watch=1&resourceVersion={version}"))
 
     def metric(self, name: str, *labels: str) -> float:
         lines = (line for line in self.get("/metrics").splitlines() if re.match(name + "[{ ]", line))

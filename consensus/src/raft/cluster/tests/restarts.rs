@@ -66,6 +66,29 @@ async fn no_node_answers_from_a_snapshot_when_all_have_crashed() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_starts_alone_with_what_it_knew_to_be_committed_and_no_more() {
+    let mut trio = Trio::start([CALM; 3]).await;
+    let leader = trio.leader().await;
+    let followers = [(leader + 1) % 3, (leader + 2) % 3];
+    set(&trio, leader, "remembered").await;
+    trio.node(leader).remember_commit().unwrap();
+    set(&trio, leader, "later").await;
+    for node in [followers[0], followers[1], leader] {
+        trio.crash(node);
+    }
+    trio.restart_as(leader, HASTY).await;
+    assert!(trio.node(leader).has_remembered_state() && !trio.node(leader).is_caught_up());
+    assert_eq!(value(&trio, leader).as_deref(), Some("remembered"));
+
+    for follower in followers {
+        trio.restart_as(follower, HASTY).await;
+        assert!(!trio.node(follower).has_remembered_state());
+    }
+    until("it has caught up", || trio.node(leader).is_caught_up().then_some(())).await;
+    assert_eq!(value(&trio, leader).as_deref(), Some("later"));
+}
+
 /// The others have had a say in the end of the log that the last one comes back with.
 #[tokio::test]
 async fn the_last_member_starts_again_after_a_crash() {

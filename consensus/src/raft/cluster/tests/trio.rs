@@ -349,6 +349,7 @@ impl Trio {
             timing: self.timing[own],
             wal: wal::Config { on_fatal: Arc::new(on_fatal), ..self.wal.clone() },
             cluster: Some(ClusterConfig {
+                joins: false,
                 name: format!("n{own}"),
                 address: own.to_string(),
                 seeds: seeds.collect(),

@@ -1,0 +1,224 @@
+//! Sets the quotas of prefixes, and checks restores against them. The state enforces them for all other
+//! writes.
+
+use std::collections::BTreeMap;
+
+use vaylix_consensus::ProposeError;
+use vaylix_engine::FeatureLevel;
+use vaylix_engine::dump::{self, prefixes as saved};
+use vaylix_engine::op::RestoreEntry;
+use vaylix_engine::quotas::{Quota, Quotas, RECORD_PREFIX, bytes_of};
+use vaylix_engine::state::StateView;
+use vaylix_proto::{ErrorReply, OperationKind, Text};
+
+use crate::errors::{self, invalid};
+use crate::execute::proposal_error;
+use crate::limits::size_limits;
+use crate::rbac::access_commands::edit_payload;
+use crate::rbac::change::Edit;
+use crate::request::admin_operation::Operation;
+use crate::request::caller::{CallFuture, Caller};
+use crate::settings::Limits;
+use crate::status::usage::PrefixUse;
+use crate::write::{Attempt, Authority, Draft};
+
+const QUOTAS_MAX: usize = 1024;
+
+/// What a change of a quota has done, or would do.
+#[derive(Debug)]
+pub struct QuotaChange {
+    /// The prefix with its new quota.
+    pub usage: PrefixUse,
+    /// Its quota before.
+    pub previous_bytes: Option<u64>,
+}
+
+impl Caller {
+    /// Sets the quota of a prefix, or removes it.
+    pub fn set_quota(
+        &mut self,
+        prefix: String,
+        bytes: Option<u64>,
+        is_dry_run: bool,
+    ) -> CallFuture<'_, QuotaChange> {
+        Box::pin(async move {
+            let quota = bytes.map_or_else(|| "off".to_owned(), |bytes| bytes.to_string());
+            let operation = Operation::new(OperationKind::SetQuota)
+                .event("quota_set", &[("prefix", &prefix), ("quota", &quota)]);
+            let context = self.authorize_operation(&operation).await?;
+            let changed = self.store_quota(&operation, prefix, bytes, is_dry_run).await;
+            if is_dry_run && changed.is_ok() {
+                context.finish_dry_run();
+                return Ok(changed?);
+            }
+            self.or_leader(context.conclude(changed)).await
+        })
+    }
+
+    async fn store_quota(
+        &mut self,
+        operation: &Operation,
+        prefix: String,
+        bytes: Option<u64>,
+        is_dry_run: bool,
+    ) -> Result<QuotaChange, ErrorReply> {
+        let gateway = &self.gateway;
+        let _lock = gateway.0.rules.change_lock.lock().await;
+        let draft = |attempt: Attempt| {
+            let prefix = prefix.clone();
+            let planner = gateway.clone();
+            gateway.read_for_write(move |root, _| {
+                let edits = edits(root, &[(&prefix, bytes)], planner.limits())?;
+                let present = PrefixUse::of(root, &prefix);
+                let previous_bytes = present.quota_bytes;
+                let change =
+                    QuotaChange { usage: PrefixUse { quota_bytes: bytes, ..present }, previous_bytes };
+                if is_dry_run || edits.is_empty() {
+                    return Ok((change, None));
+                }
+                Ok((change, Some(Draft::Propose(edit_payload(&attempt.policy, edits)))))
+            })
+        };
+        let (change, _) =
+            gateway.write(Authority::Operation(&mut self.client, operation), None, draft).await?;
+        Ok(change)
+    }
+}
+
+/// The edits that give these distinct prefixes these quotas.
+pub(super) fn edits(
+    root: &StateView,
+    wanted: &[(&str, Option<u64>)],
+    limits: &Limits,
+) -> Result<Vec<Edit>, ErrorReply> {
+    let mut count = root.quotas().iter().len();
+    let mut edits = Vec::new();
+    for &(prefix, bytes) in wanted {
+        size_limits::check_entry(prefix, &[], limits)?;
+        if prefix.is_empty() || prefix.contains(['*', '?']) {
+            return Err(invalid(
+                "the prefix of a quota is literal text, such as shop/: not empty, and without * and ?",
+            ));
+        }
+        if bytes == Some(0) {
+            return Err(invalid(format_args!("the quota of {prefix:?} has at least one byte")));
+        }
+        let present = root.quotas().get(prefix);
+        if bytes != present {
+            count = count + usize::from(bytes.is_some()) - usize::from(present.is_some());
+            edits.push(Edit { key: format!("{RECORD_PREFIX}{prefix}"), record: bytes.map(Quota::encode) });
+        }
+    }
+    // Earlier releases ignore the record, and would apply writes that this one refuses.
+    let current = root.feature_level();
+    if current < FeatureLevel::QUOTAS && !edits.is_empty() {
+        return Err(proposal_error(ProposeError::FeatureNotActive { needed: FeatureLevel::QUOTAS, current }));
+    }
+    if count > QUOTAS_MAX {
+        return Err(errors::quota_exceeded(format_args!("at most {QUOTAS_MAX} prefixes have a quota")));
+    }
+    Ok(edits)
+}
+
+/// The quotas of a state, as a backup has them.
+pub(crate) fn quotas_of(state: &StateView) -> Vec<saved::Quota> {
+    let save = |quota: &Quota| saved::Quota { prefix: quota.prefix.to_string(), bytes: quota.bytes };
+    state.quotas().iter().map(save).collect()
+}
+
+/// Adds up what the entries of a restore take of each quota.
+pub(crate) struct RestoredSizes {
+    quotas: Quotas,
+    /// By each prefix whose quota is checked.
+    by_prefix: BTreeMap<Text, Sizes>,
+    now_ms: u64,
+}
+
+struct Sizes {
+    present_bytes: u64,
+    restored_bytes: u64,
+}
+
+impl RestoredSizes {
+    /// None if no quota can refuse the restore. The quotas that it brings along are `restored`. They refuse
+    /// nothing: a prefix that was above its quota comes back as it was.
+    pub(crate) fn new(root: &StateView, restored: &[saved::Quota], now_ms: u64) -> Option<Self> {
+        let sizes = |quota: &Quota| {
+            let present_bytes = root.usage_under(&quota.prefix).bytes;
+            (quota.prefix.clone(), Sizes { present_bytes, restored_bytes: 0 })
+        };
+        let mut by_prefix: BTreeMap<_, _> = root.quotas().iter().map(sizes).collect();
+        for quota in restored {
+            by_prefix.remove(&*quota.prefix);
+        }
+        (!by_prefix.is_empty()).then(|| Self { quotas: root.quotas().clone(), by_prefix, now_ms })
+    }
+
+    pub(crate) fn add(&mut self, entry: &RestoreEntry<'_>) {
+        if !dump::is_live(entry.expires_at_ms, self.now_ms) {
+            return;
+        }
+        for quota in self.quotas.covering(&entry.key) {
+            if let Some(sizes) = self.by_prefix.get_mut(&quota.prefix) {
+                sizes.restored_bytes += bytes_of(&entry.key, &entry.value);
+            }
+        }
+    }
+
+    /// Refuses a restore that makes a prefix grow beyond its quota.
+    pub(crate) fn check(&self) -> Result<(), ErrorReply> {
+        for quota in self.quotas.iter() {
+            let Some(&Sizes { present_bytes, restored_bytes }) = self.by_prefix.get(&quota.prefix) else {
+                continue;
+            };
+            quota.check(present_bytes, restored_bytes).map_err(|exceeded| {
+                errors::quota_exceeded(format_args!(
+                    "the backup has {restored_bytes} bytes under the prefix '{}', whose quota is {} bytes; an \
+                     administrator raises it with `vaylixctl prefix set --quota`",
+                    exceeded.prefix, exceeded.quota_bytes
+                ))
+            })?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use vaylix_engine::op::{Batch, Op};
+    use vaylix_engine::sequence::Sequence;
+    use vaylix_engine::state::State;
+    use vaylix_proto::Code;
+
+    use super::*;
+
+    fn at_level(level: u8) -> StateView {
+        let mut state = State::new();
+        state.apply(
+            Sequence::FIRST,
+            &Batch { time_ms: 1, access_revision: 0, ops: vec![Op::Activate { level }] },
+        );
+        state.root()
+    }
+
+    fn refusal(level: u8, wanted: &[(&str, Option<u64>)]) -> Option<ErrorReply> {
+        edits(&at_level(level), wanted, &Limits::default()).err()
+    }
+
+    #[test]
+    fn a_quota_needs_a_finalized_upgrade() {
+        let refused = refusal(4, &[("a/", Some(1))]).unwrap();
+        assert_eq!(refused.known_code(), Some(Code::FeatureNotActive));
+        assert!(refused.message.contains("vaylixctl upgrade finalize"), "{refused}");
+        assert_eq!(refusal(4, &[]), None, "a backup without quotas is restored");
+        assert_eq!(refusal(5, &[("a/", Some(1))]), None);
+    }
+
+    #[test]
+    fn the_number_of_quotas_is_limited() {
+        let prefixes: Vec<_> = (0..=QUOTAS_MAX).map(|number| format!("{number}/")).collect();
+        let wanted: Vec<_> = prefixes.iter().map(|prefix| (&**prefix, Some(1))).collect();
+        assert_eq!(refusal(5, &wanted[1..]), None);
+        assert_eq!(refusal(5, &wanted).unwrap().known_code(), Some(Code::QuotaExceeded));
+    }
+}

@@ -1,0 +1,122 @@
+//! What the monitors of etcd ask a node: whether it can read, the hashes of its state, and its metrics.
+
+use tokio::time::timeout;
+use vaylix_consensus::{BoxFuture, Consistency};
+use vaylix_engine::FeatureLevel;
+use vaylix_proto::{ErrorReply, OperationKind};
+
+use super::range_parts::refusal;
+use super::{Error, LEADER_WAIT_MAX, Outcome, conclude};
+use crate::errors;
+use crate::gateway::Gateway;
+use crate::request::admin_operation::Operation;
+use crate::request::caller::Caller;
+use crate::status::node_status::NodeReport;
+
+/// Writes the metrics that have etcd's names.
+pub(crate) type MetricsWriter = Box<dyn Fn(&Figures) -> String + Send + Sync>;
+
+/// What those metrics tell about the node.
+pub struct Figures {
+    /// The state of the node.
+    pub report: NodeReport,
+    /// The number of its keys.
+    pub key_count: u64,
+    /// The revision of the last compaction; 0 before the first.
+    pub compacted: u64,
+}
+
+/// A hash of the keys.
+pub struct KeysHash {
+    /// The hash.
+    pub hash: u32,
+    /// The revision of the last compaction; 0 before the first.
+    pub compacted: u64,
+}
+
+/// Why a node fails a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NoRead {
+    /// No majority confirms that its state is current.
+    Unconfirmed,
+    /// It has not caught up since its start, or is removed or quarantined.
+    NotCaughtUp,
+    /// Its cluster has an earlier feature level than etcd's data model.
+    NotFinalized,
+}
+
+impl Caller {
+    /// A hash of the keys and leases of this node.
+    pub fn etcd_hash(&mut self) -> BoxFuture<'_, Outcome<u32>> {
+        Box::pin(async move {
+            let context = self.begin_etcd(&Operation::new(OperationKind::EtcdHash)).await?;
+            let root = self.gateway.root().await.map_err(Error::from);
+            conclude(context, root.map(|root| (root.hash_of_keys_and_leases(), root.revision())))
+        })
+    }
+
+    /// A hash of the keys of this node at a revision, or 0 for the present one.
+    pub fn etcd_hash_keys(&mut self, revision: u64) -> BoxFuture<'_, Outcome<KeysHash>> {
+        Box::pin(async move {
+            let context = self.begin_etcd(&Operation::new(OperationKind::EtcdHash)).await?;
+            let reader = self.gateway.0.reader.clone();
+            let hash = move || {
+                let root = reader.root();
+                let hash = root.hash_of_keys(revision, reader.history());
+                Ok((KeysHash { hash: hash.map_err(refusal)?, compacted: root.compacted() }, root.revision()))
+            };
+            let outcome = self.gateway.0.work.long_reads.run(hash).await;
+            conclude(context, outcome.unwrap_or_else(|failure| Err(failure.into())))
+        })
+    }
+}
+
+impl Gateway {
+    /// Whether a read of etcd's API would get an answer now. Needs no login, and reads no key.
+    pub fn probe_etcd_read(&self, is_serializable: bool) -> BoxFuture<'_, Result<(), NoRead>> {
+        Box::pin(async move {
+            let node = &self.0.node;
+            if !is_serializable {
+                let read = timeout(LEADER_WAIT_MAX, node.read(Consistency::Linearizable)).await;
+                if !read.is_ok_and(|view| view.is_ok()) {
+                    return Err(NoRead::Unconfirmed);
+                }
+            }
+            if !node.is_caught_up() {
+                return Err(NoRead::NotCaughtUp);
+            }
+            match self.0.reader.feature_level() {
+                level if level >= FeatureLevel::ETCD => Ok(()),
+                _ if self.0.reader.is_new() => Err(NoRead::NotCaughtUp),
+                _ => Err(NoRead::NotFinalized),
+            }
+        })
+    }
+
+    /// Whether the state of this node is known to differ from that of its cluster.
+    #[must_use]
+    pub fn is_quarantined(&self) -> bool {
+        self.0.node.is_quarantined()
+    }
+
+    /// Sets what writes the metrics with etcd's names. The first one stays: a node has one listener for them.
+    pub fn set_etcd_metrics(&self, write: impl Fn(&Figures) -> String + Send + Sync + 'static) {
+        self.0.etcd_metrics.get_or_init(|| Box::new(write));
+    }
+
+    /// The metrics with etcd's names. They name no key and no user. The listener decides who may see them.
+    ///
+    /// # Errors
+    /// `SRV-016` without a listener for etcd's API.
+    pub fn etcd_metrics(&self) -> BoxFuture<'_, Result<String, ErrorReply>> {
+        Box::pin(async move {
+            let write = self.0.etcd_metrics.get().ok_or_else(errors::unsupported)?;
+            let root = self.root().await?;
+            Ok(write(&Figures {
+                report: self.node_report()?,
+                key_count: root.len() as u64,
+                compacted: root.compacted(),
+            }))
+        })
+    }
+}

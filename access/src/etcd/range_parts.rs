@@ -1,0 +1,87 @@
+//! A range whose keys go to the client in parts.
+//!
+//! Each part is read from the present state and the history, so a slow client keeps no old state in memory. As in
+//! etcd, the call fails if its revision is compacted meanwhile.
+
+use vaylix_consensus::BoxFuture;
+use vaylix_engine::state::EtcdError;
+use vaylix_proto::OperationKind;
+
+use super::{Content, Error, KeyValue, Listing, Range, Refusal, Step, Txn, rights};
+use crate::request::caller::Caller;
+
+/// The keys and values of one part, unless one key has more.
+const PART_BYTES_MAX: usize = 1 << 20;
+
+/// A range that was authorized and audited.
+pub struct RangeParts {
+    /// What is not read yet. Its limit is the number of these keys.
+    rest: Range,
+    /// The revision of the state when the call began.
+    pub revision: u64,
+    /// The number of keys in the range.
+    pub count: u64,
+    /// Whether the limit leaves some of them out.
+    pub has_more: bool,
+}
+
+impl RangeParts {
+    /// Whether all keys are read.
+    #[must_use]
+    pub fn has_ended(&self) -> bool {
+        self.rest.limit == 0
+    }
+}
+
+impl Caller {
+    /// Begins a range in the order of its keys, without filters. The rest is as for [`etcd_list`](Self::etcd_list).
+    pub fn etcd_begin_range<'a>(
+        &'a mut self,
+        range: Range,
+        is_serializable: bool,
+        turn: BoxFuture<'a, ()>,
+    ) -> BoxFuture<'a, Result<RangeParts, Error>> {
+        Box::pin(async move {
+            let counting = Range { content: Content::Count, ..range.clone() };
+            let (Listing { count, .. }, revision) = self.etcd_list(counting, is_serializable, turn).await?;
+            let (limit, has_more) = match (range.content, range.limit) {
+                (Content::Count, _) => (0, false),
+                (_, 0) => (count, false),
+                (_, limit) => (limit.min(count), limit < count),
+            };
+            let read_at = if range.revision == 0 { revision } else { range.revision };
+            Ok(RangeParts { rest: Range { revision: read_at, limit, ..range }, revision, count, has_more })
+        })
+    }
+
+    /// The next keys of a range, if the user may still read them.
+    pub fn etcd_next_part<'a>(
+        &'a mut self,
+        parts: &'a mut RangeParts,
+    ) -> BoxFuture<'a, Result<Vec<KeyValue>, Error>> {
+        Box::pin(async move {
+            if parts.has_ended() {
+                return Ok(Vec::new());
+            }
+            self.check_permission(OperationKind::EtcdRead)?;
+            rights::check_txn(self.logged_in()?, &Txn::of(Step::Range(parts.rest.clone())))?;
+            let rest = parts.rest.clone();
+            let reader = self.gateway.0.reader.clone();
+            let read = move || reader.root().first_of_range(&rest, reader.history(), PART_BYTES_MAX);
+            let keys = self.gateway.0.work.long_reads.run(read).await?.map_err(refusal)?;
+            // The keys that were counted are missing only in a state that has replaced that of this node.
+            let last = keys.last().ok_or(Refusal::Compacted)?;
+            parts.rest.span.key = [&last.key[..], &[0]].concat().into();
+            parts.rest.limit -= keys.len() as u64;
+            Ok(keys)
+        })
+    }
+}
+
+/// Why a read without a budget has failed.
+pub(super) fn refusal(error: EtcdError) -> Refusal {
+    match error {
+        EtcdError::Refused(refusal) => refusal,
+        EtcdError::Exceeded(_) => Refusal::OverBudget("the read examines too many keys".to_owned()),
+    }
+}

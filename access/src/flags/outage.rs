@@ -1,0 +1,88 @@
+//! Flags on a node that starts during an outage.
+//!
+//! Such a node cannot catch up. It notes how far it has applied its log, so it starts with the flags that it had, and
+//! serves them as a node does that has kept running. Without that note it would have the flags of its last snapshot,
+//! which may be from before a kill switch.
+
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use vaylix_consensus::BoxFuture;
+use vaylix_proto::{Code, ErrorReply};
+
+use crate::gateway::Gateway;
+
+/// A node that crashes starts with flags that are at most this much older.
+const NOTE_EVERY: Duration = Duration::from_millis(250);
+
+/// So long a node looks for a leader before it serves what it has.
+const LEADERLESS_MAX: Duration = Duration::from_secs(3);
+
+impl Gateway {
+    /// Whether this node has flags for applications.
+    #[must_use]
+    pub fn serves_flags(&self) -> bool {
+        let node = &self.0.node;
+        node.is_caught_up() || self.0.flags.is_alone.load(Ordering::Relaxed) && node.has_remembered_state()
+    }
+
+    /// Refuses while this node's flags may be much older than those that clients have seen.
+    pub(super) fn check_flags_current(&self) -> Result<(), ErrorReply> {
+        const MESSAGE: &str = "engine worker is unavailable: this node is catching up, being repaired, or removed; ask another node";
+        if self.serves_flags() { Ok(()) } else { Err(ErrorReply::new(Code::EngineWorkerClosed, MESSAGE)) }
+    }
+
+    /// Notes the present flags for the next start. A failure is logged.
+    pub fn remember_flags(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Err(problem) = self.remember_commit().await {
+                warn(&problem);
+            }
+        })
+    }
+
+    /// Never returns.
+    pub(super) async fn prepare_for_outages(&self) {
+        let node = &self.0.node;
+        let mut leader_seen_at = Instant::now();
+        let mut noted_index = None;
+        let mut has_failed = false;
+        loop {
+            if node.is_caught_up() {
+                self.0.flags.is_alone.store(false, Ordering::Relaxed);
+                leader_seen_at = Instant::now();
+                let index = Some(node.applied_index());
+                if std::mem::replace(&mut noted_index, index) != index {
+                    let outcome = self.remember_commit().await;
+                    if let Err(problem) = &outcome
+                        && !has_failed
+                    {
+                        warn(problem);
+                    }
+                    has_failed = outcome.is_err();
+                }
+            } else if node.leader().is_some() {
+                leader_seen_at = Instant::now();
+            } else if leader_seen_at.elapsed() >= LEADERLESS_MAX
+                && node.has_remembered_state()
+                && !self.0.flags.is_alone.swap(true, Ordering::Relaxed)
+            {
+                tracing::warn!("no leader found; serving the flags that this node had when it stopped");
+            }
+            tokio::time::sleep(NOTE_EVERY).await;
+        }
+    }
+
+    async fn remember_commit(&self) -> Result<(), String> {
+        let node = self.0.node.clone();
+        let stored = tokio::task::spawn_blocking(move || node.remember_commit()).await;
+        stored.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+    }
+}
+
+fn warn(problem: &str) {
+    tracing::warn!(
+        problem,
+        "cannot note the applied entries; a start without a leader may serve older flags"
+    );
+}

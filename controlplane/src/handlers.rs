@@ -1,0 +1,42 @@
+//! The threads on which requests run. They serve no probes and no other nodes, so a long request delays neither.
+
+use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
+use tracing::Instrument as _;
+use vaylix_access::BoxFuture;
+use vaylix_fairness::{Turns, User};
+
+use crate::error::{ApiError, Result};
+
+pub(crate) struct Handlers(Turns);
+
+impl Handlers {
+    pub(crate) fn new(runtime: Handle) -> Self {
+        Self(Turns::new(runtime))
+    }
+
+    /// Runs a request in the turns of its user. Dropping the future drops the request.
+    ///
+    /// # Errors
+    /// `SRV-005` when the server stops.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        user: User,
+        request: BoxFuture<'static, T>,
+    ) -> Result<T> {
+        let mut task = AbortOnDrop(self.0.spawn(user, request.in_current_span()));
+        match (&mut task.0).await.map_err(tokio::task::JoinError::try_into_panic) {
+            Ok(output) => Ok(output),
+            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            Err(Err(_cancelled)) => Err(ApiError::stopping()),
+        }
+    }
+}
+
+struct AbortOnDrop<T>(JoinHandle<T>);
+
+impl<T> Drop for AbortOnDrop<T> {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}

@@ -1,0 +1,299 @@
+//! Feature flags. An edit reads the key of a flag, and writes it if it is unchanged.
+
+mod rules;
+
+use vaylix_access::Caller;
+use vaylix_access::flags::{Evaluator, SetName};
+use vaylix_admin_proto::v1::*;
+use vaylix_flags::{Context, Failure, Flag, Invalid, edit};
+use vaylix_proto::{Code, Command, Reply, SetOptions};
+
+use crate::auth::{RequestAuth, header};
+use crate::error::{ApiError, Result};
+use crate::pagination::page;
+
+/// How often an edit begins again, because another client has changed the flag.
+const ATTEMPTS_MAX: usize = 8;
+
+/// A page of long descriptions would exceed what clients of gRPC accept.
+const LISTED_DESCRIPTION_BYTES_MAX: usize = 256;
+
+pub(crate) async fn list_sets(auth: RequestAuth, _: ListFlagSetsRequest) -> Result<ListFlagSetsResponse> {
+    let mut caller = auth.identify().await?;
+    let sets = caller.flag_sets().await?.iter().map(set_summary).collect();
+    Ok(ListFlagSetsResponse { header: header(&caller), sets })
+}
+
+pub(crate) async fn list(auth: RequestAuth, request: ListFlagsRequest) -> Result<ListFlagsResponse> {
+    let mut caller = auth.identify().await?;
+    let snapshot = caller.read_flags(&request.set).await?;
+    let (items, next_token) = page(Vec::from_iter(snapshot.flags.names()), |(name, _)| name, request.page);
+    let flags = items.into_iter().filter_map(|(name, revision)| {
+        let mut listed = summary(&snapshot.set, name, snapshot.flags.flag(name)?.as_ref(), revision);
+        listed.description.truncate(listed.description.floor_char_boundary(LISTED_DESCRIPTION_BYTES_MAX));
+        Some(listed)
+    });
+    let (set, flags) = (Some(set_summary(&snapshot.set)), flags.collect());
+    Ok(ListFlagsResponse { header: header(&caller), set, flags, next_token })
+}
+
+pub(crate) async fn get(auth: RequestAuth, request: GetFlagRequest) -> Result<GetFlagResponse> {
+    let GetFlagRequest { set, name } = request;
+    let mut caller = auth.identify().await?;
+    let set = caller.set_of_flag(&set, &name)?;
+    let (flag, revision) = read(&mut caller, &set, &name, None).await?;
+    let valid = flag.as_ref().ok();
+    Ok(GetFlagResponse {
+        header: header(&caller),
+        flag: Some(summary(&set, &name, flag.as_ref(), revision)),
+        rules: valid.iter().flat_map(|flag| flag.rules()).map(|rule| rules::describe(&rule)).collect(),
+        other_targeting_json: valid
+            .and_then(Flag::other_targeting)
+            .map(ToString::to_string)
+            .unwrap_or_default(),
+    })
+}
+
+pub(crate) async fn create(auth: RequestAuth, request: CreateFlagRequest) -> Result<CreateFlagResponse> {
+    let CreateFlagRequest { set, name, variants, default_variant, message, description } = request;
+    let mut caller = auth.identify().await?;
+    caller.set_message(&message)?;
+    let set = caller.set_of_flag(&set, &name)?;
+    let variants: Vec<_> = variants.iter().map(|variant| (&*variant.name, &*variant.value_json)).collect();
+    let default = Some(&*default_variant).filter(|default| !default.is_empty());
+    let mut flag = edit::create(&name, &variants, default).map_err(|problem| invalid(&name, &problem))?;
+    flag.describe(&description);
+    let revision = write(&mut caller, &set, &name, &flag, 0).await?;
+    let revision = revision.ok_or_else(|| ApiError::conflict("flag", "it already exists"))?;
+    Ok(CreateFlagResponse { header: header(&caller), flag: Some(summary(&set, &name, Ok(&flag), revision)) })
+}
+
+pub(crate) async fn switch(auth: RequestAuth, request: SwitchFlagRequest) -> Result<SwitchFlagResponse> {
+    let SwitchFlagRequest { set, name, variant, expected_revision, message } = request;
+    let mut caller = auth.identify().await?;
+    caller.set_message(&message)?;
+    let (flag, changed) =
+        change(&mut caller, &set, &name, expected_revision, |flag| flag.switch(&variant)).await?;
+    Ok(SwitchFlagResponse { header: header(&caller), flag: Some(flag), changed })
+}
+
+pub(crate) async fn roll_out(auth: RequestAuth, request: RollOutFlagRequest) -> Result<RollOutFlagResponse> {
+    let RollOutFlagRequest { set, name, variant, percent, expected_revision, message } = request;
+    let percent = percent.ok_or_else(|| ApiError::field("percent", "it is missing"))?;
+    let variant = if variant.is_empty() { "on" } else { &variant };
+    let mut caller = auth.identify().await?;
+    caller.set_message(&message)?;
+    let edit = |flag: &mut Flag| flag.roll_out(variant, percent);
+    let (flag, changed) = change(&mut caller, &set, &name, expected_revision, edit).await?;
+    Ok(RollOutFlagResponse { header: header(&caller), flag: Some(flag), changed })
+}
+
+pub(crate) async fn pause(auth: RequestAuth, request: PauseFlagRequest) -> Result<PauseFlagResponse> {
+    let PauseFlagRequest { set, name, variant, expected_revision, message } = request;
+    let mut caller = auth.identify().await?;
+    caller.set_message(&message)?;
+    let edit = |flag: &mut Flag| flag.pause(if variant.is_empty() { "off" } else { &variant });
+    let (flag, changed) = change(&mut caller, &set, &name, expected_revision, edit).await?;
+    Ok(PauseFlagResponse { header: header(&caller), flag: Some(flag), changed })
+}
+
+pub(crate) async fn resume(auth: RequestAuth, request: ResumeFlagRequest) -> Result<ResumeFlagResponse> {
+    let ResumeFlagRequest { set, name, expected_revision, message } = request;
+    let mut caller = auth.identify().await?;
+    caller.set_message(&message)?;
+    let edit = |flag: &mut Flag| {
+        flag.resume();
+        Ok(())
+    };
+    let (flag, changed) = change(&mut caller, &set, &name, expected_revision, edit).await?;
+    Ok(ResumeFlagResponse { header: header(&caller), flag: Some(flag), changed })
+}
+
+pub(crate) async fn add_rule(auth: RequestAuth, request: AddFlagRuleRequest) -> Result<AddFlagRuleResponse> {
+    let AddFlagRuleRequest { set, name, condition, variant, position, expected_revision, message } = request;
+    let condition =
+        rules::condition(condition.ok_or_else(|| ApiError::field("condition", "it is missing"))?)?;
+    let variant = if variant.is_empty() { "on" } else { &variant };
+    let position = (position > 0).then_some(position as usize);
+    let mut caller = auth.identify().await?;
+    caller.set_message(&message)?;
+    let edit = |flag: &mut Flag| flag.add_rule(&condition, variant, position);
+    let (flag, changed) = change(&mut caller, &set, &name, expected_revision, edit).await?;
+    Ok(AddFlagRuleResponse { header: header(&caller), flag: Some(flag), changed })
+}
+
+pub(crate) async fn remove_rule(
+    auth: RequestAuth,
+    request: RemoveFlagRuleRequest,
+) -> Result<RemoveFlagRuleResponse> {
+    let RemoveFlagRuleRequest { set, name, position, expected_revision, message } = request;
+    let mut caller = auth.identify().await?;
+    caller.set_message(&message)?;
+    let edit = |flag: &mut Flag| flag.remove_rule(position as usize);
+    let (flag, changed) = change(&mut caller, &set, &name, expected_revision, edit).await?;
+    Ok(RemoveFlagRuleResponse { header: header(&caller), flag: Some(flag), changed })
+}
+
+pub(crate) async fn describe(
+    auth: RequestAuth,
+    request: DescribeFlagRequest,
+) -> Result<DescribeFlagResponse> {
+    let DescribeFlagRequest { set, name, description, expected_revision, message } = request;
+    let mut caller = auth.identify().await?;
+    caller.set_message(&message)?;
+    let edit = |flag: &mut Flag| {
+        flag.describe(&description);
+        Ok(())
+    };
+    let (flag, changed) = change(&mut caller, &set, &name, expected_revision, edit).await?;
+    Ok(DescribeFlagResponse { header: header(&caller), flag: Some(flag), changed })
+}
+
+pub(crate) async fn delete(auth: RequestAuth, request: DeleteFlagRequest) -> Result<DeleteFlagResponse> {
+    let DeleteFlagRequest { set, name, expected_revision, message } = request;
+    let mut caller = auth.identify().await?;
+    caller.set_message(&message)?;
+    let set = caller.set_of_flag(&set, &name)?;
+    let key = key(&set, &name);
+    for _ in 0..ATTEMPTS_MAX {
+        let (_, revision) = read(&mut caller, &set, &name, expected_revision).await?;
+        let command = Command::DelIf { key: key.clone().into(), revision };
+        if let Some(revision) = execute(&mut caller, command).await? {
+            return Ok(DeleteFlagResponse { header: header(&caller), key, revision });
+        }
+    }
+    Err(keeps_changing())
+}
+
+pub(crate) async fn evaluate(
+    auth: RequestAuth,
+    request: EvaluateFlagRequest,
+) -> Result<EvaluateFlagResponse> {
+    let EvaluateFlagRequest { set, name, context_json } = request;
+    let mut caller = auth.identify().await?;
+    let evaluator = caller.evaluate_flags(&set).await?;
+    let response = evaluator.run(move |evaluator| evaluation(evaluator, &name, &context_json)).await??;
+    Ok(EvaluateFlagResponse { header: header(&caller), ..response })
+}
+
+fn evaluation(evaluator: &Evaluator, name: &str, context_json: &str) -> Result<EvaluateFlagResponse> {
+    let context = Context::parse(if context_json.is_empty() { "{}" } else { context_json });
+    let context = context.map_err(|problem| ApiError::field("context_json", problem))?;
+    let found = evaluator.evaluate(name, &context).map_err(|failure| match failure {
+        Failure::NotFound => no_such_flag(name),
+        _ => ApiError::new(Code::InvalidFlag, format!("invalid flag {name:?}: {failure}")),
+    })?;
+    let (variant, value_json) =
+        found.variant.map(|(name, value)| (name.into(), value.get().into())).unwrap_or_default();
+    Ok(EvaluateFlagResponse { header: None, variant, value_json, reason: found.reason.name().into() })
+}
+
+/// Edits a flag. Also returns whether that has changed it.
+async fn change(
+    caller: &mut Caller,
+    set: &str,
+    name: &str,
+    expected_revision: Option<u64>,
+    edit: impl Fn(&mut Flag) -> Result<(), Invalid>,
+) -> Result<(FlagSummary, bool)> {
+    let set = caller.set_of_flag(set, name)?;
+    for _ in 0..ATTEMPTS_MAX {
+        let (flag, modified) = read(caller, &set, name, expected_revision).await?;
+        let mut flag =
+            flag.map_err(|problem| invalid(name, &problem).with_advice("replace or delete its key"))?;
+        let before = flag.to_json();
+        edit(&mut flag).map_err(|problem| {
+            ApiError::new(Code::InvalidArguments, format!("invalid arguments: {problem}"))
+        })?;
+        if flag.to_json() == before {
+            return Ok((summary(&set, name, Ok(&flag), modified), false));
+        }
+        if let Some(revision) = write(caller, &set, name, &flag, modified).await? {
+            return Ok((summary(&set, name, Ok(&flag), revision), true));
+        }
+    }
+    Err(keeps_changing())
+}
+
+/// A flag or why it is invalid, and the revision at which its key was last modified.
+async fn read(
+    caller: &mut Caller,
+    set: &SetName,
+    name: &str,
+    expected_revision: Option<u64>,
+) -> Result<(Result<Flag, Invalid>, u64)> {
+    let found = caller.key(key(set, name).into()).await?.ok_or_else(|| no_such_flag(name))?;
+    if expected_revision.is_some_and(|expected| expected != found.modified) {
+        return Err(ApiError::conflict(
+            "expected_revision",
+            "the flag has another revision: it was changed concurrently",
+        ));
+    }
+    Ok((Flag::parse(name, found.entry.value()), found.modified))
+}
+
+/// Writes a flag if its key was last modified at this revision. Returns the new one.
+async fn write(
+    caller: &mut Caller,
+    set: &SetName,
+    name: &str,
+    flag: &Flag,
+    revision: u64,
+) -> Result<Option<u64>> {
+    let options = SetOptions { keep_ttl: true, ..SetOptions::default() };
+    let command =
+        Command::SetIf { key: key(set, name).into(), revision, value: flag.to_json().into(), options };
+    execute(caller, command).await
+}
+
+/// Executes a write with a condition. Returns its revision, or none if the condition does not hold.
+async fn execute(caller: &mut Caller, command: Command) -> Result<Option<u64>> {
+    match caller.execute(command, Default::default()).await? {
+        (Reply::Bool(true), Some(revision)) => Ok(Some(revision)),
+        (Reply::Bool(false), _) => Ok(None),
+        _ => Err(ApiError::unexpected_reply()),
+    }
+}
+
+fn key(set: &SetName, name: &str) -> String {
+    format!("{}{name}", set.prefix)
+}
+
+fn set_summary(set: &SetName) -> FlagSetSummary {
+    FlagSetSummary { name: set.name.clone(), prefix: set.prefix.to_string() }
+}
+
+fn summary(set: &SetName, name: &str, flag: Result<&Flag, &Invalid>, modified_revision: u64) -> FlagSummary {
+    let named =
+        FlagSummary { name: name.into(), key: key(set, name), modified_revision, ..FlagSummary::default() };
+    match flag {
+        Err(problem) => FlagSummary { problem: problem.to_string(), ..named },
+        Ok(flag) => FlagSummary {
+            enabled: flag.is_enabled(),
+            variants: flag.variants().map(Into::into).collect(),
+            default_variant: flag.default_variant().unwrap_or_default().into(),
+            rollout: flag
+                .rollout()
+                .into_iter()
+                .map(|(variant, percent)| FlagShare { variant, percent })
+                .collect(),
+            has_rules: flag.has_rules(),
+            paused_variant: flag.paused_variant().unwrap_or_default().into(),
+            has_rules_when_resumed: !flag.rules().is_empty() || flag.other_targeting().is_some(),
+            description: flag.description().into(),
+            ..named
+        },
+    }
+}
+
+fn invalid(name: &str, problem: &Invalid) -> ApiError {
+    ApiError::new(Code::InvalidFlag, format!("invalid flag {name:?}: {problem}"))
+}
+
+fn no_such_flag(name: &str) -> ApiError {
+    ApiError::missing("name", &format!("the set has no flag {name:?}"))
+}
+
+fn keeps_changing() -> ApiError {
+    ApiError::conflict("flag", "other clients keep changing the flag; nothing was changed")
+}

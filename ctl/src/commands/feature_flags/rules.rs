@@ -1,0 +1,190 @@
+//! The rules of a flag.
+
+use clap::{Args, Subcommand};
+use serde_json::Value;
+use vaylix_admin_proto::v1::*;
+
+use super::{Change, Choice, by_targeting, show_change, value_of};
+use crate::commands::Session;
+use crate::connection::Kind;
+use crate::error::Error;
+use crate::output::print_status;
+use crate::render::escaped;
+use crate::render::table::table;
+
+/// The comparisons of versions. Of two with the same start, the longer one is first.
+const COMPARISONS: [&str; 8] = [">=", "<=", "!=", ">", "<", "=", "^", "~"];
+
+/// A table shows so many values of a rule.
+const SHOWN_VALUES_MAX: usize = 10;
+
+/// The commands for rules.
+#[derive(Debug, Subcommand)]
+pub(crate) enum RuleVerb {
+    /// Add a rule. The first rule that holds decides, before the rollout
+    Add {
+        #[command(flatten)]
+        change: Change,
+        /// Property of the user, such as email, app.version or targetingKey
+        property: String,
+        #[command(flatten)]
+        test: Test,
+        /// Variant for these users
+        #[arg(long, default_value = "on")]
+        variant: String,
+        /// Number that the rule gets [default: the last]
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+        position: Option<u32>,
+    },
+    /// List the rules of a flag with their numbers
+    List(Choice),
+    /// Remove a rule. The later ones move up
+    Remove {
+        #[command(flatten)]
+        change: Change,
+        /// Number of the rule, as `flag rule list` shows it
+        #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+        number: u32,
+    },
+}
+
+/// What the property must be.
+#[derive(Debug, Args)]
+#[group(required = true, multiple = false)]
+pub(crate) struct Test {
+    /// It has this value. A value that is no JSON is a string, and so is one in quotes: '"true"'
+    #[arg(long, value_name = "VALUE", allow_hyphen_values = true)]
+    equals: Option<String>,
+    /// It has one of these values, separated by commas. Can be repeated
+    #[arg(long, value_name = "VALUES", value_delimiter = ',')]
+    one_of: Vec<String>,
+    /// It is a string with this start
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    starts_with: Option<String>,
+    /// It is a string with this end
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    ends_with: Option<String>,
+    /// It is a semantic version such as '>=2.10': = != < <= > >=, ^ for the same major version, or ~ for the same minor
+    #[arg(long = "semver", value_name = "COMPARISON", value_parser = version)]
+    semver: Option<(&'static str, String)>,
+}
+
+fn version(text: &str) -> Result<(&'static str, String), &'static str> {
+    let split = |comparison| Some((comparison, text.trim().strip_prefix(comparison)?.trim().to_owned()));
+    COMPARISONS.into_iter().find_map(split).ok_or("expected a comparison and a version, such as '>=2.10'")
+}
+
+impl Test {
+    fn condition(&self, property: &str) -> Result<FlagCondition, Error> {
+        let mut condition = FlagCondition { property: property.to_owned(), ..FlagCondition::default() };
+        let (operator, values) = match self {
+            Self { equals: Some(text), .. } => ("equals", vec![value_of(property, text)?]),
+            Self { starts_with: Some(start), .. } => ("starts_with", vec![start.as_str().into()]),
+            Self { ends_with: Some(end), .. } => ("ends_with", vec![end.as_str().into()]),
+            Self { semver: Some((comparison, version)), .. } => {
+                condition.comparison = (*comparison).to_owned();
+                ("version", vec![version.as_str().into()])
+            }
+            Self { one_of, .. } => ("one_of", listed(property, one_of)?),
+        };
+        let values_json = values.iter().map(ToString::to_string).collect();
+        Ok(FlagCondition { operator: operator.to_owned(), values_json, ..condition })
+    }
+}
+
+/// The values of `--one-of`. A list matches by type too, and applications send ids as numbers or as strings. So a
+/// number is in it as both, as `--equals` matches both.
+fn listed(property: &str, texts: &[String]) -> Result<Vec<Value>, Error> {
+    let mut values = Vec::new();
+    for text in texts.iter().map(|text| text.trim()) {
+        if text.is_empty() {
+            return Err(Error::usage("--one-of has an empty value"));
+        }
+        let value = value_of(property, text)?;
+        let is_number = value.is_number();
+        values.push(value);
+        values.extend(is_number.then(|| text.into()));
+    }
+    Ok(values)
+}
+
+pub(super) async fn run(mut session: Session, verb: &RuleVerb) -> Result<(), Error> {
+    match verb {
+        RuleVerb::Add { change, property, test, variant, position } => {
+            let (set, name, message) = change.parts();
+            let request = AddFlagRuleRequest {
+                set,
+                name,
+                condition: Some(test.condition(property)?),
+                variant: variant.clone(),
+                position: position.unwrap_or_default(),
+                expected_revision: None,
+                message,
+            };
+            let answer = session.client.call(Kind::CHANGE, request).await?;
+            show_change(&session, &answer, answer.flag.clone(), answer.changed)
+        }
+        RuleVerb::List(choice) => {
+            let answer = choice.get(&mut session).await?;
+            session.ui.show(&answer, &rules_table(&answer))
+        }
+        RuleVerb::Remove { change, number } => {
+            let (set, name, message) = change.parts();
+            let before = change.flag.get(&mut session).await?;
+            let expected_revision = before.flag.map(|flag| flag.modified_revision);
+            let request = RemoveFlagRuleRequest { set, name, position: *number, expected_revision, message };
+            let answer = session.client.call(Kind::CHANGE, request).await?;
+            if let Some(rule) = before.rules.get(*number as usize - 1) {
+                print_status(&escaped(&format!("removed: {} gives {}", condition(rule), result(rule))))?;
+            }
+            show_change(&session, &answer, answer.flag.clone(), answer.changed)
+        }
+    }
+}
+
+/// All that decides, in order.
+fn rules_table(answer: &GetFlagResponse) -> String {
+    let flag = answer.flag.clone().unwrap_or_default();
+    let row = |number: &str, users: &str, gives: &str| [number, users, gives].map(str::to_owned).to_vec();
+    let mut rows = Vec::new();
+    if !flag.problem.is_empty() || !flag.enabled {
+        rows.push(row("-", "all", &super::gives(&flag)));
+    } else if !flag.paused_variant.is_empty() {
+        rows.push(row("-", "all, during the pause", &flag.paused_variant));
+    }
+    rows.extend(
+        answer
+            .rules
+            .iter()
+            .zip(1..)
+            .map(|(rule, number): (_, u32)| row(&number.to_string(), &condition(rule), result(rule))),
+    );
+    let rest = if answer.other_targeting_json.is_empty() {
+        by_targeting(&flag, false)
+    } else {
+        serde_json::from_str(&answer.other_targeting_json)
+            .unwrap_or_else(|_| answer.other_targeting_json.clone())
+    };
+    if flag.problem.is_empty() {
+        rows.push(row("-", if answer.rules.is_empty() { "all" } else { "all others" }, &rest));
+    }
+    table(&["RULE", "USERS", "GET"], rows)
+}
+
+fn condition(rule: &FlagRule) -> String {
+    let Some(FlagCondition { property, operator, values_json, comparison }) = &rule.condition else {
+        return rule.condition_json.clone();
+    };
+    let words = match &**operator {
+        "one_of" => "is one of".to_owned(),
+        "version" => format!("is a version {comparison}"),
+        other => other.replace('_', " "),
+    };
+    let (shown, rest) = values_json.split_at(values_json.len().min(SHOWN_VALUES_MAX));
+    let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
+    format!("{property} {words} {}{more}", shown.join(", "))
+}
+
+fn result(rule: &FlagRule) -> &str {
+    if rule.variant.is_empty() { &rule.result_json } else { &rule.variant }
+}

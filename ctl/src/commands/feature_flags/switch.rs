@@ -1,0 +1,75 @@
+//! `flag on` and `flag off`, and their questions.
+
+use serde_json::Value;
+use vaylix_admin_proto::v1::*;
+
+use super::{Change, gives, show_change};
+use crate::commands::Session;
+use crate::connection::Kind;
+use crate::error::Error;
+use crate::output::{can_ask, print_status};
+use crate::render::escaped;
+
+/// What a switch does that its user may not expect.
+struct Surprise {
+    effect: String,
+    /// Whether a script needs --yes too: the switch looks like the end of an incident, and gives a feature to users who
+    /// have never had it.
+    stops_scripts: bool,
+}
+
+pub(super) async fn switch(mut session: Session, change: &Change, variant: &str) -> Result<(), Error> {
+    let (set, name, message) = change.parts();
+    // A kill switch must also work where this fails, as on a node of release 0.12.
+    let before = change.flag.get(&mut session).await.ok().and_then(|answer| answer.flag).unwrap_or_default();
+    let mut expected_revision = None;
+    let mut note = None;
+    if let Some(Surprise { effect, stops_scripts }) = surprise(&mut session, &before, variant).await {
+        if session.ui.asks() && (can_ask() || stops_scripts) {
+            session.confirm(&effect, &escaped(&format!("Give {variant} to all users"))).await?;
+            expected_revision = Some(before.modified_revision);
+        } else {
+            note = Some(effect);
+        }
+    }
+    let request = SwitchFlagRequest { set, name, variant: variant.to_owned(), expected_revision, message };
+    let answer = session.client.call(Kind::CHANGE, request).await?;
+    if let Some(note) = note {
+        print_status(&format!("note: {note}"))?;
+    }
+    show_change(&session, &answer, answer.flag.clone(), answer.changed)
+}
+
+async fn surprise(session: &mut Session, flag: &FlagSummary, variant: &str) -> Option<Surprise> {
+    let loss = || format!("{} loses its targeting ({})", flag.key, gives(flag));
+    let (effect, stops_scripts) = if !flag.paused_variant.is_empty() {
+        (format!("{}; `flag resume` returns to it", loss()), variant != "off")
+    } else if flag.has_rules || !flag.rollout.is_empty() {
+        (format!("{}; `flag pause` keeps it", loss()), false)
+    } else if variant != "off" && was_switched_off(session, flag).await {
+        let revision = flag.modified_revision;
+        let past = format!("only some users had {} before it was switched off", flag.key);
+        (format!("{past}; `key undo {revision}` returns to that"), true)
+    } else {
+        return None;
+    };
+    Some(Surprise { effect: escaped(&effect), stops_scripts })
+}
+
+/// Whether the last change of a flag without targeting has switched it off, and has removed targeting. False if the
+/// history does not tell.
+async fn was_switched_off(session: &mut Session, flag: &FlagSummary) -> bool {
+    let Some(at_revision @ 1..) = flag.modified_revision.checked_sub(1) else { return false };
+    let request = ListKeysRequest {
+        prefix: flag.key.clone(),
+        page: Some(PageRequest { size: 1, token: String::new() }),
+        values: true,
+        at_revision: Some(at_revision),
+        ..Default::default()
+    };
+    let keys = session.client.call(Kind::READ, request).await.map(|answer| answer.keys).unwrap_or_default();
+    let value = keys.into_iter().find(|found| found.key == flag.key).and_then(|found| found.value);
+    let earlier: Value = value.and_then(|value| serde_json::from_slice(&value).ok()).unwrap_or_default();
+    let is_off = flag.default_variant == "off" || earlier["variants"][&flag.default_variant] == false;
+    is_off && earlier["targeting"].as_object().is_some_and(|targeting| !targeting.is_empty())
+}

@@ -1,0 +1,50 @@
+//! Reads the keys of a snapshot, as [`source`](super::source) reads those of a running etcd.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::Write;
+use std::path::Path;
+
+use vaylix_etcd_snapshot::Snapshot;
+
+use super::source::{Leased, Limits, Report, Sorter, distinct, no_such_prefix};
+use crate::error::{Error, file_error};
+use crate::output::Progress;
+
+/// Writes the keys without a lease to `backup`, and returns the others.
+pub(super) fn read(
+    path: &Path,
+    skips_hash_check: bool,
+    prefixes: &[String],
+    limits: Limits,
+    backup: impl Write,
+) -> Result<(Report, Leased), Error> {
+    let unreadable = |error| Error::Local(format!("cannot import {}: {error}", path.display()));
+    let mut snapshot = Snapshot::open(File::open(path).map_err(file_error(path))?).map_err(unreadable)?;
+    if !snapshot.has_checksum() && !skips_hash_check {
+        return Err(Error::Local(format!(
+            "{} has no checksum, so it is cut off, or is the file of a member. That has all writes only if etcd was \
+             stopped in order: if it was, add --skip-hash-check",
+            path.display()
+        )));
+    }
+    let mut total = 0;
+    for prefix in distinct(prefixes) {
+        match snapshot.count(prefix) {
+            0 if !prefixes.is_empty() => return Err(no_such_prefix(prefix)),
+            count => total += count as u64,
+        }
+    }
+    let mut progress = Progress::new("reading the snapshot".to_owned(), total);
+    let mut sorter = Sorter::begin(limits, backup)?;
+    for prefix in distinct(prefixes) {
+        for entry in snapshot.keys(prefix) {
+            sorter.add(entry.map_err(unreadable)?)?;
+            progress.add(1)?;
+        }
+    }
+    let used: BTreeSet<_> = sorter.leases();
+    let leases = snapshot.leases().iter().filter(|lease| prefixes.is_empty() || used.contains(&lease.id));
+    let ttls: BTreeMap<_, _> = leases.map(|lease| (lease.id, lease.ttl)).collect();
+    sorter.end(snapshot.revision(), ttls)
+}

@@ -1,0 +1,86 @@
+//! Quotas, and what each team uses.
+
+use vaylix_admin_proto::v1::*;
+use vaylix_proto::Code;
+
+use super::Session;
+use super::missing::check_complete;
+use crate::connection::Kind;
+use crate::error::Error;
+use crate::output::print_status;
+use crate::render::table::table;
+use crate::render::{bytes, escaped};
+
+/// Shows the usage of one prefix, or without one of all that are known.
+pub(super) async fn show(mut session: Session, prefix: Option<&str>) -> Result<(), Error> {
+    let request = GetTeamUsageRequest { prefix: prefix.unwrap_or_default().to_owned() };
+    let answer = session.client.call(Kind::READ, request).await?;
+    let row = |used: &UserActivity| {
+        let counts = [used.session_count, used.watch_count, used.lease_count].map(|count| count.to_string());
+        [&[used.user.clone()][..], &counts].concat()
+    };
+    let users = table(&["USER", "SESSIONS", "WATCHES", "LEASES"], answer.users.iter().map(row));
+    session.ui.show(&answer, &format!("{}\n\n{users}", prefix_table(&answer.prefixes).trim_end()))?;
+    if answer.truncated {
+        print_status("note: there are too many prefixes or users, so the smallest are left out")?;
+    }
+    check_complete(&answer.missing)
+}
+
+pub(super) fn prefix_table(prefixes: &[PrefixUsage]) -> String {
+    let row = |used: &PrefixUsage| {
+        let prefix = if used.prefix.is_empty() { "*" } else { &used.prefix };
+        let quota = match (u128::from(used.used_bytes) * 100).checked_div(used.quota_bytes.into()) {
+            Some(percent) => [bytes(used.quota_bytes), format!("{percent}%")],
+            None => ["-", "-"].map(str::to_owned),
+        };
+        [&[prefix.to_owned(), used.key_count.to_string(), bytes(used.used_bytes)][..], &quota].concat()
+    };
+    table(&["PREFIX", "KEYS", "BYTES", "QUOTA", "USED"], prefixes.iter().map(row))
+}
+
+/// Has the leader check a quota, and warns if the prefix has more already. 0 bytes remove the quota.
+pub(super) async fn plan_quota(
+    session: &mut Session,
+    prefix: &str,
+    quota_bytes: u64,
+) -> Result<SetQuotaResponse, Error> {
+    let request =
+        SetQuotaRequest { prefix: prefix.to_owned(), quota_bytes: Some(quota_bytes), validate_only: true };
+    let plan = match session.client.call(Kind::READ, request).await {
+        Err(error) if error.is(Code::UnsupportedRemoteCommand) => {
+            print_status(
+                "note: quotas need this release on all nodes, and then `vaylixctl upgrade finalize`",
+            )?;
+            return Err(error);
+        }
+        answer => answer?,
+    };
+    let used_bytes = plan.usage.as_ref().map_or(0, |usage| usage.used_bytes);
+    if quota_bytes > 0 && used_bytes > quota_bytes {
+        print_status(&format!(
+            "warning: {} has {} already, so only writes that add nothing will work",
+            escaped(prefix),
+            bytes(used_bytes)
+        ))?;
+    }
+    Ok(plan)
+}
+
+/// Sets a quota, and tells what it was before.
+pub(super) async fn set_quota(
+    session: &mut Session,
+    prefix: &str,
+    quota_bytes: u64,
+) -> Result<SetQuotaResponse, Error> {
+    let request =
+        SetQuotaRequest { prefix: prefix.to_owned(), quota_bytes: Some(quota_bytes), validate_only: false };
+    let answer = session.client.call(Kind::CHANGE, request).await?;
+    let describe = |quota_bytes| match quota_bytes {
+        0 => "no quota".to_owned(),
+        _ => format!("a quota of {}", bytes(quota_bytes)),
+    };
+    let before = describe(answer.previous_quota_bytes);
+    print_status(&format!("{} has {}; it had {before}", escaped(prefix), describe(quota_bytes)))?;
+    Ok(answer)
+}

@@ -1,0 +1,234 @@
+//! Writes values in the structure, order and types of a file, the *model*. What has not changed keeps its text.
+//!
+//! `retype` makes the tree that each document should have. The module of the format edits the text until it has
+//! that tree. The result is read again, so an edit that goes wrong never reaches a file.
+
+mod base;
+mod edits;
+mod encoding;
+mod json;
+mod places;
+mod retype;
+mod statements;
+#[cfg(test)]
+mod tests;
+mod toml;
+mod yaml;
+
+use std::collections::HashSet;
+use std::path::Path;
+
+use self::base::{Base, Overlay};
+use self::encoding::Encoding;
+use self::places::{Places, places};
+use self::retype::Retyping;
+use super::documents::{Choice, Chosen, Document, Part};
+use super::export::Values;
+use super::passwords::is_placeholder;
+use super::tree::{Node, check_names, compact_json};
+use super::{Format, read_bytes};
+
+/// A file that an export is like.
+#[derive(Debug)]
+pub(super) struct Model {
+    format: Format,
+    content: Vec<u8>,
+    text: String,
+    /// The documents that are written.
+    chosen: Chosen,
+    base: Base,
+    document_count: usize,
+    /// Whether the export replaces this very file.
+    pub(super) is_replaced: bool,
+}
+
+/// Why a file is no model.
+pub(super) enum Unusable {
+    Unreadable(String),
+    /// The options do not tell which documents have the keys. To write it anew would lose the others.
+    Documents(String),
+}
+
+/// What one document has, and what it should have.
+struct Revision<'a> {
+    /// Its place in the file, from 0.
+    index: usize,
+    old: &'a Node,
+    new: Node,
+}
+
+impl Model {
+    /// None for a file without content, unless it lies over `earlier` files.
+    pub(super) fn read(
+        path: &Path,
+        format: Format,
+        choice: Choice<'_>,
+        earlier: Option<Self>,
+    ) -> Result<Option<Self>, Unusable> {
+        let content = read_bytes(path).map_err(Unusable::Unreadable)?;
+        let mut text = format.decode(&content).map_err(Unusable::Unreadable)?;
+        let mut documents = Vec::new();
+        if !text.trim().is_empty() {
+            documents = format.parse(&text).map_err(Unusable::Unreadable)?;
+        }
+        let document_count = documents.iter().filter(|document| !document.is_empty()).count();
+        let mut chosen = if document_count > 0 {
+            let unusable = if document_count > 1 { Unusable::Documents } else { Unusable::Unreadable };
+            let chosen = format.choose(&documents, choice).map_err(unusable)?;
+            chosen.parts.iter().try_for_each(|part| check_root(&part.root)).map_err(unusable)?;
+            chosen
+        } else if earlier.is_some() {
+            if format == Format::Json {
+                text.push_str("{}");
+            }
+            let part = Part { index: 0, root: Node::Map([].into()), condition: None };
+            Chosen { parts: vec![part], ..Chosen::default() }
+        } else {
+            return Ok(None);
+        };
+        if let Some(problem) = chosen.unknown_profiles.first() {
+            return Err(Unusable::Documents(problem.clone()));
+        }
+        if chosen.parts.is_empty() {
+            return Err(Unusable::Documents("no document is for these profiles".to_owned()));
+        }
+        let mut base = earlier.map_or_else(Base::default, |earlier| earlier.into_base(choice));
+        let shared_count = chosen.parts.iter().position(|part| part.condition.is_some()).unwrap_or(0);
+        base.roots.extend(chosen.parts.drain(..shared_count).map(|part| part.root));
+        Ok(Some(Self { format, content, text, chosen, base, document_count, is_replaced: false }))
+    }
+
+    fn into_base(self, choice: Choice<'_>) -> Base {
+        let own = self.chosen.parts.iter().map(Part::settings);
+        Base {
+            roots: self.base.roots.into_iter().chain(own).collect(),
+            null_removes: choice.profiles.is_empty() && matches!(self.format, Format::Yaml | Format::Json),
+        }
+    }
+
+    /// The content of the file with these values and no others. The values of the `secrets` are unknown.
+    pub(super) fn with(
+        &self,
+        values: &Values,
+        secrets: &[String],
+        separator: &str,
+        warnings: &mut Vec<String>,
+    ) -> Result<Vec<u8>, String> {
+        warnings.extend_from_slice(&self.chosen.warnings);
+        let revisions = self.revisions(values, secrets, separator, warnings)?;
+        if revisions.iter().all(|revision| *revision.old == revision.new) {
+            return Ok(self.content.clone());
+        }
+        let mut text = self.text.clone();
+        if !text.is_empty() && !text.ends_with('\n') {
+            text.push('\n');
+        }
+        let edited = match self.format {
+            Format::Yaml if self.document_count == 0 => Some(text + &yaml::document(&revisions[0].new)),
+            Format::Yaml => yaml::edit(&text, &revisions),
+            Format::Json => json::edit(&text, &revisions[0]),
+            Format::Toml => toml::edit(&text, &revisions[0]),
+            _ => Some(statements::edit(&text, self.format, &revisions)?),
+        };
+        let mut edited = edited.filter(|text| self.gives(text, &revisions));
+        if edited.is_none() && self.format == Format::Yaml && self.document_count == 1 {
+            warnings.push("the comments and the layout of the file cannot be kept".to_owned());
+            let revision = Revision { index: 0, old: revisions[0].old, new: revisions[0].new.clone() };
+            edited = Some(yaml::document(&revision.new)).filter(|text| self.gives(text, &[revision]));
+        }
+        let text =
+            edited.ok_or("the values cannot be written in the layout of that file: export to a new one")?;
+        Ok(Encoding::of(&self.content, self.format).encode(&text))
+    }
+
+    /// A value goes to the last written document that has its name, and any other to the last of all.
+    fn revisions(
+        &self,
+        all_values: &Values,
+        secrets: &[String],
+        separator: &str,
+        warnings: &mut Vec<String>,
+    ) -> Result<Vec<Revision<'_>>, String> {
+        let parts = &self.chosen.parts;
+        let last = parts.len() - 1;
+        let mut known: Vec<_> = parts.iter().map(|part| places(&part.root, separator)).collect();
+        let is_known = |name: &String| known.iter().any(|places| places.contains_key(name));
+        if self.base.roots.is_empty()
+            && !all_values.keys().chain(secrets).any(is_known)
+            && !known[0].is_empty()
+        {
+            warnings.push("the file has none of these keys: check --prefix and --separator".to_owned());
+        }
+        let Overlay { values, template, nulls } =
+            self.base.overlay(&known, &parts[last].root, all_values, secrets, separator, warnings);
+        known[last] = places(&template, separator);
+        let mut own = vec![Values::new(); parts.len()];
+        for (name, value) in &values {
+            let index = known.iter().rposition(|places| places.contains_key(name)).unwrap_or(last);
+            own[index].insert(name.clone(), value.clone());
+        }
+        let mut revisions = Vec::new();
+        for (index, part) in parts.iter().enumerate() {
+            let is_overridden =
+                |name: &&String| values.contains_key(*name) && !own[index].contains_key(*name);
+            let mut kept: HashSet<_> = known[index].keys().filter(is_overridden).cloned().collect();
+            kept.extend(part.condition.iter().map(|path| path.join(separator)));
+            kept.extend(nulls.iter().cloned());
+            kept.extend(self.staying_secrets(&known[index], secrets, warnings));
+            let mut retyping =
+                Retyping { format: self.format, separator, values: &own[index], kept: &kept, warnings };
+            let new = retyping.document(if index == last { &template } else { &part.root }, &known[index])?;
+            revisions.push(Revision { index: part.index, old: &part.root, new });
+        }
+        Ok(revisions)
+    }
+
+    /// The secrets that keep the text of the file. A reference such as `${DB_PASSWORD}` gives nothing away. A list with
+    /// a password inside has other settings too, which its own file must not lose.
+    fn staying_secrets(
+        &self,
+        places: &Places,
+        secrets: &[String],
+        warnings: &mut Vec<String>,
+    ) -> Vec<String> {
+        let mut staying = Vec::new();
+        for (name, place) in secrets.iter().filter_map(|name| places.get_key_value(name)) {
+            let json = compact_json(&place.node, 0).unwrap_or_else(|_| "bytes".to_owned());
+            if is_placeholder(place.node.text().unwrap_or(&json)) {
+                staying.push(name.clone());
+            } else if self.is_replaced && vaylix_settings::names_in_json(json.as_bytes()).next().is_some() {
+                warnings.push(format!(
+                    "{name} holds a secret, and stays as the file has it; --reveal updates it"
+                ));
+                staying.push(name.clone());
+            } else {
+                warnings.push(format!("{name} is a secret, and its text in the file is left out"));
+            }
+        }
+        staying
+    }
+
+    /// Whether a text has the new trees.
+    fn gives(&self, text: &str, revisions: &[Revision<'_>]) -> bool {
+        let Ok(documents) = self.format.parse(text) else { return false };
+        revisions.iter().all(|Revision { index, new, .. }| match documents.get(*index) {
+            Some(document) if document.is_empty() => new.members().is_empty(),
+            Some(Document { root: Ok(root), .. }) => root == new,
+            _ => false,
+        })
+    }
+}
+
+fn check_root(root: &Node) -> Result<(), String> {
+    fn check(node: &Node) -> Result<(), String> {
+        match node {
+            Node::List(items) => items.iter().try_for_each(check),
+            _ => check_names(node.members(), "")
+                .and_then(|()| node.members().iter().try_for_each(|member| check(&member.value))),
+        }
+    }
+    match root {
+        Node::Map(_) => check(root),
+        _ => Err("the top level must be a map of names and values".to_owned()),
+    }
+}

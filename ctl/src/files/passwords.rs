@@ -1,0 +1,143 @@
+//! The usual names of secrets, and how passwords are told from other values.
+
+/// How the usual names of secrets end, in lower case. `?` is any character.
+const USUAL_ENDINGS: [&str; 19] = [
+    "password",
+    "passwd",
+    "passphrase",
+    "pwd",
+    "secret",
+    "token",
+    "credentials",
+    "apikey",
+    "api?key",
+    "accesskey",
+    "access?key",
+    "privatekey",
+    "private?key",
+    "secretkey",
+    "secret?key",
+    "secret?key?base",
+    "app_key",
+    "encryption?key",
+    "signing?key",
+];
+
+/// These get no pattern, because a prefix has at most 32, and needs some of its own.
+const RARE_ENDINGS: [&str; 3] = ["requirepass", "accountkey", "master?key"];
+
+/// This name of secrets counts only as a whole word: `mail/pass` is one, and `compass` is not.
+const USUAL_WORD: &str = "pass";
+
+/// The patterns of `--usual-secrets`.
+pub(crate) fn usual_patterns() -> impl Iterator<Item = String> {
+    let words = ["", "*_", "*/", "*."].map(|start| format!("{start}{USUAL_WORD}"));
+    USUAL_ENDINGS.iter().map(|ending| format!("*{ending}")).chain(words)
+}
+
+pub(crate) fn looks_like_password(key: &str, value: &str) -> bool {
+    if is_placeholder(value) {
+        return false;
+    }
+    is_usual_name(key.as_bytes())
+        || vaylix_settings::names_in_json(value.as_bytes()).any(is_usual_name)
+        || value.contains("PRIVATE KEY-----")
+        || has_address_with_password(value)
+        || has_password_setting(value)
+        || has_password_option(value)
+}
+
+/// Whether a text stands where a password could, and is none.
+pub(super) fn is_placeholder(text: &str) -> bool {
+    let variable = text.strip_prefix("${").and_then(|rest| rest.strip_suffix('}'));
+    // Behind a colon stands a default, which may be a password.
+    let is_variable = variable.is_some_and(|name| !name.trim_end_matches([':', '-']).contains([':', '}']));
+    let is_template = text.starts_with("{{") && text.ends_with("}}");
+    is_variable || is_template || ["", "true", "false", "null", "[]", "{}"].contains(&text)
+}
+
+fn is_usual_name(name: &[u8]) -> bool {
+    let ends_with = |ending: &&str| {
+        let mut pairs = ending.bytes().rev().zip(name.iter().rev());
+        name.len() >= ending.len()
+            && pairs.all(|(wanted, found)| wanted == b'?' || wanted == found.to_ascii_lowercase())
+    };
+    let last_word = name.rsplit(|byte| !byte.is_ascii_alphanumeric()).next().unwrap_or_default();
+    USUAL_ENDINGS.iter().chain(&RARE_ENDINGS).any(ends_with)
+        || last_word.eq_ignore_ascii_case(USUAL_WORD.as_bytes())
+}
+
+/// Finds `scheme://user:password@host`, and `user:password@tcp(host)` of MySQL's driver for Go.
+fn has_address_with_password(value: &str) -> bool {
+    let in_urls = value.split("://").skip(1).filter_map(|rest| {
+        let authority = rest.split(['/', '"', ' ', '\n']).next()?;
+        Some(authority.rsplit_once('@')?.0)
+    });
+    let mut logins = in_urls.chain(value.split_once("@tcp(").map(|(login, _)| login));
+    logins.any(|login| login.split_once(':').is_some_and(|(_, password)| !is_placeholder(password)))
+}
+
+/// Finds `Password=…` in a connection string, a query or a command, and `password: …` in the lines of a file.
+fn has_password_setting(value: &str) -> bool {
+    let parameters = value.split([';', '&', '?', ' ', '\n']).filter_map(|part| part.split_once('='));
+    let lines = value.lines().filter_map(|line| line.split_once(['=', ':']));
+    parameters.chain(lines.filter(|(name, _)| !name.trim().contains(' '))).any(|(name, value)| {
+        let trimmed = |text: &'_ str| text.trim_matches([' ', '\t', '"', '\'']).to_owned();
+        is_usual_name(trimmed(name).as_bytes()) && !is_placeholder(&trimmed(value))
+    })
+}
+
+/// Finds `--password` before its value, in a command or in a list of arguments.
+fn has_password_option(value: &str) -> bool {
+    let words = value.split([' ', '\n', '"', ',', '[', ']']).filter(|word| !word.is_empty());
+    words.clone().zip(words.skip(1)).any(|(option, next)| {
+        option.starts_with("--")
+            && is_usual_name(option.as_bytes())
+            && !next.starts_with('-')
+            && !is_placeholder(next)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn passwords_are_told_from_other_values() {
+        for (key, value, expected) in [
+            ("DB_PASSWORD", "a", true),
+            ("stripe/Api-Key", "a", true),
+            ("db/password", "${DB_PASSWORD:a}", true),
+            ("pools", r#"[{"password":"a"}]"#, true),
+            ("db/url", "postgres://shop:a@db1/shop", true),
+            ("db/url", "jdbc:mysql://db1/shop?user=shop&password=a", true),
+            ("ConnectionStrings/Shop", "Server=db1;Pwd=a;", true),
+            ("tls/key", "-----BEGIN EC PRIVATE KEY-----\na", true),
+            ("SECRET_KEY_BASE", "a", true),
+            ("APP_KEY", "base64:a", true),
+            ("mail/pass", "a", true),
+            ("PWD", "a", true),
+            ("args", r#"["--db-password=a"]"#, true),
+            ("args", r#"["--password","a"]"#, true),
+            ("command", "redis-server --requirepass a", true),
+            ("config", "db:\n  password: a\n", true),
+            ("config", "[db]\npassword = \"a\"\n", true),
+            ("storage", "AccountName=shop;AccountKey=a==", true),
+            ("dsn", "shop:a@tcp(db1:3306)/shop", true),
+            ("pools", r#"[{"name":"DB_PASSWORD","value":"a"}]"#, true),
+            ("config", "db:\n  password: ${DB_PASSWORD}\n  token:\n    ttl: 1", false),
+            ("message", "Reset your password here", false),
+            ("compass", "a", false),
+            ("db/password", "${DB_PASSWORD:}", false),
+            ("db/password", "{{ .Values.password }}", false),
+            ("db/password", "", false),
+            ("db/password", "${DB_PASSWORD}", false),
+            ("automountToken", "false", false),
+            ("password/min-length", "12", false),
+            ("db/url", "postgres://shop@db1:5432/a@b", false),
+            ("key", "a", false),
+        ] {
+            assert_eq!(looks_like_password(key, value), expected, "{key}: {value}");
+        }
+    }
+}

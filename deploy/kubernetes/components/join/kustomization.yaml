@@ -1,0 +1,5 @@
+# Pods beyond the first three join the cluster by themselves.
+apiVersion: kustomize.config.k8s.io/v1alpha1
+kind: Component
+patches:
+  - path: patch.yaml

@@ -1,0 +1,7 @@
+# The service vaylix-leader, for nodes with TLS.
+apiVersion: kustomize.config.k8s.io/v1alpha1
+kind: Component
+components:
+  - ../leader-service
+patches:
+  - path: patch.yaml

@@ -1,0 +1,49 @@
+//! Hash, HashKV and MoveLeader of the service Maintenance.
+
+use vaylix_access::CallError;
+use vaylix_access::etcd::{KeysHash, Standing};
+use vaylix_etcd_proto::etcdserverpb::{
+    HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest, MoveLeaderResponse,
+};
+use vaylix_proto::Code as Native;
+
+use crate::request::Request;
+use crate::status::{Code, Result, Status};
+
+pub(crate) async fn hash(request: &mut Request, _: HashRequest) -> Result<HashResponse> {
+    let (hash, revision) = request.caller.etcd_hash().await?;
+    Ok(HashResponse { header: request.header(revision), hash })
+}
+
+pub(crate) async fn hash_kv(request: &mut Request, message: HashKvRequest) -> Result<HashKvResponse> {
+    let wanted = u64::try_from(message.revision).unwrap_or(0);
+    let (KeysHash { hash, compacted }, revision) = request.caller.etcd_hash_keys(wanted).await?;
+    Ok(HashKvResponse {
+        header: request.header(revision),
+        hash,
+        compact_revision: if compacted == 0 { -1 } else { compacted.cast_signed() },
+    })
+}
+
+pub(crate) async fn move_leader(
+    request: &mut Request,
+    message: MoveLeaderRequest,
+) -> Result<MoveLeaderResponse> {
+    let Standing { node, members, .. } = request.origin.shared.gateway.etcd_standing();
+    let target = members.into_iter().find(|member| member.id == message.target_id && member.is_voter);
+    // Where there is nothing to move, the call still needs the leader and the permission.
+    let is_dry_run = target.as_ref().is_none_or(|target| target.id == node);
+    let name =
+        target.as_ref().map_or_else(|| format!("{:x}", message.target_id), |target| target.name.clone());
+    request.caller.transfer_leadership(name, is_dry_run).await.map_err(not_moved)?;
+    target.ok_or(Status::BAD_TRANSFEREE)?;
+    Ok(MoveLeaderResponse { header: request.present_header() })
+}
+
+fn not_moved(CallError { reply, .. }: CallError) -> Status {
+    match reply.known_code() {
+        Some(Native::FollowerWriteRejected) => Status::NOT_LEADER,
+        Some(Native::ReplicationPromotionDenied) => Status::own(Code::FailedPrecondition, reply),
+        _ => reply.into(),
+    }
+}

@@ -1,0 +1,47 @@
+//! RangeStream of etcd 3.7: the answer of Range in parts. The last part has the header, `more` and `count`.
+
+use vaylix_access::etcd::Sort;
+use vaylix_etcd_proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
+
+use crate::checks;
+use crate::incoming::Incoming;
+use crate::kv::key_value;
+use crate::outgoing::Outgoing;
+use crate::request::Request;
+use crate::status::{Code, Result, Status};
+
+pub(crate) async fn range_stream(
+    mut request: Request,
+    mut incoming: Incoming,
+    outgoing: &Outgoing,
+) -> Result<()> {
+    let message: RangeRequest = incoming.only().await?;
+    let is_serializable = message.serializable;
+    let range = checks::range(message)?;
+    // With this code, as from etcd, clients fall back to Range.
+    if range.sort != Sort::Key || range.is_descending || range.created != (0, 0) || range.modified != (0, 0) {
+        return Err(Status::own(Code::Unimplemented, "RangeStream neither sorts nor filters: use Range"));
+    }
+    let room = request.room();
+    let mut counting = None;
+    let turn = Box::pin(async { counting = room.for_long_read().await });
+    let mut parts = request.caller.etcd_begin_range(range, is_serializable, turn).await?;
+    drop(counting);
+    loop {
+        // In this order, a client that does not read holds no turn, and no part outside of its room.
+        outgoing.wait_until_taken().await?;
+        let _turn = room.for_long_read().await;
+        let keys = request.caller.etcd_next_part(&mut parts).await?;
+        let mut part =
+            RangeResponse { kvs: keys.into_iter().map(key_value).collect(), ..RangeResponse::default() };
+        if parts.has_ended() {
+            part.header = request.header(parts.revision);
+            part.more = parts.has_more;
+            part.count = parts.count.cast_signed();
+        }
+        outgoing.send(&RangeStreamResponse { range_response: Some(part) }).await?;
+        if parts.has_ended() {
+            return Ok(());
+        }
+    }
+}

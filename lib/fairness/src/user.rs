@@ -1,0 +1,33 @@
+//! Who uses the server.
+
+use std::hash::{BuildHasher as _, Hash, RandomState};
+use std::net::IpAddr;
+use std::sync::LazyLock;
+
+/// Random in each process, so that a client cannot choose a name with the hash of another user.
+static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+
+/// A user, a client without a login, or the node itself. The value holds within one process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct User(u64);
+
+impl User {
+    /// The node itself, and other nodes. Their work never waits for a turn.
+    pub const NODE: Self = Self(0);
+
+    /// The user of this name.
+    #[must_use]
+    pub fn named(name: &str) -> Self {
+        Self::of(name)
+    }
+
+    /// All clients at this address that have not logged in.
+    #[must_use]
+    pub fn at(address: IpAddr) -> Self {
+        Self::of(address)
+    }
+
+    fn of(name: impl Hash) -> Self {
+        Self(HASHER.hash_one(name).max(1))
+    }
+}

@@ -1,0 +1,239 @@
+//! Pauses a flag, and lists, adds and removes its rules.
+//!
+//! The rules are the conditions of the `if` that is the targeting, and of each `if` in its last branch. A pause
+//! is one more `if` around them, whose condition is `true`. So a paused flag is plain flagd: providers, exported
+//! files and nodes of release 0.12 all give its variant.
+
+use serde_json::{Value, json};
+
+use crate::edit::variant_name;
+use crate::flag::Flag;
+use crate::rule::{self, operation};
+use crate::{Invalid, refuse};
+
+/// A comparison of one property of the context.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Condition {
+    /// A dot in the name nests.
+    pub property: String,
+    /// What it must be.
+    pub test: Test,
+}
+
+/// What a property must be.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Test {
+    /// This string, number or boolean.
+    Equals(Value),
+    /// One of these.
+    OneOf(Vec<Value>),
+    /// A string with this start.
+    StartsWith(String),
+    /// A string with this end.
+    EndsWith(String),
+    /// A semantic version that has a relation, such as `>=`, to this one.
+    Version {
+        /// One of `= != < <= > >= ^ ~`.
+        comparison: String,
+        /// The other version.
+        version: String,
+    },
+}
+
+/// A rule of a flag. The first one whose condition holds decides.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rule {
+    /// In JsonLogic.
+    pub condition: Value,
+    /// The name of a variant, or JsonLogic that gives one.
+    pub result: Value,
+}
+
+impl Rule {
+    /// Its condition, if that is a single comparison.
+    #[must_use]
+    pub fn comparison(&self) -> Option<Condition> {
+        let (operator, [variable, rest @ ..]) = operation(&self.condition)? else { return None };
+        let ("var", [Value::String(property)]) = operation(variable)? else { return None };
+        let test = match (operator, rest) {
+            ("==" | "===", [value]) if is_scalar(value) => Test::Equals(value.clone()),
+            ("in", [Value::Array(values)]) if values.iter().all(is_scalar) => Test::OneOf(values.clone()),
+            ("starts_with", [Value::String(start)]) => Test::StartsWith(start.clone()),
+            ("ends_with", [Value::String(end)]) => Test::EndsWith(end.clone()),
+            ("sem_ver", [Value::String(comparison), Value::String(version)]) => {
+                Test::Version { comparison: comparison.clone(), version: version.clone() }
+            }
+            _ => return None,
+        };
+        Some(Condition { property: property.clone(), test })
+    }
+
+    /// The variant that it gives, unless that is computed.
+    #[must_use]
+    pub fn variant(&self) -> Option<String> {
+        variant_name(&self.result)
+    }
+}
+
+impl Condition {
+    fn to_json(&self) -> Result<Value, Invalid> {
+        if self.property.is_empty() {
+            refuse!("a rule needs the name of a property");
+        }
+        let property = json!({ "var": self.property });
+        let condition = match &self.test {
+            // `==` lets the id 7 match "7". Providers disagree on whether a missing property is `==` to these.
+            Test::Equals(value) if value.is_boolean() || value.as_f64() == Some(0.0) || value == "" => {
+                json!({ "===": [property, value] })
+            }
+            Test::Equals(value) if is_scalar(value) => json!({ "==": [property, value] }),
+            Test::OneOf(values) if !values.is_empty() && values.iter().all(is_scalar) => {
+                json!({ "in": [property, values] })
+            }
+            Test::Equals(_) | Test::OneOf(_) => refuse!("a rule compares with strings, numbers or booleans"),
+            Test::StartsWith(text) | Test::EndsWith(text) if text.is_empty() => {
+                refuse!("every string starts and ends with the empty one")
+            }
+            Test::StartsWith(start) => json!({ "starts_with": [property, start] }),
+            Test::EndsWith(end) => json!({ "ends_with": [property, end] }),
+            Test::Version { comparison, version } => json!({ "sem_ver": [property, comparison, version] }),
+        };
+        rule::check(&condition).map(|()| condition)
+    }
+}
+
+fn is_scalar(value: &Value) -> bool {
+    matches!(value, Value::String(_) | Value::Number(_) | Value::Bool(_))
+}
+
+impl Flag {
+    /// The variant that all users get while it is paused.
+    #[must_use]
+    pub fn paused_variant(&self) -> Option<&str> {
+        self.split_pause().0
+    }
+
+    /// Gives all users this variant, and keeps the targeting and the default variant.
+    ///
+    /// # Errors
+    /// When the flag is disabled, or has no such variant.
+    pub fn pause(&mut self, variant: &str) -> Result<(), Invalid> {
+        self.check_enabled()?;
+        let kept = self.split_pause().1.clone();
+        self.set_targeting(Some(self.variant_for(variant)?), kept);
+        Ok(())
+    }
+
+    /// Ends a pause. A flag without one stays as it is.
+    pub fn resume(&mut self) {
+        self.set_targeting(None, self.split_pause().1.clone());
+    }
+
+    /// Its rules in order, also while it is paused.
+    #[must_use]
+    pub fn rules(&self) -> Vec<Rule> {
+        self.split_rules().0
+    }
+
+    /// What the users get for whom no rule decides, in JsonLogic; none if that is the default variant or a
+    /// [rollout](Self::rollout).
+    #[must_use]
+    pub fn other_targeting(&self) -> Option<&Value> {
+        let rest = self.split_rules().1;
+        (!rest.is_null() && self.rollout().is_empty()).then_some(rest)
+    }
+
+    /// Gives a variant to the users that meet a condition. `position` counts from 1; without one, the rule
+    /// becomes the last. A rule that the flag has already moves there, or stays where it is.
+    ///
+    /// # Errors
+    /// When the flag is disabled, has no such variant or position, or the condition is invalid.
+    pub fn add_rule(
+        &mut self,
+        condition: &Condition,
+        variant: &str,
+        position: Option<usize>,
+    ) -> Result<(), Invalid> {
+        self.check_enabled()?;
+        let new = Rule { condition: condition.to_json()?, result: self.variant_for(variant)?.into() };
+        let mut rules = self.rules();
+        if position.is_none() && rules.contains(&new) {
+            return Ok(());
+        }
+        rules.retain(|rule| *rule != new);
+        let last = rules.len() + 1;
+        let position = position.unwrap_or(last);
+        if !(1..=last).contains(&position) {
+            refuse!("the position of the rule is from 1 to {last}");
+        }
+        if let Some(at) = rules[..position - 1].iter().position(|rule| rule.condition == new.condition) {
+            refuse!(
+                "rule {} has the same condition, so this one would never decide: remove it first",
+                at + 1
+            );
+        }
+        rules.insert(position - 1, new);
+        self.set_rules(rules);
+        Ok(())
+    }
+
+    /// Removes the rule at a position, which counts from 1.
+    ///
+    /// # Errors
+    /// When there is none.
+    pub fn remove_rule(&mut self, position: usize) -> Result<(), Invalid> {
+        let mut rules = self.rules();
+        if !(1..=rules.len()).contains(&position) {
+            refuse!("the flag has no rule {position}; it has {}", rules.len());
+        }
+        rules.remove(position - 1);
+        self.set_rules(rules);
+        Ok(())
+    }
+
+    /// The variant of a pause, and the targeting without the pause; null if there is none.
+    fn split_pause(&self) -> (Option<&str>, &Value) {
+        let targeting = self.definition.targeting.as_ref().unwrap_or(&Value::Null);
+        match operation(targeting) {
+            Some(("if", [Value::Bool(true), Value::String(variant), kept])) => (Some(variant), kept),
+            _ => (None, targeting),
+        }
+    }
+
+    /// The rules, and what follows them.
+    fn split_rules(&self) -> (Vec<Rule>, &Value) {
+        let mut rules = Vec::new();
+        let mut rest = self.split_pause().1;
+        while let Some(arguments) = rest.get("if").and_then(Value::as_array) {
+            let (pairs, last) = arguments.as_chunks();
+            rules.extend(pairs.iter().cloned().map(|[condition, result]| Rule { condition, result }));
+            rest = last.first().unwrap_or(&Value::Null);
+        }
+        (rules, rest)
+    }
+
+    fn set_rules(&mut self, rules: Vec<Rule>) {
+        let rest = self.split_rules().1.clone();
+        let targeting = if rules.is_empty() {
+            rest
+        } else {
+            let pairs = rules.into_iter().flat_map(|rule| [rule.condition, rule.result]);
+            json!({ "if": Vec::from_iter(pairs.chain([rest])) })
+        };
+        self.set_targeting(self.paused_variant().map(str::to_owned), targeting);
+    }
+
+    fn set_targeting(&mut self, paused_variant: Option<String>, targeting: Value) {
+        self.definition.targeting = match paused_variant {
+            Some(variant) => Some(json!({ "if": [true, variant, targeting] })),
+            None if targeting.is_object() => Some(targeting),
+            None => {
+                // Targeting must be an operation, and a variant for all users is the default.
+                if let Some(variant) = variant_name(&targeting) {
+                    self.definition.default_variant = Some(variant);
+                }
+                None
+            }
+        };
+    }
+}

@@ -1,0 +1,179 @@
+//! What a connection is doing, and so when it times out.
+//!
+//! A request changes the state several times and wakes no task: the connection looks at the state when a
+//! timeout could be over.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::timeout_at;
+
+use crate::limits::Limits;
+
+/// The activity of a connection.
+pub(crate) struct Activity {
+    state: Mutex<State>,
+    evicted: Notify,
+    /// Notified when the last request in progress has ended.
+    finished: Notify,
+}
+
+struct State {
+    in_progress: usize,
+    /// Of these, responses that wait until the client reads more of them.
+    unread: usize,
+    /// Whether it has ever had a request.
+    has_begun: bool,
+    is_evicted: bool,
+    /// Whether the certificate of its client is the reason.
+    has_lapsed: bool,
+    /// Time of the last change that left the server nothing to do.
+    since: Instant,
+}
+
+impl State {
+    fn is_idle(&self) -> bool {
+        self.in_progress == self.unread
+    }
+}
+
+impl Default for Activity {
+    fn default() -> Self {
+        let state = State {
+            in_progress: 0,
+            unread: 0,
+            has_begun: false,
+            is_evicted: false,
+            has_lapsed: false,
+            since: Instant::now(),
+        };
+        Self { state: Mutex::new(state), evicted: Notify::new(), finished: Notify::new() }
+    }
+}
+
+impl Activity {
+    /// Since when the server has had nothing to do for the connection; none while it has.
+    pub(crate) fn idle_since(&self) -> Option<Instant> {
+        let state = self.state.lock();
+        state.is_idle().then_some(state.since)
+    }
+
+    /// Closes the connection as soon as no request is in progress.
+    pub(crate) fn evict(&self) {
+        self.state.lock().is_evicted = true;
+        self.evicted.notify_waiters();
+    }
+
+    /// The same, because the certificate of its client ends.
+    pub(crate) fn lapse(&self) {
+        self.state.lock().has_lapsed = true;
+        self.evict();
+    }
+
+    pub(crate) fn has_lapsed(&self) -> bool {
+        self.state.lock().has_lapsed
+    }
+
+    pub(crate) fn is_evicted(&self) -> bool {
+        self.state.lock().is_evicted
+    }
+
+    /// Whether it was evicted before its first request.
+    pub(crate) fn is_evicted_unused(&self) -> bool {
+        let state = self.state.lock();
+        state.is_evicted && !state.has_begun
+    }
+
+    /// Returns when no request is in progress.
+    pub(crate) async fn finished(&self) {
+        let finished = self.finished.notified();
+        if self.state.lock().in_progress > 0 {
+            finished.await;
+        }
+    }
+
+    async fn evicted(&self) {
+        let evicted = self.evicted.notified();
+        if !self.is_evicted() {
+            evicted.await;
+        }
+    }
+
+    /// The result of `opening`; none if the connection is evicted before.
+    pub(crate) async fn unless_evicted<T>(&self, opening: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            opened = opening => Some(opened),
+            () = self.evicted() => None,
+        }
+    }
+
+    /// Registers a request. It is in progress until the result is dropped.
+    pub(crate) fn begin(self: &Arc<Self>) -> InProgress {
+        self.update(|state| {
+            state.in_progress += 1;
+            state.has_begun = true;
+        });
+        InProgress { activity: Arc::clone(self), is_unread: false }
+    }
+
+    fn update(&self, change: impl FnOnce(&mut State)) {
+        let mut state = self.state.lock();
+        change(&mut state);
+        if state.is_idle() {
+            state.since = Instant::now();
+        }
+        if state.in_progress == 0 {
+            self.finished.notify_waiters();
+        }
+    }
+
+    /// When the connection times out if nothing changes; none while the server has something to do for it.
+    fn deadline(&self, limits: &Limits) -> Option<Instant> {
+        let state = self.state.lock();
+        let time_max = match (state.unread, state.has_begun) {
+            (1.., _) => limits.write_stall_max,
+            (0, true) => limits.idle_time_max,
+            (0, false) => limits.handshake_time_max,
+        };
+        state.is_idle().then(|| state.since + time_max)
+    }
+
+    /// Returns when the connection has timed out or was evicted.
+    pub(crate) async fn expired(&self, limits: &Limits) {
+        loop {
+            let now = Instant::now();
+            // No change from now on can lead to an earlier deadline.
+            let next_look = now + limits.write_stall_max.min(limits.idle_time_max);
+            let next_look = self.deadline(limits).map_or(next_look, |deadline| deadline.min(next_look));
+            if next_look <= now || timeout_at(next_look.into(), self.evicted()).await.is_ok() {
+                return;
+            }
+        }
+    }
+}
+
+/// A request in progress.
+pub(crate) struct InProgress {
+    activity: Arc<Activity>,
+    is_unread: bool,
+}
+
+impl InProgress {
+    /// Sets whether the response waits for the client to read. HTTP/2 lets a client delay that forever.
+    pub(crate) fn set_unread(&mut self, is_unread: bool) {
+        if std::mem::replace(&mut self.is_unread, is_unread) != is_unread {
+            self.activity.update(|state| if is_unread { state.unread += 1 } else { state.unread -= 1 });
+        }
+    }
+}
+
+impl Drop for InProgress {
+    fn drop(&mut self) {
+        self.activity.update(|state| {
+            state.unread -= usize::from(self.is_unread);
+            state.in_progress -= 1;
+        });
+    }
+}

@@ -1,0 +1,74 @@
+//! OFREP's stream of events, as Server-Sent Events. After each, a page evaluates its flags again.
+//!
+//! A stream begins with an event: the flags may have changed since the page's evaluation, or while it was not connected.
+
+use std::convert::Infallible;
+
+use axum::body::Body;
+use futures_util::StreamExt as _;
+use http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use http::{HeaderMap, HeaderValue, Response};
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use serde_json::{Value, json};
+use uuid::Uuid;
+use vaylix_access::Caller;
+use vaylix_http::query;
+use vaylix_proto::ErrorReply;
+
+use crate::listener::{Answer, Connection, Listener};
+use crate::streams::forbid_buffering;
+
+pub(super) const PATH: &str = "/ofrep/v1/events";
+
+/// Tells a provider where the stream is. A proxy that serves the listener under a path names it in `X-Forwarded-Prefix`.
+pub(super) fn description(headers: &HeaderMap, caller: &Caller, set: &str) -> Value {
+    // Anything but a path could send the ticket to another host.
+    let is_path = |text: &&str| {
+        text.starts_with('/')
+            && !text.contains("//")
+            && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/-_.~".contains(&byte))
+    };
+    let prefix = headers.get("x-forwarded-prefix").and_then(|prefix| prefix.to_str().ok()).filter(is_path);
+    let prefix = prefix.unwrap_or_default().trim_end_matches('/');
+    let ticket = caller.flag_ticket().map(|ticket| format!("&ticket={ticket}")).unwrap_or_default();
+    let address = format!("{prefix}{PATH}?set={}{ticket}", utf8_percent_encode(set, NON_ALPHANUMERIC));
+    json!({ "type": "sse", "endpoint": { "requestUri": address } })
+}
+
+/// The revision of the event after which a provider evaluates.
+pub(super) fn announced_revision(query: Option<&str>) -> Option<u64> {
+    query::values(query, "flagConfigEtag").next()?.parse().ok()
+}
+
+pub(super) async fn answer(
+    listener: &Listener,
+    connection: &Connection,
+    query: Option<&str>,
+) -> Result<Answer, ErrorReply> {
+    let [ticket, set] = ["ticket", "set"].map(|name| {
+        percent_decode_str(query::values(query, name).next().unwrap_or_default()).decode_utf8_lossy()
+    });
+    let request_id = Uuid::now_v7().into_bytes();
+    let events =
+        listener.gateway.flag_events_by_ticket(connection.shared.client, request_id, &ticket, &set).await?;
+    connection.claim(events.client())?;
+    let permit = listener.stream_permit(events.client())?;
+    let lines = listener.events(events).map(|event| {
+        Ok::<_, Infallible>(match event {
+            Ok(Some(event)) => {
+                format!(
+                    "event: message\ndata: {}\n\n",
+                    json!({ "type": "refetchEvaluation", "etag": event.revision().to_string() })
+                )
+            }
+            Ok(None) => ":\n\n".to_owned(),
+            // The browser opens the stream again by itself.
+            Err(reason) => format!(": {}\n\n", reason.code),
+        })
+    });
+    let mut response = Response::new(Body::from_stream(lines));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    forbid_buffering(response.headers_mut());
+    Ok((response, Some(permit)))
+}

@@ -1,0 +1,109 @@
+//! The line that `vaylix invite` prints and `vaylix join` reads: all that the nodes of a cluster share.
+//!
+//! It is `vaylix-invitation-1.`, a TOML document in base64url, and `.end`. The document has the tables `settings`,
+//! and `files` with a list of contents in base64url for each setting that names files.
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use toml::{Table, Value};
+
+use crate::error::{ServerError, refuse};
+
+const BEGINNING: &str = "vaylix-invitation-1.";
+const END: &str = ".end";
+
+/// The settings that name shared files, and the names of those files on a node.
+pub(super) const SHARED_FILES: [(&str, &str); 6] = [
+    ("password-file", "password"),
+    ("cluster-secret-file", "cluster-secret"),
+    ("archive-key-file", "archive-key"),
+    ("archive-credentials-file", "archive-credentials"),
+    ("archive-ca-cert", "archive-ca.pem"),
+    ("tls-client-ca", "client-ca.pem"),
+];
+
+/// Settings, and the contents of the files that belong to them.
+#[derive(Default, PartialEq)]
+pub(super) struct Invitation {
+    /// Without those of [`SHARED_FILES`].
+    pub(super) settings: Table,
+    /// By the settings of [`SHARED_FILES`].
+    pub(super) files: BTreeMap<&'static str, Vec<Vec<u8>>>,
+}
+
+impl Invitation {
+    pub(super) fn encode(&self) -> String {
+        let encoded = |contents: &[Vec<u8>]| {
+            contents.iter().map(|bytes| URL_SAFE_NO_PAD.encode(bytes)).collect::<Vec<_>>()
+        };
+        let files: Table = self
+            .files
+            .iter()
+            .map(|(setting, contents)| ((*setting).to_owned(), encoded(contents).into()))
+            .collect();
+        let document = Table::from_iter([
+            ("settings".to_owned(), Value::Table(self.settings.clone())),
+            ("files".to_owned(), Value::Table(files)),
+        ]);
+        format!("{BEGINNING}{}{END}", URL_SAFE_NO_PAD.encode(document.to_string()))
+    }
+
+    /// Finds the invitation in a text, which a login banner may precede and a mail may have wrapped. No error repeats
+    /// any of it.
+    pub(super) fn decode(text: &str) -> Result<Self, ServerError> {
+        let text: String = text.split_whitespace().collect();
+        let Some((_, rest)) = text.split_once(BEGINNING) else {
+            return refuse(
+                "standard input has no invitation: pipe the output of `vaylix invite` into this command",
+            );
+        };
+        match rest.split_once(END).and_then(|(encoded, _)| Self::parse(encoded)) {
+            Some(invitation) => Ok(invitation),
+            None => refuse("the invitation is damaged or cut off: run `vaylix invite` again"),
+        }
+    }
+
+    fn parse(encoded: &str) -> Option<Self> {
+        let mut document: Table =
+            String::from_utf8(URL_SAFE_NO_PAD.decode(encoded).ok()?).ok()?.parse().ok()?;
+        let Value::Table(settings) = document.remove("settings")? else { return None };
+        let mut files = BTreeMap::new();
+        for (name, contents) in document.get("files")?.as_table()? {
+            let (setting, _) = SHARED_FILES.into_iter().find(|(setting, _)| setting == name)?;
+            let decoded =
+                contents.as_array()?.iter().map(|content| URL_SAFE_NO_PAD.decode(content.as_str()?).ok());
+            files.insert(setting, decoded.collect::<Option<_>>()?);
+        }
+        Some(Self { settings, files })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sample() -> Invitation {
+        Invitation {
+            settings: "tls-auto = true\ncluster-peers = ['a@a:1']".parse().unwrap(),
+            files: BTreeMap::from([("cluster-secret-file", vec![vec![0, 255, 10], b"second".to_vec()])]),
+        }
+    }
+
+    #[test]
+    fn an_invitation_survives_a_banner_and_line_breaks() {
+        let line = sample().encode();
+        let (first, second) = line.split_at(40);
+        assert!(Invitation::decode(&format!("Welcome\r\n{first}\r\n  {second}\r\nBye")).unwrap() == sample());
+    }
+
+    #[test]
+    fn no_part_of_an_invitation_is_one() {
+        let line = sample().encode();
+        for len in 0..line.len() {
+            let error = Invitation::decode(&line[..len]).err().unwrap().to_string();
+            assert!(error.contains("vaylix invite") && !error.contains(&line[20..28]), "{error}");
+        }
+    }
+}

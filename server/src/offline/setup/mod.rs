@@ -1,0 +1,397 @@
+//! `vaylix init`, `invite` and `join`: write the files of the nodes of a cluster with automatic TLS. They start
+//! nothing, and connect to nothing.
+//!
+//! All founders get the same `cluster-peers`, so none founds a cluster alone: after a lost disk it would found a
+//! second one. A later node asks the leader to add it.
+
+mod invitation;
+mod node_files;
+pub(crate) mod options;
+
+use std::io::{IsTerminal as _, Read as _};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use toml::{Table, Value};
+use vaylix_consensus::Seed;
+use vaylix_settings::{Address, INSTALLED_DIR};
+
+use self::invitation::{Invitation, SHARED_FILES};
+use self::node_files::path_value;
+use self::options::{Init, Invite, Join};
+use crate::cluster;
+use crate::error::{ServerError, refuse};
+use crate::kek::KekSource;
+use crate::own_files::{self, exists, failed};
+
+const SETTINGS_FILE: &str = "vaylix.toml";
+const DEFAULT_PORT: u16 = 9173;
+
+/// The longest text in which `join` looks for an invitation.
+const INPUT_BYTES_MAX: u64 = 8 << 20;
+
+/// Settings that differ from node to node. An invitation leaves them out.
+const OWN_SETTINGS: [&str; 10] = [
+    "node-id",
+    "cluster-join",
+    "replication-advertise-addr",
+    "admin-advertise-addr",
+    "etcd-advertise-addr",
+    "bind",
+    "port",
+    "admin-bind",
+    "admin-port",
+    "data-dir",
+];
+
+/// Settings that automatic TLS excludes.
+const EXCLUDED_SETTINGS: [&str; 4] = ["tls-cert", "tls-key", "tls-ca", "replication-password"];
+
+pub(super) fn init(arguments: &Init) -> Result<String, ServerError> {
+    let dir = absolute(&arguments.place.dir)?;
+    let mut node = read_node(&dir, false)?;
+    if let Some(name) = EXCLUDED_SETTINGS.into_iter().find(|name| node.settings.contains_key(*name)) {
+        return refuse(format!(
+            "{} sets {name}, which automatic TLS excludes: remove it",
+            dir.join(SETTINGS_FILE).display()
+        ));
+    }
+    if let Some(Err(error)) = arguments.metrics_bind.as_deref().map(Address::parse_with_port) {
+        return refuse(format!("--metrics-bind: {error}"));
+    }
+    if let Some(file) = arguments.kek_file.as_deref().filter(|file| file.exists()) {
+        KekSource::current(Some(file)).read()?;
+    }
+    if let Some(file) = arguments.archive_key_file.as_deref().filter(|file| file.is_file()) {
+        KekSource::of_archive(Some(file)).read()?;
+    }
+    let founders = founders(&arguments.hosts)?;
+    let settings = &mut node.settings;
+    set_own_address(settings, &arguments.hosts[0], &founders[0].name);
+    settings.remove("ssl");
+    settings.insert("tls-auto".to_owned(), true.into());
+    match founders.len() {
+        1 => drop(settings.remove("cluster-peers")),
+        _ => set_peers(settings, &founders),
+    }
+    let given = [
+        ("tls-name", (!arguments.tls_name.is_empty()).then(|| arguments.tls_name.clone().into())),
+        ("kek-file", arguments.kek_file.as_deref().map(absolute).transpose()?.as_deref().map(path_value)),
+        ("metrics-bind", arguments.metrics_bind.clone().map(Value::from)),
+        ("archive", arguments.archive.as_ref().map(|location| location.to_string().into())),
+        ("archive-endpoint", arguments.archive_endpoint.clone().map(Value::from)),
+        ("archive-region", arguments.archive_region.clone().map(Value::from)),
+    ];
+    settings.extend(given.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))));
+    add_secrets(&dir, arguments, &mut node)?;
+
+    let mut report = describe(&node.settings, &founders);
+    let mut kept = vec![dir.join("cluster-secret")];
+    kept.extend(node.files.contains_key("archive-key-file").then(|| dir.join("archive-key")));
+    let kept: Vec<_> = kept.iter().map(|path| path.display().to_string()).collect();
+    report += &format!("keep a copy of {}, away from these hosts\n", kept.join(" and "));
+    if founders.len() > 1 {
+        report += "next, for each other host:\n";
+    }
+    for host in &arguments.hosts[1..] {
+        let place = dir_option(&dir);
+        report += &format!("  vaylix invite{place} | ssh {} vaylix join{place} {host}\n", host.host);
+    }
+    report += &format!("then, on each host: {}\n", start_command(&dir));
+    Ok(format!("{}\n{report}", outcome(&dir, node_files::install(&dir, node)?)))
+}
+
+pub(super) fn invite(arguments: &Invite) -> Result<String, ServerError> {
+    if std::io::stdout().is_terminal() && !arguments.show {
+        return refuse(
+            "an invitation gives full access to the cluster: pipe it, as in `vaylix invite | ssh HOST vaylix join HOST`, \
+             or print it with --show",
+        );
+    }
+    let dir = absolute(&arguments.place.dir)?;
+    let mut node = read_node(&dir, true)?;
+    let mut peers = peers_of(&node.settings)?;
+    let is_automatic = node.settings.get("tls-auto").and_then(Value::as_bool) == Some(true);
+    if peers.is_empty() || !is_automatic || !node.files.contains_key("cluster-secret-file") {
+        return refuse(format!(
+            "{} does not have tls-auto, cluster-peers and cluster-secret-file: run `vaylix init` with the hosts of the \
+             cluster first",
+            dir.join(SETTINGS_FILE).display()
+        ));
+    }
+    // All founders may be gone, and a new node must find one member.
+    let own =
+        ["node-id", "replication-advertise-addr"].map(|name| node.settings.get(name).and_then(Value::as_str));
+    if let [Some(name), Some(address)] = own
+        && !peers.iter().any(|peer| peer.name == name)
+    {
+        peers.push(Seed { name: name.to_owned(), address: address.to_owned() });
+    }
+    set_peers(&mut node.settings, &peers);
+    node.settings.retain(|name, _| !OWN_SETTINGS.contains(&name));
+    if exists(&dir.join("credentials.env"))? {
+        tracing::warn!(
+            "the invitation does not have the variables in {}",
+            dir.join("credentials.env").display()
+        );
+    }
+    Ok(node.encode() + "\n")
+}
+
+pub(super) fn join(arguments: &Join) -> Result<String, ServerError> {
+    let Invitation { settings: shared, files } = read_invitation()?;
+    let dir = absolute(&arguments.place.dir)?;
+    let mut peers = peers_of(&shared)?;
+    let address = address_of(&arguments.host);
+    let listed = peers.iter().find(|peer| peer.address == address).map(|peer| peer.name.clone());
+    let (name, role) = match (&arguments.replace, listed) {
+        (Some(name), Some(listed)) if *name != listed => {
+            return refuse(format!("{address} is the address of the node {listed}, not of {name}"));
+        }
+        (Some(name), _) => {
+            cluster::check_name(name).or_else(|reason| refuse(format!("--replace: {reason}")))?;
+            (replaced_name(name, &peers), "replaces the member of that name at its first start")
+        }
+        (None, Some(listed)) => (listed, "is one of the listed nodes"),
+        (None, None) => {
+            let is_free = |name: &String| peers.iter().all(|peer| peer.name != *name);
+            // Nodes with ports of their own may share a host.
+            let skipped = if arguments.host.port.is_some() { 2 } else { 0 };
+            let Some(name) = names_for(&arguments.host).into_iter().skip(skipped).find(is_free) else {
+                return refuse(format!("the cluster has a node called {address}"));
+            };
+            (name, "joins at its first start")
+        }
+    };
+    for peer in peers.iter_mut().filter(|peer| peer.name == name) {
+        peer.address.clone_from(&address);
+    }
+
+    let mut settings = read_settings(&dir)?;
+    // What the invitation lacks must not stay from another cluster, or from a single server.
+    settings.retain(|name, _| OWN_SETTINGS.contains(&name));
+    settings.extend(shared);
+    set_own_address(&mut settings, &arguments.host, &name);
+    set_peers(&mut settings, &peers);
+    // A mistyped name after --replace must not add a member.
+    settings.insert("cluster-join".to_owned(), arguments.replace.is_none().into());
+    let has_changed = node_files::install(&dir, Invitation { settings, files })?;
+    Ok(format!("{}: node {name} {role}\nnext: {}\n", outcome(&dir, has_changed), start_command(&dir)))
+}
+
+/// The name of the member that `--replace` means, which may be given by its host.
+fn replaced_name(given: &str, peers: &[Seed]) -> String {
+    let has_host = |peer: &&Seed| Address::parse(&peer.address).is_ok_and(|address| address.host == given);
+    let Some(founder) = peers.iter().find(|peer| peer.name == given).or_else(|| peers.iter().find(has_host))
+    else {
+        tracing::warn!(
+            "{given} is not in cluster-peers: check with `vaylixctl members` that a member has this name"
+        );
+        return given.to_owned();
+    };
+    tracing::warn!(
+        "give {} its new address in cluster-peers on the other hosts too: a rebuild from the archive needs equal lists",
+        founder.name
+    );
+    founder.name.clone()
+}
+
+fn read_invitation() -> Result<Invitation, ServerError> {
+    let input = std::io::stdin();
+    if input.is_terminal() {
+        return refuse(
+            "the invitation comes on standard input, as in `vaylix invite | ssh HOST vaylix join HOST`",
+        );
+    }
+    let mut bytes = Vec::new();
+    input.take(INPUT_BYTES_MAX).read_to_end(&mut bytes).map_err(failed(Path::new("standard input")))?;
+    let text = vaylix_settings::decode(&bytes).or_else(|error| refuse(format!("standard input {error}")))?;
+    Invitation::decode(&text)
+}
+
+/// The present settings in `dir`; none if it has no file.
+fn read_settings(dir: &Path) -> Result<Table, ServerError> {
+    let path = dir.join(SETTINGS_FILE);
+    if !exists(&path)? {
+        return Ok(Table::new());
+    }
+    vaylix_settings::read_toml(&path).or_else(|error| refuse(error.to_string()))
+}
+
+/// The present settings, and the files that they name. A missing file is left out, unless `needs_files`.
+fn read_node(dir: &Path, needs_files: bool) -> Result<Invitation, ServerError> {
+    let mut node = Invitation { settings: read_settings(dir)?, ..Invitation::default() };
+    for (setting, _) in SHARED_FILES {
+        let mut paths = texts(node.settings.remove(setting).as_ref());
+        if setting == "archive-key-file" {
+            paths = paths.iter().flat_map(|list| list.split(',')).map(str::to_owned).collect();
+        }
+        for path in paths.iter().map(Path::new) {
+            if needs_files || exists(path)? {
+                node.files.entry(setting).or_default().push(std::fs::read(path).map_err(failed(path))?);
+            }
+        }
+    }
+    Ok(node)
+}
+
+/// Adds the files that were named, and keeps or generates the secrets that a node needs.
+fn add_secrets(dir: &Path, arguments: &Init, node: &mut Invitation) -> Result<(), ServerError> {
+    for (setting, path) in [
+        ("archive-key-file", &arguments.archive_key_file),
+        ("archive-credentials-file", &arguments.archive_credentials_file),
+    ] {
+        if let Some(path) = path {
+            if vaylix_settings::may_be_secret(path) {
+                return refuse(format!("--{setting}: {}", vaylix_settings::FileError::NoSecretFile));
+            }
+            node.files.insert(setting, vec![std::fs::read(path).map_err(failed(path))?]);
+        }
+    }
+    for (setting, name) in SHARED_FILES {
+        let is_needed = match setting {
+            "password-file" => !node.settings.contains_key("password"),
+            "archive-key-file" => node.settings.contains_key("archive"),
+            _ => setting == "cluster-secret-file",
+        };
+        if is_needed && !node.files.contains_key(setting) {
+            let content = match own_files::read(&dir.join(name))? {
+                Some(content) if !content.is_empty() => content,
+                _ => own_files::new_secret()?.into_bytes(),
+            };
+            node.files.insert(setting, vec![content]);
+        }
+    }
+    Ok(())
+}
+
+/// The nodes on these hosts. Each gets the shortest kind of name that tells all of them apart.
+fn founders(hosts: &[Address]) -> Result<Vec<Seed>, ServerError> {
+    let names: Vec<_> = hosts.iter().map(names_for).collect();
+    let are_distinct = |kind: &usize| {
+        names.iter().map(|names| &names[*kind]).collect::<std::collections::BTreeSet<_>>().len()
+            == hosts.len()
+    };
+    let Some(kind) = (0..names[0].len()).find(are_distinct) else { return refuse("a host is named twice") };
+    Ok(hosts
+        .iter()
+        .zip(&names)
+        .map(|(host, names)| Seed { name: names[kind].clone(), address: address_of(host) })
+        .collect())
+}
+
+/// The possible names of the node on a host, the shortest first.
+fn names_for(host: &Address) -> [String; 3] {
+    let whole = host.host.replace(':', "-");
+    let first_label = match host.host.parse::<IpAddr>() {
+        Ok(_) => whole.clone(),
+        Err(_) => whole.split('.').next().unwrap_or_default().to_owned(),
+    };
+    let with_port = format!("{whole}-{}", host.port.unwrap_or(DEFAULT_PORT));
+    [first_label, whole, with_port]
+}
+
+fn address_of(host: &Address) -> String {
+    Address { host: host.host.clone(), port: host.port.or(Some(DEFAULT_PORT)) }.to_string()
+}
+
+/// Gives the node its name and address. It listens on all addresses, because its own name may resolve to 127.0.1.1.
+fn set_own_address(settings: &mut Table, host: &Address, name: &str) {
+    let everywhere = if host.host.contains(':') { "::" } else { "0.0.0.0" };
+    for setting in ["bind", "admin-bind"] {
+        let present =
+            settings.get(setting).and_then(Value::as_str).and_then(|text| Address::parse(text).ok());
+        if present.is_none_or(|present| present.is_loopback()) {
+            settings.insert(setting.to_owned(), everywhere.into());
+        }
+    }
+    let port = host.port.unwrap_or(DEFAULT_PORT);
+    settings.insert("port".to_owned(), i64::from(port).into());
+    if host.port.is_some() {
+        settings.insert("admin-port".to_owned(), (i64::from(port) + 1).into());
+    }
+    settings.insert("node-id".to_owned(), name.into());
+    settings.insert("replication-advertise-addr".to_owned(), address_of(host).into());
+}
+
+fn peers_of(settings: &Table) -> Result<Vec<Seed>, ServerError> {
+    let list = texts(settings.get("cluster-peers")).join(",");
+    let seeds = vaylix_settings::list(&list).map(cluster::seed).collect::<Result<_, _>>();
+    seeds.or_else(|reason| refuse(format!("cluster-peers: {reason}")))
+}
+
+fn set_peers(settings: &mut Table, peers: &[Seed]) {
+    let peers: Vec<_> = peers.iter().map(|peer| format!("{}@{}", peer.name, peer.address)).collect();
+    settings.insert("cluster-peers".to_owned(), peers.into());
+}
+
+/// The values of a setting that may have several.
+fn texts(value: Option<&Value>) -> Vec<String> {
+    match value {
+        Some(Value::Array(values)) => values.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
+        value => value.and_then(Value::as_str).map(str::to_owned).into_iter().collect(),
+    }
+}
+
+fn describe(settings: &Table, founders: &[Seed]) -> String {
+    let role = match founders.len() {
+        1 => "a single server".to_owned(),
+        2 => format!("node {} of 2, and neither may fail", founders[0].name),
+        count => format!("node {} of {count}", founders[0].name),
+    };
+    let port =
+        |name: &str, usual: u16| settings.get(name).map_or_else(|| usual.to_string(), Value::to_string);
+    let admin_port = port("admin-port", DEFAULT_PORT + 1);
+    let port = port("port", DEFAULT_PORT);
+    let key = match settings.get("kek-file").and_then(Value::as_str) {
+        Some(file) => format!("protected by {file}"),
+        None => "beside the data; add --kek-file to protect it".to_owned(),
+    };
+    let archive =
+        settings.get("archive").and_then(Value::as_str).unwrap_or("none; add --archive s3://BUCKET/PATH");
+    format!(
+        "  {role}; TLS with automatic certificates\n  \
+           open ports {port} (clients, nodes) and {admin_port} (console, vaylixctl)\n  \
+           data key: {key}\n  \
+           archive: {archive}\n"
+    )
+}
+
+fn outcome(dir: &Path, has_changed: bool) -> String {
+    format!("{} {}", if has_changed { "wrote" } else { "nothing to change in" }, dir.display())
+}
+
+fn dir_option(dir: &Path) -> String {
+    if dir == Path::new(INSTALLED_DIR) { String::new() } else { format!(" --dir {}", dir.display()) }
+}
+
+fn start_command(dir: &Path) -> String {
+    match dir == Path::new(INSTALLED_DIR) {
+        true => "systemctl enable --now vaylix".to_owned(),
+        false => format!("vaylix --config {}", dir.join(SETTINGS_FILE).display()),
+    }
+}
+
+fn absolute(path: &Path) -> Result<PathBuf, ServerError> {
+    std::path::absolute(path).map_err(failed(path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names(hosts: &str) -> Result<String, String> {
+        let hosts: Vec<_> = hosts.split(' ').map(|host| Address::parse(host).unwrap()).collect();
+        let founders = founders(&hosts).map_err(|error| error.to_string())?;
+        Ok(founders.into_iter().map(|seed| seed.name).collect::<Vec<_>>().join(" "))
+    }
+
+    #[test]
+    fn founders_get_the_shortest_names_that_differ() {
+        assert_eq!(names("db-1.example.com db-2.example.com").unwrap(), "db-1 db-2");
+        assert_eq!(names("db.east.example db.west.example").unwrap(), "db.east.example db.west.example");
+        assert_eq!(names("10.0.0.1 10.0.0.2 fd00::3").unwrap(), "10.0.0.1 10.0.0.2 fd00--3");
+        assert_eq!(names("h:7000 h").unwrap(), "h-7000 h-9173");
+        assert!(names("h:9173 h").unwrap_err().contains("twice"));
+    }
+}

@@ -1,0 +1,180 @@
+//! Writes the files of a node, with the owner and the modes that its service needs.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use nix::unistd::{Group, geteuid};
+use toml::{Table, Value};
+use vaylix_settings::{Contexts, INSTALLED_DIR};
+
+use super::invitation::{Invitation, SHARED_FILES};
+use super::{DEFAULT_PORT, SETTINGS_FILE, texts};
+use crate::error::{ServerError, refuse};
+use crate::own_files::{self, Readers, exists};
+use crate::{cluster, tls};
+
+/// The group of the service that the package installs.
+const SERVICE_GROUP: &str = "vaylix";
+
+/// The data directory of that service.
+const SERVICE_DATA_DIR: &str = "/var/lib/vaylix";
+
+const HEADER: &str = "# Written by `vaylix init` or `vaylix join`.\n";
+
+/// A file that a node should have.
+struct Wanted {
+    path: PathBuf,
+    content: Vec<u8>,
+    is_secret: bool,
+    /// Whether its earlier content is kept as `NAME.before`, because nothing can bring that back.
+    keeps_earlier: bool,
+}
+
+/// Gives the node in `dir` these settings and files. Returns whether anything has changed.
+pub(super) fn install(dir: &Path, node: Invitation) -> Result<bool, ServerError> {
+    let Invitation { mut settings, files } = node;
+    let default_data_dir =
+        if dir == Path::new(INSTALLED_DIR) { SERVICE_DATA_DIR.into() } else { dir.join("data") };
+    let data_dir = settings.entry("data-dir").or_insert(path_value(&default_data_dir));
+    let data_dir = PathBuf::from(texts(Some(data_dir)).concat());
+
+    let mut wanted = Vec::new();
+    for (setting, name) in SHARED_FILES {
+        let mut paths = Vec::new();
+        for (content, number) in files.get(setting).into_iter().flatten().zip(1..) {
+            let path = if number == 1 { dir.join(name) } else { dir.join(format!("{name}.{number}")) };
+            paths.push(path_value(&path));
+            let keeps_earlier = setting == "archive-key-file";
+            wanted.push(Wanted { path, content: content.clone(), is_secret: true, keeps_earlier });
+        }
+        match &paths[..] {
+            [] => settings.remove(setting),
+            [only] => settings.insert(setting.to_owned(), only.clone()),
+            _ => settings.insert(setting.to_owned(), paths.into()),
+        };
+    }
+    let of_secrets = readers_of_secrets(dir)?;
+    if let Some(path) = settings.get("kek-file").and_then(Value::as_str).map(PathBuf::from) {
+        if !exists(&path)? {
+            let content = own_files::new_secret()?.into_bytes();
+            wanted.push(Wanted { path, content, is_secret: true, keeps_earlier: false });
+        } else if !is_readable(&path, of_secrets)? {
+            let path = path.display();
+            return refuse(format!(
+                "the service cannot read {path}: run chgrp {SERVICE_GROUP} {path}; chmod 640 {path}"
+            ));
+        }
+    }
+    let Some(secret) = files.get("cluster-secret-file").and_then(|contents| contents.first()) else {
+        return refuse("the invitation has no cluster secret: run `vaylix invite` again");
+    };
+    wanted.extend(files_of_tools(dir, &settings, secret)?);
+    // Last: until then, the service does not use the other files.
+    wanted.push(Wanted {
+        path: dir.join(SETTINGS_FILE),
+        content: format!("{HEADER}# Each setting is an option of `vaylix --help`.\n{settings}").into_bytes(),
+        is_secret: settings.contains_key("password"),
+        keeps_earlier: true,
+    });
+
+    let mut changes = Vec::new();
+    for file in wanted {
+        let earlier = own_files::read(&file.path)?;
+        if earlier.as_ref().is_none_or(|earlier| !is_same(&file, earlier)) {
+            changes.push((file, earlier));
+        } else if !is_readable(&file.path, of_secrets)? {
+            changes.push((file, None));
+        }
+    }
+    if changes.is_empty() {
+        return Ok(false);
+    }
+    if exists(&data_dir.join("keyring.bin"))? {
+        return refuse(format!(
+            "{} has data, so nothing was changed: a running node takes new settings from {}; to begin anew, stop the \
+             server and move its data away",
+            data_dir.display(),
+            dir.join(SETTINGS_FILE).display()
+        ));
+    }
+    for (file, earlier) in changes {
+        own_files::create_directory(file.path.parent().unwrap_or(dir), 0o755)?;
+        if file.keeps_earlier
+            && let Some(earlier) = earlier
+        {
+            own_files::write(&unused_name_for_earlier(&file.path)?, &earlier, Readers::Owner)?;
+        }
+        own_files::write(&file.path, &file.content, if file.is_secret { of_secrets } else { Readers::All })?;
+    }
+    Ok(true)
+}
+
+/// Settings are the same if their values are: the operator may have added comments.
+fn is_same(file: &Wanted, earlier: &[u8]) -> bool {
+    let values = |bytes| vaylix_settings::decode(bytes).ok()?.parse::<Table>().ok();
+    let is_toml = file.path.extension().is_some_and(|extension| extension == "toml");
+    file.content == earlier || is_toml && values(earlier) == values(&file.content)
+}
+
+/// Whether the service may read an existing file.
+fn is_readable(path: &Path, of_secrets: Readers) -> Result<bool, ServerError> {
+    let Readers::Group(group) = of_secrets else { return Ok(true) };
+    let found = path.metadata().map_err(own_files::failed(path))?;
+    let is_of_service = found.gid() == group && (found.mode() & 0o040 != 0 || found.uid() != 0);
+    Ok(is_of_service || found.mode() & 0o004 != 0)
+}
+
+fn unused_name_for_earlier(path: &Path) -> Result<PathBuf, ServerError> {
+    let mut name = path.with_added_extension("before");
+    let mut number = 1;
+    while exists(&name)? {
+        number += 1;
+        name = path.with_added_extension(format!("before.{number}"));
+    }
+    Ok(name)
+}
+
+/// The authority, and settings with which `vaylix-client` and `vaylixctl` reach the node from its own host.
+fn files_of_tools(dir: &Path, settings: &Table, secret: &[u8]) -> Result<[Wanted; 3], ServerError> {
+    let secret = cluster::secret_from("the file of cluster-secret-file", secret, true)?;
+    let authority = tls::automatic(&secret, Vec::new())?.authority_pem();
+    let file = path_value(&dir.join(tls::AUTHORITY_FILE));
+    let mut client = format!("{HEADER}ssl = true\ntls-ca-cert = {file}\nforward = true\n");
+    let mut ctl =
+        format!("{HEADER}current = \"local\"\n\n[contexts.local]\nssl = true\ntls_ca_cert = {file}\n");
+    let port =
+        |name: &str, usual: u16| settings.get(name)?.as_integer().filter(|port| *port != i64::from(usual));
+    if let Some(port) = port("port", DEFAULT_PORT) {
+        client += &format!("port = {port}\n");
+    }
+    if let Some(port) = port("admin-port", DEFAULT_PORT + 1) {
+        ctl += &format!("endpoints = [\"127.0.0.1:{port}\"]\n");
+    }
+    Ok([(tls::AUTHORITY_FILE, authority), ("client.toml", client), (Contexts::FILE, ctl)].map(
+        |(name, content)| Wanted {
+            path: dir.join(name),
+            content: content.into_bytes(),
+            is_secret: false,
+            keeps_earlier: false,
+        },
+    ))
+}
+
+/// Root writes secrets for the group of the service, and any other user for itself.
+fn readers_of_secrets(dir: &Path) -> Result<Readers, ServerError> {
+    if !geteuid().is_root() {
+        return Ok(Readers::Owner);
+    }
+    match Group::from_name(SERVICE_GROUP).map_err(|error| ServerError::Runtime(error.into()))? {
+        Some(group) => Ok(Readers::Group(group.gid.as_raw())),
+        None if dir == Path::new(INSTALLED_DIR) => refuse(format!(
+            "there is no group {SERVICE_GROUP}, so the service could not read its secrets: install the package first, \
+             or run systemd-sysusers"
+        )),
+        None => Ok(Readers::Owner),
+    }
+}
+
+pub(super) fn path_value(path: &Path) -> Value {
+    path.display().to_string().into()
+}

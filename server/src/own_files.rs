@@ -1,0 +1,72 @@
+//! Reads and writes the small files that the server generates: secrets, certificates and settings.
+
+use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
+use std::path::Path;
+
+use crate::error::ServerError;
+
+/// Random bytes in a secret.
+const SECRET_BYTES: usize = 32;
+
+/// Who may read a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Readers {
+    Owner,
+    /// The owner, and the group with this id.
+    Group(u32),
+    All,
+}
+
+/// Random bytes as a line of hexadecimal digits.
+pub(crate) fn new_secret() -> Result<String, ServerError> {
+    let mut random = [0; SECRET_BYTES];
+    getrandom::fill(&mut random).map_err(ServerError::Randomness)?;
+    Ok(random.iter().map(|byte| format!("{byte:02x}")).chain(["\n".to_owned()]).collect())
+}
+
+pub(crate) fn exists(path: &Path) -> Result<bool, ServerError> {
+    path.try_exists().map_err(failed(path))
+}
+
+/// The content of a file; none if it does not exist.
+pub(crate) fn read(path: &Path) -> Result<Option<Vec<u8>>, ServerError> {
+    match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => read.map(Some).map_err(failed(path)),
+    }
+}
+
+/// Creates a directory and its parents, with this mode whatever the umask is. An existing one stays as it is.
+pub(crate) fn create_directory(dir: &Path, mode: u32) -> Result<(), ServerError> {
+    if exists(dir)? {
+        return Ok(());
+    }
+    DirBuilder::new().recursive(true).mode(mode).create(dir).map_err(failed(dir))?;
+    fs::set_permissions(dir, Permissions::from_mode(mode)).map_err(failed(dir))
+}
+
+/// Replaces a file atomically. Durable on return.
+pub(crate) fn write(path: &Path, content: &[u8], readers: Readers) -> Result<(), ServerError> {
+    let next = path.with_added_extension("tmp");
+    let prepare = || {
+        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&next)?;
+        let mode = match readers {
+            Readers::Owner => 0o600,
+            Readers::Group(group) => fchown(&file, None, Some(group)).map(|()| 0o640)?,
+            Readers::All => 0o644,
+        };
+        file.set_permissions(Permissions::from_mode(mode))?;
+        file.write_all(content)?;
+        file.sync_all()
+    };
+    prepare().map_err(failed(&next))?;
+    fs::rename(&next, path).map_err(failed(path))?;
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed(dir))
+}
+
+pub(crate) fn failed(path: &Path) -> impl FnOnce(io::Error) -> ServerError {
+    move |source| ServerError::Provision { path: path.to_owned(), source }
+}

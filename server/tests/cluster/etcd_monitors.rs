@@ -1,0 +1,84 @@
+//! What the monitors of etcd see of a cluster.
+
+use serde_json::{Value, json};
+use vaylix_testkit::{http, server};
+
+use crate::support::{Cluster, FAST_ELECTIONS, until};
+
+fn start(flags: &[&str]) -> Cluster {
+    Cluster::start(3, &[&["--disable-auth", "--etcd-port", "0"], flags].concat())
+}
+
+fn request(cluster: &Cluster, node: usize, verb: &str, path: &str, body: &str) -> (u16, String) {
+    let log = cluster.server(node).unwrap().startup_log();
+    let address = server::address_after(log, "etcd's API listens on ").unwrap();
+    let answer = http::request(address, verb, path, &[], body.as_bytes()).unwrap();
+    (answer.status, answer.text())
+}
+
+fn get(cluster: &Cluster, node: usize, path: &str) -> (u16, String) {
+    request(cluster, node, "GET", path, "")
+}
+
+fn call(cluster: &Cluster, node: usize, path: &str, body: &Value) -> Value {
+    serde_json::from_str(&request(cluster, node, "POST", &format!("/v3/{path}"), &body.to_string()).1)
+        .unwrap()
+}
+
+fn metric(cluster: &Cluster, node: usize, name: &str) -> u64 {
+    let (_, page) = get(cluster, node, "/metrics");
+    page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok()).unwrap()
+}
+
+#[test]
+fn the_leader_moves_to_a_voter_and_all_nodes_have_one_hash() {
+    const CHANGES: &str = "etcd_server_leader_changes_seen_total";
+    let cluster = start(&[]);
+    (0..3).for_each(|node| until("ready", || (get(&cluster, node, "/readyz").0 == 200).then_some(())));
+    let (leader, followers) = cluster.roles();
+    let put = call(&cluster, leader, "kv/put", &json!({ "key": "YQ==", "value": "MQ==" }));
+    let at_put = json!({ "revision": put["header"]["revision"] });
+    let hash = call(&cluster, leader, "maintenance/hashkv", &json!({}))["hash"].clone();
+    assert!(hash.is_number());
+
+    let target = followers[0];
+    let id = call(&cluster, target, "kv/range", &json!({ "key": "YQ==" }))["header"]["member_id"].clone();
+    let changes = metric(&cluster, target, CHANGES);
+    let move_to = |node, id: &Value| {
+        call(&cluster, node, "maintenance/transfer-leadership", &json!({ "targetID": id }))
+    };
+    assert_eq!(move_to(target, &id)["message"], "etcdserver: not leader");
+    assert_eq!(move_to(leader, &json!(7))["message"], "etcdserver: bad leader transferee");
+    assert_eq!(move_to(leader, &id)["message"], Value::Null);
+    assert_eq!(cluster.leader(), target);
+    assert_eq!(move_to(target, &id)["message"], Value::Null, "it leads already");
+    assert_eq!(metric(&cluster, target, "etcd_server_is_leader"), 1);
+    assert_eq!(metric(&cluster, target, CHANGES), changes + 1);
+
+    call(&cluster, target, "kv/put", &json!({ "key": "YQ==", "value": "Mg==" }));
+    for node in 0..3 {
+        call(&cluster, node, "kv/range", &json!({ "key": "YQ==" }));
+        assert_eq!(call(&cluster, node, "maintenance/hashkv", &at_put)["hash"], hash);
+        let present = [node, target].map(|node| call(&cluster, node, "maintenance/hashkv", &json!({})));
+        assert!(present[0]["hash"] == present[1]["hash"] && present[0]["hash"] != hash, "{present:?}");
+    }
+}
+
+#[test]
+fn the_last_node_is_alive_but_neither_healthy_nor_ready() {
+    let mut cluster = start(&FAST_ELECTIONS);
+    let last = cluster.leader();
+    until("healthy", || (get(&cluster, last, "/health").0 == 200).then_some(()));
+    (0..3).filter(|node| *node != last).for_each(|node| cluster.kill(node));
+    assert_eq!(get(&cluster, last, "/health").0, 503, "also while it takes itself for the leader");
+    until("no leader", || (metric(&cluster, last, "etcd_server_has_leader") == 0).then_some(()));
+    assert!(get(&cluster, last, "/health").1.contains("RAFT NO LEADER"));
+    let (status, checks) = get(&cluster, last, "/readyz");
+    assert!(
+        status == 503 && checks.contains("[+]serializable_read ok\n[-]linearizable_read failed"),
+        "{checks}"
+    );
+    for path in ["/health?exclude=NOSPACE&serializable=true", "/livez", "/readyz?exclude=linearizable_read"] {
+        assert_eq!(get(&cluster, last, path).0, 200, "{path}");
+    }
+}

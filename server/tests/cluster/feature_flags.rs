@@ -1,0 +1,60 @@
+//! Feature flags during an outage.
+
+use serde_json::{Value, json};
+use vaylix_testkit::process::TIMEOUT;
+use vaylix_testkit::server::address_after;
+use vaylix_testkit::wait::until;
+use vaylix_testkit::{Cluster, http};
+
+#[test]
+fn a_node_that_restarts_without_a_leader_serves_the_last_switch_to_its_tokens() {
+    let mut cluster = Cluster::start(3, &["--flags-port", "0"]).unwrap();
+    let leader = cluster.await_leader(TIMEOUT).unwrap();
+    let last = (leader + 1) % 3;
+    let post = |cluster: &Cluster, path: &str, body: Value| -> Value {
+        until(path, || {
+            let login = http::basic("vaylix", "vaylix");
+            let headers = [("authorization", &*login), ("content-type", "application/json")];
+            let response = http::request(
+                cluster.admin_address(last)?,
+                "POST",
+                path,
+                &headers,
+                body.to_string().as_bytes(),
+            );
+            serde_json::from_slice(&response.ok().filter(|response| response.status == 200)?.body).ok()
+        })
+    };
+    post(&cluster, "/v1/prefixes", json!({ "prefix": "f/", "flags": "shop" }));
+    let grants = json!([{ "permission": "evaluate", "pattern": "f/*" }]);
+    let application = post(&cluster, "/v1/applications", json!({ "name": "page", "grants": grants }));
+    let serves = |cluster: &Cluster, value: bool| {
+        let log = cluster.server(last).unwrap().startup_log();
+        let address = address_after(log, "feature flags listen on ").unwrap();
+        let login = [("x-api-key", application["token"].as_str().unwrap())];
+        until("the node serves the flag", || {
+            let response = http::request(address, "POST", "/ofrep/v1/evaluate/flags/a", &login, b"").unwrap();
+            (serde_json::from_slice::<Value>(&response.body).unwrap()["value"] == value).then_some(())
+        });
+        assert_eq!(http::get(address, "/readyz").unwrap().status, 200);
+    };
+    post(&cluster, "/v1/flags", json!({ "name": "a", "defaultVariant": "on" }));
+    post(&cluster, "/v1/flags/pause", json!({ "name": "a" }));
+    serves(&cluster, false);
+    let others = [leader, (leader + 2) % 3];
+    for other in others {
+        cluster.kill(other).unwrap();
+    }
+    assert!(cluster.stop(last).unwrap().success());
+    for _ in 0..2 {
+        cluster.start_node(last).unwrap();
+        serves(&cluster, false);
+        cluster.kill(last).unwrap();
+    }
+
+    for node in [last, others[0]] {
+        cluster.start_node(node).unwrap();
+    }
+    post(&cluster, "/v1/flags/resume", json!({ "name": "a" }));
+    serves(&cluster, true);
+}

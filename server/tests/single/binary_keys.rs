@@ -1,0 +1,256 @@
+//! Keys that are not UTF-8: etcd's API writes them, the tools show them, and other clients never get one.
+
+use std::net::SocketAddr;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use vaylix_proto::text::{Line, parse_line};
+use vaylix_proto::watch::{Push, WatchOptions};
+use vaylix_proto::{Command, Reply};
+use vaylix_testkit::process::TIMEOUT;
+use vaylix_testkit::timeouts::STABLE_ELECTIONS;
+use vaylix_testkit::wire::{Connection, DEFAULT_LOGIN, set_command};
+use vaylix_testkit::{Cluster, Server, http, server, wait};
+
+use crate::ctl::{Outcome, admin_address, ctl};
+
+const FLAGS: [&str; 2] = ["--etcd-port", "0"];
+/// In the order of their bytes.
+const KEYS: [&[u8]; 7] = [b"a/1", br"a/\xff", b"a/\x80", "a/é".as_bytes(), b"a/\xff", b"a/\xff\xff\0", b"b"];
+
+/// A client of etcd's API.
+struct Etcd {
+    address: SocketAddr,
+    token: String,
+}
+
+impl Etcd {
+    fn new(server: &Server, token: &str) -> Self {
+        let address = server::address_after(server.startup_log(), "etcd's API listens on ").unwrap();
+        Self { address, token: token.trim().to_owned() }
+    }
+
+    fn of_admin(server: &Server) -> Self {
+        let login = json!({ "name": DEFAULT_LOGIN.0, "password": DEFAULT_LOGIN.1 });
+        let token = wait::until("a login", || {
+            Self::new(server, "").call("auth/authenticate", &login)["token"].as_str().map(str::to_owned)
+        });
+        Self::new(server, &token)
+    }
+
+    fn call(&self, path: &str, body: &Value) -> Value {
+        let headers = Vec::from_iter((!self.token.is_empty()).then_some(("authorization", &*self.token)));
+        let response = http::request(
+            self.address,
+            "POST",
+            &format!("/v3/{path}"),
+            &headers,
+            body.to_string().as_bytes(),
+        );
+        serde_json::from_str(&response.unwrap().text()).unwrap()
+    }
+
+    /// Returns the revision, or the message of the refusal.
+    fn put(&self, key: &[u8], value: &str) -> Result<String, String> {
+        let answer =
+            self.call("kv/put", &json!({ "key": STANDARD.encode(key), "value": STANDARD.encode(value) }));
+        answer["header"]["revision"].as_str().map(str::to_owned).ok_or_else(|| answer["message"].to_string())
+    }
+
+    fn keys(&self) -> Vec<Vec<u8>> {
+        let answer = self.call("kv/range", &json!({ "key": "AA==", "range_end": "AA==" }));
+        assert!(answer["header"].is_object(), "{answer}");
+        answer["kvs"].as_array().into_iter().flatten().map(|pair| decoded(&pair["key"])).collect()
+    }
+}
+
+fn decoded(bytes: &Value) -> Vec<u8> {
+    STANDARD.decode(bytes.as_str().unwrap()).unwrap()
+}
+
+fn run(server: &Server, line: &str) -> Outcome {
+    ctl(&admin_address(server), &line.split(' ').collect::<Vec<_>>())
+}
+
+fn filled() -> (Server, Etcd) {
+    let server = Server::start(&FLAGS).unwrap();
+    run(&server, "prefix set a/ --secret *password --audit").ok();
+    let etcd = Etcd::of_admin(&server);
+    KEYS.iter().rev().for_each(|key| drop(etcd.put(key, "v").unwrap()));
+    (server, etcd)
+}
+
+/// The keys of a list of the control plane, read one at a time. An escaped key follows a `~`.
+fn listed(server: &Server, path: &str, list: &str) -> Vec<String> {
+    let login = json!({ "user": DEFAULT_LOGIN.0, "password": DEFAULT_LOGIN.1 }).to_string();
+    let send = |method, path: &str, headers: &[(&str, &str)], body: &str| -> Value {
+        let response =
+            http::request(server.admin_address().unwrap(), method, path, headers, body.as_bytes()).unwrap();
+        assert_eq!(response.status, 200, "{}", response.text());
+        serde_json::from_str(&response.text()).unwrap()
+    };
+    let bearer = format!("Bearer {}", send("POST", "/v1/login", &[], &login)["token"].as_str().unwrap());
+    let mut keys = Vec::new();
+    let mut token = String::new();
+    loop {
+        let page =
+            send("GET", &format!("{path}&pageSize=1&pageToken={token}"), &[("authorization", &bearer)], "");
+        for item in page[list].as_array().into_iter().flatten() {
+            keys.push(format!(
+                "{}{}",
+                if item["escaped"] == true { "~" } else { "" },
+                item["key"].as_str().unwrap()
+            ));
+        }
+        let Some(next) = page["nextToken"].as_str() else { return keys };
+        token = next.bytes().map(|byte| format!("%{byte:02x}")).collect();
+    }
+}
+
+#[test]
+fn only_a_client_that_asks_gets_them_and_its_pages_miss_no_key() {
+    let (server, etcd) = filled();
+    assert_eq!(etcd.keys(), KEYS);
+    let text = ["a/1", r"a/\xff", "a/é"];
+    let all = ["a/1", r"a/\xff", r"~a/\x80", "a/é", r"~a/\xff", r"~a/\xff\xff\x00"];
+    for (path, list) in [
+        ("/v1/keys?prefix=a/", "keys"),
+        ("/v1/keys?prefix=a/&delimiters=/", "keys"),
+        ("/v1/history?prefix=a/", "changes"),
+    ] {
+        assert_eq!(listed(&server, path, list), text, "{path}");
+        assert_eq!(listed(&server, &format!("{path}&binaryKeys"), list), all, "{path}");
+    }
+
+    let mut watcher = Connection::login_to_watch(server.address(), TIMEOUT).unwrap();
+    watcher
+        .call(&Command::Watch { pattern: "a/*".into(), after: None, options: WatchOptions::default() })
+        .unwrap()
+        .unwrap();
+    let Push::State(state) = watcher.receive_push().unwrap().content.unwrap() else { panic!("no state") };
+    assert_eq!(Vec::from_iter(state.iter().map(|entry| &*entry.key)), text);
+    let mut client = Connection::login_to_watch(server.address(), TIMEOUT).unwrap();
+    etcd.put(b"a/\xfe", "v").unwrap();
+    client.call(&set_command("a/2", "v")).unwrap().unwrap();
+    let changes = loop {
+        if let Push::Changes { changes, .. } = watcher.receive_push().unwrap().content.unwrap() {
+            break changes;
+        }
+    };
+    assert_eq!(Vec::from_iter(changes.iter().map(|change| &*change.key)), ["a/2"]);
+
+    let mut call = |line| {
+        let Ok(Line::Command(command)) = parse_line(line) else { panic!("{line}") };
+        client.call(&command).unwrap().unwrap()
+    };
+    assert_eq!([call("dbsize"), call("range a/* count"), call("delrange a/*")], [5, 4, 4].map(Reply::Count));
+    assert_eq!(etcd.keys().len(), 5);
+}
+
+#[test]
+fn vaylixctl_names_them_with_escapes_and_leaves_text_as_it_is() {
+    let (server, etcd) = filled();
+    let table = run(&server, "key list").ok();
+    assert!(table.contains("\n(escaped) a/\\xff\\xff\\x00 ") && table.contains("\na/\\xff "), "{table}");
+    let revision = etcd.put(b"a/\xff", "binary").unwrap();
+    assert_eq!(run(&server, r"key get --escaped a/\xff --raw").ok(), "binary");
+    assert_eq!(run(&server, r"key get a/\xff --raw").ok(), "v");
+    assert_eq!(run(&server, r"key get --escaped a/\x5cxff --raw").ok(), "v");
+    run(&server, r"key get --escaped a/\q").failed(2, r"\xNN");
+    run(&server, "key export --prefix a/").failed(1, r"(escaped) a/\x80");
+
+    assert!(run(&server, r"key history --escaped a/\xff").ok().contains(r"~ (escaped) a/\xff: v -> binary"));
+    run(&server, &format!(r"key undo {revision} --key a/\xff --escaped --yes")).ok();
+    assert_eq!(run(&server, r"key get --escaped a/\xff --raw").ok(), "v");
+    run(&server, r"key forget --escaped a/\xff --yes").ok();
+    assert!(!run(&server, r"key history --escaped a/\xff").ok().contains("binary"));
+
+    etcd.put(b"a/\xfepassword", "hunter2").unwrap();
+    assert!(
+        !(run(&server, "key list --values").ok() + &run(&server, "key history").ok()).contains("hunter2")
+    );
+
+    run(&server, r"key delete --escaped a/\x80 --expected-version 2").failed(1, "another version");
+    run(&server, r"key delete --escaped a/\x80 --expected-version 1").ok();
+    run(&server, r"key delete --escaped a/\x80 --yes").failed(1, "no such key");
+    let events = run(&server, r"audit list --key a/\x80 --output json").ok();
+    assert!(events.contains(r#""key.escaped":"a/\\x80""#), "{events}");
+    assert!(run(&server, "key delete --prefix a/ --plan").ok().contains("6 keys"));
+    assert!(run(&server, "key delete --prefix a/ --yes").ok().contains("6 keys"));
+    assert_eq!(etcd.keys(), [b"b"]);
+}
+
+#[test]
+fn grants_and_flag_sets_cover_them() {
+    let server = Server::start(&FLAGS).unwrap();
+    let app = Etcd::new(&server, &run(&server, "app create shop --write shop/ --print-token").ok());
+    app.put(b"shop/\xff", "v").unwrap();
+    assert!(app.put(b"shop\xff/", "v").unwrap_err().contains("permission denied"));
+
+    app.put(b"shop/old/\xff", "v").unwrap();
+    run(&server, "prefix set shop/old/").ok();
+    run(&server, "prefix set shop/ --flags shop").ok();
+    let flag = r#"{"state":"ENABLED","variants":{"on":true},"defaultVariant":"on"}"#;
+    app.put(b"shop/pay", flag).unwrap();
+    assert!(app.put(b"shop/\xfe", flag).unwrap_err().contains("the name of a flag is UTF-8"));
+    assert_eq!(
+        run(&server, "flag list --output json").json()["sets"][0]["flags"].as_array().unwrap().len(),
+        1
+    );
+}
+
+#[test]
+fn a_restart_and_a_backup_keep_them() {
+    let (mut server, _) = filled();
+    server.stop("TERM").unwrap();
+    server.restart().unwrap();
+    let etcd = Etcd::of_admin(&server);
+    assert_eq!(etcd.keys(), KEYS);
+
+    let directory = TempDir::new().unwrap();
+    let file = directory.path().join("keys.json");
+    run(&server, &format!("backup save {}", file.display())).ok();
+    let document: Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
+    assert_eq!(
+        document["entries"][0],
+        json!({ "key": "a/1", "value_base64": "dg==", "expires_at_ms": null, "version": 1 })
+    );
+    assert_eq!(decoded(&document["entries"][2]["key_base64"]), KEYS[2]);
+    Connection::login(server.address()).unwrap().call(&Command::Clear).unwrap().unwrap();
+    assert!(etcd.keys().is_empty());
+    run(&server, &format!("backup restore --file {} --yes", file.display())).ok();
+    assert_eq!(etcd.keys(), KEYS);
+}
+
+#[test]
+fn a_follower_takes_them_as_keys_and_as_names_of_locks() {
+    let cluster = Cluster::start(3, &[&FLAGS[..], &STABLE_ELECTIONS[..]].concat()).unwrap();
+    let leader = cluster.await_leader(TIMEOUT).unwrap();
+    let follower = cluster.server((leader + 1) % 3).unwrap();
+    run(follower, "prefix set a/").ok();
+    let etcd = Etcd::of_admin(follower);
+    etcd.put(b"a/\xff", "v").unwrap();
+    run(follower, r"key delete --escaped a/\xff --yes --message tidy").ok();
+    assert!(run(follower, r"key history --escaped a/\xff").ok().contains("\"tidy\""));
+
+    let lock = |lease: u8| {
+        etcd.call("lease/grant", &json!({ "TTL": 3600, "ID": lease }));
+        decoded(
+            &etcd.call("lock/lock", &json!({ "name": STANDARD.encode(b"\xfd\0"), "lease": lease }))["key"],
+        )
+    };
+    assert_eq!(lock(0x77), b"\xfd\0/77");
+    let lease = etcd.call("lease/timetolive", &json!({ "ID": 0x77, "keys": true }));
+    assert_eq!(decoded(&lease["keys"][0]), b"\xfd\0/77");
+    std::thread::scope(|scope| {
+        let waiter = scope.spawn(|| lock(0x78));
+        wait::until("the second contender", || (etcd.keys().len() == 2).then_some(()));
+        assert!(listed(follower, "/v1/locks?", "locks").is_empty());
+        assert_eq!(listed(follower, "/v1/locks?binaryKeys", "locks"), [r"~\xfd\x00/77", r"~\xfd\x00/78"]);
+        assert!(!waiter.is_finished());
+        run(follower, r"lock break --escaped \xfd\x00/77 --yes").ok();
+        assert_eq!(waiter.join().unwrap(), b"\xfd\0/78");
+    });
+}

@@ -1,0 +1,90 @@
+//! `vaylixctl flag`.
+
+use vaylix_testkit::{Server, skip};
+
+use crate::ctl::{admin_address, ctl, ctl_at_terminal};
+
+/// A server whose flag `f` is at 5 %, and the address of its control plane.
+fn rolled_out() -> (Server, String) {
+    let server = Server::start(&[]).unwrap();
+    let at = admin_address(&server);
+    for line in ["prefix set flags/ --flags shop", "flag create f --description Checkout", "flag rollout f 5"]
+    {
+        run(&at, line);
+    }
+    (server, at)
+}
+
+fn run(at: &str, line: &str) -> String {
+    ctl(at, &Vec::from_iter(line.split(' '))).ok()
+}
+
+#[test]
+fn rules_and_the_percentage_outlast_a_pause() {
+    let (_server, at) = rolled_out();
+    let gets = |properties: &str| {
+        let line = format!("flag eval f --json {properties}");
+        ctl(&at, &Vec::from_iter(line.split(' '))).json()["variant"].clone()
+    };
+    let rules = [
+        ("id --equals 7", "id=\"7\"", "id equals 7"),
+        ("team --one-of 3,ops", "team=\"3\"", r#"team is one of 3, "3", "ops""#),
+        ("email --starts-with qa+", "email=qa+1@example.org", r#"email starts with "qa+""#),
+        ("email --ends-with @example.com", "email=al@example.com", r#"email ends with "@example.com""#),
+        ("app.version --semver >=2.10", "app.version=2.10.1", r#"app.version is a version >= "2.10""#),
+    ];
+    for (rule, user, _) in rules {
+        assert_eq!(gets(user), "off", "{rule}");
+        run(&at, &format!("flag rule add f {rule}"));
+        assert_eq!(gets(user), "on", "{rule}");
+    }
+    let stored = run(&at, "key get flags/f --raw");
+    assert!(run(&at, "flag pause f").contains("paused at off; after a resume: by rules, then on 5 %"));
+    let listed = run(&at, "flag rule list f");
+    for (_, user, words) in rules {
+        assert!(gets(user) == "off" && listed.contains(words), "{words}: {listed}");
+    }
+    run(&at, "flag resume f");
+    assert_eq!(run(&at, "key get flags/f --raw"), stored);
+
+    run(&at, "flag rule remove f 1");
+    assert_eq!([gets(rules[0].1), gets(rules[1].1)], ["off", "on"]);
+    ctl(&at, &["flag", "rule", "remove", "f", "5"]).failed(1, "no rule 5");
+    let flag = r#"{"state":"ENABLED","variants":{"on":1,"off":0},"defaultVariant":"off","targeting":{"if":[{"var":"a"},"off","on"]}}"#;
+    run(&at, &format!("key put flags/g {flag}"));
+    assert!(run(&at, "flag rule list g").split_whitespace().rev().take(2).eq(["on", "others"]));
+    assert!(run(&at, "flag list").contains("Checkout"));
+    ctl(&at, &["flag", "delete", "f"]).failed(2, "use --yes");
+    run(&at, "flag delete f --yes");
+    assert!(!run(&at, "flag list").contains("Checkout"));
+}
+
+#[test]
+fn a_switch_asks_at_a_terminal_before_it_drops_a_rollout() {
+    if !skip::can_run(skip::TERMINAL) {
+        return;
+    }
+    let (_server, at) = rolled_out();
+    for verb in ["on", "off"] {
+        let (status, text) = ctl_at_terminal(&at, &["flag", verb, "f"], b"n\n");
+        assert!(status == 1 && text.contains("on 5 %") && text.contains("flag pause"), "{text}");
+    }
+    assert!(run(&at, "flag list").contains("on 5 %"));
+    assert_eq!(ctl_at_terminal(&at, &["flag", "off", "f"], b"y\n").0, 0);
+    let (status, text) = ctl_at_terminal(&at, &["flag", "off", "f"], b"n\n");
+    assert!(status == 0 && !text.contains("[y/N]"), "there is nothing to drop: {text}");
+}
+
+#[test]
+fn off_and_on_again_needs_a_confirmation_to_end_a_rollout() {
+    let (_server, at) = rolled_out();
+    for (off, advice) in [("flag pause f", "flag resume"), ("flag off f", "key undo")] {
+        run(&at, off);
+        assert!(ctl(&at, &["flag", "on", "f"]).failed(2, "use --yes").contains(advice));
+    }
+    // Scripts may end a rollout, and switch a flag that has none.
+    for line in ["flag on f --yes", "flag off f", "flag on f", "flag rollout f 30", "flag on f", "flag on f"]
+    {
+        run(&at, line);
+    }
+}

@@ -1,0 +1,24 @@
+"""Certificates for servers and clients on the loopback address."""
+
+import subprocess
+from pathlib import Path
+
+from .processes import require, run
+from .servers import LOOPBACK
+
+
+def make_certificates(folder: Path, user: str) -> None:
+    """ca.pem, and node.pem and client.pem with their keys. The common name of the client is the user."""
+    make_certificate(folder, "ca", "authority")
+    for name, subject, usage in ("node", "node", "serverAuth,clientAuth"), ("client", user, "clientAuth"):
+        extensions = "basicConstraints=critical,CA:FALSE", f"extendedKeyUsage={usage}"
+        flags = [flag for extension in extensions for flag in ("-addext", extension)]
+        make_certificate(folder, name, subject, "-CA", "ca.pem", "-CAkey", "ca.key", *flags)
+
+
+def make_certificate(folder: Path, name: str, subject: str, *flags: str) -> None:
+    """NAME.pem and NAME.key."""
+    require("openssl")
+    command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2"
+    command += f" -subj /CN={subject} -keyout {name}.key -out {name}.pem -addext subjectAltName=IP:{LOOPBACK}"
+    run([*command.split(), *flags], cwd=folder, stderr=subprocess.DEVNULL)
