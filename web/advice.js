@@ -1,4 +1,4 @@
-// Advice for errors, by their stable code. docs/error-codes.md lists all codes; these are the ones that the console can receive.
+// Advice for errors, by their stable code. docs/reference/error-codes.md lists all codes; these are the ones that the console can receive.
 
 const BY_CODE = {
   "ENG-002": "Check the disk of the node: it may be full or failing. Nothing was changed.",

@@ -9,7 +9,7 @@ export class Refusal extends Error {
     super(detail || title);
     /** Of HTTP; 0 when there was no answer. */
     this.status = status;
-    /** The stable code, see docs/error-codes.md. */
+    /** The stable code, see docs/reference/error-codes.md. */
     this.code = code;
     this.title = title;
     this.detail = detail;

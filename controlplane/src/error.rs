@@ -1,6 +1,6 @@
 //! Errors of the API: `google.rpc.Status` with details in gRPC, `application/problem+json` in HTTP.
 //!
-//! Both contain the stable code of `docs/error-codes.md`; the status codes are only a rough classification.
+//! Both contain the stable code of `docs/reference/error-codes.md`; the status codes are only a rough classification.
 
 use std::collections::HashMap;
 use std::time::Duration;

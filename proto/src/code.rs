@@ -1,7 +1,7 @@
 //! The error codes: one table, the only source of codes and names.
 //!
 //! The meaning of a code never changes, so clients can rely on it; the message beside it is for humans.
-//! `docs/error-codes.md` lists the same table with the situations in which each code is returned; a test compares the
+//! `docs/reference/error-codes.md` lists the same table with the situations in which each code is returned; a test compares the
 //! two in both directions.
 
 use std::fmt;
@@ -23,7 +23,7 @@ macro_rules! codes {
     ($($variant:ident, $code:literal, $name:literal, $retry:ident;)+) => {
         /// A stable error code.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-        #[allow(missing_docs, reason = "each variant is its name; docs/error-codes.md says when it is raised")]
+        #[allow(missing_docs, reason = "each variant is its name; docs/reference/error-codes.md says when it is raised")]
         pub enum Code { $($variant,)+ }
 
         impl Code {

@@ -319,7 +319,7 @@ impl Client {
         self.set(key, Value::from_json(content)?).await
     }
 
-    /// Any other command, and its reply as the protocol has it: see `docs/commands.md` of Vaylix.
+    /// Any other command, and its reply as the protocol has it: see `docs/reference/commands.md` of Vaylix.
     ///
     /// A command that takes long, such as a backup, delays the other calls of this client: give it a client of its own. Once it was
     /// sent, it has no timeout.

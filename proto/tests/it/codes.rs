@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use vaylix_proto::{Code, Retry, WireError};
 
-const DOCUMENT: &str = include_str!("../../../docs/error-codes.md");
+const DOCUMENT: &str = include_str!("../../../docs/reference/error-codes.md");
 
 /// Code, name, retry and occasion of every row of the document.
 fn rows() -> Vec<[&'static str; 4]> {

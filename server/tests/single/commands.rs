@@ -1,4 +1,4 @@
-//! docs/commands.md is made from the table of commands in `proto/src/table.rs` and the examples in `server/tests/data/commands.txt`, which are
+//! docs/reference/commands.md is made from the table of commands in `proto/src/table.rs` and the examples in `server/tests/data/commands.txt`, which are
 //! replayed. `VAYLIX_WRITE_DOCS=1 cargo test -p vaylix --test single commands` writes it.
 
 use std::fmt::Write as _;
@@ -9,7 +9,7 @@ use vaylix_proto::table::{InTransaction, Needs};
 use vaylix_testkit::transcript::replay;
 
 const EXAMPLES: &str = include_str!("../data/commands.txt");
-const DOCUMENT: &str = include_str!("../../../docs/commands.md");
+const DOCUMENT: &str = include_str!("../../../docs/reference/commands.md");
 
 /// Writes the page instead of comparing it.
 const WRITE: &str = "VAYLIX_WRITE_DOCS";
@@ -17,12 +17,12 @@ const WRITE: &str = "VAYLIX_WRITE_DOCS";
 const INTRODUCTION: &str = "\
 # Commands
 
-Everything that a client can ask of a server. `vaylix-client` takes the commands as they stand here, in upper or lower case ([client.md](client.md)), and programs have calls for them
-([programming.md](programming.md)).
+Everything that a client can ask of a server. `vaylix-client` takes the commands as they stand here, in upper or lower case ([client.md](../client.md)), and programs have calls for them
+([programming.md](../programming.md)).
 
 | Column | |
 |---|---|
-| Needs | the permission of the user ([access.md](access.md)) on the keys that the command names or its pattern can match. All but `read` and `write` are needed on `*` |
+| Needs | the permission of the user ([access.md](../access.md)) on the keys that the command names or its pattern can match. All but `read` and `write` are needed on `*` |
 | Rules | `leader`: only the leader executes it, and clients find the leader. `maintenance`: allowed in maintenance mode. `multi`: can wait for `exec` |
 
 The examples of a section are one session. `…` stands for output that varies.
@@ -124,10 +124,10 @@ fn page() -> String {
 fn the_page_is_made_from_the_table_and_the_examples() {
     let page = page();
     if std::env::var_os(WRITE).is_some() {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/commands.md");
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/commands.md");
         return std::fs::write(path, page).unwrap();
     }
-    assert!(page == DOCUMENT, "docs/commands.md is out of date: run this test with {WRITE}=1");
+    assert!(page == DOCUMENT, "docs/reference/commands.md is out of date: run this test with {WRITE}=1");
 }
 
 #[test]
