@@ -1,10 +1,14 @@
-//! Embeds the files of `web/` in the program, without their indentation: it is a tenth of their bytes.
+//! Embeds the files of `web/` in the program, without their indentation, both plain and compressed with gzip.
 //!
 //! Lines keep their numbers. No text in these files may rely on the spaces at the beginning of a line.
 
 use std::error::Error;
 use std::fmt::Write as _;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
 
 const FOLDER: &str = "../web";
 
@@ -31,14 +35,21 @@ fn main() -> Result<(), Box<dyn Error>> {
         }
     }
     files.sort();
-    let mut table = String::from("static FILES: &[(&str, &str, &[u8])] = &[\n");
+    let out = PathBuf::from(std::env::var_os("OUT_DIR").ok_or("no OUT_DIR")?);
+    let mut table = String::from("static FILES: &[(&str, &str, &[u8], &[u8])] = &[\n");
     for (name, media_type, path) in files {
         let source = std::fs::read_to_string(path)?;
         let content: String = source.split_inclusive('\n').map(|line| line.trim_start_matches(' ')).collect();
-        writeln!(table, "    ({name:?}, {media_type:?}, {content:?}.as_bytes()),")?;
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
+        encoder.write_all(content.as_bytes())?;
+        let compressed = format!("{name}.gz");
+        std::fs::write(out.join(&compressed), encoder.finish()?)?;
+        writeln!(
+            table,
+            "    ({name:?}, {media_type:?}, {content:?}.as_bytes(), include_bytes!({compressed:?})),"
+        )?;
     }
     table.push_str("];\n");
-    let out = PathBuf::from(std::env::var_os("OUT_DIR").ok_or("no OUT_DIR")?);
     std::fs::write(out.join("console.rs"), table)?;
     Ok(())
 }

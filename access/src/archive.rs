@@ -1,11 +1,21 @@
 //! The operations on the continuous archive.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
 use vaylix_archive::{Archiver, Error};
 pub use vaylix_archive::{Drill, DrillOutcome, Phase, Range, Schedule, Status};
+use vaylix_consensus::ClusterId;
+use vaylix_engine::op::KeyWrite;
 use vaylix_proto::{Code, ErrorReply, OperationKind};
 
+use crate::configuration::check_reads_prefix;
+use crate::convert::{now_ms, rfc3339};
+use crate::errors;
 use crate::execute::read_error;
 use crate::gateway::Gateway;
+use crate::limits::concurrency_limit::CancelOnDrop;
+use crate::limits::size_limits;
 use crate::request::admin_operation::Operation;
 use crate::request::caller::{CallError, CallFuture, Caller};
 
@@ -20,21 +30,38 @@ pub struct ArchiveReport {
     pub status: Status,
 }
 
+/// Reads the keys under a prefix from the archive. It blocks, and must bound its own memory.
+pub type PrefixReader =
+    Arc<dyn Fn(&PrefixChoice<'_>) -> Result<Vec<KeyWrite<'static>>, ErrorReply> + Send + Sync>;
+
+/// What a [`PrefixReader`] gets.
+#[derive(Debug)]
+pub struct PrefixChoice<'a> {
+    /// The cluster of this node.
+    pub cluster: ClusterId,
+    /// Literal text.
+    pub prefix: &'a str,
+    /// In milliseconds since 1970.
+    pub time_ms: u64,
+    /// Set when the client has gone.
+    pub is_cancelled: &'a AtomicBool,
+}
+
 impl Gateway {
     /// Gives the gateway the archive of its node. Only the first call has an effect.
-    pub fn set_archiver(&self, archiver: Archiver) {
-        self.0.archiver.get_or_init(|| archiver);
+    pub fn set_archiver(&self, archiver: Archiver, reader: PrefixReader) {
+        self.0.archiver.get_or_init(|| (archiver, reader));
     }
 
     /// The archive, for metrics; `None` if the server has none.
     #[must_use]
     pub fn archive_report(&self) -> Option<ArchiveReport> {
-        let archiver = self.0.archiver.get()?;
+        let (archiver, _) = self.0.archiver.get()?;
         let location = archiver.location().to_string();
         Some(ArchiveReport { location, schedule: archiver.schedule(), status: archiver.status() })
     }
 
-    fn archiver(&self) -> Result<&Archiver, ErrorReply> {
+    fn archiver(&self) -> Result<&(Archiver, PrefixReader), ErrorReply> {
         let message = "feature is not active: the leader was started without --archive";
         self.0.archiver.get().ok_or_else(|| ErrorReply::new(Code::FeatureNotActive, message))
     }
@@ -51,13 +78,39 @@ impl Caller {
     /// Returns when the archive can restore every acknowledged write, with the last entry that it can restore.
     pub fn flush_archive(&mut self) -> CallFuture<'_, u64> {
         let operation = Operation::new(OperationKind::FlushArchive).event("archive_flush", &[]);
-        self.operate(operation, |gateway| async { gateway.archiver()?.flush().await.map_err(refusal) })
+        self.operate(operation, |gateway| async { gateway.archiver()?.0.flush().await.map_err(refusal) })
     }
 
     /// Requests a drill, and returns the time of the request.
     pub fn start_drill(&mut self) -> CallFuture<'_, u64> {
         let operation = Operation::new(OperationKind::StartDrill).event("archive_drill", &[]);
-        self.operate(operation, |gateway| async { gateway.archiver()?.request_drill().map_err(refusal) })
+        self.operate(operation, |gateway| async { gateway.archiver()?.0.request_drill().map_err(refusal) })
+    }
+
+    /// The keys that were under a prefix at a time, without those that had a lease.
+    pub fn read_archive(&mut self, prefix: String, time_ms: u64) -> CallFuture<'_, Vec<KeyWrite<'static>>> {
+        let details = [("prefix", &*prefix), ("time", &rfc3339(time_ms))];
+        let operation = Operation::new(OperationKind::ReadArchive).event("archive_read", &details);
+        let may_read = self.logged_in().and_then(|identity| check_reads_prefix(identity, &prefix));
+        self.operate(operation, move |gateway| async move {
+            may_read?;
+            size_limits::check_entry(&prefix, &[], gateway.limits())?;
+            if time_ms > now_ms() {
+                return Err(errors::invalid("the time is in the future").into());
+            }
+            let (archiver, reader) = gateway.archiver()?;
+            if archiver.status().restorable.last().is_none_or(|newest| newest.to_ms <= time_ms) {
+                archiver.flush().await.map_err(refusal)?;
+            }
+            let reader = Arc::clone(reader);
+            let cluster = gateway.0.node.identity().cluster;
+            let cancel_on_drop = CancelOnDrop::default();
+            let is_cancelled = cancel_on_drop.flag();
+            let choose = move || {
+                reader(&PrefixChoice { cluster, prefix: &prefix, time_ms, is_cancelled: &is_cancelled })
+            };
+            Ok(gateway.0.work.archive_reads.spawn("archive-read", move |_| choose()).await??)
+        })
     }
 }
 

@@ -98,7 +98,7 @@ fixed! {
     /// A node that was started alone is not a member of a cluster.
     standalone, UnsupportedRemoteCommand,
         "unsupported remote command: this node was started alone; to make it the first of a cluster, start it on the same data \
-         directory with --node-id, --cluster-peers and --cluster-secret-file, then CLUSTER JOIN the others";
+         directory with --node-id, --cluster-peers and --cluster-secret-file, then add the others with `vaylixctl member add`";
     /// The process is above its memory limit, and the command would add data.
     memory_full, MemoryLimitReached,
         "memory limit reached: writes that add data are refused until keys are deleted or expire";

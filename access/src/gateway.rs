@@ -72,7 +72,7 @@ pub(crate) struct Inner {
     /// Time of the newest known backup, in unix milliseconds; 0 if there is none.
     pub(crate) last_backup_ms: AtomicU64,
     /// The archive, if the server has one.
-    pub(crate) archiver: OnceLock<Archiver>,
+    pub(crate) archiver: OnceLock<(Archiver, crate::archive::PrefixReader)>,
     /// Writes the metrics with etcd's names, if the server has that listener.
     pub(crate) etcd_metrics: OnceLock<MetricsWriter>,
     /// The result of the last verification that was completed.

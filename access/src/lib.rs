@@ -54,7 +54,7 @@ pub use auth::secret::Secret;
 pub use auth::session::{SessionChoice, SessionView};
 pub use auth::token::{RENEWALS_TIME_MAX, TOKEN_LIFE, Token};
 pub use backup::Scope as BackupScope;
-pub use backup::backup_operations::{Download, Restored, Upload};
+pub use backup::backup_operations::{Download, RestoreMode, Restored, Upload};
 pub use backup::save::{SavedPart, Saving};
 pub use configuration::backup::PrefixPlan;
 pub use configuration::history::{Forgotten, HistoryChoice, HistoryPage};

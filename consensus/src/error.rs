@@ -155,19 +155,15 @@ pub enum StartError {
     Randomness(#[from] getrandom::Error),
     /// The directory belongs to a cluster member, and the node was started standalone.
     #[error(
-        "invalid command-line arguments: the data directory belongs to a member of a cluster: start it with \
+        "the data directory belongs to a member of a cluster: start it with \
          --cluster-peers and the secret of the cluster"
     )]
     ClusterMember,
     /// The directory belongs to a standalone node, and its seeds belong to another cluster.
-    #[error(
-        "invalid command-line arguments: the data directory belongs to another cluster than the nodes of --cluster-peers: {0}"
-    )]
+    #[error("the data directory belongs to another cluster than the nodes of --cluster-peers: {0}")]
     ForeignCluster(String),
     /// The directory belongs to a node whose cluster was never bootstrapped.
-    #[error(
-        "invalid command-line arguments: the data directory belongs to a node that has not joined its cluster yet"
-    )]
+    #[error("the data directory belongs to a node that has not joined its cluster yet")]
     Unattached,
     /// The consensus layer refused to start.
     #[error("consensus did not start: {0}")]

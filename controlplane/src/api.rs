@@ -98,6 +98,8 @@ operations! {
         GET "/v1/archive" [Leader] => get_archive(GetArchiveRequest) = archive::get;
         POST "/v1/archive/flush" [Leader Long] => flush_archive(FlushArchiveRequest) = archive::flush;
         POST "/v1/archive/drills" [Leader] => start_drill(StartDrillRequest) = archive::start_drill;
+        POST "/v1/archive/restore" [Leader Long] =>
+            restore_prefix(RestorePrefixRequest) = archive::restore_prefix;
     }
     service AuditService {
         POST "/v1/audit/list" [Long ReadOnly] => list_events(ListEventsRequest) = audit_merge::list;
@@ -310,6 +312,7 @@ fn tail_request(parameters: BTreeMap<String, String>) -> Result<TailEventsReques
     for (name, value) in parameters {
         match name.as_str() {
             "user" => filter.user = value,
+            "key" => filter.key = value,
             "eventType" => filter.event_type = value,
             "typeContains" => filter.type_contains = value,
             "withoutRoutine" => filter.without_routine = switch("withoutRoutine", &value)?,

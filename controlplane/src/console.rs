@@ -18,7 +18,7 @@ use vaylix_access::convert::hex;
 
 use crate::error::ApiError;
 
-// `FILES`: names, media types and contents, by name.
+// `FILES`: names, media types, contents and their gzip forms, by name.
 include!(concat!(env!("OUT_DIR"), "/console.rs"));
 
 /// The start page.
@@ -41,16 +41,18 @@ pub struct ClusterLabel {
 struct File {
     media_type: &'static str,
     content: &'static [u8],
+    gzip: &'static [u8],
     /// The `ETag`, which differs for different content.
     tag: HeaderValue,
 }
 
 static BY_NAME: LazyLock<Vec<(&'static str, File)>> = LazyLock::new(|| {
-    let file = |(name, media_type, content): &(&'static str, &'static str, &'static [u8])| {
-        let digits = hex(&Sha256::digest(content)[..16]);
-        let tag = HeaderValue::from_str(&format!("\"{digits}\"")).expect("digits are visible");
-        (*name, File { media_type, content, tag })
-    };
+    let file =
+        |(name, media_type, content, gzip): &(&'static str, &'static str, &'static [u8], &'static [u8])| {
+            let digits = hex(&Sha256::digest(content)[..16]);
+            let tag = HeaderValue::from_str(&format!("\"{digits}\"")).expect("digits are visible");
+            (*name, File { media_type, content, gzip, tag })
+        };
     FILES.iter().map(file).collect()
 });
 
@@ -71,7 +73,7 @@ fn answer(name: &str, request_headers: &HeaderMap) -> Response {
     let Some((_, file)) = BY_NAME.iter().find(|(known, _)| *known == name) else {
         return ApiError::no_such_path().into_http(None);
     };
-    let File { media_type, content, tag } = file;
+    let File { media_type, content, gzip, tag } = file;
     let is_cached = request_headers
         .get_all(header::IF_NONE_MATCH)
         .iter()
@@ -81,6 +83,9 @@ fn answer(name: &str, request_headers: &HeaderMap) -> Response {
         .any(|known| known == "*" || known.as_bytes() == tag.as_bytes());
     let mut response = if is_cached {
         StatusCode::NOT_MODIFIED.into_response()
+    } else if accepts_gzip(request_headers) {
+        ([(header::CONTENT_TYPE, *media_type), (header::CONTENT_ENCODING, "gzip")], Body::from(*gzip))
+            .into_response()
     } else {
         ([(header::CONTENT_TYPE, *media_type)], Body::from(*content)).into_response()
     };
@@ -89,6 +94,7 @@ fn answer(name: &str, request_headers: &HeaderMap) -> Response {
     for (name, value) in [
         // Cached, but revalidated each time: the next release may have another version.
         (header::CACHE_CONTROL, "no-cache"),
+        (header::VARY, "accept-encoding"),
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (HeaderName::from_static("cross-origin-opener-policy"), "same-origin"),
         (header::REFERRER_POLICY, "no-referrer"),
@@ -97,6 +103,16 @@ fn answer(name: &str, request_headers: &HeaderMap) -> Response {
         headers.insert(name, HeaderValue::from_static(value));
     }
     response
+}
+
+/// Whether the client names gzip, without the weight 0 that refuses it.
+fn accepts_gzip(request_headers: &HeaderMap) -> bool {
+    let lists = request_headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|list| list.to_str().ok());
+    lists.flat_map(|list| list.split(',')).any(|item| {
+        let (coding, weight) = item.split_once(';').unwrap_or((item, ""));
+        let weight = weight.trim().strip_prefix("q=").and_then(|weight| weight.parse::<f32>().ok());
+        coding.trim().eq_ignore_ascii_case("gzip") && weight.is_none_or(|weight| weight > 0.0)
+    })
 }
 
 #[cfg(test)]
@@ -112,6 +128,19 @@ mod tests {
         }
         let bytes: usize = BY_NAME.iter().map(|(_, file)| file.content.len()).sum();
         assert!(bytes < 512 * 1024, "the page has {bytes} bytes");
+    }
+
+    #[test]
+    fn only_clients_that_accept_gzip_get_it() {
+        let is_compressed = |accepted: &str| {
+            let mut headers = HeaderMap::new();
+            headers.insert("accept-encoding", accepted.parse().unwrap());
+            answer(INDEX, &headers).headers().contains_key("content-encoding")
+        };
+        assert_eq!(
+            ["gzip, br", "br, GZIP;q=0.5", "gzip; q=0", "identity"].map(is_compressed),
+            [true, true, false, false]
+        );
     }
 
     #[test]

@@ -168,8 +168,10 @@ fn audit_events() -> Value {
         ("end", "StreamEnd", "Why nothing more follows"),
     ];
     let text = json!({ "type": "string" });
-    let mut parameters: Vec<Value> =
-        ["user", "eventType", "typeContains", "status"].iter().map(|name| in_query(name, &text)).collect();
+    let mut parameters: Vec<Value> = ["user", "key", "eventType", "typeContains", "status"]
+        .iter()
+        .map(|name| in_query(name, &text))
+        .collect();
     parameters.push(in_query("withoutRoutine", &json!({ "type": "boolean" })));
     parameters.push(in_query("last", &json!({ "type": "integer", "maximum": PAGE_MAX })));
     stream("audit_events", "AuditService", &parameters, &events)

@@ -204,12 +204,12 @@ impl fmt::Display for ServerError {
         if !self.code.is_empty() {
             write!(f, "{} ", self.code)?;
         }
-        // A missing object has the code of invalid arguments, whose name would mislead.
-        let start =
-            self.field.as_ref().map(|field| format!("{}: {field}: ", Stable::InvalidArguments.name()));
-        let missing = start
-            .filter(|_| self.status == Code::NotFound)
-            .and_then(|start| self.message.strip_prefix(&start));
+        // The field of a missing object is not invalid, so its name would mislead.
+        let start = self.field.as_ref().map(|field| format!("{field}: "));
+        let missing = match start {
+            Some(start) if self.status == Code::NotFound => self.message.strip_prefix(&start),
+            _ => None,
+        };
         f.write_str(missing.unwrap_or(&self.message))?;
         match self.advice() {
             Some(advice) => write!(f, " ({advice})"),
@@ -244,7 +244,7 @@ impl ErrorKind {
             };
         };
         let retry = info.metadata.remove("retry").unwrap_or_default();
-        let message = without_code(status.message(), &info.reason);
+        let message = cause(status.message(), &info.reason);
         // The operation of a request that timed out may continue.
         let is_unknown = retry == "outcome_unknown" || info.reason == Stable::RequestDeadlineExceeded.code();
         if effect == Effect::Change && is_unknown {
@@ -259,10 +259,14 @@ fn field(status: &Status) -> Option<String> {
     status.get_details_bad_request()?.field_violations.into_iter().next().map(|violation| violation.field)
 }
 
-/// The message in one line, without the leading code.
-fn without_code(message: &str, code: &str) -> String {
-    let rest = message.trim_start().strip_prefix(&format!("[{code}]")).unwrap_or(message);
-    rest.trim().replace(['\n', '\r'], " ")
+/// The message in one line, without the prefixes that only repeat its code.
+fn cause(message: &str, code: &str) -> String {
+    let mut rest = message.trim_start().strip_prefix(&format!("[{code}]")).unwrap_or(message).trim();
+    let name = Stable::from_code(code).map(|code| format!("{}: ", code.name())).unwrap_or_default();
+    for prefix in [&name, "engine failure: ", "invalid arguments: "] {
+        rest = rest.strip_prefix(prefix).unwrap_or(rest);
+    }
+    rest.replace(['\n', '\r'], " ")
 }
 
 /// The root cause of an error.
@@ -336,7 +340,7 @@ mod tests {
         let message = "[SRV-030] Invalid Arguments: n9 does not answer";
         let status = refused(Code::InvalidArgument, "SRV-030", message, &[]);
         let ErrorKind::Refused(refusal) = ErrorKind::of(&status, Effect::Change) else { panic!("{status}") };
-        assert_eq!(refusal.to_string(), "SRV-030 Invalid Arguments: n9 does not answer");
+        assert_eq!(refusal.to_string(), "SRV-030 n9 does not answer");
     }
 
     #[test]

@@ -6,6 +6,7 @@ mod connection;
 mod contexts;
 mod error;
 mod files;
+mod help;
 mod options;
 mod output;
 mod password;
@@ -14,13 +15,10 @@ mod settings;
 
 use std::process::ExitCode;
 
-use clap::Parser as _;
-
 use error::Error;
-use options::Options;
 
 fn main() -> ExitCode {
-    let options = Options::parse();
+    let options = help::parse_or_exit();
     match commands::run(&options) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if error.is_broken_pipe() => ExitCode::SUCCESS,

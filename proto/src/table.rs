@@ -844,6 +844,8 @@ operations! {
     ShowArchive "SHOW_ARCHIVE" shows(Everywhere(Permission::Backup));
     FlushArchive "FLUSH_ARCHIVE" changes(Permission::Backup).in_maintenance();
     StartDrill "START_DRILL" changes(Permission::Backup).in_maintenance();
+    // The plan that follows needs the permissions on the keys.
+    ReadArchive "READ_ARCHIVE" shows(Everywhere(Permission::Restore)).audited();
     ReadAudit "READ_AUDIT" shows(Everywhere(Permission::Inspect)).audited();
     VerifyAudit "VERIFY_AUDIT" shows(Everywhere(Permission::Inspect));
     VerifyStorage "VERIFY_STORAGE" shows(Everywhere(Permission::Admin)).audited();

@@ -1,4 +1,4 @@
-//! The errors with which the server or a subcommand fails, in one line: `[CODE] Name: message`.
+//! The errors with which the server or a subcommand fails, in one line: `[CODE] cause`.
 
 use std::io;
 use std::path::PathBuf;
@@ -16,10 +16,10 @@ use vaylix_tls as tls;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ServerError {
     /// A setting is invalid.
-    #[error("invalid command-line arguments: {0}")]
+    #[error("{0}")]
     Arguments(String),
     /// The cluster secret is missing or cannot be used. It may be delivered later, so another start may succeed.
-    #[error("invalid command-line arguments: {0}")]
+    #[error("{0}")]
     ClusterSecret(String),
     /// The settings of TLS contradict each other.
     #[error("TLS configuration is invalid: {0}")]
@@ -34,7 +34,7 @@ pub(crate) enum ServerError {
     #[error("{0}")]
     BindControl(#[from] vaylix_http::BindError),
     /// The node did not start: damaged, foreign or locked files, or a failing disk.
-    #[error("engine failure: {0}")]
+    #[error("{0}")]
     Start(StartError),
     /// The access rules cannot be read or the administrator cannot be stored.
     #[error("{}", open_message(.0))]
@@ -47,7 +47,7 @@ pub(crate) enum ServerError {
     NoAuditLog(VerifyError),
     /// The backup directory cannot be used, a subcommand cannot do its work on a data directory, or the file of a
     /// key-encryption key cannot be read.
-    #[error("engine failure: {0}")]
+    #[error("{0}")]
     Storage(#[from] StorageError),
     /// The archive cannot be read, or forbids a new cluster.
     #[error("{0}")]
@@ -59,10 +59,10 @@ pub(crate) enum ServerError {
     #[error("{0}")]
     Probe(client::Error),
     /// The result cannot be written to standard output.
-    #[error("filesystem I/O failed: write to standard output: {0}")]
+    #[error("cannot write to standard output: {0}")]
     Output(io::Error),
     /// A file that a subcommand makes cannot be written.
-    #[error("filesystem I/O failed: {}: {source}", path.display())]
+    #[error("cannot write {}: {source}", path.display())]
     Provision {
         /// The file.
         path: PathBuf,
@@ -85,8 +85,7 @@ impl ServerError {
 
     /// What the program prints.
     pub(crate) fn line(&self) -> String {
-        let code = self.code();
-        format!("[{code}] {}: {self}", code.name())
+        format!("[{}] {self}", self.code())
     }
 
     fn code(&self) -> Code {

@@ -47,7 +47,8 @@ use crate::value_parser::{
                   lists the other variables that begin with OTEL_.\n\
                   VAYLIX_KEK and VAYLIX_ARCHIVE_KEY have no options: they can hold keys, which belong on no command line.\n\
                   Exit status: 0 stopped cleanly or done, 1 could not start or be done, 2 wrong options.\n\
-                  Documentation: docs/server.md, docs/operations.md and the other pages of docs/ in the source tree."
+                  Example: vaylix --data-dir /var/lib/vaylix --config /etc/vaylix/vaylix.toml\n\
+                  Manual: docs/README.md in the source tree."
 )]
 #[command(mut_args = with_variable("VAYLIX_"))]
 pub(crate) struct Options {
@@ -117,7 +118,7 @@ pub(crate) struct Options {
     #[arg(long, help_heading = TLS, value_parser = path())]
     pub(crate) tls_client_ca: Option<PathBuf>,
 
-    /// Part of a client certificate that names its user on the control plane. Needs --tls-client-ca, with an authority
+    /// Part of a client certificate that names its user, on the control plane and in etcd's API. Needs --tls-client-ca, with a CA
     /// that issues certificates to users only [default: none].
     #[arg(long, value_name = "PART", help_heading = CONTROL, value_parser = word::<CertUser>())]
     pub(crate) admin_cert_user: Option<CertUser>,
@@ -366,7 +367,7 @@ pub(crate) struct Options {
     #[arg(long, help_heading = LIMITS, value_parser = any::<u64>(Bytes))]
     pub(crate) memory_limit_bytes: Option<u64>,
 
-    /// Role: `leader` bootstraps a one-node cluster, `follower` waits for CLUSTER JOIN. With --cluster-peers they mean
+    /// Role: `leader` bootstraps a one-node cluster, `follower` waits to be added. With --cluster-peers they mean
     /// the same.
     #[arg(long, default_value = "standalone", help_heading = CLUSTER, value_parser = word::<Role>())]
     pub(crate) replication_role: Role,
@@ -870,7 +871,12 @@ impl ParsedSettings {
 
 /// Reads the settings. `--help` and `--version` are errors too, with the exit status 0.
 pub(crate) fn read(arguments: impl IntoIterator<Item = OsString>) -> Result<ParsedSettings, clap::Error> {
-    read_options(without_empty_variables(Options::command()), arguments.into_iter().collect())
+    let arguments: Vec<_> = arguments.into_iter().collect();
+    let mut command = without_empty_variables(Options::command());
+    if arguments.iter().any(|argument| argument == "-h") {
+        command = command.override_help(include_str!("short_help.txt"));
+    }
+    read_options(command, arguments)
 }
 
 fn read_options(mut command: clap::Command, arguments: Vec<OsString>) -> Result<ParsedSettings, clap::Error> {

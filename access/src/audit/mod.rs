@@ -21,7 +21,7 @@
 //! | `status` | string | `ok`, `error`, `not_found` |
 //! | `error_code` | string or null | the error code of the response |
 //! | `latency_ms` | number | whole milliseconds |
-//! | `event_type` | string | see `docs/access.md` |
+//! | `event_type` | string | see `docs/reference/audit-events.md` |
 //! | `details` | object | text by name, sorted by the bytes of the names |
 //!
 //! The canonical form is the compact object in this order without `event_hash`. A verifier depends neither on

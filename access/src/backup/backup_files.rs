@@ -8,7 +8,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 use tokio::sync::mpsc;
 use vaylix_consensus::limits::RESTORE_PART_BYTES_MAX;
@@ -17,7 +17,7 @@ use vaylix_consensus::{RestoreSession, View};
 use vaylix_engine::backups::{BackupDir, BackupError, BackupReader, ContinueCheck};
 use vaylix_engine::dump::access::has_access;
 use vaylix_engine::dump::prefixes::Quota;
-use vaylix_engine::dump::{Checked, Purpose, Summary};
+use vaylix_engine::dump::{Checked, Purpose, Summary, is_live};
 use vaylix_engine::op::RestoreEntry;
 use vaylix_engine::quotas::KEY_OVERHEAD_BYTES;
 use vaylix_proto::{Code, Command, ErrorReply, Reply, Text};
@@ -27,6 +27,7 @@ use crate::configuration::quotas::RestoredSizes;
 use crate::errors;
 use crate::execute::proposal_error;
 use crate::gateway::{Gateway, Inner};
+use crate::limits::concurrency_limit::CancelOnDrop;
 use crate::request::admission::AuthorizedCommand;
 use crate::request::caller::{CallError, ErrorDetail};
 use crate::write::{Authority, Draft};
@@ -175,6 +176,29 @@ impl Gateway {
         Ok(add_up.await??)
     }
 
+    /// Counts the present keys that a backup lacks, or has only as expired ones.
+    pub(super) async fn count_keys_not_in(
+        &self,
+        path: &Text,
+        backup: BackupReader,
+        checked: &Checked,
+    ) -> Result<(BackupReader, u64), CallError> {
+        let root = self.root().await?;
+        let now_ms = root.now(self.0.node.local().now_ms);
+        let checked = checked.clone();
+        let count = move |_: &BackupDir, _: &str, should_continue: ContinueCheck<'_>| {
+            let mut kept = 0;
+            backup.entries(&checked, should_continue, |entry| {
+                let stays = is_live(entry.expires_at_ms, now_ms) && root.get(&entry.key, now_ms).is_some();
+                kept += u64::from(stays);
+                true
+            })?;
+            let present = root.under("", None).filter(|entry| entry.is_live(now_ms)).count() as u64;
+            Ok((backup, present.saturating_sub(kept)))
+        };
+        self.with_file(path, FileWork::RestoreCheck, count).await
+    }
+
     /// Restores a backup that has been checked, and fits in memory and in the quotas.
     pub(super) async fn restore_checked(
         &self,
@@ -270,7 +294,7 @@ impl Gateway {
         };
         let throttling = if kind == FileWork::Restore { 0.0 } else { 1.0 };
         let cancel_on_drop = CancelOnDrop::default();
-        let (dir, name, stop) = (self.0.backups.clone(), path.clone(), Arc::clone(&cancel_on_drop.0));
+        let (dir, name, stop) = (self.0.backups.clone(), path.clone(), cancel_on_drop.flag());
         let job = move |throttle: &Throttle| {
             let should_continue = || {
                 throttle.pause_if_busy(throttling);
@@ -290,16 +314,6 @@ impl Gateway {
             let detail = is_missing.then_some(ErrorDetail::MissingFile);
             CallError { reply: document_error(error.code(purpose), message), detail }
         })
-    }
-}
-
-/// Tells the work to stop when its caller is dropped.
-#[derive(Default)]
-struct CancelOnDrop(Arc<AtomicBool>);
-
-impl Drop for CancelOnDrop {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
     }
 }
 

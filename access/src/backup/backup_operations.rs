@@ -36,6 +36,17 @@ pub struct Download {
     pub chunks: mpsc::Receiver<Result<Vec<u8>, CallError>>,
 }
 
+/// How far a restore goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RestoreMode {
+    /// It replaces the keys.
+    Execute,
+    /// It changes nothing.
+    Check,
+    /// It changes nothing, and counts the keys that it would delete.
+    CheckAndCount,
+}
+
 /// What a restore has done, or would do.
 #[derive(Debug)]
 pub struct Restored {
@@ -47,6 +58,8 @@ pub struct Restored {
     pub changes: Option<AccessChanges>,
     /// What it means for the settings of prefixes.
     pub prefixes: PrefixPlan,
+    /// For [`RestoreMode::CheckAndCount`].
+    pub deleted_key_count: Option<u64>,
 }
 
 /// A backup that a client uploads.
@@ -97,15 +110,21 @@ impl Caller {
     }
 
     /// Executes RESTORE FROM, or RESTORE CHECK FROM, and restores what else `scope` covers.
-    pub fn restore_backup(&mut self, path: Text, is_check: bool, scope: Scope) -> CallFuture<'_, Restored> {
+    pub fn restore_backup(
+        &mut self,
+        path: Text,
+        mode: RestoreMode,
+        scope: Scope,
+    ) -> CallFuture<'_, Restored> {
         Box::pin(async move {
+            let is_check = mode != RestoreMode::Execute;
             let dump = Dump::File(path.clone());
             let command = if is_check { Command::RestoreCheck(dump) } else { Command::Restore(dump) };
             let AuthorizedRequest { authorized, mut context } = self.authorize(command).await?;
             if scope != Scope::Keys && !is_check {
                 context.set_audit_details(Some(AuditDetails::new("restore", &details_of(&path, scope))));
             }
-            let restored = context.conclude(self.restore(authorized, &path, scope).await);
+            let restored = context.conclude(self.restore(authorized, &path, mode, scope).await);
             self.or_leader(restored).await
         })
     }
@@ -114,6 +133,7 @@ impl Caller {
         &mut self,
         authorized: AuthorizedCommand,
         path: &Text,
+        mode: RestoreMode,
         scope: Scope,
     ) -> Result<Restored, CallError> {
         let with_users = scope == Scope::Users;
@@ -136,7 +156,13 @@ impl Caller {
             (None, _) | (_, Scope::Keys) => &[],
         };
         let backup = self.gateway.check_quotas_for_restore(path, backup, &checked, quotas).await?;
-        let is_check = matches!(authorized.command, Command::RestoreCheck(_));
+        let (backup, deleted_key_count) = if mode == RestoreMode::CheckAndCount {
+            let (backup, count) = self.gateway.count_keys_not_in(path, backup, &checked).await?;
+            (backup, Some(count))
+        } else {
+            (backup, None)
+        };
+        let is_check = mode != RestoreMode::Execute;
         // The prefixes come before the keys, so that no secret is shown in between.
         let prefixes = match (summary.prefixes.as_deref(), scope) {
             (Some(saved), Scope::Prefixes | Scope::Users) => {
@@ -158,7 +184,7 @@ impl Caller {
                 self.change_rules(&operation, |update, actor| update.restore(access, actor.user()));
             changes = Some(restored.await.map_err(errors::after_keys)?);
         }
-        Ok(Restored { reply, summary, changes, prefixes })
+        Ok(Restored { reply, summary, changes, prefixes, deleted_key_count })
     }
 
     /// What a restore of these users would change.

@@ -32,6 +32,9 @@ use crate::write::{Authority, Draft};
 /// Bytes of keys and values at which a page is full, even if more were requested.
 pub(super) const PAGE_BYTES_MAX: usize = 1 << 20;
 
+/// Bytes of keys and values that one page of a search in values examines, beside its first key.
+const SEARCHED_BYTES_MAX: usize = 8 << 20;
+
 /// Selects keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyChoice {
@@ -51,6 +54,8 @@ pub struct KeyChoice {
     pub skips_gaps: bool,
     /// A text in lower case that they contain in any case; empty for every key.
     pub part: String,
+    /// The same for their values. No secret has it. Only a page applies it.
+    pub value_part: String,
     /// With it, a page has folders in the place of their keys. Only prefix, start and output apply then.
     pub grouping: Option<Grouping>,
 }
@@ -195,6 +200,7 @@ impl Gateway {
             size_limits::check_pattern(glob, &self.0.limits)?;
         }
         size_limits::check_pattern(&choice.part, &self.0.limits)?;
+        size_limits::check_pattern(&choice.value_part, &self.0.limits)?;
         let view = self.view(client.has_linearizable_reads()).await?;
         // How many keys it examines is not known beforehand.
         self.0.work.long_reads.run(move || page(&view.reader.root(), &identity, &choice, view.now_ms)).await?
@@ -255,15 +261,30 @@ fn page(
         }
     };
     let mut bytes: usize = 0;
+    let mut searched_bytes = 0;
+    let mut passed: Option<&Entry> = None;
     for entry in wanted {
         let len = entry.value().len();
-        bytes += text_len_max(entry.key_bytes())
+        let listed_bytes = text_len_max(entry.key_bytes())
             + if value_bytes_max.is_some_and(|max| len <= max) { len } else { 0 };
         // The first key always has a place, or the pages would not go on.
-        if page.keys.len() >= count_max || (bytes > PAGE_BYTES_MAX && !page.keys.is_empty()) {
-            page.next_after = page.keys.last().map(|last| last.entry.key_bytes().into());
+        let is_full = page.keys.len() >= count_max
+            || searched_bytes > SEARCHED_BYTES_MAX
+            || (bytes + listed_bytes > PAGE_BYTES_MAX && !page.keys.is_empty());
+        if is_full {
+            page.next_after = passed.map(|last| last.key_bytes().into());
             break;
         }
+        passed = Some(entry);
+        if !choice.value_part.is_empty() {
+            searched_bytes += entry.key_bytes().len() + len;
+            let has_part = String::from_utf8_lossy(entry.value()).to_lowercase().contains(&choice.value_part);
+            // A match would tell a part of a secret, without the audit event that revealing it gets.
+            if !has_part || history.prefixes().masks(entry.key_bytes(), entry.value()) {
+                continue;
+            }
+        }
+        bytes += listed_bytes;
         let origin = history.origin_of(entry);
         page.origins.push(origin.cloned());
         page.keys.push(if choice.at.is_some() { KeyRecord::as_written(entry) } else { root.record(entry) });

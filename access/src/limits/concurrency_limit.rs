@@ -1,6 +1,7 @@
 //! Heavy work on threads that serve no connections, with limited concurrency.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use vaylix_consensus::host;
@@ -31,6 +32,8 @@ pub(crate) struct WorkLimits {
     pub(crate) transfers: ConcurrencyLimit,
     /// Reads of the audit log, so that reads of keys do not wait for them.
     pub(crate) audit_reads: ConcurrencyLimit,
+    /// Reads of the archive. Each restores the whole state in a child process.
+    pub(crate) archive_reads: ConcurrencyLimit,
     /// Verifications of the storage.
     pub(crate) scrubs: ConcurrencyLimit,
     /// Reads of many keys, and costly evaluations of flags.
@@ -48,6 +51,7 @@ impl Default for WorkLimits {
             backup_files: ConcurrencyLimit::shared(BACKUP_FILES_AT_ONCE_MAX, 1),
             transfers: ConcurrencyLimit::shared(TRANSFERS_AT_ONCE_MAX, 2),
             audit_reads: ConcurrencyLimit::shared(AUDIT_READS_AT_ONCE_MAX, 1),
+            archive_reads: ConcurrencyLimit::new(1),
             scrubs: ConcurrencyLimit::new(1),
             long_reads: ConcurrencyLimit::shared(LONG_READS_AT_ONCE_MAX, 2 * LONG_READS_AT_ONCE_MAX),
             samples: ConcurrencyLimit::new(1),
@@ -118,6 +122,23 @@ impl ConcurrencyLimit {
             tracing::error!(%error, "background job failed");
             errors::closed()
         })
+    }
+}
+
+/// Tells a job to stop when its caller is dropped.
+#[derive(Default)]
+pub(crate) struct CancelOnDrop(Arc<AtomicBool>);
+
+impl CancelOnDrop {
+    /// It becomes true at the drop.
+    pub(crate) fn flag(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.0)
+    }
+}
+
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
     }
 }
 

@@ -42,7 +42,7 @@ struct WatchWords {
     /// Run the program for the keys that exist at the beginning, too
     #[arg(long)]
     initial: bool,
-    /// Run this program for each change; it may also stand behind --
+    /// Run this program for each change; it may also come after --
     #[arg(long, value_name = "PROGRAM", num_args = 1.., allow_hyphen_values = true)]
     exec: Vec<String>,
     #[arg(last = true, hide = true)]

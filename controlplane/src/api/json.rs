@@ -137,7 +137,7 @@ fn read(
             "pageToken" => fields.entry("page").or_insert(Value::Null)["token"] = Value::String(value),
             // Read as false, `validateOnly` would execute what was only to be validated.
             "validateOnly" | "values" | "count" | "reveal" | "details" | "preview" | "skipGaps"
-            | "keysOnly" | "escaped" | "binaryKeys" => {
+            | "keysOnly" | "escaped" | "binaryKeys" | "withoutLastUse" => {
                 let is_on = switch(&name, &value)?;
                 fields.insert(name, Value::Bool(is_on));
             }
@@ -153,8 +153,8 @@ fn read(
                 fields.insert(name, Value::String(value));
             }
             // Fields of messages that are strings.
-            "delimiters" | "only" | "contains" | "prefix" | "glob" | "after" | "permission" | "key"
-            | "user" | "message" | "set" | "name" => {
+            "delimiters" | "only" | "contains" | "valueContains" | "prefix" | "glob" | "after"
+            | "permission" | "key" | "user" | "message" | "set" | "name" => {
                 fields.insert(name, Value::String(value));
             }
             _ => return Err(query::unknown(&name)),

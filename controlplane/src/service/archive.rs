@@ -1,11 +1,13 @@
 //! The continuous archive.
 
 use vaylix_access::archive::{self, ArchiveReport, Phase};
+use vaylix_access::{PlanRequest, PlanSource};
 use vaylix_admin_proto::v1::*;
 use vaylix_settings::timestamp::millis;
 
+use super::configuration;
 use crate::auth::{RequestAuth, header};
-use crate::error::Result;
+use crate::error::{ApiError, Result};
 
 const LEADER_WITHOUT_ARCHIVE: &str =
     "the leader runs a release without an archive: upgrade it, or run vaylixctl leader transfer";
@@ -71,4 +73,34 @@ pub(crate) async fn start_drill(auth: RequestAuth, _: StartDrillRequest) -> Resu
     let mut caller = auth.identify().await?;
     let after_ms = caller.start_drill().await?;
     Ok(StartDrillResponse { header: header(&caller), after_ms })
+}
+
+pub(crate) async fn restore_prefix(
+    auth: RequestAuth,
+    request: RestorePrefixRequest,
+) -> Result<RestorePrefixResponse> {
+    let RestorePrefixRequest { prefix, time_ms, prune, validate_only, expected_plan, message, keys_only } =
+        request;
+    if prefix.is_empty() {
+        return Err(ApiError::field("prefix", "it is missing"));
+    }
+    if time_ms == 0 {
+        return Err(ApiError::field("time_ms", "it is missing"));
+    }
+    let mut caller = auth.identify().await?;
+    caller.set_message(&message)?;
+    let entries = caller.read_archive(prefix.clone(), time_ms).await?;
+    let request = PlanRequest {
+        prefix,
+        source: PlanSource::Entries { entries, prunes: prune, keeps_secrets: false },
+        is_forced: false,
+        with_binary_keys: true,
+        expected: (!expected_plan.is_empty()).then_some(expected_plan),
+    };
+    let plan = if validate_only { caller.plan(request).await? } else { caller.apply(request).await? };
+    let plan = configuration::describe(&mut caller, plan, false, keys_only).await?;
+    Ok(RestorePrefixResponse {
+        header: header(&caller),
+        plan: Some(ApplyResponse { done: !validate_only, ..plan }),
+    })
 }

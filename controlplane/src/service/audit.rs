@@ -63,7 +63,7 @@ async fn read_backwards(auth: RequestAuth, request: ReadEventsRequest) -> Result
     let before_first = last.saturating_sub(AUDIT_STRETCH_EVENTS_MAX);
     let (filter, size) = (request.filter.unwrap_or_default(), page_size(request.size));
     let (mut cursor, mut events) = (cursor.moved_to(before_first), VecDeque::new());
-    // The number after which the next page would begin; none if no earlier event can match.
+    // The number and the time of the event after which the next page would begin; none if no earlier event can match.
     let mut next = None;
     while cursor.sequence() < last {
         let (moved, page) = caller.gateway().read_audit(cursor, PAGE_MAX, Box::new(|_| true)).await?;
@@ -71,14 +71,14 @@ async fn read_backwards(auth: RequestAuth, request: ReadEventsRequest) -> Result
         for event in page.events.into_iter().filter(|event| event.sequence <= last) {
             if before_first > 0 && event.sequence == before_first + 1 && event.timestamp_ms >= filter.since_ms
             {
-                next = Some(event.sequence);
+                next = Some((event.sequence, event.timestamp_ms));
             }
             if matches_filter(&filter, &event) {
                 events.push_front(event);
             }
             if events.len() > size {
                 events.pop_back();
-                next = events.back().map(|oldest| oldest.sequence);
+                next = events.back().map(|oldest| (oldest.sequence, oldest.timestamp_ms));
             }
         }
         if !page.more {
@@ -89,7 +89,8 @@ async fn read_backwards(auth: RequestAuth, request: ReadEventsRequest) -> Result
     Ok(ReadEventsResponse {
         header: header(&caller),
         events: events.into_iter().map(|event| to_proto(event, &node)).collect(),
-        next_sequence: next.unwrap_or(1),
+        next_sequence: next.map_or(1, |(sequence, _)| sequence),
+        read_until_ms: next.map_or(0, |(_, time_ms)| time_ms),
         more: next.is_some(),
         ..ReadEventsResponse::default()
     })

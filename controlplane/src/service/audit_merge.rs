@@ -34,6 +34,7 @@ const IS_REMOVED: &str = "it is no member any more";
 
 pub(crate) async fn list(auth: RequestAuth, request: ListEventsRequest) -> Result<ListEventsResponse> {
     let PageRequest { size, token } = request.page.unwrap_or_default();
+    let newest_first = request.newest_first;
     let positions = parse_token(&token).ok_or_else(invalid_page_token)?;
     let mut caller = auth.identify().await?;
     if caller.check_permission(OperationKind::ReadAudit).is_err() {
@@ -54,8 +55,8 @@ pub(crate) async fn list(auth: RequestAuth, request: ListEventsRequest) -> Resul
             after_sequence: passed(member)?,
             size,
             filter: request.filter.clone(),
-            newest_first: false,
-            with_kept: true,
+            newest_first,
+            with_kept: !newest_first,
         })
     };
     let Answers { given, mut missing } = ask_all(&auth, &caller, read).await?;
@@ -72,14 +73,14 @@ pub(crate) async fn list(auth: RequestAuth, request: ListEventsRequest) -> Resul
 
     let (members, pages): (Vec<_>, Vec<ReadEventsResponse>) = given.into_iter().unzip();
     let complete_since_ms = pages.iter().map(|page| page.complete_since_ms).max().unwrap_or(0);
-    let mut logs: Vec<Log> = pages.into_iter().map(Log::from).collect();
+    let mut logs: Vec<Log> = pages.into_iter().map(|page| Log::new(page, newest_first)).collect();
     let events = merge(&mut logs, page_size(size));
     let mut next: Positions = missing.iter().map(|member| (member.node_id.clone(), None)).collect();
     let mut has_more = false;
     for (member, log) in members.iter().zip(&logs) {
         let node = member.node.to_string();
         let end = positions.get(&node).copied().flatten().map_or(log.newest_sequence, |earlier| earlier.end);
-        has_more |= log.passed() < end && log.next_time_ms().is_some();
+        has_more |= (newest_first || log.passed() < end) && log.next_time_ms().is_some();
         next.insert(node, Some(Position { passed: log.passed(), end }));
     }
     Ok(ListEventsResponse {
@@ -100,39 +101,48 @@ struct Log {
     read_time_ms: u64,
     has_more: bool,
     newest_sequence: u64,
+    is_backwards: bool,
 }
 
-impl From<ReadEventsResponse> for Log {
-    fn from(page: ReadEventsResponse) -> Self {
+impl Log {
+    fn new(page: ReadEventsResponse, is_backwards: bool) -> Self {
         Self {
             events: page.events.into(),
             read_sequence: page.next_sequence,
             read_time_ms: page.read_until_ms,
             has_more: page.more,
             newest_sequence: page.newest_sequence,
+            is_backwards,
         }
     }
-}
 
-impl Log {
-    /// The earliest time that its next event can have; none at the end of the log.
+    /// The first time that its next event can have; none at the end of the log.
     fn next_time_ms(&self) -> Option<u64> {
         self.events.front().map(|event| event.timestamp_ms).or(self.has_more.then_some(self.read_time_ms))
     }
 
     fn passed(&self) -> u64 {
-        self.events.front().map_or(self.read_sequence, |next| next.sequence.saturating_sub(1))
+        match self.events.front() {
+            None => self.read_sequence,
+            Some(next) if self.is_backwards => next.sequence.saturating_add(1),
+            Some(next) => next.sequence.saturating_sub(1),
+        }
+    }
+
+    /// The log with the lowest rank has the next event of the list.
+    fn rank(&self) -> Option<(u64, bool)> {
+        let time_ms = self.next_time_ms()?;
+        Some((if self.is_backwards { u64::MAX - time_ms } else { time_ms }, self.events.is_empty()))
     }
 }
 
-/// Takes the oldest events, until a node may have an older one that it has not read yet.
+/// Takes the events in order, until a node may have the next one and has not read it yet.
 fn merge(logs: &mut [Log], count_max: usize) -> Vec<AuditEvent> {
     let mut merged = Vec::new();
     let mut bytes = 0;
     while merged.len() < count_max && bytes < PAGE_BYTES_MAX {
-        let unfinished = logs.iter_mut().filter(|log| log.next_time_ms().is_some());
-        let oldest = unfinished.min_by_key(|log| (log.next_time_ms(), log.events.is_empty()));
-        let Some(event) = oldest.and_then(|log| log.events.pop_front()) else { break };
+        let next = logs.iter_mut().filter(|log| log.rank().is_some()).min_by_key(|log| log.rank());
+        let Some(event) = next.and_then(|log| log.events.pop_front()) else { break };
         bytes += event.encoded_len();
         merged.push(event);
     }
@@ -172,6 +182,7 @@ mod tests {
             read_time_ms: read_until,
             has_more,
             newest_sequence: read_until,
+            is_backwards: false,
         }
     }
 
@@ -184,6 +195,14 @@ mod tests {
         let mut logs = [log(&[1, 4, 9], 12, false), log(&[2], 5, true), log(&[3], 3, false)];
         assert_eq!(times(&mut logs, 100), [1, 2, 3, 4]);
         assert_eq!(logs.each_ref().map(Log::passed), [8, 5, 3]);
+    }
+
+    #[test]
+    fn that_holds_with_the_newest_first() {
+        let logs = [log(&[12, 9, 4], 1, false), log(&[11], 8, true), log(&[10], 1, false)];
+        let mut logs = logs.map(|log| Log { is_backwards: true, ..log });
+        assert_eq!(times(&mut logs, 100), [12, 11, 10, 9]);
+        assert_eq!(logs.each_ref().map(Log::passed), [5, 8, 1]);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use tokio_stream::{Stream, StreamExt as _};
 use tonic::Status;
 use vaylix_access::{
     AccessChanges, BackupContent, BackupScope, CallError, Caller, Download, NameChanges, PrefixPlan,
-    SavedPart, Saving, Upload,
+    RestoreMode, SavedPart, Saving, Upload,
 };
 use vaylix_admin_proto::v1::*;
 use vaylix_proto::{Code, Command, Dump, OperationKind, Reply, Text};
@@ -95,7 +95,12 @@ pub(crate) async fn restore(
     auth: RequestAuth,
     request: RestoreBackupRequest,
 ) -> Result<RestoreBackupResponse> {
-    let RestoreBackupRequest { name, validate_only, with_users, with_prefixes } = request;
+    let RestoreBackupRequest { name, validate_only, with_users, with_prefixes, details } = request;
+    let mode = match (validate_only, details) {
+        (false, _) => RestoreMode::Execute,
+        (true, false) => RestoreMode::Check,
+        (true, true) => RestoreMode::CheckAndCount,
+    };
     let scope = scope(with_users, with_prefixes);
     let path = path(name)?;
     let mut caller = auth.identify().await?;
@@ -106,7 +111,7 @@ pub(crate) async fn restore(
         refused.map_err(|error| of_follower(error).with_leader_address(None))?;
     }
     let leased_key_count = caller.gateway().leased_key_count();
-    let restored = caller.restore_backup(path, validate_only, scope).await.map_err(of_follower)?;
+    let restored = caller.restore_backup(path, mode, scope).await.map_err(of_follower)?;
     let Reply::Count(entry_count) = restored.reply else { return Err(ApiError::unexpected_reply()) };
     let AccessChanges { users, roles, tokens, configured_administrator } =
         restored.changes.unwrap_or_default();
@@ -127,6 +132,12 @@ pub(crate) async fn restore(
         }),
         configured_administrator: configured_administrator.unwrap_or_default(),
         leased_key_count,
+        created_at_ms: if mode == RestoreMode::CheckAndCount {
+            restored.summary.header.created_at_ms
+        } else {
+            0
+        },
+        deleted_key_count: restored.deleted_key_count,
     })
 }
 

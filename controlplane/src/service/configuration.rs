@@ -2,7 +2,9 @@
 
 use std::borrow::Cow;
 
-use vaylix_access::{At, HistoryChoice, Key, KeyWrite, PlanRequest, PlanSource, Record, text_len_max};
+use vaylix_access::{
+    At, Caller, HistoryChoice, Key, KeyWrite, Plan, PlanRequest, PlanSource, Record, text_len_max,
+};
 use vaylix_admin_proto::v1::shown_value::Content;
 use vaylix_admin_proto::v1::*;
 
@@ -20,9 +22,18 @@ pub(crate) async fn apply(auth: RequestAuth, request: ApplyRequest) -> Result<Ap
     caller.set_message(&request.message)?;
     let request = plan_request(request)?;
     let plan = if validate_only { caller.plan(request).await? } else { caller.apply(request).await? };
+    let response = describe(&mut caller, plan, reveal, keys_only).await?;
+    Ok(ApplyResponse { header: header(&caller), done: !validate_only, ..response })
+}
 
+/// A plan as a response without its header and `done`.
+pub(super) async fn describe(
+    caller: &mut Caller,
+    plan: Plan,
+    reveal: bool,
+    keys_only: bool,
+) -> Result<ApplyResponse> {
     let mut response = ApplyResponse {
-        done: !validate_only,
         plan_id: plan.id,
         revision: plan.revision,
         prefix: plan.prefix,
@@ -33,7 +44,7 @@ pub(crate) async fn apply(auth: RequestAuth, request: ApplyRequest) -> Result<Ap
         skipped_keys: plan.skipped_keys,
         ..ApplyResponse::default()
     };
-    let mut values = Values::new(Secrets::new(&caller, reveal && !keys_only)?, keys_only);
+    let mut values = Values::new(Secrets::new(caller, reveal && !keys_only)?, keys_only);
     let mut key_bytes = 0;
     for (KeyWrite { key, value, expires_at_ms }, before) in plan.writes.iter().zip(&plan.before) {
         *match (before, value) {
@@ -50,8 +61,8 @@ pub(crate) async fn apply(auth: RequestAuth, request: ApplyRequest) -> Result<Ap
             response.changes.push(PlannedChange { key, escaped, before, after, secret });
         }
     }
-    values.secrets.audit(&mut caller).await?;
-    Ok(ApplyResponse { header: header(&caller), ..response })
+    values.secrets.audit(caller).await?;
+    Ok(response)
 }
 
 fn plan_request(request: ApplyRequest) -> Result<PlanRequest> {

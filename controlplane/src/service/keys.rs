@@ -27,6 +27,10 @@ pub(crate) async fn list(auth: RequestAuth, request: ListKeysRequest) -> Result<
     let (grouping, part, has_preview) =
         (grouping_of(&request)?, request.contains.to_lowercase(), request.preview);
     let with_binary_keys = request.binary_keys;
+    let value_part = request.value_contains.to_lowercase();
+    if !value_part.is_empty() && (request.count || grouping.is_some()) {
+        return Err(ApiError::field("value_contains", "exclusive with delimiters and count"));
+    }
     let ListKeysRequest { prefix, glob, page, after, values, count, reveal, details, skip_gaps, .. } =
         request;
     let PageRequest { size, token } = page.unwrap_or_default();
@@ -47,6 +51,7 @@ pub(crate) async fn list(auth: RequestAuth, request: ListKeysRequest) -> Result<
         at,
         skips_gaps: skip_gaps,
         part,
+        value_part,
         grouping,
     };
     let mut caller = auth.identify().await?;

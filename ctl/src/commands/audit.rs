@@ -6,6 +6,7 @@ use vaylix_admin_proto::v1::*;
 use vaylix_proto::Code;
 
 use super::Session;
+use super::audit_types::TYPES;
 use super::missing::{add_missing, check_complete};
 use crate::connection::{Kind, PAGE_SIZE};
 use crate::error::Error;
@@ -23,65 +24,6 @@ const NODE_COLUMN: usize = 8;
 /// How many events to search backwards at first, and the factor by which this distance grows.
 const SEARCH_STEP: u64 = 1000;
 const SEARCH_GROWTH: u64 = 4;
-
-/// The types of events that servers of this release write, for the message about another one.
-const TYPES: &[&str] = &[
-    "administrator_configured",
-    "apply",
-    "archive_drill",
-    "archive_flush",
-    "audit_read",
-    "audit_repaired",
-    "auth",
-    "backup",
-    "backup_delete",
-    "backup_download",
-    "backup_save",
-    "backup_upload",
-    "clear",
-    "cluster_join",
-    "cluster_remove",
-    "command",
-    "delete_range",
-    "drain",
-    "key_forget",
-    "key_read",
-    "leadership_transfer",
-    "lease_end",
-    "lock_break",
-    "maintenance_mode",
-    "prefix_delete",
-    "prefix_set",
-    "quota_set",
-    "rbac_alter_user_password",
-    "rbac_create_application",
-    "rbac_create_role",
-    "rbac_create_user",
-    "rbac_drop_role",
-    "rbac_drop_user",
-    "rbac_grant_permission",
-    "rbac_grant_role",
-    "rbac_revoke_permission",
-    "rbac_revoke_role",
-    "replication_pause",
-    "replication_promote",
-    "restore",
-    "secret_reveal",
-    "session_end",
-    "slow_command",
-    "state_diverged",
-    "state_relearned",
-    "storage_damage",
-    "storage_key_rotation",
-    "storage_verification",
-    "storage_verified",
-    "suppressed",
-    "tls_reload",
-    "token_create",
-    "token_revoke",
-    "upgrade_finalized",
-    "watch_ended",
-];
 
 pub(super) async fn run(mut session: Session, verb: &AuditVerb) -> Result<(), Error> {
     match verb {
@@ -234,12 +176,12 @@ async fn tail(mut session: Session, lines: u32, filter: AuditFilter) -> Result<(
 /// An unknown type without events is probably misspelt. A newer server may have more types, so events count more.
 fn check_type(filter: &AuditFilter, is_empty: bool) -> Result<(), Error> {
     let name = filter.event_type.as_str();
-    if !is_empty || name.is_empty() || TYPES.contains(&name) {
+    if !is_empty || name.is_empty() || TYPES.iter().any(|(known, _)| *known == name) {
         return Ok(());
     }
     let message = format!(
         "there are no events of the type {name:?}, which is unknown; the types are {}",
-        TYPES.join(", ")
+        Vec::from_iter(TYPES.iter().map(|(name, _)| *name)).join(", ")
     );
     Err(Error::Usage(message))
 }
@@ -253,7 +195,10 @@ async fn list(mut session: Session, from: String, limit: u64, filter: AuditFilte
         let page = Some(PageRequest { size: listing.page_size(), token });
         let answer = session
             .client
-            .call(Kind::LONG_READ, ListEventsRequest { page, filter: Some(filter.clone()) })
+            .call(
+                Kind::LONG_READ,
+                ListEventsRequest { page, filter: Some(filter.clone()), newest_first: false },
+            )
             .await;
         let page = match answer {
             Err(error)
@@ -426,17 +371,5 @@ mod tests {
         for name in ["", "auth", "slow_command"] {
             assert!(check_type(&filter(name), true).is_ok(), "{name}");
         }
-    }
-
-    #[test]
-    fn the_types_are_those_of_the_documentation() {
-        let page = include_str!("../../../docs/access.md");
-        let rows = page.lines().skip_while(|line| !line.starts_with("| `event_type` |")).skip(2);
-        let mut documented: Vec<_> = rows
-            .take_while(|line| line.starts_with('|'))
-            .flat_map(|row| row.split('|').nth(1).unwrap_or_default().split('`').skip(1).step_by(2))
-            .collect();
-        documented.sort_unstable();
-        assert_eq!(documented, TYPES);
     }
 }

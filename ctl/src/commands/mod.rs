@@ -3,6 +3,7 @@
 mod access;
 mod archive;
 mod audit;
+mod audit_types;
 mod backup;
 mod cluster;
 pub(crate) mod configuration;

@@ -62,14 +62,9 @@ impl Flag {
         let (variant, (weight, rest)) = (self.variant_for(variant)?, weights(percent)?);
         self.check_enabled()?;
         let mut targeting = self.definition.targeting.clone().unwrap_or_default();
-        let has_split = has_split(&targeting);
-        let place = last_branch(&mut targeting);
+        let place = rollout_place(&mut targeting)?;
         let (hashed, old) = match operation(place) {
-            Some(("fractional", arguments)) => {
-                arguments.split_at(arguments.len() - fractions(arguments).len())
-            }
-            Some(_) => refuse!("the targeting is neither an if nor a fractional: edit the flag's key"),
-            None if has_split => refuse!("the flag's percentage is under a condition: edit the flag's key"),
+            Some((_, arguments)) => arguments.split_at(arguments.len() - fractions(arguments).len()),
             None => Default::default(),
         };
         let names: Option<Vec<_>> = old.iter().map(|fraction| variant_name(fraction.get(0)?)).collect();
@@ -97,6 +92,48 @@ impl Flag {
             _ => default,
         };
         self.definition.targeting = Some(targeting);
+        Ok(())
+    }
+
+    /// Divides the users that no other rule decides among variants. Those of the present rollout keep their
+    /// order, so that few users move. The default variant changes only if it gets no users.
+    ///
+    /// # Errors
+    /// As for [`roll_out`](Self::roll_out), and unless the percentages add up to 100.
+    pub fn split(&mut self, shares: &[(&str, f64)]) -> Result<(), Invalid> {
+        self.check_enabled()?;
+        let mut parts: Vec<(String, u32)> = Vec::new();
+        for (variant, percent) in shares {
+            let variant = self.variant_for(variant)?;
+            if parts.iter().any(|(earlier, _)| *earlier == variant) {
+                refuse!("variant {variant:?} is given twice");
+            }
+            parts.push((variant, steps(*percent)?));
+        }
+        if parts.iter().map(|(_, steps)| u64::from(*steps)).sum::<u64>() != u64::from(100 * STEPS_PER_PERCENT)
+        {
+            refuse!("the percentages must add up to 100");
+        }
+        let order = self.rollout();
+        parts.sort_by_key(|(variant, _)| {
+            order.iter().position(|(old, _)| old == variant).unwrap_or(usize::MAX)
+        });
+        let is_whole = parts.iter().all(|(_, steps)| steps.is_multiple_of(STEPS_PER_PERCENT));
+        let unit = if is_whole { STEPS_PER_PERCENT } else { 1 };
+
+        let mut targeting = self.definition.targeting.clone().unwrap_or_default();
+        let place = rollout_place(&mut targeting)?;
+        let mut arguments = match operation(place) {
+            Some((_, old)) => old[..old.len() - fractions(old).len()].to_vec(),
+            None => Vec::new(),
+        };
+        arguments.extend(parts.iter().map(|(variant, steps)| json!([variant, steps / unit])));
+        *place = json!({ "fractional": arguments });
+        self.definition.targeting = Some(targeting);
+        if !parts.iter().any(|(variant, steps)| self.default_variant() == Some(variant) && *steps > 0) {
+            let largest = parts.into_iter().max_by_key(|(_, steps)| *steps);
+            self.definition.default_variant = largest.map(|(variant, _)| variant);
+        }
         Ok(())
     }
 
@@ -148,14 +185,32 @@ impl Flag {
     }
 }
 
-/// The weights of a percentage and of the rest: whole percentages if they are exact.
-fn weights(percent: f64) -> Result<(u32, u32), Invalid> {
+/// The part of the targeting that a rollout replaces: a `fractional`, or no operation.
+fn rollout_place(targeting: &mut Value) -> Result<&mut Value, Invalid> {
+    let has_split = has_split(targeting);
+    let place = last_branch(targeting);
+    match operation(place) {
+        Some(("fractional", _)) => {}
+        Some(_) => refuse!("the targeting is neither an if nor a fractional: edit the flag's key"),
+        None if has_split => refuse!("the flag's percentage is under a condition: edit the flag's key"),
+        None => {}
+    }
+    Ok(place)
+}
+
+/// A percentage in thousandths of a percent.
+fn steps(percent: f64) -> Result<u32, Invalid> {
     let steps = percent * f64::from(STEPS_PER_PERCENT);
     if !(0.0..=100.0).contains(&percent) || (steps - steps.round()).abs() > 1e-6 {
         refuse!("a percentage is from 0 to 100, with at most three decimals");
     }
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is from 0 to 100,000")]
-    let steps = steps.round() as u32;
+    Ok(steps.round() as u32)
+}
+
+/// The weights of a percentage and of the rest: whole percentages if they are exact.
+fn weights(percent: f64) -> Result<(u32, u32), Invalid> {
+    let steps = steps(percent)?;
     let unit = if steps.is_multiple_of(STEPS_PER_PERCENT) { STEPS_PER_PERCENT } else { 1 };
     Ok((steps / unit, (100 * STEPS_PER_PERCENT - steps) / unit))
 }

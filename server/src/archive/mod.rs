@@ -1,7 +1,9 @@
 //! Connects the archive to the node: before a new cluster is formed, and while the server runs.
 
+pub(crate) mod child;
 pub(crate) mod drill;
 pub(crate) mod options;
+mod prefix;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -176,10 +178,11 @@ impl Setup {
         }
         let Some(archive) = self.archive.clone() else { return Ok(None) };
         tracing::info!(location = %archive.location(), "the leader archives the log");
-        let driller = drill::in_child_process(self.store.clone(), self.keys.clone());
+        let launcher = child::Launcher { store: self.store.clone(), keys: self.keys.clone() };
+        let driller = drill::in_child_process(launcher.clone());
         let archiver = Archiver::start(node.clone(), archive, self.schedule, driller);
         let archiver = archiver.map_err(ServerError::Runtime)?;
-        gateway.set_archiver(archiver.clone());
+        gateway.set_archiver(archiver.clone(), prefix::in_child_process(launcher));
         Ok(Some(archiver))
     }
 }

@@ -240,6 +240,10 @@ pub(crate) struct Export {
     #[arg(long, default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
 
+    /// Run as the child of a server, as for `verify`, and write the export to standard output.
+    #[arg(long, hide = true, value_parser = any::<u64>(Bytes))]
+    pub(crate) drill_memory_bytes: Option<u64>,
+
     /// Cluster to read [default: the one that has followed all others at the location].
     #[arg(long, value_name = "ID", value_parser = parse_cluster)]
     pub(crate) cluster: Option<ClusterId>,

@@ -13,7 +13,7 @@ use vaylix_settings::shown;
 
 use super::{line, or_none, print};
 use crate::archive::options::{ArchiveCommand, ArchiveOptions, Export, StoreOptions, Verify, moment};
-use crate::archive::{self, drill};
+use crate::archive::{self, child, drill};
 use crate::error::{ServerError, refuse};
 
 /// How long a tool waits for a store that has stopped answering.
@@ -30,23 +30,25 @@ pub(super) fn run(command: ArchiveCommand, server: &ArchiveOptions) -> Result<St
     match command {
         ArchiveCommand::List(store) => list(&open(store, None)?),
         ArchiveCommand::Verify(Verify { cluster, drill_memory_bytes, store }) => {
-            let keys = drill_memory_bytes.map(drill::confine).transpose().map_err(ServerError::Runtime)?;
+            let keys = drill_memory_bytes.map(child::confine).transpose().map_err(ServerError::Runtime)?;
             let verified = open(store, keys)?.choose(cluster, "--cluster")?.verify(&tracker);
             report(verified, drill_memory_bytes.is_some())
         }
-        ArchiveCommand::Export(Export { to, at, clock, prefix, cluster, store }) => {
+        ArchiveCommand::Export(Export { to, at, clock, prefix, drill_memory_bytes, cluster, store }) => {
+            let keys = drill_memory_bytes.map(child::confine).transpose().map_err(ServerError::Runtime)?;
+            let is_child = keys.is_some();
             let at = moment("--at", at, clock).unwrap_or_else(|problem| {
                 clap::Error::raw(clap::error::ErrorKind::ValueValidation, problem + "\n").exit()
             });
-            if to == Path::new("-") {
+            if !is_child && to == Path::new("-") {
                 return refuse("--to names a file, not standard output");
             }
             // Before the restore, which may take long.
-            if to.symlink_metadata().is_ok() {
+            if !is_child && to.symlink_metadata().is_ok() {
                 return Err(not_written(&to)(io::ErrorKind::AlreadyExists.into()));
             }
             let restored =
-                open(store, None)?.choose(cluster, "--cluster")?.restore_along_origins(at, &tracker)?;
+                open(store, keys)?.choose(cluster, "--cluster")?.restore_along_origins(at, &tracker)?;
             // Applied with --prune, an older state would delete keys that existed at that time.
             if restored.ends_early {
                 let end = shown_time(restored.time_ms);
@@ -56,7 +58,12 @@ pub(super) fn run(command: ArchiveCommand, server: &ArchiveOptions) -> Result<St
                 );
                 return Err(Error::Unavailable(problem).into());
             }
-            let keys = export(&restored, restored.expiry_ms, &prefix, &to)?;
+            if is_child {
+                let mut output = io::BufWriter::new(io::stdout().lock());
+                write_prefix(&restored, &prefix, &mut output, ServerError::Output)?;
+                return Ok(String::new());
+            }
+            let keys = export(&restored, &prefix, &to)?;
             Ok(summary(&restored, keys))
         }
     }
@@ -135,8 +142,26 @@ fn list(archive: &Archive) -> Result<String, ServerError> {
     problem.filter(|_| !is_any_readable).map_or(Ok(out), |problem| Err(problem.into()))
 }
 
-/// Writes the keys that were live at `at_ms`, and returns their number. The file appears whole or not at all.
-fn export(restored: &Restored, at_ms: u64, prefix: &str, path: &Path) -> Result<u64, ServerError> {
+/// Writes the keys that were live at the restored time, and returns their number.
+fn write_prefix(
+    restored: &Restored,
+    prefix: &str,
+    sink: &mut impl io::Write,
+    failure: impl Fn(io::Error) -> ServerError,
+) -> Result<u64, ServerError> {
+    let at_ms = restored.expiry_ms;
+    let summary = dump::write_prefix(&restored.state, prefix, None, at_ms, sink).map_err(&failure)?;
+    // Applied with --prune, the export of a misspelled prefix would delete the live keys.
+    if summary.entry_count == 0 {
+        let problem = format!("at {} no key began with {}", shown_time(at_ms), shown(prefix));
+        return Err(Error::Unavailable(problem).into());
+    }
+    sink.flush().map_err(failure)?;
+    Ok(summary.entry_count)
+}
+
+/// The same into a file, which appears whole or not at all.
+fn export(restored: &Restored, prefix: &str, path: &Path) -> Result<u64, ServerError> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(format!(".{}.tmp", std::process::id()));
     let mut file = OpenOptions::new()
@@ -146,15 +171,9 @@ fn export(restored: &Restored, at_ms: u64, prefix: &str, path: &Path) -> Result<
         .open(&temporary)
         .map_err(not_written(path))?;
     let mut write = || {
-        let summary =
-            dump::write_prefix(&restored.state, prefix, None, at_ms, &mut file).map_err(not_written(path))?;
-        // Applied with --prune, the export of a misspelled prefix would delete the live keys.
-        if summary.entry_count == 0 {
-            let problem = format!("at {} no key began with {}", shown_time(at_ms), shown(prefix));
-            return Err(Error::Unavailable(problem).into());
-        }
+        let count = write_prefix(restored, prefix, &mut file, not_written(path))?;
         file.sync_all().and_then(|()| fs::rename(&temporary, path)).map_err(not_written(path))?;
-        Ok(summary.entry_count)
+        Ok(count)
     };
     write().inspect_err(|_| {
         if let Err(error) = fs::remove_file(&temporary) {

@@ -56,6 +56,8 @@ const REQUIRED_PERMISSIONS: &[(&str, Option<&str>)] = &[
     ("GetArchive", Some("backup")),
     ("FlushArchive", Some("backup")),
     ("StartDrill", Some("backup")),
+    // It needs `restore` and `read`, and here only this user has both.
+    ("RestorePrefix", Some("admin")),
     ("ListBackups", Some("backup")),
     ("CreateBackup", Some("backup")),
     ("SaveBackup", Some("backup")),
@@ -204,6 +206,13 @@ async fn call_method(channel: &Channel, token: Option<&str>, method: &str) -> Re
         "GetArchive" => call!(archive.get_archive(GetArchiveRequest {})),
         "FlushArchive" => call!(archive.flush_archive(FlushArchiveRequest {})),
         "StartDrill" => call!(archive.start_drill(StartDrillRequest {})),
+        "RestorePrefix" => {
+            call!(archive.restore_prefix(RestorePrefixRequest {
+                prefix: name(),
+                time_ms: 1,
+                ..Default::default()
+            }))
+        }
         "ListBackups" => call!(backup.list_backups(ListBackupsRequest::default())),
         "CreateBackup" => {
             call!(backup.create_backup(CreateBackupRequest { name: name(), ..Default::default() }))

@@ -41,7 +41,7 @@ fn a_port_in_use_prevents_the_start_and_the_error_names_the_option() {
     let (output, status) = output_of(&["--admin-port", &address.port().to_string()]);
     assert_eq!(status, Some(1), "{output}");
     let expected = format!(
-        "[SRV-001] Listener Bind Failure: failed to bind TCP listener of the control plane: {address}: Address already in use"
+        "[SRV-001] failed to bind TCP listener of the control plane: {address}: Address already in use"
     );
     assert!(output.contains(&expected) && output.contains("--disable-admin"), "{output}");
     let (output, status) = output_of(&["--metrics-bind", &address.to_string()]);

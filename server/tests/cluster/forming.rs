@@ -272,11 +272,7 @@ fn a_cluster_without_a_secret_or_with_contradicting_settings_does_not_start() {
         output
     };
     // The secret may come later, so that another start may succeed.
-    assert!(
-        run(&[], 1).contains(
-            "[SRV-030] Invalid Arguments: invalid command-line arguments: a cluster needs a secret"
-        )
-    );
+    assert!(run(&[], 1).contains("[SRV-030] a cluster needs a secret"));
     let password = ["--replication-password", "a long password"];
     let open = run(&[&password[..], &["--bind", "0.0.0.0"]].concat(), 2);
     assert!(open.contains("--user and --password"), "{open}");

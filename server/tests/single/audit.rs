@@ -205,7 +205,7 @@ fn a_missing_audit_log_is_reported() {
         let (output, status) = verify(&data_dir);
         assert_eq!(status, Some(1));
         let expected = format!(
-            "[SRV-004] Filesystem I/O Failure: filesystem I/O failed: there is no audit log {}, ",
+            "[SRV-004] filesystem I/O failed: there is no audit log {}, ",
             data_dir.join("audit.log").display()
         );
         assert!(output.starts_with(&expected) && output.contains("--data-dir"), "{output}");

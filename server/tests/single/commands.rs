@@ -2,17 +2,12 @@
 //! replayed. `VAYLIX_WRITE_DOCS=1 cargo test -p vaylix --test single commands` writes it.
 
 use std::fmt::Write as _;
-use std::path::Path;
 
 use vaylix_proto::Opcode;
 use vaylix_proto::table::{InTransaction, Needs};
 use vaylix_testkit::transcript::replay;
 
 const EXAMPLES: &str = include_str!("../data/commands.txt");
-const DOCUMENT: &str = include_str!("../../../docs/reference/commands.md");
-
-/// Writes the page instead of comparing it.
-const WRITE: &str = "VAYLIX_WRITE_DOCS";
 
 const INTRODUCTION: &str = "\
 # Commands
@@ -122,12 +117,7 @@ fn page() -> String {
 
 #[test]
 fn the_page_is_made_from_the_table_and_the_examples() {
-    let page = page();
-    if std::env::var_os(WRITE).is_some() {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/commands.md");
-        return std::fs::write(path, page).unwrap();
-    }
-    assert!(page == DOCUMENT, "docs/reference/commands.md is out of date: run this test with {WRITE}=1");
+    vaylix_testkit::reference::check("commands.md", &page());
 }
 
 #[test]

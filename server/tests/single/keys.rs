@@ -127,7 +127,7 @@ fn a_wrapped_directory_opens_with_its_key_only() {
 
     let before = fixture.files();
     for (flags, environment, words) in [
-        (vec![], vec![], ["[ENG-008] Encrypted Storage Failure: ", "none was given", "--kek-file"]),
+        (vec![], vec![], ["[ENG-008] ", "none was given", "--kek-file"]),
         (vec!["--kek-file", b.as_str()], vec![], ["[ENG-008]", "was given", "keyring.bin"]),
         (vec![], vec![("VAYLIX_KEK", KEK_B)], ["[ENG-008]", "was given", "keyring.bin"]),
         (vec![], vec![("VAYLIX_KEK", "")], ["[SRV-030]", "VAYLIX_KEK", "empty"]),

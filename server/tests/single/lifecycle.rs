@@ -78,7 +78,7 @@ fn a_data_directory_is_used_by_one_server_only() {
     let server = Server::start(&[]).unwrap();
     let (output, status) = run_server(server.data_dir(), &[]);
     assert_eq!(status, Some(1), "{output}");
-    assert!(output.contains("[ENG-011] Invalid Storage Operation: "), "{output}");
+    assert!(output.contains("[ENG-011] "), "{output}");
     set(server.address(), "k", b"v").unwrap();
 }
 
@@ -89,8 +89,7 @@ fn a_port_in_use_is_reported_with_its_code_and_a_remedy() {
     let parent = TempDir::new().unwrap();
     let (output, status) = run_server(&parent.path().join("data"), &["--port", &port]);
     assert_eq!(status, Some(1), "{output}");
-    let expected =
-        format!("[SRV-001] Listener Bind Failure: failed to bind TCP listener: 127.0.0.1:{port}: Address");
+    let expected = format!("[SRV-001] failed to bind TCP listener: 127.0.0.1:{port}: Address");
     assert!(output.contains(&expected) && output.contains("choose another --port"), "{output}");
 }
 
@@ -100,7 +99,7 @@ fn invalid_settings_are_refused_and_create_nothing() {
     let data_dir = parent.path().join("data");
     let (output, status) = run_server(&data_dir, &["--cluster-peers", &format!("a@{}", refusing_address())]);
     assert_eq!(status, Some(1), "the secret may come later: {output}");
-    assert!(output.contains("[SRV-030] Invalid Arguments: "), "{output}");
+    assert!(output.contains("[SRV-030] "), "{output}");
     assert!(output.contains("--cluster-secret-file"), "{output}");
     for settings in [["--cluster-peers", "bad"], ["--replication-role", "nonsense"], ["--no-such-flag", ""]] {
         assert_eq!(run_server(&data_dir, &settings).1, Some(2), "{settings:?}");

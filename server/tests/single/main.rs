@@ -35,6 +35,7 @@ mod prompt;
 mod quotas;
 mod readme;
 mod recovery;
+mod reference;
 mod secrets;
 mod seeds;
 mod settings;

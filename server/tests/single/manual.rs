@@ -38,9 +38,10 @@ fn root() -> PathBuf {
 
 fn pages() -> Vec<Page> {
     let named = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md"].map(PathBuf::from);
-    let docs = fs::read_dir(root().join("docs"))
-        .unwrap()
-        .map(|entry| Path::new("docs").join(entry.unwrap().file_name()));
+    let docs = ["docs", "docs/reference"].into_iter().flat_map(|folder| {
+        let entries = fs::read_dir(root().join(folder)).unwrap();
+        entries.map(move |entry| Path::new(folder).join(entry.unwrap().file_name()))
+    });
     let mut paths: Vec<_> = named
         .into_iter()
         .chain(docs)
@@ -401,10 +402,14 @@ impl Reader {
         let mut subcommand = Vec::new();
         let mut words = words.iter();
         while let Some(word) = words.next() {
-            let help = self
-                .helps
-                .entry((program, subcommand.clone()))
-                .or_insert_with(|| Help::read(&program.help(&subcommand)));
+            let help = self.helps.entry((program, subcommand.clone())).or_insert_with(|| {
+                let mut help = Help::read(&program.help(&subcommand));
+                // Only its first page has the global options.
+                if program == Ours::Ctl {
+                    help.options.extend(Help::read(&program.help(&[])).options);
+                }
+                help
+            });
             let is_option = word
                 .strip_prefix('-')
                 .is_some_and(|name| !name.is_empty() && !name.starts_with(|c: char| c.is_ascii_digit()));
@@ -468,6 +473,16 @@ fn wrong_commands(page: &Page, reader: &mut Reader) -> Vec<String> {
         }
     }
     wrong
+}
+
+/// The written pages of release 0.12 had this many words.
+const WORDS_MAX: usize = 32_336;
+
+#[test]
+fn the_written_pages_stay_short() {
+    let written = pages().into_iter().filter(|page| page.path.parent() == Some(Path::new("docs")));
+    let words: usize = written.map(|page| page.text.split_whitespace().count()).sum();
+    assert!(words <= WORDS_MAX, "{words} words: leave a topic out");
 }
 
 #[test]

@@ -432,7 +432,7 @@ fn the_restorable_times_are_reported_and_earlier_ones_refused() {
         let how = "--to-timestamp-ms";
         vaylix(&["pitr", "restore", "--source-dir", source, "--target-dir", into, how, &wanted])
     };
-    let refused = "[ENG-012] Restore Point Unavailable: engine failure: restore point is unavailable: ";
+    let refused = "[ENG-012] restore point is unavailable: ";
     let window =
         format!("the oldest restorable time is {oldest} ({}), the newest {newest} ({})", dates[0], dates[1]);
     for early in [0, 1, oldest - 1, phases[0].1 / 1000] {
@@ -573,7 +573,7 @@ fn retention_decides_what_can_be_restored() {
         vaylix(&["pitr", "restore", "--source-dir", source, "--target-dir", into, how, &value.to_string()])
     };
     let (entry, time_ms) = phases[2];
-    let unavailable = "[ENG-012] Restore Point Unavailable: engine failure: restore point is unavailable: ";
+    let unavailable = "[ENG-012] restore point is unavailable: ";
     restore("--to-sequence", entry)
         .refused(unavailable, &format!("sequence {entry} is older than snapshot baseline {baseline}"));
     restore("--to-timestamp-ms", time_ms).refused(unavailable, "is older than snapshot baseline");
@@ -589,11 +589,11 @@ fn invalid_operations_are_refused_with_a_code_and_change_nothing() {
     let missing = parent.path().join("missing");
     for command in [["storage", "verify"], ["storage", "migrate"], ["pitr", "inspect"]] {
         let outcome = vaylix(&[command[0], command[1], "--data-dir", text(&missing)]);
-        outcome.refused("[ENG-002] Filesystem I/O Failure: engine failure: ", "missing");
+        outcome.refused("[ENG-002] ", "missing");
         let empty = parent.path().join("empty");
         std::fs::create_dir_all(&empty).unwrap();
         let outcome = vaylix(&[command[0], command[1], "--data-dir", text(&empty)]);
-        outcome.refused("[ENG-011] Invalid Storage Operation: engine failure: ", "empty");
+        outcome.refused("[ENG-011] ", "empty");
         assert_eq!(std::fs::read_dir(&empty).unwrap().count(), 0);
     }
     assert!(!missing.exists());
@@ -603,7 +603,7 @@ fn invalid_operations_are_refused_with_a_code_and_change_nothing() {
     set(server.address(), "k", b"v").unwrap();
     for command in [["storage", "verify"], ["storage", "migrate"], ["pitr", "inspect"]] {
         let outcome = vaylix(&[command[0], command[1], "--data-dir", text(&data_dir)]);
-        outcome.refused("[ENG-011] Invalid Storage Operation: ", "in use by another running server");
+        outcome.refused("[ENG-011] ", "in use by another running server");
     }
     assert!(server.stop("TERM").unwrap().success());
 
@@ -614,8 +614,7 @@ fn invalid_operations_are_refused_with_a_code_and_change_nothing() {
     };
     let before = files(&data_dir);
     let target = parent.path().join("target");
-    restore(&target, &[])
-        .refused("[SRV-030] Invalid Arguments: ", "pitr restore requires --to-sequence or --to-timestamp-ms");
+    restore(&target, &[]).refused("[SRV-030] ", "pitr restore requires --to-sequence or --to-timestamp-ms");
     assert_eq!(restore(&target, &["--to-sequence", "1", "--to-timestamp-ms", "1"]).status, Some(2));
     restore(&data_dir, &["--to-sequence", "1"])
         .refused("[ENG-011] ", "source and target data directories must differ");
@@ -641,7 +640,7 @@ fn invalid_operations_are_refused_with_a_code_and_change_nothing() {
         let untouched = files(directory);
         for arguments in [["storage", "verify"], ["storage", "migrate"], ["pitr", "inspect"]] {
             let outcome = vaylix(&[arguments[0], arguments[1], "--data-dir", text(directory)]);
-            outcome.refused("[ENG-010] Storage Migration Required: ", "wal.log");
+            outcome.refused("[ENG-010] ", "wal.log");
         }
         let started = server::command(directory, &[]).unwrap().output().unwrap();
         assert_eq!(started.status.code(), Some(1));
@@ -664,7 +663,7 @@ fn verify_names_the_damaged_file_and_does_not_change_it() {
         std::fs::write(&path, &bad).unwrap();
         if path.ends_with("audit.log") {
             let outcome = vaylix(&["audit", "verify", "--data-dir", text(&data_dir)]);
-            outcome.refused("[SRV-028] Audit Chain Verification Failure: ", "line ");
+            outcome.refused("[SRV-028] ", "line ");
         } else {
             let outcome = vaylix(&["storage", "verify", "--data-dir", text(&data_dir)]);
             outcome.refused("[ENG-", text(&path));
@@ -688,7 +687,7 @@ fn a_health_check_asks_the_address_on_which_the_server_listens() {
     let bind = [("VAYLIX_BIND", "127.0.0.2")];
     assert_eq!(healthcheck(server.address(), &[], &bind).pairs(), []);
     let absent = refusing_address();
-    let failed = "[SRV-039] Healthcheck Failed: ";
+    let failed = "[SRV-039] ";
     healthcheck(absent, &["--host", "127.0.0.1"], &bind).refused(failed, "connect to 127.0.0.1:");
     healthcheck(absent, &[], &[("VAYLIX_BIND", "0.0.0.0")]).refused(failed, "connect to 127.0.0.1:");
 }
@@ -724,7 +723,7 @@ fn health_checks_need_credentials_for_readiness() {
     ];
     expect_healthy(vaylix_with(&["healthcheck"], &own_variables));
 
-    let failed = "[SRV-039] Healthcheck Failed: ";
+    let failed = "[SRV-039] ";
     healthcheck(at, &[], &readiness).refused(failed, "readiness probe returned status Error");
     healthcheck(at, &[], &readiness).refused(failed, "give --user and --password");
     let wrong = ["--kind", "readiness", "--user", "vaylix", "--password", "wrong"];
@@ -761,6 +760,6 @@ fn a_node_without_its_cluster_is_alive_and_not_ready() {
     let refused = wait::until("the health check reports the missing node", || {
         Some(healthcheck(at, &ready, &[])).filter(|outcome| outcome.stderr.contains("ready=false"))
     });
-    refused.refused("[SRV-039] Healthcheck Failed: ", "readiness probe returned ready=false");
+    refused.refused("[SRV-039] ", "readiness probe returned ready=false");
     assert_eq!(healthcheck(at, &[], &[]).pairs(), []);
 }

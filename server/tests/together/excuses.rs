@@ -98,7 +98,7 @@ const METHODS: &[Excuse] = &[
     ("it changes only the login of its request", &["logout", "renew_session"]),
     ("it only handles files of backups", &["delete_backup", "BACKUP_CONTENT"]),
     ("it only sets the time of the last backup, for the status and a metric", &["confirm_backup"]),
-    ("it restores in a process of its own; a rebuild shows more", &["start_drill"]),
+    ("it restores in a process of its own; a rebuild shows more", &["start_drill", "restore_prefix"]),
     ("steps switch that mode by the commands", &["set_maintenance_mode"]),
     (
         "the members stay as they are, and of this release: the tests `cluster` and `faults` change that",

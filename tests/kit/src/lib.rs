@@ -22,6 +22,7 @@ pub mod mount;
 pub mod network;
 pub mod port;
 pub mod process;
+pub mod reference;
 pub mod refusing;
 pub mod scratch;
 pub mod server;

@@ -35,7 +35,7 @@ pub(super) struct Naming {
     /// Put this before the name of each variable: SHOP_
     #[arg(long, value_name = "TEXT", value_parser = name_prefix)]
     name_prefix: Option<String>,
-    /// Leave out the key with this name behind its prefix; a final * stands for any text: 'tls/*'
+    /// Leave out the key with this name after its prefix; a final * stands for any text: 'tls/*'
     #[arg(long = "exclude", value_name = "NAME", value_parser = exclusion)]
     exclusions: Vec<String>,
 }

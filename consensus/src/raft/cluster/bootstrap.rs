@@ -134,7 +134,7 @@ async fn check_removed(cluster: &Cluster) {
     }
     if is_removed {
         tracing::warn!(
-            "this node was removed from its cluster: stop it, or add it again with CLUSTER JOIN {} {}",
+            "this node was removed from its cluster: stop it, or add it again with `vaylixctl member add {} {}`",
             inner.config.name,
             inner.config.address
         );

@@ -89,7 +89,7 @@ pub(crate) enum ClusterError {
     SeedAbsent { name: String, address: String, error: RpcError },
     #[error("{name} was started with another --cluster-peers ({theirs} instead of {own})")]
     OtherSeeds { name: String, theirs: String, own: String },
-    #[error("--cluster-peers is not set: add this node with CLUSTER JOIN {name} {address}")]
+    #[error("--cluster-peers is not set: add this node with `vaylixctl member add {name} {address}`")]
     NoSeeds { name: String, address: String },
     #[error("waiting for the first node of --cluster-peers to bootstrap the cluster")]
     NotFirstSeed,
@@ -110,7 +110,7 @@ pub(crate) enum ClusterError {
     NotRejoined { leader: String, reason: Box<Self> },
     #[error("the cluster knows {0} under another id, and has no leader to add it again")]
     KnownUnderOtherId(String),
-    #[error("there is a cluster already: add this node with CLUSTER JOIN {name} {address}")]
+    #[error("there is a cluster already: add this node with `vaylixctl member add {name} {address}`")]
     NotAdded { name: String, address: String },
     #[error(
         "the member {name} is at {address}: give this node another --node-id, or replace that member by starting \

@@ -78,12 +78,21 @@ pub(crate) async fn switch(auth: RequestAuth, request: SwitchFlagRequest) -> Res
 }
 
 pub(crate) async fn roll_out(auth: RequestAuth, request: RollOutFlagRequest) -> Result<RollOutFlagResponse> {
-    let RollOutFlagRequest { set, name, variant, percent, expected_revision, message } = request;
-    let percent = percent.ok_or_else(|| ApiError::field("percent", "it is missing"))?;
+    let RollOutFlagRequest { set, name, variant, percent, expected_revision, message, shares } = request;
+    if shares.is_empty() && percent.is_none() {
+        return Err(ApiError::field("percent", "it is missing"));
+    }
+    if !shares.is_empty() && (percent.is_some() || !variant.is_empty()) {
+        return Err(ApiError::field("shares", "exclusive with variant and percent"));
+    }
+    let shares: Vec<_> = shares.iter().map(|share| (&*share.variant, share.percent)).collect();
     let variant = if variant.is_empty() { "on" } else { &variant };
     let mut caller = auth.identify().await?;
     caller.set_message(&message)?;
-    let edit = |flag: &mut Flag| flag.roll_out(variant, percent);
+    let edit = |flag: &mut Flag| match percent {
+        Some(percent) => flag.roll_out(variant, percent),
+        None => flag.split(&shares),
+    };
     let (flag, changed) = change(&mut caller, &set, &name, expected_revision, edit).await?;
     Ok(RollOutFlagResponse { header: header(&caller), flag: Some(flag), changed })
 }
@@ -110,14 +119,20 @@ pub(crate) async fn resume(auth: RequestAuth, request: ResumeFlagRequest) -> Res
 }
 
 pub(crate) async fn add_rule(auth: RequestAuth, request: AddFlagRuleRequest) -> Result<AddFlagRuleResponse> {
-    let AddFlagRuleRequest { set, name, condition, variant, position, expected_revision, message } = request;
+    let AddFlagRuleRequest { set, name, condition, variant, position, expected_revision, message, replaces } =
+        request;
     let condition =
         rules::condition(condition.ok_or_else(|| ApiError::field("condition", "it is missing"))?)?;
     let variant = if variant.is_empty() { "on" } else { &variant };
     let position = (position > 0).then_some(position as usize);
     let mut caller = auth.identify().await?;
     caller.set_message(&message)?;
-    let edit = |flag: &mut Flag| flag.add_rule(&condition, variant, position);
+    let edit = |flag: &mut Flag| {
+        if replaces > 0 {
+            flag.remove_rule(replaces as usize)?;
+        }
+        flag.add_rule(&condition, variant, position)
+    };
     let (flag, changed) = change(&mut caller, &set, &name, expected_revision, edit).await?;
     Ok(AddFlagRuleResponse { header: header(&caller), flag: Some(flag), changed })
 }

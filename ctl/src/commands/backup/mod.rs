@@ -71,6 +71,7 @@ pub(super) async fn run(mut session: Session, verb: &BackupVerb) -> Result<(), E
                 validate_only: *plan,
                 with_users: *with_users,
                 with_prefixes: *with_prefixes,
+                details: false,
             };
             // On another node, the same name may mean a different backup.
             session.client.switch_to_leader().await?;

@@ -219,8 +219,7 @@ pub(super) async fn run(mut session: Session, verb: &FlagVerb) -> Result<(), Err
         FlagVerb::Delete(change) => delete(session, change).await,
         FlagVerb::Rollout { change, percent, variant } => {
             let ((set, name, message), variant, percent) = (change.parts(), variant.clone(), Some(*percent));
-            let request =
-                RollOutFlagRequest { set, name, variant, percent, expected_revision: None, message };
+            let request = RollOutFlagRequest { set, name, variant, percent, message, ..Default::default() };
             let answer = session.client.call(Kind::CHANGE, request).await?;
             show_change(&session, &answer, answer.flag.clone(), answer.changed)
         }

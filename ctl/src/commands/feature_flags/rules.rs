@@ -118,6 +118,7 @@ pub(super) async fn run(mut session: Session, verb: &RuleVerb) -> Result<(), Err
                 condition: Some(test.condition(property)?),
                 variant: variant.clone(),
                 position: position.unwrap_or_default(),
+                replaces: 0,
                 expected_revision: None,
                 message,
             };

@@ -1,19 +1,22 @@
 //! Prometheus and Grafana.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::SocketAddr;
 use std::process::Stdio;
 
 use serde_json::Value;
 use tempfile::TempDir;
+use vaylix_admin_proto::v1::VerifyStorageRequest;
+use vaylix_admin_proto::v1::maintenance_service_client::MaintenanceServiceClient;
 use vaylix_proto::Command;
 use vaylix_testkit::port::Port;
 use vaylix_testkit::process::{TIMEOUT, isolated};
-use vaylix_testkit::wire::Connection;
-use vaylix_testkit::{Cluster, http, wait};
+use vaylix_testkit::wire::{Connection, DEFAULT_LOGIN};
+use vaylix_testkit::{Cluster, http, reference, wait};
 
 use super::{Program, deployed};
+use crate::support::{admin_address, by_admin, call, channel, run};
 
 /// What each alert makes of a cluster.
 const CASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/admin/deploy/alerts.yml");
@@ -39,6 +42,8 @@ fn start(nodes: usize) -> (TempDir, Cluster) {
         &location,
         "--archive-key-file",
         key.to_str().unwrap(),
+        "--etcd-port",
+        "0",
     ];
     let cluster = Cluster::start(nodes, &flags).unwrap();
     (archive, cluster)
@@ -46,6 +51,62 @@ fn start(nodes: usize) -> (TempDir, Cluster) {
 
 fn metrics(cluster: &Cluster, node: usize) -> SocketAddr {
     cluster.metrics_address(node).unwrap()
+}
+
+/// The rows of the reference for a page of metrics.
+fn reference_rows(page: &str) -> BTreeSet<String> {
+    let described =
+        |mark: &'static str| page.lines().filter_map(move |line| line.strip_prefix(mark)?.split_once(' '));
+    let kinds: BTreeMap<_, _> = described("# TYPE ").collect();
+    described("# HELP ")
+        .map(|(name, help)| format!("| `{name}` | {} | {} |\n", kinds[name], help.replace('|', "\\|")))
+        .collect()
+}
+
+#[test]
+fn the_reference_has_the_metrics() {
+    const INTRODUCTION: &str = "\
+# Metrics
+
+What `/metrics` serves. [Monitoring](../observability.md#metrics) explains how to scrape it. Some metrics appear only on the leader, or after the first
+backup, snapshot or verification. Those of the archive need `--archive`, and those with etcd's names need `--etcd-port`.
+
+| Metric | Type | Meaning |
+|---|---|---|
+";
+    let (_archive, cluster) = start(3);
+    let leader = cluster.await_leader(TIMEOUT).unwrap();
+    cluster.await_caught_up(TIMEOUT).unwrap();
+    let server = cluster.server(leader).unwrap();
+    for (path, body) in [
+        ("/v1/quotas", r#"{"prefix":"a/","quotaBytes":"100000"}"#),
+        ("/v1/backups", r#"{"name":"a.json"}"#),
+        ("/v1/snapshots", "{}"),
+        ("/v1/archive/flush", "{}"),
+    ] {
+        assert_eq!(call(server, "POST", path, body).0, 200, "{path}");
+    }
+    run(async {
+        let mut maintenance = MaintenanceServiceClient::new(channel(admin_address(server)).await);
+        let mut progress =
+            maintenance.verify_storage(by_admin(VerifyStorageRequest {})).await.unwrap().into_inner();
+        while progress.message().await.unwrap().is_some() {}
+    });
+    let authorization = http::basic(DEFAULT_LOGIN.0, DEFAULT_LOGIN.1);
+    // On a busy machine, a page leaves out the parts that take too long.
+    let page = wait::until("a page has all its parts", || {
+        let headers = [("authorization", authorization.as_str())];
+        let page = http::request(admin_address(server), "GET", "/metrics", &headers, b"").unwrap().text();
+        let parts = [
+            "vaylix_prefix_keys",
+            "vaylix_quota",
+            "vaylix_disk_free",
+            "etcd_server_has_leader",
+            "vaylix_archive_lag",
+        ];
+        parts.iter().all(|part| page.contains(part)).then_some(page)
+    });
+    reference::check("metrics.md", &format!("{INTRODUCTION}{}", String::from_iter(reference_rows(&page))));
 }
 
 #[test]

@@ -1,0 +1,93 @@
+//! The references of the programs are their pages of `--help`.
+
+use std::fmt::Write as _;
+
+use vaylix_testkit::binary::{self, Program};
+use vaylix_testkit::reference;
+
+/// What a program prints for these arguments, and whether it has succeeded.
+fn output(program: &Program, arguments: &[&str]) -> (String, bool) {
+    let output = program.command().unwrap().args(arguments).output().unwrap();
+    (String::from_utf8([output.stdout, output.stderr].concat()).unwrap(), output.status.success())
+}
+
+/// Appends the help of a command, and then that of each command below it.
+fn append(page: &mut String, program: &Program, name: &str, words: &[&str]) {
+    let (help, has_succeeded) = output(program, &[words, &["--help"]].concat());
+    assert!(has_succeeded, "{words:?}: {help}");
+    let lines: Vec<_> = help.lines().map(str::trim_end).collect();
+    let level = if words.len() < 2 { "##" } else { "###" };
+    let title = [&[name], words].concat().join(" ");
+    write!(page, "\n{level} {title}\n\n```text\n{}\n```\n", lines.join("\n")).unwrap();
+    let listed = lines.iter().skip_while(|line| **line != "Commands:").take_while(|line| !line.is_empty());
+    for command in listed.filter_map(|line| line.strip_prefix("  ")?.split(' ').next()) {
+        if !["", "help"].contains(&command) {
+            append(page, program, name, &[words, &[command]].concat());
+        }
+    }
+}
+
+#[test]
+fn the_references_are_the_help_of_the_programs() {
+    for (file, program, name, introduction) in [
+        (
+            "settings.md",
+            &binary::SERVER,
+            "vaylix",
+            "# Settings and commands of the server\n\n[Running the server](../server.md) says how it reads them.",
+        ),
+        (
+            "vaylixctl.md",
+            &binary::CTL,
+            "vaylixctl",
+            "# Commands of vaylixctl\n\n[vaylixctl](../vaylixctl.md) explains logins, contexts and scripts.",
+        ),
+        (
+            "vaylix-client.md",
+            &binary::CLIENT,
+            "vaylix-client",
+            "# Options of vaylix-client\n\n[vaylix-client](../client.md) explains its use. It also takes all [commands](commands.md).",
+        ),
+    ] {
+        let mut page = format!("{introduction}\n");
+        append(&mut page, program, name, &[]);
+        reference::check(file, &page);
+    }
+}
+
+#[test]
+fn the_short_help_of_the_server_fits_one_screen_and_is_true() {
+    let (short, has_succeeded) = output(&binary::SERVER, &["-h"]);
+    assert!(
+        has_succeeded && short.lines().count() < 24 && short.lines().all(|line| line.len() <= 80),
+        "{short}"
+    );
+    let (long, _) = output(&binary::SERVER, &["--help"]);
+    let words =
+        |text: &str| -> Vec<String> { text.split([' ', ',', '\n', '`']).map(str::to_owned).collect() };
+    for option in words(&short).iter().filter(|word| word.starts_with("--")) {
+        assert!(words(&long).contains(option), "{option}");
+    }
+    let listed = long.lines().skip_while(|line| *line != "Commands:").take_while(|line| !line.is_empty());
+    for command in listed.filter_map(|line| line.strip_prefix("  ")?.split(' ').next()) {
+        assert!(["", "help"].contains(&command) || words(&short).contains(&command.to_owned()), "{command}");
+    }
+    assert!(output(&binary::SERVER, &["init", "-h"]).0.contains("Usage: vaylix init"));
+}
+
+#[test]
+fn vaylixctl_lists_global_options_once_and_points_from_other_programs() {
+    let global = "--tls-ca-cert <FILE>";
+    assert!(output(&binary::CTL, &["--help"]).0.contains(global));
+    let (help, _) = output(&binary::CTL, &["whoami", "--help"]);
+    assert!(!help.contains(global) && help.contains("lists the global options"), "{help}");
+    for (theirs, ours) in [
+        ("member list", "vaylixctl members"),
+        ("endpoint health", "vaylixctl health"),
+        ("snapshot save x.db", "vaylixctl backup save"),
+        ("kv get a", "vaylixctl key get"),
+    ] {
+        let (said, has_succeeded) = output(&binary::CTL, &theirs.split(' ').collect::<Vec<_>>());
+        assert!(!has_succeeded && said.contains(ours), "{said}");
+    }
+}
