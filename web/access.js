@@ -1,12 +1,11 @@
-// Users, roles, sessions, and what a user may do.
+// The tabs of Access, and those for roles, sessions and rights.
 
-import { get, path, post, put, query, remove } from "./api.js";
-import { newApplication } from "./application.js";
+import { chip, LEASES_END, names, options, page, requiredInput } from "./access-parts.js";
+import { get, path, post, query, remove } from "./api.js";
 import { fill, h } from "./dom.js";
 import { moment, relative, visible } from "./format.js";
 import { menu } from "./menu.js";
 import {
-  badge,
   busy,
   button,
   confirm,
@@ -21,6 +20,9 @@ import {
   toast,
 } from "./parts.js";
 import { may, session } from "./session.js";
+import { tokenList } from "./tokens.js";
+import { usageView } from "./usage.js";
+import { users } from "./users.js";
 
 const PERMISSIONS = [
   "read",
@@ -41,55 +43,21 @@ const PERMISSIONS = [
 const BUILT_IN_ROLE = "admin";
 const SESSIONS_EVERY_MS = 5000;
 // By the first part of the id of a session.
-const SESSION_KINDS = { token: "token", admin: "stream", etcd: "etcd stream", flags: "flag stream" };
+const SESSION_KINDS = {
+  token: "browser or HTTP login",
+  admin: "stream",
+  etcd: "etcd stream",
+  flags: "flag stream",
+};
 
 const TABS = [
   ["users", "Users"],
   ["roles", "Roles"],
+  ["tokens", "Tokens"],
   ["sessions", "Sessions"],
+  ["usage", "Usage"],
   ["rights", "What may a user do?"],
 ];
-
-/** Something granted, with a way to take it back. */
-function chip(text, label, onclick) {
-  return h(
-    "span",
-    { class: "chip" },
-    text,
-    h("button", { type: "button", class: "chip-x", "aria-label": label, onclick }, "✕"),
-  );
-}
-
-const textInput = (attributes = {}) =>
-  h("input", {
-    type: "text",
-    autocomplete: "off",
-    spellcheck: "false",
-    autocapitalize: "none",
-    required: true,
-    ...attributes,
-  });
-const passwordInput = (attributes = {}) =>
-  h("input", { type: "password", autocomplete: "new-password", required: true, ...attributes });
-/** Choices of which none is made beforehand. */
-const options = (names, onchange) =>
-  h(
-    "select",
-    { required: true, autofocus: true, onchange },
-    h("option", { value: "" }, "Choose …"),
-    names.map((name) => h("option", { value: name }, visible(name))),
-  );
-
-/** Everything of a list, for choices; at most a thousand. */
-async function names(url, list) {
-  const page = await get(query(url, { pageSize: 1000 }));
-  return (page[list] ?? []).map((one) => one.name);
-}
-
-const page = (url, list) => async (token) => {
-  const answer = await get(query(url, { pageSize: 100, pageToken: token }));
-  return { rows: answer[list] ?? [], nextToken: answer.nextToken };
-};
 
 export function access(root, parameters) {
   const links = TABS.map(([name, title]) =>
@@ -113,178 +81,32 @@ export function access(root, parameters) {
         ? "users"
         : "roles";
     markCurrent(links, `tab-${tab}`);
-    if (shown !== tab || tab === "rights") {
+    if (shown !== tab || ["rights", "tokens"].includes(tab)) {
       shown = tab;
       fill(actions);
       fill(body);
-      reload = { users, roles, sessions, rights }[tab](body, actions, wanted) ?? (() => {});
+      reload =
+        { users, roles, tokens, sessions, usage: usageView, rights }[tab](body, actions, wanted) ??
+        (() => {});
     }
   }
   update(parameters);
   return { update, recovered: () => reload() };
 }
 
-// ---- Users
-
-function users(body, actions) {
-  const list = table({
-    caption: "Users",
-    key: (user) => user.name,
-    columns: [
-      {
-        title: "User",
-        cell: (user) => [
-          h("strong", { class: "break" }, visible(user.name)),
-          user.name === session.user && h("span", { class: "muted" }, " you"),
-        ],
-        text: (user) => user.name,
-      },
-      {
-        title: "Login",
-        cell: (user) => (user.enabled ? (user.noPassword ? "token" : "password") : badge("disabled", "warn")),
-        text: (user) => `${user.enabled} ${user.noPassword}`,
-      },
-      {
-        title: "Roles",
-        cell: (user) => [
-          (user.roles ?? []).map((role) =>
-            chip(visible(role), `Remove the role ${visible(role)} from ${visible(user.name)}`, () =>
-              revoke(user, role),
-            ),
-          ),
-          (user.roles ?? []).length === 0 && h("span", { class: "muted" }, "none"),
-        ],
-        text: (user) => JSON.stringify(user.roles ?? []),
-      },
-      {
-        title: "Actions",
-        kind: "actions",
-        cell: (user) =>
-          menu(`Actions for ${visible(user.name)}`, () => [
-            ["Show rights", query("#/access", { tab: "rights", user: user.name })],
-            ["Grant a role", () => grant(user)],
-            ["Set the password", () => password(user)],
-            ["Delete", () => drop(user)],
-          ]),
-        text: (user) => user.name,
-      },
-    ],
-  });
-  const shown = pagedList({
-    what: "users",
-    permission: "the permission user_admin on *",
-    list,
-    fetchPage: page("/v1/users", "users"),
-    emptyNode: () => empty("No users"),
-  });
+function tokens(body, actions, wanted) {
+  const user = wanted.get("user") ?? undefined;
+  const list = h("div");
+  const all = user && [
+    ` These are the tokens of ${visible(user)}. `,
+    h("a", { href: "#/access?tab=tokens" }, "Show all"),
+  ];
   fill(
-    actions,
-    button("New user", create, { id: "user-new" }),
-    may("role_admin") &&
-      button("New application", () => newApplication(shown.reload), {
-        kind: "primary",
-        id: "application-new",
-      }),
+    body,
+    h("p", { class: "lead break" }, "An API token has the permissions of its user, on every node.", all),
+    list,
   );
-  fill(body, h("div", { class: "card flush" }, shown.node));
-  const after = (text) => () => {
-    toast(text);
-    void shown.reload();
-  };
-
-  function create() {
-    formDialog({
-      title: "New user",
-      label: "Create",
-      inputs: [
-        { name: "name", label: "Name", control: textInput({ id: "user-name", autofocus: true }) },
-        {
-          name: "password",
-          label: "Password",
-          control: passwordInput({ id: "user-password" }),
-          hint: "At least 12 characters with a letter and a digit",
-        },
-      ],
-      act: ({ name, password: secret }) => post("/v1/users", { name, password: secret }),
-      done: after("User created. Give it a role next."),
-    });
-  }
-
-  function password(user) {
-    formDialog({
-      title: `Password of ${visible(user.name)}`,
-      intro: "Open connections stay; end them under Sessions to force a new login. Tokens are revoked.",
-      label: "Set the password",
-      inputs: [
-        {
-          name: "password",
-          label: "New password",
-          control: passwordInput({ autofocus: true }),
-          hint: "At least 12 characters with a letter and a digit",
-        },
-      ],
-      act: ({ password: secret }) => put(path`/v1/users/${user.name}/password`, { password: secret }),
-      done: after("The password is set"),
-    });
-  }
-
-  async function grant(user) {
-    let roles = [];
-    try {
-      roles = await names("/v1/roles", "roles");
-    } catch (_refusal) {
-      // Without the right to see roles, their names are typed.
-    }
-    const free = roles.filter((role) => !(user.roles ?? []).includes(role));
-    formDialog({
-      title: `Grant a role to ${visible(user.name)}`,
-      label: "Grant",
-      inputs: [
-        {
-          name: "role",
-          label: "Role",
-          control: free.length > 0 ? options(free) : textInput({ autofocus: true }),
-        },
-      ],
-      act: ({ role }) => put(path`/v1/users/${user.name}/roles/${role}`),
-      done: after("Granted"),
-    });
-  }
-
-  function revoke(user, role) {
-    confirm({
-      title: "Remove the role?",
-      text: h(
-        "p",
-        {},
-        h("strong", {}, visible(user.name)),
-        " loses ",
-        h("strong", {}, visible(role)),
-        ", on open connections too.",
-      ),
-      label: "Remove role",
-      act: () => remove(path`/v1/users/${user.name}/roles/${role}`),
-      done: after("Role removed"),
-    });
-  }
-
-  function drop(user) {
-    confirm({
-      title: "Delete this user?",
-      text: h(
-        "p",
-        {},
-        h("strong", { class: "break" }, visible(user.name)),
-        " can no longer log in, and its sessions end.",
-      ),
-      label: "Delete",
-      act: () => remove(path`/v1/users/${user.name}`),
-      done: after("Deleted"),
-    });
-  }
-
-  void shown.reload();
-  return shown.reload;
+  return tokenList(list, actions, user);
 }
 
 // ---- Roles
@@ -352,14 +174,14 @@ function roles(body, actions) {
     formDialog({
       title: "New role",
       label: "Create",
-      inputs: [{ name: "name", label: "Name", control: textInput({ autofocus: true }) }],
+      inputs: [{ name: "name", label: "Name", control: requiredInput({ autofocus: true }) }],
       act: ({ name }) => post("/v1/roles", { name }),
       done: after("Role created"),
     });
   }
 
   function grant(role) {
-    const keys = textInput({ placeholder: "app:*" });
+    const keys = requiredInput({ placeholder: "app:*" });
     const chosen = (event) => {
       // Only these can be limited to some keys.
       const isLimited = ["", "read", "write", "evaluate"].includes(event.target.value);
@@ -394,7 +216,8 @@ function roles(body, actions) {
         h("strong", {}, visible(role.name)),
         " lose ",
         grantText(granted),
-        ", unless another role grants it.",
+        ", unless another role grants it. ",
+        ["write", "admin"].includes(granted.permission) && LEASES_END,
       ),
       label: "Remove permission",
       act: () => post(path`/v1/roles/${role.name}/grants/revoke`, { grant: granted }),
@@ -405,7 +228,13 @@ function roles(body, actions) {
   function drop(role) {
     confirm({
       title: "Delete this role?",
-      text: h("p", {}, "Users with the role ", h("strong", {}, visible(role.name)), " lose its permissions."),
+      text: h(
+        "p",
+        {},
+        "Users with the role ",
+        h("strong", {}, visible(role.name)),
+        ` lose its permissions. ${LEASES_END}`,
+      ),
       label: "Delete",
       act: () => remove(path`/v1/roles/${role.name}`),
       done: after("Deleted"),
@@ -429,6 +258,7 @@ function sessions(body) {
         text: (one) => one.user ?? "",
       },
       { title: "Kind", cell: (one) => SESSION_KINDS[one.id.split("-")[0]] ?? "connection" },
+      { title: "API token", kind: "mono", cell: (one) => one.apiTokenId ?? "–" },
       { title: "From", kind: "mono", cell: (one) => visible(one.peer ?? "–") },
       {
         title: "Since",
@@ -468,18 +298,18 @@ function sessions(body) {
   );
   fill(
     body,
-    h(
-      "p",
-      { class: "lead" },
-      "Data plane connections and tokens of this node. Clients that know the password can log in again: change it first.",
-    ),
+    h("p", { class: "lead" }, "The connections, streams and logins of this node."),
     h("div", { class: "card flush" }, shown.node),
   );
 
   function end(which, what) {
     confirm({
       title: "End the session?",
-      text: h("p", {}, `Ends ${what} on this node.`),
+      text: h(
+        "p",
+        {},
+        `This closes ${what} on this node. A client can log in again until you change its password or revoke its API token. Its leases stay until they expire.`,
+      ),
       label: "End",
       act: () => post("/v1/sessions/end", which),
       done: (answer) => {
@@ -496,7 +326,7 @@ function sessions(body) {
 // ---- Rights
 
 function rights(body, _actions, wanted) {
-  const user = textInput({
+  const user = requiredInput({
     id: "rights-user",
     value: wanted.get("user") ?? session.user ?? "",
     list: "rights-users",
@@ -506,7 +336,7 @@ function rights(body, _actions, wanted) {
     { id: "rights-permission" },
     PERMISSIONS.map((name) => h("option", { value: name }, name)),
   );
-  const key = textInput({ id: "rights-key", required: false, placeholder: "app:flag" });
+  const key = requiredInput({ id: "rights-key", required: false, placeholder: "app:flag" });
   const known = h("datalist", { id: "rights-users" });
   const ask = h("button", { type: "submit", class: "button primary", id: "rights-ask" }, "Show");
   const answer = h("div", { class: "stack" });

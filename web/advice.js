@@ -1,6 +1,37 @@
-// Advice for errors, by their stable code. docs/reference/error-codes.md lists all codes; these are the ones that the console can receive.
+// What errors mean and what to do, by their stable code. docs/reference/error-codes.md lists all codes; these are the ones that the console can receive.
+
+/** For codes whose message says too little, or too much. Other errors begin with their message. */
+const SENTENCES = {
+  "SRV-005": "The node is not ready.",
+  "SRV-007": "You are not logged in.",
+  "SRV-008": "The name or the password is wrong.",
+  "SRV-012": "You have sent too many requests.",
+  "SRV-017": "You lack the permission for this.",
+  "SRV-019": "A user of this name exists.",
+  "SRV-020": "There is no such user.",
+  "SRV-021": "A role of this name exists.",
+  "SRV-022": "There is no such role.",
+  "SRV-024": "The cluster must keep one administrator.",
+  "SRV-032": "The password is too weak.",
+  "SRV-033": "The cluster accepts no changes now.",
+  "SRV-036": "No majority of the nodes has answered.",
+  "SRV-037": "This node is not the leader.",
+  "SRV-108": "Some of these keys have changed in the meantime.",
+};
+
+/** Beginnings of messages that only repeat the code. */
+const PREFIXES =
+  /^(?:(?:engine failure|invalid arguments|restore point is unavailable|history is unavailable): )+/;
+
+/** What has happened, as one sentence. */
+export function sentence({ code, title, detail }) {
+  if (title === "Changed Meanwhile") return "Another client has changed this in the meantime.";
+  const text = SENTENCES[code] ?? (detail || title).replace(PREFIXES, "");
+  return `${text.charAt(0).toUpperCase()}${text.slice(1)}${/[.?!]$/.test(text) ? "" : "."}`;
+}
 
 const BY_CODE = {
+  "ENG-012": "Nothing was changed. Check the folder and the time.",
   "ENG-002": "Check the disk of the node: it may be full or failing. Nothing was changed.",
   "ENG-004": "The document is not a backup of Vaylix, or it was altered. Nothing was changed.",
   "SRV-004":
@@ -12,7 +43,7 @@ const BY_CODE = {
   "SRV-008":
     "Check the name and the password. Repeated failures lock the user out from this address for some time.",
   "SRV-012": "Wait a moment, then try again.",
-  "SRV-013": "Use a smaller key, value or file, or raise the limit in the settings of the node.",
+  "SRV-013": "Nothing was changed. Make the change smaller, or ask an administrator to raise the limit.",
   "SRV-016": "The node does not support this with its settings: users and roles need authentication.",
   "SRV-017": "Ask an administrator for a role with the permission, or log in as another user.",
   "SRV-019": "Choose another name, or change the existing user.",
@@ -25,7 +56,7 @@ const BY_CODE = {
   "SRV-028":
     "The audit log was modified: do not trust it, find out who had write access, and follow docs/access.md.",
   "SRV-029": "Do not restore this file. Take another backup, or upload an intact copy.",
-  "SRV-030": "Correct the named field. If the data has changed in the meantime, reload and try again.",
+  "SRV-030": "Nothing was changed. Correct the input, and try again.",
   "SRV-031": "Wait until the lockout expires. Further attempts do not prolong it.",
   "SRV-032": "Use at least 12 characters with a letter and a digit.",
   "SRV-033": "Maintenance mode is on: turn it off or try later.",

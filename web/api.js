@@ -1,6 +1,6 @@
 // Requests to the node that serves this page.
 
-import { advice } from "./advice.js";
+import { advice, sentence } from "./advice.js";
 import { keyFields, unescapeKeys } from "./key-bytes.js";
 
 /** A request that was refused, or whose answer never came. */
@@ -21,6 +21,11 @@ export class Refusal extends Error {
     this.own = own;
     /** Where to go on: `href` and `text`. */
     this.link = link;
+  }
+
+  /** What has happened. */
+  get sentence() {
+    return sentence(this);
   }
 
   /** What to do about it. */

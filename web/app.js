@@ -1,33 +1,28 @@
 // The start of the console, and the page that the hash names.
 
-import { access } from "./access.js";
-import { audit } from "./audit.js";
-import { backups } from "./backups.js";
-import { cluster } from "./cluster.js";
-import { config } from "./config.js";
 import { fill, h } from "./dom.js";
-import { flags } from "./flags.js";
 import { frame, isOpenTo } from "./frame.js";
-import { keys } from "./keys.js";
 import { forget, live, start, subscribe } from "./live.js";
-import { locks } from "./locks.js";
 import { loginPage } from "./login.js";
-import { overview } from "./overview.js";
-import { brandMark, button, closeDialogs, problem } from "./parts.js";
+import { brandMark, button, closeDialogs, empty, loading, problem } from "./parts.js";
 import { load, onSession, session } from "./session.js";
 
-/** In the order of the navigation. A user needs one of the permissions. */
+/**
+ * In the order of the navigation, which lacks those without a group. A user needs one of the permissions. The module of
+ * a page has its name, and exports the function of that name.
+ */
 const PAGES = [
-  ["Data", "keys", "Keys", keys, ["read"]],
-  ["Data", "flags", "Flags", flags, ["read"]],
-  ["Data", "locks", "Locks", locks, ["inspect"]],
-  ["Cluster", "overview", "Overview", overview, ["inspect"]],
-  ["Cluster", "cluster", "Members", cluster, ["inspect"]],
-  ["Cluster", "backups", "Backups", backups, ["backup"]],
-  ["Security", "access", "Access", access, ["user_admin", "role_admin"]],
-  ["Security", "audit", "Audit", audit, ["inspect"]],
-  ["", "config", "Settings", config, ["admin"]],
-].map(([group, name, title, build, permissions]) => ({ group, name, title, build, permissions }));
+  ["Data", "keys", "Keys", ["read"]],
+  ["Data", "flags", "Flags", ["read"]],
+  ["Data", "locks", "Locks", ["inspect"]],
+  ["Cluster", "overview", "Overview", ["inspect"]],
+  ["Cluster", "cluster", "Members", ["inspect"]],
+  ["Cluster", "backups", "Backups", ["backup"]],
+  ["Security", "access", "Access", ["user_admin", "role_admin"]],
+  ["Security", "audit", "Audit", ["inspect"]],
+  ["", "config", "Settings", ["admin"]],
+  [null, "account", "My account", []],
+].map(([group, name, title, permissions]) => ({ group, name, title, permissions }));
 
 const app = document.getElementById("app");
 let shell = null;
@@ -52,37 +47,50 @@ function closePage() {
   current = null;
 }
 
-/** Returns whether the page is built anew: one that follows its own parameters keeps its state. */
-function openPage() {
+/** Loads the module of a page, and builds it with the parameters that the address has by then. */
+async function build(own, isFocused) {
+  const { name } = own.page;
+  const module = await import(`./${name}.js`).catch(() => null);
+  if (current !== own) return;
+  if (module === null) {
+    // A browser does not ask again for a module that has failed.
+    own.recovered = () => location.reload();
+    const node = empty("This page could not be loaded", "The node is away, or runs another release now.");
+    node.append(button("Reload", own.recovered));
+    return fill(shell.main, node);
+  }
+  fill(shell.main);
+  Object.assign(own, module[name](shell.main, route().parameters));
+  if (isFocused && document.activeElement.id !== "search")
+    document.getElementById("page-title")?.focus({ preventScroll: true });
+}
+
+/** A page that follows its own parameters keeps its state. `isChosen`: the user has gone there. */
+function openPage(isChosen) {
   const { page, parameters } = route();
   shell.enter(page, parameters);
   if (current?.page === page && current.update) {
     // A dialog is about what is left now.
     closeDialogs();
-    current.update(parameters);
-    return false;
+    return current.update(parameters);
   }
   closePage();
-  fill(shell.main);
-  current = { page, epoch: live.epoch, ...page.build(shell.main, parameters) };
-  return true;
+  fill(shell.main, loading("Loading"));
+  current = { page, epoch: live.epoch };
+  scrollTo(0, 0);
+  void build(current, isChosen);
 }
 
-addEventListener("hashchange", () => {
-  if (shell === null || !openPage()) return;
-  if (document.activeElement.id !== "search")
-    document.getElementById("page-title")?.focus({ preventScroll: true });
-  scrollTo(0, 0);
-});
+addEventListener("hashchange", () => shell !== null && openPage(true));
 
 onSession(() => {
   closePage();
   forget();
   app.classList.remove("boot");
-  shell = session.user === null ? null : frame(PAGES);
+  shell = session.user === null ? null : frame(PAGES.filter((page) => page.group !== null));
   if (shell === null) return loginPage(app);
   fill(app, shell.element);
-  openPage();
+  openPage(false);
   start();
 });
 

@@ -14,7 +14,8 @@ const grantsOf = (permission, text) =>
     .filter(Boolean)
     .map((prefix) => ({ permission, pattern: /[*?]/.test(prefix) ? prefix : `${asFolder(prefix)}*` }));
 
-function showUrl(name, { token, dataPlane, info, grants }) {
+/** Shows a new API token, once. `grants` are those of a new application. */
+export function showUrl(name, { token, dataPlane, info, grants }) {
   // A single node may name the address that it listens on.
   const addresses = dataPlane.addresses.map((address) =>
     address.replace(/^(0\.0\.0\.0|\[::\])(?=:)/, location.hostname),
@@ -24,7 +25,7 @@ function showUrl(name, { token, dataPlane, info, grants }) {
   const shown = (id, value) =>
     textInput({ id, class: "mono", value, readonly: true, onfocus: (event) => event.target.select() });
   dialog(
-    `${visible(name)} is ready`,
+    grants ? `${visible(name)} is ready` : `New API token of ${visible(name)}`,
     ({ show, close, state }) => {
       state.hold = true;
       show(
@@ -32,7 +33,9 @@ function showUrl(name, { token, dataPlane, info, grants }) {
         h(
           "p",
           { id: "application-grants" },
-          `It may ${grants.map(({ permission, pattern }) => `${permission} ${visible(pattern)}`).join(", ")}. Its token expires ${info.expiresAtMs ? `${moment(info.expiresAtMs)} ${zone()}` : "never"}.`,
+          grants &&
+            `It may ${grants.map(({ permission, pattern }) => `${permission} ${visible(pattern)}`).join(", ")}. `,
+          `Its token expires ${info.expiresAtMs ? `${moment(info.expiresAtMs)} ${zone()}` : "never"}.`,
         ),
         field("URL", shown("application-url", url), "For the clients, as VAYLIX_URL"),
         field("Token", shown("application-token", token), "For HTTP and for flags, as a bearer token"),
@@ -44,6 +47,19 @@ function showUrl(name, { token, dataPlane, info, grants }) {
     },
     "wide",
   );
+}
+
+export const lifetimeInput = () => ({
+  name: "ttl",
+  label: "Token expires after",
+  control: textInput({ id: "token-ttl", placeholder: "never" }),
+  hint: "Like 90 days",
+});
+
+/** The `ttlMs` for the text of that input. */
+export function lifetimeOf(text) {
+  if (/^\s*\d+\s*$/.test(text)) throw invalid(`"${text}" has no unit`, "Write a duration like 90 days.");
+  return String(spanOf(text));
 }
 
 export function newApplication(done) {
@@ -67,12 +83,7 @@ export function newApplication(done) {
       prefixes("read", "May read", "config/shop/"),
       prefixes("write", "May read and write", "locks/shop/"),
       prefixes("evaluate", "May evaluate flags", "flags/shop/", "Without seeing their rules"),
-      {
-        name: "ttl",
-        label: "Token expires after",
-        control: textInput({ placeholder: "never" }),
-        hint: "Like 90 days",
-      },
+      lifetimeInput(),
     ],
     async act({ name, read, write, evaluate, ttl }) {
       const grants = [
@@ -81,8 +92,7 @@ export function newApplication(done) {
         ...grantsOf("evaluate", evaluate),
       ];
       if (grants.length === 0) throw invalid("the application has no prefix", "Name at least one prefix.");
-      if (/^\s*\d+\s*$/.test(ttl)) throw invalid(`"${ttl}" has no unit`, "Write a duration like 90 days.");
-      return { ...(await post("/v1/applications", { name, grants, ttlMs: String(spanOf(ttl)) })), grants };
+      return { ...(await post("/v1/applications", { name, grants, ttlMs: lifetimeOf(ttl) })), grants };
     },
     done(answer, { name }) {
       done();

@@ -1,4 +1,4 @@
-// The state of the continuous archive, for the overview.
+// The state of the continuous archive, for the overview and the page of the backups.
 
 import { get } from "./api.js";
 import { ago, many, span, visible } from "./format.js";
@@ -10,8 +10,11 @@ const LOAD_EVERY_MS = 5000;
 const LAG_MS_MAX = 60_000;
 const STATES = { STANDBY: "No leader", STARTING: "Starting", FAILING: "Failing", CONFLICT: "Conflict" };
 
-/** Follows the archive until `signal` ends it. Without an archive, or the permission, it has no tiles and no troubles. */
-export function archiveState(signal) {
+/**
+ * Follows the archive until `signal` ends it; `loaded` hears of each attempt. Without an archive, or the permission, it
+ * has no tiles and no troubles.
+ */
+export function archiveState(signal, loaded = () => {}) {
   let archive = null;
   async function load() {
     try {
@@ -21,8 +24,10 @@ export function archiveState(signal) {
       // What was known is old now.
       archive &&= { state: "ARCHIVE_STATE_STANDBY" };
     }
-    if (archive?.state === "ARCHIVE_STATE_OFF") archive = null;
+    const isOff = archive?.state === "ARCHIVE_STATE_OFF";
+    if (isOff) archive = null;
     else setTimeout(() => signal.aborted || load(), LOAD_EVERY_MS);
+    loaded(isOff);
   }
   if (may("backup")) void load();
 
@@ -76,6 +81,7 @@ export function archiveState(signal) {
     ];
   }
   return {
+    current: () => archive,
     tiles: () => archive && tiles(),
     troubles: () =>
       archive ? [lagTrouble(), drillTrouble(), lossTrouble(), retentionTrouble()].filter(Boolean) : [],

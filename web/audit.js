@@ -1,6 +1,7 @@
-// The audit log of this node: as it is written, what was written before, and whether its chain holds.
+// The audit logs of all members as one list, that of this node as it is written, and whether its chain holds.
 
 import { get, post, query } from "./api.js";
+import { eventWords } from "./audit-words.js";
 import { fill, h, setText } from "./dom.js";
 import { clock, moment, visible, whole, zone } from "./format.js";
 import {
@@ -27,12 +28,13 @@ const PAGE_SIZE = 200;
 /** Events that the live view begins with. */
 const LAST = 100;
 const RETRY_MS = 2000;
-const DAY_S = 86_400;
+/** Requests for one page of the list. Each member reads at most 20,000 events for each. */
+const REQUESTS_MAX = 5;
 
 const NEEDS = "the permission inspect on *";
 const KINDS = { ok: "good", error: "bad", not_found: "plain" };
 
-/** Beginnings of the types of events, for suggestions; docs/access.md explains them. */
+/** Beginnings of the types of events, for suggestions; docs/reference/audit-events.md explains them. */
 const TYPES = [
   "auth",
   "backup",
@@ -45,6 +47,7 @@ const TYPES = [
   "session",
   "storage",
   "tls",
+  "token",
 ];
 /** How long a filter waits for the next letter. */
 const TYPING_MS = 300;
@@ -52,7 +55,32 @@ const TYPING_MS = 300;
 /** A moment of a field for dates and times, in milliseconds since 1970; 0 for none. */
 const momentOf = (input) => (input.value === "" ? 0 : new Date(input.value).getTime());
 
-export function audit(root) {
+/** The fields of an event as the log has them. */
+function detailsOf({ eventType, opcode, errorCode, peer, sequence, details = {} }) {
+  const fields = Object.entries({
+    command: opcode,
+    code: errorCode,
+    from: peer,
+    number: sequence,
+    ...details,
+  });
+  const lines = fields.filter(([name, value]) => name !== "result" && value !== undefined);
+  return h(
+    "details",
+    {},
+    h("summary", {}, visible(eventType)),
+    lines.map(([name, value]) => h("p", { class: "mono" }, `${visible(name)}=${visible(value)}`)),
+  );
+}
+
+export function audit(root, parameters) {
+  const key = h("input", {
+    type: "search",
+    id: "audit-key",
+    class: "mono",
+    spellcheck: "false",
+    value: parameters.get("key") ?? "",
+  });
   const user = h("input", { type: "search", id: "audit-user", spellcheck: "false", autocapitalize: "none" });
   const type = h("input", {
     type: "search",
@@ -74,21 +102,21 @@ export function audit(root) {
   const routine = checkbox("Show logins and other routine events", false);
   routine.box.id = "audit-routine";
   const since = h("input", { type: "datetime-local", step: "1" });
-  // Logs may be years long. As a number, such a field is the local time taken for that of UTC.
-  since.valueAsNumber = (Math.floor(Date.now() / 1000) - DAY_S - new Date().getTimezoneOffset() * 60) * 1000;
   const until = h("input", { type: "datetime-local", step: "1" });
   const state = h("div", { role: "status" });
   const more = h("div", { class: "more" });
   const scope = h(
     "p",
     { class: "lead", id: "audit-scope" },
-    "Each node has its own log. Changes are in that of the leader, whichever node the user asked.",
+    "The leader logs changes, and each node logs its own logins and reads.",
   );
   const bounds = h("div", { class: "bounds" }, field("From", since), field("Until", until));
+  const gaps = h("div", {});
+  const refresh = button("Refresh", () => begin(), { id: "audit-refresh" });
   const chain = h("div", { class: "chain" });
-  const check = button("Verify the chain", () => busy(check, verify), { id: "audit-verify" });
+  const check = button("Verify this node's log", () => busy(check, verify), { id: "audit-verify" });
 
-  let mode = "live";
+  let mode = "past";
   let events = [];
   let controller = null;
   let turn = 0;
@@ -96,7 +124,7 @@ export function audit(root) {
 
   const list = table({
     caption: "Events of the audit log",
-    key: (event) => event.sequence,
+    key: (event) => `${event.node} ${event.sequence}`,
     columns: [
       {
         title: `Time (${zone()})`,
@@ -112,47 +140,27 @@ export function audit(root) {
           ),
         text: (event) => `${event.timestampMs} ${mode}`,
       },
-      {
-        title: "Event",
-        kind: "break",
-        cell: (event) =>
-          h(
-            "strong",
-            {},
-            visible(event.eventType)
-              .split(/(?<=_)/)
-              .map((part) => [part, h("wbr")]),
-          ),
-        text: (event) => event.eventType,
-      },
       { title: "User", cell: (event) => visible(event.user || "–"), kind: "break" },
+      { title: "Event", kind: "break what", cell: eventWords, text: () => "" },
       {
         title: "Status",
-        cell: (event) => [
+        cell: (event) =>
           event.status === "ok" && event.details?.changed === "false"
             ? badge("unchanged", "plain")
-            : badge(event.status ?? "", KINDS[event.status] ?? "plain"),
-          event.errorCode && [" ", h("span", { class: "code" }, event.errorCode)],
-        ],
-        text: (event) => `${event.status} ${event.errorCode}`,
+            : badge(
+                event.errorCode === "SRV-036" ? "unknown" : (event.status ?? ""),
+                KINDS[event.status] ?? "plain",
+              ),
+        text: () => "",
       },
-      { title: "From", kind: "mono nowrap", cell: (event) => visible(event.peer || "–") },
-      {
-        title: "Details",
-        kind: "details",
-        cell: (event) =>
-          Object.entries(event.details ?? {})
-            .filter(([name]) => name !== "result")
-            .sort(([one], [other]) => (one < other ? -1 : 1))
-            .map(([name, value]) => `${visible(name)}=${visible(value)}`)
-            .join("  ") || (event.opcode ? visible(event.opcode) : ""),
-      },
-      { title: "Number", kind: "number", cell: (event) => whole(event.sequence) },
+      { title: "Node", kind: "break", cell: (event) => visible(event.node || "–") },
+      { title: "Details", kind: "details", cell: detailsOf, text: () => "" },
     ],
   });
   const form = h(
     "form",
-    { class: "toolbar", role: "search", oninput: typed },
+    { class: "toolbar", role: "search", oninput: typed, onsubmit: (event) => event.preventDefault() },
+    field("Key", key),
     field("By or about user", user),
     field("Event type", type),
     types,
@@ -167,17 +175,19 @@ export function audit(root) {
       choices(
         "What is shown",
         [
-          ["live", "Live"],
-          ["past", "Past"],
+          ["past", "All nodes"],
+          ["live", "Live on this node"],
         ],
         mode,
         (chosen) => ((mode = chosen), begin()),
       ),
+      refresh,
       check,
     ),
     scope,
     chain,
     form,
+    gaps,
     h("div", { class: "card flush events" }, state, list.node, more),
   );
 
@@ -188,7 +198,7 @@ export function audit(root) {
     scope.append(
       isOn
         ? " Changes of keys are logged (--audit-commands is on)."
-        : " Changes of keys by applications are not logged (--audit-commands is off).",
+        : " Changes of keys by applications are not logged, except under audited prefixes (--audit-commands is off).",
     );
   }
   explain().catch(() => {
@@ -196,6 +206,7 @@ export function audit(root) {
   });
 
   const filter = () => ({
+    key: key.value || undefined,
     user: user.value || undefined,
     typeContains: type.value.trim().toLowerCase() || undefined,
     status: status.value || undefined,
@@ -218,10 +229,12 @@ export function audit(root) {
     events = [];
     turn += 1;
     bounds.hidden = mode === "live";
+    refresh.hidden = mode === "live";
     fill(more);
+    fill(gaps);
     draw();
     if (mode === "live") follow();
-    else void readPage("0", turn);
+    else void readPage("", turn);
   }
 
   function follow() {
@@ -265,42 +278,63 @@ export function audit(root) {
     void run();
   }
 
-  async function readPage(after, own) {
+  async function readPage(token, own) {
     if (events.length === 0) fill(state, loading("Reading the audit log"));
     try {
       const bound = {};
       if (momentOf(since) > 0) bound.sinceMs = String(momentOf(since));
       if (momentOf(until) > 0) bound.untilMs = String(momentOf(until));
-      const page = await post("/v1/audit/events", {
-        afterSequence: after,
-        size: PAGE_SIZE,
-        newestFirst: true,
-        filter: { ...filter(), ...bound },
-      });
-      if (own !== turn) return;
-      events = events.concat(page.events ?? []);
+      const request = { newestFirst: true, filter: { ...filter(), ...bound } };
+      const found = [];
+      let page = { nextToken: token };
+      for (
+        let sent = 0;
+        sent === 0 || (sent < REQUESTS_MAX && page.nextToken && found.length < PAGE_SIZE);
+        sent += 1
+      ) {
+        page = await post("/v1/audit/list", {
+          ...request,
+          page: { size: PAGE_SIZE - found.length, token: page.nextToken },
+        });
+        if (own !== turn) return;
+        found.push(...(page.events ?? []));
+      }
+      events = events.concat(found);
+      const silent = page.missing
+        ?.map((member) => `${visible(member.nodeName)} (${visible(member.reason)})`)
+        .join(", ");
+      fill(
+        gaps,
+        silent &&
+          h("p", { class: "banner warn", id: "audit-missing" }, `This list lacks the events of ${silent}.`),
+      );
       draw();
       fill(
         state,
         events.length === 0
           ? empty(
-              page.more ? "Nothing in this part" : "No event matches",
-              page.more ? "Load older events to go on." : "Change the filter or the times.",
+              page.nextToken ? "Nothing in this part" : "No event matches",
+              page.nextToken ? "Load older events to go on." : "Change the filter or the times.",
             )
           : null,
       );
       drawMore(
         more,
         list.node,
-        page.more
-          ? button("Load older events", (event) => busy(event.target, () => readPage(page.nextSequence, own)))
-          : events.length > 0 && h("p", { class: "muted" }, "No older events"),
+        page.nextToken
+          ? button("Load older events", (event) => busy(event.target, () => readPage(page.nextToken, own)))
+          : events.length > 0 &&
+              h(
+                "p",
+                { class: "muted" },
+                "No older events in the current files. vaylixctl audit list also shows those kept of deleted files.",
+              ),
       );
     } catch (refusal) {
       if (own === turn)
         fill(
           state,
-          failed(refusal, NEEDS, "the audit log", () => readPage(after, own)),
+          failed(refusal, NEEDS, "the audit log", () => readPage(token, own)),
         );
     }
   }

@@ -1,11 +1,14 @@
-// Logical backups in the backup directory of this node.
+// The archive, and the logical backups in the backup directory of this node.
 
 import { get, path, post, query, remove, upload } from "./api.js";
+import { archiveCard } from "./archive-card.js";
+import { restoreBackup } from "./backup-restore.js";
 import { fill, h, setText } from "./dom.js";
-import { bytes, many, moment, relative, visible, whole } from "./format.js";
+import { ago, bytes, many, moment, visible, whole } from "./format.js";
 import { menu } from "./menu.js";
 import {
   button,
+  checkbox,
   confirm,
   dialog,
   dialogActions,
@@ -62,9 +65,12 @@ export function backups(root) {
       { title: "Name", kind: "mono", cell: (row) => visible(row.name) },
       { title: "Size", kind: "number", cell: (row) => bytes(row.sizeBytes) },
       {
-        title: "Written",
-        cell: (row) => h("time", { title: moment(row.modifiedAtMs) }, relative(row.modifiedAtMs)),
-        text: (row) => relative(row.modifiedAtMs),
+        title: "Taken",
+        cell: (row) =>
+          row.createdAtMs
+            ? [moment(row.createdAtMs), " ", h("span", { class: "muted" }, `(${ago(row.createdAtMs)})`)]
+            : "not known",
+        text: (row) => `${row.createdAtMs} ${ago(row.createdAtMs)}`,
       },
       { title: "Manifest", cell: (row) => (row.hasManifest ? "yes" : "no: cannot be verified") },
       {
@@ -74,7 +80,7 @@ export function backups(root) {
           menu(`Actions for ${visible(row.name)}`, () => [
             ["Download", path`/v1/backups/${row.name}/content`, { download: row.name.split("/").at(-1) }],
             row.hasManifest && ["Verify", () => verify(row)],
-            may("restore") && ["Restore", () => restore(row)],
+            may("restore") && ["Restore", () => restoreBackup(row.name)],
             ["Delete", () => drop(row)],
           ]),
         text: (row) => `${row.name} ${row.hasManifest}`,
@@ -86,35 +92,59 @@ export function backups(root) {
     permission: "the permission backup on *",
     list,
     fetchPage: async (token) => {
-      const page = await get(query("/v1/backups", { pageSize: 100, pageToken: token }));
+      const page = await get(query("/v1/backups", { details: true, pageSize: 100, pageToken: token }));
       return { rows: page.backups ?? [], nextToken: page.nextToken };
     },
     emptyNode: () =>
       empty("No backups in this node's directory", "Create one, or upload one from elsewhere."),
   });
 
+  const over = new AbortController();
   fill(
     root,
-    pageHead(
-      "Backups",
-      button("Create a backup", create, { kind: "primary", id: "backup-new" }),
-      may("restore") && button("Upload", send, { id: "backup-upload" }),
-    ),
+    pageHead("Backups"),
+    archiveCard(over.signal),
     h(
-      "p",
-      { class: "lead" },
-      "Backup files in the backup directory of this node. They are not encrypted: keep copies elsewhere, and restrict access to them.",
+      "section",
+      { class: "part", "aria-labelledby": "files-title" },
+      h(
+        "div",
+        { class: "bar" },
+        h("h2", { id: "files-title" }, "Backup files"),
+        h(
+          "div",
+          { class: "actions" },
+          may("restore") && button("Upload", send, { id: "backup-upload" }),
+          button("Create a backup", create, { kind: "primary", id: "backup-new" }),
+        ),
+      ),
+      h(
+        "p",
+        { class: "lead" },
+        "These files are on this node, and are not encrypted. Keep copies elsewhere, and restrict access to them.",
+      ),
+      h("div", { class: "card flush" }, shown.node),
     ),
-    h("div", { class: "card flush" }, shown.node),
   );
 
   function create() {
     // In UTC, as the Z at its end says.
-    const stamp = new Date().toISOString().slice(0, 19).replaceAll(":", "").replace("T", "-") + "Z";
+    const stamp = `${new Date().toISOString().slice(0, 19).replaceAll(":", "").replace("T", "-")}Z`;
+    const prefixes = checkbox("With the settings of prefixes: history, secrets, flag sets, quotas", true);
+    prefixes.box.id = "backup-prefixes";
+    const users = checkbox("With users, roles and API tokens; the file has their hashes", false);
+    users.box.id = "backup-users";
     formDialog({
       title: "Create a backup",
-      intro:
-        "A consistent backup of all keys. An existing backup of this name is replaced when the new one is complete.",
+      intro: [
+        h(
+          "p",
+          {},
+          "It has the keys at one revision, except locks and other keys with a lease. It replaces a backup of the same name when it is complete.",
+        ),
+        h("p", {}, prefixes.node),
+        may("admin") && h("p", {}, users.node),
+      ],
       label: "Create",
       inputs: [
         {
@@ -131,7 +161,8 @@ export function backups(root) {
           }),
         },
       ],
-      act: ({ name }) => post("/v1/backups", { name }),
+      act: ({ name }) =>
+        post("/v1/backups", { name, withPrefixes: prefixes.box.checked, withUsers: users.box.checked }),
       done: (answer, { name }) => {
         toast(`${name}: ${many(answer.backup?.entryCount, "entry")}`);
         void shown.reload();
@@ -170,50 +201,6 @@ export function backups(root) {
         toast("Deleted");
         void shown.reload();
       },
-    });
-  }
-
-  /** First a look at what would be restored; then, with the name typed, the restore itself. */
-  function restore(row) {
-    const looking = dialog(`Restore ${visible(row.name)}`, ({ show, close, state }) => {
-      state.hold = true;
-      show(elapsed("Checking what would be restored"));
-      const look = async () => {
-        try {
-          const answer = await post(path`/v1/backups/${row.name}/restore`, { validateOnly: true });
-          state.hold = false;
-          looking.close();
-          ask(row, answer);
-        } catch (refusal) {
-          state.hold = false;
-          show(problem(refusal), dialogActions(button("Close", close)));
-        }
-      };
-      void look();
-    });
-  }
-
-  function ask(row, plan) {
-    confirm({
-      title: `Restore ${visible(row.name)}`,
-      text: [
-        h(
-          "p",
-          { class: "banner bad" },
-          "All keys of the cluster are replaced in one step. Writes since the backup are lost.",
-        ),
-        ...(plan.prefixes?.warnings ?? []).map((warning) =>
-          h("p", { class: "banner warn restore-warning" }, warning),
-        ),
-        facts([
-          ["Entries to be restored", h("span", { id: "restore-count" }, whole(plan.entryCount))],
-          ["Written", moment(row.modifiedAtMs)],
-        ]),
-      ],
-      label: "Replace all keys",
-      typed: row.name,
-      act: () => post(path`/v1/backups/${row.name}/restore`),
-      done: (answer) => toast(`Restored: ${many(answer.entryCount, "entry")}`),
     });
   }
 
@@ -293,5 +280,9 @@ export function backups(root) {
 
   void shown.reload();
   const timer = setInterval(shown.refresh, LOAD_EVERY_MS);
-  return { recovered: shown.reload, dispose: () => clearInterval(timer) };
+  function dispose() {
+    clearInterval(timer);
+    over.abort();
+  }
+  return { recovered: shown.reload, dispose };
 }

@@ -1,14 +1,56 @@
 // The differences between two folders, and copying them from one to the other.
 
+import { post } from "./api.js";
 import { difference } from "./diff.js";
 import { fill, h } from "./dom.js";
 import { fromBase64, many, visible } from "./format.js";
-import { asFolder, hash, readFolder } from "./key-store.js";
-import { badge, button, empty, failed, field, loading, textInput } from "./parts.js";
+import { asFolder, hash, invalid, isSecret, loadPrefixes, readFolder, rulesOf } from "./key-store.js";
+import {
+  badge,
+  button,
+  dialog,
+  dialogActions,
+  empty,
+  failed,
+  field,
+  loading,
+  problem,
+  textInput,
+  toastProblem,
+} from "./parts.js";
 import { planDialog } from "./plan.js";
-import { mayAnywhere } from "./session.js";
+import { may, mayAnywhere } from "./session.js";
 
 const LISTED_MAX = 300;
+
+/** Plans to write these entries. A secret among them stays one: its new name gets a secret pattern first. */
+async function copyKeys(prefix, copies, done) {
+  await loadPrefixes();
+  const exposed = copies.filter(({ key, secret }) => secret && !isSecret(key)).map(({ key }) => key);
+  const names = exposed.map(visible).join(", ");
+  const title = `Copy to ${visible(prefix)}?`;
+  if (exposed.length > 0 && !may("admin")) {
+    const refusal = invalid(
+      `the copy would unmask a secret: ${names}`,
+      "Nothing was changed. Ask an administrator to add a secret pattern for these keys.",
+    );
+    return dialog(title, ({ show, close }) => show(problem(refusal), dialogActions(button("Close", close))));
+  }
+  const rules = rulesOf(prefix);
+  const masking = {
+    prefix: rules?.prefix ?? prefix,
+    history: rules ? undefined : false,
+    addSecrets: exposed,
+  };
+  planDialog({
+    title,
+    label: "Copy",
+    request: { prefix, entries: copies.map(({ key, value = "" }) => ({ key, value })) },
+    notice: exposed.length > 0 && `These keys become secrets first, so that the copies stay masked: ${names}`,
+    prepare: () => exposed.length > 0 && post("/v1/prefixes", masking).then(loadPrefixes),
+    done,
+  });
+}
 
 /** Compares the keys below `prefix` with those below `other`, by the rest of their names. */
 export function compareView(root, prefix, other) {
@@ -52,15 +94,12 @@ export function compareView(root, prefix, other) {
       (!masked.includes(name) && here.get(name).value !== there.get(name).value);
     const differing = names.filter(differs);
     const chosen = new Set();
-    const copyChosen = () => {
-      const entries = [...chosen].map((name) => ({ key: prefix + name, value: there.get(name).value ?? "" }));
-      planDialog({
-        title: `Copy to ${visible(prefix)}?`,
-        label: "Copy",
-        request: { prefix, entries },
-        done: () => load(reveal),
-      });
-    };
+    const copyChosen = () =>
+      copyKeys(
+        prefix,
+        [...chosen].map((name) => ({ ...there.get(name), key: prefix + name })),
+        () => load(reveal),
+      ).catch(toastProblem);
     const copy = button(`Copy to ${visible(prefix)}`, copyChosen, {
       kind: "primary",
       id: "compare-copy",

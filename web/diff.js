@@ -9,6 +9,8 @@ const SHOWN_LINES_MAX = 400;
 /** A longer line is compared in pieces, so that a change at its end is shown too. */
 const LONG_LINE = /[^\n]{1000}(?=[^\n])/gu;
 const CONTEXT_LINES = 3;
+/** Two values of at most this length stand on one line. */
+const SHORT_LENGTH_MAX = 24;
 
 /** The lines of both texts in order, each with its tag: `del` and `ins` for those that only one has. */
 export function compareLines(before, after) {
@@ -89,7 +91,10 @@ export function difference(before, after) {
   }
   if (shown.length === 0) return h("p", { class: "hint" }, "The value is the same.");
   if (skipped > 0) gap(many(skipped, "unchanged line"));
-  return h("pre", { class: "diff" }, shown);
+  const isShort =
+    rows.map(([tag]) => tag).join() === "del,ins" &&
+    rows.every(([, line]) => line.length <= SHORT_LENGTH_MAX);
+  return h("pre", { class: isShort ? "diff short" : "diff" }, shown);
 }
 
 /** The bytes of a value in the history or in a plan; undefined if the node has left them out. */

@@ -5,7 +5,7 @@ import { h } from "./dom.js";
 import { asText, fromBase64, many, span, visible } from "./format.js";
 import { spanOf } from "./key-dialogs.js";
 import { invalid, loadPrefixes, readFolder, rulesOf } from "./key-store.js";
-import { checkbox, formDialog, mono, textInput, toast } from "./parts.js";
+import { checkbox, formDialog, mono, textInput, toast, toastProblem } from "./parts.js";
 import { planDialog } from "./plan.js";
 
 /** Downloads a file that `vaylixctl key apply FILE --prefix PREFIX` reads. */
@@ -48,7 +48,7 @@ export function exportFolder(prefix) {
       URL.revokeObjectURL(link.href);
       return `${many(entries.length, "key")} exported${all.length > entries.length ? `; ${many(all.length - entries.length, "secret")} left out` : ""}`;
     },
-    done: toast,
+    done: (text) => toast(text),
   });
 }
 
@@ -67,7 +67,7 @@ export async function configureFolder(prefix, done) {
   try {
     await loadPrefixes();
   } catch (refusal) {
-    return toast(`${refusal.code} ${refusal.title}. ${refusal.advice}`);
+    return toastProblem(refusal);
   }
   const rules = rulesOf(prefix);
   const own = rules?.prefix === prefix ? rules : {};

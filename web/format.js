@@ -39,10 +39,10 @@ export function micros(number) {
     : `${Number((value / 1_000_000).toPrecision(3))} s`;
 }
 
-/** A span of milliseconds in its two largest units: 3 d 4 h. */
+/** A span of milliseconds in its two largest units: 3 d 4 h. No line breaks between a number and its unit. */
 export function span(ms) {
   const value = Math.max(0, Number(ms));
-  if (value < 1000) return `${Math.round(value)} ms`;
+  if (value < 1000) return `${Math.round(value)}\u00a0ms`;
   let rest = Math.round(value / 1000);
   const parts = [];
   for (const [seconds, name] of [
@@ -53,10 +53,10 @@ export function span(ms) {
   ]) {
     const count = Math.floor(rest / seconds);
     rest -= count * seconds;
-    if (count > 0) parts.push(`${count} ${name}`);
+    if (count > 0) parts.push(`${count}\u00a0${name}`);
     if (parts.length === 2) break;
   }
-  return parts.length > 0 ? parts.join(" ") : "0 s";
+  return parts.length > 0 ? parts.join(" ") : "0\u00a0s";
 }
 
 /** How long ago a moment was, or how far it is ahead. */
@@ -70,11 +70,7 @@ export function relative(ms, now = Date.now()) {
 
 /** The same in its largest unit. */
 export const ago = (ms) =>
-  Date.now() - Number(ms) < 60_000
-    ? "just now"
-    : `${span(Date.now() - Number(ms))
-        .split(" ", 2)
-        .join(" ")} ago`;
+  Date.now() - Number(ms) < 60_000 ? "just now" : `${span(Date.now() - Number(ms)).split(" ")[0]} ago`;
 
 const two = (number) => String(number).padStart(2, "0");
 

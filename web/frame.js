@@ -35,7 +35,7 @@ async function leave() {
     // It was over before.
     if (refusal.signedOut) return;
     toast(
-      `Logout failed on the node (${refusal.code}). The session expires within 15 minutes; until then, anyone who opens this page in this browser can use it.`,
+      `The node has not logged you out. The session expires within 15 minutes; until then, anyone who opens this page in this browser can use it.`,
     );
   }
 }
@@ -55,7 +55,7 @@ function searchField() {
   let timer = 0;
   const go = () => {
     clearTimeout(timer);
-    const wanted = hash({ prefix: place.prefix, glob: input.value });
+    const wanted = hash({ prefix: place.prefix, glob: input.value, scope: input.value && place.scope });
     // One search is one step of the browser's history.
     if (place.glob) location.replace(wanted);
     else if (input.value !== "") location.hash = wanted;
@@ -69,7 +69,8 @@ function searchField() {
     if (event.key === "ArrowDown") document.querySelector("main .key-link")?.focus();
   });
   function follow(name, parameters) {
-    place = name === "keys" ? { prefix: parameters.get("prefix"), glob: parameters.get("glob") } : {};
+    const scope = parameters.get("scope") === "values" ? "values" : "";
+    place = name === "keys" ? { prefix: parameters.get("prefix"), glob: parameters.get("glob"), scope } : {};
     input.placeholder = place.prefix ? `Search in ${visible(place.prefix)}` : "Search keys";
     if (document.activeElement === input) return;
     clearTimeout(timer);
@@ -104,10 +105,10 @@ function notices(page) {
     return href && h("a", { href }, `Open the console of ${visible(name)}`);
   };
   if (live.state === "away") {
-    const { unreachable = true, code, title } = live.refusal ?? {};
+    const { unreachable = true, sentence } = live.refusal ?? {};
     const text = unreachable
       ? "This node does not answer."
-      : `This node rejects the status stream (${code}, ${title}).`;
+      : `This node sends no status. ${visible(sentence)}`;
     return [
       [
         "bad",
@@ -198,6 +199,8 @@ export function frame(pages) {
         switchTheme,
         { id: "theme" },
       ],
+      session.user !== "anonymous" && ["My tokens and usage", "#/account"],
+      session.loggedIn && ["Change my password", "#/account?password"],
       session.loggedIn && ["Log out", leave, { id: "logout" }],
     ],
     { id: "user", face: [icon("access"), h("span", { class: "user-name" }, visible(session.user))] },

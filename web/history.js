@@ -20,13 +20,10 @@ import {
   mono,
   when,
 } from "./parts.js";
-import { causeBadge, changeList, planDialog } from "./plan.js";
+import { causeBadge, changeList, planDialog, undo } from "./plan.js";
 import { may, mayAnywhere, mayOn } from "./session.js";
 
 const PAGE_SIZE = 50;
-
-export const undo = (request, done) =>
-  planDialog({ title: `Undo revision ${request.undoRevision}?`, label: "Undo", request, done });
 
 const rollBack = (prefix, target, when, done) =>
   planDialog({
@@ -86,8 +83,11 @@ function unrecorded(prefix, done) {
   return node;
 }
 
-/** Shows the history of `{key}` or `{prefix}`. `changed` hears of changes that the user has made here. */
-export function historyView(root, scope, changed) {
+/**
+ * Shows the history of `{key}` or `{prefix}`. `changed` hears of changes that the user has made here. `describe` shows
+ * one change of the key.
+ */
+export function historyView(root, scope, changed, describe = changeDifference) {
   const { key, prefix } = scope;
   const [bar, list, state, more] = [
     h("div"),
@@ -139,7 +139,7 @@ export function historyView(root, scope, changed) {
         mayChange && menu(`Actions for revision ${first.revision}`, () => actions(first, later)),
       ),
       first.message && h("p", { class: "message break" }, visible(first.message)),
-      key === undefined ? changeList(group, (name) => nameIn(prefix, name)) : changeDifference(first),
+      key === undefined ? changeList(group, (name) => nameIn(prefix, name)) : describe(first),
       group.some((one) => one.followsGap) &&
         h("p", { class: "hint" }, "Earlier changes of a key were dropped: it has had too many."),
     );

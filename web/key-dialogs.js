@@ -15,7 +15,7 @@ import {
   readKey,
   staysSecret,
 } from "./key-store.js";
-import { confirm, field, focusCancel, formDialog, mono, textInput, toast } from "./parts.js";
+import { confirm, field, focusCancel, formDialog, mono, textInput, toast, toastProblem } from "./parts.js";
 
 const EXPIRY_HINT = "Like 90 s, 15 minutes, 1 d 12 h or 2030-12-31 18:00; empty for never";
 
@@ -170,6 +170,6 @@ export async function flip({ key, preview }, saved) {
       }),
     );
   } catch (refusal) {
-    toast(`${refusal.code} ${refusal.title}. ${refusal.advice}`);
+    toastProblem(refusal);
   }
 }

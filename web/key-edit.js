@@ -5,7 +5,7 @@ import { comparable, compareLines, difference } from "./diff.js";
 import { fill, h } from "./dom.js";
 import { editor } from "./editor.js";
 import { asText, fromBase64, fromHex, jsonTokens, prettyJson, toBase64, toHex, whole } from "./format.js";
-import { hasHistory, ifUnchanged, invalid } from "./key-store.js";
+import { hasHistory, ifUnchanged, invalid, isMaskedIn, loadPrefixes } from "./key-store.js";
 import {
   button,
   checkbox,
@@ -123,6 +123,10 @@ export function review({ key, based, value, keepTtl, saved, conflict }) {
     inputs: messageInputs(key),
     async act({ message }) {
       const wanted = { value: toBase64(value), keepTtl, message: message || undefined };
+      if (based.secret) {
+        await loadPrefixes();
+        if (!isMaskedIn(key, asText(value) ?? "")) throw unmasking();
+      }
       try {
         await ifUnchanged(key, based, (condition) => put(path`/v1/keys/${key}`, { ...wanted, ...condition }));
         return null;
@@ -140,6 +144,55 @@ export function review({ key, based, value, keepTtl, saved, conflict }) {
   node.querySelector("[type=submit]").id = "key-save";
   if (!hasHistory(key)) node.querySelector("#key-save").focus();
   return node;
+}
+
+/** The refusal of a text that would show a secret in lists. */
+const unmasking = () =>
+  invalid(
+    "this key is masked for a name inside its value, and the new value has no such name",
+    "Nothing was saved. Keep that name, or have an administrator make the key itself a secret.",
+  );
+
+/** Replaces a secret without showing the old value or the new one. */
+export function replaceSecret(key, entry, saved) {
+  const area = h("textarea", {
+    id: "secret-text",
+    class: "mono masked",
+    rows: "3",
+    required: true,
+    autofocus: true,
+    spellcheck: "false",
+    autocomplete: "off",
+  });
+  const shows = checkbox("Show what I type", false, () =>
+    area.classList.toggle("masked", !shows.box.checked),
+  );
+  const messages = messageInputs(key);
+  messages[0]?.control.removeAttribute("autofocus");
+  formDialog({
+    title: "Replace the secret",
+    label: "Replace",
+    intro: h("p", {}, mono(key), " gets a new value. The old one is not shown."),
+    inputs: [
+      { name: "text", label: "New value", control: area, node: h("div", {}, area, shows.node) },
+      ...messages,
+    ],
+    check: ({ text }) =>
+      text !== text.trim() && [
+        "The value begins or ends with a space or a line break.",
+        "Nothing was saved.",
+      ],
+    async act({ text, message }) {
+      await loadPrefixes();
+      if (!isMaskedIn(key, text)) throw unmasking();
+      const wanted = { text, keepTtl: true, message: message || undefined };
+      await ifUnchanged(key, entry, (condition) => put(path`/v1/keys/${key}`, { ...wanted, ...condition }));
+    },
+    done() {
+      toast("Replaced");
+      saved();
+    },
+  });
 }
 
 /** Begins a draft on an entry. */

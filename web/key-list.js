@@ -7,11 +7,14 @@ import { icon } from "./icons.js";
 import { flip } from "./key-dialogs.js";
 import { DELIMITERS, hash, nameIn, readable } from "./key-store.js";
 import { badge, busy, button, empty, failed, loading, redraw, table, toggle, when } from "./parts.js";
+import { lastChange, undo } from "./plan.js";
 import { mayOn, mayScan } from "./session.js";
 
 const PAGE_SIZE = 100;
 /** So many folders stand before the keys until the user asks for more. */
 const FOLDERS_FIRST = 8;
+/** Requests for one page of a search in values. The node examines about 8 MiB for each. */
+const SEARCH_REQUESTS_MAX = 8;
 
 export const isPattern = (glob) => /[*?]/.test(glob);
 
@@ -27,14 +30,17 @@ const expiry = ({ expiresAtMs }) =>
   expiresAtMs &&
   (Number(expiresAtMs) <= Date.now()
     ? "expired"
-    : `expires ${relative(expiresAtMs).split(" ", 3).join(" ")}`);
+    : `expires ${relative(expiresAtMs).split(" ", 2).join(" ")}`);
 
 /**
- * Lists `place`: a prefix and perhaps a search. `tree` has its folders, `changed` hears of a switched value, and `loaded`
+ * Lists `place`: a prefix, and perhaps a search and a scope. `tree` has its folders, `changed` hears of a switched value, and `loaded`
  * of the token after which a watch has every change.
  */
 export function keyList(root, place, tree, { changed, loaded }) {
-  const { prefix, glob } = place;
+  const { prefix, glob, scope } = place;
+  const hasFolders = glob === "" && scope === "";
+  /** The change that has emptied the folder: undefined before it is asked for, and null without one. */
+  let deletion;
   const state = h("div", {}, loading("Loading keys"));
   const count = h("p", { class: "muted", id: "keys-count", role: "status" });
   const back = button("Previous", () => turn(() => tokens.pop()), { id: "keys-previous" });
@@ -60,7 +66,7 @@ export function keyList(root, place, tree, { changed, loaded }) {
     return h(
       "a",
       { href: hash({ ...place, key: row.key }), class: "key-link", title: visible(row.key) },
-      marked(nameIn(prefix, row.key), glob),
+      marked(nameIn(prefix, row.key), scope === "values" ? "" : glob),
     );
   }
 
@@ -84,7 +90,7 @@ export function keyList(root, place, tree, { changed, loaded }) {
               ? "••••••••"
               : row.preview === undefined
                 ? `binary, ${bytes(row.sizeBytes)}`
-                : visible(row.preview.replace(/\s+/g, " ")),
+                : marked(visible(row.preview.replace(/\s+/g, " ")), scope === "values" ? glob : ""),
           );
     return h(
       "div",
@@ -142,12 +148,29 @@ export function keyList(root, place, tree, { changed, loaded }) {
     await (isCut ? draw() : tree.more(prefix));
   }
 
-  function nothing() {
-    if (page.nextToken) return empty("Nothing on this page", "Continue on the next page.");
-    if (glob === "")
-      return prefix === ""
+  function emptyFolder() {
+    if (deletion === undefined && mayOn("write", prefix)) {
+      deletion = null;
+      const found = (last) => {
+        deletion = last && !last.after ? last : null;
+        draw();
+      };
+      // Without an answer the history tab offers the same.
+      lastChange({ prefix }).then(found, () => {});
+    }
+    const node =
+      prefix === ""
         ? empty("No keys yet", "Create the first one with New key.")
         : empty("This folder is empty", "A folder exists as long as it has keys.");
+    const takeBack = () => undo({ undoRevision: deletion.revision, prefix }, changed);
+    if (deletion) node.append(button("Undo the deletion", takeBack, { id: "folder-undo" }));
+    return node;
+  }
+
+  function nothing() {
+    if (page.nextToken) return empty("Nothing on this page", "Next searches on.");
+    if (glob === "") return emptyFolder();
+    if (scope === "values") return empty("No value contains this text", "The search leaves out secrets.");
     const hint = isPattern(glob)
       ? "A pattern must match the whole name, in the same case: *log* finds log anywhere. "
       : "Search for another part of the name. ";
@@ -159,7 +182,7 @@ export function keyList(root, place, tree, { changed, loaded }) {
   }
 
   function draw() {
-    const folder = glob === "" ? tree.folder(prefix) : { folders: [] };
+    const folder = hasFolders ? tree.folder(prefix) : { folders: [] };
     if (page === null || (folder.folders === undefined && mayScan(prefix))) return;
     // While a page is turned, the old one would disable both buttons, and lose the focus.
     if (page.number !== tokens.length) return;
@@ -184,7 +207,7 @@ export function keyList(root, place, tree, { changed, loaded }) {
     const listed = `${isPaged ? `Page ${whole(tokens.length)}, ` : ""}${many(page.keys.length, "key")}`;
     setText(
       count,
-      glob !== "" || Number(folder.count) === page.keys.length
+      !hasFolders || Number(folder.count) === page.keys.length
         ? listed
         : page.keys.length === 0
           ? `${many(folder.count, "key")} in all`
@@ -203,28 +226,45 @@ export function keyList(root, place, tree, { changed, loaded }) {
     if (focused === back && back.disabled) next.focus();
   }
 
-  async function load() {
-    const own = ++loads;
-    const choice =
-      glob === ""
-        ? { delimiters: DELIMITERS, only: "keys" }
-        : isPattern(glob)
-          ? { glob: glob.startsWith("*") || glob.startsWith(prefix) ? glob : prefix + glob }
-          : { contains: glob };
-    try {
-      const answer = await get(
+  function choice() {
+    if (hasFolders) return { delimiters: DELIMITERS, only: "keys" };
+    if (scope === "values") return { valueContains: glob };
+    if (!isPattern(glob)) return { contains: glob };
+    return { glob: glob.startsWith("*") || glob.startsWith(prefix) ? glob : prefix + glob };
+  }
+
+  /** A search in values goes on while its page has room. */
+  async function fetchPage(own) {
+    const ask = (pageToken, pageSize) =>
+      get(
         query("/v1/keys", {
           prefix,
-          ...choice,
+          ...choice(),
           details: true,
           preview: true,
           binaryKeys: true,
-          pageSize: PAGE_SIZE,
-          pageToken: tokens.at(-1),
+          pageSize,
+          pageToken,
         }),
       );
+    const answer = { keys: [], ...(await ask(tokens.at(-1), PAGE_SIZE)) };
+    const requestsMax = scope === "values" ? SEARCH_REQUESTS_MAX : 1;
+    for (let sent = 1; sent < requestsMax && own === loads; sent += 1) {
+      if (!answer.nextToken || answer.keys.length >= PAGE_SIZE) break;
+      const more = await ask(answer.nextToken, PAGE_SIZE - answer.keys.length);
+      answer.keys.push(...(more.keys ?? []));
+      answer.nextToken = more.nextToken;
+    }
+    return answer;
+  }
+
+  async function load() {
+    const own = ++loads;
+    try {
+      const answer = await fetchPage(own);
       if (own !== loads) return;
-      const keys = (answer.keys ?? []).map((row) => ({ key: "", ...row }));
+      const keys = answer.keys.map((row) => ({ key: "", ...row }));
+      deletion = undefined;
       page = { ...answer, keys, number: tokens.length };
       draw();
       // Without revisions there is no token, and no watch.

@@ -17,11 +17,11 @@ import {
   whole,
   zone,
 } from "./format.js";
-import { historyView, undo } from "./history.js";
+import { historyView } from "./history.js";
 import { icon } from "./icons.js";
 import { isBinary, keyFields } from "./key-bytes.js";
 import { drop, newKey, rename, setExpiry } from "./key-dialogs.js";
-import { beginDraft, conflictView, drafts, editForm } from "./key-edit.js";
+import { beginDraft, conflictView, drafts, editForm, replaceSecret } from "./key-edit.js";
 import { folderOf, hash, hasHistory, isSameVersion, readKey } from "./key-store.js";
 import { live } from "./live.js";
 import { menu } from "./menu.js";
@@ -39,8 +39,10 @@ import {
   redraw,
   tabs,
   toast,
+  toastProblem,
   when,
 } from "./parts.js";
+import { lastChange, undo } from "./plan.js";
 import { lookAgain, may, mayOn, mayScan } from "./session.js";
 
 /** A dump shows this much at first. */
@@ -147,13 +149,15 @@ export function keyPanel(root, key, place, changed) {
     const isPlain = mayChange && isText && !entry.lease;
     const deleted = () => {
       drafts.delete(key);
-      toast("Deleted");
-      if (hasHistory(key) && !entry.lease) return after();
+      const isRecorded = hasHistory(key) && !entry.lease;
+      toast("Deleted", isRecorded && undoDeletion);
+      if (isRecorded) return after();
       changed();
       close();
     };
     return [
       ["Copy the name", () => copy(keyFields(key).key)],
+      may("inspect") && ["Show in the audit log", query("#/audit", { key: keyFields(key).key })],
       isPlain &&
         entry.text !== undefined &&
         !entry.secret &&
@@ -230,15 +234,18 @@ export function keyPanel(root, key, place, changed) {
     const node = empty("This key does not exist", "It may have been deleted, or it has expired.");
     show(node);
     if (!hasHistory(key) || !mayOn("write", key)) return;
-    const offer = ({ changes: [last] = [] }) =>
-      last &&
-      node.append(
-        button("Undo the deletion", () => undo({ undoRevision: last.revision, key }, after), {
-          id: "key-undo",
-        }),
-      );
+    const offer = (last) =>
+      last && node.append(button("Undo the deletion", undoDeletion, { id: "key-undo" }));
     // Without an answer the history tab offers the same.
-    get(query("/v1/history", { ...keyFields(key), pageSize: 1, keysOnly: true })).then(offer, () => {});
+    lastChange({ key }).then(offer, () => {});
+  }
+
+  function undoDeletion() {
+    const ask = (last) =>
+      last && !last.after
+        ? undo({ undoRevision: last.revision, key }, after)
+        : toast("The key was written again");
+    lastChange({ key }).then(ask, toastProblem);
   }
 
   async function reveal(isWanted) {
@@ -246,10 +253,7 @@ export function keyPanel(root, key, place, changed) {
     await load();
   }
 
-  async function edit() {
-    if (isMasked()) await reveal(true);
-    // The user has left meanwhile, or another load has overtaken this one.
-    if (isDisposed || !entry || isMasked()) return;
+  function edit() {
     beginDraft(key, entry);
     draw();
   }
@@ -306,11 +310,16 @@ export function keyPanel(root, key, place, changed) {
           mayWrite &&
             isText &&
             !entry.lease &&
-            button("Edit", edit, {
-              kind: "primary",
-              id: "key-edit",
-              disabled: data.length > VALUE_BYTES_MAX,
-            }),
+            (isMasked()
+              ? button("Replace", () => replaceSecret(key, entry, after), {
+                  kind: "primary",
+                  id: "key-replace",
+                })
+              : button("Edit", edit, {
+                  kind: "primary",
+                  id: "key-edit",
+                  disabled: data.length > VALUE_BYTES_MAX,
+                })),
         ),
       ),
       shown,

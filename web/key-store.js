@@ -98,7 +98,7 @@ export async function loadPrefixes() {
 export const rulesOf = (key) => managed.findLast((one) => key.startsWith(one.prefix));
 
 /** Whether a key of this name is a secret. */
-const isSecret = (key) =>
+export const isSecret = (key) =>
   managed.some(
     ({ prefix, secrets = [], caselessSecrets = [] }) =>
       key.startsWith(prefix) &&
@@ -114,6 +114,21 @@ export function staysSecret(from, key) {
   if (isSecret(key)) return true;
   const searching = managed.filter((one) => one.caselessSecrets && from.startsWith(one.prefix));
   return !isSecret(from) && searching.length > 0 && searching.every((one) => key.startsWith(one.prefix));
+}
+
+/** Whether this text is masked in a key: for the key's name, or for a name inside JSON. */
+export function isMaskedIn(key, text) {
+  if (isSecret(key)) return true;
+  const patterns = managed
+    .filter((one) => key.startsWith(one.prefix))
+    .flatMap((one) => one.caselessSecrets ?? []);
+  // The node also knows variables, as in "DB_PASSWORD=…", so each string counts up to its first =.
+  const names = /^\s*[[{]/.test(text)
+    ? [...text.matchAll(/"([^"=]*)[^"]*"/g)].map(([, name]) => name.toLowerCase())
+    : [];
+  return patterns.some((pattern) =>
+    names.some((name) => matches(pattern.toLowerCase(), name) || matches(pattern.toLowerCase(), `/${name}`)),
+  );
 }
 
 export const hasHistory = (key) => Boolean(rulesOf(key)?.history);

@@ -3,6 +3,7 @@
 import { compareView } from "./compare.js";
 import { fill, h } from "./dom.js";
 import { configureFolder, deleteFolder, exportFolder } from "./folder-dialogs.js";
+import { importFolder } from "./folder-import.js";
 import { folderTree } from "./folder-tree.js";
 import { visible } from "./format.js";
 import { historyView, rollBackToTime } from "./history.js";
@@ -79,6 +80,7 @@ export function keys(root, parameters) {
     return [
       prefix === "" ? ["Copy the link", () => copy(location.href)] : ["Copy the prefix", () => copy(prefix)],
       isFolder && ["Export", () => exportFolder(prefix)],
+      isFolder && mayOn("write", prefix) && ["Import", () => importFolder(prefix, reload)],
       prefix !== "" &&
         may("admin") && ["History and secrets", () => configureFolder(prefix, () => reload(true))],
       mayChange && ["Roll back to a time", () => rollBackToTime(prefix, reload)],
@@ -114,7 +116,7 @@ export function keys(root, parameters) {
 
   async function openFolder() {
     const own = place;
-    const { prefix, glob } = place;
+    const { prefix, glob, scope } = place;
     const at = (more) => hash({ prefix, ...more });
     const held = hasFocus(folder) && document.activeElement.id;
     unwatch?.();
@@ -125,15 +127,17 @@ export function keys(root, parameters) {
       glob === ""
         ? [
             ["folder-tab-keys", "Keys", at()],
+            ["folder-tab-all", "All below", at({ scope: "all" })],
             ["folder-tab-history", "History", at({ view: "history" })],
             prefix !== "" && ["folder-tab-compare", "Compare", at({ view: "compare" })],
           ]
         : [
-            ["folder-tab-keys", prefix === "" ? "Matches" : "In this folder", at({ glob })],
-            prefix !== "" && mayScan("") && ["search-all", "In all keys", hash({ glob })],
+            ["folder-tab-keys", "In names", at({ glob })],
+            ["folder-tab-values", "In values", at({ glob, scope: "values" })],
+            prefix !== "" && mayScan("") && ["search-all", "In all folders", hash({ glob, scope })],
           ];
     fill(views, tabs("Views of the folder", links));
-    markCurrent(views.querySelectorAll("a"), `folder-tab-${view.name}`);
+    markCurrent(views.querySelectorAll("a"), `folder-tab-${(view.name === "keys" && scope) || view.name}`);
     // A view that is still loading writes into the element that it was given.
     const body = h("div", { class: view.name === "keys" ? "key-list" : "pane-body" });
     fill(content, body);
@@ -143,7 +147,11 @@ export function keys(root, parameters) {
     if (view.name === "compare") return compareView(body, prefix, view.with);
     const loaded = (token) => {
       if (own === place)
-        unwatch ??= watchKeys(prefix === "" && isPattern(glob) ? glob : `${prefix}*`, token, changed);
+        unwatch ??= watchKeys(
+          prefix === "" && scope === "" && isPattern(glob) ? glob : `${prefix}*`,
+          token,
+          changed,
+        );
     };
     if (view.name === "history") {
       history = historyView(body, { prefix }, reload);
@@ -169,6 +177,9 @@ export function keys(root, parameters) {
 
   function update(wanted) {
     let asked = { prefix: wanted.get("prefix") ?? "", glob: wanted.get("glob") ?? "" };
+    // A search may look in values, and a folder may list all keys below it.
+    const wider = asked.glob === "" ? "all" : "values";
+    asked.scope = wanted.get("scope") === wider ? wider : "";
     const key = wanted.has("escaped") ? unescapeKey(wanted.get("key") ?? "") : wanted.get("key");
     // Users who may not see all keys begin with those that they may see.
     if (asked.prefix === "" && !mayScan("") && readable().length > 0 && !isPattern(asked.glob)) {
@@ -182,6 +193,7 @@ export function keys(root, parameters) {
     const isOther =
       asked.prefix !== place.prefix ||
       asked.glob !== place.glob ||
+      asked.scope !== place.scope ||
       name !== before.name ||
       view.with !== before.with;
     if (isOther) {

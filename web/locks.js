@@ -24,7 +24,9 @@ export function locks(root) {
   const page = (url, list, more) => async (token) => {
     const answer = await get(query(url, { ...more, pageSize: 100, pageToken: token }));
     loadedAt = Date.now();
-    return { rows: answer[list] ?? [], nextToken: answer.nextToken };
+    // Contended locks come before the registrations of services.
+    const rows = (answer[list] ?? []).toSorted((one, other) => Boolean(other.waiting) - Boolean(one.waiting));
+    return { rows, nextToken: answer.nextToken };
   };
   const permission = "the permission inspect on *";
   const holders = table({

@@ -129,10 +129,10 @@ function tiles(status, reports, known) {
         )
       : tile("tile-memory", "Memory", "–", ""),
     backedUp?.lastBackupAtMs
-      ? tile("tile-backup", "Newest backup", ago(backedUp.lastBackupAtMs), on(backedUp))
+      ? tile("tile-backup", "Last backup taken", ago(backedUp.lastBackupAtMs), on(backedUp))
       : tile(
           "tile-backup",
-          "Newest backup",
+          "Last backup taken",
           backedUp ? "None" : "–",
           backedUp && missing > 0 ? `Not known for ${many(missing, "member")}` : "",
         ),

@@ -15,25 +15,31 @@ export function consoleAt(address, route = "") {
   }
 }
 
-/** A refusal for people: what it is, its stable code, what to do; with a way to try again, if there is one. */
-export function problem(refusal, again) {
-  const code = refusal.code ?? "page";
-  return h(
-    "div",
-    { class: "problem", role: "alert", "data-code": code },
+/** The stable code of a refusal and the words of the node, for a search or a report. */
+const details = (refusal) =>
+  h(
+    "details",
+    {},
+    h("summary", {}, "Details"),
     h(
       "p",
-      { class: "problem-title" },
-      h("span", { class: "code" }, code),
+      { class: "problem-detail" },
+      h("span", { class: "code" }, refusal.code ?? "page"),
       " ",
-      refusal.title ?? "The page failed",
+      visible([refusal.title, refusal.detail ?? refusal.message].filter(Boolean).join(": ")),
     ),
-    refusal.message &&
-      refusal.message.toLowerCase() !== refusal.title?.toLowerCase() &&
-      h("p", { class: "problem-detail" }, visible(refusal.message)),
+  );
+
+/** A refusal for people: what has happened and what to do; with a way to try again, if there is one. */
+export function problem(refusal, again) {
+  return h(
+    "div",
+    { class: "problem", role: "alert", "data-code": refusal.code ?? "page" },
+    h("p", { class: "problem-title" }, visible(refusal.sentence ?? "The page has failed.")),
     h("p", {}, refusal.advice ?? "This is a bug in the console. Reload the page."),
     refusal.link && h("p", {}, h("a", { href: refusal.link.href }, refusal.link.text)),
     again && h("button", { type: "button", class: "button", onclick: again }, "Try again"),
+    details(refusal),
   );
 }
 
@@ -55,7 +61,7 @@ export function forbidden(refusal, permission, what) {
     { class: "empty", "data-code": refusal.code },
     h("p", { class: "empty-title" }, `You may not see ${what}`),
     h("p", {}, `You need ${permission}. `, refusal.advice),
-    h("p", { class: "muted" }, h("span", { class: "code" }, refusal.code), " ", refusal.title),
+    details(refusal),
   );
 }
 
@@ -190,20 +196,42 @@ export function checkbox(label, checked, onchange) {
   return { box, node: h("label", { class: "check" }, box, " ", label) };
 }
 
+/** How long a toast offers its button. */
+const OFFER_MS = 15_000;
 let toastTimer = 0;
-/** Says for a moment that something was done. */
-export function toast(text) {
+/** Says for a moment that something was done. With `undo`, it has a button that calls that. */
+export function toast(text, undo) {
   let node = document.getElementById("toast");
   if (node === null) {
-    node = h("div", { id: "toast", class: "toast", "aria-hidden": "true" });
+    node = h("div", { id: "toast", class: "toast" });
     document.body.append(node);
   }
-  node.textContent = text;
+  const hide = () => {
+    node.classList.remove("shown");
+    node.querySelector("button")?.remove();
+  };
+  const take = () => {
+    hide();
+    undo();
+  };
+  // The announcer says the text.
+  fill(node, h("span", { "aria-hidden": "true" }, text), undo && button("Undo", take, { id: "toast-undo" }));
   node.classList.add("shown");
   announce(text);
   clearTimeout(toastTimer);
-  toastTimer = setTimeout(() => node.classList.remove("shown"), Math.max(4000, text.length * 80));
+  toastTimer = setTimeout(hide, undo ? OFFER_MS : Math.max(4000, text.length * 80));
 }
+
+/** Says a refusal that has no place on the page. */
+export const toastProblem = (refusal) => toast(`${visible(refusal.sentence)} ${refusal.advice}`);
+
+/** A list to choose from: each option has its value and its text. */
+export const select = (options, chosen, attributes) =>
+  h(
+    "select",
+    attributes,
+    options.map(([value, text]) => h("option", { value, selected: value === chosen }, text)),
+  );
 
 /** Has a control show that it is at work until `task` ends. It is not disabled: that would take the focus away from it. */
 export async function busy(control, task) {

@@ -1,9 +1,9 @@
 // A change of many keys: the node makes a plan, the user reads it, and the node executes exactly that plan.
 
-import { post } from "./api.js";
+import { get, post, query } from "./api.js";
 import { changeDifference } from "./diff.js";
 import { h } from "./dom.js";
-import { many, visible, whole } from "./format.js";
+import { ago, many, visible, whole } from "./format.js";
 import { keyFields } from "./key-bytes.js";
 import { messageInput } from "./key-edit.js";
 import { badge, button, confirm, dialog, dialogActions, field, loading, problem, toast } from "./parts.js";
@@ -11,8 +11,6 @@ import { badge, button, confirm, dialog, dialogActions, field, loading, problem,
 /** Changes that are listed, and how many of them may be there for all to begin open. */
 const LISTED_MAX = 200;
 const OPEN_MAX = 6;
-/** The refusals that `force` overrides. */
-const FORCES = { "SRV-108": "Overwrite the later changes", "SRV-109": "Skip keys without old values" };
 
 export const causeBadge = (cause) =>
   badge(cause.replace("-", " "), { created: "good", updated: "accent", deleted: "warn" }[cause]);
@@ -48,10 +46,47 @@ export function changeList(changes, name = visible) {
     );
 }
 
-/** `request` is the source of `POST /v1/apply`. With `typed`, the user has to type that name first. */
-export function planDialog({ title, request, label, note, typed, done }) {
-  const source = { ...request, ...keyFields(request.key), binaryKeys: true };
-  const ask = (plan, force) => {
+/** The text of a short value in a plan or a history; undefined for any other. */
+const brief = (shown) => (/^.{1,40}$/.test(shown?.text ?? "") ? visible(shown.text) : undefined);
+
+/** Says who has changed the keys of an undo since its revision. */
+async function laterChange({ undoRevision, key, prefix }, plan) {
+  const scope = key === undefined ? { prefix } : keyFields(key);
+  const { changes = [] } = await get(query("/v1/history", { ...scope, binaryKeys: true }));
+  const planned = (change) => plan.changes?.find((one) => one.key === change.key);
+  const last = changes.find((change) => BigInt(change.revision) > BigInt(undoRevision) && planned(change));
+  if (last === undefined)
+    return "Some of these keys were changed again. The undo takes back the later changes too.";
+  const values = [last.before, last.after, planned(last).after].map(brief);
+  return [
+    h("strong", {}, `${visible(last.key)} was ${last.after ? "changed again" : "deleted"}`),
+    ` ${ago(last.timeMs)}${last.user ? ` by ${visible(last.user)}` : ""}`,
+    values[0] && values[1] && `, from ${values[0]} to ${values[1]}`,
+    `. Undoing revision ${undoRevision} `,
+    values[2]
+      ? `sets it to ${values[2]}, and takes back the later changes.`
+      : "takes back the later changes too.",
+  ];
+}
+
+export const undo = (request, done) =>
+  planDialog({ title: `Undo revision ${request.undoRevision}?`, label: "Undo", request, done });
+
+/** The newest recorded change of `{key}` or `{prefix}`; undefined without one. */
+export async function lastChange({ key, prefix }) {
+  const scope = { prefix, ...keyFields(key), binaryKeys: true, pageSize: 1, keysOnly: true };
+  return (await get(query("/v1/history", scope))).changes?.[0];
+}
+
+/** Sends an ApplyRequest. */
+const applyKeys = (request) => post("/v1/apply", { ...request, ...keyFields(request.key), binaryKeys: true });
+
+/**
+ * `send` takes `request` with the fields that all plans have, and returns the plan. With `typed`, the user has to type
+ * that name first. `prepare` runs after the user has agreed, before the change.
+ */
+export function planDialog({ title, request, label, note, notice, typed, done, prepare, send = applyKeys }) {
+  const ask = (plan, force, warning) => {
     const counts = ["created", "updated", "deleted"]
       .map((cause) => [Number(plan[`${cause}Count`] ?? 0), cause])
       .filter(([count]) => count > 0);
@@ -62,13 +97,16 @@ export function planDialog({ title, request, label, note, typed, done }) {
     const message = messageInput();
     message.control.removeAttribute("autofocus");
     const total = counts.reduce((sum, [count]) => sum + count, 0);
+    const isRecorded = Number(plan.unrecordedCount ?? 0) < total;
     confirm({
       title,
       label,
       typed,
       kind: "wide",
-      danger: Boolean(typed || force),
+      danger: Boolean(typed),
       text: [
+        warning && h("p", { class: "banner warn", id: "plan-later" }, warning),
+        notice && h("p", { class: "banner note" }, notice),
         h(
           "p",
           {},
@@ -79,10 +117,6 @@ export function planDialog({ title, request, label, note, typed, done }) {
           ),
           `, in one step. ${note ?? ""}`,
         ),
-        force &&
-          !request.force &&
-          request.undoRevision &&
-          h("p", { class: "banner warn" }, "This also takes back the later changes of these keys."),
         plan.unrecordedCount &&
           h(
             "p",
@@ -97,41 +131,45 @@ export function planDialog({ title, request, label, note, typed, done }) {
             `Left as they are, because they have a lease or no history has their old values: ${many(plan.skippedCount, "key")}. ${(plan.skippedKeys ?? []).slice(0, OPEN_MAX).map(visible).join(", ")}`,
           ),
         h("div", { class: "changes-box", id: "plan-changes" }, changeList(plan.changes ?? [])),
-        Number(plan.unrecordedCount ?? 0) < total && field(message.label, message.control),
+        isRecorded && field(message.label, message.control),
       ],
-      act: () =>
-        post("/v1/apply", {
-          ...source,
-          force,
-          expectedPlan: plan.planId,
-          message: message.control.value,
-          keysOnly: true,
-        }),
-      done() {
-        toast(`${many(total, "key")} changed`);
+      async act() {
+        await prepare?.();
+        const expected = { expectedPlan: plan.planId, message: message.control.value, keysOnly: true };
+        return send({ ...request, force, ...expected });
+      },
+      done({ revision, prefix }) {
+        const takeBack = () => undo({ undoRevision: revision, prefix }, done);
+        toast(`${many(total, "key")} changed`, isRecorded && takeBack);
         done();
       },
     });
   };
   dialog(title, ({ show, close, state }) => {
-    async function makePlan(force) {
+    async function makePlan(force, hasLaterChanges) {
       show(loading("Making the plan"));
       try {
-        const plan = await post("/v1/apply", { ...source, force, validateOnly: true });
+        const plan = await send({ ...request, force, validateOnly: true });
+        const warning = hasLaterChanges && (await laterChange(request, plan));
         // After the focus has returned, so that the next dialog returns it to the same place.
-        state.closed = () => setTimeout(() => ask(plan, force));
+        state.closed = () => setTimeout(() => ask(plan, force, warning));
         close();
       } catch (refusal) {
-        const override = !force && request.entries === undefined && FORCES[refusal.code];
+        // An undo of an older change is an ordinary question.
+        if (!force && request.undoRevision && refusal.code === "SRV-108") return makePlan(true, true);
+        const maySkip = !force && request.entries === undefined && refusal.code === "SRV-109";
         show(
           problem(refusal),
           dialogActions(
             button("Close", close),
-            override && button(override, () => makePlan(true), { id: "plan-force" }),
+            maySkip &&
+              button("Skip keys without old values", () => makePlan(true, Boolean(request.undoRevision)), {
+                id: "plan-force",
+              }),
           ),
         );
       }
     }
-    void makePlan(request.force);
+    void makePlan(request.force, false);
   });
 }

@@ -86,6 +86,19 @@ impl Caller {
         })
     }
 
+    /// When each of these listed backups was taken, in unix milliseconds; none without a readable manifest.
+    pub fn backup_times(&mut self, paths: Vec<String>) -> CallFuture<'_, Vec<Option<u64>>> {
+        Box::pin(async move {
+            self.check_permission(OperationKind::ListBackups)?;
+            let read = move |dir: &BackupDir, _: &str, _: ContinueCheck<'_>| {
+                // One damaged file must not hide the list. Its verification says what is wrong.
+                let time_of = |path: &String| Some(dir.open(path).ok()?.manifest().ok()??.created_at_ms());
+                Ok(paths.iter().map(time_of).collect())
+            };
+            self.gateway.with_file(&Text::new(), FileWork::Local, read).await
+        })
+    }
+
     /// Writes a backup into the backup directory.
     pub fn create_backup(&mut self, path: Text, scope: Scope) -> CallFuture<'_, Summary> {
         let kind = match scope {

@@ -22,7 +22,13 @@ pub(crate) async fn list(auth: RequestAuth, request: ListBackupsRequest) -> Resu
     let mut caller = auth.identify().await?;
     let backups = caller.backups().await?;
     let (items, next_token) = page(backups, |backup| &backup.path, request.page);
-    let backups = items.into_iter().map(|backup| Backup {
+    let times = if request.details {
+        caller.backup_times(items.iter().map(|backup| backup.path.clone()).collect()).await?
+    } else {
+        vec![None; items.len()]
+    };
+    let backups = items.into_iter().zip(times).map(|(backup, created_at_ms)| Backup {
+        created_at_ms: created_at_ms.unwrap_or(0),
         name: backup.path,
         size_bytes: backup.size_bytes,
         modified_at_ms: backup.modified_at_ms,

@@ -69,13 +69,22 @@ impl BackupReader {
     pub fn check(&self, now_ms: u64, should_continue: ContinueCheck<'_>) -> Result<Checked, BackupError> {
         let checked = dump::check(self.content(should_continue), now_ms)
             .map_err(|error| backup_error(error, should_continue))?;
-        if let Some(manifest) = &self.manifest {
-            let mut bytes = Vec::new();
-            let reader = PositionedReader { file: manifest, offset: 0, should_continue: &|| true };
-            reader.take(MANIFEST_BYTES_MAX).read_to_end(&mut bytes)?;
-            Manifest::parse(&bytes)?.verify(&checked.summary)?;
+        if let Some(manifest) = self.manifest()? {
+            manifest.verify(&checked.summary)?;
         }
         Ok(checked)
+    }
+
+    /// Its manifest, which is not compared with the document here.
+    ///
+    /// # Errors
+    /// When that cannot be read, or is invalid.
+    pub fn manifest(&self) -> Result<Option<Manifest>, BackupError> {
+        let Some(file) = &self.manifest else { return Ok(None) };
+        let mut bytes = Vec::new();
+        let reader = PositionedReader { file, offset: 0, should_continue: &|| true };
+        reader.take(MANIFEST_BYTES_MAX).read_to_end(&mut bytes)?;
+        Ok(Some(Manifest::parse(&bytes)?))
     }
 
     /// Passes the entries of the checked document to `each`, in their order, expired ones included, until it returns

@@ -62,6 +62,12 @@ impl Manifest {
         }
     }
 
+    /// When the backup was taken, in unix milliseconds.
+    #[must_use]
+    pub fn created_at_ms(&self) -> u64 {
+        self.created_at_ms
+    }
+
     /// The text of the manifest file.
     #[must_use]
     pub fn to_json(&self) -> String {

@@ -41,6 +41,7 @@ impl Appearance {
     pub(crate) const DARK: Self = Self { name: "dark", width: 1440, height: 900, is_dark: true };
     pub(crate) const MIDDLE: Self = Self { name: "middle", width: 1024, height: 768, is_dark: false };
     pub(crate) const NARROW: Self = Self { name: "narrow", width: 390, height: 844, is_dark: false };
+    pub(crate) const NARROW_DARK: Self = Self { name: "narrow dark", is_dark: true, ..Self::NARROW };
 }
 
 /// A command that only chromedriver has.
@@ -236,11 +237,11 @@ impl Browser {
         self.until(&format!("no {selector}"), &format!("!document.querySelector({})", json!(selector)));
     }
 
-    /// Waits until an element contains a text.
+    /// Waits until an element contains a text. A space that does not break counts as a space.
     #[track_caller]
     pub(crate) fn await_text(&self, selector: &str, text: &str) {
         let expression =
-            format!("document.querySelector({})?.textContent.includes({})", json!(selector), json!(text));
+            format!("document.querySelector({})?.textContent.replaceAll('\\xa0', ' ').includes({})", json!(selector), json!(text));
         self.until(&format!("{selector} shows {text:?}"), &expression);
     }
 

@@ -14,9 +14,9 @@ use crate::browser::Browser;
 use crate::measurement::print_measurement;
 use crate::{ADMIN, SingleNode, log_in};
 
-/// All that is loaded, in bytes, and in how many requests.
-const WEIGHT_MAX: u64 = 300_000;
-const FILES_MAX: usize = 50;
+/// The bytes on the wire of a first page with its login, and the files of all pages.
+const FIRST_PAGE_BYTES_MAX: u64 = 120_000;
+const FILES_MAX: usize = 70;
 
 /// Keys of a large space, and how many pages of them are opened.
 const KEYS: usize = 100_000;
@@ -52,22 +52,34 @@ fn the_page_loads_few_files_and_bytes() {
         print_measurement("first paint", paint.as_f64().unwrap(), "ms");
     }
     log_in(browser, ADMIN);
-    for page in ["overview", "keys", "flags", "locks", "cluster", "backups", "access", "audit", "config"] {
+    let files = || -> Vec<(String, u64)> {
+        let found = browser.script(
+            "return performance.getEntriesByType('navigation').concat(performance.getEntriesByType('resource'))\
+             .filter((one) => !new URL(one.name).pathname.startsWith('/v1/'))\
+             .map((one) => [one.name, one.transferSize])",
+            &[],
+        );
+        serde_json::from_value(found).unwrap()
+    };
+    // A link can make any page the first. The last round leaves all files loaded.
+    let pages = ["overview", "keys", "flags", "locks", "cluster", "backups", "access", "account", "audit", "config"];
+    for page in pages {
+        browser.route(&format!("#/{page}"));
+        browser.chromium("Network.clearBrowserCache", &json!({}));
+        browser.reload();
+        browser.await_element("#page-title");
+        let bytes: u64 = files().iter().map(|(_, bytes)| bytes).sum();
+        print_measurement(&format!("transferred for {page}"), f64::from(u32::try_from(bytes).unwrap()) / 1000.0, "kB");
+        assert!((20_000..=FIRST_PAGE_BYTES_MAX).contains(&bytes), "{page}: {bytes} bytes");
+    }
+    for page in pages {
         browser.route(&format!("#/{page}"));
     }
-    let files = browser.script(
-        "return performance.getEntriesByType('navigation').concat(performance.getEntriesByType('resource'))\
-         .filter((one) => !new URL(one.name).pathname.startsWith('/v1/'))\
-         .map((one) => [one.name, one.decodedBodySize])",
-        &[],
-    );
-    let files = files.as_array().unwrap();
+    let files = files();
     assert!((10..FILES_MAX).contains(&files.len()), "{files:?}");
-    for file in files {
-        assert!(file[0].as_str().unwrap().starts_with(&node.url()), "{file} is the node's own");
+    for (address, _) in files {
+        assert!(address.starts_with(&node.url()), "{address} is the node's own");
     }
-    let weight: u64 = files.iter().map(|file| file[1].as_u64().unwrap()).sum();
-    assert!(weight < WEIGHT_MAX, "{weight} bytes");
 }
 
 /// Prints the processor load of the node, if `bench/console` has set the time to measure.
@@ -97,6 +109,7 @@ fn an_idle_page_sends_no_requests() {
     measure_load(&node, "with the overview");
     browser.route("#/audit");
     browser.await_text("#audit-scope", "--audit-commands");
+    browser.click("main input[value=live] + span");
     let before = browser.script(&format!("return {REQUESTS}"), &[]);
     for role in ["one", "two", "three"] {
         node.call("POST", "/v1/roles", &json!({ "name": role }).to_string());

@@ -37,6 +37,7 @@ fn the_console_works_over_tls() {
     assert_eq!(cookie["sameSite"], "Strict", "{cookies}");
     // Both streams, changes and files go over the one connection.
     browser.route("#/audit");
+    browser.click("main input[value=live] + span");
     browser.click("#audit-routine");
     browser.await_text("main tbody", "auth");
     browser.route("#/keys");

@@ -51,9 +51,9 @@ fn a_change_has_its_author_and_can_be_restored(node: &SingleNode) {
     browser.await_texts(".history strong", &["vaylix"; 3]);
     // An undo does not overwrite a later change unasked.
     browser.pick(&revision(2), "Undo");
-    browser.await_element("dialog .problem[data-code='SRV-108']");
-    browser.click("#plan-force");
-    browser.await_text("dialog", "also takes back the later changes");
+    browser.await_text("#plan-later", "prod/level was changed again just now by vaylix, from debug to trace.");
+    browser.await_text("#plan-later", "sets it to info");
+    browser.await_none("dialog .problem");
     browser.await_texts("#plan-changes :is(del, ins)", &["trace", "info"]);
     browser.click("dialog .icon-button");
     browser.pick(&revision(2), "Restore this version");
@@ -124,12 +124,13 @@ fn secrets_stay_masked_until_they_are_revealed(node: &SingleNode) {
     browser.click("#key-reveal");
     browser.await_element("#key-masked");
     assert!(!is_shown());
-    // An edit that is left before the secret has arrived leaves no draft.
-    let leave = "document.querySelector('#key-edit').click(); document.querySelector('#key-close').click()";
-    browser.script(leave, &[]);
-    browser.await_none("#key-menu");
-    browser.click(".key-link[title='prod/password']");
+    // A new value shows neither the old one nor itself.
+    browser.click("#key-replace");
+    browser.type_into("#secret-text", "hunter2 again");
+    browser.click(SUBMIT);
+    await_value(node, "prod/password", Some("hunter2 again"));
     browser.await_element("#key-masked");
+    assert!(!is_shown());
     browser.pick("#key-menu", "Rename");
     browser.type_into("#new-key", "prod/password-old");
     browser.click(SUBMIT);

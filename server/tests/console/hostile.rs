@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::net::TcpListener;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use vaylix_testkit::http;
 
 use crate::{PASSWORD, SingleNode, edit, encoded, log_in, save, until};
@@ -24,7 +24,16 @@ fn stored_text_is_never_run_as_markup() {
     let node = SingleNode::start(&[]);
     let browser = &node.browser;
     node.call("POST", "/v1/prefixes", r#"{"prefix":"nested:"}"#);
-    for attack in ATTACKS {
+    node.call("POST", "/v1/prefixes", r#"{"prefix":"flags/","flags":"set"}"#);
+    for (number, attack) in ATTACKS.into_iter().enumerate() {
+        let post = |path: &str, body: Value| node.call("POST", path, &body.to_string());
+        let name = format!("flag-{number}");
+        let variants = [attack, "other"].map(|name| json!({ "name": name, "valueJson": json!(name).to_string() }));
+        post("/v1/flags", json!({ "name": name, "description": attack, "variants": variants }));
+        let condition = json!({ "property": attack, "operator": "equals", "valuesJson": [json!(attack).to_string()] });
+        post("/v1/flags/add-rule", json!({ "name": name, "condition": condition, "variant": attack }));
+        post("/v1/tokens", json!({ "user": crate::ADMIN.0, "name": attack }));
+        post("/v1/quotas", json!({ "prefix": attack, "quotaBytes": "100000" }));
         node.set(attack, attack.as_bytes());
         node.apply(attack, &[(&format!("nested:{attack}:x"), &json!({ "a": attack }).to_string())]);
         let user = json!({ "name": attack, "password": PASSWORD });
@@ -46,7 +55,13 @@ fn stored_text_is_never_run_as_markup() {
         assert_eq!(browser.script("return window.broken ?? 0", &[]), 0, "{route}");
         assert_eq!(browser.script(strange, &[]), 0, "{route}");
     };
-    for attack in ATTACKS {
+    for (number, attack) in ATTACKS.into_iter().enumerate() {
+        browser.route(&format!("#/flags?set=set&flag=flag-{number}"));
+        browser.await_text(".rules", attack);
+        browser.await_text(".flag-changes", attack);
+        browser.click("#flag-preview");
+        browser.await_text("dialog", attack);
+        check("flag");
         let key = encoded(attack);
         for route in [
             format!("#/keys?key={key}"),
@@ -56,6 +71,8 @@ fn stored_text_is_never_run_as_markup() {
             format!("#/keys?tab=history&key={}", encoded(&format!("nested:{attack}:x"))),
             format!("#/keys?prefix=nested%3A&view=compare&with={key}"),
             format!("#/flags?set={key}"),
+            format!("#/flags?set=set&flag={key}"),
+            format!("#/access?tab=tokens&user={key}"),
             format!("#/access?tab=rights&user={key}"),
             format!("#/access?tab={key}"),
             format!("#/{key}"),
@@ -70,6 +87,10 @@ fn stored_text_is_never_run_as_markup() {
     for (route, sign) in [
         ("#/access?tab=users", "users"),
         ("#/access?tab=roles", "roles"),
+        ("#/access?tab=tokens", "tokens"),
+        ("#/access?tab=usage", "usage"),
+        ("#/flags", "flags"),
+        ("#/keys?glob=broken&scope=values", "values"),
         ("#/audit", "audit"),
         ("#/keys?glob=broken", "keys"),
         ("#/keys?prefix=nested%3A&view=history", "history"),

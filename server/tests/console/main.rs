@@ -3,12 +3,16 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod access;
+mod archive;
+mod audit;
 mod binary_keys;
 mod browser;
 mod cost;
 mod encrypted;
 mod finding;
 mod flags;
+mod folders;
 mod history;
 mod hostile;
 mod page_data;
@@ -135,8 +139,12 @@ struct Scene {
 
 impl Scene {
     fn start() -> Self {
+        Self::with_flags(&[])
+    }
+
+    fn with_flags(flags: &[&str]) -> Self {
         let lock = lock_browser();
-        let cluster = Cluster::start(3, &ELECTIONS_UNDER_LOAD).unwrap();
+        let cluster = Cluster::start(3, &[&ELECTIONS_UNDER_LOAD, flags].concat()).unwrap();
         let leader = cluster.await_leader(TIMEOUT).unwrap();
         cluster.await_caught_up(TIMEOUT).unwrap();
         Self { console: Console::at(cluster.server(leader).unwrap()), cluster, leader, _lock: lock }

@@ -1,8 +1,5 @@
 //! The pages show the current data: members, charts, events, settings.
 
-use std::fs::Permissions;
-use std::os::unix::fs::PermissionsExt as _;
-
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use vaylix_testkit::fantoccini::key::Key;
@@ -66,28 +63,6 @@ fn the_overview_of_a_follower_shows_the_whole_cluster() {
     until("the members as they are", || (browser.script(ROWS, &[]) == members).then_some(()));
 }
 
-#[test]
-#[ignore = "needs chromium: tests/slow runs it"]
-fn the_overview_shows_the_archive_and_its_last_drill() {
-    let folder = TempDir::new().unwrap();
-    let (store, key) = (folder.path().join("store"), folder.path().join("key"));
-    std::fs::create_dir(&store).unwrap();
-    std::fs::write(&key, "7c1e94d0b35a68f2".repeat(4)).unwrap();
-    std::fs::set_permissions(&key, Permissions::from_mode(0o600)).unwrap();
-    let location = format!("file://{}", store.display());
-    let node = SingleNode::logged_in(&["--archive", &location, "--archive-key-file", key.to_str().unwrap()]);
-    let browser = &node.browser;
-    browser.await_text("#tile-drill", "Passed");
-    browser.await_text("#tile-archive + dd", "Reaches back");
-    browser.save_screenshot("archive");
-    // Nothing can be written below a file.
-    std::fs::rename(&store, folder.path().join("moved")).unwrap();
-    std::fs::write(&store, "").unwrap();
-    node.set("key", b"value");
-    browser.await_text("#tile-archive", "Failing");
-    browser.await_text(".glance", "The archive fails");
-}
-
 /// Empties a field by keys, so that the page notices it.
 fn empty(browser: &Browser, field: &str) {
     browser.type_into(field, &format!("x{}", char::from(Key::Backspace)));
@@ -117,7 +92,6 @@ fn the_audit_log_is_filtered() {
     fail("absent");
     browser.route("#/audit");
     browser.await_text("#audit-scope", "are not logged");
-    browser.click("main input[value=past] + span");
     let filter = |cells: &str, wanted: &str| {
         until(&format!("{cells} say {wanted}"), || {
             (browser.text("main .more").contains("No older events")
@@ -127,7 +101,7 @@ fn the_audit_log_is_filtered() {
     };
     // The newest event comes first, and logins that succeeded do not hide the others.
     browser.await_text("main .more", "No older events");
-    assert_eq!(browser.texts("td[data-label=Event]")[..2], ["auth", "rbac_create_user"]);
+    assert_eq!(browser.texts("td[data-label=Event]")[..2], ["Failed to log in as absent", "Created the user ann"]);
     browser.type_into("#audit-type", "auth");
     filter("td[data-label=Status] .badge", "error");
     browser.click("#audit-routine");
@@ -136,10 +110,10 @@ fn the_audit_log_is_filtered() {
     empty(browser, "#audit-type");
     // A failed login under a name belongs to the events of that name.
     browser.type_into("#audit-user", "absent");
-    filter("td.details", "username=absent");
+    filter("td[data-label=Event]", "Failed to log in as absent");
     empty(browser, "#audit-user");
     browser.type_into("#audit-type", "RBAC");
-    filter("td[data-label=Event]", "rbac_create_user");
+    filter("td.details summary", "rbac_create_user");
     empty(browser, "#audit-type");
     browser.choose("#audit-status", "error");
     filter("td[data-label=Status] .badge", "error");

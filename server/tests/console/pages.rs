@@ -3,10 +3,11 @@
 use serde_json::{Value, json};
 use vaylix_testkit::fantoccini::key::Key;
 
+use crate::archive::Store;
 use crate::browser::{Appearance, Browser};
 use crate::{PASSWORD, Scene, SingleNode};
 
-const PAGES: [(&str, &str, &str); 15] = [
+const PAGES: [(&str, &str, &str); 20] = [
     ("overview", "#/overview", ".member progress"),
     ("keys", "#/keys", "main tbody tr"),
     ("key", "#/keys?prefix=app%3A&key=app%3Alimits", "#key-value"),
@@ -14,11 +15,16 @@ const PAGES: [(&str, &str, &str); 15] = [
     ("folder history", "#/keys?prefix=app%3A&view=history", ".history .change"),
     ("comparison", "#/keys?prefix=app%3A&view=compare&with=lease%3A", "#compare-counts"),
     ("flags", "#/flags", "main [role=switch]"),
+    ("flag", "#/flags?set=shop&flag=new-checkout", ".flag-changes"),
+    ("search in values", "#/keys?glob=payments&scope=values", "main mark"),
     ("locks", "#/locks", "main .empty"),
     ("cluster", "#/cluster", "#drain"),
-    ("backups", "#/backups", "main tbody tr"),
+    ("backups", "#/backups", "#tile-window"),
     ("users", "#/access?tab=users", "main tbody tr"),
     ("roles", "#/access?tab=roles", "main tbody tr"),
+    ("tokens", "#/access?tab=tokens", "main tbody tr"),
+    ("usage", "#/access?tab=usage", "main progress"),
+    ("account", "#/account", "main tbody tr"),
     ("rights", "#/access?tab=rights&user=reporter", "main tbody tr"),
     ("audit", "#/audit", "main tbody tr"),
     ("config", "#/config", "main tbody tr"),
@@ -95,13 +101,13 @@ return boxes.flatMap(([name, box], at) => boxes.slice(at + 1).filter(([, other])
 #[test]
 #[ignore = "needs chromium: tests/slow runs it"]
 fn every_page_fits_and_is_accessible_in_every_theme() {
-    let scene = Scene::start();
+    let store = Store::new();
+    let scene = Scene::with_flags(&store.flags());
     let browser = &scene.browser;
     scene.user("reporter", &[("read", "report:*"), ("write", "report:draft:*")]);
     scene.call("POST", "/v1/prefixes", r#"{"prefix":"app:"}"#);
     scene.call("POST", "/v1/prefixes", r#"{"prefix":"flags/shop/","flags":"shop"}"#);
-    scene.call("POST", "/v1/flags", r#"{"name":"new-checkout"}"#);
-    scene.call("POST", "/v1/flags/rollout", r#"{"name":"new-checkout","percent":30}"#);
+    add_flags_tokens_and_quotas(&scene);
     scene.set("app:express", b"true");
     scene.set("app:limits", br#"{"perMinute":500}"#);
     scene.set(
@@ -122,7 +128,7 @@ fn every_page_fits_and_is_accessible_in_every_theme() {
         assert_eq!(unnamed_elements(browser), Vec::<String>::new());
     }
     crate::log_in(browser, crate::ADMIN);
-    for appearance in [Appearance::LIGHT, Appearance::DARK, Appearance::NARROW] {
+    for appearance in [Appearance::LIGHT, Appearance::DARK, Appearance::NARROW_DARK, Appearance::NARROW] {
         browser.set_appearance(appearance);
         for (name, route, sign) in PAGES {
             browser.route(route);
@@ -135,11 +141,6 @@ fn every_page_fits_and_is_accessible_in_every_theme() {
             assert_eq!(browser.script(LOW_CONTRAST, &[]), json!([]), "{label} can be read");
             assert_eq!(browser.script(OVERLAPPING, &[]), json!([]), "{label}");
         }
-        // The past has more fields than what is live.
-        browser.route("#/audit");
-        browser.click("main input[value=past] + span");
-        browser.await_text("main .more", "No older events");
-        assert_eq!(browser.script(OVERLAPPING, &[]), json!([]), "the past, {}", appearance.name);
     }
     // A narrow window has all pages behind a button.
     browser.click("#nav-open");
@@ -153,6 +154,29 @@ fn every_page_fits_and_is_accessible_in_every_theme() {
         browser.console_errors().into_iter().filter(|error| !error.contains("status of 401")).collect();
     assert_eq!(errors, Vec::<String>::new());
     assert!(!browser.text("body").contains(PASSWORD));
+}
+
+fn add_flags_tokens_and_quotas(scene: &Scene) {
+    let post = |path: &str, body: Value| scene.call("POST", path, &body.to_string());
+    let name = "new-checkout";
+    let rule = |property: &str, operator: &str, values: &[&str]| {
+        let values: Vec<_> = values.iter().map(|value| json!(value).to_string()).collect();
+        let condition = json!({ "property": property, "operator": operator, "valuesJson": values });
+        post("/v1/flags/add-rule", json!({ "name": name, "condition": condition }))
+    };
+    post("/v1/flags", json!({ "name": name, "description": "Pay on one page, with a wallet" }));
+    rule("email", "ends_with", &["@example.com"]);
+    post("/v1/flags/rollout", json!({ "name": name, "percent": 5 }));
+    rule("country", "one_of", &["DE", "FR"]);
+    post("/v1/flags/rollout", json!({ "name": name, "percent": 30, "message": "No new errors at 5 %" }));
+    post("/v1/flags", json!({ "name": "gift-cards", "description": "Sell gift cards in the cart" }));
+    post("/v1/flags/rollout", json!({ "name": "gift-cards", "percent": 10 }));
+    post("/v1/flags/pause", json!({ "name": "gift-cards" }));
+    let variants = ["grid", "list", "cards"].map(|name| json!({ "name": name, "valueJson": json!(name).to_string() }));
+    post("/v1/flags", json!({ "name": "search-layout", "variants": variants }));
+    post("/v1/tokens", json!({ "user": "reporter", "name": "nightly report", "ttlMs": "432000000" }));
+    post("/v1/tokens", json!({ "user": crate::ADMIN.0, "name": "deploy pipeline" }));
+    post("/v1/quotas", json!({ "prefix": "app:", "quotaBytes": "16384" }));
 }
 
 fn names_and_columns_fit_into_a_middle_window(scene: &Scene) {

@@ -25,7 +25,9 @@ fn logging_in_and_out() {
     browser.type_into("#login-password", "wrong");
     browser.click("#login-submit");
     // The code can be read, and what to do.
-    browser.until("what is wrong", "document.querySelector('.problem')?.innerText.includes('SRV-008')");
+    // The sentence comes first, and the code is under Details.
+    browser.await_texts(".problem > :first-child", &["The name or the password is wrong."]);
+    browser.await_text(".problem details:not([open])", "SRV-008");
     browser.await_text(".problem", "Check the name and the password.");
     log_in(browser, ADMIN);
     // The member comes with the first event.
@@ -403,6 +405,7 @@ fn a_backup_is_downloaded_uploaded_and_restored() {
     browser.await_text("main", "No backups");
     browser.click("#backup-new");
     browser.type_into("#backup-name", "daily.json");
+    browser.click("#backup-prefixes");
     browser.click(SUBMIT);
     browser.pick(&actions("daily.json"), "Verify");
     browser.await_text("#outcome", "whole");
@@ -423,7 +426,8 @@ fn a_backup_is_downloaded_uploaded_and_restored() {
     node.set("kept", b"after");
     node.set("new", b"after");
     browser.pick(&actions("again.json"), "Restore");
-    browser.await_text("#restore-count", "1");
+    browser.await_texts("#restore-count", &["1"]);
+    browser.await_texts("#restore-deleted", &["1"]);
     browser.await_text("dialog .restore-warning", "no secret is masked");
     // Not by mistake: the name has to be typed.
     assert_eq!(browser.script("return document.querySelector('dialog .danger').disabled", &[]), true);
@@ -570,7 +574,7 @@ fn users_roles_and_permissions_are_managed() {
     browser.await_text("#rights-verdict", "reporter may not read");
     // Sessions are listed, and can be ended.
     browser.click("#tab-sessions");
-    browser.await_text("main", "token");
+    browser.await_text("main", "browser or HTTP login");
     browser.await_text("main td[data-label=From]", "127.0.0.1:");
     // The audit log has all of it, and its chain holds.
     browser.route("#/audit");
@@ -578,6 +582,7 @@ fn users_roles_and_permissions_are_managed() {
     browser.click("#audit-verify");
     browser.await_text("#audit-verdict", "holds");
     // What happens now appears by itself.
+    browser.click("main input[value=live] + span");
     node.call("POST", "/v1/roles", r#"{"name":"while-watching"}"#);
     browser.await_text("main", "role=while-watching");
     browser.route("#/config");

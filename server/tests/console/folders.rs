@@ -1,0 +1,100 @@
+//! Jobs on a whole folder: import, search in values, all keys below it, deletion and its undo, copies of secrets.
+
+use tempfile::TempDir;
+
+use crate::{CONFIRM, PASSWORD, SUBMIT, SingleNode, log_in};
+
+#[test]
+#[ignore = "needs chromium: tests/slow runs it"]
+fn a_folder_is_imported_searched_deleted_and_brought_back() {
+    let node = SingleNode::logged_in(&[]);
+    node.call("POST", "/v1/prefixes", r#"{"prefix":"shop/","addSecrets":["*password"]}"#);
+    a_file_is_imported_as_planned(&node);
+    values_are_searched_without_secrets(&node);
+    a_deleted_folder_comes_back(&node);
+    a_copy_of_a_secret_stays_masked(&node);
+}
+
+fn a_file_is_imported_as_planned(node: &SingleNode) {
+    let browser = &node.browser;
+    node.apply("", &[("shop/old", "1"), ("shop/password", "db1.internal is no secret, but this is")]);
+    browser.route("#/keys?prefix=shop%2F");
+    browser.pick("#folder-menu", "Import");
+    for (text, problem) in [("a: 1", "This is not valid JSON"), (r#"{"a":{"b":1},"a/b":2}"#, "twice"), ("{}", "has no keys")] {
+        browser.type_into("#import-text", text);
+        browser.click(SUBMIT);
+        browser.await_text("dialog .problem-title", problem);
+    }
+    browser.type_into("#import-text", " ");
+    // As PowerShell saves it.
+    let document = r#"{"db": {"host": "DB1.internal", "id": 12345678901234567890, "x": {"y": null}},
+                       "tags": ["é", {"a": 1.10}], "none": {}, "on": true}"#;
+    let bytes: Vec<u8> = format!("\u{feff}{document}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let folder = TempDir::new().unwrap();
+    let file = folder.path().join("shop.json");
+    std::fs::write(&file, bytes).unwrap();
+    browser.choose_file("#import-file", &file);
+    browser.click("#import-prune");
+    browser.click(SUBMIT);
+    browser.await_texts("#plan-counts", &["6 keys to create, 1 key to delete"]);
+    browser.click(SUBMIT);
+    browser.await_text("#toast", "7 keys changed");
+    let values = ["db/id", "db/x/y", "tags", "none", "on"].map(|name| node.get(&format!("shop/{name}")).unwrap());
+    assert_eq!(values, ["12345678901234567890", "", r#"["é",{"a":1.10}]"#, "{}", "true"].map(Vec::from));
+    browser.click("#folder-tab-all");
+    browser.await_texts(".key-link", &["db/host", "db/id", "db/x/y", "none", "on", "password", "tags"]);
+}
+
+fn values_are_searched_without_secrets(node: &SingleNode) {
+    let browser = &node.browser;
+    // More than one request examines.
+    for number in 0..50 {
+        node.set(&format!("large/{number}"), &vec![b'x'; 200_000]);
+    }
+    let first = node.call("GET", "/v1/keys?valueContains=db1.", "");
+    assert!(first.get("keys").is_none() && first["nextToken"].is_string(), "{first}");
+    browser.route("#/keys?glob=db1.");
+    browser.await_text("main", "No key matches");
+    browser.click("#folder-tab-values");
+    browser.await_texts(".key-link", &["shop/db/host"]);
+    browser.await_texts("main mark", &["DB1."]);
+}
+
+fn a_deleted_folder_comes_back(node: &SingleNode) {
+    let browser = &node.browser;
+    browser.route("#/keys?prefix=shop%2Fdb%2F");
+    for undo in ["#toast-undo", "#folder-undo"] {
+        browser.pick("#folder-menu", "Delete the folder");
+        browser.type_into("dialog input:not(#message)", "shop/db/");
+        browser.click(CONFIRM);
+        browser.await_text("main", "This folder is empty");
+        browser.click(undo);
+        browser.await_texts("#plan-counts", &["3 keys to create"]);
+        browser.click(SUBMIT);
+        browser.await_texts(".key-link", &["host", "id"]);
+    }
+}
+
+fn a_copy_of_a_secret_stays_masked(node: &SingleNode) {
+    let browser = &node.browser;
+    let copy = |to: &str| {
+        browser.route(&format!("#/keys?prefix={to}%2F&view=compare&with=shop%2F"));
+        browser.click("#compare-reveal");
+        browser.await_text("#compare-result", "but this is");
+        browser.click("#compare-result li:nth-last-child(2) input");
+        browser.click("#compare-copy");
+    };
+    copy("staging");
+    browser.await_text("dialog", "stay masked: staging/password");
+    browser.click(SUBMIT);
+    browser.await_text("#toast", "1 key changed");
+    let listed = node.call("GET", "/v1/keys?prefix=staging%2F&values=true", "");
+    assert_eq!((&listed["keys"][0]["secret"], listed["keys"][0].get("text")), (&true.into(), None));
+    // Other users cannot make it a secret.
+    node.user("ann", &[("read", "*"), ("write", "*")]);
+    browser.pick("#user", "Log out");
+    log_in(browser, ("ann", PASSWORD));
+    copy("test");
+    browser.await_text("dialog .problem", "The copy would unmask a secret: test/password");
+    browser.await_none(SUBMIT);
+}

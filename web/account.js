@@ -1,0 +1,36 @@
+// The page of the user who is logged in: the password, API tokens and usage. It needs no permission.
+
+import { fill, h } from "./dom.js";
+import { visible } from "./format.js";
+import { button, pageHead } from "./parts.js";
+import { setPassword } from "./password.js";
+import { session } from "./session.js";
+import { tokenList } from "./tokens.js";
+import { usageView } from "./usage.js";
+
+export function account(root, parameters) {
+  const changePassword = () => setPassword(session.user, () => {});
+  const actions = h(
+    "span",
+    { class: "actions" },
+    session.loggedIn && button("Change my password", changePassword, { id: "password-change" }),
+  );
+  const tokens = h("div");
+  const usage = h("div");
+  const lead = h(
+    "p",
+    { class: "lead break" },
+    `The API tokens of ${visible(session.user)}. Each has all your permissions.`,
+  );
+  fill(root, pageHead("My account", actions), lead, h("div", { class: "stack" }, tokens, usage));
+  const reloads = [tokenList(tokens, actions, session.user), usageView(usage)];
+
+  function update(wanted) {
+    if (!wanted.has("password")) return;
+    // The page is built again after the change, and must not ask again.
+    history.replaceState(null, "", "#/account");
+    void changePassword();
+  }
+  update(parameters);
+  return { update, recovered: () => Promise.all(reloads.map((reload) => reload())) };
+}

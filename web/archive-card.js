@@ -1,0 +1,125 @@
+// The archive on the page of the backups: its window, lag and last drill, and the restore of a folder.
+
+import { post } from "./api.js";
+import { archiveState } from "./archive.js";
+import { fill, h } from "./dom.js";
+import { moment, span, visible, zone } from "./format.js";
+import { unescapeKeys } from "./key-bytes.js";
+import { asFolder, invalid } from "./key-store.js";
+import { busy, button, checkbox, formDialog, redraw, textInput, tile, toast, toastProblem } from "./parts.js";
+import { planDialog } from "./plan.js";
+import { may, mayAnywhere } from "./session.js";
+
+const rangeText = ({ fromMs, toMs }) => `${moment(fromMs)} to ${moment(toMs)}`;
+
+function restoreFolder({ restorable = [] }) {
+  const prunes = checkbox("Delete the keys that were created since", true);
+  const time = h("input", { type: "datetime-local", step: "1", id: "archive-time", required: true });
+  formDialog({
+    title: "Restore a folder to a time",
+    label: "Show the plan",
+    intro: [
+      h(
+        "p",
+        {},
+        "The cluster keeps running, and other folders stay as they are. Nothing changes before you agree to the plan.",
+      ),
+      prunes.node,
+    ],
+    inputs: [
+      {
+        name: "prefix",
+        label: "Folder",
+        control: textInput({
+          id: "archive-prefix",
+          class: "mono",
+          placeholder: "config/shop/",
+          required: true,
+          autofocus: true,
+        }),
+      },
+      {
+        name: "time",
+        label: `Time (${zone()})`,
+        control: time,
+        hint: restorable.length > 0 && `The archive has ${restorable.map(rangeText).join(", and ")}.`,
+      },
+    ],
+    act(typed) {
+      const timeMs = new Date(typed.time).getTime();
+      if (!(timeMs > 0 && timeMs <= Date.now())) throw invalid("this time is not in the past");
+      return { prefix: asFolder(typed.prefix), timeMs: String(timeMs), prune: prunes.box.checked };
+    },
+    done: (request) =>
+      planDialog({
+        title: `Restore ${visible(request.prefix)} to ${moment(request.timeMs)}?`,
+        label: "Restore",
+        note: "Keys with a lease stay.",
+        request,
+        send: async (whole) => unescapeKeys((await post("/v1/archive/restore", whole)).plan),
+        done() {},
+      }),
+  });
+}
+
+function windowTile({ restorable }) {
+  if (!restorable) return tile("tile-window", "Restore window", "None", "");
+  const from = Number(restorable[0].fromMs);
+  const gaps = restorable.length > 1;
+  const length = span(Number(restorable.at(-1).toMs) - from);
+  return tile(
+    "tile-window",
+    "Restore window",
+    length,
+    `From ${moment(from)} ${zone()}${gaps ? ", with gaps" : ""}`,
+    gaps ? "warn" : "",
+  );
+}
+
+/** A section that follows the archive until `signal` ends it. */
+export function archiveCard(signal) {
+  const body = h("div", { class: "stack" });
+  const startDrill = () => post("/v1/archive/drills").then(() => toast("A drill begins"), toastProblem);
+  const drill = button("Run a drill", () => busy(drill, startDrill), { id: "archive-drill" });
+  const restore = button("Restore a folder to a time", () => restoreFolder(archive.current()), {
+    id: "archive-restore",
+  });
+  const actions = h(
+    "div",
+    { class: "actions", hidden: true },
+    drill,
+    may("restore") && mayAnywhere("write") && restore,
+  );
+  const node = h(
+    "section",
+    { class: "part", id: "archive", "aria-labelledby": "archive-title", hidden: true },
+    h("div", { class: "bar" }, h("h2", { id: "archive-title" }, "Archive"), actions),
+    body,
+  );
+  const archive = archiveState(signal, (isOff) => {
+    const status = archive.current();
+    node.hidden = status === null && !isOff;
+    actions.hidden = status === null;
+    if (status === null)
+      return fill(
+        body,
+        h(
+          "p",
+          { class: "muted" },
+          "This cluster has no archive. With the setting --archive, you can restore any second of the last days.",
+        ),
+      );
+    redraw(
+      body,
+      archive.troubles().map((trouble) => h("p", { class: "banner warn" }, trouble)),
+      h("dl", { class: "tiles" }, windowTile(status), archive.tiles()),
+      status.location &&
+        h(
+          "p",
+          { class: "hint break" },
+          `The leader encrypts every write and uploads it to ${visible(status.location)}`,
+        ),
+    );
+  });
+  return node;
+}

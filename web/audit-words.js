@@ -1,0 +1,119 @@
+// What an audit event says, in words. docs/reference/audit-events.md has the types.
+
+import { h } from "./dom.js";
+import { bytes, visible } from "./format.js";
+import { folderOf, hash } from "./key-store.js";
+import { mono } from "./parts.js";
+import { mayOn } from "./session.js";
+
+/** A row names so many keys, and counts the others. */
+const KEYS_NAMED_MAX = 3;
+
+/** By type. `{name}` stands for that detail, and `{keys}` for the keys, patterns and ranges. */
+const EVENTS = {
+  administrator_configured: "Applied the configured administrator",
+  apply: "Applied a plan to {prefix}",
+  archive_drill: "Requested a drill",
+  archive_flush: "Flushed the archive",
+  archive_read: "Read {prefix} of {time} from the archive",
+  audit_read: "Read the audit log",
+  audit_repaired: "Repaired the end of the audit log",
+  auth: "Logged in",
+  backup: "Created the backup {path}",
+  backup_delete: "Deleted the backup {path}",
+  backup_download: "Downloaded the backup {path}",
+  backup_save: "Saved a backup to a client",
+  backup_upload: "Uploaded the backup {path}",
+  clear: "Deleted all keys",
+  cluster_join: "Added the member {node_id}",
+  cluster_remove: "Removed the member {node_id}",
+  delete_range: "Deleted {keys}",
+  drain: "Set draining to {draining}",
+  key_forget: "Erased the earlier values of {keys}",
+  key_read: "Read {keys}",
+  leadership_transfer: "Transferred the leadership {to}",
+  lease_end: "Revoked a lease {keys}",
+  lock_break: "Broke the lock {keys}",
+  maintenance_mode: "Set maintenance mode to {enabled}",
+  prefix_delete: "Removed the settings of {prefix}",
+  prefix_set: "Changed the settings of {prefix}",
+  quota_set: "Set the quota of {prefix} to {quota}",
+  rbac_alter_user_password: "Changed the password of {target_user}",
+  rbac_create_application: "Created the application {target_user}",
+  rbac_create_role: "Created the role {role}",
+  rbac_create_user: "Created the user {target_user}",
+  rbac_drop_role: "Deleted the role {role}",
+  rbac_drop_user: "Deleted the user {target_user}",
+  rbac_grant_permission: "Granted {permission} on {pattern} to the role {role}",
+  rbac_grant_role: "Granted the role {role} to {target_user}",
+  rbac_revoke_permission: "Revoked {permission} on {pattern} from the role {role}",
+  rbac_revoke_role: "Revoked the role {role} from {target_user}",
+  replication_pause: "Set the pause of replication to {paused}",
+  replication_promote: "Promoted this node",
+  restore: "Restored the backup {path}",
+  secret_reveal: "Revealed the secret {keys}",
+  session_end: "Closed sessions",
+  slow_command: "Sent a slow request",
+  state_diverged: "Found that its state differs from the majority's",
+  state_relearned: "Replaced its state with the leader's",
+  storage_damage: "Found a damaged file",
+  storage_key_rotation: "Rotated the storage key",
+  storage_verification: "Requested a verification of the storage",
+  storage_verified: "Verified the storage",
+  suppressed: "Omitted events in a flood",
+  tls_reload: "Reloaded its certificates",
+  token_create: "Created an API token for {target_user}",
+  token_revoke: "Revoked an API token of {target_user}",
+  upgrade_finalized: "Finalized the upgrade",
+  watch_ended: "Closed a watch",
+};
+
+/** The verbs for events of the type `command`, by their opcode. */
+const COMMANDS = [
+  [/^(M?SET|SET_?(NX|IF)|ETCD_PUT)$/, "Set"],
+  [/^(DEL|GET_?DEL|ETCD_DEL)/, "Deleted"],
+  [/^(P?EXPIRE|PERSIST|GET_?EX)/, "Changed the expiry of"],
+  [/^RENAME/, "Renamed"],
+  [/^(M?GET|EXISTS|SCAN|RANGE|ETCD_READ)/, "Read"],
+  [/^(INCR|DECR|APPLY|TXN|EXEC)/, "Changed"],
+];
+
+function keysOf(details) {
+  const named = Object.entries(details).filter(([name]) => /^(key|pattern|range)(\.|$)/.test(name));
+  const shown = named.slice(0, KEYS_NAMED_MAX).map(([name, key], at) => {
+    const isLink = /^key(\.\d+)?$/.test(name) && mayOn("read", key);
+    return [
+      at > 0 && ", ",
+      isLink ? h("a", { href: hash({ prefix: folderOf(key), key }) }, mono(key)) : mono(key),
+    ];
+  });
+  return [shown, named.length > KEYS_NAMED_MAX && ` and ${named.length - KEYS_NAMED_MAX} more`];
+}
+
+function template({ eventType, opcode = "", status }) {
+  if (eventType === "auth" && status !== "ok") return "Failed to log in as {username}";
+  if (eventType !== "command") return EVENTS[eventType] ?? visible(eventType);
+  return `${COMMANDS.find(([names]) => names.test(opcode))?.[1] ?? `Sent ${visible(opcode)}`} {keys}`;
+}
+
+function detail(name, details) {
+  if (name === "keys") return keysOf(details);
+  if (name === "quota" && /^\d+$/.test(details.quota))
+    return details.quota === "0" ? "none" : bytes(details.quota);
+  if (name === "to") return details.to && ["to ", mono(details.to)];
+  return details[name] === undefined ? "" : mono(details[name] || "all keys");
+}
+
+/** What the user of an event has done, or has tried. */
+export function eventWords(event) {
+  const details = event.details ?? {};
+  const parts = template(event).split(/[{}]/);
+  // SRV-036 has no known outcome.
+  const isRefused = event.status === "error" && event.eventType !== "auth" && event.errorCode !== "SRV-036";
+  return [
+    isRefused && "Refused: ",
+    "validate_only" in details && "Dry run: ",
+    parts.map((part, at) => (at % 2 === 1 ? detail(part, details) : part)),
+    details.message && h("span", { class: "muted" }, ` “${visible(details.message)}”`),
+  ];
+}

@@ -1,0 +1,78 @@
+// The restore of a backup: first what it would do, then, with its name typed, the restore itself.
+
+import { path, post } from "./api.js";
+import { h } from "./dom.js";
+import { ago, many, moment, visible, whole, zone } from "./format.js";
+import { button, checkbox, confirm, dialog, dialogActions, elapsed, facts, problem, toast } from "./parts.js";
+import { may } from "./session.js";
+
+const KINDS = { user: "user", role: "role", token: "API token", prefix: "prefix" };
+
+/** One line for each kind of change to users, roles, API tokens and prefixes. */
+const changeFacts = (changes) =>
+  changes.map(({ kind, action, count, names = [] }) => [
+    `${KINDS[kind] ?? kind} ${action}`.replace(/^./, (letter) => letter.toUpperCase()),
+    `${names.map(visible).join(", ")}${Number(count) > names.length ? `, and ${whole(count - names.length)} more` : ""}`,
+  ]);
+
+function ask(name, scope, plan) {
+  const option = (field, label) => {
+    const { box, node } = checkbox(label, Boolean(scope[field]), () => {
+      asking.close();
+      restoreBackup(name, { ...scope, [field]: box.checked });
+    });
+    box.id = `restore-${field}`;
+    return h("p", {}, node);
+  };
+  const taken = `${moment(plan.createdAtMs)} ${zone()}, ${ago(plan.createdAtMs)}`;
+  const asking = confirm({
+    title: `Restore ${visible(name)}`,
+    text: [
+      h(
+        "p",
+        { class: "banner bad" },
+        "All keys of the cluster are replaced in one step. Writes since the backup are lost.",
+      ),
+      (plan.prefixes?.warnings ?? []).map((warning) =>
+        h("p", { class: "banner warn restore-warning" }, visible(warning)),
+      ),
+      facts([
+        ["Taken", h("span", { id: "restore-taken" }, plan.createdAtMs ? taken : "not known")],
+        ["Keys restored", h("span", { id: "restore-count" }, whole(plan.entryCount))],
+        ["Keys deleted", h("span", { id: "restore-deleted" }, whole(plan.deletedKeyCount))],
+        plan.leasedKeyCount && ["Locks", `${many(plan.leasedKeyCount, "key")} with a lease will be deleted`],
+        ...changeFacts([...(plan.accessChanges ?? []), ...(plan.prefixes?.changes ?? [])]),
+      ]),
+      may("admin") &&
+        plan.prefixes?.inBackup &&
+        !scope.withUsers &&
+        option("withPrefixes", "Restore the settings of prefixes too"),
+      may("admin") &&
+        plan.access &&
+        option("withUsers", "Replace users, roles and API tokens too; you keep your password"),
+    ],
+    label: "Replace all keys",
+    typed: name,
+    act: () => post(path`/v1/backups/${name}/restore`, scope),
+    done: (answer) => toast(`Restored: ${many(answer.entryCount, "entry")}`),
+  });
+}
+
+/** `scope` may have `withUsers` and `withPrefixes`. */
+export function restoreBackup(name, scope = {}) {
+  dialog(`Restore ${visible(name)}`, async ({ show, close, state }) => {
+    show(elapsed("Checking what would be restored"));
+    try {
+      const plan = await post(path`/v1/backups/${name}/restore`, {
+        ...scope,
+        validateOnly: true,
+        details: true,
+      });
+      // After the focus has returned, so that the next dialog returns it to the same place.
+      state.closed = () => setTimeout(() => ask(name, scope, plan));
+      close();
+    } catch (refusal) {
+      show(problem(refusal), dialogActions(button("Close", close)));
+    }
+  });
+}

@@ -1,0 +1,256 @@
+// The dialogs that create, switch, roll out, describe and delete a flag.
+//
+// Each takes a `target`: the `set` with its `name` and `prefix`, the `flag` as the user sees it, and `changed`, which
+// hears of a change.
+
+import { path, post, put } from "./api.js";
+import { h } from "./dom.js";
+import { isOn, isSwitch, isTargeted, othersText } from "./flag-words.js";
+import { jsonTokens, visible } from "./format.js";
+import { messageInput } from "./key-edit.js";
+import { invalid, readKey } from "./key-store.js";
+import { confirm, focusCancel, formDialog, select, textInput, toast } from "./parts.js";
+import { undo } from "./plan.js";
+
+/** The same as JSON's. */
+export const NUMBER = /^-?(0|[1-9]\d*)(\.\d+)?([eE][+-]?\d+)?$/;
+
+/** The lines of a field, without blanks around them. */
+export const linesOf = (text) =>
+  text
+    .split("\n")
+    .map((line) => line.trim())
+    .filter(Boolean);
+
+/** Sends an edit, which the node refuses if the flag is no longer as the user has seen it. */
+export const editFlag = ({ set, flag }, route, fields) =>
+  post(`/v1/flags/${route}`, {
+    set: set.name,
+    name: flag.name,
+    expectedRevision: flag.modifiedRevision,
+    ...fields,
+  });
+
+/** Says what an edit has done. */
+export function edited({ changed }, answer) {
+  const takeBack = () => undo({ undoRevision: answer.flag.modifiedRevision, key: answer.flag.key }, changed);
+  toast(answer.changed ? "Changed" : "Nothing to change", answer.changed && takeBack);
+  changed();
+}
+
+/** A form for an edit. `fields` makes those of the request from the values of the inputs. */
+export function editDialog(target, route, { inputs = [], fields = (values) => values, ...form }) {
+  return formDialog({
+    ...form,
+    inputs: [...inputs, messageInput()],
+    act: ({ message, ...values }) => editFlag(target, route, { ...fields(values), message }),
+    done: (answer) => edited(target, answer),
+  });
+}
+
+export const variantInput = (flag, chosen, label = "Variant") => ({
+  name: "variant",
+  label,
+  control: select(
+    flag.variants.map((name) => [name, visible(name)]),
+    chosen,
+    { id: "flag-variant" },
+  ),
+});
+
+/** No method of the API enables a flag and keeps its rules, so this edits its text. */
+function enable({ flag, changed }) {
+  return formDialog({
+    title: `Enable ${visible(flag.name)}?`,
+    intro: "Applications stop using their own default. The flag decides again, with its rules.",
+    label: "Enable",
+    inputs: [messageInput()],
+    async act({ message }) {
+      const tokens = jsonTokens((await readKey(flag.key))?.text ?? "");
+      let depth = 0;
+      const enabled = tokens.map((token, at) => {
+        depth += { "{": 1, "[": 1, "}": -1, "]": -1 }[token] ?? 0;
+        return depth === 1 && tokens[at - 2] === '"state"' && tokens[at - 1] === ":" ? '"ENABLED"' : token;
+      });
+      const wanted = {
+        text: enabled.join(""),
+        keepTtl: true,
+        expectedRevision: flag.modifiedRevision,
+        message,
+      };
+      await put(path`/v1/keys/${flag.key}`, wanted);
+    },
+    done: changed,
+  });
+}
+
+/** Asks what the switch of a flag means now. It never removes rules or a rollout. */
+export function flip(target) {
+  const { flag } = target;
+  const name = visible(flag.name);
+  const ask = (route, state, form) =>
+    focusCancel(
+      editDialog(target, route, { title: `Turn ${name} ${state}?`, label: `Turn ${state}`, ...form }),
+    );
+  if (!flag.enabled) return focusCancel(enable(target));
+  const state = isOn(flag) ? "off" : "on";
+  if (isSwitch(flag) && !isTargeted(flag))
+    return ask("switch", state, { intro: `All users get ${state}.`, fields: () => ({ variant: state }) });
+  if (state === "on") {
+    const intro = flag.hasRulesWhenResumed
+      ? `Its rules decide again. All other users get ${othersText(flag)}.`
+      : `Users get ${othersText(flag)} again.`;
+    return ask("resume", state, { intro });
+  }
+  const kept = "The flag is paused, and keeps its rules and its rollout for when you turn it on again.";
+  if (isSwitch(flag))
+    return ask("pause", state, { intro: `All users get off. ${kept}`, fields: () => ({ variant: "off" }) });
+  const usual = flag.variants.includes("off") ? "off" : flag.defaultVariant;
+  ask("pause", state, { intro: kept, inputs: [variantInput(flag, usual, "All users get")] });
+}
+
+export function serveOne(target) {
+  const { flag } = target;
+  editDialog(target, "switch", {
+    title: `Give all users one variant of ${visible(flag.name)}`,
+    intro: isTargeted(flag) ? "This removes its rules and its rollout. Undo brings them back." : undefined,
+    label: "Save",
+    inputs: [variantInput(flag, flag.defaultVariant)],
+  });
+}
+
+const percentOf = (flag, variant) =>
+  flag.rollout
+    ? Number((flag.rollout.find((share) => share.variant === variant)?.percent ?? 0).toFixed(3))
+    : flag.defaultVariant === variant
+      ? 100
+      : 0;
+
+function percentInput(name, label, value, attributes) {
+  const range = { min: "0", max: "100", value };
+  const number = h("input", { type: "number", step: "0.001", required: true, ...range, ...attributes });
+  const slider = h("input", { type: "range", "aria-label": `${label}, roughly`, ...range });
+  number.addEventListener("input", () => Object.assign(slider, { value: number.value }));
+  slider.addEventListener("input", () => Object.assign(number, { value: slider.value }));
+  return { name, label, control: number, node: h("div", { class: "percent" }, slider, number) };
+}
+
+/** Sets the percentages of the users for whom no rule decides. */
+export function rollOut(target) {
+  const { flag } = target;
+  const form = { title: `Roll out ${visible(flag.name)}`, label: "Roll out" };
+  const paused = flag.pausedVariant ? " The flag stays paused until you turn it on." : "";
+  if (flag.variants.length === 2) {
+    const rising = flag.rollout?.[0].variant ?? flag.variants.find((name) => name !== flag.defaultVariant);
+    const variant = isSwitch(flag) ? "on" : rising;
+    const attributes = { id: "flag-percent", autofocus: true };
+    return editDialog(target, "rollout", {
+      ...form,
+      intro: `Rules come first. When the percentage rises, every user keeps ${visible(variant)}.${paused}`,
+      inputs: [
+        percentInput(
+          "percent",
+          `Percentage of users with ${visible(variant)}`,
+          percentOf(flag, variant),
+          attributes,
+        ),
+      ],
+      fields: ({ percent }) => ({ variant, percent: Number(percent) }),
+    });
+  }
+  editDialog(target, "rollout", {
+    ...form,
+    intro: `Rules come first. The percentages must add up to 100. A change can move users between any two variants.${paused}`,
+    inputs: flag.variants.map((variant, at) =>
+      percentInput(`share-${at}`, `Percentage with ${visible(variant)}`, percentOf(flag, variant), {
+        id: `flag-share-${at}`,
+        autofocus: at === 0,
+      }),
+    ),
+    fields: (values) => ({
+      shares: flag.variants.map((variant, at) => ({ variant, percent: Number(values[`share-${at}`]) })),
+    }),
+  });
+}
+
+const descriptionInput = (value, attributes) => ({
+  name: "description",
+  label: "Description (optional)",
+  control: textInput({ id: "flag-description", value, spellcheck: "true", ...attributes }),
+  hint: "For your team. Applications do not get it.",
+});
+
+export const describe = (target) =>
+  editDialog(target, "describe", {
+    title: `Describe ${visible(target.flag.name)}`,
+    label: "Save",
+    inputs: [descriptionInput(target.flag.description ?? "", { autofocus: true })],
+  });
+
+export function deleteFlag(target) {
+  confirm({
+    title: `Delete ${visible(target.flag.name)}?`,
+    text: h("p", {}, "Applications use their own default at once. Undo brings the flag back."),
+    label: "Delete",
+    act: () => editFlag(target, "delete"),
+    done({ revision, key }) {
+      toast("Deleted", () => undo({ undoRevision: revision, key }, target.changed));
+      target.changed();
+    },
+  });
+}
+
+/** The variants of a new flag. Each has its value as its name. */
+function variantsOf(kind, text) {
+  if (kind === "switch") return [];
+  const names = linesOf(text);
+  const wrong = kind === "number" && names.find((name) => !NUMBER.test(name));
+  if (wrong) throw invalid(`"${wrong}" is no number`, "Write numbers like 10 or 0.5, one on each line.");
+  if (names.length < 2) throw invalid("a flag needs two variants or more", "Write one on each line.");
+  return names.map((name) => ({ name, valueJson: kind === "number" ? name : JSON.stringify(name) }));
+}
+
+/** `done` hears the name of the new flag. */
+export function newFlag(set, done) {
+  const variants = h("textarea", { id: "flag-variants", rows: "3", spellcheck: "false" });
+  const showVariants = () => {
+    variants.closest(".field").hidden = kind.value === "switch";
+  };
+  const kinds = [
+    ["switch", "On or off; it begins off"],
+    ["text", "One of several texts"],
+    ["number", "One of several numbers"],
+  ];
+  const kind = select(kinds, "switch", { id: "flag-kind", onchange: showVariants });
+  formDialog({
+    title: "New flag",
+    label: "Create",
+    inputs: [
+      {
+        name: "name",
+        label: "Name",
+        control: textInput({ id: "flag-name", required: true, autofocus: true }),
+        hint: "Applications ask for the flag by this name.",
+      },
+      descriptionInput(""),
+      { name: "kind", label: "Value", control: kind },
+      {
+        name: "lines",
+        label: "Variants",
+        control: variants,
+        hint: "One on each line. All users begin with the first.",
+      },
+      messageInput(),
+    ],
+    act: ({ name, description, lines, message }) =>
+      post("/v1/flags", {
+        set: set.name,
+        name: name.trim(),
+        description,
+        variants: variantsOf(kind.value, lines),
+        message,
+      }),
+    done: (answer) => done(answer.flag.name),
+  });
+  showVariants();
+}

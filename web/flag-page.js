@@ -1,0 +1,236 @@
+// The page of one flag: its switch, its rules, its rollout and its history.
+
+import { get, query } from "./api.js";
+import { changeDifference } from "./diff.js";
+import { fill, h } from "./dom.js";
+import { deleteFlag, describe, editDialog, flip, rollOut, serveOne } from "./flag-dialogs.js";
+import { preview } from "./flag-preview.js";
+import { hasForm, ruleDialog } from "./flag-rule.js";
+import { changeWords, conditionParts, isOn, isTargeted, othersText, rolloutBar } from "./flag-words.js";
+import { visible } from "./format.js";
+import { historyView } from "./history.js";
+import { hash } from "./key-store.js";
+import { menu } from "./menu.js";
+import { badge, button, card, empty, failed, focusCancel, hasFocus, loading, mono, toggle } from "./parts.js";
+import { mayOn } from "./session.js";
+import { watchKeys } from "./watch.js";
+
+/** A custom condition is cut to this length; the flag's JSON has all of it. */
+const CONDITION_LENGTH_MAX = 200;
+
+/** The switch of a flag. Its knob is in the middle while only some users get the flag. */
+export const flagSwitch = (target) => {
+  const { flag } = target;
+  const isPartly = isOn(flag) && isTargeted(flag) && !flag.pausedVariant;
+  const control = toggle(visible(flag.name), isOn(flag), mayOn("write", flag.key) && (() => flip(target)));
+  return h("span", { class: isPartly ? "partly" : null }, control);
+};
+
+function changeView(change) {
+  const words = changeWords(change);
+  if (words.length === 0) return changeDifference(change);
+  return h(
+    "ul",
+    { class: "flag-changes" },
+    words.map((line) => h("li", { class: "break" }, line)),
+  );
+}
+
+function stateBanner(flag) {
+  if (flag.problem)
+    return h("p", { class: "banner bad" }, `Applications do not get this flag: ${visible(flag.problem)}`);
+  if (!flag.enabled)
+    return h("p", { class: "banner warn" }, "The flag is disabled. Applications use their own default.");
+  return (
+    flag.pausedVariant &&
+    h(
+      "p",
+      { class: "banner warn" },
+      `Paused: all users get ${visible(flag.pausedVariant)}. The rules apply again when you turn the flag on.`,
+    )
+  );
+}
+
+function ruleRow(target, rules, at, mayEdit) {
+  const rule = rules[at];
+  const position = at + 1;
+  const [property, comparison, values] = rule.condition?.valuesJson ? conditionParts(rule.condition) : [];
+  const isForm = hasForm(rule);
+  const ask = (route, title, intro, label, fields) =>
+    focusCancel(editDialog(target, route, { title, intro, label, fields: () => fields }));
+  const move = (to) =>
+    ask("add-rule", `Make this rule number ${to}?`, "The first rule that holds decides.", "Move", {
+      condition: rule.condition,
+      variant: rule.variant,
+      replaces: position,
+      position: to,
+    });
+  const actions = () => [
+    isForm && ["Edit", () => ruleDialog(target, rule, position)],
+    isForm && at > 0 && ["Move up", () => move(position - 1)],
+    isForm && position < rules.length && ["Move down", () => move(position + 1)],
+    [
+      "Remove",
+      () =>
+        ask(
+          "remove-rule",
+          `Remove rule ${position}?`,
+          "The rules below it then decide for its users.",
+          "Remove",
+          { position },
+        ),
+    ],
+  ];
+  const custom =
+    rule.conditionJson.length > CONDITION_LENGTH_MAX
+      ? `${rule.conditionJson.slice(0, CONDITION_LENGTH_MAX)}…`
+      : rule.conditionJson;
+  return h(
+    "li",
+    {},
+    h("span", { class: "rule-number" }, position),
+    h(
+      "span",
+      { class: "rule-condition" },
+      "If ",
+      property === undefined
+        ? mono(custom)
+        : [h("strong", {}, property), ` ${comparison} `, h("strong", {}, values)],
+    ),
+    h(
+      "span",
+      { class: "rule-result" },
+      "serve ",
+      badge(rule.variant ? visible(rule.variant) : "computed", "accent"),
+    ),
+    mayEdit && menu(`Actions for rule ${position}`, actions, { id: `rule-menu-${position}` }),
+  );
+}
+
+function rulesCard(target, { rules = [], otherTargetingJson }, mayEdit) {
+  const { flag } = target;
+  const others = h(
+    "li",
+    { id: "flag-others" },
+    h("span", { class: "rule-number" }),
+    h("span", { class: "rule-condition" }, rules.length > 0 ? "All other users" : "All users"),
+    h(
+      "span",
+      { class: "rule-result serving" },
+      rolloutBar(flag),
+      h("strong", {}, otherTargetingJson ? "a computed variant" : othersText(flag)),
+    ),
+    mayEdit &&
+      !otherTargetingJson &&
+      flag.variants.length > 1 &&
+      button("Roll out", () => rollOut(target), { id: "flag-roll-out" }),
+  );
+  return card(
+    "Who gets what",
+    h(
+      "ol",
+      { class: "rules" },
+      rules.map((_, at) => ruleRow(target, rules, at, mayEdit)),
+      others,
+    ),
+    h(
+      "div",
+      { class: "bar" },
+      mayEdit && button("Add a rule", () => ruleDialog(target), { id: "rule-new" }),
+      h("p", { class: "hint actions break" }, `Variants: ${flag.variants.map(visible).join(", ")}`),
+    ),
+  );
+}
+
+/** Shows a flag until the result is called. */
+export function flagPage(root, set, name) {
+  const key = set.prefix + name;
+  const title = h("h1", { id: "page-title", class: "break", tabindex: "-1" }, visible(name));
+  const controls = h("span", { class: "actions" });
+  const actions = h("div", { class: "actions" });
+  const body = h("div", { class: "stack" }, loading("Loading the flag"));
+  const past = h("div");
+  const back = h(
+    "a",
+    { href: query("#/flags", { set: set.name }), id: "flag-back" },
+    `Flags of ${visible(set.name)}`,
+  );
+  fill(
+    root,
+    h(
+      "div",
+      { class: "flag-page" },
+      h("nav", { class: "hint", "aria-label": "Flag set" }, back),
+      h("div", { class: "page-head" }, title, h("span", {}, controls), actions),
+      h("div", { class: "stack" }, body, card("History", past)),
+    ),
+  );
+  const history = historyView(past, { key }, changed, changeView);
+  let turn = 0;
+  let shown = "";
+
+  function changed() {
+    void history.reload();
+    void load();
+  }
+
+  function draw(answer) {
+    const { flag } = answer;
+    const target = { set, flag, changed };
+    const mayWrite = mayOn("write", key);
+    const mayChange = mayWrite && !flag.problem;
+    const entries = () => [
+      mayChange && ["Edit the description", () => describe(target)],
+      mayChange && ["Give all users one variant", () => serveOne(target)],
+      ["Open as JSON", hash({ prefix: set.prefix, key })],
+      mayWrite && ["Delete", () => deleteFlag(target)],
+    ];
+    fill(
+      controls,
+      !flag.problem && [flagSwitch(target), h("span", { class: "muted" }, isOn(flag) ? "On" : "Off")],
+    );
+    controls.querySelector("button")?.setAttribute("id", "flag-switch");
+    fill(
+      actions,
+      !flag.problem && button("Preview for a user", () => preview(set, answer), { id: "flag-preview" }),
+      menu("Actions for this flag", entries, { id: "flag-menu" }),
+    );
+    fill(
+      body,
+      flag.description && h("p", { class: "muted break", id: "flag-about" }, visible(flag.description)),
+      stateBanner(flag),
+      !flag.problem && rulesCard(target, answer, mayChange && flag.enabled),
+    );
+  }
+
+  async function load() {
+    const own = ++turn;
+    try {
+      const { header: _, ...answer } = await get(query("/v1/flag", { set: set.name, name }));
+      if (own !== turn || JSON.stringify(answer) === shown) return;
+      shown = JSON.stringify(answer);
+      const held = hasFocus(root) && document.activeElement.id;
+      draw(answer);
+      if (held !== false && !hasFocus(root))
+        (document.getElementById(held) ?? title).focus({ preventScroll: true });
+    } catch (refusal) {
+      if (own !== turn) return;
+      shown = "";
+      fill(controls);
+      fill(actions);
+      fill(
+        body,
+        refusal.status === 404
+          ? empty("There is no such flag", "If it was deleted, Undo in its history brings it back.")
+          : failed(refusal, "read access to this flag", "this flag", load),
+      );
+    }
+  }
+
+  void load();
+  const unwatch = watchKeys(key, "", changed);
+  return () => {
+    turn += 1;
+    unwatch();
+  };
+}

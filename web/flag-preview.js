@@ -1,0 +1,91 @@
+// Shows what one user gets of a flag.
+
+import { post } from "./api.js";
+import { fill, h } from "./dom.js";
+import { jsonOf, kindOf } from "./flag-rule.js";
+import { visible } from "./format.js";
+import { invalid } from "./key-store.js";
+import { button, dialog, dialogActions, field, mono, problem, textInput } from "./parts.js";
+
+const REASONS = {
+  STATIC: "All users get this.",
+  TARGETING_MATCH: "A rule or the rollout decides this.",
+  DEFAULT: "No rule applies.",
+  DISABLED: "The flag is disabled.",
+};
+
+/** The members of an object as JSON text. Each entry has the parts of a name, and a value as JSON text. */
+function members(entries) {
+  const names = new Set(entries.map(([[name]]) => name));
+  return [...names].map((name) => {
+    const own = entries.filter(([[first]]) => first === name).map(([parts, json]) => [parts.slice(1), json]);
+    const plain = own.find(([parts]) => parts.length === 0);
+    return `${JSON.stringify(name)}:${plain ? plain[1] : `{${members(own)}}`}`;
+  });
+}
+
+/** `answer` is that of `GET /v1/flag`. Each property of its rules gets a field. */
+export function preview(set, { flag, rules = [], otherTargetingJson }) {
+  const kinds = new Map(
+    rules
+      .filter((rule) => rule.condition)
+      .map(({ condition }) => [condition.property, kindOf(condition.valuesJson?.[0] ?? '""')]),
+  );
+  kinds.delete("targetingKey");
+  const properties = [...kinds].map(([name, kind], at) => ({
+    name,
+    kind,
+    control: textInput({ id: `flag-property-${at}` }),
+  }));
+  const user = textInput({ id: "flag-user", placeholder: "user-1", autofocus: true });
+  const further = h("textarea", {
+    id: "flag-context",
+    class: "mono",
+    rows: "2",
+    spellcheck: "false",
+    placeholder: '{"plan": "pro"}',
+  });
+  const hasCustomRules =
+    Boolean(otherTargetingJson) || rules.some((rule) => !rule.condition || !rule.variant);
+  const result = h("div", { id: "flag-result", role: "status" });
+
+  /** As text, so that large numbers keep their digits. */
+  function contextJson() {
+    const typed = [{ name: "targetingKey", kind: "text", control: user }, ...properties]
+      .filter(({ control }) => control.value !== "")
+      .map(({ name, kind, control }) => [name.split("."), jsonOf(kind, control.value.trim())]);
+    const text = further.value.trim() || "{}";
+    if (!/^\{.*\}$/s.test(text)) throw invalid("the further properties are no JSON object");
+    return `{${[...members(typed), text.slice(1, -1).trim()].filter(Boolean)}}`;
+  }
+
+  async function evaluate(event) {
+    event.preventDefault();
+    try {
+      const request = { set: set.name, name: flag.name, contextJson: contextJson() };
+      const { variant, valueJson, reason } = await post("/v1/flags/evaluate", request);
+      const why = flag.pausedVariant ? "The flag is paused." : (REASONS[reason] ?? visible(reason));
+      const got = h("strong", {}, variant ? visible(variant) : "The application's default");
+      fill(result, h("p", { class: "banner note" }, got, variant && [" = ", mono(valueJson)], `. ${why}`));
+    } catch (refusal) {
+      fill(result, problem(refusal));
+    }
+  }
+
+  dialog(`Preview ${visible(flag.name)}`, ({ show, close }) =>
+    show(
+      h(
+        "form",
+        { onsubmit: evaluate },
+        field("User", user, "The targeting key that the application sends"),
+        properties.map(({ name, control }) => field(visible(name), control)),
+        hasCustomRules && field("Further properties", further, "JSON, for the custom rules"),
+        result,
+        dialogActions(
+          button("Close", close),
+          h("button", { type: "submit", class: "button primary" }, "Evaluate"),
+        ),
+      ),
+    ),
+  );
+}

@@ -1,0 +1,125 @@
+// Imports a JSON document into a folder. It reads it as `vaylixctl key apply` does.
+
+import { h } from "./dom.js";
+import { jsonTokens } from "./format.js";
+import { invalid } from "./key-store.js";
+import { checkbox, formDialog, mono } from "./parts.js";
+import { planDialog } from "./plan.js";
+
+/** The keys and values of one plan have at most half as many bytes. */
+const FILE_BYTES_MAX = 16 << 20;
+/** Of nested objects. */
+const DEPTH_MAX = 64;
+const OTHER_FORMATS = "The console imports JSON. vaylixctl key apply also reads YAML, TOML and .env files.";
+
+/** The text of a file in UTF-8, or in UTF-16 with a byte order mark. */
+async function readText(file) {
+  if (file.size > FILE_BYTES_MAX) throw invalid("the file has more than 16 MiB", "Import it in parts.");
+  const data = new Uint8Array(await file.arrayBuffer());
+  const encoding = { "255,254": "utf-16le", "254,255": "utf-16be" }[data.subarray(0, 2).join()] ?? "utf-8";
+  try {
+    return new TextDecoder(encoding, { fatal: true }).decode(data);
+  } catch (_malformed) {
+    throw invalid("the file is not UTF-8", "Save it as UTF-8, and choose it again.");
+  }
+}
+
+/** The names in a JSON object, joined by `/`, with their values as text. Numbers keep their digits. */
+function flatten(text) {
+  try {
+    JSON.parse(text);
+  } catch (error) {
+    throw invalid(`this is not valid JSON: ${error.message}`, OTHER_FORMATS);
+  }
+  const tokens = jsonTokens(text);
+  if (tokens[0] !== "{") throw invalid("the document is no JSON object", 'Write it like {"db/pool": "10"}.');
+  const values = new Map();
+  let at = 0;
+
+  /** Consumes one value, and returns it on one line. */
+  function compact() {
+    const start = at;
+    let depth = 0;
+    do {
+      depth += { "{": 1, "[": 1, "}": -1, "]": -1 }[tokens[at]] ?? 0;
+      at += 1;
+    } while (depth > 0);
+    return tokens.slice(start, at).join("");
+  }
+
+  /** Consumes an object, from its opening brace on. */
+  function members(folder, depth) {
+    if (depth > DEPTH_MAX) throw invalid(`the document has more than ${DEPTH_MAX} levels`);
+    while (tokens[at] !== "}" && tokens[at + 1] !== "}") {
+      const name = folder + JSON.parse(tokens[at + 1]);
+      at += 3;
+      if (tokens[at] === "{" && tokens[at + 1] !== "}") {
+        members(`${name}/`, depth + 1);
+        continue;
+      }
+      const json = compact();
+      const value = json === "null" ? "" : json.startsWith('"') ? JSON.parse(json) : json;
+      if (values.has(name)) throw invalid(`the document sets "${name}" twice`);
+      if (!name.isWellFormed() || !value.isWellFormed())
+        throw invalid(`"${name}" has half of a surrogate pair`);
+      values.set(name, value);
+    }
+    at += 1;
+  }
+
+  members("", 1);
+  return values;
+}
+
+export function importFolder(prefix, done) {
+  const file = h("input", {
+    type: "file",
+    id: "import-file",
+    accept: ".json,application/json",
+    autofocus: true,
+  });
+  const area = h("textarea", {
+    id: "import-text",
+    class: "mono",
+    rows: "6",
+    spellcheck: "false",
+    placeholder: '{"db/pool": "10"}',
+  });
+  const prunes = checkbox("Delete the keys that the document lacks, except secrets", false);
+  prunes.box.id = "import-prune";
+  formDialog({
+    title: "Import",
+    kind: "wide",
+    label: "Show the plan",
+    intro: [
+      h(
+        "p",
+        {},
+        "Each name in a JSON object becomes a key below ",
+        mono(prefix || "the root"),
+        ". Nested objects become folders.",
+      ),
+      prefix !== "" && prunes.node,
+    ],
+    inputs: [
+      { name: "file", label: "File", control: file },
+      { name: "text", label: "Or paste the text", control: area },
+    ],
+    async act({ text }) {
+      const [chosen] = file.files;
+      if (Boolean(chosen) === (text.trim() !== "")) throw invalid("choose either a file or text");
+      const values = flatten(chosen ? await readText(chosen) : text);
+      if (values.size === 0) throw invalid("the document has no keys");
+      return [...values].map(([name, value]) => ({ key: prefix + name, text: value }));
+    },
+    done(entries) {
+      const prune = prunes.box.checked;
+      planDialog({
+        title: "Import these keys?",
+        label: "Import",
+        request: { prefix, entries, prune, keepSecrets: prune },
+        done,
+      });
+    },
+  });
+}

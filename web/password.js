@@ -1,0 +1,61 @@
+// The dialog that sets a password: the user's own, or that of another user.
+
+import { PASSWORD_HINT, passwordInput } from "./access-parts.js";
+import { path, put } from "./api.js";
+import { h } from "./dom.js";
+import { many, visible } from "./format.js";
+import { invalid } from "./key-store.js";
+import { checkbox, formDialog, toast, toastProblem } from "./parts.js";
+import { login, session } from "./session.js";
+import { revokeToken, validTokens } from "./tokens.js";
+
+function ask(user, tokens, done) {
+  const isOwn = user === session.user;
+  const revokes = checkbox(`Revoke ${tokens.length === 1 ? "it" : "them"} too`, false);
+  revokes.box.id = "password-revoke";
+  formDialog({
+    title: isOwn ? "Change my password" : `Password of ${visible(user)}`,
+    intro: [
+      h(
+        "p",
+        {},
+        `Logins with the old password end in ${isOwn ? "other " : ""}browsers, over HTTP and in etcd's API. Clients of etcd lose their leases. Open connections of Vaylix's own clients stay, until an administrator ends them under Sessions.`,
+      ),
+      tokens.length > 0 &&
+        h(
+          "p",
+          { class: "banner warn" },
+          `${many(tokens.length, "API token")} ${tokens.length === 1 ? "stays" : "stay"} valid. `,
+          revokes.node,
+        ),
+    ],
+    label: "Set the password",
+    inputs: [
+      {
+        name: "password",
+        label: "New password",
+        control: passwordInput({ id: "password-new", autofocus: true }),
+        hint: PASSWORD_HINT,
+      },
+      // A slip would lock the user out.
+      isOwn && { name: "again", label: "The same again", control: passwordInput({ id: "password-again" }) },
+    ].filter(Boolean),
+    async act({ password, again }) {
+      if (isOwn && again !== password) throw invalid("the two passwords differ");
+      await put(path`/v1/users/${user}/password`, { password });
+      // The new password has ended this login too.
+      if (isOwn && session.loggedIn) await login(user, password);
+      // Listed again, for those that were created while the dialog was open.
+      const revoked = revokes.box.checked ? await validTokens(user) : [];
+      for (const token of revoked) await revokeToken(token);
+      return revoked.length;
+    },
+    done(count) {
+      toast(`The password is set${count > 0 ? `, and ${many(count, "API token")} revoked` : ""}`);
+      done();
+    },
+  });
+}
+
+export const setPassword = (user, done) =>
+  validTokens(user).then((tokens) => ask(user, tokens, done), toastProblem);

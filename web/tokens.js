@@ -1,0 +1,162 @@
+// API tokens: their list with the last use, a new one, and Revoke.
+
+import { get, path, post, query, remove } from "./api.js";
+import { lifetimeInput, lifetimeOf, showUrl } from "./application.js";
+import { fill, h } from "./dom.js";
+import { moment, relative, visible, zone } from "./format.js";
+import {
+  badge,
+  button,
+  confirm,
+  empty,
+  formDialog,
+  pagedList,
+  table,
+  textInput,
+  toast,
+  when,
+} from "./parts.js";
+
+/** A token that expires sooner is marked. */
+const EXPIRES_SOON_MS = 14 * 86_400_000;
+
+/** The tokens of a user that have not expired. */
+export async function validTokens(user) {
+  const found = [];
+  let pageToken = "";
+  do {
+    const page = await get(query("/v1/tokens", { user, withoutLastUse: true, pageSize: 1000, pageToken }));
+    found.push(...(page.tokens ?? []).filter((token) => !token.expired));
+    pageToken = page.nextToken;
+  } while (pageToken);
+  return found;
+}
+
+export const revokeToken = (token) => remove(path`/v1/tokens/${token.id}`);
+
+/** Without `user`, the dialog asks for one. */
+export function newToken(user, done) {
+  formDialog({
+    title: user ? `New API token for ${visible(user)}` : "New API token",
+    intro: "It has all permissions of its user.",
+    label: "Create",
+    inputs: [
+      !user && {
+        name: "user",
+        label: "User",
+        control: textInput({ id: "token-user", required: true, autofocus: true }),
+      },
+      {
+        name: "name",
+        label: "Name (optional)",
+        control: textInput({ id: "token-name", autofocus: true }),
+        hint: "What it is for",
+      },
+      lifetimeInput(),
+    ].filter(Boolean),
+    act: (typed) =>
+      post("/v1/tokens", { user: user ?? typed.user, name: typed.name, ttlMs: lifetimeOf(typed.ttl) }),
+    done(answer) {
+      done?.();
+      showUrl(answer.info.user, answer);
+    },
+  });
+}
+
+function lastUse({ lastUsedAtMs, lastUseKnown }) {
+  if (lastUsedAtMs) return [when(lastUsedAtMs), !lastUseKnown && " or later"];
+  return h("span", { class: "muted" }, lastUseKnown ? "never" : "not known");
+}
+
+function expiry({ expiresAtMs, expired }) {
+  if (!expiresAtMs) return h("span", { class: "muted" }, "never");
+  if (expired) return badge("expired", "bad");
+  const text = relative(expiresAtMs).split(" ", 2).join(" ");
+  const title = `${moment(expiresAtMs)} ${zone()}`;
+  return Number(expiresAtMs) - Date.now() < EXPIRES_SOON_MS
+    ? badge(text, "warn", { title })
+    : h("time", { title }, text);
+}
+
+/** Lists the tokens of a user, or all. Returns what loads them again. */
+export function tokenList(body, actions, user) {
+  const notice = h("div");
+  const asText = (cell) => (token) => h("p", {}, cell(token)).textContent;
+  const created = (token) => when(token.createdAtMs);
+  const list = table({
+    caption: "API tokens",
+    key: (token) => token.id,
+    columns: [
+      {
+        title: "User",
+        cell: (token) => h("strong", { class: "break" }, visible(token.user)),
+        text: () => "",
+      },
+      { title: "Name", kind: "break", cell: (token) => visible(token.name ?? "") },
+      { title: "Id", kind: "mono", cell: (token) => token.id },
+      { title: "Created", cell: created, text: asText(created) },
+      { title: "Last use", cell: lastUse, text: asText(lastUse) },
+      { title: "Expires", cell: expiry, text: asText(expiry) },
+      {
+        title: "Actions",
+        kind: "actions",
+        cell: (token) => button("Revoke", () => revoke(token), { "aria-label": `Revoke ${token.id}` }),
+        text: () => "",
+      },
+    ],
+  });
+  const shown = pagedList({
+    what: "API tokens",
+    permission: "the permission user_admin on *",
+    list,
+    async fetchPage(pageToken) {
+      const {
+        tokens = [],
+        nextToken,
+        missing,
+      } = await get(query("/v1/tokens", { user, pageSize: 1000, pageToken }));
+      const silent = missing?.map((member) => visible(member.nodeName)).join(", ");
+      fill(
+        notice,
+        silent &&
+          h("p", { class: "banner warn" }, `The last uses lack those on ${silent}, which did not answer.`),
+      );
+      return {
+        rows: tokens.toSorted(
+          (one, other) => one.user.localeCompare(other.user) || one.createdAtMs - other.createdAtMs,
+        ),
+        nextToken,
+      };
+    },
+    emptyNode: () => empty("No API tokens"),
+  });
+
+  function revoke(token) {
+    confirm({
+      title: "Revoke this API token?",
+      text: [
+        h(
+          "p",
+          { class: "break" },
+          h("span", { class: "mono" }, token.id),
+          token.name && ` (${visible(token.name)})`,
+          ` of ${visible(token.user)} stops working for good. All nodes close its connections and watches.`,
+        ),
+        h("p", {}, "The user's password and other API tokens stay valid. Its leases stay until they expire."),
+      ],
+      label: "Revoke",
+      act: () => revokeToken(token),
+      done() {
+        toast("Revoked");
+        void shown.reload();
+      },
+    });
+  }
+
+  actions.append(
+    button("New token", () => newToken(user, shown.reload), { kind: "primary", id: "token-new" }),
+  );
+  fill(body, notice, h("div", { class: "card flush tokens" }, shown.node));
+  void shown.reload();
+  return shown.reload;
+}

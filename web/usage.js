@@ -1,0 +1,194 @@
+// What each team uses: bytes, keys and quotas by prefix, and sessions, watches and leases by user.
+
+import { get, post } from "./api.js";
+import { fill, h } from "./dom.js";
+import { bytes, visible, whole } from "./format.js";
+import { asFolder, invalid } from "./key-store.js";
+import { menu } from "./menu.js";
+import {
+  button,
+  card,
+  confirm,
+  empty,
+  failed,
+  formDialog,
+  loading,
+  mono,
+  table,
+  textInput,
+  toast,
+} from "./parts.js";
+import { may } from "./session.js";
+
+/** A fuller quota is amber. */
+const HIGH_PART = 0.8;
+const UNITS = { b: 1, kib: 2 ** 10, mib: 2 ** 20, gib: 2 ** 30, kb: 1e3, mb: 1e6, gb: 1e9 };
+
+/** The bytes of a typed size, like `64 MiB`. */
+function sizeOf(text) {
+  const [, number, unit] = /^\s*(\d+(?:\.\d+)?)\s*([kmg]i?b|b)\s*$/.exec(text.toLowerCase()) ?? [];
+  const size = Math.round(number * UNITS[unit]);
+  if (!(size > 0)) throw invalid(`"${text}" is no size`, "Write a size like 500 KiB, 64 MiB or 1 GiB.");
+  return size;
+}
+
+function quotaCell({ usedBytes = 0, quotaBytes }) {
+  if (!quotaBytes) return h("span", { class: "muted" }, "none");
+  const part = usedBytes / quotaBytes;
+  const bar = h("progress", {
+    class: part > HIGH_PART ? "warn" : null,
+    max: "1",
+    value: part,
+    "aria-label": "Used part",
+  });
+  return h("div", { class: "serving" }, bar, `${Math.floor(part * 100)} % of ${bytes(quotaBytes)}`);
+}
+
+/** Without `row`, the dialog asks for the prefix. */
+function setQuota(row, done) {
+  let warnedOf = "";
+  formDialog({
+    title: row ? `Quota of ${visible(row.prefix)}` : "New quota",
+    intro: "At the quota, the cluster refuses writes that make the prefix larger. Deletions still work.",
+    label: "Set the quota",
+    inputs: [
+      !row && {
+        name: "prefix",
+        label: "Prefix",
+        control: textInput({
+          id: "quota-prefix",
+          class: "mono",
+          placeholder: "shop/",
+          required: true,
+          autofocus: true,
+        }),
+      },
+      {
+        name: "size",
+        label: "Size",
+        control: textInput({ id: "quota-size", placeholder: "64 MiB", required: true, autofocus: true }),
+      },
+    ].filter(Boolean),
+    async act(typed) {
+      const request = {
+        prefix: row?.prefix ?? asFolder(typed.prefix),
+        quotaBytes: String(sizeOf(typed.size)),
+      };
+      const { usage } = await post("/v1/quotas", { ...request, validateOnly: true });
+      if (
+        Number(usage.usedBytes ?? 0) >= Number(request.quotaBytes) &&
+        warnedOf !== JSON.stringify(request)
+      ) {
+        warnedOf = JSON.stringify(request);
+        throw invalid(
+          `the prefix has ${bytes(usage.usedBytes)} already, so its writes would fail at once`,
+          "Nothing was changed. Press the button again to set this quota.",
+        );
+      }
+      await post("/v1/quotas", request);
+    },
+    done,
+  });
+}
+
+const removeQuota = ({ prefix }, done) =>
+  confirm({
+    title: "Remove the quota?",
+    text: h(
+      "p",
+      {},
+      mono(prefix),
+      " can then grow until it meets an outer quota, or the memory limit of the nodes.",
+    ),
+    label: "Remove",
+    act: () => post("/v1/quotas", { prefix, quotaBytes: "0" }),
+    done,
+  });
+
+/** Shows as much as the user may see. Returns what loads it again. */
+export function usageView(body, actions) {
+  const changed = () => {
+    toast("The quota is changed");
+    void load();
+  };
+  let rows = [];
+  function entries(prefix) {
+    const row = rows.find((one) => one.prefix === prefix);
+    return [
+      ["Set the quota", () => setQuota(row, changed)],
+      row.quotaBytes && ["Remove the quota", () => removeQuota(row, changed)],
+    ];
+  }
+  const prefixes = table({
+    caption: "Usage by prefix",
+    key: (row) => row.prefix ?? "",
+    columns: [
+      {
+        title: "Prefix",
+        cell: (row) => (row.prefix ? mono(row.prefix) : h("strong", {}, "All keys")),
+        text: () => "",
+      },
+      { title: "Keys", kind: "number", cell: (row) => whole(row.keyCount) },
+      { title: "Size", kind: "number", cell: (row) => bytes(row.usedBytes) },
+      { title: "Quota", cell: quotaCell, text: (row) => `${row.usedBytes} ${row.quotaBytes}` },
+      {
+        title: "Actions",
+        kind: "actions",
+        cell: ({ prefix }) =>
+          may("admin") && prefix && menu(`Actions for ${visible(prefix)}`, () => entries(prefix)),
+        text: () => "",
+      },
+    ],
+  });
+  const users = table({
+    caption: "Usage by user",
+    key: (row) => row.user,
+    columns: [
+      { title: "User", kind: "break", cell: (row) => visible(row.user) },
+      { title: "Sessions", kind: "number", cell: (row) => whole(row.sessionCount) },
+      { title: "Watches", kind: "number", cell: (row) => whole(row.watchCount) },
+      { title: "Leases", kind: "number", cell: (row) => whole(row.leaseCount) },
+    ],
+  });
+  const state = h("div", {}, loading("Loading the usage"));
+  const none = empty("No prefix that you may read");
+  const cards = h(
+    "div",
+    { class: "stack", hidden: true },
+    card("Usage by prefix", prefixes.node, none),
+    card("Usage by user, on all nodes", users.node),
+  );
+
+  async function load() {
+    try {
+      const usage = await get("/v1/team-usage");
+      rows = usage.prefixes ?? [];
+      prefixes.set(rows);
+      users.set(usage.users ?? []);
+      cards.hidden = false;
+      prefixes.node.hidden = rows.length === 0;
+      none.hidden = rows.length > 0;
+      const silent = usage.missing?.map((member) => visible(member.nodeName)).join(", ");
+      fill(
+        state,
+        silent &&
+          h(
+            "p",
+            { class: "banner warn" },
+            `The sums lack the sessions and watches on ${silent}, which did not answer.`,
+          ),
+        usage.truncated && h("p", { class: "banner note" }, "The lists lack the smallest prefixes or users."),
+      );
+    } catch (refusal) {
+      fill(state, failed(refusal, "a login", "the usage", load));
+    }
+  }
+
+  if (may("admin"))
+    actions?.append(
+      button("New quota", () => setQuota(undefined, changed), { kind: "primary", id: "quota-new" }),
+    );
+  fill(body, state, cards);
+  void load();
+  return load;
+}

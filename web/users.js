@@ -1,0 +1,190 @@
+// The users, and their roles.
+
+import {
+  chip,
+  LEASES_END,
+  names,
+  options,
+  PASSWORD_HINT,
+  page,
+  passwordInput,
+  requiredInput,
+} from "./access-parts.js";
+import { get, path, post, put, query, remove } from "./api.js";
+import { newApplication } from "./application.js";
+import { fill, h } from "./dom.js";
+import { many, visible } from "./format.js";
+import { menu } from "./menu.js";
+import { badge, button, confirm, empty, formDialog, pagedList, table, toast, toastProblem } from "./parts.js";
+import { setPassword } from "./password.js";
+import { may, session } from "./session.js";
+import { newToken, validTokens } from "./tokens.js";
+
+export function users(body, actions) {
+  const list = table({
+    caption: "Users",
+    key: (user) => user.name,
+    columns: [
+      {
+        title: "User",
+        cell: (user) => [
+          h("strong", { class: "break" }, visible(user.name)),
+          user.name === session.user && h("span", { class: "muted" }, " you"),
+        ],
+        text: (user) => user.name,
+      },
+      {
+        title: "Login",
+        cell: (user) =>
+          user.enabled
+            ? user.noPassword
+              ? "API token or certificate"
+              : "password"
+            : badge("disabled", "warn"),
+        text: (user) => `${user.enabled} ${user.noPassword}`,
+      },
+      {
+        title: "Roles",
+        cell: (user) => [
+          (user.roles ?? []).map((role) =>
+            chip(visible(role), `Remove the role ${visible(role)} from ${visible(user.name)}`, () =>
+              revoke(user, role),
+            ),
+          ),
+          (user.roles ?? []).length === 0 && h("span", { class: "muted" }, "none"),
+        ],
+        text: (user) => JSON.stringify(user.roles ?? []),
+      },
+      {
+        title: "Actions",
+        kind: "actions",
+        cell: (user) =>
+          menu(`Actions for ${visible(user.name)}`, () => [
+            ["Show rights", query("#/access", { tab: "rights", user: user.name })],
+            ["Grant a role", () => grant(user)],
+            ["Tokens", query("#/access", { tab: "tokens", user: user.name })],
+            ["New token", () => newToken(user.name)],
+            ["Set the password", () => setPassword(user.name, shown.reload)],
+            ["Delete", () => drop(user).catch(toastProblem)],
+          ]),
+        text: (user) => user.name,
+      },
+    ],
+  });
+  const shown = pagedList({
+    what: "users",
+    permission: "the permission user_admin on *",
+    list,
+    fetchPage: page("/v1/users", "users"),
+    emptyNode: () => empty("No users"),
+  });
+  fill(
+    actions,
+    button("New user", create, { id: "user-new" }),
+    may("role_admin") &&
+      button("New application", () => newApplication(shown.reload), {
+        kind: "primary",
+        id: "application-new",
+      }),
+  );
+  fill(body, h("div", { class: "card flush" }, shown.node));
+  const after = (text) => () => {
+    toast(text);
+    void shown.reload();
+  };
+
+  function create() {
+    formDialog({
+      title: "New user",
+      label: "Create",
+      inputs: [
+        { name: "name", label: "Name", control: requiredInput({ id: "user-name", autofocus: true }) },
+        {
+          name: "password",
+          label: "Password",
+          control: passwordInput({ id: "user-password" }),
+          hint: PASSWORD_HINT,
+        },
+      ],
+      act: ({ name, password: secret }) => post("/v1/users", { name, password: secret }),
+      done: after("User created. Give it a role next."),
+    });
+  }
+
+  async function grant(user) {
+    let roles = [];
+    try {
+      roles = await names("/v1/roles", "roles");
+    } catch (_refusal) {
+      // Without the right to see roles, their names are typed.
+    }
+    const free = roles.filter((role) => !(user.roles ?? []).includes(role));
+    formDialog({
+      title: `Grant a role to ${visible(user.name)}`,
+      label: "Grant",
+      inputs: [
+        {
+          name: "role",
+          label: "Role",
+          control: free.length > 0 ? options(free) : requiredInput({ autofocus: true }),
+        },
+      ],
+      act: ({ role }) => put(path`/v1/users/${user.name}/roles/${role}`),
+      done: after("Granted"),
+    });
+  }
+
+  function revoke(user, role) {
+    confirm({
+      title: "Remove the role?",
+      text: h(
+        "p",
+        {},
+        h("strong", {}, visible(user.name)),
+        " loses ",
+        h("strong", {}, visible(role)),
+        `, on open connections too. ${LEASES_END}`,
+      ),
+      label: "Remove role",
+      act: () => remove(path`/v1/users/${user.name}/roles/${role}`),
+      done: after("Role removed"),
+    });
+  }
+
+  async function drop(user) {
+    const [tokens, usage] = await Promise.all([validTokens(user.name), get("/v1/team-usage")]);
+    const leases = Number(usage.users?.find((one) => one.user === user.name)?.leaseCount ?? 0);
+    // Without inspect, the node does not count the leases of other users.
+    const leased = may("inspect")
+      ? leases > 0 && `${many(leases, "lease")}, with their locks and keys`
+      : "its leases, with their locks and keys";
+    const ended = [
+      "its password and its open sessions",
+      tokens.length > 0 && many(tokens.length, "API token"),
+      leased,
+    ];
+    confirm({
+      title: "Delete this user?",
+      text: [
+        h(
+          "p",
+          {},
+          h("strong", { class: "break" }, visible(user.name)),
+          " can no longer log in. These end at once:",
+        ),
+        h(
+          "ul",
+          { id: "user-ends" },
+          ended.filter(Boolean).map((text) => h("li", {}, text)),
+        ),
+        h("p", {}, "Its other keys and its roles stay."),
+      ],
+      label: "Delete",
+      act: () => remove(path`/v1/users/${user.name}`),
+      done: after("Deleted"),
+    });
+  }
+
+  void shown.reload();
+  return shown.reload;
+}
