@@ -35,6 +35,8 @@ jobs:
       - name: The tag is the version
         run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - run: .ci/run
+      # The same suites with a release build.
+      - run: tests/slow
 
   packages:
     strategy:

@@ -228,7 +228,9 @@ def labels_and_settings_are_those_of_the_release():
     expect("data directory", settings["VAYLIX_DATA_DIR"], "/var/lib/vaylix")
     expect("secrets", [name for name in settings if "PASSWORD" in name or "SECRET" in name], [])
     print(f"   the image has {found['Size'] / 1e6:.1f} MB")
-    if found["Size"] > SIZE_MAX:
+    if os.environ["TOUR_PROFILE"] == "debug":
+        print("SKIPPED: the size of the image, because its programs are not optimised")
+    elif found["Size"] > SIZE_MAX:
         raise SystemExit(f"that is more than {SIZE_MAX / 1e6} MB")
 
 

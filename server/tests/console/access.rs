@@ -8,7 +8,8 @@ use crate::{CONFIRM, PASSWORD, SUBMIT, SingleNode, actions, log_in};
 /// Whether the node accepts these credentials.
 fn accepts(node: &SingleNode, user: &str, secret: &str) -> bool {
     let authorization = http::basic(user, secret);
-    http::request(node.admin, "GET", "/v1/whoami", &[("authorization", &authorization)], b"").unwrap().status == 200
+    http::request(node.admin, "GET", "/v1/whoami", &[("authorization", &authorization)], b"").unwrap().status
+        == 200
 }
 
 /// Submits the dialog for a new token, and returns that.

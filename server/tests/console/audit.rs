@@ -19,17 +19,27 @@ fn a_follower_shows_the_events_of_all_nodes_in_words() {
     scene.call("DELETE", "/v1/keys/shop%2Fpool", "");
     let wrong = http::basic("absent", "wrong");
     let address = scene.cluster.admin_address(other).unwrap();
-    assert_eq!(http::request(address, "GET", "/v1/users", &[("authorization", &wrong)], b"").unwrap().status, 401);
+    assert_eq!(
+        http::request(address, "GET", "/v1/users", &[("authorization", &wrong)], b"").unwrap().status,
+        401
+    );
     scene.open(follower);
     log_in(browser, ADMIN);
     browser.route("#/audit");
     let events = "td[data-label=Event]";
-    assert_eq!(browser.texts(events)[..3], ["Failed to log in as absent", "Deleted shop/pool", "Set many209"]);
-    assert_eq!(browser.texts("td[data-label=Node]")[..2], [other, scene.leader].map(|node| format!("n{}", node + 1)));
+    assert_eq!(
+        browser.texts(events)[..3],
+        ["Failed to log in as absent", "Deleted shop/pool", "Set many209"]
+    );
+    assert_eq!(
+        browser.texts("td[data-label=Node]")[..2],
+        [other, scene.leader].map(|node| format!("n{}", node + 1))
+    );
     // The pages have each event once.
     browser.click("main .more button");
     browser.await_text("main .more", "No older events");
-    let writes: Vec<_> = browser.texts(events).into_iter().filter(|text| text.starts_with("Set many")).collect();
+    let writes: Vec<_> =
+        browser.texts(events).into_iter().filter(|text| text.starts_with("Set many")).collect();
     assert_eq!(writes, Vec::from_iter((0..210).rev().map(|number| format!("Set many{number}"))));
     browser.type_into("#audit-key", "shop/pool");
     browser.await_texts(events, &["Deleted shop/pool", "Set shop/pool"]);

@@ -240,8 +240,11 @@ impl Browser {
     /// Waits until an element contains a text. A space that does not break counts as a space.
     #[track_caller]
     pub(crate) fn await_text(&self, selector: &str, text: &str) {
-        let expression =
-            format!("document.querySelector({})?.textContent.replaceAll('\\xa0', ' ').includes({})", json!(selector), json!(text));
+        let expression = format!(
+            "document.querySelector({})?.textContent.replaceAll('\\xa0', ' ').includes({})",
+            json!(selector),
+            json!(text)
+        );
         self.until(&format!("{selector} shows {text:?}"), &expression);
     }
 

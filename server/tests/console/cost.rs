@@ -62,14 +62,19 @@ fn the_page_loads_few_files_and_bytes() {
         serde_json::from_value(found).unwrap()
     };
     // A link can make any page the first. The last round leaves all files loaded.
-    let pages = ["overview", "keys", "flags", "locks", "cluster", "backups", "access", "account", "audit", "config"];
+    let pages =
+        ["overview", "keys", "flags", "locks", "cluster", "backups", "access", "account", "audit", "config"];
     for page in pages {
         browser.route(&format!("#/{page}"));
         browser.chromium("Network.clearBrowserCache", &json!({}));
         browser.reload();
         browser.await_element("#page-title");
         let bytes: u64 = files().iter().map(|(_, bytes)| bytes).sum();
-        print_measurement(&format!("transferred for {page}"), f64::from(u32::try_from(bytes).unwrap()) / 1000.0, "kB");
+        print_measurement(
+            &format!("transferred for {page}"),
+            f64::from(u32::try_from(bytes).unwrap()) / 1000.0,
+            "kB",
+        );
         assert!((20_000..=FIRST_PAGE_BYTES_MAX).contains(&bytes), "{page}: {bytes} bytes");
     }
     for page in pages {

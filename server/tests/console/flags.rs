@@ -30,7 +30,10 @@ fn a_flag_is_rolled_out_without_json() {
         browser.click(SUBMIT);
         browser.await_text("#flag-others", &format!("{percent} % on"));
     }
-    browser.await_texts(".flag-changes li", &["Rollout 5 % → 30 %", "Rollout 0 % → 5 %", "Flag created: all users get off"]);
+    browser.await_texts(
+        ".flag-changes li",
+        &["Rollout 5 % → 30 %", "Rollout 0 % → 5 %", "Flag created: all users get off"],
+    );
     rules_are_forms(&node);
     the_switch_keeps_the_rules(&node);
     other_variants_have_shares_and_a_switch(&node);
@@ -45,7 +48,8 @@ fn variant(node: &SingleNode, context: &Value) -> Value {
 
 fn rules_are_forms(node: &SingleNode) {
     let browser = &node.browser;
-    let rules = |texts: &[&str]| browser.await_texts(".rule-condition", &[texts, &["All other users"]].concat());
+    let rules =
+        |texts: &[&str]| browser.await_texts(".rule-condition", &[texts, &["All other users"]].concat());
     browser.click("#rule-new");
     browser.type_into("#rule-property", "email");
     browser.choose("#rule-operator", "ends_with");

@@ -20,7 +20,9 @@ fn a_file_is_imported_as_planned(node: &SingleNode) {
     node.apply("", &[("shop/old", "1"), ("shop/password", "db1.internal is no secret, but this is")]);
     browser.route("#/keys?prefix=shop%2F");
     browser.pick("#folder-menu", "Import");
-    for (text, problem) in [("a: 1", "This is not valid JSON"), (r#"{"a":{"b":1},"a/b":2}"#, "twice"), ("{}", "has no keys")] {
+    for (text, problem) in
+        [("a: 1", "This is not valid JSON"), (r#"{"a":{"b":1},"a/b":2}"#, "twice"), ("{}", "has no keys")]
+    {
         browser.type_into("#import-text", text);
         browser.click(SUBMIT);
         browser.await_text("dialog .problem-title", problem);
@@ -29,7 +31,8 @@ fn a_file_is_imported_as_planned(node: &SingleNode) {
     // As PowerShell saves it.
     let document = r#"{"db": {"host": "DB1.internal", "id": 12345678901234567890, "x": {"y": null}},
                        "tags": ["é", {"a": 1.10}], "none": {}, "on": true}"#;
-    let bytes: Vec<u8> = format!("\u{feff}{document}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let bytes: Vec<u8> =
+        format!("\u{feff}{document}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
     let folder = TempDir::new().unwrap();
     let file = folder.path().join("shop.json");
     std::fs::write(&file, bytes).unwrap();
@@ -39,7 +42,8 @@ fn a_file_is_imported_as_planned(node: &SingleNode) {
     browser.await_texts("#plan-counts", &["6 keys to create, 1 key to delete"]);
     browser.click(SUBMIT);
     browser.await_text("#toast", "7 keys changed");
-    let values = ["db/id", "db/x/y", "tags", "none", "on"].map(|name| node.get(&format!("shop/{name}")).unwrap());
+    let values =
+        ["db/id", "db/x/y", "tags", "none", "on"].map(|name| node.get(&format!("shop/{name}")).unwrap());
     assert_eq!(values, ["12345678901234567890", "", r#"["é",{"a":1.10}]"#, "{}", "true"].map(Vec::from));
     browser.click("#folder-tab-all");
     browser.await_texts(".key-link", &["db/host", "db/id", "db/x/y", "none", "on", "password", "tags"]);

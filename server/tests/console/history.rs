@@ -51,7 +51,8 @@ fn a_change_has_its_author_and_can_be_restored(node: &SingleNode) {
     browser.await_texts(".history strong", &["vaylix"; 3]);
     // An undo does not overwrite a later change unasked.
     browser.pick(&revision(2), "Undo");
-    browser.await_text("#plan-later", "prod/level was changed again just now by vaylix, from debug to trace.");
+    browser
+        .await_text("#plan-later", "prod/level was changed again just now by vaylix, from debug to trace.");
     browser.await_text("#plan-later", "sets it to info");
     browser.await_none("dialog .problem");
     browser.await_texts("#plan-changes :is(del, ins)", &["trace", "info"]);

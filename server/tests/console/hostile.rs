@@ -28,9 +28,11 @@ fn stored_text_is_never_run_as_markup() {
     for (number, attack) in ATTACKS.into_iter().enumerate() {
         let post = |path: &str, body: Value| node.call("POST", path, &body.to_string());
         let name = format!("flag-{number}");
-        let variants = [attack, "other"].map(|name| json!({ "name": name, "valueJson": json!(name).to_string() }));
+        let variants =
+            [attack, "other"].map(|name| json!({ "name": name, "valueJson": json!(name).to_string() }));
         post("/v1/flags", json!({ "name": name, "description": attack, "variants": variants }));
-        let condition = json!({ "property": attack, "operator": "equals", "valuesJson": [json!(attack).to_string()] });
+        let condition =
+            json!({ "property": attack, "operator": "equals", "valuesJson": [json!(attack).to_string()] });
         post("/v1/flags/add-rule", json!({ "name": name, "condition": condition, "variant": attack }));
         post("/v1/tokens", json!({ "user": crate::ADMIN.0, "name": attack }));
         post("/v1/quotas", json!({ "prefix": attack, "quotaBytes": "100000" }));

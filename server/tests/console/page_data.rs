@@ -101,7 +101,10 @@ fn the_audit_log_is_filtered() {
     };
     // The newest event comes first, and logins that succeeded do not hide the others.
     browser.await_text("main .more", "No older events");
-    assert_eq!(browser.texts("td[data-label=Event]")[..2], ["Failed to log in as absent", "Created the user ann"]);
+    assert_eq!(
+        browser.texts("td[data-label=Event]")[..2],
+        ["Failed to log in as absent", "Created the user ann"]
+    );
     browser.type_into("#audit-type", "auth");
     filter("td[data-label=Status] .badge", "error");
     browser.click("#audit-routine");

@@ -172,7 +172,8 @@ fn add_flags_tokens_and_quotas(scene: &Scene) {
     post("/v1/flags", json!({ "name": "gift-cards", "description": "Sell gift cards in the cart" }));
     post("/v1/flags/rollout", json!({ "name": "gift-cards", "percent": 10 }));
     post("/v1/flags/pause", json!({ "name": "gift-cards" }));
-    let variants = ["grid", "list", "cards"].map(|name| json!({ "name": name, "valueJson": json!(name).to_string() }));
+    let variants =
+        ["grid", "list", "cards"].map(|name| json!({ "name": name, "valueJson": json!(name).to_string() }));
     post("/v1/flags", json!({ "name": "search-layout", "variants": variants }));
     post("/v1/tokens", json!({ "user": "reporter", "name": "nightly report", "ttlMs": "432000000" }));
     post("/v1/tokens", json!({ "user": crate::ADMIN.0, "name": "deploy pipeline" }));

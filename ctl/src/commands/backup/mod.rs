@@ -111,7 +111,10 @@ async fn confirm_replacement(session: &mut Session, name: &str) -> Result<(), Er
     if !can_ask() {
         return Ok(());
     }
-    let all = session.client.list(|page| ListBackupsRequest { page, details: false }, |all| &mut all.next_token).await;
+    let all = session
+        .client
+        .list(|page| ListBackupsRequest { page, details: false }, |all| &mut all.next_token)
+        .await;
     let all = unless_denied(all)?.unwrap_or_default();
     let Some(old) = all.backups.iter().find(|backup| backup.name == name.trim_start_matches("./")) else {
         return Ok(());
@@ -234,7 +237,10 @@ fn summary(name: &str, backup: Option<&BackupSummary>) -> String {
 }
 
 async fn list(mut session: Session) -> Result<(), Error> {
-    let all = session.client.list(|page| ListBackupsRequest { page, details: false }, |all| &mut all.next_token).await?;
+    let all = session
+        .client
+        .list(|page| ListBackupsRequest { page, details: false }, |all| &mut all.next_token)
+        .await?;
     let row = |backup: &Backup| {
         vec![
             backup.name.clone(),
