@@ -62,11 +62,13 @@ function restoreFolder({ restorable = [] }) {
   });
 }
 
-function windowTile({ restorable }) {
+function windowTile({ restorable, state, lagMs }) {
   if (!restorable) return tile("tile-window", "Restore window", "None", "");
   const from = Number(restorable[0].fromMs);
   const gaps = restorable.length > 1;
-  const length = span(Number(restorable.at(-1).toMs) - from);
+  // Without a lag, the archive has every write up to now.
+  const to = state === "ARCHIVE_STATE_ARCHIVING" && !lagMs ? Date.now() : Number(restorable.at(-1).toMs);
+  const length = span(to - from);
   return tile(
     "tile-window",
     "Restore window",
@@ -112,7 +114,7 @@ export function archiveCard(signal) {
     redraw(
       body,
       archive.troubles().map((trouble) => h("p", { class: "banner warn" }, trouble)),
-      h("dl", { class: "tiles" }, windowTile(status), archive.tiles()),
+      h("dl", { class: "tiles" }, windowTile(status), archive.tiles("Age of the oldest write that it lacks")),
       status.location &&
         h(
           "p",

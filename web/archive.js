@@ -52,7 +52,8 @@ export function archiveState(signal, loaded = () => {}) {
   const retentionTrouble = () =>
     archive.retentionError && `The archive keeps old objects: ${visible(archive.retentionError)}`;
 
-  function tiles() {
+  /** `lagHint` replaces the line below the lag. */
+  function tiles(lagHint) {
     const { lagMs = 0, lastDrill: drill, drillProgress, restorable } = archive;
     const outcome = {
       DRILL_OUTCOME_PASSED: "Passed",
@@ -68,7 +69,7 @@ export function archiveState(signal, loaded = () => {}) {
         "tile-archive",
         "Archive lag",
         STATES[state()] ?? (Number(lagMs) === 0 ? "None" : span(lagMs)),
-        reach,
+        lagHint ?? reach,
         lagTrouble() ? "warn" : "",
       ),
       tile(
@@ -82,7 +83,7 @@ export function archiveState(signal, loaded = () => {}) {
   }
   return {
     current: () => archive,
-    tiles: () => archive && tiles(),
+    tiles: (lagHint) => archive && tiles(lagHint),
     troubles: () =>
       archive ? [lagTrouble(), drillTrouble(), lossTrouble(), retentionTrouble()].filter(Boolean) : [],
   };

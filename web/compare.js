@@ -47,7 +47,7 @@ async function copyKeys(prefix, copies, done) {
     label: "Copy",
     request: { prefix, entries: copies.map(({ key, value = "" }) => ({ key, value })) },
     notice: exposed.length > 0 && `These keys become secrets first, so that the copies stay masked: ${names}`,
-    prepare: () => exposed.length > 0 && post("/v1/prefixes", masking).then(loadPrefixes),
+    prepare: exposed.length > 0 && (() => post("/v1/prefixes", masking).then(loadPrefixes)),
     done,
   });
 }

@@ -83,7 +83,7 @@ const applyKeys = (request) => post("/v1/apply", { ...request, ...keyFields(requ
 
 /**
  * `send` takes `request` with the fields that all plans have, and returns the plan. With `typed`, the user has to type
- * that name first. `prepare` runs after the user has agreed, before the change.
+ * that name first. `prepare` changes settings of the prefix after the user has agreed.
  */
 export function planDialog({ title, request, label, note, notice, typed, done, prepare, send = applyKeys }) {
   const ask = (plan, force, warning) => {
@@ -134,9 +134,14 @@ export function planDialog({ title, request, label, note, notice, typed, done, p
         isRecorded && field(message.label, message.control),
       ],
       async act() {
-        await prepare?.();
-        const expected = { expectedPlan: plan.planId, message: message.control.value, keysOnly: true };
-        return send({ ...request, force, ...expected });
+        let expectedPlan = plan.planId;
+        if (prepare) {
+          // Other settings of the prefix make a plan stale. So it is checked before them, and made again after.
+          await send({ ...request, force, expectedPlan, validateOnly: true, keysOnly: true });
+          await prepare();
+          expectedPlan = (await send({ ...request, force, validateOnly: true, keysOnly: true })).planId;
+        }
+        return send({ ...request, force, expectedPlan, message: message.control.value, keysOnly: true });
       },
       done({ revision, prefix }) {
         const takeBack = () => undo({ undoRevision: revision, prefix }, done);

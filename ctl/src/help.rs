@@ -101,7 +101,9 @@ fn command() -> Command {
     }
     write!(template, "\n{EXAMPLES}\n\n{{all-args}}{{after-help}}").expect("a string takes all text");
     let first_page = whole.clone().mut_subcommands(|inner| inner.hide(true)).disable_help_subcommand(true);
-    let first_page = first_page.help_template(template).render_help();
+    // There is no longer form of this page.
+    let first_page =
+        first_page.help_template(template).render_help().to_string().replace(" (see more with '--help')", "");
     let hide_global = |option: clap::Arg| if option.is_global_set() { option.hide(true) } else { option };
     whole.override_help(first_page).mut_args(hide_global).mut_subcommands(point_to_global_options)
 }

@@ -176,7 +176,7 @@ fn folders_are_compared_exported_and_deleted(node: &SingleNode) {
     browser.click("#folder-tab-history");
     browser.pick(&revision(1), "Undo");
     browser.click(SUBMIT);
-    await_value(node, "prod/password", Some("hunter2"));
+    await_value(node, "prod/password", Some("hunter2 again"));
 }
 
 fn dialogs_tell_the_present_state(node: &SingleNode) {
