@@ -31,6 +31,8 @@ export function account(root, parameters) {
     history.replaceState(null, "", "#/account");
     void changePassword();
   }
+  const reloadAll = () => Promise.all(reloads.map((reload) => reload()));
+  addEventListener("tokens-revoked", reloadAll);
   update(parameters);
-  return { update, recovered: () => Promise.all(reloads.map((reload) => reload())) };
+  return { update, recovered: reloadAll, dispose: () => removeEventListener("tokens-revoked", reloadAll) };
 }

@@ -21,11 +21,13 @@ const SENTENCES = {
 
 /** Beginnings of messages that only repeat the code. */
 const PREFIXES =
-  /^(?:(?:engine failure|invalid arguments|restore point is unavailable|history is unavailable): )+/;
+  /^(?:(?:engine failure|invalid arguments|request exceeds configured quotas|restore point is unavailable|history is unavailable): )+/;
 
 /** What has happened, as one sentence. */
 export function sentence({ code, title, detail }) {
   if (title === "Changed Meanwhile") return "Another client has changed this in the meantime.";
+  const [, needed] = /this needs (.*)/.exec(detail ?? "") ?? [];
+  if (code === "SRV-017" && needed) return `You lack the permission ${needed}.`;
   const text = SENTENCES[code] ?? (detail || title).replace(PREFIXES, "");
   return `${text.charAt(0).toUpperCase()}${text.slice(1)}${/[.?!]$/.test(text) ? "" : "."}`;
 }
@@ -43,7 +45,8 @@ const BY_CODE = {
   "SRV-008":
     "Check the name and the password. Repeated failures lock the user out from this address for some time.",
   "SRV-012": "Wait a moment, then try again.",
-  "SRV-013": "Nothing was changed. Make the change smaller, or ask an administrator to raise the limit.",
+  "SRV-013":
+    "Nothing was changed. Make the change smaller. An administrator can raise a quota and most limits.",
   "SRV-016": "The node does not support this with its settings: users and roles need authentication.",
   "SRV-017": "Ask an administrator for a role with the permission, or log in as another user.",
   "SRV-019": "Choose another name, or change the existing user.",

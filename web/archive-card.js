@@ -10,7 +10,9 @@ import { busy, button, checkbox, formDialog, redraw, textInput, tile, toast, toa
 import { planDialog } from "./plan.js";
 import { may, mayAnywhere } from "./session.js";
 
-const rangeText = ({ fromMs, toMs }) => `${moment(fromMs)} to ${moment(toMs)}`;
+/** The field takes whole seconds. */
+const firstSecond = ({ fromMs }) => Math.ceil(fromMs / 1000) * 1000;
+const rangeText = (range) => `${moment(firstSecond(range))} to ${moment(range.toMs)}`;
 
 function restoreFolder({ restorable = [] }) {
   const prunes = checkbox("Delete the keys that were created since", true);
@@ -40,7 +42,7 @@ function restoreFolder({ restorable = [] }) {
       },
       {
         name: "time",
-        label: `Time (${zone()})`,
+        label: "Time, by your browser's clock",
         control: time,
         hint: restorable.length > 0 && `The archive has ${restorable.map(rangeText).join(", and ")}.`,
       },
@@ -48,13 +50,16 @@ function restoreFolder({ restorable = [] }) {
     act(typed) {
       const timeMs = new Date(typed.time).getTime();
       if (!(timeMs > 0 && timeMs <= Date.now())) throw invalid("this time is not in the past");
+      if (restorable.length > 0 && timeMs < firstSecond(restorable[0]))
+        throw invalid(`the archive begins at ${moment(firstSecond(restorable[0]))}`);
       return { prefix: asFolder(typed.prefix), timeMs: String(timeMs), prune: prunes.box.checked };
     },
     done: (request) =>
       planDialog({
-        title: `Restore ${visible(request.prefix)} to ${moment(request.timeMs)}?`,
+        title: `Restore ${visible(request.prefix)} to ${moment(request.timeMs)} ${zone(request.timeMs)}?`,
         label: "Restore",
         note: "Keys with a lease stay.",
+        skips: "whose expiry of that time has passed",
         request,
         send: async (whole) => unescapeKeys((await post("/v1/archive/restore", whole)).plan),
         done() {},
@@ -64,7 +69,7 @@ function restoreFolder({ restorable = [] }) {
 
 function windowTile({ restorable, state, lagMs }) {
   if (!restorable) return tile("tile-window", "Restore window", "None", "");
-  const from = Number(restorable[0].fromMs);
+  const from = firstSecond(restorable[0]);
   const gaps = restorable.length > 1;
   // Without a lag, the archive has every write up to now.
   const to = state === "ARCHIVE_STATE_ARCHIVING" && !lagMs ? Date.now() : Number(restorable.at(-1).toMs);
@@ -73,7 +78,7 @@ function windowTile({ restorable, state, lagMs }) {
     "tile-window",
     "Restore window",
     length,
-    `From ${moment(from)} ${zone()}${gaps ? ", with gaps" : ""}`,
+    `From ${moment(from)} ${zone(from)}${gaps ? ", with gaps" : ""}`,
     gaps ? "warn" : "",
   );
 }
@@ -114,6 +119,12 @@ export function archiveCard(signal) {
     redraw(
       body,
       archive.troubles().map((trouble) => h("p", { class: "banner warn" }, trouble)),
+      status.lastDrill?.outcome === "DRILL_OUTCOME_SKIPPED" &&
+        h(
+          "p",
+          { class: "banner warn" },
+          `The last drill was skipped: ${visible(status.lastDrill.reason)}. Last passed: ${moment(status.drillPassedAtMs)}.`,
+        ),
       h("dl", { class: "tiles" }, windowTile(status), archive.tiles("Age of the oldest write that it lacks")),
       status.location &&
         h(

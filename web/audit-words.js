@@ -73,7 +73,7 @@ const COMMANDS = [
   [/^(M?SET|SET_?(NX|IF)|ETCD_PUT)$/, "Set"],
   [/^(DEL|GET_?DEL|ETCD_DEL)/, "Deleted"],
   [/^(P?EXPIRE|PERSIST|GET_?EX)/, "Changed the expiry of"],
-  [/^RENAME/, "Renamed"],
+  [/^RENAME/, "Renamed a key; its two names are"],
   [/^(M?GET|EXISTS|SCAN|RANGE|ETCD_READ)/, "Read"],
   [/^(INCR|DECR|APPLY|TXN|EXEC)/, "Changed"],
 ];
@@ -90,7 +90,8 @@ function keysOf(details) {
   return [shown, named.length > KEYS_NAMED_MAX && ` and ${named.length - KEYS_NAMED_MAX} more`];
 }
 
-function template({ eventType, opcode = "", status }) {
+function template({ eventType, opcode = "", status, details }) {
+  if (eventType === "auth" && details?.reason) return "Failed to log in with the API token {token}: {reason}";
   if (eventType === "auth" && status !== "ok") return "Failed to log in as {username}";
   if (eventType !== "command") return EVENTS[eventType] ?? visible(eventType);
   return `${COMMANDS.find(([names]) => names.test(opcode))?.[1] ?? `Sent ${visible(opcode)}`} {keys}`;
@@ -100,6 +101,8 @@ function detail(name, details) {
   if (name === "keys") return keysOf(details);
   if (name === "quota" && /^\d+$/.test(details.quota))
     return details.quota === "0" ? "none" : bytes(details.quota);
+  if (name === "reason")
+    return { unknown: "unknown or revoked" }[details.reason] ?? visible(details.reason).replace("_", " ");
   if (name === "to") return details.to && ["to ", mono(details.to)];
   return details[name] === undefined ? "" : mono(details[name] || "all keys");
 }
@@ -112,6 +115,7 @@ export function eventWords(event) {
   const isRefused = event.status === "error" && event.eventType !== "auth" && event.errorCode !== "SRV-036";
   return [
     isRefused && "Refused: ",
+    !isRefused && details.changed === "false" && "Without effect: ",
     "validate_only" in details && "Dry run: ",
     parts.map((part, at) => (at % 2 === 1 ? detail(part, details) : part)),
     details.message && h("span", { class: "muted" }, ` “${visible(details.message)}”`),

@@ -24,7 +24,7 @@ function ask(name, scope, plan) {
     box.id = `restore-${field}`;
     return h("p", {}, node);
   };
-  const taken = `${moment(plan.createdAtMs)} ${zone()}, ${ago(plan.createdAtMs)}`;
+  const taken = `${moment(plan.createdAtMs)} ${zone(plan.createdAtMs)}, ${ago(plan.createdAtMs)}`;
   const asking = confirm({
     title: `Restore ${visible(name)}`,
     text: [
@@ -36,6 +36,12 @@ function ask(name, scope, plan) {
       (plan.prefixes?.warnings ?? []).map((warning) =>
         h("p", { class: "banner warn restore-warning" }, visible(warning)),
       ),
+      scope.withUsers &&
+        h(
+          "p",
+          { class: "banner warn" },
+          "Passwords and API tokens that you have changed or revoked since the backup become valid again.",
+        ),
       facts([
         ["Taken", h("span", { id: "restore-taken" }, plan.createdAtMs ? taken : "not known")],
         ["Keys restored", h("span", { id: "restore-count" }, whole(plan.entryCount))],

@@ -109,10 +109,9 @@ const dataOf = (shown) =>
 export function changeDifference({ before, after, secret, erased }) {
   const sides = [before, after].map(dataOf);
   const expiry =
-    before &&
     after &&
-    before.expiresAtMs !== after.expiresAtMs &&
-    `Expiry (${zone()}): ${moment(before.expiresAtMs)} → ${moment(after.expiresAtMs)}`;
+    before?.expiresAtMs !== after.expiresAtMs &&
+    `Expiry (${zone()}): ${before ? `${moment(before.expiresAtMs)} → ` : ""}${moment(after.expiresAtMs)}`;
   if (!erased && !sides.includes(undefined))
     return h("div", {}, difference(...sides), expiry && h("p", { class: "hint" }, expiry));
   return h(

@@ -5,7 +5,7 @@
 
 import { path, post, put } from "./api.js";
 import { h } from "./dom.js";
-import { isOn, isSwitch, isTargeted, othersText } from "./flag-words.js";
+import { fallback, isOn, isSwitch, isTargeted, othersText } from "./flag-words.js";
 import { jsonTokens, visible } from "./format.js";
 import { messageInput } from "./key-edit.js";
 import { invalid, readKey } from "./key-store.js";
@@ -94,8 +94,10 @@ export function flip(target) {
     );
   if (!flag.enabled) return focusCancel(enable(target));
   const state = isOn(flag) ? "off" : "on";
+  const variant = state === "on" ? flag.onVariant : flag.offVariant;
+  const all = `All users get ${visible(variant)}.`;
   if (isSwitch(flag) && !isTargeted(flag))
-    return ask("switch", state, { intro: `All users get ${state}.`, fields: () => ({ variant: state }) });
+    return ask("switch", state, { intro: all, fields: () => ({ variant }) });
   if (state === "on") {
     const intro = flag.hasRulesWhenResumed
       ? `Its rules decide again. All other users get ${othersText(flag)}.`
@@ -103,9 +105,8 @@ export function flip(target) {
     return ask("resume", state, { intro });
   }
   const kept = "The flag is paused, and keeps its rules and its rollout for when you turn it on again.";
-  if (isSwitch(flag))
-    return ask("pause", state, { intro: `All users get off. ${kept}`, fields: () => ({ variant: "off" }) });
-  const usual = flag.variants.includes("off") ? "off" : flag.defaultVariant;
+  if (isSwitch(flag)) return ask("pause", state, { intro: `${all} ${kept}`, fields: () => ({ variant }) });
+  const usual = flag.offVariant ?? fallback(flag);
   ask("pause", state, { intro: kept, inputs: [variantInput(flag, usual, "All users get")] });
 }
 
@@ -122,7 +123,7 @@ export function serveOne(target) {
 const percentOf = (flag, variant) =>
   flag.rollout
     ? Number((flag.rollout.find((share) => share.variant === variant)?.percent ?? 0).toFixed(3))
-    : flag.defaultVariant === variant
+    : fallback(flag) === variant
       ? 100
       : 0;
 
@@ -141,8 +142,8 @@ export function rollOut(target) {
   const form = { title: `Roll out ${visible(flag.name)}`, label: "Roll out" };
   const paused = flag.pausedVariant ? " The flag stays paused until you turn it on." : "";
   if (flag.variants.length === 2) {
-    const rising = flag.rollout?.[0].variant ?? flag.variants.find((name) => name !== flag.defaultVariant);
-    const variant = isSwitch(flag) ? "on" : rising;
+    const rising = flag.rollout?.[0].variant ?? flag.variants.find((name) => name !== fallback(flag));
+    const variant = isSwitch(flag) ? flag.onVariant : rising;
     const attributes = { id: "flag-percent", autofocus: true };
     return editDialog(target, "rollout", {
       ...form,

@@ -107,21 +107,16 @@ function ruleRow(target, rules, at, mayEdit) {
   );
 }
 
-function rulesCard(target, { rules = [], otherTargetingJson }, mayEdit) {
+function rulesCard(target, { rules = [] }, mayEdit) {
   const { flag } = target;
   const others = h(
     "li",
     { id: "flag-others" },
     h("span", { class: "rule-number" }),
     h("span", { class: "rule-condition" }, rules.length > 0 ? "All other users" : "All users"),
-    h(
-      "span",
-      { class: "rule-result serving" },
-      rolloutBar(flag),
-      h("strong", {}, otherTargetingJson ? "a computed variant" : othersText(flag)),
-    ),
+    h("span", { class: "rule-result serving" }, rolloutBar(flag), h("strong", {}, othersText(flag))),
     mayEdit &&
-      !otherTargetingJson &&
+      !flag.isOtherComputed &&
       flag.variants.length > 1 &&
       button("Roll out", () => rollOut(target), { id: "flag-roll-out" }),
   );

@@ -25,7 +25,7 @@ function members(entries) {
 }
 
 /** `answer` is that of `GET /v1/flag`. Each property of its rules gets a field. */
-export function preview(set, { flag, rules = [], otherTargetingJson }) {
+export function preview(set, { flag, rules = [] }) {
   const kinds = new Map(
     rules
       .filter((rule) => rule.condition)
@@ -45,8 +45,7 @@ export function preview(set, { flag, rules = [], otherTargetingJson }) {
     spellcheck: "false",
     placeholder: '{"plan": "pro"}',
   });
-  const hasCustomRules =
-    Boolean(otherTargetingJson) || rules.some((rule) => !rule.condition || !rule.variant);
+  const hasCustomRules = flag.isOtherComputed || rules.some((rule) => !rule.condition || !rule.variant);
   const result = h("div", { id: "flag-result", role: "status" });
 
   /** As text, so that large numbers keep their digits. */
@@ -76,7 +75,7 @@ export function preview(set, { flag, rules = [], otherTargetingJson }) {
     show(
       h(
         "form",
-        { onsubmit: evaluate },
+        { onsubmit: evaluate, oninput: () => fill(result) },
         field("User", user, "The targeting key that the application sends"),
         properties.map(({ name, control }) => field(visible(name), control)),
         hasCustomRules && field("Further properties", further, "JSON, for the custom rules"),

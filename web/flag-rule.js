@@ -2,7 +2,7 @@
 
 import { h } from "./dom.js";
 import { editDialog, linesOf, NUMBER, variantInput } from "./flag-dialogs.js";
-import { isSwitch, OPERATORS, operatorOf, valueText } from "./flag-words.js";
+import { OPERATORS, operatorOf, valueText } from "./flag-words.js";
 import { invalid } from "./key-store.js";
 import { select, textInput } from "./parts.js";
 
@@ -84,7 +84,7 @@ export function ruleDialog(target, rule, position) {
       { name: "operator", label: "Comparison", control: operator },
       { name: "values", label: "Value", control: values },
       { name: "kind", label: "The application sends it as", control: kind },
-      variantInput(flag, rule?.variant ?? (isSwitch(flag) ? "on" : undefined), "Then serve"),
+      variantInput(flag, rule?.variant ?? flag.onVariant, "Then serve"),
     ],
     check: (typed) =>
       typed.operator === "one_of" &&

@@ -1,7 +1,7 @@
 // What a flag does, and what a change has done to it, in words.
 
 import { h } from "./dom.js";
-import { visible } from "./format.js";
+import { jsonTokens, visible } from "./format.js";
 import { badge } from "./parts.js";
 
 /** The comparisons of a rule: the operator of the API, and for a version its relation. */
@@ -25,21 +25,28 @@ export const operatorOf = ({ operator, comparison }) => (comparison ? `${operato
 /** A value of a condition as a user types it. */
 export const valueText = (json) => (json.startsWith('"') ? JSON.parse(json) : json);
 
+/** A text that would read as a number, a boolean or a list, or that has unseen blanks, keeps its quotes. */
+const AMBIGUOUS = /^"(-?\d+(\.\d+)?|true|false|\s.*|.*\s|.*,.*|)"$/;
+
 /** The property, the comparison and the values of a condition. */
 export const conditionParts = (condition) => [
   visible(condition.property),
   OPERATORS.find(([name]) => name === operatorOf(condition))?.[1] ?? visible(operatorOf(condition)),
-  condition.valuesJson.map((json) => visible(valueText(json)) || '""').join(", "),
+  condition.valuesJson.map((json) => visible(AMBIGUOUS.test(json) ? json : valueText(json))).join(", "),
 ];
 
-export const isSwitch = (flag) => flag.variants?.join() === "off,on";
+/** Whether it has only the two variants for on and off, whatever their names. */
+export const isSwitch = (flag) => Boolean(flag.onVariant && flag.offVariant) && flag.variants.length === 2;
+/** What users get without a rule and a rollout. */
+export const fallback = (flag) => flag.otherVariant ?? flag.defaultVariant;
 export const isTargeted = (flag) => Boolean(flag.hasRulesWhenResumed || flag.rollout);
 
 /** A flag with `on` and `off` is on when some users can get `on`. Any other is on unless it is paused. */
 export function isOn(flag) {
   if (!flag.enabled) return false;
   if (!isSwitch(flag)) return !flag.pausedVariant;
-  return flag.pausedVariant ? flag.pausedVariant === "on" : isTargeted(flag) || flag.defaultVariant === "on";
+  if (flag.pausedVariant) return flag.pausedVariant === flag.onVariant;
+  return isTargeted(flag) || flag.defaultVariant === flag.onVariant;
 }
 
 const percentText = (percent = 0) => `${Number(percent.toFixed(3))} %`;
@@ -47,12 +54,13 @@ const percentText = (percent = 0) => `${Number(percent.toFixed(3))} %`;
 /** The shares of a rollout that are worth naming. */
 function sharesOf(flag) {
   if (!isSwitch(flag)) return flag.rollout;
-  return [flag.rollout.find((share) => share.variant === "on") ?? { variant: "on" }];
+  return [flag.rollout.find((share) => share.variant === flag.onVariant) ?? { variant: flag.onVariant }];
 }
 
 /** What the users get for whom no rule decides. */
 export function othersText(flag) {
-  if (!flag.rollout) return visible(flag.defaultVariant) || "the application's default";
+  if (flag.isOtherComputed) return "a computed variant";
+  if (!flag.rollout) return visible(fallback(flag)) || "the application's default";
   return sharesOf(flag)
     .map(({ variant, percent }) => `${percentText(percent)} ${visible(variant)}`)
     .join(", ");
@@ -80,6 +88,9 @@ export function serving(flag) {
   );
 }
 
+/** Begins a string that stands for a number which a double would round. */
+const DIGITS = "\0";
+
 /** A rule in JsonLogic as words. */
 function ruleText(logic, result) {
   const [[operator, operands] = []] = Object.entries(logic ?? {});
@@ -90,7 +101,9 @@ function ruleText(logic, result) {
     property: [variable?.var].flat()[0],
     operator: name,
     comparison: name === "version" ? rest[0] : undefined,
-    valuesJson: values.map((value) => JSON.stringify(value)),
+    valuesJson: values.map((value) =>
+      String(value).startsWith(DIGITS) ? value.slice(1) : JSON.stringify(value),
+    ),
   };
   const isPlain =
     typeof condition.property === "string" &&
@@ -103,7 +116,10 @@ function ruleText(logic, result) {
 
 /** The parts of a flag in flagd's format. Throws if it is none. */
 function partsOf(text) {
-  const { state, variants, defaultVariant, targeting, description = "" } = JSON.parse(text);
+  const exact = jsonTokens(text).map((token) =>
+    /^-?\d{16,}$/.test(token) ? JSON.stringify(DIGITS + token) : token,
+  );
+  const { state, variants, defaultVariant, targeting, description = "" } = JSON.parse(exact.join(""));
   const isPaused = targeting?.if?.length === 3 && targeting.if[0] === true;
   const rules = [];
   let rest = isPaused ? targeting.if[2] : targeting;
@@ -116,25 +132,28 @@ function partsOf(text) {
   const sum = fractions?.reduce((total, [, weight = 1]) => total + weight, 0);
   const rollout =
     sum > 0 && fractions.map(([variant, weight = 1]) => ({ variant, percent: (weight * 100) / sum }));
+  const names = Object.keys(variants);
+  const meant = (name, value) => (names.includes(name) ? name : names.find((one) => variants[one] === value));
+  const isLiteral = ["string", "boolean", "number"].includes(typeof rest);
   const flag = {
-    variants: Object.keys(variants).sort(),
+    variants: names,
+    onVariant: meant("on", true),
+    offVariant: meant("off", false),
     rollout,
-    defaultVariant: typeof rest === "string" ? rest : defaultVariant,
+    defaultVariant: isLiteral ? String(rest) : defaultVariant,
+    isOtherComputed: !rollout && !isLiteral && Object.keys(rest ?? {}).length > 0,
   };
-  const isComputed = !rollout && Object.keys(typeof rest === "object" ? (rest ?? {}) : {}).length > 0;
-  // "0 % on" makes the first step of a rollout read like the later ones.
-  const share = rollout ? undefined : { off: 0, on: 100 }[flag.defaultVariant];
+  // "0 %" makes the first step of a rollout read like the later ones.
+  const share = flag.defaultVariant && (flag.defaultVariant === flag.onVariant ? 100 : 0);
+  const hasPercent = isSwitch(flag) && !flag.isOtherComputed;
   return {
     state,
     description,
     rules,
     paused: isPaused ? targeting.if[1] : undefined,
     variants: JSON.stringify(variants),
-    others: isComputed ? "a computed variant" : othersText(flag),
-    percent:
-      isSwitch(flag) && !isComputed
-        ? (share ?? (rollout ? (sharesOf(flag)[0].percent ?? 0) : undefined))
-        : undefined,
+    others: othersText(flag),
+    percent: hasPercent ? (rollout ? (sharesOf(flag)[0].percent ?? 0) : (share ?? undefined)) : undefined,
     hasRollout: Boolean(rollout),
   };
 }

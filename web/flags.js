@@ -39,7 +39,7 @@ const pageOf = (set, flag) => query("#/flags", { set: set.name, flag });
 /** One page of a set. Each flag has its `last` change. `place` has the `pageToken`, and the key `after` which it begins. */
 async function readFlags(set, { pageToken, after }, pageSize) {
   const [{ flags: found = [], nextToken }, { keys = [] }] = await Promise.all([
-    get(query("/v1/flags", { set: set.name, pageSize, pageToken })),
+    get(query("/v1/flags", { set: set.name, details: true, pageSize, pageToken })),
     // The same keys, and those of the set's shared rules and metadata.
     get(query("/v1/keys", { prefix: set.prefix, after, details: true, pageSize: pageSize + 2 })),
   ]);

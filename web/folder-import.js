@@ -24,13 +24,35 @@ async function readText(file) {
   }
 }
 
-/** The names in a JSON object, joined by `/`, with their values as text. Numbers keep their digits. */
-function flatten(text) {
+/** A string, or else a comment; a string, or else a comma before a closing bracket. */
+const COMMENT = /("[^"\\]*(?:\\.[^"\\]*)*")|\/\/.*|\/\*[\s\S]*?\*\//g;
+const LAST_COMMA = /("[^"\\]*(?:\\.[^"\\]*)*")|(?<![[{,]\s*),(?=\s*[\]}])/g;
+
+/** Refuses what is no JSON, and documents of other formats, whose members are no keys. */
+function check(text) {
+  let document;
   try {
-    JSON.parse(text);
+    document = JSON.parse(text);
   } catch (error) {
-    throw invalid(`this is not valid JSON: ${error.message}`, OTHER_FORMATS);
+    // The browser's message may quote a secret.
+    const [line] = /line \d+/.exec(error.message) ?? [];
+    throw invalid(`this is not valid JSON${line ? `, at ${line}` : ""}`, OTHER_FORMATS);
   }
+  const flags = Object.values(document?.flags ?? {});
+  const format =
+    flags.length > 0 && flags.every((flag) => flag?.variants && flag.state)
+      ? "flagd"
+      : Array.isArray(document?.entries) && "created_at_ms" in document && "backup";
+  if (format) throw invalid(`this is a ${format} file`, `Use vaylixctl key apply FILE --format ${format}.`);
+}
+
+/** The names in a JSON object, joined by `/`, with their values as text. Numbers keep their digits. */
+function flatten(written) {
+  // Lines keep their numbers.
+  const text = written
+    .replace(COMMENT, (all, string) => string ?? all.replace(/[^\n]/g, " "))
+    .replace(LAST_COMMA, (_all, string) => string ?? " ");
+  check(text);
   const tokens = jsonTokens(text);
   if (tokens[0] !== "{") throw invalid("the document is no JSON object", 'Write it like {"db/pool": "10"}.');
   const values = new Map();
@@ -44,7 +66,8 @@ function flatten(text) {
       depth += { "{": 1, "[": 1, "}": -1, "]": -1 }[tokens[at]] ?? 0;
       at += 1;
     } while (depth > 0);
-    return tokens.slice(start, at).join("");
+    const unescaped = (token) => (token.startsWith('"') ? JSON.stringify(JSON.parse(token)) : token);
+    return tokens.slice(start, at).map(unescaped).join("");
   }
 
   /** Consumes an object, from its opening brace on. */

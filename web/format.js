@@ -225,9 +225,9 @@ export function parseSpan(text) {
   );
 }
 
-/** The time zone of the browser: UTC+01:00. */
-export function zone() {
-  const minutes = -new Date().getTimezoneOffset();
+/** The time zone of the browser, now or at a moment: UTC+01:00. */
+export function zone(ms = Date.now()) {
+  const minutes = -new Date(Number(ms)).getTimezoneOffset();
   const size = Math.abs(minutes);
   return minutes === 0
     ? "UTC"

@@ -1,7 +1,7 @@
 // The dialog that sets a password: the user's own, or that of another user.
 
 import { PASSWORD_HINT, passwordInput } from "./access-parts.js";
-import { path, put } from "./api.js";
+import { path, post, put } from "./api.js";
 import { h } from "./dom.js";
 import { many, visible } from "./format.js";
 import { invalid } from "./key-store.js";
@@ -31,6 +31,11 @@ function ask(user, tokens, done) {
     ],
     label: "Set the password",
     inputs: [
+      isOwn && {
+        name: "current",
+        label: "Current password",
+        control: passwordInput({ id: "password-current", autocomplete: "current-password", autofocus: true }),
+      },
       {
         name: "password",
         label: "New password",
@@ -40,14 +45,18 @@ function ask(user, tokens, done) {
       // A slip would lock the user out.
       isOwn && { name: "again", label: "The same again", control: passwordInput({ id: "password-again" }) },
     ].filter(Boolean),
-    async act({ password, again }) {
+    async act({ current, password, again }) {
       if (isOwn && again !== password) throw invalid("the two passwords differ");
+      // An open tab does not prove who sits in front of it.
+      if (isOwn) await post("/v1/login", { user, password: current }, { quiet: true });
       await put(path`/v1/users/${user}/password`, { password });
       // The new password has ended this login too.
       if (isOwn && session.loggedIn) await login(user, password);
       // Listed again, for those that were created while the dialog was open.
       const revoked = revokes.box.checked ? await validTokens(user) : [];
       for (const token of revoked) await revokeToken(token);
+      // The new login has built the page again, before these were revoked.
+      dispatchEvent(new Event("tokens-revoked"));
       return revoked.length;
     },
     done(count) {

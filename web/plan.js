@@ -85,15 +85,25 @@ const applyKeys = (request) => post("/v1/apply", { ...request, ...keyFields(requ
  * `send` takes `request` with the fields that all plans have, and returns the plan. With `typed`, the user has to type
  * that name first. `prepare` changes settings of the prefix after the user has agreed.
  */
-export function planDialog({ title, request, label, note, notice, typed, done, prepare, send = applyKeys }) {
+export function planDialog({
+  title,
+  request,
+  label,
+  note,
+  notice,
+  typed,
+  done,
+  prepare,
+  send = applyKeys,
+  skips = "without old values",
+}) {
   const ask = (plan, force, warning) => {
     const counts = ["created", "updated", "deleted"]
       .map((cause) => [Number(plan[`${cause}Count`] ?? 0), cause])
       .filter(([count]) => count > 0);
-    if (counts.length === 0)
-      return toast(
-        `Nothing to change${plan.skippedCount ? `: ${many(plan.skippedCount, "key")} with a lease or without old values` : ""}`,
-      );
+    const names = (plan.skippedKeys ?? []).slice(0, OPEN_MAX).map(visible).join(", ");
+    const skipped = `The plan skips ${many(plan.skippedCount, "key")} with a lease or ${skips}: ${names}`;
+    if (counts.length === 0) return toast(`Nothing to change${plan.skippedCount ? `. ${skipped}` : ""}`);
     const message = messageInput();
     message.control.removeAttribute("autofocus");
     const total = counts.reduce((sum, [count]) => sum + count, 0);
@@ -121,15 +131,10 @@ export function planDialog({ title, request, label, note, notice, typed, done, p
           h(
             "p",
             { class: "banner warn" },
-            `No history records ${whole(plan.unrecordedCount)} of these changes, so they cannot be undone.`,
+            `You cannot undo ${isRecorded ? `${whole(plan.unrecordedCount)} of these changes` : "this"}: no history records it.`,
           ),
         plan.warning && h("p", { class: "banner warn" }, `Warning: ${visible(plan.warning)}.`),
-        plan.skippedCount &&
-          h(
-            "p",
-            { class: "banner warn" },
-            `Left as they are, because they have a lease or no history has their old values: ${many(plan.skippedCount, "key")}. ${(plan.skippedKeys ?? []).slice(0, OPEN_MAX).map(visible).join(", ")}`,
-          ),
+        plan.skippedCount && h("p", { class: "banner warn" }, skipped),
         h("div", { class: "changes-box", id: "plan-changes" }, changeList(plan.changes ?? [])),
         isRecorded && field(message.label, message.control),
       ],

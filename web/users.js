@@ -20,6 +20,11 @@ import { setPassword } from "./password.js";
 import { may, session } from "./session.js";
 import { newToken, validTokens } from "./tokens.js";
 
+/** Warns a user who is about to lock themselves out. */
+const ownWarning = (user) =>
+  user.name === session.user &&
+  h("p", { class: "banner bad" }, "This is your own user. You may not be able to take this back.");
+
 export function users(body, actions) {
   const list = table({
     caption: "Users",
@@ -137,14 +142,17 @@ export function users(body, actions) {
   function revoke(user, role) {
     confirm({
       title: "Remove the role?",
-      text: h(
-        "p",
-        {},
-        h("strong", {}, visible(user.name)),
-        " loses ",
-        h("strong", {}, visible(role)),
-        `, on open connections too. ${LEASES_END}`,
-      ),
+      text: [
+        ownWarning(user),
+        h(
+          "p",
+          {},
+          h("strong", {}, visible(user.name)),
+          " loses ",
+          h("strong", {}, visible(role)),
+          `, on open connections too. ${LEASES_END}`,
+        ),
+      ],
       label: "Remove role",
       act: () => remove(path`/v1/users/${user.name}/roles/${role}`),
       done: after("Role removed"),
@@ -156,7 +164,7 @@ export function users(body, actions) {
     const leases = Number(usage.users?.find((one) => one.user === user.name)?.leaseCount ?? 0);
     // Without inspect, the node does not count the leases of other users.
     const leased = may("inspect")
-      ? leases > 0 && `${many(leases, "lease")}, with their locks and keys`
+      ? leases > 0 && `${many(leases, "lease")}, with all locks and leased keys`
       : "its leases, with their locks and keys";
     const ended = [
       "its password and its open sessions",
@@ -166,6 +174,7 @@ export function users(body, actions) {
     confirm({
       title: "Delete this user?",
       text: [
+        ownWarning(user),
         h(
           "p",
           {},

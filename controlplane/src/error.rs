@@ -400,6 +400,7 @@ fn grpc_code(code: Code) -> GrpcCode {
         | C::NumericOverflow
         | C::FeatureNotActive
         | C::LeaseConflict
+        | C::RestorePointUnavailable
         | C::HistoryUnavailable => GrpcCode::FailedPrecondition,
         C::PlanConflict => GrpcCode::Aborted,
         C::FrameTooLarge => GrpcCode::OutOfRange,

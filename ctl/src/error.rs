@@ -184,6 +184,9 @@ impl ServerError {
             Stable::UnsupportedRemoteCommand => {
                 "the server or the leader runs an earlier release than vaylixctl"
             }
+            Stable::UserAlreadyExists => {
+                "`vaylixctl grant add` adds a permission, and `vaylixctl token create` an API token"
+            }
             Stable::PermissionDenied => "`vaylixctl whoami` shows your permissions",
             Stable::AuthenticationLocked => {
                 "wait until the lockout expires, or have an administrator give the user a new password: `vaylixctl user password`"

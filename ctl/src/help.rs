@@ -3,7 +3,6 @@
 use std::ffi::OsString;
 use std::fmt::Write as _;
 
-use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, CommandFactory as _, FromArgMatches as _};
 
@@ -28,7 +27,7 @@ Examples:
 const GLOBAL_OPTIONS: &str = "`vaylixctl --help` lists the global options, such as --endpoint and --output.";
 
 /// Commands of etcdctl and Consul, and ours for the same job. The first match counts.
-const POINTERS: [(&str, &str); 38] = [
+const POINTERS: [(&str, &str); 42] = [
     ("get", "key get KEY, or key list --prefix PREFIX --values"),
     ("put", "key put KEY VALUE"),
     ("del", "key delete KEY"),
@@ -61,6 +60,10 @@ const POINTERS: [(&str, &str); 38] = [
     ("defrag", "snapshot, which frees the log; there is no file to defragment"),
     ("lease revoke", "lease end ID"),
     ("lease timetolive", "lease list"),
+    ("flag enable", "flag on NAME, or flag resume NAME"),
+    ("flag disable", "flag pause NAME"),
+    ("user add", "user create NAME"),
+    ("role add", "role create NAME"),
     ("user passwd", "user password NAME"),
     ("user grant-role", "role grant"),
     ("role grant-permission", "grant add"),
@@ -68,6 +71,28 @@ const POINTERS: [(&str, &str); 38] = [
     ("acl policy", "grant"),
     ("acl role", "role"),
 ];
+
+/// Words that have no command here, and where to go on.
+const TIPS: [(&str, &str); 12] = [
+    ("restore", RESTORES),
+    ("archive restore", RESTORES),
+    (
+        "archive list",
+        "`vaylix archive list` reads the archive, and `vaylixctl archive status` asks the cluster",
+    ),
+    ("member replace", "on the new host, use: vaylix join HOST --replace NAME"),
+    ("auth", "logins are always on; `vaylixctl user` and `vaylixctl role` manage them"),
+    ("lease grant", "programs take leases; `vaylix-client lock` holds one for a command"),
+    ("import consul", "in Vaylix, use: vaylixctl key apply FILE --format consul"),
+    ("--prefix", "`vaylixctl key list --prefix PREFIX --values` reads the keys with a prefix"),
+    ("--cacert", "use --tls-ca-cert; for the source of an import, --from-ca-cert"),
+    ("--cert", "use --tls-cert; for the source of an import, --from-cert"),
+    ("--write-out", "in Vaylix, use: --output"),
+    ("--endpoints", "use --endpoint, with port 9174; an import takes the URL of etcd as its argument"),
+];
+
+const RESTORES: &str = "`vaylixctl backup restore` restores a backup, `vaylix --restore-from` rebuilds a cluster from \
+                        its archive, and `vaylix archive export` reads one prefix";
 
 /// The options of this process. It exits after `--help`, and after wrong usage.
 pub(crate) fn parse_or_exit() -> Options {
@@ -77,12 +102,12 @@ pub(crate) fn parse_or_exit() -> Options {
         command.try_get_matches_from_mut(&arguments).and_then(|matches| Options::from_arg_matches(&matches));
     parsed.unwrap_or_else(|mut error| {
         if matches!(error.kind(), ErrorKind::InvalidSubcommand | ErrorKind::UnknownArgument)
-            && let Some(ours) = pointer(&command, &arguments)
+            && let Some(tip) = tip(&error, &command, &arguments)
         {
             // Clap's own suggestion is only a similar word.
             error.remove(ContextKind::SuggestedSubcommand);
-            let tip = StyledStr::from(format!("in Vaylix, use: vaylixctl {ours}"));
-            error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip]));
+            error.remove(ContextKind::SuggestedArg);
+            error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
         }
         error.format(&mut command).exit()
     })
@@ -116,8 +141,24 @@ fn point_to_global_options(command: Command) -> Command {
     command.after_help(text).mut_subcommands(point_to_global_options)
 }
 
-/// Our command for the one of another program in these arguments.
-fn pointer(command: &Command, arguments: &[OsString]) -> Option<&'static str> {
+/// Where to go on after an unknown option or command.
+fn tip(error: &clap::Error, command: &Command, arguments: &[OsString]) -> Option<String> {
+    if let Some(ContextValue::String(option)) = error.get(ContextKind::InvalidArg)
+        && let Some((_, tip)) = TIPS.iter().find(|(known, _)| known.starts_with('-') && known == option)
+    {
+        return Some((*tip).to_owned());
+    }
+    let of_commands: Vec<_> = TIPS.into_iter().filter(|(words, _)| !words.starts_with('-')).collect();
+    let ours = pointer(&POINTERS, command, arguments).map(|ours| format!("in Vaylix, use: vaylixctl {ours}"));
+    ours.or_else(|| pointer(&of_commands, command, arguments).map(str::to_owned))
+}
+
+/// What a table has for the command in these arguments.
+fn pointer(
+    table: &[(&str, &'static str)],
+    command: &Command,
+    arguments: &[OsString],
+) -> Option<&'static str> {
     let words: Vec<_> = arguments.iter().skip(1).map(|word| word.to_string_lossy()).collect();
     for (at, word) in words.iter().enumerate() {
         let begins_here = |theirs: &str| {
@@ -126,7 +167,7 @@ fn pointer(command: &Command, arguments: &[OsString]) -> Option<&'static str> {
                 .enumerate()
                 .all(|(place, part)| words.get(at + place).is_some_and(|word| word == part))
         };
-        if let Some((_, ours)) = POINTERS.iter().find(|(theirs, _)| begins_here(theirs)) {
+        if let Some((_, ours)) = table.iter().find(|(theirs, _)| begins_here(theirs)) {
             return Some(ours);
         }
         if command.find_subcommand(&**word).is_some() {
@@ -166,8 +207,9 @@ mod tests {
 
     #[test]
     fn a_slip_within_one_of_our_commands_gets_no_pointer() {
-        let found =
-            |line: &str| pointer(&command(), &line.split(' ').map(OsString::from).collect::<Vec<_>>());
+        let found = |line: &str| {
+            pointer(&POINTERS, &command(), &line.split(' ').map(OsString::from).collect::<Vec<_>>())
+        };
         assert_eq!(found("vaylixctl --endpoint a:1 member list"), Some("members"));
         assert_eq!(found("vaylixctl key get a b"), None);
     }

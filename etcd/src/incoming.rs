@@ -1,5 +1,8 @@
 //! The messages of a request, from gRPC or from JSON. Memory grows only with the bytes that have arrived.
 
+#[cfg(test)]
+mod fuzz;
+
 use axum::body::Body;
 use bytes::{Buf, Bytes, BytesMut};
 use http_body_util::BodyExt as _;
@@ -95,17 +98,8 @@ impl Incoming {
 
     async fn next_frame(&mut self) -> Result<Option<Bytes>> {
         loop {
-            if let Some(prefix) = self.buffer.first_chunk() {
-                let Some(len) = grpc::message_len(prefix) else {
-                    return Err(Status::own(Code::Unimplemented, "compressed messages are not served"));
-                };
-                if len > self.bytes_max {
-                    return Err(self.too_large());
-                }
-                if self.buffer.len() >= grpc::PREFIX_LEN + len {
-                    self.buffer.advance(grpc::PREFIX_LEN);
-                    return Ok(Some(self.buffer.split_to(len).freeze()));
-                }
+            if let Some(message) = take_frame(&mut self.buffer, self.bytes_max)? {
+                return Ok(Some(message));
             }
             if !self.fill().await? {
                 return self.end();
@@ -133,7 +127,7 @@ impl Incoming {
     /// Reads more, after the buffer was found to have no whole message. `false` at the end of the body.
     async fn fill(&mut self) -> Result<bool> {
         if self.buffer.len() > grpc::PREFIX_LEN + self.bytes_max {
-            return Err(self.too_large());
+            return Err(too_large(self.bytes_max));
         }
         if self.buffer.len() > LARGE_MESSAGE_BYTES && self.permit.is_none() {
             self.permit = self.room.for_message(Use::Request, self.bytes_max).await;
@@ -151,13 +145,26 @@ impl Incoming {
         }
         Ok(false)
     }
+}
 
-    fn too_large(&self) -> Status {
-        Status::own(
-            Code::ResourceExhausted,
-            format_args!("a message has at most {} bytes here", self.bytes_max),
-        )
+/// Takes the first message of gRPC from the buffer, once it is whole.
+fn take_frame(buffer: &mut BytesMut, bytes_max: usize) -> Result<Option<Bytes>> {
+    let Some(prefix) = buffer.first_chunk() else { return Ok(None) };
+    let Some(len) = grpc::message_len(prefix) else {
+        return Err(Status::own(Code::Unimplemented, "compressed messages are not served"));
+    };
+    if len > bytes_max {
+        return Err(too_large(bytes_max));
     }
+    if buffer.len() < grpc::PREFIX_LEN + len {
+        return Ok(None);
+    }
+    buffer.advance(grpc::PREFIX_LEN);
+    Ok(Some(buffer.split_to(len).freeze()))
+}
+
+fn too_large(bytes_max: usize) -> Status {
+    Status::own(Code::ResourceExhausted, format_args!("a message has at most {bytes_max} bytes here"))
 }
 
 impl Form {

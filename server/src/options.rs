@@ -494,7 +494,7 @@ pub(crate) enum Command {
     /// Point-in-time recovery.
     #[command(subcommand)]
     Pitr(PitrCommand),
-    /// Read an archive; needs its key and credentials, and no server.
+    /// Read an archive; needs its key and credentials, and no server. The option --restore-from rebuilds a cluster.
     #[command(subcommand)]
     Archive(Box<ArchiveCommand>),
     /// Audit log tools.
@@ -698,7 +698,7 @@ pub(crate) struct Healthcheck {
     #[arg(long, hide_env_values = true, value_parser = password)]
     pub(crate) password: Option<Secret>,
 
-    /// Use TLS [default: VAYLIX_SSL, else false]. On loopback, the server's certificate is only verified with
+    /// Use TLS [default: true with --tls-ca-cert, else VAYLIX_SSL, else false]. On loopback, the server's certificate is only verified with
     /// --tls-ca-cert.
     #[arg(long, num_args = 0..=1, default_missing_value = "true", value_parser = boolean)]
     pub(crate) ssl: Option<bool>,
@@ -876,7 +876,25 @@ pub(crate) fn read(arguments: impl IntoIterator<Item = OsString>) -> Result<Pars
     if arguments.iter().any(|argument| argument == "-h") {
         command = command.override_help(include_str!("short_help.txt"));
     }
-    read_options(command, arguments)
+    read_options(command, arguments).map_err(with_pointer)
+}
+
+/// Adds where to go on, to the refusal of a command that users look for here.
+fn with_pointer(mut error: clap::Error) -> clap::Error {
+    let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand) else { return error };
+    let tip = match word.as_str() {
+        "restore" => {
+            "the option --restore-from rebuilds a cluster from its archive, `vaylix archive export` reads one prefix, \
+             and `vaylixctl backup restore` restores a backup"
+        }
+        "status" | "flush" | "drill" | "members" | "member" | "backup" => {
+            "vaylixctl has this command, for a running server"
+        }
+        _ => return error,
+    };
+    error.remove(ContextKind::SuggestedSubcommand);
+    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    error
 }
 
 fn read_options(mut command: clap::Command, arguments: Vec<OsString>) -> Result<ParsedSettings, clap::Error> {

@@ -55,6 +55,7 @@ impl Caller {
             let source = match request.source {
                 PlanSource::Entries { prunes: false, .. } => "entries".to_owned(),
                 PlanSource::Entries { prunes: true, .. } => "entries, pruned".to_owned(),
+                PlanSource::Archived { .. } => "the archive".to_owned(),
                 PlanSource::Undo { revision, .. } => format!("undo of revision {revision}"),
                 PlanSource::Return(At::Revision(revision)) => format!("return to revision {revision}"),
                 PlanSource::Return(At::Time(time_ms)) => {

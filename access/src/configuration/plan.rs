@@ -47,6 +47,14 @@ pub enum PlanSource {
         /// Whether secrets stay all the same.
         keeps_secrets: bool,
     },
+    /// The keys get the values and the deadlines that they had in the archive. A key stays as it is if it has a
+    /// lease now, or if its deadline of that time has passed.
+    Archived {
+        /// Each has a value.
+        entries: Vec<KeyWrite<'static>>,
+        /// Whether the keys that did not exist then are deleted.
+        prunes: bool,
+    },
     /// The keys that a revision has changed get their old values.
     Undo {
         /// The revision.
@@ -166,11 +174,14 @@ impl<'a> Planner<'a> {
             PlanSource::Entries { entries, prunes, keeps_secrets } => {
                 self.entries(prefix, entries, *prunes, *keeps_secrets, request.with_binary_keys)?
             }
+            PlanSource::Archived { entries, prunes } => self.archived(prefix, entries, *prunes)?,
             PlanSource::Undo { revision, key } => self.undo(prefix, *revision, key.as_deref(), *is_forced)?,
             PlanSource::Return(at) => self.return_to(prefix, *at, *is_forced)?,
         };
         let guard = |revision, count| match source {
-            PlanSource::Entries { .. } => Guard::Prefix { prefix: prefix.to_owned().into(), revision, count },
+            PlanSource::Entries { .. } | PlanSource::Archived { .. } => {
+                Guard::Prefix { prefix: prefix.to_owned().into(), revision, count }
+            }
             PlanSource::Undo { .. } => Guard::Keys { revision },
             PlanSource::Return(_) => Guard::Recorded { prefix: prefix.to_owned().into(), revision },
         };
@@ -182,7 +193,10 @@ impl<'a> Planner<'a> {
         let wanted_count = keys.len();
         keys.retain(|(key, content)| self.present(key) != *content);
         keys.sort_unstable_by_key(|(key, _)| *key);
-        self.check_changes(&keys, matches!(source, PlanSource::Entries { .. }))?;
+        self.check_changes(
+            &keys,
+            matches!(source, PlanSource::Entries { .. } | PlanSource::Archived { .. }),
+        )?;
         if !request.with_binary_keys
             && let Some((key, _)) = keys.iter().find(|(key, _)| is_binary(key))
         {
@@ -265,6 +279,31 @@ impl<'a> Planner<'a> {
             others.filter(|entry| !(keeps_secrets && prefixes.masks(entry.key_bytes(), entry.value())));
         keys.extend(pruned.map(|entry| (entry.key_bytes(), None)));
         Ok(Wanted { keys, present_count: present.len() as u64, ..Wanted::default() })
+    }
+
+    fn archived(
+        &self,
+        prefix: &'a str,
+        entries: &'a [KeyWrite<'_>],
+        prunes: bool,
+    ) -> Result<Wanted<'a>, ErrorReply> {
+        check_reads_prefix(self.identity, prefix)?;
+        let present = self.root.plain_keys(prefix, self.now_ms).map_err(errors::quota_exceeded)?;
+        let mut wanted = Wanted { present_count: present.len() as u64, ..Wanted::default() };
+        for KeyWrite { key, value, expires_at_ms } in entries {
+            let has_expired = expires_at_ms.is_some_and(|at| at <= self.now_ms);
+            if has_expired || self.root.get(key, self.now_ms).is_some_and(has_lease) {
+                wanted.skipped_keys.push(Shown(key).to_string());
+            } else {
+                wanted.keys.push((key, Some((value.as_deref().unwrap_or_default(), *expires_at_ms))));
+            }
+        }
+        if prunes {
+            let named: BTreeSet<&[u8]> = entries.iter().map(|entry| &*entry.key).collect();
+            let later = present.iter().map(|entry| entry.key_bytes()).filter(|key| !named.contains(key));
+            wanted.keys.extend(later.map(|key| (key, None)));
+        }
+        Ok(wanted)
     }
 
     fn undo(

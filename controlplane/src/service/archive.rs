@@ -92,7 +92,7 @@ pub(crate) async fn restore_prefix(
     let entries = caller.read_archive(prefix.clone(), time_ms).await?;
     let request = PlanRequest {
         prefix,
-        source: PlanSource::Entries { entries, prunes: prune, keeps_secrets: false },
+        source: PlanSource::Archived { entries, prunes: prune },
         is_forced: false,
         with_binary_keys: true,
         expected: (!expected_plan.is_empty()).then_some(expected_plan),

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use vaylix_access::{
-    At, Caller, HistoryChoice, Key, KeyWrite, Plan, PlanRequest, PlanSource, Record, text_len_max,
+    At, Caller, HistoryChoice, Key, KeyWrite, Plan, PlanRequest, PlanSource, Record, Shown, text_len_max,
 };
 use vaylix_admin_proto::v1::shown_value::Content;
 use vaylix_admin_proto::v1::*;
@@ -46,12 +46,18 @@ pub(super) async fn describe(
     };
     let mut values = Values::new(Secrets::new(caller, reveal && !keys_only)?, keys_only);
     let mut key_bytes = 0;
+    let mut unmasked = None;
     for (KeyWrite { key, value, expires_at_ms }, before) in plan.writes.iter().zip(&plan.before) {
         *match (before, value) {
             (None, _) => &mut response.created_count,
             (Some(_), Some(_)) => &mut response.updated_count,
             (Some(_), None) => &mut response.deleted_count,
         } += 1;
+        if let (None, Some(before), Some(after)) = (unmasked, before, value)
+            && values.secrets.is_unmasked_by(key, before.value(), after)
+        {
+            unmasked = Some(key);
+        }
         key_bytes += text_len_max(key) + CHANGE_BYTES;
         if key_bytes <= 2 * PAGE_BYTES_MAX {
             let before = before.as_ref().map(|entry| (entry.value(), entry.expires_at_ms()));
@@ -60,6 +66,13 @@ pub(super) async fn describe(
             let (key, escaped) = fields_of(key);
             response.changes.push(PlannedChange { key, escaped, before, after, secret });
         }
+    }
+    if let Some(key) = unmasked {
+        let separator = if response.warning.is_empty() { "" } else { "; " };
+        response.warning += &format!(
+            "{separator}{} stops being masked: no name inside its new value matches a secret pattern",
+            Shown(key)
+        );
     }
     values.secrets.audit(caller).await?;
     Ok(response)

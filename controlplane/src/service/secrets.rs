@@ -26,6 +26,11 @@ impl Secrets {
         (is_secret, is_secret && self.revealed.is_none())
     }
 
+    /// Whether the first value of a key is masked, and the second is not.
+    pub(super) fn is_unmasked_by(&self, key: &[u8], before: &[u8], after: &[u8]) -> bool {
+        self.prefixes.masks(key, before) && !self.prefixes.masks(key, after)
+    }
+
     /// Whether a key is a secret whatever its value.
     pub(super) fn has_secret_name(&self, key: &[u8]) -> bool {
         self.prefixes.is_secret(key)

@@ -170,7 +170,10 @@ impl Flag {
     }
 
     /// The variant of this name. Without one, `on` and `off` mean the only variant that is `true` or `false`.
-    pub(crate) fn variant_for(&self, wanted: &str) -> Result<String, Invalid> {
+    ///
+    /// # Errors
+    /// When there is none.
+    pub fn variant_for(&self, wanted: &str) -> Result<String, Invalid> {
         if self.variants.contains_key(wanted) {
             return Ok(wanted.to_owned());
         }

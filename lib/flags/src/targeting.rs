@@ -143,6 +143,12 @@ impl Flag {
         (!rest.is_null() && self.rollout().is_empty()).then_some(rest)
     }
 
+    /// The variant that the [other targeting](Self::other_targeting) names, unless it computes one.
+    #[must_use]
+    pub fn other_variant(&self) -> Option<String> {
+        variant_name(self.other_targeting()?)
+    }
+
     /// Gives a variant to the users that meet a condition. `position` counts from 1; without one, the rule
     /// becomes the last. A rule that the flag has already moves there, or stays where it is.
     ///

@@ -261,6 +261,42 @@ mod tests {
         }
     }
 
+    /// `VAYLIX_FUZZ_ROUNDS` sets the number of connections.
+    #[test]
+    fn random_headers_change_nothing_outside_their_frames() {
+        let rounds = std::env::var("VAYLIX_FUZZ_ROUNDS").map_or(20_000, |rounds| rounds.parse().unwrap());
+        let pieces: [&[u8]; 9] = [
+            b"\x41",
+            b"\x01",
+            b"\x40\x0a:authority",
+            b"\x00",
+            b"\x7f",
+            b"\xff",
+            b"\x3f",
+            b"\x83\xff",
+            b"\x03:a",
+        ];
+        let mut random = fastrand::Rng::with_seed(1);
+        let mut changed = 0;
+        for _ in 0..rounds {
+            let mut head = Vec::new();
+            for _ in 0..random.usize(..12) {
+                let any = vec![random.u8(..); random.usize(..3).pow(8)];
+                head.extend_from_slice(if random.bool() { random.choice(pieces).unwrap() } else { &any });
+            }
+            let start = PREFACE.len() + FRAME_HEAD_LEN;
+            let data = frame(0, b"\x41\x02##");
+            let sent = [PREFACE, &frame(HEADERS, &head), &data].concat();
+            let read = mended(sent.clone(), random.usize(1..40));
+            assert_eq!(read, mended(sent.clone(), sent.len()), "{head:?}");
+            assert!(read[..start] == sent[..start] && read.ends_with(&data), "{head:?}");
+            let is_kept = |(sent, read): (&u8, &u8)| sent == read || [b'X', HUFFMAN_X].contains(read);
+            assert!(sent.iter().zip(&read).all(is_kept), "{head:?}");
+            changed += usize::from(read != sent);
+        }
+        assert!(changed > rounds / 50, "the headers reach the rewrite: {changed}");
+    }
+
     #[test]
     fn a_field_that_is_cut_off_ends_with_its_frame() {
         for head in (0..=u16::MAX).map(|two| [[0x41].as_slice(), &two.to_be_bytes()].concat()) {

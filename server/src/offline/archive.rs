@@ -93,9 +93,8 @@ fn list(archive: &Archive) -> Result<String, ServerError> {
     let mut out = String::new();
     let folders = archive.folders()?;
     line(&mut out, "cluster_count", folders.len());
-    if folders.is_empty()
-        && let Some(hint) = archive.hint()?
-    {
+    if folders.is_empty() {
+        let hint = archive.hint()?.unwrap_or_else(|| "check the path, and that it is mounted".to_owned());
         tracing::warn!("{} has no archive: {hint}", archive.location());
     }
     for folder in archive.baseless(&folders)? {

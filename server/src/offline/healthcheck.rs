@@ -74,7 +74,7 @@ fn own_host(bind: &str) -> Result<String, ServerError> {
 /// name only other addresses, and the files may be about to be replaced. A local process that can impersonate the
 /// server could do so without TLS too.
 fn tls(arguments: &Healthcheck, options: &Options, host: &str) -> Option<TlsOptions> {
-    if !arguments.ssl.unwrap_or_else(|| crate::tls::is_on(options)) {
+    if !arguments.ssl.unwrap_or_else(|| arguments.tls_ca_cert.is_some() || crate::tls::is_on(options)) {
         return None;
     }
     let server_identity =

@@ -16,6 +16,7 @@ mod storage;
 
 use std::fmt::Display;
 use std::io::Write;
+use std::path::PathBuf;
 
 use vaylix_consensus::offline;
 
@@ -28,10 +29,13 @@ use crate::options::{AuditCommand, Command, Directory, ParsedSettings, PitrComma
 ///
 /// # Errors
 /// The error of the subcommand.
-pub(crate) fn run(command: Command, parsed: &ParsedSettings) -> Result<(), ServerError> {
+pub(crate) fn run(mut command: Command, parsed: &ParsedSettings) -> Result<(), ServerError> {
     logging::start_offline();
     for warning in &parsed.warnings {
         tracing::warn!("{warning}");
+    }
+    if let Some(file) = kek_file(&mut command).filter(|file| file.is_none()) {
+        file.clone_from(&parsed.options.kek_file);
     }
     let kek = |arguments: &Directory| KekSource::current(arguments.kek_file.as_deref()).read();
     match command {
@@ -56,6 +60,18 @@ pub(crate) fn run(command: Command, parsed: &ParsedSettings) -> Result<(), Serve
         Command::Audit(AuditCommand::Verify(arguments)) => print(&audit::run(&arguments)?),
         Command::Healthcheck(healthcheck) => healthcheck::run(&healthcheck, parsed),
         Command::Provision(arguments) => print(&provision::run(&arguments)?),
+    }
+}
+
+/// The option `--kek-file` of a subcommand that reads a data directory. The server's setting is its default.
+fn kek_file(command: &mut Command) -> Option<&mut Option<PathBuf>> {
+    match command {
+        Command::Storage(StorageCommand::Verify(arguments) | StorageCommand::Migrate(arguments))
+        | Command::Pitr(PitrCommand::Inspect(arguments)) => Some(&mut arguments.kek_file),
+        Command::Storage(StorageCommand::RewrapKeys(arguments)) => Some(&mut arguments.kek_file),
+        Command::Storage(StorageCommand::RotateKey(arguments)) => Some(&mut arguments.kek_file),
+        Command::Pitr(PitrCommand::Restore(arguments)) => Some(&mut arguments.kek_file),
+        _ => None,
     }
 }
 

@@ -100,6 +100,7 @@ fn a_user_manages_the_own_account(node: &SingleNode) {
     assert!(accepts(node, "ann", &token));
     let new = "another horse 8 battery";
     browser.pick("#user", "Change my password");
+    browser.type_into("#password-current", PASSWORD);
     browser.type_into("#password-new", new);
     browser.type_into("#password-again", "a slip");
     browser.click("#password-revoke");

@@ -38,6 +38,27 @@ fn a_flag_is_rolled_out_without_json() {
     the_switch_keeps_the_rules(&node);
     other_variants_have_shares_and_a_switch(&node);
     the_list_filters_and_switches(&node);
+    a_flag_of_another_author_is_understood(&node);
+}
+
+fn a_flag_of_another_author_is_understood(node: &SingleNode) {
+    let browser = &node.browser;
+    let flag = |id: u64| {
+        let targeting = json!({ "if": [{ "in": [{ "var": "id" }, [id, "7"]] }, "enabled", "disabled"] });
+        let variants = json!({ "enabled": true, "disabled": false });
+        json!({ "state": "ENABLED", "variants": variants, "defaultVariant": "enabled", "targeting": targeting })
+    };
+    for id in [1, 9_007_199_254_740_993] {
+        node.set("flags/shop/checkout", flag(id).to_string().as_bytes());
+    }
+    browser.await_text("main td[data-label='Users get']", "otherwise disabled");
+    browser.click(".key-link");
+    browser.await_text("#flag-others", "disabledRoll out");
+    browser.await_text(".history > li", r#"if id is one of 9007199254740993, "7", serve enabled"#);
+    browser.click("#flag-switch");
+    browser.click(SUBMIT);
+    browser.await_text("main .banner", "Paused: all users get disabled");
+    assert_eq!(variant(node, &json!({ "id": "7" })), "disabled");
 }
 
 /// The variant of `checkout` for a context.

@@ -20,9 +20,12 @@ fn a_file_is_imported_as_planned(node: &SingleNode) {
     node.apply("", &[("shop/old", "1"), ("shop/password", "db1.internal is no secret, but this is")]);
     browser.route("#/keys?prefix=shop%2F");
     browser.pick("#folder-menu", "Import");
-    for (text, problem) in
-        [("a: 1", "This is not valid JSON"), (r#"{"a":{"b":1},"a/b":2}"#, "twice"), ("{}", "has no keys")]
-    {
+    for (text, problem) in [
+        ("a: 1", "This is not valid JSON"),
+        (r#"{"a":{"b":1},"a/b":2}"#, "twice"),
+        (r#"{"flags":{"a":{"state":"ENABLED","variants":{}}}}"#, "a flagd file"),
+        ("{}", "has no keys"),
+    ] {
         browser.type_into("#import-text", text);
         browser.click(SUBMIT);
         browser.await_text("dialog .problem-title", problem);
@@ -30,7 +33,8 @@ fn a_file_is_imported_as_planned(node: &SingleNode) {
     browser.type_into("#import-text", " ");
     // As PowerShell saves it.
     let document = r#"{"db": {"host": "DB1.internal", "id": 12345678901234567890, "x": {"y": null}},
-                       "tags": ["é", {"a": 1.10}], "none": {}, "on": true}"#;
+                       "tags": ["\u00e9", {"a": 1.10},], "none": {}, /* "x": 1, */ "on": true, // last
+                      }"#;
     let bytes: Vec<u8> =
         format!("\u{feff}{document}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
     let folder = TempDir::new().unwrap();
@@ -94,6 +98,13 @@ fn a_copy_of_a_secret_stays_masked(node: &SingleNode) {
     browser.await_text("#toast", "1 key changed");
     let listed = node.call("GET", "/v1/keys?prefix=staging%2F&values=true", "");
     assert_eq!((&listed["keys"][0]["secret"], listed["keys"][0].get("text")), (&true.into(), None));
+    // A plan says when a value loses the name for which it is masked.
+    node.set("shop/zone", br#"{"password":"a"}"#);
+    let request = r#"{"entries":[{"key":"shop/zone","text":"{\"pw\":\"a\"}"}],"validateOnly":true}"#;
+    assert!(
+        node.call("POST", "/v1/apply", request)["warning"].as_str().unwrap().contains("stops being masked")
+    );
+    node.run("del shop/zone");
     // Other users cannot make it a secret.
     node.user("ann", &[("read", "*"), ("write", "*")]);
     browser.pick("#user", "Log out");

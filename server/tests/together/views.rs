@@ -268,7 +268,7 @@ pub(crate) fn read_control_plane(client: &Client, reveal: bool) -> Result<Keys> 
 }
 
 fn read_flags(client: &Client, token: &str) -> Result<Flags> {
-    let listed = client.ask(ListFlagsRequest { set: FLAG_SET.to_owned(), page: PAGE })?.flags;
+    let listed = client.ask(ListFlagsRequest { set: FLAG_SET.to_owned(), page: PAGE, details: false })?.flags;
     let authorization = format!("Bearer {token}");
     let path = "/flagd.sync.v1.FlagSyncService/FetchAllFlags";
     let synced: Synced = finish(unary(client.flags(), path, authorization.clone(), Synced::request()))??;

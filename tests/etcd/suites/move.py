@@ -65,6 +65,10 @@ def move_keys(source: Store, target: Store) -> None:
     ):
         status, _, said = attempt(*command, "--leave-out", slip)
         check(status == 1 and reason in said, f"{slip.split('=')[0]} is checked first: {reason}", said)
+    status, _, said = attempt(*command, "--plan", "--lease-owner=/lock/5=reader")
+    check(status == 1 and "reader may not write /lock/5" in said, "the plan checks the owners too", said)
+    status, _, said = attempt(*importing(source.urls[0], target, "--leave-out", "--lease-owner=/lokc/=app"))
+    check(status == 1 and "begins with /lokc/" in said, "a mistyped prefix of an owner is refused", said)
     check(not keys_of(target, root), "none of this has changed a key")
 
     report = json.loads(output(*command, "--leave-out"))

@@ -29,7 +29,11 @@ pub(crate) async fn list(auth: RequestAuth, request: ListFlagsRequest) -> Result
     let snapshot = caller.read_flags(&request.set).await?;
     let (items, next_token) = page(Vec::from_iter(snapshot.flags.names()), |(name, _)| name, request.page);
     let flags = items.into_iter().filter_map(|(name, revision)| {
-        let mut listed = summary(&snapshot.set, name, snapshot.flags.flag(name)?.as_ref(), revision);
+        let flag = snapshot.flags.flag(name)?;
+        let mut listed = summary(&snapshot.set, name, flag.as_ref(), revision);
+        if request.details {
+            listed = with_details(listed, flag.as_ref().ok());
+        }
         listed.description.truncate(listed.description.floor_char_boundary(LISTED_DESCRIPTION_BYTES_MAX));
         Some(listed)
     });
@@ -45,7 +49,7 @@ pub(crate) async fn get(auth: RequestAuth, request: GetFlagRequest) -> Result<Ge
     let valid = flag.as_ref().ok();
     Ok(GetFlagResponse {
         header: header(&caller),
-        flag: Some(summary(&set, &name, flag.as_ref(), revision)),
+        flag: Some(with_details(summary(&set, &name, flag.as_ref(), revision), valid)),
         rules: valid.iter().flat_map(|flag| flag.rules()).map(|rule| rules::describe(&rule)).collect(),
         other_targeting_json: valid
             .and_then(Flag::other_targeting)
@@ -298,6 +302,18 @@ fn summary(set: &SetName, name: &str, flag: Result<&Flag, &Invalid>, modified_re
             description: flag.description().into(),
             ..named
         },
+    }
+}
+
+fn with_details(summary: FlagSummary, flag: Option<&Flag>) -> FlagSummary {
+    let Some(flag) = flag else { return summary };
+    let other_variant = flag.other_variant();
+    FlagSummary {
+        on_variant: flag.variant_for("on").unwrap_or_default(),
+        off_variant: flag.variant_for("off").unwrap_or_default(),
+        is_other_computed: other_variant.is_none() && flag.other_targeting().is_some(),
+        other_variant: other_variant.unwrap_or_default(),
+        ..summary
     }
 }
 

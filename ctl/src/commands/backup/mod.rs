@@ -257,6 +257,11 @@ async fn restore_file(mut session: Session, file: &Path, message: RestoreBackupR
     if file.is_file() && manifest_of(file).exists() {
         check_file(file)?;
     }
+    if file.is_file()
+        && std::fs::File::open(file).is_ok_and(|file| vaylix_etcd_snapshot::Snapshot::open(file).is_ok())
+    {
+        return Err(Error::file(file, "it is a snapshot of etcd: use `vaylixctl import etcd --snapshot`"));
+    }
     upload(&mut session.client, local(file)?, &name).await?;
     let restored = restore(&mut session, &file.display().to_string(), message).await;
     // The uploaded file is deleted, unless the outcome is unknown. An error of the restore is reported first.

@@ -151,6 +151,9 @@ fn percentage(text: &str) -> Result<f64, &'static str> {
 /// The value of an argument. Text that begins as a JSON structure or string must be one.
 fn json(text: &str) -> Result<Value, Error> {
     vaylix_settings::check_json_names(text.as_bytes()).map_err(Error::usage)?;
+    if ["True", "False", "TRUE", "FALSE"].contains(&text) {
+        print_status(&format!("warning: {text} is a string here; the boolean is {}", text.to_lowercase()))?;
+    }
     serde_json::from_str(text).or_else(|error| match text.starts_with(['{', '[', '"']) {
         true => Err(Error::Usage(format!("{text:?} is no JSON: {error}"))),
         false => Ok(text.into()),
@@ -194,6 +197,7 @@ pub(super) async fn run(mut session: Session, verb: &FlagVerb) -> Result<(), Err
                     "note: `vaylixctl flag off` also works on nodes of release 0.12; `key undo` takes it back",
                 )?;
             }
+            hint_at_variant(answer.as_ref().err())?;
             let answer = answer?;
             show_change(&session, &answer, answer.flag.clone(), answer.changed)
         }
@@ -220,7 +224,9 @@ pub(super) async fn run(mut session: Session, verb: &FlagVerb) -> Result<(), Err
         FlagVerb::Rollout { change, percent, variant } => {
             let ((set, name, message), variant, percent) = (change.parts(), variant.clone(), Some(*percent));
             let request = RollOutFlagRequest { set, name, variant, percent, message, ..Default::default() };
-            let answer = session.client.call(Kind::CHANGE, request).await?;
+            let answer = session.client.call(Kind::CHANGE, request).await;
+            hint_at_variant(answer.as_ref().err())?;
+            let answer = answer?;
             show_change(&session, &answer, answer.flag.clone(), answer.changed)
         }
         FlagVerb::Eval { flag: Choice { name, set }, properties, targeting_key } => {
@@ -241,6 +247,16 @@ pub(super) async fn run(mut session: Session, verb: &FlagVerb) -> Result<(), Err
             session.ui.show(&answer, &fields(&shown))
         }
     }
+}
+
+/// The server's refusal of a variant cannot name the option.
+fn hint_at_variant(error: Option<&Error>) -> Result<(), Error> {
+    if error
+        .is_some_and(|error| error.is(Code::InvalidArguments) && error.to_string().contains("has no variant"))
+    {
+        print_status("note: --variant names the variant")?;
+    }
+    Ok(())
 }
 
 async fn delete(mut session: Session, change: &Change) -> Result<(), Error> {
@@ -319,7 +335,7 @@ async fn list(mut session: Session, set: Option<String>) -> Result<(), Error> {
     }
     let (mut sets, mut rows) = (Vec::new(), Vec::new());
     for set in names {
-        let request = |page| ListFlagsRequest { set: set.clone(), page };
+        let request = |page| ListFlagsRequest { set: set.clone(), page, details: false };
         let all = session.client.list(request, |all| &mut all.next_token).await?;
         let row = |flag: &FlagSummary| {
             let variants = or_none(&flag.variants.join(","));

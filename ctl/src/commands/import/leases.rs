@@ -33,6 +33,35 @@ pub(super) fn owners<'a>(leased: &Leased, rules: &'a [String]) -> BTreeMap<i64, 
     without_keys.chain(leased.keys.iter().rev().map(|entry| (entry.lease, owner_of(&entry.key)))).collect()
 }
 
+/// Refuses a prefix without leases while other leases have no named owner: it is probably mistyped.
+pub(super) fn check_prefixes(
+    leased: &Leased,
+    rules: &[String],
+    owners: &BTreeMap<i64, Owner<'_>>,
+) -> Result<(), Error> {
+    let Some(unowned) = leased.keys.iter().find(|entry| owners[&entry.lease].is_none()) else {
+        return Ok(());
+    };
+    let mut prefixes = rules.iter().filter_map(|rule| Some(rule.rsplit_once('=')?.0));
+    match prefixes.find(|prefix| !leased.keys.iter().any(|entry| entry.key.starts_with(prefix.as_bytes()))) {
+        Some(prefix) => Err(Error::Local(format!(
+            "--lease-owner: no key with a lease begins with {prefix}, and the lease of {} has no owner; correct \
+             the prefix, or add --lease-owner USER for all other leases",
+            unowned.key.escape_ascii()
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// The refusal of an owner who lacks the permission for a key.
+pub(super) fn may_not_write(owner: Owner<'_>, key: &[u8]) -> Error {
+    Error::Local(format!(
+        "{} may not write {}, which has a lease; --lease-owner PREFIX=USER names another owner",
+        owner.unwrap_or("your user"),
+        key.escape_ascii()
+    ))
+}
+
 /// The connections of the owners.
 pub(super) struct Writer<'a> {
     pub(super) leased: &'a Leased,
@@ -63,11 +92,7 @@ impl Writer<'_> {
                 }
                 for entry in keys {
                     if !self.may_write(std::slice::from_ref(entry)).await? {
-                        return Err(Error::Local(format!(
-                            "{} may not write {}, which has a lease; --lease-owner PREFIX=USER names another owner",
-                            owners[&entry.lease].unwrap_or("your user"),
-                            entry.key.escape_ascii()
-                        )));
+                        return Err(may_not_write(owners[&entry.lease], &entry.key));
                     }
                 }
             }

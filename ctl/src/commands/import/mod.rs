@@ -21,7 +21,7 @@ use vaylix_tls::ClientFiles;
 
 use self::etcd::Etcd;
 use self::leases::{Owner, Writer};
-use self::source::{LeftOut, Limits, Report};
+use self::source::{Leased, LeftOut, Limits, Report};
 use super::Session;
 use super::backup::{counted, temporary_name, upload};
 use crate::connection::{self, Kind};
@@ -94,6 +94,7 @@ pub(super) async fn run(
     let owners = leases::owners(&leased, &import.lease_owner);
     let users: BTreeSet<_> = owners.values().copied().collect();
     check_users(&mut session, &users).await?;
+    leases::check_prefixes(&leased, &import.lease_owner, &owners)?;
     check_room(&report, &owners, &settings)?;
     let mut connections = BTreeMap::new();
     for owner in &users {
@@ -101,6 +102,7 @@ pub(super) async fn run(
     }
     let plan = describe(&report, &users);
     if import.plan {
+        check_rights(&mut session, &leased, &owners).await?;
         return session.show_plan(&report, &plan);
     }
     if !report.left_out.is_empty() && !import.leave_out {
@@ -244,6 +246,25 @@ async fn check_users(session: &mut Session, owners: &BTreeSet<Owner<'_>>) -> Res
     }
 }
 
+/// Asks whether the named owners may write their keys. The import itself logs in as them, which a plan must not.
+async fn check_rights(
+    session: &mut Session,
+    leased: &Leased,
+    owners: &BTreeMap<i64, Owner<'_>>,
+) -> Result<(), Error> {
+    for entry in &leased.keys {
+        let (Some(owner), Ok(key)) = (owners[&entry.lease], std::str::from_utf8(&entry.key)) else {
+            continue;
+        };
+        let request =
+            GetRightsRequest { name: owner.to_owned(), permission: "write".to_owned(), key: key.to_owned() };
+        if session.client.call(Kind::READ, request).await?.allowed == Some(false) {
+            return Err(leases::may_not_write(Some(owner), &entry.key));
+        }
+    }
+    Ok(())
+}
+
 /// Connects to the cluster's listener for etcd's API, without a login. The address may lead elsewhere, even
 /// to the etcd that is imported, so the id of the cluster is compared.
 async fn connect_target(
@@ -272,6 +293,9 @@ async fn connect_target(
 }
 
 async fn connect_source(url: &str, import: &EtcdImport) -> Result<Etcd, Error> {
+    if std::path::Path::new(url).is_file() {
+        return Err(Error::usage(format_args!("{url} is a file: read a snapshot with --snapshot")));
+    }
     let files = ClientFiles {
         ca: import.from_ca_cert.clone(),
         identity: import.from_cert.clone().zip(import.from_key.clone()),
@@ -329,7 +353,7 @@ async fn check_empty(session: &mut Session) -> Result<(), Error> {
     match session.client.call(Kind::READ, counting).await?.count {
         Some(0) => Ok(()),
         Some(count) => Err(Error::Local(format!(
-            "the cluster at {} has {}, and an import needs one without any",
+            "the cluster at {} has {}, and an import needs one without any; `vaylix-client clear` deletes all keys",
             session.cluster(),
             counted(count, "key")
         ))),

@@ -13,6 +13,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use toml::{Table, Value};
+use vaylix_archive::Location;
 use vaylix_consensus::Seed;
 use vaylix_settings::{Address, INSTALLED_DIR};
 
@@ -44,6 +45,10 @@ const OWN_SETTINGS: [&str; 10] = [
     "data-dir",
 ];
 
+/// Settings for one rebuild. On a later node they would restore an outdated state at the next disaster.
+const REBUILD_SETTINGS: [&str; 5] =
+    ["restore-from", "restore-at", "restore-clock", "restore-cluster", "archive-shared"];
+
 /// Settings that automatic TLS excludes.
 const EXCLUDED_SETTINGS: [&str; 4] = ["tls-cert", "tls-key", "tls-ca", "replication-password"];
 
@@ -66,6 +71,15 @@ pub(super) fn init(arguments: &Init) -> Result<String, ServerError> {
         KekSource::of_archive(Some(file)).read()?;
     }
     let founders = founders(&arguments.hosts)?;
+    check_ports(&arguments.hosts, arguments.metrics_bind.as_deref())?;
+    if let Some(Location::Directory(directory)) = &arguments.archive
+        && !directory.is_dir()
+    {
+        tracing::warn!(
+            "create {} on each host, writable for the service: the archive needs it",
+            directory.display()
+        );
+    }
     let settings = &mut node.settings;
     set_own_address(settings, &arguments.hosts[0], &founders[0].name);
     settings.remove("ssl");
@@ -129,6 +143,13 @@ pub(super) fn invite(arguments: &Invite) -> Result<String, ServerError> {
     }
     set_peers(&mut node.settings, &peers);
     node.settings.retain(|name, _| !OWN_SETTINGS.contains(&name));
+    for name in REBUILD_SETTINGS {
+        if node.settings.remove(name).is_some() {
+            tracing::warn!(
+                "the invitation leaves out {name}: for a rebuild, add it on each node after `vaylix join`"
+            );
+        }
+    }
     if exists(&dir.join("credentials.env"))? {
         tracing::warn!(
             "the invitation does not have the variables in {}",
@@ -257,7 +278,14 @@ fn add_secrets(dir: &Path, arguments: &Init, node: &mut Invitation) -> Result<()
         if is_needed && !node.files.contains_key(setting) {
             let content = match own_files::read(&dir.join(name))? {
                 Some(content) if !content.is_empty() => content,
-                _ => own_files::new_secret()?.into_bytes(),
+                _ => {
+                    if setting == "archive-key-file" {
+                        tracing::warn!(
+                            "the archive key is new: to read an existing archive, repeat this with --archive-key-file"
+                        );
+                    }
+                    own_files::new_secret()?.into_bytes()
+                }
             };
             node.files.insert(setting, vec![content]);
         }
@@ -278,6 +306,26 @@ fn founders(hosts: &[Address]) -> Result<Vec<Seed>, ServerError> {
         .zip(&names)
         .map(|(host, names)| Seed { name: names[kind].clone(), address: address_of(host) })
         .collect())
+}
+
+/// Refuses two listeners on one port of a host. A node also takes the port after its own.
+fn check_ports(hosts: &[Address], metrics_bind: Option<&str>) -> Result<(), ServerError> {
+    let metrics_port =
+        metrics_bind.and_then(|text| text.rsplit(':').next()?.parse().ok()).filter(|port| *port != 0);
+    let mut taken = std::collections::BTreeSet::new();
+    for host in hosts {
+        let port = host.port.unwrap_or(DEFAULT_PORT);
+        for port in [Some(port), Some(port + 1), metrics_port].into_iter().flatten() {
+            if !taken.insert((&host.host, port)) {
+                return refuse(format!(
+                    "two listeners would use port {port} of {}: each node takes its port, the next one, and that of \
+                     --metrics-bind",
+                    host.host
+                ));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// The possible names of the node on a host, the shortest first.
@@ -384,6 +432,16 @@ mod tests {
         let hosts: Vec<_> = hosts.split(' ').map(|host| Address::parse(host).unwrap()).collect();
         let founders = founders(&hosts).map_err(|error| error.to_string())?;
         Ok(founders.into_iter().map(|seed| seed.name).collect::<Vec<_>>().join(" "))
+    }
+
+    #[test]
+    fn listeners_of_one_host_get_different_ports() {
+        let fits = |hosts: [&str; 2], metrics| {
+            check_ports(&hosts.map(|host| Address::parse(host).unwrap()), metrics).is_ok()
+        };
+        assert!(fits(["a:7000", "a:7002"], None) && fits(["a", "b"], Some(":9176")));
+        assert!(!fits(["a:7000", "a:7001"], None) && !fits(["a", "b"], Some(":9174")));
+        assert!(!fits(["a:7000", "a:7002"], Some(":9176")));
     }
 
     #[test]

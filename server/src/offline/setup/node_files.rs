@@ -149,6 +149,12 @@ fn files_of_tools(dir: &Path, settings: &Table, secret: &[u8]) -> Result<[Wanted
     }
     if let Some(port) = port("admin-port", DEFAULT_PORT + 1) {
         ctl += &format!("endpoints = [\"127.0.0.1:{port}\"]\n");
+        // On the usual port, the tool finds the installed server's password by itself.
+        if dir == Path::new(INSTALLED_DIR)
+            && let Some(file) = settings.get("password-file")
+        {
+            ctl += &format!("password_file = {file}\n");
+        }
     }
     Ok([(tls::AUTHORITY_FILE, authority), ("client.toml", client), (Contexts::FILE, ctl)].map(
         |(name, content)| Wanted {
