@@ -5,6 +5,7 @@ use tempfile::TempDir;
 use vaylix_proto::Reply;
 use vaylix_proto::text::{Line, parse_line};
 use vaylix_settings::timestamp::now_ms;
+use vaylix_testkit::process::TIMEOUT;
 use vaylix_testkit::wire::Connection;
 use vaylix_testkit::{Server, wait};
 
@@ -20,7 +21,7 @@ fn a_restore_brings_expiries_back_and_skips_what_it_must_not_touch() {
         Server::start(&["--archive", &location, "--archive-key-file", key.to_str().unwrap()]).unwrap();
     let post = |path: &str, body: Value| call(&server, "POST", path, &body.to_string());
     let entry = |key: &str| call(&server, "GET", &format!("/v1/keys/{key}"), "").1["entry"].clone();
-    let mut connection = Connection::login(server.address()).unwrap();
+    let mut connection = Connection::login_to_watch(server.address(), TIMEOUT).unwrap();
     let mut run = |line: &str| {
         let Ok(Line::Command(command)) = parse_line(line) else { panic!("{line} is no command") };
         connection.call(&command).unwrap().unwrap()
