@@ -226,7 +226,10 @@ fn edits_say_what_they_changed_and_the_list_says_what_is_left_out() {
     let shares = json!([{ "variant": "on", "percent": 25.0 }, { "variant": "off", "percent": 75.0 }]);
     assert_eq!((&rolled["flag"]["rollout"], &rolled["flag"]["hasRules"]), (&shares, &json!(true)));
     let (status, found) = call(&server, "GET", "/v1/flag?set=shop&name=new/checkout", "");
-    assert_eq!((status, &found["flag"]), (200, &rolled["flag"]), "{found}");
+    let mut detailed = rolled["flag"].clone();
+    detailed["onVariant"] = json!("on");
+    detailed["offVariant"] = json!("off");
+    assert_eq!((status, &found["flag"]), (200, &detailed), "{found}");
     assert_eq!(found["rules"][0]["condition"]["operator"], "ends_with");
     let revision = &rolled["flag"]["modifiedRevision"];
     let last = &call(&server, "GET", "/v1/history?prefix=f/", "").1["changes"][0];

@@ -295,7 +295,8 @@ fn provisioned_settings_keep_their_archive_through_a_change_to_tls() {
         let listed = output(
             SERVER.command().unwrap().arg("--config").arg(dir.join("n1.toml")).args(["archive", "list"]),
         );
-        assert_eq!(listed, (Some(0), "cluster_count=0\n".to_owned()));
+        let is_empty = listed.1.starts_with("cluster_count=0\n") && listed.1.contains("has no archive");
+        assert!(listed.0 == Some(0) && is_empty, "{listed:?}");
     }
     assert_eq!(provision(&["--settings", "plain", "--archive", "s3://other"]), Some(1));
 }

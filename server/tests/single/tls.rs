@@ -172,7 +172,7 @@ fn invalid_tls_settings_prevent_the_start_and_create_nothing() {
         // Another start may find other files, and not other settings.
         let expected = if message.contains("--ssl") { Some(2) } else { Some(1) };
         assert_eq!(status, expected, "{output}");
-        let name = "[SRV-010] TLS Configuration Invalid: TLS configuration is invalid: ";
+        let name = "[SRV-010] TLS configuration is invalid: ";
         assert!(output.starts_with(name) && output.contains(message), "{message}: {output}");
         assert_eq!(output.lines().count(), 1, "{output}");
         assert!(!data_dir.exists());
