@@ -388,7 +388,7 @@ mod tests {
         assert_eq!(
             names("/v1/keys", "get").join(" "),
             "after atRevision atTimeMs binaryKeys contains count delimiters details glob only pageSize pageToken \
-             prefix preview reveal skipGaps values"
+             prefix preview reveal skipGaps valueContains values"
         );
         assert_eq!(
             names("/v1/keys/{key}", "delete"),

@@ -77,7 +77,7 @@ fn a_tampered_audit_log_is_refused_as_by_the_reference_release() {
         assert!(!output.contains(" ERROR "), "one failure, reported once: {output}");
         assert_eq!(fs::read(data_dir.join("audit.log")).unwrap(), before, "nothing was changed");
         let (output, status) = verify(&data_dir);
-        assert_eq!((output.trim(), status), (refusal, Some(1)));
+        assert_eq!((output.trim(), status), (&*refusal, Some(1)));
     }
 }
 
