@@ -22,8 +22,8 @@ import { onSession, session } from "./session.js";
 
 /** What was being written when the page was left or the session ended: by key. Forgotten with the page, which warns of that. */
 export const drafts = new Map();
-/** Whose they are. */
-let author = null;
+/** Whose they are. This module is loaded after a login. */
+let author = session.user;
 
 onSession(() => {
   const { user, ended } = session;

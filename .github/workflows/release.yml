@@ -35,7 +35,7 @@ jobs:
       - name: The tag is the version
         run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - run: .ci/run
-      # The same suites with a release build.
+      # The same suites and the longer ones, with a release build.
       - run: tests/slow
 
   packages:

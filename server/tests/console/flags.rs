@@ -46,7 +46,7 @@ fn a_flag_of_another_author_is_understood(node: &SingleNode) {
     let flag = |id: u64| {
         let targeting = json!({ "if": [{ "in": [{ "var": "id" }, [id, "7"]] }, "enabled", "disabled"] });
         let variants = json!({ "enabled": true, "disabled": false });
-        json!({ "state": "ENABLED", "variants": variants, "defaultVariant": "enabled", "targeting": targeting })
+        json!({ "state": "ENABLED", "variants": variants, "defaultVariant": "enabled", "targeting": targeting, "description": "Pay on one page" })
     };
     for id in [1, 9_007_199_254_740_993] {
         node.set("flags/shop/checkout", flag(id).to_string().as_bytes());
