@@ -1,8 +1,8 @@
 //! The error codes: one table, the only source of codes and names.
 //!
 //! The meaning of a code never changes, so clients can rely on it; the message beside it is for humans.
-//! `docs/reference/error-codes.md` lists the same table with the situations in which each code is returned; a test compares the
-//! two in both directions.
+//! `docs/reference/error-codes.md` lists the same table with the situations in which each code is returned; a
+//! test compares the two in both directions.
 
 use std::fmt;
 

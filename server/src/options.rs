@@ -118,8 +118,8 @@ pub(crate) struct Options {
     #[arg(long, help_heading = TLS, value_parser = path())]
     pub(crate) tls_client_ca: Option<PathBuf>,
 
-    /// Part of a client certificate that names its user, on the control plane and in etcd's API. Needs --tls-client-ca, with a CA
-    /// that issues certificates to users only [default: none].
+    /// Part of a client certificate that names its user, on the control plane and in etcd's API. Needs
+    /// --tls-client-ca, with a CA that issues certificates to users only [default: none].
     #[arg(long, value_name = "PART", help_heading = CONTROL, value_parser = word::<CertUser>())]
     pub(crate) admin_cert_user: Option<CertUser>,
 
@@ -698,8 +698,8 @@ pub(crate) struct Healthcheck {
     #[arg(long, hide_env_values = true, value_parser = password)]
     pub(crate) password: Option<Secret>,
 
-    /// Use TLS [default: true with --tls-ca-cert, else VAYLIX_SSL, else false]. On loopback, the server's certificate is only verified with
-    /// --tls-ca-cert.
+    /// Use TLS [default: true with --tls-ca-cert, else VAYLIX_SSL, else false]. On loopback, the server's
+    /// certificate is only verified with --tls-ca-cert.
     #[arg(long, num_args = 0..=1, default_missing_value = "true", value_parser = boolean)]
     pub(crate) ssl: Option<bool>,
 

@@ -294,7 +294,9 @@ impl Gateway {
         };
         let throttling = if kind == FileWork::Restore { 0.0 } else { 1.0 };
         let cancel_on_drop = CancelOnDrop::default();
-        let (dir, name, stop) = (self.0.backups.clone(), path.clone(), cancel_on_drop.flag());
+        let dir = self.0.backups.clone();
+        let name = path.clone();
+        let stop = cancel_on_drop.flag();
         let job = move |throttle: &Throttle| {
             let should_continue = || {
                 throttle.pause_if_busy(throttling);

@@ -1,5 +1,6 @@
-//! docs/reference/commands.md is made from the table of commands in `proto/src/table.rs` and the examples in `server/tests/data/commands.txt`, which are
-//! replayed. `VAYLIX_WRITE_DOCS=1 cargo test -p vaylix --test single commands` writes it.
+//! docs/reference/commands.md is made from the table of commands in `proto/src/table.rs` and the examples in
+//! `server/tests/data/commands.txt`, which are replayed. `VAYLIX_WRITE_DOCS=1 cargo test -p vaylix --test
+//! single commands` writes it.
 
 use std::fmt::Write as _;
 
