@@ -14,6 +14,9 @@ use crate::moment::Moment;
 use crate::restore::{Restored, is_change};
 use crate::shown_time;
 
+/// The usual time from a write to its upload, at most.
+const UPLOAD_DELAY_MS: u64 = 1500;
+
 /// When a cluster has archived, by the wall clocks of its leaders.
 #[derive(Clone, Debug)]
 pub(crate) struct Life {
@@ -133,6 +136,15 @@ impl Archive {
         let others =
             self.clusters()?.into_iter().filter(|id| with_bases.iter().all(|folder| folder.cluster != *id));
         Ok(others.map(|id| self.folder(id)).collect())
+    }
+
+    /// The origin of a cluster that has taken no write, if its rebuild has left writes behind. That may have
+    /// been an attempt with the wrong time.
+    pub(crate) fn left_behind(&self, folder: &Folder) -> Result<Option<RestoredFrom>> {
+        let life = folder.life()?;
+        let Some(parent) = life.parent().filter(|_| life.changed_ms == 0) else { return Ok(None) };
+        let changed_ms = self.folder(parent).life()?.changed_ms;
+        Ok(life.origin.filter(|origin| changed_ms > origin.time_ms.saturating_add(UPLOAD_DELAY_MS)))
     }
 
     /// What a cluster that is rebuilt now records of the others.

@@ -84,6 +84,17 @@ impl NewCluster {
         if restored.ends_early {
             tracing::warn!("the archive ends at {}, before --restore-at", shown_time(restored.time_ms));
         }
+        if request.at.is_none()
+            && request.cluster.is_none()
+            && let Some(left) = archive.left_behind(&folder)?
+        {
+            tracing::warn!(
+                "this cluster was itself restored to {}, and lacks the later writes of the cluster {}: to get those \
+                 instead, rebuild with --restore-cluster {1}",
+                shown_time(left.time_ms),
+                left.cluster
+            );
+        }
         if now_ms().saturating_sub(folder.life()?.last_ms) < RECENT_MS {
             tracing::warn!(
                 cluster = %folder.cluster,

@@ -66,6 +66,8 @@ pub struct Config {
 pub struct Origin {
     /// Whether it begins with a restored state. Then no other seed forms an empty cluster with this node.
     pub restores: bool,
+    /// Whether the operator has chosen a time or a cluster to restore. Then no other seed restores the newest state.
+    pub is_chosen: bool,
     /// Returns that state, or `None` for the empty one. No cluster is formed before it returns.
     pub state: Arc<dyn Fn() -> BoxFuture<'static, Option<StateView>> + Send + Sync>,
 }

@@ -31,7 +31,8 @@ pub(crate) fn key_of(key: String, is_escaped: bool) -> Result<Key> {
 
 /// Refuses to forward an escaped key to a leader that may be of release 0.12: it would take the key as text.
 pub(crate) fn check_forwarded(request: &dyn Any, auth: &RequestAuth) -> Result<()> {
-    let is_escaped = request.downcast_ref::<ApplyRequest>().is_some_and(|apply| apply.escaped)
+    let has_escapes = |apply: &ApplyRequest| apply.escaped || apply.entries.iter().any(|entry| entry.escaped);
+    let is_escaped = request.downcast_ref::<ApplyRequest>().is_some_and(has_escapes)
         || request.downcast_ref::<ForgetKeyRequest>().is_some_and(|forget| forget.escaped)
         || request.downcast_ref::<BreakLockRequest>().is_some_and(|lock| lock.escaped);
     let is_early =

@@ -1,5 +1,6 @@
 //! Reads and writes the contexts file.
 
+use std::fs::File;
 use std::path::Path;
 
 use vaylix_settings::{Contexts, FileError};
@@ -21,6 +22,15 @@ pub(crate) fn read(path: &Path) -> Result<Contexts, Error> {
         ))),
         None => Ok(contexts),
     }
+}
+
+/// Keeps other processes from changing the file, until the result is dropped. None where the file system has no
+/// such locks.
+pub(crate) fn lock(path: &Path) -> Result<Option<File>, Error> {
+    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    std::fs::create_dir_all(folder).map_err(file_error(folder))?;
+    let opened = File::open(folder).map_err(file_error(folder))?;
+    Ok(opened.lock().is_ok().then_some(opened))
 }
 
 /// Replaces the file atomically.

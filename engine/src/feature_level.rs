@@ -61,6 +61,8 @@ impl FeatureLevel {
     pub const BINARY_KEYS: Self = Self(5);
     /// Flags without `defaultVariant`, and flag sets that fit only because their flags share rules.
     pub const FLAGD_FILES: Self = Self(5);
+    /// No node can have run a release that applies its configured administrator whenever it leads.
+    pub const REMEMBERED_ADMINISTRATOR: Self = Self(5);
     /// The highest level that this release supports.
     pub const LATEST: Self = Self(5);
 

@@ -57,7 +57,7 @@ pub(crate) const SNAPSHOT_CHUNK_BYTES: usize = 60 * 1024;
 /// The longest TTL of a lease, as in etcd.
 pub(crate) const TTL_SECONDS_MAX: i64 = 9_000_000_000;
 
-/// Calls and streams in progress, of which one user may have three quarters.
+/// Calls in progress that wait for other clients, and as many other ones. One user may have three quarters.
 pub(crate) const CALLS_MAX: usize = 32_768;
 /// With logins there are fewer calls where the memory limit has less than this for each.
 pub(crate) const MEMORY_PER_CALL_BYTES: u64 = 64 * 1024;

@@ -79,6 +79,7 @@ pub fn serve(
         request_bytes_max: gateway.limits().value_bytes_max.max(VALUE_BYTES_DEFAULT),
         gateway,
         settings,
+        waits: ShareLimit::new(calls_max, calls_max / 4 * 3),
         calls: ShareLimit::new(calls_max, calls_max / 4 * 3),
         anonymous_bodies: PendingBodies::new(ANONYMOUS_BODIES_MAX),
         probes: PendingBodies::new(WAITING_PROBES_MAX),
@@ -102,7 +103,9 @@ pub(crate) struct Shared {
     pub(crate) settings: Settings,
     /// The largest request that writes.
     pub(crate) request_bytes_max: usize,
-    /// Calls in progress, by user.
+    /// Watches and calls that wait for a lock, by user. They must not use up the calls that end their wait.
+    pub(crate) waits: ShareLimit<User>,
+    /// All other calls in progress, by user.
     pub(crate) calls: ShareLimit<User>,
     pub(crate) anonymous_bodies: PendingBodies,
     /// Probes that wait for a majority.

@@ -122,6 +122,14 @@ methods! {
     "/grpc.health.v1.Health/Watch" [] OpenParts health::watch;
 }
 
+/// The methods that wait for other clients, without a limit on the time.
+const WAITING: [&str; 4] = [
+    "/etcdserverpb.Watch/Watch",
+    "/v3lockpb.Lock/Lock",
+    "/v3electionpb.Election/Campaign",
+    "/v3electionpb.Election/Observe",
+];
+
 /// What is not served, by the beginnings of its paths in gRPC and in JSON, and what to do instead.
 const REFUSED: &[(&str, &str, &str)] = &[
     ("/etcdserverpb.Auth/User", "auth/user/", "manage users with `vaylixctl user`"),
@@ -206,7 +214,8 @@ async fn serve(
             request => request?,
         };
         let user = request.claim_connection()?;
-        Ok((method, request, Some(shared.calls.acquire(user).map_err(|_| Status::TOO_MANY_REQUESTS)?)))
+        let limit = if WAITING.contains(&method.grpc) { &shared.waits } else { &shared.calls };
+        Ok((method, request, Some(limit.acquire(user).map_err(|_| Status::TOO_MANY_REQUESTS)?)))
     };
     let (method, request, permit) = match admitted.await {
         Ok(admitted) => admitted,

@@ -48,9 +48,14 @@ fn effective_setting(option: &Arg, matches: &ArgMatches, file: &SettingsFile) ->
         SettingSource::Default => "default",
         SettingSource::Environment | SettingSource::File => &origin,
     };
-    let (is_default, is_secret) = (source == SettingSource::Default, SECRET.contains(&long));
+    let is_default = source == SettingSource::Default;
     let given = matches.get_raw(id).into_iter().flatten();
     let texts: Vec<_> = given.map(|raw| in_force(option, matches, &raw.to_string_lossy())).collect();
+    let has_login = |url: &String| {
+        url.split_once("://")
+            .is_some_and(|(_, rest)| rest.split('/').next().is_some_and(|host| host.contains('@')))
+    };
+    let is_secret = SECRET.contains(&long) || texts.iter().any(has_login);
     let toml = texts.iter().map(|text| quoted(option, text)).collect::<Vec<_>>().join(", ");
     let mark = if is_default && EFFECTIVE_WHEN_SET.contains(&long) { "# " } else { "" };
     let (value, line) = match option.get_action() {

@@ -35,6 +35,9 @@ use vaylix_telemetry::Telemetry;
 use crate::error::ServerError;
 use crate::startup::Ended;
 
+#[global_allocator]
+static ALLOCATOR: vaylix_allocator::Allocator = vaylix_allocator::Allocator;
+
 /// Threads for the requests of the control plane. With two, one long request leaves a thread for others.
 const HANDLER_THREADS: usize = 2;
 

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use vaylix_consensus::{Node, host};
-use vaylix_engine::StorageError;
+use vaylix_engine::{FeatureLevel, StorageError};
 use vaylix_proto::ErrorReply;
 
 use crate::audit::{Event, SuppressionKind};
@@ -90,6 +90,9 @@ impl Gateway {
         if !node.is_leader() && !node.is_caught_up() {
             return Ok(false);
         }
+        // Before the upgrade is finalized, release 0.12 may have run again, and have applied another pair.
+        let is_changed = is_changed
+            || administrator.explicit && self.feature_level() < FeatureLevel::REMEMBERED_ADMINISTRATOR;
         if is_changed || self.policy()?.bootstrap.is_none() {
             self.bootstrap(administrator).await?;
         }

@@ -11,6 +11,7 @@ use vaylix_engine::op::{Guard, KeyWrite};
 use vaylix_engine::prefixes::common_prefix;
 use vaylix_engine::state::key_history::{At, Record};
 use vaylix_engine::state::{Entry, StateView};
+use vaylix_flags::Flag;
 use vaylix_proto::{Code, ErrorReply, Permission};
 
 use super::{check_key, check_reads_prefix, history_unavailable, name_some, unavailable};
@@ -126,8 +127,10 @@ pub struct Plan {
     pub unchanged_count: u64,
     /// Changes that no history records.
     pub unrecorded_count: u64,
-    /// For the operator, if the changes are large for their history, or values come back without their lease.
+    /// For the operator, if the plan has effects that its list of changes does not show.
     pub warning: Option<String>,
+    /// Names the paused flags that get a value without a pause, if there are any.
+    pub(super) resumed_flags: Option<String>,
     /// Keys that stay as they are, because they have a lease or no history has their old values.
     pub skipped_count: u64,
     /// The first of them, as far as their names are known.
@@ -156,6 +159,30 @@ struct Wanted<'a> {
     unnamed_count: u64,
     /// The keys that get a value which had a lease.
     revived: Vec<&'a [u8]>,
+    /// The keys that keep a deadline which the source does not have.
+    expiring: Vec<&'a [u8]>,
+    /// The secrets that change, although the client wants secrets kept.
+    changed_secrets: Vec<&'a [u8]>,
+}
+
+impl Wanted<'_> {
+    fn warnings(&self) -> Vec<String> {
+        let named = |keys: &[&[u8]]| {
+            (!keys.is_empty()).then(|| name_some(keys.iter().map(|key| format!("{:?}", Shown(key)))))
+        };
+        let warnings = [
+            named(&self.revived).map(|keys| {
+                format!(
+                    "the old values of {keys} had a lease, and come back without one: they stay until they are deleted"
+                )
+            }),
+            named(&self.expiring)
+                .map(|keys| format!("{keys} will still expire: `vaylixctl key persist` keeps a key")),
+            named(&self.changed_secrets)
+                .map(|keys| format!("the source has other values for the secrets {keys}, and replaces them")),
+        ];
+        warnings.into_iter().flatten().collect()
+    }
 }
 
 /// One state, as one user sees it at one time.
@@ -170,7 +197,7 @@ impl<'a> Planner<'a> {
     pub(super) fn plan(&self, request: &'a PlanRequest) -> Result<Plan, ErrorReply> {
         let PlanRequest { source, is_forced, expected, .. } = request;
         let prefix = request.planned_prefix();
-        let Wanted { mut keys, present_count, mut skipped_keys, unnamed_count, revived } = match source {
+        let wanted = match source {
             PlanSource::Entries { entries, prunes, keeps_secrets } => {
                 self.entries(prefix, entries, *prunes, *keeps_secrets, request.with_binary_keys)?
             }
@@ -178,6 +205,8 @@ impl<'a> Planner<'a> {
             PlanSource::Undo { revision, key } => self.undo(prefix, *revision, key.as_deref(), *is_forced)?,
             PlanSource::Return(at) => self.return_to(prefix, *at, *is_forced)?,
         };
+        let mut warnings = wanted.warnings();
+        let Wanted { mut keys, present_count, mut skipped_keys, unnamed_count, .. } = wanted;
         let guard = |revision, count| match source {
             PlanSource::Entries { .. } | PlanSource::Archived { .. } => {
                 Guard::Prefix { prefix: prefix.to_owned().into(), revision, count }
@@ -220,10 +249,10 @@ impl<'a> Planner<'a> {
             expires_at_ms: content.and_then(|(_, deadline)| deadline),
         };
         let sizes = keys.iter().map(|(key, content)| (*key, self.record_bytes(key, *content)));
-        let mut warnings = Vec::new();
         warnings.extend(self.root.key_history().strained_by(sizes, true).map(super::history::strain_warning));
-        if !revived.is_empty() {
-            warnings.push(revival_warning(&revived));
+        let resumed_flags = self.resumed_flags(&keys);
+        if let Some(flags) = &resumed_flags {
+            warnings.push(format!("these changes end the pause of {flags}"));
         }
         Ok(Plan {
             id: format!("{revision}-{present_count}-{hash}"),
@@ -234,6 +263,7 @@ impl<'a> Planner<'a> {
             unchanged_count: (wanted_count - keys.len()) as u64,
             unrecorded_count: self.count_unrecorded(&keys),
             warning: (!warnings.is_empty()).then(|| warnings.join("; ")),
+            resumed_flags,
             skipped_count,
             skipped_keys,
             guard: guard(revision, present_count),
@@ -252,7 +282,10 @@ impl<'a> Planner<'a> {
         if prunes && prefix.is_empty() {
             return Err(invalid("pruning needs a prefix"));
         }
-        let (mut named, mut keys) = (BTreeSet::new(), Vec::with_capacity(entries.len()));
+        let prefixes = self.root.key_history().prefixes();
+        let mut named = BTreeSet::new();
+        let mut expired = BTreeSet::new();
+        let mut wanted = Wanted::default();
         for KeyWrite { key, value, expires_at_ms } in entries {
             if !key.starts_with(prefix.as_bytes()) {
                 return Err(invalid(format_args!("the key {key:?} does not begin with {prefix:?}")));
@@ -261,24 +294,39 @@ impl<'a> Planner<'a> {
                 return Err(invalid(format_args!("the expiry of {key:?} is not in milliseconds since 1970")));
             }
             if expires_at_ms.is_some_and(|at| at <= self.now_ms) {
+                expired.insert(&**key);
                 continue;
             }
             if !named.insert(&**key) {
                 return Err(invalid(format_args!("the key {key:?} is given twice")));
             }
             let value = value.as_deref().unwrap_or_default();
+            let present = self.present(key);
+            let is_kept_secret = |old: &[u8]| keeps_secrets && prefixes.masks(key, old) && !is_reference(old);
+            if present.is_some_and(|(old, _)| old != value && is_kept_secret(old)) {
+                // An export without secrets leaves such texts in their places.
+                if is_reference(value) {
+                    wanted.keys.push((key, present));
+                    continue;
+                }
+                wanted.changed_secrets.push(key);
+            }
             // Most formats carry no deadline, and applying an export must change nothing.
-            let kept = self.present(key).filter(|(present, _)| *present == value).and_then(|(_, at)| at);
-            keys.push((&**key, Some((value, expires_at_ms.or(kept)))));
+            let kept = present.filter(|(old, _)| *old == value).and_then(|(_, at)| at);
+            if kept.is_some() && expires_at_ms.is_none() {
+                wanted.expiring.push(key);
+            }
+            wanted.keys.push((key, Some((value, expires_at_ms.or(kept)))));
         }
         let present = self.root.plain_keys(prefix, self.now_ms).map_err(errors::quota_exceeded)?;
         let seen = present.iter().filter(|entry| with_binary_keys || !entry.has_binary_key());
-        let others = seen.filter(|entry| prunes && !named.contains(entry.key_bytes()));
-        let prefixes = self.root.key_history().prefixes();
+        // A key whose old deadline has passed was renewed since, and the source has it.
+        let is_lacking = |key: &[u8]| !named.contains(key) && !expired.contains(key);
+        let others = seen.filter(|entry| prunes && is_lacking(entry.key_bytes()));
         let pruned =
             others.filter(|entry| !(keeps_secrets && prefixes.masks(entry.key_bytes(), entry.value())));
-        keys.extend(pruned.map(|entry| (entry.key_bytes(), None)));
-        Ok(Wanted { keys, present_count: present.len() as u64, ..Wanted::default() })
+        wanted.keys.extend(pruned.map(|entry| (entry.key_bytes(), None)));
+        Ok(Wanted { present_count: present.len() as u64, ..wanted })
     }
 
     fn archived(
@@ -486,6 +534,20 @@ impl<'a> Planner<'a> {
         keys.iter().map(|(key, _)| *key).find(is_leased).map_or(Ok(()), |key| Err(lease_conflict(key)))
     }
 
+    fn resumed_flags(&self, keys: &[(&[u8], Content<'_>)]) -> Option<String> {
+        let parse = |key: &[u8], content: Content<'_>| {
+            let set = self.root.key_history().prefixes().deciding(key)?;
+            set.rules.flags.as_ref()?;
+            Flag::parse(str::from_utf8(&key[set.prefix.len()..]).ok()?, content?.0).ok()
+        };
+        let resumed = keys.iter().filter(|(key, content)| {
+            parse(key, self.present(key)).is_some_and(|old| old.paused_variant().is_some())
+                && parse(key, *content).is_some_and(|new| new.paused_variant().is_none())
+        });
+        let names = name_some(resumed.map(|(key, _)| format!("{:?}", Shown(key))));
+        (!names.is_empty()).then_some(names)
+    }
+
     /// The size of a change in the history.
     fn record_bytes(&self, key: &[u8], content: Content<'_>) -> u64 {
         Record::bytes_of(key, [self.present(key), content].map(|content| content.map(|(value, _)| value)))
@@ -548,6 +610,10 @@ fn read_id(id: &str) -> Result<(u64, u64, &str), ErrorReply> {
     read().ok_or_else(|| invalid("this is not the id of a plan"))
 }
 
+fn is_reference(value: &[u8]) -> bool {
+    str::from_utf8(value).is_ok_and(vaylix_settings::is_reference)
+}
+
 fn has_lease(entry: &Entry) -> bool {
     entry.lease().is_some()
 }
@@ -563,11 +629,4 @@ fn lease_conflict(key: impl AsRef<[u8]>) -> ErrorReply {
 
 pub(super) fn conflict(problem: impl std::fmt::Display) -> ErrorReply {
     ErrorReply::new(Code::PlanConflict, format!("plan conflict, nothing was changed: {problem}"))
-}
-
-fn revival_warning(keys: &[&[u8]]) -> String {
-    let keys = name_some(keys.iter().map(|key| format!("{:?}", Shown(key))));
-    format!(
-        "the old values of {keys} had a lease, and come back without one: they stay until they are deleted"
-    )
 }

@@ -18,7 +18,7 @@ use crate::gateway::Gateway;
 use crate::request::admin_operation::Operation;
 use crate::request::caller::Caller;
 
-/// The ids of stand-ins are the first free ones from here on.
+/// The ids of stand-ins are the first free ones from here on. `vaylixctl import etcd` knows them by that.
 const STAND_IN_ID_BASE: u64 = 1 << 61;
 
 /// The TTL of a stand-in is rounded up to so many leading bits. That adds less than 1%, and bounds their number.

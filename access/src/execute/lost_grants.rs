@@ -2,7 +2,8 @@
 //! the key, or take it as a lock.
 //!
 //! - **A value of another user stays.** A plain write keeps the lease of its key. If the history has another user
-//!   than the owner as the author of a value, the key leaves the lease before that ends.
+//!   than the owner as the author of a value, the key leaves the lease before that ends. So does a key that
+//!   was overwritten before its history recorded such writes.
 //! - **An upgrade ends no lease.** Release 0.12 let leases outlive their grant, and did not record who wrote their
 //!   keys. So a lease from before feature level 5 ends only with a change of the rules that takes one of its keys.
 
@@ -12,10 +13,10 @@ use arc_swap::Guard;
 use bytes::Bytes;
 use tracing::Span;
 use vaylix_consensus::{Author, NODE_ITSELF, Payload, Proposal};
-use vaylix_engine::Key;
 use vaylix_engine::etcd::{self, Change, Compare, Operand, Put, Step, Txn, Write};
 use vaylix_engine::op::Relation;
 use vaylix_engine::state::{Entry, StateView};
+use vaylix_engine::{FeatureLevel, Key};
 use vaylix_proto::{Command, ErrorReply, Permission, Text};
 
 use crate::audit::audit_details::AuditDetails;
@@ -165,7 +166,7 @@ impl Search {
             }
             let is_recent = level_begin.is_some_and(|begin| lease.granted > begin);
             if is_recent || lacking().any(|key| may_write(earlier.as_ref(), key)) {
-                found.push(self.lost(id, lease.granted, owner));
+                found.push(self.lost(id, lease.granted, owner, is_recent));
             } else {
                 spared_count += 1;
             }
@@ -180,10 +181,10 @@ impl Search {
         found
     }
 
-    fn lost(&self, id: u64, granted: u64, owner: &str) -> LostLease {
+    fn lost(&self, id: u64, granted: u64, owner: &str, is_recent: bool) -> LostLease {
         let mut lost = LostLease { id, granted, deleted: Vec::new(), kept: Vec::new(), is_recorded: false };
         for entry in self.root.keys_of_lease(id) {
-            if self.is_kept(entry, owner) {
+            if self.is_kept(entry, owner, is_recent) {
                 lost.kept.push(entry.key_bytes().into());
             } else {
                 lost.deleted.push(entry.key_bytes().into());
@@ -194,9 +195,19 @@ impl Search {
     }
 
     /// A lock that others wait for passes on, whoever wrote its value.
-    fn is_kept(&self, entry: &Entry, owner: &str) -> bool {
-        let origin = self.root.key_history().origin_of(entry);
-        let is_foreign = origin.is_some_and(|origin| !origin.user.is_empty() && *origin.user != *owner);
+    fn is_kept(&self, entry: &Entry, owner: &str, is_recent: bool) -> bool {
+        let history = self.root.key_history();
+        let (created, modified) = self.root.revisions_of(entry);
+        let is_foreign = match history.origin_of(entry) {
+            Some(origin) => !origin.user.is_empty() && *origin.user != *owner,
+            // Below feature level 5, no history has the writes to a key with a lease.
+            None => {
+                !is_recent
+                    && modified > created
+                    && history.prefixes().records(entry.key_bytes())
+                    && self.root.feature_level() >= FeatureLevel::ETCD
+            }
+        };
         is_foreign && self.root.waiting_for(entry.key_bytes()).next().is_none()
     }
 }

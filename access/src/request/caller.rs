@@ -120,6 +120,11 @@ impl Caller {
         &self.client
     }
 
+    /// Makes all later reads of keys linearizable, also on a follower.
+    pub fn set_linearizable_reads(&mut self) {
+        self.client.set_linearizable_reads();
+    }
+
     /// Checks that the session, the user, and its password, token or certificate still hold: streams end with them.
     ///
     /// # Errors

@@ -80,8 +80,19 @@ impl Gateway {
     ) -> Result<(), ErrorReply> {
         match self.0.memory.reserve.charge(identity, effects, policy) {
             Err(_) if self.only_switches_flag(effects, &policy.prefixes) => Ok(()),
+            Err(_) if self.only_shortens(effects) => Ok(()),
             charged => charged,
         }
+    }
+
+    /// Whether each value that a write adds replaces one that is at least as long. Its deletions do not count: a
+    /// condition may skip them.
+    fn only_shortens(&self, effects: &Effects<'_>) -> bool {
+        let now_ms = self.0.node.local().now_ms;
+        effects.iter().filter(|effect| effect.adds_data()).all(|effect| {
+            let Effect::Put(key, Value::Given(value)) = effect else { return false };
+            self.0.reader.record(key, now_ms).is_some_and(|old| value.len() <= old.entry.value().len())
+        })
     }
 
     /// [`check_write`](Self::check_write) for a command, before it has a payload.

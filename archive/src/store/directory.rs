@@ -5,7 +5,7 @@
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -20,6 +20,9 @@ use crate::error::{Error, Result};
 
 /// The folder of unfinished objects, within that of their cluster.
 const UNFINISHED: &str = "unfinished";
+
+/// A folder that a group shares: setgid, and all rights for the group.
+const SHARED_BITS: u32 = 0o2070;
 /// An unfinished object that has not grown for this long was left by a crash.
 const UNFINISHED_AGE_MAX: Duration = Duration::from_secs(60 * 60);
 
@@ -59,6 +62,7 @@ impl Directory {
         let temporary = unfinished.join(uuid::Uuid::new_v4().simple().to_string());
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary);
         let file = file.map_err(failed("create", &temporary))?;
+        share_with_group(&temporary, &unfinished, 0o660)?;
         Ok(Unfinished { root: &self.0, file, temporary, path })
     }
 
@@ -226,9 +230,25 @@ fn make_folder(path: &Path) -> Result<()> {
     }
     let Some(parent) = path.parent() else { return Ok(()) };
     match DirBuilder::new().mode(0o700).create(path) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(failed("create", path)(error)),
-        _ => sync_folder(parent),
+        Ok(()) => share_with_group(path, parent, SHARED_BITS | 0o700)?,
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+        Err(error) => return Err(failed("create", path)(error)),
     }
+    sync_folder(parent)
+}
+
+/// Gives a new file or folder this mode if its parent is shared by a group. The service may have another user id on
+/// each node.
+fn share_with_group(path: &Path, parent: &Path, mode: u32) -> Result<()> {
+    let parent_mode = fs::metadata(parent).map_err(failed("read", parent))?.permissions().mode();
+    if parent_mode & SHARED_BITS != SHARED_BITS {
+        return Ok(());
+    }
+    // Some shares give all files one mode, and refuse another.
+    if let Err(error) = fs::set_permissions(path, fs::Permissions::from_mode(mode)) {
+        tracing::debug!(%error, file = %path.display(), "cannot give the group access");
+    }
+    Ok(())
 }
 
 fn sync_folder(path: &Path) -> Result<()> {

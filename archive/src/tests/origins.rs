@@ -20,6 +20,7 @@ fn restore(site: &Site, cluster: Option<&Folder>, at_ms: Option<u64>) -> Result<
 fn rebuild<'a>(site: &'a Site, name: &str, state: StateView) -> Running<'a> {
     let origin = vaylix_consensus::Origin {
         restores: true,
+        is_chosen: false,
         state: Arc::new(move || Box::pin(std::future::ready(Some(state.clone())))),
     };
     let node = site.block_on(Node::start(Config { origin: Some(origin), ..site.config(name) })).unwrap();

@@ -147,6 +147,7 @@ fn an_empty_node_begins_with_the_restored_state_and_keeps_it() {
     assert_eq!(new.restored_from.get().unwrap().cluster, old.folder.cluster.to_string());
     let origin = vaylix_consensus::Origin {
         restores: true,
+        is_chosen: false,
         state: Arc::new(move || Box::pin(std::future::ready(restored.clone()))),
     };
     let config = || Config { origin: Some(origin.clone()), ..site.config("b") };

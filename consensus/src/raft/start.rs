@@ -434,8 +434,11 @@ mod tests {
         opened.wal.clone().close().unwrap();
         drop(opened);
 
-        config.origin =
-            Some(crate::Origin { restores: true, state: Arc::new(|| panic!("the node has its state")) });
+        config.origin = Some(crate::Origin {
+            restores: true,
+            is_chosen: false,
+            state: Arc::new(|| panic!("the node has its state")),
+        });
         for _ in 0..2 {
             let node = Node::start(config.clone()).await.unwrap();
             assert!(node.is_leader() && node.applied_index() > 7);

@@ -174,8 +174,11 @@ fn matches_filter(filter: &AuditFilter, event: &LoggedEvent) -> bool {
         let names = |detail| event.details.get(detail).is_some_and(|value| value == user);
         event.username.as_deref() == Some(user) || names("username") || names("target_user")
     };
-    // The filter finds a key that is not UTF-8 by its escaped form.
-    let binary_key = unescape(&filter.key).ok().filter(|key| vaylix_access::is_binary(key));
+    // The filter also finds a key by the escaped form in which lists show it.
+    let is_shown_escaped = |key: &Vec<u8>| {
+        str::from_utf8(key).map_or(true, |text| !text.is_ascii() || text.contains(char::is_control))
+    };
+    let binary_key = unescape(&filter.key).ok().filter(is_shown_escaped);
     let keys = || std::iter::once(filter.key.as_bytes()).chain(binary_key.as_deref());
     let names_keys = matches!(&*event.event_type, "command" | "delete_range" | "key_read" | "apply");
     let has_ranges = event.details.get("ranges").is_some_and(|count| count != "1");

@@ -111,12 +111,12 @@ fn plan_request(request: ApplyRequest) -> Result<PlanRequest> {
 }
 
 fn key_write((place, entry): (usize, ApplyEntry)) -> Result<KeyWrite<'static>> {
-    let ApplyEntry { key, value, text, expires_at_ms } = entry;
+    let ApplyEntry { key, value, text, expires_at_ms, escaped } = entry;
     let value = value_of(value, text).map_err(|Invalid { field, problem }| {
         ApiError::field(format!("entries[{place}].{field}"), problem)
     })?;
     let expires_at_ms = Some(expires_at_ms).filter(|at| *at > 0);
-    Ok(KeyWrite { key: key.into(), value: Some(Cow::Owned(value.into())), expires_at_ms })
+    Ok(KeyWrite { key: key_of(key, escaped)?, value: Some(Cow::Owned(value.into())), expires_at_ms })
 }
 
 /// The point in the past that a request gives as a revision, in the field of this name, or as a time.

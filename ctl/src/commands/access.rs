@@ -147,6 +147,7 @@ pub(super) async fn grant(mut session: Session, verb: &GrantVerb) -> Result<(), 
     let grant = Some(Grant { permission: permission.clone(), pattern: pattern.clone() });
     match verb {
         GrantVerb::Add(_) => {
+            super::key_name::warn_of_escapes(pattern)?;
             let message = GrantPermissionRequest { role: role.clone(), grant };
             session.change(message, &format!("role {role} has {permission} on {pattern}")).await?;
             let warning = grant_warning(permission, pattern);

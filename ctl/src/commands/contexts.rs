@@ -9,7 +9,7 @@ use super::context_transfer;
 use crate::contexts;
 use crate::error::Error;
 use crate::options::{ContextVerb, Global};
-use crate::output::Ui;
+use crate::output::{Ui, print_status};
 use crate::render::table::table;
 use crate::render::{or_none, yes_or_no};
 use crate::settings::{is_https, parse_endpoint};
@@ -20,8 +20,16 @@ struct Done<'a> {
     context: &'a str,
 }
 
-pub(super) fn run(verb: &ContextVerb, options: &Global, path: &Path, ui: Ui) -> Result<(), Error> {
-    let mut contexts = contexts::read(path)?;
+/// Changes the file at `path`. While that does not exist, the contexts are those of `in_force`.
+pub(super) fn run(
+    verb: &ContextVerb,
+    options: &Global,
+    path: &Path,
+    in_force: &Path,
+    ui: Ui,
+) -> Result<(), Error> {
+    let _lock = if matches!(verb, ContextVerb::List) { None } else { contexts::lock(path)? };
+    let mut contexts = contexts::read(if path.exists() { path } else { in_force })?;
     let (name, message) = match verb {
         ContextVerb::List => return ui.show(&contexts, &contexts_table(&contexts)),
         ContextVerb::Use { name } => {
@@ -42,6 +50,12 @@ pub(super) fn run(verb: &ContextVerb, options: &Global, path: &Path, ui: Ui) -> 
             // After a change of the authority, the same cluster is imported again.
             let shares_node =
                 |present: &&Context| present.endpoints.iter().any(|known| imported.endpoints.contains(known));
+            if let Some(other) = contexts.contexts.get(name).filter(|present| !shares_node(present)) {
+                let endpoints = other.endpoints.join(",");
+                print_status(&format!(
+                    "warning: this replaces the context {name} of {endpoints}, and its login"
+                ))?;
+            }
             let present = contexts.contexts.get(name).filter(shares_node).cloned().unwrap_or_default();
             let Context { endpoints, ssl, tls_ca_cert, .. } = imported;
             let context = with_options(Context { endpoints, ssl, tls_ca_cert, ..present }, options)?;

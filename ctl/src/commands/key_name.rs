@@ -9,6 +9,7 @@ use vaylix_settings::{escape, unescape};
 use super::Session;
 use crate::connection::Kind;
 use crate::error::Error;
+use crate::output::print_status;
 use crate::render;
 
 /// The fields `key` and `escaped` of a request.
@@ -40,9 +41,21 @@ impl fmt::Display for KeyName {
     }
 }
 
+/// Warns of a prefix or pattern that was copied from an escaped key. It is text, and does not match that key.
+pub(super) fn warn_of_escapes(prefix: &str) -> Result<(), Error> {
+    if let Some((start, _)) = prefix.split_once(r"\x")
+        && unescape(prefix).is_ok()
+    {
+        print_status(&render::escaped(&format!(
+            "warning: {prefix} is taken as text, and matches no escaped key; the shorter prefix '{start}' does"
+        )))?;
+    }
+    Ok(())
+}
+
 /// Refuses a server that would take an escaped key as text. Only one that knows escapes refuses the field
 /// beside a key of text, and that needs no permission.
-async fn check_server(session: &mut Session) -> Result<(), Error> {
+pub(super) async fn check_server(session: &mut Session) -> Result<(), Error> {
     let request = GetKeyRequest { key: "text".to_owned(), reveal: Some(false), escaped: true };
     match session.client.call(Kind::READ, request).await {
         Err(error) if error.is_about("escaped") => Ok(()),

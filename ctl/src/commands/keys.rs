@@ -70,7 +70,9 @@ pub(super) async fn run(mut session: Session, verb: &KeyVerb) -> Result<(), Erro
             let answer = session.client.call(Kind::CHANGE, message).await?;
             let text = match answer.changed {
                 true => format!("key {key} does not expire"),
-                false => format!("nothing to do: key {key} has no TTL or does not exist"),
+                false => format!(
+                    "nothing to do: key {key} has no TTL or does not exist; a key with a lease still ends with it"
+                ),
             };
             session.ui.show(&answer, &text)
         }
@@ -294,6 +296,7 @@ fn read_value(value: &NewValue) -> Result<Vec<u8>, Error> {
 }
 
 async fn delete_prefix(mut session: Session, prefix: &str, only_plan: bool, why: &str) -> Result<(), Error> {
+    super::key_name::warn_of_escapes(prefix)?;
     let mut message = DeleteKeysRequest {
         prefix: prefix.to_owned(),
         validate_only: true,

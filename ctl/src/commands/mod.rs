@@ -32,6 +32,7 @@ use serde::Serialize;
 use vaylix_admin_proto::Unary;
 use vaylix_admin_proto::v1::{GetSessionRequest, GetStatusRequest};
 use vaylix_proto::{Code, api_token};
+use vaylix_settings::{Contexts, file_in_force};
 
 pub(crate) use self::archive::ArchiveVerb;
 use self::configuration::PrefixVerb;
@@ -102,7 +103,9 @@ pub(crate) fn run(options: &Options) -> Result<(), Error> {
         Command::Context(ContextVerb::Export) => {}
         Command::Context(verb) => {
             let path = settings::config_path(&options.global, &variable)?;
-            return contexts::run(verb, &options.global, &path, ui);
+            // The user's first file begins as a copy of the machine's, whose context would otherwise be gone.
+            let in_force = options.global.config.clone().or_else(|| file_in_force(variable, Contexts::FILE));
+            return contexts::run(verb, &options.global, &path, in_force.as_deref().unwrap_or(&path), ui);
         }
         Command::Backup(BackupVerb::Verify { file: Some(file), .. }) => return backup::verify_file(file, ui),
         Command::Key(KeyVerb::Configuration(verb)) => return configuration::run(verb, &options.global, ui),

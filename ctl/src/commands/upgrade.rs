@@ -3,8 +3,10 @@
 use vaylix_admin_proto::v1::*;
 
 use super::Session;
+use super::configuration::prefixes::note_exact_patterns;
 use crate::connection::Kind;
 use crate::error::Error;
+use crate::output::print_status;
 use crate::render::or_none;
 use crate::render::table::table;
 
@@ -40,7 +42,14 @@ pub(super) async fn finalize(mut session: Session, only_plan: bool) -> Result<()
         member_table(&finalized.members),
         finalized.feature_level
     );
-    session.ui.show(&answer, &done)
+    session.ui.show(&answer, &done)?;
+    // The upgrade is finalized: a failure of the advice must not say otherwise.
+    match session.client.call(Kind::READ, ListPrefixesRequest {}).await {
+        Ok(listed) => listed.prefixes.iter().try_for_each(note_exact_patterns),
+        Err(error) => {
+            Ok(print_status(&format!("note: check secret patterns with `vaylixctl prefix list`: {error}"))?)
+        }
+    }
 }
 
 /// A leader of an earlier release does not know the levels of later ones, and reports that none is left.

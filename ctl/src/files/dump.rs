@@ -11,6 +11,9 @@ use super::tree::Node;
 use super::{Entry, Format, Found, is_standard_stream, read_bytes};
 use crate::render::time::now_ms;
 
+/// The earliest deadline that a plan takes. It has passed by every clock.
+const EXPIRED_AT_MS: u64 = 1_000_000_000_000;
+
 /// The store that has written a document, if any.
 pub(super) fn shape(root: &Node) -> Option<Format> {
     let has_number = |node: &Node, name| matches!(node.get(name), Some(Node::Literal(_)));
@@ -66,9 +69,13 @@ pub(super) fn etcd(root: &Node, found: &mut Found<'_>) -> Result<(), String> {
     }
     for item in items {
         let line = item.member("key").ok_or(EXPECTED)?.line;
-        let name = String::from_utf8(base64(item, "key")?).map_err(|error| {
-            format!("line {line}: the key {} is not UTF-8", error.as_bytes().escape_ascii())
-        })?;
+        let name = match String::from_utf8(base64(item, "key")?) {
+            Ok(name) => name,
+            Err(error) if !error.as_bytes().starts_with(found.reading.strip.as_bytes()) => continue,
+            Err(error) => {
+                return Err(format!("line {line}: the key {} is not UTF-8", error.as_bytes().escape_ascii()));
+            }
+        };
         if is_set(item, "lease") {
             found.warn(&name, "is skipped: it has a lease");
         } else {
@@ -109,21 +116,24 @@ fn read_backup(mut source: impl Read + Seek, found: &mut Found<'_>) -> Result<()
     let mut outcome = Ok(());
     let measured = vaylix_backup::entries(source, summary.header.version, |entry| {
         let vaylix_backup::Entry { key, value, expires_at_ms, .. } = entry;
-        let Ok(key) = str::from_utf8(&key) else {
-            if key.starts_with(found.reading.strip.as_bytes()) {
-                outcome = Err(format!(
-                    "the key {} is not UTF-8: only a restore takes it",
-                    vaylix_settings::escape(&key)
-                ));
+        let Some(name) = key.strip_prefix(found.reading.strip.as_bytes()) else { return true };
+        let entry = Entry { value: value.into_owned(), expires_at_ms };
+        let whole = [found.prefix.as_bytes(), name].concat();
+        // Of entries with the same key the last one counts, as in a restore.
+        outcome = match str::from_utf8(&key) {
+            _ if !vaylix_backup::is_live(expires_at_ms, now_ms) => {
+                // The plan leaves such a key as it is: it may have been renewed.
+                let expired = Entry { value: Vec::new(), expires_at_ms: Some(EXPIRED_AT_MS) };
+                found.other_entries.entry(whole).or_insert(expired);
+                found.count(key.len())
             }
-            return outcome.is_ok();
+            Ok(key) => found
+                .count(key.len() + entry.value.len())
+                .and_then(|()| found.insert(key, 0, entry).map(drop)),
+            Err(_) => found
+                .count(key.len() + entry.value.len())
+                .map(|()| drop(found.other_entries.insert(whole, entry))),
         };
-        if vaylix_backup::is_live(expires_at_ms, now_ms) && found.key(key).is_some() {
-            // Of entries with the same key the last one counts, as in a restore.
-            outcome = found.count(key.len() + value.len()).and_then(|()| {
-                found.insert(key, 0, Entry { value: value.into_owned(), expires_at_ms }).map(drop)
-            });
-        }
         outcome.is_ok()
     });
     outcome?;

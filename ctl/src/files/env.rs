@@ -130,7 +130,13 @@ pub(super) fn written(value: &str) -> Option<String> {
 /// None if the old text has no references, or if the new one would run a command in a shell.
 pub(super) fn written_with_references(value: &str, old_text: &str) -> Option<String> {
     let has_references = |text: &str| text.contains('$') && !text.contains("$(") && !text.contains('`');
+    // A hash or a password has other dollar signs than those of references.
+    let is_reference = |rest: &str| {
+        let name_len = rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(rest.len());
+        rest.starts_with('{') || name_len > 0 && old_text.contains(&format!("${}", &rest[..name_len]))
+    };
     if old_text.starts_with('\'')
+        || !value.split('$').skip(1).all(is_reference)
         || !has_references(old_text)
         || !has_references(value)
         || value.contains('\0')

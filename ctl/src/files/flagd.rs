@@ -1,6 +1,8 @@
 //! Definitions of feature flags in flagd's format: one key for each flag.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::value::RawValue;
 
 use super::Found;
 use super::tree::{Member, Node, check_names, compact_json};
@@ -78,6 +80,24 @@ pub(super) fn read(root: &Node, found: &mut Found<'_>) -> Result<(), String> {
         found.add(name, member.line, compact_json(&member.value, member.line)?)?;
     }
     Ok(())
+}
+
+/// Adds the shared rules of an earlier file to those of a later one: its flags still need them. Returns warnings.
+pub(super) fn merge_rules(earlier: &[u8], later: &mut Vec<u8>) -> Vec<String> {
+    let parse = |json: &[u8]| serde_json::from_slice::<BTreeMap<String, Box<RawValue>>>(json).ok();
+    let (Some(earlier), Some(mut rules)) = (parse(earlier), parse(later)) else { return Vec::new() };
+    let own_count = rules.len();
+    let mut warnings = Vec::new();
+    for (name, rule) in earlier {
+        if rules.get(&name).is_some_and(|own| own.get() != rule.get()) {
+            warnings.push(format!("its shared rule {name} also replaces that of the flags of earlier files"));
+        }
+        rules.entry(name).or_insert(rule);
+    }
+    if rules.len() > own_count {
+        *later = serde_json::to_vec(&rules).expect("names and JSON have a JSON form");
+    }
+    warnings
 }
 
 /// An item of a list of flags as the member of a map. `line` is that of the list.

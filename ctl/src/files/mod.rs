@@ -173,7 +173,11 @@ pub(crate) struct Entry {
 pub(crate) struct Input {
     /// By key, with the prefix.
     pub(crate) entries: BTreeMap<String, Entry>,
+    /// Those whose keys are not UTF-8, and those that have expired. Only backups have any.
+    pub(crate) other_entries: BTreeMap<Vec<u8>, Entry>,
     pub(crate) warnings: Vec<String>,
+    /// Whether a file has documents for profiles, and none for those that are chosen.
+    pub(crate) lacks_profiles: bool,
     /// Whether a file has no keys, even before `--strip`.
     pub(crate) has_empty_file: bool,
     /// What the options or the names say of the files.
@@ -189,17 +193,28 @@ pub(crate) fn read(paths: &[PathBuf], prefix: &str, reading: &Reading) -> Result
         let mut found = Found::new(prefix, reading);
         read_one(path, &mut found).map_err(|problem| Error::Usage(in_file(problem)))?;
         input.has_empty_file |= found.size_bytes == 0;
+        input.lacks_profiles |= found.lacks_profiles;
+        input.other_entries.append(&mut found.other_entries);
         found.end_layer();
         if found.layers.is_empty() && paths.len() > 1 {
             found.warnings.push("no keys".to_owned());
         }
-        for layer in found.layers {
+        for mut layer in found.layers {
+            let rules = format!("{prefix}$evaluators");
+            if reading.format == Some(Format::Flagd)
+                && let (Some(earlier), Some(later)) = (input.entries.get(&rules), layer.get_mut(&rules))
+            {
+                found.warnings.extend(flagd::merge_rules(&earlier.value, &mut later.entry.value));
+            }
             found.warnings.extend(overlay::lay_over(&mut input.entries, layer, prefix, reading));
         }
         input.formats.extend(reading.format.or(Format::of_name(path)));
         input.warnings.extend(found.warnings.into_iter().map(in_file));
     }
-    if input.entries.is_empty() && !reading.allow_empty {
+    if input.entries.is_empty()
+        && input.other_entries.keys().all(|key| str::from_utf8(key).is_ok())
+        && !reading.allow_empty
+    {
         let which = match reading.strip.as_str() {
             "" => String::new(),
             strip => format!(" that begin with {}", escaped(strip)),
@@ -248,6 +263,7 @@ fn read_one(path: &Path, found: &mut Found<'_>) -> Result<(), String> {
     let choice = Choice { numbers: &found.reading.document, profiles: &found.reading.profile };
     let Chosen { parts, warnings, unknown_profiles } = syntax.choose(&syntax.parse(&text)?, choice)?;
     found.warnings.extend(warnings);
+    found.lacks_profiles = !unknown_profiles.is_empty() && unknown_profiles.len() == choice.profiles.len();
     found.warnings.extend(unknown_profiles);
     for part in parts {
         let root = if part.condition.is_some() { part.settings() } else { part.root };
@@ -294,6 +310,10 @@ fn text_of(content: &[u8]) -> Result<String, String> {
     if text.trim_start().starts_with("```") {
         return Err("it begins with ```: remove the fence of Markdown around the text".to_owned());
     }
+    let start = text.trim_start().chars().take(14).collect::<String>().to_ascii_lowercase();
+    if start.starts_with("<html") || start == "<!doctype html" {
+        return Err("it is a web page: its download has probably failed".to_owned());
+    }
     // The parser of YAML takes a zero byte for the end, and `--prune` would delete the keys behind it.
     match text.find('\0') {
         Some(at) => Err(format!("line {} has a zero byte", vaylix_settings::line_of(text.as_bytes(), at))),
@@ -309,7 +329,10 @@ struct Found<'a> {
     entries: Layer,
     /// Those of the documents before it.
     layers: Vec<Layer>,
+    /// See [`Input::other_entries`].
+    other_entries: BTreeMap<Vec<u8>, Entry>,
     warnings: Vec<String>,
+    lacks_profiles: bool,
     size_bytes: usize,
 }
 
@@ -320,7 +343,9 @@ impl<'a> Found<'a> {
             reading,
             entries: Layer::new(),
             layers: Vec::new(),
+            other_entries: BTreeMap::new(),
             warnings: Vec::new(),
+            lacks_profiles: false,
             size_bytes: 0,
         }
     }
@@ -341,6 +366,9 @@ impl<'a> Found<'a> {
     /// symbolic links can multiply such names.
     fn add(&mut self, name: &str, line: usize, value: impl Into<Vec<u8>>) -> Result<(), String> {
         let entry = Entry { value: value.into(), expires_at_ms: None };
+        if name.starts_with("sops") && name.ends_with("mac") && entry.value.starts_with(b"ENC[") {
+            return Err("sops has encrypted it: apply the output of `sops --decrypt`".to_owned());
+        }
         self.count(name.len() + entry.value.len())?;
         match self.insert(name, line, entry)? {
             Some(earlier) => Err(twice(name, earlier, line)),

@@ -29,17 +29,23 @@ const RARE_ENDINGS: [&str; 3] = ["requirepass", "accountkey", "master?key"];
 /// This name of secrets counts only as a whole word: `mail/pass` is one, and `compass` is not.
 const USUAL_WORD: &str = "pass";
 
+/// How the names of maps end that hold only secrets.
+const USUAL_FOLDERS: [&str; 3] = ["secrets/", "credentials/", "passwords/"];
+
 /// The patterns of `--usual-secrets`.
 pub(crate) fn usual_patterns() -> impl Iterator<Item = String> {
     let words = ["", "*_", "*/", "*."].map(|start| format!("{start}{USUAL_WORD}"));
-    USUAL_ENDINGS.iter().map(|ending| format!("*{ending}")).chain(words)
+    let folders = USUAL_FOLDERS.map(|folder| format!("*{folder}*"));
+    USUAL_ENDINGS.iter().map(|ending| format!("*{ending}")).chain(words).chain(folders)
 }
 
 pub(crate) fn looks_like_password(key: &str, value: &str) -> bool {
     if is_placeholder(value) {
         return false;
     }
+    let lowered = key.to_ascii_lowercase();
     is_usual_name(key.as_bytes())
+        || USUAL_FOLDERS.iter().any(|folder| lowered.contains(folder))
         || vaylix_settings::names_in_json(value.as_bytes()).any(is_usual_name)
         || value.contains("PRIVATE KEY-----")
         || has_address_with_password(value)
@@ -49,11 +55,7 @@ pub(crate) fn looks_like_password(key: &str, value: &str) -> bool {
 
 /// Whether a text stands where a password could, and is none.
 pub(super) fn is_placeholder(text: &str) -> bool {
-    let variable = text.strip_prefix("${").and_then(|rest| rest.strip_suffix('}'));
-    // Behind a colon stands a default, which may be a password.
-    let is_variable = variable.is_some_and(|name| !name.trim_end_matches([':', '-']).contains([':', '}']));
-    let is_template = text.starts_with("{{") && text.ends_with("}}");
-    is_variable || is_template || ["", "true", "false", "null", "[]", "{}"].contains(&text)
+    vaylix_settings::is_reference(text) || ["true", "false", "null", "[]", "{}"].contains(&text)
 }
 
 fn is_usual_name(name: &[u8]) -> bool {
@@ -117,6 +119,7 @@ mod tests {
             ("APP_KEY", "base64:a", true),
             ("mail/pass", "a", true),
             ("PWD", "a", true),
+            ("shop/Secrets/stripe", "a", true),
             ("args", r#"["--db-password=a"]"#, true),
             ("args", r#"["--password","a"]"#, true),
             ("command", "redis-server --requirepass a", true),

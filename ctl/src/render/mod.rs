@@ -31,7 +31,7 @@ pub(crate) fn escaped(text: &str) -> String {
 pub(crate) fn key(key: &str, is_escaped: bool) -> String {
     if is_escaped {
         format!("{ESCAPED_MARK}{key}")
-    } else if key.contains(char::is_control) {
+    } else if key.contains(is_unseen) {
         // Programs put small integers into keys, and those happen to be UTF-8.
         format!("{ESCAPED_MARK}{}", vaylix_settings::escape(key.as_bytes()))
     } else if key.trim_start_matches('"').starts_with(ESCAPED_MARK) {

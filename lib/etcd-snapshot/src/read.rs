@@ -7,6 +7,7 @@ use std::ops::Bound;
 use prost::Message;
 use prost::bytes::Bytes;
 use sha2::{Digest as _, Sha256};
+use vaylix_etcd_proto::etcdserverpb::{AlarmMember, AlarmType};
 use vaylix_etcd_proto::mvccpb::KeyValue;
 
 use crate::bolt::{Bucket, Database, Record};
@@ -24,6 +25,7 @@ pub struct Snapshot<R> {
     revision: i64,
     keys: BTreeMap<Vec<u8>, Place>,
     leases: Vec<Lease>,
+    is_corrupt: bool,
 }
 
 /// Where the last record of a key is in the file.
@@ -51,12 +53,25 @@ impl<R: Read + Seek> Snapshot<R> {
             )));
         }
         let database = Database::open(file, len - rest)?;
-        let mut snapshot =
-            Self { database, has_checksum, revision: 1, keys: BTreeMap::new(), leases: Vec::new() };
+        let mut snapshot = Self {
+            database,
+            has_checksum,
+            revision: 1,
+            keys: BTreeMap::new(),
+            leases: Vec::new(),
+            is_corrupt: false,
+        };
         snapshot.read_keys()?;
         snapshot.read_leases()?;
         snapshot.read_compactions()?;
+        snapshot.read_alarms()?;
         Ok(snapshot)
+    }
+
+    /// Whether etcd had the alarm CORRUPT.
+    #[must_use]
+    pub fn is_corrupt(&self) -> bool {
+        self.is_corrupt
     }
 
     /// Whether it ends with a checksum. Without one, a damaged value goes unnoticed.
@@ -129,6 +144,16 @@ impl<R: Read + Seek> Snapshot<R> {
                 let compacted = Revision::decode(record.value).ok_or_else(|| malformed(record.position))?;
                 self.revision = self.revision.max(compacted.main);
             }
+            Ok(())
+        })
+    }
+
+    /// The key of each record is its alarm.
+    fn read_alarms(&mut self) -> Result<(), Error> {
+        let Some(bucket) = self.database.bucket(b"alarm")? else { return Ok(()) };
+        self.database.for_each(&bucket, &mut |record| {
+            let member = AlarmMember::decode(record.key).map_err(|_| malformed(record.position))?;
+            self.is_corrupt |= member.alarm() == AlarmType::Corrupt;
             Ok(())
         })
     }

@@ -5,6 +5,7 @@
 //!
 //! With several secrets, the first one's authority issues the certificate. Each of the others certifies that
 //! authority, and the node sends these certificates too. So a client that trusts any one of them accepts the node.
+//! These certificates expire soon: while a leaked secret is still the first, they make the new authority vouch for it.
 
 use std::fmt;
 use std::time::{Duration, SystemTime};
@@ -32,6 +33,9 @@ const VALIDITY: Duration = DAY.saturating_mul(90);
 
 /// How far the clock of a client or peer may be behind that of the node.
 const CLOCK_SKEW_MAX: Duration = DAY;
+
+/// How long one authority vouches for another: until the renewal, also by a client's clock that is ahead.
+const CROSS_VALIDITY: Duration = RENEWAL_AGE.saturating_add(CLOCK_SKEW_MAX);
 
 /// The validity of every authority. A change gives it another certificate than clients have.
 const AUTHORITY_YEARS: (i32, i32) = (2020, 2125);
@@ -68,6 +72,8 @@ impl Automatic {
                 vaylix_settings::shown(name)
             )));
         }
+        // Clients ignore the final dot of the name that they ask for, and match no certificate that has one.
+        names.iter_mut().for_each(|name| name.truncate(name.trim_end_matches('.').len()));
         let mut seen = std::collections::BTreeSet::new();
         names.retain(|name| seen.insert(name.clone()));
         let authorities = std::iter::once(first).chain(others).map(Authority::derive);
@@ -119,6 +125,7 @@ impl Automatic {
         let first = &self.authorities[0];
         let mut chain = params.signed_by(&key, &first.issuer())?.pem();
         let mut certified = first.params.clone();
+        certified.not_after = (now + CROSS_VALIDITY).into();
         certified.use_authority_key_identifier_extension = true;
         for other in self.authorities.iter().filter(|other| other.key.public != first.key.public) {
             chain += &certified.signed_by(&first.key, &other.issuer())?.pem();
@@ -251,6 +258,23 @@ mod tests {
         assert!(accepts(&[OLD], &[NEW, OLD]) && accepts(&[NEW], &[OLD, NEW]) && accepts(&[NEW, OLD], &[OLD]));
         assert!(accepts(&[OLD], &[OLD, OLD]));
         assert!(!accepts(&[OLD], &[NEW]));
+    }
+
+    #[test]
+    fn a_new_authority_vouches_for_a_leaked_one_only_briefly() {
+        let during_rotation = node(&[OLD, NEW]);
+        let client = node(&[NEW]);
+        let is_accepted_after = |days| {
+            let trusted = client.authorities().unwrap();
+            during_rotation.verify_as_server(trusted, NOW_MS + days * DAY_MS).is_ok()
+        };
+        assert_eq!([1, 3].map(is_accepted_after), [true, false]);
+    }
+
+    #[test]
+    fn a_name_loses_its_final_dot() {
+        let names = ["db-1.example.com.", "db-1.example.com"].map(str::to_owned).into();
+        assert_eq!(Automatic::new(&OLD, [], names).unwrap().names, ["db-1.example.com"]);
     }
 
     #[test]

@@ -143,6 +143,8 @@ impl Setup {
         }
         let refusals = self.refusals.0.clone();
         let restores = new.restore.is_some();
+        let is_chosen =
+            new.restore.as_ref().is_some_and(|restore| restore.at.is_some() || restore.cluster.is_some());
         let state = Arc::new(move || -> BoxFuture<'static, _> {
             let (new, refusals) = (new.clone(), refusals.clone());
             Box::pin(async move {
@@ -160,7 +162,7 @@ impl Setup {
                 std::future::pending().await
             })
         });
-        Some(Origin { restores, state })
+        Some(Origin { restores, is_chosen, state })
     }
 
     /// Returns when this node must not form its cluster. The server then ends, with the node still empty.

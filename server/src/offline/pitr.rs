@@ -3,7 +3,7 @@
 use vaylix_consensus::{StartError, offline};
 use vaylix_engine::pitr::{RecoveryTarget, RecoveryWindow};
 use vaylix_engine::verify::Inspection;
-use vaylix_settings::timestamp::rfc3339;
+use vaylix_settings::timestamp::{now_ms, rfc3339};
 
 use super::{line, or_none, storage};
 use crate::error::{ServerError, refuse};
@@ -43,6 +43,11 @@ pub(crate) fn restore(arguments: &Restore) -> Result<String, ServerError> {
         (None, Some(timestamp_ms)) => RecoveryTarget::TimestampMs(timestamp_ms),
         (None, None) => return refuse("pitr restore requires --to-sequence or --to-timestamp-ms"),
     };
+    if let RecoveryTarget::TimestampMs(wanted_ms) = target
+        && wanted_ms > now_ms()
+    {
+        tracing::warn!("the time is in the future, so this restores the newest state; check its time zone");
+    }
     let kek = KekSource::current(arguments.kek_file.as_deref()).read()?;
     let restored = offline::restore(&arguments.source_dir, &arguments.target_dir, kek, target);
     let restored = restored.map_err(|error| match error {

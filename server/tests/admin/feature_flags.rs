@@ -333,6 +333,26 @@ fn a_flag_is_paused_and_switched_at_the_memory_limit() {
 }
 
 #[test]
+fn only_a_reviewed_plan_ends_a_pause() {
+    let server = Server::start(&[]).unwrap();
+    change(&server, "POST", "/v1/prefixes", json!({ "prefix": "f/", "flags": "shop" }));
+    let mut apply = json!({ "prefix": "f/", "entries": [{ "key": "f/a", "text": FLAG }] });
+    change(&server, "POST", "/v1/apply", apply.clone());
+    change(&server, "POST", "/v1/flags/pause", json!({ "name": "a", "variant": "off" }));
+    let pause = || call(&server, "GET", "/v1/flag?name=a", "").1["flag"]["pausedVariant"].clone();
+
+    let refusal = call(&server, "POST", "/v1/apply", &apply.to_string()).1;
+    assert_eq!((&refusal["code"], pause()), (&json!("SRV-108"), json!("off")), "{refusal}");
+    apply["validateOnly"] = true.into();
+    let plan = change(&server, "POST", "/v1/apply", apply.clone());
+    assert_eq!(plan["warning"], r#"these changes end the pause of "f/a""#);
+    apply["validateOnly"] = false.into();
+    apply["expectedPlan"] = plan["planId"].clone();
+    change(&server, "POST", "/v1/apply", apply);
+    assert_eq!(pause(), Value::Null);
+}
+
+#[test]
 fn a_flag_is_paused_in_a_full_set_and_at_a_full_quota() {
     let (server, _) = shop();
     let put = |name: &str, len: usize| {

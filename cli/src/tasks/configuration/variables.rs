@@ -54,12 +54,35 @@ fn exclusion(text: &str) -> Result<String, &'static str> {
     Ok(text.to_owned())
 }
 
+fn matches(exclusion: &str, name: &str) -> bool {
+    exclusion.strip_suffix('*').map_or(name == exclusion, |start| name.starts_with(start))
+}
+
 impl Naming {
     fn excludes(&self, key_name: &str) -> bool {
-        self.exclusions.iter().any(|exclusion| match exclusion.strip_suffix('*') {
-            Some(start) => key_name.starts_with(start),
-            None => key_name == exclusion,
-        })
+        self.exclusions.iter().any(|exclusion| matches(exclusion, key_name))
+    }
+
+    /// Refuses an exclusion that names a key in another form, and so would let the program have it.
+    fn check_exclusions(&self, layers: &[(&str, &Values)]) -> Result<(), String> {
+        let keys =
+            || layers.iter().flat_map(|(prefix, values)| values.keys().map(move |name| (prefix, name)));
+        for exclusion in self.exclusions.iter().filter(|own| !keys().any(|(_, name)| matches(own, name))) {
+            let is_meant = |(prefix, name): &(&&str, &String)| {
+                matches(exclusion, &format!("{prefix}{name}"))
+                    || matches(exclusion, &self.variable(name))
+                    || name
+                        .strip_prefix(exclusion.trim_end_matches('/'))
+                        .is_some_and(|rest| rest.starts_with('/'))
+            };
+            if let Some((_, name)) = keys().filter(|(_, name)| !self.excludes(name)).find(is_meant) {
+                return Err(format!(
+                    "--exclude {exclusion} leaves out no key: give the name after the prefix, such as {name:?}, or \
+                     its beginning with a *"
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// `DB_HOST` for `db/host`.
@@ -86,6 +109,7 @@ impl Variables {
         naming: &Naming,
         is_kept: impl Fn(&str) -> bool,
     ) -> Result<Self, String> {
+        naming.check_exclusions(layers)?;
         let mut variables = BTreeMap::new();
         for (prefix, values) in layers {
             let mut keys = BTreeMap::new();
@@ -209,6 +233,18 @@ mod tests {
         assert_eq!(named(&[&keys], &prefixed).unwrap(), ["A_NO_PROXY=b", "A_PATH=c"]);
         let loader = Naming { name_prefix: Some("LD_".to_owned()), ..Naming::default() };
         assert!(named(&[&[("preload", "x")]], &loader).unwrap_err().contains("LD_PRELOAD"));
+    }
+
+    #[test]
+    fn an_exclusion_in_another_form_is_refused() {
+        for exclusion in ["app/tls/*", "app/tls/key", "TLS_KEY", "tls/", "tls"] {
+            let naming = Naming { exclusions: vec![exclusion.to_owned()], ..Naming::default() };
+            assert!(
+                named(&[&[("tls/key", "x")]], &naming).unwrap_err().contains("\"tls/key\""),
+                "{exclusion}"
+            );
+            assert_eq!(named(&[&[("host", "x")]], &naming).unwrap(), ["HOST=x"]);
+        }
     }
 
     #[test]

@@ -237,6 +237,11 @@ async fn discover(cluster: &Cluster) -> Result<(), ClusterError> {
     if let Some((seed, _)) = present.iter().find(|(_, info)| info.restores && !cluster.restores()) {
         return Err(ClusterError::OnlyOtherRestores(seed.name.clone()));
     }
+    if let Some((seed, _)) =
+        present.iter().find(|(_, info)| info.restores_chosen && !cluster.restores_chosen())
+    {
+        return Err(ClusterError::OnlyOtherChooses(seed.name.clone()));
+    }
     initialize_cluster(cluster, &present).await
 }
 

@@ -98,6 +98,11 @@ pub(crate) enum ClusterError {
     )]
     OnlyOtherRestores(String),
     #[error(
+        "{0} was started with --restore-at or --restore-cluster: start this node with it too, because it is the one \
+         that restores"
+    )]
+    OnlyOtherChooses(String),
+    #[error(
         "--restore-from has no effect, because {0} has data, and its cluster has no leader: if the majority is lost, \
          rebuild from that node (docs/clustering.md), or move its data directory away"
     )]

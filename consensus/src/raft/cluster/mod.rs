@@ -547,6 +547,10 @@ impl Cluster {
         !self.is_initialized() && !self.restores()
     }
 
+    fn restores_chosen(&self) -> bool {
+        self.0.origin.as_ref().is_some_and(|origin| origin.is_chosen)
+    }
+
     fn restores(&self) -> bool {
         self.0.origin.as_ref().is_some_and(|origin| origin.restores)
     }
@@ -569,6 +573,7 @@ impl Cluster {
             forwards: self.executes_forwarded(),
             forwards_commands: self.executes_forwarded(),
             restores: self.restores(),
+            restores_chosen: self.restores_chosen(),
             level: self.supported_level().get(),
             release: Some(env!("CARGO_PKG_VERSION").to_owned()),
         }

@@ -100,6 +100,9 @@ pub(super) struct NodeInfo {
     /// Whether the node is to be part of a restored cluster, and of no empty one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) restores: bool,
+    /// Whether its operator has chosen a time or a cluster for that. Releases up to 0.12 do not send it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) restores_chosen: bool,
     /// The highest feature level that the node supports. Earlier releases do not send it.
     #[serde(default, skip_serializing_if = "is_base")]
     pub(super) level: u8,

@@ -215,6 +215,8 @@ async fn change(
     expected_revision: Option<u64>,
     edit: impl Fn(&mut Flag) -> Result<(), Invalid>,
 ) -> Result<(FlagSummary, bool)> {
+    // A node that is cut off would report "unchanged" from its old copy, and the kill switch would do nothing.
+    caller.set_linearizable_reads();
     let set = caller.set_of_flag(set, name)?;
     for _ in 0..ATTEMPTS_MAX {
         let (flag, modified) = read(caller, &set, name, expected_revision).await?;

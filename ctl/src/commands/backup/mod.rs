@@ -28,6 +28,9 @@ use crate::render::{bytes, keys, time, yes_or_no};
 const CHUNK_BYTES: usize = 64 * 1024;
 const CHUNKS_BUFFERED_MAX: usize = 4;
 
+/// The feature level at which the leases of etcd's API outlast a restore.
+const LASTING_LEASES_LEVEL: u32 = 4;
+
 const NO_PREFIXES: &str = "an earlier release, which restores no settings of prefixes";
 
 pub(super) async fn run(mut session: Session, verb: &BackupVerb) -> Result<(), Error> {
@@ -74,11 +77,13 @@ pub(super) async fn run(mut session: Session, verb: &BackupVerb) -> Result<(), E
                 details: false,
             };
             // On another node, the same name may mean a different backup.
+            let first = session.client.clone();
             session.client.switch_to_leader().await?;
-            match file {
-                Some(file) => restore_file(session, file, message).await,
-                None => restore(&mut session, &message.name.clone(), message).await,
+            if let Some(file) = file {
+                return restore_file(session, file, message).await;
             }
+            check_same_backup(first, &mut session.client, &message.name).await?;
+            restore(&mut session, &message.name.clone(), message).await
         }
         BackupVerb::Delete { name } => {
             let effect = format!("backup {name} of this node is deleted");
@@ -93,6 +98,34 @@ pub(super) async fn run(mut session: Session, verb: &BackupVerb) -> Result<(), E
             session.ui.show(&answer, &summary(&on_node(name, answer.header.as_ref()), answer.backup.as_ref()))
         }
     }
+}
+
+/// Tells the age of the leader's backup. Refuses it if the `first` node has another one of this name: that is
+/// the one that `backup create` has written, and that `backup verify` has shown.
+async fn check_same_backup(mut first: Client, leader: &mut Client, name: &str) -> Result<(), Error> {
+    let verify = || VerifyBackupRequest { name: name.to_owned() };
+    // The plan of the restore reports what is wrong with the leader's backup.
+    let Ok(VerifyBackupResponse { header, backup: Some(own) }) = leader.call(Kind::LONG_READ, verify()).await
+    else {
+        return Ok(());
+    };
+    let describe = |header: &Option<ResponseHeader>, backup: &BackupSummary| {
+        format!("{} is of {}", on_node(name, header.as_ref()), time::timestamp(backup.created_at_ms))
+    };
+    if first.connected_node().await.is_ok()
+        && first.address() != leader.address()
+        && let Ok(VerifyBackupResponse { header: other_header, backup: Some(other) }) =
+            first.call(Kind::LONG_READ, verify()).await
+        && other.sha256 != own.sha256
+    {
+        return Err(Error::Local(format!(
+            "{}, but {}, and only that node restores; nothing was changed. Download the backup that you mean and \
+             restore it with --file, or name only the leader with --endpoint",
+            describe(&other_header, &other),
+            describe(&header, &own)
+        )));
+    }
+    Ok(print_status(&format!("note: {}", describe(&header, &own)))?)
 }
 
 /// Refuses the name of a backup on the node if it means a file of this machine, or a standard stream.
@@ -295,6 +328,9 @@ async fn restore(session: &mut Session, label: &str, message: RestoreBackupReque
         plan_text(&plan, label, message.with_users),
         prefixes_text(plan.prefixes.as_ref(), message.with_users || message.with_prefixes)
     );
+    if plan.leased_key_count > 0 {
+        warn_of_lasting_leases(session).await?;
+    }
     if message.validate_only {
         return session.show_plan(&plan, &effect);
     }
@@ -305,6 +341,20 @@ async fn restore(session: &mut Session, label: &str, message: RestoreBackupReque
     let answer = session.client.call(Kind::LONG_CHANGE_HERE, message).await?;
     let done = format!("{}{} restored from {label}", entries(answer.entry_count), access.unwrap_or_default());
     session.ui.show(&answer, &done)
+}
+
+async fn warn_of_lasting_leases(session: &mut Session) -> Result<(), Error> {
+    let answer = unless_denied(session.client.call(Kind::READ, GetUpgradeRequest {}).await)?;
+    if answer
+        .and_then(|answer| answer.upgrade)
+        .is_some_and(|upgrade| upgrade.feature_level == LASTING_LEASES_LEVEL)
+    {
+        print_status(
+            "warning: until the upgrade is finalized, clients of etcd do not notice that a restore takes their locks: \
+             stop them first",
+        )?;
+    }
+    Ok(())
 }
 
 fn plan_text(plan: &RestoreBackupResponse, label: &str, with_users: bool) -> String {

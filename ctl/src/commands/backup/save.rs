@@ -8,11 +8,11 @@ use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Seek as _, Write a
 use std::path::Path;
 
 use vaylix_admin_proto::v1::{BackupSummary, ConfirmBackupRequest, SaveBackupRequest, SaveBackupResponse};
-use vaylix_backup::Purpose;
+use vaylix_backup::{Manifest, Purpose};
 use vaylix_proto::Code;
 
 use super::draft::Draft;
-use super::{CHUNK_BYTES, summary, to_output};
+use super::{CHUNK_BYTES, manifest_of, summary, to_output};
 use crate::commands::maintenance::node;
 use crate::commands::{STANDARD_STREAM, Session};
 use crate::connection::{Client, Kind};
@@ -27,6 +27,7 @@ struct Saved {
     client: Client,
     /// The header of the first response, and the summary of the last.
     answer: SaveBackupResponse,
+    manifest: Manifest,
 }
 
 pub(super) async fn run(session: Session, options: &SaveBackup) -> Result<(), Error> {
@@ -34,12 +35,17 @@ pub(super) async fn run(session: Session, options: &SaveBackup) -> Result<(), Er
     let BackupContent { with_users, with_prefixes } = *content;
     let request = SaveBackupRequest { with_users, with_prefixes, stale: *stale };
     let is_output = file == Path::new(STANDARD_STREAM);
-    let Saved { mut client, answer } = if is_output {
+    let Saved { mut client, answer, .. } = if is_output {
         save_to_output(&session.client, request).await?
     } else {
         let draft = Draft::begin(file, *replace)?;
         let saved = fetch(&session.client, request, draft.content(), file).await?;
         draft.publish()?;
+        // Without it, nothing would show that a value has changed on the disk.
+        let path = manifest_of(file);
+        let manifest = Draft::begin(&path, true)?;
+        manifest.content().write_all(saved.manifest.to_json().as_bytes()).map_err(file_error(&path))?;
+        manifest.publish()?;
         saved
     };
 
@@ -96,7 +102,7 @@ async fn fetch(
     for endpoint in client.endpoints() {
         let mut client = client.for_endpoint(endpoint);
         match fetch_from(&mut client, request, file, path).await {
-            Ok(answer) => return Ok(Saved { client, answer }),
+            Ok((answer, manifest)) => return Ok(Saved { client, answer, manifest }),
             Err(Error::Unreachable(more)) => failures.extend(more),
             Err(error) if error.is(Code::UnsupportedRemoteCommand) => refusals.push(format!(
                 "{endpoint}: the node runs an earlier release, which has only `backup create` and `backup download`"
@@ -124,7 +130,7 @@ async fn fetch_from(
     request: SaveBackupRequest,
     mut file: &File,
     path: &Path,
-) -> Result<SaveBackupResponse, Error> {
+) -> Result<(SaveBackupResponse, Manifest), Error> {
     file.set_len(0).map_err(file_error(path))?;
     file.rewind().map_err(file_error(path))?;
     let mut stream = client.open(request).await?;
@@ -151,5 +157,5 @@ async fn fetch_from(
     if found.sha256 != sent.sha256 {
         return Err(failed("the backup has changed on its way: its SHA-256 differs"));
     }
-    Ok(answer)
+    Ok((answer, Manifest::of(&found)))
 }

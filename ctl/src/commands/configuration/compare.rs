@@ -29,6 +29,9 @@ pub(super) async fn with_files(mut session: Session, source: Source, shown: Show
     passwords::hide_and_warn(&mut plan, shown)?;
     print_status(&format!("at {}:", session.cluster()))?;
     show(&session, &plan, &plan::text(&plan, Style::of(&io::stdout(), keys_only)))?;
+    if plan::change_count(&plan) == 0 && !plan.warning.is_empty() {
+        print_status(&format!("warning: {}", plan.warning))?;
+    }
     if !prune && !prefix.is_empty() {
         let request = ListKeysRequest { prefix, count: true, binary_keys: true, ..Default::default() };
         let count = session.client.call(Kind::READ, request).await?.count();

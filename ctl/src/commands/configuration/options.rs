@@ -199,7 +199,7 @@ pub(super) struct Pruning {
     /// The plan deletes the keys under the prefix that the files lack, except locks
     #[arg(long)]
     pub(super) prune: bool,
-    /// With --prune: the secrets that the files lack stay
+    /// With --prune: a secret stays if the files lack it, leave it empty or have ${NAME} for it
     #[arg(long, requires = "prune")]
     pub(super) skip_secrets: bool,
 }

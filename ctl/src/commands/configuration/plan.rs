@@ -63,6 +63,7 @@ pub(super) async fn run(
             return note_missing_history(session, &request, &plan).await;
         }
         if change_count(&plan) == 0 {
+            note_missing_history(session, &request, &plan).await?;
             return session.ui.show(&plan, &text(&plan, Style::of(&io::stdout(), keys_only)));
         }
         let (mut effect, lack) =

@@ -5,11 +5,12 @@ use vaylix_admin_proto::v1::*;
 use vaylix_proto::Code;
 
 use super::options::{PrefixSettings, PrefixVerb, Retention};
+use crate::commands::key_name::warn_of_escapes;
 use crate::commands::{Session, usage};
 use crate::connection::Kind;
 use crate::error::Error;
 use crate::files::passwords::usual_patterns;
-use crate::output::print_status;
+use crate::output::{can_ask, print_status};
 use crate::render::table::table;
 use crate::render::{bytes, escaped, keys, or_none, quoted, time, yes_or_no};
 
@@ -81,6 +82,13 @@ async fn set(mut session: Session, settings: &PrefixSettings) -> Result<(), Erro
         let problem = "the node runs an earlier release, which cannot audit a prefix; nothing was changed";
         return Err(Error::Local(problem.to_owned()));
     }
+    if settings.usual_secrets
+        && plan.prefix.as_ref().is_none_or(|planned| planned.caseless_secrets.is_empty())
+    {
+        let problem = "--usual-secrets needs a finalized upgrade: until then, its patterns would miss DB_PASSWORD. \
+                       Name each spelling with --secret; nothing was changed";
+        return Err(Error::Local(problem.to_owned()));
+    }
     let mut usage = None;
     if let Some(quota_bytes) = settings.quota {
         usage = usage::plan_quota(&mut session, &settings.prefix, quota_bytes).await?.usage;
@@ -94,6 +102,7 @@ async fn set(mut session: Session, settings: &PrefixSettings) -> Result<(), Erro
         let text = tables(plan.prefix.as_slice(), usage.as_slice()) + &loss;
         return session.show_plan(&WithQuota { response: &plan, usage }, &text);
     }
+    confirm_end_of_set(&mut session, settings).await?;
     if plan.dropped_count > 0 {
         session.confirm(&loss, &format!("Change {}", escaped(&settings.prefix))).await?;
     }
@@ -104,6 +113,28 @@ async fn set(mut session: Session, settings: &PrefixSettings) -> Result<(), Erro
     }
     let text = tables(answer.prefix.as_slice(), usage.as_slice());
     session.ui.show(&WithQuota { response: &answer, usage }, &text)
+}
+
+/// Asks before a flag set ends or gets another name. Scripts for release 0.12 do that without `--yes`.
+async fn confirm_end_of_set(session: &mut Session, settings: &PrefixSettings) -> Result<(), Error> {
+    if !settings.no_flags && settings.flags.is_none() {
+        return Ok(());
+    }
+    let managed = session.client.call(Kind::READ, ListPrefixesRequest {}).await?.prefixes;
+    let Some(set) = managed.iter().find(|set| set.prefix == settings.prefix && !set.flags.is_empty()) else {
+        return Ok(());
+    };
+    if settings.flags.as_ref() == Some(&set.flags) {
+        return Ok(());
+    }
+    let effect = escaped(&format!(
+        "applications no longer get the flag set {}; to bring it back, use --flags {0} --bucketing {}",
+        set.flags, set.bucketing
+    ));
+    if can_ask() && session.ui.asks() {
+        return session.confirm(&effect, &format!("Change {}", escaped(&settings.prefix))).await;
+    }
+    Ok(print_status(&format!("warning: {effect}"))?)
 }
 
 /// Tells what the settings mean for the present keys.
@@ -154,21 +185,22 @@ fn remark_on_secrets(
 }
 
 /// Names the patterns that were set before feature level 5.
-fn note_exact_patterns(managed: &ManagedPrefix) -> Result<(), Error> {
+pub(in crate::commands) fn note_exact_patterns(managed: &ManagedPrefix) -> Result<(), Error> {
     let exact = managed.secrets.iter().filter(|pattern| !managed.caseless_secrets.contains(pattern));
     let exact: Vec<_> = exact.map(String::as_str).collect();
     if exact.is_empty() {
         return Ok(());
     }
     Ok(print_status(&escaped(&format!(
-        "note: case matters in {} of {}, and lists are not searched; to change that, set the patterns again after \
-         `vaylixctl upgrade finalize`",
+        "note: case matters in {} of {}, and lists are not searched; to change that, set the patterns again once \
+         the upgrade is finalized",
         exact.join(" "),
         managed.prefix
     )))?)
 }
 
 pub(in crate::commands) fn warn_without_separator(prefix: &str) -> Result<(), Error> {
+    warn_of_escapes(prefix)?;
     if lacks_separator(prefix) {
         print_status(&escaped(&format!(
             "warning: {prefix} lacks a separator, so it also matches {prefix}2/"

@@ -6,7 +6,7 @@ use vaylix_admin_proto::v1::*;
 
 use super::options::{Pruning, Shown};
 use super::prefixes::{self, lacks_separator};
-use crate::commands::Session;
+use crate::commands::{Session, key_name};
 use crate::connection::Kind;
 use crate::error::Error;
 use crate::files::{self, Format, Reading};
@@ -55,6 +55,11 @@ impl Source {
                 "--prune would delete what the empty file had: if that is right, add --allow-empty",
             ));
         }
+        if pruning.prune && input.lacks_profiles && paths.len() == 1 {
+            return Err(Error::usage(
+                "--prune would leave only the shared settings: check --profile, or choose them with --document",
+            ));
+        }
         let is_doubled =
             |key: &&String| prefix.ends_with(separator) && key[prefix.len()..].starts_with(separator);
         if let Some(key) = input.entries.keys().find(is_doubled).filter(|_| lacks_separator(&reading.strip)) {
@@ -84,11 +89,16 @@ impl Source {
             ))?;
             origin.get_or_insert(format!("{prefix}{separator}"));
         }
-        let entries = input.entries.into_iter().map(|(key, entry)| ApplyEntry {
-            key,
-            value: Some(entry.value),
-            text: None,
-            expires_at_ms: entry.expires_at_ms.unwrap_or_default(),
+        let entries = input.entries.into_iter().map(|(key, entry)| (key.into_bytes(), entry));
+        let entries = entries.chain(input.other_entries).map(|(key, entry)| {
+            let text = String::from_utf8(key);
+            ApplyEntry {
+                escaped: text.is_err(),
+                key: text.unwrap_or_else(|binary| vaylix_settings::escape(binary.as_bytes())),
+                value: Some(entry.value),
+                text: None,
+                expires_at_ms: entry.expires_at_ms.unwrap_or_default(),
+            }
         });
         let request = ApplyRequest {
             binary_keys: true,
@@ -104,6 +114,9 @@ impl Source {
     /// The request that makes the prefix equal to the files. Warns where they do not suit the cluster.
     pub(super) async fn request(self, session: &mut Session, shown: Shown) -> Result<ApplyRequest, Error> {
         let Self { mut request, has_flags, origin } = self;
+        if request.entries.iter().any(|entry| entry.escaped) {
+            key_name::check_server(session).await?;
+        }
         if !has_flags && origin.is_none() {
             return Ok(request);
         }

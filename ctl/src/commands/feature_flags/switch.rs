@@ -43,9 +43,9 @@ pub(super) async fn switch(mut session: Session, change: &Change, variant: &str)
 async fn surprise(session: &mut Session, flag: &FlagSummary, variant: &str) -> Option<Surprise> {
     let loss = || format!("{} loses its targeting ({})", flag.key, gives(flag));
     let (effect, stops_scripts) = if !flag.paused_variant.is_empty() {
-        (format!("{}; `flag resume` returns to it", loss()), variant != "off")
+        (format!("{}; `flag resume` instead of this command keeps it", loss()), variant != "off")
     } else if flag.has_rules || !flag.rollout.is_empty() {
-        (format!("{}; `flag pause` keeps it", loss()), false)
+        (format!("{}; `flag pause` instead of this command keeps it", loss()), false)
     } else if variant != "off" && was_switched_off(session, flag).await {
         let revision = flag.modified_revision;
         let past = format!("only some users had {} before it was switched off", flag.key);

@@ -38,6 +38,7 @@ methods! {
     "Auth/Authenticate" AuthenticateRequest => AuthenticateResponse;
     "KV/Range" RangeRequest => RangeResponse;
     "Cluster/MemberList" MemberListRequest => MemberListResponse;
+    "Maintenance/Alarm" AlarmRequest => AlarmResponse;
     "KV/Txn" TxnRequest => TxnResponse;
     "Lease/LeaseKeepAlive" LeaseKeepAliveRequest => LeaseKeepAliveResponse;
     "Lease/LeaseLeases" LeaseLeasesRequest => LeaseLeasesResponse;

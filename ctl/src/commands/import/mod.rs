@@ -23,6 +23,7 @@ use self::etcd::Etcd;
 use self::leases::{Owner, Writer};
 use self::source::{Leased, LeftOut, Limits, Report};
 use super::Session;
+use super::access::unless_denied;
 use super::backup::{counted, temporary_name, upload};
 use crate::connection::{self, Kind};
 use crate::error::{Error, file_error};
@@ -67,13 +68,20 @@ pub(super) async fn run(
     };
     session.client.switch_to_leader().await?;
     check_empty(&mut session).await?;
-    check_finalized(&mut session).await?;
+    let level = check_finalized(&mut session).await?;
     let settings = session.client.call(Kind::READ, ListSettingsRequest {}).await?;
     let limit = |name| {
         let unknown = |_| Error::Local(format!("the cluster does not tell its {name}"));
         vaylix_settings::number(setting(&settings, name), Unit::Bytes).map_err(unknown)
     };
-    let limits = Limits { key: limit("--max-key-bytes")?, value: limit("--max-value-bytes")? };
+    let limits = Limits {
+        key: limit("--max-key-bytes")?,
+        value: limit("--max-value-bytes")?,
+        takes_binary_keys: level > ETCD_FEATURE_LEVEL,
+        quotas: unless_denied(session.client.call(Kind::READ, ListPrefixesRequest {}).await)?
+            .unwrap_or_default()
+            .quotas,
+    };
     // It has no name, so no secret of etcd stays on the disk, however this program ends.
     let mut backup = tempfile::tempfile().map_err(file_error(&std::env::temp_dir()))?;
     let (mut report, leased, running) = match (etcd, &import.snapshot) {
@@ -336,10 +344,11 @@ async fn connect_source(url: &str, import: &EtcdImport) -> Result<Etcd, Error> {
     Ok(etcd)
 }
 
-async fn check_finalized(session: &mut Session) -> Result<(), Error> {
+/// Returns the feature level.
+async fn check_finalized(session: &mut Session) -> Result<u32, Error> {
     let upgrade = session.client.call(Kind::READ, GetUpgradeRequest {}).await?.upgrade.unwrap_or_default();
     if upgrade.feature_level >= ETCD_FEATURE_LEVEL {
-        return Ok(());
+        return Ok(upgrade.feature_level);
     }
     Err(Error::Local(format!(
         "the cluster at {} cannot serve etcd's API yet: run `vaylixctl upgrade finalize` first",
@@ -377,8 +386,10 @@ fn changed(report: &Report) -> String {
 }
 
 fn describe(report: &Report, owners: &BTreeSet<Owner<'_>>) -> String {
-    let mut text =
-        format!("the cluster gets {}\nusers, roles and earlier revisions stay behind", contents(report));
+    let mut text = format!(
+        "the cluster gets {}\nusers, roles and earlier revisions stay behind, and so does the order in which keys without a lease were created",
+        contents(report)
+    );
     let mut line = |line: std::fmt::Arguments<'_>| write!(text, "\n{line}").expect("a string takes all");
     if report.lease_count > 0 {
         let names = owners.iter().map(|owner| owner.unwrap_or("you (--lease-owner names another user)"));

@@ -3,13 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::Write;
+use std::ops::Range;
 use std::path::Path;
 
 use vaylix_etcd_snapshot::Snapshot;
 
-use super::source::{Leased, Limits, Report, Sorter, distinct, no_such_prefix};
+use super::source::{Leased, Limits, Report, Sorter, distinct, no_such_prefix, warn_of_corruption};
 use crate::error::{Error, file_error};
 use crate::output::Progress;
+use crate::render::time;
+
+/// The leases that stand for the deadlines of keys in a snapshot of Vaylix. The ids of etcd have the time in these
+/// low bits, and so are none of them.
+const STAND_IN_IDS: Range<i64> = 1 << 61..(1 << 61) + (1 << 16);
 
 /// Writes the keys without a lease to `backup`, and returns the others.
 pub(super) fn read(
@@ -37,14 +43,25 @@ pub(super) fn read(
     }
     let mut progress = Progress::new("reading the snapshot".to_owned(), total);
     let mut sorter = Sorter::begin(limits, backup)?;
+    if snapshot.is_corrupt() {
+        warn_of_corruption()?;
+    }
+    let now_ms = time::now_ms();
+    let stand_ins = snapshot.leases().iter().filter(|lease| STAND_IN_IDS.contains(&lease.id));
+    let deadlines: BTreeMap<_, _> = stand_ins
+        .map(|lease| (lease.id, lease.ttl.unsigned_abs().saturating_mul(1000).saturating_add(now_ms)))
+        .collect();
     for prefix in distinct(prefixes) {
         for entry in snapshot.keys(prefix) {
-            sorter.add(entry.map_err(unreadable)?)?;
+            let entry = entry.map_err(unreadable)?;
+            let expires_at_ms = deadlines.get(&entry.lease).copied();
+            sorter.add_expiring(entry, expires_at_ms)?;
             progress.add(1)?;
         }
     }
     let used: BTreeSet<_> = sorter.leases();
     let leases = snapshot.leases().iter().filter(|lease| prefixes.is_empty() || used.contains(&lease.id));
+    let leases = leases.filter(|lease| !deadlines.contains_key(&lease.id));
     let ttls: BTreeMap<_, _> = leases.map(|lease| (lease.id, lease.ttl)).collect();
     sorter.end(snapshot.revision(), ttls)
 }

@@ -8,22 +8,31 @@ use base64::engine::general_purpose::STANDARD;
 use prost::bytes::Bytes;
 use serde::Serialize;
 use serde_json::json;
-use vaylix_etcd_proto::etcdserverpb::{LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest};
+use vaylix_admin_proto::v1::PrefixUsage;
+use vaylix_etcd_proto::etcdserverpb::{
+    AlarmRequest, AlarmType, LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest,
+};
 use vaylix_etcd_proto::mvccpb::KeyValue;
 
 use super::etcd::Etcd;
 use crate::error::Error;
-use crate::output::Progress;
-use crate::render::time;
+use crate::output::{Progress, print_status};
+use crate::render::{bytes, escaped, time};
 
 /// Keys of one page. With values of 1.5 MiB it stays below the 2 GiB of a message.
 const PAGE_KEYS: i64 = 500;
 
-/// The longest key and value that the cluster takes, in bytes.
-#[derive(Clone, Copy)]
+/// What a quota counts for a key, besides its name and value.
+const KEY_OVERHEAD_BYTES: u64 = 88;
+
+/// What the cluster takes.
 pub(super) struct Limits {
+    /// The longest key, in bytes.
     pub(super) key: u64,
+    /// The longest value, in bytes.
     pub(super) value: u64,
+    pub(super) takes_binary_keys: bool,
+    pub(super) quotas: Vec<PrefixUsage>,
 }
 
 /// What an import brings, and what it leaves.
@@ -102,6 +111,12 @@ pub(super) async fn read(
     limits: Limits,
     backup: impl Write,
 ) -> Result<(Report, Leased, Extent), Error> {
+    // A proxy, or a user without the right, gets no list of alarms.
+    if let Ok(listed) = etcd.call(AlarmRequest::default()).await
+        && listed.alarms.iter().any(|member| member.alarm() == AlarmType::Corrupt)
+    {
+        warn_of_corruption()?;
+    }
     let ranges = ranges(prefixes);
     let mut revision = 0;
     let mut total = 0;
@@ -148,6 +163,10 @@ pub(super) async fn read(
     Ok((report, leased, Extent { ranges, revision, count: total, keys_by_lease }))
 }
 
+pub(super) fn warn_of_corruption() -> io::Result<()> {
+    print_status("warning: etcd has the alarm CORRUPT, so its members differ: import from one that is intact")
+}
+
 /// Divides keys into those of the backup, those with a lease, and those that cannot come along.
 pub(super) struct Sorter<W: Write> {
     limits: Limits,
@@ -162,21 +181,31 @@ impl<W: Write> Sorter<W> {
     }
 
     pub(super) fn add(&mut self, entry: KeyValue) -> io::Result<()> {
-        match check(&entry, self.limits) {
-            Err(reason) => {
-                self.report.left_out.push(LeftOut { key: entry.key.escape_ascii().to_string(), reason })
-            }
-            Ok(()) if entry.lease == 0 => {
-                self.backup.add(&entry)?;
-                self.report.key_count += 1;
-                self.report.size_bytes += size(&entry);
-            }
+        self.add_expiring(entry, None)
+    }
+
+    /// The same for a key that may have a deadline instead of its lease.
+    pub(super) fn add_expiring(&mut self, entry: KeyValue, expires_at_ms: Option<u64>) -> io::Result<()> {
+        if let Err(reason) = check(&entry, &self.limits) {
+            self.report.left_out.push(LeftOut { key: entry.key.escape_ascii().to_string(), reason });
+            return Ok(());
+        }
+        for quota in
+            self.limits.quotas.iter_mut().filter(|quota| entry.key.starts_with(quota.prefix.as_bytes()))
+        {
+            quota.used_bytes += size(&entry) + KEY_OVERHEAD_BYTES;
+        }
+        if entry.lease == 0 || expires_at_ms.is_some() {
+            self.backup.add(&entry, expires_at_ms)?;
+            self.report.key_count += 1;
+            self.report.size_bytes += size(&entry);
+        } else {
             // A slice would keep the whole page in memory.
-            Ok(()) => self.leased.push(KeyValue {
+            self.leased.push(KeyValue {
                 key: entry.key.to_vec().into(),
                 value: entry.value.to_vec().into(),
                 ..entry
-            }),
+            });
         }
         Ok(())
     }
@@ -188,7 +217,15 @@ impl<W: Write> Sorter<W> {
 
     /// Ends the backup. `ttls` has the leases that come along: the others have ended.
     pub(super) fn end(self, revision: i64, ttls: BTreeMap<i64, i64>) -> Result<(Report, Leased), Error> {
-        let Self { backup, leased: mut keys, mut report, .. } = self;
+        let Self { backup, leased: mut keys, mut report, limits } = self;
+        if let Some(quota) = limits.quotas.iter().find(|quota| quota.used_bytes > quota.quota_bytes) {
+            return Err(Error::Local(format!(
+                "the keys under {} would take {}, and its quota is {}: raise it",
+                escaped(&quota.prefix),
+                bytes(quota.used_bytes),
+                bytes(quota.quota_bytes)
+            )));
+        }
         backup.end()?;
         report.revision = revision;
         report.expired_key_count =
@@ -235,8 +272,11 @@ fn size(entry: &KeyValue) -> u64 {
 }
 
 /// Why the cluster cannot take the entry.
-fn check(entry: &KeyValue, limits: Limits) -> Result<(), String> {
+fn check(entry: &KeyValue, limits: &Limits) -> Result<(), String> {
     let key = &entry.key;
+    if !limits.takes_binary_keys && str::from_utf8(key).is_err() {
+        return Err("the key is not UTF-8, and needs `vaylixctl upgrade finalize`".to_owned());
+    }
     if key.len() as u64 > limits.key {
         return Err(format!("the key has {} bytes, and --max-key-bytes is {}", key.len(), limits.key));
     }
@@ -266,13 +306,16 @@ impl<W: Write> Backup<W> {
         Ok(Self { sink, separator: "" })
     }
 
-    fn add(&mut self, entry: &KeyValue) -> io::Result<()> {
+    fn add(&mut self, entry: &KeyValue, expires_at_ms: Option<u64>) -> io::Result<()> {
         let (member, key) = match str::from_utf8(&entry.key) {
             Ok(text) => ("key", text.to_owned()),
             Err(_) => ("key_base64", STANDARD.encode(&entry.key)),
         };
-        let entry =
+        let mut entry =
             json!({ member: key, "value_base64": STANDARD.encode(&entry.value), "version": entry.version });
+        if let Some(expires_at_ms) = expires_at_ms {
+            entry["expires_at_ms"] = expires_at_ms.into();
+        }
         write!(self.sink, "{}{entry}", std::mem::replace(&mut self.separator, ","))
     }
 

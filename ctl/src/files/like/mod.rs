@@ -159,6 +159,12 @@ impl Model {
         {
             warnings.push("the file has none of these keys: check --prefix and --separator".to_owned());
         }
+        if let Some(name) = self.base.exposed_secret(&known, secrets, separator) {
+            return Err(format!(
+                "{name} is a secret; without its line, an apply would replace it by the value of the shared base: \
+                 write ${{NAME}} for it in this file, or export with --reveal"
+            ));
+        }
         let Overlay { values, template, nulls } =
             self.base.overlay(&known, &parts[last].root, all_values, secrets, separator, warnings);
         known[last] = places(&template, separator);
@@ -198,7 +204,7 @@ impl Model {
                 staying.push(name.clone());
             } else if self.is_replaced && vaylix_settings::names_in_json(json.as_bytes()).next().is_some() {
                 warnings.push(format!(
-                    "{name} holds a secret, and stays as the file has it; --reveal updates it"
+                    "{name} holds a secret, and stays as the file has it, which an apply writes back; --reveal updates it"
                 ));
                 staying.push(name.clone());
             } else {

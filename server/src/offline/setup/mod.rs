@@ -45,6 +45,9 @@ const OWN_SETTINGS: [&str; 10] = [
     "data-dir",
 ];
 
+/// Addresses to listen on. An invitation has one only if it means the same on every host.
+const BIND_SETTINGS: [&str; 4] = ["bind", "admin-bind", "etcd-bind", "flags-bind"];
+
 /// Settings for one rebuild. On a later node they would restore an outdated state at the next disaster.
 const REBUILD_SETTINGS: [&str; 5] =
     ["restore-from", "restore-at", "restore-clock", "restore-cluster", "archive-shared"];
@@ -133,6 +136,12 @@ pub(super) fn invite(arguments: &Invite) -> Result<String, ServerError> {
             dir.join(SETTINGS_FILE).display()
         ));
     }
+    if peers.len() == 1 {
+        return refuse(
+            "cluster-peers names only one node, which would found a second cluster after losing its disk: list the \
+             new nodes there too",
+        );
+    }
     // All founders may be gone, and a new node must find one member.
     let own =
         ["node-id", "replication-advertise-addr"].map(|name| node.settings.get(name).and_then(Value::as_str));
@@ -142,7 +151,21 @@ pub(super) fn invite(arguments: &Invite) -> Result<String, ServerError> {
         peers.push(Seed { name: name.to_owned(), address: address.to_owned() });
     }
     set_peers(&mut node.settings, &peers);
+    for name in BIND_SETTINGS {
+        if node.settings.get(name).is_some_and(is_address_of_one_host) {
+            node.settings.remove(name);
+            tracing::warn!(
+                "the invitation leaves out {name}, which is an address of this host: set it on each node before its \
+                 first start. Without bind and admin-bind, a node listens on all addresses"
+            );
+        }
+    }
+    // `init` has opened the control plane, so a loopback address is the operator's choice.
+    let private =
+        node.settings.get("admin-bind").filter(|bind| address_in(bind).is_some_and(|at| at.is_loopback()));
+    let private = private.map(|bind| ("admin-bind".to_owned(), bind.clone()));
     node.settings.retain(|name, _| !OWN_SETTINGS.contains(&name));
+    node.settings.extend(private);
     for name in REBUILD_SETTINGS {
         if node.settings.remove(name).is_some() {
             tracing::warn!(
@@ -175,6 +198,14 @@ pub(super) fn join(arguments: &Join) -> Result<String, ServerError> {
         }
         (None, Some(listed)) => (listed, "is one of the listed nodes"),
         (None, None) => {
+            if let Some(meant) = peers.iter().find(|peer| peer.name == arguments.host.host)
+                && arguments.host.port.is_none()
+            {
+                return refuse(format!(
+                    "the cluster has a node called {} at {}: give that address, or add --replace {0}",
+                    meant.name, meant.address
+                ));
+            }
             let is_free = |name: &String| peers.iter().all(|peer| peer.name != *name);
             // Nodes with ports of their own may share a host.
             let skipped = if arguments.host.port.is_some() { 2 } else { 0 };
@@ -190,9 +221,19 @@ pub(super) fn join(arguments: &Join) -> Result<String, ServerError> {
 
     let mut settings = read_settings(&dir)?;
     // What the invitation lacks must not stay from another cluster, or from a single server.
-    settings.retain(|name, _| OWN_SETTINGS.contains(&name));
-    settings.extend(shared);
+    settings.retain(|name, value| {
+        let is_own =
+            OWN_SETTINGS.contains(&name) || BIND_SETTINGS.contains(&name) && is_address_of_one_host(value);
+        let is_invited = shared.contains_key(name) || files.contains_key(name);
+        if !is_own && !is_invited {
+            tracing::warn!(
+                "{name} is removed from the settings of this host, because the invitation lacks it"
+            );
+        }
+        is_own
+    });
     set_own_address(&mut settings, &arguments.host, &name);
+    settings.extend(shared);
     set_peers(&mut settings, &peers);
     // A mistyped name after --replace must not add a member.
     settings.insert("cluster-join".to_owned(), arguments.replace.is_none().into());
@@ -347,9 +388,7 @@ fn address_of(host: &Address) -> String {
 fn set_own_address(settings: &mut Table, host: &Address, name: &str) {
     let everywhere = if host.host.contains(':') { "::" } else { "0.0.0.0" };
     for setting in ["bind", "admin-bind"] {
-        let present =
-            settings.get(setting).and_then(Value::as_str).and_then(|text| Address::parse(text).ok());
-        if present.is_none_or(|present| present.is_loopback()) {
+        if settings.get(setting).and_then(address_in).is_none_or(|present| present.is_loopback()) {
             settings.insert(setting.to_owned(), everywhere.into());
         }
     }
@@ -360,6 +399,16 @@ fn set_own_address(settings: &mut Table, host: &Address, name: &str) {
     }
     settings.insert("node-id".to_owned(), name.into());
     settings.insert("replication-advertise-addr".to_owned(), address_of(host).into());
+}
+
+fn address_in(setting: &Value) -> Option<Address> {
+    Address::parse(setting.as_str()?).ok()
+}
+
+fn is_address_of_one_host(setting: &Value) -> bool {
+    address_in(setting).is_some_and(|address| {
+        !address.is_loopback() && !address.host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
+    })
 }
 
 fn peers_of(settings: &Table) -> Result<Vec<Seed>, ServerError> {

@@ -119,6 +119,10 @@ impl Run {
         })?;
         self.warn_of_contested(&first.snapshot);
         if self.restart {
+            // The program runs as the same user, and could read the client's login in /proc.
+            #[cfg(target_os = "linux")]
+            rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::NotDumpable)
+                .map_err(io::Error::from)?;
             let rollout = self.lock.as_ref().map(|lock| Rollout::new(options, lock));
             let previous = copy.filter(|copy| rollout.is_some() && copy.variables != first.variables);
             let releases = Releases::new(&self, keys, rollout, first.clone());

@@ -11,6 +11,7 @@ use rustix::process::Pid;
 
 use super::LOG;
 use crate::tasks::configuration::tell_problem;
+use crate::tasks::configuration::variables::hide_credentials;
 use crate::tasks::family::kill_tree;
 use crate::tasks::program::own_process;
 
@@ -24,6 +25,7 @@ impl Tether {
     /// Starts the process. A family that is founded later does not count it as a member.
     pub(super) fn start() -> Self {
         let started = own_process("vaylix-tether").and_then(|mut command| {
+            hide_credentials(&mut command);
             // In a group of its own, it outlives a SIGKILL for the group of the client.
             command.arg(TETHER_OPTION).process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).spawn()
         });

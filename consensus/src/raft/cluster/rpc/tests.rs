@@ -53,6 +53,7 @@ fn requests_between_nodes_are_encoded_as_they_were_released() {
         forwards: false,
         forwards_commands: false,
         restores: false,
+        restores_chosen: false,
         level: 0,
         release: None,
     };
