@@ -12,6 +12,7 @@ import {
   confirm,
   dialog,
   dialogActions,
+  doubt,
   elapsed,
   empty,
   facts,
@@ -55,6 +56,16 @@ function atWork(title, under, act, outcome) {
     };
     void run();
   });
+}
+
+async function hasBackup(name) {
+  let pageToken = "";
+  do {
+    const { backups = [], nextToken } = await get(query("/v1/backups", { pageToken }));
+    if (backups.some((backup) => backup.name === name)) return true;
+    pageToken = nextToken;
+  } while (pageToken);
+  return false;
 }
 
 export function backups(root) {
@@ -219,6 +230,15 @@ export function backups(root) {
       const go = h("button", { type: "submit", class: "button primary", id: "upload-go" }, "Upload");
       const submit = async (event) => {
         event.preventDefault();
+        try {
+          if (!(await hasBackup(name.value))) return await transfer();
+          const loss = `The node has a backup ${name.value}. The upload replaces it for good.`;
+          fill(trouble, doubt("This backup exists", loss, "Replace it", transfer));
+        } catch (refusal) {
+          fill(trouble, problem(refusal));
+        }
+      };
+      const transfer = async () => {
         const bar = h("progress", { max: "1", value: 0, "aria-label": "Upload" });
         const told = h("p", { class: "muted", role: "status" }, "Sending");
         const controller = new AbortController();

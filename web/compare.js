@@ -45,7 +45,10 @@ async function copyKeys(prefix, copies, done) {
   planDialog({
     title,
     label: "Copy",
-    request: { prefix, entries: copies.map(({ key, value = "" }) => ({ key, value })) },
+    request: {
+      prefix,
+      entries: copies.map(({ key, value = "", expiresAtMs }) => ({ key, value, expiresAtMs })),
+    },
     notice: exposed.length > 0 && `These keys become secrets first, so that the copies stay masked: ${names}`,
     prepare: exposed.length > 0 && (() => post("/v1/prefixes", masking).then(loadPrefixes)),
     done,

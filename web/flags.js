@@ -7,7 +7,7 @@ import { flagPage, flagSwitch } from "./flag-page.js";
 import { preview } from "./flag-preview.js";
 import { serving } from "./flag-words.js";
 import { visible } from "./format.js";
-import { asFolder } from "./key-store.js";
+import { asFolder, invalid, loadPrefixes, rulesOf } from "./key-store.js";
 import { menu } from "./menu.js";
 import {
   button,
@@ -177,6 +177,23 @@ function newSet(done) {
         hint: "Each key below it is a flag, with history",
       },
     ],
+    async check(values) {
+      const prefix = asFolder(values.prefix);
+      await loadPrefixes();
+      const rules = rulesOf(prefix);
+      if (rules?.prefix === prefix && rules.flags)
+        throw invalid(
+          `${visible(prefix)} is the set ${visible(rules.flags)} already`,
+          "Choose another prefix.",
+        );
+      const { keys = [] } = await get(query("/v1/keys", { prefix, pageSize: 1 }));
+      return (
+        keys.length > 0 && [
+          `${visible(prefix)} has keys already`,
+          "In a set, each key must be a flag. The node would refuse all other writes there.",
+        ]
+      );
+    },
     act: (values) => post("/v1/prefixes", { ...values, prefix: asFolder(values.prefix) }),
     done: (_answer, values) => done(values.flags),
   });

@@ -1,6 +1,6 @@
 // The dialogs that export, delete and configure a folder.
 
-import { post, Refusal } from "./api.js";
+import { post } from "./api.js";
 import { h } from "./dom.js";
 import { asText, fromBase64, many, span, visible } from "./format.js";
 import { spanOf } from "./key-dialogs.js";
@@ -73,7 +73,21 @@ export async function configureFolder(prefix, done) {
   const own = rules?.prefix === prefix ? rules : {};
   const history = checkbox("Record the history of these keys", rules?.history ?? true);
   const kept = own.historyMs ? span(own.historyMs) : "";
-  let warnedOf = "";
+  function requestOf({ keep, secrets }) {
+    const before = own.secrets ?? [];
+    const after = secrets
+      .split("\n")
+      .map((line) => line.trim())
+      .filter(Boolean);
+    const only = (these, others) => these.filter((one) => !others.includes(one));
+    return {
+      prefix,
+      history: history.box.checked === own.history ? undefined : history.box.checked,
+      historyMs: history.box.checked && keep !== kept && keep !== "" ? String(spanOf(keep)) : undefined,
+      addSecrets: only(after, before),
+      removeSecrets: only(before, after),
+    };
+  }
   formDialog({
     title: `Settings of ${visible(prefix)}`,
     label: "Save",
@@ -108,34 +122,22 @@ export async function configureFolder(prefix, done) {
         hint: "One pattern a line. Their values are masked until a user reveals them.",
       },
     ],
-    async act({ keep, secrets }) {
-      const [before, after] = [
-        own.secrets ?? [],
-        secrets
-          .split("\n")
-          .map((line) => line.trim())
-          .filter(Boolean),
-      ];
-      const historyMs =
-        history.box.checked && keep !== kept && keep !== "" ? String(spanOf(keep)) : undefined;
-      const only = (these, others) => these.filter((one) => !others.includes(one));
-      const request = {
-        prefix,
-        history: history.box.checked === own.history ? undefined : history.box.checked,
-        historyMs,
-        addSecrets: only(after, before),
-        removeSecrets: only(before, after),
-      };
+    async check(values) {
+      const request = requestOf(values);
       const { droppedCount } = await post("/v1/prefixes", { ...request, validateOnly: true });
-      if (droppedCount && warnedOf !== JSON.stringify(request)) {
-        warnedOf = JSON.stringify(request);
-        throw new Refusal({
-          code: "SRV-030",
-          title: `This drops ${many(droppedCount, "recorded change")} for good`,
-          advice: "Nothing was changed. Press Save again to drop them.",
-        });
-      }
-      await post("/v1/prefixes", request);
+      const listed = request.addSecrets.find((pattern) => /[,;]/.test(pattern));
+      const doubts = [
+        droppedCount
+          ? `This drops ${many(droppedCount, "recorded change")} for good.`
+          : Number(request.historyMs) < Number(own.historyMs) &&
+            `The history drops each change after ${span(request.historyMs)}.`,
+        request.removeSecrets.length > 0 && `${request.removeSecrets.join(" ")} no longer masks any value.`,
+        listed && `"${listed}" is one pattern: give each its own line.`,
+      ].filter(Boolean);
+      return doubts.length > 0 && ["Nothing was changed yet", doubts.join(" ")];
+    },
+    async act(values) {
+      await post("/v1/prefixes", requestOf(values));
       await loadPrefixes();
     },
     done,

@@ -46,8 +46,8 @@ function check(text) {
   if (format) throw invalid(`this is a ${format} file`, `Use vaylixctl key apply FILE --format ${format}.`);
 }
 
-/** The names in a JSON object, joined by `/`, with their values as text. Numbers keep their digits. */
-function flatten(written) {
+/** The names in a JSON object, joined by the separator, with their values as text. Numbers keep their digits. */
+function flatten(written, separator) {
   // Lines keep their numbers.
   const text = written
     .replace(COMMENT, (all, string) => string ?? all.replace(/[^\n]/g, " "))
@@ -77,7 +77,7 @@ function flatten(written) {
       const name = folder + JSON.parse(tokens[at + 1]);
       at += 3;
       if (tokens[at] === "{" && tokens[at + 1] !== "}") {
-        members(`${name}/`, depth + 1);
+        members(name + separator, depth + 1);
         continue;
       }
       const json = compact();
@@ -131,7 +131,7 @@ export function importFolder(prefix, done) {
     async act({ text }) {
       const [chosen] = file.files;
       if (Boolean(chosen) === (text.trim() !== "")) throw invalid("choose either a file or text");
-      const values = flatten(chosen ? await readText(chosen) : text);
+      const values = flatten(chosen ? await readText(chosen) : text, prefix.endsWith(":") ? ":" : "/");
       if (values.size === 0) throw invalid("the document has no keys");
       return [...values].map(([name, value]) => ({ key: prefix + name, text: value }));
     },

@@ -268,11 +268,10 @@ export function editForm(key, { expires, ended, conflict }) {
 }
 
 /** Another client has changed the key to `theirs`, or deleted it: both values, and the choices. Each calls `decided`. */
-export function conflictView(key, theirs, decided) {
+export function conflictView(key, theirs, decided, reveal) {
   const draft = drafts.get(key);
-  const rows = compareLines(
-    ...comparable(draft.layout.save(draft.text) ?? encode(draft.text), theirs && fromBase64(theirs.value)),
-  );
+  const theirValue = theirs?.isMasked ? encode("•••••• Secret") : theirs && fromBase64(theirs.value);
+  const rows = compareLines(...comparable(draft.layout.save(draft.text) ?? encode(draft.text), theirValue));
   const side = (title, id, own) => {
     const lines = rows
       .filter(([tag]) => tag === "span" || tag === own)
@@ -313,10 +312,12 @@ export function conflictView(key, theirs, decided) {
     ),
     dialogActions(
       button("Discard mine", discard, { id: "conflict-discard" }),
-      button(theirs === null ? "Edit mine, to create the key again" : "Edit mine on top of it", again, {
-        kind: "primary",
-        id: "conflict-again",
-      }),
+      theirs?.isMasked
+        ? button("Reveal the current value", reveal, { id: "conflict-reveal" })
+        : button(theirs === null ? "Edit mine, to create the key again" : "Edit mine on top of it", again, {
+            kind: "primary",
+            id: "conflict-again",
+          }),
     ),
   );
 }

@@ -184,8 +184,8 @@ export function keyPanel(root, key, place, changed) {
   async function load() {
     const own = ++loads;
     if (entry === undefined) fill(body, loading("Loading the value"));
-    // The user has seen the value of a draft.
-    isRevealed ||= drafts.has(key);
+    // The user has seen the secret behind a draft, but not one that another client has put there since.
+    isRevealed ||= Boolean(drafts.get(key)?.based.secret);
     try {
       const [found, row] = await Promise.all([readKey(key, isRevealed), summary()]);
       if (isDisposed || own !== loads) return;
@@ -224,7 +224,11 @@ export function keyPanel(root, key, place, changed) {
         ? Number(based.version) !== 0
         : !isSameVersion(based, entry) || based.value !== entry.value
     ) {
-      return show(conflictView(key, entry, draw));
+      const reveal = () => {
+        isRevealed = true;
+        void load();
+      };
+      return show(conflictView(key, entry, draw, reveal));
     }
     fill(body, editForm(key, { expires: Boolean(entry?.expiresAtMs), ended: after, conflict: load }));
     body.querySelector("#key-text").focus({ preventScroll: true });

@@ -496,16 +496,16 @@ export function formDialog({ title, intro, inputs, label, check, act, done, kind
       const yes = h("button", { type: "submit", class: "button primary" }, label);
       const send = (isSure) => {
         const values = Object.fromEntries(inputs.map((input) => [input.name, input.control.value]));
-        const found = isSure ? null : check?.(values);
-        if (found)
-          return fill(
-            trouble,
-            doubt(...found, `${label} anyway`, () => send(true)),
-          );
         return busy(yes, async () => {
           state.hold = true;
           fill(trouble);
           try {
+            const found = isSure ? null : await check?.(values);
+            if (found)
+              return fill(
+                trouble,
+                doubt(...found, `${label} anyway`, () => send(true)),
+              );
             const answer = await act(values);
             close();
             done?.(answer, values);

@@ -35,10 +35,9 @@ pub(crate) struct Session {
     /// Whether the rest of a transaction that has expired is still to come. Only scripts have one: at the prompt the user
     /// sees the refusal first.
     skips_transaction: bool,
-    /// Whether the open `multi` lacks a line that the client has refused. Its `exec` must not commit the others.
+    /// Whether the open `multi` lacks a line that was refused as a slip. Its `exec` must not commit the
+    /// others.
     is_multi_aborted: bool,
-    /// The last line, if it was invalid. As in release 0.9, a `multi` goes on if the next line completes it.
-    unfinished_line: Option<String>,
     /// The refusal of the last command, if it was refused.
     last_refusal: Option<Code>,
     /// The transaction whose lines are being collected, after `txn`.
@@ -97,7 +96,6 @@ impl Session {
             has_password,
             skips_transaction: false,
             is_multi_aborted: false,
-            unfinished_line: None,
             last_refusal: None,
             draft: None,
             handles_interrupts: false,
@@ -127,7 +125,6 @@ impl Session {
             && let Ok(Line::Command(Command::Watch { .. })) = text::parse_line(line.trim())
         {
             let message = "a watch does not end, and the lines after it would never run: vaylix-client watch <pattern> is a command of the shell";
-            self.is_multi_aborted = true;
             return self.refuse(Code::InvalidArguments, message);
         }
         if self.skips_transaction
@@ -165,10 +162,6 @@ impl Session {
         if let Some(draft) = self.draft.take() {
             return self.continue_txn(draft, line);
         }
-        if let Some(unfinished) = self.unfinished_line.take() {
-            self.is_multi_aborted |=
-                !line.strip_prefix(&unfinished).is_some_and(|rest| rest.starts_with(' '));
-        }
         match text::parse_line(line) {
             // `set … if lock` is a whole transaction.
             Ok(Line::Command(Command::Txn { compares, then, .. }))
@@ -193,7 +186,6 @@ impl Session {
                         | TextError::OpenDocument { .. }
                         | TextError::Conflict { command: "del" | "mset", .. }
                 );
-                self.unfinished_line = Some(line.to_owned());
                 self.refuse(error.code(), &error.to_string())
             }
         }
@@ -213,7 +205,6 @@ impl Session {
         }
         let answer = self.call(command)?;
         self.last_refusal = answer.refusal();
-        self.is_multi_aborted |= matches!(answer, Answer::NotSent(_));
         print(&self.renderer.show(command, &answer))?;
         self.renderer.warning(command, &answer).map_or(Ok(()), |warning| warn("client.command", &warning))?;
         Ok(answer.outcome())

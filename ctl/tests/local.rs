@@ -58,6 +58,19 @@ fn contexts_are_kept() {
 }
 
 #[test]
+fn contexts_that_are_set_at_once_are_all_kept() {
+    let folder = TempDir::new().unwrap();
+    let config = &folder.path().join("ctl.toml");
+    std::thread::scope(|scope| {
+        for number in 0..8 {
+            let name = format!("c{number}");
+            scope.spawn(move || done(&run(config, &["context", "set", &name, "--endpoint", "a"])));
+        }
+    });
+    assert_eq!(done(&run(config, &["context", "list"])).lines().count(), 9);
+}
+
+#[test]
 fn completions_and_manual_pages_are_written() {
     let folder = TempDir::new().unwrap();
     let config = folder.path().join("ctl.toml");

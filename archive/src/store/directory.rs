@@ -275,6 +275,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_a_group_that_shares_the_directory_gets_access() {
+        for (root_mode, expected) in [(0o2770, [0o770, 0o660]), (0o777, [0o700, 0o600])] {
+            let root = tempfile::TempDir::new().unwrap();
+            fs::set_permissions(root.path(), fs::Permissions::from_mode(root_mode)).unwrap();
+            let directory = Directory(root.path().to_owned());
+            directory.create_folder("c").unwrap();
+            assert!(directory.begin("c/log/1").unwrap().rename(&Errno::OPNOTSUPP.into()).unwrap());
+            let mode = |name| fs::metadata(root.path().join(name)).unwrap().permissions().mode() & 0o777;
+            assert_eq!(["c/log", "c/log/1"].map(mode), expected);
+        }
+    }
+
+    #[test]
     fn a_rename_in_the_place_of_a_link_replaces_nothing() {
         let root = tempfile::TempDir::new().unwrap();
         let directory = Directory(root.path().to_owned());

@@ -259,7 +259,18 @@ pub(super) async fn member(mut session: Session, verb: &MemberVerb) -> Result<()
             session.confirm(&effect, &format!("Remove {name}")).await?;
             message.validate_only = false;
             message.expected_config_version = plan.config_version;
-            let answer = session.client.call(Kind::LONG_CHANGE, message).await?;
+            let answer = match session.client.call(Kind::LONG_CHANGE, message).await {
+                // A node that has forwarded the request gives a removed leader up if that is slow to answer.
+                Err(unknown @ Error::OutcomeUnknown(_)) => match get_status(&mut session.client).await {
+                    Ok(GetStatusResponse { header, status: Some(after) })
+                        if after.leader.is_some() && after.members.iter().all(|member| member.name != *name) =>
+                    {
+                        RemoveMemberResponse { header, done: true, ..planning }
+                    }
+                    _ => return Err(unknown),
+                },
+                answer => answer?,
+            };
             session.ui.show(&answer, &format!("removed {name}"))
         }
     }

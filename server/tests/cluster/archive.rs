@@ -122,6 +122,14 @@ fn empty_nodes_rebuild_the_cluster_of_a_time_with_its_users() {
     });
     drop(mixed);
 
+    let mut mixed = Cluster::prepare(3, &[&restore[..2], &["--archive-key-file", &place.key]].concat());
+    mixed.nodes[1].add_flags(&restore[2..]);
+    mixed.start_all();
+    until("the first node does not restore the newest state", || {
+        mixed.log(0).iter().any(|line| line.contains("was started with --restore-at")).then_some(())
+    });
+    drop(mixed);
+
     let mut new = Cluster::start(3, &[&place.flags()[..], &restore].concat());
     new.expect_everywhere("early", b"2");
     for node in &new.nodes {

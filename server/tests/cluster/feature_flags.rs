@@ -49,6 +49,11 @@ fn a_node_that_restarts_without_a_leader_serves_the_last_switch_to_its_tokens() 
     for _ in 0..2 {
         cluster.start_node(last).unwrap();
         serves(&cluster, false);
+        let login = http::basic("vaylix", "vaylix");
+        let headers = [("authorization", &*login), ("content-type", "application/json")];
+        let address = cluster.admin_address(last).unwrap();
+        let pause = http::request(address, "POST", "/v1/flags/pause", &headers, br#"{"name":"a"}"#).unwrap();
+        assert_ne!(pause.status, 200, "a majority may have resumed the flag");
         cluster.kill(last).unwrap();
     }
 

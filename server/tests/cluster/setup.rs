@@ -316,3 +316,20 @@ fn a_single_server_without_a_secret_keeps_its_authority() {
         ["--host", &server.address().to_string(), "--ssl", "--tls-ca-cert", kept.to_str().unwrap(), "ping"];
     assert_eq!(outcome(&copy.run(&CLIENT, &options, "")).unwrap(), "PONG");
 }
+
+#[test]
+fn an_invitation_has_only_what_suits_every_host() {
+    let [first, second] = [(); 2].map(|()| Host::new());
+    first.set_up(&["init", "db-1.example.com", "db-2.example.com"], "").unwrap();
+    let settings = first.text("vaylix.toml").replace("admin-bind = \"0.0.0.0\"", "admin-bind = \"127.0.0.1\"");
+    fs::write(first.file("vaylix.toml"), format!("{settings}etcd-bind = \"192.0.2.1\"\n")).unwrap();
+    let invitation = first.set_up(&["invite"], "").unwrap();
+    assert!(second.set_up(&["join", "db-2"], &invitation).unwrap_err().contains("at db-2.example.com:9173"));
+    second.set_up(&["join", "db-2.example.com"], &invitation).unwrap();
+    let joined = second.text("vaylix.toml");
+    assert!(joined.contains("admin-bind = \"127.0.0.1\"") && !joined.contains("192.0.2.1"), "{joined}");
+
+    let alone = settings.replace(", \"db-2@db-2.example.com:9173\"", "");
+    fs::write(first.file("vaylix.toml"), alone).unwrap();
+    assert!(first.set_up(&["invite"], "").unwrap_err().contains("a second cluster"));
+}

@@ -16,6 +16,52 @@ fn a_slip_changes_nothing() {
     changes_by_others_are_said(&node);
 }
 
+#[test]
+#[ignore = "needs chromium: tests/slow runs it"]
+fn a_dialog_asks_before_it_replaces_or_unmasks() {
+    let node = SingleNode::logged_in(&[]);
+    let browser = &node.browser;
+    node.call("POST", "/v1/prefixes", r#"{"prefix":"flags/","flags":"shop"}"#);
+    node.call("POST", "/v1/prefixes", r#"{"prefix":"c/","addSecrets":["*password"]}"#);
+    node.set("c/conn", br#"{"host":"h"}"#);
+
+    browser.route("#/flags");
+    browser.click("#set-new");
+    browser.type_into("#set-name", "other");
+    for (prefix, problem) in [("flags/", "is the set shop already"), ("c/", "has keys already")] {
+        browser.type_into("#set-prefix", prefix);
+        browser.click(SUBMIT);
+        browser.await_text("dialog .problem", problem);
+    }
+    browser.press(Key::Escape);
+
+    browser.route("#/keys?prefix=c%2F");
+    browser.pick("#folder-menu", "History and");
+    browser.type_into("#folder-secrets", "*password, *token");
+    browser.click(SUBMIT);
+    browser.await_text("#doubt", "*password no longer masks");
+    browser.press(Key::Escape);
+
+    browser.route("#/keys?prefix=c%2F&key=c%2Fconn");
+    edit(browser, r#"{"host":"i"}"#);
+    node.set("c/conn", br#"{"password":"hunter2"}"#);
+    crate::save(browser);
+    browser.await_text("#conflict-theirs", "Secret");
+    browser.click("#conflict-reveal");
+    browser.await_text("#conflict-theirs", "hunter2");
+    browser.click("#conflict-discard");
+
+    node.call("POST", "/v1/backups", r#"{"name":"daily.json"}"#);
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("daily.json");
+    std::fs::write(&file, "{}").unwrap();
+    browser.route("#/backups");
+    browser.click("#backup-upload");
+    browser.choose_file("#upload-file", &file);
+    browser.click("#upload-go");
+    browser.await_text("#doubt", "replaces it");
+}
+
 /// Presses Enter on Delete in a menu, and again as soon as there is a question.
 fn press_enter_twice(node: &SingleNode, menu: &str) {
     let browser = &node.browser;

@@ -222,6 +222,22 @@ fn a_restart_and_a_backup_keep_them() {
     assert!(etcd.keys().is_empty());
     run(&server, &format!("backup restore --file {} --yes", file.display())).ok();
     assert_eq!(etcd.keys(), KEYS);
+    run(&server, "key delete --prefix a/ --yes").ok();
+    run(&server, &format!("key apply {} --format backup --strip a/ --prefix a/ --prune --yes", file.display())).ok();
+    assert_eq!(etcd.keys(), KEYS);
+}
+
+#[test]
+fn an_escaped_name_finds_its_events_and_is_no_prefix() {
+    let server = Server::start(&FLAGS).unwrap();
+    run(&server, r"prefix set p/\xfd --audit").failed(0, "is taken as text");
+    run(&server, r"key delete --prefix p/\xfd --yes").failed(0, "is taken as text");
+    run(&server, "prefix set p/ --audit").ok();
+    for (key, shown) in [("p/\u{1}", r"p/\x01"), ("p/\u{200b}", r"p/\xe2\x80\x8b")] {
+        Etcd::of_admin(&server).put(key.as_bytes(), "v").unwrap();
+        assert!(run(&server, "key list").ok().contains(shown));
+        wait::until(shown, || run(&server, &format!("audit list --key {shown}")).ok().contains(shown).then_some(()));
+    }
 }
 
 #[test]

@@ -6,6 +6,8 @@ use std::thread;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use hyper_util::client::legacy::Client;
+use hyper_util::rt::TokioExecutor;
 use serde_json::{Value, json};
 use vaylix_proto::Command;
 use vaylix_proto::watch::WatchOptions;
@@ -135,4 +137,31 @@ fn the_watches_of_all_listeners_take_a_quarter_of_the_memory_at_most() {
     client.call(&set_command("a", "1")).unwrap().unwrap();
     drop((stream, lines));
     wait::until("the end of the stream makes room", || client.call(&native).unwrap().ok());
+}
+
+#[test]
+fn a_user_whose_watches_have_taken_its_share_still_writes() {
+    // The limit leaves 1,536 streams to one user.
+    let flags = ["--etcd-port", "0", "--memory-limit-bytes", "128MiB"];
+    let server = Server::start(&flags).unwrap();
+    let address = server::address_after(server.startup_log(), "etcd's API listens on ").unwrap();
+    let login = json!({ "name": "vaylix", "password": "vaylix" });
+    let token = wait::until("a login", || call(address, "auth/authenticate", &login)["token"].as_str().map(str::to_owned));
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let client = Client::builder(TokioExecutor::new()).http2_only(true).build_http();
+        let post = |path: &str, body: &str| {
+            let request = hyper::Request::post(format!("http://{address}/v3/{path}")).header("authorization", &token);
+            client.request(request.body(body.to_owned()).unwrap())
+        };
+        let mut watches = Vec::new();
+        loop {
+            let response = post("watch", r#"{"create_request":{"key":"YQ=="}}"#).await.unwrap();
+            if response.status() == 429 {
+                break;
+            }
+            assert!(response.status() == 200 && watches.len() < 2048);
+            watches.push(response);
+        }
+        assert_eq!(post("kv/put", r#"{"key":"Yg=="}"#).await.unwrap().status(), 200);
+    });
 }

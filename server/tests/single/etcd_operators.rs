@@ -218,10 +218,14 @@ async fn the_import_takes_a_snapshot_and_no_damaged_one() {
     {
         import(bytes).failed(1, reason);
     }
+    target.ctl("prefix set shop/ --quota 100").ok();
+    import(&file).failed(1, "the keys under shop/ would take");
+    target.ctl("prefix set shop/ --quota off").ok();
     import(&file).ok();
     let keys = target.admin().await.range(everything()).await.kvs;
     let found: Vec<_> = keys.iter().map(|key| (&*key.key, &*key.value, key.lease != 0)).collect();
-    assert_eq!(found, [(&b"shop/city"[..], &b"Rome"[..], false), (b"shop/session", b"1", true)]);
+    assert_eq!(found, [(&b"shop/city"[..], &b"Rome"[..], false), (b"shop/session", b"1", false)]);
+    assert!(target.ctl("key persist shop/session").ok().contains("does not expire"), "it had its deadline");
 }
 
 #[tokio::test]

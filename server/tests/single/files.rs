@@ -74,3 +74,67 @@ fn a_plan_names_a_password_without_a_pattern_and_does_not_print_it() {
     desk.run("prefix set shop/ --usual-secrets").failed(0, "*token matches 1 key");
     assert!(!desk.run("key list --values").ok().contains("hunter2"));
 }
+
+#[test]
+fn an_export_without_secrets_and_its_apply_change_no_secret() {
+    let desk = Desk::managed();
+    desk.apply("password: hunter2\n");
+    for placeholder in ["${DB_PASSWORD}", "''", "null"] {
+        desk.write("git.yaml", &format!("pool: 1\npassword: {placeholder}\n"));
+        desk.run("key apply git.yaml --prefix shop/ --prune --skip-secrets --yes").ok();
+        assert_eq!(desk.run("key get shop/password --raw").ok().trim(), "hunter2", "{placeholder}");
+    }
+    desk.write("base.yaml", "pool: 1\npassword: dev\n");
+    desk.write("prod.yaml", "password: hunter2\n");
+    let export = "key export --prefix shop/ --skip-secrets --like base.yaml --like prod.yaml";
+    desk.run(export).failed(2, "the value of the shared base");
+    desk.run("key apply base.yaml --prefix shop/ --prune --skip-secrets --plan").failed(0, "and replaces them");
+}
+
+#[test]
+fn a_wrong_file_or_profile_changes_nothing() {
+    let desk = Desk::new();
+    for (file, text, reason) in [
+        ("a.properties", "<!DOCTYPE html>\n<html>404</html>\n", "web page"),
+        ("a.yaml", "password: ENC[AES256_GCM,data:a]\nsops:\n  mac: ENC[AES256_GCM,data:b]\n", "sops --decrypt"),
+        ("a.env", "PASSWORD=ENC[AES256_GCM,data:a]\nsops_mac=ENC[AES256_GCM,data:b]\n", "sops --decrypt"),
+        ("b.yaml", "a: 1\n---\nspring.config.activate.on-profile: prod\na: 2\n", "check --profile"),
+    ] {
+        desk.write(file, text);
+        desk.run(&format!("key apply {file} --profile prdo --prefix shop/ --prune --yes")).failed(2, reason);
+    }
+}
+
+#[test]
+fn a_plan_names_a_key_that_will_expire_and_keeps_one_that_was_renewed() {
+    let desk = Desk::new();
+    desk.run("key put shop/a 1 --ttl 1h").ok();
+    desk.write("a.yaml", "a: 1\n");
+    for line in ["key apply a.yaml --prefix shop/ --yes", "key diff a.yaml --prefix shop/"] {
+        desk.run(line).failed(0, r#""shop/a" will still expire"#);
+    }
+    let entries = r#"[{"key":"shop/a","value_base64":"","expires_at_ms":1,"version":1},
+                      {"key":"shop/b","value_base64":"","expires_at_ms":null,"version":1}]"#;
+    let head = r#""version":2,"created_at_ms":1,"source_engine_version":3,"source_sequence":1"#;
+    desk.write("old.json", &format!(r#"{{{head},"entries":{entries}}}"#));
+    desk.run("key apply old.json --format backup --strip shop/ --prefix shop/ --prune --yes").ok();
+    assert_eq!(desk.run("key get shop/a --raw").ok().trim(), "1");
+}
+
+#[test]
+fn the_flags_of_several_files_keep_their_shared_rules() {
+    let desk = Desk::new();
+    desk.run("prefix set f/ --flags shop").ok();
+    for (name, rule) in [("a", "staff"), ("b", "beta"), ("c", "staff")] {
+        let flag = serde_json::json!({
+            "state": "ENABLED", "variants": { "on": true, "off": false }, "defaultVariant": "off",
+            "targeting": { "if": [{ "$ref": rule }, "on", "off"] },
+        });
+        let file = serde_json::json!({ "flags": { name: flag }, "$evaluators": { rule: { "var": name } } });
+        desk.write(&format!("{name}.json"), &file.to_string());
+    }
+    desk.run("key apply a.json b.json --format flagd --prefix f/ --yes").ok();
+    assert_eq!(desk.run("flag eval a --json a=true").json()["variant"], "on");
+    desk.run("key apply a.json b.json c.json --format flagd --prefix f/ --plan").failed(0, "shared rule staff");
+    desk.run("prefix set f/ --no-flags").failed(0, "no longer get the flag set shop");
+}

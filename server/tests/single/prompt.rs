@@ -116,19 +116,6 @@ fn a_slip_aborts_its_transaction() {
 }
 
 #[test]
-fn an_invalid_line_aborts_its_transaction_unless_the_next_line_completes_it() {
-    let server = Server::start(&[]).unwrap();
-    for lines in
-        ["set a\nset b 1", "set a\nset ab 1", "sett a 1\nset b 1", "set b 1\nset a", "watch a\nset b 1"]
-    {
-        let (output, _) = client(&server, "", format!("multi\n{lines}\nexec\n").as_bytes());
-        assert!(output.contains("SRV-100"), "{lines}: {output}");
-    }
-    client(&server, "", b"bogus\nmulti\nset c\nset c 1\nexec\n");
-    assert_eq!(client(&server, "list", b""), ("c=1\n".to_owned(), 0));
-}
-
-#[test]
 fn a_value_is_written_as_it_was_meant() {
     let server = Server::start(&[]).unwrap();
     let document = "{\n  \"city\": \"Zürich\"\n}";

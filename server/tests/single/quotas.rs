@@ -257,6 +257,8 @@ fn a_team_that_fills_the_memory_leaves_room_for_the_others() {
     assert_eq!(refusal.code, "SRV-101");
     assert!(refusal.message.contains("for the user shop:"), "{refusal}");
     shop.run(&server, "key put shop/more 1").failed(1, "for the user shop:");
+    shop.call(&set_command("shop/0", vec![b'v'; 100_001])).unwrap_err();
+    shop.call(&command("set shop/0 shorter")).unwrap();
     for line in ["set bank/a 1", "lease 10"] {
         bank.call(&command(line)).unwrap();
     }

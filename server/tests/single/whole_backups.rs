@@ -92,7 +92,9 @@ fn a_saved_backup_is_private_verified_and_leaves_no_file_on_the_node() {
     run(&at, &format!("backup save {file}")).failed(1, "already exists");
     run(&at, &format!("backup save {file} --replace")).ok();
     assert_eq!(keys_in(&file).len(), 6);
-    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "a draft is left");
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "a draft is left beside the backup and its manifest");
+    fs::write(&file, fs::read_to_string(&file).unwrap().replace("\"MQ==\"", "\"OQ==\"")).unwrap();
+    run(&at, &format!("backup verify --file {file}")).failed(1, "verification failed");
     wait::until("the audit event", || {
         run(&at, "audit list --type backup_save").ok().lines().nth(2).map(drop)
     });
@@ -253,6 +255,19 @@ fn the_time_of_the_last_backup_outlasts_its_file_and_a_restart() {
 }
 
 #[test]
+fn a_restore_by_name_takes_no_other_backup_than_the_one_just_made() {
+    let cluster = Cluster::start(3, &vaylix_testkit::timeouts::STABLE_ELECTIONS).unwrap();
+    let leader = cluster.await_leader(TIMEOUT).unwrap();
+    cluster.await_caught_up(TIMEOUT).unwrap();
+    let at = |node: usize| cluster.admin_address(node).unwrap().to_string();
+    run_all(&at(leader), &["key put a old", "backup create before.json", "key put a new"]);
+    let both = format!("{},{}", at((leader + 1) % 3), at(leader));
+    run(&both, "backup create before.json").ok();
+    run(&both, "backup restore before.json --yes").failed(1, "only that node restores");
+    run(&at(leader), "backup restore before.json --yes").failed(0, "note: before.json on the node");
+}
+
+#[test]
 fn a_node_that_is_cut_off_or_removed_makes_no_backup() {
     let cluster = Cluster::start(3, &[]).unwrap();
     let leader = cluster.await_leader(TIMEOUT).unwrap();
@@ -390,6 +405,7 @@ fn a_restore_keeps_the_masks_of_the_cluster_and_names_what_it_drops() {
     let dir = TempDir::new().unwrap();
     let file = file_in(&dir, "all.json");
     save_shop(&file, "--with-prefixes");
+    fs::remove_file(format!("{file}.manifest.json")).unwrap();
     let mut edited = document(&file);
     edited["prefixes"][1] =
         json!({ "prefix": "shop/", "history": null, "secrets": ["*token"], "flags": null });
@@ -421,6 +437,7 @@ fn unfit_prefixes_are_refused_before_anything_changes() {
     let dir = TempDir::new().unwrap();
     let file = file_in(&dir, "all.json");
     save_shop(&file, "--with-prefixes");
+    fs::remove_file(format!("{file}.manifest.json")).unwrap();
     let whole = document(&file);
     let server = Server::start(&[]).unwrap();
     let at = admin_address(&server);

@@ -183,7 +183,8 @@ fn check_file(file: &Path) -> Result<(Checked, String), Error> {
     let note = match std::fs::read(&manifest) {
         Ok(text) => {
             Manifest::parse(text).and_then(|read| read.verify(&checked.summary)).map_err(|error| {
-                damaged(Code::BackupVerificationFailure, format!("backup verification failed: {error}"))
+                let advice = format!("if you have edited the backup, delete {}", manifest.display());
+                damaged(Code::BackupVerificationFailure, format!("backup verification failed: {error}; {advice}"))
             })?;
             format!("it matches {}", manifest.display())
         }

@@ -45,6 +45,11 @@ fn check(line: &str, content: &str, changes: &str, expected: &str) {
 }
 
 #[test]
+fn a_dollar_sign_that_begins_no_reference_is_quoted() {
+    check("a.env", "A=${A}\nB=$HOST/x\n", "A=$2y$10$abc|B=$HOST/y", "A='$2y$10$abc'\nB=$HOST/y\n");
+}
+
+#[test]
 fn yaml_keeps_its_comments_styles_and_types() {
     for (content, changes, expected) in [
         ("z:   1 # é\na: NO", "", "z:   1 # é\na: NO"),
