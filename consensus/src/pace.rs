@@ -25,10 +25,6 @@ const DISK_PARTS: u32 = 2;
 /// Fewer commands that arrive together say more about the pauses of their callers than about the processor.
 const ARRIVALS_MIN: u32 = 8;
 
-/// A sync costs processor time too. So an entry is closed early only if its commands have taken as long as this many
-/// writes of the disk.
-const WRITES_PER_ENTRY: u32 = 4;
-
 const SAMPLES: usize = 8;
 
 /// The shortest of the last few times. A single delay does not change it; a lasting one does.
@@ -78,13 +74,13 @@ impl Pace {
         self.commit = RecentMinimum::default();
     }
 
-    /// How many commands make an entry that waits for no others: as many as the processor serves during a few
-    /// writes of the disk. Two groups of callers then keep both busy; on a slower disk, they share one sync.
+    /// How many commands make an entry that waits for no others: as many as the processor serves during one
+    /// write of the disk. Two groups of callers then keep both busy; on a slower disk, they share one sync.
+    ///
+    /// A multiple of that would feed itself: a larger entry takes longer to write, until one has all callers.
     pub(crate) fn enough(&self) -> usize {
         let times = self.own_write.get().zip(self.command.get());
-        let served = times.and_then(|(write, command)| {
-            (write * WRITES_PER_ENTRY).as_nanos().checked_div(command.as_nanos())
-        });
+        let served = times.and_then(|(write, command)| write.as_nanos().checked_div(command.as_nanos()));
         let served = served.and_then(|served| usize::try_from(served).ok()).unwrap_or(usize::MAX);
         served.clamp(BURST_COMMANDS_MAX, BATCH_COMMANDS_MAX)
     }
@@ -120,7 +116,7 @@ mod tests {
             pace.enough()
         };
         assert_eq!(
-            [(0, 20), (300, 20), (300, 8), (2_000, 20), (2_000, 80), (10_000, 20)].map(enough),
+            [(0, 20), (300, 5), (300, 2), (2_000, 5), (2_000, 20), (10_000, 5)].map(enough),
             [BURST_COMMANDS_MAX, 60, 150, 400, 100, BATCH_COMMANDS_MAX]
         );
         assert_eq!(Pace::default().enough(), BATCH_COMMANDS_MAX, "nothing is known yet");

@@ -263,7 +263,8 @@ pub(super) async fn member(mut session: Session, verb: &MemberVerb) -> Result<()
                 // A node that has forwarded the request gives a removed leader up if that is slow to answer.
                 Err(unknown @ Error::OutcomeUnknown(_)) => match get_status(&mut session.client).await {
                     Ok(GetStatusResponse { header, status: Some(after) })
-                        if after.leader.is_some() && after.members.iter().all(|member| member.name != *name) =>
+                        if after.leader.is_some()
+                            && after.members.iter().all(|member| member.name != *name) =>
                     {
                         RemoveMemberResponse { header, done: true, ..planning }
                     }

@@ -321,7 +321,8 @@ fn a_single_server_without_a_secret_keeps_its_authority() {
 fn an_invitation_has_only_what_suits_every_host() {
     let [first, second] = [(); 2].map(|()| Host::new());
     first.set_up(&["init", "db-1.example.com", "db-2.example.com"], "").unwrap();
-    let settings = first.text("vaylix.toml").replace("admin-bind = \"0.0.0.0\"", "admin-bind = \"127.0.0.1\"");
+    let settings =
+        first.text("vaylix.toml").replace("admin-bind = \"0.0.0.0\"", "admin-bind = \"127.0.0.1\"");
     fs::write(first.file("vaylix.toml"), format!("{settings}etcd-bind = \"192.0.2.1\"\n")).unwrap();
     let invitation = first.set_up(&["invite"], "").unwrap();
     assert!(second.set_up(&["join", "db-2"], &invitation).unwrap_err().contains("at db-2.example.com:9173"));

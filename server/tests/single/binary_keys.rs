@@ -223,7 +223,11 @@ fn a_restart_and_a_backup_keep_them() {
     run(&server, &format!("backup restore --file {} --yes", file.display())).ok();
     assert_eq!(etcd.keys(), KEYS);
     run(&server, "key delete --prefix a/ --yes").ok();
-    run(&server, &format!("key apply {} --format backup --strip a/ --prefix a/ --prune --yes", file.display())).ok();
+    run(
+        &server,
+        &format!("key apply {} --format backup --strip a/ --prefix a/ --prune --yes", file.display()),
+    )
+    .ok();
     assert_eq!(etcd.keys(), KEYS);
 }
 
@@ -236,7 +240,9 @@ fn an_escaped_name_finds_its_events_and_is_no_prefix() {
     for (key, shown) in [("p/\u{1}", r"p/\x01"), ("p/\u{200b}", r"p/\xe2\x80\x8b")] {
         Etcd::of_admin(&server).put(key.as_bytes(), "v").unwrap();
         assert!(run(&server, "key list").ok().contains(shown));
-        wait::until(shown, || run(&server, &format!("audit list --key {shown}")).ok().contains(shown).then_some(()));
+        wait::until(shown, || {
+            run(&server, &format!("audit list --key {shown}")).ok().contains(shown).then_some(())
+        });
     }
 }
 

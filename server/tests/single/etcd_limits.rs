@@ -146,11 +146,14 @@ fn a_user_whose_watches_have_taken_its_share_still_writes() {
     let server = Server::start(&flags).unwrap();
     let address = server::address_after(server.startup_log(), "etcd's API listens on ").unwrap();
     let login = json!({ "name": "vaylix", "password": "vaylix" });
-    let token = wait::until("a login", || call(address, "auth/authenticate", &login)["token"].as_str().map(str::to_owned));
+    let token = wait::until("a login", || {
+        call(address, "auth/authenticate", &login)["token"].as_str().map(str::to_owned)
+    });
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let client = Client::builder(TokioExecutor::new()).http2_only(true).build_http();
         let post = |path: &str, body: &str| {
-            let request = hyper::Request::post(format!("http://{address}/v3/{path}")).header("authorization", &token);
+            let request =
+                hyper::Request::post(format!("http://{address}/v3/{path}")).header("authorization", &token);
             client.request(request.body(body.to_owned()).unwrap())
         };
         let mut watches = Vec::new();

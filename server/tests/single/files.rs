@@ -88,7 +88,8 @@ fn an_export_without_secrets_and_its_apply_change_no_secret() {
     desk.write("prod.yaml", "password: hunter2\n");
     let export = "key export --prefix shop/ --skip-secrets --like base.yaml --like prod.yaml";
     desk.run(export).failed(2, "the value of the shared base");
-    desk.run("key apply base.yaml --prefix shop/ --prune --skip-secrets --plan").failed(0, "and replaces them");
+    desk.run("key apply base.yaml --prefix shop/ --prune --skip-secrets --plan")
+        .failed(0, "and replaces them");
 }
 
 #[test]
@@ -96,7 +97,11 @@ fn a_wrong_file_or_profile_changes_nothing() {
     let desk = Desk::new();
     for (file, text, reason) in [
         ("a.properties", "<!DOCTYPE html>\n<html>404</html>\n", "web page"),
-        ("a.yaml", "password: ENC[AES256_GCM,data:a]\nsops:\n  mac: ENC[AES256_GCM,data:b]\n", "sops --decrypt"),
+        (
+            "a.yaml",
+            "password: ENC[AES256_GCM,data:a]\nsops:\n  mac: ENC[AES256_GCM,data:b]\n",
+            "sops --decrypt",
+        ),
         ("a.env", "PASSWORD=ENC[AES256_GCM,data:a]\nsops_mac=ENC[AES256_GCM,data:b]\n", "sops --decrypt"),
         ("b.yaml", "a: 1\n---\nspring.config.activate.on-profile: prod\na: 2\n", "check --profile"),
     ] {
@@ -135,6 +140,7 @@ fn the_flags_of_several_files_keep_their_shared_rules() {
     }
     desk.run("key apply a.json b.json --format flagd --prefix f/ --yes").ok();
     assert_eq!(desk.run("flag eval a --json a=true").json()["variant"], "on");
-    desk.run("key apply a.json b.json c.json --format flagd --prefix f/ --plan").failed(0, "shared rule staff");
+    desk.run("key apply a.json b.json c.json --format flagd --prefix f/ --plan")
+        .failed(0, "shared rule staff");
     desk.run("prefix set f/ --no-flags").failed(0, "no longer get the flag set shop");
 }

@@ -92,7 +92,11 @@ fn a_saved_backup_is_private_verified_and_leaves_no_file_on_the_node() {
     run(&at, &format!("backup save {file}")).failed(1, "already exists");
     run(&at, &format!("backup save {file} --replace")).ok();
     assert_eq!(keys_in(&file).len(), 6);
-    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "a draft is left beside the backup and its manifest");
+    assert_eq!(
+        fs::read_dir(dir.path()).unwrap().count(),
+        2,
+        "a draft is left beside the backup and its manifest"
+    );
     fs::write(&file, fs::read_to_string(&file).unwrap().replace("\"MQ==\"", "\"OQ==\"")).unwrap();
     run(&at, &format!("backup verify --file {file}")).failed(1, "verification failed");
     wait::until("the audit event", || {

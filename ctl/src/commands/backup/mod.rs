@@ -184,7 +184,10 @@ fn check_file(file: &Path) -> Result<(Checked, String), Error> {
         Ok(text) => {
             Manifest::parse(text).and_then(|read| read.verify(&checked.summary)).map_err(|error| {
                 let advice = format!("if you have edited the backup, delete {}", manifest.display());
-                damaged(Code::BackupVerificationFailure, format!("backup verification failed: {error}; {advice}"))
+                damaged(
+                    Code::BackupVerificationFailure,
+                    format!("backup verification failed: {error}; {advice}"),
+                )
             })?;
             format!("it matches {}", manifest.display())
         }
