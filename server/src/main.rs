@@ -35,9 +35,6 @@ use vaylix_telemetry::Telemetry;
 use crate::error::ServerError;
 use crate::startup::Ended;
 
-#[global_allocator]
-static ALLOCATOR: vaylix_allocator::Allocator = vaylix_allocator::Allocator;
-
 /// Threads for the requests of the control plane. With two, one long request leaves a thread for others.
 const HANDLER_THREADS: usize = 2;
 

@@ -163,6 +163,8 @@ struct Wanted<'a> {
     expiring: Vec<&'a [u8]>,
     /// The secrets that change, although the client wants secrets kept.
     changed_secrets: Vec<&'a [u8]>,
+    /// The secrets that stay, because the source only has a placeholder for them.
+    kept_secrets: Vec<&'a [u8]>,
 }
 
 impl Wanted<'_> {
@@ -180,6 +182,8 @@ impl Wanted<'_> {
                 .map(|keys| format!("{keys} will still expire: `vaylixctl key persist` keeps a key")),
             named(&self.changed_secrets)
                 .map(|keys| format!("the source has other values for the secrets {keys}, and replaces them")),
+            named(&self.kept_secrets)
+                .map(|keys| format!("the secrets {keys} stay as they are: the source has only placeholders")),
         ];
         warnings.into_iter().flatten().collect()
     }
@@ -307,6 +311,7 @@ impl<'a> Planner<'a> {
                 // An export without secrets leaves such texts in their places.
                 if is_reference(value) {
                     wanted.keys.push((key, present));
+                    wanted.kept_secrets.push(key);
                     continue;
                 }
                 wanted.changed_secrets.push(key);

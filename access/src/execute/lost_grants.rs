@@ -2,8 +2,8 @@
 //! the key, or take it as a lock.
 //!
 //! - **A value of another user stays.** A plain write keeps the lease of its key. If the history has another user
-//!   than the owner as the author of a value, the key leaves the lease before that ends. So does a key that
-//!   was overwritten before its history recorded such writes.
+//!   than the owner as the author of a value, the key leaves the lease before that ends. So does a setting that
+//!   got its lease before the history recorded such writes.
 //! - **An upgrade ends no lease.** Release 0.12 let leases outlive their grant, and did not record who wrote their
 //!   keys. So a lease from before feature level 5 ends only with a change of the rules that takes one of its keys.
 
@@ -197,14 +197,12 @@ impl Search {
     /// A lock that others wait for passes on, whoever wrote its value.
     fn is_kept(&self, entry: &Entry, owner: &str, is_recent: bool) -> bool {
         let history = self.root.key_history();
-        let (created, modified) = self.root.revisions_of(entry);
         let is_foreign = match history.origin_of(entry) {
             Some(origin) => !origin.user.is_empty() && *origin.user != *owner,
-            // Below feature level 5, no history has the writes to a key with a lease.
+            // Below feature level 5, no history has the writes to a key with a lease. A lock has no history at all.
             None => {
                 !is_recent
-                    && modified > created
-                    && history.prefixes().records(entry.key_bytes())
+                    && history.of_key(entry.key_bytes()).next().is_some()
                     && self.root.feature_level() >= FeatureLevel::ETCD
             }
         };

@@ -79,9 +79,10 @@ fn a_plan_names_a_password_without_a_pattern_and_does_not_print_it() {
 fn an_export_without_secrets_and_its_apply_change_no_secret() {
     let desk = Desk::managed();
     desk.apply("password: hunter2\n");
-    for placeholder in ["${DB_PASSWORD}", "''", "null"] {
+    for placeholder in ["${DB_PASSWORD}", "${PW:?required}", "''", "null"] {
         desk.write("git.yaml", &format!("pool: 1\npassword: {placeholder}\n"));
-        desk.run("key apply git.yaml --prefix shop/ --prune --skip-secrets --yes").ok();
+        desk.run("key apply git.yaml --prefix shop/ --prune --skip-secrets --yes")
+            .failed(0, "stay as they are");
         assert_eq!(desk.run("key get shop/password --raw").ok().trim(), "hunter2", "{placeholder}");
     }
     desk.write("base.yaml", "pool: 1\npassword: dev\n");

@@ -163,6 +163,7 @@ impl Render {
             self.save(&snapshot);
             return Ok(exited(0));
         };
+        super::variables::hide_own_environment()?;
         let mut signals = Signals::catch()?;
         let rereads = !self.words.once;
         let ending = async {

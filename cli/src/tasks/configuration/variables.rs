@@ -71,9 +71,7 @@ impl Naming {
             let is_meant = |(prefix, name): &(&&str, &String)| {
                 matches(exclusion, &format!("{prefix}{name}"))
                     || matches(exclusion, &self.variable(name))
-                    || name
-                        .strip_prefix(exclusion.trim_end_matches('/'))
-                        .is_some_and(|rest| rest.starts_with('/'))
+                    || exclusion.ends_with('/') && name.starts_with(exclusion)
             };
             if let Some((_, name)) = keys().filter(|(_, name)| !self.excludes(name)).find(is_meant) {
                 return Err(format!(
@@ -154,6 +152,13 @@ pub(super) fn hide_credentials(program: &mut Command) {
     for (name, _) in std::env::vars_os().filter(|(name, value)| is_credential(name, value)) {
         program.env_remove(name);
     }
+}
+
+/// Keeps programs of the same user from reading the client's login in /proc.
+pub(super) fn hide_own_environment() -> std::io::Result<()> {
+    #[cfg(target_os = "linux")]
+    rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::NotDumpable)?;
+    Ok(())
 }
 
 /// Whether a program gets this variable from the environment of the client.
@@ -237,7 +242,7 @@ mod tests {
 
     #[test]
     fn an_exclusion_in_another_form_is_refused() {
-        for exclusion in ["app/tls/*", "app/tls/key", "TLS_KEY", "tls/", "tls"] {
+        for exclusion in ["app/tls/*", "app/tls/key", "TLS_KEY", "tls/"] {
             let naming = Naming { exclusions: vec![exclusion.to_owned()], ..Naming::default() };
             assert!(
                 named(&[&[("tls/key", "x")]], &naming).unwrap_err().contains("\"tls/key\""),

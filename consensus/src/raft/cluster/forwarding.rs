@@ -54,7 +54,7 @@ impl Cluster {
 
     /// Returns when this node follows another leader or leads itself, with the time at which it last heard
     /// from `leader`.
-    async fn wait_until_replaced(&self, leader: u64) -> Instant {
+    pub(super) async fn wait_until_replaced(&self, leader: u64) -> Instant {
         let mut metrics = self.0.raft.server_metrics();
         let mut heard = self.contact().last();
         loop {

@@ -314,7 +314,13 @@ impl Cluster {
         let leader = leader.and_then(|id| self.member(id));
         let Some(leader) = leader else { return Err(self.not_leader()) };
         let at = leader.peer();
-        match self.call(&at, PeerCall::Ask, &rpc::ClusterRequest::ReadIndex, self.quorum_timeout()).await {
+        let answer = tokio::select! {
+            biased;
+            answer = self.call(&at, PeerCall::Ask, &rpc::ClusterRequest::ReadIndex, self.quorum_timeout()) => answer,
+            // A frozen leader never answers, and later reads wait for this round.
+            _ = self.wait_until_replaced(leader.node) => return Err(self.not_leader()),
+        };
+        match answer {
             Ok(rpc::ClusterResponse::ReadIndex(index)) => Ok(index),
             _ => Err(ReadError::Unconfirmed),
         }

@@ -192,8 +192,8 @@ pub(in crate::commands) fn note_exact_patterns(managed: &ManagedPrefix) -> Resul
         return Ok(());
     }
     Ok(print_status(&escaped(&format!(
-        "note: case matters in {} of {}, and lists are not searched; to change that, set the patterns again once \
-         the upgrade is finalized",
+        "note: case matters in {} of {}, and lists are not searched; to change that, set the patterns again. That \
+         needs a finalized upgrade",
         exact.join(" "),
         managed.prefix
     )))?)

@@ -32,6 +32,8 @@ pub(super) async fn switch(mut session: Session, change: &Change, variant: &str)
             note = Some(effect);
         }
     }
+    // A node that is cut off has answered the read, and would refuse the switch that other endpoints take.
+    session.client.disconnect();
     let request = SwitchFlagRequest { set, name, variant: variant.to_owned(), expected_revision, message };
     let answer = session.client.call(Kind::CHANGE, request).await?;
     if let Some(note) = note {

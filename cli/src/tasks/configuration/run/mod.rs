@@ -22,7 +22,7 @@ use self::rollout::Rollout;
 use self::supervisor::Supervisor;
 use super::keys::{Keys, Selection, Snapshot, Voice};
 use super::tell_problem;
-use super::variables::{Naming, Variables, is_inherited};
+use super::variables::{Naming, Variables, hide_own_environment, is_inherited};
 use crate::error::TaskError;
 use crate::output::print_error;
 use crate::tasks::locking::settle;
@@ -119,10 +119,7 @@ impl Run {
         })?;
         self.warn_of_contested(&first.snapshot);
         if self.restart {
-            // The program runs as the same user, and could read the client's login in /proc.
-            #[cfg(target_os = "linux")]
-            rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::NotDumpable)
-                .map_err(io::Error::from)?;
+            hide_own_environment()?;
             let rollout = self.lock.as_ref().map(|lock| Rollout::new(options, lock));
             let previous = copy.filter(|copy| rollout.is_some() && copy.variables != first.variables);
             let releases = Releases::new(&self, keys, rollout, first.clone());

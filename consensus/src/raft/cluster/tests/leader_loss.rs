@@ -1,9 +1,10 @@
 //! A leader whose process has ended is replaced before an election timeout is over.
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use vaylix_proto::Reply;
 
-use super::trio::{self, ENDLESS, Trio, until};
+use super::trio::{self, ENDLESS, PATIENCE, Trio, until};
+use crate::Consistency;
 
 async fn start() -> (Trio, usize) {
     let trio = Trio::start([ENDLESS; 3]).await;
@@ -19,6 +20,18 @@ async fn the_followers_replace_a_leader_whose_process_has_ended() {
     trio.end_process(leader);
     let others: Vec<usize> = (0..3).filter(|node| *node != leader).collect();
     trio.set_through(&others, "after").await;
+}
+
+#[tokio::test]
+async fn a_read_waits_no_longer_for_a_leader_that_has_been_replaced() {
+    let (mut trio, leader) = start().await;
+    trio.await_applied(leader).await;
+    trio.cut_off(leader);
+    let follower = trio.node((leader + 1) % 3).clone();
+    let mut read = follower.read(Consistency::Linearizable);
+    assert!(timeout(ENDLESS.heartbeat, &mut read).await.is_err(), "the leader is silent");
+    trio.end_process(leader);
+    assert!(timeout(PATIENCE, read).await.is_ok());
 }
 
 /// To this node the leader looks like one whose process has ended; the other follower still hears from the leader.
