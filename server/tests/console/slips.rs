@@ -36,7 +36,7 @@ fn a_dialog_asks_before_it_replaces_or_unmasks() {
     browser.press(Key::Escape);
 
     browser.route("#/keys?prefix=c%2F");
-    browser.pick("#folder-menu", "History and");
+    browser.pick("#folder-menu", "History and secrets");
     browser.type_into("#folder-secrets", "*password, *token");
     browser.click(SUBMIT);
     browser.await_text("#doubt", "*password no longer masks");
