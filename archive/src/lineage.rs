@@ -142,7 +142,10 @@ impl Archive {
     /// been an attempt with the wrong time.
     pub(crate) fn left_behind(&self, folder: &Folder) -> Result<Option<RestoredFrom>> {
         let life = folder.life()?;
-        let Some(parent) = life.parent().filter(|_| life.changed_ms == 0) else { return Ok(None) };
+        if life.changed_ms != 0 {
+            return Ok(None);
+        }
+        let Some(parent) = life.parent() else { return Ok(None) };
         let changed_ms = self.folder(parent).life()?.changed_ms;
         Ok(life.origin.filter(|origin| changed_ms > origin.time_ms.saturating_add(UPLOAD_DELAY_MS)))
     }
