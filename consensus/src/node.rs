@@ -481,6 +481,21 @@ impl Node {
         Box::pin(async move { self.0.cluster.as_ref()?.query_leader().await })
     }
 
+    /// Tells members that ask that this node has seen the archive of its cluster at this location.
+    pub fn announce_archive(&self, location: &str) {
+        if let Some(cluster) = &self.0.cluster {
+            cluster.announce_archive(location);
+        }
+    }
+
+    /// Whether a member that answers in time has [announced](Self::announce_archive) this location.
+    pub fn is_archive_announced<'a>(&'a self, location: &'a str) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            let Some(cluster) = &self.0.cluster else { return false };
+            cluster.is_archive_announced(location).await
+        })
+    }
+
     /// The leader, if it is another node that executes forwarded requests.
     pub fn forward_target(&self) -> BoxFuture<'_, Option<ForwardTarget>> {
         Box::pin(async move { self.0.cluster.as_ref()?.forward_target().await })

@@ -44,6 +44,41 @@ fn a_node_that_lost_its_disk_rejoins_with_a_new_id() {
 }
 
 #[test]
+fn founders_without_disks_form_no_empty_cluster_beside_a_node_that_has_joined() {
+    let mut cluster = Cluster::start(2, &FAST_ELECTIONS);
+    let joined = cluster.add_unlisted("n3");
+    cluster.nodes[joined].start();
+    cluster.call_leader(&join("n3", cluster.nodes[joined].address));
+    for founder in 0..2 {
+        cluster.kill(founder);
+        cluster.nodes[founder].wipe();
+    }
+    cluster.nodes[0].start();
+    let has_logged = |cluster: &mut Cluster, text: &str| {
+        until(text, || cluster.log(0).iter().any(|line| line.contains(text)).then_some(()));
+    };
+    has_logged(&mut cluster, "n3 is left of an earlier cluster");
+    cluster.nodes[1].start();
+    cluster.kill(joined);
+    has_logged(&mut cluster, "cluster bootstrapped");
+}
+
+#[test]
+fn a_host_that_comes_back_under_another_name_gets_no_second_vote() {
+    let mut cluster = Cluster::start(3, &FAST_ELECTIONS);
+    let peers = cluster.nodes[..2].iter().map(|node| format!("{}@{}", node.name, node.address));
+    let (peers, address) = (peers.collect::<Vec<_>>().join(","), cluster.nodes[2].address);
+    cluster.kill(2);
+    let renamed = cluster.add("other", address, &peers);
+    cluster.nodes[renamed].add_flags(&["--cluster-join"]);
+    cluster.nodes[renamed].start();
+    until("the refusal", || {
+        cluster.log(renamed).iter().any(|line| line.contains("--replace n3")).then_some(())
+    });
+    assert_eq!(cluster.nodes[cluster.leader()].entries(&Command::ShowCluster)["member_count"], "3");
+}
+
+#[test]
 fn nodes_are_added_and_removed_including_the_leader() {
     let mut cluster = Cluster::start(3, &[]);
     cluster.set("k", b"v");

@@ -10,8 +10,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::super::{Member, origin};
 use super::rpc::{ClusterRequest, MemberEntry, NodeInfo};
@@ -31,6 +32,26 @@ const FORM_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(2);
 /// An unchanged reason for waiting is logged again after this many rounds, some 30 seconds.
 const LOG_EVERY_ROUNDS: u32 = 150;
+/// A node that has not called for this long has stopped. One without a leader calls every few seconds.
+const SURVIVOR_SILENCE_MAX: Duration = Duration::from_secs(10);
+
+/// The last member of a cluster that has looked for another node at the address of this one.
+///
+/// Nodes that have joined a cluster are not among the seeds of its founders. If all founders lose their disks, only
+/// such a call tells them that the data still exists.
+#[derive(Default)]
+pub(super) struct Survivor(Mutex<Option<(String, Instant)>>);
+
+impl Survivor {
+    pub(super) fn note_call(&self, name: &str) {
+        *self.0.lock() = Some((name.to_owned(), Instant::now()));
+    }
+
+    pub(super) fn name(&self) -> Option<String> {
+        let (name, called_at) = self.0.lock().clone()?;
+        (called_at.elapsed() < SURVIVOR_SILENCE_MAX).then_some(name)
+    }
+}
 
 /// Runs until this node is a member, and then keeps its membership up to date until the node stops.
 pub(super) async fn run(cluster: Cluster) {
@@ -217,6 +238,12 @@ async fn discover(cluster: &Cluster) -> Result<(), ClusterError> {
             }
             rejoined => rejoined,
         };
+    }
+    let called_by = present.iter().filter_map(|(_, info)| info.called_by.clone());
+    if let Some(survivor) = called_by.chain(cluster.0.survivor.name()).min()
+        && !cluster.restores()
+    {
+        return Err(ClusterError::Survivor(survivor));
     }
     // The responses arrive in any order. The same seed each time keeps the reason for waiting unchanged.
     if let Some((seed, error)) = absent.iter().min_by_key(|(seed, _)| &seed.name) {

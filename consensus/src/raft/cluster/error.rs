@@ -94,6 +94,11 @@ pub(crate) enum ClusterError {
     #[error("waiting for the first node of --cluster-peers to bootstrap the cluster")]
     NotFirstSeed,
     #[error(
+        "{0} is left of an earlier cluster of these nodes, and has its data: restore from {0} as after the loss of a \
+         majority, or stop it to form an empty cluster"
+    )]
+    Survivor(String),
+    #[error(
         "{0} was started with --restore-from: start this node with it too, because it is the one that restores"
     )]
     OnlyOtherRestores(String),
@@ -122,6 +127,10 @@ pub(crate) enum ClusterError {
          without --cluster-join"
     )]
     NameTaken { name: String, address: String },
+    #[error(
+        "the member {0} has the address of this node: join with --replace {0}, or remove that member first"
+    )]
+    AddressTaken(String),
     #[error("{0} has data and is no member")]
     NotEmpty(String),
     #[error(

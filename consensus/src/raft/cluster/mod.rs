@@ -45,7 +45,7 @@
 //!   for a log shorter than the highest commit index it knows, and does not become a candidate with one.
 //! - **A cluster is bootstrapped once.** The seed whose name sorts first does it, after *every* seed has answered that
 //!   it has no log and no vote. It alone writes the first entry, or stores a restored state. If any seed
-//!   has a log, a cluster exists, and no node bootstraps another one.
+//!   has a log, or gets calls from a member of a cluster, a cluster exists, and no node bootstraps another one.
 //! - **A node belongs to one cluster.** It adopts the cluster of the first member that calls it by its id, durably and
 //!   before it votes. Both sides of every connection compare their cluster ids.
 //! - **A read is confirmed by heartbeats sent after it arrived** (ReadIndex, Raft thesis §6.4). A node that
@@ -88,13 +88,13 @@ mod upgrade;
 mod vote_round;
 mod voter_contact;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::task::AbortHandle;
+use tokio::task::{AbortHandle, JoinSet};
 
 pub use append_queue::AppendQueue;
 pub(crate) use commit_notifier::{CommitNotifier, PeerCommitIndex};
@@ -165,6 +165,9 @@ pub(crate) struct Inner {
     /// Whether this node is drained: it leaves leadership to the other nodes.
     drained: AtomicBool,
     forwarding: forwarding::Forwarding,
+    survivor: bootstrap::Survivor,
+    /// See [`NodeInfo::archive`].
+    archive: OnceLock<String>,
     /// Allows one membership change at a time.
     membership_lock: tokio::sync::Mutex<()>,
     acked_heartbeats: tokio::sync::mpsc::Sender<rpc_handler::Heartbeat>,
@@ -210,6 +213,8 @@ impl Cluster {
             queue: node.queue.clone(),
             leader_disconnected: tokio::sync::Notify::new(),
             disk_speed: DiskSpeed::default(),
+            survivor: bootstrap::Survivor::default(),
+            archive: OnceLock::new(),
             voter_contacts: VoterContacts::default(),
             election_lock: tokio::sync::Mutex::default(),
             heartbeats: Heartbeats::default(),
@@ -580,6 +585,8 @@ impl Cluster {
             forwards_commands: self.executes_forwarded(),
             restores: self.restores(),
             restores_chosen: self.restores_chosen(),
+            called_by: self.0.survivor.name(),
+            archive: self.0.archive.get().cloned(),
             level: self.supported_level().get(),
             release: Some(env!("CARGO_PKG_VERSION").to_owned()),
         }
@@ -627,7 +634,7 @@ impl Cluster {
     async fn query(&self, peer: &Peer, timeout: Duration) -> Result<NodeInfo, RpcError> {
         match self.call(peer, PeerCall::Ask, &rpc::ClusterRequest::NodeInfo, timeout).await? {
             rpc::ClusterResponse::NodeInfo(info) if peer.node.is_none_or(|node| node.get() == info.node) => {
-                Ok(info)
+                Ok(*info)
             }
             _ => Err(RpcError::UnexpectedResponse),
         }
@@ -639,6 +646,19 @@ impl Cluster {
             return Some(self.node_info());
         }
         self.query(&self.member(node)?.peer(), self.quorum_timeout()).await.ok()
+    }
+
+    pub(crate) fn announce_archive(&self, location: &str) {
+        self.0.archive.get_or_init(|| location.to_owned());
+    }
+
+    pub(crate) async fn is_archive_announced(&self, location: &str) -> bool {
+        let mut queries = JoinSet::new();
+        for member in self.members() {
+            let cluster = self.clone();
+            queries.spawn(async move { cluster.query_member(member.node).await?.archive });
+        }
+        queries.join_all().await.iter().flatten().any(|announced| announced == location)
     }
 }
 

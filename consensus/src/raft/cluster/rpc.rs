@@ -48,7 +48,7 @@ pub(super) enum ClusterRequest {
 pub(super) enum ClusterResponse {
     /// To [`ClusterRequest::NodeInfo`].
     #[serde(rename = "Who")]
-    NodeInfo(NodeInfo),
+    NodeInfo(Box<NodeInfo>),
     /// To [`ClusterRequest::ReadIndex`]: the index of an entry.
     ReadIndex(u64),
     /// To [`ClusterRequest::Mark`].
@@ -103,6 +103,13 @@ pub(super) struct NodeInfo {
     /// Whether its operator has chosen a time or a cluster for that. Releases up to 0.12 do not send it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) restores_chosen: bool,
+    /// A member of a cluster that has lately called the address of this empty node. Releases up to 0.12 do not
+    /// send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) called_by: Option<String>,
+    /// The location in which the node has seen the archive of its cluster. Releases up to 0.12 do not send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) archive: Option<String>,
     /// The highest feature level that the node supports. Earlier releases do not send it.
     #[serde(default, skip_serializing_if = "is_base")]
     pub(super) level: u8,

@@ -52,7 +52,11 @@ impl RpcHandler {
     pub fn check_peer(&self, caller: &NodeIdentity, wanted: Option<NodeId>) -> Result<(), ErrorReply> {
         let own = self.identity();
         own.check_same_cluster(caller)?;
-        check_node_id(&own, wanted)
+        check_node_id(&own, wanted).inspect_err(|_| {
+            if !self.0.is_initialized() {
+                self.0.0.survivor.note_call(&caller.name);
+            }
+        })
     }
 
     /// Checks the node that answered a connection to `wanted`, or to any node if `None`, and notes
@@ -126,7 +130,7 @@ impl RpcHandler {
     async fn handle(&self, request: ClusterRequest) -> ClusterResponse {
         let cluster = &self.0;
         match request {
-            ClusterRequest::NodeInfo => ClusterResponse::NodeInfo(cluster.node_info()),
+            ClusterRequest::NodeInfo => ClusterResponse::NodeInfo(Box::new(cluster.node_info())),
             ClusterRequest::ReadIndex => match cluster.confirm_leadership().await {
                 Ok(()) => ClusterResponse::ReadIndex(cluster.0.applied_state.applied_record_index()),
                 Err(error) => ClusterResponse::Rejected(error.to_string()),

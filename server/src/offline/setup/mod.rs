@@ -46,7 +46,7 @@ const OWN_SETTINGS: [&str; 10] = [
 ];
 
 /// Addresses to listen on. An invitation has one only if it means the same on every host.
-const BIND_SETTINGS: [&str; 4] = ["bind", "admin-bind", "etcd-bind", "flags-bind"];
+const BIND_SETTINGS: [&str; 5] = ["bind", "admin-bind", "etcd-bind", "flags-bind", "metrics-bind"];
 
 /// Settings for one rebuild. On a later node they would restore an outdated state at the next disaster.
 const REBUILD_SETTINGS: [&str; 5] =

@@ -9,6 +9,7 @@ use vaylix_settings::{Contexts, INSTALLED_DIR};
 
 use super::invitation::{Invitation, SHARED_FILES};
 use super::{DEFAULT_PORT, SETTINGS_FILE, texts};
+use super::{address_in, is_address_of_one_host};
 use crate::error::{ServerError, refuse};
 use crate::own_files::{self, Readers, exists};
 use crate::{cluster, tls};
@@ -147,9 +148,18 @@ fn files_of_tools(dir: &Path, settings: &Table, secret: &[u8]) -> Result<[Wanted
     if let Some(port) = port("port", DEFAULT_PORT) {
         client += &format!("port = {port}\n");
     }
-    if let Some(port) = port("admin-port", DEFAULT_PORT + 1) {
-        ctl += &format!("endpoints = [\"127.0.0.1:{port}\"]\n");
-        // On the usual port, the tool finds the installed server's password by itself.
+    // A listener with one address of the host takes no connections on loopback.
+    let bound = |name| settings.get(name).filter(|bind| is_address_of_one_host(bind)).and_then(address_in);
+    if let Some(address) = bound("bind") {
+        client += &format!("host = \"{address}\"\n");
+    }
+    let endpoint = match (bound("admin-bind"), port("admin-port", DEFAULT_PORT + 1)) {
+        (Some(address), port) => Some(format!("{address}:{}", port.unwrap_or(i64::from(DEFAULT_PORT + 1)))),
+        (None, port) => port.map(|port| format!("127.0.0.1:{port}")),
+    };
+    if let Some(endpoint) = endpoint {
+        ctl += &format!("endpoints = [\"{endpoint}\"]\n");
+        // At the usual address, the tool finds the installed server's password by itself.
         if dir == Path::new(INSTALLED_DIR)
             && let Some(file) = settings.get("password-file")
         {

@@ -43,6 +43,8 @@ fn requests_between_nodes_are_encoded_as_they_were_released() {
         node: 1,
         cluster: [7; 16],
         initialized: true,
+        called_by: None,
+        archive: None,
         seeds: vec![("n2".into(), "n2.example:9173".into())],
         leader: Some(2),
         members: vec![listed],
@@ -57,7 +59,7 @@ fn requests_between_nodes_are_encoded_as_they_were_released() {
         level: 0,
         release: None,
     };
-    recorded.check("answer who", &ClusterResponse::NodeInfo(info));
+    recorded.check("answer who", &ClusterResponse::NodeInfo(Box::new(info)));
     recorded.check("answer read index", &ClusterResponse::ReadIndex(42));
     recorded.check("answer mark", &ClusterResponse::Mark { at: 42, digest: vec![1, 2, 255] });
     recorded.check("answer done", &ClusterResponse::Done);
