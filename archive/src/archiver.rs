@@ -192,6 +192,25 @@ impl Shared {
         memory.change(|facts| facts.is_used |= follower.has_seen_base);
     }
 
+    /// Lets the other members know that the cluster has an archive here, if this node knows it.
+    fn announce_use(&self) {
+        if self.memory().facts().is_used {
+            self.node.announce_archive(&self.archive.location.to_string());
+        }
+    }
+
+    /// Asks the other members whether the cluster has an archive in a directory in which this node finds none.
+    /// An empty mount point looks the same as a new archive.
+    pub(crate) fn learn_of_use(&self) {
+        let cluster = self.node.identity().cluster.to_string();
+        if self.memory().facts().is_used || self.archive.store.require_folder(&cluster).is_ok() {
+            return;
+        }
+        let location = self.archive.location.to_string();
+        let is_used = self.runtime.block_on(self.node.is_archive_announced(&location));
+        self.memory().change(|facts| facts.is_used = is_used);
+    }
+
     /// Notes the last applied entry if another node has led its term. Of its own terms, the archive has only what
     /// this node has sent.
     fn witness_applied(&self) {
@@ -372,6 +391,7 @@ fn run(shared: &Arc<Shared>, woken: &Receiver<()>) {
     let mut follower = Follower::default();
     let mut backoff = Backoff::default();
     let mut answered_flush = 0;
+    shared.announce_use();
     while !shared.is_stopped.load(Ordering::Acquire) {
         let begun = Instant::now();
         let flush = shared.flushes.load(Ordering::Acquire);
@@ -400,8 +420,12 @@ fn run(shared: &Arc<Shared>, woken: &Receiver<()>) {
                 *published = Published { status, answered_flush, ..Published::default() };
             });
             shared.remember(&follower);
+            if follower.is_due(&shared.node, Instant::now()) {
+                shared.learn_of_use();
+            }
             (Phase::Standby, follower.check(&shared.node, &shared.archive, Instant::now()), None)
         };
+        shared.announce_use();
         let has_succeeded = attempt.is_ok();
         let error = attempt.err().or(beside);
         log_change(shared.published.borrow().status.error.as_ref(), error.as_ref());

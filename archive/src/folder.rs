@@ -354,9 +354,9 @@ impl Folder {
         Ok(all)
     }
 
-    /// Whether an object exists and can be read, without a listing: that of a directory reads all its names.
+    /// Whether an object has content that can be read, without a listing: that of a directory reads all its names.
     pub(crate) fn has(&self, object: &Object) -> Result<bool> {
-        Ok(self.read(&[(object, 0..1)])?.iter().all(Result::is_ok))
+        Ok(self.read(&[(object, 0..1)])?.iter().flatten().any(|start| !start.is_empty()))
     }
 
     pub(crate) fn bases(&self) -> Result<Vec<Object>> {

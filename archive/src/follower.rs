@@ -23,15 +23,17 @@ pub(crate) struct Follower {
 }
 
 impl Follower {
+    pub(crate) fn is_due(&self, node: &Node, now: Instant) -> bool {
+        // Without another leader this node may be the next one, and must not be waiting for the store then.
+        self.next_check.is_none_or(|due| due <= now)
+            && node.leader().is_some()
+            && node.identity().cluster != ClusterId::NONE
+    }
+
     /// Checks the store, if that is due. Returns the result of the last check.
     pub(crate) fn check(&mut self, node: &Node, archive: &Archive, now: Instant) -> Result<()> {
-        let cluster = node.identity().cluster;
-        // Without another leader this node may be the next one, and must not be waiting for the store then.
-        if self.next_check.is_none_or(|due| due <= now)
-            && node.leader().is_some()
-            && cluster != ClusterId::NONE
-        {
-            self.error = self.read(&archive.folder(cluster), node.applied_index(), now).err();
+        if self.is_due(node, now) {
+            self.error = self.read(&archive.folder(node.identity().cluster), node.applied_index(), now).err();
             if self.error.is_none() {
                 self.backoff = Backoff::default();
             }

@@ -168,7 +168,7 @@ impl Folder {
                 broken_after_ms: broken.as_ref().map(|(time_ms, _)| *time_ms),
                 problem: one_line(&error.to_string()),
             };
-            if is_news(section, &damage, error, earlier) {
+            if is_news(section, &damage, earlier) {
                 inspection.news.get_or_insert_with(|| damage.problem.clone());
             }
             inspection.damage.push(damage);
@@ -264,11 +264,7 @@ fn take_turn(sections: &[Section<'_>], turn: &str, is_due: &mut [bool]) -> Strin
 }
 
 /// Whether the leader has yet to report this damage to the operator.
-fn is_news(section: &Section<'_>, damage: &Damage, error: &Error, earlier: &Inspection) -> bool {
-    // The operator may drop an old key when its objects are of no interest any more.
-    if matches!(error, Error::UnknownKey { .. }) {
-        return false;
-    }
+fn is_news(section: &Section<'_>, damage: &Damage, earlier: &Inspection) -> bool {
     match earlier.damage_of(&damage.base) {
         Some(known) => {
             let reach = |damage: &Damage| damage.broken_after_ms.unwrap_or(u64::MAX);

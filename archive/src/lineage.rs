@@ -141,13 +141,20 @@ impl Archive {
     /// The origin of a cluster that has taken no write, if its rebuild has left writes behind. That may have
     /// been an attempt with the wrong time.
     pub(crate) fn left_behind(&self, folder: &Folder) -> Result<Option<RestoredFrom>> {
-        let life = folder.life()?;
-        if life.changed_ms != 0 {
-            return Ok(None);
+        let mut life = folder.life()?;
+        // Each further attempt has rebuilt the one before it.
+        for _ in 0..FOLLOWED_MAX {
+            let (Some(parent), 0) = (life.parent(), life.changed_ms) else { break };
+            let parent = self.folder(parent).life()?;
+            if parent.changed_ms != 0 {
+                let is_early = |origin: &RestoredFrom| {
+                    parent.changed_ms > origin.time_ms.saturating_add(UPLOAD_DELAY_MS)
+                };
+                return Ok(life.origin.filter(is_early));
+            }
+            life = parent;
         }
-        let Some(parent) = life.parent() else { return Ok(None) };
-        let changed_ms = self.folder(parent).life()?.changed_ms;
-        Ok(life.origin.filter(|origin| changed_ms > origin.time_ms.saturating_add(UPLOAD_DELAY_MS)))
+        Ok(None)
     }
 
     /// What a cluster that is rebuilt now records of the others.

@@ -108,8 +108,8 @@ impl NewCluster {
             "restored from the archive"
         );
         tracing::warn!(
-            "everything after {} is undone, also revocations of passwords, tokens and grants; leases begin \
-             their TTL again; maintenance mode is as it was then",
+            "everything after {} is undone, also `key forget` and revocations of passwords, tokens and grants; \
+             leases begin their TTL again; maintenance mode is as it was then",
             shown_time(restored.time_ms)
         );
         let origin = RestoredFrom {

@@ -145,7 +145,8 @@ impl Folder {
         let mut tail = Tail::default();
         self.list(LOG, base.saturating_sub(LOG_ENTRIES_MAX), |page| {
             for object in page {
-                if object.number > base {
+                // A file system that has lost power may leave a file empty. That counts as a missing one.
+                if object.number > base && object.size_bytes > 0 {
                     tail.after.push((object.number, object.size_bytes));
                 }
                 if tail.last.len() == TAIL_OBJECTS_MAX {

@@ -201,7 +201,8 @@ impl Upload for Unfinished<'_> {
             let root = self.root.display();
             let spared = space.spared_bytes();
             return Err(Error::Store(format!(
-                "{root} is nearly full: the archive leaves {spared} bytes free"
+                "{root} is nearly full: the archive leaves {spared} bytes free; add space, because it deletes old \
+                 objects only after it has uploaded a newer base"
             )));
         }
         let written = self.file.write_all(&part).and_then(|()| self.file.sync_data());

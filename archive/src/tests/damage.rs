@@ -200,3 +200,16 @@ fn a_folder_that_is_throttled_for_many_attempts_is_no_damage() {
     site.fail(Fault::ThrottlesLog(100));
     node.assert_restores(None, &state);
 }
+
+#[test]
+fn a_flush_repairs_a_log_with_an_empty_object() {
+    for from_end in [0, 1] {
+        let site = Site::new();
+        let node = site.start("a");
+        for key in ["one", "two", "three"] {
+            node.step(key);
+        }
+        fs::write(site.path(node.log().iter().nth_back(from_end).unwrap()), "").unwrap();
+        node.assert_restores(None, &node.step("four"));
+    }
+}

@@ -127,7 +127,7 @@ fn a_new_first_key_starts_a_base_that_needs_no_other_key() {
     node.assert_restores(Some(early.time_ms()), &early);
     let (tracker, only_new) = (ProgressTracker::default(), site.archive(&[2]).folder(node.folder.cluster));
     assert_eq!(only_new.restore(None, &tracker).unwrap().state.digest(), late.digest());
-    assert_eq!(verify(&only_new).unwrap().state.digest(), late.digest());
+    assert!(verify(&only_new).is_err_and(|error| error.to_string().contains("before the newest base")));
     assert!(matches!(only_new.restore(at(Some(early.time_ms())), &tracker), Err(Error::UnknownKey { .. })));
 }
 

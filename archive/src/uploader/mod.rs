@@ -258,6 +258,7 @@ impl Uploader {
     /// Finds the end of the archive, and checks that this cluster has written it.
     fn locate(&mut self) -> Result<()> {
         self.is_located = false;
+        self.shared.learn_of_use();
         let mark = self.folder.last_mark()?;
         let bases = self.list_bases()?;
         let base = self.read_newest(&bases)?;

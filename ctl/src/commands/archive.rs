@@ -58,13 +58,14 @@ async fn flush(session: &mut Session) -> Result<FlushArchiveResponse, Error> {
 }
 
 async fn drill(mut session: Session) -> Result<(), Error> {
-    match flush(&mut session).await {
+    let is_flushed = match flush(&mut session).await {
         // The retention after a drill may free a store that is full.
         Err(error) if error.is(Code::EngineFilesystemIoFailure) => {
-            print_status(&format!("warning: {error}"))?
+            print_status(&format!("warning: {error}"))?;
+            false
         }
-        flushed => drop(flushed?),
-    }
+        flushed => flushed.map(|_| true)?,
+    };
     let after_ms = session.client.call(Kind::CHANGE, StartDrillRequest {}).await?.after_ms;
     let mut shown = String::new();
     loop {
@@ -76,6 +77,12 @@ async fn drill(mut session: Session) -> Result<(), Error> {
                 "" => Error::Local("the drill has ended with its leader: retry".to_owned()),
                 error => Error::Local(format!("the drill has not begun: {error}")),
             })?;
+            if !is_flushed
+                && drill.outcome() == DrillOutcome::Passed
+                && let Err(error) = flush(&mut session).await
+            {
+                return Err(Error::Local(format!("the drill has restored only an earlier state: {error}")));
+            }
             session.ui.show(&drill, &format!("the drill {}", outcome(&drill)))?;
             return if drill.outcome() == DrillOutcome::Passed { Ok(()) } else { Err(Error::Negative) };
         }

@@ -9,6 +9,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use vaylix_testkit::binary::{CTL, SERVER};
 use vaylix_testkit::mount::Mount;
+use vaylix_testkit::server::PROGRAM;
 use vaylix_testkit::wire::{Connection, set_command};
 use vaylix_testkit::{Server, http};
 
@@ -307,4 +308,29 @@ fn provisioned_settings_keep_their_archive_through_a_change_to_tls() {
         assert!(listed.0 == Some(0) && is_empty, "{listed:?}");
     }
     assert_eq!(provision(&["--settings", "plain", "--archive", "s3://other"]), Some(1));
+}
+
+#[test]
+fn a_node_that_never_had_the_mount_begins_no_second_archive() {
+    let (mounted, bare) = (Place::new(), Place::new());
+    // One path that leads to another directory on the last node.
+    let flags = ["--archive", "file:///proc/self/cwd/archive", "--archive-key-file", &mounted.key];
+    let mut cluster = Cluster::prepare(3, &flags);
+    for place in [&mounted, &bare] {
+        let (folder, server) = (place.root.path(), SERVER.path().unwrap());
+        let script = format!("#!/bin/sh\ncd '{}' && exec '{}' \"$@\"\n", folder.display(), server.display());
+        fs::write(folder.join("start"), script).unwrap();
+        fs::set_permissions(folder.join("start"), fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    for (node, place) in cluster.nodes.iter_mut().zip([&mounted, &mounted, &bare]) {
+        node.add_flags(&[&format!("{PROGRAM}{}/start", place.root.path().display())]);
+    }
+    cluster.start_all();
+    cluster.set("k", b"v");
+    succeed(server(&cluster, cluster.leader()), &["archive", "flush"]);
+    succeed(server(&cluster, cluster.leader()), &["leader", "transfer", "n3", "--yes"]);
+    cluster.set("k", b"w");
+    let (status, said) = ctl(server(&cluster, 2), &["archive", "flush"]);
+    assert!(status != Some(0) && said.contains("mount the directory again"), "{said}");
+    assert_eq!(fs::read_dir(bare.root.path().join("archive")).unwrap().count(), 0);
 }

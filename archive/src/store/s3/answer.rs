@@ -110,6 +110,13 @@ fn judge(call: Call, head: &Parts, document: &str) -> Result<(), Refusal> {
     }
     // Stores differ in the names of their documents, and some send one where AWS sends nothing.
     let (is_expected, expected) = match call {
+        // Without the token, the client would take the first page for the whole listing.
+        Call::List
+            if element(document, "IsTruncated").is_some_and(|text| text.trim() == "true")
+                && element(document, "NextContinuationToken").is_none_or(|token| token.is_empty()) =>
+        {
+            (false, "listing that can be continued")
+        }
         Call::List => (root.starts_with("ListBucket") || root.starts_with("ListObjects"), "listing"),
         Call::Read => (false, "range of an object"),
         Call::Create | Call::Other => {

@@ -147,7 +147,8 @@ fn a_web_page_is_the_success_of_no_call() {
     }
     let range = answer(206, "Content-Type: text/html\r\nContent-Range: bytes 0-3/99\r\n", "<!do");
     assert!(matches!(read(&open(&Mock::always(range))), Err(Error::Store(_))));
-    for body in ["", "OK", "<ListAllMyBucketsResult></ListAllMyBucketsResult>"] {
+    let cut = "<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>";
+    for body in ["", "OK", "<ListAllMyBucketsResult></ListAllMyBucketsResult>", cut] {
         assert!(open(&Mock::always(answer(200, "", body))).folders().is_err(), "{body}");
     }
 }
