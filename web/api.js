@@ -150,9 +150,36 @@ export function headersFor(more = {}) {
   return { accept: "application/json", "x-csrf-token": csrfToken, ...more };
 }
 
-async function send(method, url, { body, signal } = {}) {
+/** The cluster whose data the page shows, and whether another one has answered at this address since. */
+let clusterId = "";
+let isOtherCluster = false;
+
+const otherCluster = () =>
+  new Refusal({
+    status: 409,
+    code: "SRV-107",
+    title: "Another Cluster",
+    detail: "another cluster now answers at this address",
+    advice: "Reload the page.",
+    retry: "never",
+  });
+
+/** Reloads the page if an answer is from another cluster. Its user may refuse that, and then no request is sent. */
+function checkCluster(header) {
+  // A node that belongs to no cluster yet has only zeros.
+  if (!/[^0]/.test(header?.clusterId ?? "")) return;
+  clusterId ||= header.clusterId;
+  if (header.clusterId === clusterId) return;
+  if (!isOtherCluster) location.reload();
+  isOtherCluster = true;
+  throw otherCluster();
+}
+
+async function send(method, url, { body, signal, timeoutMs } = {}) {
+  if (isOtherCluster) throw otherCluster();
   const reads = method === "GET";
-  const timeout = reads ? AbortSignal.timeout(READ_TIMEOUT_MS) : undefined;
+  const limitMs = timeoutMs ?? (reads ? READ_TIMEOUT_MS : undefined);
+  const timeout = limitMs === undefined ? undefined : AbortSignal.timeout(limitMs);
   const signals = [signal, timeout].filter(Boolean);
   const headers = headersFor(body === undefined ? {} : { "content-type": "application/json" });
   try {
@@ -191,11 +218,14 @@ export async function call(method, url, options = {}) {
     if (refusal.signedOut && !options.quiet) for (const listener of listeners) listener(refusal);
     throw refusal;
   }
+  let answer;
   try {
-    return unescapeKeys(await response.json());
+    answer = unescapeKeys(await response.json());
   } catch (error) {
     throw noAnswer(error, method === "GET");
   }
+  checkCluster(answer.header);
+  return answer;
 }
 
 export const get = (url, options) => call("GET", url, options);

@@ -28,9 +28,10 @@ function switchTheme() {
 
 async function leave() {
   try {
-    await logout();
+    const confirmed = logout();
     // The next user may not be allowed to see this page.
     history.replaceState(null, "", "#/");
+    await confirmed;
   } catch (refusal) {
     // It was over before.
     if (refusal.signedOut) return;

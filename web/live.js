@@ -159,11 +159,11 @@ async function follow(signal) {
     }
     await pause(delay, signal);
     delay = Math.min(delay * 2, RETRY_MS_MAX);
-    if (!signal.aborted && live.state === "away") await sessionLives(signal);
+    if (!signal.aborted) await sessionLives(signal);
   }
 }
 
-/** The node may have restarted, which ends its sessions: then the page asks for a login. */
+/** The node may have restarted, which ends its sessions: then the page asks for a login. Or another cluster may answer. */
 async function sessionLives(signal) {
   try {
     await get("/v1/session", { signal });

@@ -398,7 +398,7 @@ function complain(node, refusal) {
 export function dialog(title, build, kind = "") {
   const id = uniqueId("dialog");
   const content = h("div", { class: "dialog-body" });
-  const state = { hold: false };
+  const state = { hold: false, isSent: false };
   const closer = h("button", { type: "button", class: "icon-button", "aria-label": "Close" }, icon("close"));
   const node = h(
     "dialog",
@@ -407,7 +407,10 @@ export function dialog(title, build, kind = "") {
     content,
   );
   const before = document.activeElement;
-  const close = () => node.close();
+  const close = () => {
+    if (state.isSent) toast("The request was sent already. It may still take effect.");
+    node.close();
+  };
   closer.addEventListener("click", close);
   node.addEventListener("cancel", (event) => state.hold && event.preventDefault());
   node.addEventListener("close", () => {
@@ -428,6 +431,16 @@ export function dialog(title, build, kind = "") {
   node.showModal();
   node.querySelector("[autofocus]")?.focus();
   return node;
+}
+
+/** Runs `act`. A user who closes the dialog meanwhile learns that this cancels nothing. */
+async function whileSent(state, act) {
+  state.isSent = true;
+  try {
+    return await act();
+  } finally {
+    state.isSent = false;
+  }
 }
 
 /** Closes all dialogs: each ends with its page. */
@@ -459,7 +472,7 @@ export function confirm({ title, text, label, danger = true, typed, act, done, k
           state.hold = true;
           fill(trouble);
           try {
-            const answer = await act();
+            const answer = await whileSent(state, act);
             close();
             done?.(answer);
           } catch (refusal) {
@@ -506,7 +519,9 @@ export function formDialog({ title, intro, inputs, label, check, act, done, kind
                 trouble,
                 doubt(...found, `${label} anyway`, () => send(true)),
               );
-            const answer = await act(values);
+            // The user has cancelled during the check.
+            if (state.isOver) return;
+            const answer = await whileSent(state, () => act(values));
             close();
             done?.(answer, values);
           } catch (refusal) {

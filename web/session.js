@@ -8,6 +8,9 @@ const RENEW_EVERY_MS = 300_000;
 /** How long after the last key or pointer a page that is looked at counts as in use. */
 const IN_USE_MS = 3_600_000;
 
+/** How long a user waits to learn that the node has not ended the session. */
+const LOGOUT_TIMEOUT_MS = 10_000;
+
 export const session = {
   /** The name of the user; null without a login. */
   user: null,
@@ -32,6 +35,8 @@ export const cluster = { name: "" };
 const listeners = new Set();
 let lastUse = Date.now();
 let timer = 0;
+/** The answer to a logout removes the cookie, so a login must wait for it. */
+let leaving = Promise.resolve();
 /** Pages of this node in one browser share the cookie, so a login or logout in one applies to all of them. */
 const pages = new BroadcastChannel("vaylix-session");
 
@@ -75,11 +80,15 @@ function changed() {
   for (const listener of listeners) listener();
 }
 
-/** Asks the node who this is. Throws a `Refusal` when it cannot be asked. */
-export async function load() {
+async function loadLabel() {
   const label = await get("/console/cluster.json");
   cluster.name = label.name;
   document.documentElement.dataset.color = label.color;
+}
+
+/** Asks the node who this is. Throws a `Refusal` when it cannot be asked. */
+export async function load() {
+  await loadLabel();
   try {
     take(await get("/v1/session", { quiet: true }));
   } catch (refusal) {
@@ -107,6 +116,7 @@ export async function lookAgain() {
 }
 
 export async function login(user, password) {
+  await leaving;
   const answer = await post("/v1/login", { user, password, cookie: true }, { quiet: true });
   setCsrfToken(answer.csrfToken);
   await load();
@@ -114,10 +124,13 @@ export async function login(user, password) {
 }
 
 export async function logout() {
+  const confirmed = post("/v1/logout", {}, { quiet: true, timeoutMs: LOGOUT_TIMEOUT_MS });
+  leaving = Promise.allSettled([confirmed]);
+  // At once: the page may show a secret, and the node may be frozen.
+  end(null);
   try {
-    await post("/v1/logout", {}, { quiet: true });
+    await confirmed;
   } finally {
-    end(null);
     pages.postMessage("logout");
   }
 }
@@ -151,6 +164,16 @@ onCsrfRefresh(async () => {
 });
 pages.onmessage = lookAgain;
 onSignedOut(end);
+// The session may have ended because another cluster answers. The login page must not ask for the old one's password.
+onSignedOut(async () => {
+  const before = cluster.name;
+  try {
+    await loadLabel();
+  } catch (_refusal) {
+    // Then a login fails too.
+  }
+  if (cluster.name !== before) location.reload();
+});
 for (const name of ["keydown", "pointerdown"]) {
   addEventListener(name, () => (lastUse = Date.now()), { passive: true, capture: true });
 }

@@ -1,10 +1,11 @@
 //! Nodes go away and come back.
 
 use serde_json::json;
+use vaylix_testkit::Server;
 use vaylix_testkit::process::TIMEOUT;
 
 use crate::port::Port;
-use crate::{ADMIN, SUBMIT, Scene, SingleNode, actions, edit, log_in, save};
+use crate::{ADMIN, CONFIRM, SUBMIT, Scene, SingleNode, actions, edit, log_in, save};
 
 #[test]
 #[ignore = "needs chromium: tests/slow runs it"]
@@ -157,4 +158,42 @@ fn changes_are_saved_at_a_follower() {
     scene.browser.click("[data-notice=away] a");
     log_in(&scene.browser, ADMIN);
     scene.browser.await_text("#leader", &format!("n{}", scene.leader + 1));
+}
+
+#[test]
+#[ignore = "needs chromium: tests/slow runs it"]
+fn a_frozen_node_neither_hides_a_sent_change_nor_delays_a_logout() {
+    let node = SingleNode::logged_in(&[]);
+    let browser = &node.browser;
+    node.run("set k v");
+    browser.route("#/keys?key=k");
+    browser.pick("#key-menu", "Delete");
+    browser.await_element(CONFIRM);
+    node.server.signal("STOP").unwrap();
+    browser.click(CONFIRM);
+    browser.click("dialog .icon-button");
+    browser.await_text("body", "It may still take effect");
+    browser.pick("#user", "Log out");
+    browser.await_element("#login-user");
+    node.server.signal("CONT").unwrap();
+}
+
+#[test]
+#[ignore = "needs chromium: tests/slow runs it"]
+fn the_page_shows_another_cluster_that_takes_its_address() {
+    for login in [&["--disable-auth"][..], &[]] {
+        let port = Port::reserve();
+        let number = port.number.to_string();
+        let flags = |name| [login, &["--admin-port", &number, "--console-name", name]].concat();
+        let mut node = SingleNode::start(&flags("staging"));
+        if login.is_empty() {
+            node.log_in();
+        } else {
+            node.browser.open(&node.url());
+        }
+        node.browser.await_text("#pulse", "Healthy");
+        node.server.kill().unwrap();
+        let _other = Server::start(&flags("production")).unwrap();
+        node.browser.await_text("body", "production");
+    }
 }
