@@ -78,9 +78,24 @@ fn run() -> Result<ExitCode, Error> {
     let context = context(options, &environment)?;
     // The prompt for a password locks standard input itself.
     let mut input = options.password_stdin.then(input::standard);
+    let names_server = context.is_some() || names_server(options, &environment, &file);
     let mut settings =
         Settings::resolve(options, &environment, context, &file, password(options, input.as_mut())?)?;
     settings.use_installed_password()?;
+    if !names_server
+        && let [server] = &settings.cluster.seeds[..]
+        && let Some(name) = context::current_elsewhere(server.port, variable)
+    {
+        let problem = format!(
+            "the current context of vaylixctl is {name}, but this client connects to {server}: choose with \
+             --context {name}, or with --host"
+        );
+        // Scripts have always reached the local server this way.
+        if io::stdin().is_terminal() && io::stdout().is_terminal() {
+            return Err(client::Error::Configuration(problem).into());
+        }
+        settings.warnings.push(problem);
+    }
     for warning in &settings.warnings {
         warn("client.config", warning)?;
     }
@@ -108,6 +123,11 @@ fn run() -> Result<ExitCode, Error> {
     } else {
         read_script(&mut session, input.unwrap_or_else(input::standard), options.exit_on_error)
     }
+}
+
+fn names_server(options: &Options, environment: &Environment, file: &SettingsFile) -> bool {
+    let hosts = [&options.url, &options.host, &environment.url, &environment.host, &file.host];
+    hosts.iter().any(|host| host.is_some()) || options.port.or(environment.port).is_some()
 }
 
 /// The context that the options or the environment name. A URL or a host among the options is nearer.

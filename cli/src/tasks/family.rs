@@ -19,6 +19,9 @@ pub(crate) const ADOPTS: bool = cfg!(target_os = "linux");
 /// How often [`Family::stop`] looks whether the processes have ended.
 const POLL: Duration = Duration::from_millis(10);
 
+/// The files of the usual shells.
+const SHELLS: [&str; 7] = ["sh", "bash", "dash", "ash", "busybox", "zsh", "ksh"];
+
 /// A line of the process table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Process {
@@ -71,6 +74,12 @@ impl Family {
 
     pub(crate) fn leads_group(&self) -> bool {
         self.group.is_some()
+    }
+
+    /// Whether the program runs and is known to be no shell. A shell passes no signal on to its command.
+    pub(crate) fn has_own_head(&self) -> bool {
+        let path = self.program.and_then(|id| fs::read_link(format!("/proc/{}/exe", id.as_raw_pid())).ok());
+        path.is_some_and(|path| !SHELLS.iter().any(|shell| path.ends_with(shell)))
     }
 
     /// The exit status of the program, once it has ended.

@@ -27,7 +27,7 @@ const CREDENTIALS: [&str; 7] = [
 ];
 
 /// The options that turn the names of keys into those of variables.
-#[derive(Debug, Default, Args)]
+#[derive(Clone, Debug, Default, Args)]
 pub(super) struct Naming {
     /// Keep small letters in the names of variables, as http_proxy needs
     #[arg(long)]
@@ -59,7 +59,7 @@ fn matches(exclusion: &str, name: &str) -> bool {
 }
 
 impl Naming {
-    fn excludes(&self, key_name: &str) -> bool {
+    pub(super) fn excludes(&self, key_name: &str) -> bool {
         self.exclusions.iter().any(|exclusion| matches(exclusion, key_name))
     }
 

@@ -76,6 +76,32 @@ fn a_revision_that_an_outage_cuts_counts_only_when_it_is_whole() {
 }
 
 #[test]
+fn the_workers_of_a_server_get_sigterm_only_when_it_has_ended() {
+    const SERVER: &str = r#"
+        sub note { open my $log, ">>", "log"; print $log @_ }
+        my $name = fork ? "server " : "worker ";
+        $SIG{TERM} = sub { sleep 1 if $name eq "server "; note $name; exit };
+        note "up ";
+        sleep 1 while 1"#;
+    let (server, _) = server_with(&[("app/a", "1")]);
+    let folder = Folder::new();
+    let client = folder.start(&server, &["run", "--prefix", "app/", "--restart", "--", "perl", "-e", SERVER]);
+    folder.await_text("log", "up up ");
+    client.signal("TERM").unwrap();
+    folder.await_text("log", "up up server worker ");
+}
+
+#[test]
+fn the_local_copy_has_no_excluded_key() {
+    let server = Server::start(&[]).unwrap();
+    set(&mut Connection::login(server.address()).unwrap(), &[("app/a", "1"), ("app/tls/key", "2")]);
+    let folder = Folder::new();
+    let cached = run(&["--cache", "copy", "--exclude", "tls/*"], "echo $A");
+    assert_eq!(folder.finish(&server, &cached), ("1".to_owned(), Some(0)));
+    assert_eq!(folder.read("copy").unwrap(), r#"{"vaylix_cache":1,"layers":[["app/",{"a":"MQ=="}]]}"#);
+}
+
+#[test]
 fn without_a_server_they_wait_or_start_from_the_last_good_keys() {
     let port = Port::reserve();
     let mut server = Server::start(&["--port", &port.number.to_string()]).unwrap();

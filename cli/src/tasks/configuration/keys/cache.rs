@@ -14,6 +14,7 @@ use tempfile::NamedTempFile;
 
 use super::{Snapshot, Values};
 use crate::tasks::configuration::tell_problem;
+use crate::tasks::configuration::variables::Naming;
 
 const VERSION: u32 = 1;
 
@@ -25,12 +26,13 @@ struct Content {
 
 pub(in crate::tasks::configuration) struct Cache {
     path: PathBuf,
+    naming: Naming,
     log: &'static str,
 }
 
 impl Cache {
-    pub(super) fn new(path: PathBuf, log: &'static str) -> Self {
-        Self { path, log }
+    pub(super) fn new(path: PathBuf, naming: Naming, log: &'static str) -> Self {
+        Self { path, naming, log }
     }
 
     /// None if there is no copy yet, or one of other prefixes.
@@ -71,17 +73,18 @@ impl Cache {
         let path = std::path::absolute(&self.path)?;
         let folder = path.parent().ok_or(io::ErrorKind::IsADirectory)?;
         let mut draft = NamedTempFile::new_in(folder)?;
-        draft.write_all(&encode(snapshot)?)?;
+        draft.write_all(&encode(snapshot, &self.naming)?)?;
         draft.as_file().sync_all()?;
         draft.persist(&path)?;
         File::open(folder)?.sync_all()
     }
 }
 
-fn encode(snapshot: &Snapshot) -> serde_json::Result<Vec<u8>> {
+fn encode(snapshot: &Snapshot, naming: &Naming) -> serde_json::Result<Vec<u8>> {
     let encoded = |values: &Values| {
         values
             .iter()
+            .filter(|(name, _)| !naming.excludes(name))
             .map(|(name, value)| (name.clone(), BASE64_STANDARD.encode(value.clone().into_bytes())))
             .collect()
     };

@@ -21,6 +21,7 @@ use vaylix_client::{ErrorKind, Options, Value};
 pub(super) use self::cache::Cache;
 use self::outage::Outage;
 use self::watches::Watches;
+use super::variables::Naming;
 use super::{PAUSE_MAX, PAUSE_MIN, tell_problem};
 use crate::error::TaskError;
 
@@ -48,6 +49,9 @@ pub(super) struct Selection {
     /// Keep the last good keys in this file, unencrypted, and start from it if no server answers or its keys are refused
     #[arg(long, value_name = "FILE")]
     pub(super) cache: Option<PathBuf>,
+    /// The keys that it excludes stay out of that file.
+    #[arg(skip)]
+    pub(super) naming: Naming,
 }
 
 fn prefix(text: &str) -> Result<String, &'static str> {
@@ -72,7 +76,7 @@ impl Selection {
 
     /// The local copy. `log` names the command in its warnings.
     pub(super) fn cache(&self, log: &'static str) -> Option<Cache> {
-        self.cache.clone().map(|path| Cache::new(path, log))
+        self.cache.clone().map(|path| Cache::new(path, self.naming.clone(), log))
     }
 }
 
@@ -249,6 +253,7 @@ impl Source {
         voice: Voice,
     ) {
         let mut pause = PAUSE_MIN;
+        let mut known = watches.as_ref().and_then(Watches::cluster);
         loop {
             let next = match &mut watches {
                 Some(watches) => watches.next(&mut self.outage, &mut requests).await,
@@ -259,6 +264,14 @@ impl Source {
             };
             match next {
                 Ok(snapshot) => {
+                    let cluster = watches.as_ref().and_then(Watches::cluster);
+                    if let Some((old, new)) = known.zip(cluster.as_ref()).filter(|(old, new)| old != *new) {
+                        tell_problem(
+                            voice.log,
+                            &format!("the keys now come from the cluster {new}, and no longer from {old}"),
+                        );
+                    }
+                    known = cluster;
                     snapshots.send_replace(Arc::new(snapshot));
                     pause = PAUSE_MIN;
                 }

@@ -119,6 +119,11 @@ impl Watches {
         }
     }
 
+    /// The cluster of the last snapshot.
+    pub(super) fn cluster(&self) -> Option<String> {
+        Some(self.members.first()?.layer.position.as_ref()?.cluster.clone())
+    }
+
     /// Whether each watch has its state, and all states are those of one cluster.
     fn have_one_cluster(&self) -> bool {
         let mut clusters = self.members.iter().map(|member| Some(&member.layer.position.as_ref()?.cluster));

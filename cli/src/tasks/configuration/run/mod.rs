@@ -92,7 +92,8 @@ impl Run {
     /// # Errors
     /// Also when the user asks for help.
     pub(crate) fn read(words: &[String]) -> Result<Self, clap::Error> {
-        let run = Self::try_parse_from(words)?;
+        let mut run = Self::try_parse_from(words)?;
+        run.selection.naming = run.naming.clone();
         // That key begins with the name of the lock.
         if run.lock.as_ref().is_some_and(|lock| run.selection.contains(&rollout::trial_key(lock))) {
             let message = "the keys of --lock would be variables: choose a lock outside of the prefixes";

@@ -40,6 +40,11 @@ impl Relay {
         // A terminal sends its signals to the whole group.
         if !is_typed || program.family.leads_group() {
             let problems = match asks_for_end {
+                // A server lets its workers finish their tasks, and then ends them itself.
+                true if program.family.has_own_head() => {
+                    let signals = [signal, Signal::CONT].into_iter();
+                    signals.filter_map(|signal| program.family.send_to_program_alone(signal)).collect()
+                }
                 true => program.pass_on(signal),
                 false => Vec::from_iter(program.family.send_to_program_alone(signal)),
             };

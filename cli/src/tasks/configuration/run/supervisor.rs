@@ -189,16 +189,24 @@ impl<'a> Supervisor<'a> {
     /// Ends the program and all that it has started, which may hold its ports. Returns a signal that has asked
     /// the client to end meanwhile.
     async fn stop(&mut self, program: &mut Program) -> Option<Signal> {
+        // Whether the other processes get their signal only when the program has ended.
+        let mut awaits_head = program.family.has_own_head();
         self.relay.pass_on(program, Signal::TERM);
         let mut grace = pin!(sleep(self.run.grace));
         let mut ending = None;
         loop {
+            let ended = async { if awaits_head { program.ended().await } else { program.all_ended().await } };
             tokio::select! {
                 biased;
                 signal = self.relay.signals.next() => if self.relay.pass_on(program, signal) {
                     ending = Some(signal);
                 },
-                _ = program.all_ended() => break,
+                _ = ended => {
+                    if !std::mem::take(&mut awaits_head) {
+                        break;
+                    }
+                    self.relay.pass_on(program, Signal::TERM);
+                }
                 () = &mut grace => {
                     tell_problem(LOG, &format!("the program has not ended within {:?}: killing it", self.run.grace));
                     program.family.stop(Duration::ZERO).iter().for_each(|problem| tell_problem(LOG, problem));
