@@ -48,6 +48,7 @@ pub(crate) async fn keep_alive(
     outgoing: &Outgoing,
 ) -> Result<()> {
     request.caller.begin_stream();
+    request.note_lease();
     loop {
         let message = tokio::select! {
             message = incoming.next() => message?,

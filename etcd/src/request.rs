@@ -153,6 +153,11 @@ impl Origin {
 }
 
 impl Request {
+    /// Notes that the connection renews a lease.
+    pub(crate) fn note_lease(&self) {
+        self.origin.connection.place.note_lease();
+    }
+
     /// Counts the connection for the user of this request, and returns that user.
     pub(crate) fn claim_connection(&self) -> Result<User> {
         let claim = self.caller.client().identity().ok_or(Status::NO_USER)?.claim();

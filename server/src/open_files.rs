@@ -2,7 +2,7 @@
 
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tracing::{info, warn};
-use vaylix_dataplane::server::sessions_within;
+use vaylix_dataplane::server::{sessions_possible, sessions_within};
 
 /// The default of `--max-connections`, where the open files allow it.
 pub(crate) const SESSIONS_DEFAULT: usize = 10_000;
@@ -31,15 +31,17 @@ pub(crate) fn with_guests(connections_max: usize) -> usize {
     connections_max + vaylix_http::Limits::guests_max(connections_max)
 }
 
-/// The sessions that the data plane serves at once. Only the default adapts to the open files.
+/// The sessions that the data plane serves at once. Only the default adapts to the open files, unless they would
+/// all be taken.
 pub(crate) fn sessions_max(configured: usize, other_connections: usize) -> usize {
     let files_max = limit();
     let possible = sessions_within(files_max, other_connections);
     let sessions = adapted(configured, possible);
+    let served = sessions.min(sessions_possible(files_max, other_connections));
     if possible < sessions {
         warn!(
-            "the process may open {files_max} files, too few for {sessions} sessions: clients may get no answer. \
-             Raise ulimit -n or LimitNOFILE"
+            "the process may open {files_max} files, too few for {sessions} sessions: it serves {served}. Raise \
+             ulimit -n or LimitNOFILE"
         );
     } else if sessions < configured {
         info!(
@@ -47,7 +49,7 @@ pub(crate) fn sessions_max(configured: usize, other_connections: usize) -> usize
              (ulimit -n, LimitNOFILE)"
         );
     }
-    sessions
+    served
 }
 
 fn adapted(configured: usize, possible: usize) -> usize {

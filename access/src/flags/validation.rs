@@ -177,6 +177,19 @@ impl Gateway {
         if after.used_reserve_bytes() > before.flags.used_reserve_bytes() && !may_use_reserve {
             return Err(refusal(&*set.prefix, vaylix_flags::set_is_full()));
         }
+        // A quota lets switches pass, and no limit of the set bounds a key that it does not serve.
+        for effect in effects.iter() {
+            let Effect::Put(key, _) = effect else { continue };
+            let name =
+                key.strip_prefix(str::as_bytes(&set.prefix)).and_then(|name| str::from_utf8(name).ok());
+            if name.is_some_and(|name| after.serves(name)) {
+                continue;
+            }
+            for quota in root.quotas().covering(key) {
+                let [old, new] = [root, next].map(|state| state.usage_under(&quota.prefix).bytes);
+                quota.check(old, new).map_err(errors::quota_exceeded)?;
+            }
+        }
         for (name, problem) in after.left_out() {
             let key = format!("{}{name}", set.prefix);
             // No limit of the set bounds the growth of a flag that is left out.

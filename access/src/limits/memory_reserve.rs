@@ -5,11 +5,12 @@
 //! quarter of the reserve.
 //!
 //! Keys have no owner, and the leader does not know what a write replaces. So it lowers each charge to what
-//! the user can have at most: its leases, its writers, and the keys that it may write. A user with less than
-//! a share is therefore not refused for overwriting, and deletes give room back.
+//! the user can have added at most: the growth of its leases, its writers, and the keys that it may write. A
+//! user is therefore not refused for overwriting, and deletes give room back.
 //!
 //! Administrators have no share, and neither has a user while no other user without `admin` may write.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -49,6 +50,8 @@ pub(crate) struct Reserve {
     share_bytes: AtomicU64,
     /// At most one for each user, and none below the reserve.
     charges: Mutex<HashMap<Text, u64>>,
+    /// What each user could have when the process entered the reserve. `None` until that is counted.
+    baselines: Mutex<Option<HashMap<Text, u64>>>,
 }
 
 impl Reserve {
@@ -63,6 +66,7 @@ impl Reserve {
         self.share_bytes.store(share_bytes, Ordering::Relaxed);
         if !is_in_use {
             self.charges.lock().clear();
+            *self.baselines.lock() = None;
         }
     }
 
@@ -93,23 +97,30 @@ impl Reserve {
         Ok(())
     }
 
-    /// Lowers the charges to what their users can have in this state. Those far from the share can wait.
+    /// Lowers the charges to what their users can have added in this state. Those far from the share can wait.
     pub(super) fn settle(&self, root: &StateView, policy: &Policy) {
         let half_bytes = self.share_bytes.load(Ordering::Relaxed) / 2;
-        let mut charges = self.charges.lock();
-        charges.retain(|user, _| policy.users.contains_key(user));
-        let near = charges.iter().filter(|(_, charge)| **charge > half_bytes);
-        let near: Vec<_> = near.map(|(user, _)| user.clone()).collect();
-        drop(charges);
-        if near.is_empty() {
+        if half_bytes == 0 {
             return;
         }
-        let holdings = root.usage_by_owner();
-        for user in near {
-            let held_bytes =
-                holdings.get(&user).map_or(0, |held| held.bytes as u64) + writable_bytes(root, policy, &user);
-            if let Some(charge) = self.charges.lock().get_mut(&user) {
-                *charge = held_bytes.min(*charge);
+        let mut charges = self.charges.lock();
+        charges.retain(|user, _| policy.users.contains_key(user));
+        let charged = charges.clone();
+        drop(charges);
+        let holdings = LazyCell::new(|| root.usage_by_owner());
+        let held_bytes = |user: &Text| {
+            holdings.get(user).map_or(0, |held| held.bytes as u64) + writable_bytes(root, policy, user)
+        };
+        let mut baselines = self.baselines.lock();
+        let baselines = baselines.get_or_insert_with(|| {
+            let before =
+                |user: &Text| held_bytes(user).saturating_sub(charged.get(user).copied().unwrap_or(0));
+            policy.users.keys().map(|user| (user.clone(), before(user))).collect()
+        });
+        for (user, _) in charged.iter().filter(|(_, charge)| **charge > half_bytes) {
+            let grown_bytes = held_bytes(user).saturating_sub(baselines.get(user).copied().unwrap_or(0));
+            if let Some(charge) = self.charges.lock().get_mut(user) {
+                *charge = grown_bytes.min(*charge);
             }
         }
     }
@@ -179,8 +190,17 @@ mod tests {
 
     /// How many of 30 writes of 1,000 bytes a user gets through. They go to so many keys.
     fn accepted(reserve: &Reserve, policy: &Policy, user: &str, key_count: usize) -> usize {
+        accepted_in(&mut State::new(), reserve, policy, user, key_count)
+    }
+
+    fn accepted_in(
+        state: &mut State,
+        reserve: &Reserve,
+        policy: &Policy,
+        user: &str,
+        key_count: usize,
+    ) -> usize {
         let identity = policy.identify(user).unwrap();
-        let mut state = State::new();
         for number in 0..30 {
             let key = format!("{user}/{}", number % key_count).into();
             let command = Command::Set { key, value: vec![0; 906].into(), options: SetOptions::default() };
@@ -211,6 +231,7 @@ mod tests {
     fn each_user_takes_one_share_and_gets_it_back_by_deleting() {
         let policy = policy(&[("shop", "write", "shop/*"), ("bank", "write", "*"), ("root", "admin", "*")]);
         let reserve = in_use();
+        reserve.settle(&StateView::default(), &policy);
         assert_eq!(accepted(&reserve, &policy, "shop", 30), 10);
         assert_eq!(accepted(&reserve, &policy, "shop", 30), 0);
         reserve.settle(&StateView::default(), &policy);
@@ -225,6 +246,16 @@ mod tests {
     fn a_user_with_few_keys_overwrites_them_for_ever() {
         let policy = policy(&[("shop", "write", "shop/*"), ("bank", "write", "bank/*")]);
         assert_eq!(accepted(&in_use(), &policy, "shop", 3), 30);
+    }
+
+    #[test]
+    fn what_a_user_had_before_the_reserve_does_not_count() {
+        let policy = policy(&[("shop", "write", "shop/*"), ("bank", "write", "bank/*")]);
+        let (mut state, reserve) = (State::new(), Reserve::default());
+        assert_eq!(accepted_in(&mut state, &reserve, &policy, "shop", 15), 30);
+        reserve.set_in_use(true, LIMIT_BYTES);
+        assert_eq!(accepted_in(&mut state, &reserve, &policy, "shop", 15), 30);
+        assert!(accepted_in(&mut state, &reserve, &policy, "shop", 30) < 30);
     }
 
     #[test]

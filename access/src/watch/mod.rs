@@ -234,7 +234,11 @@ impl Watches {
         });
         let interest = Interest { user: identity.user(), pattern: pattern.clone(), key_bytes: 0, tag: None };
         // Before it finds its place in the history, so that it misses nothing.
-        let slot = self.gateway.0.watches.add(interest, &self.signal, self.gateway.watch_allowance())?;
+        let slot = match self.gateway.0.watches.add(interest, &self.signal, self.gateway.watch_allowance()) {
+            // The watch has had room on another node. After this code its client keeps its keys, and tries again.
+            Err(refusal) if after.is_some() => return Err(errors::busy(format_args!("{}", refusal.message))),
+            added => added?,
+        };
         let history = self.gateway.0.reader.history();
         history.suspend(false);
         let (cluster, is_absolute) = (self.gateway.token_prefix(), self.has_absolute_expiry);

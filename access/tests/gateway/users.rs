@@ -84,6 +84,8 @@ fn the_watches_of_one_user_keep_no_other_user_waiting() {
         assert!(watch("root", "rootpw", "app/*").await.unwrap().next().await.starts_with("state app/a="));
         assert!((0..10).all(|_| queued.watches.next(1 << 20).is_none()) && !queued.watches.is_busy());
         assert_names(&of_ann("app/b").await.err().unwrap().to_string(), "max-watches-per-user");
+        let resuming = of_ann("app/b after 0000000000000000-1").await.err().unwrap().to_string();
+        assert!(resuming.contains("SRV-012"), "{resuming}");
 
         drop(unread);
         assert!(queued.next().await.starts_with("state app/a="));

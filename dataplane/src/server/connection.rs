@@ -335,6 +335,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             let opcode = request.opcode.name();
             tracing::info!(target: "server.connection", parent: &self.span, opcode, "request");
         }
+        if matches!(request.opcode, Opcode::GrantLease | Opcode::RenewLease) {
+            self.slot.note_lease();
+        }
         let span = self.request_span(&request);
         let opcode = Some(request.opcode);
         // Nearly all requests get their context at once, and need no second look at the clock.

@@ -210,6 +210,14 @@ pub fn sessions_within(files_max: usize, other_connections: usize) -> usize {
     connections_max(files_max, other_connections).saturating_sub(PEERS_MAX)
 }
 
+/// The highest [`Settings::sessions_max`] that leaves any file descriptors. Beyond it, one user could take them all
+/// from other nodes and from an administrator.
+#[must_use]
+pub fn sessions_possible(files_max: usize, other_connections: usize) -> usize {
+    let connections = connections_max(files_max, other_connections);
+    connections - PEERS_MAX.min(connections / 8)
+}
+
 /// A panic in the task of a connection is a bug. That connection is gone, the others are not affected.
 fn report(ended: Result<(), JoinError>) {
     if let Err(error) = ended {
@@ -243,13 +251,14 @@ impl Backoff {
 
 #[cfg(test)]
 mod tests {
-    use super::{connections_max, sessions_within};
+    use super::{connections_max, sessions_possible, sessions_within};
 
     #[test]
     fn connections_of_all_listeners_leave_file_descriptors_to_the_log() {
         for (files_max, others, own) in [(512, 256, 128), (1024, 512, 256), (1 << 20, 4288, 256)] {
             assert!(connections_max(files_max, others) + others + own <= files_max, "{files_max}");
             assert!(sessions_within(files_max, others) < connections_max(files_max, others), "{files_max}");
+            assert!(sessions_possible(files_max, others) + 16 <= connections_max(files_max, others));
         }
         assert!(connections_max(64, 256) > 0);
     }

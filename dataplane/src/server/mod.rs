@@ -26,5 +26,5 @@ mod session;
 mod settings;
 mod transaction;
 
-pub use listener::{BindError, Listener, ShutdownSummary, Socket, sessions_within};
+pub use listener::{BindError, Listener, ShutdownSummary, Socket, sessions_possible, sessions_within};
 pub use settings::Settings;

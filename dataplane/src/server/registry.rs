@@ -230,6 +230,11 @@ impl ConnectionSlot {
         Ok(())
     }
 
+    /// The session renews a lease, or is about to.
+    pub(crate) fn note_lease(&self) {
+        self.registry.connections.lock().holders.note_lease(self.id.0);
+    }
+
     /// The session handles requests.
     pub(crate) fn mark_busy(&self) {
         if !self.is_authenticated {

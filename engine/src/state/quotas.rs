@@ -22,11 +22,9 @@ use crate::quotas::{KEY_OVERHEAD_BYTES, OverQuota, Quota, Quotas, bytes_of};
 const LONGEST_COUNTER: &[u8] = b"-9223372036854775808";
 
 /// A write that replaces one flag by one that is at most this much longer is a *switch*. Limits let it pass: a kill
-/// switch is needed most when things break. Feature level 5 fixes this number and the next.
+/// switch is needed most when things break. The size of its set bounds what switches add. Feature level 5 fixes
+/// this number.
 pub const SWITCH_BYTES_MAX: usize = 256;
-
-/// By so many bytes switches may exceed a quota.
-const SWITCH_RESERVE_BYTES: u64 = 64 * 1024;
 
 /// What the keys with a prefix take. Expired keys count until the log has removed them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -121,10 +119,8 @@ fn at_risk(quotas: &Quotas, keys: &Keyspace, op: &Op<'_>) -> Vec<Quota> {
 fn check(quotas: &[Quota], op: &Op<'_>, before: &Keyspace, after: &StateView) -> Result<(), OverQuota> {
     quotas.iter().try_for_each(|quota| {
         let [old, new] = [before, &after.keys].map(|keys| usage_under(keys, &quota.prefix).bytes);
-        let fits_reserve =
-            new <= (old + SWITCH_BYTES_MAX as u64).min(quota.bytes.saturating_add(SWITCH_RESERVE_BYTES));
         match quota.check(old, new) {
-            Err(_) if fits_reserve && replaces_flags(op, before, after) => Ok(()),
+            Err(_) if new <= old + SWITCH_BYTES_MAX as u64 && replaces_flags(op, before, after) => Ok(()),
             checked => checked,
         }
     })

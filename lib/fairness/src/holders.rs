@@ -1,7 +1,7 @@
 //! Which user has which connections, and who gives one up when a listener is full.
 //!
 //! A fixed share would refuse a user who has the server alone. So a user may take all connections, and loses
-//! its newest ones when others need them.
+//! its newest ones when others need them. It loses those that renew leases last: their locks would end.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -30,6 +30,8 @@ pub struct Holders {
 #[derive(Default)]
 struct Held {
     connections: BTreeSet<u64>,
+    /// Those of them that renew no lease.
+    without_lease: BTreeSet<u64>,
     is_administrator: bool,
 }
 
@@ -40,7 +42,15 @@ impl Holders {
         self.by_connection.insert(connection, user);
         let held = self.by_user.entry(user).or_default();
         held.connections.insert(connection);
+        held.without_lease.insert(connection);
         held.is_administrator = is_administrator;
+    }
+
+    /// Notes that a connection renews a lease of its user.
+    pub fn note_lease(&mut self, connection: u64) {
+        if let Some(held) = self.by_connection.get(&connection).and_then(|user| self.by_user.get_mut(user)) {
+            held.without_lease.remove(&connection);
+        }
     }
 
     /// Forgets a connection.
@@ -48,6 +58,7 @@ impl Holders {
         let Some(user) = self.by_connection.remove(&connection) else { return };
         let held = self.by_user.get_mut(&user).expect("the user has this connection");
         held.connections.remove(&connection);
+        held.without_lease.remove(&connection);
         if held.connections.is_empty() {
             self.by_user.remove(&user);
         }
@@ -82,11 +93,8 @@ impl Holders {
             }
         };
         let givers = self.by_user.values().filter(must_give);
-        givers
-            .max_by_key(|held| (held.connections.len(), held.connections.last()))?
-            .connections
-            .last()
-            .copied()
+        let giver = givers.max_by_key(|held| (held.connections.len(), held.connections.last()))?;
+        giver.without_lease.last().or(giver.connections.last()).copied()
     }
 }
 
@@ -134,6 +142,13 @@ mod tests {
         assert_eq!(take_all(&mut holders, "pay", 100), [12, 11, 10, 9]);
         assert_eq!(take_all(&mut holders, "shop", 200), [0; 0]);
         assert_eq!(take_all(&mut holders, "mail", 300), [8, 7, 6]);
+    }
+
+    #[test]
+    fn a_user_loses_the_connections_that_renew_leases_last() {
+        let mut holders = full(["shop"; 9]);
+        [1, 3, 4, 5, 7, 8, 9].into_iter().for_each(|connection| holders.note_lease(connection));
+        assert_eq!(take_all(&mut holders, "pay", 100), [6, 2, 9]);
     }
 
     #[test]

@@ -140,6 +140,11 @@ impl Place {
         claimed.inspect_err(|_| activity.evict())
     }
 
+    /// Notes that the connection renews a lease, so that its user loses others first.
+    pub fn note_lease(&self) {
+        self.0.places.0.lock().holders.note_lease(self.0.id);
+    }
+
     /// The user of the latest request with a login; before that, the client's address.
     pub(crate) fn user(&self) -> User {
         self.0.holder.lock().user
