@@ -7,6 +7,7 @@ mod contexts;
 mod error;
 mod files;
 mod help;
+mod interruption;
 mod options;
 mod output;
 mod password;

@@ -48,15 +48,17 @@ impl Gateway {
         if !administrator.explicit {
             return Ok(false);
         }
-        if self.0.node.is_newcomer() {
+        let dir = self.0.node.data_dir().clone();
+        let stored = host::blocking(move || dir.known_administrator()).await.map_err(|_| errors::closed())?;
+        let stored = stored.map_err(storage_failure)?;
+        // The node of an earlier release has no record. It applies its pair anyway until the upgrade is finalized.
+        let is_upgraded = stored.is_none() && self.feature_level() < FeatureLevel::REMEMBERED_ADMINISTRATOR;
+        if self.0.node.is_newcomer() || is_upgraded {
             let password_hash = self.0.auth.hasher.hash(administrator.password.clone()).await?;
             self.remember(&Bootstrap { user: administrator.user.to_string(), password_hash }).await?;
             return Ok(false);
         }
-        let dir = self.0.node.data_dir().clone();
-        let stored = host::blocking(move || dir.known_administrator()).await.map_err(|_| errors::closed())?;
-        // The node of an earlier release has no record.
-        let Some(stored) = stored.map_err(storage_failure)? else { return Ok(true) };
+        let Some(stored) = stored else { return Ok(true) };
         let known = record::decode("administrator.bin", &stored)?;
         Ok(!self.is_pair_of(administrator, &known).await?)
     }

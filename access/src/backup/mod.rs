@@ -124,6 +124,18 @@ impl Gateway {
         Ok(self.write_payload(Authority::Command(&mut authorized), None, payload).await?.reply)
     }
 
+    /// Ends the leases of etcd's API that are older than a restore or `CLEAR` at this revision. Nothing else tells their
+    /// clients that they have lost a lock.
+    pub(crate) async fn end_etcd_leases_before(&self, revision: u64) -> Result<(), ErrorReply> {
+        let root = self.root().await?;
+        let older = move || {
+            let leases = root.leases_from(0).filter(|(id, lease)| lease.is_of_etcd(*id));
+            leases.map(|(_, lease)| lease.granted).filter(|granted| *granted < revision).collect::<Vec<_>>()
+        };
+        let grants = self.0.work.long_reads.run(older).await?;
+        self.0.node.end_grants(&grants).await.map_err(crate::execute::proposal_error)
+    }
+
     /// Reads a document, and refuses it if its entries exceed a quota.
     async fn parse_for_restore(&self, text: &Text) -> Result<Document, ErrorReply> {
         let text = text.clone();

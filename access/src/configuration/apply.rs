@@ -105,7 +105,7 @@ impl Caller {
                     .try_for_each(|write| check_key(identity, Permission::Write, &write.key))?;
                 // A pipeline must not undo a kill switch that its files know nothing of.
                 if let Some(flags) = &plan.resumed_flags
-                    && matches!(planning.request.source, PlanSource::Entries { .. })
+                    && !planning.request.is_plain_undo()
                     && planning.request.expected.is_none()
                 {
                     return Err(conflict(format_args!(

@@ -31,6 +31,9 @@ const PAST_BYTES_MAX: usize = 32 << 20;
 /// A time in 2001. An earlier deadline is in seconds, or a TTL: taken as expired, it would delete its key.
 const DEADLINE_MS_MIN: u64 = 1_000_000_000_000;
 
+/// How references begin to a secret in 1Password, in Vault, and in the stores of `vals`.
+const SECRET_STORES: [&str; 3] = ["op://", "vault:secret/", "ref+"];
+
 const SKIPPED_KEYS_NAMED_MAX: usize = 100;
 
 /// Bytes of the hash in the id of a plan.
@@ -47,6 +50,8 @@ pub enum PlanSource {
         prunes: bool,
         /// Whether secrets stay all the same.
         keeps_secrets: bool,
+        /// Whether a key that has its value already keeps a deadline that the entry lacks.
+        keeps_expiries: bool,
     },
     /// The keys get the values and the deadlines that they had in the archive. A key stays as it is if it has a
     /// lease now, or if its deadline of that time has passed.
@@ -94,6 +99,11 @@ impl PlanRequest {
         }
     }
 
+    /// Whether it takes back one revision, and overwrites no later change.
+    pub(super) fn is_plain_undo(&self) -> bool {
+        matches!(self.source, PlanSource::Undo { .. }) && !self.is_forced
+    }
+
     /// The keys that its plan may read.
     pub(super) fn keys(&self) -> Keys<'_> {
         match &self.source {
@@ -129,7 +139,7 @@ pub struct Plan {
     pub unrecorded_count: u64,
     /// For the operator, if the plan has effects that its list of changes does not show.
     pub warning: Option<String>,
-    /// Names the paused flags that get a value without a pause, if there are any.
+    /// Names the paused flags that lose their pause or are deleted, if there are any.
     pub(super) resumed_flags: Option<String>,
     /// Keys that stay as they are, because they have a lease or no history has their old values.
     pub skipped_count: u64,
@@ -146,6 +156,13 @@ impl Plan {
 
 /// A value with its deadline; none for a missing key.
 type Content<'a> = Option<(&'a [u8], Option<u64>)>;
+
+/// What [`PlanSource::Entries`] leave as it is.
+#[derive(Clone, Copy)]
+struct Kept {
+    secrets: bool,
+    expiries: bool,
+}
 
 /// What a source says of the keys.
 #[derive(Default)]
@@ -165,6 +182,8 @@ struct Wanted<'a> {
     changed_secrets: Vec<&'a [u8]>,
     /// The secrets that stay, because the source only has a placeholder for them.
     kept_secrets: Vec<&'a [u8]>,
+    /// The secrets that the cluster lacks, and for which the source only has a reference.
+    unset_secrets: Vec<&'a [u8]>,
 }
 
 impl Wanted<'_> {
@@ -184,6 +203,8 @@ impl Wanted<'_> {
                 .map(|keys| format!("the source has other values for the secrets {keys}, and replaces them")),
             named(&self.kept_secrets)
                 .map(|keys| format!("the secrets {keys} stay as they are: the source has only placeholders")),
+            named(&self.unset_secrets)
+                .map(|keys| format!("the secrets {keys} are not created: set them with `vaylixctl key put`")),
         ];
         warnings.into_iter().flatten().collect()
     }
@@ -202,8 +223,9 @@ impl<'a> Planner<'a> {
         let PlanRequest { source, is_forced, expected, .. } = request;
         let prefix = request.planned_prefix();
         let wanted = match source {
-            PlanSource::Entries { entries, prunes, keeps_secrets } => {
-                self.entries(prefix, entries, *prunes, *keeps_secrets, request.with_binary_keys)?
+            PlanSource::Entries { entries, prunes, keeps_secrets, keeps_expiries } => {
+                let kept = Kept { secrets: *keeps_secrets, expiries: *keeps_expiries };
+                self.entries(prefix, entries, *prunes, kept, request.with_binary_keys)?
             }
             PlanSource::Archived { entries, prunes } => self.archived(prefix, entries, *prunes)?,
             PlanSource::Undo { revision, key } => self.undo(prefix, *revision, key.as_deref(), *is_forced)?,
@@ -279,7 +301,7 @@ impl<'a> Planner<'a> {
         prefix: &'a str,
         entries: &'a [KeyWrite<'_>],
         prunes: bool,
-        keeps_secrets: bool,
+        Kept { secrets: keeps_secrets, expiries: keeps_expiries }: Kept,
         with_binary_keys: bool,
     ) -> Result<Wanted<'a>, ErrorReply> {
         check_reads_prefix(self.identity, prefix)?;
@@ -306,10 +328,15 @@ impl<'a> Planner<'a> {
             }
             let value = value.as_deref().unwrap_or_default();
             let present = self.present(key);
+            // A program would take the reference for its password, and the mask would hide that from the reviewer.
+            if keeps_secrets && present.is_none() && refers_to_secret(value) && prefixes.masks(key, value) {
+                wanted.unset_secrets.push(key);
+                continue;
+            }
             let is_kept_secret = |old: &[u8]| keeps_secrets && prefixes.masks(key, old) && !is_reference(old);
             if present.is_some_and(|(old, _)| old != value && is_kept_secret(old)) {
-                // An export without secrets leaves such texts in their places.
-                if is_reference(value) {
+                // An export without secrets leaves such texts in their places, or a list without its passwords.
+                if refers_to_secret(value) || has_gap(value) || !prefixes.masks(key, value) {
                     wanted.keys.push((key, present));
                     wanted.kept_secrets.push(key);
                     continue;
@@ -317,7 +344,7 @@ impl<'a> Planner<'a> {
                 wanted.changed_secrets.push(key);
             }
             // Most formats carry no deadline, and applying an export must change nothing.
-            let kept = present.filter(|(old, _)| *old == value).and_then(|(_, at)| at);
+            let kept = present.filter(|(old, _)| keeps_expiries && *old == value).and_then(|(_, at)| at);
             if kept.is_some() && expires_at_ms.is_none() {
                 wanted.expiring.push(key);
             }
@@ -546,8 +573,9 @@ impl<'a> Planner<'a> {
             Flag::parse(str::from_utf8(&key[set.prefix.len()..]).ok()?, content?.0).ok()
         };
         let resumed = keys.iter().filter(|(key, content)| {
-            parse(key, self.present(key)).is_some_and(|old| old.paused_variant().is_some())
-                && parse(key, *content).is_some_and(|new| new.paused_variant().is_none())
+            let [old, new] = [self.present(key), *content].map(|content| parse(key, content));
+            let [old, new] = [&old, &new].map(|flag| flag.as_ref().and_then(Flag::paused_variant));
+            old.is_some() && old != new
         });
         let names = name_some(resumed.map(|(key, _)| format!("{:?}", Shown(key))));
         (!names.is_empty()).then_some(names)
@@ -617,6 +645,30 @@ fn read_id(id: &str) -> Result<(u64, u64, &str), ErrorReply> {
 
 fn is_reference(value: &[u8]) -> bool {
     str::from_utf8(value).is_ok_and(vaylix_settings::is_reference)
+}
+
+/// Whether a value leaves a secret to a variable or to another store, as `postgres://shop:${PASSWORD}@db` does.
+fn refers_to_secret(value: &[u8]) -> bool {
+    let Ok(text) = str::from_utf8(value) else { return false };
+    let encloses =
+        |(open, close): (&str, &str)| text.split_once(open).is_some_and(|(_, rest)| rest.contains(close));
+    let is_name = |name: &str| {
+        name.starts_with(|c: char| c.is_ascii_uppercase())
+            && name.chars().all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_')
+    };
+    [("${", "}"), ("{{", "}}")].into_iter().any(encloses)
+        || text.strip_prefix('$').is_some_and(is_name)
+        || SECRET_STORES.iter().any(|scheme| text.starts_with(scheme))
+}
+
+/// Whether a value is empty, or is JSON with an empty member.
+fn has_gap(value: &[u8]) -> bool {
+    let has = |empty: &[u8]| value.windows(empty.len()).any(|part| part == empty);
+    match value.first() {
+        None => true,
+        Some(b'[' | b'{') => has(br#"":"""#) || has(br#"":null"#),
+        Some(_) => false,
+    }
 }
 
 fn has_lease(entry: &Entry) -> bool {

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use arc_swap::Guard;
 use tracing::Span;
 use vaylix_consensus::{Author, Committed, NODE_ITSELF, Payload, Proposal, ProposeError, RestoreSession};
+use vaylix_engine::FeatureLevel;
 use vaylix_engine::op::Op;
 use vaylix_engine::state::ApplyError;
 use vaylix_proto::{ErrorReply, Reply, Text, WriteId};
@@ -73,6 +74,16 @@ pub(crate) enum Draft<'a> {
     Restore(&'a RestoreSession),
 }
 
+impl Draft<'_> {
+    fn op(&self) -> Option<Op<'_>> {
+        match self {
+            Self::Propose(payload) | Self::Guarded(payload) => payload.op(),
+            // Its entries have their memory already. What is left is to remove the present keys.
+            Self::Restore(_) => Some(Op::Clear),
+        }
+    }
+}
+
 /// Why a write has no result.
 #[derive(Debug)]
 pub(crate) enum WriteError {
@@ -127,12 +138,16 @@ impl Gateway {
                 return Ok((value, Committed::unchanged(Reply::Bool(false), self.revision())));
             };
             let is_guarded = matches!(drafted, Draft::Guarded(_));
+            // From this level on, the state ends them itself.
+            let leaves_leases = self.feature_level() < FeatureLevel::ENDED_LEASES
+                && drafted.op().is_some_and(|op| self.leaves_etcd_leases(&Effects::of(&op)));
             let described = match (&drafted, &request) {
                 (Draft::Propose(payload) | Draft::Guarded(payload), Some(request))
                     if request.names_changes() || request.describes_changes() =>
                 {
                     Some(payload.clone())
                 }
+                (Draft::Propose(payload), _) if leaves_leases => Some(payload.clone()),
                 _ => None,
             };
             let committed = match self.propose(attempt, drafted, request.as_deref_mut()).await {
@@ -140,6 +155,14 @@ impl Gateway {
                 Ok(Committed { reply: Reply::Bool(false), .. }) if is_guarded => continue,
                 result => result?,
             };
+            // A transaction may have skipped its `CLEAR`.
+            let has_left = |op: Op<'_>| self.leaves_etcd_leases(&Effects::executed(&op, &committed));
+            if leaves_leases
+                && described.as_ref().and_then(Payload::op).is_none_or(has_left)
+                && let Err(error) = Box::pin(self.end_etcd_leases_before(committed.revision)).await
+            {
+                tracing::warn!(%error, "clients of etcd may not notice that they have lost their locks");
+            }
             if let Some((request, op)) = request.zip(described.as_ref().and_then(Payload::op)) {
                 request.name_executed(&Effects::executed(&op, &committed));
             }
@@ -166,12 +189,7 @@ impl Gateway {
         draft: Draft<'_>,
         mut request: Option<&mut RequestContext>,
     ) -> Result<Committed, WriteError> {
-        let op = match &draft {
-            Draft::Propose(payload) | Draft::Guarded(payload) => payload.op(),
-            // Its entries have their memory already. What is left is to remove the present keys.
-            Draft::Restore(_) => Some(Op::Clear),
-        };
-        let op = op.ok_or(WriteError::Failed(ProposeError::Failed(ApplyError::NotAStep)))?;
+        let op = draft.op().ok_or(WriteError::Failed(ProposeError::Failed(ApplyError::NotAStep)))?;
         let effects = Effects::of(&op);
         let needs =
             self.check_write(&effects, attempt.listener, attempt.identity.as_ref(), &attempt.policy)?;

@@ -1,5 +1,6 @@
 //! The rules for every write, on every listener. Each follows from the [effects](Effects) of the write.
 
+use vaylix_engine::FeatureLevel;
 use vaylix_engine::op::Op;
 use vaylix_proto::{Command, ErrorReply};
 
@@ -21,12 +22,14 @@ pub(crate) struct Needs {
     pub(crate) flag_check: bool,
     /// It ends a lease, whose keys may be audited.
     pub(crate) keys_of_lease: bool,
+    /// It may delete all keys, and the feature level leaves it to the leader to end the leases of etcd's API.
+    pub(crate) end_of_etcd_leases: bool,
 }
 
 impl Needs {
     /// Whether it reads the state before it is proposed, and so has to wait for the writes of its session.
     pub(crate) fn sees_earlier_writes(self) -> bool {
-        self.flag_check || self.keys_of_lease
+        self.flag_check || self.keys_of_lease || self.end_of_etcd_leases
     }
 }
 
@@ -55,8 +58,9 @@ impl Gateway {
         {
             return Err(self.memory_full());
         }
+        let end_of_etcd_leases = self.leaves_etcd_leases(effects);
         if prefixes.is_empty() {
-            return Ok(Needs::default());
+            return Ok(Needs { end_of_etcd_leases, ..Needs::default() });
         }
         validation::check_values(prefixes, effects, self.feature_level())?;
         let author = effects.iter().any(|effect| match effect.reach() {
@@ -65,7 +69,13 @@ impl Gateway {
             Reach::Prefix(prefix) => prefixes.records_under(prefix),
         });
         let flag_check = !validation::changed_sets(prefixes, effects).is_empty();
-        Ok(Needs { author, flag_check, keys_of_lease: false })
+        Ok(Needs { author, flag_check, keys_of_lease: false, end_of_etcd_leases })
+    }
+
+    /// Whether a write takes all keys away from the leases of etcd's API, and leaves those leases alive.
+    pub(super) fn leaves_etcd_leases(&self, effects: &Effects<'_>) -> bool {
+        effects.iter().any(|effect| matches!(effect, Effect::Clear | Effect::Restore))
+            && self.feature_level() < FeatureLevel::ENDED_LEASES
     }
 
     /// Charges a user for what a write takes of the memory reserve.

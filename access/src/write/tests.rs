@@ -222,7 +222,8 @@ impl Fixture {
     }
 
     async fn plan(&self, prefix: &str, entries: Vec<KeyWrite<'static>>) -> Result<(), ErrorReply> {
-        let source = PlanSource::Entries { entries, prunes: true, keeps_secrets: false };
+        let source =
+            PlanSource::Entries { entries, prunes: true, keeps_secrets: false, keeps_expiries: true };
         let request = PlanRequest {
             prefix: prefix.into(),
             source,

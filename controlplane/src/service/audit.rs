@@ -195,13 +195,14 @@ fn matches_filter(filter: &AuditFilter, event: &LoggedEvent) -> bool {
         })
     };
     let is_unknown = event.error_code.as_deref() == Some(Code::ReplicationAcknowledgementUnavailable.code());
-    let replaces_all = matches!(&*event.event_type, "clear" | "restore")
-        && !event.details.contains_key("validate_only")
-        && (event.status != "error" || is_unknown);
+    let has_all_keys =
+        matches!(&*event.event_type, "clear" | "restore" | "backup" | "backup_save" | "backup_download")
+            && !event.details.contains_key("validate_only")
+            && (event.status != "error" || is_unknown);
     let is_routine =
         matches!((&*event.event_type, &*event.status), ("auth" | "audit_read", "ok") | ("slow_command", _));
     (filter.user.is_empty() || is_about(&filter.user))
-        && (filter.key.is_empty() || replaces_all || event.details.iter().any(covers_key))
+        && (filter.key.is_empty() || has_all_keys || event.details.iter().any(covers_key))
         && is(&filter.event_type, &event.event_type)
         && event.event_type.contains(&filter.type_contains)
         && !(filter.without_routine && is_routine)

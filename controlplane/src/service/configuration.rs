@@ -98,7 +98,12 @@ fn plan_request(request: ApplyRequest) -> Result<PlanRequest> {
         }
         (None, None) => {
             let entries = entries.into_iter().enumerate().map(key_write).collect::<Result<_>>()?;
-            PlanSource::Entries { entries, prunes: prune, keeps_secrets: request.keep_secrets }
+            PlanSource::Entries {
+                entries,
+                prunes: prune,
+                keeps_secrets: request.keep_secrets,
+                keeps_expiries: !request.exact_expiries,
+            }
         }
     };
     Ok(PlanRequest {
@@ -210,7 +215,8 @@ fn change(record: &Record, values: &mut Values) -> HistoryChange {
         cause: record.cause.name().to_owned(),
         user: record.origin.user.to_string(),
         token_id: record.origin.token.to_string(),
-        message: record.origin.message.to_string(),
+        // Release 0.12 has stored messages as they came.
+        message: vaylix_proto::api_token::redact(&record.origin.message).into_owned(),
         before,
         after,
         secret,

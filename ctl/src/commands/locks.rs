@@ -91,6 +91,16 @@ pub(super) async fn break_lock(
     };
     let planning = session.client.call(Kind::READ, message.clone()).await?;
     let lock = planning.lock.clone().unwrap_or_default();
+    // A leader of release 0.12 would delete only the key, and its holder would not notice.
+    if let Some(lease) = &lock.lease
+        && !lease.of_etcd
+        && lock.key.ends_with(&format!("/{:x}", lease.id))
+    {
+        let id = lease.id;
+        return Err(Error::Local(format!(
+            "this is a lock of etcd's API, and its client would go on: end its lease with `vaylixctl lease end {id}`"
+        )));
+    }
     let what = lock_text(&lock);
     if only_plan {
         return session.show_plan(&planning, &what);

@@ -114,7 +114,10 @@ pub(crate) fn run(options: &Options) -> Result<(), Error> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let needs_login = !matches!(options.command, Command::Health);
     let (session, settings, login) = open_session(&options.global, ui, &runtime, needs_login)?;
-    runtime.block_on(dispatch(&options.command, session, &settings, login.as_ref()))
+    let outcome = runtime.block_on(dispatch(&options.command, session, &settings, login.as_ref()));
+    // After a signal, a question may still wait for its answer.
+    runtime.shutdown_background();
+    outcome
 }
 
 /// Finds the cluster and the login that the options name. It may ask for a password.

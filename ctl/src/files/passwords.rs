@@ -1,12 +1,14 @@
 //! The usual names of secrets, and how passwords are told from other values.
 
 /// How the usual names of secrets end, in lower case. `?` is any character.
-const USUAL_ENDINGS: [&str; 19] = [
+const USUAL_ENDINGS: [&str; 21] = [
     "password",
+    "passwords",
     "passwd",
     "passphrase",
     "pwd",
     "secret",
+    "secrets",
     "token",
     "credentials",
     "apikey",
@@ -24,18 +26,22 @@ const USUAL_ENDINGS: [&str; 19] = [
 ];
 
 /// These get no pattern, because a prefix has at most 32, and needs some of its own.
-const RARE_ENDINGS: [&str; 3] = ["requirepass", "accountkey", "master?key"];
+const RARE_ENDINGS: [&str; 5] = ["requirepass", "accountkey", "master?key", "api?keys", "password.txt"];
 
 /// This name of secrets counts only as a whole word: `mail/pass` is one, and `compass` is not.
 const USUAL_WORD: &str = "pass";
 
 /// How the names of maps end that hold only secrets.
-const USUAL_FOLDERS: [&str; 3] = ["secrets/", "credentials/", "passwords/"];
+const USUAL_FOLDERS: [&str; 3] = ["secrets", "credentials", "passwords"];
 
-/// The patterns of `--usual-secrets`.
-pub(crate) fn usual_patterns() -> impl Iterator<Item = String> {
+/// The usual separators of names.
+const SEPARATORS: [char; 4] = ['/', '.', ':', '_'];
+
+/// The patterns of `--usual-secrets`. The last character of the prefix tells its separator.
+pub(crate) fn usual_patterns(prefix: &str) -> impl Iterator<Item = String> {
+    let separator = prefix.chars().next_back().filter(|last| SEPARATORS.contains(last)).unwrap_or('/');
     let words = ["", "*_", "*/", "*."].map(|start| format!("{start}{USUAL_WORD}"));
-    let folders = USUAL_FOLDERS.map(|folder| format!("*{folder}*"));
+    let folders = USUAL_FOLDERS.map(|folder| format!("*{folder}{separator}*"));
     USUAL_ENDINGS.iter().map(|ending| format!("*{ending}")).chain(words).chain(folders)
 }
 
@@ -45,7 +51,9 @@ pub(crate) fn looks_like_password(key: &str, value: &str) -> bool {
     }
     let lowered = key.to_ascii_lowercase();
     is_usual_name(key.as_bytes())
-        || USUAL_FOLDERS.iter().any(|folder| lowered.contains(folder))
+        || USUAL_FOLDERS
+            .iter()
+            .any(|folder| lowered.split(folder).skip(1).any(|rest| rest.starts_with(SEPARATORS)))
         || vaylix_settings::names_in_json(value.as_bytes()).any(is_usual_name)
         || value.contains("PRIVATE KEY-----")
         || has_address_with_password(value)

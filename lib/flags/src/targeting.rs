@@ -86,6 +86,10 @@ impl Condition {
             Test::Equals(value) if value.is_boolean() || value.as_f64() == Some(0.0) || value == "" => {
                 json!({ "===": [property, value] })
             }
+            // Providers compare numbers as floats, which have no room for such an id.
+            Test::Equals(value) if value.as_u64().is_some_and(|id| id >= 1 << f64::MANTISSA_DIGITS) => {
+                json!({ "==": [property, value.to_string()] })
+            }
             Test::Equals(value) if is_scalar(value) => json!({ "==": [property, value] }),
             Test::OneOf(values) if !values.is_empty() && values.iter().all(is_scalar) => {
                 json!({ "in": [property, values] })

@@ -380,6 +380,10 @@ fn a_flag_is_paused_in_a_full_set_and_at_a_full_quota() {
     change(&server, "DELETE", "/v1/keys/f/0", Value::Null);
     change(&server, "POST", "/v1/flags/resume", flag.clone());
     change(&server, "POST", "/v1/quotas", json!({ "prefix": "f/new/", "quotaBytes": 1 }));
+    change(&server, "POST", "/v1/flags/pause", flag.clone());
+    // However far the prefix is beyond its quota.
+    change(&server, "POST", "/v1/flags/resume", flag.clone());
+    change(&server, "POST", "/v1/quotas", json!({ "prefix": "f/", "quotaBytes": 1 }));
     change(&server, "POST", "/v1/flags/pause", flag);
     assert_eq!(put("new/checkout", 1000).1["code"], "SRV-013");
     assert_eq!(put("new/other", 0).1["code"], "SRV-013");

@@ -425,6 +425,14 @@ fn at_a_terminal_the_plan_has_colours_and_history_is_offered_once() {
 }
 
 #[test]
+fn ctrl_c_at_the_question_of_a_restore_leaves_no_upload_on_the_node() {
+    let desk = Desk::new();
+    desk.run("backup save all.json").ok();
+    assert!(desk.at_terminal("backup restore --file all.json", &["\x03"]).contains("interrupted"));
+    assert!(!desk.run("backup list").ok().contains("vaylixctl-"));
+}
+
+#[test]
 fn the_history_says_that_a_revision_was_too_large_for_it() {
     let desk = Desk::new();
     let pairs =

@@ -81,6 +81,7 @@ fn off_and_on_again_needs_a_confirmation_to_end_a_rollout() {
     for (off, advice) in [("flag pause f", "flag resume"), ("flag off f", "key undo")] {
         run(&at, off);
         assert!(ctl(&at, &["flag", "on", "f"]).failed(2, "use --yes").contains(advice));
+        run(&at, "flag resume f");
     }
     // Scripts may end a rollout, and switch a flag that has none.
     for line in ["flag on f --yes", "flag off f", "flag on f", "flag rollout f 30", "flag on f", "flag on f"]

@@ -94,6 +94,19 @@ fn an_export_without_secrets_and_its_apply_change_no_secret() {
 }
 
 #[test]
+fn an_apply_without_secrets_keeps_the_passwords_inside_of_a_list() {
+    let desk = Desk::managed();
+    desk.apply("pools: [{host: db1, password: hunter2}]\n");
+    for rest in [", password: '${PW}'", ", password: 'a-{{ pw }}'", ", password: ''", ", password: null", ""]
+    {
+        desk.write("git.yaml", &format!("pools: [{{host: db1{rest}}}]\n"));
+        desk.run("key apply git.yaml --prefix shop/ --prune --skip-secrets --yes")
+            .failed(0, "stay as they are");
+        assert!(desk.run("key get shop/pools --raw").ok().contains("hunter2"), "{rest}");
+    }
+}
+
+#[test]
 fn a_wrong_file_or_profile_changes_nothing() {
     let desk = Desk::new();
     for (file, text, reason) in [
@@ -125,6 +138,11 @@ fn a_plan_names_a_key_that_will_expire_and_keeps_one_that_was_renewed() {
     desk.write("old.json", &format!(r#"{{{head},"entries":{entries}}}"#));
     desk.run("key apply old.json --format backup --strip shop/ --prefix shop/ --prune --yes").ok();
     assert_eq!(desk.run("key get shop/a --raw").ok().trim(), "1");
+    // A backup says that a key had no expiry.
+    desk.run("key expire shop/b 1h").ok();
+    let restore = "key apply old.json --format backup --strip shop/ --prefix shop/ --yes";
+    assert!(desk.run(restore).ok().contains("1 changed"));
+    assert!(desk.run(restore).ok().contains("nothing to change"));
 }
 
 #[test]
@@ -144,4 +162,76 @@ fn the_flags_of_several_files_keep_their_shared_rules() {
     desk.run("key apply a.json b.json c.json --format flagd --prefix f/ --plan")
         .failed(0, "shared rule staff");
     desk.run("prefix set f/ --no-flags").failed(0, "no longer get the flag set shop");
+}
+
+#[test]
+fn no_unreviewed_plan_ends_a_pause() {
+    let desk = Desk::new();
+    for line in ["prefix set f/ --flags shop", "flag create other", "flag create k", "flag rollout k 50"] {
+        desk.run(line).ok();
+    }
+    let before: serde_json::Value = serde_json::from_str(&desk.run("key list --json").ok()).unwrap();
+    desk.run("flag pause k").ok();
+    let flag = r#""state":"ENABLED","variants":{"on":true,"off":false},"defaultVariant":"off""#;
+    desk.write("lacking.json", &format!(r#"{{"flags":{{"other":{{{flag}}}}}}}"#));
+    desk.write(
+        "on.json",
+        &format!(r#"{{"flags":{{"k":{{{flag},"targeting":{{"if":[true,"on","off"]}}}}}}}}"#),
+    );
+    let rollback = format!("key rollback --to {}", before["revision"].to_string().trim_matches('"'));
+    for line in
+        [&rollback, "key apply lacking.json --format flagd --prune", "key apply on.json --format flagd"]
+    {
+        desk.run(&format!("{line} --prefix f/ --yes")).failed(1, "SRV-108");
+    }
+    assert!(desk.run("flag off k --yes").ok().contains("paused at off"));
+}
+
+#[test]
+fn a_flag_that_was_switched_off_needs_a_confirmation_also_after_other_edits() {
+    let desk = Desk::new();
+    for line in
+        ["prefix set f/ --flags shop", "flag create k", "flag rollout k 5", "flag off k", "flag describe k a"]
+    {
+        desk.run(line).ok();
+    }
+    desk.run("flag on k").failed(2, "only some users had f/k");
+    desk.run("flag rule add k org --equals 1234567890123456789").ok();
+    assert!(desk.run("key get f/k --raw").ok().contains(r#""1234567890123456789""#));
+}
+
+#[test]
+fn a_placeholder_never_becomes_a_secret() {
+    let desk = Desk::managed();
+    let apply = |text: &str| {
+        desk.write("git.yaml", &format!("pool: 1\npassword: '{text}'\n"));
+        desk.run("key apply git.yaml --prefix shop/ --prune --skip-secrets --yes")
+    };
+    apply("${PW}").failed(0, "are not created");
+    assert!(!desk.run("key list").ok().contains("password"));
+    apply("pa$$word").ok();
+    for text in ["$PW", "${PW:changeme}", "${env:PW}", "${{ secrets.PW }}", "op://shop/db/password"] {
+        apply(text).failed(0, "stay as they are");
+        assert_eq!(desk.run("key get shop/password --raw").ok().trim(), "pa$$word", "{text}");
+    }
+}
+
+#[test]
+fn an_export_neither_copies_the_secrets_of_other_documents_nor_decrypts_a_file() {
+    let desk = Desk::managed();
+    desk.apply("host: a\npassword: dev\n");
+    desk.write("both.yaml", "host: a\npassword: dev\n---\nhost: b\npassword: hunter2\n");
+    desk.run("key export --prefix shop/ --skip-secrets --like both.yaml --document 1")
+        .failed(2, "another document");
+    desk.write("sops.yaml", "password: ENC[a]\nsops:\n  mac: ENC[b]\n");
+    desk.run("key export --prefix shop/ --to sops.yaml --replace --reveal").failed(2, "sops");
+}
+
+#[test]
+fn the_usual_secrets_follow_the_separator_of_the_prefix() {
+    let desk = Desk::new();
+    desk.run("prefix set shop. --usual-secrets").ok();
+    desk.write("a.yaml", "host: a\nsecrets:\n  stripe: hunter2\npasswords: [hunter2]\n");
+    let said = format!("{:?}", desk.run("key apply a.yaml --prefix shop. --separator . --yes"));
+    assert!(!said.contains("hunter2") && !desk.run("key list --values").ok().contains("hunter2"), "{said}");
 }

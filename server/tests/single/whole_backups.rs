@@ -522,8 +522,17 @@ fn a_local_file_is_restored_only_if_it_is_plain_and_matches_its_manifest() {
     let manifest = server.data_dir().join("backups/all.json.manifest.json");
     fs::copy(manifest, format!("{file}.manifest.json")).unwrap();
     let restore = format!("backup restore --file {file} --yes");
-    run(&at, &restore).failed(1, "SRV-029");
-    run_all(&at, &[&format!("backup save {file} --replace"), &restore]);
+    for line in [
+        &restore,
+        &format!("backup upload {file} up.json"),
+        &format!("key apply {file} --format backup --yes"),
+    ] {
+        run(&at, line).failed(1, "SRV-029");
+    }
+    fs::copy(&file, server.data_dir().join("backups/all.json")).unwrap();
+    run(&at, &format!("backup download all.json {file} --replace")).failed(1, "SRV-029");
+    run_all(&at, &[&format!("backup save {file} --replace"), "key put later 1"]);
+    run(&at, &restore).failed(0, "that deletes 1 key that it lacks");
     fs::write(&file, [0x1f, 0x8b, 8, 0]).unwrap();
     run(&at, &restore).failed(1, "is compressed");
 }

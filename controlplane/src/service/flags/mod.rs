@@ -76,8 +76,13 @@ pub(crate) async fn switch(auth: RequestAuth, request: SwitchFlagRequest) -> Res
     let SwitchFlagRequest { set, name, variant, expected_revision, message } = request;
     let mut caller = auth.identify().await?;
     caller.set_message(&message)?;
-    let (flag, changed) =
-        change(&mut caller, &set, &name, expected_revision, |flag| flag.switch(&variant)).await?;
+    let edit = |flag: &mut Flag| {
+        // The pause keeps the files of a pipeline from turning the flag on again.
+        let stays_paused = flag.paused_variant() == Some(&variant);
+        flag.switch(&variant)?;
+        if stays_paused { flag.pause(&variant) } else { Ok(()) }
+    };
+    let (flag, changed) = change(&mut caller, &set, &name, expected_revision, edit).await?;
     Ok(SwitchFlagResponse { header: header(&caller), flag: Some(flag), changed })
 }
 

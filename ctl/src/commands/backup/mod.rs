@@ -19,6 +19,7 @@ use super::maintenance::node;
 use super::{STANDARD_STREAM, Session, open};
 use crate::connection::{Client, Kind};
 use crate::error::{Effect, Error, file_error};
+use crate::interruption;
 use crate::options::{BackupContent, BackupVerb};
 use crate::output::{Progress, Ui, can_ask, print_status, write};
 use crate::render::table::{fields, table};
@@ -93,6 +94,7 @@ pub(super) async fn run(mut session: Session, verb: &BackupVerb) -> Result<(), E
         }
         BackupVerb::Download { name, file, replace } => download(session, name, file, *replace).await,
         BackupVerb::Upload { file, name } => {
+            check_manifest(file)?;
             confirm_replacement(&mut session, name).await?;
             let answer = upload(&mut session.client, local(file)?, name).await?;
             session.ui.show(&answer, &summary(&on_node(name, answer.header.as_ref()), answer.backup.as_ref()))
@@ -200,6 +202,14 @@ fn check_file(file: &Path) -> Result<(Checked, String), Error> {
     Ok((checked, note))
 }
 
+/// Refuses a file that differs from the manifest beside it.
+pub(super) fn check_manifest(file: &Path) -> Result<(), Error> {
+    if file.is_file() && manifest_of(file).exists() {
+        check_file(file)?;
+    }
+    Ok(())
+}
+
 fn manifest_of(file: &Path) -> PathBuf {
     file.with_added_extension("manifest.json")
 }
@@ -291,16 +301,19 @@ async fn list(mut session: Session) -> Result<(), Error> {
 
 async fn restore_file(mut session: Session, file: &Path, message: RestoreBackupRequest) -> Result<(), Error> {
     let (name, done) = (message.name.clone(), if message.validate_only { "checked" } else { "restored" });
-    if file.is_file() && manifest_of(file).exists() {
-        check_file(file)?;
-    }
+    check_manifest(file)?;
     if file.is_file()
         && std::fs::File::open(file).is_ok_and(|file| vaylix_etcd_snapshot::Snapshot::open(file).is_ok())
     {
         return Err(Error::file(file, "it is a snapshot of etcd: use `vaylixctl import etcd --snapshot`"));
     }
     upload(&mut session.client, local(file)?, &name).await?;
-    let restored = restore(&mut session, &file.display().to_string(), message).await;
+    let interrupted = interruption::catch()?;
+    let label = file.display().to_string();
+    let restored = tokio::select! {
+        restored = restore(&mut session, &label, message) => restored,
+        () = interrupted => Err(Error::Local("interrupted; a restore that you have confirmed may still happen".to_owned())),
+    };
     // The uploaded file is deleted, unless the outcome is unknown. An error of the restore is reported first.
     let deleted = match &restored {
         Err(Error::OutcomeUnknown(_)) => Ok(()),
@@ -318,7 +331,8 @@ fn entries(count: u64) -> String {
 
 /// Shows what would be restored, asks for a confirmation, and restores. `label` names the backup.
 async fn restore(session: &mut Session, label: &str, message: RestoreBackupRequest) -> Result<(), Error> {
-    let planning = RestoreBackupRequest { validate_only: true, ..message.clone() };
+    let details = session.ui.is_table();
+    let planning = RestoreBackupRequest { validate_only: true, details, ..message.clone() };
     let plan = session.client.call(Kind::LONG_READ, planning).await?;
     // An earlier release ignores the option.
     if message.with_users && plan.access.is_none() {
@@ -354,7 +368,7 @@ async fn warn_of_lasting_leases(session: &mut Session) -> Result<(), Error> {
         .is_some_and(|upgrade| upgrade.feature_level == LASTING_LEASES_LEVEL)
     {
         print_status(
-            "warning: until the upgrade is finalized, clients of etcd do not notice that a restore takes their locks: \
+            "warning: while a node of release 0.12 leads, clients of etcd do not notice that a restore takes their locks: \
              stop them first",
         )?;
     }
@@ -366,8 +380,15 @@ fn plan_text(plan: &RestoreBackupResponse, label: &str, with_users: bool) -> Str
         0 => String::new(),
         count => format!("\nthat deletes {} with a lease, such as locks", keys(count)),
     };
+    let lacking = match plan.deleted_key_count {
+        None | Some(0) => String::new(),
+        Some(count) => format!(
+            "\nthat deletes {} that it lacks; `key apply --format backup` restores only one prefix",
+            keys(count)
+        ),
+    };
     let keys = format!(
-        "all keys of the cluster are replaced by the {} of {label}{leased}",
+        "all keys of the cluster are replaced by the {} of {label}{lacking}{leased}",
         entries(plan.entry_count)
     );
     let Some(access) = plan.access.map(access_text) else {
@@ -428,14 +449,27 @@ fn prefixes_text(plan: Option<&PrefixRestore>, is_wanted: bool) -> String {
 async fn download(mut session: Session, name: &str, file: &Path, replaces: bool) -> Result<(), Error> {
     if file == Path::new(STANDARD_STREAM) {
         let answer = receive(&mut session, name, file, to_output).await?;
+        check_downloaded(&mut session, name).await?;
         return Ok(print_status(&format!("{} to standard output", bytes(answer.size_bytes)))?);
     }
     let draft = Draft::begin(file, replaces)?;
     let answer =
         receive(&mut session, name, file, |chunk| draft.content().write_all(chunk).map_err(file_error(file)))
             .await?;
+    // A damaged backup must not replace a good one.
+    check_downloaded(&mut session, name).await?;
     draft.publish()?;
     session.ui.show(&answer, &format!("{} in {}", bytes(answer.size_bytes), file.display()))
+}
+
+/// Refuses a backup that differs from its manifest on the node. The download has no manifest that would show it.
+async fn check_downloaded(session: &mut Session, name: &str) -> Result<(), Error> {
+    let verified = session.client.call(Kind::LONG_READ, VerifyBackupRequest { name: name.to_owned() }).await;
+    match unless_denied(verified) {
+        Err(error) if error.is(Code::BackupVerificationFailure) => Err(error),
+        Err(error) => Ok(print_status(&format!("warning: the node has not verified the backup: {error}"))?),
+        Ok(_) => Ok(()),
+    }
 }
 
 /// Writes a part of a backup to standard output. A reader that has gone has no backup, so that is a failure.

@@ -58,7 +58,7 @@ async fn set_only_quota(
 async fn set(mut session: Session, settings: &PrefixSettings) -> Result<(), Error> {
     let mut add_secrets = settings.secret.clone();
     if settings.usual_secrets {
-        add_secrets.extend(usual_patterns());
+        add_secrets.extend(usual_patterns(&settings.prefix));
     }
     let request = SetPrefixRequest {
         prefix: settings.prefix.clone(),

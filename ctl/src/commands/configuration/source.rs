@@ -6,7 +6,7 @@ use vaylix_admin_proto::v1::*;
 
 use super::options::{Pruning, Shown};
 use super::prefixes::{self, lacks_separator};
-use crate::commands::{Session, key_name};
+use crate::commands::{Session, backup, key_name};
 use crate::connection::Kind;
 use crate::error::Error;
 use crate::files::{self, Format, Reading};
@@ -46,6 +46,9 @@ impl Source {
             return Err(Error::usage("standard input cannot have both the password and a file"));
         }
         let input = files::read(paths, prefix, reading)?;
+        if input.formats.contains(&Format::Backup) {
+            paths.iter().try_for_each(|path| backup::check_manifest(path))?;
+        }
         for warning in &input.warnings {
             print_status(&format!("warning: {warning}"))?;
         }
@@ -106,6 +109,7 @@ impl Source {
             entries: entries.collect(),
             prune: pruning.prune,
             keep_secrets: pruning.skip_secrets,
+            exact_expiries: input.formats.iter().all(|format| *format == Format::Backup),
             ..Default::default()
         };
         Ok(Self { request, has_flags: input.formats.contains(&Format::Flagd), origin })

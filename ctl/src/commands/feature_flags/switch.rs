@@ -10,6 +10,9 @@ use crate::error::Error;
 use crate::output::{can_ask, print_status};
 use crate::render::escaped;
 
+/// So many edits, such as new descriptions, may follow a switch that is still found.
+const LATER_EDITS_MAX: usize = 16;
+
 /// What a switch does that its user may not expect.
 struct Surprise {
     effect: String,
@@ -44,12 +47,15 @@ pub(super) async fn switch(mut session: Session, change: &Change, variant: &str)
 
 async fn surprise(session: &mut Session, flag: &FlagSummary, variant: &str) -> Option<Surprise> {
     let loss = || format!("{} loses its targeting ({})", flag.key, gives(flag));
-    let (effect, stops_scripts) = if !flag.paused_variant.is_empty() {
+    let (effect, stops_scripts) = if flag.paused_variant == variant {
+        (format!("{}; it is paused, and needs no switch", loss()), variant != "off")
+    } else if !flag.paused_variant.is_empty() {
         (format!("{}; `flag resume` instead of this command keeps it", loss()), variant != "off")
     } else if flag.has_rules || !flag.rollout.is_empty() {
         (format!("{}; `flag pause` instead of this command keeps it", loss()), false)
-    } else if variant != "off" && was_switched_off(session, flag).await {
-        let revision = flag.modified_revision;
+    } else if variant != "off"
+        && let Some(revision) = switched_off_at(session, flag).await
+    {
         let past = format!("only some users had {} before it was switched off", flag.key);
         (format!("{past}; `key undo {revision}` returns to that"), true)
     } else {
@@ -58,20 +64,29 @@ async fn surprise(session: &mut Session, flag: &FlagSummary, variant: &str) -> O
     Some(Surprise { effect: escaped(&effect), stops_scripts })
 }
 
-/// Whether the last change of a flag without targeting has switched it off, and has removed targeting. False if the
+/// The revision that has switched a flag off and has removed its targeting, unless it was switched since. None if the
 /// history does not tell.
-async fn was_switched_off(session: &mut Session, flag: &FlagSummary) -> bool {
-    let Some(at_revision @ 1..) = flag.modified_revision.checked_sub(1) else { return false };
-    let request = ListKeysRequest {
-        prefix: flag.key.clone(),
-        page: Some(PageRequest { size: 1, token: String::new() }),
-        values: true,
-        at_revision: Some(at_revision),
-        ..Default::default()
-    };
-    let keys = session.client.call(Kind::READ, request).await.map(|answer| answer.keys).unwrap_or_default();
-    let value = keys.into_iter().find(|found| found.key == flag.key).and_then(|found| found.value);
-    let earlier: Value = value.and_then(|value| serde_json::from_slice(&value).ok()).unwrap_or_default();
-    let is_off = flag.default_variant == "off" || earlier["variants"][&flag.default_variant] == false;
-    is_off && earlier["targeting"].as_object().is_some_and(|targeting| !targeting.is_empty())
+async fn switched_off_at(session: &mut Session, flag: &FlagSummary) -> Option<u64> {
+    let mut revision = flag.modified_revision;
+    for _ in 0..LATER_EDITS_MAX {
+        let request = ListKeysRequest {
+            prefix: flag.key.clone(),
+            page: Some(PageRequest { size: 1, token: String::new() }),
+            values: true,
+            at_revision: Some(revision.checked_sub(1).filter(|before| *before > 0)?),
+            ..Default::default()
+        };
+        let keys = session.client.call(Kind::READ, request).await.ok()?.keys;
+        let found = keys.into_iter().find(|found| found.key == flag.key)?;
+        let earlier: Value = serde_json::from_slice(&found.value?).ok()?;
+        if earlier["targeting"].as_object().is_some_and(|targeting| !targeting.is_empty()) {
+            let is_off = flag.default_variant == "off" || earlier["variants"][&flag.default_variant] == false;
+            return is_off.then_some(revision);
+        }
+        if earlier["defaultVariant"] != *flag.default_variant {
+            return None;
+        }
+        revision = found.modified_revision;
+    }
+    None
 }

@@ -87,6 +87,12 @@ impl Etcd {
         answer.map_err(|status| self.error(&status))
     }
 
+    /// Whether the server is Vaylix. It names itself when it refuses a call that etcd lacks too.
+    pub(super) async fn is_vaylix(&mut self) -> bool {
+        let answer = self.send_encoded("/etcdserverpb.Maintenance/Product", Bytes::new()).await;
+        answer.is_err_and(|status| status.message().starts_with("vaylix: "))
+    }
+
     async fn log_in(&mut self) -> Result<(), Error> {
         self.token = None;
         let Some(login) = self.login.clone() else { return Ok(()) };

@@ -27,6 +27,7 @@ use super::access::unless_denied;
 use super::backup::{counted, temporary_name, upload};
 use crate::connection::{self, Kind};
 use crate::error::{Error, file_error};
+use crate::interruption;
 use crate::options::EtcdImport;
 use crate::output::print_status;
 use crate::password;
@@ -86,6 +87,12 @@ pub(super) async fn run(
     let mut backup = tempfile::tempfile().map_err(file_error(&std::env::temp_dir()))?;
     let (mut report, leased, running) = match (etcd, &import.snapshot) {
         (Some(mut etcd), _) => {
+            if etcd.is_vaylix().await {
+                print_status(
+                    "warning: the source is Vaylix, and etcd's API shows no expiries, so its keys would never expire: \
+                     import a snapshot of it with --snapshot, or restore a backup",
+                )?;
+            }
             let (mut report, leased, extent) =
                 source::read(&mut etcd, &import.prefix, limits, &mut backup).await?;
             report.source_changed = extent.has_changed(&mut etcd).await?;
@@ -119,16 +126,21 @@ pub(super) async fn run(
     session.confirm(&plan, "Import").await?;
 
     let (writer, mut traces) = (Writer { leased: &leased, owners: &owners, connections }, Traces::default());
+    let interrupted = interruption::catch()?;
     let written = tokio::select! {
         written = write(&mut session, login, backup, writer, &mut traces) => written,
-        _ = tokio::signal::ctrl_c() => Err(Error::Local("interrupted".to_owned())),
+        () = interrupted => Err(Error::Local("interrupted".to_owned())),
     };
-    if written.is_err() && traces.may_have_keys {
-        print_status(
-            "the import is incomplete: run `vaylix-client clear`, and import again. If space was short, first raise --memory-limit-bytes, or the quota that `vaylixctl usage` shows as full",
-        )?;
-    }
+    let is_incomplete = written.is_err() && traces.may_have_keys;
+    // First: after the end of its terminal, the program cannot print.
     clean_up(&mut session, traces).await?;
+    if is_incomplete {
+        print_status(&format!(
+            "the import is incomplete: run {}, and import again. If space was short, first raise \
+             --memory-limit-bytes, or the quota that `vaylixctl usage` shows as full",
+            clear_command(&session)
+        ))?;
+    }
     written?;
     report.done = true;
     warn_of_earlier_revision(&mut session, &report).await?;
@@ -362,11 +374,20 @@ async fn check_empty(session: &mut Session) -> Result<(), Error> {
     match session.client.call(Kind::READ, counting).await?.count {
         Some(0) => Ok(()),
         Some(count) => Err(Error::Local(format!(
-            "the cluster at {} has {}, and an import needs one without any; `vaylix-client clear` deletes all keys",
+            "the cluster at {} has {}, and an import needs one without any; {} deletes all keys",
             session.cluster(),
-            counted(count, "key")
+            counted(count, "key"),
+            clear_command(session)
         ))),
         None => Err(Error::Local("the leader runs an earlier release".to_owned())),
+    }
+}
+
+/// `vaylix-client` knows nothing of the current context, and would clear the server of this machine.
+fn clear_command(session: &Session) -> String {
+    match &session.context {
+        Some(name) => format!("`vaylix-client --context {name} clear`"),
+        None => "`vaylix-client clear` with the --host and --port of that cluster".to_owned(),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufWriter, Write};
+use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -77,6 +78,8 @@ pub(super) struct Extent {
     count: u64,
     /// How many of the keys each lease had.
     keys_by_lease: BTreeMap<i64, u64>,
+    /// The earliest time at which each lease could expire. A client has revoked one that ends before that.
+    deadlines: BTreeMap<i64, Instant>,
 }
 
 /// The prefixes in order, without those under another one. Without any, the empty one.
@@ -155,12 +158,16 @@ pub(super) async fn read(
         ids.extend(etcd.call(LeaseLeasesRequest {}).await?.leases.iter().map(|lease| lease.id));
     }
     let mut ttls = BTreeMap::new();
+    let mut deadlines = BTreeMap::new();
     for id in ids {
+        let asked_at = Instant::now();
         let lease = etcd.call(LeaseTimeToLiveRequest { id, keys: false }).await?;
+        let left = u64::try_from(lease.ttl).ok().map(Duration::from_secs);
+        deadlines.extend(left.and_then(|left| asked_at.checked_add(left)).map(|deadline| (id, deadline)));
         ttls.extend((lease.ttl >= 0).then_some((id, lease.granted_ttl)));
     }
     let (report, leased) = sorter.end(revision, ttls)?;
-    Ok((report, leased, Extent { ranges, revision, count: total, keys_by_lease }))
+    Ok((report, leased, Extent { ranges, revision, count: total, keys_by_lease, deadlines }))
 }
 
 pub(super) fn warn_of_corruption() -> io::Result<()> {
@@ -239,7 +246,7 @@ impl<W: Write> Sorter<W> {
 }
 
 impl Extent {
-    /// Whether a key was written or deleted since, other than by the end of its lease.
+    /// Whether a key was written or deleted since, other than by the expiry of its lease.
     pub(super) async fn has_changed(&self, etcd: &mut Etcd) -> Result<bool, Error> {
         let mut count = 0;
         for range in &self.ranges {
@@ -259,7 +266,10 @@ impl Extent {
             count += present.count.unsigned_abs();
         }
         for (&id, keys) in &self.keys_by_lease {
-            if count < self.count && etcd.call(LeaseTimeToLiveRequest { id, keys: false }).await?.ttl < 0 {
+            if count < self.count
+                && self.deadlines.get(&id).is_none_or(|deadline| *deadline <= Instant::now())
+                && etcd.call(LeaseTimeToLiveRequest { id, keys: false }).await?.ttl < 0
+            {
                 count += keys;
             }
         }

@@ -45,7 +45,7 @@ pub(super) struct Model {
 /// Why a file is no model.
 pub(super) enum Unusable {
     Unreadable(String),
-    /// The options do not tell which documents have the keys. To write it anew would lose the others.
+    /// To write it anew would lose something: its encryption, or documents that the options do not choose.
     Documents(String),
 }
 
@@ -67,6 +67,11 @@ impl Model {
     ) -> Result<Option<Self>, Unusable> {
         let content = read_bytes(path).map_err(Unusable::Unreadable)?;
         let mut text = format.decode(&content).map_err(Unusable::Unreadable)?;
+        if text.contains("sops") && text.contains("ENC[") {
+            let problem =
+                "sops has encrypted this file, and the export would be plain text: export to another one";
+            return Err(Unusable::Documents(problem.to_owned()));
+        }
         let mut documents = Vec::new();
         if !text.trim().is_empty() {
             documents = format.parse(&text).map_err(Unusable::Unreadable)?;
@@ -116,6 +121,14 @@ impl Model {
     ) -> Result<Vec<u8>, String> {
         warnings.extend_from_slice(&self.chosen.warnings);
         let revisions = self.revisions(values, secrets, separator, warnings)?;
+        if !self.is_replaced
+            && let Some(name) = self.secret_of_other_document(secrets, separator)
+        {
+            return Err(format!(
+                "another document of the file has a value for the secret {name}, and the export would copy it: \
+                 export into that file with --replace"
+            ));
+        }
         if revisions.iter().all(|revision| *revision.old == revision.new) {
             return Ok(self.content.clone());
         }
@@ -139,6 +152,20 @@ impl Model {
         let text =
             edited.ok_or("the values cannot be written in the layout of that file: export to a new one")?;
         Ok(Encoding::of(&self.content, self.format).encode(&text))
+    }
+
+    /// One of these secrets for which a document has a value that is not written anew.
+    fn secret_of_other_document<'s>(&self, secrets: &'s [String], separator: &str) -> Option<&'s String> {
+        let documents = self.format.parse(&self.text).ok()?;
+        let is_written = |index: usize| self.chosen.parts.iter().any(|part| part.index == index);
+        let others = documents.iter().enumerate().filter(|(index, _)| !is_written(*index));
+        others.filter_map(|(_, document)| document.root.as_ref().ok()).find_map(|root| {
+            let places = places(root, separator);
+            let has_value = |name: &&String| {
+                places.get(*name).is_some_and(|place| !place.node.text().is_some_and(is_placeholder))
+            };
+            secrets.iter().find(has_value)
+        })
     }
 
     /// A value goes to the last written document that has its name, and any other to the last of all.
