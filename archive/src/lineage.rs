@@ -24,7 +24,7 @@ pub(crate) struct Life {
     pub(crate) origin: Option<RestoredFrom>,
     began_ms: u64,
     /// The last change in its log.
-    changed_ms: u64,
+    pub(crate) changed_ms: u64,
     pub(crate) last_ms: u64,
 }
 

@@ -149,7 +149,17 @@ fn require_no_successor(own: &Archive, restored: &Folder) -> Result<()> {
     let folders = own.folders()?;
     // By its content: two texts can name one location.
     let is_same_location = folders.iter().any(|folder| folder.cluster == restored.cluster);
+    // The copy is read last, so that a cluster that still archives is not ahead of itself.
+    let own_changed_ms = if is_same_location { own.folder(restored.cluster).life()?.changed_ms } else { 0 };
     let life = restored.life()?;
+    if own_changed_ms > life.last_ms {
+        let location = &own.location;
+        return Err(Error::Refused(format!(
+            "{location} has later writes of the cluster {}: rebuild with --restore-from {location}, or go on with \
+             --archive-shared",
+            restored.cluster
+        )));
+    }
     for folder in folders.iter().filter(|folder| folder.cluster != restored.cluster) {
         // A cluster from `pitr restore` names no origin, and a rehearsal names one.
         let other = folder.life()?;

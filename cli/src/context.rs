@@ -17,14 +17,16 @@ pub(crate) fn read(name: &str, get: impl Fn(&str) -> Option<String>) -> Result<C
     file.named(name).cloned().map_err(Error::Configuration)
 }
 
-/// The name of the current context of `vaylixctl`, if that leads to another server than the default one at `port`. A
+/// The name of the current context of `vaylixctl`, if that leads to another server than this one. A
 /// file that cannot be read is the matter of `vaylixctl`.
-pub(crate) fn current_elsewhere(port: u16, get: impl Fn(&str) -> Option<String>) -> Option<String> {
+pub(crate) fn current_elsewhere(server: &Endpoint, get: impl Fn(&str) -> Option<String>) -> Option<String> {
     let file = Contexts::read(&vaylix_settings::user_file(get, Contexts::FILE)?).ok()?;
     let name = file.current.as_ref()?;
     let is_here = |endpoint: &String| {
-        vaylix_settings::Address::parse(endpoint)
-            .is_ok_and(|at| at.is_loopback() && port.checked_add(1) == Some(at.port.unwrap_or(CONTROL_PORT)))
+        vaylix_settings::Address::parse(endpoint).is_ok_and(|at| {
+            (at.is_loopback() || at.host == server.host)
+                && server.port.checked_add(1) == Some(at.port.unwrap_or(CONTROL_PORT))
+        })
     };
     let endpoints = &file.named(name).ok()?.endpoints;
     (!endpoints.is_empty() && !endpoints.iter().any(is_here)).then(|| name.clone())
@@ -83,8 +85,12 @@ mod tests {
         std::fs::create_dir(folder.path().join("vaylix")).unwrap();
         std::fs::write(folder.path().join("vaylix/ctl.toml"), FILE).unwrap();
         assert_eq!(read("west", get).unwrap().user.as_deref(), Some("ops"));
-        assert_eq!(current_elsewhere(DEFAULT_PORT, get).as_deref(), None, "[::1]:9174 is this server");
-        assert_eq!(current_elsewhere(9273, get).as_deref(), Some("west"));
+        assert_eq!(
+            current_elsewhere(&Endpoint::new("127.0.0.1", DEFAULT_PORT), get).as_deref(),
+            None,
+            "[::1]:9174 is this server"
+        );
+        assert_eq!(current_elsewhere(&Endpoint::new("127.0.0.1", 9273), get).as_deref(), Some("west"));
         assert!(message("north").ends_with("there is no context north, only east, west"));
     }
 }

@@ -84,7 +84,7 @@ fn run() -> Result<ExitCode, Error> {
     settings.use_installed_password()?;
     if !names_server
         && let [server] = &settings.cluster.seeds[..]
-        && let Some(name) = context::current_elsewhere(server.port, variable)
+        && let Some(name) = context::current_elsewhere(server, variable)
     {
         let problem = format!(
             "the current context of vaylixctl is {name}, but this client connects to {server}: choose with \
@@ -126,8 +126,14 @@ fn run() -> Result<ExitCode, Error> {
 }
 
 fn names_server(options: &Options, environment: &Environment, file: &SettingsFile) -> bool {
-    let hosts = [&options.url, &options.host, &environment.url, &environment.host, &file.host];
-    hosts.iter().any(|host| host.is_some()) || options.port.or(environment.port).is_some()
+    // The installed file names the server of this machine, which is the default anyway.
+    let in_force = vaylix_settings::file_in_force(|name| std::env::var(name).ok(), "client.toml");
+    let is_installed = options.config.is_none()
+        && in_force.is_some_and(|path| path.starts_with(vaylix_settings::INSTALLED_DIR));
+    let hosts = [&options.url, &options.host, &environment.url, &environment.host];
+    hosts.iter().any(|host| host.is_some())
+        || file.host.is_some() && !is_installed
+        || options.port.or(environment.port).is_some()
 }
 
 /// The context that the options or the environment name. A URL or a host among the options is nearer.

@@ -139,21 +139,25 @@ impl Progress {
     }
 
     /// Adds bytes to the progress.
-    pub(crate) fn add(&mut self, bytes: u64) -> io::Result<()> {
-        self.set(self.done + bytes, self.total)
+    pub(crate) fn add(&mut self, bytes: u64) {
+        self.set(self.done + bytes, self.total);
     }
 
     /// Sets the progress.
-    pub(crate) fn set(&mut self, done: u64, total: u64) -> io::Result<()> {
+    pub(crate) fn set(&mut self, done: u64, total: u64) {
         (self.done, self.total) = (done, total);
         let percent = (self.done.min(self.total) * 100).checked_div(self.total).unwrap_or(100);
         if self.is_terminal && self.shown_percent != Some(percent) {
             self.shown_percent = Some(percent);
             let mut stderr = io::stderr().lock();
-            write!(stderr, "\r{} {} {percent:3} %", self.what, bar(percent))?;
-            stderr.flush()?;
+            // The work goes on when its terminal has closed.
+            let shown = write!(stderr, "\r{} {} {percent:3} %", self.what, bar(percent))
+                .and_then(|()| stderr.flush());
+            if shown.is_err() {
+                self.is_terminal = false;
+                self.shown_percent = None;
+            }
         }
-        Ok(())
     }
 
     /// Ends the current line, so that other output can follow; the next progress starts a new one.

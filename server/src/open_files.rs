@@ -40,8 +40,8 @@ pub(crate) fn sessions_max(configured: usize, other_connections: usize) -> usize
     let served = sessions.min(sessions_possible(files_max, other_connections));
     if possible < sessions {
         warn!(
-            "the process may open {files_max} files, too few for {sessions} sessions: it serves {served}. Raise \
-             ulimit -n or LimitNOFILE"
+            "the process may open {files_max} files, too few for {sessions} sessions and all other connections: it serves \
+             {served} sessions. Raise ulimit -n or LimitNOFILE"
         );
     } else if sessions < configured {
         info!(

@@ -114,7 +114,7 @@ impl Gateway {
         if !is_changed {
             tracing::warn!(
                 "the administrator's name or password in the settings of this node is not that of the cluster, and has \
-                 no effect: give this node the pair of the others"
+                 no effect: give this node the pair of the others, or set a new one on all nodes"
             );
         }
         *differing = Some(applied);

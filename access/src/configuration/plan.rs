@@ -14,6 +14,7 @@ use vaylix_engine::state::{Entry, StateView};
 use vaylix_flags::Flag;
 use vaylix_proto::{Code, ErrorReply, Permission};
 
+use super::placeholders::{self, Meaning};
 use super::{check_key, check_reads_prefix, history_unavailable, name_some, unavailable};
 use crate::audit::named_keys::Keys;
 use crate::auth::identity::Identity;
@@ -30,9 +31,6 @@ const PAST_BYTES_MAX: usize = 32 << 20;
 
 /// A time in 2001. An earlier deadline is in seconds, or a TTL: taken as expired, it would delete its key.
 const DEADLINE_MS_MIN: u64 = 1_000_000_000_000;
-
-/// How references begin to a secret in 1Password, in Vault, and in the stores of `vals`.
-const SECRET_STORES: [&str; 3] = ["op://", "vault:secret/", "ref+"];
 
 const SKIPPED_KEYS_NAMED_MAX: usize = 100;
 
@@ -182,8 +180,6 @@ struct Wanted<'a> {
     changed_secrets: Vec<&'a [u8]>,
     /// The secrets that stay, because the source only has a placeholder for them.
     kept_secrets: Vec<&'a [u8]>,
-    /// The secrets that the cluster lacks, and for which the source only has a reference.
-    unset_secrets: Vec<&'a [u8]>,
 }
 
 impl Wanted<'_> {
@@ -203,8 +199,6 @@ impl Wanted<'_> {
                 .map(|keys| format!("the source has other values for the secrets {keys}, and replaces them")),
             named(&self.kept_secrets)
                 .map(|keys| format!("the secrets {keys} stay as they are: the source has only placeholders")),
-            named(&self.unset_secrets)
-                .map(|keys| format!("the secrets {keys} are not created: set them with `vaylixctl key put`")),
         ];
         warnings.into_iter().flatten().collect()
     }
@@ -328,20 +322,26 @@ impl<'a> Planner<'a> {
             }
             let value = value.as_deref().unwrap_or_default();
             let present = self.present(key);
-            // A program would take the reference for its password, and the mask would hide that from the reviewer.
-            if keeps_secrets && present.is_none() && refers_to_secret(value) && prefixes.masks(key, value) {
-                wanted.unset_secrets.push(key);
-                continue;
-            }
-            let is_kept_secret = |old: &[u8]| keeps_secrets && prefixes.masks(key, old) && !is_reference(old);
-            if present.is_some_and(|(old, _)| old != value && is_kept_secret(old)) {
-                // An export without secrets leaves such texts in their places, or a list without its passwords.
-                if refers_to_secret(value) || has_gap(value) || !prefixes.masks(key, value) {
-                    wanted.keys.push((key, present));
-                    wanted.kept_secrets.push(key);
-                    continue;
+            let old = present.map(|(old, _)| old);
+            // Applications read a flag as it is, whatever its name.
+            let is_flag = prefixes.deciding(key).is_some_and(|managed| managed.rules.flags.is_some());
+            if keeps_secrets && !is_flag && prefixes.masks(key, old.unwrap_or(value)) {
+                match placeholders::meaning(old, value, &|value| prefixes.masks(key, value)) {
+                    Meaning::Unchanged => {
+                        wanted.keys.push((key, present));
+                        wanted.kept_secrets.push(key);
+                        continue;
+                    }
+                    // A program would take it for its password, and the mask would hide that from the reviewer.
+                    Meaning::Incomplete => {
+                        return Err(invalid(format_args!(
+                            "the source has a placeholder in the secret {key:?}, and the cluster has no value that \
+                             fits it: write that key with `vaylixctl key put` first"
+                        )));
+                    }
+                    Meaning::Value if old.is_some_and(|old| old != value) => wanted.changed_secrets.push(key),
+                    Meaning::Value => {}
                 }
-                wanted.changed_secrets.push(key);
             }
             // Most formats carry no deadline, and applying an export must change nothing.
             let kept = present.filter(|(old, _)| keeps_expiries && *old == value).and_then(|(_, at)| at);
@@ -574,7 +574,7 @@ impl<'a> Planner<'a> {
         };
         let resumed = keys.iter().filter(|(key, content)| {
             let [old, new] = [self.present(key), *content].map(|content| parse(key, content));
-            let [old, new] = [&old, &new].map(|flag| flag.as_ref().and_then(Flag::paused_variant));
+            let [old, new] = [&old, &new].map(|flag| flag.as_ref().and_then(Flag::paused_value));
             old.is_some() && old != new
         });
         let names = name_some(resumed.map(|(key, _)| format!("{:?}", Shown(key))));
@@ -641,34 +641,6 @@ fn read_id(id: &str) -> Result<(u64, u64, &str), ErrorReply> {
         Some((revision.parse().ok()?, count.parse().ok()?, hash)).filter(|_| hash.len() == 2 * HASH_BYTES)
     };
     read().ok_or_else(|| invalid("this is not the id of a plan"))
-}
-
-fn is_reference(value: &[u8]) -> bool {
-    str::from_utf8(value).is_ok_and(vaylix_settings::is_reference)
-}
-
-/// Whether a value leaves a secret to a variable or to another store, as `postgres://shop:${PASSWORD}@db` does.
-fn refers_to_secret(value: &[u8]) -> bool {
-    let Ok(text) = str::from_utf8(value) else { return false };
-    let encloses =
-        |(open, close): (&str, &str)| text.split_once(open).is_some_and(|(_, rest)| rest.contains(close));
-    let is_name = |name: &str| {
-        name.starts_with(|c: char| c.is_ascii_uppercase())
-            && name.chars().all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_')
-    };
-    [("${", "}"), ("{{", "}}")].into_iter().any(encloses)
-        || text.strip_prefix('$').is_some_and(is_name)
-        || SECRET_STORES.iter().any(|scheme| text.starts_with(scheme))
-}
-
-/// Whether a value is empty, or is JSON with an empty member.
-fn has_gap(value: &[u8]) -> bool {
-    let has = |empty: &[u8]| value.windows(empty.len()).any(|part| part == empty);
-    match value.first() {
-        None => true,
-        Some(b'[' | b'{') => has(br#"":"""#) || has(br#"":null"#),
-        Some(_) => false,
-    }
 }
 
 fn has_lease(entry: &Entry) -> bool {

@@ -179,10 +179,12 @@ impl Gateway {
         }
         // A quota lets switches pass, and no limit of the set bounds a key that it does not serve.
         for effect in effects.iter() {
-            let Effect::Put(key, _) = effect else { continue };
+            let Effect::Put(key, value) = effect else { continue };
+            // Blanks do not count towards the size of a set either.
+            let is_padded = matches!(value, Value::Given(text) if text.iter().filter(|byte| byte.is_ascii_whitespace()).count() > text.len() / 10 * 9);
             let name =
                 key.strip_prefix(str::as_bytes(&set.prefix)).and_then(|name| str::from_utf8(name).ok());
-            if name.is_some_and(|name| after.serves(name)) {
+            if !is_padded && name.is_some_and(|name| after.serves(name)) {
                 continue;
             }
             for quota in root.quotas().covering(key) {

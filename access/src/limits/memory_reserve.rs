@@ -50,8 +50,15 @@ pub(crate) struct Reserve {
     share_bytes: AtomicU64,
     /// At most one for each user, and none below the reserve.
     charges: Mutex<HashMap<Text, u64>>,
-    /// What each user could have when the process entered the reserve. `None` until that is counted.
-    baselines: Mutex<Option<HashMap<Text, u64>>>,
+    /// One for each user, and none below the reserve.
+    baselines: Mutex<HashMap<Text, Baseline>>,
+}
+
+/// What a user could have when the process entered the reserve, or when the user got these grants.
+#[derive(Debug)]
+struct Baseline {
+    write_patterns: Vec<Text>,
+    bytes: u64,
 }
 
 impl Reserve {
@@ -66,7 +73,7 @@ impl Reserve {
         self.share_bytes.store(share_bytes, Ordering::Relaxed);
         if !is_in_use {
             self.charges.lock().clear();
-            *self.baselines.lock() = None;
+            self.baselines.lock().clear();
         }
     }
 
@@ -112,13 +119,17 @@ impl Reserve {
             holdings.get(user).map_or(0, |held| held.bytes as u64) + writable_bytes(root, policy, user)
         };
         let mut baselines = self.baselines.lock();
-        let baselines = baselines.get_or_insert_with(|| {
-            let before =
-                |user: &Text| held_bytes(user).saturating_sub(charged.get(user).copied().unwrap_or(0));
-            policy.users.keys().map(|user| (user.clone(), before(user))).collect()
+        baselines.retain(|user, known| {
+            policy.users.contains_key(user) && policy.write_patterns(user).eq(&known.write_patterns)
         });
+        for user in policy.users.keys() {
+            baselines.entry(user.clone()).or_insert_with(|| Baseline {
+                write_patterns: policy.write_patterns(user).cloned().collect(),
+                bytes: held_bytes(user).saturating_sub(charged.get(user).copied().unwrap_or(0)),
+            });
+        }
         for (user, _) in charged.iter().filter(|(_, charge)| **charge > half_bytes) {
-            let grown_bytes = held_bytes(user).saturating_sub(baselines.get(user).copied().unwrap_or(0));
+            let grown_bytes = held_bytes(user).saturating_sub(baselines[user].bytes);
             if let Some(charge) = self.charges.lock().get_mut(user) {
                 *charge = grown_bytes.min(*charge);
             }
@@ -254,6 +265,8 @@ mod tests {
         let (mut state, reserve) = (State::new(), Reserve::default());
         assert_eq!(accepted_in(&mut state, &reserve, &policy, "shop", 15), 30);
         reserve.set_in_use(true, LIMIT_BYTES);
+        // The user gets its grant only now.
+        reserve.settle(&state.root(), &self::policy(&[("shop", "write", "other/*")]));
         assert_eq!(accepted_in(&mut state, &reserve, &policy, "shop", 15), 30);
         assert!(accepted_in(&mut state, &reserve, &policy, "shop", 30) < 30);
     }

@@ -1,6 +1,7 @@
 //! How many watches each user has on this node, and how much memory they take.
 
 use std::collections::HashMap;
+use std::time::{Duration, Instant};
 
 use vaylix_proto::{ErrorReply, Text};
 
@@ -17,6 +18,9 @@ const MEMORY_PART: usize = 4;
 /// While the memory is high, the watches of a user take at most this part of the limit (1/32). Programs still
 /// come back then, for example to delete keys.
 const HIGH_MEMORY_PART: usize = 32;
+
+/// The log has one refusal in this time.
+const WARNING_EVERY: Duration = Duration::from_secs(60);
 
 /// What the watches of a node may take at present.
 #[derive(Clone, Copy)]
@@ -59,6 +63,7 @@ pub(super) struct Usage {
     /// A user is removed with the last watch.
     by_user: HashMap<Text, Held>,
     bytes: usize,
+    warned_at: Option<Instant>,
 }
 
 impl Usage {
@@ -72,6 +77,16 @@ impl Usage {
     /// # Errors
     /// `SRV-013`.
     pub(super) fn add(&mut self, user: &Text, bytes: usize, allowance: Allowance) -> Result<(), ErrorReply> {
+        // A client whose watch resumes tries again, and tells nobody why it waits.
+        self.try_to_add(user, bytes, allowance).inspect_err(|refusal| {
+            if self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_EVERY) {
+                self.warned_at = Some(Instant::now());
+                tracing::warn!(%user, "refused a watch: {}", refusal.message);
+            }
+        })
+    }
+
+    fn try_to_add(&mut self, user: &Text, bytes: usize, allowance: Allowance) -> Result<(), ErrorReply> {
         let own = self.by_user.get(user).copied().unwrap_or_default();
         if own.count >= allowance.count_per_user {
             let count_max = allowance.count_per_user;

@@ -205,8 +205,13 @@ impl Gateway {
             request.name_changes(audited, &effects);
             request.reserve_audit_slots().await?;
         }
+        let ends_etcd_leases = needs.end_of_etcd_leases && !matches!(op, Op::Txn { .. });
         drop(effects);
         drop(op);
+        // Also before the write: this node may not learn its outcome. Only a condition must be awaited.
+        if ends_etcd_leases {
+            Box::pin(self.end_etcd_leases_before(u64::MAX)).await?;
+        }
 
         let access_revision = attempt.policy.revision();
         let author = match &attempt.identity {

@@ -202,14 +202,15 @@ fn a_folder_that_is_throttled_for_many_attempts_is_no_damage() {
 }
 
 #[test]
-fn a_flush_repairs_a_log_with_an_empty_object() {
-    for from_end in [0, 1] {
+fn a_flush_repairs_a_log_with_an_empty_or_cut_object() {
+    for (from_end, len) in [(0, 0), (1, 0), (0, 100), (1, 100)] {
         let site = Site::new();
         let node = site.start("a");
         for key in ["one", "two", "three"] {
             node.step(key);
         }
-        fs::write(site.path(node.log().iter().nth_back(from_end).unwrap()), "").unwrap();
+        let path = site.path(node.log().iter().nth_back(from_end).unwrap());
+        fs::write(&path, &fs::read(&path).unwrap()[..len]).unwrap();
         node.assert_restores(None, &node.step("four"));
     }
 }

@@ -128,3 +128,20 @@ fn an_old_cluster_that_is_all_cold_stops_no_rebuild_and_no_list() {
     assert_eq!(restore(&site, None, None).unwrap().len(), 2);
     assert_eq!(site.archive(&[1]).folder(old.cluster).survey().unwrap().restorable, []);
 }
+
+#[test]
+fn a_copy_that_lags_does_not_replace_the_later_writes_of_the_own_location() {
+    let site = Site::new();
+    let node = site.start("a");
+    node.step("one");
+    copy_directory(&site.root.path().join("archive"), &site.root.path().join("copy"));
+    node.step("two");
+    node.stop();
+    let new = NewCluster {
+        restore: Some(RestoreRequest { archive: site.archive_at("copy", &[1]), cluster: None, at: None }),
+        unused: Some(site.archive(&[1])),
+        restored_from: Arc::default(),
+        tracker: ProgressTracker::default(),
+    };
+    assert!(new.state().is_err_and(|error| error.to_string().contains("has later writes")));
+}

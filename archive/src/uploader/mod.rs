@@ -162,7 +162,9 @@ impl Uploader {
             self.refresh()?;
         }
         if is_flush && let Some(base) = self.base() {
-            self.repair_hole(&self.folder.tail(base.last.index)?)?;
+            let tail = self.folder.tail(base.last.index)?;
+            self.repair_hole(&tail)?;
+            self.repair_damage(&tail)?;
         }
         let uploaded = self.probe().and_then(|()| self.upload(is_flush));
         // Also after a failure of the store: only the retention after a drill frees one that is full.
@@ -323,11 +325,35 @@ impl Uploader {
     fn repair_hole(&mut self, tail: &Tail) -> Result<()> {
         let Some(base) = self.base().filter(|_| !self.needs_repair) else { return Ok(()) };
         if let Some((time_ms, error)) = self.folder.find_hole(base, tail)? {
-            tracing::error!(%error, after = shown_time(time_ms), "the archive has a gap; uploading a base");
-            (self.needs_repair, self.is_repairing, self.broken_after_ms) = (true, false, Some(time_ms));
-            self.shared.update(|status| status.gaps += 1);
+            self.repair_after(time_ms, &error);
         }
         Ok(())
+    }
+
+    /// The same if one of its last objects is damaged. Only a drill reads all of them.
+    fn repair_damage(&mut self, tail: &Tail) -> Result<()> {
+        let Some(base) = self.base().filter(|_| !self.needs_repair) else { return Ok(()) };
+        let (index, mut time_ms) = (base.last.index, base.time_ms);
+        for object in tail.last.iter().filter(|object| object.number > index) {
+            match self.folder.read_log(object) {
+                Ok((head, _)) => time_ms = head.time_ms,
+                Err(error @ Error::Damaged { .. }) => {
+                    self.repair_after(time_ms, &error);
+                    break;
+                }
+                // An object that cannot be read now is left to the drill.
+                Err(error) if error.is_of_object() => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Has a base follow, because no restore gets beyond this time.
+    fn repair_after(&mut self, time_ms: u64, error: &Error) {
+        tracing::error!(%error, after = shown_time(time_ms), "the archive has a gap; uploading a base");
+        (self.needs_repair, self.is_repairing, self.broken_after_ms) = (true, false, Some(time_ms));
+        self.shared.update(|status| status.gaps += 1);
     }
 
     /// Reads the head of the newest of `bases` that is intact, and forgets those that are gone or damaged.

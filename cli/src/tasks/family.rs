@@ -19,7 +19,7 @@ pub(crate) const ADOPTS: bool = cfg!(target_os = "linux");
 /// How often [`Family::stop`] looks whether the processes have ended.
 const POLL: Duration = Duration::from_millis(10);
 
-/// The files of the usual shells.
+/// The names of the usual shells.
 const SHELLS: [&str; 7] = ["sh", "bash", "dash", "ash", "busybox", "zsh", "ksh"];
 
 /// A line of the process table.
@@ -78,8 +78,11 @@ impl Family {
 
     /// Whether the program runs and is known to be no shell. A shell passes no signal on to its command.
     pub(crate) fn has_own_head(&self) -> bool {
-        let path = self.program.and_then(|id| fs::read_link(format!("/proc/{}/exe", id.as_raw_pid())).ok());
-        path.is_some_and(|path| !SHELLS.iter().any(|shell| path.ends_with(shell)))
+        // The first word is the interpreter also for a script, and any user may read it.
+        let words = self.program.and_then(|id| fs::read(format!("/proc/{}/cmdline", id.as_raw_pid())).ok());
+        let first = words.iter().flat_map(|words| words.split(|byte| *byte == 0)).next();
+        let name = first.and_then(|path| path.rsplit(|byte| *byte == b'/').next());
+        name.is_some_and(|name| !name.is_empty() && !SHELLS.iter().any(|shell| shell.as_bytes() == name))
     }
 
     /// The exit status of the program, once it has ended.
@@ -112,6 +115,12 @@ impl Family {
     /// Sends a signal to the program, and not to its children. Returns what has failed.
     pub(crate) fn send_to_program_alone(&self, signal: Signal) -> Option<String> {
         self.program.and_then(|id| failure(id, kill_process(id, signal)))
+    }
+
+    /// Sends a signal to each member but the program. Returns what has failed.
+    pub(crate) fn send_to_others(&mut self, signal: Signal) -> Vec<String> {
+        let others = self.ids().into_iter().filter_map(Pid::from_raw).filter(|id| Some(*id) != self.program);
+        others.filter_map(|id| failure(id, kill_process(id, signal))).collect()
     }
 
     /// Sends a signal to each member once. Returns what has failed.

@@ -89,6 +89,11 @@ impl Client {
         Self(Arc::new(Shared { reads: self.0.writes.clone(), has_stale_reads: false, ..(*self.0).clone() }))
     }
 
+    /// The same client with renewals on its connection for writes.
+    pub(crate) fn without_own_renewals(&self) -> Self {
+        Self(Arc::new(Shared { renewals: self.0.writes.clone(), ..(*self.0).clone() }))
+    }
+
     pub(crate) fn timeout(&self) -> Duration {
         self.0.timeout
     }

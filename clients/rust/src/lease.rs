@@ -163,7 +163,21 @@ async fn renew(
         if sent >= end {
             break;
         }
-        let renewal = client.command(Command::RenewLease { lease }, done).on(terms);
+        let renew =
+            async |client: &Client| client.command(Command::RenewLease { lease }, done).on(terms).await;
+        // A full server may refuse the connection for renewals. The one that has granted the lease is open.
+        let late = renewed + ttl / 2;
+        let spare = async {
+            sleep_until(late).await;
+            renew(&client.without_own_renewals()).await
+        };
+        let renewal = async {
+            tokio::select! {
+                renewal = renew(&client), if sent < late => renewal,
+                Ok(()) = renew(&client), if sent >= late => Ok(()),
+                renewal = spare => renewal,
+            }
+        };
         match timeout_at(end, renewal).await {
             // A lease that has counted as lost stays so.
             Ok(Ok(())) if Instant::now() < end => {

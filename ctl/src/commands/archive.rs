@@ -83,6 +83,10 @@ async fn drill(mut session: Session) -> Result<(), Error> {
             {
                 return Err(Error::Local(format!("the drill has restored only an earlier state: {error}")));
             }
+            // Damage fails only the drill that finds it.
+            for problem in status.damage.iter().take(DAMAGE_SHOWN_MAX) {
+                print_status(&format!("warning: some earlier times cannot be restored: {problem}"))?;
+            }
             session.ui.show(&drill, &format!("the drill {}", outcome(&drill)))?;
             return if drill.outcome() == DrillOutcome::Passed { Ok(()) } else { Err(Error::Negative) };
         }

@@ -21,14 +21,14 @@ pub(super) async fn verify(mut session: Session) -> Result<(), Error> {
                 print_status(&format!("another verification is running on {node}; waiting for it"))?;
             }
             Some(Event::Progress(StorageProgress { done_bytes, total_bytes })) => {
-                progress.set(*done_bytes, *total_bytes)?;
+                progress.set(*done_bytes, *total_bytes);
             }
             Some(Event::Finding(finding)) => {
                 progress.interrupt()?;
                 session.ui.show_next(&response, &line(finding))?;
             }
             Some(Event::Done(done)) => {
-                progress.set(done.byte_count, done.byte_count)?;
+                progress.set(done.byte_count, done.byte_count);
                 drop(progress);
                 session.ui.show_next(&response, &summary(done))?;
                 return if done.finding_count == 0 { Ok(()) } else { Err(Error::Negative) };

@@ -103,6 +103,12 @@ impl<'a> Target<'a> {
             )));
         }
         let replaced = if is_standard_stream(self.path) { None } else { self.path.canonicalize().ok() };
+        // A file that cannot be read fails below.
+        let old = replaced.as_ref().and_then(|path| fs::read_to_string(path).ok()).unwrap_or_default();
+        if old.contains("sops") && old.contains("ENC[") {
+            let problem = "sops has encrypted it, and the export would be plain text: export to another file";
+            return Err(Error::Usage(escaped(&format!("{}: {problem}", self.path.display()))));
+        }
         if self.format == Format::Flagd
             && replaced.is_some()
             && Format::of_name(self.path) == Some(Format::Yaml)

@@ -37,11 +37,12 @@ const USUAL_FOLDERS: [&str; 3] = ["secrets", "credentials", "passwords"];
 /// The usual separators of names.
 const SEPARATORS: [char; 4] = ['/', '.', ':', '_'];
 
-/// The patterns of `--usual-secrets`. The last character of the prefix tells its separator.
+/// The patterns of `--usual-secrets`. A prefix that ends with a dot has the names of Spring.
 pub(crate) fn usual_patterns(prefix: &str) -> impl Iterator<Item = String> {
-    let separator = prefix.chars().next_back().filter(|last| SEPARATORS.contains(last)).unwrap_or('/');
+    let separators = if prefix.ends_with('.') { "/." } else { "/" };
     let words = ["", "*_", "*/", "*."].map(|start| format!("{start}{USUAL_WORD}"));
-    let folders = USUAL_FOLDERS.map(|folder| format!("*{folder}{separator}*"));
+    let folders =
+        separators.chars().flat_map(|separator| USUAL_FOLDERS.map(|folder| format!("*{folder}{separator}*")));
     USUAL_ENDINGS.iter().map(|ending| format!("*{ending}")).chain(words).chain(folders)
 }
 

@@ -87,7 +87,12 @@ impl Condition {
                 json!({ "===": [property, value] })
             }
             // Providers compare numbers as floats, which have no room for such an id.
-            Test::Equals(value) if value.as_u64().is_some_and(|id| id >= 1 << f64::MANTISSA_DIGITS) => {
+            Test::Equals(value)
+                if value
+                    .as_u64()
+                    .or(value.as_i64().map(i64::unsigned_abs))
+                    .is_some_and(|id| id >= 1 << f64::MANTISSA_DIGITS) =>
+            {
                 json!({ "==": [property, value.to_string()] })
             }
             Test::Equals(value) if is_scalar(value) => json!({ "==": [property, value] }),
@@ -115,6 +120,16 @@ impl Flag {
     #[must_use]
     pub fn paused_variant(&self) -> Option<&str> {
         self.split_pause().0
+    }
+
+    /// The value that all users get while it is paused. A disabled flag gives none.
+    #[must_use]
+    pub fn paused_value(&self) -> Option<Value> {
+        self.check_enabled().ok()?;
+        let variant = self.paused_variant()?;
+        let mut variants: serde_json::Map<_, _> =
+            serde_json::from_str(self.definition.variants.get()).ok()?;
+        variants.remove(variant)
     }
 
     /// Gives all users this variant, and keeps the targeting and the default variant.

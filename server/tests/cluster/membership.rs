@@ -58,9 +58,14 @@ fn founders_without_disks_form_no_empty_cluster_beside_a_node_that_has_joined() 
         until(text, || cluster.log(0).iter().any(|line| line.contains(text)).then_some(()));
     };
     has_logged(&mut cluster, "n3 is left of an earlier cluster");
-    cluster.nodes[1].start();
     cluster.kill(joined);
-    has_logged(&mut cluster, "cluster bootstrapped");
+    cluster.nodes[1].start();
+    until("the other founder knows", || {
+        cluster.log(1).iter().any(|line| line.contains("n3 is left")).then_some(())
+    });
+    (0..2).for_each(|founder| cluster.kill(founder));
+    (0..2).for_each(|founder| cluster.nodes[founder].start());
+    cluster.leader();
 }
 
 #[test]

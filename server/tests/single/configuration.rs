@@ -425,10 +425,23 @@ fn at_a_terminal_the_plan_has_colours_and_history_is_offered_once() {
 }
 
 #[test]
-fn ctrl_c_at_the_question_of_a_restore_leaves_no_upload_on_the_node() {
+fn a_signal_at_the_question_of_a_restore_leaves_no_upload_on_the_node() {
     let desk = Desk::new();
     desk.run("backup save all.json").ok();
-    assert!(desk.at_terminal("backup restore --file all.json", &["\x03"]).contains("interrupted"));
+    let mut terminal = at_terminal(&desk.command("backup restore --file all.json"));
+    terminal.current_dir(desk.folder.path()).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut terminal = terminal.spawn().unwrap();
+    let (_input, mut output) = (terminal.stdin.take(), terminal.stdout.take().unwrap());
+    let (mut text, mut byte) = (Vec::new(), [0]);
+    while !text.ends_with(b"[y/N] ") {
+        output.read_exact(&mut byte).unwrap();
+        text.push(byte[0]);
+    }
+    // The name of the upload ends with the id of the process.
+    let listed = desk.run("backup list").ok();
+    let process = listed.split_once(".vdbk").unwrap().0.rsplit('-').next().unwrap();
+    assert!(Command::new("sh").args(["-c", &format!("kill {process}")]).status().unwrap().success());
+    terminal.wait().unwrap();
     assert!(!desk.run("backup list").ok().contains("vaylixctl-"));
 }
 

@@ -178,6 +178,12 @@ fn no_unreviewed_plan_ends_a_pause() {
         "on.json",
         &format!(r#"{{"flags":{{"k":{{{flag},"targeting":{{"if":[true,"on","off"]}}}}}}}}"#),
     );
+    let disabled = flag.replace("ENABLED", "DISABLED");
+    desk.write(
+        "disabled.json",
+        &format!(r#"{{"flags":{{"k":{{{disabled},"targeting":{{"if":[true,"off",null]}}}}}}}}"#),
+    );
+    desk.run("key apply disabled.json --format flagd --prefix f/ --yes").failed(1, "SRV-108");
     let rollback = format!("key rollback --to {}", before["revision"].to_string().trim_matches('"'));
     for line in
         [&rollback, "key apply lacking.json --format flagd --prune", "key apply on.json --format flagd"]
@@ -207,7 +213,7 @@ fn a_placeholder_never_becomes_a_secret() {
         desk.write("git.yaml", &format!("pool: 1\npassword: '{text}'\n"));
         desk.run("key apply git.yaml --prefix shop/ --prune --skip-secrets --yes")
     };
-    apply("${PW}").failed(0, "are not created");
+    apply("${PW}").failed(1, "has a placeholder in the secret");
     assert!(!desk.run("key list").ok().contains("password"));
     apply("pa$$word").ok();
     for text in ["$PW", "${PW:changeme}", "${env:PW}", "${{ secrets.PW }}", "op://shop/db/password"] {
@@ -225,6 +231,11 @@ fn an_export_neither_copies_the_secrets_of_other_documents_nor_decrypts_a_file()
         .failed(2, "another document");
     desk.write("sops.yaml", "password: ENC[a]\nsops:\n  mac: ENC[b]\n");
     desk.run("key export --prefix shop/ --to sops.yaml --replace --reveal").failed(2, "sops");
+    desk.run("key export --prefix shop/ --to sops.yaml --like both.yaml --document 1 --replace --reveal")
+        .failed(2, "sops");
+    desk.write("both.yaml", "host: a\n---\ntoken: hunter2\n");
+    desk.run("key export --prefix shop/ --skip-secrets --like both.yaml --document 1")
+        .failed(0, "token of another document");
 }
 
 #[test]

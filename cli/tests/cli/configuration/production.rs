@@ -89,16 +89,30 @@ fn the_workers_of_a_server_get_sigterm_only_when_it_has_ended() {
     folder.await_text("log", "up up ");
     client.signal("TERM").unwrap();
     folder.await_text("log", "up up server worker ");
+
+    // This wrapper waits for a process to which it passes nothing on.
+    let wrapper =
+        r#"$SIG{TERM} = sub {}; system "echo up > log; exec sleep 1000"; system "echo ended > log""#;
+    let words = ["run", "--prefix", "app/", "--restart", "--grace", "2", "--", "perl", "-e", wrapper];
+    let client = folder.start(&server, &words);
+    folder.await_text("log", "up\n");
+    client.signal("TERM").unwrap();
+    folder.await_text("log", "ended\n");
 }
 
 #[test]
 fn the_local_copy_has_no_excluded_key() {
-    let server = Server::start(&[]).unwrap();
+    let mut server = Server::start(&[]).unwrap();
     set(&mut Connection::login(server.address()).unwrap(), &[("app/a", "1"), ("app/tls/key", "2")]);
     let folder = Folder::new();
     let cached = run(&["--cache", "copy", "--exclude", "tls/*"], "echo $A");
     assert_eq!(folder.finish(&server, &cached), ("1".to_owned(), Some(0)));
     assert_eq!(folder.read("copy").unwrap(), r#"{"vaylix_cache":1,"layers":[["app/",{"a":"MQ=="}]]}"#);
+    let without_any =
+        run(&["--cache", "all", "--prefix", "app/tls/", "--exclude", "key", "--exclude", "tls/*"], "echo $A");
+    assert_eq!(folder.finish(&server, &without_any).1, Some(0));
+    server.kill().unwrap();
+    assert_eq!(folder.finish(&server, &without_any), ("1".to_owned(), Some(0)));
 }
 
 #[test]

@@ -6,13 +6,15 @@
 //! - A seed has a log, so a cluster exists. If that has a member with this node's name but another id, this node was
 //!   that member and has lost its disk: it asks the leader to add it under its new id. Otherwise it asks to be added if
 //!   it [joins](crate::ClusterConfig::joins), or waits until an operator adds it with `CLUSTER JOIN`.
+//!
+//! Nodes that have joined a cluster are not among the seeds of its founders. If all founders lose their disks, only
+//! the call of such a *survivor* tells them that the data still exists. They then form no cluster until they restart.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::super::{Member, origin};
 use super::rpc::{ClusterRequest, MemberEntry, NodeInfo};
@@ -22,7 +24,7 @@ use crate::error::StartError;
 use crate::host;
 use crate::identity::ClusterId;
 use crate::limits::PEER_REQUEST_TIME_MAX;
-use crate::transport::Peer;
+use crate::transport::{NodeIdentity, Peer};
 
 /// How often the seeds are asked.
 const DISCOVERY_INTERVAL: Duration = Duration::from_millis(200);
@@ -32,26 +34,6 @@ const FORM_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(2);
 /// An unchanged reason for waiting is logged again after this many rounds, some 30 seconds.
 const LOG_EVERY_ROUNDS: u32 = 150;
-/// A node that has not called for this long has stopped. One without a leader calls every few seconds.
-const SURVIVOR_SILENCE_MAX: Duration = Duration::from_secs(10);
-
-/// The last member of a cluster that has looked for another node at the address of this one.
-///
-/// Nodes that have joined a cluster are not among the seeds of its founders. If all founders lose their disks, only
-/// such a call tells them that the data still exists.
-#[derive(Default)]
-pub(super) struct Survivor(Mutex<Option<(String, Instant)>>);
-
-impl Survivor {
-    pub(super) fn note_call(&self, name: &str) {
-        *self.0.lock() = Some((name.to_owned(), Instant::now()));
-    }
-
-    pub(super) fn name(&self) -> Option<String> {
-        let (name, called_at) = self.0.lock().clone()?;
-        (called_at.elapsed() < SURVIVOR_SILENCE_MAX).then_some(name)
-    }
-}
 
 /// Runs until this node is a member, and then keeps its membership up to date until the node stops.
 pub(super) async fn run(cluster: Cluster) {
@@ -69,6 +51,10 @@ pub(super) async fn run(cluster: Cluster) {
     }
     loop {
         check_removed(&cluster).await;
+        // A survivor that was restored as a cluster of one has no other reason to call the founders.
+        if cluster.members().len() == 1 {
+            query_seeds(&cluster, cluster.quorum_timeout()).join_all().await;
+        }
         if let Err(obstacle) = reconcile_membership(&cluster).await {
             tracing::debug!("membership not reconciled yet: {obstacle}");
         }
@@ -89,7 +75,7 @@ impl Cluster {
         if !is_alone {
             return Ok(());
         }
-        let mut responses = query_seeds(self);
+        let mut responses = query_seeds(self, PEER_REQUEST_TIME_MAX);
         while let Some(response) = responses.join_next().await {
             match response {
                 Ok((_, Err(error))) if error.is_of_another_cluster() => {
@@ -100,6 +86,14 @@ impl Cluster {
             }
         }
         Ok(())
+    }
+
+    /// Notes a caller that belongs to a cluster and is no seed, while this node is empty.
+    pub(super) fn note_survivor(&self, caller: &NodeIdentity) {
+        let is_seed = self.0.config.seeds.iter().any(|seed| seed.name == caller.name);
+        if caller.cluster().is_some() && !is_seed && !self.is_initialized() {
+            self.0.survivor.get_or_init(|| caller.name.clone());
+        }
     }
 
     /// Checks that the node at `address` has this name, and belongs to no other cluster.
@@ -125,14 +119,14 @@ impl Cluster {
 }
 
 /// Asks all other seeds for their identity.
-fn query_seeds(cluster: &Cluster) -> JoinSet<(Seed, Result<NodeInfo, RpcError>)> {
+fn query_seeds(cluster: &Cluster, timeout: Duration) -> JoinSet<(Seed, Result<NodeInfo, RpcError>)> {
     let mut responses = JoinSet::new();
     let others = cluster.0.config.seeds.iter().filter(|seed| seed.name != cluster.0.config.name);
     for seed in others {
         let (cluster, seed) = (cluster.clone(), seed.clone());
         responses.spawn(async move {
             let peer = Peer { node: None, address: seed.address.clone() };
-            (seed, cluster.query(&peer, PEER_REQUEST_TIME_MAX).await)
+            (seed, cluster.query(&peer, timeout).await)
         });
     }
     responses
@@ -209,7 +203,7 @@ async fn reconcile_membership(cluster: &Cluster) -> Result<(), ClusterError> {
             .await;
     }
     // The entry that added this node may be lost, and then the next leader never calls it.
-    let responses = query_seeds(cluster).join_all().await.into_iter();
+    let responses = query_seeds(cluster, PEER_REQUEST_TIME_MAX).join_all().await.into_iter();
     let present: Vec<_> = responses.filter_map(|(seed, info)| Some((seed, info.ok()?))).collect();
     rejoin(cluster, &present).await
 }
@@ -217,7 +211,7 @@ async fn reconcile_membership(cluster: &Cluster) -> Result<(), ClusterError> {
 /// One round of discovery. Fails with the reason why this node has no cluster yet.
 async fn discover(cluster: &Cluster) -> Result<(), ClusterError> {
     let seeds = &cluster.0.config.seeds;
-    let mut responses = query_seeds(cluster);
+    let mut responses = query_seeds(cluster, PEER_REQUEST_TIME_MAX);
     let mut present = Vec::new();
     let mut absent = Vec::new();
     while let Some(response) = responses.join_next().await {
@@ -240,7 +234,7 @@ async fn discover(cluster: &Cluster) -> Result<(), ClusterError> {
         };
     }
     let called_by = present.iter().filter_map(|(_, info)| info.called_by.clone());
-    if let Some(survivor) = called_by.chain(cluster.0.survivor.name()).min()
+    if let Some(survivor) = called_by.chain(cluster.0.survivor.get().cloned()).min()
         && !cluster.restores()
     {
         return Err(ClusterError::Survivor(survivor));

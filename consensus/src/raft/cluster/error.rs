@@ -95,7 +95,7 @@ pub(crate) enum ClusterError {
     NotFirstSeed,
     #[error(
         "{0} is left of an earlier cluster of these nodes, and has its data: restore from {0} as after the loss of a \
-         majority, or stop it to form an empty cluster"
+         majority, and add this node. To form an empty cluster instead, stop {0} and restart the other nodes"
     )]
     Survivor(String),
     #[error(
@@ -127,10 +127,8 @@ pub(crate) enum ClusterError {
          without --cluster-join"
     )]
     NameTaken { name: String, address: String },
-    #[error(
-        "the member {0} has the address of this node: join with --replace {0}, or remove that member first"
-    )]
-    AddressTaken(String),
+    #[error("the member {0} is down: if this host takes its place, join with --replace {0}")]
+    MemberDown(String),
     #[error("{0} has data and is no member")]
     NotEmpty(String),
     #[error(

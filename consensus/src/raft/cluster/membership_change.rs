@@ -21,9 +21,9 @@ use super::super::Member;
 use super::super::raft_status::matched;
 use super::leadership_transfer::{CatchUp, LogPositions, log_positions};
 use super::rpc::ClusterRequest;
+use super::rpc::MemberEntry;
 use super::{Cluster, ClusterError, bootstrap};
 use crate::limits::{CATCH_UP_TIME_MAX, WINDOW_ENTRIES_MAX};
-use crate::transport::Peer;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A learner at most this many entries behind counts as caught up.
@@ -276,13 +276,16 @@ pub(super) async fn admit(cluster: &Cluster, node: u64, member: Member) -> Resul
         return Err(ClusterError::NotEmpty(member.name));
     }
     // A host that has lost its disk and comes back under another name would count twice, and be down once.
-    for other in
-        cluster.members().into_iter().filter(|other| other.node != node && other.node != cluster.id())
+    let is_down = |other: &MemberEntry| {
+        let silence = cluster.0.heartbeats.since_last_ack(other.node);
+        other.node != cluster.id()
+            && (other.member.addr == member.addr
+                || silence.is_some_and(|elapsed| elapsed >= UNREACHABLE_AFTER))
+    };
+    if cluster.member(node).is_none()
+        && let Some(down) = cluster.members().into_iter().filter(|other| other.voter).find(is_down)
     {
-        let any_node = Peer { node: None, address: other.member.addr.clone() };
-        if cluster.query(&any_node, cluster.quorum_timeout()).await.is_ok_and(|there| there.node == node) {
-            return Err(ClusterError::AddressTaken(other.member.name));
-        }
+        return Err(ClusterError::MemberDown(down.member.name));
     }
     tracing::info!(name = %member.name, address = %member.addr, "adding a node that asks to join");
     cluster.promote_to_voter(node, member, None).await

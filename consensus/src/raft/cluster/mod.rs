@@ -165,7 +165,8 @@ pub(crate) struct Inner {
     /// Whether this node is drained: it leaves leadership to the other nodes.
     drained: AtomicBool,
     forwarding: forwarding::Forwarding,
-    survivor: bootstrap::Survivor,
+    /// See [`NodeInfo::called_by`].
+    survivor: OnceLock<String>,
     /// See [`NodeInfo::archive`].
     archive: OnceLock<String>,
     /// Allows one membership change at a time.
@@ -213,7 +214,7 @@ impl Cluster {
             queue: node.queue.clone(),
             leader_disconnected: tokio::sync::Notify::new(),
             disk_speed: DiskSpeed::default(),
-            survivor: bootstrap::Survivor::default(),
+            survivor: OnceLock::new(),
             archive: OnceLock::new(),
             voter_contacts: VoterContacts::default(),
             election_lock: tokio::sync::Mutex::default(),
@@ -585,7 +586,7 @@ impl Cluster {
             forwards_commands: self.executes_forwarded(),
             restores: self.restores(),
             restores_chosen: self.restores_chosen(),
-            called_by: self.0.survivor.name(),
+            called_by: self.0.survivor.get().cloned(),
             archive: self.0.archive.get().cloned(),
             level: self.supported_level().get(),
             release: Some(env!("CARGO_PKG_VERSION").to_owned()),

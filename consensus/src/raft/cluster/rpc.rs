@@ -103,7 +103,7 @@ pub(super) struct NodeInfo {
     /// Whether its operator has chosen a time or a cluster for that. Releases up to 0.12 do not send it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) restores_chosen: bool,
-    /// A member of a cluster that has lately called the address of this empty node. Releases up to 0.12 do not
+    /// A member of a cluster that is no seed, and has called this node while it was empty. Releases up to 0.12 do not
     /// send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) called_by: Option<String>,

@@ -52,11 +52,8 @@ impl RpcHandler {
     pub fn check_peer(&self, caller: &NodeIdentity, wanted: Option<NodeId>) -> Result<(), ErrorReply> {
         let own = self.identity();
         own.check_same_cluster(caller)?;
-        check_node_id(&own, wanted).inspect_err(|_| {
-            if !self.0.is_initialized() {
-                self.0.0.survivor.note_call(&caller.name);
-            }
-        })
+        self.0.note_survivor(caller);
+        check_node_id(&own, wanted)
     }
 
     /// Checks the node that answered a connection to `wanted`, or to any node if `None`, and notes

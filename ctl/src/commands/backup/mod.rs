@@ -204,10 +204,12 @@ fn check_file(file: &Path) -> Result<(Checked, String), Error> {
 
 /// Refuses a file that differs from the manifest beside it.
 pub(super) fn check_manifest(file: &Path) -> Result<(), Error> {
-    if file.is_file() && manifest_of(file).exists() {
-        check_file(file)?;
+    // The manifest of a link such as `latest.json` lies beside its target.
+    let files = [Some(file.to_owned()), file.canonicalize().ok()].into_iter().flatten();
+    match files.filter(|file| file.is_file()).find(|file| manifest_of(file).exists()) {
+        Some(file) => check_file(&file).map(drop),
+        None => Ok(()),
     }
-    Ok(())
 }
 
 fn manifest_of(file: &Path) -> PathBuf {
@@ -307,8 +309,12 @@ async fn restore_file(mut session: Session, file: &Path, message: RestoreBackupR
     {
         return Err(Error::file(file, "it is a snapshot of etcd: use `vaylixctl import etcd --snapshot`"));
     }
-    upload(&mut session.client, local(file)?, &name).await?;
-    let interrupted = interruption::catch()?;
+    let content = local(file)?;
+    let mut interrupted = std::pin::pin!(interruption::catch()?);
+    tokio::select! {
+        uploaded = upload(&mut session.client, content, &name) => drop(uploaded?),
+        () = &mut interrupted => return Err(Error::Local("interrupted; nothing was restored".to_owned())),
+    }
     let label = file.display().to_string();
     let restored = tokio::select! {
         restored = restore(&mut session, &label, message) => restored,
@@ -368,7 +374,7 @@ async fn warn_of_lasting_leases(session: &mut Session) -> Result<(), Error> {
         .is_some_and(|upgrade| upgrade.feature_level == LASTING_LEASES_LEVEL)
     {
         print_status(
-            "warning: while a node of release 0.12 leads, clients of etcd do not notice that a restore takes their locks: \
+            "warning: if a node of release 0.12 leads, clients of etcd do not notice that a restore takes their locks: \
              stop them first",
         )?;
     }
@@ -466,7 +472,9 @@ async fn download(mut session: Session, name: &str, file: &Path, replaces: bool)
 async fn check_downloaded(session: &mut Session, name: &str) -> Result<(), Error> {
     let verified = session.client.call(Kind::LONG_READ, VerifyBackupRequest { name: name.to_owned() }).await;
     match unless_denied(verified) {
-        Err(error) if error.is(Code::BackupVerificationFailure) => Err(error),
+        Err(error) if error.is(Code::BackupVerificationFailure) => Err(Error::Local(format!(
+            "{error}; if the manifest is what is damaged, delete {name}.manifest.json on the node"
+        ))),
         Err(error) => Ok(print_status(&format!("warning: the node has not verified the backup: {error}"))?),
         Ok(_) => Ok(()),
     }
@@ -491,7 +499,7 @@ async fn receive(
     while let Some(response) = stream.next().await? {
         write(&response.chunk)?;
         count += response.chunk.len() as u64;
-        progress.add(response.chunk.len() as u64)?;
+        progress.add(response.chunk.len() as u64);
     }
     if count != first.size_bytes {
         let problem = format!("{count} of {} bytes arrived", first.size_bytes);
@@ -525,7 +533,7 @@ pub(super) async fn upload(
         // A server that refuses the upload stops reading; its response contains the reason.
         while sender.send(message).await.is_ok() {
             if count > 0 && total > 0 {
-                progress.add(count as u64)?;
+                progress.add(count as u64);
             }
             let mut chunk = vec![0; CHUNK_BYTES];
             count = input.read(&mut chunk).map_err(file_error(file))?;

@@ -79,7 +79,10 @@ async fn switched_off_at(session: &mut Session, flag: &FlagSummary) -> Option<u6
         let keys = session.client.call(Kind::READ, request).await.ok()?.keys;
         let found = keys.into_iter().find(|found| found.key == flag.key)?;
         let earlier: Value = serde_json::from_slice(&found.value?).ok()?;
-        if earlier["targeting"].as_object().is_some_and(|targeting| !targeting.is_empty()) {
+        // A pause has the targeting as its last argument.
+        let is_paused = earlier["targeting"]["if"][0] == true;
+        let targeting = if is_paused { &earlier["targeting"]["if"][2] } else { &earlier["targeting"] };
+        if targeting.as_object().is_some_and(|targeting| !targeting.is_empty()) {
             let is_off = flag.default_variant == "off" || earlier["variants"][&flag.default_variant] == false;
             return is_off.then_some(revision);
         }

@@ -136,7 +136,7 @@ impl Writer<'_> {
             }
             if let Some(entry) = entry {
                 self.connection(id).call(put(entry)).await?;
-                progress.add(1)?;
+                progress.add(1);
             }
         }
         Ok(())

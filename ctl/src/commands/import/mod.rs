@@ -147,7 +147,12 @@ pub(super) async fn run(
     if let Some((mut etcd, extent)) = running {
         match extent.has_changed(&mut etcd).await {
             Ok(has_changed) => report.source_changed |= has_changed,
-            Err(error) => print_status(&format!("cannot tell whether etcd has changed meanwhile: {error}"))?,
+            Err(error) => {
+                return Err(Error::Local(format!(
+                    "imported {}, but cannot tell whether a client has changed etcd after that revision: {error}",
+                    contents(&report)
+                )));
+            }
         }
     }
     session.ui.show(&report, &format!("imported {}", contents(&report)))?;

@@ -56,7 +56,7 @@ pub(super) fn read(
             let entry = entry.map_err(unreadable)?;
             let expires_at_ms = deadlines.get(&entry.lease).copied();
             sorter.add_expiring(entry, expires_at_ms)?;
-            progress.add(1)?;
+            progress.add(1);
         }
     }
     let used: BTreeSet<_> = sorter.leases();

@@ -142,7 +142,7 @@ pub(super) async fn read(
             let page = etcd.call(request.clone()).await?;
             let next =
                 page.kvs.last().filter(|_| page.more).map(|last| Bytes::from([&last.key, &[0][..]].concat()));
-            progress.add(page.kvs.len() as u64)?;
+            progress.add(page.kvs.len() as u64);
             for entry in page.kvs {
                 if entry.lease != 0 {
                     *keys_by_lease.entry(entry.lease).or_default() += 1;

@@ -24,7 +24,7 @@ use self::places::{Places, places};
 use self::retype::Retyping;
 use super::documents::{Choice, Chosen, Document, Part};
 use super::export::Values;
-use super::passwords::is_placeholder;
+use super::passwords::{is_placeholder, looks_like_password};
 use super::tree::{Node, check_names, compact_json};
 use super::{Format, read_bytes};
 
@@ -45,7 +45,7 @@ pub(super) struct Model {
 /// Why a file is no model.
 pub(super) enum Unusable {
     Unreadable(String),
-    /// To write it anew would lose something: its encryption, or documents that the options do not choose.
+    /// The options do not tell which documents have the keys. To write it anew would lose the others.
     Documents(String),
 }
 
@@ -67,11 +67,6 @@ impl Model {
     ) -> Result<Option<Self>, Unusable> {
         let content = read_bytes(path).map_err(Unusable::Unreadable)?;
         let mut text = format.decode(&content).map_err(Unusable::Unreadable)?;
-        if text.contains("sops") && text.contains("ENC[") {
-            let problem =
-                "sops has encrypted this file, and the export would be plain text: export to another one";
-            return Err(Unusable::Documents(problem.to_owned()));
-        }
         let mut documents = Vec::new();
         if !text.trim().is_empty() {
             documents = format.parse(&text).map_err(Unusable::Unreadable)?;
@@ -121,13 +116,8 @@ impl Model {
     ) -> Result<Vec<u8>, String> {
         warnings.extend_from_slice(&self.chosen.warnings);
         let revisions = self.revisions(values, secrets, separator, warnings)?;
-        if !self.is_replaced
-            && let Some(name) = self.secret_of_other_document(secrets, separator)
-        {
-            return Err(format!(
-                "another document of the file has a value for the secret {name}, and the export would copy it: \
-                 export into that file with --replace"
-            ));
+        if !self.is_replaced {
+            self.check_other_documents(secrets, separator, warnings)?;
         }
         if revisions.iter().all(|revision| *revision.old == revision.new) {
             return Ok(self.content.clone());
@@ -154,18 +144,29 @@ impl Model {
         Ok(Encoding::of(&self.content, self.format).encode(&text))
     }
 
-    /// One of these secrets for which a document has a value that is not written anew.
-    fn secret_of_other_document<'s>(&self, secrets: &'s [String], separator: &str) -> Option<&'s String> {
-        let documents = self.format.parse(&self.text).ok()?;
+    /// The documents that are not written anew go into the export as they are, with their passwords.
+    fn check_other_documents(
+        &self,
+        secrets: &[String],
+        separator: &str,
+        warnings: &mut Vec<String>,
+    ) -> Result<(), String> {
+        let documents = if self.document_count > 1 { self.format.parse(&self.text)? } else { Vec::new() };
         let is_written = |index: usize| self.chosen.parts.iter().any(|part| part.index == index);
         let others = documents.iter().enumerate().filter(|(index, _)| !is_written(*index));
-        others.filter_map(|(_, document)| document.root.as_ref().ok()).find_map(|root| {
-            let places = places(root, separator);
-            let has_value = |name: &&String| {
-                places.get(*name).is_some_and(|place| !place.node.text().is_some_and(is_placeholder))
-            };
-            secrets.iter().find(has_value)
-        })
+        let roots = others.filter_map(|(_, document)| document.root.as_ref().ok());
+        for (name, place) in roots.flat_map(|root| places(root, separator)) {
+            let text = place.node.text();
+            if secrets.contains(&name) && !text.is_some_and(is_placeholder) {
+                return Err(format!(
+                    "another document of the file has a value for the secret {name}, and the export would copy it: \
+                     export into that file with --replace"
+                ));
+            } else if text.is_some_and(|text| looks_like_password(&name, text)) {
+                warnings.push(format!("{name} of another document seems to hold a password, and is copied"));
+            }
+        }
+        Ok(())
     }
 
     /// A value goes to the last written document that has its name, and any other to the last of all.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd::{Group, geteuid};
 use toml::{Table, Value};
-use vaylix_settings::{Contexts, INSTALLED_DIR};
+use vaylix_settings::{Address, Contexts, INSTALLED_DIR};
 
 use super::invitation::{Invitation, SHARED_FILES};
 use super::{DEFAULT_PORT, SETTINGS_FILE, texts};
@@ -154,7 +154,10 @@ fn files_of_tools(dir: &Path, settings: &Table, secret: &[u8]) -> Result<[Wanted
         client += &format!("host = \"{address}\"\n");
     }
     let endpoint = match (bound("admin-bind"), port("admin-port", DEFAULT_PORT + 1)) {
-        (Some(address), port) => Some(format!("{address}:{}", port.unwrap_or(i64::from(DEFAULT_PORT + 1)))),
+        (Some(Address { host, .. }), port) => {
+            let port = port.and_then(|port| port.try_into().ok()).unwrap_or(DEFAULT_PORT + 1);
+            Some(Address { host, port: Some(port) }.to_string())
+        }
         (None, port) => port.map(|port| format!("127.0.0.1:{port}")),
     };
     if let Some(endpoint) = endpoint {

@@ -101,7 +101,8 @@ impl Snapshot {
     /// A prefix is probably not the one that the user meant, or has lost its keys.
     pub(super) fn layers(&self, selection: &Selection) -> Result<Vec<(&str, &Values)>, String> {
         for (prefix, values) in &self.layers {
-            if values.is_empty() && !selection.allow_empty {
+            // A local copy lacks the keys that the command excludes.
+            if values.is_empty() && !selection.allow_empty && !self.is_local_copy() {
                 return Err(format!("no key begins with {prefix:?}; --allow-empty accepts that"));
             }
             if !prefix.ends_with('/') && values.keys().any(|name| name.starts_with('/')) {

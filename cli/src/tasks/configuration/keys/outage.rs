@@ -39,7 +39,10 @@ impl Outage {
         let began = *self.began.get_or_insert_with(Instant::now);
         sleep_until(began + TOLERATED).await;
         if !self.set_told() {
-            tell_problem(self.voice.log, &format!("{}: no server answers", self.voice.consequence));
+            tell_problem(
+                self.voice.log,
+                &format!("{}: no server answers, or has room for the watch", self.voice.consequence),
+            );
         }
         std::future::pending().await
     }

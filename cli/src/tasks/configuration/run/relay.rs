@@ -1,10 +1,12 @@
 //! Passes the signals of the client on to its program.
 
 use std::io;
+use std::time::Duration;
 
 use rustix::process::Signal;
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
+use tokio::time::Instant;
 
 use super::LOG;
 use crate::tasks::configuration::tell_problem;
@@ -15,10 +17,14 @@ pub(super) struct Relay {
     pub(super) signals: Signals,
     /// Tells who has sent SIGINT and SIGQUIT.
     senders: SignalsInfo<WithRawSiginfo>,
+    /// How long only the program has SIGTERM. A wrapper may wait for a shell that passes it on to nobody.
+    head_start: Duration,
+    /// When its other processes get that signal too, if they lack it.
+    pub(super) others_due: Option<Instant>,
 }
 
 impl Relay {
-    pub(super) fn catch() -> io::Result<Self> {
+    pub(super) fn catch(head_start: Duration) -> io::Result<Self> {
         let typed = passed_on().filter(|signal| matches!(*signal, Signal::INT | Signal::QUIT));
         // Handlers run in the order of their registration, so the sender is known when `signals` wakes.
         let senders = SignalsInfo::new(typed.map(Signal::as_raw))?;
@@ -27,7 +33,7 @@ impl Relay {
         if !has_terminal() {
             further.extend([Signal::TTIN, Signal::TTOU]);
         }
-        Ok(Self { signals: Signals::catch_also(&further)?, senders })
+        Ok(Self { signals: Signals::catch_also(&further)?, senders, head_start, others_due: None })
     }
 
     /// Passes a signal on. Returns whether it asks for the end: many servers reload after SIGHUP.
@@ -41,7 +47,8 @@ impl Relay {
         if !is_typed || program.family.leads_group() {
             let problems = match asks_for_end {
                 // A server lets its workers finish their tasks, and then ends them itself.
-                true if program.family.has_own_head() => {
+                true if signal == Signal::TERM && program.family.has_own_head() => {
+                    self.others_due.get_or_insert(Instant::now() + self.head_start);
                     let signals = [signal, Signal::CONT].into_iter();
                     signals.filter_map(|signal| program.family.send_to_program_alone(signal)).collect()
                 }
@@ -51,5 +58,13 @@ impl Relay {
             problems.iter().for_each(|problem| tell_problem(LOG, problem));
         }
         asks_for_end
+    }
+
+    /// Sends SIGTERM to the processes that have waited for their program, if there are any.
+    pub(super) fn end_others(&mut self, program: &mut Program) {
+        if self.others_due.take().is_some() {
+            let problems = [Signal::TERM, Signal::CONT].map(|signal| program.family.send_to_others(signal));
+            problems[0].iter().for_each(|problem| tell_problem(LOG, problem));
+        }
     }
 }

@@ -47,7 +47,7 @@ impl<'a> Supervisor<'a> {
     /// `previous` is what the program gets if it refuses `first`.
     pub(super) fn new(run: &'a Run, first: Release, previous: Option<Release>) -> io::Result<Self> {
         let trial = previous.is_some().then_some(Trial { turn: None, previous });
-        Ok(Self { run, relay: Relay::catch()?, tether: Tether::start(), running: first, trial })
+        Ok(Self { run, relay: Relay::catch(run.grace / 2)?, tether: Tether::start(), running: first, trial })
     }
 
     /// Returns the exit status of the last program.
@@ -113,11 +113,11 @@ impl<'a> Supervisor<'a> {
             let time = restarts_from;
             // Other signals must not cost the place in the queue of the lock.
             let mut restart = pin!(async {
-                let Some(time) = time else { return std::future::pending().await };
-                sleep_until(time).await;
+                until(time).await;
                 releases.await_restart(&variables).await
             });
             let ending = loop {
+                let others_due = self.relay.others_due;
                 tokio::select! {
                     biased;
                     status = program.ended() => {
@@ -127,6 +127,7 @@ impl<'a> Supervisor<'a> {
                     signal = self.relay.signals.next() => if self.relay.pass_on(program, signal) {
                         break signal;
                     },
+                    () = until(others_due) => self.relay.end_others(program),
                     () = &mut uptime, if !is_accepted => {
                         is_accepted = true;
                         self.run.save(&self.running.snapshot);
@@ -189,24 +190,25 @@ impl<'a> Supervisor<'a> {
     /// Ends the program and all that it has started, which may hold its ports. Returns a signal that has asked
     /// the client to end meanwhile.
     async fn stop(&mut self, program: &mut Program) -> Option<Signal> {
-        // Whether the other processes get their signal only when the program has ended.
-        let mut awaits_head = program.family.has_own_head();
+        self.relay.others_due = None;
         self.relay.pass_on(program, Signal::TERM);
         let mut grace = pin!(sleep(self.run.grace));
         let mut ending = None;
         loop {
-            let ended = async { if awaits_head { program.ended().await } else { program.all_ended().await } };
+            let others_due = self.relay.others_due;
+            let ended = async {
+                if others_due.is_some() { program.ended().await } else { program.all_ended().await }
+            };
             tokio::select! {
                 biased;
                 signal = self.relay.signals.next() => if self.relay.pass_on(program, signal) {
                     ending = Some(signal);
                 },
-                _ = ended => {
-                    if !std::mem::take(&mut awaits_head) {
-                        break;
-                    }
-                    self.relay.pass_on(program, Signal::TERM);
-                }
+                _ = ended => match others_due {
+                    Some(_) => self.relay.end_others(program),
+                    None => break,
+                },
+                () = until(others_due) => self.relay.end_others(program),
                 () = &mut grace => {
                     tell_problem(LOG, &format!("the program has not ended within {:?}: killing it", self.run.grace));
                     program.family.stop(Duration::ZERO).iter().for_each(|problem| tell_problem(LOG, problem));
@@ -214,7 +216,16 @@ impl<'a> Supervisor<'a> {
                 }
             }
         }
+        self.relay.others_due = None;
         self.tether.detach();
         ending
+    }
+}
+
+/// Never returns without a time.
+async fn until(time: Option<Instant>) {
+    match time {
+        Some(time) => sleep_until(time).await,
+        None => std::future::pending().await,
     }
 }
