@@ -202,6 +202,9 @@ pub(crate) struct Meta {
     pub(crate) origin: Option<RestoredFrom>,
     /// In a base that follows damage: drills do not go back behind it.
     pub(crate) is_repair: bool,
+    /// Whether a flush has found that damage, so that no drill has failed for it yet.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_unreported: bool,
     /// In such a base, if the damage is in the log: the last time before it.
     pub(crate) broken_after_ms: Option<u64>,
     pub(crate) drill: Option<Drill>,

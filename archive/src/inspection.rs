@@ -274,7 +274,7 @@ fn is_news(section: &Section<'_>, damage: &Damage, earlier: &Inspection) -> bool
         // The leader has uploaded the next base because of damage here.
         None => {
             section.base.name <= earlier.newest_read
-                || !section.next_head.is_some_and(|next| next.meta.is_repair)
+                || !section.next_head.is_some_and(|next| next.meta.is_repair && !next.meta.is_unreported)
         }
     }
 }

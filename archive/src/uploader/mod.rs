@@ -66,6 +66,8 @@ pub(crate) struct Uploader {
     /// Whether damage was found that no base follows yet, and whether the running base began after that.
     needs_repair: bool,
     is_repairing: bool,
+    /// Whether a flush has found that damage in an object. The next drill is then to fail for it.
+    is_unreported: bool,
     /// If that damage is in the log: the last time before it.
     broken_after_ms: Option<u64>,
     /// The log object that ends at `end`.
@@ -112,6 +114,7 @@ impl Uploader {
             log_bytes: 0,
             needs_repair: false,
             is_repairing: false,
+            is_unreported: false,
             broken_after_ms: None,
             last_log: None,
             log_bytes_max: LOG_BYTES_MAX,
@@ -339,6 +342,7 @@ impl Uploader {
                 Ok((head, _)) => time_ms = head.time_ms,
                 Err(error @ Error::Damaged { .. }) => {
                     self.repair_after(time_ms, &error);
+                    self.is_unreported = true;
                     break;
                 }
                 // An object that cannot be read now is left to the drill.
@@ -531,6 +535,7 @@ impl Uploader {
             ordinal: end.ordinal,
             origin,
             is_repair,
+            is_unreported: self.is_unreported,
             broken_after_ms,
             ..self.dated_meta()
         };
@@ -567,6 +572,7 @@ impl Uploader {
                     (self.base_bytes, self.refreshed) = (bytes, None);
                     if self.is_repairing {
                         (self.needs_repair, self.broken_after_ms) = (false, None);
+                        self.is_unreported = false;
                     }
                 }
                 Err(mut error) => {

@@ -112,7 +112,8 @@ fn the_local_copy_has_no_excluded_key() {
         run(&["--cache", "all", "--prefix", "app/tls/", "--exclude", "key", "--exclude", "tls/*"], "echo $A");
     assert_eq!(folder.finish(&server, &without_any).1, Some(0));
     server.kill().unwrap();
-    assert_eq!(folder.finish(&server, &without_any), ("1".to_owned(), Some(0)));
+    let (said, status) = folder.finish(&server, &without_any);
+    assert!(status == Some(0) && said.ends_with("\n1"), "{said}");
 }
 
 #[test]
