@@ -1,6 +1,6 @@
 //! Leases: keys that end with this program.
 
-use std::future::{Future, poll_fn};
+use std::future::{Future, pending, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
@@ -18,6 +18,9 @@ use crate::lane::Terms;
 
 /// The lease is renewed when this part of its TTL has passed: 1/3.
 pub(crate) const RENEWAL_PART: u32 = 3;
+
+/// From this part of the TTL on, 1/2, a renewal also takes the connection for writes.
+const SPARE_PART: u32 = 2;
 
 /// The lease counts as lost when this part of its TTL is left: 1/10. The program has that time to stop.
 const MARGIN_PART: u32 = 10;
@@ -163,21 +166,7 @@ async fn renew(
         if sent >= end {
             break;
         }
-        let renew =
-            async |client: &Client| client.command(Command::RenewLease { lease }, done).on(terms).await;
-        // A full server may refuse the connection for renewals. The one that has granted the lease is open.
-        let late = renewed + ttl / 2;
-        let spare = async {
-            sleep_until(late).await;
-            renew(&client.without_own_renewals()).await
-        };
-        let renewal = async {
-            tokio::select! {
-                renewal = renew(&client), if sent < late => renewal,
-                Ok(()) = renew(&client), if sent >= late => Ok(()),
-                renewal = spare => renewal,
-            }
-        };
+        let renewal = renew_once(&client, lease, terms, renewed + ttl / SPARE_PART);
         match timeout_at(end, renewal).await {
             // A lease that has counted as lost stays so.
             Ok(Ok(())) if Instant::now() < end => {
@@ -196,4 +185,26 @@ async fn renew(
             Ok(_) | Err(_) => next = Instant::now() + PAUSE,
         }
     }
+}
+
+/// Sends a renewal. From `spare_at` on it sends one on the connection for writes too, which has granted the lease: a
+/// full server may refuse a further connection.
+async fn renew_once(client: &Client, lease: u64, terms: Terms, spare_at: Instant) -> Result<(), Error> {
+    let send = async |client: &Client| client.command(Command::RenewLease { lease }, done).on(terms).await;
+    let is_late = Instant::now() >= spare_at;
+    let mut usual = pin!(async {
+        match send(client).await {
+            Err(_) if is_late => pending().await,
+            answer => answer,
+        }
+    });
+    let mut spare = pin!(async {
+        sleep_until(spare_at).await;
+        send(&client.without_own_renewals()).await
+    });
+    poll_fn(|cx| match usual.as_mut().poll(cx) {
+        Poll::Pending => spare.as_mut().poll(cx),
+        ready => ready,
+    })
+    .await
 }

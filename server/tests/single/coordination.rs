@@ -160,6 +160,14 @@ fn a_program_runs_for_one_change_after_the_other() {
 }
 
 #[test]
+fn a_lock_outlasts_its_ttl_on_a_server_without_room_for_another_connection() {
+    // One for the client's reads, and one for its writes.
+    let server = Server::start(&["--max-connections", "2"]).unwrap();
+    let holder = start(&server, &["lock", "job", "--ttl", "10", "--", "sh", "-c", "sleep 12; echo done"]);
+    expect(&holder, &["done"]);
+}
+
+#[test]
 fn a_program_has_the_lock_while_it_runs() {
     let server = Server::start(&[]).unwrap();
     let script = "echo $VAYLIX_LOCK $VAYLIX_LOCK_TOKEN $VAYLIX_LEASE; read line; exit $line";
