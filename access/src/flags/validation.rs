@@ -180,8 +180,7 @@ impl Gateway {
         // A quota lets switches pass, and no limit of the set bounds a key that it does not serve.
         for effect in effects.iter() {
             let Effect::Put(key, value) = effect else { continue };
-            // Blanks do not count towards the size of a set either.
-            let is_padded = matches!(value, Value::Given(text) if text.iter().filter(|byte| byte.is_ascii_whitespace()).count() > text.len() / 10 * 9);
+            let is_padded = matches!(value, Value::Given(text) if is_mostly_blank(text));
             let name =
                 key.strip_prefix(str::as_bytes(&set.prefix)).and_then(|name| str::from_utf8(name).ok());
             if !is_padded && name.is_some_and(|name| after.serves(name)) {
@@ -252,6 +251,11 @@ impl Gateway {
             None => Ok(()),
         }
     }
+}
+
+/// Blanks do not count towards the size of a set, so that size does not bound such a flag.
+fn is_mostly_blank(flag: &[u8]) -> bool {
+    flag.iter().filter(|byte| byte.is_ascii_whitespace()).count() > flag.len() / 10 * 9
 }
 
 fn refusal(key: impl AsRef<[u8]>, problem: impl Display) -> ErrorReply {

@@ -318,7 +318,9 @@ async fn restore_file(mut session: Session, file: &Path, message: RestoreBackupR
     let label = file.display().to_string();
     let restored = tokio::select! {
         restored = restore(&mut session, &label, message) => restored,
-        () = interrupted => Err(Error::Local("interrupted; a restore that you have confirmed may still happen".to_owned())),
+        () = interrupted => {
+            Err(Error::Local("interrupted; a restore that you have confirmed may still happen".to_owned()))
+        }
     };
     // The uploaded file is deleted, unless the outcome is unknown. An error of the restore is reported first.
     let deleted = match &restored {
