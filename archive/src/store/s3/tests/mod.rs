@@ -278,7 +278,12 @@ fn a_refused_tunnel_names_the_proxy_and_not_its_login() {
     let proxy = Mock::always(answer(407, "", ""));
     let store = Mock::start(willing);
     let url = format!("http://user:p%40ss@{}", proxy.address);
-    let settings = at(&format!("https://{}", store.address));
+    // A system may have no authorities.
+    let authority = tempfile::NamedTempFile::new().unwrap();
+    let issuer = vaylix_tls::Automatic::new(&[7; 32], [], Vec::new()).unwrap();
+    fs::write(&authority, issuer.authority_pem()).unwrap();
+    let ca_cert = Some(authority.path().to_owned());
+    let settings = S3Settings { ca_cert, ..at(&format!("https://{}", store.address)) };
     let message = open_with(&settings, &[("HTTPS_PROXY", &url)]).folders().unwrap_err().to_string();
     assert!(message.ends_with(&format!("authorization required (through the proxy {}/)", proxy.url())));
     assert!(!message.contains("user"), "{message}");
