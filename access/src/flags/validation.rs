@@ -21,7 +21,7 @@ use vaylix_flags::EVALUATORS;
 use vaylix_proto::api_token::redact;
 use vaylix_proto::{Code, ErrorReply, WriteId};
 
-use super::compiled::Source;
+use super::compiled::{Compiled, Source};
 use super::{SetName, ways};
 use crate::errors;
 use crate::gateway::Gateway;
@@ -152,9 +152,15 @@ impl Gateway {
         let before = self.flag_slot(set).compile(old);
         let after = before.changed_to(new);
         // No check precedes the end of an expiry or a lease, so the write that sets one counts as the deletion.
-        let lasts = |entry: &Entry| entry.expires_at_ms().is_none() && entry.lease().is_none();
         let will_end = old.entry(EVALUATORS).is_some_and(lasts)
             && new.entry(EVALUATORS).is_some_and(|rules| !lasts(rules));
+        if !will_end {
+            let known = outlasting_rules(&before, old);
+            if let Some(name) = outlasting_rules(&after, new).difference(&known).next() {
+                let problem = "it would stop being served when $evaluators expires, or loses its lease";
+                return Err(refusal(format!("{}{name}", set.prefix), problem));
+            }
+        }
         let after = if will_end { after.without_rules(new) } else { after.flags };
         if root.feature_level() < FeatureLevel::FLAGD_FILES
             && after.needs_links()
@@ -251,6 +257,20 @@ impl Gateway {
             None => Ok(()),
         }
     }
+}
+
+fn lasts(entry: &Entry) -> bool {
+    entry.expires_at_ms().is_none() && entry.lease().is_none()
+}
+
+/// The served flags that last, and need shared rules that do not.
+fn outlasting_rules(compiled: &Compiled, source: Source<'_>) -> BTreeSet<String> {
+    if source.entry(EVALUATORS).is_none_or(lasts) {
+        return BTreeSet::new();
+    }
+    let without = compiled.without_rules(source);
+    let lost = compiled.flags.served_names().filter(|name| !without.serves(name));
+    lost.filter(|name| source.entry(name).is_some_and(lasts)).map(str::to_owned).collect()
 }
 
 /// Blanks do not count towards the size of a set, so that size does not bound such a flag.

@@ -414,11 +414,15 @@ async fn a_condition_on_a_key_outside_of_the_set_may_go_either_way() {
 }
 
 #[tokio::test]
-async fn rules_that_expire_serve_their_flags_until_then() {
+async fn rules_that_expire_serve_only_flags_that_expire_too() {
     let fixture = Fixture::open().await;
     fixture.run(&format!("set f/$evaluators {RULES:?} ex 1000")).await;
-    fixture.run(&format!("set f/a {FLAG:?}")).await;
-    let set = Way::Command(Listener::ControlPlane, "set KEY VALUE");
+    let lasting = Way::Command(Listener::DataPlane, "set KEY VALUE");
+    assert_eq!(fixture.write(lasting, "f/a", FLAG).await, Some(Code::InvalidFlag));
+    fixture.run(&format!("set f/a {FLAG:?} ex 1000")).await;
+    let persist = Way::Command(Listener::DataPlane, "persist KEY");
+    assert_eq!(fixture.write(persist, "f/a", "").await, Some(Code::InvalidFlag));
+    let set = Way::Command(Listener::ControlPlane, "set KEY VALUE ex 1000");
     assert_eq!(fixture.write(set, "f/a", &FLAG.replace("ENABLED", "DISABLED")).await, None);
     let delete = Way::Command(Listener::DataPlane, "del KEY");
     assert_eq!(fixture.write(delete, "f/$evaluators", "").await, Some(Code::InvalidFlag));
