@@ -262,7 +262,8 @@ mod tests {
     #[test]
     fn what_a_user_had_before_the_reserve_does_not_count() {
         let policy = policy(&[("shop", "write", "shop/*"), ("bank", "write", "bank/*")]);
-        let (mut state, reserve) = (State::new(), Reserve::default());
+        let mut state = State::new();
+        let reserve = Reserve::default();
         assert_eq!(accepted_in(&mut state, &reserve, &policy, "shop", 15), 30);
         reserve.set_in_use(true, LIMIT_BYTES);
         // The user gets its grant only now.

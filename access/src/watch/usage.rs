@@ -77,7 +77,7 @@ impl Usage {
     /// # Errors
     /// `SRV-013`.
     pub(super) fn add(&mut self, user: &Text, bytes: usize, allowance: Allowance) -> Result<(), ErrorReply> {
-        // A client whose watch resumes tries again, and tells nobody why it waits.
+        // The client retries a refused resume silently, so the node logs the reason for the operator.
         self.try_to_add(user, bytes, allowance).inspect_err(|refusal| {
             if self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_EVERY) {
                 self.warned_at = Some(Instant::now());

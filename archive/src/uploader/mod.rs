@@ -335,8 +335,12 @@ impl Uploader {
 
     /// The same if one of its last objects is damaged. Only a drill reads all of them.
     fn repair_damage(&mut self, tail: &Tail) -> Result<()> {
-        let Some(base) = self.base().filter(|_| !self.needs_repair) else { return Ok(()) };
-        let (index, mut time_ms) = (base.last.index, base.time_ms);
+        if self.needs_repair {
+            return Ok(());
+        }
+        let Some(base) = self.base() else { return Ok(()) };
+        let index = base.last.index;
+        let mut time_ms = base.time_ms;
         for object in tail.last.iter().filter(|object| object.number > index) {
             match self.folder.read_log(object) {
                 Ok((head, _)) => time_ms = head.time_ms,

@@ -312,12 +312,14 @@ fn provisioned_settings_keep_their_archive_through_a_change_to_tls() {
 
 #[test]
 fn a_node_that_never_had_the_mount_begins_no_second_archive() {
-    let (mounted, bare) = (Place::new(), Place::new());
+    let mounted = Place::new();
+    let bare = Place::new();
     // One path that leads to another directory on the last node.
     let flags = ["--archive", "file:///proc/self/cwd/archive", "--archive-key-file", &mounted.key];
     let mut cluster = Cluster::prepare(3, &flags);
     for place in [&mounted, &bare] {
-        let (folder, server) = (place.root.path(), SERVER.path().unwrap());
+        let folder = place.root.path();
+        let server = SERVER.path().unwrap();
         let script = format!("#!/bin/sh\ncd '{}' && exec '{}' \"$@\"\n", folder.display(), server.display());
         fs::write(folder.join("start"), script).unwrap();
         fs::set_permissions(folder.join("start"), fs::Permissions::from_mode(0o755)).unwrap();

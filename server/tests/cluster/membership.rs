@@ -72,7 +72,8 @@ fn founders_without_disks_form_no_empty_cluster_beside_a_node_that_has_joined() 
 fn a_host_that_comes_back_under_another_name_gets_no_second_vote() {
     let mut cluster = Cluster::start(3, &FAST_ELECTIONS);
     let peers = cluster.nodes[..2].iter().map(|node| format!("{}@{}", node.name, node.address));
-    let (peers, address) = (peers.collect::<Vec<_>>().join(","), cluster.nodes[2].address);
+    let peers = peers.collect::<Vec<_>>().join(",");
+    let address = cluster.nodes[2].address;
     cluster.kill(2);
     let renamed = cluster.add("other", address, &peers);
     cluster.nodes[renamed].add_flags(&["--cluster-join"]);

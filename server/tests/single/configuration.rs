@@ -431,8 +431,10 @@ fn a_signal_at_the_question_of_a_restore_leaves_no_upload_on_the_node() {
     let mut terminal = at_terminal(&desk.command("backup restore --file all.json"));
     terminal.current_dir(desk.folder.path()).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut terminal = terminal.spawn().unwrap();
-    let (_input, mut output) = (terminal.stdin.take(), terminal.stdout.take().unwrap());
-    let (mut text, mut byte) = (Vec::new(), [0]);
+    let _input = terminal.stdin.take();
+    let mut output = terminal.stdout.take().unwrap();
+    let mut text = Vec::new();
+    let mut byte = [0];
     while !text.ends_with(b"[y/N] ") {
         output.read_exact(&mut byte).unwrap();
         text.push(byte[0]);

@@ -17,7 +17,8 @@ pub(super) struct Relay {
     pub(super) signals: Signals,
     /// Tells who has sent SIGINT and SIGQUIT.
     senders: SignalsInfo<WithRawSiginfo>,
-    /// How long only the program has SIGTERM. A wrapper may wait for a shell that passes it on to nobody.
+    /// How long the client waits after SIGTERM to the program before it signals the program's other processes.
+    /// The program may be a wrapper whose shell does not forward the signal.
     head_start: Duration,
     /// When its other processes get that signal too, if they lack it.
     pub(super) others_due: Option<Instant>,
