@@ -169,31 +169,34 @@ pub(super) async fn transfer_leadership_to(cluster: &Cluster, target: u64) -> Re
     // Once this node has voted for the target, giving up helps no client, and the election needs its configured time.
     let election_time = inner.timing.lease() + inner.timing.election_max;
     while begun.elapsed() < TRANSFER_TIME_MAX || !cluster.is_elected() && begun.elapsed() < election_time {
+        let to = listed.member.name.clone();
         // Writes are paused, so this request has a shorter timeout than others.
-        let response = cluster.call(&at, PeerCall::Ask, &request, inner.timing.election_max);
-        match response.await {
-            Ok(ClusterResponse::Done) => {}
-            Ok(ClusterResponse::Rejected(reason)) => {
-                return Err(ClusterError::TransferRefused { to: listed.member.name, reason });
-            }
-            Ok(_) => {
-                let (to, error) = (listed.member.name, RpcError::UnexpectedResponse);
-                return Err(ClusterError::TransferCall { to, error });
-            }
+        let failure = match cluster.call(&at, PeerCall::Ask, &request, inner.timing.election_max).await {
+            Ok(ClusterResponse::Done) => None,
+            Ok(ClusterResponse::Rejected(reason)) => Some(ClusterError::TransferRefused { to, reason }),
+            Ok(_) => Some(ClusterError::TransferCall { to, error: RpcError::UnexpectedResponse }),
             // The connection may date from before a restart of the target. Asking twice does no harm.
             Err(_) if begun.elapsed() < inner.timing.election_min / 2 => {
                 sleep(RETRY_INTERVAL).await;
                 continue;
             }
-            Err(error) => return Err(ClusterError::TransferCall { to: listed.member.name, error }),
+            Err(error) => Some(ClusterError::TransferCall { to, error }),
+        };
+        // A target that an earlier request has made leader refuses the next one. So once this node has lost its
+        // leadership, only the election decides the result.
+        if let Some(failure) = failure
+            && cluster.is_elected()
+        {
+            return Err(failure);
         }
         let new_leader =
             metrics.wait_for(|metrics| metrics.current_leader.is_some_and(|leader| leader != own));
         match timeout(inner.timing.election_min / 2, new_leader).await {
-            Ok(Ok(_)) => {
+            Ok(Ok(elected)) if elected.current_leader == Some(target) => {
                 tracing::info!(to = %listed.member.name, "leadership transferred");
                 return Ok(());
             }
+            Ok(Ok(_other_leader)) => break,
             Ok(Err(_gone)) => return Err(ClusterError::Stopping),
             // With more than three voters the target needs votes of nodes that have just heard from this leader. They
             // refuse until their lease is over.

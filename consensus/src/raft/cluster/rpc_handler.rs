@@ -169,6 +169,10 @@ impl RpcHandler {
                 };
                 // Without a leader, the newer term may come from an election that this node started itself.
                 if vote.leader_id.term < term && leader.is_some() {
+                    // The sender repeats its request until it learns that this node has won.
+                    if leader == Some(cluster.id()) {
+                        return ClusterResponse::Done;
+                    }
                     return ClusterResponse::Rejected("stale term".to_owned());
                 }
                 let cluster = cluster.clone();

@@ -5,6 +5,7 @@ mod forwarding;
 mod injected_faults;
 mod lagging_follower;
 mod leader_loss;
+mod leadership_transfer;
 mod leases;
 mod membership_change;
 mod parallel_append;

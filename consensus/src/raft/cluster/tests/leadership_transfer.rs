@@ -1,0 +1,29 @@
+//! A leader hands over to another voter.
+
+use super::super::rpc::{ClusterRequest, ClusterResponse, decode, encode};
+use super::trio::{CALM, Trio};
+use crate::transport::PeerCall;
+
+/// The leader repeats its request until it hears of its successor, which may have won by then.
+#[tokio::test]
+async fn a_target_that_has_won_confirms_a_repeated_request() {
+    let trio = Trio::start([CALM; 3]).await;
+    let vote = trio.rpc_handler(0).0.leadership().unwrap().vote();
+    // A busy machine may take longer than a transfer waits.
+    while trio.node(0).transfer(Some("n1")).await.is_err() && trio.node(0).is_leader() {}
+    let winner = trio.leader_among(&[1, 2]).await;
+    let other = 3 - winner;
+    trio.set_through(&[winner], "after").await;
+    trio.await_applied(winner).await;
+
+    let sender = trio.rpc_handler(0).identity();
+    let answer_of = async |node: usize| {
+        let request = encode(&ClusterRequest::TimeoutNow { vote });
+        let answer = trio.rpc_handler(node).answer(&sender, PeerCall::Ask, request).await.unwrap();
+        decode::<ClusterResponse>(&answer).unwrap()
+    };
+    let answer = answer_of(winner).await;
+    assert!(matches!(answer, ClusterResponse::Done), "{answer:?}");
+    let answer = answer_of(other).await;
+    assert!(matches!(&answer, ClusterResponse::Rejected(reason) if reason == "stale term"), "{answer:?}");
+}
