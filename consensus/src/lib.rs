@@ -71,7 +71,7 @@ pub use status::{
 pub type BoxFuture<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 pub use transport::{
-    Connections, ForwardHandler, ForwardTarget, NoPeers, NodeIdentity, Peer, PeerCall, PeerResponseFuture,
-    PeerTransport, PreconnectFuture, Unreachable,
+    CONNECT_PAUSE_MAX, Connections, ForwardHandler, ForwardTarget, NoPeers, NodeIdentity, Peer, PeerCall,
+    PeerResponseFuture, PeerTransport, PreconnectFuture, Unreachable,
 };
 pub use view::View;

@@ -573,6 +573,12 @@ impl Node {
         })
     }
 
+    /// Whether this node of a cluster has a log, or has ever voted.
+    #[must_use]
+    pub fn is_initialized(&self) -> bool {
+        self.0.cluster.as_ref().is_some_and(Cluster::is_initialized)
+    }
+
     /// Whether this node of a cluster has no log yet, and is not meant to restore one.
     #[must_use]
     pub fn is_newcomer(&self) -> bool {

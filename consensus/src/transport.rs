@@ -17,6 +17,9 @@ use crate::BoxFuture;
 use crate::identity::{ClusterId, Identity, NodeId};
 use crate::raft::cluster::RpcHandler;
 
+/// After a failed attempt to connect, a transport may repeat that error for this time without a new attempt.
+pub const CONNECT_PAUSE_MAX: Duration = Duration::from_millis(400);
+
 /// The kind of a request to another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerCall {

@@ -65,9 +65,8 @@ const CONNECT_TIME_MAX: Duration = Duration::from_millis(1_500);
 /// How long TLS, the hello and the handshake of the nodes may take together: four round trips.
 const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// The pauses after failed connection attempts: the first, and the longest.
+/// The first pause after a failed connection attempt.
 const BACKOFF_MIN: Duration = Duration::from_millis(25);
-const BACKOFF_MAX: Duration = Duration::from_millis(400);
 
 /// A channel to a peer: a connection for one kind of messages. The handshake has its number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

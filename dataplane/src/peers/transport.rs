@@ -19,12 +19,13 @@ use tokio_rustls::rustls::CertificateError;
 use tokio_rustls::rustls::Error::InvalidCertificate;
 use vaylix_access::BoxFuture;
 use vaylix_access::peers::{
-    Connections, Peer, PeerCall, PeerResponseFuture, PeerTransport, PreconnectFuture, RpcHandler, Unreachable,
+    CONNECT_PAUSE_MAX, Connections, Peer, PeerCall, PeerResponseFuture, PeerTransport, PreconnectFuture,
+    RpcHandler, Unreachable,
 };
 use vaylix_proto::frame::Compression;
 
 use super::connection::PeerConnection;
-use super::{BACKOFF_MAX, BACKOFF_MIN, CONNECT_TIME_MAX, Channel, ClusterSecret, HANDSHAKE_TIME_MAX, route};
+use super::{BACKOFF_MIN, CONNECT_TIME_MAX, Channel, ClusterSecret, HANDSHAKE_TIME_MAX, route};
 use vaylix_client::protocol::{Stream, sockets};
 use vaylix_tls::{SharedTlsConfig, TlsConfig};
 
@@ -276,7 +277,7 @@ impl Backoff {
             tracing::warn!(target: "server.peers", %address, reason = %error.reason, "peer unreachable");
             self.error.clone_from(error);
         }
-        self.last = (self.last * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
+        self.last = (self.last * 2).clamp(BACKOFF_MIN, CONNECT_PAUSE_MAX);
         // Random, so that nodes do not retry in step.
         let fraction = f64::from(getrandom::u32().unwrap_or_default()) / f64::from(u32::MAX);
         self.until = Some(Instant::now() + self.last.mul_f64(0.5 + fraction / 2.0));

@@ -69,6 +69,23 @@ fn founders_without_disks_form_no_empty_cluster_beside_a_node_that_has_joined() 
 }
 
 #[test]
+fn a_sole_member_calls_its_seeds_so_that_they_form_no_empty_cluster() {
+    let mut cluster = Cluster::start(2, &[]);
+    let joined = cluster.add_unlisted("n3");
+    cluster.nodes[joined].start();
+    cluster.call_leader(&join("n3", cluster.nodes[joined].address));
+    cluster.promote(joined, TIMEOUT).unwrap();
+    for founder in 0..2 {
+        cluster.call_leader(&remove(&cluster.nodes[founder].name));
+        cluster.kill(founder);
+        cluster.nodes[founder].wipe();
+    }
+    // The first seed needs the other one, so this test does not depend on how soon the call arrives.
+    cluster.nodes[0].start();
+    until("the call", || cluster.log(0).iter().any(|line| line.contains("n3 is left")).then_some(()));
+}
+
+#[test]
 fn a_host_that_comes_back_under_another_name_gets_no_second_vote() {
     let mut cluster = Cluster::start(3, &FAST_ELECTIONS);
     let peers = cluster.nodes[..2].iter().map(|node| format!("{}@{}", node.name, node.address));

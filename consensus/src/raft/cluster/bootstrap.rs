@@ -9,12 +9,13 @@
 //!
 //! Nodes that have joined a cluster are not among the seeds of its founders. If all founders lose their disks, only
 //! the call of such a *survivor* tells them that the data still exists. They then form no cluster until they restart.
+//! So the first seed gives that call time to arrive before it initializes the cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::super::{Member, origin};
 use super::rpc::{ClusterRequest, MemberEntry, NodeInfo};
@@ -24,10 +25,13 @@ use crate::error::StartError;
 use crate::host;
 use crate::identity::ClusterId;
 use crate::limits::PEER_REQUEST_TIME_MAX;
-use crate::transport::{NodeIdentity, Peer};
+use crate::transport::{CONNECT_PAUSE_MAX, NodeIdentity, Peer};
 
 /// How often the seeds are asked.
 const DISCOVERY_INTERVAL: Duration = Duration::from_millis(200);
+/// How long the first of several seeds waits for the call of a survivor. It covers a [`DISCOVERY_INTERVAL`], a
+/// [`CONNECT_PAUSE_MAX`] and a handshake.
+const SURVIVOR_WAIT: Duration = Duration::from_secs(1);
 /// The pause after a failure to form the cluster: the next attempt may restore a whole state again.
 const FORM_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a member checks whether the membership has its current name and address.
@@ -39,8 +43,9 @@ const LOG_EVERY_ROUNDS: u32 = 150;
 pub(super) async fn run(cluster: Cluster) {
     let mut rounds = 0_u32;
     let mut logged = None;
+    let begun = Instant::now();
     while !cluster.is_initialized() {
-        if let Err(obstacle) = discover(&cluster).await
+        if let Err(obstacle) = discover(&cluster, begun).await
             && (logged.as_ref() != Some(&obstacle) || rounds.is_multiple_of(LOG_EVERY_ROUNDS))
         {
             tracing::info!("not part of a cluster yet: {obstacle}");
@@ -51,16 +56,26 @@ pub(super) async fn run(cluster: Cluster) {
     }
     loop {
         check_removed(&cluster).await;
-        // A survivor that was restored as a cluster of one has no other reason to call the founders.
-        if cluster.members().len() == 1 {
-            query_seeds(&cluster, cluster.quorum_timeout()).join_all().await;
-        }
         if let Err(obstacle) = reconcile_membership(&cluster).await {
             tracing::debug!("membership not reconciled yet: {obstacle}");
         }
         cluster.0.applied_state.expire_outgoing_snapshot();
         cluster.0.snapshot_receiver.expire().await;
-        sleep(RECONCILE_INTERVAL).await;
+        let next_round = Instant::now() + RECONCILE_INTERVAL;
+        call_founders(&cluster, next_round).await;
+        sleep_until(next_round).await;
+    }
+}
+
+/// Calls the seeds until this time, while this node is the only member. A survivor that was
+/// restored as a cluster of one has no other reason to call the founders.
+async fn call_founders(cluster: &Cluster, until: Instant) {
+    let config = &cluster.0.config;
+    let has_other_seeds = config.seeds.iter().any(|seed| seed.name != config.name);
+    while has_other_seeds && cluster.members().len() == 1 && Instant::now() < until {
+        // An unreachable seed must not delay the next call to the others.
+        let _calls = query_seeds(cluster, PEER_REQUEST_TIME_MAX);
+        sleep(DISCOVERY_INTERVAL).await;
     }
 }
 
@@ -208,8 +223,8 @@ async fn reconcile_membership(cluster: &Cluster) -> Result<(), ClusterError> {
     rejoin(cluster, &present).await
 }
 
-/// One round of discovery. Fails with the reason why this node has no cluster yet.
-async fn discover(cluster: &Cluster) -> Result<(), ClusterError> {
+/// One round of the discovery that has `begun` at that time. Fails with the reason why this node has no cluster yet.
+async fn discover(cluster: &Cluster, begun: Instant) -> Result<(), ClusterError> {
     let seeds = &cluster.0.config.seeds;
     let mut responses = query_seeds(cluster, PEER_REQUEST_TIME_MAX);
     let mut present = Vec::new();
@@ -262,6 +277,9 @@ async fn discover(cluster: &Cluster) -> Result<(), ClusterError> {
         present.iter().find(|(_, info)| info.restores_chosen && !cluster.restores_chosen())
     {
         return Err(ClusterError::OnlyOtherChooses(seed.name.clone()));
+    }
+    if seeds.len() > 1 && begun.elapsed() < SURVIVOR_WAIT {
+        return Err(ClusterError::AwaitingSurvivor);
     }
     initialize_cluster(cluster, &present).await
 }
@@ -366,6 +384,12 @@ async fn ask_to_join(cluster: &Cluster, leader: &MemberEntry) -> Result<(), Clus
 /// Asks the node at `address` for its identity.
 pub(super) async fn query_node_info(cluster: &Cluster, address: &str) -> Result<NodeInfo, ClusterError> {
     let peer = Peer { node: None, address: address.to_owned() };
-    let answer = cluster.query(&peer, PEER_REQUEST_TIME_MAX).await;
+    let pause_end = Instant::now() + CONNECT_PAUSE_MAX;
+    let mut answer = cluster.query(&peer, PEER_REQUEST_TIME_MAX).await;
+    // The node may have started during a pause of the transport.
+    if answer.is_err() && Instant::now() < pause_end {
+        sleep_until(pause_end).await;
+        answer = cluster.query(&peer, PEER_REQUEST_TIME_MAX).await;
+    }
     answer.map_err(|error| ClusterError::NoAnswer { address: peer.address, error })
 }

@@ -93,6 +93,8 @@ pub(crate) enum ClusterError {
     NoSeeds { name: String, address: String },
     #[error("waiting for the first node of --cluster-peers to bootstrap the cluster")]
     NotFirstSeed,
+    #[error("all nodes are empty; waiting a second for the call of a node that has data")]
+    AwaitingSurvivor,
     #[error(
         "{0} is left of an earlier cluster of these nodes, and has its data: restore from {0} as after the loss of a \
          majority, and add this node. To form an empty cluster instead, stop {0} and restart the other nodes"

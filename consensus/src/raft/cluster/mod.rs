@@ -549,7 +549,7 @@ impl Cluster {
     }
 
     /// Whether this node has a log or has ever voted.
-    fn is_initialized(&self) -> bool {
+    pub(crate) fn is_initialized(&self) -> bool {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow();
         metrics.last_log_index.is_some() || metrics.vote != openraft::Vote::default()
