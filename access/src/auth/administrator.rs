@@ -52,7 +52,9 @@ impl Gateway {
         let stored = host::blocking(move || dir.known_administrator()).await.map_err(|_| errors::closed())?;
         let stored = stored.map_err(storage_failure)?;
         // The node of an earlier release has no record. It applies its pair anyway until the upgrade is finalized.
-        let is_upgraded = stored.is_none() && self.feature_level() < FeatureLevel::REMEMBERED_ADMINISTRATOR;
+        let is_upgraded = stored.is_none()
+            && self.0.node.is_initialized()
+            && self.feature_level() < FeatureLevel::REMEMBERED_ADMINISTRATOR;
         if self.0.node.is_newcomer() || is_upgraded {
             let password_hash = self.0.auth.hasher.hash(administrator.password.clone()).await?;
             self.remember(&Bootstrap { user: administrator.user.to_string(), password_hash }).await?;
@@ -102,7 +104,7 @@ impl Gateway {
         if !administrator.explicit {
             return Ok(true);
         }
-        if differing.as_ref() == Some(&applied) {
+        if is_changed && differing.as_ref() == Some(&applied) {
             return Ok(false);
         }
         if self.is_administrator_created() || self.is_pair_of(administrator, &applied).await? {

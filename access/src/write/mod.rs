@@ -183,6 +183,13 @@ impl Gateway {
         self.write(authority, request, draft).await.map(|((), committed)| committed)
     }
 
+    /// Whether the state has the answer to this numbered write, and so will not execute it again.
+    async fn is_repeated(&self, write: Option<WriteId>) -> Result<bool, ErrorReply> {
+        let Some(write) = write else { return Ok(false) };
+        self.view(true).await?;
+        Ok(self.root().await?.has_answer_to(&write))
+    }
+
     async fn propose(
         &self,
         attempt: Attempt,
@@ -209,7 +216,7 @@ impl Gateway {
         drop(effects);
         drop(op);
         // Also before the write: this node may not learn its outcome. Only a condition must be awaited.
-        if ends_etcd_leases {
+        if ends_etcd_leases && !Box::pin(self.is_repeated(attempt.write)).await? {
             Box::pin(self.end_etcd_leases_before(u64::MAX)).await?;
         }
 

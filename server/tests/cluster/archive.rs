@@ -311,6 +311,21 @@ fn provisioned_settings_keep_their_archive_through_a_change_to_tls() {
 }
 
 #[test]
+fn a_rebuilt_cluster_takes_the_password_of_its_settings() {
+    let place = Place::new();
+    let old = Cluster::start(3, &place.flags());
+    succeed(server(&old, old.leader()), &["archive", "flush"]);
+    drop(old);
+    let rebuild = ["--restore-from", &place.location, "--password", "the-new-password"];
+    let mut new = Cluster::prepare(3, &[&place.flags()[..], &rebuild].concat());
+    new.start_all();
+    for node in &new.nodes {
+        until("the new password holds", || node.try_login_as("vaylix", "the-new-password"));
+        assert!(node.try_login().is_none());
+    }
+}
+
+#[test]
 fn a_node_that_never_had_the_mount_begins_no_second_archive() {
     let mounted = Place::new();
     let bare = Place::new();

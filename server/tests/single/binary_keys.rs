@@ -16,23 +16,23 @@ use vaylix_testkit::{Cluster, Server, http, server, wait};
 
 use crate::ctl::{Outcome, admin_address, ctl};
 
-const FLAGS: [&str; 2] = ["--etcd-port", "0"];
+pub(crate) const FLAGS: [&str; 2] = ["--etcd-port", "0"];
 /// In the order of their bytes.
 const KEYS: [&[u8]; 7] = [b"a/1", br"a/\xff", b"a/\x80", "a/é".as_bytes(), b"a/\xff", b"a/\xff\xff\0", b"b"];
 
 /// A client of etcd's API.
-struct Etcd {
-    address: SocketAddr,
+pub(crate) struct Etcd {
+    pub(crate) address: SocketAddr,
     token: String,
 }
 
 impl Etcd {
-    fn new(server: &Server, token: &str) -> Self {
+    pub(crate) fn new(server: &Server, token: &str) -> Self {
         let address = server::address_after(server.startup_log(), "etcd's API listens on ").unwrap();
         Self { address, token: token.trim().to_owned() }
     }
 
-    fn of_admin(server: &Server) -> Self {
+    pub(crate) fn of_admin(server: &Server) -> Self {
         let login = json!({ "name": DEFAULT_LOGIN.0, "password": DEFAULT_LOGIN.1 });
         let token = wait::until("a login", || {
             Self::new(server, "").call("auth/authenticate", &login)["token"].as_str().map(str::to_owned)
@@ -40,7 +40,7 @@ impl Etcd {
         Self::new(server, &token)
     }
 
-    fn call(&self, path: &str, body: &Value) -> Value {
+    pub(crate) fn call(&self, path: &str, body: &Value) -> Value {
         let headers = Vec::from_iter((!self.token.is_empty()).then_some(("authorization", &*self.token)));
         let response = http::request(
             self.address,
@@ -53,7 +53,7 @@ impl Etcd {
     }
 
     /// Returns the revision, or the message of the refusal.
-    fn put(&self, key: &[u8], value: &str) -> Result<String, String> {
+    pub(crate) fn put(&self, key: &[u8], value: &str) -> Result<String, String> {
         let answer =
             self.call("kv/put", &json!({ "key": STANDARD.encode(key), "value": STANDARD.encode(value) }));
         answer["header"]["revision"].as_str().map(str::to_owned).ok_or_else(|| answer["message"].to_string())
@@ -70,7 +70,7 @@ fn decoded(bytes: &Value) -> Vec<u8> {
     STANDARD.decode(bytes.as_str().unwrap()).unwrap()
 }
 
-fn run(server: &Server, line: &str) -> Outcome {
+pub(crate) fn run(server: &Server, line: &str) -> Outcome {
     ctl(&admin_address(server), &line.split(' ').collect::<Vec<_>>())
 }
 

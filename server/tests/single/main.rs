@@ -46,4 +46,5 @@ mod telemetry;
 mod tls;
 mod tls_support;
 mod transcripts;
+mod unfinalized;
 mod whole_backups;

@@ -14,7 +14,7 @@ use vaylix_proto::opcode::Opcode;
 use vaylix_proto::request::{Metadata, Request};
 use vaylix_proto::response::Response;
 use vaylix_proto::watch::PushFrame;
-use vaylix_proto::{Command, ErrorReply, Reply, SetOptions};
+use vaylix_proto::{Command, ErrorReply, Reply, SetOptions, WriteId};
 
 use crate::process::TIMEOUT;
 
@@ -171,6 +171,20 @@ impl Connection {
         self.sent += 1;
         let id = self.sent.to_be_bytes();
         self.encoder.encode(&mut self.output, |body| Request::encode(id, metadata, command, body))?;
+        self.flush()?;
+        self.receive(command)
+    }
+
+    /// Sends a numbered write, and returns its response. The hello must have offered `REVISIONS`.
+    ///
+    /// # Errors
+    /// As [`Connection::receive`].
+    pub fn call_numbered(&mut self, write: WriteId, command: &Command) -> Result<Result<Reply, ErrorReply>> {
+        self.sent += 1;
+        let id = self.sent.to_be_bytes();
+        self.encoder.encode(&mut self.output, |body| {
+            Request::encode_write(id, &Metadata::default(), write, command, body)
+        })?;
         self.flush()?;
         self.receive(command)
     }

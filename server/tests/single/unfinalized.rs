@@ -1,0 +1,119 @@
+//! A cluster of release 0.12 whose nodes are upgraded, until the operator finalizes the upgrade.
+
+use std::path::PathBuf;
+
+use serde_json::json;
+use vaylix_proto::{Command, WriteId};
+use vaylix_testkit::process::TIMEOUT;
+use vaylix_testkit::server::PROGRAM;
+use vaylix_testkit::timeouts::{LONG_ACK_TIMEOUT, STABLE_ELECTIONS};
+use vaylix_testkit::wire::{Connection, DEFAULT_LOGIN};
+use vaylix_testkit::{Cluster, Server, wait};
+
+use crate::binary_keys::{Etcd, FLAGS, run};
+use crate::support::get;
+
+/// Names a folder with the server of release 0.12.
+const PREVIOUS_PROGRAMS: &str = "VAYLIX_PREVIOUS_PROGRAMS";
+
+/// The flag that starts the server of release 0.12.
+fn previous_release() -> String {
+    let folder = PathBuf::from(std::env::var_os(PREVIOUS_PROGRAMS).expect(PREVIOUS_PROGRAMS));
+    format!("{PROGRAM}{}", std::path::absolute(folder.join("vaylix")).unwrap().display())
+}
+
+/// Three nodes of release 0.12, each with these settings of the administrator's password. The first node leads.
+fn previous_cluster(passwords: [&str; 3]) -> Cluster {
+    let cluster = Cluster::start_each(3, &|node| {
+        let login = ["--user", DEFAULT_LOGIN.0, "--password", passwords[node]];
+        let flags = [&FLAGS[..], &STABLE_ELECTIONS, &LONG_ACK_TIMEOUT, &login].concat();
+        flags.into_iter().map(str::to_owned).chain([previous_release()]).collect()
+    })
+    .unwrap();
+    cluster.await_leader(TIMEOUT).unwrap();
+    cluster.await_caught_up(TIMEOUT).unwrap();
+    cluster
+}
+
+/// Upgrades all nodes. The last one never leads.
+fn upgrade(cluster: &mut Cluster) {
+    for (node, leader) in [(1, 0), (2, 0), (0, 1)] {
+        cluster.promote(leader, TIMEOUT).unwrap();
+        cluster.stop(node).unwrap();
+        cluster.use_program(node, None);
+        cluster.start_node(node).unwrap();
+        cluster.await_caught_up(TIMEOUT).unwrap();
+    }
+}
+
+fn leader(cluster: &Cluster) -> &Server {
+    cluster.server(cluster.await_leader(TIMEOUT).unwrap()).unwrap()
+}
+
+/// Takes the lock `job` with a new lease of this id.
+fn lock(etcd: &Etcd, lease: u64) {
+    etcd.call("lease/grant", &json!({ "TTL": 3600, "ID": lease }));
+    let locked = etcd.call("lock/lock", &json!({ "name": "am9i", "lease": lease }));
+    assert!(locked["key"].is_string(), "{locked}");
+}
+
+#[test]
+#[ignore = "needs the server of release 0.12 in VAYLIX_PREVIOUS_PROGRAMS"]
+fn whatever_deletes_all_keys_ends_the_leases_of_etcd() {
+    let mut cluster = previous_cluster([DEFAULT_LOGIN.1; 3]);
+    upgrade(&mut cluster);
+    let server = leader(&cluster);
+    assert!(run(server, "upgrade status").ok().contains("has feature level 4"));
+    run(server, "backup create empty.json").ok();
+    let etcd = Etcd::of_admin(server);
+    let has_ended = |lease: u64| etcd.call("lease/timetolive", &json!({ "ID": lease }))["TTL"] == "-1";
+
+    lock(&etcd, 7);
+    assert!(!has_ended(7));
+    let mut connection = Connection::login_to_watch(server.address(), TIMEOUT).unwrap();
+    connection.call(&Command::RegisterWriter { writer: 1 }).unwrap().unwrap();
+    let write = WriteId { writer: 1, number: 1, confirmed_below: 0 };
+    connection.call_numbered(write, &Command::Clear).unwrap().unwrap();
+    assert!(has_ended(7));
+
+    lock(&etcd, 8);
+    connection.call_numbered(write, &Command::Clear).unwrap().unwrap();
+    assert!(!has_ended(8), "a repeated write changes nothing");
+    run(server, "backup restore empty.json --yes").ok();
+    assert!(has_ended(8));
+}
+
+#[test]
+#[ignore = "needs the server of release 0.12 in VAYLIX_PREVIOUS_PROGRAMS"]
+fn the_lock_of_an_etcd_client_is_not_broken_behind_its_back() {
+    let server = Server::start(&[&FLAGS[..], &[&previous_release()]].concat()).unwrap();
+    lock(&Etcd::of_admin(&server), 0x77);
+    run(&server, "lock break job/77 --yes").failed(1, "vaylixctl lease end 119");
+    assert!(get(&server, "job/77").is_some());
+}
+
+#[test]
+#[ignore = "needs the server of release 0.12 in VAYLIX_PREVIOUS_PROGRAMS"]
+fn an_import_names_the_keys_that_need_the_finalized_upgrade() {
+    let source = Server::start(&[&FLAGS[..], &["--disable-auth"]].concat()).unwrap();
+    let etcd = Etcd::new(&source, "");
+    etcd.put(b"a/\xff", "v").unwrap();
+    let mut cluster = previous_cluster([DEFAULT_LOGIN.1; 3]);
+    upgrade(&mut cluster);
+    let refusal = run(leader(&cluster), &format!("import etcd http://{} --yes", etcd.address));
+    refusal.failed(1, "needs `vaylixctl upgrade finalize`");
+}
+
+#[test]
+#[ignore = "needs the server of release 0.12 in VAYLIX_PREVIOUS_PROGRAMS"]
+fn a_node_with_an_outdated_password_does_not_bring_it_back() {
+    let mut cluster = previous_cluster([DEFAULT_LOGIN.1, DEFAULT_LOGIN.1, "the-outdated-password"]);
+    upgrade(&mut cluster);
+    run(leader(&cluster), "upgrade finalize --yes").ok();
+    cluster.promote(2, TIMEOUT).unwrap();
+    wait::until("the node judges its password", || {
+        cluster.log(2).iter().any(|line| line.contains("has no effect")).then_some(())
+    });
+    run(leader(&cluster), "whoami").ok();
+    assert!(!cluster.log(2).iter().any(|line| line.contains("administrator created or updated")));
+}
