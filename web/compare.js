@@ -42,6 +42,11 @@ async function copyKeys(prefix, copies, done) {
     history: rules ? undefined : false,
     addSecrets: exposed,
   };
+  const expiring = copies.filter(({ expiresAtMs }) => Number(expiresAtMs) > 0).map(({ key }) => visible(key));
+  const notices = [
+    exposed.length > 0 && `These keys become secrets first, so that the copies stay masked: ${names}.`,
+    expiring.length > 0 && `These copies expire with their originals: ${expiring.join(", ")}.`,
+  ];
   planDialog({
     title,
     label: "Copy",
@@ -49,7 +54,7 @@ async function copyKeys(prefix, copies, done) {
       prefix,
       entries: copies.map(({ key, value = "", expiresAtMs }) => ({ key, value, expiresAtMs })),
     },
-    notice: exposed.length > 0 && `These keys become secrets first, so that the copies stay masked: ${names}`,
+    notice: notices.filter(Boolean).join(" ") || undefined,
     prepare: exposed.length > 0 && (() => post("/v1/prefixes", masking).then(loadPrefixes)),
     done,
   });

@@ -103,7 +103,10 @@ export function planDialog({
       .filter(([count]) => count > 0);
     const names = (plan.skippedKeys ?? []).slice(0, OPEN_MAX).map(visible).join(", ");
     const skipped = `The plan skips ${many(plan.skippedCount, "key")} with a lease or ${skips}: ${names}`;
-    if (counts.length === 0) return toast(`Nothing to change${plan.skippedCount ? `. ${skipped}` : ""}`);
+    if (counts.length === 0) {
+      const warned = plan.warning && `Warning: ${visible(plan.warning)}`;
+      return toast(["Nothing to change", plan.skippedCount && skipped, warned].filter(Boolean).join(". "));
+    }
     const message = messageInput();
     message.control.removeAttribute("autofocus");
     const total = counts.reduce((sum, [count]) => sum + count, 0);

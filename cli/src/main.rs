@@ -20,6 +20,7 @@ use std::io::{self, IsTerminal};
 use std::process::ExitCode;
 
 use clap::CommandFactory;
+use rustix::process::{getpgrp, getpid};
 use vaylix_client::protocol as client;
 use vaylix_proto::text::{Joiner, Line, parse_line};
 use vaylix_settings::Context;
@@ -90,8 +91,9 @@ fn run() -> Result<ExitCode, Error> {
             "the current context of vaylixctl is {name}, but this client connects to {server}: choose with \
              --context {name}, or with --host"
         );
-        // Scripts have always reached the local server this way.
-        if io::stdin().is_terminal() && io::stdout().is_terminal() {
+        // Scripts have always reached the local server this way. They inherit the terminal, but only a command that
+        // a user types leads its own process group.
+        if io::stdin().is_terminal() && io::stdout().is_terminal() && getpgrp() == getpid() {
             return Err(client::Error::Configuration(problem).into());
         }
         settings.warnings.push(problem);

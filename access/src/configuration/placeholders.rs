@@ -1,5 +1,7 @@
 //! Tells the placeholders for secrets in a file from new values, for an apply that is to keep secrets.
 
+use std::collections::HashSet;
+
 use serde_json::{Map, Value, json};
 
 /// How references begin to a secret in 1Password, in Vault, and in the stores of `vals`.
@@ -15,7 +17,7 @@ pub(super) enum Meaning {
     Value,
     /// It is the present value, with placeholders for its secrets.
     Unchanged,
-    /// It has a placeholder, and no present secret fits in that place.
+    /// It has a placeholder or omits a secret, and no present secret fits in that place.
     Incomplete,
 }
 
@@ -24,16 +26,27 @@ pub(super) fn meaning(old: Option<&[u8]>, new: &[u8], masks: &dyn Fn(&[u8]) -> b
     let secrets = Secrets(masks);
     let new_tree = tree(new);
     let Some(old) = old else {
-        let has_reference = secrets.count(&new_tree, &|text| text.as_str().is_some_and(is_reference)) > 0;
+        let has_reference = secrets.count(&new_tree, &is_reference) > 0;
         return if has_reference { Meaning::Incomplete } else { Meaning::Value };
     };
     let old_tree = tree(old);
+    if old == new || secrets.count(&old_tree, &|text| vagueness(text) != Vagueness::Whole) == 0 {
+        return Meaning::Value;
+    }
     let placeholders = |tree| secrets.count(tree, &is_placeholder);
-    if old == new || secrets.count(&old_tree, &|text| !is_placeholder(text)) == 0 {
-        Meaning::Value
-    } else if is_placeholder(&new_tree) || old_tree != new_tree && secrets.only_lacks(&old_tree, &new_tree) {
-        Meaning::Unchanged
-    } else if placeholders(&new_tree) > placeholders(&old_tree) {
+    let real = |tree| secrets.count(tree, &|text| !is_placeholder(text));
+    // A source that has some secrets leaves another one out in order to remove it, or by mistake.
+    let may_omit = real(&new_tree) == 0;
+    if stands_for(&old_tree, &new_tree)
+        || old_tree != new_tree && secrets.only_lacks(&old_tree, &new_tree, may_omit)
+    {
+        return Meaning::Unchanged;
+    }
+    // A key that is a secret as a whole has no other settings, so its file is meant to have all of it.
+    let loses_secret = !secrets.masks(&json!(0))
+        && real(&new_tree) < real(&old_tree)
+        && secrets.lacks_any(&old_tree, &new_tree);
+    if loses_secret || placeholders(&new_tree) > placeholders(&old_tree) {
         Meaning::Incomplete
     } else {
         Meaning::Value
@@ -48,21 +61,47 @@ fn tree(value: &[u8]) -> Value {
     }
 }
 
-/// Whether a text leaves a secret to a variable or to another store, as `postgres://shop:${PASSWORD}@db` does.
-fn is_reference(text: &str) -> bool {
-    let encloses =
-        |(open, close)| text.split_once(open).is_some_and(|(_, rest): (_, &str)| rest.contains(close));
+/// How much of a value is left to variables or to other stores.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Vagueness {
+    /// It has so many references among other text, as `postgres://shop:${PASSWORD}@db` has.
+    Parts(usize),
+    /// It is empty, or nothing but one reference.
+    Whole,
+}
+
+fn vagueness(value: &Value) -> Vagueness {
+    let Some(text) = value.as_str() else {
+        return if value.is_null() { Vagueness::Whole } else { Vagueness::Parts(0) };
+    };
     let is_name = |name: &str| {
         name.starts_with(|c: char| c.is_ascii_uppercase())
             && name.chars().all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_')
     };
-    BRACKETS.into_iter().any(encloses)
+    let is_enclosed =
+        |(open, close)| text.starts_with(open) && text.ends_with(close) && text.matches(open).count() == 1;
+    if text.is_empty()
+        || BRACKETS.into_iter().any(is_enclosed)
         || text.strip_prefix('$').is_some_and(is_name)
         || SECRET_STORES.iter().any(|scheme| text.starts_with(scheme))
+    {
+        return Vagueness::Whole;
+    }
+    let count = |(open, close)| text.split(open).skip(1).filter(|rest: &&str| rest.contains(close)).count();
+    Vagueness::Parts(BRACKETS.into_iter().map(count).sum())
 }
 
 fn is_placeholder(value: &Value) -> bool {
-    value.is_null() || value.as_str().is_some_and(|text| text.is_empty() || is_reference(text))
+    vagueness(value) > Vagueness::Parts(0)
+}
+
+fn is_reference(value: &Value) -> bool {
+    is_placeholder(value) && value.as_str().is_some_and(|text| !text.is_empty())
+}
+
+/// Whether `new` has a placeholder where `old` has text. A real secret may contain a reference too.
+fn stands_for(old: &Value, new: &Value) -> bool {
+    vagueness(new) > vagueness(old)
 }
 
 /// Finds the secret parts of a value, by asking whether each would be masked alone.
@@ -96,22 +135,42 @@ impl Secrets<'_> {
         }
     }
 
-    /// Whether `new` differs from `old` only by secrets that it lacks, or has placeholders for.
-    fn only_lacks(&self, old: &Value, new: &Value) -> bool {
+    /// Whether `new` differs from `old` only by secrets that it has placeholders for, or that it `may_omit`.
+    fn only_lacks(&self, old: &Value, new: &Value, may_omit: bool) -> bool {
         match (old, new) {
             _ if old == new => true,
             (Value::Array(old), Value::Array(new)) => {
-                old.len() == new.len() && old.iter().zip(new).all(|(old, new)| self.only_lacks(old, new))
+                old.len() == new.len()
+                    && old.iter().zip(new).all(|(old, new)| self.only_lacks(old, new, may_omit))
             }
             (Value::Object(old_map), Value::Object(new_map)) => {
                 let fits = |(name, old): (&String, &Value)| match new_map.get(name) {
-                    None => self.has_member(old_map, name),
-                    Some(new) if self.has_member(old_map, name) => ALL.only_lacks(old, new),
-                    Some(new) => self.only_lacks(old, new),
+                    None => may_omit && self.has_member(old_map, name),
+                    Some(new) if self.has_member(old_map, name) => ALL.only_lacks(old, new, may_omit),
+                    Some(new) => self.only_lacks(old, new, may_omit),
                 };
                 new_map.keys().all(|name| old_map.contains_key(name)) && old_map.iter().all(fits)
             }
-            _ => is_placeholder(new) && self.masks(&json!([old])),
+            _ => stands_for(old, new) && self.masks(&json!([old])),
+        }
+    }
+
+    /// Whether a map of `new` leaves out a secret that `old` has in the same place, or has a placeholder for it.
+    fn lacks_any(&self, old: &Value, new: &Value) -> bool {
+        match (old, new) {
+            (Value::Array(old), Value::Array(new)) => {
+                // An item that only has moved is no new version of the one that had its place.
+                let known: HashSet<_> = old.iter().collect();
+                old.iter().zip(new).any(|(old, new)| !known.contains(new) && self.lacks_any(old, new))
+            }
+            (Value::Object(old_map), Value::Object(new_map)) => {
+                old_map.iter().any(|(name, old)| match (self.has_member(old_map, name), new_map.get(name)) {
+                    (true, new) => stands_for(old, new.unwrap_or(&Value::Null)),
+                    (false, Some(new)) => self.lacks_any(old, new),
+                    (false, None) => false,
+                })
+            }
+            _ => false,
         }
     }
 }
@@ -136,6 +195,36 @@ mod tests {
             assert_eq!([of(Some("real"), new), of(None, new)], [Value, Value], "{new}");
         }
         assert_eq!(of(Some(r#"["a","b"]"#), r#"["",""]"#), Unchanged);
+        assert_eq!(of(Some(r#"{"ann":"a","bob":"b"}"#), r#"{"ann":"a"}"#), Value);
+    }
+
+    #[test]
+    fn a_secret_that_contains_a_reference_is_a_secret() {
+        let of = |new: &str| meaning(Some(b"db://shop:real@${HOST}"), new.as_bytes(), &|_| true);
+        for new in ["", "${URL}", "db://shop:${PW}@${HOST}"] {
+            assert_eq!(of(new), Unchanged, "{new}");
+        }
+        assert_eq!(of("db://shop:other@${HOST}"), Value);
+    }
+
+    #[test]
+    fn a_changed_list_does_not_lose_the_secrets_that_it_leaves_out() {
+        let masks = |value: &[u8]| vaylix_settings::names_in_json(value).any(|name| name == b"pw");
+        for (new, expected) in [
+            (r#"[{"host":"a"}]"#, Unchanged),
+            (r#"[{"host":"b"}]"#, Incomplete),
+            (r#"[{"host":"a"},{"host":"b"}]"#, Incomplete),
+            (r#"[{"host":"b"},{"host":"a","pw":"x"}]"#, Value),
+            ("[]", Value),
+        ] {
+            assert_eq!(
+                meaning(Some(br#"[{"host":"a","pw":"x"}]"#), new.as_bytes(), &masks),
+                expected,
+                "{new}"
+            );
+        }
+        let variables = br#"[{"name":"pw","value":"x"},{"name":"debug","value":""}]"#;
+        assert_eq!(meaning(Some(variables), br#"[{"name":"debug","value":""}]"#, &masks), Value);
     }
 
     #[test]
@@ -149,7 +238,7 @@ mod tests {
         for (from, to, expected) in [
             (r#""pw":"a""#, r#""pw":"${PW}""#, Unchanged),
             (r#""pw":"a""#, r#""pw":null"#, Unchanged),
-            (r#""pw":"a","#, "", Unchanged),
+            (r#""pw":"a","#, "", Incomplete),
             (r#""value":"b""#, r#""value":"""#, Unchanged),
             ("pw=c", "pw=${PW}", Unchanged),
             (r#""pw":"a""#, r#""pw":"new""#, Value),

@@ -181,7 +181,7 @@ pub(crate) struct Input {
     /// Whether a file has no keys, even before `--strip`.
     pub(crate) has_empty_file: bool,
     /// What the options or the names say of the files.
-    pub(crate) formats: Vec<Format>,
+    pub(crate) formats: Vec<Option<Format>>,
 }
 
 /// Reads files and directories; `-` is standard input. Of several, the later one wins, key by key.
@@ -208,7 +208,7 @@ pub(crate) fn read(paths: &[PathBuf], prefix: &str, reading: &Reading) -> Result
             }
             found.warnings.extend(overlay::lay_over(&mut input.entries, layer, prefix, reading));
         }
-        input.formats.extend(reading.format.or(Format::of_name(path)));
+        input.formats.push(reading.format.or(Format::of_name(path)));
         input.warnings.extend(found.warnings.into_iter().map(in_file));
     }
     if input.entries.is_empty()

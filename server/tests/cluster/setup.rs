@@ -334,3 +334,17 @@ fn an_invitation_has_only_what_suits_every_host() {
     fs::write(first.file("vaylix.toml"), alone).unwrap();
     assert!(first.set_up(&["invite"], "").unwrap_err().contains("a second cluster"));
 }
+
+#[test]
+fn a_host_keeps_its_private_addresses_and_its_tools_use_them() {
+    let [first, second] = [(); 2].map(|()| Host::new());
+    first.set_up(&["init", "db-1.example.com", "db-2.example.com"], "").unwrap();
+    fs::create_dir(second.file("")).unwrap();
+    let binds = "bind = \"192.0.2.2\"\nadmin-bind = \"2001:db8::2\"\netcd-bind = \"192.0.2.2\"\n";
+    fs::write(second.file("vaylix.toml"), binds).unwrap();
+    second.set_up(&["join", "db-2.example.com"], &first.set_up(&["invite"], "").unwrap()).unwrap();
+    let joined = second.text("vaylix.toml");
+    assert!(binds.lines().all(|bind| joined.lines().any(|line| line == bind)), "{joined}");
+    assert!(second.text("client.toml").contains("host = \"192.0.2.2\""));
+    assert!(second.text("ctl.toml").contains("endpoints = [\"[2001:db8::2]:9174\"]"));
+}

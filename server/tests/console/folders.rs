@@ -92,8 +92,10 @@ fn a_copy_of_a_secret_stays_masked(node: &SingleNode) {
         browser.click("#compare-result li:nth-last-child(2) input");
         browser.click("#compare-copy");
     };
+    node.run("expire shop/password 100000");
     copy("staging");
     browser.await_text("dialog", "stay masked: staging/password");
+    browser.await_text("dialog", "expire with their originals: staging/password");
     browser.click(SUBMIT);
     browser.await_text("#toast", "1 key changed");
     let listed = node.call("GET", "/v1/keys?prefix=staging%2F&values=true", "");

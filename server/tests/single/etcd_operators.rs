@@ -226,6 +226,15 @@ async fn the_import_takes_a_snapshot_and_no_damaged_one() {
     let found: Vec<_> = keys.iter().map(|key| (&*key.key, &*key.value, key.lease != 0)).collect();
     assert_eq!(found, [(&b"shop/city"[..], &b"Rome"[..], false), (b"shop/session", b"1", false)]);
     assert!(target.ctl("key persist shop/session").ok().contains("does not expire"), "it had its deadline");
+    import(&file).failed(1, "`vaylix-client clear` with the --host and --port of that cluster");
+}
+
+#[tokio::test]
+async fn the_import_of_a_running_vaylix_warns_of_lost_expiries() {
+    let source = Node::start(&["--disable-auth"]);
+    source.client("").await.put("a", "1", 0).await;
+    let line = format!("--yes import etcd http://{} --plan", source.address);
+    Node::start(&[]).ctl(&line).failed(0, "its keys would never expire");
 }
 
 #[tokio::test]

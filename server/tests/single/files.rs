@@ -202,8 +202,37 @@ fn a_flag_that_was_switched_off_needs_a_confirmation_also_after_other_edits() {
         desk.run(line).ok();
     }
     desk.run("flag on k").failed(2, "only some users had f/k");
+    for line in ["prefix set f/ --secret *password", "flag create password", "flag rollout password 5"] {
+        desk.run(line).ok();
+    }
+    desk.run("flag off password").ok();
+    desk.run("flag on password").failed(2, "only some users had f/password");
     desk.run("flag rule add k org --equals 1234567890123456789").ok();
     assert!(desk.run("key get f/k --raw").ok().contains(r#""1234567890123456789""#));
+}
+
+#[test]
+fn an_export_keeps_no_default_that_an_apply_would_store_over_a_secret() {
+    let desk = Desk::managed();
+    desk.run(r#"key put shop/env [{"name":"password","value":"x"}]"#).ok();
+    desk.run("key put shop/pool 1").ok();
+    desk.write("one.yaml", "pool: 1\nenv: []\n");
+    desk.run("key export --prefix shop/ --to one.yaml --replace --skip-secrets").failed(0, "env is a secret");
+    desk.run("key apply one.yaml --prefix shop/ --prune --skip-secrets --yes").ok();
+    assert!(desk.run("key get shop/env --raw").ok().contains("password"));
+
+    desk.write("base.yaml", "pool: 1\nenv: []\n");
+    desk.write("prod.yaml", "env: [{name: password, value: x}]\n");
+    let export = "key export --prefix shop/ --like base.yaml --like prod.yaml --to new.yaml --skip-secrets";
+    desk.run(export).failed(2, "the value of the shared base");
+}
+
+#[test]
+fn the_apply_of_an_exported_directory_keeps_expiries() {
+    let desk = Desk::new();
+    desk.run("key put a/session 1 --ttl 1h").ok();
+    desk.run("key export --prefix a/ --to folder/").ok();
+    desk.run("key apply folder/ --prefix a/ --yes").failed(0, "will still expire");
 }
 
 #[test]

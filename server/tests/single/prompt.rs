@@ -4,9 +4,10 @@ use std::io::{Read as _, Seek as _, Write as _};
 use std::process::Stdio;
 
 use serde_json::json;
+use vaylix_testkit::process::isolated;
 use vaylix_testkit::{Server, session, skip};
 
-use crate::support::{at_terminal, get, run};
+use crate::support::{at_terminal, get, run, run_under};
 
 /// Types lines at a terminal, each at a new prompt, and ends the client.
 fn type_lines(server: &Server, lines: &[&str]) {
@@ -155,4 +156,32 @@ fn a_range_can_be_an_object_for_each_key() {
     let first = json!({ "key": "a", "value": "1", "version": 1, "created": revision, "modified": revision, "ttl_ms": null });
     assert_eq!(lines, [first, json!({ "after": "a" })]);
     assert!(client(&server, "-o json range *", b"").0.contains("--output jsonl"));
+}
+
+#[test]
+fn another_current_context_stops_a_typed_command_and_no_script() {
+    if !skip::can_run(skip::TERMINAL) {
+        return;
+    }
+    let server = Server::start(&[]).unwrap();
+    let home = tempfile::tempdir().unwrap();
+    let folder = home.path().join("vaylix");
+    std::fs::create_dir(&folder).unwrap();
+    std::fs::write(folder.join("client.toml"), format!("port = {}\n", server.address().port())).unwrap();
+    let contexts = "current = \"prod\"\n[contexts.prod]\nendpoints = [\"db.example.com:9174\"]\n";
+    std::fs::write(folder.join("ctl.toml"), contexts).unwrap();
+    let mut client = session::command(&["set", "k", "v"]).unwrap();
+    client.env("XDG_CONFIG_HOME", home.path());
+    let run_in_shell = |options: &str| {
+        let mut shell = isolated("sh");
+        shell.args([options, r#""$@"; exit $?"#, "sh"]);
+        let mut terminal = at_terminal(&run_under(shell, &client));
+        let output = terminal.stdin(Stdio::piped()).output().unwrap();
+        let said = String::from_utf8_lossy(&output.stdout);
+        assert!(said.contains("the current context of vaylixctl is prod"), "{said}");
+        output.status.success()
+    };
+    // With job control, as in an interactive shell.
+    assert!(!run_in_shell("-mc") && get(&server, "k").is_none());
+    assert!(run_in_shell("-c") && get(&server, "k").is_some());
 }

@@ -102,6 +102,7 @@ fn a_saved_backup_is_private_verified_and_leaves_no_file_on_the_node() {
     wait::until("the audit event", || {
         run(&at, "audit list --type backup_save").ok().lines().nth(2).map(drop)
     });
+    assert!(run(&at, "audit list --key any/key").ok().contains("backup_save"), "a backup reads every key");
 }
 
 /// What a proxy does to the answers of a node, once a part of the backup has passed.
@@ -522,8 +523,11 @@ fn a_local_file_is_restored_only_if_it_is_plain_and_matches_its_manifest() {
     let manifest = server.data_dir().join("backups/all.json.manifest.json");
     fs::copy(manifest, format!("{file}.manifest.json")).unwrap();
     let restore = format!("backup restore --file {file} --yes");
+    let link = format!("{file}.latest");
+    std::os::unix::fs::symlink(&file, &link).unwrap();
     for line in [
         &restore,
+        &format!("backup restore --file {link} --yes"),
         &format!("backup upload {file} up.json"),
         &format!("key apply {file} --format backup --yes"),
     ] {

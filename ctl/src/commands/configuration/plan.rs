@@ -71,7 +71,7 @@ pub(super) async fn run(
         if let Some(lack @ (Lack::Room | Lack::Prefix)) = &lack {
             effect = format!("{effect}\n{lack}");
         }
-        if !plan.warning.is_empty() && !matches!(lack, Some(Lack::Room)) {
+        if !plan.warning.is_empty() {
             effect = format!("{effect}\nwarning: {}", plan.warning);
         }
         session.confirm(&effect, "Make these changes").await?;
@@ -103,7 +103,7 @@ async fn note_missing_history(
     plan: &ApplyResponse,
 ) -> Result<(), Error> {
     let lack = lack(session, request, plan).await?;
-    if !plan.warning.is_empty() && !matches!(lack, Some(Lack::Room)) {
+    if !plan.warning.is_empty() {
         print_status(&format!("warning: {}", plan.warning))?;
     }
     Ok(lack.map_or(Ok(()), |lack| print_status(&lack.to_string()))?)

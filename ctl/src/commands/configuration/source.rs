@@ -46,7 +46,7 @@ impl Source {
             return Err(Error::usage("standard input cannot have both the password and a file"));
         }
         let input = files::read(paths, prefix, reading)?;
-        if input.formats.contains(&Format::Backup) {
+        if input.formats.contains(&Some(Format::Backup)) {
             paths.iter().try_for_each(|path| backup::check_manifest(path))?;
         }
         for warning in &input.warnings {
@@ -80,7 +80,7 @@ impl Source {
                 bytes(APPLY_BYTES_MAX as u64)
             )));
         }
-        let is_moved = input.formats.contains(&Format::Backup) && reading.strip != prefix;
+        let is_moved = input.formats.contains(&Some(Format::Backup)) && reading.strip != prefix;
         let mut origin = is_moved.then(|| reading.strip.clone());
         if lacks_separator(prefix)
             && let Some(key) =
@@ -109,10 +109,10 @@ impl Source {
             entries: entries.collect(),
             prune: pruning.prune,
             keep_secrets: pruning.skip_secrets,
-            exact_expiries: input.formats.iter().all(|format| *format == Format::Backup),
+            exact_expiries: input.formats.iter().all(|format| *format == Some(Format::Backup)),
             ..Default::default()
         };
-        Ok(Self { request, has_flags: input.formats.contains(&Format::Flagd), origin })
+        Ok(Self { request, has_flags: input.formats.contains(&Some(Format::Flagd)), origin })
     }
 
     /// The request that makes the prefix equal to the files. Warns where they do not suit the cluster.

@@ -73,6 +73,8 @@ async fn switched_off_at(session: &mut Session, flag: &FlagSummary) -> Option<u6
             prefix: flag.key.clone(),
             page: Some(PageRequest { size: 1, token: String::new() }),
             values: true,
+            // The name of a flag, such as `reset-password`, may match a pattern of secrets.
+            reveal: true,
             at_revision: Some(revision.checked_sub(1).filter(|before| *before > 0)?),
             ..Default::default()
         };

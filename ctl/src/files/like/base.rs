@@ -3,10 +3,10 @@
 
 use std::collections::HashSet;
 
+use super::is_reference;
 use super::places::{Place, Places, has_names_below, names_above, places, put};
 use crate::files::export::Values;
 use crate::files::overlay::list_of;
-use crate::files::passwords::is_placeholder;
 use crate::files::tree::{Node, compact_json};
 
 #[derive(Debug, Default)]
@@ -95,18 +95,16 @@ impl Base {
         overlay
     }
 
-    /// A secret that the base has a value for, and whose own value the export would remove from `above`.
+    /// A secret that the base has a value for, and whose own value the export leaves out.
     pub(super) fn exposed_secret<'s>(
         &self,
-        above: &[Places],
         secrets: &'s [String],
         separator: &str,
+        is_left_out: &dyn Fn(&str) -> bool,
     ) -> Option<&'s String> {
         let leaves = self.leaves(separator);
-        let has_value = |places: &Places, name: &str| {
-            places.get(name).and_then(|place| place.node.text()).is_some_and(|text| !is_placeholder(text))
-        };
-        secrets.iter().find(|name| has_value(&leaves, name) && above.iter().any(|own| has_value(own, name)))
+        let has_value = |name: &str| leaves.get(name).is_some_and(|place| !is_reference(&place.node));
+        secrets.iter().find(|name| has_value(name) && is_left_out(name))
     }
 
     /// The values that an apply of the base stores.

@@ -7,6 +7,7 @@ mod base;
 mod edits;
 mod encoding;
 mod json;
+mod leaks;
 mod places;
 mod retype;
 mod statements;
@@ -116,32 +117,43 @@ impl Model {
     ) -> Result<Vec<u8>, String> {
         warnings.extend_from_slice(&self.chosen.warnings);
         let revisions = self.revisions(values, secrets, separator, warnings)?;
+        let is_unchanged = revisions.iter().all(|revision| *revision.old == revision.new);
+        let text = if is_unchanged { self.text.clone() } else { self.edited(&revisions, warnings)? };
         if !self.is_replaced {
             self.check_other_documents(secrets, separator, warnings)?;
+            for part in &self.chosen.parts {
+                leaks::check_repeated(&text, &places(&part.root, separator), values, secrets, warnings)?;
+            }
+            if !secrets.is_empty() {
+                leaks::check_comments(&text, warnings);
+            }
         }
-        if revisions.iter().all(|revision| *revision.old == revision.new) {
+        if is_unchanged {
             return Ok(self.content.clone());
         }
+        Ok(Encoding::of(&self.content, self.format).encode(&text))
+    }
+
+    /// The text of the file with the new trees.
+    fn edited(&self, revisions: &[Revision<'_>], warnings: &mut Vec<String>) -> Result<String, String> {
         let mut text = self.text.clone();
         if !text.is_empty() && !text.ends_with('\n') {
             text.push('\n');
         }
         let edited = match self.format {
             Format::Yaml if self.document_count == 0 => Some(text + &yaml::document(&revisions[0].new)),
-            Format::Yaml => yaml::edit(&text, &revisions),
+            Format::Yaml => yaml::edit(&text, revisions),
             Format::Json => json::edit(&text, &revisions[0]),
             Format::Toml => toml::edit(&text, &revisions[0]),
-            _ => Some(statements::edit(&text, self.format, &revisions)?),
+            _ => Some(statements::edit(&text, self.format, revisions)?),
         };
-        let mut edited = edited.filter(|text| self.gives(text, &revisions));
+        let mut edited = edited.filter(|text| self.gives(text, revisions));
         if edited.is_none() && self.format == Format::Yaml && self.document_count == 1 {
             warnings.push("the comments and the layout of the file cannot be kept".to_owned());
             let revision = Revision { index: 0, old: revisions[0].old, new: revisions[0].new.clone() };
             edited = Some(yaml::document(&revision.new)).filter(|text| self.gives(text, &[revision]));
         }
-        let text =
-            edited.ok_or("the values cannot be written in the layout of that file: export to a new one")?;
-        Ok(Encoding::of(&self.content, self.format).encode(&text))
+        Ok(edited.ok_or("the values cannot be written in the layout of that file: export to a new one")?)
     }
 
     /// The documents that are not written anew go into the export as they are, with their passwords.
@@ -187,7 +199,11 @@ impl Model {
         {
             warnings.push("the file has none of these keys: check --prefix and --separator".to_owned());
         }
-        if let Some(name) = self.base.exposed_secret(&known, secrets, separator) {
+        let is_left_out = |name: &str| {
+            let mut own = known.iter().filter_map(|places| places.get(name));
+            own.any(|place| !is_reference(&place.node) && !self.keeps_whole(&place.node))
+        };
+        if let Some(name) = self.base.exposed_secret(secrets, separator, &is_left_out) {
             return Err(format!(
                 "{name} is a secret; without its line, an apply would replace it by the value of the shared base: \
                  write ${{NAME}} for it in this file, or export with --reveal"
@@ -227,10 +243,9 @@ impl Model {
     ) -> Vec<String> {
         let mut staying = Vec::new();
         for (name, place) in secrets.iter().filter_map(|name| places.get_key_value(name)) {
-            let json = compact_json(&place.node, 0).unwrap_or_else(|_| "bytes".to_owned());
-            if is_placeholder(place.node.text().unwrap_or(&json)) {
+            if is_reference(&place.node) {
                 staying.push(name.clone());
-            } else if self.is_replaced && vaylix_settings::names_in_json(json.as_bytes()).next().is_some() {
+            } else if self.keeps_whole(&place.node) {
                 warnings.push(format!(
                     "{name} holds a secret, and stays as the file has it, which an apply writes back; --reveal updates it"
                 ));
@@ -242,6 +257,13 @@ impl Model {
         staying
     }
 
+    /// Whether a secret stays in the file, because it has other settings inside.
+    fn keeps_whole(&self, secret: &Node) -> bool {
+        self.is_replaced
+            && compact_json(secret, 0)
+                .is_ok_and(|json| vaylix_settings::names_in_json(json.as_bytes()).next().is_some())
+    }
+
     /// Whether a text has the new trees.
     fn gives(&self, text: &str, revisions: &[Revision<'_>]) -> bool {
         let Ok(documents) = self.format.parse(text) else { return false };
@@ -251,6 +273,11 @@ impl Model {
             _ => false,
         })
     }
+}
+
+/// Whether an apply with `--skip-secrets` keeps a secret for which the file has this. It would store `[]` and `false`.
+fn is_reference(node: &Node) -> bool {
+    matches!(node, Node::Null(_)) || node.text().is_some_and(vaylix_settings::is_reference)
 }
 
 fn check_root(root: &Node) -> Result<(), String> {

@@ -44,6 +44,35 @@ fn check(line: &str, content: &str, changes: &str, expected: &str) {
     assert_eq!((String::from_utf8(written).unwrap().as_str(), remarks.as_str()), (expected, ""), "{content}");
 }
 
+/// Exports the keys of a YAML file like that file to another one, without the secret `db/password`.
+fn without_secret(model: &str) -> Result<String, String> {
+    let folder = tempfile::tempdir().unwrap();
+    let [like, to] = ["model.yaml", "new.yaml"].map(|name| folder.path().join(name));
+    std::fs::write(&like, model).unwrap();
+    let mut stored = values(folder.path(), &["model.yaml"]).unwrap();
+    stored.remove("db/password").unwrap();
+    let choice = Choice { numbers: &[], profiles: &[] };
+    let target = Target::new(&to, None, "/", false).unwrap().like(&[like], choice).unwrap();
+    let written = target.write(&stored, &["db/password".to_owned()], false);
+    assert_eq!(to.exists(), written.is_ok());
+    written.map(|remarks| remarks.join("\n")).map_err(|error| error.to_string())
+}
+
+#[test]
+fn an_export_copies_no_secret_from_its_model_unnoticed() {
+    let refusal = without_secret("# psql -W hunter2\ndb:\n  host: a\n  password: hunter2\n").unwrap_err();
+    assert!(refusal.contains("repeats the secret db/password in a comment"), "{refusal}");
+    let remarks = without_secret("db:\n  host: a\n  password: &p hunter2\nlogin: *p\n").unwrap();
+    assert!(remarks.contains("login repeats the secret db/password"), "{remarks}");
+    let remarks = without_secret("db:\n  # password: earlier1\n  host: a\n  password: hunter2\n").unwrap();
+    assert!(remarks.contains("the comment in line 2 seems to hold a password"), "{remarks}");
+
+    let harmless =
+        "# See postgres.\ndb:\n  # password: that of the user\n  user: postgres\n  password: postgres\n";
+    let remarks = without_secret(harmless).unwrap();
+    assert_eq!(remarks, "warning: db/password is a secret, and its text in the file is left out");
+}
+
 #[test]
 fn a_dollar_sign_that_begins_no_reference_is_quoted() {
     check("a.env", "A=${A}\nB=$HOST/x\n", "A=$2y$10$abc|B=$HOST/y", "A='$2y$10$abc'\nB=$HOST/y\n");
